@@ -24,7 +24,10 @@ static TAG_NUMBERS: LazyLock<Vec<u32>> = LazyLock::new(|| {
     // This runs on an event loop. A CRC is linear, so two small tables replace hashing every candidate.
     let slot = |number| slot_of(&numbered_tag(number)).0;
     let low: Vec<_> = (0..256).map(|number| slot(number) ^ slot(0)).collect();
-    let (mut numbers, mut missing, mut number, mut high) = (vec![0; usize::from(SLOTS)], SLOTS, 0, slot(0));
+    let mut numbers = vec![0; usize::from(SLOTS)];
+    let mut missing = SLOTS;
+    let mut number = 0;
+    let mut high = slot(0);
     while missing > 0 {
         number += 1;
         if number & 255 == 0 {
@@ -32,7 +35,8 @@ static TAG_NUMBERS: LazyLock<Vec<u32>> = LazyLock::new(|| {
         }
         let entry = &mut numbers[usize::from(high ^ low[number as usize & 255])];
         if *entry == 0 {
-            (*entry, missing) = (number, missing - 1);
+            *entry = number;
+            missing = missing - 1;
         }
     }
     numbers

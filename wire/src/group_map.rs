@@ -150,8 +150,10 @@ mod tests {
 
     #[test]
     fn group_map_matches_btree_map_with_dense_and_sparse_ids() {
-        let (mut map, mut model) = (GroupMap::default(), BTreeMap::new());
-        let (mut rng, mut dense) = (Rng::from_u64(1), 0);
+        let mut map = GroupMap::default();
+        let mut model = BTreeMap::new();
+        let mut rng = Rng::from_u64(1);
+        let mut dense = 0;
         let ids = [0, 1, 2, 3, 4, u32::MAX].map(GroupId);
         for step in 0..5_000_u32 {
             let id = ids[rng.below(6) as usize];

@@ -30,7 +30,8 @@ mod tests {
     fn chain_hash_depends_on_content_order_kind_and_boundaries() {
         let entry = |body: &'static str| Entry { kind: EntryKind::Command, body: Bytes::from(body) };
         let of = |entries: &[Entry]| entries.iter().fold(EMPTY, chain);
-        let (ab, c) = (entry("ab"), entry("c"));
+        let ab = entry("ab");
+        let c = entry("c");
         assert_eq!(of(&[ab.clone(), c.clone()]), of(&[entry("ab"), entry("c")]));
         assert_ne!(of(&[ab.clone(), c.clone()]), of(&[c.clone(), ab.clone()]));
         assert_ne!(of(&[ab.clone(), c.clone()]), of(&[entry("a"), entry("bc")]));

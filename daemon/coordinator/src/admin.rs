@@ -64,7 +64,8 @@ pub fn action_for(
         }
         Order::Remove { node, accept_data_loss } => desk.remove(*node, *accept_data_loss),
         Order::Replace { old, new } => {
-            let (name, to) = (desk.known(*old)?, desk.known(*new)?);
+            let name = desk.known(*old)?;
+            let to = desk.known(*new)?;
             if old == new {
                 return Err(format!("{name} cannot replace itself: specify another node"));
             }

@@ -127,7 +127,8 @@ impl Encode for Proposal {
 
 impl Decode for Proposal {
     fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let (group, view) = (GroupId::decode(reader)?, ViewId::decode(reader)?);
+        let group = GroupId::decode(reader)?;
+        let view = ViewId::decode(reader)?;
         let count = reader.size(REPLICAS_LIMIT, "Proposal.replicas")?;
         Ok(Self {
             group,

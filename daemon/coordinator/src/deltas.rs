@@ -68,7 +68,8 @@ pub fn apply(base: &PartitionMap, delta: MapDelta) -> Option<PartitionMap> {
     removed.iter().for_each(|node| drop(nodes.remove(node)));
     let partitions: BTreeMap<_, _> =
         base.partitions.iter().cloned().chain(partitions).map(|part| (part.group, part)).collect();
-    let (nodes, partitions) = (nodes.into_values().collect(), partitions.into_values().collect());
+    let nodes = nodes.into_values().collect();
+    let partitions = partitions.into_values().collect();
     let mut map = PartitionMap { epoch, degree, settings, directory, nodes, partitions, ..*base };
     map.partitions.sort_by_key(|part| part.first);
     (map.validate().is_ok() && xxh3_64(&encode_whole(&map)) == checksum).then_some(map)
@@ -95,14 +96,17 @@ mod tests {
     }
 
     fn having_seen<'a>(maps: impl IntoIterator<Item = &'a PartitionMap>) -> Changes {
-        let (mut changes, mut previous) = (Changes::default(), None);
+        let mut changes = Changes::default();
+        let mut previous = None;
         maps.into_iter().for_each(|map| changes.record(previous.replace(map), map));
         changes
     }
 
     fn split(map: &mut PartitionMap) {
         let mut half = map.partitions[0].clone();
-        (half.group, half.first, map.partitions[0].last) = (GroupId(9), Slot(8), Slot(7));
+        half.group = GroupId(9);
+        half.first = Slot(8);
+        map.partitions[0].last = Slot(7);
         map.partitions.insert(1, half);
     }
 
@@ -115,7 +119,8 @@ mod tests {
             &|map| drop(map.nodes.pop()),
             &|map| map.partitions[3].replicas.reverse(),
         ]);
-        let (changes, latest) = (having_seen(&maps), maps.last().unwrap());
+        let changes = having_seen(&maps);
+        let latest = maps.last().unwrap();
         let rows = maps.iter().map(|held| {
             let delta = changes.delta(latest, held.epoch).unwrap();
             assert_eq!(apply(held, delta.clone()).as_ref(), Some(latest));

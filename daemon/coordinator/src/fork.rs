@@ -55,7 +55,8 @@ pub fn first_map(list: &BootstrapProposal, inventories: &Inventories) -> Partiti
             last_group = last_group.saturating_add(1);
             GroupId(last_group)
         });
-        let (first, last) = (Slot(*first), Slot(end - 1));
+        let first = Slot(*first);
+        let last = Slot(end - 1);
         let partition = Partition { group, history, view: UNLOADED_VIEW, first, last, replicas: Vec::new() };
         let source = source_of(&partition, inventories).unwrap_or(NodeId::new([0; 16], true));
         Partition { replicas: vec![placeholder(source)], ..partition }

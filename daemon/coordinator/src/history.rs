@@ -20,7 +20,8 @@ pub fn next(old: HistoryId, rng: &mut Rng) -> HistoryId {
 
 /// The clock-based history ID that follows `old`. `reached` is the highest known log index of `old`.
 pub fn next_timed(old: HistoryId, reached: u64, unix_ms: u64, rng: &mut Rng) -> HistoryId {
-    let (floor, clock) = (clock_floor(old).max(reached), position_at(unix_ms));
+    let floor = clock_floor(old).max(reached);
+    let clock = position_at(unix_ms);
     if clock >> RANDOM_BITS > floor >> RANDOM_BITS {
         return randomized(clock, rng);
     }
@@ -53,8 +54,10 @@ mod tests {
     fn log_indexes_increase_across_restores_and_recoveries_and_fit_in_53_bits() {
         for seed in 0..100 {
             let rng = &mut Rng::from_u64(seed);
-            let (mut backups, mut current) = (vec![HistoryId(0)], HistoryId(0));
-            let (mut time, mut reached) = (TODAY_MS + seed % 30 * YEAR_MS, 0);
+            let mut backups = vec![HistoryId(0)];
+            let mut current = HistoryId(0);
+            let mut time = TODAY_MS + seed % 30 * YEAR_MS;
+            let mut reached = 0;
             for step in 0..2000 {
                 current = if step >= seed % 7 && rng.chance(0.5) {
                     next_timed(backups[rng.below(backups.len() as u64) as usize], 0, time, rng)
@@ -67,7 +70,8 @@ mod tests {
                 backups.push(current);
                 // Model a new leader that waits for one second, and then serves four million writes per second.
                 let busy_ms = rng.below(2) * rng.below(3_600_000);
-                (time, reached) = (time + 1000 + busy_ms, first_of(current) + 4000 * busy_ms);
+                time = time + 1000 + busy_ms;
+                reached = first_of(current) + 4000 * busy_ms;
             }
         }
     }
@@ -98,12 +102,15 @@ mod tests {
     #[test]
     fn new_history_starts_above_all_earlier_log_indexes() {
         let mut rng = Rng::from_u64(7);
-        let (mut old, mut reached) = (HistoryId(0), 0);
+        let mut old = HistoryId(0);
+        let mut reached = 0;
         for _ in 0..100 {
-            let (one, other) = (next(old, &mut rng), next(old, &mut rng));
+            let one = next(old, &mut rng);
+            let other = next(old, &mut rng);
             assert!(one != other && one > old && other > old);
             assert!(first_of(one.min(other)) > reached, "after years of writes");
-            (old, reached) = (one, first_of(one) + (1 << 47));
+            old = one;
+            reached = first_of(one) + (1 << 47);
             assert!(first_of(next(one, &mut rng)) < 1 << 62, "the wire format's limit");
         }
     }
@@ -111,7 +118,8 @@ mod tests {
     #[test]
     fn new_histories_get_distinct_first_views_far_above_the_old_view() {
         let mut rng = Rng::from_u64(7);
-        let (one, other) = (next_view(ViewId(3), &mut rng), next_view(ViewId(3), &mut rng));
+        let one = next_view(ViewId(3), &mut rng);
+        let other = next_view(ViewId(3), &mut rng);
         assert!(one != other && one.0.min(other.0) >= 3 + VIEWS_APART);
     }
 }

@@ -147,7 +147,8 @@ impl DirectoryMachine {
             if map.history > HistoryId::default() {
                 self.pass_numbers();
             }
-            (self.map, self.mode) = (Some(map), mode);
+            self.map = Some(map);
+            self.mode = mode;
         }
         Effect {
             map: first,
@@ -308,11 +309,12 @@ impl DirectoryMachine {
         let map = PartitionMap::decode(&mut reader)?;
         let count = reader.size(GONE_KEPT, "gone")?;
         let gone = (0..count).map(|_| NodeId::decode(&mut reader)).collect::<Result<_, _>>()?;
-        let mut plans = || -> Result<BTreeMap<GroupId, Plan>, DecodeError> {
+        let mut read_plans = || -> Result<BTreeMap<GroupId, Plan>, DecodeError> {
             let count = reader.size(PLANS_LIMIT, "plans")?;
             (0..count).map(|_| Plan::decode(&mut reader).map(|plan| (plan.group, plan))).collect()
         };
-        let (plans, loose) = (plans()?, plans()?);
+        let plans = read_plans()?;
+        let loose = read_plans()?;
         let count = reader.size(NODES_LIMIT, "heirs")?;
         let pair = |_| Ok((NodeId::decode(&mut reader)?, NodeId::decode(&mut reader)?));
         let heirs = (0..count).map(pair).collect::<Result<_, DecodeError>>()?;

@@ -36,7 +36,8 @@ pub const fn directory_degree(nodes: usize) -> usize {
 
 /// Like [`directory_degree`], but 3 if only that many replicas can be placed without a majority on one host.
 pub fn separated_directory_degree(nodes: &[&NodeInfo]) -> usize {
-    let (degree, hosts) = (directory_degree(nodes.len()), Hosts::of(nodes.iter().copied()));
+    let degree = directory_degree(nodes.len());
+    let hosts = Hosts::of(nodes.iter().copied());
     if hosts.can_separate(SEPARATED_MIN) && !hosts.can_separate(degree) { SEPARATED_MIN } else { degree }
 }
 
@@ -199,7 +200,8 @@ fn nearness_to<'a>(
     degree: usize,
     at: usize,
 ) -> u32 {
-    let (mut sum, mut on_host) = (0, 1);
+    let mut sum = 0;
+    let mut on_host = 1;
     for other in others {
         sum += closeness(nodes[at], nodes[*other]);
         on_host += usize::from(Host::of(nodes[at]) == Host::of(nodes[*other]));

@@ -87,7 +87,8 @@ impl Splitter {
         self.update_timers(now, directory, map);
         if now >= self.strain_updated + STRAIN_PERIOD {
             let triggers = self.triggers(directory, health, loads)?;
-            let (relief, patience) = (triggers.cuts_for_load(), triggers.busy().lasting);
+            let relief = triggers.cuts_for_load();
+            let patience = triggers.busy().lasting;
             self.update_strain(now, relief, patience);
         }
         let checks_balance = now >= self.next_balance_check;
@@ -156,7 +157,8 @@ impl Splitter {
         health: &BTreeMap<NodeId, Health>,
         loads: &'a Loads,
     ) -> Option<Triggers<'a>> {
-        let (map, mode) = (directory.map()?, directory.mode());
+        let map = directory.map()?;
+        let mode = directory.mode();
         let nodes: Vec<_> =
             map.nodes.iter().filter(|row| row.state == NodeState::Up).map(|row| &row.info).collect();
         let splits = || directory.plans().values().filter(|plan| plan.split.is_some());

@@ -134,7 +134,8 @@ impl Estimator {
         }
         let mut before = std::mem::take(&mut self.partitions);
         for partition in &map.partitions {
-            let (group, slots) = (partition.group, partition.slots());
+            let group = partition.group;
+            let slots = partition.slots();
             let mut known = before.remove(&group).filter(|known| known.slots == slots);
             if let Some(load) = loads.partition(group) {
                 let fresh = Figures { slots, bytes: 0, samples: VecDeque::new(), operations: None };

@@ -138,7 +138,8 @@ impl Group {
         now: Instant,
         rng: Rng,
     ) -> Self {
-        let (at, chain) = (start.start, start.chain);
+        let at = start.start;
+        let chain = start.chain;
         let mut group = Self::new(config, me, start, Limits::default(), now, rng);
         group.replica.broadcast.begin_at(at, chain);
 
@@ -190,7 +191,8 @@ impl Group {
         now: Instant,
         rng: Rng,
     ) -> Self {
-        let (start, chain) = (began.start, began.chain);
+        let start = began.start;
+        let chain = began.chain;
         let mut group = Self::new(config, me, began, *state.limits(), now, rng);
         group.replica.broadcast.begin_at(start, chain);
         group.clock = Clock::new(now, Some(&state));
@@ -487,6 +489,7 @@ impl Group {
 
 /// The first view of a group.
 pub fn first_view(group: GroupId, replicas: Vec<NodeId>, slots: Option<SlotRange>) -> ViewStart {
-    let (history, view) = (HistoryId(0), ViewId(0));
+    let history = HistoryId(0);
+    let view = ViewId(0);
     ViewStart { group, history, view, replicas, start: LogIndex::ZERO, chain: digest::EMPTY, slots }
 }

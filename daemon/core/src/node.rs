@@ -114,7 +114,8 @@ impl Node {
         mut rng: Rng,
         log: Logger,
     ) -> Self {
-        let (node, mut persisted) = (NodeId::new(rng.bytes(), false), IdentityRecord::fresh(&config.name));
+        let node = NodeId::new(rng.bytes(), false);
+        let mut persisted = IdentityRecord::fresh(&config.name);
         persisted.begin(node);
         persisted.members.clone_from(&origin.members);
         let identity = Identity { node, boot: Boot::default(), persisted };
@@ -560,7 +561,8 @@ impl Node {
                 }
                 ClientMessage::Inspect { id, node, question } => {
                     let cx = &mut Context { now, transport: &mut self.transport, worker: &mut self.worker };
-                    let (cluster, question) = (self.control.cluster(), (**question).clone());
+                    let cluster = self.control.cluster();
+                    let question = (**question).clone();
                     self.inspector.handle_client(cx, cluster, (link, *id), rights, *node, question);
                 }
                 ClientMessage::Admin { id, request } => {

@@ -62,7 +62,8 @@ pub(crate) fn for_volume(dir: &Path, kind: ErrorKind) -> Option<String> {
     if !crate::supervisor::is_container() {
         return None;
     }
-    let (user, group) = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
+    let user = rustix::process::geteuid().as_raw();
+    let group = rustix::process::getegid().as_raw();
     match kind {
         ErrorKind::PermissionDenied => Some(format!(
             "User {user} must own the volume. Use a new named volume, or run `chown -R {user}:{group}` on its directory on \

@@ -58,7 +58,8 @@ impl Default for FairQueue {
 impl FairQueue {
     fn push(&mut self, from: SocketAddr, datagram: &[u8]) -> bool {
         let index = BuildHasherDefault::<DefaultHasher>::new().hash_one(from) as usize % BUCKETS;
-        let (bucket, size) = (&mut self.buckets[index], datagram.len() + OVERHEAD);
+        let bucket = &mut self.buckets[index];
+        let size = datagram.len() + OVERHEAD;
         // A bucket may hold at most as many bytes as remain free, which always leaves room for smaller buckets.
         if bucket.bytes + size > BYTES_MAX - self.bytes {
             return false;
@@ -119,7 +120,8 @@ mod tests {
 
     #[test]
     fn backlog_is_fifo_and_bounded() {
-        let (mut backlog, from) = (Backlog::default(), SocketAddr::from(([127, 0, 0, 1], 7)));
+        let mut backlog = Backlog::default();
+        let from = SocketAddr::from(([127, 0, 0, 1], 7));
         let mut count = 0_u32;
         while backlog.push(from, &[&count.to_be_bytes()[..], &[0; 1000]].concat(), true) {
             count += 1;
@@ -144,7 +146,8 @@ mod tests {
 
     #[test]
     fn clients_have_priority_without_starving_unknown_senders() {
-        let (mut backlog, from) = (Backlog::default(), SocketAddr::from(([127, 0, 0, 1], 7)));
+        let mut backlog = Backlog::default();
+        let from = SocketAddr::from(([127, 0, 0, 1], 7));
         for _ in 0..4 {
             assert!(backlog.push(from, b"s", false) && backlog.push(from, b"c", true));
         }

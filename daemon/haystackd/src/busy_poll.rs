@@ -69,7 +69,8 @@ mod tests {
     #[test]
     fn long_wait_disables_polling_and_short_wait_enables_it() {
         let mut poll = BusyPoll::new(MAX);
-        let (short, long) = (Duration::from_micros(40), Duration::from_millis(25));
+        let short = Duration::from_micros(40);
+        let long = Duration::from_millis(25);
         (0..10).for_each(|_| poll.note(short, Duration::from_micros(10)));
         assert_eq!(poll.patience(), MAX);
         poll.note(long, Duration::from_micros(10));

@@ -96,7 +96,8 @@ impl Resolved {
     pub(crate) fn keys_needing_restart(&self, shown: &str) -> Vec<String> {
         // Both texts were written by `Display`, so they are valid TOML.
         let read = |text: &str| text.parse::<toml::Table>().unwrap_or_default();
-        let (old, new) = (read(shown), read(&self.to_string()));
+        let old = read(shown);
+        let new = read(&self.to_string());
         let keys: BTreeSet<&String> = old.keys().chain(new.keys()).collect();
         let is_reloaded = |key: &str| match key {
             "resp_users" | "resp_password_file" => new.contains_key(key) && old.contains_key("resp_timeout"),

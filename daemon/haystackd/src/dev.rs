@@ -160,7 +160,8 @@ impl Cluster {
 
     /// Starts or restarts the daemon at `position`, and prints its process ID.
     fn start_one(&self, position: usize) -> Result<Member, Failure> {
-        let (settings, addr) = (self.settings(position), self.addrs[position]);
+        let settings = self.settings(position);
+        let addr = self.addrs[position];
         let member = Member::start(&settings, addr, self.poll.registry(), Token(position))
             .map_err(Failure::system("start a daemon"))?;
         print(format_args!("  {:<4} {}  process {}", member.name, member.addr, member.pid()));
@@ -266,7 +267,9 @@ impl Cluster {
             } else {
                 print(format_args!("ready after {seconds:.1} s. {}", self.how_to_talk()));
             }
-            (self.was_ready, self.reported_ready, self.report_at) = (true, true, None);
+            self.was_ready = true;
+            self.reported_ready = true;
+            self.report_at = None;
             self.patience = PATIENCE;
         } else if self.report_at.is_none() {
             self.report_at = Some(now + ELECTION_GRACE);
@@ -276,7 +279,8 @@ impl Cluster {
                 _ => None,
             });
             print(format_args!("not ready: {}", waiting.collect::<Vec<_>>().join("; ")));
-            (self.reported_ready, self.report_at) = (false, Some(now + self.patience));
+            self.reported_ready = false;
+            self.report_at = Some(now + self.patience);
             self.patience = (self.patience * 2).min(PATIENCE_LIMIT);
         }
         Ok(())

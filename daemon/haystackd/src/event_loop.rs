@@ -220,7 +220,8 @@ impl EventLoop {
         };
         let questions = parts.metrics.take().map(metrics).transpose()?;
         parts.redis.iter_mut().for_each(|redis| redis.connect(Arc::clone(&waker)));
-        let (writer, lanes) = (start_writer(&parts, &waker)?, start_lanes(&parts, &waker)?);
+        let writer = start_writer(&parts, &waker)?;
+        let lanes = start_lanes(&parts, &waker)?;
         Ok(Self {
             parts,
             poll,
@@ -344,7 +345,9 @@ impl EventLoop {
     /// Handles input and timers, submits disk writes, and sends output.
     fn step(&mut self, due: Option<Instant>) -> Result<Option<(Job, Placement)>, Failure> {
         self.counters.turns += 1;
-        let (mut signalled, mut orphaned, mut woken) = (false, false, false);
+        let mut signalled = false;
+        let mut orphaned = false;
+        let mut woken = false;
         for event in &self.events {
             match event.token() {
                 SOCKET => self.inflow.intake.set_readable(),
@@ -470,10 +473,12 @@ impl EventLoop {
     /// Sends the node's pending datagrams, up to the budget of one iteration.
     fn transmit(&mut self) {
         let Parts { node, socket, clock, .. } = &mut self.parts;
-        let (mut now, mut count) = (clock.now(), 0);
+        let mut now = clock.now();
+        let mut count = 0;
         let departure = self.outflow.send(socket, SEND_BATCHES * BATCH, |out| {
             if count == BATCH {
-                (now, count) = (clock.now(), 0);
+                now = clock.now();
+                count = 0;
             }
             count += 1;
             let datagram = node.append_transmit(now, out);
@@ -499,7 +504,8 @@ impl EventLoop {
 }
 
 fn start_writer(parts: &Parts, waker: &Arc<Waker>) -> Result<Writer, Failure> {
-    let (persisted, waker) = (Arc::clone(&parts.persisted), Arc::clone(waker));
+    let persisted = Arc::clone(&parts.persisted);
+    let waker = Arc::clone(waker);
     Writer::start(move |bytes| persisted.store(bytes), move || drop(waker.wake()), parts.log.clone())
         .map_err(Failure::system("start the identity file thread"))
 }

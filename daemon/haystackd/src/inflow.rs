@@ -133,7 +133,8 @@ impl<const BUDGET: usize> Inflow<BUDGET> {
         (most, most_of_peers): (usize, usize),
         to: &mut impl Receiver,
     ) -> Result<Instant, Failure> {
-        let (mut now, mut heard) = (clock(), 0);
+        let mut now = clock();
+        let mut heard = 0;
         for count in 1..=most {
             if self.fill(socket)? {
                 now = clock();
@@ -278,7 +279,8 @@ mod tests {
 
     #[test]
     fn peer_datagrams_overtake_a_client_flood_which_stays_in_order() {
-        let (mut rig, turn) = (Fixture::new(), BUDGET as u32);
+        let mut rig = Fixture::new();
+        let turn = BUDGET as u32;
         rig.say(0..3 * turn);
         rig.say(PEER..PEER + 2);
         let first: Vec<u32> = (0..turn).chain(PEER..PEER + 2).collect();
@@ -294,7 +296,8 @@ mod tests {
 
     #[test]
     fn stalled_process_handles_all_peer_datagrams_first() {
-        let (mut rig, turn) = (Fixture::new(), BUDGET as u32);
+        let mut rig = Fixture::new();
+        let turn = BUDGET as u32;
         rig.say(0..2 * turn);
         rig.say(PEER..PEER + turn + 1);
         let heard = rig.step(true);

@@ -101,7 +101,8 @@ pub(crate) struct Report {
 /// write-ahead log and other files.
 fn connection_limit(threads: usize, log: &Logger) -> usize {
     let reserved = RESERVED_FILES + THREAD_FILES * (threads as u64 - 1);
-    let (limit, wanted) = (getrlimit(Resource::Nofile), CONNECTIONS_MAX as u64 + reserved);
+    let limit = getrlimit(Resource::Nofile);
+    let wanted = CONNECTIONS_MAX as u64 + reserved;
     if limit.current.is_some_and(|current| current < wanted) {
         // If raising the limit fails, the current limit applies.
         let _ = setrlimit(
@@ -156,9 +157,11 @@ impl Listeners {
             users: config.users.clone(),
             bulk: Some(Bulk::new(own_share(node.memory_limit) as usize, config.script_timeout)),
         };
-        let (clock, failure) = (Clock::start(), || Failure::system("start the Redis port"));
+        let clock = Clock::start();
+        let failure = || Failure::system("start the Redis port");
         let pool = Pool::new(config.threads).with_random_ids(u64::from_le_bytes(random::bytes()?));
-        let (mut threads, mut servers) = (Threads::default(), Vec::new());
+        let mut threads = Threads::default();
+        let mut servers = Vec::new();
         for index in 0..=pool.bulk_lane() {
             let rng = Rng::from_seed(random::bytes()?);
             let gateway =
@@ -171,14 +174,13 @@ impl Listeners {
                 Server::new(gateway, clock, socket, listeners, &config, log.clone()).map_err(failure())?;
             servers.push((server, threads.add(waker)));
         }
-        let (threads, (alive, ended)) = (Arc::new(threads), mpsc::channel::<()>());
+        let threads = Arc::new(threads);
+        let (alive, ended) = mpsc::channel::<()>();
         let passwords = passwords::start(pool.clone(), Arc::clone(&threads)).map_err(failure())?;
         for (index, (server, inbox)) in servers.into_iter().enumerate() {
-            let (mailbox, alive, log) = (
-                Mailbox::new(Arc::clone(&threads), inbox, index, passwords.clone()),
-                alive.clone(),
-                log.clone(),
-            );
+            let mailbox = Mailbox::new(Arc::clone(&threads), inbox, index, passwords.clone());
+            let alive = alive.clone();
+            let log = log.clone();
             let run = move || {
                 let _alive = alive;
                 if let Err(error) = server.run(mailbox) {
@@ -233,8 +235,8 @@ impl RedisPort {
             self.config.users = new.users.or(self.config.users.take());
             self.config.tls = self.config.tls.take().map(|old| new.tls.unwrap_or(old));
         }
-        let (users, tls) =
-            (self.config.users.clone(), self.config.tls.as_ref().map(|tls| Arc::clone(&tls.config)));
+        let users = self.config.users.clone();
+        let tls = self.config.tls.as_ref().map(|tls| Arc::clone(&tls.config));
         users.iter().for_each(|users| info!(self.log, "Redis users loaded"; "users" => users.count()));
         self.config.warnings(&keys, unix_millis()).for_each(|warning| warn!(self.log, "{}", warning));
         self.threads.broadcast(&Order::Reload { keys, users, tls });
@@ -249,7 +251,8 @@ impl RedisPort {
     /// Notes that the node was replaced. Its handles start over, so late answers for the old node must not match them.
     pub(crate) fn handle_new_node(&mut self) {
         self.inspections = Inspections::default();
-        (self.node, self.generation) = (None, self.generation.wrapping_add(1 << 48));
+        self.node = None;
+        self.generation = self.generation.wrapping_add(1 << 48);
     }
 
     /// Passes forwarded units from the node to the threads, and their answers back.

@@ -41,7 +41,8 @@ pub(crate) fn run(options: cli::Run) -> Result<(), Failure> {
     #[cfg(debug_assertions)]
     mutate(&mut resolved, &log)?;
     let state_dir = resolved.state_dir.clone();
-    let (format, durable) = (resolved.format, resolved.durable);
+    let format = resolved.format;
+    let durable = resolved.durable;
     let end = serve(resolved, source, signals, options.child_of_dev, &log).map_err(|failure| match format {
         // On a terminal, the plain message is clearer than a log record.
         Format::Terminal => failure,
@@ -86,7 +87,8 @@ fn serve(
     }
     // Lock the state directory before binding, so that a daemon started twice reports the lock's owner rather than a
     // port in use. The node ID is durable before the first datagram is sent.
-    let (state_dir, name) = (resolved.state_dir.clone(), resolved.node.name.clone());
+    let state_dir = resolved.state_dir.clone();
+    let name = resolved.node.name.clone();
     let durable = resolved.durable;
     let open = move || match durable {
         true => IdentityFile::lock(&state_dir).map(|file| (file, None)),
@@ -113,8 +115,11 @@ fn serve(
     }
     let listeners = resolved.resp.clone().map(Listeners::bind).transpose()?;
     resolved.node.volatile_disk = durable && storage::is_volatile(persisted.dir());
-    let (persisted, reporter) = (Arc::new(persisted), Reporter { to_dev: child_of_dev });
-    let (config, rng, clock) = (resolved.node.clone(), Rng::from_seed(random::bytes()?), Clock::start());
+    let persisted = Arc::new(persisted);
+    let reporter = Reporter { to_dev: child_of_dev };
+    let config = resolved.node.clone();
+    let rng = Rng::from_seed(random::bytes()?);
+    let clock = Clock::start();
     let node = if let Some(before) = before {
         let persisted = Arc::clone(&persisted);
         interruptible(&mut signals, log, move || persisted.begin(before))?

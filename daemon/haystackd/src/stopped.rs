@@ -11,7 +11,8 @@ pub(crate) fn sentence(alone: bool, groups: &[(GroupId, Outlook)]) -> Option<Str
     if alone {
         return Some("This was the only daemon of the cluster: its data is lost".to_owned());
     }
-    let (lost, last) = (with(groups, Outlook::Lost), with(groups, Outlook::LastMajority));
+    let lost = with(groups, Outlook::Lost);
+    let last = with(groups, Outlook::LastMajority);
     let all = groups.len();
     if lost.is_empty() && last.is_empty() {
         return None;

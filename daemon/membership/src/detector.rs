@@ -217,7 +217,8 @@ impl Detector {
         match arrival {
             Arrival::Newest { excused } => {
                 self.stats.gaps_excused += u64::from(excused);
-                (peer.excused, peer.beat_at) = (false, awake);
+                peer.excused = false;
+                peer.beat_at = awake;
                 self.alive(awake, from);
                 self.take_echo(awake, from, beat.heard_ms);
             }
@@ -396,7 +397,8 @@ impl Detector {
             self.checks.insert((deadline, node));
             return;
         }
-        (peer.suspected, peer.excused) = (true, true);
+        peer.suspected = true;
+        peer.excused = true;
         self.stats.suspicions += 1;
         self.outputs.push_back(Output::Suspect(node));
     }

@@ -48,7 +48,8 @@ impl Primary {
     pub fn handle_report(&mut self, from: NodeId, report: GatewayReport) {
         self.peers.insert(from, report);
         if report.choice > self.own.choice {
-            (self.own.choice, self.replace_at) = (report.choice, None);
+            self.own.choice = report.choice;
+            self.replace_at = None;
         }
     }
 
@@ -98,7 +99,8 @@ impl Primary {
                     .map(|(node, _)| *node);
                 if let Some(node) = busiest {
                     let term = self.own.choice.map_or(0, |choice| choice.term + 1);
-                    (self.own.choice, self.replace_at) = (Some(PrimaryChoice { term, node }), None);
+                    self.own.choice = Some(PrimaryChoice { term, node });
+                    self.replace_at = None;
                 }
                 busiest
             }
@@ -164,7 +166,8 @@ mod tests {
     #[test]
     fn the_choice_outlasts_a_stall_and_changes_of_traffic_and_coordinator() {
         let mut trio = Trio::settled();
-        (trio.nodes[0].own.operations, trio.coordinator) = (1000, Some(1));
+        trio.nodes[0].own.operations = 1000;
+        trio.coordinator = Some(1);
         assert_eq!(trio.run(28, |_, high| high != 2), [None, None, Some(2)]);
         assert_eq!(trio.run(100, |_, _| true), [Some(2); 3]);
     }

@@ -459,7 +459,8 @@ impl Swim {
     /// Sends to a member's recorded address, with piggybacked updates.
     fn tell(&mut self, node: NodeId, body: GossipBody, updates: Vec<Update>, reliable: bool) {
         let Some(record) = self.table.get(node) else { return };
-        let (to, state) = (record.member.addr, record.member.state);
+        let to = record.member.addr;
+        let state = record.member.state;
         let mut gossip = self.compose(body, updates);
         self.load(&mut gossip, state);
         self.send(to, Some(node), gossip, reliable);

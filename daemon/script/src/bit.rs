@@ -34,7 +34,8 @@ fn shift(call: &Arguments<'_>, shifted: fn(i32, u32) -> i32) -> Results {
 
 /// The second argument is the number of digits, and selects uppercase if it is negative.
 fn to_hex(call: &Arguments<'_>) -> Results {
-    let (number, count) = (bits(call, 1)?, if call.values.len() < 2 { 8 } else { bits(call, 2)? });
+    let number = bits(call, 1)?;
+    let count = if call.values.len() < 2 { 8 } else { bits(call, 2)? };
     let digits = if count < 0 { format!("{number:08X}") } else { format!("{number:08x}") };
     call.results(&digits[digits.len().saturating_sub(count.unsigned_abs() as usize)..])
 }

@@ -79,7 +79,8 @@ fn strip_shebang(source: &[u8]) -> std::result::Result<(&[u8], bool), String> {
         rest.split_at(rest.iter().position(|byte| *byte == b'\n').ok_or("ERR Invalid script shebang")?);
     let line = String::from_utf8_lossy(line);
     let mut words = line.split_whitespace();
-    let (engine, mut is_read_only) = (words.next().unwrap_or_default(), false);
+    let engine = words.next().unwrap_or_default();
+    let mut is_read_only = false;
     if engine != "lua" {
         return Err(format!("ERR Unexpected engine in script shebang: #!{engine:.128}"));
     }
@@ -235,8 +236,8 @@ impl Interpreter {
                 budget(running.scope.limits()).reply(&value, running.protocol, 0)
             })??,
             (false, Value::Table(error)) => {
-                let (text, line) =
-                    (error.raw_get::<LuaString>(1)?.to_string_lossy(), error.raw_get::<String>(2)?);
+                let text = error.raw_get::<LuaString>(1)?.to_string_lossy();
+                let line = error.raw_get::<String>(2)?;
                 if let Some(name) = missing_name(&text) {
                     let reason = format!("stormy-haystack does not support `{name}` in Lua ({text:.256})");
                     return Err(Error::external(Limit::Unsupported.abort(reason)));

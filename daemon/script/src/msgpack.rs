@@ -75,7 +75,8 @@ fn write(out: &mut Vec<u8>, value: &Value, depth: usize) -> Result<(), Error> {
 
 /// Writes an array if the keys are the integers from 1 without a gap, and otherwise a map.
 fn write_table(out: &mut Vec<u8>, table: &Table, depth: usize) -> Result<(), Error> {
-    let (mut len, mut highest) = (0, 0);
+    let mut len = 0;
+    let mut highest = 0;
     // Reading the values as booleans avoids creating a reference to each.
     table.for_each(|key: Value, _: bool| {
         highest = if let Value::Integer(index @ 1..) = key { highest.max(index) } else { i64::MAX };
@@ -97,7 +98,8 @@ fn write_table(out: &mut Vec<u8>, table: &Table, depth: usize) -> Result<(), Err
 /// Returns all values if `limit` and `offset` are both 0. Otherwise it returns the next offset, or -1 at the end of the
 /// input, and then up to `limit` values.
 fn unpack(call: &Arguments<'_>, limit: i64, offset: i64) -> Results {
-    let (input, is_whole) = (call.string(1)?.as_bytes(), limit == 0 && offset == 0);
+    let input = call.string(1)?.as_bytes();
+    let is_whole = limit == 0 && offset == 0;
     let (Ok(limit), Ok(offset)) = (usize::try_from(limit), usize::try_from(offset)) else {
         return Err(Error::Invalid(format!(
             "Invalid request to unpack with offset of {offset} and limit of {limit}."
@@ -105,7 +107,8 @@ fn unpack(call: &Arguments<'_>, limit: i64, offset: i64) -> Results {
     };
     let beyond =
         || Error::Invalid(format!("Start offset {offset} greater than input length {}.", input.len()));
-    let (mut rest, mut values) = (input.get(offset..).ok_or_else(beyond)?, MultiValue::new());
+    let mut rest = input.get(offset..).ok_or_else(beyond)?;
+    let mut values = MultiValue::new();
     while !rest.is_empty() && (is_whole || values.len() < limit) {
         if values.len() == RESULTS_MAX {
             return Err(over_limit(

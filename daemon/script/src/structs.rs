@@ -119,7 +119,9 @@ impl<'a> Format<'a> {
 
 fn pack(call: &Arguments<'_>) -> Results {
     let text = call.string(1)?.as_bytes();
-    let (mut format, mut out, mut position) = (Format::new(call, &text), Vec::new(), 1);
+    let mut format = Format::new(call, &text);
+    let mut out = Vec::new();
+    let mut position = 1;
     while let Some((kind, offset, size)) = format.next(out.len())? {
         out.resize(offset, 0);
         position += usize::from(kind != Kind::Padding);
@@ -142,11 +144,14 @@ fn pack(call: &Arguments<'_>) -> Results {
 
 /// Returns the values, and then the position of the first unread byte.
 fn unpack(call: &Arguments<'_>) -> Results {
-    let (text, data) = (call.string(1)?.as_bytes(), call.string(2)?.as_bytes());
+    let text = call.string(1)?.as_bytes();
+    let data = call.string(2)?.as_bytes();
     let first @ 1.. = call.integer_or(3, 1)? else {
         return Err(call.error(3, "offset must be 1 or greater"));
     };
-    let (mut format, mut values, mut end) = (Format::new(call, &text), MultiValue::new(), first as usize - 1);
+    let mut format = Format::new(call, &text);
+    let mut values = MultiValue::new();
+    let mut end = first as usize - 1;
     let too_short = || call.error(2, "data string too short");
     while let Some((kind, offset, size)) = format.next(end)? {
         let rest = data.get(offset..).ok_or_else(too_short)?;
@@ -178,7 +183,8 @@ fn unpack(call: &Arguments<'_>) -> Results {
 
 fn size(call: &Arguments<'_>) -> Results {
     let text = call.string(1)?.as_bytes();
-    let (mut format, mut end) = (Format::new(call, &text), 0);
+    let mut format = Format::new(call, &text);
+    let mut end = 0;
     while let Some(item) = format.next(end)? {
         end = match item {
             (Kind::ZeroTerminated, ..) => return Err(call.error(1, "option 's' has no fixed size")),

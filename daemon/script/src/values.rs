@@ -34,7 +34,8 @@ fn array(lua: &Lua, values: impl Iterator<Item = Result<Value>>) -> Result<Value
 
 /// Converts a command's reply to the Lua value that `redis.pcall` returns.
 pub(crate) fn from_reply(lua: &Lua, reply: &Reply, protocol: Protocol) -> Result<Value> {
-    let (is_v3, convert) = (protocol == Protocol::V3, |item| from_reply(lua, item, protocol));
+    let is_v3 = protocol == Protocol::V3;
+    let convert = |item| from_reply(lua, item, protocol);
     match reply {
         Reply::Status(text) => tagged(lua, "ok", &**text),
         Reply::Error(text) => tagged(lua, "err", &**text),
@@ -106,8 +107,8 @@ impl Budget {
     /// Converts the arguments of `redis.call` to words that share one buffer. Returns `None` unless all are strings or
     /// numbers.
     pub(crate) fn words(&mut self, values: &[Value]) -> Result<Option<Vec<Bytes>>> {
-        let (mut buffer, mut words) =
-            (BytesMut::with_capacity(WORDS_BUFFER_BYTES), Vec::with_capacity(values.len()));
+        let mut buffer = BytesMut::with_capacity(WORDS_BUFFER_BYTES);
+        let mut words = Vec::with_capacity(values.len());
         for value in values {
             match value {
                 Value::String(text) => buffer.extend_from_slice(&text.as_bytes()),

@@ -137,7 +137,8 @@ pub fn explain_exit(status: ExitStatus, limits: &Limits) -> LimitError {
 /// other processes.
 fn confine() -> Result<(), Box<dyn std::error::Error>> {
     let rules: BTreeMap<_, _> = ALLOWED_CALLS.into_iter().map(|call| (call as _, Vec::new())).collect();
-    let (refuse, arch) = (SeccompAction::Errno(libc::EPERM as u32), std::env::consts::ARCH.try_into()?);
+    let refuse = SeccompAction::Errno(libc::EPERM as u32);
+    let arch = std::env::consts::ARCH.try_into()?;
     let program: BpfProgram = SeccompFilter::new(rules, refuse, SeccompAction::Allow, arch)?.try_into()?;
     Ok(seccompiler::apply_filter(&program)?)
 }
@@ -150,7 +151,9 @@ fn run_batch(
     mut set_timer: impl FnMut(Duration) -> nix::Result<()>,
 ) -> Outcomes {
     let cpu_time = || ClockId::CLOCK_THREAD_CPUTIME_ID.now().ok().map(Duration::from);
-    let (started, cpu_before, mut armed_limit) = (Instant::now(), cpu_time(), None);
+    let started = Instant::now();
+    let cpu_before = cpu_time();
+    let mut armed_limit = None;
     // The elapsed time needs no system call, but it includes suspensions and waits for a processor.
     let is_late = || {
         started.elapsed() > BATCH_TIME_MAX

@@ -21,8 +21,13 @@ pub fn time(wall: SystemTime, age_ms: u64) -> String {
     let at =
         time::Duration::try_from(since).ok().and_then(|since| OffsetDateTime::UNIX_EPOCH.checked_add(since));
     let at = at.unwrap_or(OffsetDateTime::UNIX_EPOCH);
-    let (year, month, day) = (at.year(), u8::from(at.month()), at.day());
-    let (hour, minute, second, millisecond) = (at.hour(), at.minute(), at.second(), at.millisecond());
+    let year = at.year();
+    let month = u8::from(at.month());
+    let day = at.day();
+    let hour = at.hour();
+    let minute = at.minute();
+    let second = at.second();
+    let millisecond = at.millisecond();
     format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{millisecond:03}Z")
 }
 
@@ -65,7 +70,8 @@ pub(crate) fn subject(
         ClusterEvent::Conflict(what) => what.clone(),
         ClusterEvent::Planned { plan, group, purpose, replicas } => {
             let replicas: Vec<String> = replicas.iter().map(name).collect();
-            let (group, purpose) = (group_name(*group), purpose_word(*purpose));
+            let group = group_name(*group);
+            let purpose = purpose_word(*purpose);
             match reason {
                 Some(reason) => format!("plan {plan}: split {group} because {}", explanation(reason)),
                 None => format!("plan {plan}: {group} to {} ({purpose})", replicas.join(", ")),

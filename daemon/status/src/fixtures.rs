@@ -87,7 +87,9 @@ pub(crate) fn status_of(number: u8) -> Status {
 /// The status after node `dead` has failed. The groups that it led have no leader.
 pub(crate) fn without(mut status: Status, dead: u8) -> Status {
     for row in status.nodes.iter_mut().filter(|row| row.node == Some(node(dead))) {
-        (row.up, row.reported, row.member) = (false, false, Some(MemberState::Dead));
+        row.up = false;
+        row.reported = false;
+        row.member = Some(MemberState::Dead);
         row.state = Some(NodeState::Suspect);
     }
     for group in &mut status.groups {
@@ -137,14 +139,21 @@ pub(crate) fn founding() -> Status {
     let mut status = status_of(1);
     status.standing = Standing::Founding;
     status.groups.clear();
-    (status.cluster, status.coordinator) = (None, None);
-    (status.epoch, status.degree) = (Epoch(0), 0);
+    status.cluster = None;
+    status.coordinator = None;
+    status.epoch = Epoch(0);
+    status.degree = 0;
     status.waits_for = "founding: waiting for 127.0.0.3:7400".to_owned();
     for row in &mut status.nodes {
-        (row.standing, row.state, row.member, row.reported) = (Some(Standing::Founding), None, None, false);
+        row.standing = Some(Standing::Founding);
+        row.state = None;
+        row.member = None;
+        row.reported = false;
     }
     let stranger = &mut status.nodes[2];
-    (stranger.node, stranger.up, stranger.standing) = (None, false, None);
+    stranger.node = None;
+    stranger.up = false;
+    stranger.standing = None;
     stranger.name.clear();
     status
 }

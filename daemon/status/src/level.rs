@@ -39,7 +39,8 @@ impl Levels {
 
 /// What to say about a running node whose release is too old for the cluster.
 pub(crate) fn refusal(view: &View, node: &NodeStatus) -> Option<String> {
-    let (level, supported) = (Levels::current(&view.base)?, view.condition(node.node)?.supported);
+    let level = Levels::current(&view.base)?;
+    let supported = view.condition(node.node)?.supported;
     (node.up && supported < level).then(|| {
         format!(
             "is refused and stays standby: its release supports feature level {supported}, and the cluster is at {level}. \

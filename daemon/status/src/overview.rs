@@ -86,7 +86,8 @@ impl Overview {
             Value::Null,
             |wal| json!({"wal_bytes": wal, "free_bytes": counter(status, "storage.free_bytes")}),
         );
-        let (inbound, traffic) = (Inbound::of(status), Traffic::of(now, status, previous.as_ref()));
+        let inbound = Inbound::of(status);
+        let traffic = Traffic::of(now, status, previous.as_ref());
         self.samples.insert(status.node, Sample { version: status.version.clone(), disk, inbound, traffic });
     }
 
@@ -101,7 +102,8 @@ impl Overview {
         }
         let rows = rows(view);
         let matrix = Matrix::of(view, &rows, |node| self.samples.get(&node).map(|sample| &sample.inbound));
-        let (mut report, cuts) = (judge(view), matrix.problems());
+        let mut report = judge(view);
+        let cuts = matrix.problems();
         let remedies = remedies::of(view, &rows, !cuts.is_empty());
         if !cuts.is_empty() {
             report = Report {
@@ -219,7 +221,8 @@ fn events_json(view: &View, records: &[EventRecord]) -> Vec<Value> {
             |other: &ClusterEvent| other.name() == kind && reasons.of(other) == reasons.of(&record.event);
         match rows.iter_mut().rfind(|(newest, ..)| is_bulk && is_alike(&newest.event)) {
             Some((_, oldest, count)) if record.age_ms.saturating_sub(*oldest) <= BURST_MS => {
-                (*oldest, *count) = (record.age_ms, *count + 1);
+                *oldest = record.age_ms;
+                *count = *count + 1;
             }
             _ => rows.push((record, record.age_ms, 1)),
         }

@@ -84,7 +84,8 @@ pub fn change(view: &View, status: &PlanStatus) -> (String, String) {
     if let Some(new) = split {
         return ("-".to_owned(), format!("partition {} (slots {}-{})", new.group, new.first, new.last));
     }
-    let (from, to): (Vec<_>, Vec<_>) = (leavers(status).collect(), learners(status).collect());
+    let from: Vec<_> = leavers(status).collect();
+    let to: Vec<_> = learners(status).collect();
     let first = |nodes: &[NodeId]| nodes.first().map(|node| view.name_of(*node)).unwrap_or_default();
     if from.is_empty() && to.is_empty() {
         return (format!("{} leads", first(&status.before)), format!("{} leads", first(replicas)));

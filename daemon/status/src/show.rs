@@ -230,7 +230,8 @@ fn groups_in_short(view: &View) -> String {
         }
         _ => "no lag".to_owned(),
     };
-    let (first, last) = (views().min().unwrap_or(0), views().max().unwrap_or(0));
+    let first = views().min().unwrap_or(0);
+    let last = views().max().unwrap_or(0);
     let views = if first == last { format!("view {first}") } else { format!("views {first} to {last}") };
     let all = view.groups.len();
     format!(

@@ -91,7 +91,8 @@ mod tests {
 
     #[test]
     fn warning_about_an_oversized_slot_names_its_redis_database() {
-        let (mut status, slot) = (status_of(1), Database::new(3).unwrap().slot().unwrap());
+        let mut status = status_of(1);
+        let slot = Database::new(3).unwrap().slot().unwrap();
         status.counters.push(Oversized { group: haystack_wire::ids::GroupId(1), slot }.to_counter());
         assert!(warnings(&view_of([status])).any(|warning| warning.contains("(Redis database 3)")));
     }

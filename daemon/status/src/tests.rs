@@ -120,8 +120,8 @@ fn cluster_is_not_ready_until_a_restarted_initial_member_has_its_replicas_back()
 #[test]
 fn status_suggests_removing_a_stopped_node_whose_name_a_standby_needs() {
     let mut status = status_of(1);
-    let (node, addr) =
-        (Some(haystack_wire::ids::NodeId::new([9; 16], true)), "127.0.0.9:7400".parse().unwrap());
+    let node = Some(haystack_wire::ids::NodeId::new([9; 16], true));
+    let addr = "127.0.0.9:7400".parse().unwrap();
     let state = Some(NodeState::Suspect);
     status.nodes.push(NodeStatus {
         node,
@@ -256,7 +256,10 @@ fn view_prefers_the_status_from_the_majority_over_that_of_an_isolated_node() {
         silence(group, 1);
         silence(group, 2);
         leave_headless(group);
-        change(group, |report| (report.decided, report.applied) = (LogIndex(4), LogIndex(4)));
+        change(group, |report| {
+            report.decided = LogIndex(4);
+            report.applied = LogIndex(4);
+        });
     }
     let mut whole = status_of(1);
     whole.nodes[2].up = false;
@@ -305,7 +308,9 @@ fn a_daemon_of_another_cluster_is_reported() {
 fn view_uses_the_newest_replica_reports_from_all_statuses() {
     let mut behind = status_of(1);
     change(&mut behind.groups[2], |report| {
-        (report.keys, report.decided, report.applied) = (1, LogIndex(3), LogIndex(3));
+        report.keys = 1;
+        report.decided = LogIndex(3);
+        report.applied = LogIndex(3);
     });
     let mut newer = status_of(2);
     change(&mut newer.groups[1], |report| report.leader = Some(ballot(2, 3)));
@@ -351,15 +356,24 @@ fn health_depends_on_a_nodes_directory_state_and_its_reachability() {
         [format!("{n3} is reachable from n1, but not from the coordinator")]
     );
     assert_eq!(
-        told(|row| (row.state, row.up) = (Some(NodeState::Gone), false)),
+        told(|row| {
+            row.state = Some(NodeState::Gone);
+            row.up = false;
+        }),
         [format!("{n3} is permanently gone: a daemon started there joins as a spare")]
     );
     assert_eq!(
-        told(|row| (row.state, row.standing) = (None, None)),
+        told(|row| {
+            row.state = None;
+            row.standing = None;
+        }),
         [format!("{n3} has not reported its state")]
     );
     let forgotten = |row: &mut NodeStatus| {
-        (row.state, row.standing, row.up, row.member) = (None, None, false, Some(MemberState::Dead));
+        row.state = None;
+        row.standing = None;
+        row.up = false;
+        row.member = Some(MemberState::Dead);
     };
     assert_eq!(told(forgotten), [""; 0], "a process that was replaced");
     assert_eq!(told(|row| row.state = Some(NodeState::Draining)), [""; 0]);

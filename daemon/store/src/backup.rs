@@ -143,7 +143,8 @@ impl Backup {
         if self.only.is_some() {
             return Some(self.page(trees, after, limit));
         }
-        let (received, drops_early) = (Received::up_to(after), mutated!(self, OverlayDroppedEarly));
+        let received = Received::up_to(after);
+        let drops_early = mutated!(self, OverlayDroppedEarly);
         if received < self.received && !drops_early {
             return None;
         }
@@ -261,7 +262,8 @@ impl Backup {
     }
 
     fn page(&self, trees: &Trees, after: Option<&[u8]>, limit: usize) -> FrozenPage {
-        let (mut page, mut buffer) = (FrozenPage::default(), PageBuffer::new(limit));
+        let mut page = FrozenPage::default();
+        let mut buffer = PageBuffer::new(limit);
         if let Some(only) = &self.only {
             for listed in only.iter().filter(|_| after.is_none()) {
                 self.add(trees, listed.clone(), &mut page, &mut buffer);
@@ -309,6 +311,7 @@ impl Backup {
 
 /// The rows after the key `after`, as they were at the freeze. Rows added since are included too.
 fn rows<'a>(saved: &'a Tree, live: &'a Records, after: Option<&[u8]>) -> impl Iterator<Item = Record<'a>> {
-    let (mut saved, mut live) = (saved.iter(after).peekable(), live.iter(after).peekable());
+    let mut saved = saved.iter(after).peekable();
+    let mut live = live.iter(after).peekable();
     std::iter::from_fn(move || next_frozen(&mut saved, &mut live))
 }

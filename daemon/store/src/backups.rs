@@ -40,7 +40,8 @@ impl Backups<'_> {
 
     /// About `limit` bytes of the frozen keys after `after`. Returns `None` if they are no longer kept.
     pub fn page(self, id: u64, after: Option<&[u8]>, limit: usize) -> Option<FrozenPage> {
-        let (at, rows) = (self.position(id)?, &mut self.keys.rows);
+        let at = self.position(id)?;
+        let rows = &mut self.keys.rows;
         rows.overlays.backups[at].next_page(&rows.trees, after, limit)
     }
 

@@ -74,13 +74,15 @@ impl<'a> Collections<'a> {
     /// # Errors
     /// The rule that is broken.
     pub fn check(self) -> Result<(), &'static str> {
-        let (mut ids, mut owned) = (Vec::new(), 0);
+        let mut ids = Vec::new();
+        let mut owned = 0;
         for row in self.0.table(Table::Heads).iter(None) {
             let Collection { id, head } = Collection::decode(&row).ok_or("a head cannot be decoded")?;
             if self.0.records().get(row.key).is_none_or(|record| !record.value.is_empty()) {
                 return Err("a head has no empty record");
             }
-            let (mut counts, mut bytes) = ([0; 2], 0);
+            let mut counts = [0; 2];
+            let mut bytes = 0;
             for row in self.rows_with_id(id) {
                 let (_, index, subkey) =
                     CollectionId::split_row_key(row.key).ok_or("a row has an invalid key")?;

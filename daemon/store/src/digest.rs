@@ -65,7 +65,8 @@ fn reply(session: SessionId, reply: &CachedReply) -> u128 {
             element([first(WRITTEN), session.index.0, reply.seq, group.0.into(), index.0])
         }
         Answer::Executed(executed) => {
-            let (at, [low, high]) = (executed.0, words(xxh3_128(&executed.1)));
+            let at = executed.0;
+            let [low, high] = words(xxh3_128(&executed.1));
             element([first(EXECUTED), session.index.0, reply.seq, at.group.0.into(), at.index.0, low, high])
         }
         Answer::Saw(saw) => {
@@ -108,7 +109,8 @@ impl Digest {
 
     /// Replaces the slot range in the digest.
     pub(super) fn with_slots(self, group: GroupId, old: (Slot, Slot), new: (Slot, Slot)) -> Self {
-        let (old, new) = (Self::new(group, old.0, old.1), Self::new(group, new.0, new.1));
+        let old = Self::new(group, old.0, old.1);
+        let new = Self::new(group, new.0, new.1);
         Self(self.0.wrapping_sub(old.0).wrapping_add(new.0))
     }
 

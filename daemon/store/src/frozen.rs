@@ -181,7 +181,8 @@ impl Frozen {
             Part::Table { table, from } | Part::Range { table, from, .. } => (*table as usize + 1, from),
             Part::Long { table, key, .. } => (table.map_or(0, |table| table as usize + 1), key),
         };
-        (self.sessions, self.session_bytes) = (BTreeMap::new(), 0);
+        self.sessions = BTreeMap::new();
+        self.session_bytes = 0;
         for (number, saved) in [&mut self.records].into_iter().chain(&mut self.tables).enumerate() {
             drop_saved(saved, |key| (number, key) < (tree, &**from));
         }
@@ -287,7 +288,8 @@ impl Frozen {
             None => (&self.records, &live.records),
             Some(table) => self.tables.iter().zip(&*live.tables).nth(table as usize)?,
         };
-        let (mut saved, mut live) = (saved.iter_from(from).peekable(), live.iter_from(from).peekable());
+        let mut saved = saved.iter_from(from).peekable();
+        let mut live = live.iter_from(from).peekable();
         let all = core::iter::from_fn(move || next_frozen(&mut saved, &mut live));
         Some(all.take_while(move |record| until.is_none_or(|until| record.key < &**until)))
     }
@@ -445,7 +447,8 @@ fn write_answer(answer: &Answer, out: &mut Vec<u8>) {
         Effect::Written => (1, None, None),
         Effect::Deleted { previous } => (2 + u8::from(previous.is_some()), *previous, None),
         Effect::Mismatch { actual } => {
-            let (version, value) = (actual.as_ref().map(|actual| actual.version), actual.as_ref());
+            let version = actual.as_ref().map(|actual| actual.version);
+            let value = actual.as_ref();
             (4 + u8::from(actual.is_some()), version, value.map(|actual| &actual.value))
         }
     };

@@ -47,7 +47,8 @@ impl Keyspace {
     pub(super) fn divide(&mut self, index: LogIndex, at: Slot, new: GroupId) -> Option<Self> {
         let rows = self.rows.divide(index, at, new)?;
         self.locker = Locker::of(&self.rows);
-        let (editor, recorder) = (self.editor.divide(&self.rows, &rows), self.recorder.divide(at));
+        let editor = self.editor.divide(&self.rows, &rows);
+        let recorder = self.recorder.divide(at);
         Some(Self { locker: Locker::of(&rows), editor, recorder, rows })
     }
 

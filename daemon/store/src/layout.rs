@@ -28,7 +28,8 @@ impl CollectionId {
     /// The key of a row: the slot, twice the number plus the index as a varint, and the subkey. Varints sort like their
     /// values, so a collection's rows are adjacent, with [`Index::Names`] first.
     pub(super) fn row_key(self, index: Index, subkey: &[u8]) -> RowKey {
-        let (mut prefix, number) = ([0; ROW_PREFIX_MAX], 2 * self.number + index as u64);
+        let mut prefix = [0; ROW_PREFIX_MAX];
+        let number = 2 * self.number + index as u64;
         prefix[..2].copy_from_slice(&self.slot.0.to_be_bytes());
         put_varint(&mut &mut prefix[2..], number);
         let mut key = RowKey::from_slice(&prefix[..2 + varint_len(number)]);
@@ -44,7 +45,8 @@ impl CollectionId {
     /// Reverses [`Self::row_key`].
     pub(super) fn split_row_key(key: &[u8]) -> Option<(Self, Index, &[u8])> {
         let mut reader = Reader::new(key);
-        let (slot, number) = (Slot(reader.u16("slot").ok()?), reader.varint("collection").ok()?);
+        let slot = Slot(reader.u16("slot").ok()?);
+        let number = reader.varint("collection").ok()?;
         Some((Self { slot, number: number / 2 }, Index::ALL[(number % 2) as usize], reader.rest()))
     }
 

@@ -160,14 +160,19 @@ mod tests {
 
     #[test]
     fn lazy_index_matches_the_pending_entries() {
-        let (mut rng, mut pending) = (Rng::from_u64(1), Pending::default());
+        let mut rng = Rng::from_u64(1);
+        let mut pending = Pending::default();
         let id = |number| SessionId { group: GroupId(1), index: LogIndex(number) };
         for _ in 0..10_000 {
-            let (session, slot, pins) = (id(rng.below(3)), Slot(rng.below(3) as u16), rng.below(100));
+            let session = id(rng.below(3));
+            let slot = Slot(rng.below(3) as u16);
+            let pins = rng.below(100);
             if pending.entries.len() as u64 > rng.below(20) {
                 pending.pop();
             } else {
-                let (session, slot, sets) = (Some(session), Some(slot), Some(pins));
+                let session = Some(session);
+                let slot = Some(slot);
+                let sets = Some(pins);
                 pending.push(Admission { session, slot, pins, sets, ..Admission::default() });
             }
             if rng.chance(0.1) {

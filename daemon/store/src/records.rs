@@ -227,13 +227,15 @@ impl Records {
                 Some(_) => self.gather_some(batch),
                 None => {
                     let shape = self.tree.shape();
-                    let (tree, digest) = (Tree::new(new, shape), Digest::NOTHING);
+                    let tree = Tree::new(new, shape);
+                    let digest = Digest::NOTHING;
                     let start: Box<[u8]> = match self.rule {
                         // Starting after the empty key misses nothing: it has slot 0, which never moves.
                         SlotRule::UserKeyAt(_) | SlotRule::Trailing => Box::default(),
                         SlotRule::Leading => at.0.to_be_bytes().into(),
                     };
-                    let (from, upto) = (None, Upto::Key(start));
+                    let from = None;
+                    let upto = Upto::Key(start);
                     self.outgoing =
                         Some(Box::new(Outgoing { at, rule: self.rule, tree, digest, from, upto }));
                     0
@@ -273,7 +275,9 @@ impl Records {
     fn gather_some(&mut self, batch: usize) -> usize {
         let Some(outgoing) = &mut self.outgoing else { return 0 };
         let Upto::Key(upto) = &outgoing.upto else { return 0 };
-        let (mut moved, mut last, mut cost) = (Keys::default(), None, 0);
+        let mut moved = Keys::default();
+        let mut last = None;
+        let mut cost = 0;
         let after = upto.clone();
         for record in self.tree.iter(Some(&after)) {
             if cost >= batch {
@@ -298,7 +302,8 @@ impl Records {
     /// Moves one batch of records back to the main tree after an abandoned split, and returns the cost.
     fn put_back(&mut self, batch: usize) -> usize {
         let Some(outgoing) = &mut self.outgoing else { return 0 };
-        let (mut moved, mut cost) = (Keys::default(), 0);
+        let mut moved = Keys::default();
+        let mut cost = 0;
         for record in outgoing.tree.iter(None) {
             if cost >= batch {
                 break;

@@ -15,10 +15,12 @@ impl Remains {
     const BYTES_PER_RECORD: u64 = 4096;
 
     pub(super) fn of(trees: impl IntoIterator<Item = tree::Tree>) -> Self {
-        let (mut bytes, mut len) = (0, 0);
-        let nodes = tree::Remains::of(
-            trees.into_iter().inspect(|tree| (bytes, len) = (bytes + tree.bytes(), len + tree.len())),
-        );
+        let mut bytes = 0;
+        let mut len = 0;
+        let nodes = tree::Remains::of(trees.into_iter().inspect(|tree| {
+            bytes += tree.bytes();
+            len += tree.len();
+        }));
         Self { nodes, record_size: bytes / len.max(1) }
     }
 

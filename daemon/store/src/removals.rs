@@ -97,11 +97,13 @@ mod tests {
 
     #[test]
     fn bounds_cover_every_removal_through_collisions_and_splits() {
-        let (mut rng, mut exact) = (Rng::from_u64(1), vec![LogIndex(100); 2000]);
+        let mut rng = Rng::from_u64(1);
+        let mut exact = vec![LogIndex(100); 2000];
         let mut removals = Removals::new(slots(2048), LogIndex(100));
         for count in [2048, 1024, 1] {
             for _ in 0..2000 {
-                let (key, written) = (rng.below(2000) as usize, LogIndex(rng.below(1000)));
+                let key = rng.below(2000) as usize;
+                let written = LogIndex(rng.below(1000));
                 removals.note(&key.to_be_bytes(), written);
                 exact[key] = exact[key].max(written + 1);
             }

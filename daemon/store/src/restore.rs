@@ -75,8 +75,8 @@ impl Restore {
     /// fewer slots.
     pub fn new(group: GroupId, first: Slot, last: Slot, limits: Limits, id: FrozenId) -> Self {
         let mut store = Store::new(group, first, last, limits);
-        (store.keys.rows.applied, store.keys.rows.removals) =
-            (id.index, Removals::new(store.slots(), id.index));
+        store.keys.rows.applied = id.index;
+        store.keys.rows.removals = Removals::new(store.slots(), id.index);
         Self {
             id,
             store,
@@ -188,13 +188,17 @@ impl Restore {
         if !(FORMAT..=FORMAT_LARGE).contains(&format) {
             return Err(RestoreError::Malformed("unknown format"));
         }
-        let (group, first, last) = (GroupId::decode(reader)?, Slot::decode(reader)?, Slot::decode(reader)?);
-        let (sessions, records) = (reader.varint("sessions")?, reader.varint("records")?);
+        let group = GroupId::decode(reader)?;
+        let first = Slot::decode(reader)?;
+        let last = Slot::decode(reader)?;
+        let sessions = reader.varint("sessions")?;
+        let records = reader.varint("records")?;
         let ours = self.store.keys.rows.first <= first && first <= last && last <= self.store.keys.rows.last;
         if group != self.store.keys.rows.group || !ours {
             return Err(RestoreError::Malformed("wrong group or slot range"));
         }
-        (self.store.keys.rows.first, self.store.keys.rows.last) = (first, last);
+        self.store.keys.rows.first = first;
+        self.store.keys.rows.last = last;
         self.store.keys.rows.removals.shrink_to(self.store.slots());
         self.store.keys.rows.digest = Digest::new(group, first, last);
         self.sessions = sessions;
@@ -280,7 +284,8 @@ impl Restore {
         until: Option<&Bytes>,
         left: bool,
     ) -> Result<(), RestoreError> {
-        let ((table, loader), rows) = (loader_of(&mut self.loaders, number)?, &mut self.store.keys.rows);
+        let (table, loader) = loader_of(&mut self.loaders, number)?;
+        let rows = &mut self.store.keys.rows;
         let (key_limit, value_limit) = size_limits(table);
         if key.len() > key_limit {
             return Err(RestoreError::Malformed("key is too long"));
@@ -323,7 +328,8 @@ impl Restore {
 
     fn session(&mut self, reader: &mut Reader<'_>) -> Result<(), RestoreError> {
         let id = SessionId::decode(reader)?;
-        let (ack_below, replies) = (reader.varint("ack_below")?, reader.varint("replies")?);
+        let ack_below = reader.varint("ack_below")?;
+        let replies = reader.varint("replies")?;
         if self.last_session.is_some_and(|last| last >= id) {
             return Err(RestoreError::Malformed("sessions not in order"));
         }
@@ -342,7 +348,8 @@ impl Restore {
     }
 
     fn reply(&mut self, reader: &mut Reader<'_>, id: SessionId) -> Result<(), RestoreError> {
-        let (ahead, slot) = (reader.varint("seq")?, Slot::decode(reader)?);
+        let ahead = reader.varint("seq")?;
+        let slot = Slot::decode(reader)?;
         let answer = Self::answer(reader)?;
         if let Outcome::Applied { at, .. } | Outcome::Executed { at, .. } = answer.outcome()
             && at.group == self.store.keys.rows.group
@@ -449,7 +456,8 @@ pub struct PieceDigest(Digest);
 impl PieceDigest {
     /// Hashes a piece up to the first record that cannot be decoded. [`Restore`] rejects a piece with such a record.
     pub fn of(part: &Part, bytes: &[u8]) -> Self {
-        let (mut reader, mut digest) = (Reader::new(bytes), Digest::NOTHING);
+        let mut reader = Reader::new(bytes);
+        let mut digest = Digest::NOTHING;
         let table = if let Part::Range { table, .. } = part {
             Table::ALL.get(*table as usize).copied()
         } else {

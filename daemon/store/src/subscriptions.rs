@@ -210,7 +210,8 @@ impl Subscriptions {
     pub(super) fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let mut all = Self::default();
         for _ in 0..reader.size(WATCHERS_MAX, "subscriptions")? {
-            let (pattern, since) = (Pattern::decode(reader)?, LogIndex::decode(reader)?);
+            let pattern = Pattern::decode(reader)?;
+            let since = LogIndex::decode(reader)?;
             all.insert(&pattern, Subscription { since, until: reader.varint("subscription")? });
         }
         Ok(all)

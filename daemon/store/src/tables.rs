@@ -102,7 +102,8 @@ impl Table {
     pub(super) fn empty(self, group: GroupId, mut shape: Shape, limits: &Limits) -> Records {
         if self == Self::Rows && mutated!(limits, StaleSubtreeCount) {
             // With tiny nodes, the few rows of a simulation need inner nodes.
-            (shape.slots, shape.fanout) = (4, 4);
+            shape.slots = 4;
+            shape.fanout = 4;
         }
         let ignores_slot = self == Self::Rows && mutated!(limits, SplitIgnoresRowSlot);
         Records::new(group, shape).with_rule(if ignores_slot {

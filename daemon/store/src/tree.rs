@@ -232,7 +232,8 @@ impl Tree {
     fn note_position(&mut self, slab: Option<u8>, position: u32) {
         let is_adjacent = position.abs_diff(self.last_position) <= 1;
         self.sequential_run = if is_adjacent { self.sequential_run.saturating_add(1) } else { 0 };
-        (self.last_slab, self.last_position) = (slab, position);
+        self.last_slab = slab;
+        self.last_position = position;
     }
 
     /// Applies the change that `decide` returns for the record under `key`.

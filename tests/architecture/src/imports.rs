@@ -47,7 +47,9 @@ fn modules(dir: &Path, parent: &[String]) -> Vec<(Vec<String>, String)> {
 
 /// Expands the path or use tree at the start of `code`, relative to `module`, into absolute paths with their local names.
 fn expand(module: &[String], code: &str) -> Vec<(String, Vec<String>)> {
-    let (mut path, mut groups, mut found) = (module.to_vec(), Vec::new(), Vec::new());
+    let mut path = module.to_vec();
+    let mut groups = Vec::new();
+    let mut found = Vec::new();
     let mut rest = code;
     loop {
         let end = rest.find(|c: char| !(c.is_alphanumeric() || "_:*".contains(c))).unwrap();

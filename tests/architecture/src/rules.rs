@@ -286,3 +286,52 @@ fn names_in_the_fault_catalog_exist() {
     }
     report(&breaches);
 }
+
+/// Whether a statement assigns a tuple expression to a tuple of places or patterns.
+fn is_packed(statement: &str) -> bool {
+    let statement = statement.strip_prefix("let ").unwrap_or(statement);
+    let Some((left, right)) = statement.split_once(" = ") else { return false };
+    let Some(values) = right.strip_prefix('(').and_then(|right| right.strip_suffix(");")) else {
+        return false;
+    };
+    let mut depth = 0_usize;
+    let mut has_several = false;
+    for character in values.chars() {
+        match character {
+            '(' | '[' | '{' => depth += 1,
+            // The first parenthesis closes early, as in `(a, b).min(c)`.
+            ')' | ']' | '}' if depth == 0 => return false,
+            ')' | ']' | '}' => depth -= 1,
+            ',' if depth == 0 => has_several = true,
+            _ => {}
+        }
+    }
+    left.starts_with('(') && has_several
+}
+
+#[test]
+fn packed_assignments_are_recognized() {
+    assert!(is_packed("let (a, mut b) = (f(1, 2), 3);"));
+    assert!(is_packed("(self.a, self.b) = (1, 2);"));
+    assert!(!is_packed("let (a, b) = (c, d).min(e);"));
+    assert!(!is_packed("let pair = (1, 2);"));
+}
+
+#[test]
+fn each_statement_assigns_one_value() {
+    let mut breaches = Vec::new();
+    for path in members().iter().flat_map(|dir| sources(&root().join(dir))) {
+        let lines = code(&path);
+        for (at, (number, line)) in lines.iter().enumerate() {
+            let mut statement = line.trim().to_owned();
+            // rustfmt may break a long assignment after the equals sign.
+            if let Some((_, next)) = lines.get(at + 1).filter(|_| statement.ends_with('=')) {
+                statement = format!("{statement} {}", next.trim());
+            }
+            if is_packed(&statement) {
+                breaches.push(format!("{}:{number}: write one assignment for each value", path.display()));
+            }
+        }
+    }
+    report(&breaches);
+}

@@ -182,7 +182,8 @@ impl Client {
         self.written += 1;
         let new = self.number * 1_000_000 + self.written;
         let slot = &mut self.slots[place];
-        let (key, text) = (slot.key.clone(), new.to_string());
+        let key = slot.key.clone();
+        let text = new.to_string();
         let expect = slot.last.map(|(value, _)| value);
         let (action, request) = match self.rng.below(10) {
             0..4 => (Action::Get, Request::get(key)),

@@ -102,7 +102,9 @@ impl Workload {
     /// If a guarantee was violated.
     pub fn finish(self, cluster: &Cluster) -> Figures {
         self.run.is_over.store(true, Ordering::Relaxed);
-        let (counters, tellers, holders) = (join(self.counters), join(self.tellers), join(self.holders));
+        let counters = join(self.counters);
+        let tellers = join(self.tellers);
+        let holders = join(self.holders);
         join(self.others);
         let client = BlockingClient::connect(cluster.client().timeout(PATIENT)).unwrap();
         counters::check(&client, &counters);

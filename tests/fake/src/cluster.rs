@@ -122,7 +122,8 @@ impl Cluster {
     /// unchanged until [`Self::record`] is called.
     pub fn split(&mut self, group: u32, new: u32) -> Slot {
         let old = self.group(group);
-        let (first, last) = (*old.slots.start(), *old.slots.end());
+        let first = *old.slots.start();
+        let last = *old.slots.end();
         let at = Slot(first.0.midpoint(last.0) + 1);
         old.slots = first..=Slot(at.0 - 1);
         old.len += 1;
@@ -131,7 +132,8 @@ impl Cluster {
         let mut sessions = old.sessions.clone();
         old.sessions.values_mut().for_each(|session| session.replies.retain(|_, (slot, _)| *slot < at));
         sessions.values_mut().for_each(|session| session.replies.retain(|_, (slot, _)| *slot >= at));
-        let (leader, len) = (old.leader, old.len);
+        let leader = old.leader;
+        let len = old.len;
         let half = GroupState { leader, slots: at..=last, len, data, sessions, locks, applied: Vec::new() };
         assert!(self.groups.insert(GroupId(new), half).is_none(), "a new group");
         at
@@ -143,7 +145,8 @@ impl Cluster {
         map.epoch.0 += 1;
         let mut parts: Vec<Partition> = Vec::new();
         for (id, group) in &self.groups {
-            let (first, last) = (*group.slots.start(), *group.slots.end());
+            let first = *group.slots.start();
+            let last = *group.slots.end();
             let old = map.partitions.iter().find(|part| part.first <= first && last <= part.last);
             parts.push(Partition { group: *id, first, last, ..old.unwrap().clone() });
         }

@@ -83,8 +83,10 @@ impl<S: Script> Daemon<S> {
     pub fn start(socket: UdpSocket, config: EndpointConfig, script: Arc<Mutex<S>>) -> Self {
         // The timeout is long enough to avoid spinning, and short enough for the link timers to fire on time.
         socket.set_read_timeout(Some(Duration::from_millis(1))).unwrap();
-        let (addr, stop) = (socket.local_addr().unwrap(), Arc::new(AtomicBool::new(false)));
-        let (stopped, answers) = (Arc::clone(&stop), Arc::clone(&script));
+        let addr = socket.local_addr().unwrap();
+        let stop = Arc::new(AtomicBool::new(false));
+        let stopped = Arc::clone(&stop);
+        let answers = Arc::clone(&script);
         let thread = std::thread::spawn(move || serve(&socket, config, &answers, &stopped));
         Self { addr, script, stop, thread: Some(thread) }
     }
@@ -104,10 +106,12 @@ impl<S> Drop for Daemon<S> {
 
 #[expect(clippy::disallowed_methods, reason = "this drives the links, which take the time as an argument")]
 fn serve(socket: &UdpSocket, config: EndpointConfig, script: &Mutex<impl Script>, stop: &AtomicBool) {
-    let (start, node) = (std::time::Instant::now(), config.local.node);
+    let start = std::time::Instant::now();
+    let node = config.local.node;
     let now = || Instant::ZERO + start.elapsed();
     let mut server = Server::new(config, now(), Rng::from_u64(node.0[0].into()));
-    let (mut inbound, mut out) = (vec![0; 65_536], Vec::new());
+    let mut inbound = vec![0; 65_536];
+    let mut out = Vec::new();
     while !stop.load(Ordering::Relaxed) {
         if let Ok((len, from)) = socket.recv_from(&mut inbound) {
             server.endpoint.handle_datagram(now(), from, &mut inbound[..len]);

@@ -104,7 +104,9 @@ pub fn operations(data: &[u8]) {
     let limits = Limits::default();
     let mut leader = Store::new(GROUP, FIRST, LAST, limits);
     leader.apply(LogIndex(0), &encode_whole(&Command::OpenSession));
-    let (mut follower, mut copies, mut time) = (None::<Store>, 0, 1);
+    let mut follower = None::<Store>;
+    let mut copies = 0;
+    let mut time = 1;
     while let Ok(kind) = reader.u8("kind") {
         let index = leader.applied();
         if kind == 0xff && copies < COPIES_MAX {
@@ -211,7 +213,8 @@ fn made_up_edit(base: Base, expiry: Expiry, seed: u8) -> Box<Edit> {
         value: (seed >> number & 1 == 1)
             .then(|| vec![seed; if seed >= 254 { 32 << 10 } else { number.into() }].into()),
     };
-    let (kind, rows) = (Type::ALL[usize::from(seed >> 7)], (0..seed & 7).map(row).collect());
+    let kind = Type::ALL[usize::from(seed >> 7)];
+    let rows = (0..seed & 7).map(row).collect();
     Box::new(Edit { kind, base, metadata: vec![seed].into(), expiry, rows })
 }
 
@@ -227,7 +230,8 @@ fn made_up(kind: u8, reader: &mut Reader<'_>) -> Bytes {
     let mut next = || reader.u8("field").unwrap_or(0);
     let session =
         SessionId { group: GroupId(GROUP.0 + u32::from(kind >> 6 & 1)), index: LogIndex(next().into()) };
-    let (seq, ack_below) = (u64::from(next()), u64::from(next()));
+    let seq = u64::from(next());
+    let ack_below = u64::from(next());
     let key = Bytes::copy_from_slice(&[next() & 7]);
     let value = |byte: u8| Bytes::from(vec![byte; usize::from(byte)]);
     let write = match kind & 7 {

@@ -63,7 +63,8 @@ impl Disk for MemoryDisk {
     }
 
     fn write(&mut self, path: &str, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        let (file, end) = (self.file(path)?, offset as usize + bytes.len());
+        let file = self.file(path)?;
+        let end = offset as usize + bytes.len();
         file.resize(file.len().max(end), 0);
         file[offset as usize..end].copy_from_slice(bytes);
         Ok(())

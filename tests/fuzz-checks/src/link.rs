@@ -287,7 +287,8 @@ impl Duel {
         self.last_id += 2;
         let id = ConnectionId(self.last_id);
         self.random_a = [self.last_id as u8; 16];
-        (self.answer, self.cookie) = (None, None);
+        self.answer = None;
+        self.cookie = None;
         for _ in 0..2 {
             let cookie = self.cookie.take();
             let parameters = Parameters {
@@ -439,7 +440,8 @@ impl Duel {
     fn listen_long(&mut self, at: SocketAddr, datagram: &mut [u8]) {
         // Replies to forged datagrams may address another node ID, and then fail to open.
         let Ok(opened) = self.sealer.open(datagram) else { return };
-        let (header, parameters) = (opened.header, opened.parameters);
+        let header = opened.header;
+        let parameters = opened.parameters;
         match header.kind {
             LongKind::Hello => {
                 let random_a = parameters.random.expect("a HELLO has a random");

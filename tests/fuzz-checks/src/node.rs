@@ -175,7 +175,8 @@ impl Cluster {
             }
             4 => self.say(input.byte(), input.bytes().to_vec(), &mut Input(&[])),
             5 => {
-                let (stranger, message) = (input.byte(), input.bytes());
+                let stranger = input.byte();
+                let message = input.bytes();
                 let stranger = &mut self.strangers[usize::from(stranger & 1)];
                 if let Some(link) = stranger.endpoint.link_to(NodeId([1; 16])) {
                     let _ = stranger.endpoint.send_datagram(self.now, link, Bytes::copy_from_slice(message));
@@ -201,7 +202,8 @@ impl Cluster {
         let group = GroupId(u32::from(input.byte() & 3));
         let key = Bytes::copy_from_slice(&[input.byte() & 7]);
         let session = SessionId { group, index: LogIndex(u64::from(input.byte() & 7)) };
-        let (seq, ack_below) = (u64::from(input.byte() & 15), u64::from(input.byte() & 3));
+        let seq = u64::from(input.byte() & 15);
+        let ack_below = u64::from(input.byte() & 3);
         let value = Bytes::from(vec![kind; usize::from(input.byte())]);
         let write = match kind & 3 {
             0 => Write::Put { key: key.clone(), value },
@@ -316,7 +318,8 @@ impl Cluster {
     }
 
     fn transmit(&mut self) {
-        let (mut sent, mut buf) = (0, Vec::new());
+        let mut sent = 0;
+        let mut buf = Vec::new();
         for (number, node) in (0..).zip(&mut self.nodes) {
             while let Some(Record::Identity { lsn, .. }) = node.poll_persist(self.now) {
                 node.handle_persisted(self.now, lsn);

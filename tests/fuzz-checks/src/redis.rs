@@ -16,7 +16,8 @@ const IDLE_BYTES: usize = 8 << 10;
 const TURNS_MAX: usize = 100_000;
 
 fn parse(data: &[u8], piece: usize, is_anonymous: bool) -> (Vec<Parsed>, Option<ProtocolError>) {
-    let (mut parser, mut requests) = (Parser::default(), Vec::new());
+    let mut parser = Parser::default();
+    let mut requests = Vec::new();
     for piece in data.chunks(piece) {
         parser.push(piece);
         while let Some(parsed) = parser.next(is_anonymous).transpose() {
@@ -45,7 +46,8 @@ pub fn parser(data: &[u8]) {
 
 /// The number of replies in some output, if it is well-formed RESP2 or RESP3.
 fn count_replies(mut output: &[u8]) -> Option<usize> {
-    let (mut replies, mut nested) = (0, 0_usize);
+    let mut replies = 0;
+    let mut nested = 0_usize;
     while !output.is_empty() {
         let end = output.iter().position(|byte| matches!(byte, b'\r' | b'\n'))?;
         let (kind, text) = str::from_utf8(&output[..end]).ok()?.split_at_checked(1)?;
@@ -100,8 +102,11 @@ fn scope() -> Scope {
 /// Sends `data` over one connection, and returns all of the gateway's output.
 fn converse(data: &[u8], level: u32) -> Vec<u8> {
     let port = if data.len().is_multiple_of(2) { Port::Standalone } else { Port::Cluster };
-    let ((mut gateway, id), mut now) = (connect(port, level), Instant::ZERO);
-    let (mut pieces, mut output, mut datagram) = (data.chunks(61).chain([&[][..]]), Vec::new(), Vec::new());
+    let (mut gateway, id) = connect(port, level);
+    let mut now = Instant::ZERO;
+    let mut pieces = data.chunks(61).chain([&[][..]]);
+    let mut output = Vec::new();
+    let mut datagram = Vec::new();
     for _ in 0..TURNS_MAX {
         match pieces.next() {
             Some(piece) => gateway.handle_input(id, piece),
@@ -133,7 +138,8 @@ fn converse(data: &[u8], level: u32) -> Vec<u8> {
 /// Checks that every request gets one well-formed reply, whether it arrives on a connection or from a script.
 pub fn gateway(data: &[u8]) {
     let (requests, error) = parse(data, usize::MAX, false);
-    let (mut scope, mut may_quit) = (scope(), false);
+    let mut scope = scope();
+    let mut may_quit = false;
     for request in &requests {
         let Parsed::Request(words) = request else { continue };
         may_quit |= words[0].eq_ignore_ascii_case(b"quit")
@@ -155,7 +161,8 @@ pub fn gateway(data: &[u8]) {
     let is_exempt =
         requests.iter().any(|request| matches!(request, Parsed::Request(words) if has_irregular(words)));
     for level in [LEVEL_COLLECTIONS - 1, LEVEL_COLLECTIONS] {
-        let (output, expected) = (converse(data, level), requests.len() + usize::from(error.is_some()));
+        let output = converse(data, level);
+        let expected = requests.len() + usize::from(error.is_some());
         assert!(
             is_exempt
                 || count_replies(&output)

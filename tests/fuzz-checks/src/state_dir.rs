@@ -59,7 +59,8 @@ pub fn manifest(data: &[u8]) {
 
 /// Reads a checkpoint built from the input: a sequence of frame bodies, each prefixed with a two-byte length.
 pub fn checkpoint(data: &[u8]) {
-    let (mut reader, mut file) = (Reader::new(data), Vec::new());
+    let mut reader = Reader::new(data);
+    let mut file = Vec::new();
     while let Ok(len) = reader.u16("length") {
         let body = reader.take(usize::from(len).min(reader.remaining()), "body").unwrap_or_default();
         file.extend(frame(CHECKPOINT_MAGIC, body));
@@ -80,7 +81,8 @@ pub fn log(data: &[u8]) {
         vec![0; (data.len().div_ceil(SECTOR - SECTOR_HEAD) * SECTOR).next_multiple_of(PAGE).max(PAGE)];
     let mut payload = data.chunks(SECTOR - SECTOR_HEAD);
     for sector in segment.chunks_mut(SECTOR) {
-        let (salt, batch) = (extent.salt.to_be_bytes(), extent.first_batch.to_be_bytes());
+        let salt = extent.salt.to_be_bytes();
+        let batch = extent.first_batch.to_be_bytes();
         let body = [
             &salt,
             &batch,
@@ -108,7 +110,8 @@ pub fn log(data: &[u8]) {
 /// Applies the input to the golden directory as a list of file edits. The first byte decides whether checksums are
 /// recomputed. If they are not, every replica that still loads must be unchanged.
 pub fn directory(data: &[u8]) {
-    let (mut disk, mut reader) = (MemoryDisk::golden(), Reader::new(data));
+    let mut disk = MemoryDisk::golden();
+    let mut reader = Reader::new(data);
     let repairs = reader.u8("repair").is_ok_and(|flag| flag & 1 == 1);
     while let Ok([file, kind, high, low, value]) = reader.array("edit") {
         let Some(path) = disk.files.keys().cycle().nth(file.into()).cloned() else { break };

@@ -166,7 +166,8 @@ impl Disk {
         if self.unwritable.is_some_and(|prefix| path.starts_with(prefix)) {
             return Err(ErrorKind::Other.into());
         }
-        let (start, size) = (offset as usize, self.size(path)? as usize);
+        let start = offset as usize;
+        let size = self.size(path)? as usize;
         let wanted = start + bytes.len();
         let end = match self.copy_on_write {
             _ if wanted > size => wanted.min(size + self.free_bytes() as usize),
@@ -242,7 +243,9 @@ impl Disk {
     /// Renames a file or a directory, replacing the target.
     pub fn rename(&mut self, from: &str, to: &str) -> io::Result<()> {
         self.burn()?;
-        let (inode, from, to) = (self.inode(from)?, Some(self.name(from)?), Some(self.name(to)?));
+        let inode = self.inode(from)?;
+        let from = Some(self.name(from)?);
+        let to = Some(self.name(to)?);
         self.change(Change { inode, from, to });
         Ok(())
     }
@@ -325,7 +328,8 @@ impl Disk {
 
     /// Damages a file at `offset`, in the cache and on the medium.
     pub fn rot(&mut self, path: &str, rot: Rot, offset: u64) -> io::Result<()> {
-        let (at, draw) = (offset as usize, self.dice.u64() as usize);
+        let at = offset as usize;
+        let draw = self.dice.u64() as usize;
         let change = Change { inode: self.inode(path)?, from: Some(self.name(path)?), to: None };
         if rot == Rot::Lose {
             change.apply(&mut self.durable_names);
@@ -334,7 +338,8 @@ impl Disk {
         }
         let file = self.file_mut(path)?;
         for bytes in [&mut file.cache, &mut file.medium].into_iter().filter(|bytes| at < bytes.len()) {
-            let (bytes, sector) = (Rc::make_mut(bytes), at / SECTOR * SECTOR);
+            let bytes = Rc::make_mut(bytes);
+            let sector = at / SECTOR * SECTOR;
             let len = bytes.len();
             match rot {
                 Rot::Flip => bytes[at] ^= 1 << (draw % 8),

@@ -73,7 +73,8 @@ impl Faults {
 
     /// Makes the delay of each message uniform in `min..=max`.
     pub fn set_delay(&mut self, min: Duration, max: Duration) {
-        (self.delay, self.jitter) = (min, max - min + Duration::from_nanos(1));
+        self.delay = min;
+        self.jitter = max - min + Duration::from_nanos(1);
     }
 }
 

@@ -75,7 +75,8 @@ impl Link {
                 self.in_burst = !dice.bernoulli(end);
             }
             Bursts::PerMessage(start, _) => {
-                (self.in_burst, self.burst_deadline) = (dice.bernoulli(start), now + BURST_MAX);
+                self.in_burst = dice.bernoulli(start);
+                self.burst_deadline = now + BURST_MAX;
             }
             Bursts::Timed(gap, length) => {
                 while self.burst_deadline <= now {

@@ -84,7 +84,8 @@ impl<P: Process> Sim<P> {
 
     /// Replaces a node with a new process.
     pub fn restart(&mut self, node: usize, process: P) {
-        (self.nodes[node], self.states[node]) = (process, State::Running { timer: None });
+        self.nodes[node] = process;
+        self.states[node] = State::Running { timer: None };
         self.arm_timer(node);
     }
 
@@ -139,7 +140,8 @@ impl<P: Process> Sim<P> {
     pub fn run_until(&mut self, limit: Duration, done: impl Fn(&Self) -> bool) -> Option<Duration> {
         // Re-arm all timers, since the test may have changed deadlines by modifying `nodes` directly.
         (0..self.nodes.len()).for_each(|node| self.arm_timer(node));
-        let (start, end) = (self.now, Self::time(self.now + limit));
+        let start = self.now;
+        let end = Self::time(self.now + limit);
         while !done(self) {
             let [arrival, event] = [self.network.next_arrival(), self.events.next_time()];
             let next = arrival.unwrap_or(u64::MAX).min(event.unwrap_or(u64::MAX));
@@ -155,7 +157,8 @@ impl<P: Process> Sim<P> {
     fn step(&mut self, at: u64) {
         let now = P::Instant::default() + Duration::from_nanos(at);
         if now > self.now {
-            (self.now, self.spins) = (now, 0);
+            self.now = now;
+            self.spins = 0;
         }
         if let Some(envelope) = self.network.receive(at) {
             return self.receive(envelope);

@@ -70,7 +70,9 @@ pub(crate) fn measure() {
         let netem = format!("delay {}ms rate {RATE}mbit loss random {loss}% limit {limit}", ROUND_TRIP / 2);
         network.shape_sent(SENDER, &netem);
         network.shape_sent(RECEIVER, &netem);
-        let (cubic, bbr, ours) = (tcp(&to, "cubic"), tcp(&to, "bbr"), ours(&to));
+        let cubic = tcp(&to, "cubic");
+        let bbr = tcp(&to, "bbr");
+        let ours = ours(&to);
         println!(
             "| {loss} % | {cubic:.2} | {bbr:.2} | {ours:.2} | {:.2} | {:.2} |",
             ours / cubic,

@@ -153,7 +153,8 @@ impl Network {
     /// Replaces a host's IP address.
     pub(crate) fn move_address(&mut self, host: &str) {
         let place = self.place(host);
-        let (old, new) = (address(place), Ipv4Addr::new(10, 77, 1, place as u8 + 1));
+        let old = address(place);
+        let new = Ipv4Addr::new(10, 77, 1, place as u8 + 1);
         for other in self.hosts.iter().filter(|other| *other != host) {
             batch("ip", other, &format!("neigh add {new} lladdr {} nud permanent dev eth0\n", mac(place)));
         }

@@ -27,7 +27,8 @@ pub(crate) struct Row {
 impl Row {
     /// The result of a scenario that crashed or timed out.
     pub(crate) fn broken(scenario: &str, problem: String) -> Self {
-        let (fault, expected) = (scenario.to_owned(), "runs to completion".to_owned());
+        let fault = scenario.to_owned();
+        let expected = "runs to completion".to_owned();
         Self { fault, expected, seconds: 0.0, silence: 0.0, p99: 0.0, operations: 0, problems: vec![problem] }
     }
 }

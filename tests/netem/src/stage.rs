@@ -212,7 +212,8 @@ impl Stage {
 
     /// Waits until the cluster is healthy. After a slow recovery, logs the last reported problems.
     pub(crate) fn until_healthy(&self) {
-        let (begun, missing) = (self.load.now(), RefCell::new(Value::Null));
+        let begun = self.load.now();
+        let missing = RefCell::new(Value::Null);
         self.cluster.poll_json(&["status"], |status| {
             let is_healthy = status["health"] == "ok";
             if !is_healthy {
@@ -233,7 +234,8 @@ impl Stage {
     pub(crate) fn large_values(&self) {
         let mut connection = Connection::connect(self.cluster.client()).unwrap();
         for number in 0..KEYS {
-            let (key, value) = (format!("large{number}"), vec![number as u8; LARGE]);
+            let key = format!("large{number}");
+            let value = vec![number as u8; LARGE];
             connection.put(&key, &value).unwrap();
             assert!(connection.get(&key).unwrap().is_some_and(|found| found.value == value), "{key}");
         }

@@ -26,7 +26,8 @@ fn isolated(test: impl FnOnce()) {
         return test();
     }
     let dir = tempfile::tempdir().unwrap();
-    let (source, preload) = (root().join("tests/netem/src/tests/kernel.c"), dir.path().join("kernel.so"));
+    let source = root().join("tests/netem/src/tests/kernel.c");
+    let preload = dir.path().join("kernel.so");
     run("gcc", &["-shared", "-fPIC", "-o", preload.to_str().unwrap(), source.to_str().unwrap()], "");
     // Build the programs here, since Cargo should not run in the namespaces.
     binary("haystackd");

@@ -104,7 +104,8 @@ impl<'a> Trial<'a> {
 
     /// Cuts the power at each of these moments, boots once more, and returns a summary.
     pub(crate) fn run(mut self, moments: &[Moment]) -> Result<String, Violation> {
-        let (began, mut aimed) = (now(), BTreeMap::new());
+        let began = now();
+        let mut aimed = BTreeMap::new();
         for (moment, number) in moments.iter().copied().chain([Moment::Recovered]).zip(1..) {
             writeln!(self.log, "--- boot {number}, until {moment:?}").unwrap();
             let delay = self.boot(moment, number % 2 == 0)?;
@@ -124,7 +125,8 @@ impl<'a> Trial<'a> {
                 },
             );
             self.recovery = recovery.unwrap_or(self.recovery);
-            (self.writes, self.checkpoints) = (self.writes + writes, self.checkpoints + checkpoints);
+            self.writes = self.writes + writes;
+            self.checkpoints = self.checkpoints + checkpoints;
             *aimed.entry(moment).or_insert(0) += 1;
         }
         aimed.remove(&Moment::Recovered);

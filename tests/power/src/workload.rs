@@ -72,7 +72,8 @@ impl Workload {
     fn drive(&mut self, mut next: Vec<(usize, Step)>) {
         while !next.is_empty() || !self.in_flight.is_empty() {
             next.drain(..).for_each(|(key, step)| self.submit(key, step));
-            let (mut events, mut wait) = (Vec::new(), self.connection.timeout());
+            let mut events = Vec::new();
+            let mut wait = self.connection.timeout();
             while let Some(completion) = self.connection.completion(std::mem::take(&mut wait)).unwrap() {
                 let (key, step) = self.in_flight.remove(&completion.op).unwrap();
                 let step = match completion.outcome {

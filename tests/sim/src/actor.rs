@@ -281,7 +281,8 @@ impl Actor {
             Ok(id) => self.workers[at].waits = Waits::Answer { op, id },
             Err(_) => {
                 let op = &mut record.history.ops[op];
-                (op.status, op.end) = (Status::Failed, Some(now));
+                op.status = Status::Failed;
+                op.end = Some(now);
                 self.rest(at, now);
             }
         }
@@ -418,11 +419,13 @@ impl Actor {
             asked.session = Some((ticket.session, ticket.seq));
         }
         if error.is_definite() || asked.action == Action::Get {
-            (asked.status, asked.end) = (Status::Failed, Some(now));
+            asked.status = Status::Failed;
+            asked.end = Some(now);
             self.rest(at, now);
         } else {
             // The write may have been applied, but cannot be applied after this point.
-            (asked.status, asked.settled) = (Status::Unknown, Some(now));
+            asked.status = Status::Unknown;
+            asked.settled = Some(now);
             self.renumber_worker(at, now, record);
         }
     }
@@ -447,7 +450,8 @@ impl Actor {
             Ok(Answer::NeverApplies) => {
                 record.seen.resolved_never_applies += 1;
                 let asked = &mut record.history.ops[op];
-                (asked.status, asked.end) = (Status::Failed, Some(now));
+                asked.status = Status::Failed;
+                asked.end = Some(now);
                 self.rest(at, now);
                 Ok(())
             }

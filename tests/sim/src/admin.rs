@@ -82,7 +82,8 @@ impl Administrator {
     /// Makes the next request due now, unless one is pending.
     pub(crate) const fn hurry(&mut self, now: u64) {
         if self.active && self.asked.is_none() {
-            (self.wakes, self.hurried) = (now, true);
+            self.wakes = now;
+            self.hurried = true;
         }
     }
 

@@ -287,7 +287,9 @@ impl Injector {
         self.set_buggify(world);
         for at in (0..world.unused_host()).filter(|at| healed(*at)) {
             let host = &mut world.hosts[at];
-            (host.pauses, host.slowness, host.disk_slowness) = (0, 1, 1);
+            host.pauses = 0;
+            host.slowness = 1;
+            host.disk_slowness = 1;
             host.free_at = host.free_at.min(now);
             host.turn_scheduled = false;
             host.buffer = 4 << 20;

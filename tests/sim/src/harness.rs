@@ -55,7 +55,9 @@ pub(crate) trait Harness {
 
     /// Runs one loop iteration of a host, and checks its replica.
     fn iterate(&mut self, at: usize, input: impl FnOnce(&mut Host, Instant, &mut Sink)) -> Check {
-        let (who, now, mut sink) = (format!("host {at}"), self.clock(at), Sink::new());
+        let who = format!("host {at}");
+        let now = self.clock(at);
+        let mut sink = Sink::new();
         input(self.host(at).0, now, &mut sink);
         self.drain(&who, at, &mut sink)?;
         if let Some(group) = &mut self.host(at).0.group {

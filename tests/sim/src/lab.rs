@@ -51,7 +51,10 @@ pub(crate) fn scenario(founders: usize, partitions: u32) -> Scenario {
     scenario.admins.administrators = 1;
     scenario.admins.is_scripted = true;
     let load = &mut scenario.load;
-    (load.clients, load.depth, load.think, load.mix) = (2, (2, 2), 40 * MILLIS, [1, 4, 0, 2, 0, 0]);
+    load.clients = 2;
+    load.depth = (2, 2);
+    load.think = 40 * MILLIS;
+    load.mix = [1, 4, 0, 2, 0, 0];
     load.small = (8, 200);
     scenario
 }
@@ -96,7 +99,8 @@ fn finish(sim: &mut Cluster) -> Check {
     sim.heal(|_| true);
     sim.await_state("all groups have leaders", |world| are_all_live(world) && has_leaders(world))?;
     sim.world.stop_clients();
-    let (auditor, keys) = (sim.world.auditor(), 0..sim.world.record.keys.len() as u32);
+    let auditor = sim.world.auditor();
+    let keys = 0..sim.world.record.keys.len() as u32;
     sim.world.hosts[auditor].actor_mut().into_iter().for_each(|actor| actor.read_all(keys.clone()));
     sim.world.schedule_turn(auditor);
     await_idle_cluster(sim, 90 * SECONDS)?;
@@ -109,7 +113,9 @@ pub(crate) fn calm(founders: usize, partitions: u32, apart: bool) -> Scenario {
     let without = faults().map(str::to_owned).collect();
     let mut scenario = Scenario::draw(1, &Options { without, ..Options::default() });
     let shape = &mut scenario.shape;
-    (shape.founders, shape.partitions, shape.zones) = (founders, partitions, 0);
+    shape.founders = founders;
+    shape.partitions = partitions;
+    shape.zones = 0;
     shape.degree = if founders > 5 { 3 } else { founders as u32 };
     shape.joiners.clear();
     scenario.bootstrap_in_storm = false;

@@ -62,7 +62,9 @@ pub(crate) fn restore_power(sim: &mut Cluster) -> Check {
     let now = sim.world.now();
     for at in sim.world.daemons() {
         let files = &mut sim.world.disks[at].files;
-        (files.capacity, files.fails_sync, files.fuse) = (u64::MAX / 2, false, None);
+        files.capacity = u64::MAX / 2;
+        files.fails_sync = false;
+        files.fuse = None;
         if sim.world.is_returning(at) {
             sim.world.start_at(at, now);
         }

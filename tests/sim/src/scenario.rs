@@ -385,7 +385,9 @@ fn links(dice: &mut Dice) -> link::Limits {
         // The smallest window that a link allows, which still fits the largest entry.
         for class in [Class::Broadcast, Class::Client] {
             let class = &mut limits.classes[class.index()];
-            (class.bytes, class.messages, class.message_bytes) = (512 << 10, 1024, 512 << 10);
+            class.bytes = 512 << 10;
+            class.messages = 1024;
+            class.message_bytes = 512 << 10;
         }
     }
     limits
@@ -419,9 +421,12 @@ fn network(dice: &mut Dice, enabled: &impl Fn(&str) -> bool) -> Faults {
         let ppm = dice.magnitude(100, most);
         if dice.coin() && enabled(name) { ppm as f64 / 1e6 } else { 0.0 }
     };
-    let (loss, burst_begins) = (rate("loss", 300_000), rate("burst", 20_000));
-    let (duplication, reordering) = (rate("duplication", 300_000), rate("reordering", 300_000));
-    let (corruption, truncation) = (rate("corruption", 50_000), rate("truncation", 20_000));
+    let loss = rate("loss", 300_000);
+    let burst_begins = rate("burst", 20_000);
+    let duplication = rate("duplication", 300_000);
+    let reordering = rate("reordering", 300_000);
+    let corruption = rate("corruption", 50_000);
+    let truncation = rate("truncation", 20_000);
     let jitter = dice.below(far);
     Faults {
         link_delay: (Duration::from_nanos(far / 20), Duration::from_nanos(far)),

@@ -15,7 +15,8 @@ pub fn shrink(seed: u64, options: &Options) -> Option<(Options, Violation)> {
         let left = run(seed, &tried).violation.filter(|left| left.property == property);
         let fails = left.is_some();
         if let Some(left) = left {
-            (*options, violation) = (tried, left);
+            *options = tried;
+            violation = left;
         }
         fails
     };

@@ -124,12 +124,13 @@ impl Player {
         sim.world.packets.tap = Some(Vec::new());
         sim.run_until(millis * MILLIS, reached).map_err(|violation| violation.to_string())?;
         let sent = sim.world.packets.tap.take().unwrap_or_default();
-        let (now, hosts): (u64, Vec<String>) =
-            (sim.world.now(), sim.world.hosts.iter().map(|host| host.name.to_string()).collect());
+        let now: u64 = sim.world.now();
+        let hosts: Vec<String> = sim.world.hosts.iter().map(|host| host.name.to_string()).collect();
         let daemons = sim.world.daemons();
         let living: Vec<_> = sim.world.nodes().map(|(at, node)| (node.id(), hosts[at].clone())).collect();
         self.names.extend(living);
-        let (mut lines, shows) = (Vec::new(), &self.shows);
+        let mut lines = Vec::new();
+        let shows = &self.shows;
         let wanted = |sent: &&Sent| {
             let heard = self.between.is_none_or(|two| two.contains(&sent.from) && two.contains(&sent.to));
             heard && sent.at <= now && (!sent.lost || shows.topics.contains(&Topic::Links))
@@ -137,7 +138,9 @@ impl Player {
         for Sent { at, from, to, bytes, lost } in sent.iter().filter(wanted) {
             let between_daemons = daemons.contains(from) && daemons.contains(to);
             for said in format_datagram(bytes, between_daemons, shows, &self.names) {
-                let (from, to, arrow) = (&hosts[*from], &hosts[*to], if *lost { "-x" } else { "->" });
+                let from = &hosts[*from];
+                let to = &hosts[*to];
+                let arrow = if *lost { "-x" } else { "->" };
                 let millis = at.saturating_sub(since) as f64 / MILLIS as f64;
                 lines.push(format!("{millis:>9.2}  {from} {arrow} {to}  {said}"));
             }

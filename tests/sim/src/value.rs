@@ -32,7 +32,8 @@ pub(crate) fn decode(bytes: &[u8]) -> Option<Value> {
     let colon = bytes.iter().take(32).position(|byte| *byte == b':')?;
     let words = std::str::from_utf8(&bytes[..colon]).ok()?;
     let (number, length) = words.strip_prefix('v')?.split_once('/')?;
-    let (value, length): (Value, usize) = (number.parse().ok()?, length.parse().ok()?);
+    let value: Value = number.parse().ok()?;
+    let length: usize = length.parse().ok()?;
     let whole = bytes.len() == length
         && bytes.iter().enumerate().skip(colon + 1).all(|(at, byte)| *byte == filler(value, at));
     whole.then_some(value)

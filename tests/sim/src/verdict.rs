@@ -68,7 +68,8 @@ pub(crate) fn check(record: &Record, searches: &mut SearchCounts) -> Check {
                     *nameless.entry(key).or_default() += 1;
                     let op = usize::MAX;
                     let position = witness::of_write(effective.index);
-                    let (action, answer) = (Action::Delete, Answer::Unknown);
+                    let action = Action::Delete;
+                    let answer = Answer::Unknown;
                     here.push(Placed { op, start: 0, end: None, position, key, action, answer });
                 }
             }
@@ -91,7 +92,8 @@ pub(crate) fn check(record: &Record, searches: &mut SearchCounts) -> Check {
 /// A group's operations, plus those on its keys in the groups that it was split from.
 fn lineage(record: &Record, placed: &BTreeMap<GroupId, Vec<Placed>>, group: GroupId) -> Vec<Placed> {
     let mut all = placed.get(&group).cloned().unwrap_or_default();
-    let (mut at, mut from) = (group, Slot(0));
+    let mut at = group;
+    let mut from = Slot(0);
     while let Some((parent, first)) = record.references.get(at).and_then(|reference| reference.parent) {
         from = from.max(first);
         let last = record.references.get(group).map_or(from, |reference| reference.reach);

@@ -61,7 +61,8 @@ pub(crate) struct Options {
 }
 
 pub(crate) fn run(options: &Options) -> Result<(), String> {
-    let (over, mut table) = (turns::catch_signals()?, Samples::new("Large requests"));
+    let over = turns::catch_signals()?;
+    let mut table = Samples::new("Large requests");
     let mut workloads = (0..options.runs.get()).flat_map(|_| select(&WORKLOADS, &options.workloads));
     let result = workloads.try_for_each(|workload| workload(options, &over, &mut table));
     print!("{}\n{table}", machine());
@@ -114,14 +115,17 @@ impl System {
         work: impl FnOnce() -> Result<T, String>,
     ) -> Result<T, String> {
         // The status of a cluster that has just started may lack leaders, whose appearance is no election.
-        let (mut rounds, end) = (self.rounds()?, now() + LEADERS_PATIENCE);
+        let mut rounds = self.rounds()?;
+        let end = now() + LEADERS_PATIENCE;
         while rounds.values().any(Option::is_none) && now() < end {
             pause(PROBE_PERIOD);
             rounds = self.rounds()?;
         }
-        let (pids, is_done) = (self.pids(), &AtomicBool::new(false));
+        let pids = self.pids();
+        let is_done = &AtomicBool::new(false);
         let resident = || pids.iter().map(|pid| family_resident(*pid)).fold(0.0, f64::max);
-        let (before, mut others) = (resident(), Tally::default());
+        let before = resident();
+        let mut others = Tally::default();
         let (result, peak) = thread::scope(|scope| {
             let ports = (options.port..).take(pids.len());
             let probes: Vec<_> = ports.map(|port| scope.spawn(move || probe(port, is_done))).collect();
@@ -174,7 +178,8 @@ fn repeat(
     count: usize,
     requests: &[Request],
 ) -> Vec<Tally> {
-    let (end, mut ports) = (now() + options.duration, (options.port..).take(servers).cycle());
+    let end = now() + options.duration;
+    let mut ports = (options.port..).take(servers).cycle();
     thread::scope(|scope| {
         let mut start = |request| {
             let mut client = Client::new(ports.next().unwrap_or(options.port));
@@ -213,8 +218,8 @@ fn bullmq(step: &str, port: u16, jobs: NonZeroU32) -> Result<String, String> {
 
 fn drain(options: &Options, over: &AtomicBool, table: &mut Samples) -> Result<(), String> {
     for (&jobs, is_cluster) in options.jobs.iter().flat_map(|jobs| [(jobs, false), (jobs, true)]) {
-        let (mut system, row) =
-            (System::start(options, is_cluster, over)?, format!("BullMQ drains {jobs} jobs"));
+        let mut system = System::start(options, is_cluster, over)?;
+        let row = format!("BullMQ drains {jobs} jobs");
         bullmq("fill", options.port, jobs)?;
         let millis = system.observe((options, table, &row), || bullmq("drain", options.port, jobs))?;
         let millis: f64 =
@@ -232,7 +237,9 @@ fn values(options: &Options, over: &AtomicBool, table: &mut Samples) -> Result<(
             (0..clients).map(|n| Request::new(&format!("SET value{n}")).with(1, bytes)).collect();
         for is_cluster in [false, true] {
             let mut system = System::start(options, is_cluster, over)?;
-            let (servers, start, mut sum) = (system.pids().len(), now(), Tally::default());
+            let servers = system.pids().len();
+            let start = now();
+            let mut sum = Tally::default();
             let tallies = system
                 .observe((options, table, &row), || Ok(repeat(options, over, servers, 1, &requests)))?;
             tallies.into_iter().for_each(|tally| sum.add(tally));
@@ -279,7 +286,8 @@ fn limits(options: &Options, over: &AtomicBool, table: &mut Samples) -> Result<(
     ]
     .into_iter()
     .unzip();
-    let (mut system, row) = (System::Cluster(Box::new(daemons)), "100 clients, 1 GiB per daemon");
+    let mut system = System::Cluster(Box::new(daemons));
+    let row = "100 clients, 1 GiB per daemon";
     let tallies =
         system.observe((options, table, row), || Ok(repeat(options, over, HOSTS.into(), 10, &requests)))?;
     for (name, tally) in names.into_iter().zip(tallies) {

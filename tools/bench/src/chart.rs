@@ -25,14 +25,15 @@ pub(crate) struct Bar {
 
 pub(crate) fn write(file: &Path, panels: &[Panel]) -> Result<(), String> {
     let panel_height = LINE * (panels.iter().map(|panel| panel.bars.len()).max().unwrap_or(0) + 2);
-    let (width, height) =
-        (COLUMNS.min(panels.len()) * PANEL_WIDTH, panels.len().div_ceil(COLUMNS) * panel_height);
+    let width = COLUMNS.min(panels.len()) * PANEL_WIDTH;
+    let height = panels.len().div_ceil(COLUMNS) * panel_height;
     let mut svg = format!(
         "<svg xmlns='http://www.w3.org/2000/svg' viewBox='0 0 {width} {height}' width='{width}' font-family='sans-serif' \
          font-size='13' fill='#222'>\n<title>Operations per second</title>\n<rect width='100%' height='100%' fill='#fff'/>\n"
     );
     for (at, panel) in panels.iter().enumerate() {
-        let (x, y) = (at % COLUMNS * PANEL_WIDTH, at / COLUMNS * panel_height);
+        let x = at % COLUMNS * PANEL_WIDTH;
+        let y = at / COLUMNS * panel_height;
         svg += &format!("<g transform='translate({x} {y})'>\n{}</g>\n", render(panel));
     }
     std::fs::write(file, svg + "</svg>\n").map_err(|error| format!("{}: {error}", file.display()))
@@ -42,7 +43,8 @@ fn render(Panel { title, bars }: &Panel) -> String {
     let most = bars.iter().map(|bar| bar.rate).fold(1.0, f64::max);
     let mut svg = format!("<text x='10' y='{LINE}' font-weight='bold'>{title}</text>\n");
     for (line, Bar { name, rate, is_highlighted }) in (2..).zip(bars) {
-        let (y, width) = (line * LINE, (rate / most * BAR_WIDTH_MAX).ceil() as usize);
+        let y = line * LINE;
+        let width = (rate / most * BAR_WIDTH_MAX).ceil() as usize;
         let color = if *is_highlighted { "#1f6fb5" } else { "#aab2bb" };
         svg += &format!(
             "<text x='10' y='{y}'>{name}</text><rect x='{LABEL_WIDTH}' y='{}' width='{width}' height='15' fill='{color}'/>\

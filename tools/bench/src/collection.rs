@@ -71,7 +71,8 @@ impl Collection {
         });
         command.arg(&self.key);
         for number in numbers {
-            let (member, value) = (format!("key:{number:012}"), format!("{number:v>VALUE$}"));
+            let member = format!("key:{number:012}");
+            let value = format!("{number:v>VALUE$}");
             match self.kind {
                 Kind::List => command.arg(value),
                 Kind::Hash => command.arg(member).arg(value),

@@ -229,7 +229,8 @@ impl Drop for Daemons {
 fn reads_all(options: &Options) -> bool {
     let Ok(mut connection) = Connection::open(options.clone()) else { return false };
     let Ok(map) = connection.map() else { return false };
-    let (mut keys, mut number) = (BTreeMap::new(), 0);
+    let mut keys = BTreeMap::new();
+    let mut number = 0;
     while keys.len() < map.partitions.len() {
         let key = load::numbered(number);
         keys.insert(map.group_of(slot_of(&key)), key.to_vec());

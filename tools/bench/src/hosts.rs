@@ -64,7 +64,9 @@ impl Hosts {
             let device = Iface::without_packet_info("zone", Mode::Tun)
                 .and_then(|device| device.set_non_blocking().map(|()| device));
             devices.push(device.map_err(|error| format!("/dev/net/tun: {error}; run this as root"))?);
-            let (ip, mtu, queue) = (Self::Zones.addr(zone, 0).ip(), delay::MTU, delay::PACKETS_MAX);
+            let ip = Self::Zones.addr(zone, 0).ip();
+            let mtu = delay::MTU;
+            let queue = delay::PACKETS_MAX;
             let lines = format!(
                 "link set lo up\naddress add {ip}/24 dev zone\nlink set zone mtu {mtu} txqueuelen {queue} up\n"
             );

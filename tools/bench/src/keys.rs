@@ -67,8 +67,11 @@ mod tests {
 
     #[test]
     fn zipfian_key_frequencies_match_their_weights() {
-        let (keys, draws, mut rng) = (10_000, 200_000, Rng::from_u64(1));
-        let (choice, mut counts) = (Choice::zipfian(keys), vec![0_u32; keys as usize]);
+        let keys = 10_000;
+        let draws = 200_000;
+        let mut rng = Rng::from_u64(1);
+        let choice = Choice::zipfian(keys);
+        let mut counts = vec![0_u32; keys as usize];
         (0..draws).for_each(|counter| counts[choice.pick(keys, counter, &mut rng) as usize] += 1);
         counts.sort_unstable_by(|a, b| b.cmp(a));
         for top in [1, 10, 100, 1_000] {

@@ -320,7 +320,8 @@ impl Fleet {
         over: &AtomicBool,
         now: &dyn Fn() -> Instant,
     ) -> Result<(), String> {
-        let (mut waiting, at) = (members.len() * keys.len(), now());
+        let mut waiting = members.len() * keys.len();
+        let at = now();
         for member in members {
             for key in keys {
                 let operation = Operation::put(key.clone(), Bytes::new());
@@ -347,7 +348,8 @@ impl Fleet {
     /// Waits until nothing is in flight, so that the cluster is idle while another system is measured. Returns how many of
     /// the remaining operations failed.
     fn settle(&mut self, over: &AtomicBool, now: &dyn Fn() -> Instant) -> Result<u64, String> {
-        let (mut rest, mut busy_at) = (Measured::new(""), now());
+        let mut rest = Measured::new("");
+        let mut busy_at = now();
         while now().saturating_since(busy_at) < LAST_ACKS && !over.load(Ordering::Relaxed) {
             self.turn(now, |member, at| member.go_on(None, &mut rest, at))?;
             if self.members.iter().any(|member| member.client.outstanding() + member.client.closing() > 0) {
@@ -366,7 +368,8 @@ impl Fleet {
     ) -> Result<Measured, String> {
         let mut measured = Measured::new(&load.name);
         let live = io::stderr().is_terminal();
-        let (mut watch, mut shown) = (Stopwatch::start(load.warm_up), Wall::now());
+        let mut watch = Stopwatch::start(load.warm_up);
+        let mut shown = Wall::now();
         let mut source = Source::new(load, self.rng.fork());
         for member in 0..self.members.len() {
             (0..load.outstanding)
@@ -413,7 +416,8 @@ impl Fleet {
             }
         }
         for (place, from, datagram) in arrived.letters.drain(..) {
-            let (member, mut at) = (&mut self.members[place], now());
+            let member = &mut self.members[place];
+            let mut at = now();
             member.client.handle_datagram(at, from, &mut arrived.bytes[datagram]);
             // Stop reading once no reply is outstanding, which saves a system call. Remaining datagrams are read with
             // the next reply, or before a timer fires.
@@ -446,7 +450,8 @@ impl Fleet {
     /// Queues a connection's datagrams, and sends the queue if it is large.
     fn collect(&mut self, member: usize, now: Instant) {
         loop {
-            let (client, start) = (&mut self.members[member].client, self.leaving.bytes.len());
+            let client = &mut self.members[member].client;
+            let start = self.leaving.bytes.len();
             let Some(transmit) = client.append_transmit(now, &mut self.leaving.bytes) else { break };
             self.leaving.note(member, transmit.to, start);
         }

@@ -89,7 +89,8 @@ impl Running {
     /// Stores `keys` records with random values of `value` bytes, in the order in which the daemons get them.
     pub(crate) fn fill(&self, keys: u64, value: usize) -> ::redis::RedisResult<()> {
         let mut connection = ::redis::Client::open(format!("redis://{}", self.primary))?.get_connection()?;
-        let (mut rng, mut value) = (Rng::from_u64(0), vec![0; value]);
+        let mut rng = Rng::from_u64(0);
+        let mut value = vec![0; value];
         (0..keys).step_by(PIPELINE).try_for_each(|first| {
             let mut sets = ::redis::pipe();
             for number in (first..keys).take(PIPELINE) {

@@ -60,7 +60,8 @@ impl World {
             let mut config = Config::new(&format!("n{at}"), addr(at), founders.clone());
             config.bootstrap_delay = Duration::ZERO;
             config.partitions = path.partitions;
-            let (id, mut persisted) = (NodeId([at as u8 + 1; 16]), IdentityRecord::fresh(&config.name));
+            let id = NodeId([at as u8 + 1; 16]);
+            let mut persisted = IdentityRecord::fresh(&config.name);
             persisted.begin(id);
             let identity = Identity { node: id, boot: Boot::default(), persisted };
             let log = Logger::root(slog::Discard, o!());
@@ -128,7 +129,9 @@ impl World {
 
     /// Runs operations to completion, and returns how many failed.
     fn run(&mut self, path: &Path, operations: u64) -> Result<u64, String> {
-        let (mut begun, mut done, mut failed) = (0, 0, 0);
+        let mut begun = 0;
+        let mut done = 0;
+        let mut failed = 0;
         let value = Bytes::from(vec![b'v'; path.value]);
         let mut free: Vec<usize> = vec![path.outstanding; self.clients.len()];
         while done < operations {
@@ -167,7 +170,8 @@ pub(crate) fn run(path: &Path) -> Result<(), String> {
     let mut world = World::new(path)?;
     // Warm up links, sessions and maps.
     let failed = world.run(path, 1_000.min(path.operations))?;
-    let (begin, before) = (Wall::now(), world.datagrams);
+    let begin = Wall::now();
+    let before = world.datagrams;
     let failed = failed + world.run(path, path.operations)?;
     let took = begin.elapsed();
     if failed > 0 {

@@ -44,7 +44,8 @@ fn workload_names() -> Vec<&'static str> {
 
 /// Runs the selected measurements and prints the tables.
 pub(crate) fn run(options: &Options) -> Result<(), String> {
-    let (names, over) = (&options.workloads, turns::catch_signals()?);
+    let names = &options.workloads;
+    let over = turns::catch_signals()?;
     let mut comparison = Comparison::start(options, &over)?;
     let libraries = if names.is_empty() { Vec::new() } else { select(&queues::WORKLOADS, names) };
     let jobs = queues::run(&comparison, &libraries)?;

@@ -114,7 +114,8 @@ mod tests {
 
     #[test]
     fn the_end_of_the_warm_up_clears_replies_and_keeps_failures() {
-        let (mut watch, mut measured) = (Stopwatch::start(Duration::from_nanos(1)), Measured::new(""));
+        let mut watch = Stopwatch::start(Duration::from_nanos(1));
+        let mut measured = Measured::new("");
         measured.record(Duration::from_secs(1));
         measured.failed = 1;
         while watch.read(&mut measured).is_zero() {}

@@ -61,7 +61,8 @@ impl Samples {
     }
 
     pub(crate) fn add(&mut self, row: impl Display, column: impl Display, unit: Unit, value: f64) {
-        let (row, column) = (row.to_string(), column.to_string());
+        let row = row.to_string();
+        let column = column.to_string();
         for (names, name) in [(&mut self.rows, &row), (&mut self.columns, &column)] {
             if !names.contains(name) {
                 names.push(name.clone());

@@ -105,7 +105,8 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
         return Err("--nodes must be from 3 to 64, and --quota from 1 to 100".to_owned());
     }
     let over = &*turns::catch_signals()?;
-    let (workloads, share) = (select(&WORKLOADS, &options.workloads), options.quota / 100.0);
+    let workloads = select(&WORKLOADS, &options.workloads);
+    let share = options.quota / 100.0;
     let mut tables: Vec<Samples> = workloads.iter().map(|(title, _)| Samples::new(title)).collect();
     for _ in 0..options.runs.get() {
         let mut baselines = vec![None; workloads.len()];
@@ -194,13 +195,16 @@ impl Cluster {
 
     /// Keeps the only leader busy until the cluster has split by itself, and waits for the partitions to move.
     fn spread(&self, run: &Run<'_>, share: f64, over: &AtomicBool) -> Result<(), String> {
-        let (mut observe, nodes) = (self.daemons.observer()?, self.cgroups.len());
-        let (mut count, mut elapsed) = (1, Duration::ZERO);
+        let mut observe = self.daemons.observer()?;
+        let nodes = self.cgroups.len();
+        let mut count = 1;
+        let mut elapsed = Duration::ZERO;
         self.limit(Some(share))?;
         while count < nodes && elapsed < SPREAD_TIMEOUT {
             run(SPREAD_RUN)?;
             turns::check(over)?;
-            (count, elapsed) = (partitions(&observe()?[0]).count(), elapsed + SPREAD_RUN);
+            count = partitions(&observe()?[0]).count();
+            elapsed = elapsed + SPREAD_RUN;
         }
         self.limit(None)?;
         eprintln!("{nodes} nodes: {count} partitions after {elapsed:?} of load");
@@ -238,12 +242,15 @@ impl Cluster {
         let initial = observe()?;
         self.limit(share)?;
         let warm_up = run(SHORT_RUN)?;
-        let (before, threads, generator, begin) =
-            (observe()?, self.thread_times()?, generator_time()?, Instant::now());
+        let before = observe()?;
+        let threads = self.thread_times()?;
+        let generator = generator_time()?;
+        let begin = Instant::now();
         let waited = process::run_queue_time();
         let mut measured = run(duration)?;
         let waited = process::run_queue_time().saturating_sub(waited);
-        let (elapsed, generator) = (begin.elapsed(), generator_time()?.saturating_sub(generator));
+        let elapsed = begin.elapsed();
+        let generator = generator_time()?.saturating_sub(generator);
         let since_start = |(thread, time): (PathBuf, Duration)| {
             time.saturating_sub(threads.get(&thread).copied().unwrap_or_default())
         };

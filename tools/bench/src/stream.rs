@@ -64,8 +64,10 @@ pub(crate) fn run(stream: &Stream) -> io::Result<()> {
         endpoint.connect(now, to);
     }
     let message = Bytes::from(vec![7; stream.message]);
-    let (mut intake, mut outflow) = (Intake::default(), Outflow::default());
-    let (mut up, mut delivered) = (None, 0);
+    let mut intake = Intake::default();
+    let mut outflow = Outflow::default();
+    let mut up = None;
+    let mut delivered = 0;
     loop {
         // Read the clock again, since the poll may have blocked.
         now = clock();
@@ -91,7 +93,8 @@ pub(crate) fn run(stream: &Stream) -> io::Result<()> {
         if let (Some((link, _)), true) = (up, stream.to.is_some()) {
             while endpoint.send(now, link, Class::Bulk, message.clone()).is_ok() {}
         }
-        let (mut count, mut unsent) = (0, true);
+        let mut count = 0;
+        let mut unsent = true;
         outflow.send(&socket, TURN, |out| {
             count += 1;
             if count % BATCH == 0 {

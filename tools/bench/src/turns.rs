@@ -42,7 +42,8 @@ pub(crate) fn alternate(
     over: &AtomicBool,
 ) -> Result<Vec<Measured>, String> {
     let mut all: Vec<Option<Measured>> = runs.iter().map(|_| None).collect();
-    let (mut order, mut rng) = ((0..runs.len()).collect::<Vec<_>>(), Rng::from_u64(0));
+    let mut order = (0..runs.len()).collect::<Vec<_>>();
+    let mut rng = Rng::from_u64(0);
     let turns = TURNS.max(duration.div_duration_f64(TURN) as u32);
     for _ in 0..turns {
         // Shuffle the order, so that a system does not always run after the same predecessor.

@@ -85,14 +85,15 @@ pub(crate) fn run(options: &Options) -> Fallible<()> {
     haystack_launcher::process::raise_open_file_limit();
     let over = &*turns::catch_signals()?;
     let mut bench = Bench { options, bullmq: BullMq::default(), backlogs: BTreeMap::new(), errors: 0 };
-    let (mut rates, mut costs) =
-        (Samples::new("Operations per second"), Samples::new("Servers' processor time per job"));
+    let mut rates = Samples::new("Operations per second");
+    let mut costs = Samples::new("Servers' processor time per job");
     let mut systems = Vec::new();
     for (layout, index) in options.systems.iter().zip(0..) {
         let mut system = System::start(layout, index, options)?;
         if layout.grows {
             system.grow(options)?;
-            let (end, mut errors) = (Instant::now() + options.growth, 0);
+            let end = Instant::now() + options.growth;
+            let mut errors = 0;
             for row in rows.iter().cycle().take_while(|_| Instant::now() < end) {
                 turns::check(over)?;
                 errors += bench.measure(&system, row, 0).errors;
@@ -106,7 +107,8 @@ pub(crate) fn run(options: &Options) -> Fallible<()> {
             let mut baseline = None;
             for system in &systems {
                 turns::check(over)?;
-                let (name, outcome) = (&system.layout.name, bench.measure(system, row, run));
+                let name = &system.layout.name;
+                let outcome = bench.measure(system, row, run);
                 rates.add(&row.title, name, Unit::Number, outcome.rate.round());
                 match baseline {
                     Some(baseline) => {
@@ -181,7 +183,8 @@ impl Bench<'_> {
         run: u16,
         outcome: &mut Outcome,
     ) -> Fallible<()> {
-        let (&Row { workload, workers, .. }, duration) = (row, self.options.duration);
+        let &Row { workload, workers, .. } = row;
+        let duration = self.options.duration;
         let clients = if workload == Workload::Pipeline { 1 } else { self.options.clients.get() };
         let load = Load { system, workload, clients, workers, first_zone: run, duration };
         let least = BACKLOG_MIN * u64::from(clients);

@@ -19,7 +19,9 @@ async fn run() -> Result<(), Box<dyn Error>> {
 
     let mut transfers = JoinSet::new();
     for n in 0..30 {
-        let (client, from, to) = (client.clone(), ACCOUNTS[n % 3], ACCOUNTS[(n + 1) % 3]);
+        let client = client.clone();
+        let from = ACCOUNTS[n % 3];
+        let to = ACCOUNTS[(n + 1) % 3];
         transfers.spawn(async move { transfer(&client, from, to, 5 * n as i64).await });
     }
     let mut done = 0;

@@ -32,7 +32,8 @@ pub fn backup(data: &[u8]) {
 
 /// All records of a backup.
 pub(crate) fn read(file: &[u8]) -> Result<(Vec<Record>, Summary), Defect> {
-    let (mut reader, mut all) = (Reader::new(file)?, Vec::new());
+    let mut reader = Reader::new(file)?;
+    let mut all = Vec::new();
     loop {
         match reader.next()? {
             Item::Records(records) => all.extend(records),
@@ -44,7 +45,9 @@ pub(crate) fn read(file: &[u8]) -> Result<(Vec<Record>, Summary), Defect> {
 /// Recomputes the checksums of the preamble and of every whole block, as the format's documentation describes them.
 pub(crate) fn with_checksums(data: &[u8]) -> Vec<u8> {
     let mut file = data.to_vec();
-    let (mut start, mut end, mut checksum) = (0, 20, 0);
+    let mut start = 0;
+    let mut end = 20;
+    let mut checksum = 0;
     while end + 8 <= file.len() {
         checksum = xxh3_64_with_seed(&file[start..end], checksum);
         file[end..end + 8].copy_from_slice(&checksum.to_le_bytes());

@@ -71,7 +71,8 @@ pub(crate) fn complete(mut options: Options, dir: &Path) -> Options {
     if options.connect.is_some() {
         return options;
     }
-    let (mut configs, mut problem) = (Vec::new(), None);
+    let mut configs = Vec::new();
+    let mut problem = None;
     let mut names = files_in(dir);
     let is_single = names.is_empty() && dir.join(TLS_NAMES).exists();
     names.extend(is_single.then(|| CONFIG.to_owned()));

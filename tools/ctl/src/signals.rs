@@ -62,7 +62,8 @@ pub(crate) fn failure(error: io::Error) -> Failure {
 }
 
 fn catch(signals: Vec<i32>, limit: Option<Duration>) -> io::Result<Arc<AtomicBool>> {
-    let (stop, is_stopping) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
+    let stop = Arc::new(AtomicBool::new(false));
+    let is_stopping = Arc::new(AtomicBool::new(false));
     let mut arrivals = Signals::new(&signals)?;
     for &signal in &signals {
         // A second SIGHUP does not force an exit: both the shell and the kernel may send one.

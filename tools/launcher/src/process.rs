@@ -109,7 +109,8 @@ impl Process {
 
     /// Waits until this process and all its descendants, which share its standard error, are gone.
     pub fn end(mut self) -> (ExitStatus, String, String) {
-        let (out, err) = (self.out.rest(), self.err.rest());
+        let out = self.out.rest();
+        let err = self.err.rest();
         (self.child.wait().unwrap(), out, err)
     }
 }

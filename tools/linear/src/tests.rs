@@ -102,7 +102,8 @@ fn checker_agrees_with_brute_force_on_small_random_histories() {
         let mut value = || Some(rng.below(3)).filter(|value| *value > 0);
         let mut history = Vec::new();
         for _ in 0..5 {
-            let (expect, found) = (value(), value());
+            let expect = value();
+            let found = value();
             let new = value().unwrap_or(1);
             let (action, answer) = match value() {
                 None => (Action::Get, Answer::Found(found)),

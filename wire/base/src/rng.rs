@@ -63,7 +63,8 @@ mod tests {
 
     #[test]
     fn same_seed_gives_the_same_sequence() {
-        let (mut a, mut b) = (Rng::from_u64(7), Rng::from_u64(7));
+        let mut a = Rng::from_u64(7);
+        let mut b = Rng::from_u64(7);
         assert_eq!(a.bytes::<32>(), b.bytes::<32>());
         assert_ne!(a.fork().u64(), a.u64());
     }

@@ -304,7 +304,8 @@ impl Downloads {
             let running = &mut self.running;
             let next = running.iter().position(|download| download.requested < download.missing.len());
             let Some(mut download) = next.and_then(|at| running.remove(at)) else { return };
-            let (source, number) = (download.source, download.missing[download.requested]);
+            let source = download.source;
+            let number = download.missing[download.requested];
             download.requested += 1;
             running.push_back(download);
             io.send(source, &DownloadRequest::Piece { token: source.token, number });

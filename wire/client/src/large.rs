@@ -205,7 +205,8 @@ impl Run {
         let Attempt { id, shares, current, steps, staged, .. } = &mut self.attempt;
         let id = id.filter(|_| steps.len() < if *staged > 0 { WINDOW } else { 1 })?;
         let staging = shares.get_mut(*current).filter(|staging| !staging.parts.is_empty())?;
-        let (mut size, mut parts) = (PartSize { work: 0, bytes: 0 }, Vec::new());
+        let mut size = PartSize { work: 0, bytes: 0 };
+        let mut parts = Vec::new();
         while let Some(next) = staging.parts.front().map(|at| &self.parts[*at])
             && (parts.is_empty() || self.limit.holds(size.plus(next.size)))
         {

@@ -160,7 +160,8 @@ impl Oversized {
     /// Keeps a job from sending further requests, and returns those in flight.
     pub(super) fn give_up(&mut self, now: Instant, id: OpId) -> Vec<OpId> {
         let Some(job) = self.jobs.get_mut(&id) else { return Vec::new() };
-        (job.deadline, job.patience) = (now, Duration::ZERO);
+        job.deadline = now;
+        job.patience = Duration::ZERO;
         self.requests.iter().filter(|(_, (job, _))| *job == id).map(|(request, _)| *request).collect()
     }
 }
@@ -216,7 +217,8 @@ impl Job {
             current.failure.is_none() && !current.must_repeat && current.requested < self.keys.len();
         if is_reading && current.in_flight < READS_MAX {
             let range = current.requested..current.requested + read_len(&self.keys[current.requested..], map);
-            (current.requested, current.reads) = (range.end, current.reads + 1);
+            current.requested = range.end;
+            current.reads = current.reads + 1;
             return Next::Read(range);
         }
         if current.in_flight > 0 {
@@ -264,7 +266,8 @@ impl Job {
     fn handle(&mut self, completion: Completion, range: Range<usize>) -> Option<Answer> {
         let current = &mut self.current;
         current.in_flight -= 1;
-        (current.group, current.session) = (Some(completion.group), completion.session);
+        current.group = Some(completion.group);
+        current.session = completion.session;
         let failure = match (completion.outcome, current.committing.take()) {
             (Ok(Answer::Executed { at, verdict: Verdict::Then(_) }), Some((verdict, _))) => {
                 return Some(Answer::Executed { at, verdict });

@@ -272,7 +272,8 @@ impl Participants {
         for (planned, locked) in self.keys[range].iter_mut().zip(locks) {
             let remote = Remote { key: planned.wanted.key.clone(), locked };
             self.remote_bytes += remote.encoded_len();
-            (planned.may_be_locked, planned.granted) = (true, Some((remote, history)));
+            planned.may_be_locked = true;
+            planned.granted = Some((remote, history));
         }
     }
 

@@ -252,7 +252,9 @@ impl Router {
 
 /// Sends an operation's next attempt. A write must already have its sequence number, or nothing is sent.
 fn send(endpoint: &mut Endpoint, now: Instant, link: LinkId, key: Key, op: &mut Op) -> Result<(), SendError> {
-    let (id, group, history) = (key.request_id(op.attempts), op.group, op.history);
+    let id = key.request_id(op.attempts);
+    let group = op.group;
+    let history = op.history;
     let body = match &mut op.work {
         Work::User(Operation::Write(write)) if op.is_fencing => {
             // The reply is the result of an earlier attempt, or else a fence that keeps all of them from applying.
@@ -273,7 +275,9 @@ fn send(endpoint: &mut Endpoint, now: Instant, link: LinkId, key: Key, op: &mut 
             RequestBody::Scan { slots: *slots, after: after.clone(), limit: *limit }
         }
         Work::User(Operation::Resolve(ticket)) => {
-            let (session, seq, key) = (ticket.session, ticket.seq, ticket.key.clone());
+            let session = ticket.session;
+            let seq = ticket.seq;
+            let key = ticket.key.clone();
             RequestBody::Command(RequestBody::command(&Command::Resolve { session, seq, key }))
         }
         Work::Data(_) => {

@@ -106,7 +106,8 @@ impl Wheel {
     fn next_tick(&self) -> Option<u64> {
         let first = self.past + 1;
         let start = (first % TICKS) as usize;
-        let (word, bit) = (start / 64, start % 64);
+        let word = start / 64;
+        let bit = start % 64;
         let ahead = self.words[word] & (u64::MAX << bit);
         // If the rest of this word is empty, take the next non-empty word, wrapping around to this word's lower bits.
         let (at, found) = if ahead == 0 {

@@ -75,7 +75,8 @@ impl Endpoint {
             return Err(SendError::TooLong);
         }
         // Client links have a single class, so this is the link's total.
-        let (owes, before) = (link.role != Role::Peer, link.send[at].unacknowledged());
+        let owes = link.role != Role::Peer;
+        let before = link.send[at].unacknowledged();
         let free = self.config.limits.unacknowledged_bytes - self.owed;
         if owes && len > 0 && before + len > free / 2 || !link.send[at].admits(len) {
             self.stats.would_block += 1;

@@ -155,7 +155,8 @@ mod tests {
 
     #[test]
     fn reading_stops_when_the_callback_fails() {
-        let (mut offered, no) = (0, Err(DecodeError::Invalid("here")));
+        let mut offered = 0;
+        let no = Err(DecodeError::Invalid("here"));
         let end = super::read(&Bytes::from_static(&[0, 2, 5, 9, 2, 6, 9]), |_: &mut Ask| {
             offered += 1;
             no

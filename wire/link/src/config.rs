@@ -179,7 +179,8 @@ impl Limits {
     /// If a window is smaller than the initial credit or than the longest message, which could then never be sent.
     pub(super) fn check(&self) {
         for class in Class::ALL {
-            let (limits, initial) = (self.classes[class.index()], Credit::initial(class));
+            let limits = self.classes[class.index()];
+            let initial = Credit::initial(class);
             assert!(limits.bytes as u64 >= initial.bytes, "class {class:?}: window below the initial credit");
             assert!(limits.messages >= initial.messages, "class {class:?}: window below the initial credit");
             assert!(limits.message_bytes <= limits.bytes, "class {class:?}: messages longer than the window");

@@ -125,7 +125,8 @@ impl Endpoint {
     /// Ends the link to a process that is known to be dead, and refuses further handshakes from that process.
     pub fn gone(&mut self, link: LinkId) {
         let Some(found) = self.link(link) else { return };
-        let (remote, now) = (found.remote, found.last_heard);
+        let remote = found.remote;
+        let now = found.last_heard;
         if self.gone.insert(remote) {
             self.gone_order.push_back(remote);
             if self.gone_order.len() > GONE_MAX
@@ -227,7 +228,9 @@ impl Endpoint {
         let Some(role) = self.link(id).map(|link| link.role) else { return };
         let assembly_full = self.must_wait(now, id, role);
         let Some(link) = self.table.get_mut(id) else { return };
-        let (kept, owed, suspect) = (link.buffered(), link.owed(), link.is_suspect(now));
+        let kept = link.buffered();
+        let owed = link.owed();
+        let suspect = link.is_suspect(now);
         let mut context = Context {
             stats: &mut self.stats,
             arena: &mut self.arena,

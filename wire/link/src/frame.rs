@@ -371,7 +371,8 @@ pub fn strip_last_length(out: &mut Vec<u8>, start: usize, payload: usize) {
     if out[start] & 1 == 0 {
         return;
     }
-    let (end, saved) = (out.len(), varint_len(payload as u64));
+    let end = out.len();
+    let saved = varint_len(payload as u64);
     out.copy_within(end - payload.., end - payload - saved);
     out.truncate(end - saved);
     out[start] &= !1;

@@ -34,7 +34,8 @@ impl Endpoint {
         if message.len() > GOSSIP_MAX_BYTES {
             return Err(SendError::TooLong);
         }
-        let (me, ours) = (self.config.local.node, self.config.limits.versions);
+        let me = self.config.local.node;
+        let ours = self.config.limits.versions;
         match versions {
             // Send nothing if the two ends have no wire version in common.
             Some(theirs) => {

@@ -94,7 +94,8 @@ impl Endpoint {
         };
         // Drop datagrams that carry our own node ID. Gossip from a different boot is let through, so that membership
         // can detect a node that runs on a copy of our disk.
-        let (sender, local) = (opened.header.sender(), self.config.local);
+        let sender = opened.header.sender();
+        let local = self.config.local;
         if sender.node == local.node && (sender.boot == local.boot || opened.header.kind != LongKind::Gossip)
         {
             self.stats.drop_conflict += 1;

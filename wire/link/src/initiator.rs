@@ -93,7 +93,8 @@ impl Endpoint {
     fn prepare_dial(&mut self, now: Instant, addr: SocketAddr) {
         // Each attempt has its own connection ID, so replies to earlier attempts match nothing. It also has its own
         // random, so its keys are new even if the responder's random is not.
-        let (local_id, random) = (self.new_connection_id(), self.rng.bytes());
+        let local_id = self.new_connection_id();
+        let random = self.rng.bytes();
         self.handshakes.dials.entry(addr).or_default().attempt = Some(Attempt {
             began: now,
             local_id,
@@ -129,7 +130,8 @@ impl Endpoint {
         if !wanted && attempt.hellos > UNREQUESTED_HELLOS_MAX {
             return self.disconnect(addr);
         }
-        (attempt.retried, attempt.negotiated) = (false, false);
+        attempt.retried = false;
+        attempt.negotiated = false;
         let pause = attempt.pause;
         attempt.pause = (pause * 2).min(HELLO_PAUSE_MAX);
         // Jitter keeps concurrent initiators from retrying in lockstep.
@@ -286,7 +288,8 @@ impl Endpoint {
             random_a: attempt.random,
             random_b,
         };
-        let (local_id, began) = (attempt.local_id, attempt.began);
+        let local_id = attempt.local_id;
+        let began = attempt.began;
         let Ok((tx, rx)) = Sealer::derive(&self.config.keys, active, &association) else { return };
         let offered = parameters.session.unwrap_or_default();
         let party = self.party(header.sender(), header.role);

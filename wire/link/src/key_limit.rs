@@ -43,7 +43,8 @@ impl Endpoint {
         if usage < threshold {
             return;
         }
-        let (addr, local_id) = (link.addr, base_id(path.agreed.local_id));
+        let addr = link.addr;
+        let local_id = base_id(path.agreed.local_id);
         if to_client {
             // Clients do not accept handshakes, so send a RESET to make the client start one. Its address is validated,
             // so the anti-amplification limit does not apply.

@@ -45,7 +45,8 @@ impl Endpoint {
             self.handshakes.resets.retire(base_id(old.agreed.local_id));
             path.inherit(*old);
         }
-        let (addr, local) = (path.agreed.addr, path.agreed.local_id);
+        let addr = path.agreed.addr;
+        let local = path.agreed.local_id;
         if let Some(other) = self.table.by_addr.get(&addr).copied() {
             // Another process now answers at this address. That does not prove the earlier one dead, since it may have
             // moved, so its session stays (PL1).
@@ -81,7 +82,10 @@ impl Endpoint {
     pub(super) fn end(&mut self, now: Instant, id: LinkId, reason: DownReason) {
         self.detach(now, id);
         let Some(link) = self.link_mut(id) else { return };
-        let (remote, role, unacked, kept) = (link.remote, link.role, link.unacked(), link.buffered());
+        let remote = link.remote;
+        let role = link.role;
+        let unacked = link.unacked();
+        let kept = link.buffered();
         let owed = link.owed();
         // Return the link's share of the endpoint's budgets, which would otherwise shrink with every link that ends.
         self.owed -= owed;

@@ -233,7 +233,8 @@ impl Sent {
         }
         if self.in_flight == 0 {
             // Exclude idle time from the next rate sample.
-            (self.delivered_at, self.delivered_sent_at) = (now, now);
+            self.delivered_at = now;
+            self.delivered_sent_at = now;
         }
         let state = if packet.eliciting { State::InFlight } else { State::Passive };
         if packet.eliciting {
@@ -295,7 +296,8 @@ impl Sent {
         if self.delivered > before || result.spurious > 0 {
             // Only progress resets the backoff. An ACK that repeats old ranges does not show that packets get through
             // now.
-            (self.timeouts, self.linear_timeouts) = (0, 0);
+            self.timeouts = 0;
+            self.linear_timeouts = 0;
         }
         self.retire(now);
         Ok(result)
@@ -327,7 +329,8 @@ impl Sent {
         result: &mut Acked,
         arrived: &mut impl FnMut(&Run),
     ) -> Option<u64> {
-        let (mut acked, mut last) = (core::mem::take(&mut self.acked), None);
+        let mut acked = core::mem::take(&mut self.acked);
+        let mut last = None;
         acked.insert(range, |fresh| last = last.max(self.on_acked(now, fresh, result, arrived)));
         self.acked = acked;
         last
@@ -342,7 +345,8 @@ impl Sent {
         result: &mut Acked,
         arrived: &mut impl FnMut(&Run),
     ) -> Option<u64> {
-        let (next, mut last) = (self.next(), None);
+        let next = self.next();
+        let mut last = None;
         for number in fresh {
             let at = (number - self.base) as usize;
             let packet = &mut self.packets[at];

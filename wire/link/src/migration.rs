@@ -59,7 +59,8 @@ impl Endpoint {
         // The response may arrive from any address, because it is the challenge that tested the path. Taking the
         // candidate makes a second response ineffective.
         let Some(candidate) = path.candidate.take_if(|candidate| candidate.challenge == data) else { return };
-        let (old, new) = (link.addr, candidate.addr);
+        let old = link.addr;
+        let new = candidate.addr;
         // Keys, packet numbers and sequences all continue, so moving reuses no nonce and duplicates no message.
         link.follow(now, new, &self.config.limits);
         if self.table.by_addr.get(&old) == Some(&id) {

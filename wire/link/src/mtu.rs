@@ -106,7 +106,8 @@ impl Mtu {
         }
         if self.probes == PROBES {
             // Forget the last probe, so that ACKs are no longer searched for it.
-            (self.probes, self.under_way) = (0, None);
+            self.probes = 0;
+            self.under_way = None;
             self.next_probe_at = now + RAISE_AFTER;
             return None;
         }
@@ -126,7 +127,10 @@ impl Mtu {
         if !ranges.any(|range| range.contains(&number)) {
             return false;
         }
-        (self.now, self.probes, self.under_way, self.next_probe_at) = (bytes, 0, None, now);
+        self.now = bytes;
+        self.probes = 0;
+        self.under_way = None;
+        self.next_probe_at = now;
         self.reset_losses();
         true
     }
@@ -161,7 +165,9 @@ impl Mtu {
 
     /// Resets black hole detection.
     const fn reset_losses(&mut self) {
-        (self.losses, self.smallest_lost, self.short_arrives) = (0, usize::MAX, false);
+        self.losses = 0;
+        self.smallest_lost = usize::MAX;
+        self.short_arrives = false;
     }
 
     const fn detect_black_hole(&mut self, now: Instant) -> bool {
@@ -169,7 +175,10 @@ impl Mtu {
             return false;
         }
         // Restart the search from the base size, since an intermediate size may still fit.
-        (self.now, self.probes, self.under_way, self.next_probe_at) = (self.base, 0, None, now);
+        self.now = self.base;
+        self.probes = 0;
+        self.under_way = None;
+        self.next_probe_at = now;
         self.reset_losses();
         true
     }
@@ -202,7 +211,8 @@ mod tests {
 
     #[test]
     fn search_finds_the_mtu_and_retries_larger_sizes_later() {
-        let (mut mtu, mut now) = (mtu("10.0.0.1:7400"), Instant::ZERO);
+        let mut mtu = mtu("10.0.0.1:7400");
+        let mut now = Instant::ZERO;
         assert_eq!(search(&mut mtu, &mut now, 1472), [1372, 1472, 8972, 8972, 8972]);
         assert_eq!(mtu.get(), 1472);
         assert_eq!(search(&mut mtu, &mut now, 8972), [], "the search is paused");
@@ -222,13 +232,15 @@ mod tests {
 
     #[test]
     fn ipv6_probes_allow_for_the_larger_header() {
-        let (mut mtu, mut now) = (mtu("[fd00::1]:7400"), Instant::ZERO);
+        let mut mtu = mtu("[fd00::1]:7400");
+        let mut now = Instant::ZERO;
         assert_eq!(search(&mut mtu, &mut now, 1452), [1352, 1452, 8952, 8952, 8952]);
     }
 
     #[test]
     fn mtu_is_reduced_only_if_small_datagrams_still_arrive() {
-        let (mut mtu, mut now) = (mtu("10.0.0.1:7400"), Instant::ZERO);
+        let mut mtu = mtu("10.0.0.1:7400");
+        let mut now = Instant::ZERO;
         search(&mut mtu, &mut now, 1472);
         for _ in 0..100 {
             // An outage: nothing arrives.

@@ -126,7 +126,8 @@ mod tests {
     fn range_set_matches_btree_set() {
         for seed in 0..200 {
             let mut rng = Rng::from_u64(seed);
-            let (mut clever, mut plain) = (RangeSet::default(), BTreeSet::new());
+            let mut clever = RangeSet::default();
+            let mut plain = BTreeSet::new();
             for _ in 0..60 {
                 let start = rng.below(80);
                 let new = start..start + rng.below(9);

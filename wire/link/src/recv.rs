@@ -172,7 +172,8 @@ impl Received {
     /// Clears the pending ACK state after an ACK frame has been written.
     pub(super) fn on_reported(&mut self) {
         self.unreported = false;
-        (self.eliciting, self.eliciting_bytes) = (0, 0);
+        self.eliciting = 0;
+        self.eliciting_bytes = 0;
         self.urgent = false;
         self.due = None;
     }

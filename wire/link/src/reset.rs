@@ -51,7 +51,8 @@ impl ResetLimiter {
         }
         let (since, count) = self.sent.entry(to).or_insert((now, 0));
         if *since + SECOND <= now {
-            (*since, *count) = (now, 0);
+            *since = now;
+            *count = 0;
         }
         *count += 1;
         *count <= PER_SECOND
@@ -71,7 +72,8 @@ impl Endpoint {
             return;
         }
         let mut out = Vec::new();
-        let (network, keys) = (self.config.network, &self.config.keys);
+        let network = self.config.network;
+        let keys = &self.config.keys;
         // The source is not validated. `put_reset` writes only a RESET that is shorter than its trigger, so it cannot
         // amplify traffic.
         if self.handshakes.resets.allow(now, to, unknown)

@@ -179,7 +179,8 @@ impl Endpoint {
             session: Some(half.offered),
             ..Parameters::default()
         };
-        let (to, mut out) = (half.from, Vec::new());
+        let to = half.from;
+        let mut out = Vec::new();
         if sealer.seal(&mut out, &envelope, &parameters).is_ok() {
             self.stats.welcome_out += 1;
             self.post(to, out);

@@ -47,10 +47,13 @@ impl Rtt {
         if latest > DELAY_MAX {
             return;
         }
-        let (latest, ack_delay) = (nanos(latest), nanos(ack_delay));
+        let latest = nanos(latest);
+        let ack_delay = nanos(ack_delay);
         self.latest = latest;
         if self.min == u64::MAX {
-            (self.min, self.smoothed, self.variation) = (latest, latest, latest / 2);
+            self.min = latest;
+            self.smoothed = latest;
+            self.variation = latest / 2;
             return;
         }
         self.min = self.min.min(latest);

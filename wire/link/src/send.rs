@@ -169,7 +169,8 @@ impl SendClass {
     /// Queues an admitted message of `len` bytes. It is batched with the previous one if that is unsent and both fit in
     /// `room` bytes.
     pub(super) fn push_batched(&mut self, message: &impl Encode, len: usize, room: usize) {
-        let (waits, more) = (self.end - self.next > u64::from(self.next_offset > 0), len + batch::OVERHEAD);
+        let waits = self.end - self.next > u64::from(self.next_offset > 0);
+        let more = len + batch::OVERHEAD;
         // A message must not change once any of it was sent, or a retransmission would differ from what the receiver
         // holds. Only the last message grows, and only at its end, so batching keeps the FIFO order.
         if waits
@@ -304,13 +305,16 @@ impl SendClass {
                 self.resend.push_front(Run::Whole { class, first: sequence + 1, count });
             }
             if offset + len < end {
-                let (offset, len) = ((offset + len) as u32, (end - offset - len) as u32);
+                let rest = offset + len;
+                let offset = rest as u32;
+                let len = (end - rest) as u32;
                 self.resend.push_front(Run::Piece { class: self.class, sequence, offset, len });
             }
             return Filled::Frame { full, payload: len };
         }
         let Some(allowed) = self.allowed() else { return Filled::Nothing };
-        let (sequence, start) = (self.next, self.next_offset);
+        let sequence = self.next;
+        let start = self.next_offset;
         let Some((len, full)) = self.put(out, sequence, start..start + allowed, room, datagram, runs) else {
             return Filled::NoRoom;
         };
@@ -337,7 +341,8 @@ impl SendClass {
                 if self.queue[at].acked {
                     return None;
                 }
-                let (mut start, end) = (u64::from(offset), u64::from(offset) + u64::from(len));
+                let mut start = u64::from(offset);
+                let end = u64::from(offset) + u64::from(len);
                 if let Some(acked) = self.pieces.get(&sequence)
                     && let Some(range) = acked.iter().find(|range| range.start <= start && start < range.end)
                 {

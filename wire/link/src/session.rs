@@ -202,7 +202,8 @@ impl Link {
     pub(super) fn attach(&mut self, now: Instant, path: Box<Path>) {
         self.addr = path.agreed.addr;
         self.path = Some(path);
-        (self.last_heard, self.attached) = (now, now);
+        self.last_heard = now;
+        self.attached = now;
         // The last CREDIT may have been lost with the old association. Credits are cumulative, so repeating one grants
         // nothing twice.
         let classes = self.classes();
@@ -213,7 +214,8 @@ impl Link {
     /// Removes the association and queues its in-flight data for retransmission. The session continues.
     pub(super) fn detach(&mut self) -> Option<Box<Path>> {
         let mut path = self.path.take()?;
-        let (send, recv) = (&mut self.send, &mut self.recv);
+        let send = &mut self.send;
+        let recv = &mut self.recv;
         // PL1: packet numbers end with the association, so no ACK for these packets can follow. Those that did arrive
         // are sent again too, and the receiver discards their messages by sequence.
         path.sent.lose_all(|run| requeue(send, recv, run));
@@ -223,7 +225,8 @@ impl Link {
     /// Migrates to a validated address and retransmits everything in flight.
     pub(super) fn follow(&mut self, now: Instant, addr: SocketAddr, limits: &Limits) {
         self.addr = addr;
-        let (send, recv) = (&mut self.send, &mut self.recv);
+        let send = &mut self.send;
+        let recv = &mut self.recv;
         if let Some(path) = self.path.as_deref_mut() {
             path.sent.lose_all(|run| requeue(send, recv, run));
             path.follow(now, addr, limits.congestion);
@@ -372,7 +375,9 @@ impl Link {
                 return Err(Ended(DownReason::Violation));
             }
             Frame::Message { class, sequence, part, payload } => {
-                let (link, events, stats) = (self.id, &mut *context.events, &mut *context.stats);
+                let link = self.id;
+                let events = &mut *context.events;
+                let stats = &mut *context.stats;
                 let recv = &mut self.recv[class.index()];
                 let before = recv.buffered();
                 let taken = recv.receive(sequence, part, payload, context.arena, |message| {
@@ -439,7 +444,8 @@ impl Link {
 
     fn detect_loss(&mut self, now: Instant, context: &mut Context<'_>) {
         let Some(path) = self.path.as_deref_mut() else { return };
-        let (send, recv) = (&mut self.send, &mut self.recv);
+        let send = &mut self.send;
+        let recv = &mut self.recv;
         let lost = path.sent.detect_loss(now, &path.rtt, |run| requeue(send, recv, run));
         context.stats.packets_lost += lost.packets;
         if path.mtu.on_lost(now, lost.shortest) {
@@ -492,7 +498,8 @@ impl Link {
         const PROBES: u8 = 2;
         let Some(path) = self.path.as_deref_mut() else { return };
         context.stats.probe_timeouts += 1;
-        let (send, recv) = (&mut self.send, &mut self.recv);
+        let send = &mut self.send;
+        let recv = &mut self.recv;
         let lost = path.sent.on_probe_timeout(path.is_lossy(), |run| requeue(send, recv, run));
         context.stats.packets_lost += lost.packets;
         if path.mtu.on_silence(now, lost.shortest) {

@@ -114,7 +114,8 @@ impl Table {
         let id = LinkId(self.made << PLACE_BITS | place as u64);
         self.made += 1;
         let link = Box::new(make(id));
-        let (remote, role) = (link.remote, link.role);
+        let remote = link.remote;
+        let role = link.role;
         self.by_end.insert((remote, role), id);
         if place == self.links.len() {
             self.links.push(Some(link));

@@ -93,7 +93,8 @@ impl Link {
         let acknowledges = put_acknowledgement(path, now, out, room);
         let acks_end = out.len();
         let mut eliciting = (plan.ping || plan.control) && self.put_control(plan.ping, out, context.runs);
-        let (mut last_payload, mut full) = (None, false);
+        let mut last_payload = None;
+        let mut full = false;
         if plan.datagrams {
             // Stay within the base MTU. Lost fair-loss messages go unnoticed, so they would never reveal that the path
             // MTU has shrunk.
@@ -103,7 +104,8 @@ impl Link {
             }
         }
         if plan.messages != 0 && !full {
-            let (datagram, runs) = (room - frames_start, &mut *context.runs);
+            let datagram = room - frames_start;
+            let runs = &mut *context.runs;
             last_payload = self.put_messages(plan.messages, out, room, datagram, runs).or(last_payload);
         }
         if out.len() == frames_start {
@@ -252,7 +254,8 @@ impl Link {
         let mut last = None;
         // Class 0 has strict priority, and a single ready class needs no round robin.
         while ready & 1 != 0 || ready.is_power_of_two() {
-            let (class, frame) = (ready.trailing_zeros(), out.len());
+            let class = ready.trailing_zeros();
+            let frame = out.len();
             match self.send[class as usize].fill(out, room - frame, datagram, runs) {
                 Filled::Frame { full, payload } => {
                     last = Some(Last { frame, payload });

@@ -70,10 +70,12 @@ impl Intake {
             return None;
         }
         let RecvMeta { len, stride, addr, .. } = self.meta[at];
-        let (start, bytes) = (at * (self.place() + GAP) + self.taken, stride.min(len - self.taken));
+        let start = at * (self.place() + GAP) + self.taken;
+        let bytes = stride.min(len - self.taken);
         self.taken += bytes;
         if self.taken == len {
-            (self.next, self.taken) = (at + 1, 0);
+            self.next = at + 1;
+            self.taken = 0;
         }
         Some((&mut self.buffer[start..][..bytes.min(LONGEST)], addr))
     }
@@ -99,7 +101,8 @@ impl Intake {
         if self.batches.is_none() && self.meta[..self.count].iter().any(|meta| meta.len > FULL) {
             self.batches = Some(self.kernel.is_some() && socket.enable_gro());
         }
-        (self.next, self.count) = (0, 0);
+        self.next = 0;
+        self.count = 0;
         let bytes = self.place();
         if self.buffer.len() < most * (bytes + GAP) {
             self.buffer = vec![0; most * (bytes + GAP)];
@@ -116,7 +119,9 @@ impl Intake {
                 }
             }
             None => socket.recv(&mut self.buffer[..LONGEST]).map(|(len, addr)| {
-                (self.meta[0].len, self.meta[0].stride, self.meta[0].addr) = (len, len, addr);
+                self.meta[0].len = len;
+                self.meta[0].stride = len;
+                self.meta[0].addr = addr;
                 1
             }),
         };
@@ -173,7 +178,8 @@ mod tests {
     fn batches_are_split_into_datagrams_with_and_without_gro() {
         let (from, to) =
             [(); 2].map(|()| Socket::bind(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap()).into();
-        let (mut intake, mut outflow) = (Intake::default(), crate::Outflow::default());
+        let mut intake = Intake::default();
+        let mut outflow = crate::Outflow::default();
         let mut longest = 0;
         for (full, count) in [(1400, 20), (1400, 50), (16_371, 5), (1201, 1)] {
             let lens = std::iter::repeat_n(full, count).chain([77, 3]);
@@ -184,7 +190,8 @@ mod tests {
                 to.local_addr().ok()
             });
             intake.set_readable();
-            let (mut counted, mut taken) = (0, Vec::new());
+            let mut counted = 0;
+            let mut taken = Vec::new();
             while intake.is_waiting() {
                 counted += intake.fill(&to).unwrap();
                 longest = longest.max(intake.meta[0].len);

@@ -93,7 +93,8 @@ impl Outflow {
     /// Adds the datagram at `start` to the last batch if possible, or starts a new batch.
     fn enqueue(&mut self, to: SocketAddr, start: usize) {
         let end = self.bytes.len();
-        let (len, most) = (end - start, self.offload.as_ref().map_or(1, UdpSocketState::max_gso_segments));
+        let len = end - start;
+        let most = self.offload.as_ref().map_or(1, UdpSocketState::max_gso_segments);
         if let Some(last) = self.batches.last_mut() {
             let before = last.end - last.start;
             let open = last.segment >= FULL
@@ -235,13 +236,15 @@ mod tests {
     #[test]
     fn datagrams_reach_their_destinations_in_order_with_and_without_gso() {
         for offers in [true, false] {
-            let (from, to) = (bind(), [bind(), bind()]);
+            let from = bind();
+            let to = [bind(), bind()];
             let addrs = [0, 1].map(|at: usize| to[at].local_addr().unwrap());
             // Mix full-size and short datagrams, first in runs to one address and then alternating.
             let datagrams: Vec<(usize, Vec<u8>)> = (0..90_u8)
                 .map(|n| (usize::from((n / 7 + n / 50 * n) % 2), vec![n; if n % 5 == 4 { 40 } else { 1400 }]))
                 .collect();
-            let (mut outflow, mut left) = (Outflow::default(), datagrams.iter());
+            let mut outflow = Outflow::default();
+            let mut left = datagrams.iter();
             if !offers {
                 outflow.offload = None;
             }
@@ -308,7 +311,8 @@ mod tests {
 
     #[test]
     fn refused_gso_batch_is_sent_as_single_datagrams() {
-        let (from, to) = (bind(), bind());
+        let from = bind();
+        let to = bind();
         let addr = to.local_addr().unwrap();
         let mut outflow = Outflow::default();
         // Together these exceed the maximum UDP payload, so the kernel refuses the batch.
@@ -353,7 +357,8 @@ mod tests {
 
     #[test]
     fn refused_datagram_does_not_block_later_ones() {
-        let (from, to) = (bind(), bind());
+        let from = bind();
+        let to = bind();
         let addr = to.local_addr().unwrap();
         let nowhere = SocketAddr::from(([127, 0, 0, 1], 0));
         let mut datagrams = [addr, nowhere, addr, addr, nowhere].into_iter();

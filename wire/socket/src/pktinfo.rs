@@ -59,11 +59,15 @@ fn send<'d, S: SockaddrLike + Copy>(
     info: ControlMessage<'_>,
     datagrams: impl Iterator<Item = (&'d [u8], Option<S>)>,
 ) -> io::Result<usize> {
-    let (mut slices, mut addrs, mut count) = ([[IoSlice::new(&[])]; CALL], [None; CALL], 0);
+    let mut slices = [[IoSlice::new(&[])]; CALL];
+    let mut addrs = [None; CALL];
+    let mut count = 0;
     for (bytes, to) in datagrams.take(CALL) {
-        (slices[count], addrs[count]) = ([IoSlice::new(bytes)], to);
+        slices[count] = [IoSlice::new(bytes)];
+        addrs[count] = to;
         count += 1;
     }
-    let (slices, addrs) = (&slices[..count], &addrs[..count]);
+    let slices = &slices[..count];
+    let addrs = &addrs[..count];
     Ok(sendmmsg(socket.as_raw_fd(), headers, slices, addrs, [info], MsgFlags::empty())?.count())
 }

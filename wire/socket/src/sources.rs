@@ -64,7 +64,8 @@ mod tests {
 
     #[test]
     fn only_non_default_sources_are_stored_and_the_oldest_are_evicted() {
-        let (advertised, other) = ([10, 0, 0, 1].into(), [10, 0, 0, 2].into());
+        let advertised = [10, 0, 0, 1].into();
+        let other = [10, 0, 0, 2].into();
         let remote = |n: usize| SocketAddr::from(((n as u32).to_be_bytes(), 1));
         let mut sources = Sources::new(advertised);
         sources.set(remote(0), Some(advertised));

@@ -24,7 +24,8 @@ pub struct Field {
 impl Field {
     /// The value of the field's row, whose subkey is [`names::subkey`] of its name.
     pub fn row_value(&self) -> Bytes {
-        let (ordinal, tail) = (self.ordinal.into(), names::tail(&self.name));
+        let ordinal = self.ordinal.into();
+        let tail = names::tail(&self.name);
         let framing = varint_len(ordinal) + varint_len(tail.len() as u64);
         let mut value = Vec::with_capacity(framing + tail.len() + self.value.len());
         put_varint(&mut value, ordinal);

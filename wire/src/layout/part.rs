@@ -99,11 +99,14 @@ impl Part {
 
     /// Divides the rows into parts that each fit a transaction. Returns no part for an empty one that is not the last.
     pub fn split(mut self) -> Vec<Self> {
-        let (rows, mut bytes, mut parts) = (std::mem::take(&mut self.rows), 0, Vec::new());
+        let rows = std::mem::take(&mut self.rows);
+        let mut bytes = 0;
+        let mut parts = Vec::new();
         for row in rows {
             if self.rows.len() == PART_ROWS_MAX || bytes > 0 && bytes + size(&row) > PART_BYTES_MAX {
                 let full = Self { rows: std::mem::take(&mut self.rows), is_last: false, ..self.clone() };
-                (self.offset, bytes) = (full.end(), 0);
+                self.offset = full.end();
+                bytes = 0;
                 parts.push(full);
             }
             bytes += size(&row);

@@ -118,13 +118,17 @@ pub struct Gap {
 impl Outline {
     /// Divides an answer into its outline and its detached values.
     pub fn detach(mut outcome: Outcome) -> (Self, Vec<Bytes>) {
-        let (mut gaps, mut values, mut position, mut attached) = (Vec::new(), Vec::new(), 0, 0);
+        let mut gaps = Vec::new();
+        let mut values = Vec::new();
+        let mut position = 0;
+        let mut attached = 0;
         outcome.visit_values(&mut |value, _| {
             if value.len() > if attached < ATTACHED_TOTAL_MAX { ATTACHED_BYTES_MAX } else { TINY_BYTES_MAX } {
                 gaps.push(Gap { position, len: value.len() as u32 });
                 values.push(core::mem::take(value));
             }
-            (position, attached) = (position + 1, attached + value.len());
+            position = position + 1;
+            attached = attached + value.len();
         });
         (Self { outcome: encode_whole(&outcome), gaps }, values)
     }
@@ -132,7 +136,8 @@ impl Outline {
     /// The inverse of [`Self::detach`]. Returns `None` if the outline is invalid.
     pub fn attach(&self, values: impl IntoIterator<Item = Bytes>) -> Option<Outcome> {
         let mut outcome: Outcome = decode_whole(&self.outcome, "outline").ok()?;
-        let (mut gaps, mut position) = (self.gaps.iter().zip(values).peekable(), 0);
+        let mut gaps = self.gaps.iter().zip(values).peekable();
+        let mut position = 0;
         outcome.visit_values(&mut |value, _| {
             if let Some((_, detached)) = gaps.next_if(|(gap, _)| gap.position == position) {
                 *value = detached;
@@ -308,7 +313,8 @@ mod tests {
         let outcome = items(&[3, PIECE_BYTES, 0, 5000, ATTACHED_BYTES_MAX, VALUE_LIMIT + 1, 3000]);
         let (outline, values) = Outline::detach(outcome.clone());
         assert_eq!(outline.gaps.iter().map(|gap| gap.position).collect::<Vec<_>>(), [1, 3, 5, 6]);
-        let (layout, mut copies) = (outline.layout(), vec![Vec::new(); values.len()]);
+        let layout = outline.layout();
+        let mut copies = vec![Vec::new(); values.len()];
         for piece in 0..layout.pieces() {
             let len: usize = layout.spans(piece).map(|(_, range)| range.len()).sum();
             assert_eq!(len, PIECE_BYTES.min(layout.bytes() - piece as usize * PIECE_BYTES));

@@ -136,7 +136,7 @@ proptest! {
     ) {
         if let Command::Write { session, seq, ack_below, write } = &command {
             let Request { id, group, history, .. } = request;
-            let (session, seq, ack_below) = (*session, *seq, *ack_below);
+            let session = *session; let seq = *seq; let ack_below = *ack_below;
             let borrowed = WriteRequest { id, group, history, session, seq, ack_below, write };
             let mut out = BytesMut::new();
             borrowed.encode(&mut out);

@@ -290,7 +290,8 @@ impl Election {
         // Rule 8: `highest` includes this replica's own promise, so the ballot is new. The node ID makes it unique.
         let ballot = Ballot { n: self.highest.n + 1, priority: self.config.priority, node: self.config.me };
         self.learn(ballot);
-        (self.stranded, self.content) = (0, 0);
+        self.stranded = 0;
+        self.content = 0;
         self.stats.takeovers += 1;
         self.outputs.push_back(Output::Lead { ballot });
         self.open_round(now, state);

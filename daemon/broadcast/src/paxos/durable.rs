@@ -80,7 +80,8 @@ impl Broadcast {
     /// Sets how long a disk sync takes, and how much of its log a leader keeps for voters that are down.
     pub const fn set_disk(&mut self, sync_time: Duration, retention: u64) {
         if let Some(durability) = &mut self.durability {
-            (durability.sync_time, durability.retention) = (sync_time, retention);
+            durability.sync_time = sync_time;
+            durability.retention = retention;
         }
     }
 
@@ -125,14 +126,16 @@ impl Broadcast {
     /// Reports that `vote`, an earlier result of [`Self::vote`] in the current view, is on disk. The caller must report
     /// votes in order.
     pub fn handle_synced(&mut self, now: Instant, vote: Vote) {
-        let (had_promise, had_len) = (self.is_promise_synced(), self.synced_len());
+        let had_promise = self.is_promise_synced();
+        let had_len = self.synced_len();
         // The log that this vote describes has been replaced, and its replacement is not on disk yet.
         let Some(durability) = self.durability.as_mut().filter(|durability| !durability.replaced) else {
             return;
         };
         durability.synced = Some(vote);
         // Act only on what this disk sync has added. The messages that it allows were withheld, not queued.
-        let (promised, accepted) = (!had_promise && self.is_promise_synced(), self.synced_len() > had_len);
+        let promised = !had_promise && self.is_promise_synced();
+        let accepted = self.synced_len() > had_len;
         match &mut self.part {
             Part::Follower(follower) if self.promised != Ballot::default() => {
                 follower.handle_synced(promised, accepted)
@@ -178,7 +181,9 @@ impl Broadcast {
         if let Some(durability) = &mut self.durability {
             // Replaying the write-ahead log cannot rebuild this state. Nothing is promised or acknowledged until a
             // checkpoint has it.
-            (durability.synced, durability.unlogged, durability.replaced) = (None, self.log.start(), true);
+            durability.synced = None;
+            durability.unlogged = self.log.start();
+            durability.replaced = true;
         }
     }
 

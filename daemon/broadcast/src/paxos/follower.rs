@@ -251,7 +251,8 @@ impl Broadcast {
         // leader may have counted towards a decision.
         if first < len {
             self.counters.overlapped += u64::from(!entries.is_empty());
-            let (known, mut running) = ((len - first).min(entries.len() as u64), chain);
+            let known = (len - first).min(entries.len() as u64);
+            let mut running = chain;
             for (count, entry) in (1..=known).zip(entries.iter()) {
                 running = digest::chain(running, &entry);
                 self.assert_chain(first + count, running);
@@ -428,12 +429,15 @@ impl Broadcast {
     /// that reports how much of a Sync is staged.
     pub(super) fn flush_follower(&mut self) {
         let end = self.len();
-        let (as_voter, as_learner) = (mutated!(self, AcceptUnsynced), mutated!(self, LearnerUnsynced));
+        let as_voter = mutated!(self, AcceptUnsynced);
+        let as_learner = mutated!(self, LearnerUnsynced);
         let skips_disk = if self.votes { as_voter } else { as_learner };
         // The leader decides on this acknowledgement, so it may cover only entries that a restart would keep.
         let on_disk = if skips_disk { Some(end) } else { self.synced_len() };
-        let (len, is_whole) = (on_disk.unwrap_or_default(), on_disk == Some(end));
-        let (ballot, synced) = (self.promised, self.accepted_round == self.promised);
+        let len = on_disk.unwrap_or_default();
+        let is_whole = on_disk == Some(end);
+        let ballot = self.promised;
+        let synced = self.accepted_round == self.promised;
         let Part::Follower(follower) = &mut self.part else { return };
         // Before the Sync, the log belongs to another ballot, and its length says nothing about the leader's entries.
         let ack_due = std::mem::take(&mut follower.ack_due) && synced;

@@ -308,7 +308,8 @@ impl Broadcast {
     /// Sends the decided index to followers that have not learned it from an Accept.
     fn announce(&mut self, now: Instant) {
         self.release_decided();
-        let (decided, ends) = (self.decided, self.stopped());
+        let decided = self.decided;
+        let ends = self.stopped();
         let Part::Leader(leader) = &mut self.part else { return };
         leader.announce_at = None;
         let mut to = Recipients::new();

@@ -163,7 +163,8 @@ impl Log {
         if entry.kind == EntryKind::StopSign && self.len() >= self.base {
             self.stop = Some(self.len());
         }
-        (self.end_chain, self.end_weight) = (chain, self.end_weight + weight(entry));
+        self.end_chain = chain;
+        self.end_weight = self.end_weight + weight(entry);
         let head = (place.range().len() - entry.body.as_ref().len()) as u8;
         self.records.push_back(Record { place, head, kind: entry.kind, chain, end_weight: self.end_weight });
     }
@@ -188,7 +189,8 @@ impl Log {
 
     /// Empties the log and restarts it after a snapshot.
     pub(super) fn reset(&mut self, start: LogIndex, chain: u64) {
-        let (start_weight, end_weight) = (self.start_weight, self.start_weight);
+        let start_weight = self.start_weight;
+        let end_weight = self.start_weight;
         *self = Self {
             start,
             start_chain: chain,
@@ -208,9 +210,11 @@ impl Log {
         };
         // Use exponential search, which reads few records whether the prefix is a single entry or hundreds that have
         // left the CPU cache.
-        let (mut count, mut step) = (0, 1);
+        let mut count = 0;
+        let mut step = 1;
         while goes(count + step) {
-            (count, step) = (count + step, count + step);
+            count += step;
+            step = count;
         }
         while step > 1 {
             step /= 2;
@@ -218,8 +222,9 @@ impl Log {
         }
         let Some(last) = self.records.drain(..count).next_back() else { return };
         // The hash of the dropped prefix is kept, so that logs can still be compared from `start` on.
-        (self.start, self.start_chain, self.start_weight) =
-            (self.start + count as u64, last.chain, last.end_weight);
+        self.start = self.start + count as u64;
+        self.start_chain = last.chain;
+        self.start_weight = last.end_weight;
         match self.records.front() {
             Some(first) => self.pages.start_at(first.place),
             None => self.pages = Pages::default(),
@@ -242,7 +247,8 @@ impl Log {
         }
         // Binary search over the cumulative weights.
         // Rule 10: `low` starts after one entry, so that an entry above the limit is sent alone instead of never.
-        let (mut low, mut high) = (first.0 + 1, limit.0);
+        let mut low = first.0 + 1;
+        let mut high = limit.0;
         while low < high {
             let middle = low + (high - low).div_ceil(2);
             if self.weight_below(LogIndex(middle)) <= most { low = middle } else { high = middle - 1 }
@@ -254,7 +260,8 @@ impl Log {
     pub(super) fn slice(&self, from: LogIndex, to: LogIndex) -> Entries {
         assert!(self.start <= from && from <= to && to <= self.len(), "only what is here can be sent");
         let offset = |index: LogIndex| usize::try_from(index - self.start).expect("an index within memory");
-        let (from, to) = (offset(from), offset(to));
+        let from = offset(from);
+        let to = offset(to);
         if from == to {
             return Entries::default();
         }
@@ -369,7 +376,8 @@ mod tests {
         let mut rng = Rng::from_u64(1);
         let mut log = Log { pages: Pages::about_to_wrap(), ..Log::new(LogIndex::ZERO) };
         // The model holds only the entries that are not compacted.
-        let (mut list, mut chain) = (Vec::<Entry>::new(), digest::EMPTY);
+        let mut list = Vec::<Entry>::new();
+        let mut chain = digest::EMPTY;
         let draw = |rng: &mut Rng| {
             let most = [1, 20, 200, 200, 6000, 20_000][rng.below(6) as usize];
             let body = Bytes::from(rng.bytes::<1>().repeat(rng.below(most) as usize));

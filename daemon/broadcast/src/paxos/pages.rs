@@ -129,7 +129,8 @@ impl Pages {
 
     /// Everything from the start of `first` to the end of `last`.
     pub(super) fn span(&self, first: Place, last: Place) -> Bytes {
-        let (from, to) = (self.before(first), self.before(last));
+        let from = self.before(first);
+        let to = self.before(last);
         if from == to {
             let range = first.range().start..last.range().end;
             return match &self.pages[from] {

@@ -45,7 +45,8 @@ impl StoredLog {
 
     /// Replaces the ballots.
     pub const fn set_ballots(&mut self, promised: Ballot, accepted_round: Ballot) {
-        (self.promised, self.accepted_round) = (promised, accepted_round);
+        self.promised = promised;
+        self.accepted_round = accepted_round;
     }
 
     /// Truncates at `first` and appends. Returns false if the entries do not continue this log.
@@ -91,7 +92,8 @@ impl StoredLog {
 
     /// Compacts the applied entries, keeping the last `tail` bytes (by weight) for lagging followers.
     pub fn compact(&mut self, tail: u64) {
-        let (applied, end) = (self.applied, self.log.weight_below(self.applied));
+        let applied = self.applied;
+        let end = self.log.weight_below(self.applied);
         self.log.compact_while(|index, weights| index < applied && end - weights.end >= tail);
     }
 }
@@ -100,7 +102,8 @@ impl Broadcast {
     /// Restores the state that was read from disk. The replica resumes as a follower.
     pub fn resume(&mut self, stored: StoredLog) {
         assert!(self.is_empty(), "only a new replica resumes");
-        let (vote, view_start) = (stored.vote(), self.view_start());
+        let vote = stored.vote();
+        let view_start = self.view_start();
         StoredLog {
             log: self.log,
             promised: self.promised,
@@ -118,7 +121,8 @@ impl Broadcast {
         }
         if let Some(durability) = &mut self.durability {
             // This vote was read from the disk, so it can be reported at once.
-            (durability.synced, durability.unlogged) = (Some(vote), vote.len);
+            durability.synced = Some(vote);
+            durability.unlogged = vote.len;
         }
         if self.applied < self.decided {
             self.outputs.push_back(Output::Decided { upto: self.decided });

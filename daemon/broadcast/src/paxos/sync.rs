@@ -266,7 +266,8 @@ impl Broadcast {
 
     /// The next message of a stream that may have `window` bytes of entries in flight.
     fn next_within(&self, stream: &Stream, window: u64) -> Option<Outgoing> {
-        let (first, len) = (stream.position(), self.len());
+        let first = stream.position();
+        let len = self.len();
         let plan = stream.plan.filter(|plan| first < plan.end || stream.poke && first == plan.end);
         // Accepts may be pipelined after a Sync, unless the follower must first install a snapshot.
         let limit = match plan.or(stream.plan.filter(|plan| plan.snapshot.is_some())) {

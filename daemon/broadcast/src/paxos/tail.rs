@@ -104,9 +104,14 @@ impl Broadcast {
         if self.log_bytes() < least.saturating_add(self.limits.tail_min / 16) {
             return;
         }
-        let (now, start) = (self.clock, self.log.start());
-        let (mut hold, mut most) = (self.applied, least);
-        let mut keep = |from: LogIndex, bytes: u64| (hold, most) = (hold.min(from), most.max(bytes));
+        let now = self.clock;
+        let start = self.log.start();
+        let mut hold = self.applied;
+        let mut most = least;
+        let mut keep = |from: LogIndex, bytes: u64| {
+            hold = hold.min(from);
+            most = most.max(bytes);
+        };
         if let Some(from) = self.snapshots.hold() {
             keep(from, self.tails.transfer);
         }

@@ -99,7 +99,8 @@ pub struct Config {
 impl Config {
     /// A replica of the first view, with the default limits.
     pub fn new(me: NodeId, replicas: Vec<NodeId>) -> Self {
-        let (limits, mutations) = (Limits::default(), Mutations::none());
+        let limits = Limits::default();
+        let mutations = Mutations::none();
         Self { me, replicas, start: LogIndex::ZERO, limits, mutations }
     }
 }

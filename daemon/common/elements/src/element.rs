@@ -88,7 +88,8 @@ pub fn part_of(
     mut stream: Metadata,
     is_last: bool,
 ) -> Result<Part, String> {
-    let (mut pushes, mut rows) = (Pushes::at_back(offset), Vec::from_iter(groups.iter().map(group_row)));
+    let mut pushes = Pushes::at_back(offset);
+    let mut rows = Vec::from_iter(groups.iter().map(group_row));
     rows.sort_by(|a, b| a.subkey.cmp(&b.subkey));
     if rows.windows(2).any(|pair| pair[0].subkey == pair[1].subkey) {
         return Err("a group, consumer or pending entry appears twice: remove one of them".to_owned());

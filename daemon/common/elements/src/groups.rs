@@ -142,7 +142,8 @@ pub(crate) fn from_json([groups, consumers, pending]: Lists) -> Result<Vec<Recor
     records.extend(parse("pending", pending, example, |fields: PendingFields| {
         let PendingFields { group, id, consumer, delivered_ms, deliveries } = fields;
         fits([delivered_ms, deliveries])?;
-        let (group, consumer) = (bytes(&group)?, bytes(&consumer)?);
+        let group = bytes(&group)?;
+        let consumer = bytes(&consumer)?;
         let id = parse_id(&id).filter(|id| *id != Id::default())?;
         Some(Record::Pending(Pending { group, id, consumer, delivered_ms, deliveries }))
     })?);

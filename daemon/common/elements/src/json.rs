@@ -82,8 +82,10 @@ impl Typed {
     }
 
     fn into_part(self, kind: Type) -> Result<Part, String> {
-        let (offset, is_last) = (self.offset.unwrap_or(0), self.more != Some(true));
-        let (name, example) = (kind.name(), example(kind));
+        let offset = self.offset.unwrap_or(0);
+        let is_last = self.more != Some(true);
+        let name = kind.name();
+        let example = example(kind);
         let Some(Value::Array(values)) = self.elements else {
             return Err(format!("a {name} needs `elements`, such as [{example}]"));
         };
@@ -132,7 +134,8 @@ const fn example(kind: Type) -> &'static str {
 
 /// Rejects a repeated field or scored member, and stream IDs that do not increase.
 fn check_distinct(elements: &[Element]) -> Result<(), String> {
-    let (mut names, mut highest) = (BTreeSet::new(), Id::default());
+    let mut names = BTreeSet::new();
+    let mut highest = Id::default();
     for (element, number) in elements.iter().zip(1_u64..) {
         match element {
             Element::Field(name, _) | Element::Scored(Scored { member: name, .. }) if !names.insert(name) => {

@@ -11,7 +11,8 @@ pub fn script(mut app: App<'_, '_>, shell: Shell) -> String {
     app.p.subcommands.retain(|command| !command.p.is_set(AppSettings::Hidden));
     // Propagate the settings to the subcommands, or clap would offer `--version` for each of them.
     app.p.propagate_settings();
-    let (name, mut script) = (app.get_name().to_owned(), Vec::new());
+    let name = app.get_name().to_owned();
+    let mut script = Vec::new();
     app.gen_completions_to(name, shell, &mut script);
     let fix: fn(&str) -> String = match shell {
         Shell::Bash => fix_bash,

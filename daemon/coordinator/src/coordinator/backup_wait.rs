@@ -27,7 +27,8 @@ impl BackupWait {
         }
         let (start, length) = self.wait.get_or_insert((now, FIRST_WAIT));
         if is_changing && now >= *start + *length {
-            (*start, *length) = (now + WINDOW, WAIT_MAX.min(*length * 2));
+            *start = now + WINDOW;
+            *length = WAIT_MAX.min(*length * 2);
         }
         (*start..*start + *length).contains(&now)
     }

@@ -76,7 +76,8 @@ impl Changes {
             }
             // Count a restart only if progress fell by more than half. A smaller decrease comes from reordered reports.
             followed.anew += u32::from(progress.copied < followed.copied / 2);
-            (followed.copied, followed.total) = (progress.copied, progress.total);
+            followed.copied = progress.copied;
+            followed.total = progress.total;
         }
         let age = |report: &GroupReport| (report.history, report.view);
         let known = self.reports.get(&report.group);
@@ -119,8 +120,10 @@ impl Changes {
         if report.group == GroupId::DIRECTORY {
             return Some(DirectoryCommand::Record(report.clone()));
         }
-        let (known, slots) = (map.partition(report.group)?, report.slots?);
-        let (mut last, mut new) = (slots.last, Vec::new());
+        let known = map.partition(report.group)?;
+        let slots = report.slots?;
+        let mut last = slots.last;
+        let mut new = Vec::new();
         while last < known.last {
             let follows = |other: &&GroupReport| {
                 let first = other.slots.map(|slots| slots.first);

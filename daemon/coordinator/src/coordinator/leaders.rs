@@ -37,7 +37,8 @@ impl LeaderBalancer {
     /// request is repeated, because a leader ignores a transfer to a replica that is still catching up.
     pub(super) fn pin(&mut self, now: Instant, group: GroupId, leader: NodeId) {
         self.pinned.insert(group, leader);
-        (self.stable_since, self.rounds) = (now, 0);
+        self.stable_since = now;
+        self.rounds = 0;
     }
 
     pub(super) const fn pinned(&self) -> &BTreeMap<GroupId, NodeId> {
@@ -69,8 +70,11 @@ impl LeaderBalancer {
             if healthy != self.healthy || voters != self.voters {
                 self.unpin_all();
             }
-            (self.healthy, self.views, self.voters) = (healthy, views, voters);
-            (self.stable_since, self.rounds) = (now, 0);
+            self.healthy = healthy;
+            self.views = views;
+            self.voters = voters;
+            self.stable_since = now;
+            self.rounds = 0;
         }
         let due = self.stable_since + FIRST_ROUND_AFTER * (1 << self.rounds);
         let mut replicas = map.partitions.iter().flat_map(|partition| &partition.replicas);

@@ -111,7 +111,8 @@ impl Rebalancer {
                 self.awaits_reports_until = now + REPORT_WAIT;
             }
             self.balancing.goal.clear();
-            (self.shape, self.next_weighing) = (Some(shape), now);
+            self.shape = Some(shape);
+            self.next_weighing = now;
         }
         if now >= self.next_weighing || now < self.awaits_reports_until {
             self.next_weighing = now + WEIGHING_PERIOD;
@@ -128,7 +129,8 @@ impl Rebalancer {
         }
         self.usage = Usage::new(map, &self.balancing.weights);
         if self.balancing.pinned != *pinned {
-            (self.balancing.pinned, self.accepted) = (pinned.clone(), None);
+            self.balancing.pinned = pinned.clone();
+            self.accepted = None;
         }
         if now >= self.next_search {
             self.balancing.search = self.wanted_search();
@@ -148,7 +150,8 @@ impl Rebalancer {
         } else if intent.is_balanced {
             self.has_new_measure = false;
             self.accepted = were_all_free.then(|| self.usage.clone());
-            (self.balancing.search, self.next_search) = (Search::Skip, now + SEARCH_PERIOD);
+            self.balancing.search = Search::Skip;
+            self.next_search = now + SEARCH_PERIOD;
         }
     }
 }

@@ -462,8 +462,11 @@ fn repeatedly_restarted_copy_is_reported_with_a_remedy() {
 fn pending_split_does_not_block_repairs() {
     let mut fixture = spare();
     let map = fixture.directory.map().unwrap();
-    let (partition, settings) = (map.partitions[0].clone(), map.settings);
-    let (group, view, replicas) = (partition.group, partition.view, partition.replicas);
+    let partition = map.partitions[0].clone();
+    let settings = map.settings;
+    let group = partition.group;
+    let view = partition.view;
+    let replicas = partition.replicas;
     let split = Some(Slot(partition.first.0 + 1));
     let proposal = Proposal { group, view, replicas, purpose: Purpose::Split, split };
     assert!(fixture.directory.execute(&DirectoryCommand::Open(proposal).to_bytes()).verdict.is_ok());

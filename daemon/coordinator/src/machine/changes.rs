@@ -81,7 +81,8 @@ impl DirectoryMachine {
 
     pub(super) fn set(&mut self, settings: Settings) -> Result<(), Rejection> {
         let map = self.founded()?;
-        let (degree, least) = (map.degree, settings.min_replicas_for_writes);
+        let degree = map.degree;
+        let least = settings.min_replicas_for_writes;
         if least == 0 || settings.max_concurrent_repairs == 0 {
             return Err(Rejection::Settings);
         }
@@ -231,8 +232,8 @@ impl DirectoryMachine {
         self.loose.remove(&group);
         if let Some(plan) = self.plans.remove(&group) {
             let fits = |plan: &Plan| {
-                let (planned, is): (BTreeSet<_>, BTreeSet<_>) =
-                    (plan.replicas.iter().collect(), report.replicas.iter().collect());
+                let planned: BTreeSet<_> = plan.replicas.iter().collect();
+                let is: BTreeSet<_> = report.replicas.iter().collect();
                 plan.view < report.view && planned == is
             };
             let done = if plan.split.is_some() { divided } else { fits(&plan) };

@@ -12,7 +12,8 @@ use crate::placement::{Load, nearness};
 impl Planner<'_> {
     /// Plans the next steps of rebalancing, provided that all nodes with replicas are healthy.
     pub(super) fn rebalance(&mut self, groups: &[Present]) {
-        let (room, balancing) = (self.room(), self.situation.balancing);
+        let room = self.room();
+        let balancing = self.situation.balancing;
         if room == 0
             || balancing.is_paused
             || !self.survey.all_fit(groups.iter().flat_map(|now| &now.replicas))

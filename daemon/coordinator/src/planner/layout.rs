@@ -58,7 +58,9 @@ impl Layout<'_> {
     /// Tries to leave an uneven local optimum, which a few large partitions can cause, by searching again after some
     /// random moves. The seed is fixed, so equal inputs give equal results.
     pub(super) fn perturb(&mut self, tolerance: Tolerance) {
-        let (mut best, mut rng, mut work) = (self.clone(), Rng::from_u64(0), 0);
+        let mut best = self.clone();
+        let mut rng = Rng::from_u64(0);
+        let mut work = 0;
         let mut pick = |count: usize| rng.below(count as u64) as usize;
         for _ in 0..PERTURBATIONS {
             if self.groups.is_empty()
@@ -70,7 +72,8 @@ impl Layout<'_> {
             let mut trial = best.clone();
             for _ in 0..RANDOM_MOVES {
                 let replicas = &mut trial.groups[pick(self.groups.len())];
-                let (from, to) = (replicas[pick(replicas.len())], pick(self.capacities.len()));
+                let from = replicas[pick(replicas.len())];
+                let to = pick(self.capacities.len());
                 if self.kind.may_move(replicas, from, to) {
                     self.kind.shift(replicas, from, to);
                 }
@@ -139,7 +142,8 @@ impl Layout<'_> {
     /// Whether this layout is enough of an improvement to replace `other`. Fills are compared by rank, because nothing
     /// is gained if two nodes only trade places.
     pub(super) fn beats(&self, other: &Self, tolerance: Tolerance) -> bool {
-        let (new, old) = (self.sorted_fills(), other.sorted_fills());
+        let new = self.sorted_fills();
+        let old = other.sorted_fills();
         let least = tolerance.gain * old.iter().sum::<f64>() / old.len() as f64;
         let changes = || new.iter().zip(&old).map(|(new, old)| (new - old).abs());
         // Two very different layouts can cost the same, and noise would then decide between them. The saving must
@@ -215,7 +219,8 @@ impl LocalSearch<'_, '_> {
     }
 
     fn try_swap(&mut self, from: usize, to: usize) -> bool {
-        let (outgoing, incoming) = (self.movable(from, to), self.movable(to, from));
+        let outgoing = self.movable(from, to);
+        let incoming = self.movable(to, from);
         self.work += outgoing.len() * incoming.len();
         let weights = &self.layout.weights;
         let best = outgoing
@@ -248,7 +253,8 @@ impl LocalSearch<'_, '_> {
     /// below the source's present fill.
     fn gain(&self, weight: f64, from: usize, to: usize) -> Option<f64> {
         let gap = self.fills[from] - self.fills[to];
-        let (fall, rise) = (weight / self.layout.capacities[from], weight / self.layout.capacities[to]);
+        let fall = weight / self.layout.capacities[from];
+        let rise = weight / self.layout.capacities[to];
         let allowed = gap * (1.0 - self.tolerance.step);
         (rise < allowed && fall + rise < 2.0 * allowed).then_some(weight * (2.0 * gap - fall - rise))
     }

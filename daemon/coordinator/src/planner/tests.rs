@@ -207,7 +207,8 @@ impl Model {
             assert_eq!(replicas.len(), wanted, "{group}: {replicas:?} of {:?}", map.nodes);
         }
         if self.zones == 0 {
-            let (least, most) = (loads.iter().min().unwrap().0, loads.iter().max().unwrap().0);
+            let least = loads.iter().min().unwrap().0;
+            let most = loads.iter().max().unwrap().0;
             assert!(most - least <= 1, "{loads:?}");
         }
         assert!(map.nodes.iter().all(|row| row.state != NodeState::Gone), "{:?}", map.nodes);
@@ -403,7 +404,8 @@ fn repair_proceeds_because_spare_and_draining_nodes_count_as_reachable() {
     for _ in 0..3 {
         model.join();
     }
-    let (silent, drained) = (id(1), id(2));
+    let silent = id(1);
+    let drained = id(2);
     assert!(model.run(DirectoryCommand::Drain { node: drained, heir: None }));
     model.kill(silent, false);
     model.settle();

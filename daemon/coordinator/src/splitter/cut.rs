@@ -46,12 +46,15 @@ pub(super) fn into_pieces(
         .collect();
     let nearest = |share| gaps(sample).min_by(|a, b| error(*a, share).total_cmp(&error(*b, share)));
     let piece_min = 2.0 * SHARE_MIN / pieces as f64;
-    let (mut cuts, mut passed, mut largest) = (Vec::new(), 0.0, 0.0_f64);
+    let mut cuts = Vec::new();
+    let mut passed = 0.0;
+    let mut largest = 0.0_f64;
     for cut in even.unwrap_or_else(|| shares().filter_map(nearest).collect()) {
         let below = share_below(sample, cut);
         cuts.push(cut);
         if divides(slots, cut) && (passed + piece_min..=1.0 - piece_min).contains(&below) && allows(&cuts) {
-            (largest, passed) = (largest.max(below - passed), below);
+            largest = largest.max(below - passed);
+            passed = below;
         } else {
             cuts.pop();
         }

@@ -148,7 +148,8 @@ impl Triggers<'_> {
         }
         let capacity = |info: &&NodeInfo| Some(self.loads.node(info.node)?.memory_limit?.max(1) as f64);
         let capacities: Vec<f64> = self.nodes.iter().map(capacity).collect::<Option<_>>()?;
-        let (mut fills, mut held) = (vec![0.0; count], vec![Vec::new(); count]);
+        let mut fills = vec![0.0; count];
+        let mut held = vec![Vec::new(); count];
         for part in &self.partitions {
             let place = |node| self.nodes.binary_search_by_key(node, |info| info.node).ok();
             let replicas: Vec<usize> = part.partition.replicas.iter().map(place).collect::<Option<_>>()?;

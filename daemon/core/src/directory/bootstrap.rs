@@ -489,7 +489,8 @@ impl Bootstrap {
         self.waiting.1 = now.saturating_since(self.waiting.0) >= PATIENCE;
         match &self.phase {
             Phase::Granted { list } => {
-                let (id, proposer) = (list_id(list), list.proposer);
+                let id = list_id(list);
+                let proposer = list.proposer;
                 let subjects: Vec<_> =
                     list.founders.iter().map(|founder| (founder.node, founder.addr)).collect();
                 for (subject, addr) in subjects {
@@ -500,7 +501,8 @@ impl Bootstrap {
                 }
             }
             Phase::Counting { list, grants } => {
-                let (list, grants) = (list.clone(), grants.clone());
+                let list = list.clone();
+                let grants = grants.clone();
                 for founder in list.founders.iter().filter(|founder| !grants.contains(&founder.node)) {
                     self.send(founder.node, DirectoryMessage::Propose(list.clone()));
                 }

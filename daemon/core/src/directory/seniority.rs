@@ -66,7 +66,8 @@ mod tests {
     #[test]
     fn exactly_one_of_two_initial_members_yields() {
         for (time, epoch) in [(100, 9), (200, 1), (200, 9)] {
-            let (first, second) = (cluster(100, false, 5), cluster(time, false, epoch));
+            let first = cluster(100, false, 5);
+            let second = cluster(time, false, epoch);
             assert!(must_yield(second, first, true, 300) && !must_yield(first, second, true, 300));
         }
     }

@@ -70,7 +70,9 @@ impl Audit {
     }
 
     fn compare(&mut self, replica: &Replica, from: NodeId, digest: u128, sink: &mut Sink) -> bool {
-        let (group, index, voters) = (replica.id(), self.index, replica.replicas().len());
+        let group = replica.id();
+        let index = self.index;
+        let voters = replica.replicas().len();
         let digests = &mut self.digests;
         let is_new = digests.insert(from, digest) != Some(digest);
         let Some(own) = digests.get(&replica.me).filter(|_| is_new) else { return false };

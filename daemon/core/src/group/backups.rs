@@ -151,8 +151,9 @@ impl Backups {
         if let Err(refusal) = check_current(cx.replica, slots) {
             return Action::Refuse(refusal);
         }
-        let (node, index, time) =
-            (cx.replica.me, cx.replica.broadcast.applied(), cx.clock.time(cx.now, cx.replica));
+        let node = cx.replica.me;
+        let index = cx.replica.broadcast.applied();
+        let time = cx.clock.time(cx.now, cx.replica);
         let Machine::Data(store) = &mut cx.replica.machine else { return Action::Refuse(Refusal::Malformed) };
         if let Some(attempt) = self.find(id) {
             return Action::Reply(BackupReply::Held(Source { node, index: attempt.index }));

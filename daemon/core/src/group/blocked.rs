@@ -72,7 +72,8 @@ impl Blocked {
     }
 
     pub(super) fn take(&mut self) -> VecDeque<Waiter> {
-        (self.bytes, self.deadline) = (0, None);
+        self.bytes = 0;
+        self.deadline = None;
         std::mem::take(&mut self.waiters)
     }
 

@@ -41,7 +41,8 @@ impl Clock {
 
     /// Forgets the time stamps and ticks that this replica appended as leader, since they may never be decided.
     pub(super) const fn handle_role_change(&mut self) {
-        (self.stamped, self.tick_end) = (0, LogIndex::ZERO);
+        self.stamped = 0;
+        self.tick_end = LogIndex::ZERO;
     }
 
     fn estimate(&self, now: Instant) -> u64 {
@@ -81,7 +82,8 @@ impl Clock {
         let time = self.time(now, replica);
         let index =
             replica.broadcast.propose(Entry { kind: EntryKind::Command, body: stamp(time, command) })?;
-        (self.stamped, self.next_tick) = (time, now + TICK_PERIOD);
+        self.stamped = time;
+        self.next_tick = now + TICK_PERIOD;
         Ok(index)
     }
 

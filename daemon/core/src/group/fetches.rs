@@ -94,7 +94,9 @@ impl Fetches {
     pub(super) fn renew(&mut self, now: Instant) -> bool {
         let is_due = self.spent > 0 && self.period_end <= now;
         if is_due {
-            (self.spent, self.spent_on_small, self.period_end) = (0, 0, now + PERIOD);
+            self.spent = 0;
+            self.spent_on_small = 0;
+            self.period_end = now + PERIOD;
         }
         is_due
     }

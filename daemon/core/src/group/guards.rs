@@ -66,7 +66,8 @@ impl Guards {
     }
 
     fn catch_up(&mut self, replica: &Replica) {
-        let (applied, end) = (replica.broadcast.applied(), replica.broadcast.len());
+        let applied = replica.broadcast.applied();
+        let end = replica.broadcast.len();
         self.written.drain(..self.written.partition_point(|it| it.index < applied));
         for index in (self.end.max(applied).0..end.0).map(LogIndex) {
             if let Some(entry) = replica.broadcast.entry(index) {

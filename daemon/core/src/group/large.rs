@@ -235,7 +235,8 @@ impl LargeCommits {
     /// A delayed `Stage` can arrive after its commit has been forgotten, and only its partition knows of it.
     fn report_parts(&mut self, cx: &mut Context<'_>) {
         let Some(store) = cx.replica.store() else { return };
-        let (slots, before) = (store.slots(), std::mem::take(&mut self.reports));
+        let slots = store.slots();
+        let before = std::mem::take(&mut self.reports);
         let now = cx.now;
         let due = |id| (id, before.get(&id).copied().unwrap_or(now + PERIOD));
         self.reports = store.large_commits().staged().map(due).collect();

@@ -207,8 +207,8 @@ impl Group {
         if self.observe
             && let Some(Entry { kind, body }) = self.replica.broadcast.entry(index).map(Entry::copied)
         {
-            let (chain, digest) =
-                (self.replica.broadcast.chain(index + 1).unwrap_or_default(), self.replica.machine.digest());
+            let chain = self.replica.broadcast.chain(index + 1).unwrap_or_default();
+            let digest = self.replica.machine.digest();
             let large_locks = self.store().map(|store| store.large_commits().locks()).unwrap_or_default();
             sink.push_back(Out::Applied { group: self.id(), index, kind, chain, digest, body, large_locks });
         }

@@ -67,7 +67,8 @@ impl Progress {
         if phase != self.phase || done < self.began.1 {
             *self = Self::new(now, phase, done);
         } else if done > self.done {
-            (self.done, self.advanced_at) = (done, now);
+            self.done = done;
+            self.advanced_at = now;
         }
         let elapsed = now.saturating_since(self.began.0);
         if elapsed >= SAMPLE {
@@ -134,7 +135,8 @@ pub(super) struct Pacer {
 
 impl Pacer {
     pub(super) const fn on_map(&mut self, map: &PartitionMap) {
-        (self.degree, self.is_capped) = (map.degree, map.settings.snapshot_rate != 0);
+        self.degree = map.degree;
+        self.is_capped = map.settings.snapshot_rate != 0;
     }
 
     /// Notes that `node` has written `bytes` of its snapshot to disk. Zero means that another checkpoint comes first.
@@ -182,7 +184,8 @@ impl Pacer {
     }
 
     fn rate_for(&mut self, now: Instant, replica: &Replica, transfer: &Transfer, lag: Lag) -> Option<u64> {
-        let (store, budget) = (replica.store()?, replica.broadcast.tails().transfer);
+        let store = replica.store()?;
+        let budget = replica.broadcast.tails().transfer;
         let (phase, done) = match lag.needs_snapshot {
             true => (Phase::Fetching(lag.from), transfer.served(lag.node)),
             false => (Phase::Replaying, lag.position),

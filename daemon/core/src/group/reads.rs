@@ -237,7 +237,8 @@ impl Reads {
 
     /// Removes all pending reads, when this replica stops leading.
     pub(super) fn drain(&mut self) -> impl Iterator<Item = Read> + use<> {
-        (self.count, self.bytes) = (0, 0);
+        self.count = 0;
+        self.bytes = 0;
         let asked = core::mem::take(&mut self.rounds).into_iter().flat_map(|round| round.asked.reads);
         asked.chain(core::mem::take(&mut self.waiting))
     }
@@ -255,7 +256,8 @@ mod tests {
 
     #[test]
     fn rounds_are_paced_after_a_burst_and_bounded() {
-        let (mut reads, pause) = (Reads::default(), Duration::from_millis(1));
+        let mut reads = Reads::default();
+        let pause = Duration::from_millis(1);
         reads.set_min_rtt(pause * PACED_ROUNDS);
         let mut now = Instant::ZERO;
         for (step, rounds) in

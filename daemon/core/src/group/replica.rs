@@ -332,7 +332,8 @@ impl Replica {
     }
 
     pub(super) const fn set_map(&mut self, epoch: Epoch, writers: u32) {
-        (self.epoch, self.writers) = (epoch, writers);
+        self.epoch = epoch;
+        self.writers = writers;
     }
 
     #[inline]
@@ -468,7 +469,8 @@ impl Replica {
     /// Halts the replica at a command that it cannot decode. Leaders append only valid commands, so the command must
     /// come from a newer release, and skipping it would make the state diverge.
     pub(super) fn halt(&mut self, now: Instant, index: LogIndex, sink: &mut Sink) {
-        (self.halted, self.may_lead) = (true, false);
+        self.halted = true;
+        self.may_lead = false;
         self.broadcast.step_down(now);
         sink.push_back(Out::Trouble { group: self.id(), index, trouble: Trouble::UnknownCommand });
     }
@@ -477,7 +479,9 @@ impl Replica {
     pub(super) fn enter(&mut self, now: Instant, start: ViewStart) {
         self.broadcast.enter(now, &start.replicas, start.start, start.chain);
         self.election = election(&self.election_config, &start.replicas, now, &mut self.rng);
-        (self.heard, self.leader, self.began) = (now, None, start);
+        self.heard = now;
+        self.leader = None;
+        self.began = start;
     }
 
     pub(super) fn succeed(&mut self, now: Instant, successor: Option<NodeId>, sink: &mut Sink) {

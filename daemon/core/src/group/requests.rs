@@ -474,7 +474,8 @@ impl Requests {
         let Some(Headroom { total, available, mut overdraft, is_disk_short }) = self.headroom else {
             return store.admit(command, self.proposals.reservations());
         };
-        let (limits, size) = (*store.limits(), store.bytes() + self.proposals.reserved_bytes());
+        let limits = *store.limits();
+        let size = store.bytes() + self.proposals.reserved_bytes();
         // Consumers may grow the state by half of the overdraft. The rest is left for transactions that do not grow it.
         let mut allowance = if is_draining { overdraft / 2 } else { 0 };
         // A large commit stages what it adds before it frees what it removes.

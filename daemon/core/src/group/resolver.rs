@@ -64,7 +64,8 @@ impl Resolver {
     /// The calls that deliver idle sessions' unconfirmed updates, and the sessions with nothing left to deliver. Each
     /// call covers one slot, so it has a single recipient even after a split.
     fn deliveries(&mut self, store: &Store) -> (Vec<(Slot, Call)>, Vec<SessionId>) {
-        let (mut calls, mut delivered) = (Vec::new(), Vec::new());
+        let mut calls = Vec::new();
+        let mut delivered = Vec::new();
         for (session, confirmed) in self.deliveries.range(after(self.last_session.take())) {
             let before = calls.len();
             for (id, updates) in store.undelivered(*session) {
@@ -101,7 +102,8 @@ impl Resolver {
 
     pub(super) fn handle_timeout(&mut self, cx: &mut Context<'_>) {
         let is_due = self.poll_timeout(cx.replica).is_some_and(|at| at <= cx.now);
-        let (time, below) = (cx.clock.time(cx.now, cx.replica), cx.replica.broadcast.applied());
+        let time = cx.clock.time(cx.now, cx.replica);
+        let below = cx.replica.broadcast.applied();
         let Some(store) = cx.replica.machine.store().filter(|_| is_due) else { return };
         self.next = cx.now + PERIOD;
         let (finishes, delivered) = self.deliveries(store);

@@ -125,7 +125,8 @@ impl Splitter {
     /// Does one step. A split that is already in the log takes precedence over the requested split.
     pub(super) fn step(&mut self, now: Instant, replica: &mut Replica, sink: &mut Sink) {
         self.requested.take_if(|requested| now >= requested.renewed + REQUEST_TTL);
-        let (logged, requested) = (replica.logged_split(), self.requested.as_ref().map(|it| it.division));
+        let logged = replica.logged_split();
+        let requested = self.requested.as_ref().map(|it| it.division);
         // The scan speeds up with the writes, so that new keys cannot outrun it. It does not make up for late steps: on
         // a slow host, longer steps would make each other later still.
         let appended = replica.broadcast.appended_bytes();

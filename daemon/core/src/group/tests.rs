@@ -105,7 +105,8 @@ fn get_of_another_groups_key_is_refused_with_wrong_group() {
 
 #[test]
 fn learner_without_state_serves_no_stale_read() {
-    let (me, other) = (NodeId([1; 16]), NodeId([2; 16]));
+    let me = NodeId([1; 16]);
+    let other = NodeId([2; 16]);
     let addr = std::net::SocketAddr::from(([127, 0, 0, 1], 7400));
     let config = Config::new("n1", addr, vec![addr]);
     let slots = SlotRange { first: Slot(0), last: Slot(16_383) };
@@ -123,7 +124,8 @@ fn learner_without_state_serves_no_stale_read() {
 #[test]
 fn follower_serves_no_stale_read_until_it_has_applied_its_backlog() {
     let mut alone = Alone::new(0, 16_383);
-    let (session, key) = (alone.open(), Bytes::from_static(b"foo"));
+    let session = alone.open();
+    let key = Bytes::from_static(b"foo");
     let write = Write::Put { key: key.clone(), value: Bytes::new() };
     let put = RequestBody::command(&Command::Write { session, seq: 1, ack_below: 1, write });
     let log = &mut alone.group.replica.broadcast;
@@ -192,7 +194,8 @@ fn reelected_leader_restarts_session_idle_timers() {
     assert_eq!(alone.sessions(), 1);
     // Step down for ten minutes, during which another leader could serve the session without this replica noticing.
     alone.group.replica.broadcast.step_down(alone.now);
-    let (now, ballot) = (alone.now, alone.group.replica.broadcast.promised());
+    let now = alone.now;
+    let ballot = alone.group.replica.broadcast.promised();
     alone.group.pump(now, &mut alone.sink);
     alone.now += Duration::from_secs(10 * 60);
     let ballot = Ballot { n: ballot.n + 1, ..ballot };
@@ -208,9 +211,12 @@ fn reelected_leader_restarts_session_idle_timers() {
 #[test]
 fn view_change_needs_the_current_view_and_a_valid_new_voter_set() {
     let mut alone = Alone::new(0, 16_383);
-    let (me, other, view) = (alone.group.replica.me, NodeId([2; 16]), alone.group.view());
+    let me = alone.group.replica.me;
+    let other = NodeId([2; 16]);
+    let view = alone.group.view();
     let mut begins = |view, replicas: &[NodeId]| {
-        let (plan, group) = (PlanId(1), GroupId(1));
+        let plan = PlanId(1);
+        let group = GroupId(1);
         let change = Change { plan, group, view, replicas: replicas.to_vec(), division: None };
         alone.group.on_change(alone.now, change, &mut alone.sink);
         alone.group.reconfiguration.is_reconfiguring(&alone.group.replica)

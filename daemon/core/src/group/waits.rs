@@ -107,7 +107,8 @@ impl Waits {
 
     /// Removes queries whose deadline has passed.
     pub(super) fn take_overdue(&mut self, now: Instant) -> Vec<Wait> {
-        let (mut overdue, keys_before) = (Vec::new(), self.keys.len());
+        let mut overdue = Vec::new();
+        let keys_before = self.keys.len();
         while let Some(&handle) = self.held.keys().next().filter(|(deadline, _)| *deadline <= now)
             && keys_before - self.keys.len() < FLUSH_KEYS_MAX
         {

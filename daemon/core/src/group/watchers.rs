@@ -55,7 +55,8 @@ impl Watchers {
 
     /// Removes and returns the requests that time out at or before `limit`.
     pub(super) fn take_until(&mut self, limit: Instant) -> Vec<(Pattern, Vec<Poll>)> {
-        let (mut taken, mut next) = (Vec::new(), None);
+        let mut taken = Vec::new();
+        let mut next = None;
         self.waiting.retain(|pattern, (_, polls)| {
             let ended: Vec<Poll> = polls.extract_if(.., |poll| poll.until <= limit).collect();
             if !ended.is_empty() {
@@ -108,7 +109,8 @@ impl Watchers {
         id: u64,
         watch: Watch,
     ) -> Option<Bytes> {
-        let (Watch { slots, pattern, from, wait_ms }, applied) = (watch, cx.replica.broadcast.applied());
+        let Watch { slots, pattern, from, wait_ms } = watch;
+        let applied = cx.replica.broadcast.applied();
         let store = cx.replica.store()?;
         if let Err(refusal) = check_position(cx.replica, store, slots, from) {
             cx.refuse(reply_to, id, refusal);
@@ -147,7 +149,8 @@ impl Watchers {
     /// Answers the requests that have changes now, and those that have waited long enough.
     pub(super) fn wake_watchers(&mut self, cx: &mut Context<'_>) {
         let (Some(sweep), Some(store)) = (self.next_sweep, cx.replica.machine.store()) else { return };
-        let (seen, applied) = (self.seen, cx.replica.broadcast.applied());
+        let seen = self.seen;
+        let applied = cx.replica.broadcast.applied();
         if seen < applied && self.len > 0 {
             let changed = self.take_changed(store);
             answer_polls(cx.replica, changed, seen, cx.sink);

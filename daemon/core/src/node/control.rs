@@ -175,7 +175,8 @@ impl Control {
                 );
             }
             PeerMessage::SetSplitting { mark, setting } => {
-                let (caller, request) = (Caller::Peer { link, mark }, Request::SetSplitting(setting));
+                let caller = Caller::Peer { link, mark };
+                let request = Request::SetSplitting(setting);
                 self.admin.handle_request(cx, &self.cluster, &mut self.coordinator, caller, request);
             }
             PeerMessage::Load(report) => self.coordinator.handle_load_report(cx, from, *report),
@@ -291,7 +292,8 @@ impl Control {
         id: u64,
         setting: SplitSetting,
     ) {
-        let (caller, request) = (Caller::Client { link, id }, Request::SetSplitting(setting));
+        let caller = Caller::Client { link, id };
+        let request = Request::SetSplitting(setting);
         self.admin.handle_request(cx, &self.cluster, &mut self.coordinator, caller, request);
         self.settle(cx);
     }

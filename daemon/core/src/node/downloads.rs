@@ -45,7 +45,8 @@ fn identity(value: &Bytes) -> (usize, usize) {
 
 impl Downloads {
     pub(super) fn new(me: NodeId, memory_limit: u64) -> Self {
-        let (open, buffers) = (BTreeMap::new(), BTreeMap::new());
+        let open = BTreeMap::new();
+        let buffers = BTreeMap::new();
         Self { me, open, buffers, bytes: 0, bytes_max: memory_limit / MEMORY_DIVISOR }
     }
 

@@ -33,7 +33,8 @@ pub struct Inspection {
 
 impl Asker {
     pub(super) fn answer(self, cx: &mut Context<'_>, findings: Findings) {
-        let (id, findings) = (self.id, Box::new(findings));
+        let id = self.id;
+        let findings = Box::new(findings);
         match self.from {
             Requester::Client(link) => {
                 cx.transport.reply_to_client(link, &ServerMessage::Inspected { id, findings })
@@ -63,7 +64,8 @@ impl Inspector {
         node: NodeId,
         question: Question,
     ) {
-        let (asker, is_admin) = (Asker { from: Requester::Client(link), id }, rights.admin);
+        let asker = Asker { from: Requester::Client(link), id };
+        let is_admin = rights.admin;
         // The Redis port trusts the user that a command names.
         if !rights.read || matches!(question, Question::Redis(_)) && rights != Rights::ALL {
             asker.answer(cx, Findings::Forbidden);
@@ -73,7 +75,8 @@ impl Inspector {
             && cluster.profiles().supported_by(node) >= LEVEL_INSPECTION
             && cx.transport.hears(cx.now, node)
         {
-            let (token, question) = (ForwardToken(link.0), Box::new(question));
+            let token = ForwardToken(link.0);
+            let question = Box::new(question);
             cx.transport.try_send(
                 cx.now,
                 peer,
@@ -104,7 +107,8 @@ impl Inspector {
 }
 
 fn activity(cx: &mut Context<'_>, is_admin: bool) -> Activity {
-    let (keys, links) = (cx.worker.hot_keys(cx.now), cx.worker.busy_links(cx.now));
+    let keys = cx.worker.hot_keys(cx.now);
+    let links = cx.worker.busy_links(cx.now);
     let client = |(link, per_minute)| {
         let remote = cx.transport.endpoint().remote(link)?;
         let (user, name) = Default::default();

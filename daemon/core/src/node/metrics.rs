@@ -170,7 +170,8 @@ impl Source<'_> {
 
     fn gauges(&self) -> Vec<PartCounter> {
         let gauge = |part, name, about, count| PartCounter { part, counter: Counter { name, about, count } };
-        let (mode, storage) = (self.worker.mode(), self.worker.journal().map(Journal::metrics));
+        let mode = self.worker.mode();
+        let storage = self.worker.journal().map(Journal::metrics);
         let watchers = self.worker.groups().map(Group::watchers).sum::<usize>() as u64;
         let stores =
             |count: fn(&Store) -> u64| self.worker.groups().filter_map(Group::store).map(count).sum();

@@ -251,7 +251,8 @@ impl Router {
         cluster: &Cluster,
         group: GroupId,
     ) -> Option<NodeId> {
-        let (voters, peers) = (cx.worker.voters_of(group), cluster.liveness(cx.now, cx.transport));
+        let voters = cx.worker.voters_of(group);
+        let peers = cluster.liveness(cx.now, cx.transport);
         // Use the cached route only if it names a current voter. Otherwise two former replicas could redirect to each
         // other forever.
         let cached =

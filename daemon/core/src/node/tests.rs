@@ -306,7 +306,8 @@ fn map_does_not_start_an_empty_replica_of_a_split_off_partition() {
     let node = sim.nodes[0].as_mut().expect("it runs");
     let mut map = node.map().cloned().expect("the cluster is founded");
     let mut half = map.partitions[1].clone();
-    (half.group, half.first) = (GroupId(3), Slot(half.last.0 - 9));
+    half.group = GroupId(3);
+    half.first = Slot(half.last.0 - 9);
     map.partitions[1].last = Slot(half.first.0 - 1);
     map.partitions.push(half);
     map.epoch.0 += 1;
@@ -435,7 +436,8 @@ fn survivor_of_a_lost_majority_refuses_to_abandon_its_data_and_suggests_recovery
         }
     };
     assert!(ask(&mut sim).contains("a running cluster"));
-    (sim.nodes[1], sim.nodes[2]) = (None, None);
+    sim.nodes[1] = None;
+    sim.nodes[2] = None;
     sim.pass(Duration::from_secs(5));
     let why = ask(&mut sim);
     assert!(
@@ -468,7 +470,9 @@ fn stop_reports_each_groups_remaining_fault_tolerance() {
     assert_eq!(stop(&mut sim, 1), [Outlook::Lost; 3]);
     assert_eq!(stop(&mut sim, 0), [Outlook::Lost; 3]);
     let all = (1..=5).map(|live| Outlook::of(5, live)).collect::<Vec<_>>();
-    let (lost, last, fine) = (Outlook::Lost, Outlook::LastMajority, Outlook::Fine);
+    let lost = Outlook::Lost;
+    let last = Outlook::LastMajority;
+    let fine = Outlook::Fine;
     assert_eq!(all, [lost, lost, lost, last, fine]);
 }
 
@@ -537,7 +541,8 @@ fn departed_node_is_not_dialed_even_without_a_directory_quorum() {
     sim.pass(Duration::from_secs(3));
     assert_eq!(*sim.node(0).transport.dialed(), [addr(1), addr(2)].into());
     let gone = sim.node(2).id();
-    (sim.nodes[1], sim.nodes[2]) = (None, None);
+    sim.nodes[1] = None;
+    sim.nodes[2] = None;
     gossip_departure(&mut sim, 1, 0, gone);
     sim.pass(Duration::from_secs(1));
     assert_eq!(sim.states(0), [NodeState::Up; 3]);
@@ -585,7 +590,8 @@ fn node_restarted_after_long_downtime_replaces_its_predecessor() {
 fn abandoning_a_cluster_clears_the_map_and_coordinator() {
     let mut sim = NodeSim::founders(3, 3, 4);
     sim.pass(Duration::from_secs(3));
-    let (old, cluster) = (sim.node(0).id(), sim.node(0).cluster().unwrap());
+    let old = sim.node(0).id();
+    let cluster = sim.node(0).cluster().unwrap();
     let ids: Vec<NodeId> = (0..3).map(|at| sim.node(at).id()).collect();
     // A majority restarts, gets the old map from the survivor, and is never admitted.
     let restart = |sim: &mut NodeSim, at: usize, node: NodeId| {
@@ -599,7 +605,8 @@ fn abandoning_a_cluster_clears_the_map_and_coordinator() {
         let log = Logger::root(slog::Discard, o!());
         sim.nodes[at] = Some(Node::new(config, identity, sim.now, Rng::from_u64(99), log));
     };
-    (sim.nodes[1], sim.nodes[2]) = (None, None);
+    sim.nodes[1] = None;
+    sim.nodes[2] = None;
     sim.pass(Duration::from_secs(1));
     restart(&mut sim, 1, NodeId([21; 16]));
     restart(&mut sim, 2, NodeId([22; 16]));
@@ -658,7 +665,8 @@ fn seeds_are_kept_when_their_names_cannot_be_looked_up() {
 fn removed_node_reports_its_removal() {
     let mut sim = NodeSim::founders(3, 3, 4);
     sim.pass(Duration::from_secs(3));
-    let (old, now) = (sim.node(2).id(), sim.now);
+    let old = sim.node(2).id();
+    let now = sim.now;
     sim.nodes[0].as_mut().unwrap().with_cluster(now, |cluster, cx| cluster.declare_gone(cx, old));
     sim.pass(Duration::from_secs(30));
     assert_eq!(sim.node(1).map().unwrap().record(old).map(|record| record.state), Some(NodeState::Gone));

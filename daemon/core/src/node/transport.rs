@@ -225,7 +225,8 @@ impl Transport {
         for addr in self.vetted.difference(&vetted) {
             self.endpoint.disconnect(*addr);
         }
-        (self.dialed, self.vetted) = (addrs, vetted);
+        self.dialed = addrs;
+        self.vetted = vetted;
     }
 
     pub(super) const fn set_accepts_peers(&mut self, accepts: bool) {

@@ -146,7 +146,8 @@ pub enum Outlook {
 impl Outlook {
     /// The outlook for a group of `replicas` voters with `live` reachable, including the stopping one.
     pub(super) const fn of(replicas: usize, live: usize) -> Self {
-        let (left, majority) = (live.saturating_sub(1), replicas / 2 + 1);
+        let left = live.saturating_sub(1);
+        let majority = replicas / 2 + 1;
         if left < majority {
             Self::Lost
         } else if left == majority {

@@ -49,7 +49,8 @@ fn read_frames(
     limits: Limits,
     send: impl Fn(Step),
 ) -> Result<SnapshotId, Error> {
-    let (size, mut offset) = (disk.size(path).map_err(Error::reading(path))?, 0);
+    let size = disk.size(path).map_err(Error::reading(path))?;
+    let mut offset = 0;
     let CheckpointFrame::Header { view: ViewStart { group, slots, .. }, snapshot } =
         envelope::read(disk, path, MAGIC, &mut offset)?
     else {
@@ -58,7 +59,8 @@ fn read_frames(
     let id = FrozenId { index: snapshot.index, digest: snapshot.digest };
     send(Step::Begin(Collected::new(&Shape { group, slots, limits }, id)));
     while offset < size {
-        let (mut pieces, end) = (Vec::new(), size.min(offset + BATCH_BYTES));
+        let mut pieces = Vec::new();
+        let end = size.min(offset + BATCH_BYTES);
         while offset < end {
             let CheckpointFrame::Piece { part, more, bytes } =
                 envelope::read(disk, path, MAGIC, &mut offset)?

@@ -109,7 +109,8 @@ impl Job {
 
     /// Runs the job on `disk`, blocking until it is complete.
     pub fn run(self, disk: &mut dyn Disk) -> Completion {
-        let (lane, result) = (self.lane(), self.run_in(disk, DATA));
+        let lane = self.lane();
+        let result = self.run_in(disk, DATA);
         let free_bytes =
             if lane == Lane::Background || result.is_err() { disk.free_bytes().ok() } else { None };
         let names = if matches!(self.work, Work::Survey { .. }) { disk.list("").ok() } else { None };
@@ -176,8 +177,8 @@ impl Job {
             Work::Stamp => stamp::write(disk, false),
             Work::Survey { purge: None } | Work::ReadQuarantine { .. } => Ok(()),
             Work::Survey { purge: Some(lineage) } => {
-                let (names, prefix) =
-                    (disk.list("").map_err(Error::io("list", ""))?, layout::quarantine(*lineage));
+                let names = disk.list("").map_err(Error::io("list", ""))?;
+                let prefix = layout::quarantine(*lineage);
                 names
                     .iter()
                     .filter(|name| name.starts_with(&prefix))

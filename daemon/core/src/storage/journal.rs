@@ -483,7 +483,8 @@ impl Journal {
     }
 
     fn close(&mut self, exit: Exit) {
-        (self.is_closed, self.exit) = (true, Some(exit));
+        self.is_closed = true;
+        self.exit = Some(exit);
     }
 
     fn cancel_checkpoint(&mut self, group: &mut Group) {
@@ -632,7 +633,8 @@ impl Journal {
     fn review(&mut self, before: DiskState) {
         self.may_have_work = true;
         self.space.review(&self.wal);
-        let (free, needed) = (self.space.free(), self.space.needed());
+        let free = self.space.free();
+        let needed = self.space.needed();
         match self.state() {
             state if state == before => {}
             DiskState::Healthy => info!(self.log, "the state directory's disk is healthy again"),

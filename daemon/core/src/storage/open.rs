@@ -266,7 +266,8 @@ impl Opener<'_> {
             let (forked, facts) = quarantine::read(self.disk, origin, None, self.config)?;
             let replicas: Vec<_> = forked.iter().map(|replica| replica.position).collect();
             let floor = replicas.iter().map(|replica| replica.history).reduce(covering).unwrap_or_default();
-            let (splitting, epoch) = (facts.mode.splitting, facts.epoch);
+            let splitting = facts.mode.splitting;
+            let epoch = facts.epoch;
             return Ok((Intent::Fork(Inventory { origin, floor, replicas, splitting, epoch }), forked));
         }
         let names = self.disk.list("").map_err(Error::io("list", ""))?;
@@ -292,7 +293,8 @@ impl Opener<'_> {
 
     /// Starts an empty node under a new ID. The change takes effect when the identity file is written.
     fn renew(mut self, mut persisted: IdentityRecord, discard_old: bool) -> Result<Opened, Error> {
-        let (node, size) = (NodeId::new(self.rng.bytes(), true), self.config.storage.segment);
+        let node = NodeId::new(self.rng.bytes(), true);
+        let size = self.config.storage.segment;
         self.disk
             .remove(DATA_NEXT)
             .and_then(|()| self.disk.create_dir(DATA_NEXT))
@@ -390,10 +392,12 @@ impl Opener<'_> {
         if let Some(mut batch) = tail.last.filter(|_| !mutated!(self.config, LastBatchNotCopied)) {
             copied = sector::padded(batch.header.len);
             if extent.offset + copied > manifest.segment_bytes {
-                (extent.file, extent.offset) = (catalog.next_number(), 0);
+                extent.file = catalog.next_number();
+                extent.offset = 0;
                 self.run(DATA, Work::Prefill { file: extent.file, size: manifest.segment_bytes })?;
             }
-            (extent.first_batch, batch.header.salt) = (batch.header.number, extent.salt);
+            extent.first_batch = batch.header.number;
+            batch.header.salt = extent.salt;
             self.run(DATA, Work::Append { file: extent.file, offset: extent.offset, batch })?;
         }
         manifest.extents.retain(|old| old.first_batch < extent.first_batch);

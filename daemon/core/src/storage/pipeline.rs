@@ -46,7 +46,8 @@ pub(super) fn run<C: Consumer, R: Send>(
     producers: usize,
     produce: impl Fn(&mut dyn Disk, usize, &Pipeline<'_, C>) -> R + Sync,
 ) -> Vec<R> {
-    let (pipeline, results) = (Pipeline::new(consumers, producers), Mutex::new(Vec::new()));
+    let pipeline = Pipeline::new(consumers, producers);
+    let results = Mutex::new(Vec::new());
     disk.on_each_thread(&|disk| {
         pipeline.work(|number| {
             let result = produce(disk, number, &pipeline);

@@ -45,7 +45,8 @@ pub(super) fn read(
         if contents.metadata.peers.epoch >= facts.epoch {
             facts = contents.metadata.peers;
         }
-        let (owner, is_intact) = (contents.manifest.node, contents.damage.is_none());
+        let owner = contents.manifest.node;
+        let is_intact = contents.damage.is_none();
         for replica in
             contents.replicas.into_iter().filter_map(|image| Quarantined::new(image, owner, is_intact))
         {

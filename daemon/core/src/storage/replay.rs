@@ -157,7 +157,8 @@ fn read_catalog(disk: &mut dyn Disk, log: Log<'_>, catalog: &mut Catalog) -> Res
     let extents = log.manifest.extents.len();
     let count = (extents / 2).clamp(1, PARTS_MAX);
     let parts = pipeline::map(disk, count, |disk, number| {
-        let (part, mut records) = (number * extents / count..(number + 1) * extents / count, Vec::new());
+        let part = number * extents / count..(number + 1) * extents / count;
+        let mut records = Vec::new();
         let tail = log.scan_part(disk, part, &mut |batch, record| {
             if !matches!(record, Record::Append { .. } | Record::Ballots { .. } | Record::View { .. }) {
                 records.push((batch, record));
@@ -187,8 +188,10 @@ fn families<'a>(
     catalog: &'a Catalog,
     config: &'a Config,
 ) -> (Vec<Family<'a>>, BTreeMap<u64, usize>) {
-    let (mut families, mut numbers) = (Vec::new(), BTreeMap::new());
-    let (mut checkpointed, mut paths) = (Vec::new(), Vec::new());
+    let mut families = Vec::new();
+    let mut numbers = BTreeMap::new();
+    let mut checkpointed = Vec::new();
+    let mut paths = Vec::new();
     for (&stream, base) in &catalog.bases {
         let root = catalog.ancestry(stream).last().unwrap_or(stream);
         let number = *numbers.entry(root).or_insert(families.len());

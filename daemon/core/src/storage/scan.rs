@@ -133,7 +133,8 @@ pub(super) fn read_segment(
 
 /// The runs of consecutive whole batches in a segment, each with the number of the batch that would follow it.
 pub(super) fn find_extents(bytes: &[u8], file: u64) -> Vec<(Extent, u64)> {
-    let (mut found, mut offset) = (Vec::new(), 0);
+    let mut found = Vec::new();
+    let mut offset = 0;
     while let Some(first) = bytes.get(offset as usize..offset as usize + SECTOR) {
         let (header, _) = sector::decode(first, file, offset).unwrap_or_default();
         let extent = Extent { file, offset, salt: header.salt, first_batch: header.number };

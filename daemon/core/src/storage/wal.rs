@@ -68,7 +68,8 @@ impl Wal {
     /// Starts to write a transaction. The log must be [idle](Self::is_idle).
     pub(super) fn submit(&mut self, transaction: Bytes) {
         assert!(self.is_idle(), "one transaction is written at a time");
-        (self.unwritten, self.begins) = (transaction, true);
+        self.unwritten = transaction;
+        self.begins = true;
     }
 
     pub(super) fn poll_work(&mut self) -> Option<Work> {
@@ -99,8 +100,9 @@ impl Wal {
             ends: self.unwritten.is_empty(),
         };
         let offset = self.offset;
-        (self.offset, self.next_batch, self.writing) =
-            (offset + sector::padded(len), self.next_batch + 1, Some(Writing::Batch));
+        self.offset = offset + sector::padded(len);
+        self.next_batch = self.next_batch + 1;
+        self.writing = Some(Writing::Batch);
         let batch = Batch { header, payload };
         self.unsynced = Some((file, offset, batch.clone()));
         Some(Work::Append { file, offset, batch })

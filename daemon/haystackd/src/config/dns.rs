@@ -42,7 +42,8 @@ impl Answers {
         let names: BTreeSet<(String, u16)> = names.collect();
         let (sender, receiver) = mpsc::sync_channel(names.len());
         for (name, port) in names.into_iter().take_while(|_| Arc::strong_count(&THREADS) <= THREADS_MAX) {
-            let (sender, permit) = (sender.clone(), Arc::clone(&THREADS));
+            let sender = sender.clone();
+            let permit = Arc::clone(&THREADS);
             let _ = thread::Builder::new().name("dns".to_owned()).spawn(move || {
                 let found = lookup(&name, port).unwrap_or_default();
                 drop(permit);

@@ -78,7 +78,8 @@ fn quoting_hint(line: &str) -> Option<String> {
         return Some(format!(". {PASSWORD_ADVICE}"));
     }
     let (key, value) = line.split('#').next()?.split_once('=')?;
-    let (key, value) = (key.trim(), value.trim());
+    let key = key.trim();
+    let value = value.trim();
     if ["true", "false"].contains(&&*value.to_lowercase()) {
         return DeValue::parse(value).is_err().then(|| format!(". Write {key} = {}", value.to_lowercase()));
     }

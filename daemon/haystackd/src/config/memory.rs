@@ -58,7 +58,8 @@ fn limit_in_mount(read: ReadFile<'_>, mount: &str, cgroups: &str) -> Option<u64>
     let mut memberships = cgroups.lines().filter_map(|line| line.split_once(':')?.1.split_once(':'));
     let (_, cgroup) = memberships.find(|(controllers, _)| lists(controllers, controller))?;
     let mut paths = paths.split(' ').skip(3).map(unescape);
-    let (root, mount_point) = (paths.next()?, paths.next()?);
+    let root = paths.next()?;
+    let mount_point = paths.next()?;
     let relative = Path::new(cgroup).strip_prefix(root).ok()?;
     relative.ancestors().filter_map(|dir| limit_in_directory(read, &mount_point.join(dir))).min()
 }

@@ -79,7 +79,8 @@ pub(crate) fn resolve_on(
     let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
     if let Some(time) = settings.repair_after {
         check.range("repair_after", millis(time), 1000, REPAIR_AFTER_MAX * 1000, format_millis);
-        (node.repair_after, node.repair_after_durable) = (time, time);
+        node.repair_after = time;
+        node.repair_after_durable = time;
     }
     let within = settings.leave_within.unwrap_or(Duration::from_secs(LEAVE_WITHIN.into()));
     check.range("leave_within", millis(within), 1000, LEAVE_WITHIN_MAX * 1000, format_millis);

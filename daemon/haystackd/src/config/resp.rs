@@ -66,11 +66,11 @@ impl Resp {
     /// Warnings about valid but probably unintended settings. An expired certificate is only a warning, so that the
     /// node can still start.
     pub(crate) fn warnings(&self, keys: &KeyRing, unix_ms: u64) -> impl Iterator<Item = String> + use<> {
-        let (expiry, now) =
-            (self.tls.as_ref().and_then(|tls| tls.expiry), UNIX_EPOCH + Duration::from_millis(unix_ms));
+        let expiry = self.tls.as_ref().and_then(|tls| tls.expiry);
+        let now = UNIX_EPOCH + Duration::from_millis(unix_ms);
         let expiry = expiry.filter(|at| *at < now + RENEWAL).map(|at| {
-            let (verb, at) =
-                (if at < now { "expired" } else { "expires" }, humantime::format_rfc3339_seconds(at));
+            let verb = if at < now { "expired" } else { "expires" };
+            let at = humantime::format_rfc3339_seconds(at);
             format!("the certificate in `resp_tls_cert` {verb} at {at}; renew it, and reload the daemon")
         });
         let has_users_file = self.files.iter().any(|(key, _)| *key == "resp_users");

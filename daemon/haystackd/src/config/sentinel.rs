@@ -68,7 +68,8 @@ impl Check<'_> {
         resp: Option<SocketAddr>,
         has_users: bool,
     ) -> Sentinel {
-        let (names, announce) = (&settings.resp_sentinel_names, settings.resp_announce.as_deref().zip(resp));
+        let names = &settings.resp_sentinel_names;
+        let announce = settings.resp_announce.as_deref().zip(resp);
         let sentinel = Sentinel {
             addr: self.tcp_address("resp_sentinel", settings.resp_sentinel.as_deref(), DEFAULT_PORT),
             announce: announce.and_then(|(text, resp)| announced(text, resp.port())),

@@ -54,7 +54,8 @@ impl Layout {
     }
 
     fn new(options: &Dev) -> Result<Self, Failure> {
-        let (count, port) = (options.nodes.unwrap_or(3), options.port.unwrap_or(DEFAULT_PORT));
+        let count = options.nodes.unwrap_or(3);
+        let port = options.port.unwrap_or(DEFAULT_PORT);
         if !(1..=NODES_LIMIT).contains(&count) {
             return Err(Failure::Usage(format!(
                 "--nodes {count}: a local cluster has 1 to {NODES_LIMIT} daemons"
@@ -138,7 +139,8 @@ impl Home {
     /// Records the layout for later runs.
     pub(super) fn store(&self, Layout { ports, partitions, replicas }: &Layout) -> Result<(), Failure> {
         let Self::Kept(dir, lock) = self else { return Ok(()) };
-        let (path, next) = (dir.join(FILE), dir.join(FILE).with_extension("next"));
+        let path = dir.join(FILE);
+        let next = dir.join(FILE).with_extension("next");
         let partitions = match partitions {
             Partitions::Auto => "\"auto\"".to_owned(),
             Partitions::Count(count) => count.to_string(),

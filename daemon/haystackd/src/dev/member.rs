@@ -167,7 +167,10 @@ impl Member {
             return;
         }
         match String::from_utf8_lossy(&self.line).parse() {
-            Ok(Report::Ready) => (self.state, self.was_ready) = (State::Ready, true),
+            Ok(Report::Ready) => {
+                self.state = State::Ready;
+                self.was_ready = true;
+            }
             Ok(Report::Waits(text)) => self.state = State::Waits(text),
             Ok(Report::Replicas(replicas)) => self.replicas = Some(replicas),
             Ok(Report::Stops(signal)) => self.stopped_by = Some(signal),

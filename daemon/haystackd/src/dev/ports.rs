@@ -53,7 +53,8 @@ impl Ports {
     /// example by a Redis server, is replaced by a free one. A cluster with a key gets Redis ports only on request,
     /// because they do not check the key.
     pub(super) fn of(options: &Dev, udp: &[SocketAddr]) -> Result<Self, Failure> {
-        let (count, is_default) = (udp.len() as u16, udp[0].port() == DEFAULT_PORT);
+        let count = udp.len() as u16;
+        let is_default = udp[0].port() == DEFAULT_PORT;
         // Keep all listeners open, so that the ports differ. Bind requested ports first, since one may equal a default.
         let request = |flag, port: Option<u16>| port.map(|port| reserve(flag, port, count)).transpose();
         let standalone = request(RESP_FLAG, options.resp_port)?;
@@ -74,7 +75,9 @@ impl Ports {
         let addrs = |listeners: Vec<TcpListener>| {
             listeners.iter().map(TcpListener::local_addr).collect::<io::Result<Vec<_>>>().map_err(failure())
         };
-        let (standalone, cluster, metrics) = (addrs(standalone)?, addrs(cluster)?, addrs(metrics)?);
+        let standalone = addrs(standalone)?;
+        let cluster = addrs(cluster)?;
+        let metrics = addrs(metrics)?;
         let held = standalone.iter().chain(&cluster).chain(&metrics).map(hold);
         Ok(Self { _held: held.collect::<io::Result<_>>().map_err(failure())?, standalone, cluster, metrics })
     }

@@ -144,18 +144,22 @@ impl EventLoop {
         }
         self.rejoins.push(now);
         self.ready = false;
-        (self.log_writes, self.is_writing_in_loop) = (LogWrites::default(), false);
+        self.log_writes = LogWrites::default();
+        self.is_writing_in_loop = false;
         self.parts.reporter.waits("reopening the state directory");
 
         // Before replaying the log, free the old node's memory and wait for its writes to finish.
-        let (node, lanes, writer) = (self.parts.node, self.lanes, self.writer);
+        let node = self.parts.node;
+        let lanes = self.lanes;
+        let writer = self.writer;
         let quiesce = move || {
             drop(node);
             writer.join();
             lanes.into_iter().for_each(Lanes::join);
         };
-        let (config, reporter, log) =
-            (self.parts.config.clone(), self.parts.reporter, self.parts.log.clone());
+        let config = self.parts.config.clone();
+        let reporter = self.parts.reporter;
+        let log = self.parts.log.clone();
         let once = (self.parts.once.clone(), decision);
         let Some(start) =
             storage::open(&dir, &config, once, quiesce, &mut self.parts.signals, reporter, &log)?

@@ -75,7 +75,8 @@ impl LogWrites {
         match self.state {
             State::Idle => {
                 if now.saturating_since(self.ended) > PAUSE_MAX {
-                    (self.datagrams, self.began.0) = (0.0, received);
+                    self.datagrams = 0.0;
+                    self.began.0 = received;
                 } else if self.is_busy() && now >= self.no_yield_until {
                     self.state = State::Gathering { until: now + GATHER_MAX, empty_polls: 0 };
                 }
@@ -96,10 +97,12 @@ impl LogWrites {
     /// Records a yield and the poll that followed it, while a write is being delayed.
     pub(super) fn handle_poll(&mut self, now: Instant, yielded: Duration, has_input: bool) {
         if yielded > YIELD_ALONE {
-            (self.shared, self.yielded) = (SHARED_WRITES, average(self.yielded, yielded));
+            self.shared = SHARED_WRITES;
+            self.yielded = average(self.yielded, yielded);
         }
         if self.yielded > YIELD_MAX {
-            (self.no_yield_until, self.yielded) = (now + YIELD_BACKOFF, YIELD_MAX / 2);
+            self.no_yield_until = now + YIELD_BACKOFF;
+            self.yielded = YIELD_MAX / 2;
         }
         if let State::Gathering { empty_polls, .. } = &mut self.state {
             *empty_polls = if has_input { 0 } else { *empty_polls + 1 };
@@ -110,8 +113,9 @@ impl LogWrites {
         let is_busy = self.is_busy();
         self.datagrams += GAIN * ((received - self.began.0) as f32 - self.datagrams);
         let may_block = self.shared > 0 && self.duration < BLOCKING_MAX / 2;
-        (self.state, self.began, self.shared) =
-            (State::Writing, (received, now), self.shared.saturating_sub(1));
+        self.state = State::Writing;
+        self.began = (received, now);
+        self.shared = self.shared.saturating_sub(1);
         match (is_busy, may_block) {
             (false, _) => Placement::Interruptible,
             (true, true) => Placement::Blocking,
@@ -121,7 +125,8 @@ impl LogWrites {
 
     pub(super) fn finish(&mut self, now: Instant) {
         self.duration = average(self.duration, now.saturating_since(self.began.1));
-        (self.state, self.ended) = (State::Idle, now);
+        self.state = State::Idle;
+        self.ended = now;
     }
 
     fn is_busy(&self) -> bool {

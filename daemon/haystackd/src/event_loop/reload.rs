@@ -32,7 +32,8 @@ impl EventLoop {
         }
         self.parts.reporter.reloading();
         let (tell, told) = mpsc::sync_channel(1);
-        let (source, waker) = (self.parts.source.clone(), Arc::clone(&self.waker));
+        let source = self.parts.source.clone();
+        let waker = Arc::clone(&self.waker);
         let read = move || {
             let _ = tell.send(source.load().and_then(Resolved::complete));
             // This fails only if the loop has ended.
@@ -77,7 +78,8 @@ impl EventLoop {
         let follows_name = started.may_move() && started.advertise == new.names.advertise;
         later.retain(|key| key != "key_file" && !(key == "advertise" && follows_name));
         // Keep the running `advertise` and `listen` settings, since changing them needs a restart.
-        (new.names.advertise, new.names.listen) = (started.advertise.clone(), started.listen);
+        new.names.advertise = started.advertise.clone();
+        new.names.listen = started.listen;
         // An initial member that has found its entry keeps it, even if its name does not resolve now.
         new.names.is_routed = started.is_routed && !self.parts.config.is_founder();
         logging::set_levels(&new.levels);

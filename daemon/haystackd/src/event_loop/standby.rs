@@ -38,7 +38,8 @@ pub(super) struct Standby<T> {
 impl<T> Standby<T> {
     /// Creates the standby for a loop whose `events` descriptor is readable when it has work.
     pub(super) fn new(events: BorrowedFd<'_>) -> io::Result<Self> {
-        let (poller, events) = (epoll::create(CreateFlags::CLOEXEC)?, events.try_clone_to_owned()?);
+        let poller = epoll::create(CreateFlags::CLOEXEC)?;
+        let events = events.try_clone_to_owned()?;
         let timer = timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::CLOEXEC)?;
         epoll::add(&poller, &events, NO_DATA, EventFlags::empty())?;
         epoll::add(&poller, &timer, NO_DATA, EventFlags::IN | EventFlags::ET)?;

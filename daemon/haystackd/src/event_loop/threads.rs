@@ -27,7 +27,8 @@ impl EventLoop {
         let standby = Arc::new(standby.map_err(Failure::system("create an event poller"))?);
         let (ended, end) = mpsc::channel();
         for first in [None, Some(Box::new(self))] {
-            let (standby, ended) = (Arc::clone(&standby), ended.clone());
+            let standby = Arc::clone(&standby);
+            let ended = ended.clone();
             let run = AssertUnwindSafe(move || Self::drive(first, &standby));
             thread::Builder::new()
                 .name("loop".to_owned())
@@ -56,7 +57,8 @@ impl EventLoop {
                 this.is_writing_in_loop = true;
                 let write = job.zip(this.lanes.as_ref().map(|lanes| lanes.log_runner()));
                 standby.park(this, timeout, wake).map_err(failure)?;
-                (this, has_work) = (Self::write_and_resume(write, standby).map_err(failure)?, true);
+                this = Self::write_and_resume(write, standby).map_err(failure)?;
+                has_work = true;
             } else {
                 this.start_jobs(job);
             }

@@ -114,7 +114,8 @@ impl Writer {
                         "path" => %path.display(), "error" => %source, "delays_membership" => awaited.is_some());
                 }
                 let (bytes, newer) = self.next.take().unwrap_or((bytes, None));
-                (self.next, self.retry_at) = (Some((bytes, newer.or(awaited))), Some(now + RETRY_PAUSE));
+                self.next = Some((bytes, newer.or(awaited)));
+                self.retry_at = Some(now + RETRY_PAUSE);
                 return Ok(None);
             }
             Err(Failure::IdentityWrite { path, source }) if awaited.is_none() => {

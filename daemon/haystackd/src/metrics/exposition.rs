@@ -213,7 +213,8 @@ impl Families<'_> {
         values.into_iter().try_for_each(|(label, value, durations)| {
             let buckets: Vec<(f64, u64)> =
                 bounds.into_iter().chain([f64::INFINITY]).zip(durations.counts).collect();
-            let (sum, count) = (durations.sum.as_secs_f64(), durations.counts.iter().sum());
+            let sum = durations.sum.as_secs_f64();
+            let count = durations.counts.iter().sum();
             family
                 .encode_family(&[(label, value)])?
                 .encode_histogram::<NoLabelSet>(sum, count, &buckets, None)

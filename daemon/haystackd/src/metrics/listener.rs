@@ -206,9 +206,10 @@ mod tests {
     #[test]
     fn deferred_request_does_not_block_others_and_is_answered_when_the_waker_fires() {
         let listener = Listener::bind(([127, 0, 0, 1], 0).into()).unwrap();
-        let (addr, waker) = (listener.socket.local_addr().unwrap(), listener.waker().unwrap());
-        let ((deferred, is_deferred), (ready, is_ready)) =
-            (std::sync::mpsc::channel(), std::sync::mpsc::channel());
+        let addr = listener.socket.local_addr().unwrap();
+        let waker = listener.waker().unwrap();
+        let (deferred, is_deferred) = std::sync::mpsc::channel();
+        let (ready, is_ready) = std::sync::mpsc::channel();
         let answer = move |request: &Request| {
             let waits = request.path == "/late" && is_ready.try_recv().is_err() && deferred.send(()).is_ok();
             (!waits).then(|| Answer::text(200, &request.path))

@@ -102,7 +102,8 @@ impl Surveyor {
                 Ok(()) => {
                     let new_keys = self.lock().new_keys.take();
                     if let Some(keys) = new_keys {
-                        (access.keys, session) = (keys, None);
+                        access.keys = keys;
+                        session = None;
                     }
                     let document = session
                         .take()
@@ -117,7 +118,8 @@ impl Surveyor {
                     self.lock().latest = Some((self.clock.now(), document));
                 }
                 Err(RecvTimeoutError::Timeout) => {
-                    (session, self.lock().latest) = (None, None);
+                    session = None;
+                    self.lock().latest = None;
                     continue;
                 }
                 Err(RecvTimeoutError::Disconnected) => return,
@@ -172,7 +174,8 @@ impl Session {
 
     /// Queries this daemon's status, and then that of some other nodes concurrently. No majority is needed.
     fn survey(&mut self, access: &Access, clock: Clock) -> Result<String, Error> {
-        let (Self { connection, asked, overview }, addr) = (self, access.addr);
+        let Self { connection, asked, overview } = self;
+        let addr = access.addr;
         let now = || clock.now().saturating_since(Instant::ZERO);
         let local = AdminTarget::Address(addr);
         connection.submit(local, AdminRequest::Status, 2 * TIMEOUT)?;
@@ -184,11 +187,14 @@ impl Session {
             },
             other => return Err(Error::Protocol(format!("{other:?}"))),
         };
-        let (node, cluster, began) = (own.node, own.cluster, now());
+        let node = own.node;
+        let cluster = own.cluster;
+        let began = now();
         overview.observe(began, &own);
         // Reconnect if a node has left, since the old connection would keep dialing its address.
         if !asked.is_subset(&own.nodes.iter().map(|row| row.addr).collect()) {
-            (*connection, *asked) = (access.connect(clock)?, BTreeSet::new());
+            *connection = access.connect(clock)?;
+            *asked = BTreeSet::new();
         }
         let mut others = BTreeMap::new();
         for other in overview.targets(&own) {
@@ -210,7 +216,8 @@ impl Session {
             TIMEOUT,
         )?;
         let mut survey = Survey { answers: vec![(addr.to_string(), own)], silent: Vec::new() };
-        let (mut events, mut plans) = (Vec::new(), None);
+        let mut events = Vec::new();
+        let mut plans = None;
         while let Some(completion) = connection.completion()? {
             let reply = if let Ok(Answer::Admin(reply)) = completion.outcome { Some(*reply) } else { None };
             match (reply, others.get(&completion.op)) {

@@ -54,7 +54,9 @@ impl Liveness {
         sockets: impl Iterator<Item = (ConnectionId, &'a TcpStream, bool)>,
     ) -> Vec<ConnectionId> {
         self.check_at = now + CHECK_PERIOD;
-        let (before, mut windows, mut vanished) = (std::mem::take(&mut self.workers), None, Vec::new());
+        let before = std::mem::take(&mut self.workers);
+        let mut windows = None;
+        let mut vanished = Vec::new();
         for (id, socket, is_worker) in sockets {
             let old = before.get(&id).copied();
             let new = is_worker.then(|| {

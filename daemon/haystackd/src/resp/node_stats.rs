@@ -26,7 +26,8 @@ impl Sampler {
             return;
         }
         self.due = now + PERIOD;
-        let (before, mut stored_bytes) = (std::mem::take(&mut self.expired), 0);
+        let before = std::mem::take(&mut self.expired);
+        let mut stored_bytes = 0;
         for group in node.groups() {
             let expired = group.store().map_or(0, |store| store.stats().keys_expired);
             self.expired_total += expired.saturating_sub(before.get(&group.id()).copied().unwrap_or(0));

@@ -44,7 +44,8 @@ impl Receipts {
                 let _ = socket.shutdown(Shutdown::Write);
             }
             // A socket has a peer until its connection has ended, cleanly or not.
-            let (has_ended, until) = (socket.peer_addr().is_err(), until.unwrap_or(now + WAIT_MAX));
+            let has_ended = socket.peer_addr().is_err();
+            let until = until.unwrap_or(now + WAIT_MAX);
             if !has_ended && now < until {
                 self.sockets.insert((now + POLL_PAUSE, id), (socket, Some(until)));
                 continue;

@@ -95,10 +95,8 @@ impl Server {
         for listener in &mut listeners {
             poll.registry().register(&mut listener.socket, LISTENERS, Interest::READABLE)?;
         }
-        let (waker, workers) = (
-            Waker::new(poll.registry(), WAKER)?,
-            Workers::new(poll.registry().try_clone()?, WORKERS, gateway.interpreters()),
-        );
+        let waker = Waker::new(poll.registry(), WAKER)?;
+        let workers = Workers::new(poll.registry().try_clone()?, WORKERS, gateway.interpreters());
         let clock = ThreadClock::new(clock, gateway.is_bulk_lane().then_some(BULK_STEP_MAX));
         let server = Self {
             gateway,
@@ -185,7 +183,8 @@ impl Server {
     /// Makes the listeners follow the gateway. After an error, the next iteration tries again.
     #[cold]
     fn update_service(&mut self, mailbox: &Mailbox) {
-        let (service, is_plain) = (self.gateway.service(), self.tls.is_none());
+        let service = self.gateway.service();
+        let is_plain = self.tls.is_none();
         let result =
             self.listeners.iter_mut().try_for_each(|it| it.set_open(service != Service::Isolated, is_plain));
         if result.is_ok() {

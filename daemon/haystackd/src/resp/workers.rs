@@ -48,9 +48,10 @@ pub(super) struct Workers {
 
 impl Worker {
     fn start(registry: &Registry, token: Token) -> io::Result<Self> {
-        let ((stdin, input), (output, stdout)) = (io::pipe()?, io::pipe()?);
-        let (mut input, mut output) =
-            (Sender::from(OwnedFd::from(input)), Receiver::from(OwnedFd::from(output)));
+        let (stdin, input) = io::pipe()?;
+        let (output, stdout) = io::pipe()?;
+        let mut input = Sender::from(OwnedFd::from(input));
+        let mut output = Receiver::from(OwnedFd::from(output));
         input.set_nonblocking(true)?;
         output.set_nonblocking(true)?;
         registry.register(&mut input, token, Interest::WRITABLE)?;
@@ -96,7 +97,9 @@ impl Worker {
                 Err(error) => return Err(error),
             }
             if let Some(report) = haystack_script::decode_report(&self.response, &self.limits)? {
-                (self.request, self.sent, self.response) = (Vec::new(), 0, Vec::new());
+                self.request = Vec::new();
+                self.sent = 0;
+                self.response = Vec::new();
                 return Ok(Some(report));
             }
         }
@@ -169,7 +172,8 @@ impl Workers {
             if let Some(worker) = self.slots[at].as_mut().filter(|worker| worker.is_suspended)
                 && let Some(supply) = worker.batch.and_then(|(id, _)| gateway.poll_supply(now, id))
             {
-                (worker.is_suspended, worker.request) = (false, haystack_script::encode_supply(&supply));
+                worker.is_suspended = false;
+                worker.request = haystack_script::encode_supply(&supply);
                 self.serve(now, at, false, gateway);
             }
             while self.slots[at].as_ref().is_none_or(|worker| worker.batch.is_none())
@@ -180,10 +184,9 @@ impl Workers {
                     Ok(worker) => {
                         let worker = self.slots[at].insert(worker);
                         worker.limits = *gateway.limits();
-                        (worker.batch, worker.request) = (
-                            Some((id, now + STALL_MAX.max(worker.limits.script_time * STALL_FACTOR))),
-                            haystack_script::encode_batch(&batch),
-                        );
+                        worker.batch =
+                            Some((id, now + STALL_MAX.max(worker.limits.script_time * STALL_FACTOR)));
+                        worker.request = haystack_script::encode_batch(&batch);
                         self.serve(now, at, false, gateway);
                     }
                     Err(error) => gateway.handle_scripts(

@@ -69,7 +69,8 @@ impl Lanes {
             thread::Builder::new().name(name.to_owned()).spawn(run).map(|_| submit)
         };
         let log_runner = runner();
-        let (log, background) = (spawn("wal", log_runner.clone())?, spawn("checkpoint", runner())?);
+        let log = spawn("wal", log_runner.clone())?;
+        let background = spawn("checkpoint", runner())?;
         Ok(Self { log, background, completions, log_runner })
     }
 

@@ -235,7 +235,8 @@ fn lock(dir: &Path) -> Result<File, Failure> {
 fn become_owner(path: &Path) -> io::Result<()> {
     let metadata = path.metadata()?;
     if geteuid().is_root() && metadata.uid() != 0 {
-        let (user, group) = (Uid::from_raw(metadata.uid()), Gid::from_raw(metadata.gid()));
+        let user = Uid::from_raw(metadata.uid());
+        let group = Gid::from_raw(metadata.gid());
         set_thread_groups(&[])?;
         set_thread_res_gid(group, group, group)?;
         set_thread_res_uid(user, user, user)?;

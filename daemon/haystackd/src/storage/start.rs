@@ -57,8 +57,12 @@ pub(crate) fn open(
     reporter: Reporter,
     log: &Logger,
 ) -> Result<Option<Start>, Failure> {
-    let (mut disk, config, rng) = (FileDisk::new(dir), config.clone(), Rng::from_seed(random::bytes()?));
-    let (bytes_read, clock, path) = (disk.bytes_read(), Clock::start(), dir.to_owned());
+    let mut disk = FileDisk::new(dir);
+    let config = config.clone();
+    let rng = Rng::from_seed(random::bytes()?);
+    let bytes_read = disk.bytes_read();
+    let clock = Clock::start();
+    let path = dir.to_owned();
     let open_log = log.clone();
     let open = move || {
         quiesce();
@@ -91,7 +95,9 @@ pub(crate) fn open(
         result.map(Box::new).map(Start::Opened).map_err(Failure::storage(&path))
     };
     let began = clock.now();
-    let (mut reported, mut logged, mut next_log) = (0, 0, began);
+    let mut reported = 0;
+    let mut logged = 0;
+    let mut next_log = began;
     let on_wait = || {
         let read = bytes_read.load(Ordering::Relaxed);
         let has_advanced = std::mem::replace(&mut reported, read) < read;

@@ -84,7 +84,8 @@ impl Loss {
     /// Appends `lost` missing heartbeats and one that arrived.
     fn push(&mut self, lost: u32) {
         let by = lost as usize + 1;
-        let (words, bits) = (by / 64, by % 64);
+        let words = by / 64;
+        let bits = by % 64;
         let old = self.bits;
         let word = |at: usize| at.checked_sub(words).map_or(0, |from| old[from]);
         for at in 0..WORDS {
@@ -147,7 +148,8 @@ mod tests {
 
     #[test]
     fn loss_estimate_tolerates_reordered_heartbeats() {
-        let (mut ordered, mut shuffled) = (Loss::default(), Loss::default());
+        let mut ordered = Loss::default();
+        let mut shuffled = Loss::default();
         let lost = |sequence: u64| sequence % 7 == 3 || sequence % 64 == 9;
         let there: Vec<u64> = (0..2_000).filter(|sequence| !lost(*sequence)).collect();
         there.iter().for_each(|sequence| _ = ordered.arrive(*sequence, false));
@@ -163,7 +165,8 @@ mod tests {
     #[test]
     fn steady_loss_is_estimated_within_few_percentage_points() {
         for (seed, p) in [(1, 0.0), (2, 0.01), (3, 0.05), (4, 0.1), (5, 0.2), (6, 0.3)] {
-            let (mut loss, mut rng) = (Loss::default(), Rng::from_u64(seed));
+            let mut loss = Loss::default();
+            let mut rng = Rng::from_u64(seed);
             let mut within = 0;
             for turn in 0..200 {
                 feed(&mut loss, &mut rng, turn * 512, 512, p);
@@ -178,7 +181,8 @@ mod tests {
     fn onset_of_loss_is_detected_within_ten_seconds() {
         let mut rows = 0;
         for seed in 0..50 {
-            let (mut loss, mut rng) = (Loss::default(), Rng::from_u64(seed));
+            let mut loss = Loss::default();
+            let mut rng = Rng::from_u64(seed);
             feed(&mut loss, &mut rng, 0, 1_000, 0.0);
             assert_eq!(loss.row(), ROW_MIN);
             feed(&mut loss, &mut rng, 1_000, 100, 0.3);

@@ -158,8 +158,8 @@ impl Swim {
             self.meet(now, from, member);
             return;
         };
-        let (order, known_order) =
-            ((member.boot, member.incarnation), (known.member.boot, known.member.incarnation));
+        let order = (member.boot, member.incarnation);
+        let known_order = (known.member.boot, known.member.incarnation);
         if order < known_order {
             return;
         }

@@ -119,7 +119,9 @@ impl Swim {
         if tried < tries {
             flight.tries.push(now);
             flight.due = now + flight.wait;
-            let (due, target, addr) = (flight.due, flight.target, flight.addr);
+            let due = flight.due;
+            let target = flight.target;
+            let addr = flight.addr;
             self.timers.set(due, Timer::Flight(id));
             self.ping(target, addr, id << TRY_BITS | u64::from(tried));
             return;
@@ -173,7 +175,10 @@ impl Swim {
     /// Starts indirect probes after the direct ones failed. Returns whether there are helpers.
     fn ask_helpers(&mut self, now: Instant, id: u64) -> bool {
         let Some(flight) = self.flights.get(&id) else { return false };
-        let (target, addr, wait, begun) = (flight.target, flight.addr, flight.wait, flight.begun);
+        let target = flight.target;
+        let addr = flight.addr;
+        let wait = flight.wait;
+        let begun = flight.begun;
         // The claimed successor cannot verify its own claim.
         let claimant = if let Purpose::Succession { by, .. } = flight.purpose { Some(by) } else { None };
         let count = self.timing.indirect + usize::from(claimant.is_some());

@@ -343,7 +343,8 @@ impl Swim {
             return;
         }
         differing.sort_by_key(|(entries, _)| entries.len());
-        let (mut parts, mut page) = (0, Vec::new());
+        let mut parts = 0;
+        let mut page = Vec::new();
         let room = GOSSIP_LIMIT - self.compose(GossipBody::Delta, Vec::new()).encoded_len() - 64;
         let mut left = room;
         for (entries, part) in differing {
@@ -387,7 +388,9 @@ impl Swim {
         if !self.acquainted(now, from) {
             return;
         }
-        let (mut give, mut pull, mut named) = (Vec::new(), Vec::new(), BTreeSet::new());
+        let mut give = Vec::new();
+        let mut pull = Vec::new();
+        let mut named = BTreeSet::new();
         for entry in entries.iter().filter(|entry| parts >> part_of(entry.node) & 1 == 1) {
             if named.insert(entry.node) {
                 self.reconcile(now, from, entry, &mut give, &mut pull);
@@ -452,7 +455,8 @@ impl Swim {
             }
             return;
         };
-        let (here, known) = (record.live(), record.accused());
+        let here = record.live();
+        let known = record.accused();
         let order = (whom.boot, whom.incarnation).cmp(&(known.boot, known.incarnation));
         if order.is_lt() {
             give.extend(Self::correction(record, self.me.node));
@@ -499,7 +503,9 @@ impl Swim {
     /// Sends records, within the datagram limits.
     fn send_records(&mut self, now: Instant, to: NodeId, updates: Vec<Update>) {
         let room = GOSSIP_LIMIT - self.compose(GossipBody::Delta, Vec::new()).encoded_len() - 1;
-        let (mut page, mut left, mut pages) = (Vec::new(), room, 0);
+        let mut page = Vec::new();
+        let mut left = room;
+        let mut pages = 0;
         let mut updates = updates.into_iter().peekable();
         while let Some(update) = updates.next() {
             left -= update.encoded_len();

@@ -393,7 +393,8 @@ impl Table {
 }
 
 fn range_of(part: usize) -> core::ops::RangeInclusive<NodeId> {
-    let (mut low, mut high) = ([0; 16], [0xff; 16]);
+    let mut low = [0; 16];
+    let mut high = [0xff; 16];
     low[0] = (part as u8) << 2;
     high[0] = low[0] | 3;
     NodeId(low)..=NodeId(high)

@@ -57,7 +57,8 @@ impl TryFrom<Arc<Request>> for Blocking {
 impl Blocking {
     /// Returns `None` for other commands, and for some invalid ones, which report their errors when they run.
     pub(crate) fn of(request: &Arc<Request>) -> Option<Self> {
-        let (words, last) = (&request.words, request.words.len() - 1);
+        let words = &request.words;
+        let last = request.words.len() - 1;
         let names = || request.definition.keys.positions(words)[0].clone();
         let seconds = |at: usize| timeout(&words[at]).ok();
         let end = |front: &[u8]| {
@@ -223,7 +224,8 @@ impl Attempt {
     }
 
     fn evaluate(&self, view: &mut View) -> Findings {
-        let (command, keys) = (&self.command, self.command.keys());
+        let command = &self.command;
+        let keys = self.command.keys();
         let first = keys.iter().position(|key| command.matches(view, key));
         let has_other_type = keys.iter().any(|key| view.get(key).is_some() && !command.matches(view, key));
         let ttl_ms = first.and_then(|at| view.get(&keys[at])?.ttl_ms);
@@ -236,7 +238,8 @@ impl Attempt {
             None if self.has_waited => Ok(Reply::NilArray),
             _ => command.request.run(view),
         };
-        let (reply, mut popped) = (result.unwrap_or_else(|error| error), None);
+        let reply = result.unwrap_or_else(|error| error);
+        let mut popped = None;
         if let (Reply::Array(items), Some(end), Some(first)) = (&reply, command.pops, first) {
             let (_, elements) = popped.insert((first, Vec::new()));
             add_elements(items.get(1..).unwrap_or_default(), end, ttl_ms, elements);

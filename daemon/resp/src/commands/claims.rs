@@ -80,7 +80,8 @@ impl Element {
             }
             Source::SortedSet(score) => {
                 let Ok(mut set) = view.collection(key.clone(), Type::SortedSet) else { return false };
-                let (subkey, scored) = (names::subkey(&self.value), Scored { member: self.value, score });
+                let subkey = names::subkey(&self.value);
+                let scored = Scored { member: self.value, score };
                 if set.get(Index::Names, &subkey).is_some() {
                     return false;
                 }

@@ -124,7 +124,8 @@ pub(super) const fn publish(name: &'static str, kind: TopicKind) -> Definition {
 
 impl Definition {
     const fn new(name: &'static str, arity: i32, access: Access, form: Form) -> Self {
-        let (keys, prefetch) = (Keys::Between(1, 1), Prefetch::Head);
+        let keys = Keys::Between(1, 1);
+        let prefetch = Prefetch::Head;
         Self {
             name,
             arity,

@@ -43,7 +43,8 @@ impl Float {
         if sum.ilogb() >= f64::MAX_EXP {
             return Err(Limit::ValueSize.error("ERR increment would exceed the range of a double"));
         }
-        let (significand, exponent) = (sum.to_bits() as u64, (sum.to_bits() >> 64) as i32 & 0x7fff);
+        let significand = sum.to_bits() as u64;
+        let exponent = (sum.to_bits() >> 64) as i32 & 0x7fff;
         let digits = match u32::try_from(INTEGER_EXPONENT - exponent) {
             Ok(shift) => fraction(significand, shift),
             Err(_) => integer(significand, exponent.abs_diff(INTEGER_EXPONENT)),
@@ -89,8 +90,10 @@ fn read(text: &str) -> Option<X87DoubleExtended> {
 /// Formats `significand / 2^shift` in decimal, rounded to even and without trailing zeros.
 fn fraction(significand: u64, shift: u32) -> String {
     let scale = 10_u128.pow(DECIMALS as u32);
-    let (scaled, unit) = (u128::from(significand) * scale, 1_u128 << shift.min(126));
-    let (floor, twice_rest) = (scaled / unit, 2 * (scaled % unit));
+    let scaled = u128::from(significand) * scale;
+    let unit = 1_u128 << shift.min(126);
+    let floor = scaled / unit;
+    let twice_rest = 2 * (scaled % unit);
     let rounded = floor + u128::from(twice_rest > unit || twice_rest == unit && floor % 2 == 1);
     let text = format!("{}.{:0DECIMALS$}", rounded / scale, rounded % scale);
     text.trim_end_matches('0').trim_end_matches('.').to_owned()
@@ -100,10 +103,12 @@ fn fraction(significand: u64, shift: u32) -> String {
 fn integer(significand: u64, mut shift: u32) -> String {
     let mut limbs = vec![significand % LIMB, significand / LIMB % LIMB, significand / LIMB / LIMB];
     while shift > 0 {
-        let (step, mut carry) = (shift.min(29), 0);
+        let step = shift.min(29);
+        let mut carry = 0;
         for limb in &mut limbs {
             let product = (*limb << step) + carry;
-            (*limb, carry) = (product % LIMB, product / LIMB);
+            *limb = product % LIMB;
+            carry = product / LIMB;
         }
         limbs.extend((carry > 0).then_some(carry));
         shift -= step;

@@ -9,11 +9,15 @@ pub(crate) fn matches(mut pattern: &[u8], mut text: &[u8]) -> bool {
             if tail.is_empty() {
                 return true;
             }
-            (pattern, retry) = (tail, Some((tail, text)));
+            pattern = tail;
+            retry = Some((tail, text));
         } else if let Some(tail) = match_one(pattern, *byte) {
-            (pattern, text) = (tail, rest);
+            pattern = tail;
+            text = rest;
         } else if let Some((tail, [_, skipped @ ..])) = retry {
-            (pattern, text, retry) = (tail, skipped, Some((tail, skipped)));
+            pattern = tail;
+            text = skipped;
+            retry = Some((tail, skipped));
         } else {
             return false;
         }
@@ -75,7 +79,8 @@ mod tests {
             ("a\\", "a\\", "a"),
             ("", "", "a"),
         ] {
-            let (pattern, yes) = (pattern.as_bytes(), yes.as_bytes());
+            let pattern = pattern.as_bytes();
+            let yes = yes.as_bytes();
             assert!(matches(pattern, yes) && !matches(pattern, no.as_bytes()), "{yes:?}");
             assert!(yes.starts_with(&prefix(pattern)));
         }

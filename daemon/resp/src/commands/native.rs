@@ -173,7 +173,8 @@ impl Native {
 
     /// A command on at least one key.
     pub(crate) fn each(mut changes: impl Iterator<Item = (Bytes, Change)>, output: Output) -> Self {
-        let ((key, change), more) = (changes.next().unwrap_or_default(), Vec::from_iter(changes));
+        let (key, change) = changes.next().unwrap_or_default();
+        let more = Vec::from_iter(changes);
         Self { key, change, more: (!more.is_empty()).then(|| Arc::new(more)), condition: None, output }
     }
 
@@ -281,7 +282,8 @@ impl Native {
         }
         view.lacks_token |=
             matches!(self.output, Output::Token(_)) && entry.is_some_and(|it| it.token.is_none());
-        let (mut holds, mut applied) = (true, Ok(()));
+        let mut holds = true;
+        let mut applied = Ok(());
         if let Some(condition) = &self.condition {
             self.for_each_change(|key, _| holds &= condition.holds(view.get(key)));
         }

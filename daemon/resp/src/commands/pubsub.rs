@@ -145,7 +145,8 @@ impl Publication {
             return Some(Self::Message(Message { channel, payload: bytes(reader)? }));
         }
         reader.u8("tag").ok()?;
-        let (key, name) = (bytes(reader)?, bytes(reader)?);
+        let key = bytes(reader)?;
+        let name = bytes(reader)?;
         Some(Self::Event {
             key,
             name,

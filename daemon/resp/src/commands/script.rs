@@ -212,7 +212,8 @@ impl Batch {
         mut undeclared: impl Iterator<Item = &'a Bytes>,
         mut calls: impl Iterator<Item = Call>,
     ) -> usize {
-        let (mut part, mut added) = (View::journaled(view.limits), Vec::new());
+        let mut part = View::journaled(view.limits);
+        let mut added = Vec::new();
         part.outbox = view.outbox.emptied();
         if view.limits.is_bulk {
             // These are most of the keys, and a view takes keys fastest in ascending order.
@@ -244,7 +245,8 @@ impl Batch {
     /// Runs the scripts in order. It stops early once their outcomes are large, a script is aborted, or `run` returns
     /// `None`, which it must not do for the first script.
     pub fn run(self, mut run: impl FnMut(Call) -> Option<Result<Outcome, LimitError>>) -> Outcomes {
-        let (mut outcomes, mut bytes) = (Vec::new(), 0);
+        let mut outcomes = Vec::new();
+        let mut bytes = 0;
         for (mut view, calls) in self.sequences {
             let bytes_max = batch_bytes(&view.limits);
             for mut call in calls {
@@ -345,7 +347,8 @@ impl Scope {
             }
             Kind::Alone(Alone::Flush) => Op::flush(words, self.context, &self.user.1)?,
             Kind::Alone(alone) if alone.is_listing() => {
-                let (database, prefixes) = (self.context.database, self.user.1.clone());
+                let database = self.context.database;
+                let prefixes = self.user.1.clone();
                 Op::List(Box::new(Listing { words: words.to_vec(), database, prefixes }))
             }
             Kind::Local(Local::Select) => {
@@ -440,7 +443,8 @@ mod tests {
             is_cluster: false,
         };
         let scope = Scope::new(context, "default", &[Bytes::new()], Rights::ALL);
-        let (keys, arguments) = (vec!["k".into()], vec![vec![0; argument_bytes].into()]);
+        let keys = vec!["k".into()];
+        let arguments = vec![vec![0; argument_bytes].into()];
         Call {
             source: Bytes::new(),
             hash: Hash::of(b""),

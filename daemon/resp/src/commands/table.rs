@@ -222,7 +222,8 @@ pub fn command_names() -> impl Iterator<Item = &'static str> {
 /// A request that only asks about the server may be a library's probe, and its refusal loses nothing. It gets the label
 /// that raises no alert.
 pub(crate) fn unsupported(words: &[Bytes]) -> Option<Reply> {
-    let (name, lower) = (echoed(&words[0]), lowercase(&words[0]));
+    let name = echoed(&words[0]);
+    let lower = lowercase(&words[0]);
     let stem = lower.split_inclusive(|byte| *byte == b'.').next()?;
     let lists = |names: &str| names.split(' ').any(|name| name.as_bytes() == stem);
     let replaced = REPLACED.iter().find(|(_, names)| lists(names));
@@ -251,7 +252,8 @@ pub(crate) fn split_arguments(words: &[Bytes]) -> Result<(&[Bytes], &[Bytes]), R
 }
 
 fn unknown(words: &[Bytes]) -> Reply {
-    let (name, mut arguments) = (echoed(&words[0]), String::new());
+    let name = echoed(&words[0]);
+    let mut arguments = String::new();
     for word in &words[1..] {
         let Some(room @ 1..) = ECHOED_ARGUMENT_BYTES.checked_sub(arguments.len()) else { break };
         arguments += &format!("'{}' ", echoed(&word[..word.len().min(room)]));

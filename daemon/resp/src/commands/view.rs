@@ -167,13 +167,16 @@ impl Cell {
     /// Replaces the key's contents, and keeps its expiry.
     fn fill(&mut self, value: Bytes, draft: Option<Box<Draft>>) {
         let entry = self.entry.get_or_insert_default();
-        (entry.value, entry.kind) = (value, draft.as_ref().map(|draft| draft.stored.kind));
-        (self.draft, self.lacks_value) = (draft, false);
+        entry.value = value;
+        entry.kind = draft.as_ref().map(|draft| draft.stored.kind);
+        self.draft = draft;
+        self.lacks_value = false;
     }
 
     fn expire(&mut self, expiry: Expiry) {
         if let Some(entry) = self.entry.as_mut().filter(|_| expiry != Expiry::Keep) {
-            (entry.ttl_ms, entry.date) = (expiry.new_ttl_ms(), expiry.date());
+            entry.ttl_ms = expiry.new_ttl_ms();
+            entry.date = expiry.date();
             self.has_new_deadline = true;
         }
     }
@@ -377,7 +380,8 @@ impl View {
             )));
         }
         let [names, order] = Index::ALL.map(|index| source.range(index, 0..u64::MAX));
-        let (indexes, metadata) = ([names?, order?], Bytes::copy_from_slice(source.metadata()));
+        let indexes = [names?, order?];
+        let metadata = Bytes::copy_from_slice(source.metadata());
         self.delete(to);
         let mut target = self.collection(to.clone(), kind)?;
         target.set_metadata(metadata);
@@ -406,7 +410,8 @@ impl View {
             return self.delete_absent(key);
         }
         self.written_bytes += write.bytes();
-        (self.writes, self.work) = (self.writes + 1, self.work + 1 + key_work(key));
+        self.writes = self.writes + 1;
+        self.work = self.work + 1 + key_work(key);
         if self.is_exhausted() {
             return;
         }

@@ -66,7 +66,9 @@ impl Connection {
 
     #[cold]
     fn sample(&self, shared: &mut Shared) {
-        let (now, session, mut recent) = (shared.now, &self.session, shared.pool.recent.write());
+        let now = shared.now;
+        let session = &self.session;
+        let mut recent = shared.pool.recent.write();
         shared.sampler.choose(now, self.running.answered(), |Begun { command, words }, weight| {
             recent.add_client(now, session.client.addresses.1, (self.user_name(), &session.name), weight);
             if !words.is_empty() {
@@ -83,9 +85,11 @@ impl Connection {
         let is_logged =
             |it: &&Begun| !matches!(it.command.kind, Kind::Exec | Kind::Alone(Alone::Auth | Alone::Hello));
         let mut commands: Vec<&Begun> = self.running.answered().iter().filter(is_logged).collect();
-        let (log, mut others) = (&shared.pool.slow_log, 0);
+        let log = &shared.pool.slow_log;
+        let mut others = 0;
         if log.threshold_us() > 0 {
-            (others, commands) = (commands.len().saturating_sub(1), suspects(commands));
+            others = commands.len().saturating_sub(1);
+            commands = suspects(commands);
         }
         for Begun { command, words } in &commands[commands.len().saturating_sub(log.length())..] {
             let mut words = match (&words[..], &self.running.large) {

@@ -44,7 +44,8 @@ impl Arrival {
     }
 
     pub(super) const fn begin_work(&mut self, writes: bool) {
-        (self.has_written, self.is_writing) = (self.may_have_written(), writes);
+        self.has_written = self.may_have_written();
+        self.is_writing = writes;
     }
 
     pub(super) const fn may_have_written(&self) -> bool {

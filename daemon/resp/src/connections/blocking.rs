@@ -135,7 +135,9 @@ impl Connection {
         let is_woken = std::mem::replace(&mut blocked.phase, Phase::Running) == Phase::Sleeping;
         set_timer(shared, &mut blocked, None);
         blocked.command.set_time(shared.context(self.session.database).unix_ms);
-        let (now, owner, command) = (shared.now, Owner::Connection(self.id), &blocked.command);
+        let now = shared.now;
+        let owner = Owner::Connection(self.id);
+        let command = &blocked.command;
         if let Some(doubt) = blocked.doubt.clone() {
             shared.backend.resolve(now, owner, doubt, self.deadline);
             return self.awaited = Some(Awaited::Blocked(blocked));
@@ -162,7 +164,8 @@ impl Connection {
         let mut unit = self.unit(vec![Step::Op(attempt.into_op())]);
         unit.lingers_until = earliest([Some(now + LINGER_TIME), blocked.timeout_at]).filter(|_| lingers);
         // The readers of a stream wake together, and share jobs only if they queue.
-        (unit.must_queue, unit.is_solo) = (is_woken, !shared.config.batches);
+        unit.must_queue = is_woken;
+        unit.is_solo = !shared.config.batches;
         let work = Work::Unit(unit, Form::Single);
         if let Some(doubt) = self.doubts.obstacle(shared, &work).cloned() {
             blocked.fence = Some(doubt.id);
@@ -252,8 +255,8 @@ impl Connection {
             let key = &blocked.command.keys()[popped.as_ref().map_or(0, |(at, _)| *at)];
             shared.executor.waiters.handle_served(shared.now, key);
         }
-        let (popped, has_left) =
-            (popped.map(|popped| take_popped(shared, &blocked, popped)), self.has_left(&blocked));
+        let popped = popped.map(|popped| take_popped(shared, &blocked, popped));
+        let has_left = self.has_left(&blocked);
         self.end_blocking(shared, blocked);
         match popped {
             Some(popped) if has_left => {
@@ -391,7 +394,8 @@ impl Connection {
         if is_undecided || !is_interrupted && shared.stop_at.is_none() && !is_withdrawn {
             return self.awaited = Some(Awaited::Blocked(blocked));
         }
-        let (doubt, interruption) = (blocked.doubt.take(), blocked.interruption.take());
+        let doubt = blocked.doubt.take();
+        let interruption = blocked.interruption.take();
         self.end_blocking(shared, blocked);
         match interruption {
             _ if doubt.is_some() => self.fail(shared, &Form::Single, &Failure::Uncertain(doubt)),

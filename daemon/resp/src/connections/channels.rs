@@ -18,7 +18,8 @@ use crate::protocol::words::lowercase;
 impl Session {
     /// Cluster clients ask every primary and add up the answers, so on their port a daemon reports only its own subscribers.
     pub(super) fn inspect_pubsub(&self, shared: &mut Shared, words: &[Bytes]) -> Result<Reply, Reply> {
-        let (user, audience) = (self.user()?, &mut shared.backend.audience);
+        let user = self.user()?;
+        let audience = &mut shared.backend.audience;
         let local = audience.local().clone();
         let local = local.read();
         let sources =
@@ -27,7 +28,9 @@ impl Session {
         let subcommand = lowercase(&words[1]);
         let kind = if subcommand.starts_with(b"shard") { TopicKind::Shard } else { TopicKind::Channel };
         let mut list = |kind, pattern: &[u8]| {
-            let (prefix, mut names, mut bytes) = (glob::prefix(pattern), BTreeSet::new(), 0);
+            let prefix = glob::prefix(pattern);
+            let mut names = BTreeSet::new();
+            let mut bytes = 0;
             for name in sources.iter().flat_map(|source| source.names(kind, &prefix)) {
                 audience.budget = audience.budget.saturating_sub(match_cost(pattern, name));
                 if audience.budget == 0 || bytes > RESULT_BYTES_MAX {

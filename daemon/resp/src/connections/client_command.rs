@@ -33,7 +33,8 @@ impl Session {
         profile.name.clone_from(&self.name);
         self.user.as_ref().map_or("", |user| &user.name).clone_into(&mut profile.user);
         profile.library.clone_from(&self.library_info);
-        (profile.database, profile.protocol) = (self.database, self.protocol_number());
+        profile.database = self.database;
+        profile.protocol = self.protocol_number();
         profile.subscriptions = [TopicKind::Channel, TopicKind::Pattern, TopicKind::Shard]
             .map(|kind| self.subscriber.count(kind));
         profile.queued = self.multi().map(|multi| multi.queued.len());

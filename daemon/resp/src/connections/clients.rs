@@ -107,8 +107,9 @@ impl Client {
         let flags: String = flags.into_iter().filter_map(|(flag, is_set)| is_set.then_some(flag)).collect();
         let [age, idle] = [self.opened, Instant::from_nanos(self.active_at.load(Relaxed))]
             .map(|at| now.saturating_since(at).as_secs());
-        let ((local, remote), [library, version], [sub, psub, ssub]) =
-            (self.addresses, library, subscriptions);
+        let (local, remote) = self.addresses;
+        let [library, version] = library;
+        let [sub, psub, ssub] = subscriptions;
         format!(
             "id={} addr={remote} laddr={local} name={name} age={age} idle={idle} flags={} db={} sub={sub} psub={psub} \
              ssub={ssub} multi={} cmd={} user={user} resp={protocol} lib-name={library} lib-ver={version}\n",

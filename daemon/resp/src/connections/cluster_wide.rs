@@ -94,7 +94,9 @@ impl Task {
     }
 
     fn parse_kill(arguments: &[Bytes]) -> Result<Self, Reply> {
-        let ((pairs, rest), mut filters, mut skips_caller) = (arguments.as_chunks(), Vec::new(), true);
+        let (pairs, rest) = arguments.as_chunks();
+        let mut filters = Vec::new();
+        let mut skips_caller = true;
         if !rest.is_empty() || pairs.len() > FILTERS_MAX {
             return Err(SYNTAX);
         }
@@ -263,8 +265,8 @@ impl Session {
             Task::Configure(_) if !is_admin_of_all => return Ok(None),
             Task::Configure(_) => (true, true),
         };
-        let (owner, caller) =
-            ((!sees_all).then(|| user.name.clone()), is_change.then_some(self.client.number));
+        let owner = (!sees_all).then(|| user.name.clone());
+        let caller = is_change.then_some(self.client.number);
         Ok(Some(RedisCommand { words: words.to_vec(), owner, caller, after: None }))
     }
 

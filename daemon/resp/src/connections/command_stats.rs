@@ -179,7 +179,9 @@ impl Running {
         add(&stats.latencies[bucket.min(LATENCY_BUCKETS - 1)], count);
         self.finished = self.answered;
         if is_last {
-            (self.finished, self.answered, self.large) = (0, 0, None);
+            self.finished = 0;
+            self.answered = 0;
+            self.large = None;
             self.commands.clear();
             self.commands.shrink_to(KEPT_COMMANDS);
         }

@@ -231,7 +231,9 @@ impl Connection {
         if self.is_serving() {
             self.life = Life::Closing(error);
         }
-        (self.input.parser, self.intake, self.input.held) = (Parser::default(), None, None);
+        self.input.parser = Parser::default();
+        self.intake = None;
+        self.input.held = None;
         self.session.login = None;
         self.run.clear();
         self.session.end_transaction();
@@ -247,7 +249,8 @@ impl Connection {
 
     fn drop_output(&mut self, life: Life) {
         self.close(None);
-        (self.life, self.output) = (life, Output::default());
+        self.life = life;
+        self.output = Output::default();
     }
 
     /// Closes the connection for `CLIENT KILL`, without waiting for a client that does not read its replies.

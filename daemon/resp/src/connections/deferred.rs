@@ -60,8 +60,10 @@ pub(super) fn defer(
     contexts: Vec<Context>,
 ) -> Deferred {
     Deferred(Box::new(move |parsed| {
-        let (mut steps, is_alone) = (Vec::with_capacity(commands.len()), commands.len() == 1);
-        let (mut parsed, mut context) = (parsed.into_iter(), 0);
+        let mut steps = Vec::with_capacity(commands.len());
+        let is_alone = commands.len() == 1;
+        let mut parsed = parsed.into_iter();
+        let mut context = 0;
         for (command, words) in commands {
             match deferrable(command).map(|it| parse(&user, it, &words, contexts[context])) {
                 Some(Err(Reply::Refused(error))) => {

@@ -354,8 +354,8 @@ impl Connection {
             }
             Kind::Alone(listing) => {
                 user.check_right(user.rights.read, command.name)?;
-                let (keyspace, cursors) =
-                    (Keyspace::selected(context, &user.prefixes), shared.pool.cursors.read());
+                let keyspace = Keyspace::selected(context, &user.prefixes);
+                let cursors = shared.pool.cursors.read();
                 Ok(Work::Walk(Box::new(match listing {
                     Alone::Keys => Walk::new(Goal::List, keyspace, Some(words[1].clone()))?,
                     Alone::DbSize => Walk::new(Goal::Count, keyspace, None)?,
@@ -365,7 +365,8 @@ impl Connection {
             }
             _ => {
                 // A queued SELECT applies to the later commands, but lasts only if the transaction succeeds.
-                let (before, work) = (self.session.database, self.execute(shared));
+                let before = self.session.database;
+                let work = self.execute(shared);
                 let after = std::mem::replace(&mut self.session.database, before);
                 self.session.exec.iter_mut().for_each(|exec| exec.database = after);
                 work
@@ -401,9 +402,10 @@ impl Connection {
         }
         self.running_bytes = bytes + watches.bytes;
         let defers = self.intake.is_some();
-        let (mut steps, mut reply_bytes) = (Vec::with_capacity(if defers { 0 } else { queued.len() }), 0);
-        let (mut loads, mut contexts) =
-            (Loads::default(), Vec::from_iter(defers.then(|| self.session.context(shared))));
+        let mut steps = Vec::with_capacity(if defers { 0 } else { queued.len() });
+        let mut reply_bytes = 0;
+        let mut loads = Loads::default();
+        let mut contexts = Vec::from_iter(defers.then(|| self.session.context(shared)));
         for (at, (command, words)) in queued.iter().enumerate() {
             self.running.push(command, Vec::new());
             let step = match command.kind {

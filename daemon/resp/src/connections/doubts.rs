@@ -42,7 +42,8 @@ impl Doubts {
             // The keys of deferred commands are not known yet.
             Work::Unit(unit, _) if unit.cargo.is_some() => true,
             Work::Unit(unit, _) => {
-                let (home, mut is_shared) = (group(&doubt.ticket.key), false);
+                let home = group(&doubt.ticket.key);
+                let mut is_shared = false;
                 unit.for_each_place(|key| is_shared |= group(key) == home);
                 if let Some(reach) = &doubt.reach {
                     is_shared |= reach.may_stray && unit.steps.iter().any(Step::may_miss);

@@ -219,7 +219,8 @@ impl Gateway {
 
     /// Sets the daemons that cluster clients are sent to, this one first, and all nodes that are up.
     pub fn set_peers(&mut self, peers: Vec<Peer>, live: BTreeSet<NodeId>) {
-        (self.shared.peers, self.shared.live) = (peers, live);
+        self.shared.peers = peers;
+        self.shared.live = live;
         self.primaries_epoch = None;
         self.peers_version += 1;
     }
@@ -285,7 +286,8 @@ impl Gateway {
 
     /// Sets the current and the highest memory of the process, which `INFO` reports.
     pub const fn set_resident_bytes(&mut self, bytes: u64, peak: u64) {
-        (self.shared.resident_bytes, self.shared.peak_bytes) = (bytes, peak);
+        self.shared.resident_bytes = bytes;
+        self.shared.peak_bytes = peak;
     }
 
     /// Sets the time at which the next connections are opened, since the gateway may have slept for long.
@@ -487,7 +489,8 @@ impl Gateway {
         self.exchange_stats();
         self.enforce_memory_limit();
         let shared = &mut self.shared;
-        (shared.now, shared.unix_ms) = (now, unix_ms);
+        shared.now = now;
+        shared.unix_ms = unix_ms;
         shared.backend.audience.renew_budget();
         if shared.backend.client.poll_timeout().is_some_and(|at| at <= now) {
             shared.backend.client.handle_timeout(now);
@@ -667,7 +670,8 @@ mod tests {
     /// Otherwise `enforce_memory_limit` would evict the same connection forever.
     #[test]
     fn eviction_frees_a_connection_that_holds_only_claims() {
-        let (now, address) = (Instant::ZERO, SocketAddr::from(([127, 0, 0, 1], 7400)));
+        let now = Instant::ZERO;
+        let address = SocketAddr::from(([127, 0, 0, 1], 7400));
         let client = core::Config::new(vec![address]);
         let mut gateway = Gateway::new(Config::default(), client, now, Rng::from_u64(1)).unwrap();
         let id = gateway.handle_connect(Port::Standalone, address, address).unwrap();
@@ -683,14 +687,17 @@ mod tests {
 
     #[test]
     fn client_that_fetches_the_topology_from_a_lagging_gateway_still_counts_as_outdated() {
-        let (now, address) = (Instant::ZERO, SocketAddr::from(([127, 0, 0, 1], 7400)));
-        let (pool, client) = (Pool::new(2), core::Config::new(vec![address]));
+        let now = Instant::ZERO;
+        let address = SocketAddr::from(([127, 0, 0, 1], 7400));
+        let pool = Pool::new(2);
+        let client = core::Config::new(vec![address]);
         let mut gateway =
             Gateway::in_pool(pool.clone(), 0, Config::default(), client, now, Rng::from_u64(1)).unwrap();
         // The other gateway has learned of a new primary.
         pool.primaries.write().generation = 1;
         let id = gateway.handle_connect(Port::Cluster, address, address).unwrap();
-        let (command, words) = (Command::named(b"cluster").unwrap(), ["CLUSTER".into(), "SLOTS".into()]);
+        let command = Command::named(b"cluster").unwrap();
+        let words = ["CLUSTER".into(), "SLOTS".into()];
         gateway
             .update(id, |it, shared| it.knowledge.check(shared, &it.session, true, command, &words).unwrap());
         assert_eq!(gateway.connections[&id].knowledge.generation, 0);
@@ -699,7 +706,8 @@ mod tests {
 
     #[test]
     fn a_shared_ticket_goes_only_to_commands_whose_outcome_it_decides() {
-        let (now, address) = (Instant::ZERO, SocketAddr::from(([127, 0, 0, 1], 7400)));
+        let now = Instant::ZERO;
+        let address = SocketAddr::from(([127, 0, 0, 1], 7400));
         let client = core::Config::new(vec![address]);
         let mut gateway = Gateway::new(Config::default(), client, now, Rng::from_u64(1)).unwrap();
         let id = gateway.handle_connect(Port::Standalone, address, address).unwrap();

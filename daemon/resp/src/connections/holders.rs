@@ -69,7 +69,8 @@ mod tests {
 
     #[test]
     fn only_a_slow_holder_that_delays_others_is_stalled() {
-        let (id, end) = (ConnectionId(1), Instant::ZERO + PROGRESS_TIME);
+        let id = ConnectionId(1);
+        let end = Instant::ZERO + PROGRESS_TIME;
         for (traffic, harms, expected) in
             [(1, true, true), (1, false, false), (PROGRESS_BYTES_MIN, true, false)]
         {

@@ -94,7 +94,9 @@ fn clients(_: &Session, shared: &Shared) -> String {
 }
 
 fn memory(session: &Session, shared: &Shared) -> String {
-    let (used, peak, limit) = (shared.resident_bytes, shared.peak_bytes, shared.config.memory_limit);
+    let used = shared.resident_bytes;
+    let peak = shared.peak_bytes;
+    let limit = shared.config.memory_limit;
     let mut text = fields! {
         used_memory: used,
         used_memory_human: human(used),
@@ -181,9 +183,12 @@ fn replication(session: &Session, shared: &Shared) -> String {
 fn command_stats(_: &Session, shared: &Shared) -> String {
     let baseline = shared.pool.baseline.read();
     let line = |command: &Command| {
-        let (new, old) = (shared.figures(command), baseline.commands.get(command.index).unwrap_or(&[0; 4]));
+        let new = shared.figures(command);
+        let old = baseline.commands.get(command.index).unwrap_or(&[0; 4]);
         let [calls, nanos, rejected, failed] = std::array::from_fn(|at| new[at].wrapping_sub(old[at]));
-        let (name, micros, mean) = (command.name, nanos / 1000, nanos as f64 / 1000.0 / calls.max(1) as f64);
+        let name = command.name;
+        let micros = nanos / 1000;
+        let mean = nanos as f64 / 1000.0 / calls.max(1) as f64;
         (calls > 0 || rejected > 0).then(|| {
             format!(
                 "cmdstat_{name}:calls={calls},usec={micros},usec_per_call={mean:.2},rejected_calls={rejected},\
@@ -231,7 +236,8 @@ impl Shared {
     /// The counters of the Stats section, since the daemon started.
     fn counters(&self) -> Vec<(&'static str, Audience, u64)> {
         use Audience::{Everyone, ReadersOfAll};
-        let (stats, errors) = (self.daemon_stats(), self.errors().values().sum());
+        let stats = self.daemon_stats();
+        let errors = self.errors().values().sum();
         vec![
             ("total_connections_received", Everyone, stats.accepted),
             ("total_commands_processed", Everyone, stats.commands),
@@ -267,8 +273,8 @@ impl Shared {
         self.pool.commands.iter().for_each(|stats| stats.errors.write().clear());
         let counters = self.counters().into_iter().map(|(name, _, count)| (name, count)).collect();
         let mut baseline = self.pool.baseline.write();
-        (baseline.counters, baseline.commands) =
-            (counters, COMMANDS.iter().map(|it| self.figures(it)).collect());
+        baseline.counters = counters;
+        baseline.commands = COMMANDS.iter().map(|it| self.figures(it)).collect();
     }
 }
 

@@ -23,7 +23,8 @@ impl Connection {
     /// Reserves the memory that the input and the queued commands need, and returns whether the connection may continue.
     #[cold]
     pub(super) fn reserve(&mut self, shared: &mut Shared) -> bool {
-        let (queued, budget) = (self.session.queued_memory(), &shared.pool.budget);
+        let queued = self.session.queued_memory();
+        let budget = &shared.pool.budget;
         let intake = self.intake.get_or_insert_with(|| {
             Box::new(Intake { reservation: budget.reservation(), granted: 0, is_waiting: false })
         });
@@ -82,7 +83,8 @@ impl Connection {
     pub(super) fn load(&mut self, unit: &mut Unit, form: &Form) {
         if let Some(intake) = self.intake.take_if(|_| !matches!(form, Form::Lookup(_))) {
             let cargo: &mut Cargo = unit.cargo.get_or_insert_default();
-            (cargo.reservation, cargo.request_bytes) = (Some(intake.reservation), intake.granted);
+            cargo.reservation = Some(intake.reservation);
+            cargo.request_bytes = intake.granted;
             self.running_bytes = 0;
         }
     }

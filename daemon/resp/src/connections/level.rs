@@ -62,8 +62,8 @@ impl Connection {
         if let Some(failure) = self.refusal(shared, request.position) {
             return self.handle_level_probe(shared, request, Err(failure));
         }
-        let (query, spare) =
-            (Query::Census { slot: Slot(0) }, self.deadline.saturating_since(shared.now) / 3);
+        let query = Query::Census { slot: Slot(0) };
+        let spare = self.deadline.saturating_since(shared.now) / 3;
         shared.backend.submit(
             shared.now,
             Owner::Connection(self.id),

@@ -32,7 +32,8 @@ pub struct LoadMeter {
 impl LoadMeter {
     /// Takes a reading, and returns the load of the last few seconds. Call this a few times per second.
     pub fn measure(&mut self, now: Instant, pool: &Pool) -> RedisLoad {
-        let (stats, gateways) = (pool.stats(), || pool.commands.iter());
+        let stats = pool.stats();
+        let gateways = || pool.commands.iter();
         let new = Reading {
             at: now,
             commands: stats.commands,
@@ -59,13 +60,15 @@ impl LoadMeter {
 
 /// Interpolates within a bucket. An empty histogram gives 0.
 fn percentile(histogram: &Histogram, percent: u64) -> u64 {
-    let (mut rank, mut lower) = ((histogram.iter().sum::<u64>() * percent).div_ceil(100), 0);
+    let mut rank = (histogram.iter().sum::<u64>() * percent).div_ceil(100);
+    let mut lower = 0;
     for (bucket, &count) in histogram.iter().enumerate() {
         let upper = latency_bound_us(bucket);
         if (1..=count).contains(&rank) {
             return lower + ((upper - lower) * (2 * rank - 1)).div_ceil(2 * count);
         }
-        (rank, lower) = (rank.saturating_sub(count), upper);
+        rank = rank.saturating_sub(count);
+        lower = upper;
     }
     0
 }
@@ -78,7 +81,8 @@ mod tests {
     fn percentiles_lie_in_the_buckets_of_their_ranks() {
         let mut histogram = Histogram::default();
         assert_eq!(percentile(&histogram, 50), 0);
-        (histogram[1], histogram[10]) = (98, 2);
+        histogram[1] = 98;
+        histogram[10] = 2;
         assert_eq!([50, 99].map(|percent| percentile(&histogram, percent)), [97, 40_960]);
     }
 }

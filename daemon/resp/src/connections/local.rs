@@ -134,11 +134,19 @@ impl Session {
                 return Err(Reply::error("ERR Protocol version is not an integer or out of range"));
             }
         };
-        let (mut rest, mut credentials, mut name) = (words.get(2..).unwrap_or_default(), None, None);
+        let mut rest = words.get(2..).unwrap_or_default();
+        let mut credentials = None;
+        let mut name = None;
         while let [option, tail @ ..] = rest {
             match (&*lowercase(option), tail) {
-                (b"auth", [user, secret, tail @ ..]) => (credentials, rest) = (Some((user, secret)), tail),
-                (b"setname", [word, tail @ ..]) => (name, rest) = (Some(label(word, "Client names")?), tail),
+                (b"auth", [user, secret, tail @ ..]) => {
+                    credentials = Some((user, secret));
+                    rest = tail;
+                }
+                (b"setname", [word, tail @ ..]) => {
+                    name = Some(label(word, "Client names")?);
+                    rest = tail;
+                }
                 _ => {
                     return Err(Reply::error(format!(
                         "ERR Syntax error in HELLO option '{}'",

@@ -89,7 +89,8 @@ impl Session {
         let is_possible = name.len() <= NAME_BYTES_MAX && password.len() <= PASSWORD_BYTES_MAX;
         let Some(credential) = credential.filter(|_| is_possible) else { return Ok(Some(false)) };
         let attempt = Attempt::new(self.client.addresses.1.ip(), name, credential, password);
-        let (key, mut verifier) = (attempt.key, shared.pool.verifier.write());
+        let key = attempt.key;
+        let mut verifier = shared.pool.verifier.write();
         if let Some(is_right) = verifier.verdict(&key) {
             return Ok(Some(is_right));
         }

@@ -53,7 +53,8 @@ impl Output {
     /// Appends a chunk without copying it.
     pub(super) fn share(&mut self, chunk: Bytes) {
         let earlier = Bytes::copy_from_slice(&self.buffer[self.sent..]);
-        (self.buffer, self.sent) = (Vec::new(), 0);
+        self.buffer = Vec::new();
+        self.sent = 0;
         self.chunk_bytes += earlier.len() + chunk.len();
         self.shared_bytes += chunk.len();
         self.chunks.extend([(earlier, false), (chunk, true)].into_iter().filter(|(it, _)| !it.is_empty()));
@@ -82,7 +83,8 @@ mod tests {
 
     #[test]
     fn shared_chunks_keep_their_place_among_buffered_bytes() {
-        let (mut output, mut sent) = (Output::default(), Vec::new());
+        let mut output = Output::default();
+        let mut sent = Vec::new();
         output.buffer().extend(b"abcd");
         output.advance(1);
         output.share("ef".into());

@@ -83,7 +83,9 @@ impl Run {
         self.divisions.retain(|(following, _)| *following < self.steps.len());
         self.has_deadline = false;
         if self.is_empty() {
-            (self.keys, self.bytes, self.is_by_partition) = (0, 0, false);
+            self.keys = 0;
+            self.bytes = 0;
+            self.is_by_partition = false;
             self.steps.shrink_to(KEPT_STEPS);
         }
     }
@@ -133,7 +135,9 @@ impl Run {
         {
             return true;
         }
-        let (mut span, mut partitions, mut writes) = (Span::default(), BTreeSet::new(), false);
+        let mut span = Span::default();
+        let mut partitions = BTreeSet::new();
+        let mut writes = false;
         for step in self.steps.range(..count) {
             writes |= step.writes();
             step.for_each_place(|key| {

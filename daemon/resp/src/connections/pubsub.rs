@@ -78,7 +78,8 @@ impl Connection {
     pub(super) fn handle_gate(&mut self, shared: &mut Shared, may_run: bool) {
         let Some(Awaited::Gate(request)) = self.awaited.take() else { return };
         if may_run {
-            (self.input.held, self.session.subscriber.has_waited) = (Some(request), true);
+            self.input.held = Some(request);
+            self.session.subscriber.has_waited = true;
         } else {
             let failure = Failure::timeout(
                 "the partition that carries pub/sub did not answer; see `haystackctl status`",
@@ -183,7 +184,8 @@ impl Connection {
 
     /// `CONFIG SET notify-keyspace-events`.
     pub(super) fn set_event_classes(&self, shared: &Shared, letters: &[u8]) -> Result<Work, Reply> {
-        let (classes, user) = (EventClasses::parse(letters)?, self.session.user()?);
+        let classes = EventClasses::parse(letters)?;
+        let user = self.session.user()?;
         let allowed = user
             .check_right(user.rights.admin, "config|set")
             .and_then(|()| shared.context(self.session.database).check_level());

@@ -44,7 +44,10 @@ impl Sampler {
     /// Calls `sample` with the chosen ones of these commands, and with the number of commands that each stands for.
     pub(super) fn choose<T>(&mut self, now: Instant, mut commands: &[T], mut sample: impl FnMut(&T, u64)) {
         if self.period_end <= now {
-            (self.gap, self.stride, self.samples, self.period_end) = (0, 1, 0, now + PERIOD);
+            self.gap = 0;
+            self.stride = 1;
+            self.samples = 0;
+            self.period_end = now + PERIOD;
         }
         while let Some([command, rest @ ..]) = commands.get(self.gap..) {
             sample(command, self.stride);
@@ -53,7 +56,8 @@ impl Sampler {
                 self.stride = STRIDE_MIN << (self.samples / SAMPLES_PER_STRIDE);
             }
             // The distance is random, because a fixed one could fall in step with a client's pattern of commands.
-            (commands, self.gap) = (rest, self.rng.below(2 * self.stride - 1) as usize);
+            commands = rest;
+            self.gap = self.rng.below(2 * self.stride - 1) as usize;
         }
         self.gap -= commands.len();
     }
@@ -111,12 +115,15 @@ mod tests {
 
     #[test]
     fn few_samples_estimate_the_share_of_each_command() {
-        let (mut sampler, mut weights, mut samples) = (Sampler::new(), [0_u64; 3], 0);
+        let mut sampler = Sampler::new();
+        let mut weights = [0_u64; 3];
+        let mut samples = 0;
         for at in 0..250_000 {
             let now = Instant::ZERO + Duration::from_micros(40 * at);
             if !sampler.skips(now, 4) {
                 sampler.choose(now, &[0, 1, 1, 2], |command: &usize, weight| {
-                    (weights[*command], samples) = (weights[*command] + weight, samples + 1);
+                    weights[*command] = weights[*command] + weight;
+                    samples = samples + 1;
                 });
             }
         }

@@ -64,7 +64,8 @@ impl Knowledge {
         may_redirect: bool,
         key: &[u8],
     ) -> Option<Reply> {
-        let (primaries, mut known) = (shared.pool.primaries.read(), self.generation);
+        let primaries = shared.pool.primaries.read();
+        let mut known = self.generation;
         // An unnamed client on a new connection may be `redis-cli`, which follows no redirect by default.
         if !session.library.is_unnamed {
             known = known.min(primaries.first_fetch(session.client.addresses.1.ip()));

@@ -102,13 +102,16 @@ impl Session {
     }
 
     fn call(&self, shared: &Shared, hash: Hash, source: Bytes) -> Result<Box<Call>, Reply> {
-        let (user, context) = (self.user()?, self.context(shared));
+        let user = self.user()?;
+        let context = self.context(shared);
         if source.len() > context.value_limit {
             return Err(Limit::ValueSize
                 .error(format!("ERR the script is longer than {} bytes", context.value_limit)));
         }
         let scope = Scope::new(context, &user.name, &user.prefixes, user.rights);
-        let (keys, arguments, protocol) = (Vec::new(), Vec::new(), self.protocol);
+        let keys = Vec::new();
+        let arguments = Vec::new();
+        let protocol = self.protocol;
         Ok(Box::new(Call { source, hash, only_loads: false, keys, arguments, protocol, scope }))
     }
 }

@@ -44,7 +44,8 @@ fn confirmed_record(shared: &Shared, pinged: Option<(NodeId, bool)>, name: &str)
 /// Answers `SENTINEL`.
 fn inquire(shared: &Shared, listener: &mut Listener, words: &[Bytes]) -> Result<Reply, Wait> {
     let [_, subcommand, arguments @ ..] = words else { return Ok(wrong_arity("sentinel")) };
-    let (sentinel, name) = (&shared.sentinel, arguments.first().map(|name| String::from_utf8_lossy(name)));
+    let sentinel = &shared.sentinel;
+    let name = arguments.first().map(|name| String::from_utf8_lossy(name));
     let name = name.as_deref().unwrap_or_default();
     let pinged = listener.pinged.take();
     let mut asked = || shared.pool.sentinel_names.write().note(listener.name.insert(name.to_owned()));
@@ -90,7 +91,8 @@ fn inquire(shared: &Shared, listener: &mut Listener, words: &[Bytes]) -> Result<
 }
 
 fn info(shared: &Shared) -> Reply {
-    let (names, sentinels) = (&shared.config.sentinel_names, shared.sentinel.daemons.sentinels.len() + 1);
+    let names = &shared.config.sentinel_names;
+    let sentinels = shared.sentinel.daemons.sentinels.len() + 1;
     let replicas = shared.sentinel.replicas().count();
     let mut text = format!(
         "# Server\r\nredis_version:{REDIS_VERSION}\r\nredis_mode:sentinel\r\n\r\n# Sentinel\r\nsentinel_masters:{}\r\n",

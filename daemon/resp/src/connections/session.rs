@@ -123,7 +123,9 @@ impl Session {
     pub(super) fn reset(&mut self, shared: &mut Shared) {
         self.unsubscribe_all(shared);
         let old = std::mem::replace(self, Self::new(self.port, Arc::clone(&self.client), shared));
-        (self.library_info, self.library, self.subscriber) = (old.library_info, old.library, old.subscriber);
+        self.library_info = old.library_info;
+        self.library = old.library;
+        self.subscriber = old.subscriber;
     }
 
     /// The memory of the watches, and of the queued commands unless a reservation covers them.

@@ -55,7 +55,8 @@ fn unchangeable(name: &[u8]) -> Reply {
 
 impl Session {
     fn settings(&self, shared: &Shared) -> Vec<(&'static str, String)> {
-        let (config, context) = (&shared.config, self.context(shared));
+        let config = &shared.config;
+        let context = self.context(shared);
         let databases = if context.has_collections && !context.is_cluster { Database::COUNT } else { 1 };
         let mut settings = vec![
             ("appendfsync", if config.is_durable { "always" } else { "no" }.to_owned()),
@@ -82,7 +83,8 @@ impl Session {
     }
 
     pub(super) fn config(&self, shared: &Shared, words: &[Bytes]) -> Result<Reply, Reply> {
-        let (user, settings) = (self.user()?, self.settings(shared));
+        let user = self.user()?;
+        let settings = self.settings(shared);
         match (&*lowercase(&words[1]), &words[2..]) {
             (b"get", patterns @ [_, ..]) => {
                 if patterns.iter().map(|it| it.len() + 1).sum::<usize>() > PATTERN_BYTES_MAX {
@@ -98,7 +100,8 @@ impl Session {
                 ))
             }
             (b"set", pairs @ [_, ..]) if pairs.len().is_multiple_of(2) => {
-                let (mut changes, mut of_slow_log) = (Vec::new(), Vec::new());
+                let mut changes = Vec::new();
+                let mut of_slow_log = Vec::new();
                 for [name, value] in pairs.as_chunks().0 {
                     let name = name.to_ascii_lowercase();
                     if !settings.iter().any(|it| it.0.as_bytes() == name && it.1 == *value) {

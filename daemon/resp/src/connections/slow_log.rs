@@ -32,7 +32,9 @@ const LISTED_BYTES_MAX: usize = 2 << 20;
 
 /// Removes what identifies an entry's client.
 pub(super) fn anonymize(entry: &mut SlowCommand) {
-    (entry.addr, entry.user, entry.name) = (([0; 4], 0).into(), String::new(), String::new());
+    entry.addr = ([0; 4], 0).into();
+    entry.user = String::new();
+    entry.name = String::new();
 }
 
 /// A new value of one of the log's settings.
@@ -172,7 +174,9 @@ impl SlowLog {
 
     /// Among the newest `count` entries, about `bytes` of those that are older than the entry `after`.
     pub(super) fn page(&self, owner: Option<&str>, count: usize, after: Option<u64>, bytes: usize) -> Share {
-        let (log, mut share, mut size) = (self.log.read(), Share::default(), 0);
+        let log = self.log.read();
+        let mut share = Share::default();
+        let mut size = 0;
         let mut listed = 0;
         let newest = log.entries.iter().filter(|entry| is_of(entry, owner)).take(count).take_while(|entry| {
             listed += entry.encoded_len();
@@ -221,7 +225,10 @@ mod tests {
     }
 
     fn entry(user: &str, micros: u64) -> SlowCommand {
-        let (words, addr, user, name) = (Vec::new(), ([127, 0, 0, 1], 1).into(), user.into(), String::new());
+        let words = Vec::new();
+        let addr = ([127, 0, 0, 1], 1).into();
+        let user = user.into();
+        let name = String::new();
         SlowCommand { id: 0, unix_s: 0, micros, words, addr, user, name }
     }
 

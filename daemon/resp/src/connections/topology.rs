@@ -54,7 +54,8 @@ impl Shard<'_> {
     /// The entry of `CLUSTER SLOTS` for one of the shard's ranges.
     fn slots_entry(&self, slots: SlotRange) -> Reply {
         let node = |peer: &Peer| {
-            let (ip, port) = (Reply::bulk(peer.addr.ip().to_string()), Reply::count(peer.addr.port()));
+            let ip = Reply::bulk(peer.addr.ip().to_string());
+            let port = Reply::count(peer.addr.port());
             Reply::Array(vec![ip, port, Reply::bulk(run_id(peer.node)), Reply::Map(Vec::new())])
         };
         Reply::Array(
@@ -210,7 +211,8 @@ impl Topology<'_> {
         } else {
             (format!("slave {}", run_id(shard.primary.node)), String::new())
         };
-        let (ip, port) = (peer.addr.ip(), peer.addr.port());
+        let ip = peer.addr.ip();
+        let port = peer.addr.port();
         format!("{} {ip}:{port}@0 {myself}{role} 0 0 {} connected{slots}", run_id(peer.node), self.map.epoch)
     }
 }

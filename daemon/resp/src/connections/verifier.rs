@@ -84,7 +84,8 @@ impl Verifier {
         if self.waiting.len() <= PASSWORDS_WAITING_MAX {
             return true;
         }
-        let (mut sources, mut names) = (BTreeMap::new(), BTreeMap::new());
+        let mut sources = BTreeMap::new();
+        let mut names = BTreeMap::new();
         for it in &self.waiting {
             *sources.entry(it.source).or_insert(0) += 1;
             *names.entry((it.source, &it.name)).or_insert(0) += 1;

@@ -88,7 +88,8 @@ impl Connection {
             self.running.since = shared.now;
         }
         self.running_bytes = self.run.bytes();
-        let (count, mut unit) = (steps.len(), self.unit(steps));
+        let count = steps.len();
+        let mut unit = self.unit(steps);
         unit.is_pipeline = count > 1;
         if backend.mutation.is("PipelineReordered") {
             unit.steps.reverse();
@@ -116,7 +117,8 @@ impl Connection {
             self.fail(shared, &work.into_form(), &Failure::lost());
             return self.doubts.blocks_scripts = false;
         }
-        let (now, owner) = (shared.now, Owner::Connection(self.id));
+        let now = shared.now;
+        let owner = Owner::Connection(self.id);
         if let Some(doubt) = self.doubts.obstacle(shared, &work).cloned() {
             self.awaited = Some(Awaited::Fence(doubt.id, Box::new(work)));
             return shared.backend.resolve(now, owner, doubt, self.deadline);
@@ -182,10 +184,12 @@ impl Connection {
     /// Repeats a `KEYS` command in the bulk lane, as if it were in a transaction.
     fn list_in_bulk(&mut self, shared: &mut Shared, pattern: Bytes) {
         let Some(user) = &self.session.user else { return };
-        let (words, prefixes) = (vec!["keys".into(), pattern], user.prefixes.clone());
+        let words = vec!["keys".into(), pattern];
+        let prefixes = user.prefixes.clone();
         let listing = Listing { words, database: self.session.database, prefixes };
         let mut unit = self.unit(vec![Step::Op(Op::List(Box::new(listing)))]);
-        (unit.cargo, self.running_bytes) = (Some(Box::default()), 0);
+        unit.cargo = Some(Box::default());
+        self.running_bytes = 0;
         self.start(shared, Work::Unit(unit, Form::Single));
     }
 

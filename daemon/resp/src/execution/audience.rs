@@ -105,8 +105,8 @@ impl Audience {
         else {
             return;
         };
-        let (new, mut local) =
-            (Position { lineage: (map.cluster, partition.history), index }, self.shared.local.write());
+        let new = Position { lineage: (map.cluster, partition.history), index };
+        let mut local = self.shared.local.write();
         let buckets = messages_of(post).map(|message| bucket_of(Some(&message.channel)));
         for bucket in buckets.inspect(|_| self.published += 1).chain([BUCKETS]) {
             let latest = local.acknowledged.entry((bucket, database)).or_insert(new);
@@ -120,7 +120,8 @@ impl Audience {
 impl Local {
     /// For each mailbox, a position at or after the last acknowledged message on a topic, or on any topic.
     pub(crate) fn acknowledged(&self, topic: Option<&Topic>) -> impl Iterator<Item = (Database, Position)> {
-        let (bucket, first) = (bucket_of(topic), Database::default());
+        let bucket = bucket_of(topic);
+        let first = Database::default();
         self.acknowledged
             .range((bucket, first)..(bucket + 1, first))
             .map(|((_, database), at)| (*database, *at))

@@ -662,7 +662,8 @@ impl Backend {
             if let Some(flight) = self.flights.get_mut(&op).filter(|flight| flight.post.is_none())
                 && let owner @ Owner::Part(Reader::Job(id), _) = flight.owner
             {
-                (flight.owner, flight.purpose) = (Owner::Unlocked(id), Purpose::Read);
+                flight.owner = Owner::Unlocked(id);
+                flight.purpose = Purpose::Read;
                 self.large_edits.finish(owner);
                 self.start_large_edits(now);
                 return Some((Owner::Decided(id), Ok(APPLIED)));

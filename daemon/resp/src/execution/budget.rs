@@ -185,10 +185,12 @@ mod tests {
 
     #[test]
     fn nobody_overdraws_while_unsent_replies_exceed_the_limit() {
-        let (budget, mut reply) = (Budget::default(), [Bytes::from("abc"), Bytes::from("de")]);
+        let budget = Budget::default();
+        let mut reply = [Bytes::from("abc"), Bytes::from("de")];
         budget.set_limit(4);
         budget.reservation().attach(&mut reply);
-        let (next, [sent, _unsent]) = (budget.reservation(), reply);
+        let next = budget.reservation();
+        let [sent, _unsent] = reply;
         assert!(!next.try_set(5) && budget.is_short());
         drop(sent);
         assert!(next.try_set(5));
@@ -196,7 +198,8 @@ mod tests {
 
     #[test]
     fn chunks_keep_their_reservation() {
-        let (budget, mut chunks) = (Budget::default(), [Bytes::from("abc"), Bytes::from("de")]);
+        let budget = Budget::default();
+        let mut chunks = [Bytes::from("abc"), Bytes::from("de")];
         budget.reservation().attach(&mut chunks);
         let rest = chunks[1].slice(1..);
         drop(chunks);

@@ -47,7 +47,8 @@ impl KeyCounter {
             Some(map) => map.partitions.iter().map(|partition| partition.first).collect(),
             None => vec![Slot(0)],
         };
-        (self.current, self.in_flight) = (std::mem::take(&mut self.next), slots.len());
+        self.current = std::mem::take(&mut self.next);
+        self.in_flight = slots.len();
         for slot in slots {
             backend.submit(now, Owner::Census, Request::Query(Query::Census { slot }), now + ROUND_TIME);
         }
@@ -84,10 +85,12 @@ impl KeyCounter {
 
     /// The keys of a database in the partitions whose first slot `includes` accepts.
     pub(crate) fn total(&self, database: Database, includes: impl Fn(Slot) -> bool) -> KeyCounts {
-        let (mut total, mut ttl_sum) = (KeyCounts::default(), 0);
+        let mut total = KeyCounts::default();
+        let mut ttl_sum = 0;
         for census in self.answers.values().filter(|census| includes(census.slots.first)) {
             let KeyCounts { keys, expiring, mean_ttl_ms } = census.of(database);
-            (total.keys, total.expiring) = (total.keys + keys, total.expiring + expiring);
+            total.keys = total.keys + keys;
+            total.expiring = total.expiring + expiring;
             ttl_sum += u128::from(expiring) * u128::from(mean_ttl_ms);
         }
         KeyCounts { mean_ttl_ms: (ttl_sum / u128::from(total.expiring.max(1))) as u64, ..total }

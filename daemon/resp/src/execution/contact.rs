@@ -119,11 +119,14 @@ impl Contact {
     fn review(&mut self, now: Instant, backend: &mut Backend, knows_level: bool) {
         let slack = (backend.client.answer_time().smoothed() * 4).min(TOUCH_TIME);
         if let Some(group) = backend.health.news.take() {
-            (self.latest, self.silence, self.withdrawn_at) = (Some(group), Duration::ZERO, None);
+            self.latest = Some(group);
+            self.silence = Duration::ZERO;
+            self.withdrawn_at = None;
             let is_steady = *self.answered_since.get_or_insert(now) + RETURN_TIME <= now;
             // Without the feature level, the first clients would get the limits of an earlier release.
             if is_steady || !self.has_served && knows_level {
-                (self.service, self.has_served) = (Service::Serving, true);
+                self.service = Service::Serving;
+                self.has_served = true;
             } else if self.service == Service::Isolated {
                 self.service = Service::Pending;
             }

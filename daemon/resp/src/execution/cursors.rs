@@ -166,7 +166,8 @@ mod tests {
 
     #[test]
     fn long_scan_keeps_the_cursor_of_a_paused_scan_but_abandoned_cursors_evict_it() {
-        let (mut cursors, paused) = (Cursors::default(), 1 << SLOT_BITS);
+        let mut cursors = Cursors::default();
+        let paused = 1 << SLOT_BITS;
         let position = Position { after: Some(vec![0; 16 << 10].into()), ..Position::default() };
         let database = Database::default();
         let others = (1..2000).map(|hash| hash << SLOT_BITS);

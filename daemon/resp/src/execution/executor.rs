@@ -345,16 +345,15 @@ impl Executor {
         let is_merged = unit.is_pipeline && unit.ops().filter(|op| op.writes()).count() > 1;
         let unclaimed =
             if backend.may_have_claims() { removed_keys(&transaction) } else { Default::default() };
-        let (options, deadline) = (
-            CommitOptions { is_merged, unclaimed, ..CommitOptions::default() },
-            Deadline::new(now, unit.deadline, unit.is_pipeline),
-        );
+        let options = CommitOptions { is_merged, unclaimed, ..CommitOptions::default() };
+        let deadline = Deadline::new(now, unit.deadline, unit.is_pipeline);
         backend.commit(now, Owner::Direct(unit.owner), transaction, options, Rider::None, deadline);
         self.direct.insert(unit.owner, unit);
     }
 
     fn start_job(&mut self, now: Instant, backend: &mut Backend, units: Vec<Unit>) {
-        let (id, units) = (self.next_id(), self.with_parked(now, backend, units));
+        let id = self.next_id();
+        let units = self.with_parked(now, backend, units);
         self.jobs.insert(id, Box::new(Job::new(id, now, units, backend.limits)));
         self.advance(now, backend, id, Job::start);
     }
@@ -391,7 +390,8 @@ impl Executor {
             self.finish(&unit, Err(Failure::cancelled()))
         } else if !unit.found_hot_keys.is_empty() {
             self.queues.leave(&unit);
-            (unit.hot_keys, unit.is_queued) = (std::mem::take(&mut unit.found_hot_keys), false);
+            unit.hot_keys = std::mem::take(&mut unit.found_hot_keys);
+            unit.is_queued = false;
             self.enqueue(now, backend, unit)
         } else if unit.is_queued && self.belongs_elsewhere(now, backend, &unit) {
             self.queues.leave(&unit);
@@ -548,7 +548,8 @@ impl Executor {
                 .get(&id)
                 .is_some_and(|job| job.may_abandon() && self.must_shed(backend, job.bytes()));
         let Some(job) = self.jobs.get_mut(&id) else { return };
-        let (bytes, cx) = (job.bytes(), &mut Context { now, backend, contended: &mut self.contended });
+        let bytes = job.bytes();
+        let cx = &mut Context { now, backend, contended: &mut self.contended };
         let progress = if must_shed { Err(shed(cx.backend)) } else { step(job, cx) };
         self.bytes = self.bytes - bytes + job.bytes();
         self.conflicts += std::mem::take(&mut job.conflicts);
@@ -613,7 +614,8 @@ impl Executor {
                 self.gathering.start(now, &mut self.queues, key, &units, job_time);
             }
         }
-        let (is_shared, mut results) = (units.len() > 1, results.into_iter());
+        let is_shared = units.len() > 1;
+        let mut results = results.into_iter();
         // Running each unit alone would deepen an overload. It is needed only to isolate those that cannot succeed.
         let stays_shared = match &failure {
             Some(Failure::Unavailable(_)) => !backend.health.has_recent_failure(now),
@@ -663,7 +665,8 @@ impl Executor {
         if self.lane.is_running {
             return self.poll_bulk_scripts(now, unix_ms);
         }
-        let (mut batch, mut parts) = (Batch::default(), Vec::new());
+        let mut batch = Batch::default();
+        let mut parts = Vec::new();
         while batch.has_room()
             && let Some(id) = self.calls.pop_front()
         {
@@ -698,7 +701,8 @@ impl Executor {
             // Any of the scripts may have ended the interpreter, so each runs again alone.
             Err(_) => (Vec::new(), true),
         };
-        let (mut outcomes, mut unstarted) = (outcomes.into_iter(), Vec::new());
+        let mut outcomes = outcomes.into_iter();
+        let mut unstarted = Vec::new();
         for (id, count) in parts {
             let own: Vec<_> = outcomes.by_ref().take(count).collect();
             let is_final = self.jobs.get(&id).is_some_and(|job| job.is_suspect);
@@ -800,7 +804,9 @@ mod tests {
 
     #[test]
     fn an_overdue_unit_fails_without_waiting_for_a_busy_key() {
-        let (now, mut rng, mut executor) = (Instant::ZERO, Rng::from_u64(1), Executor::default());
+        let now = Instant::ZERO;
+        let mut rng = Rng::from_u64(1);
+        let mut executor = Executor::default();
         let client = Client::new(Config::new(vec![([127, 0, 0, 1], 7400).into()]), now, rng.fork()).unwrap();
         let mut backend = Backend::new(client, rng, Default::default(), Default::default());
         for (owner, deadline) in [(1, now + SWEEP_PERIOD), (2, now)] {

@@ -100,7 +100,9 @@ mod tests {
 
     #[test]
     fn a_key_is_held_until_its_clients_return_and_not_again_after_they_stayed_away() {
-        let (mut queues, mut gathering, now) = (Queues::default(), Gathering::default(), Instant::ZERO);
+        let mut queues = Queues::default();
+        let mut gathering = Gathering::default();
+        let now = Instant::ZERO;
         let arrive = |queues: &mut Queues| {
             for owner in 1..=COMMANDS_MIN as u64 {
                 let unit = Unit {
@@ -130,7 +132,9 @@ mod tests {
     #[test]
     fn the_commands_of_a_pipeline_count_as_clients_but_those_of_a_transaction_do_not() {
         for is_pipeline in [false, true] {
-            let (mut queues, mut gathering, now) = (Queues::default(), Gathering::default(), Instant::ZERO);
+            let mut queues = Queues::default();
+            let mut gathering = Gathering::default();
+            let now = Instant::ZERO;
             let unit = Unit {
                 hot_keys: [("k".into(), Default::default())].into(),
                 is_pipeline,

@@ -30,7 +30,8 @@ pub(crate) struct Health {
 impl Health {
     pub(super) fn handle_answer(&mut self, now: Instant, group: GroupId) {
         self.answered.insert(group, now);
-        (self.news, self.is_out_of_touch) = (Some(group), false);
+        self.news = Some(group);
+        self.is_out_of_touch = false;
         if self.failed.swap_remove(&group).is_some() {
             self.lost.remove(&group);
         }

@@ -47,7 +47,8 @@ pub(super) enum Supplement {
 
 impl Inputs {
     pub(super) fn new(units: &[Unit], limits: Limits) -> Self {
-        let (mut needs, mut discovered) = (Needs::new(), BTreeSet::new());
+        let mut needs = Needs::new();
+        let mut discovered = BTreeSet::new();
         for unit in units {
             for (key, need) in &unit.hot_keys {
                 needs.entry(key.clone()).or_default().merge(need.clone());
@@ -112,7 +113,8 @@ impl Inputs {
 
     /// Adds the read of an evaluation's misses.
     pub(super) fn supplement(&mut self, misses: &Misses, read: Vec<Seen>) -> Supplement {
-        let (mut is_confirmed, mut changed) = (!misses.has_interrupted, None);
+        let mut is_confirmed = !misses.has_interrupted;
+        let mut changed = None;
         let mut added = Vec::new();
         for ((key, missed), new) in misses.needs.iter().zip(read) {
             let Some(old) = self.seen.get_mut(key) else {
@@ -145,10 +147,8 @@ impl Inputs {
     fn add_keys(&mut self, missed: &Needs, added: Vec<(&Bytes, &Need, Seen)>) {
         // Building a tree from sorted keys and merging it is linear, whereas each insertion searches.
         let is_merged = added.len() > MERGED_KEYS_MIN + self.seen.len() / 16;
-        let (names, needs) = (
-            missed.keys().cloned(),
-            added.iter().map(|(key, need, _)| ((*key).clone(), need.without_rows())),
-        );
+        let names = missed.keys().cloned();
+        let needs = added.iter().map(|(key, need, _)| ((*key).clone(), need.without_rows()));
         if is_merged {
             self.discovered.append(&mut names.collect());
             self.needs.append(&mut needs.collect());

@@ -99,7 +99,8 @@ mod tests {
     #[test]
     fn commits_wait_for_a_limited_time_and_an_overdue_one_delays_only_its_partition() {
         let at = |ms| Instant::ZERO + Duration::from_millis(ms);
-        let (mut edits, owner) = (LargeEdits::new(), |id: u32| id + 100);
+        let mut edits = LargeEdits::new();
+        let owner = |id: u32| id + 100;
         for (id, home, until) in [(1, 1, 900), (2, 1, 900), (3, 1, 900), (4, 1, 500), (5, 2, 900)] {
             edits.push(owner(id), Some(GroupId(home)), 20_000, at(until), id);
         }

@@ -45,7 +45,8 @@ impl Orphans {
         if self.poll_timeout().is_none_or(|at| now < at) {
             return;
         }
-        (self.previous, self.next_sweep) = (std::mem::take(&mut self.current), now + SWEEP_PERIOD);
+        self.previous = std::mem::take(&mut self.current);
+        self.next_sweep = now + SWEEP_PERIOD;
         let partitions = match backend.client.map() {
             _ if !backend.has_collections => return,
             Some(map) => map.partitions.iter().map(|partition| partition.slots()).collect(),
@@ -69,7 +70,8 @@ impl Orphans {
         slots: SlotRange,
         outcome: Result<Answer, Failure>,
     ) {
-        (self.in_flight, self.next_sweep) = (self.in_flight - 1, now + SWEEP_PERIOD);
+        self.in_flight = self.in_flight - 1;
+        self.next_sweep = now + SWEEP_PERIOD;
         let Some(ClaimPage { entries, next }) = outcome.ok().and_then(ClaimPage::of) else { return };
         for Listed { key, item } in &entries {
             let mut hasher = DefaultHasher::new();

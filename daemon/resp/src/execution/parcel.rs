@@ -101,9 +101,12 @@ pub(super) fn unpack(
     let after = |ms: u16| now + Duration::from_millis(ms.into());
     let mut unit =
         Unit::new(owner, steps.into_iter().map(step).collect::<Result<_, _>>()?, after(terms.timeout_ms));
-    (unit.is_pipeline, unit.lingers_until) = (is_pipeline, linger_ms.map(|ms| after(ms.into())));
-    (unit.is_solo, unit.may_stray) = (is_solo, may_stray);
+    unit.is_pipeline = is_pipeline;
+    unit.lingers_until = linger_ms.map(|ms| after(ms.into()));
+    unit.is_solo = is_solo;
+    unit.may_stray = may_stray;
     // Only a job's commit carries receipts.
-    (unit.must_read, unit.stays) = (true, true);
+    unit.must_read = true;
+    unit.stays = true;
     if unit.writes() { Ok((unit, terms)) } else { Err(Decline::Other) }
 }

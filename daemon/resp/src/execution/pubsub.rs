@@ -175,7 +175,8 @@ impl PubSub {
 
     /// The connections whose wait has ended, in order of arrival, each with whether its command may run.
     pub(crate) fn take_released(&mut self, now: Instant) -> Vec<(ConnectionId, bool)> {
-        let (mut waiters, mut released) = (std::mem::take(&mut self.waiters), Vec::new());
+        let mut waiters = std::mem::take(&mut self.waiters);
+        let mut released = Vec::new();
         waiters.retain(|Waiter { connection, gate, until }| {
             let may_run = match gate {
                 _ if self.is_open(now, gate) => true,

@@ -26,7 +26,9 @@ pub(super) struct Queues {
 impl Queues {
     /// Queues a unit, and returns it if it may run at once.
     pub(super) fn enter(&mut self, mut unit: Unit) -> Option<Unit> {
-        let (mut is_first, mut busy_keys, mut bit) = (true, 0, 1_u64);
+        let mut is_first = true;
+        let mut busy_keys = 0;
+        let mut bit = 1_u64;
         unit.for_each_key(|key, _| {
             // Copy the key, since the queue may outlive the request's buffer.
             let queue = self.keys.entry(Bytes::copy_from_slice(key)).or_default();
@@ -37,7 +39,8 @@ impl Queues {
             busy_keys |= if queue.iter().nth_back(1).is_some_and(|it| *it != HOLDER) { bit } else { 0 };
             bit <<= 1;
         });
-        (unit.is_queued, unit.busy_keys) = (true, busy_keys);
+        unit.is_queued = true;
+        unit.busy_keys = busy_keys;
         if is_first {
             return Some(unit);
         }
@@ -91,7 +94,9 @@ impl Queues {
     /// Takes the next waiting unit that may run, and those directly behind it that `accepts` adds to its batch. It
     /// must accept the first.
     pub(super) fn next_batch(&mut self, mut accepts: impl FnMut(&Unit) -> bool) -> Option<Vec<Unit>> {
-        let (mut batch, mut followers, mut rejected) = (Vec::new(), BTreeSet::new(), BTreeSet::new());
+        let mut batch = Vec::new();
+        let mut followers = BTreeSet::new();
+        let mut rejected = BTreeSet::new();
         // Per key, how many units at the front of its queue are in the batch.
         let mut taken: BTreeMap<&Bytes, usize> = BTreeMap::new();
         while let Some(owner) =
@@ -156,7 +161,8 @@ mod tests {
 
     #[test]
     fn a_rejected_follower_is_checked_once_however_many_keys_it_shares() {
-        let (mut queues, mut checks) = (Queues::default(), 0);
+        let mut queues = Queues::default();
+        let mut checks = 0;
         let first = queues.enter(unit(1, "a")).unwrap();
         for later in [unit(2, "a b c d"), unit(3, "a c"), unit(4, "b d")] {
             assert!(queues.enter(later).is_none());

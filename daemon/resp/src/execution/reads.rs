@@ -102,7 +102,8 @@ impl Reads {
         let limit = now + SHARED_TIME_MAX + backend.client.answer_time().smoothed() * 8;
         let ends = units.iter().map(|unit| Deadline::new(now, unit.deadline, true).attempt);
         let deadline = ends.fold(limit, Instant::min).into();
-        (self.waiting_keys, self.shared_batches) = (0, self.shared_batches + 1);
+        self.waiting_keys = 0;
+        self.shared_batches = self.shared_batches + 1;
         self.start(now, backend, units, deadline, true);
     }
 
@@ -143,7 +144,8 @@ impl Reads {
             }
             Ok(false) => {}
             Ok(true) if needs_validation => {
-                let (owner, keys) = (Reader::Batch(id), wanted(&batch.units, false));
+                let owner = Reader::Batch(id);
+                let keys = wanted(&batch.units, false);
                 batch.validation =
                     Some(Round::start(now, backend, owner, Mode::Confirmed, keys, batch.deadline));
             }
@@ -161,7 +163,8 @@ impl Reads {
     fn fail(&mut self, now: Instant, id: u64, failure: &Failure) {
         let Some(Batch { units, is_shared, .. }) = self.remove(id) else { return };
         if is_shared {
-            (self.separate_until, self.waiting_keys) = (now + SEPARATE_TIME, 0);
+            self.separate_until = now + SEPARATE_TIME;
+            self.waiting_keys = 0;
             self.ended
                 .extend(units.into_iter().chain(self.waiting.drain(..)).map(|unit| (unit, Ended::Separated)));
         } else {
@@ -185,7 +188,8 @@ impl Reads {
         let mut values = values.seen.into_iter();
         let mut later = validation.iter().flat_map(|round| &round.seen);
         for unit in units {
-            let (mut replies, mut has_changed) = (Vec::with_capacity(unit.steps.len()), false);
+            let mut replies = Vec::with_capacity(unit.steps.len());
+            let mut has_changed = false;
             let mut lookups = self.lookups;
             for step in &unit.steps {
                 if let Some(read) = step.as_read() {

@@ -253,7 +253,8 @@ impl Returns {
                 return;
             }
         };
-        (chore.doubt, chore.due) = (None, Some(now + pause));
+        chore.doubt = None;
+        chore.due = Some(now + pause);
         self.timers.insert((now + pause, id));
     }
 }

@@ -73,7 +73,8 @@ impl Routes {
             let strays = is_scattered || self.expects(now, unit, Decline::Spans);
             let own = unit.home_key()?;
             let home = if strays { last_key() } else { own };
-            let (mut anchors, mut newly_busy) = (Vec::new(), Vec::new());
+            let mut anchors = Vec::new();
+            let mut newly_busy = Vec::new();
             unit.for_each_key(|key, _| match self.busy.get(key).filter(|(until, _)| now < *until) {
                 Some((_, anchor)) => anchors.push((key, anchor.clone())),
                 None => newly_busy.extend(is_busy(key).then_some(key)),

@@ -145,7 +145,9 @@ impl Walk {
         let is_valid = |cursor: &u64| cursor >> CURSOR_BITS == 0;
         let cursor = str::from_utf8(&words[1]).ok().and_then(|text| text.parse().ok());
         let cursor = cursor.filter(is_valid).ok_or(Reply::error("ERR invalid cursor"))?;
-        let (mut count, mut pattern, mut wanted_type) = (DEFAULT_COUNT, None, None);
+        let mut count = DEFAULT_COUNT;
+        let mut pattern = None;
+        let mut wanted_type = None;
         for option in words[2..].chunks(2) {
             let [name, value] = option else { return Err(SYNTAX) };
             match &*lowercase(name) {
@@ -275,19 +277,23 @@ impl Walk {
         {
             self.position.after = None;
         }
-        (self.range, self.hidden_until) = (self.range + 1, None);
+        self.range = self.range + 1;
+        self.hidden_until = None;
     }
 
     /// Goes to the start of the current partition. A search that began elsewhere continues from there.
     fn rewind(&mut self) {
         let search = matches!(self.position.search, Some(Search::Near { .. })).then_some(Search::Whole);
-        (self.range, self.hidden_until, self.position, self.is_counted) =
-            (0, None, Position { search, ..Position::default() }, false);
+        self.range = 0;
+        self.hidden_until = None;
+        self.position = Position { search, ..Position::default() };
+        self.is_counted = false;
     }
 
     /// The next query of the current partition.
     fn query(&self) -> Option<Query> {
-        let (slots, mut prefix) = (self.slots, self.keyspace.ranges.get(self.range)?.prefix.clone());
+        let slots = self.slots;
+        let mut prefix = self.keyspace.ranges.get(self.range)?.prefix.clone();
         if self.counts_whole() {
             if self.keyspace.is_level_4 {
                 return Some(Query::Census { slot: Slot(self.slot) });
@@ -354,7 +360,8 @@ impl Walk {
                 self.keyspace.is_level_4 = false
             }
             Ok(Answer::Response(Response::Count(count))) => {
-                (self.count, self.is_counted) = (self.count.saturating_add_unsigned(count), true);
+                self.count = self.count.saturating_add_unsigned(count);
+                self.is_counted = true;
             }
             Ok(Answer::Executed { .. }) | Err(Failure::Split) => {}
             Ok(_) => return Err(Failure::unexpected()),
@@ -462,7 +469,8 @@ impl Walk {
     }
 
     pub(crate) fn finish(self, cursors: &mut Cursors) -> Reply {
-        let (cursor, database) = (self.next_cursor(), self.keyspace.database());
+        let cursor = self.next_cursor();
+        let database = self.keyspace.database();
         let mut keys = self.keys.into_iter().map(Reply::Bulk);
         match self.goal {
             Goal::List => Reply::Array(keys.collect()),

@@ -186,7 +186,9 @@ impl Round {
         deadline: Deadline,
     ) -> Self {
         let Wants(keys, selections, optional) = wants.into();
-        let (seen, unsent, parts) = (vec![Seen::default(); keys.len()], BTreeMap::new(), Vec::new());
+        let seen = vec![Seen::default(); keys.len()];
+        let unsent = BTreeMap::new();
+        let parts = Vec::new();
         let pages = backend.limits.is_bulk.then(Box::default);
         let mut round = Self {
             reader,

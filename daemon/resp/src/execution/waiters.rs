@@ -222,7 +222,8 @@ impl Waiters {
                 self.lines.range_mut(&first..).take_while(|(id, _)| (&id.0, id.1) == (key, first.1))
             {
                 // The first attempt finds out how many entries a group has left.
-                (line.supply, line.query) = (if id.2.is_some() { line.supply.max(1) } else { len }, None);
+                line.supply = if id.2.is_some() { line.supply.max(1) } else { len };
+                line.query = None;
                 self.changed.insert(id.clone());
                 lines.insert(id.clone());
             }
@@ -278,7 +279,8 @@ impl Waiters {
     /// Returns the clients that must try again, each with whether its element is still to come.
     /// Sends queries for the keys of the others.
     pub(crate) fn wake(&mut self, now: Instant, backend: &mut Backend) -> BTreeMap<Place, bool> {
-        let (mut changed, mut woken) = (std::mem::take(&mut self.changed), BTreeMap::new());
+        let mut changed = std::mem::take(&mut self.changed);
+        let mut woken = BTreeMap::new();
         if let Some((_, failed)) = self.failed.take_if(|(at, _)| *at <= now) {
             changed.extend(failed);
         }

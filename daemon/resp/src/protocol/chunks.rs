@@ -76,7 +76,8 @@ mod tests {
             Reply::Set(vec![Reply::Bulk(long.slice(..1000)); 600]),
         ]);
         for protocol in [Protocol::V2, Protocol::V3] {
-            let (chunks, mut plain) = (reply.clone().into_chunks(protocol), Vec::new());
+            let chunks = reply.clone().into_chunks(protocol);
+            let mut plain = Vec::new();
             reply.encode(protocol, &mut plain);
             assert!(chunks.concat() == plain);
             assert!(chunks.iter().all(|chunk| chunk.len() < 2 * CHUNK_BYTES));

@@ -240,7 +240,10 @@ impl Parser {
     fn take_word(&mut self, word: Range<usize>) -> Result<bool, ProtocolError> {
         match self.buffer.get(self.start + word.end..self.start + word.end + 2) {
             None => return Ok(false),
-            Some(b"\r\n") => (self.read, self.remaining) = (word.end + 2, self.remaining - 1),
+            Some(b"\r\n") => {
+                self.read = word.end + 2;
+                self.remaining = self.remaining - 1;
+            }
             Some(_) => return error("a bulk string is longer than announced"),
         }
         self.words.push(word);
@@ -249,7 +252,8 @@ impl Parser {
 
     /// Skips the rest of a request, starting with the word that makes it too large.
     fn refuse(&mut self, word: Range<usize>) -> Parsed {
-        (self.read, self.remaining) = (word.start, self.remaining - 1);
+        self.read = word.start;
+        self.remaining = self.remaining - 1;
         self.begin_skipping(word.len() + 2);
         Parsed::TooLarge
     }
@@ -271,7 +275,8 @@ impl Parser {
             if self.remaining == 0 {
                 self.skipping = None;
             } else if let Some((len, header)) = self.string_header()? {
-                (self.skipping, self.remaining) = (Some(header + len + 2), self.remaining - 1);
+                self.skipping = Some(header + len + 2);
+                self.remaining = self.remaining - 1;
             } else {
                 return Ok(false);
             }
@@ -317,7 +322,8 @@ mod tests {
     use crate::limits::{ARGUMENTS_MAX, REQUEST_BYTES_MAX};
 
     fn parse(bytes: &[u8], piece: usize, is_anonymous: bool) -> Result<Vec<Parsed>, String> {
-        let (mut parser, mut all) = (Parser::default(), Vec::new());
+        let mut parser = Parser::default();
+        let mut all = Vec::new();
         for piece in bytes.chunks(piece) {
             parser.push(piece);
             while let Some(parsed) = parser.next(is_anonymous).map_err(|error| error.0)? {

@@ -31,7 +31,8 @@ pub(crate) fn size_of_words(words: &[Bytes]) -> usize {
 
 /// The words of a line, or `None` if a quote is not closed or not followed by a space.
 pub(crate) fn split(line: &[u8]) -> Option<Vec<Vec<u8>>> {
-    let (mut rest, mut words) = (line.trim_ascii_start(), Vec::new());
+    let mut rest = line.trim_ascii_start();
+    let mut words = Vec::new();
     while !rest.is_empty() {
         let mut word = Vec::new();
         rest = loop {

@@ -93,7 +93,8 @@ impl Decoder<'_> {
     }
 
     fn array(&mut self, depth: usize) -> Result<Value, Error> {
-        let (table, mut len) = (self.lua.create_table()?, 0);
+        let table = self.lua.create_table()?;
+        let mut len = 0;
         while let Some(first) = self.next_item(b']', len == 0)? {
             len += 1;
             table.raw_seti(len, self.value(first, depth)?)?;
@@ -103,7 +104,8 @@ impl Decoder<'_> {
 
     fn object(&mut self, depth: usize) -> Result<Value, Error> {
         // Growing the table from empty gives its keys the same order as in Redis.
-        let (table, mut is_first) = (self.lua.create_table()?, true);
+        let table = self.lua.create_table()?;
+        let mut is_first = true;
         while let Some(token) = self.next_item(b'}', is_first)? {
             let Token::Scalar(key @ Value::String(_)) = &token else {
                 return Err(self.expected("object key string", &token));

@@ -26,13 +26,16 @@ fn refusal(type_name: &str, reason: &str) -> Error {
 
 /// The highest key of a table whose keys are all positive integers, or else 0.
 fn array_length(table: &Table, settings: &Settings) -> Result<i64, Error> {
-    let (mut length, mut count) = (0, 0);
+    let mut length = 0;
+    let mut count = 0;
     // Reading the values as booleans avoids creating a reference to each.
     for pair in table.pairs::<Value, bool>() {
         let (Value::Integer(index @ 1..), _) = pair? else { return Ok(0) };
-        (length, count) = (index.max(length), count + 1);
+        length = index.max(length);
+        count = count + 1;
     }
-    let (safe, ratio) = (settings.sparse_safe as i64, settings.sparse_ratio as i64);
+    let safe = settings.sparse_safe as i64;
+    let ratio = settings.sparse_ratio as i64;
     if ratio > 0 && length > safe.max(ratio * count) {
         return if settings.converts_sparse {
             Ok(0)

@@ -73,13 +73,15 @@ pub(super) fn json<'a>(nodes: impl Iterator<Item = &'a Traffic>) -> Value {
 
 /// Estimates a quantile by interpolating within a bucket, as Prometheus does.
 fn quantile(histogram: &Histogram<f64>, share: f64) -> Option<f64> {
-    let (mut rank, mut lower) = (histogram.values().sum::<f64>() * share, 0.0);
+    let mut rank = histogram.values().sum::<f64>() * share;
+    let mut lower = 0.0;
     for (&bound, &rate) in histogram {
         let upper = if bound == INFINITE { lower } else { bound as f64 };
         if rate > 0.0 && rank <= rate {
             return Some((lower + (upper - lower) * rank / rate).round());
         }
-        (rank, lower) = (rank - rate, upper);
+        rank = rank - rate;
+        lower = upper;
     }
     None
 }

@@ -17,7 +17,8 @@ fn a_plan_is_described_by_its_source_and_destination() {
 fn open_plans_are_shown_with_their_progress() {
     let view = view_of([status_of(1)]);
     let mut copied = plan(1, 1, &[4, 2, 3], Purpose::Drain);
-    (copied.copied, copied.total) = (120 << 20, 800 << 20);
+    copied.copied = 120 << 20;
+    copied.total = 800 << 20;
     let mut open = plans([copied, plan(2, 0, &[2, 1, 3], Purpose::Balance)]);
     open.held_up = "n4 is full".to_owned();
     let text = text(&view, &open, false);

@@ -57,7 +57,9 @@ fn processes_with_one_node_name_share_a_row_that_shows_the_problem() {
     ];
     for (mut status, port, cause, summary) in cases {
         let mut second = status_of(1).nodes[2].clone();
-        (second.node, second.state, second.standing) = (Some(node(4)), None, Some(Standing::Standby));
+        second.node = Some(node(4));
+        second.state = None;
+        second.standing = Some(Standing::Standby);
         second.addr.set_port(port);
         status.nodes.push(second);
         let view = view_of([status]);

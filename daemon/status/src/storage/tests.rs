@@ -98,7 +98,8 @@ fn a_node_below_the_feature_level_is_named_with_the_remedy() {
 
 #[test]
 fn upgrade_finalize_is_suggested_only_if_all_nodes_report_support_for_a_higher_level() {
-    let (old, new) = (Condition::healthy(1), Condition::healthy(2));
+    let old = Condition::healthy(1);
+    let new = Condition::healthy(2);
     let suggests = |view: View| {
         let field = &show::json(&view, &judge(&view))["feature_level"];
         assert_eq!(field["can_raise_to"] == 2, text_of(&view).contains("`haystackctl upgrade finalize`"));

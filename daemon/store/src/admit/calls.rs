@@ -162,7 +162,9 @@ impl Admitter<'_> {
             }
         }
         // Worst-case bytes of written records (`grown`) and of values in the cached reply (`pins`).
-        let (mut grown, mut pins, mut longest) = (0, 0, 0);
+        let mut grown = 0;
+        let mut pins = 0;
+        let mut longest = 0;
         // Bytes of values that `Touch` rewrites. They count towards the session's reply limit, to bound how much data
         // its pending entries copy.
         let mut touched = 0;
@@ -275,7 +277,8 @@ impl Admitter<'_> {
     /// Pending values count only for repeated reads of a key. First reads copy no more than those writes contain, and
     /// counting them would let steady writes to a slot starve a transaction that reads many of the slot's keys.
     fn copied_after_pending(&self, transaction: &Transaction, pending: &mut Pending) -> u64 {
-        let (mut copied, mut seen) = (0, BTreeSet::new());
+        let mut copied = 0;
+        let mut seen = BTreeSet::new();
         for Op { key, action } in transaction.ops() {
             if matches!(action, Action::Get | Action::GetNonEmpty | Action::Touch(_)) {
                 let stored = self.keys.rows.records().get(key).map_or(0, |record| record.value.len() as u64);
@@ -323,8 +326,12 @@ impl Admitter<'_> {
         receipts: u64,
     ) -> bool {
         let (verdict, changes) = self.keys.evaluate(transaction, remotes);
-        let (mut added, mut removed, mut cached) = (0, 0, verdict.encoded_len() as u64 + receipts);
-        let (mut claims_added, mut claims_removed, mut overhead) = (0, 0, 0);
+        let mut added = 0;
+        let mut removed = 0;
+        let mut cached = verdict.encoded_len() as u64 + receipts;
+        let mut claims_added = 0;
+        let mut claims_removed = 0;
+        let mut overhead = 0;
         for (key, change) in changes {
             match (remotes.get(key), &change) {
                 (Some(locked), Change::Delete) => {
@@ -339,9 +346,11 @@ impl Admitter<'_> {
                 }
                 (None, Change::Edit(edit)) => {
                     let (more, less) = self.balance_of(key, edit);
-                    (added, removed) = (added + more + self.moved_by(edit), removed + less);
+                    added = added + more + self.moved_by(edit);
+                    removed = removed + less;
                     if key.starts_with(CLAIMS_PREFIX.as_bytes()) {
-                        (claims_added, claims_removed) = (claims_added + more, claims_removed + less);
+                        claims_added = claims_added + more;
+                        claims_removed = claims_removed + less;
                         overhead += claim_overhead(key, edit);
                     }
                 }

@@ -63,8 +63,9 @@ impl Admitter<'_> {
 
     /// Takes two lookups per owner in the queue's slot, however many queues have claims.
     fn has_claims(&self, queue: &[u8]) -> bool {
-        let (heads, tag, mut key) =
-            (self.keys.rows.table(Table::Heads), claims_tag(slot_of(queue)), Vec::new());
+        let heads = self.keys.rows.table(Table::Heads);
+        let tag = claims_tag(slot_of(queue));
+        let mut key = Vec::new();
         for _ in 0..OWNERS_MAX {
             let next = heads.iter_from(if key.is_empty() { &tag[..] } else { &key[..] }).next();
             let Some(next) = next.filter(|head| head.key.starts_with(&tag)) else { return false };

@@ -28,7 +28,8 @@ fn is_well_formed(ops: &[Op]) -> bool {
     if let [op] = ops {
         return !matches!(&op.action, Action::Edit(edit) if matches!(edit.base, Base::Moved(_)));
     }
-    let (mut writes, mut replaced) = (BTreeMap::<&Bytes, u32>::new(), BTreeSet::new());
+    let mut writes = BTreeMap::<&Bytes, u32>::new();
+    let mut replaced = BTreeSet::new();
     for Op { key, action } in ops.iter().filter(|op| !op.action.is_read()) {
         *writes.entry(key).or_default() += 1;
         if matches!(action, Action::Put { .. } | Action::Delete)

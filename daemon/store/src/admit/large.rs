@@ -62,7 +62,8 @@ impl Admitter<'_> {
     #[cold]
     pub(super) fn admit_large(&self, command: &Bytes, pending: &Pending) -> Result<Admitted, Refusal> {
         check_len(command.len(), STAGED_BYTES_MAX)?;
-        let (rows, commits) = (&self.keys.rows, self.keys.large_commits());
+        let rows = &self.keys.rows;
+        let commits = self.keys.large_commits();
         let check_room = |limit| commits.homed().nth(limit - 1).map_or(Ok(()), |_| Err(Refusal::Overloaded));
         let admission = Admission { growth: command.len() as u64 + RECORD_OVERHEAD, ..Admission::default() };
         let is_needed = match LargeCall::of(command).ok_or(Refusal::Malformed)? {
@@ -166,7 +167,8 @@ impl Admitter<'_> {
     }
 
     fn check_step(&self, key: &[u8], step: &Step) -> Result<(), Refusal> {
-        let (value_limit, row_limit) = (self.limits().value, 2 * self.limits().value + ROW_FRAMING);
+        let value_limit = self.limits().value;
+        let row_limit = 2 * self.limits().value + ROW_FRAMING;
         self.check_sizes(key, None)?;
         match step {
             Step::Change(Change::Put { value, .. }) => check_len(value.len(), value_limit),
@@ -191,7 +193,8 @@ impl Admitter<'_> {
         bytes: u64,
         pending: &Pending,
     ) -> Result<Option<TransactionId>, Refusal> {
-        let (rows, limits) = (&self.keys.rows, self.limits());
+        let rows = &self.keys.rows;
+        let limits = self.limits();
         let locks = if self.keys.locker.large() > 0 { rows.bytes_of_tables([Table::Locks]) } else { 0 };
         let staged = rows.bytes_of_tables([Table::Parts]) + locks;
         // Parts become the growth or vanish, so they must not be counted as well.

@@ -86,16 +86,15 @@ impl Backup {
         buffer: &mut PageBuffer,
     ) -> RowPage {
         let Collection { id, head } = collection;
-        let (kind, is_unfrozen) = (head.kind, mutated!(self, BackupRowsUnfrozen));
+        let kind = head.kind;
+        let is_unfrozen = mutated!(self, BackupRowsUnfrozen);
         let after = after.map(|subkey| stored_subkey(kind, subkey));
         let indexes = copied_indexes(kind).iter().filter(|index| after.is_none_or(|(of, _)| of <= **index));
         let rows_in = |&index| {
             let after = after.filter(|(of, _)| *of == index).map(|(_, subkey)| subkey);
             let [prefix, start] = [None, after].map(|subkey| id.row_key(index, subkey.unwrap_or_default()));
-            let (mut saved, mut live) = (
-                self.rows.iter_from(&start).peekable(),
-                trees.table(Table::Rows).iter_from(&start).peekable(),
-            );
+            let mut saved = self.rows.iter_from(&start).peekable();
+            let mut live = trees.table(Table::Rows).iter_from(&start).peekable();
             std::iter::from_fn(
                 move || if is_unfrozen { live.next() } else { next_frozen(&mut saved, &mut live) },
             )

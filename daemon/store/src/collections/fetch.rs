@@ -112,7 +112,8 @@ impl Reading<'_> {
             Select::Search { from, skip, ref value } => self.search(from, skip, value, budget),
             Select::Dates => {}
             Select::Preview => {
-                let (head, rows) = (&self.collection.head, self.collection.rows());
+                let head = &self.collection.head;
+                let rows = self.collection.rows();
                 if rows <= PREVIEW_ROWS_MAX && head.bytes <= PREVIEW_BYTES_MAX && head.kind != Type::Stream {
                     for index in Index::ALL {
                         ahead(Span { index, from: End::Front, skip: 0, count: head.rows(index) });
@@ -134,7 +135,9 @@ impl Reading<'_> {
         if rest == 0 || !budget.charge(value.len()) {
             return;
         }
-        let (start, mut count, mut is_found) = (self.start(index), 0, false);
+        let start = self.start(index);
+        let mut count = 0;
+        let mut is_found = false;
         while !is_found && count < rest {
             let len = BLOCK_ROWS.min(rest - count);
             let first = if from == End::Front { skip + count } else { rest - count - len };
@@ -164,7 +167,8 @@ impl Reading<'_> {
         if count == 0 || budget.is_exceeded {
             return;
         }
-        let (rows, start) = (self.rows, self.start(index));
+        let rows = self.rows;
+        let start = self.start(index);
         let ascending = |first: u64, count: u64| rows.iter_at(start + first).take(count as usize);
         let fits = |row: &Record<'_>| budget.charge(row.size());
         let (first, records) = match from {
@@ -210,7 +214,8 @@ impl Collections<'_> {
         selections: &[Selection],
         budget: &mut FetchBudget,
     ) -> Vec<Excerpt> {
-        let (rows, mut readings) = (self.0.table(Table::Rows), Vec::new());
+        let rows = self.0.table(Table::Rows);
+        let mut readings = Vec::new();
         for (key, (wanted, observed)) in (0..).zip(keys.iter().zip(observed)) {
             if matches!(observed, Observed::Present(item) if item.value.is_empty())
                 && let Some(collection) = self.get(&wanted.key)

@@ -123,7 +123,8 @@ impl Keyspace {
         if written.filter(|len| *len <= COPIED_MAX).sum::<usize>() > TRANSACTION_BYTES_MAX {
             return too_large();
         }
-        let (mut updates, mut local) = (Vec::new(), Vec::new());
+        let mut updates = Vec::new();
+        let mut local = Vec::new();
         for (key, change) in changes {
             match remotes.get(key) {
                 // The decision is the only record of a remote change until its participant has applied it.

@@ -110,7 +110,8 @@ impl Keyspace {
 
     /// Frees up to `limit` expired keys and outdated changes, oldest first. Returns the unused part of the limit.
     pub(crate) fn free_due(&mut self, limit: usize) -> usize {
-        let (mut left, mut bytes) = (limit.min(FREE_MAX), 0);
+        let mut left = limit.min(FREE_MAX);
+        let mut bytes = 0;
         while left > 0
             && bytes < FREE_KEY_BYTES
             && let Some(row) = self.rows.table(Table::Schedule).iter(None).next()
@@ -118,7 +119,8 @@ impl Keyspace {
         {
             let key = Table::Schedule.user_key(row.key).to_vec();
             let long = Some(self.free_key(&key)).filter(|len| *len > COPIED_MAX).unwrap_or(0);
-            (left, bytes) = (left - 1, bytes + key.len() + long / VALUE_BYTES_PER_KEY_BYTE);
+            left = left - 1;
+            bytes = bytes + key.len() + long / VALUE_BYTES_PER_KEY_BYTE;
         }
         if left > 0 {
             self.recorder.drop_due_payloads(&mut self.rows);

@@ -175,8 +175,10 @@ impl Keyspace {
         mut skips: usize,
         time: u64,
     ) -> (Vec<Listed>, Option<&[u8]>) {
-        let (mut left, mut page) = (listing.limit.min(PAGE_LIMIT), Vec::new());
-        let (mut last, mut end) = (None, None);
+        let mut left = listing.limit.min(PAGE_LIMIT);
+        let mut page = Vec::new();
+        let mut last = None;
+        let mut end = None;
         for record in self.rows.records().range(listing.prefix, listing.after) {
             if until.is_some_and(|until| record.key >= until) {
                 break;

@@ -20,7 +20,10 @@ const ROW_BYTES: u64 = RECORD_OVERHEAD + ROW_PREFIX_MAX as u64;
 impl Keyspace {
     /// The largest among the next keys after `after`, and the last examined key if more may follow.
     pub fn largest(&self, after: Option<&[u8]>) -> (Vec<KeySize>, Option<Bytes>) {
-        let (mut largest, mut floor, mut work, mut next) = (Vec::new(), 0, 0, None);
+        let mut largest = Vec::new();
+        let mut floor = 0;
+        let mut work = 0;
+        let mut next = None;
         for record in self.rows.records().iter(after) {
             let collection = record.value.is_empty().then(|| self.collections().get(record.key));
             work += if collection.is_some() { LOOKUP_COST } else { 1 };

@@ -108,7 +108,8 @@ impl Store {
     }
 
     pub(super) fn write(&mut self, index: LogIndex, write: &BorrowedWrite<'_>) -> Outcome {
-        let (seq, key) = (write.seq, write.change.key());
+        let seq = write.seq;
+        let key = write.change.key();
         let slot = self.keys.rows.owned_slot(key);
         // Without the session, a retry cannot be told from a first attempt, so nothing is applied.
         let Some(session) = self.sessions.open(write.session) else { return self.unknown(slot) };

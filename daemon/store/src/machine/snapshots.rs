@@ -140,7 +140,9 @@ impl Store {
         assert!(index >= self.applied(), "the state is at {}, not at {index}", self.applied());
         // Advance the applied index, so that no later change can have a position inside the snapshot.
         self.keys.rows.applied = index;
-        let (rows, format, mut tables) = (&self.keys.rows, self.format(), 0);
+        let rows = &self.keys.rows;
+        let format = self.format();
+        let mut tables = 0;
         let mut put_counts = |header: &mut Vec<u8>, added: &[Table]| {
             added.iter().for_each(|table| put_varint(header, rows.table(*table).len()));
             tables += added.len();

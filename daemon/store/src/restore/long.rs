@@ -37,7 +37,8 @@ impl LongValues {
         let mut value = match self.0.remove(&range) {
             Some(value) => value,
             None => {
-                let (version, len) = (Version::decode(reader)?, reader.size(limit, "value")?);
+                let version = Version::decode(reader)?;
+                let len = reader.size(limit, "value")?;
                 Incomplete { key: key.clone(), version, len, bytes: Vec::with_capacity(len) }
             }
         };

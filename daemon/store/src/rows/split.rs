@@ -73,7 +73,8 @@ impl Rows {
         }
         self.stats.splits += 1;
         self.overlays.discard_all();
-        let (old, last) = ((self.first, self.last), Slot(at.0 - 1));
+        let old = (self.first, self.last);
+        let last = Slot(at.0 - 1);
         let (records, mut moved) = self.trees.records.split(at, new);
         let mut tables = Box::new(self.trees.tables.each_mut().map(|rows| {
             let (rows, digest) = rows.split(at, new);

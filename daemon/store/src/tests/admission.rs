@@ -16,7 +16,8 @@ fn appended(store: &Store, command: &Command) -> Option<Admission> {
 
 #[test]
 fn write_admission_reports_slot_session_and_an_upper_bound_on_memory_growth() {
-    let (mut log, key) = (Log::new(), key(true, 0));
+    let mut log = Log::new();
+    let key = key(true, 0);
     for (seq, command) in [put(&key, "value"), cas(&key, Expect::Absent, "v"), put(&key, "longer value")]
         .into_iter()
         .enumerate()
@@ -32,7 +33,8 @@ fn write_admission_reports_slot_session_and_an_upper_bound_on_memory_growth() {
 
 #[test]
 fn known_outcome_is_returned_without_a_log_entry() {
-    let (mut log, key) = (Log::new(), key(true, 0));
+    let mut log = Log::new();
+    let key = key(true, 0);
     let first = write(0, 1, 1, put(&key, "x"));
     let outcome = log.apply(&first);
     assert_eq!(admit(&log.store, &first), Ok(Admitted::Answer(outcome.clone())));
@@ -51,7 +53,8 @@ fn known_outcome_is_returned_without_a_log_entry() {
 
 #[test]
 fn session_close_is_appended_only_while_open_and_with_all_replies_acknowledged() {
-    let (mut log, key) = (Log::new(), key(true, 0));
+    let mut log = Log::new();
+    let key = key(true, 0);
     log.store.set_limits(Limits { memory: 0, ..Limits::default() });
     log.apply(&write(0, 1, 1, put(&key, "x")));
     let close = |ack_below| Command::CloseSession { session: id(0), ack_below };
@@ -66,7 +69,8 @@ fn session_close_is_appended_only_while_open_and_with_all_replies_acknowledged()
 
 #[test]
 fn sequence_numbers_outside_the_window_are_refused() {
-    let (mut log, key) = (Log::new(), key(true, 0));
+    let mut log = Log::new();
+    let key = key(true, 0);
     log.apply(&write(0, 10, 10, put(&key, "x")));
     for (seq, ack_below) in [(0, 0), (9, 1), (11, 12), (74, 10), (74, 1)] {
         let command = write(0, seq, ack_below, put(&key, "x"));
@@ -97,7 +101,8 @@ fn malformed_internal_and_wrong_group_commands_are_refused() {
 fn oversized_key_or_value_is_refused_with_an_error_that_states_the_limit() {
     let mut log = Log::new();
     log.store.set_limits(Limits { key: 5, value: 3, ..Limits::default() });
-    let (long, short) = (key(true, 5000), bytes("k"));
+    let long = key(true, 5000);
+    let short = bytes("k");
     assert_eq!(admit(&log.store, &write(0, 1, 1, put(&long, "x"))), Err(Refusal::TooLarge { limit: 5 }));
     let too_large = Err(Refusal::TooLarge { limit: 3 });
     assert_eq!(admit(&log.store, &write(0, 1, 1, put(&short, "four"))), too_large);
@@ -108,7 +113,9 @@ fn oversized_key_or_value_is_refused_with_an_error_that_states_the_limit() {
 
 #[test]
 fn full_store_refuses_only_growth_until_space_is_freed() {
-    let (mut log, a, b) = (Log::new(), key(true, 0), key(true, 1));
+    let mut log = Log::new();
+    let a = key(true, 0);
+    let b = key(true, 1);
     log.apply(&write(0, 1, 1, put(&a, "12345")));
     let memory = log.store.bytes();
     log.store.set_limits(Limits { memory, ..Limits::default() });
@@ -125,7 +132,8 @@ fn full_store_refuses_only_growth_until_space_is_freed() {
 
 #[test]
 fn cached_delete_reply_does_not_retain_the_deleted_value() {
-    let (mut log, key) = (Log::new(), key(true, 0));
+    let mut log = Log::new();
+    let key = key(true, 0);
     let large = "x".repeat(100_000);
     for round in 0..8 {
         log.apply(&Command::OpenSession);
@@ -140,7 +148,8 @@ fn cached_delete_reply_does_not_retain_the_deleted_value() {
 
 #[test]
 fn pending_entries_count_against_the_limits() {
-    let (mut log, key) = (Log::new(), key(true, 0));
+    let mut log = Log::new();
+    let key = key(true, 0);
     let command = body(&write(0, 1, 1, put(&key, "x")));
     let memory = log.store.bytes() + 100;
     log.store.set_limits(Limits { memory, sessions: 3, ..Limits::default() });
@@ -165,7 +174,8 @@ fn pending_entries_count_against_the_limits() {
 
 #[test]
 fn session_over_its_reply_cache_limit_is_refused_until_it_acknowledges() {
-    let (mut log, key) = (Log::new(), key(true, 0));
+    let mut log = Log::new();
+    let key = key(true, 0);
     log.store.set_limits(Limits { pinned: 1300, ..Limits::default() });
     let large = "x".repeat(600);
     log.apply(&write(0, 1, 1, put(&key, &large)));
@@ -183,7 +193,8 @@ fn session_over_its_reply_cache_limit_is_refused_until_it_acknowledges() {
 
 /// Admits commands without applying them, until one is refused.
 fn fill(store: &Store, mut commands: impl Iterator<Item = Command>) -> (Vec<Command>, Refusal) {
-    let (mut pending, mut taken) = (Pending::default(), Vec::new());
+    let mut pending = Pending::default();
+    let mut taken = Vec::new();
     loop {
         let command = commands.next().expect("a command must be refused");
         match store.admit(&body(&command), &mut pending) {
@@ -199,7 +210,9 @@ fn fill(store: &Store, mut commands: impl Iterator<Item = Command>) -> (Vec<Comm
 
 #[test]
 fn cached_replies_of_failed_cas_count_against_the_memory_limit() {
-    let (mut log, large_key, other) = (Log::new(), key(true, 0), key(true, 1));
+    let mut log = Log::new();
+    let large_key = key(true, 0);
+    let other = key(true, 1);
     let large = "x".repeat(10_000);
     log.apply(&write(0, 1, 1, put(&large_key, &large)));
     let memory = log.store.bytes() + 35_000;
@@ -224,7 +237,8 @@ fn cached_replies_of_failed_cas_count_against_the_memory_limit() {
 
 #[test]
 fn memory_freed_by_an_acknowledgement_is_credited_only_once() {
-    let (mut log, large_key) = (Log::new(), key(true, 0));
+    let mut log = Log::new();
+    let large_key = key(true, 0);
     let large = "x".repeat(10_000);
     log.apply(&write(0, 1, 1, put(&large_key, &large)));
     log.apply(&write(0, 2, 1, cas(&large_key, Expect::Absent, "y")));
@@ -240,7 +254,8 @@ fn memory_freed_by_an_acknowledgement_is_credited_only_once() {
 
 #[test]
 fn cas_reserves_memory_for_the_longest_pending_value() {
-    let (mut log, key) = (Log::new(), key(true, 0));
+    let mut log = Log::new();
+    let key = key(true, 0);
     log.apply(&write(0, 1, 1, put(&key, "small")));
     let memory = log.store.bytes() + 35_000;
     log.store.set_limits(Limits { memory, ..Limits::default() });
@@ -254,7 +269,8 @@ fn cas_reserves_memory_for_the_longest_pending_value() {
 
 #[test]
 fn pending_cas_replies_count_against_the_sessions_reply_cache_limit() {
-    let (mut log, key) = (Log::new(), key(true, 0));
+    let mut log = Log::new();
+    let key = key(true, 0);
     log.store.set_limits(Limits { pinned: 1300, ..Limits::default() });
     log.apply(&write(0, 1, 1, put(&key, &"x".repeat(600))));
     let (taken, refusal) =

@@ -18,7 +18,8 @@ pub(super) fn from_scratch(store: &Store) -> u128 {
 /// Uses more sessions than `CHANGED_LIMIT`, so that the queue of sessions awaiting rehashing overflows.
 #[test]
 fn incremental_digest_matches_recomputation_with_many_changed_sessions() {
-    let (mut log, mut rng) = (Log::new(), Rng::from_u64(7));
+    let mut log = Log::new();
+    let mut rng = Rng::from_u64(7);
     let sessions = 3_000;
     while log.next < sessions {
         log.apply(&Command::OpenSession);

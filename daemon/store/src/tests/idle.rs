@@ -59,7 +59,8 @@ fn activity_records_of_ended_sessions_are_dropped() {
 
 #[test]
 fn activity_is_recorded_again_after_a_session_was_reported_idle() {
-    let (log, mut activity) = (Log::new(), Activity::new(IDLE));
+    let log = Log::new();
+    let mut activity = Activity::new(IDLE);
     for _ in 0..2 {
         activity.note(at(0), id(0));
         assert_eq!(activity.idle(at(61), &log.store, 10), vec![id(0)]);

@@ -307,7 +307,9 @@ type Taken = (FrozenId, Model, Vec<(u64, Bytes, Outcome)>);
 fn run(seed: u64, entries: u64) {
     let mut generator = Generator::new(seed);
     let mut rng = Rng::from_u64(!seed);
-    let (mut store, mut twin, mut model) = (store(), store(), Model::new());
+    let mut twin = store();
+    let mut store = store();
+    let mut model = Model::new();
     let mut frozen: Option<Taken> = None;
     let mut at = 0;
     for _ in 0..entries {
@@ -365,13 +367,17 @@ fn check_snapshot(
 /// Admits random commands and applies them a few entries later. Checks that the store stays within the per-session
 /// reply limit and, not counting fixed overheads, the memory limit.
 fn run_limited(seed: u64, entries: u64) {
-    let (memory, pinned) = (12_000, 4_000);
+    let memory = 12_000;
+    let pinned = 4_000;
     let mut generator = Generator::new(seed);
     let mut rng = Rng::from_u64(!seed);
-    let (mut store, mut model, mut pending) = (store(), Model::new(), Pending::default());
+    let mut store = store();
+    let mut model = Model::new();
+    let mut pending = Pending::default();
     store.set_limits(Limits { memory, pinned, ..Limits::default() });
     let mut waiting = std::collections::VecDeque::new();
-    let (mut appended, mut applied) = (0, 0);
+    let mut appended = 0;
+    let mut applied = 0;
     for _ in 0..entries {
         let bytes = generator.body(appended, &model);
         if let Ok(Admitted::Append(admission)) = store.admit(&bytes, &mut pending) {
@@ -431,7 +437,7 @@ proptest! {
     #[test]
     fn corrupted_snapshot_is_rejected_or_restores_the_same_state(seed: u64, place: prop::sample::Index, bit in 0..8u8) {
         let mut generator = Generator::new(seed);
-        let (mut store, mut model) = (store(), Model::new());
+        let mut store = store(); let mut model = Model::new();
         for at in 0..60 {
             let bytes = generator.body(at, &model);
             store.apply(LogIndex(at), &bytes);

@@ -93,7 +93,8 @@ fn kinds(store: &Store, from: LogIndex) -> Vec<EventKind> {
 
 #[test]
 fn key_expires_once_an_entry_timestamp_reaches_its_deadline_and_a_tick_frees_it() {
-    let (mut log, key) = (Log::new(), key(true, 0));
+    let mut log = Log::new();
+    let key = key(true, 0);
     log.run(SECOND, &key, set("v", Expiry::After(1000)));
     log.call(2 * SECOND - 1, &Call::Tick { free: 10 });
     assert_eq!(log.store.keys().item(&key, true, 0).unwrap().ttl_ms, Some(1));
@@ -113,7 +114,9 @@ fn key_expires_once_an_entry_timestamp_reaches_its_deadline_and_a_tick_frees_it(
 
 #[test]
 fn the_fast_path_for_plain_puts_matches_the_general_evaluation() {
-    let (mut fast, mut general, mut rng) = (Log::new(), Log::new(), Rng::from_u64(1));
+    let mut fast = Log::new();
+    let mut general = Log::new();
+    let mut rng = Rng::from_u64(1);
     for _ in 0..100 {
         let ops = (0..=rng.below(9)).map(|_| {
             let expiry = if rng.chance(0.5) { Expiry::Keep } else { Expiry::Never };
@@ -141,7 +144,8 @@ fn the_fast_path_for_plain_puts_matches_the_general_evaluation() {
 
 #[test]
 fn plain_writes_treat_expired_keys_as_absent_clear_deadlines_and_emit_watch_events() {
-    let (mut log, key) = (Log::new(), key(true, 0));
+    let mut log = Log::new();
+    let key = key(true, 0);
     let from = log.subscribe(1, EVERYTHING);
     log.run(1, &key, set("a", Expiry::After(1)));
     log.call(SECOND, &Call::Tick { free: 0 });
@@ -172,7 +176,8 @@ fn writes_with_a_ttl_free_expired_keys_without_tick_entries() {
 
 #[test]
 fn key_lock_blocks_reads_writes_and_expiry_and_duplicate_finish_is_not_reapplied() {
-    let (mut log, key) = (Log::new(), key(true, 0));
+    let mut log = Log::new();
+    let key = key(true, 0);
     log.run(1, &key, set("old", Expiry::After(1)));
     let lock = log.prepare(1, &key);
     assert_eq!(log.prepare(1, &key), lock);
@@ -232,7 +237,9 @@ fn committed_decision_blocks_session_expiry_and_recovery_aborts_undecided_transa
 
 #[test]
 fn full_history_drops_old_changes_and_reports_loss_only_to_affected_watchers() {
-    let (mut log, busy, quiet) = (Log::new(), key(true, 0), Pattern::Key(key(true, 1)));
+    let mut log = Log::new();
+    let busy = key(true, 0);
+    let quiet = Pattern::Key(key(true, 1));
     let from = log.subscribe(1, quiet.clone());
     let late = log.subscribe(1, EVERYTHING);
     let value = "v".repeat(VALUE_LIMIT);
@@ -273,7 +280,8 @@ fn listing_skips_expired_keys_in_bounded_steps() {
 
 #[test]
 fn oldest_operation_is_exempt_from_the_reply_cache_limit() {
-    let (mut log, key) = (Log::new(), key(true, 0));
+    let mut log = Log::new();
+    let key = key(true, 0);
     log.run(1, &key, set(&"v".repeat(1000), Expiry::Never));
     log.store.set_limits(Limits { pinned: 1500, ..Limits::default() });
     let transaction = Transaction::single(key, Action::Get);
@@ -291,7 +299,8 @@ fn oldest_operation_is_exempt_from_the_reply_cache_limit() {
 
 #[test]
 fn trimming_history_reports_loss_only_to_watchers_that_need_the_dropped_changes() {
-    let (mut log, key) = (Log::new(), key(true, 0));
+    let mut log = Log::new();
+    let key = key(true, 0);
     let from = log.subscribe(1, EVERYTHING);
     (0..10).for_each(|_| _ = log.plain(put(&key, &"v".repeat(50_000))));
     log.call(1, &Call::TrimHistory);
@@ -311,7 +320,9 @@ fn subscription_limit_refuses_new_patterns_but_allows_renewals() {
 
 #[test]
 fn full_partition_still_admits_increments_expiry_changes_and_transaction_finishes() {
-    let (mut log, old, new) = (Log::new(), key(true, 0), key(true, 1));
+    let mut log = Log::new();
+    let old = key(true, 0);
+    let new = key(true, 1);
     log.run(1, &old, Action::Increment(1));
     log.store.set_limits(Limits { memory: 0, ..Limits::default() });
     let admits = |call: &Call| log.store.admit(&encode_whole(call), &mut Pending::default()).map(drop);
@@ -333,7 +344,8 @@ fn full_partition_still_admits_increments_expiry_changes_and_transaction_finishe
 /// Applies random entries of every kind.
 fn churn(log: &mut Log, keys: &[Bytes], rng: &mut Rng) {
     for _ in 0..150 {
-        let (time, key) = (log.next * 1000, &keys[rng.below(keys.len() as u64) as usize]);
+        let time = log.next * 1000;
+        let key = &keys[rng.below(keys.len() as u64) as usize];
         let unlock = Call::Finish { id: FOREIGN, updates: Vec::new(), unchanged: vec![key.clone()] };
         let pattern =
             if rng.chance(0.5) { Pattern::Key(key.clone()) } else { Pattern::Prefix(key.slice(..5)) };
@@ -350,7 +362,8 @@ fn churn(log: &mut Log, keys: &[Bytes], rng: &mut Rng) {
 }
 
 fn read_checkpoint(log: &mut Log, id: FrozenId, mut between_pieces: impl FnMut(&mut Log)) -> Store {
-    let (mut pieces, mut next) = (Vec::new(), Some(Part::Contents));
+    let mut pieces = Vec::new();
+    let mut next = Some(Part::Contents);
     while let Some(part) = next {
         let (bytes, rest) = log.store.checkpoint_piece(&part, 300).unwrap();
         between_pieces(log);
@@ -365,9 +378,11 @@ fn tables_survive_snapshots_checkpoints_and_splits_while_they_change() {
     let mut keys: Vec<Bytes> = (0..40).map(|n| key(true, n)).collect();
     keys.push(format!("{{{}}}", str::from_utf8(&keys[0]).unwrap()).bytes().cycle().take(KEY_LIMIT).collect());
     for seed in 0..30 {
-        let (mut log, mut rng) = (Log::new(), Rng::from_u64(seed));
+        let mut log = Log::new();
+        let mut rng = Rng::from_u64(seed);
         churn(&mut log, &keys, &mut rng);
-        let (at, before) = (LogIndex(log.next), log.store.keys().list(ALL));
+        let at = LogIndex(log.next);
+        let before = log.store.keys().list(ALL);
         let id = log.store.freeze(at);
         log.store.begin_checkpoint(at);
         if rng.chance(0.5) {
@@ -399,7 +414,8 @@ fn tables_survive_snapshots_checkpoints_and_splits_while_they_change() {
 /// format number.
 #[test]
 fn the_snapshot_format_with_tables_is_stable() {
-    let (mut log, key) = (Log::new(), key(true, 0));
+    let mut log = Log::new();
+    let key = key(true, 0);
     log.subscribe(1, EVERYTHING);
     log.subscribe(1, Pattern::Key(key.clone()));
     log.run(SECOND, &key, set("v", Expiry::After(1000)));
@@ -416,7 +432,9 @@ fn the_snapshot_format_with_tables_is_stable() {
 
 #[test]
 fn observe_detects_a_key_that_was_set_and_removed_between_reads() {
-    let (mut log, key, other) = (Log::new(), key(true, 0), key(true, 1));
+    let mut log = Log::new();
+    let other = key(true, 1);
+    let key = key(true, 0);
     let was_set_since = |store: &Store, key: &Bytes, at| match store.keys().observe(key, false, 0) {
         Observed::Absent { unset_from } => unset_from > at,
         Observed::Present(item) => panic!("{item:?}"),
@@ -443,7 +461,8 @@ fn observe_detects_a_key_that_was_set_and_removed_between_reads() {
 
 #[test]
 fn a_touch_changes_the_version_and_keeps_the_value() {
-    let (mut log, key) = (Log::new(), key(true, 0));
+    let mut log = Log::new();
+    let key = key(true, 0);
     log.run(SECOND, &key, Action::Touch(Expiry::After(5)));
     assert_eq!(log.store.keys().get(&key), None);
     log.run(SECOND, &key, set("v", Expiry::Never));
@@ -456,7 +475,8 @@ fn a_touch_changes_the_version_and_keeps_the_value() {
 
 #[test]
 fn bytes_rewritten_by_touch_are_limited_per_transaction_and_per_session() {
-    let (mut log, value) = (Log::new(), Bytes::from(vec![0; 1 << 20]));
+    let mut log = Log::new();
+    let value = Bytes::from(vec![0; 1 << 20]);
     let touch = |number| Op { key: key(true, number), action: Action::Touch(Expiry::After(5)) };
     for number in 0..4 {
         log.run(SECOND, &key(true, number), Action::Put { value: value.clone(), expiry: Expiry::Never });
@@ -465,7 +485,8 @@ fn bytes_rewritten_by_touch_are_limited_per_transaction_and_per_session() {
     log.call(SECOND, &log.execute(all, Vec::new()));
     assert_eq!(log.store.keys().expiring(), 0);
 
-    let (mut pending, ack_below) = (Pending::default(), log.next);
+    let mut pending = Pending::default();
+    let ack_below = log.next;
     let refused = (ack_below..ack_below + 20).position(|seq| {
         let transaction = Transaction { then: vec![touch(0)], ..Transaction::default() };
         let call = Call::Execute { session: id(0), seq, ack_below, transaction, remote: Vec::new() };

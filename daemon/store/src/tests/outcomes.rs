@@ -4,7 +4,8 @@ use super::*;
 
 #[test]
 fn a_retry_gets_the_original_reply_whatever_happened_since() {
-    let (mut log, key) = (Log::new(), key(true, 0));
+    let mut log = Log::new();
+    let key = key(true, 0);
     let first = write(0, 1, 1, cas(&key, Expect::Absent, "one"));
     assert_eq!(log.apply(&first), applied(1, Effect::Written));
     let delete = write(0, 2, 1, Write::Delete { key: key.clone() });
@@ -18,7 +19,8 @@ fn a_retry_gets_the_original_reply_whatever_happened_since() {
 
 #[test]
 fn a_failed_cas_returns_the_actual_value_and_version_also_when_retried() {
-    let (mut log, key) = (Log::new(), key(true, 0));
+    let mut log = Log::new();
+    let key = key(true, 0);
     log.apply(&write(0, 1, 1, put(&key, "one")));
     let failed = write(0, 2, 1, cas(&key, Expect::Value(bytes("zero")), "two"));
     let mismatch = applied(2, Effect::Mismatch { actual: found("one", 1) });
@@ -30,7 +32,8 @@ fn a_failed_cas_returns_the_actual_value_and_version_also_when_retried() {
 
 #[test]
 fn write_below_the_window_has_no_effect_and_returns_session_expired() {
-    let (mut log, key) = (Log::new(), key(true, 0));
+    let mut log = Log::new();
+    let key = key(true, 0);
     log.apply(&write(0, 1, 1, put(&key, "one")));
     log.apply(&write(0, 2, 2, put(&key, "two")));
     let digest = log.store.digest();
@@ -43,7 +46,8 @@ fn write_below_the_window_has_no_effect_and_returns_session_expired() {
 
 #[test]
 fn a_write_beyond_the_window_has_no_effect_until_the_window_moves() {
-    let (mut log, key) = (Log::new(), key(true, 0));
+    let mut log = Log::new();
+    let key = key(true, 0);
     let digest = log.store.digest();
     let far = write(0, 65, 1, put(&key, "far"));
     assert_eq!(log.apply(&far), Outcome::Refused(Refusal::OutOfWindow));
@@ -54,7 +58,8 @@ fn a_write_beyond_the_window_has_no_effect_until_the_window_moves() {
 
 #[test]
 fn fenced_write_never_applies() {
-    let (mut log, key) = (Log::new(), key(true, 0));
+    let mut log = Log::new();
+    let key = key(true, 0);
     let resolve = Command::Resolve { session: id(0), seq: 2, key: key.clone() };
     assert_eq!(log.apply(&resolve), Outcome::NeverApplies);
     assert_eq!(log.apply(&write(0, 2, 1, put(&key, "late"))), Outcome::NeverApplies);
@@ -67,7 +72,8 @@ fn fenced_write_never_applies() {
 
 #[test]
 fn fence_beyond_the_window_advances_the_window() {
-    let (mut log, key) = (Log::new(), key(true, 0));
+    let mut log = Log::new();
+    let key = key(true, 0);
     for seq in 1..=64 {
         log.apply(&write(0, seq, 1, put(&key, "x")));
     }
@@ -81,7 +87,8 @@ fn fence_beyond_the_window_advances_the_window() {
 
 #[test]
 fn unknown_session_is_reported_as_expired() {
-    let (mut log, key) = (Log::new(), key(true, 0));
+    let mut log = Log::new();
+    let key = key(true, 0);
     log.apply(&Command::ExpireSessions { sessions: vec![id(0), id(77)] });
     assert_eq!(log.store.sessions(), 0);
     assert_eq!(log.store.stats().sessions_ended, 1);
@@ -97,7 +104,8 @@ fn unknown_session_is_reported_as_expired() {
 
 #[test]
 fn closing_a_session_frees_its_replies_and_is_idempotent() {
-    let (mut log, key) = (Log::new(), key(true, 0));
+    let mut log = Log::new();
+    let key = key(true, 0);
     let before = (log.store.bytes(), log.store.digest());
     log.apply(&Command::OpenSession);
     log.apply(&write(1, 1, 1, put(&key, "one")));
@@ -123,7 +131,8 @@ fn closing_a_session_frees_its_replies_and_is_idempotent() {
 
 #[test]
 fn session_with_an_unacknowledged_reply_is_not_closed() {
-    let (mut log, key) = (Log::new(), key(true, 0));
+    let mut log = Log::new();
+    let key = key(true, 0);
     log.apply(&write(0, 1, 1, put(&key, "one")));
     let second = applied(2, Effect::Written);
     assert_eq!(log.apply(&write(0, 2, 2, put(&key, "two"))), second);
@@ -141,7 +150,8 @@ fn session_with_an_unacknowledged_reply_is_not_closed() {
 #[test]
 fn wrong_group_write_has_no_effect_and_does_not_consume_its_sequence_number() {
     let mut log = Log::new();
-    let (own, other) = (key(true, 0), key(false, 0));
+    let own = key(true, 0);
+    let other = key(false, 0);
     let digest = log.store.digest();
     let refused = Outcome::Refused(Refusal::WrongGroup { slot: slot_of(&other), epoch: Epoch(0) });
     assert_eq!(log.apply(&write(0, 1, 1, put(&other, "x"))), refused);
@@ -161,8 +171,10 @@ fn applying_the_same_log_index_twice_panics() {
 
 #[test]
 fn equal_states_from_different_logs_have_equal_digests() {
-    let (a, b) = (key(true, 0), key(true, 1));
-    let (mut one, mut two) = (Log::new(), Log::new());
+    let a = key(true, 0);
+    let b = key(true, 1);
+    let mut one = Log::new();
+    let mut two = Log::new();
     one.apply(&write(0, 1, 1, put(&a, "old")));
     one.apply(&write(0, 2, 2, put(&b, "x")));
     one.apply(&write(0, 3, 3, put(&a, "y")));

@@ -80,7 +80,8 @@ pub(super) fn read(store: &Store, id: FrozenId, limit: usize) -> Vec<u8> {
 #[test]
 fn freeze_returns_the_existing_snapshot_until_it_is_thawed() {
     let mut log = log();
-    let (mut seq, next) = (1, LogIndex(log.next));
+    let mut seq = 1;
+    let next = LogIndex(log.next);
     let first = log.store.freeze(next);
     assert_eq!(first, FrozenId { index: next, digest: log.store.digest() });
     fill(&mut log, 3, "x", &mut seq);
@@ -122,7 +123,8 @@ fn each_snapshot_piece_scans_a_bounded_range_and_makes_progress() {
     let id = log.store.freeze(LogIndex(log.next));
     let before = read(&log.store, id, 50);
     fill(&mut log, 80_000, "new", &mut seq);
-    let (mut next, mut empty) = (Some(Part::Records { from: Bytes::from_static(b"00001"), until: None }), 0);
+    let mut next = Some(Part::Records { from: Bytes::from_static(b"00001"), until: None });
+    let mut empty = 0;
     while let Some(part) = next {
         let (bytes, rest) = piece(&log.store, id, &part, 1000);
         empty += u32::from(bytes.is_empty());
@@ -152,7 +154,8 @@ fn large_values_in_records_and_replies_get_their_own_snapshot_pieces() {
 
 #[test]
 fn snapshot_parts_from_different_replicas_restore_one_state() {
-    let (mut a, mut b) = (log(), log());
+    let mut a = log();
+    let mut b = log();
     let shape = Shape { slots: 12, fanout: 5, packed: 128 };
     b.store = Store::with_shape(GROUP, Slot(0), Slot(16_383), Limits::default(), shape);
     b.store.apply(LogIndex(0), &body(&Command::OpenSession));
@@ -247,7 +250,8 @@ fn malformed_snapshot_is_rejected_despite_a_matching_digest() {
 
 #[test]
 fn checkpoint_keeps_old_values_only_for_keys_that_it_has_yet_to_write() {
-    let (mut log, mut seq) = (log(), 1);
+    let mut log = log();
+    let mut seq = 1;
     fill(&mut log, 100, &"x".repeat(100), &mut seq);
     log.store.begin_checkpoint(LogIndex(log.next));
     fill(&mut log, 50, "y", &mut seq);

@@ -49,7 +49,8 @@ fn copy(store: &mut Store, rng: &mut Rng) -> Store {
 #[test]
 fn split_moves_records_and_replies_by_slot_and_copies_sessions() {
     let mut log = Log::new();
-    let (stays, moves) = (half_key(false, 0), half_key(true, 0));
+    let stays = half_key(false, 0);
+    let moves = half_key(true, 0);
     let writes = [write(0, 1, 1, put(&stays, "s")), write(0, 2, 1, put(&moves, "m"))];
     let original = writes.clone().map(|write| log.apply(&write));
     let mut new = divide(&mut log);
@@ -271,7 +272,8 @@ fn run_clients(seed: u64) {
     let mut original: Vec<(Command, Outcome)> = Vec::new();
     for seq in 1..=60 {
         if rng.chance(0.1) {
-            let (at, count) = (rng.below(parts.len() as u64) as usize, parts.len() as u32);
+            let at = rng.below(parts.len() as u64) as usize;
+            let count = parts.len() as u32;
             let slot = slot_of(Generator::one_of::<Bytes>(&mut rng, &keys));
             let new = parts[at].split(slot, GroupId(GROUP.0 + count));
             parts.extend(new);

@@ -107,7 +107,8 @@ fn level(nodes: Vec<Placed>, high: Option<&[u8]>, fanout: usize) -> Vec<Placed> 
     let mut above = Vec::with_capacity(nodes.len().div_ceil(fanout));
     let mut nodes = nodes.into_iter().peekable();
     while let Some((low, first)) = nodes.next() {
-        let (mut separators, mut children) = (Vec::with_capacity(fanout), Vec::with_capacity(fanout + 1));
+        let mut separators = Vec::with_capacity(fanout);
+        let mut children = Vec::with_capacity(fanout + 1);
         children.push(first);
         while children.len() < fanout
             && let Some((separator, node)) = nodes.next()
@@ -125,10 +126,13 @@ fn level(nodes: Vec<Placed>, high: Option<&[u8]>, fanout: usize) -> Vec<Placed> 
 impl Tree {
     /// Joins adjacent runs into one tree. Each must end where the next begins.
     pub(crate) fn join(heap: Heap, runs: impl IntoIterator<Item = Run>) -> Self {
-        let (mut nodes, mut len, mut bytes) = (Vec::new(), 0, 0);
+        let mut nodes = Vec::new();
+        let mut len = 0;
+        let mut bytes = 0;
         for mut run in runs {
             run.end(&heap, None);
-            (len, bytes) = (len + run.len, bytes + run.bytes);
+            len = len + run.len;
+            bytes = bytes + run.bytes;
             nodes.append(&mut run.nodes);
         }
         while nodes.len() > 1 {
@@ -157,7 +161,10 @@ impl Tree {
                 .collect();
             let wanted = most.min((self.bytes / PART_BYTES) as usize);
             match below {
-                Some(below) if below.len() <= most => (keys, nodes) = (separators(&nodes, keys), below),
+                Some(below) if below.len() <= most => {
+                    keys = separators(&nodes, keys);
+                    nodes = below;
+                }
                 None if 2 * nodes.len() <= wanted => {
                     let all = separators(&nodes, keys);
                     let step = (all.len() + 1).div_ceil(wanted);

@@ -52,7 +52,8 @@ impl<'a> Iter<'a> {
         loop {
             match node {
                 Node::Leaf(leaf) => {
-                    (self.leaf, self.next) = (leaf, 0);
+                    self.leaf = leaf;
+                    self.next = 0;
                     leaf.prefetch_addresses(0..leaf.len());
                     leaf.prefetch_records(0..AHEAD, self.heap);
                     return Some(());

@@ -107,7 +107,8 @@ impl Leaf {
 
     fn set_address(&mut self, slot: usize, address: Address) {
         let [slab, index @ ..] = &mut self.slots_mut().1[slot];
-        (*slab, *index) = (address.slab, address.index.to_le_bytes());
+        *slab = address.slab;
+        *index = address.index.to_le_bytes();
     }
 
     fn key<'h>(&self, slot: usize, heap: &'h Heap) -> &'h [u8] {
@@ -196,7 +197,8 @@ impl Leaf {
 
     /// Inserts a slot for the record of `key`, at the position that [`Self::find`] has returned.
     pub(super) fn insert(&mut self, slot: usize, key: &[u8], address: Address, heap: &Heap) {
-        let (len, head) = (self.len(), head(key, self.prefix));
+        let len = self.len();
+        let head = head(key, self.prefix);
         let changes_prefix = !self.fenced && len == 0 || self.beside(key, heap).is_some();
         if self.count == self.room {
             *self = self.copy(0..len, 1);
@@ -225,7 +227,8 @@ impl Leaf {
 
     /// Removes the slot of `key`, which holds `address`.
     pub(super) fn remove(&mut self, key: &[u8], address: Address) {
-        let (slot, len) = (self.slot_of(key, address), self.len());
+        let slot = self.slot_of(key, address);
+        let len = self.len();
         let (heads, addresses) = self.slots_mut();
         heads.copy_within(slot + 1..len, slot);
         addresses.copy_within(slot + 1..len, slot);
@@ -243,7 +246,8 @@ impl Leaf {
         }
         // At the right edge inserts are usually sequential, so keep the left leaf nearly full.
         let cut = if fences.1.is_none() { len - 1 } else { len / 2 };
-        let (last, first) = (self.key(cut - 1, heap), self.key(cut, heap));
+        let last = self.key(cut - 1, heap);
+        let first = self.key(cut, heap);
         // The shortest key that tells the two halves apart.
         let separator: Box<[u8]> = first[..=common(last, first)].into();
         let mut right = self.copy(cut..len, 0);

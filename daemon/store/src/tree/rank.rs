@@ -25,7 +25,8 @@ impl Node {
 impl Tree {
     /// The number of records below `key`, which need not exist.
     pub(crate) fn rank(&self, key: &[u8]) -> u64 {
-        let (mut node, mut rank) = (&self.root, 0);
+        let mut node = &self.root;
+        let mut rank = 0;
         loop {
             match node {
                 Node::Inner(inner) => {
@@ -50,7 +51,8 @@ impl Tree {
                     let mut children = inner.children();
                     node = children.next()?;
                     while let Some(rest) = rank.checked_sub(node.records()) {
-                        (node, rank) = (children.next()?, rest);
+                        node = children.next()?;
+                        rank = rest;
                     }
                 }
                 Node::Leaf(leaf) => {

@@ -10,7 +10,8 @@ const RECORDS_PER_LEAF: usize = 4;
 impl Tree {
     /// Samples up to `leaves` leaves. Returns records, each with the number of records that it stands for.
     pub(crate) fn sample(&self, leaves: usize, rng: &mut Rng) -> Vec<(Record<'_>, u64)> {
-        let (mut sample, mut pending) = (Vec::new(), vec![(&self.root, leaves, 1)]);
+        let mut sample = Vec::new();
+        let mut pending = vec![(&self.root, leaves, 1)];
         while let Some((node, budget, weight)) = pending.pop() {
             match node {
                 Node::Inner(inner) => {

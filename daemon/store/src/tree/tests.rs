@@ -101,7 +101,8 @@ fn nodes(node: &Node) -> usize {
 #[test]
 fn an_emptied_tree_shrinks_whatever_the_order_of_removal() {
     for seed in 0..2_000 {
-        let (mut tree, mut rng) = (Tree::new(HOME, TINY), Rng::from_u64(seed));
+        let mut tree = Tree::new(HOME, TINY);
+        let mut rng = Rng::from_u64(seed);
         let mut keys: Vec<[u8; 2]> = (0..150_u16).map(u16::to_be_bytes).collect();
         rng.shuffle(&mut keys);
         keys.iter().for_each(|key| {
@@ -125,7 +126,7 @@ proptest! {
         steps in proptest::collection::vec(step(), 0..600),
         probes in proptest::collection::vec(key(), 8),
     ) {
-        let (mut tree, mut model) = (Tree::new(HOME, TINY), Model::new());
+        let mut tree = Tree::new(HOME, TINY); let mut model = Model::new();
         for step in &steps {
             run(&mut tree, &mut model, step);
         }
@@ -185,7 +186,7 @@ proptest! {
         more in proptest::collection::vec(step(), 0..300),
         most in 0usize..90,
     ) {
-        let (mut tree, mut model) = (Tree::new(HOME, TINY), Model::new());
+        let mut tree = Tree::new(HOME, TINY); let mut model = Model::new();
         for step in &steps {
             run(&mut tree, &mut model, step);
         }
@@ -195,7 +196,7 @@ proptest! {
             run(&mut built, &mut model, step);
         }
         check(&built, &model);
-        let (nodes, mut remains) = (nodes(&built.root), Remains::of([built]));
+        let nodes = nodes(&built.root); let mut remains = Remains::of([built]);
         let steps = core::iter::repeat_with(|| remains.free(10)).take_while(|more| *more).count();
         prop_assert!(steps <= nodes + model.len() + TINY.packed);
     }
@@ -215,7 +216,9 @@ fn footprint(tree: &Tree) -> usize {
 /// Asserts that the tree takes at most 4 % more than its keys and values, plus `overhead` bytes per record.
 #[track_caller]
 fn assert_compact(tree: &Tree, overhead: u64) {
-    let (held, bytes, len) = (footprint(tree) as u64, tree.bytes(), tree.len());
+    let held = footprint(tree) as u64;
+    let bytes = tree.bytes();
+    let len = tree.len();
     assert!(held <= bytes * 104 / 100 + overhead * len, "{held} bytes hold {len} records of {bytes} bytes");
 }
 
@@ -262,7 +265,8 @@ fn overwrites_with_random_value_sizes_do_not_fragment_memory() {
 #[test]
 fn emptied_slabs_release_their_cells_and_can_be_filled_again() {
     let version = Version { group: HOME, index: LogIndex(1) };
-    let (mut tree, mut model) = (Tree::new(HOME, Shape::DEFAULT), Model::new());
+    let mut tree = Tree::new(HOME, Shape::DEFAULT);
+    let mut model = Model::new();
     for count in [1, 4, 20] {
         // The growing values pass through the size classes, and end as large records.
         for len in (0..=packed::CELL_MAX).step_by(16) {
@@ -283,7 +287,8 @@ fn large_values_are_shared_and_not_copied() {
     let version = Version { group: HOME, index: LogIndex(1) };
     let mut tree = Tree::new(HOME, Shape::DEFAULT);
     tree.put(b"k", version, Contents::Copy(&[9; 5000]));
-    let (one, two) = (tree.get(b"k").unwrap().share(), tree.get(b"k").unwrap().share());
+    let one = tree.get(b"k").unwrap().share();
+    let two = tree.get(b"k").unwrap().share();
     assert_eq!(one.as_ptr(), two.as_ptr());
     let mut other = Tree::new(HOME, Shape::DEFAULT);
     other.put(b"k", version, Contents::of(&tree.get(b"k").unwrap()));
@@ -298,7 +303,9 @@ fn wide_nodes_find_keys_with_long_shared_prefixes() {
     for (seed, shape) in
         (0..).zip([Shape { slots: 6, fanout: 40, packed: 48 }, Shape { slots: 50, fanout: 20, packed: 512 }])
     {
-        let (mut tree, mut model, mut rng) = (Tree::new(HOME, shape), Model::new(), Rng::from_u64(seed));
+        let mut tree = Tree::new(HOME, shape);
+        let mut model = Model::new();
+        let mut rng = Rng::from_u64(seed);
         let mut number = 0;
         for index in 0..30_000 {
             number = if rng.chance(0.8) { (number + 1) % 3000 } else { rng.below(3000) as u16 };
@@ -326,9 +333,11 @@ fn wide_nodes_find_keys_with_long_shared_prefixes() {
 
 #[test]
 fn memory_overhead_is_low_for_small_and_large_values() {
-    let (version, mut rng) = (Version { group: HOME, index: LogIndex(1) }, Rng::from_u64(7));
+    let version = Version { group: HOME, index: LogIndex(1) };
+    let mut rng = Rng::from_u64(7);
     for len in [0, 14, 100, 128, 256, 300, 512, 1000, 1024, 1500, 2000, 4096] {
-        let (mut tree, value) = (Tree::new(HOME, Shape::DEFAULT), vec![7; len]);
+        let mut tree = Tree::new(HOME, Shape::DEFAULT);
+        let value = vec![7; len];
         (0..5000).for_each(|_| tree.put(&rng.bytes::<16>(), version, Contents::Copy(&value)));
         assert_compact(&tree, 18);
     }
@@ -336,7 +345,8 @@ fn memory_overhead_is_low_for_small_and_large_values() {
 
 #[test]
 fn records_of_every_size_and_header_layout_read_back_unchanged() {
-    let (mut tree, mut model) = (Tree::new(HOME, Shape::DEFAULT), Model::new());
+    let mut tree = Tree::new(HOME, Shape::DEFAULT);
+    let mut model = Model::new();
     for len in 0..packed::CELL_MAX + 2 {
         for key_len in [0, 1, 255, 256, 257] {
             for (group, index) in
@@ -353,7 +363,8 @@ fn records_of_every_size_and_header_layout_read_back_unchanged() {
 #[test]
 fn a_slab_grows_into_huge_pages_and_releases_them() {
     let version = Version { group: HOME, index: LogIndex(1) };
-    let (mut tree, count) = (Tree::new(HOME, Shape::DEFAULT), cells::HUGE_FROM as u64 / 1600);
+    let mut tree = Tree::new(HOME, Shape::DEFAULT);
+    let count = cells::HUGE_FROM as u64 / 1600;
     (0..count).for_each(|n| tree.put(&number(n), version, Contents::Copy(&number(n).repeat(125))));
     (0..count).filter(|n| n % 4 != 0).for_each(|n| tree.update(&number(n), |_| (Change::Remove, ())));
     let intact = tree.iter(None).filter(|record| record.value == record.key.repeat(125));
@@ -377,7 +388,8 @@ fn a_prefetch_leaves_a_hint_even_if_many_keys_share_a_head() {
 
 #[test]
 fn a_tree_with_few_leaves_of_long_records_is_divided_by_bytes() {
-    let (mut tree, version) = (Tree::new(HOME, Shape::DEFAULT), Version { group: HOME, index: LogIndex(1) });
+    let mut tree = Tree::new(HOME, Shape::DEFAULT);
+    let version = Version { group: HOME, index: LogIndex(1) };
     (0..2000).for_each(|n| tree.put(&number(n), version, Contents::Copy(&[7; 1000])));
     assert_eq!((tree.dividers(64, 16).len(), tree.dividers(2, 16).len()), (6, 1));
     assert!(rebuilt(&tree, 64, Shape::DEFAULT).iter(None).eq(tree.iter(None)));

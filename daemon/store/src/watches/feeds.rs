@@ -93,7 +93,8 @@ impl Watches<'_> {
     /// The time at which each entry may be dropped, oldest first.
     pub(crate) fn feed_deadlines(self) -> impl Iterator<Item = u64> {
         let age = AGES.iter().find(|(bytes, _)| self.feed_bytes() <= *bytes).map_or(AGE_MIN, |(_, age)| *age);
-        let (step, rows) = (age / AGE_STEPS, self.rows.table(Table::Feeds));
+        let step = age / AGE_STEPS;
+        let rows = self.rows.table(Table::Feeds);
         let rows = (rows.len() > 0).then(|| rows.iter(None)).into_iter().flatten();
         rows.map(move |row| (leading_number(row.value) / step + 1).saturating_mul(step).saturating_add(age))
     }

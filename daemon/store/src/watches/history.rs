@@ -71,9 +71,11 @@ impl<'a> Watches<'a> {
     /// A page of the matching changes from index `from` on, and the start of the next page, if any. One entry's changes
     /// never span pages.
     pub fn changes(self, pattern: &Pattern, from: LogIndex) -> (Vec<Event>, Option<LogIndex>) {
-        let (mut events, mut bytes) = (Vec::new(), 0);
+        let mut events = Vec::new();
+        let mut bytes = 0;
         // The entry that is being read, and how many events precede it.
-        let (mut entry, mut before) = (from, 0);
+        let mut entry = from;
+        let mut before = 0;
         let feed = if let Pattern::Feed(feed) = pattern { Some(*feed) } else { None };
         let (table, payloads) = if feed.is_some() {
             (Table::Feeds, Payloads::POSTS)
@@ -82,7 +84,8 @@ impl<'a> Watches<'a> {
         };
         for (walked, row) in self.rows.table(table).iter_from(&from.0.to_be_bytes()).enumerate() {
             if index_of(&row) != entry {
-                (entry, before) = (index_of(&row), events.len());
+                entry = index_of(&row);
+                before = events.len();
                 if walked >= WALK_LIMIT {
                     return (events, Some(entry));
                 }

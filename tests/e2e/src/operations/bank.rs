@@ -19,7 +19,8 @@ pub(super) fn open(client: &BlockingClient) {
 }
 
 pub(super) fn transfer(mut worker: Worker) -> Ledger {
-    let (keys, mut ledger) = (keys(), Ledger::default());
+    let keys = keys();
+    let mut ledger = Ledger::default();
     while worker.keep_running() {
         let from = worker.rng.below(ACCOUNTS as u64) as usize;
         // Pick a payee at least a quarter of the slots away, so that the transfer crosses partitions in a cluster that

@@ -14,7 +14,8 @@ fn keys() -> Vec<String> {
 }
 
 pub(super) fn increment(mut worker: Worker) -> Seen {
-    let (keys, mut seen) = (keys(), Seen::new());
+    let keys = keys();
+    let mut seen = Seen::new();
     while worker.keep_running() {
         let index = worker.rng.below(keys.len() as u64) as usize;
         let Some(outcome) = worker.settle(Txn::new().then(Op::incr(&keys[index], 1))) else { continue };

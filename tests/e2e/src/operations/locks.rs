@@ -20,7 +20,8 @@ fn keys() -> (String, String) {
 }
 
 pub(super) fn hold(mut worker: Worker) -> Seen {
-    let ((name, journal), mut seen) = (keys(), Seen::new());
+    let (name, journal) = keys();
+    let mut seen = Seen::new();
     let patient = worker.client.with_timeout(PATIENT);
     let append = |worker: &Worker, fence: Condition| {
         let outcome = worker.settle(Txn::new().when(fence).then(Op::incr(&journal, 1)))?;

@@ -29,7 +29,8 @@ pub(super) struct Mirror {
 impl Mirror {
     pub(super) fn start(worker: Worker) -> Self {
         let watch = worker.client.watch_prefix(PREFIX).unwrap();
-        let (copy, is_over) = (Arc::default(), Arc::default());
+        let copy = Arc::default();
+        let is_over = Arc::default();
         let shared = (Arc::clone(&copy), Arc::clone(&is_over));
         Self { copy, is_over, thread: thread::spawn(move || follow(&worker, watch, &shared.0, &shared.1)) }
     }
@@ -60,7 +61,8 @@ fn follow(worker: &Worker, mut watch: BlockingWatch, copy: &Mutex<Records>, is_o
     let mut events = 0;
     while !is_over.load(Ordering::Relaxed) {
         let Some(event) = watch.next_timeout(Duration::from_millis(100)).unwrap() else { continue };
-        let (key, value) = (text(&event.key), event.value().map(|value| text(value)));
+        let key = text(&event.key);
+        let value = event.value().map(|value| text(value));
         let before = match &value {
             Some(value) => copy.lock().unwrap().insert(key.clone(), value.clone()),
             None => copy.lock().unwrap().remove(&key),
@@ -86,9 +88,10 @@ fn follow(worker: &Worker, mut watch: BlockingWatch, copy: &Mutex<Records>, is_o
 /// Sets and deletes keys, and lets some expire.
 pub(super) fn churn(mut worker: Worker) {
     while worker.keep_running() {
-        let (number, value) = (worker.rng.below(32), worker.rng.below(1000).to_string());
-        let (key, ttl) =
-            (format!("{PREFIX}plain/{number}"), Duration::from_millis(1 + worker.rng.below(300)));
+        let number = worker.rng.below(32);
+        let value = worker.rng.below(1000).to_string();
+        let key = format!("{PREFIX}plain/{number}");
+        let ttl = Duration::from_millis(1 + worker.rng.below(300));
         match worker.rng.below(3) {
             0 => _ = worker.client.put(key, value).unwrap(),
             1 => _ = worker.client.delete(key).unwrap(),

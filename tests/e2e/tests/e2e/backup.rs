@@ -86,7 +86,8 @@ fn a_backup_under_load_restores_into_five_nodes_with_every_acknowledged_write() 
     let mut source = Cluster::found(3, &["--partitions=2"]);
     fill(&source, 3000);
     let filled = contents(&source);
-    let ((acknowledge, acknowledged), (stop, stopped)) = (channel(), channel());
+    let (acknowledge, acknowledged) = channel();
+    let (stop, stopped) = channel();
     let options = source.client();
     let writer = thread::spawn(move || write_until(options, &acknowledge, &stopped));
     let before = acknowledged.iter().nth(200).into_iter().chain(acknowledged.try_iter()).max().unwrap();
@@ -99,7 +100,8 @@ fn a_backup_under_load_restores_into_five_nodes_with_every_acknowledged_write() 
         .stdout(Stdio::piped())
         .spawn()
         .unwrap();
-    let (mut pipe, mut file) = (backup.stdout.take().unwrap(), vec![0; 1000]);
+    let mut pipe = backup.stdout.take().unwrap();
+    let mut file = vec![0; 1000];
     pipe.read_exact(&mut file).unwrap();
     source.order(&["split", "1", "--wait", "--timeout", "60"]);
     let is_led = |status: &serde_json::Value| is_whole(status) && status["ready"] == true;
@@ -131,7 +133,8 @@ fn a_backup_under_load_restores_into_five_nodes_with_every_acknowledged_write() 
 #[test]
 fn an_unfinished_restore_blocks_clients_survives_crashes_and_resumes() {
     let dir = tempfile::tempdir().unwrap();
-    let (file, other) = (path(&dir, "full"), path(&dir, "empty"));
+    let file = path(&dir, "full");
+    let other = path(&dir, "empty");
     let source = Cluster::found(1, &["--partitions=3"]);
     source.order(&["backup", &other]);
     fill(&source, 2048);
@@ -209,11 +212,14 @@ fn a_restore_resumes_after_a_new_history_was_lost_with_its_only_replica() {
 #[test]
 fn restore_refuses_unsuitable_files_and_targets_without_blocking_clients() {
     let dir = tempfile::tempdir().unwrap();
-    let (file, cut, dump) = (path(&dir, "backup"), path(&dir, "cut"), path(&dir, "dump"));
+    let file = path(&dir, "backup");
+    let cut = path(&dir, "cut");
+    let dump = path(&dir, "dump");
     let mut cluster = Cluster::found(1, &["--partitions=2"]);
     fill(&cluster, 10);
     cluster.order(&["backup", &file]);
-    let (bytes, data) = (fs::read(&file).unwrap(), contents(&cluster));
+    let bytes = fs::read(&file).unwrap();
+    let data = contents(&cluster);
     assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
     fs::write(&cut, &bytes[..bytes.len() - 1]).unwrap();
     fs::write(&dump, "key\tvalue\n").unwrap();

@@ -35,7 +35,8 @@ fn run(cluster: &Cluster, line: &str, input: impl AsRef<[u8]>, status: i32) -> (
 
 #[track_caller]
 fn checked(output: &Output, status: i32) -> (String, String) {
-    let (out, err) = (text(&output.stdout), text(&output.stderr));
+    let out = text(&output.stdout);
+    let err = text(&output.stderr);
     assert_eq!(output.status.code(), Some(status), "{out}{err}");
     (out, err)
 }

@@ -51,7 +51,8 @@ fn failed_or_repeated_init_changes_no_file() {
         paths.map(|path| (fs::read(&path).unwrap(), path)).collect::<std::collections::BTreeSet<_>>()
     };
     let refuses = |args, expected| {
-        let (before, error) = (files(), init(dir.path(), args).unwrap_err());
+        let before = files();
+        let error = init(dir.path(), args).unwrap_err();
         assert!(error.contains(expected), "{args}: {error}");
         assert_eq!(files(), before);
     };

@@ -17,7 +17,8 @@ fn await_log(cluster: &Cluster, name: &str, message: &str) {
 fn fill_and_recover(cluster: &Cluster, when_full: impl Fn()) {
     let mut client = Connection::connect(cluster.client()).unwrap();
     client.set_timeout(Duration::from_secs(60));
-    let (key, data) = (|number: u32| format!("{{tag}}{number}"), "x".repeat(100_000));
+    let key = |number: u32| format!("{{tag}}{number}");
+    let data = "x".repeat(100_000);
     for number in 0..140 {
         client.put(key(number), &data).unwrap();
     }

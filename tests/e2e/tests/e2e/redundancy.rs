@@ -60,7 +60,8 @@ fn replicas_of_100_mib_are_rebuilt_after_a_node_is_killed() {
         let told = events.iter().filter(|event| event["event"] == kind).map(after);
         told.filter(|time| *time < DAY_MS / 2).collect::<Vec<_>>()
     };
-    let (planned, done) = (plans("planned"), plans("done"));
+    let planned = plans("planned");
+    let done = plans("done");
     println!("seconds after SIGKILL, with {} partitions that had a replica there:", done.len());
     for (what, time) in [
         ("suspected by the coordinator", of_victim("suspect", "")),

@@ -94,7 +94,8 @@ fn commands_tell_a_wiped_node_from_its_successor_while_repairs_are_paused() {
 fn founder_without_data_waits_for_paused_members_or_seeds_instead_of_bootstrapping() {
     let mut cluster = cluster();
     assert_eq!(cluster.ctl(&ABANDON).status.code(), Some(3));
-    let (founder, seeds) = (cluster.address("n1"), JOINERS.map(|name| cluster.address(name)).join(","));
+    let founder = cluster.address("n1");
+    let seeds = JOINERS.map(|name| cluster.address(name)).join(",");
     for is_wiped in [false, true] {
         cluster.kill("n1");
         signal_joiners(&cluster, "STOP");
@@ -170,7 +171,8 @@ fn a_second_cluster_is_reported_by_daemons_and_commands() {
 
 /// A durable cluster whose joiners are paused, and a Redis connection to the second cluster that n1 has created.
 fn second_durable_cluster() -> (Cluster, Raw) {
-    let (mut cluster, port) = (grow(Cluster::durable(1, &["--partitions=2"])), ports::address());
+    let mut cluster = grow(Cluster::durable(1, &["--partitions=2"]));
+    let port = ports::address();
     cluster.order(&["config", "set", "repair_after", "3s"]);
     cluster.kill("n1");
     signal_joiners(&cluster, "STOP");
@@ -199,7 +201,8 @@ fn an_empty_second_cluster_joins_the_first() {
 #[test]
 fn a_second_cluster_with_data_stays_fenced_across_restarts_and_can_be_saved() {
     let (mut cluster, mut redis) = second_durable_cluster();
-    let (founder, dir) = (cluster.address("n1"), tempfile::tempdir().unwrap());
+    let founder = cluster.address("n1");
+    let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("backup").display().to_string();
     assert_eq!(redis.pipeline("SET saved/a 1; RPUSH saved/b 2"), "+OK; :1");
     signal_joiners(&cluster, "CONT");
@@ -231,8 +234,10 @@ fn a_second_cluster_with_data_stays_fenced_across_restarts_and_can_be_saved() {
 
 #[test]
 fn a_returning_node_of_a_lost_cluster_does_not_fence_the_restored_one() {
-    let (mut cluster, dir) = (cluster(), tempfile::tempdir().unwrap());
-    let (founder, file) = (cluster.address("n1"), dir.path().join("backup").display().to_string());
+    let mut cluster = cluster();
+    let dir = tempfile::tempdir().unwrap();
+    let founder = cluster.address("n1");
+    let file = dir.path().join("backup").display().to_string();
     cluster.order(&["backup", &file]);
     cluster.kill("n1");
     cluster.kill("n3");

@@ -71,7 +71,8 @@ impl Ctl {
     fn run(&self, line: &str, input: &str, status: i32) -> String {
         let mut command = self.command(line);
         let output = feed(&mut command, input.as_bytes());
-        let (out, err) = (text(&output.stdout), text(&output.stderr));
+        let out = text(&output.stdout);
+        let err = text(&output.stderr);
         assert_eq!(output.status.code(), Some(status), "{command:?}\n{out}{err}");
         out
     }
@@ -157,7 +158,8 @@ fn the_old_haystackctl_works_with_new_daemons() {
 #[ignore = "needs earlier releases: run tests/upgrade --all"]
 fn old_programs_refuse_collections_instead_of_omitting_them() {
     const LIST: &str = r#"{"key":"list","type":"list","elements":["a"]}"#;
-    let (cluster, dir) = (Cluster::found(1, FLAGS), tempfile::tempdir().unwrap());
+    let cluster = Cluster::found(1, FLAGS);
+    let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("backup").display().to_string();
     let [first, second, new] =
         [FIRST.binary("haystackctl"), SECOND.binary("haystackctl"), binary("haystackctl")]
@@ -188,8 +190,10 @@ fn old_programs_refuse_collections_instead_of_omitting_them() {
 #[test]
 #[ignore = "needs earlier releases: run tests/upgrade --all"]
 fn old_programs_refuse_long_values_instead_of_truncating_them() {
-    let (cluster, dir) = (Cluster::found(1, FLAGS), tempfile::tempdir().unwrap());
-    let (file, long) = (dir.path().join("backup").display().to_string(), "v".repeat(5 << 20));
+    let cluster = Cluster::found(1, FLAGS);
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("backup").display().to_string();
+    let long = "v".repeat(5 << 20);
     let new = Ctl::new(binary("haystackctl"), &cluster);
     new.ok("put short 1");
     // One message could hold the shorter value, but the old programs cannot decode it.

@@ -42,9 +42,11 @@ struct Course {
 
 impl Course {
     fn phase(&mut self, name: &'static str, change: impl FnOnce(&mut Cluster)) {
-        let (from, before) = (self.load.now(), self.cluster.starved());
+        let from = self.load.now();
+        let before = self.cluster.starved();
         change(&mut self.cluster);
-        let (to, after) = (self.load.now(), self.cluster.starved());
+        let to = self.load.now();
+        let after = self.cluster.starved();
         let waited = after.iter().filter_map(|(daemon, after)| after.checked_sub(*before.get(daemon)?));
         let starved = waited.max().unwrap_or_default();
         println!("{name}: {:.1} s", (to - from).as_secs_f64());

@@ -116,7 +116,8 @@ impl GroupState {
             Query::List { prefix, after, limit, .. } => {
                 let is_wanted = |key: &&Bytes| key.starts_with(&prefix) && Some(*key) > after.as_ref();
                 let mut keys = self.data.keys().filter(is_wanted).peekable();
-                let (mut entries, mut bytes) = (Vec::new(), 0);
+                let mut entries = Vec::new();
+                let mut bytes = 0;
                 while let Some(key) = keys.next_if(|_| bytes < limit as usize) {
                     let item = self.item(key).unwrap();
                     bytes += key.len() + item.value.len();

@@ -63,7 +63,8 @@ fn full_disk_allows_overwrites_but_refuses_to_grow_a_file() {
 #[test]
 fn overwrite_on_a_full_copy_on_write_disk_fails_and_may_persist_partially() {
     let overwrite = |disk: &mut Disk, when| {
-        (disk.capacity, disk.copy_on_write) = (disk.used_bytes() + SECTOR as u64, Some(when));
+        disk.capacity = disk.used_bytes() + SECTOR as u64;
+        disk.copy_on_write = Some(when);
         let results = (disk.write("a", 0, &[2; 2 * SECTOR]).is_ok(), disk.sync("a").is_ok());
         assert_eq!(results, (when == CopyOnWrite::AtSync, when == CopyOnWrite::AtWrite));
         [0, SECTOR].map(|at| disk.synced().contents("a").unwrap()[at])
@@ -74,7 +75,8 @@ fn overwrite_on_a_full_copy_on_write_disk_fails_and_may_persist_partially() {
 
 #[test]
 fn disk_copy_has_the_same_contents_and_new_inodes() {
-    let (disk, copy) = (disk(1), disk(1).copy());
+    let copy = disk(1).copy();
+    let disk = disk(1);
     assert_eq!(disk.contents("a").unwrap(), copy.contents("a").unwrap());
     assert_ne!(disk.inode("a").unwrap(), copy.inode("a").unwrap());
 }

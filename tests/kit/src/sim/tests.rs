@@ -23,7 +23,8 @@ impl Process for Pinger {
 
     fn handle_timeout(&mut self, now: Duration) {
         self.log.push(("timer", now.as_millis()));
-        (self.due, self.ping) = (now + self.period, true);
+        self.due = now + self.period;
+        self.ping = true;
     }
 
     fn poll_timeout(&self) -> Option<Duration> {
@@ -51,7 +52,8 @@ fn pair(millis: u32) -> Sim<Pinger> {
 #[test]
 fn timers_follow_changed_deadlines_and_fire_after_messages() {
     let mut sim = pair(10);
-    (sim.nodes[0].due, sim.nodes[1].due) = (13 * MS, 2 * MS);
+    sim.nodes[0].due = 13 * MS;
+    sim.nodes[1].due = 2 * MS;
     assert_eq!(sim.run_until(99 * MS, |sim| sim.nodes[0].log.len() == 3), Some(13 * MS));
     assert_eq!(sim.nodes[0].log, [("ping", 3), ("ping", 13), ("timer", 13)]);
     assert_eq!((sim.run_until(5 * MS, |_| false), sim.now), (None, 18 * MS));

@@ -35,7 +35,8 @@ pub(super) fn drawn(seed: u64) -> Vec<Row> {
             description += &format!(" {host} sends by {sent}, receives by {received};");
         }
         let victim = rng.below(hosts.len() as u64) as usize;
-        let (host, other) = (&hosts[victim], &hosts[(victim + 1) % hosts.len()]);
+        let host = &hosts[victim];
+        let other = &hosts[(victim + 1) % hosts.len()];
         let fault = rng.below(3);
         description += &match fault {
             0 => format!(" {host} does not reach {other}"),

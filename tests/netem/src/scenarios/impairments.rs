@@ -26,7 +26,8 @@ pub(super) fn bursts(_: u64) -> Vec<Row> {
     for (percent, pause) in LOSSES {
         stage.fault(&format!("loss {percent} % in bursts"), Expected::silence(pause), |stage| {
             let share = f64::from(percent) / 100.0;
-            let (ends, begins) = (100.0 / BURST, 100.0 / BURST * share / (1.0 - share));
+            let ends = 100.0 / BURST;
+            let begins = 100.0 / BURST * share / (1.0 - share);
             stage.network.shape_all(&format!("loss gemodel {begins:.3}% {ends:.3}% 100% 0%"));
             stage.hold(4.0);
         });

@@ -24,11 +24,13 @@ fn concurrently(run: impl Fn(usize) + Sync) {
 fn fifty_connections_write_100_kb_values_without_an_error() {
     isolated(|| {
         run("ip", &["link", "set", "lo", "up"], "");
-        let (mut cluster, port) = (Cluster::unstarted(3, &["--partitions=4"]), ports::address());
+        let mut cluster = Cluster::unstarted(3, &["--partitions=4"]);
+        let port = ports::address();
         cluster.add_flags("n1", &["--resp", &port]);
         cluster.start_all();
         cluster.until_logged("n1", "socket buffers are small");
-        let (port, value) = (&port, &"v".repeat(100_000));
+        let port = &port;
+        let value = &"v".repeat(100_000);
         let write = move |number: usize| {
             let mut stream = BufReader::new(poll("the Redis port", || TcpStream::connect(port).ok()));
             let command = format!("*3\r\n$3\r\nSET\r\n$3\r\n{number:03}\r\n${}\r\n{value}\r\n", value.len());
@@ -42,7 +44,8 @@ fn fifty_connections_write_100_kb_values_without_an_error() {
         concurrently(write);
 
         // Each native connection has a socket and a congestion window of its own, so their bursts add up.
-        let (options, connected) = (cluster.client(), Barrier::new(CONNECTIONS));
+        let options = cluster.client();
+        let connected = Barrier::new(CONNECTIONS);
         concurrently(|number| {
             let connection = Connection::connect(options.clone());
             connected.wait();

@@ -34,7 +34,8 @@ fn connect(cluster: &Cluster) -> Connection {
 /// Writes to every partition and reads back.
 fn assert_serves(connection: &mut Connection, len: usize) {
     for n in 0..16 {
-        let (key, value) = (format!("key{n}"), vec![n; len]);
+        let key = format!("key{n}");
+        let value = vec![n; len];
         connection.put(&key, &value).unwrap();
         assert!(connection.get(&key).unwrap().unwrap().value == value);
     }

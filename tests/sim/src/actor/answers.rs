@@ -84,7 +84,9 @@ pub(super) fn settle(
         _ => record.seen.writes += 1,
     }
     let asked = &mut record.history.ops[op];
-    (asked.status, asked.end, asked.group) = (status, Some(now), Some(group));
+    asked.status = status;
+    asked.end = Some(now);
+    asked.group = Some(group);
     asked.position = Some(history::position(asked.action == Action::Get, index));
     Ok(())
 }

@@ -238,7 +238,8 @@ impl Ledger {
         let mut count = 0;
         for group in node.groups() {
             count += 1;
-            let (id, own) = (group.id(), claim_of(group));
+            let id = group.id();
+            let own = claim_of(group);
             if let Some((grant, until)) = self.leases.get(&id) {
                 ensure!(
                     now >= *until

@@ -218,7 +218,9 @@ impl Model {
     /// Moves the slots from `at` upwards to the group `new`, after the entry at `stop`.
     pub(crate) fn split(&mut self, stop: LogIndex, at: Slot, new: GroupId) -> Self {
         let mut half = Self::new(new);
-        (half.len, half.first, half.last) = (stop.0 + 1, at, self.last);
+        half.len = stop.0 + 1;
+        half.first = at;
+        half.last = self.last;
         let past = self.keys.iter().filter(|(key, _)| slot_of(key) >= at && slot_of(key) <= self.last);
         half.keys.extend(past.map(|(key, past)| (key.clone(), past.clone())));
         half.clock = self.clock;

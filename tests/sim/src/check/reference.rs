@@ -93,7 +93,8 @@ impl ReferenceLog {
 
     /// Records an entry that a replica applied, or compares it with the recorded one.
     pub(super) fn applied(&mut self, who: &str, entry: &Applied) -> Check {
-        let (group, index) = (self.group, entry.index);
+        let group = self.group;
+        let index = entry.index;
         ensure!(
             (self.base..=self.len()).contains(&index.0),
             Log,

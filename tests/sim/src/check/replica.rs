@@ -135,7 +135,8 @@ impl Watch {
         let seen = &mut self.groups[at].1;
         // Detect a replica that was dropped and recreated within one iteration, as a learner or in a later view.
         let comes = !group.votes() || group.view() > seen.view;
-        let (broadcast, same) = (group.broadcast(), group.view() == seen.view);
+        let broadcast = group.broadcast();
+        let same = group.view() == seen.view;
         if comes && (broadcast.decided() < seen.decided || (same && broadcast.promised() < seen.promised)) {
             *seen = Seen::default();
         }
@@ -145,7 +146,9 @@ impl Watch {
 impl Seen {
     /// Checks that view, ballots and decided index have not decreased. Returns whether the replica became the leader.
     fn advance(&mut self, who: &str, group: &Group) -> Result<bool, Violation> {
-        let (id, view, broadcast) = (group.id(), group.view(), group.broadcast());
+        let id = group.id();
+        let view = group.view();
+        let broadcast = group.broadcast();
         self.entered = self.view != view;
         if self.entered {
             ensure!(
@@ -158,7 +161,8 @@ impl Seen {
             let Self { decided, applied, voted, fingerprint, .. } = *self;
             *self = Self { view, decided, applied, voted, fingerprint, entered: true, ..Self::default() };
         }
-        let (promised, accepted) = (broadcast.promised(), broadcast.accepted_round());
+        let promised = broadcast.promised();
+        let accepted = broadcast.accepted_round();
         ensure!(
             promised >= self.promised && accepted >= self.accepted_round,
             Ballot,
@@ -185,7 +189,9 @@ impl Seen {
             self.led = ballot;
         }
         self.leads = leading.is_some();
-        (self.promised, self.accepted_round, self.decided) = (promised, accepted, broadcast.decided());
+        self.promised = promised;
+        self.accepted_round = accepted;
+        self.decided = broadcast.decided();
         Ok(begun)
     }
 
@@ -197,7 +203,9 @@ impl Seen {
         references: &mut ReferenceLogs,
         changes: &mut ReplicaChanges,
     ) -> Check {
-        let (id, view, broadcast) = (group.id(), group.view(), group.broadcast());
+        let id = group.id();
+        let view = group.view();
+        let broadcast = group.broadcast();
         let applied = broadcast.applied();
         if !self.is_start_checked && group.votes() && applied >= broadcast.view_start() {
             self.is_start_checked = true;

@@ -120,7 +120,9 @@ fn look_for(mutation: Mutation, from: u64, seeds: u64, is_exhaustive: bool) -> R
     let name = format!("{mutation:?}");
     let schedule = Schedule::ALL.iter().find(|schedule| schedule.shows == mutation);
     let by_schedule = schedule.and_then(|schedule| run(&name, &["--scenario", schedule.name]));
-    let (from, count, storms) = (from.to_string(), seeds.to_string(), (seeds / 2).to_string());
+    let from = from.to_string();
+    let count = seeds.to_string();
+    let storms = (seeds / 2).to_string();
     let by_seed = match out_of_reach(mutation) {
         Some(_) => None,
         None if by_schedule.is_some() && !is_exhaustive => None,
@@ -201,7 +203,8 @@ fn run(mutation: &str, args: &[&str]) -> Option<Report> {
 fn reported(said: &str, live: bool) -> Option<Report> {
     said.lines().find_map(|line| {
         let mut parts = line.strip_prefix("VIOLATION ")?.splitn(3, ": ");
-        let (subject, property) = (parts.next()?, parts.next()?);
+        let subject = parts.next()?;
+        let property = parts.next()?;
         let seed = subject.strip_prefix("seed ").and_then(|seed| seed.parse::<u64>().ok());
         let first =
             said.lines().find_map(|line| line.strip_prefix("seeds ")?.split(' ').next()?.parse().ok());

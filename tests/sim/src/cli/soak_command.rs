@@ -206,7 +206,9 @@ impl Progress {
             return;
         }
         self.printed_at = elapsed;
-        let (seconds, seeds, failed) = (elapsed.as_secs(), self.plan.seeds(), self.failures.len());
+        let seconds = elapsed.as_secs();
+        let seeds = self.plan.seeds();
+        let failed = self.failures.len();
         let clock = format!("{}:{:02}:{:02}", seconds / 3600, seconds / 60 % 60, seconds % 60);
         print!("{}{clock}  {seeds} seeds  {failed} failed{end}", erase_line());
         // A failed flush only delays the progress line.

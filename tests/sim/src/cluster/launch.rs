@@ -128,7 +128,8 @@ fn new_actor(sim: &mut Cluster, host: usize, now: u64, rng: Rng) -> Actor {
     let mut load = world.scenario.load.clone();
     if host == world.auditor() {
         // The auditor may have to resolve over a thousand unknown writes, each taking a consensus round.
-        (load.depth, load.think) = ((64, 64), 1);
+        load.depth = (64, 64);
+        load.think = 1;
     }
     let mut actor = Actor::new(core, load, dice, &mut world.record.history, now);
     if let Some(mix) = world.scenario.operations {
@@ -150,7 +151,8 @@ fn open(sim: &mut Cluster, at: usize, config: Config, rng: Rng) -> Result<Option
     if world.roster.copies.contains(&at) {
         return Ok(open_copy(world, at, config, rng));
     }
-    let (now, who) = (world.now(), config.name.clone());
+    let now = world.now();
+    let who = config.name.clone();
     let unix_millis = if world.scenario.storage().has_clock { now / MILLIS } else { 0 };
     injector.aim_at_start(world, at);
     let dir = &mut world.disks[at];
@@ -193,7 +195,8 @@ fn open(sim: &mut Cluster, at: usize, config: Config, rng: Rng) -> Result<Option
     check_notices(world, at, opened.node, &opened.notices)?;
     // A rejoining node cannot bootstrap a cluster, so the liveness checks treat it as wiped.
     world.roster.wiped |= opened.stored.intent == Intent::Rejoin;
-    let (boot, lost) = (opened.boot, opened.stored.lost.clone());
+    let boot = opened.boot;
+    let lost = opened.stored.lost.clone();
     let retired = opened.stored.metadata().retired.clone();
     let node = Node::durable(config, opened, world.hosts[at].clock.at(now), rng, world.setup.log.clone());
     world.disks[at].touch();
@@ -211,7 +214,8 @@ fn open(sim: &mut Cluster, at: usize, config: Config, rng: Rng) -> Result<Option
 
 /// Starts a node from a copied disk, without the durability checks. Returns `None` if the start fails.
 fn open_copy(world: &mut World, at: usize, config: Config, rng: Rng) -> Option<Node> {
-    let (now, files) = (world.now(), &mut world.disks[at].files);
+    let now = world.now();
+    let files = &mut world.disks[at].files;
     let opened = storage::open(&mut Files(files), &config, now / MILLIS, Rng::from_u64(world.dice.u64()));
     if files.fuse.take_if(|fuse| *fuse == 0).is_some() {
         files.cut_power();
@@ -231,7 +235,8 @@ fn new_gateway(world: &mut World, host: usize, settings: Gateways, mut rng: Rng)
         bulk: Some(settings.bulk.unwrap_or_else(default_bulk)),
         ..Default::default()
     };
-    let (local, pool) = (world.hosts[host].clock.at(world.now()), Pool::new(1));
+    let local = world.hosts[host].clock.at(world.now());
+    let pool = Pool::new(1);
     let gateways = [0, pool.bulk_lane()].map(|index| {
         let mut gateway =
             Gateway::in_pool(pool.clone(), index, config.clone(), client.clone(), local, rng.fork())

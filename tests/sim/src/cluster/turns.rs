@@ -59,10 +59,12 @@ impl Cluster {
 
     fn daemon_turn(&mut self, at: usize, daemon: &mut Daemon) -> Result<(u64, Option<u64>), Violation> {
         let Self { world, injector, monitor } = self;
-        let (now, clock) = (world.now(), world.hosts[at].clock);
+        let now = world.now();
+        let clock = world.hosts[at].clock;
         let local = clock.at(now);
         // A daemon that was paused just after reading the clock handles its next batch with that stale time.
-        let (paused_at, mut count) = (world.hosts[at].paused_at.take(), 0);
+        let paused_at = world.hosts[at].paused_at.take();
+        let mut count = 0;
         let mut datagrams = world.read(at, |from, bytes| {
             count += 1;
             let seen = paused_at
@@ -106,7 +108,8 @@ impl Cluster {
 
     fn client_turn(&mut self, at: usize, actor: &mut Actor) -> Result<(u64, Option<u64>), Violation> {
         let Self { world, monitor, .. } = self;
-        let (now, clock) = (world.now(), world.hosts[at].clock);
+        let now = world.now();
+        let clock = world.hosts[at].clock;
         let local = clock.at(now);
         let mut datagrams = world.read(at, |from, bytes| actor.core.handle_datagram(local, from, bytes));
         if actor.core.poll_timeout().is_some_and(|due| due <= local) {
@@ -127,7 +130,8 @@ impl Cluster {
 
     fn admin_turn(&mut self, at: usize, admin: &mut Administrator) -> Result<(u64, Option<u64>), Violation> {
         let Self { world, .. } = self;
-        let (now, clock) = (world.now(), world.hosts[at].clock);
+        let now = world.now();
+        let clock = world.hosts[at].clock;
         let local = clock.at(now);
         let mut datagrams = world.read(at, |from, bytes| admin.core.handle_datagram(local, from, bytes));
         if admin.core.poll_timeout().is_some_and(|due| due <= local) {
@@ -147,7 +151,8 @@ impl Cluster {
 
     fn gateway_turn(&mut self, at: usize, driver: &mut Driver) -> Result<(u64, Option<u64>), Violation> {
         let Self { world, injector, .. } = self;
-        let (now, clock) = (world.now(), world.hosts[at].clock);
+        let now = world.now();
+        let clock = world.hosts[at].clock;
         let local = clock.at(now);
         let mut datagrams = world.read_sockets(at, |socket, from, bytes| {
             gateway_client(driver, socket).handle_datagram(local, from, bytes)
@@ -188,7 +193,8 @@ const fn gateway_client(driver: &mut Driver, socket: Socket) -> &mut Client {
 /// Runs a client's workload tasks. If a task begins a transaction, may schedule a fault that interrupts the client.
 fn user_turn(world: &mut World, at: usize, actor: &mut Actor) -> Check {
     let (Some(mix), Some(user)) = (world.scenario.operations, &mut actor.user) else { return Ok(()) };
-    let (host, now) = (&world.hosts[at], world.now());
+    let host = &world.hosts[at];
+    let now = world.now();
     user.turn(&host.name, (now, host.clock), actor.active, &mut actor.core, &mut world.record.references)?;
     let round_trips = std::mem::take(&mut user.begun_round_trips);
     if round_trips > 0 && world.dice.chance(mix.interrupts) {

@@ -324,12 +324,14 @@ impl Harness for Script {
         ensure!(call.end.is_none(), Once, "{who} answers request {} again", reply.id);
         match reply.outcome {
             Outcome::Applied { at: index, effect } => {
-                (call.end, call.answer) = (Some(self.moment), Answer::Done(None));
+                call.end = Some(self.moment);
+                call.answer = Answer::Done(None);
                 self.references.group(GROUP).answered(who, (self.session, at as u64 + 1), index, &effect)?;
             }
             Outcome::Read { at: index, found } => {
                 let held = found.as_ref().and_then(|found| value::decode(&found.value));
-                (call.end, call.answer) = (Some(self.moment), Answer::Done(held));
+                call.end = Some(self.moment);
+                call.answer = Answer::Done(held);
                 self.references.group(GROUP).read(who, KEY, index, found.as_ref())?;
             }
             // The checker treats any other outcome as pending forever.

@@ -15,7 +15,8 @@ const START_CALLS: u64 = 40;
 impl Injector {
     pub(super) fn begin_disk_fault(&mut self, world: &mut World, fault: Fault) -> Option<Option<Effect>> {
         let at = self.victim(world).filter(|at| world.disks[*at].is_durable)?;
-        let (dice, files) = (&mut self.dice, &mut world.disks[at].files);
+        let dice = &mut self.dice;
+        let files = &mut world.disks[at].files;
         match fault {
             Fault::PowerCut => self.cut_power(world, &[at]),
             Fault::Blackout => self.black_out(world),
@@ -65,7 +66,8 @@ impl Injector {
         }
         world.mark_damaged(at);
         let dice = &mut self.dice;
-        let (path, rot) = (&files[dice.index(files.len())], dice.pick(&Rot::ALL)?);
+        let path = &files[dice.index(files.len())];
+        let rot = dice.pick(&Rot::ALL)?;
         let offset = dice.below(world.disks[at].files.size(path).ok()?);
         if dice.chance(800_000) {
             self.cut_power(world, &[at]);

@@ -38,7 +38,8 @@ impl Injector {
                     *byte = dice.u64() as u8;
                 }
             }
-            let (from, to) = (dice.index(world.hosts.len()), dice.index(world.hosts.len() - 1));
+            let from = dice.index(world.hosts.len());
+            let to = dice.index(world.hosts.len() - 1);
             let when = now + dice.below(SECONDS);
             world.inject(when, (from, to), &bytes, Fault::Forge);
         }

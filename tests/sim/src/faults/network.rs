@@ -15,7 +15,8 @@ impl Injector {
         fault: Fault,
     ) -> Option<Vec<(usize, usize, LinkFault)>> {
         let victim = self.victim(world)?;
-        let (daemons, all) = (world.daemons(), 0..world.unused_host());
+        let daemons = world.daemons();
+        let all = 0..world.unused_host();
         let others: Vec<usize> = daemons.clone().filter(|host| *host != victim).collect();
         let other = self.dice.pick(&others)?;
         let cut = |pairs: Vec<(usize, usize)>| {

@@ -59,7 +59,8 @@ fn with_spare_hosts(
     mutations: Mutations,
 ) -> Result<Cluster, Violation> {
     let mut scenario = scenario(nodes, 2);
-    (scenario.shape.degree, scenario.shape.repair_after) = (3, std::time::Duration::from_secs(300));
+    scenario.shape.degree = 3;
+    scenario.shape.repair_after = std::time::Duration::from_secs(300);
     scenario.shape.joiners =
         vec![Joiner { starts: 0, provisioning: Provisioning::Own, seeds: Vec::new() }; copies];
     let mut sim = lab::start(seed, scenario, mutations)?;
@@ -83,7 +84,8 @@ fn pass_apart(sim: &mut Cluster, nanos: u64) -> Check {
             for other in sim.world.daemons().filter(|other| {
                 sim.world.roster.copies.contains(other) != sim.world.roster.copies.contains(&at)
             }) {
-                let (who, whom) = (&sim.world.hosts[at].name, &sim.world.hosts[other].name);
+                let who = &sim.world.hosts[at].name;
+                let whom = &sim.world.hosts[other].name;
                 ensure!(
                     node.role_at(sim.world.hosts[other].home).is_none(),
                     Durable,

@@ -27,7 +27,8 @@ pub(crate) fn a_disk_that_is_rolled_back(seed: u64, mutations: Mutations) -> Che
     let mut scenario = scenario(3, 1);
     scenario.storage.iter_mut().for_each(|storage| storage.has_clock = seed & 1 == 1);
     let mut sim = lab::start(seed, scenario, mutations)?;
-    let (image, old) = (sim.world.disks[0].files.synced(), sim.world.id_at(0));
+    let image = sim.world.disks[0].files.synced();
+    let old = sim.world.id_at(0);
     if seed & 2 == 0 {
         sim.world.restart(0);
     }
@@ -76,8 +77,8 @@ pub(crate) fn a_recovery_that_loses_power(seed: u64, mutations: Mutations) -> Ch
     sim.world.kill(2);
     sim.pass(30 * SECONDS)?;
     sim.monitor.is_disabled = true;
-    let (target, keys) =
-        (sim.world.id_at(0).map_or(AdminTarget::Any, AdminTarget::Node), key_count(&sim.world, 0));
+    let target = sim.world.id_at(0).map_or(AdminTarget::Any, AdminTarget::Node);
+    let keys = key_count(&sim.world, 0);
     let is_recovered =
         |world: &World, at, group| world.replica(at, group).is_some_and(|own| own.history() > HistoryId(0));
     for group in [1, 2, 0].map(GroupId) {
@@ -168,7 +169,9 @@ pub(crate) fn a_child_that_outlives_its_parent(seed: u64, mutations: Mutations) 
 /// having synced its snapshot.
 pub(crate) fn a_move_that_loses_power(seed: u64, mutations: Mutations) -> Check {
     let mut scenario = scenario(3, 3);
-    (scenario.shape.degree, scenario.limits.tail_min, scenario.limits.tail_lagging) = (1, 256, 256);
+    scenario.shape.degree = 1;
+    scenario.limits.tail_min = 256;
+    scenario.limits.tail_lagging = 256;
     scenario.limits.tail_scale = 1;
     let mut sim = lab::start(seed, scenario, mutations)?;
     for at in 0..3 {
@@ -218,7 +221,8 @@ pub(crate) fn a_lease_across_a_restart(seed: u64, mutations: Mutations) -> Check
 /// cannot join.
 pub(crate) fn a_level_that_waits_for_all(seed: u64, mutations: Mutations) -> Check {
     let mut scenario = scenario(3, 1);
-    (scenario.storage, scenario.first_release) = (None, vec![2, 3]);
+    scenario.storage = None;
+    scenario.first_release = vec![2, 3];
     scenario.shape.joiners = vec![Joiner { starts: 0, provisioning: Provisioning::Own, seeds: vec![0] }];
     let mut sim = lab::start(seed, scenario, mutations)?;
     let raise = |sim: &mut Cluster| {

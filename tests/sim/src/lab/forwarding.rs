@@ -35,7 +35,8 @@ const PATIENCE: u64 = 30 * SECONDS;
 /// Three durable nodes, and two clients that do only what the schedule tells them.
 fn scenario() -> Scenario {
     let mut scenario = lab::scenario(3, 1);
-    (scenario.load.depth, scenario.load.think) = ((1, 1), 1_000_000 * SECONDS);
+    scenario.load.depth = (1, 1);
+    scenario.load.think = 1_000_000 * SECONDS;
     scenario.shape.repair_after = Duration::from_secs(3_600);
     scenario
 }

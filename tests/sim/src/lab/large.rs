@@ -29,16 +29,25 @@ fn start(seed: u64, nodes: usize, value: u64, mutations: Mutations) -> Result<Cl
     let mut scenario = lab::scenario(nodes, 1);
     scenario.storage.take_if(|_| seed & 1 == 0);
     if let Some(storage) = &mut scenario.storage {
-        (storage.limits.segment, storage.limits.batch, storage.limits.piece) = (256 << 10, 64 << 10, 4 << 10);
+        storage.limits.segment = 256 << 10;
+        storage.limits.batch = 64 << 10;
+        storage.limits.piece = 4 << 10;
         storage.replays = 10;
     }
-    (scenario.shape.degree, scenario.shape.repair_after) = (3, Duration::from_secs(3));
+    scenario.shape.degree = 3;
+    scenario.shape.repair_after = Duration::from_secs(3);
     let limits = &mut scenario.limits;
-    (limits.tail_min, limits.tail_lagging, limits.tail_transfer) = (TAIL_MIN, 8 << 10, 256 << 10);
+    limits.tail_min = TAIL_MIN;
+    limits.tail_lagging = 8 << 10;
+    limits.tail_transfer = 256 << 10;
     limits.announce_batch = TAIL_MIN;
     let load = &mut scenario.load;
-    (load.keys, load.depth, load.think, load.mix) = (KEYS, (4, 4), 10 * MILLIS, [0, 1, 0, 0, 0, 0]);
-    (load.small, load.patience) = ((value, value), (SECONDS, SECONDS));
+    load.keys = KEYS;
+    load.depth = (4, 4);
+    load.think = 10 * MILLIS;
+    load.mix = [0, 1, 0, 0, 0, 0];
+    load.small = (value, value);
+    load.patience = (SECONDS, SECONDS);
     let mut sim = lab::start(seed, scenario, mutations)?;
     sim.await_state("most keys exist", |world| {
         world.stores().all(|store| store.len() > KEYS as u64 * 3 / 4)
@@ -89,11 +98,13 @@ pub(crate) fn a_repair_under_saturating_writes(seed: u64, mutations: Mutations) 
 /// The leader fails while one follower lacks far more than the shortest tail.
 pub(crate) fn a_failover_with_a_lagging_follower(seed: u64, mutations: Mutations) -> Check {
     let mut sim = start(seed, 3, 500, mutations)?;
-    let (leader, lagging) = (sim.world.leading_host(), follower(&sim.world));
+    let leader = sim.world.leading_host();
+    let lagging = follower(&sim.world);
     sim.world.net.cut(leader, lagging);
     sim.pass(150 * MILLIS)?;
     let decided = |world: &World, at| world.replica(at, GROUP).map(|own| own.broadcast().decided());
-    let (end, before) = (decided(&sim.world, leader), snapshots(&sim.world));
+    let end = decided(&sim.world, leader);
+    let before = snapshots(&sim.world);
     set_paused(&mut sim, leader, true);
     let has_resumed = sim.run_until(SECONDS, |world| decided(world, lagging) > end)?;
     ensure!(snapshots(&sim.world) == before, Tail, "the lagging follower needed a snapshot");
@@ -107,7 +118,8 @@ pub(crate) fn a_failover_with_a_lagging_follower(seed: u64, mutations: Mutations
 /// A follower misses the preparation of a split, because it is paused or, in durable mode, down.
 pub(crate) fn a_split_with_a_straggler(seed: u64, mutations: Mutations) -> Check {
     let mut sim = start(seed, 3, 500, mutations)?;
-    let (straggler, is_down) = (follower(&sim.world), seed & 3 == 3);
+    let straggler = follower(&sim.world);
+    let is_down = seed & 3 == 3;
     // The straggler must catch up from the log, so that it performs the split itself. Only a durable leader keeps enough
     // log for the writes to continue.
     if seed & 1 == 0 {

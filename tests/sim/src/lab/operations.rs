@@ -27,7 +27,8 @@ use crate::world::World;
 /// Three durable nodes, and two clients that do only what the schedule tells them.
 pub(super) fn scenario(partitions: u32, mutations: Mutations) -> Scenario {
     let mut scenario = lab::scenario(3, partitions);
-    (scenario.load.depth, scenario.load.think) = ((1, 1), 1_000_000 * SECONDS);
+    scenario.load.depth = (1, 1);
+    scenario.load.think = 1_000_000 * SECONDS;
     scenario.shape.repair_after = std::time::Duration::from_secs(3_600);
     // Under a mutation, skip the reference log comparison, so that the workload's own checker must catch the bug.
     let has_reference = mutations == Mutations::none();
@@ -57,7 +58,8 @@ pub(crate) fn an_expiry_before_a_blackout(seed: u64, mutations: Mutations) -> Ch
     transact(&mut sim, 0, Workload::Expiry, expiry::create(&key, 3_000))?;
     transact(&mut sim, 0, Workload::Expiry, expiry::read(&key))?;
     step_until(&mut sim, "the deadline is near", |world| {
-        let (at, now) = (world.leading_host(), world.now());
+        let at = world.leading_host();
+        let now = world.now();
         let deadline = world.replica(at, GroupId(1)).and_then(|own| own.reclaim_deadline());
         deadline.is_some_and(|deadline| deadline <= world.hosts[at].clock.at(now + MILLIS))
     })?;
@@ -70,7 +72,8 @@ pub(crate) fn an_expiry_before_a_blackout(seed: u64, mutations: Mutations) -> Ch
     sim.black_out();
     // A power cut may preserve unsynced writes, so discard them explicitly.
     for (at, files) in synced {
-        (sim.world.disks[at].files, sim.world.hosts[at].disk_slowness) = (files, 1);
+        sim.world.disks[at].files = files;
+        sim.world.hosts[at].disk_slowness = 1;
     }
     transact(&mut sim, 1, Workload::Expiry, expiry::read(&key))?;
     finish_operations(&mut sim)
@@ -148,8 +151,8 @@ pub(crate) fn a_coordinator_that_stalls(seed: u64, mutations: Mutations) -> Chec
 /// A delayed duplicate of a Prepare arrives after its own transaction and a later one have finished.
 pub(crate) fn a_prepare_that_comes_late(seed: u64, mutations: Mutations) -> Check {
     let mut transfer = Transfer::new(seed, scenario(3, mutations), mutations)?;
-    let (client, leader) =
-        (transfer.sim.world.clients().start, transfer.sim.world.leader_of(transfer.participant));
+    let client = transfer.sim.world.clients().start;
+    let leader = transfer.sim.world.leader_of(transfer.participant);
     let until = transfer.sim.world.now() + 2 * SECONDS;
     transfer.sim.world.net.inject(client, leader, LinkFault::Clogged(until));
     transfer.begin(0);
@@ -168,13 +171,15 @@ pub(crate) fn a_prepare_that_comes_late(seed: u64, mutations: Mutations) -> Chec
 /// session timeout.
 pub(crate) fn a_participant_that_outsleeps_the_session(seed: u64, mutations: Mutations) -> Check {
     let mut scenario = scenario(3, mutations);
-    (scenario.shape.degree, scenario.session_ttl) = (1, std::time::Duration::from_secs(2));
+    scenario.shape.degree = 1;
+    scenario.session_ttl = std::time::Duration::from_secs(2);
     let mut transfer = Transfer::new(seed, scenario, mutations)?;
     let before = decisions(&transfer.sim.world);
     transfer.begin(0);
     let sim = &mut transfer.sim;
     step_until(sim, "the home partition has decided", |world| decisions(world) > before)?;
-    let (client, participant) = (sim.world.clients().start, sim.world.leader_of(transfer.participant));
+    let client = sim.world.clients().start;
+    let participant = sim.world.leader_of(transfer.participant);
     sim.world.kill(client);
     sim.world.kill(participant);
     sim.pass(20 * SECONDS)?;

@@ -16,7 +16,8 @@ use crate::world::World;
 pub(crate) fn a_host_that_fails_whole(seed: u64, mutations: Mutations) -> Check {
     let hosts = 3 + seed as usize % 2;
     let mut scenario = scenario(2 * hosts, 4);
-    (scenario.shape.hosts, scenario.shape.repair_after) = (hosts, Duration::from_secs(1));
+    scenario.shape.hosts = hosts;
+    scenario.shape.repair_after = Duration::from_secs(1);
     scenario.load.think = 400 * MILLIS;
     let mut sim = start(seed, scenario, mutations)?;
     let failed = seed as usize / 2 % hosts;
@@ -44,7 +45,10 @@ pub(crate) fn sizes_that_fluctuate(seed: u64, mutations: Mutations) -> Check {
     let mut scenario = calm(6, 16, false);
     scenario.memory_limit = Some(4 << 20);
     let load = &mut scenario.load;
-    (load.clients, load.depth, load.keys, load.small) = (1, (2, 2), 256, (3_000, 3_600));
+    load.clients = 1;
+    load.depth = (2, 2);
+    load.keys = 256;
+    load.small = (3_000, 3_600);
     let mut sim = start(seed, scenario, mutations)?;
     let epoch = |world: &World| world.record.references.map().map_or(0, |map| map.epoch.0);
     let first = epoch(&sim.world);

@@ -95,7 +95,9 @@ impl Wipe {
         scenario.shape.joiners =
             vec![Joiner { starts: 0, provisioning: Provisioning::Own, seeds: vec![0] }; JOINERS];
         let load = &mut scenario.load;
-        (load.depth, load.think, load.mix) = ((1, 1), SECONDS, [1, 1, 0, 0, 0, 0]);
+        load.depth = (1, 1);
+        load.think = SECONDS;
+        load.mix = [1, 1, 0, 0, 0, 0];
         Cluster::new(seed, scenario, Mutations::none())
     }
 }

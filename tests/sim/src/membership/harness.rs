@@ -180,7 +180,8 @@ pub(super) fn cluster<P: Protocol>(plan: &Plan, spread: u64, setup: P::Setup) ->
 /// Injects the plan's faults for its duration and returns the score.
 pub(super) fn measure<P: Protocol>(mut sim: Sim<Node<P>>, plan: &Plan) -> Outcome {
     let span = Duration::from_secs_f64(plan.seconds);
-    (sim.shared.measuring, sim.shared.late) = (true, (sim.now + span * 3 / 4).as_nanos());
+    sim.shared.measuring = true;
+    sim.shared.late = (sim.now + span * 3 / 4).as_nanos();
     if plan.crashes {
         let calm = sim.shared.dice.range(CALM.0, CALM.1);
         sim.schedule(Duration::from_nanos(calm), crash);
@@ -192,7 +193,8 @@ pub(super) fn measure<P: Protocol>(mut sim: Sim<Node<P>>, plan: &Plan) -> Outcom
     }
     sim.run(span);
     let sent = || sim.shared.hosts.iter().map(|host| host.sent);
-    let (messages, busiest) = (sent().sum(), sent().max().unwrap_or(0));
+    let messages = sent().sum();
+    let busiest = sent().max().unwrap_or(0);
     Outcome { seconds: span.as_secs_f64(), messages, busiest, ..sim.shared.outcome }
 }
 
@@ -211,14 +213,16 @@ fn crash<P: Protocol>(sim: &mut Sim<Node<P>>) {
     if sim.is_running(host) {
         sim.crash(host);
         sim.shared.outcome.crashes += 1;
-        (sim.shared.hosts[host].crashed, sim.shared.hosts[host].noticed) = (Some(sim.now.as_nanos()), false);
+        sim.shared.hosts[host].crashed = Some(sim.now.as_nanos());
+        sim.shared.hosts[host].noticed = false;
         sim.schedule(Duration::from_nanos(OUTAGE), move |sim| restart(sim, host));
     }
 }
 
 fn restart<P: Protocol>(sim: &mut Sim<Node<P>>, host: usize) {
-    let (now, restarts, offset) =
-        (sim.now.as_nanos(), sim.shared.hosts[host].restarts, sim.nodes[host].offset);
+    let now = sim.now.as_nanos();
+    let restarts = sim.shared.hosts[host].restarts;
+    let offset = sim.nodes[host].offset;
     for other in (0..sim.nodes.len()).filter(|other| *other != host) {
         let knows = sim.nodes[other].protocol.knows(&sim.shared.setup, (host, restarts));
         sim.shared.outcome.missed += u64::from(!knows);
@@ -227,7 +231,9 @@ fn restart<P: Protocol>(sim: &mut Sim<Node<P>>, host: usize) {
         }
     }
     let truth = &mut sim.shared.hosts[host];
-    (truth.crashed, truth.returned, truth.restarts) = (None, now, restarts + u32::from(!P::KEEPS_ID));
+    truth.crashed = None;
+    truth.returned = now;
+    truth.restarts = restarts + u32::from(!P::KEEPS_ID);
     let protocol = P::start(&mut sim.shared.setup, host, truth.restarts, sim.now + offset);
     sim.restart(host, Node { protocol, offset });
     sim.flush(host);

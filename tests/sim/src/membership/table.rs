@@ -71,15 +71,17 @@ pub(super) fn row(network: Condition, watch: Option<&Pair>, gossip: Option<&Pair
     match watch {
         Some(pair) => {
             let calm = &pair.calm;
-            let (all, late) = (rate(calm, calm.false_suspicions), rate(calm, 4 * calm.late_suspicions));
+            let all = rate(calm, calm.false_suspicions);
+            let late = rate(calm, 4 * calm.late_suspicions);
             let _ = write!(line, " {} {all} {late} {} |", percentiles(&pair.crashing.suspected), runs(pair));
         }
         None => line += &format!(" {:41} |", ""),
     }
     let Some(pair) = gossip else { return line + &remarks(watch, gossip) };
-    let (suspect, dead) =
-        (rate(&pair.calm, pair.calm.false_suspicions), rate(&pair.calm, pair.calm.false_deaths));
-    let (first, confirmed) = (percentiles(&pair.crashing.first), percentiles(&pair.crashing.dead));
+    let suspect = rate(&pair.calm, pair.calm.false_suspicions);
+    let dead = rate(&pair.calm, pair.calm.false_deaths);
+    let first = percentiles(&pair.crashing.first);
+    let confirmed = percentiles(&pair.crashing.dead);
     let _ = write!(line, " {first} {confirmed} {suspect} {dead} {}", runs(pair));
     line + &remarks(watch, gossip)
 }

@@ -16,7 +16,8 @@ use crate::world::setup::daemon_config;
 
 /// Checks that a starting node loses its ID or a replica only after disk damage, never after a mere power cut.
 pub(crate) fn check_notices(world: &mut World, at: usize, node: NodeId, notices: &[Notice]) -> Check {
-    let (who, ledger) = (&world.hosts[at].name, &mut world.disks[at].ledger);
+    let who = &world.hosts[at].name;
+    let ledger = &mut world.disks[at].ledger;
     let is_damaged = ledger.as_ref().is_some_and(|ledger| ledger.is_damaged);
     for notice in notices {
         let (name, is_expected) = match notice {

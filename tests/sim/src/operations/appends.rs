@@ -43,7 +43,8 @@ pub(crate) async fn work(mut io: Io) -> Check {
         }
         io.observed().appends += 1;
         // A large commit cannot read.
-        let (is_large, mut transaction) = (io.dice.chance(io.mix.large), Transaction::default());
+        let is_large = io.dice.chance(io.mix.large);
+        let mut transaction = Transaction::default();
         if !is_large {
             transaction.then = gets(&read[..io.dice.range(0, 2) as usize]);
             transaction.otherwise = gets(written);

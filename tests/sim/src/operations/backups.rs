@@ -43,7 +43,8 @@ impl File {
     }
 
     fn add_part(&mut self, listed: Listed, part: Part) -> Check {
-        let (key, is_last) = (&listed.key, part.is_last);
+        let key = &listed.key;
+        let is_last = part.is_last;
         let mut rows = self.collections.remove(key).map(|earlier| earlier.rows).unwrap_or_default();
         ensure!(part.offset == rows.len() as u64, Cut, "a backup has the parts of {key:?} out of order");
         rows.extend(part.rows);
@@ -106,8 +107,8 @@ impl Machine for Gated {
 
 pub(crate) async fn work(mut io: Io) -> Check {
     while io.think().await {
-        let (page_bytes, pause) =
-            (io.dice.magnitude(256, 16 << 10), io.dice.magnitude(MILLIS / 10, 50 * MILLIS));
+        let page_bytes = io.dice.magnitude(256, 16 << 10);
+        let pause = io.dice.magnitude(MILLIS / 10, 50 * MILLIS);
         match take(&mut io, page_bytes as u32, pause, Rc::default()).await? {
             Ok(()) => {}
             Err(BackupError::Request(..)) => io.count("backups_unavailable"),
@@ -199,7 +200,8 @@ fn fewest_differences<'a>(file: &'a File, commits: &'a [Commit]) -> BTreeSet<&'a
     // Each item carries the TTL of its last write, an upper bound on the remaining TTL in the backup.
     let mut state: BTreeMap<&Bytes, Option<Item>> = BTreeMap::new();
     let mut different: BTreeSet<&Bytes> = file.items.keys().collect();
-    let (mut candidates, mut collections) = (Vec::new(), BTreeMap::new());
+    let mut candidates = Vec::new();
+    let mut collections = BTreeMap::new();
     for Commit { time, changes } in commits.iter().take_while(|commit| commit.time <= file.fixed) {
         if *time >= file.start
             && candidates.last().is_none_or(|best: &BTreeSet<_>| different.len() < best.len())

@@ -41,7 +41,8 @@ pub(crate) async fn work(mut io: Io) -> Check {
     while io.think().await {
         let mut accounts: Vec<Bytes> = (0..ACCOUNTS).map(account).collect();
         io.dice.shuffle(&mut accounts);
-        let (payees, amount) = (io.dice.range(1, 2) as usize, io.dice.range(1, 40).cast_signed());
+        let payees = io.dice.range(1, 2) as usize;
+        let amount = io.dice.range(1, 40).cast_signed();
         let transaction = match io.dice.below(8) {
             0 | 1 => audit(),
             2 => calls::all([op(&accounts[0], Action::Get)]),
@@ -56,7 +57,8 @@ pub(crate) async fn work(mut io: Io) -> Check {
 pub(super) fn check(calls: &[&Call]) -> Check {
     for call in calls {
         let balances: Vec<i64> = call.reads().map(|(_, item)| number_in(item)).collect();
-        let (start, end) = (call.start, call.end);
+        let start = call.start;
+        let end = call.end;
         ensure!(
             balances.iter().all(|balance| *balance >= -CREDIT),
             Bank,

@@ -133,7 +133,8 @@ pub(crate) fn of_write(write: &Write) -> Transaction {
 /// Converts a transaction to an equivalent plain operation, if there is one.
 pub(crate) fn as_plain(transaction: &Transaction) -> Option<Operation> {
     let [Op { key, action }] = &transaction.then[..] else { return None };
-    let (key, test) = (key.clone(), transaction.conditions.first().map(|condition| condition.test.clone()));
+    let key = key.clone();
+    let test = transaction.conditions.first().map(|condition| condition.test.clone());
     let write = match (action.clone(), test) {
         (Action::Get, None) => return transaction.otherwise.is_empty().then(|| Operation::get(key)),
         (Action::Delete, None) => Write::Delete { key },

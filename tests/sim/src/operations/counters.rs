@@ -29,7 +29,8 @@ pub(crate) fn audit() -> Transaction {
 /// Increments by unique amounts, which identify the increments in the log.
 pub(crate) async fn work(mut io: Io) -> Check {
     while io.think().await {
-        let (number, by) = (io.dice.below(COUNTERS), io.unique().cast_signed());
+        let number = io.dice.below(COUNTERS);
+        let by = io.unique().cast_signed();
         let increment = |number| op(&key(number % COUNTERS), Action::Increment(by));
         let transaction = match io.dice.below(8) {
             0 => calls::all([increment(number), increment(number + 1)]),
@@ -97,7 +98,8 @@ pub(super) fn check(calls: &[&Call]) -> Check {
         }
         seen.sort_by_key(|(before, step)| (*before, step.by));
         for pair in seen.windows(2) {
-            let ((low, first), (high, second)) = (pair[0], pair[1]);
+            let (low, first) = pair[0];
+            let (high, second) = pair[1];
             ensure!(
                 low + first.by <= high,
                 Counter,

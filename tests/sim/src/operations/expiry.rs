@@ -48,7 +48,8 @@ async fn run(io: &mut Io, mut transaction: Transaction) -> Result<Outcome, crate
 /// Creates keys and renews them, often just before they expire.
 pub(crate) async fn work(mut io: Io) -> Check {
     while io.think().await {
-        let (key, mut ttl_ms) = (key(io.unique()), io.dice.magnitude(20, TTL_MAX_MS));
+        let key = key(io.unique());
+        let mut ttl_ms = io.dice.magnitude(20, TTL_MAX_MS);
         io.observed().expiring.push(key.clone());
         let mut next = create(&key, ttl_ms);
         loop {

@@ -193,8 +193,10 @@ impl Io {
         let is_move =
             |op: &Op| matches!(&op.action, Action::Edit(edit) if matches!(edit.base, Base::Moved(_)));
         let has_move = transaction.then.iter().any(is_move);
-        let (number, is_read) = (self.observed().calls.len(), transaction.is_read_only());
-        let (start, end) = (self.now(), u64::MAX);
+        let number = self.observed().calls.len();
+        let is_read = transaction.is_read_only();
+        let start = self.now();
+        let end = u64::MAX;
         let call = Call { workload, transaction, is_large, start, end, outcome: Outcome::Unknown };
         self.observed().calls.push(call);
 

@@ -135,7 +135,8 @@ pub(crate) struct Draft {
 impl Draft {
     /// Returns `None` if a read fails.
     pub(crate) async fn begin(io: &mut Io, keys: &[Bytes]) -> Result<Option<Self>, Violation> {
-        let (mut stored, mut commit) = (BTreeMap::new(), LargeCommit::default());
+        let mut stored = BTreeMap::new();
+        let mut commit = LargeCommit::default();
         for key in keys {
             let is_peek = io.dice.chance(io.mix.large);
             let Some(found) = read(io, key, is_peek).await? else { return Ok(None) };
@@ -216,7 +217,8 @@ pub(super) async fn work(mut io: Io) -> Check {
         let map = io.map().await;
         let is_local = keys.iter().all(|key| map.group_of(slot_of(key)) == map.group_of(slot_of(&keys[0])));
         // Each key takes the rows of the next, and the last may close the ring.
-        let (moves, is_ring) = (is_local && keys.len() > 1 && io.dice.coin(), io.dice.coin());
+        let moves = is_local && keys.len() > 1 && io.dice.coin();
+        let is_ring = io.dice.coin();
         for (at, key) in keys.iter().enumerate() {
             draft.expiry = if io.dice.chance(200_000) { mixed::expiry(&mut io.dice) } else { Expiry::Keep };
             match (moves, keys.get(at + 1).or(is_ring.then_some(&keys[0])), io.dice.below(10)) {

@@ -63,7 +63,8 @@ pub(crate) async fn work(mut io: Io) -> Check {
 
 /// Lists a prefix with a pause after each key. If a request fails, resumes the listing after the last key received.
 pub(crate) async fn list(io: &mut Io, prefix: Bytes, pause: u64) -> Check {
-    let (start, values) = (io.now(), io.dice.chance(800_000));
+    let start = io.now();
+    let values = io.dice.chance(800_000);
     let mut keys: Vec<Bytes> = Vec::new();
     let mut driver = Driver::new(Lister::new(prefix.clone(), None, values));
     let partitions = io.map().await.partitions.len();
@@ -93,7 +94,8 @@ pub(crate) async fn list(io: &mut Io, prefix: Bytes, pause: u64) -> Check {
 /// Checks that each listing is sorted, includes every key that existed for its whole duration, and includes no key that
 /// was absent for its whole duration.
 pub(super) fn check(calls: &[&Call], listings: &[Listing]) -> Check {
-    let (mut created, mut deleted) = (BTreeMap::new(), BTreeMap::new());
+    let mut created = BTreeMap::new();
+    let mut deleted = BTreeMap::new();
     for call in calls.iter().filter(|call| call.may_apply()) {
         for op in &call.transaction.then {
             if op.action == Action::Delete { &mut deleted } else { &mut created }.insert(&op.key, *call);

@@ -33,7 +33,8 @@ pub(crate) struct Tenure {
 /// Builds a write to the resource that a lock protects. For lock 0, the write requires that the lock's key still names
 /// `owner`. For other locks, it requires that the resource has seen no higher fencing token.
 fn fenced_write(lock: u64, name: &Bytes, owner: &Bytes, token: u64) -> Transaction {
-    let (count, fence) = (format!("r/{lock}").into(), format!("r/{lock}/token").into());
+    let count = format!("r/{lock}").into();
+    let fence = format!("r/{lock}/token").into();
     let guard = match lock {
         0 => condition(name, Test::Value(owner.clone())),
         _ => condition(&fence, Test::AtMost(token.cast_signed())),
@@ -44,8 +45,10 @@ fn fenced_write(lock: u64, name: &Bytes, owner: &Bytes, token: u64) -> Transacti
 
 pub(super) async fn work(mut io: Io) -> Check {
     while io.think().await {
-        let (lock, ttl) = (io.dice.below(LOCKS), io.dice.magnitude(200, 3_000) * MILLIS);
-        let (name, owner): (Bytes, Bytes) = (format!("n/{lock}").into(), io.unique().to_string().into());
+        let lock = io.dice.below(LOCKS);
+        let ttl = io.dice.magnitude(200, 3_000) * MILLIS;
+        let name: Bytes = format!("n/{lock}").into();
+        let owner: Bytes = io.unique().to_string().into();
         let lease =
             Lease::new(name.clone(), owner.clone(), Duration::from_nanos(ttl), io.dice.chance(900_000));
         let mut driver = Driver::new(lease.expect("the time to live is valid"));
@@ -55,7 +58,8 @@ pub(super) async fn work(mut io: Io) -> Check {
             driver.step(&mut io, gives_up).await;
         }
         if let LeaseState::Held { fencing_token: token, .. } = driver.machine.state(io.local()) {
-            let (from, writes) = (io.now(), Vec::new());
+            let from = io.now();
+            let writes = Vec::new();
             io.observed().tenures.push(Tenure { lock, token, ttl, from, until: from, writes, refused: None });
             hold(&mut io, &mut driver, fenced_write(lock, &name, &owner, token), ttl).await?;
             if io.dice.chance(150_000) {

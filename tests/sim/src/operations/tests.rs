@@ -9,7 +9,8 @@ use super::{Workload, appends};
 /// writes the list `"1 2 "` to it.
 fn call((start, end): (u64, u64), steps: &[&'static str]) -> Call {
     let step = |step: &&'static str| {
-        let (key, list) = (step[..1].into(), &step[2..]);
+        let key = step[..1].into();
+        let list = &step[2..];
         if &step[1..2] == "+" {
             return (op(&key, calls::put(list)), OpResult::Done { previous: None });
         }

@@ -54,7 +54,8 @@ pub(crate) struct User {
 
 impl User {
     pub(crate) fn new(dice: Dice, mix: Mix, observed: Rc<RefCell<Observed>>) -> Self {
-        let (plain, data) = (BTreeMap::new(), BTreeMap::new());
+        let plain = BTreeMap::new();
+        let data = BTreeMap::new();
         Self { dice, mix, observed, tasks: Vec::new(), plain, data, begun_round_trips: 0 }
     }
 
@@ -72,7 +73,8 @@ impl User {
             requests: Vec::new(),
             replies: VecDeque::new(),
         }));
-        let (dice, observed) = (self.dice.fork(), Rc::clone(&self.observed));
+        let dice = self.dice.fork();
+        let observed = Rc::clone(&self.observed);
         let io = Io { dice, mix: self.mix, mailbox: Rc::clone(&mailbox), observed, sent: 0 };
         self.tasks.push(Task { future: Box::pin(task(io)), mailbox, is_endless });
     }
@@ -140,7 +142,9 @@ impl User {
             let mailbox = Rc::clone(&self.tasks[at].mailbox);
             {
                 let mut mailbox = mailbox.borrow_mut();
-                (mailbox.now, mailbox.clock, mailbox.is_active) = (now, clock, is_active);
+                mailbox.now = now;
+                mailbox.clock = clock;
+                mailbox.is_active = is_active;
                 if mailbox.map.as_deref() != core.map() {
                     mailbox.map = core.map().cloned().map(Rc::new);
                 }

@@ -101,7 +101,9 @@ fn open(io: &Io, host: usize, pattern: &Pattern) -> Result<(usize, Watcher), Vio
     let mut observed = io.observed();
     let own = observed.watches.iter().position(|watch| watch.host == host && !watch.is_lost);
     let number = own.unwrap_or_else(|| {
-        let (pattern, start, events) = (pattern.clone(), io.now(), Vec::new());
+        let pattern = pattern.clone();
+        let start = io.now();
+        let events = Vec::new();
         observed.watches.push(Watch {
             host,
             pattern,

@@ -104,8 +104,8 @@ fn coordinator_problem(world: &World, who: &str, node: &Node) -> Option<String> 
     if coordinator.is_none() || named != coordinator {
         return Some(format!("{who} reports the coordinator {named:?}, expected {coordinator:?}"));
     }
-    let (held, latest) =
-        (node.map().map(|map| map.epoch), world.record.references.map().map(|map| map.epoch));
+    let held = node.map().map(|map| map.epoch);
+    let latest = world.record.references.map().map(|map| map.epoch);
     (held != latest).then(|| format!("{who} holds the map of epoch {held:?}, and {latest:?} is decided"))
 }
 

@@ -113,7 +113,8 @@ pub(crate) fn recover_lost(sim: &mut Cluster) -> Check {
         return Ok(());
     }
     sim.monitor.is_disabled = true;
-    let (auditor, now) = (sim.world.auditor(), sim.world.now());
+    let auditor = sim.world.auditor();
+    let now = sim.world.now();
     let contacts = sim.world.daemons().map(|at| sim.world.hosts[at].home).collect();
     let rng = Rng::from_u64(sim.world.dice.u64());
     let core = new_client(&sim.world, contacts, sim.world.hosts[auditor].clock.at(now), rng);
@@ -176,7 +177,8 @@ pub(crate) fn ask(
     at: usize,
     ask: impl FnOnce(&mut Client, Instant, Instant) -> Result<OpId, Error>,
 ) -> Result<Completion, Violation> {
-    let (now, clock) = (sim.world.now(), sim.world.hosts[at].clock);
+    let now = sim.world.now();
+    let clock = sim.world.hosts[at].clock;
     let asked = sim.world.hosts[at]
         .client_mut()
         .and_then(|core| ask(core, clock.at(now), clock.at(now + TIMEOUT)).ok());

@@ -11,7 +11,8 @@ const SETTLED_WITHIN: u64 = 300 * SECONDS;
 /// Repeats `step`, which must let time pass, until no partition has split or moved for a while.
 pub(crate) fn await_last_plan(sim: &mut Cluster, mut step: impl FnMut(&mut Cluster) -> Check) -> Check {
     let partitions = |sim: &Cluster| sim.world.record.references.map().map(|map| map.partitions.clone());
-    let (start, mut changed_at) = (sim.world.now(), sim.world.now());
+    let start = sim.world.now();
+    let mut changed_at = sim.world.now();
     while sim.world.now() < changed_at + QUIET_FOR {
         let before = partitions(sim);
         step(sim)?;

@@ -107,7 +107,8 @@ impl Connection {
 
     /// Sleeps for the think time, and returns whether the workload should continue.
     pub(crate) async fn think(&mut self) -> bool {
-        let (now, think) = (self.now(), self.settings.think);
+        let now = self.now();
+        let think = self.settings.think;
         let until = now + 1 + self.dice.wait(think);
         let is_aligned = self.settings.has_bursts && self.dice.coin();
         self.sleep(if is_aligned { until.next_multiple_of(think) } else { until } - now).await
@@ -126,7 +127,8 @@ impl Connection {
 
     /// Sends commands without waiting for their replies.
     pub(super) fn send(&self, commands: Vec<Command>) {
-        let (mut bytes, mut ends) = (Vec::new(), Vec::new());
+        let mut bytes = Vec::new();
+        let mut ends = Vec::new();
         for command in &commands {
             let words = command.iter().map(|word| Reply::Bulk(word.clone().into()));
             Reply::Array(words.collect()).encode(Protocol::V2, &mut bytes);
@@ -161,7 +163,8 @@ impl Connection {
     /// Sends commands and waits for their replies. Half of the pipelines end with an `ECHO` of a random marker, which
     /// reveals a missing or extra reply.
     pub(crate) async fn pipeline(&mut self, mut commands: Vec<Command>) -> Result<Vec<Reply>, Violation> {
-        let (start, blocks) = (self.now(), commands.iter().any(|command| may_block(command)));
+        let start = self.now();
+        let blocks = commands.iter().any(|command| may_block(command));
         let bound = self.settings.latency_max.map(|nanos| (nanos, commands.clone()));
         // An `ECHO` after a blocking pop could clear the pop's claim before the task has seen the element.
         let may_echo = self.socket.borrow().messages.is_none() && !blocks;
@@ -181,7 +184,8 @@ impl Connection {
         if let Some((nanos, commands)) = bound {
             let has_failed =
                 |reply: &&Reply| matches!(reply, Reply::Error(text) if !text.starts_with("BUSYGROUP"));
-            let (took, error) = (self.now() - start, replies.iter().find(has_failed));
+            let took = self.now() - start;
+            let error = replies.iter().find(has_failed);
             ensure!(error.is_none(), Progress, "{error:?} in a healthy cluster, for {commands:?}");
             ensure!(blocks || took <= nanos, Progress, "{took} ns in a healthy cluster, for {commands:?}");
         }

@@ -94,7 +94,8 @@ impl Driver {
         dice: Dice,
         ledger: Rc<RefCell<Ledger>>,
     ) -> Self {
-        let (links, interpreters) = (BTreeMap::new(), Interpreters::default());
+        let links = BTreeMap::new();
+        let interpreters = Interpreters::default();
         Self {
             gateway,
             bulk: BulkLane::new(bulk),
@@ -146,7 +147,8 @@ impl Driver {
     fn open(&mut self, role: Option<Role>, task: impl FnOnce(Connection) -> Task) {
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 6379));
         let id = self.gateway.handle_connect(Port::Standalone, address, address).expect("there is room");
-        let (socket, ledger) = (Rc::default(), Rc::clone(&self.ledger));
+        let socket = Rc::default();
+        let ledger = Rc::clone(&self.ledger);
         let connection = Connection {
             dice: self.dice.fork(),
             settings: self.settings,
@@ -190,12 +192,15 @@ impl Driver {
         let mut has_begun = false;
         for link in self.links.values_mut().filter(|link| link.socket.borrow().wakes <= now) {
             let mut socket = link.socket.borrow_mut();
-            (socket.now, socket.is_active, socket.wakes) = (now, is_active, u64::MAX);
+            socket.now = now;
+            socket.is_active = is_active;
+            socket.wakes = u64::MAX;
             drop(socket);
             let mut context = Context::from_waker(Waker::noop());
             if let Some(Poll::Ready(result)) = link.task.as_mut().map(|task| task.as_mut().poll(&mut context))
             {
-                (link.task, link.socket.borrow_mut().wakes) = (None, u64::MAX);
+                link.task = None;
+                link.socket.borrow_mut().wakes = u64::MAX;
                 result?;
             }
             has_begun |= is_active && !link.socket.borrow().unsent.is_empty();
@@ -255,7 +260,8 @@ impl Driver {
             link.received.extend_from_slice(&output[..len]);
             self.gateway.handle_sent(id, len);
         }
-        let (mut socket, mut rest) = (link.socket.borrow_mut(), &link.received[..]);
+        let mut socket = link.socket.borrow_mut();
+        let mut rest = &link.received[..];
         while !rest.is_empty() {
             let reply = decode(&mut rest);
             if let (Some(messages), Some(Reply::Array(items))) = (&mut socket.messages, &reply)
@@ -299,8 +305,10 @@ impl Driver {
         self.ledger.borrow_mut().count("connections_withdrawn");
         self.refused.extend(link.role);
         let is_answered = link.socket.borrow().wakes == 0;
-        let (mut socket, mut context) = (link.socket.borrow_mut(), Context::from_waker(Waker::noop()));
-        (socket.now, socket.is_active) = (crate::clock::time(), false);
+        let mut socket = link.socket.borrow_mut();
+        let mut context = Context::from_waker(Waker::noop());
+        socket.now = crate::clock::time();
+        socket.is_active = false;
         socket.is_withdrawn = true;
         self.withdrawn += 1;
         drop(socket);

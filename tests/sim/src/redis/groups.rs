@@ -65,7 +65,8 @@ fn jobs_in(entries: &Reply) -> Result<Vec<(String, usize)>, Violation> {
 pub(super) async fn produce(mut io: Connection) -> Check {
     let key = open(&mut io).await?;
     while io.think().await {
-        let (count, first) = (io.dice.magnitude(1, 3) as usize, io.ledger().groups.jobs.len());
+        let count = io.dice.magnitude(1, 3) as usize;
+        let first = io.ledger().groups.jobs.len();
         let job = |_| Job { add: Call::new(io.now()), deliveries: Vec::new(), acks: Vec::new() };
         let jobs = Vec::from_iter((0..count).map(job));
         io.ledger().groups.jobs.extend(jobs);
@@ -94,7 +95,8 @@ pub(super) async fn consume(mut io: Connection) -> Check {
 
 /// Reads or claims some entries, and records their deliveries.
 async fn fetch(io: &mut Connection, key: &str, name: &str) -> Result<Vec<(String, usize)>, Violation> {
-    let (count, timeout) = (io.dice.magnitude(1, 4) as usize, io.dice.magnitude(5, 2_000));
+    let count = io.dice.magnitude(1, 4) as usize;
+    let timeout = io.dice.magnitude(5, 2_000);
     let read = format!("XREADGROUP GROUP workers {name} COUNT {count}");
     let line = match io.dice.below(8) {
         0..4 => format!("{read} BLOCK {timeout} STREAMS {key} >"),
@@ -102,7 +104,8 @@ async fn fetch(io: &mut Connection, key: &str, name: &str) -> Result<Vec<(String
         6 => format!("{read} STREAMS {key} 0"),
         _ => format!("XAUTOCLAIM {key} workers {name} 0 0 COUNT {count}"),
     };
-    let (is_new, mut call) = (line.ends_with('>'), Call::new(io.now()));
+    let is_new = line.ends_with('>');
+    let mut call = Call::new(io.now());
     let at_stake = if is_new { count } else { 0 };
     io.ledger().groups.unreported_max += at_stake;
     let (outcome, replies) = if line.contains("BLOCK") {
@@ -134,7 +137,8 @@ async fn fetch(io: &mut Connection, key: &str, name: &str) -> Result<Vec<(String
 }
 
 async fn acknowledge(io: &mut Connection, line: &str, job: usize) -> Check {
-    let (at, mut call) = (io.ledger().groups.jobs[job].acks.len(), Call::new(io.now()));
+    let at = io.ledger().groups.jobs[job].acks.len();
+    let mut call = Call::new(io.now());
     io.ledger().groups.jobs[job].acks.push((call, false));
     let (outcome, replies) = units::run(io, &[line.to_owned()]).await?;
     call.finish(io.now(), outcome);

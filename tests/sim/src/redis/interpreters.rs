@@ -32,8 +32,9 @@ struct Worker {
 
 impl Worker {
     fn start() -> Self {
-        let ((batches, input), (supplies, supplied), (output, reports)) =
-            (channel::<(Batch, u64)>(), channel(), channel());
+        let (batches, input) = channel::<(Batch, u64)>();
+        let (supplies, supplied) = channel();
+        let (output, reports) = channel();
         std::thread::spawn(move || {
             let demands = output.clone();
             let supplier = move |demand| {

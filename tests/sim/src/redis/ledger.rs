@@ -82,7 +82,8 @@ impl Tally {
     /// Checks each write's outcome against how often it appears in the key's value.
     pub(super) fn check(&self, key: &str, times: impl Fn(usize) -> usize) -> Check {
         for slot in 0..TALLY_WRITES {
-            let (fate, times) = (self.fates.get(slot).copied().unwrap_or(WriteOutcome::Never), times(slot));
+            let fate = self.fates.get(slot).copied().unwrap_or(WriteOutcome::Never);
+            let times = times(slot);
             ensure!(
                 fate != WriteOutcome::Never || times == 0,
                 Definite,

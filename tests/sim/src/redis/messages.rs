@@ -41,7 +41,8 @@ pub(crate) struct History {
 
 pub(super) async fn publish(mut io: Connection) -> Check {
     while io.think().await {
-        let (database, is_journaled) = (DATABASES[io.dice.index(DATABASES.len())], io.dice.chance(700_000));
+        let database = DATABASES[io.dice.index(DATABASES.len())];
+        let is_journaled = io.dice.chance(700_000);
         io.select(database).await?;
         let id = io.ledger().messages.messages.len();
         io.ledger().messages.messages.push(Message { call: Call::new(io.now()), database, is_journaled });

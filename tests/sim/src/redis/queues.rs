@@ -71,7 +71,8 @@ pub(super) async fn produce(mut io: Connection) -> Check {
         if io.settings.redelivers && io.dice.chance(50_000) {
             purge(&mut io, prefix).await?;
         }
-        let (first, mut commands) = (io.ledger().queues.jobs.len(), Vec::new());
+        let first = io.ledger().queues.jobs.len();
+        let mut commands = Vec::new();
         for id in first..first + if io.dice.chance(150_000) { 4 } else { 1 } {
             let queue = io.dice.index(QUEUES.len());
             io.ledger().queues.jobs.push(Job { queue, push: Call::new(io.now()), pops: Vec::new() });
@@ -122,8 +123,10 @@ async fn pop(io: &mut Connection, prefix: &str) -> Result<usize, Violation> {
         5 => (Source::Moves, 1, format!("BLMOVE {prefix}todo {prefix}done LEFT RIGHT {timeout}")),
         _ => (Source::Moves, 1, format!("LMOVE {prefix}todo {prefix}done LEFT RIGHT")),
     };
-    let (id, call) = (io.ledger().queues.pops.len(), Call::new(io.now()));
-    let (socket, gateway) = (Rc::clone(&io.socket), io.gateway.clone());
+    let id = io.ledger().queues.pops.len();
+    let call = Call::new(io.now());
+    let socket = Rc::clone(&io.socket);
+    let gateway = io.gateway.clone();
     let grace = io.settings.timeout.as_nanos() as u64;
     io.ledger().queues.pops.push(Pop {
         source,

@@ -61,7 +61,8 @@ pub(super) fn keys(sequence: usize) -> String {
 
 /// Sends a pipeline that continues the sequence and then reads its keys.
 pub(super) async fn extend(io: &mut Connection, sequence: usize) -> Check {
-    let (first, sent) = (io.ledger().sequences[sequence].len(), io.now());
+    let first = io.ledger().sequences[sequence].len();
+    let sent = io.now();
     let len = if io.dice.chance(20_000) {
         io.dice.range(1, io.settings.pipeline_max)
     } else {
@@ -69,9 +70,11 @@ pub(super) async fn extend(io: &mut Connection, sequence: usize) -> Check {
     };
     let after = first + len as usize;
     let forms = &Form::ALL[..=io.dice.index(Form::ALL.len())];
-    let (mut commands, mut writes) = (Vec::new(), Vec::new());
+    let mut commands = Vec::new();
+    let mut writes = Vec::new();
     for at in first..after {
-        let (key, form) = (io.dice.index(SEQUENCE_KEYS), forms[io.dice.index(forms.len())]);
+        let key = io.dice.index(SEQUENCE_KEYS);
+        let form = forms[io.dice.index(forms.len())];
         io.ledger().sequences[sequence].push((key, WriteOutcome::Unknown));
         commands.push(form.command(&key_name(sequence, key), at + 1));
         writes.push((at, key, form));

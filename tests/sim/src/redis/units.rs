@@ -32,7 +32,8 @@ impl Call {
 
     pub(super) fn finish(&mut self, now: u64, outcome: WriteOutcome) {
         if outcome != WriteOutcome::Unknown {
-            (self.end, self.outcome) = (now, outcome);
+            self.end = now;
+            self.outcome = outcome;
         }
     }
 

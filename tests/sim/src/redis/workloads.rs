@@ -57,14 +57,17 @@ pub(crate) async fn work(mut io: Connection) -> Check {
 
 /// A pipeline of increments and appends, each of which can be recognized in the final value.
 async fn tally(io: &mut Connection) -> Check {
-    let (mut commands, mut writes) = (Vec::new(), Vec::new());
+    let mut commands = Vec::new();
+    let mut writes = Vec::new();
     for _ in 0..io.dice.magnitude(1, 5) {
         let lane = io.dice.index(4);
         let count = io.ledger().lanes[lane];
-        let (id, slot) = ((lane, count / TALLY_WRITES), count % TALLY_WRITES);
+        let id = (lane, count / TALLY_WRITES);
+        let slot = count % TALLY_WRITES;
         io.ledger().lanes[lane] += 1;
         io.ledger().tallies.entry(id).or_default().fates.push(WriteOutcome::Unknown);
-        let (key, amount) = (tally_key(id), 1_i64 << (2 * slot));
+        let key = tally_key(id);
+        let amount = 1_i64 << (2 * slot);
         let line = match (lane % 2, slot) {
             (0, 0) => format!("INCR {key}"),
             (0, _) => format!("INCRBY {key} {amount}"),
@@ -81,7 +84,8 @@ async fn tally(io: &mut Connection) -> Check {
     let sent = io.now();
     let replies = io.pipeline(commands).await?;
     for (at, id, slot) in writes {
-        let (reply, mut known) = (&replies[at], fate(&replies[at])?);
+        let reply = &replies[at];
+        let mut known = fate(&replies[at])?;
         if known == WriteOutcome::Applied {
             let value = number(reply)?;
             io.ledger().acknowledged.push(Acknowledged { key: tally_key(id), size: value, sent });
@@ -174,7 +178,8 @@ async fn read_group_in_order(io: &mut Connection) -> Check {
 async fn transfer(io: &mut Connection) -> Check {
     let mut accounts = command(ACCOUNTS);
     io.dice.shuffle(&mut accounts);
-    let (from, to) = (&accounts[0], &accounts[1]);
+    let from = &accounts[0];
+    let to = &accounts[1];
     let commands = match io.dice.below(5) {
         0 => transaction([format!("DECR {from}"), format!("INCR {to}")]),
         1 | 2 => vec![script("EVAL", TRANSFER, &format!("2 {from} {to} -1 1"))],

@@ -95,8 +95,10 @@ impl Gateways {
 /// Turns all clients but the first into Redis gateways. The first one watches some of their keys.
 pub(crate) fn add_gateways(seed: u64, scenario: &mut Scenario, enabled: &impl Fn(&str) -> bool) {
     let dice = &mut Dice::new(seed, "redis");
-    let (gateways, connections) = (dice.range(2, 3), dice.range(2, 6));
-    (scenario.load.clients, scenario.load.think) = (1 + gateways as usize, 4 * scenario.load.think);
+    let gateways = dice.range(2, 3);
+    let connections = dice.range(2, 6);
+    scenario.load.clients = 1 + gateways as usize;
+    scenario.load.think = 4 * scenario.load.think;
     // The timeout must allow for a transaction that locks its partitions one at a time.
     let least = 40 * scenario.network.link_delay.1;
     scenario.redis = Some(Gateways {
@@ -137,7 +139,8 @@ pub(crate) fn default_bulk() -> Bulk {
 
 /// For half of the seeds, draws thresholds at which the workloads' commands go to the bulk lane.
 fn tiny_bulk(seed: u64) -> Option<Bulk> {
-    let (dice, mut bulk) = (&mut Dice::new(seed, "lanes"), default_bulk());
+    let dice = &mut Dice::new(seed, "lanes");
+    let mut bulk = default_bulk();
     let mut lower =
         |limit: usize, least, most| if dice.coin() { dice.magnitude(least, most) as usize } else { limit };
     let Bulk { small, requests, budget_bytes, .. } = &mut bulk;
@@ -164,7 +167,8 @@ fn choose_workloads(dice: &mut Dice, scenario: &mut Scenario, enabled: &impl Fn(
     });
     let is_idle = !is_drawn.contains(&(true, true));
     gateways.workloads = is_drawn.map(|(is_drawn, is_enabled)| (is_drawn || is_idle) && is_enabled);
-    (gateways.redelivers, gateways.has_bursts) = (dice.coin(), dice.coin());
+    gateways.redelivers = dice.coin();
+    gateways.has_bursts = dice.coin();
     gateways.key_space = KEY_SPACES[dice.index(KEY_SPACES.len())];
     gateways.forgets_outcomes = scenario.session_ttl < Duration::from_secs(300);
     mix.workloads[operations::Workload::Backups as usize] = dice.coin() && enabled("backups");

@@ -76,7 +76,8 @@ pub(crate) fn add_operations(seed: u64, scenario: &mut Scenario, enabled: &impl 
     let is_idle = !is_drawn.contains(&(true, true));
     let workloads = is_drawn.map(|(is_drawn, is_enabled)| (is_drawn || is_idle) && is_enabled);
     let load = &mut scenario.load;
-    (load.clients, load.think) = (load.clients.clamp(2, 4), 4 * load.think);
+    load.clients = load.clients.clamp(2, 4);
+    load.think = 4 * load.think;
     let tasks = (load.clients * workloads.iter().filter(|is_on| **is_on).count()) as u64;
     let mix = Mix {
         workloads,
@@ -100,8 +101,10 @@ pub(crate) fn add_operations(seed: u64, scenario: &mut Scenario, enabled: &impl 
     }
     if mix.has_bulk {
         // 16 partitions reduce each change history's limit to the 4 MiB minimum, so that large values overflow it.
-        (scenario.shape.partitions, load.large) = (16, (1, 100 << 10));
-        (scenario.limits, scenario.network.bandwidth) = (Limits::default(), 1_000_000_000);
+        scenario.shape.partitions = 16;
+        load.large = (1, 100 << 10);
+        scenario.limits = Limits::default();
+        scenario.network.bandwidth = 1_000_000_000;
         // Use the default link windows, because a full page of changes does not fit in the small windows of some seeds.
         scenario.links.classes = link::Limits::default().classes;
     }
@@ -151,8 +154,8 @@ pub(crate) fn prepare_cluster(dice: &mut Dice, scenario: &mut Scenario, enabled:
     }
     if dice.chance(700_000) & enabled("orders") {
         let admins = &mut scenario.admins;
-        (admins.administrators, admins.think) =
-            (admins.administrators.max(1), dice.range(500, 5_000) * MILLIS);
+        admins.administrators = admins.administrators.max(1);
+        admins.think = dice.range(500, 5_000) * MILLIS;
         for (action, weight) in AdminAction::ALL.iter().zip(&mut admins.actions) {
             *weight += match action {
                 AdminAction::Split => 6,

@@ -143,7 +143,8 @@ impl AtMost {
     /// Applies the limit, and returns whether the scenario exceeded it.
     pub(crate) fn apply(self, scenario: &mut Scenario) -> bool {
         let most = self.most;
-        let (shape, load) = (&mut scenario.shape, &mut scenario.load);
+        let shape = &mut scenario.shape;
+        let load = &mut scenario.load;
         let cut = |value: &mut usize| {
             let more = *value as u64 > most;
             *value = (*value).min(most as usize);

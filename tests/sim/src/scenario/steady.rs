@@ -29,7 +29,8 @@ pub(crate) fn calm(scenario: &mut Scenario) {
     scenario.network.jitter = Duration::from_micros(20);
     scenario.faults.fill(0);
     scenario.losses = Losses::Minority;
-    (scenario.later, scenario.early_wakeups) = (0, 0);
+    scenario.later = 0;
+    scenario.early_wakeups = 0;
     scenario.timer_grid = MILLIS;
     scenario.storm = LASTS;
     scenario.load = Load {

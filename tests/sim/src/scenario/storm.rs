@@ -48,7 +48,8 @@ pub(crate) fn apply(seed: u64, always: bool, scenario: &mut Scenario, enabled: &
     // In most seeds, let every node replicate every group, so that each fault affects all groups.
     if dice.chance(800_000) {
         let founders = dice.pick(&[3, 3, 3, 5, 5]).unwrap_or(3);
-        (scenario.shape.founders, scenario.shape.degree) = (founders, founders as u32);
+        scenario.shape.founders = founders;
+        scenario.shape.degree = founders as u32;
         scenario.shape.joiners.clear();
         scenario.shape.partitions = dice.range(1, 2) as u32;
     }

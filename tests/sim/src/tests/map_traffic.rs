@@ -46,7 +46,8 @@ fn repair_traffic(has_deltas: bool) -> Result<u64, Violation> {
 /// Waits until the cluster has been stable for three seconds: exactly `live` nodes are up, the replicas are spread over
 /// all of them, and every node has the latest map.
 fn settle(sim: &mut Cluster, live: usize) -> Check {
-    let (deadline, mut stable_for) = (sim.world.now() + TIMEOUT, 0);
+    let deadline = sim.world.now() + TIMEOUT;
+    let mut stable_for = 0;
     while stable_for < 3 {
         ensure!(sim.world.now() < deadline, Live, "{live} nodes do not become stable: {}", sim.world);
         sim.pass(SECONDS)?;

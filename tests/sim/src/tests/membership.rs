@@ -130,6 +130,8 @@ fn same_seed_gives_the_same_measurements() {
         let plan = Plan { seed, ..plan(5, Condition::Loss(300_000), true, 30.0) };
         (told(gossip(&plan)), told(watch(&plan)))
     };
-    let (once, again, other) = (run(3), run(3), run(4));
+    let once = run(3);
+    let again = run(3);
+    let other = run(4);
     assert!(once == again && once.0 != other.0 && once.1 != other.1);
 }

@@ -24,8 +24,12 @@ fn p99_latency_of_small_requests_stays_below_500_ms_at_20_percent_loss() {
 fn p99_latency(percent: u32) -> Result<Duration, Violation> {
     let mut scenario = calm(3, 4, false);
     let load = &mut scenario.load;
-    (load.clients, load.depth, load.think, load.mix) = (CLIENTS, (1, 1), 400 * MILLIS, [1, 1, 0, 0, 0, 0]);
-    (load.keys, load.patience) = (4 * CLIENTS, (LOSSY_FOR, LOSSY_FOR));
+    load.clients = CLIENTS;
+    load.depth = (1, 1);
+    load.think = 400 * MILLIS;
+    load.mix = [1, 1, 0, 0, 0, 0];
+    load.keys = 4 * CLIENTS;
+    load.patience = (LOSSY_FOR, LOSSY_FOR);
     let mut sim = Cluster::new(1, scenario, Mutations::none());
     sim.run(8 * SECONDS)?;
     let first = sim.world.record.history.ops.len();

@@ -92,7 +92,8 @@ fn redis_gateway_workloads_pass_their_checks_under_faults() {
 #[test]
 fn consumer_groups_lose_no_job_under_faults() {
     let others = crate::redis_workloads().filter(|name| *name != "groups");
-    let (redis, without) = (true, others.map(Into::into).collect());
+    let redis = true;
+    let without = others.map(Into::into).collect();
     let soak = first_seeds(3, &Options { redis, durable: true, without, ..Options::default() });
     assert!(soak.violations.is_empty(), "{:?}", soak.violations);
     for name in ["entries_delivered", "entries_redelivered"] {

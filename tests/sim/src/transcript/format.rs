@@ -149,7 +149,8 @@ fn message(payload: &[u8], between_daemons: bool, names: &Names) -> Vec<Line> {
         }
         Some(PeerMessage::Heartbeats(heartbeats)) => {
             let line = heartbeats.iter().map(|line| {
-                let (group, words) = (Some(line.group), heartbeat(line, names));
+                let group = Some(line.group);
+                let words = heartbeat(line, names);
                 Line { topic: Topic::Election, group, words }
             });
             line.collect()
@@ -274,13 +275,15 @@ fn heartbeat(heartbeat: &GroupHeartbeat, names: &Names) -> String {
             )
         }
         HeartbeatBody::Answer(ack) => {
-            let (connected, happy) = (ack.quorum_connected, ack.happy);
+            let connected = ack.quorum_connected;
+            let happy = ack.happy;
             let health = match (connected, happy) {
                 (true, true) => "well",
                 (true, false) => "reaches a majority and lacks a leader",
                 (false, _) => "reaches no majority",
             };
-            let (promised, leads) = (ballot(&ack.promised, names), ballot(&ack.leader, names));
+            let promised = ballot(&ack.promised, names);
+            let leads = ballot(&ack.leader, names);
             format!("{place} Answer: leads {leads}, promised {promised}, has {}, {health}", ack.len)
         }
         HeartbeatBody::ReleaseLease { ballot: held } => {

@@ -81,7 +81,8 @@ impl Client {
             (Some(_), 0) => Operation::Read { key: self.key() },
             (Some(_), draw) => {
                 self.seq += 1;
-                let (key, value) = (self.key(), self.value());
+                let key = self.key();
+                let value = self.value();
                 let write = match draw {
                     1 => Write::Cas { key, expect: Expect::Absent, value },
                     _ => Write::Put { key, value },
@@ -107,7 +108,8 @@ impl Client {
         let body = match (self.operation.as_ref()?, self.session) {
             (Operation::Read { key }, _) => RequestBody::Get { key: key.clone(), stale: false },
             (Operation::Write { seq, write }, Some(session)) => {
-                let (seq, write) = (*seq, write.clone());
+                let seq = *seq;
+                let write = write.clone();
                 RequestBody::Command(RequestBody::command(&Command::Write {
                     session,
                     seq,

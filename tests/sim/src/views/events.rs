@@ -183,12 +183,14 @@ impl ViewSim {
 
     /// Handles events until `reached` holds or the time `until`. Returns whether `reached` held.
     pub(super) fn run(&mut self, until: u64, reached: impl Fn(&Self) -> bool) -> Result<bool, Violation> {
-        let (mut moment, mut count) = (0, 0);
+        let mut moment = 0;
+        let mut count = 0;
         while let Some(event) = self.queue.pop(until) {
             let now = self.queue.now();
             crate::clock::note_time(now);
             if now / MS != moment {
-                (moment, count) = (now / MS, 0);
+                moment = now / MS;
+                count = 0;
             }
             count += 1;
             ensure!(count < EVENTS_MAX, Live, "the hosts are in a busy loop");
@@ -254,7 +256,8 @@ impl ViewSim {
     /// Checks that a decided stop-sign does not hand the group to replicas that crashed long before it was proposed.
     fn check_stop_sign(&mut self, at: usize, stop: LogIndex) -> Check {
         let Some(group) = &self.hosts[at].group else { return Ok(()) };
-        let (view, decided) = (group.view(), group.broadcast().decided() > stop);
+        let view = group.view();
+        let decided = group.broadcast().decided() > stop;
         let Some(entry) = group.broadcast().entry(stop) else { return Ok(()) };
         let Ok(sign) = decode_whole::<StopSign>(&entry.copied().body, "stop-sign") else { return Ok(()) };
         let next = sign.replicas;
@@ -367,7 +370,8 @@ impl ViewSim {
     fn on_request(&mut self, to: usize, request: &Request) -> Check {
         if let Handled::NotLeader(Some(leader)) = self.submit(to, self.clock(to), request)? {
             let client = &mut self.clients[(request.id >> 40) as usize];
-            (client.at, client.hinted) = (index(leader), true);
+            client.at = index(leader);
+            client.hinted = true;
         }
         Ok(())
     }
@@ -413,7 +417,8 @@ impl ViewSim {
             state.at = if self.healed { next } else { self.dice.pick(&live) }.unwrap_or(0);
         }
         let Some(request) = state.request() else { return };
-        let (to, op_id) = (state.at, state.op_id());
+        let to = state.at;
+        let op_id = state.op_id();
         let lost = !self.healed && self.dice.chance(self.plan.loss);
         if to < self.hosts.len() && !lost {
             let at = now + self.dice.range(self.plan.delay.0, self.plan.delay.1);

@@ -72,7 +72,8 @@ impl Plan {
     pub(super) fn network(&self) -> Faults {
         let [loss, duplication, late] = [self.loss, self.repeat, self.late].map(|ppm| f64::from(ppm) / 1e6);
         let [delay, max] = [self.delay.0, self.delay.1].map(Duration::from_nanos);
-        let (jitter, reorder_window) = (max - delay, 8 * max);
+        let jitter = max - delay;
+        let reorder_window = 8 * max;
         Faults { delay, jitter, fifo: self.fifo, loss, duplication, reorder_window, late, ..Faults::NONE }
     }
 

@@ -22,7 +22,8 @@ fn generation(world: &World, daemon: usize) -> u64 {
 /// Passes forwarded units from a node to its executor, and their answers back.
 pub(crate) fn exchange(world: &mut World, at: usize, now: Instant, daemon: &mut Daemon) {
     let Some((_, gateway)) = pairs(world).nth(at) else { return };
-    let (generation, node) = (generation(world, at), &mut daemon.node);
+    let generation = generation(world, at);
+    let node = &mut daemon.node;
     for (handle, report) in daemon.reports.drain(..) {
         node.answer_forwarded(now, handle ^ generation, report);
     }

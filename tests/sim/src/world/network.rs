@@ -42,7 +42,8 @@ impl World {
 
     /// Resolves an address to a socket. Returns `None` if the host has moved, and the unused host for unknown addresses.
     fn host_at(&mut self, addr: SocketAddr) -> Option<(usize, Socket)> {
-        let (at, ghost) = (resident(addr), self.unused_host());
+        let at = resident(addr);
+        let ghost = self.unused_host();
         match self.hosts.get_mut(at) {
             Some(host) if host.addr == addr => Some((at, Socket::Main)),
             Some(host) if Socket::Bulk.address(host.addr) == addr => Some((at, Socket::Bulk)),
@@ -70,7 +71,8 @@ impl World {
         while count < TURN_DATAGRAMS {
             let Some(number) = self.hosts[at].inbox.pop_front() else { break };
             let packet = self.packets.get_mut(number);
-            let (from, len) = (usize::from(packet.from), packet.bytes.len() as u64);
+            let from = usize::from(packet.from);
+            let len = packet.bytes.len() as u64;
             let from = packet.sockets.0.address(self.hosts[from].addr);
 
             self.trace.mix(self.queue.now() ^ (len << 40) ^ ((at as u64) << 56));

@@ -56,7 +56,10 @@ pub(crate) struct Packets {
 
 impl Packets {
     pub(crate) fn new(dice: Dice) -> Self {
-        let (slots, free, kept, calls) = (Vec::new(), Vec::new(), Vec::new(), VecDeque::new());
+        let slots = Vec::new();
+        let free = Vec::new();
+        let kept = Vec::new();
+        let calls = VecDeque::new();
         Self {
             slots,
             free,
@@ -78,7 +81,9 @@ impl Packets {
             self.slots.len() as u32 - 1
         });
         let packet = &mut self.slots[number as usize];
-        (packet.from, packet.sockets, packet.foreign) = (from as u16, Default::default(), None);
+        packet.from = from as u16;
+        packet.sockets = Default::default();
+        packet.foreign = None;
         packet.bytes.clear();
         packet.bytes.extend_from_slice(bytes);
         damage.apply(&mut packet.bytes, &mut self.dice);
@@ -88,7 +93,8 @@ impl Packets {
     /// Records a uniform sample of all datagrams (reservoir sampling), and the latest handshakes.
     pub(crate) fn keep(&mut self, from: usize, to: usize, bytes: &[u8]) {
         self.seen += 1;
-        let (from, to) = (from as u16, to as u16);
+        let from = from as u16;
+        let to = to as u16;
         if bytes.len() >= HANDSHAKE_MIN && bytes[0] & LONG != 0 {
             self.calls.truncate(HANDSHAKES_MAX - 1);
             self.calls.push_front(Old { from, to, bytes: bytes.to_vec() });
@@ -99,7 +105,8 @@ impl Packets {
         }
         let at = self.dice.below(self.seen) as usize;
         if let Some(old) = self.kept.get_mut(at) {
-            (old.from, old.to) = (from, to);
+            old.from = from;
+            old.to = to;
             old.bytes.clear();
             old.bytes.extend_from_slice(bytes);
         }

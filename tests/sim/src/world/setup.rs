@@ -67,7 +67,8 @@ pub(crate) fn daemon_config(world: &World, host: usize) -> Config {
     config.keys = world.setup.cluster_keys.clone();
     config.partitions = shape.partitions;
     if let Some(splits) = world.scenario.splits {
-        (config.partitions, config.splits) = (AUTO_PARTITIONS, splits);
+        config.partitions = AUTO_PARTITIONS;
+        config.splits = splits;
     }
     config.replicas = shape.degree;
     config.limits = world.scenario.limits;

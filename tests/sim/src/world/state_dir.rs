@@ -49,7 +49,8 @@ impl StateDir {
     pub(crate) fn write_identity(&mut self, bytes: &[u8]) {
         let files = &mut self.files;
         let faults = (files.capacity, files.fails_sync, files.fuse.take());
-        (files.capacity, files.fails_sync) = (u64::MAX / 2, false);
+        files.capacity = u64::MAX / 2;
+        files.fails_sync = false;
         files
             .create(IDENTITY)
             .and_then(|()| files.write(IDENTITY, 0, bytes))

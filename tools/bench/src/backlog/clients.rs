@@ -29,7 +29,8 @@ impl Request {
             word.resize(bytes, b'x');
             word
         };
-        let (further, mut encoded) = ((0..count).map(numbered).collect::<Vec<_>>(), Vec::new());
+        let further = (0..count).map(numbered).collect::<Vec<_>>();
+        let mut encoded = Vec::new();
         let words = self.line.split(' ').map(str::as_bytes).chain(further.iter().map(Vec::as_slice));
         command(&words.collect::<Vec<_>>(), &mut encoded);
         Self { encoded, ..self }
@@ -45,7 +46,8 @@ pub(super) struct Tally {
 
 impl Tally {
     pub(super) fn add(&mut self, other: Self) {
-        (self.succeeded, self.longest) = (self.succeeded + other.succeeded, self.longest.max(other.longest));
+        self.succeeded = self.succeeded + other.succeeded;
+        self.longest = self.longest.max(other.longest);
         other.errors.into_iter().for_each(|(error, count)| *self.errors.entry(error).or_default() += count);
     }
 
@@ -68,7 +70,8 @@ pub(super) struct Client {
 
 /// Reads one reply, and returns its line if it is an error.
 fn skip_reply(stream: &mut BufReader<TcpStream>) -> io::Result<Option<String>> {
-    let (mut line, mut left) = (String::new(), 1);
+    let mut line = String::new();
+    let mut left = 1;
     while left > 0 {
         line.clear();
         stream.read_line(&mut line)?;

@@ -25,11 +25,13 @@ const DESTINATION: usize = 19;
 pub(super) fn carry(devices: &[Iface], delay: Duration) -> io::Result<Infallible> {
     // The poller's own timeout counts whole milliseconds.
     let timer = timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::CLOEXEC)?;
-    let (mut poll, mut events) = (Poll::new()?, Events::with_capacity(devices.len() + 1));
+    let mut poll = Poll::new()?;
+    let mut events = Events::with_capacity(devices.len() + 1);
     for (token, fd) in devices.iter().map(Iface::as_raw_fd).chain([timer.as_raw_fd()]).enumerate() {
         poll.registry().register(&mut SourceFd(&fd), Token(token), Interest::READABLE)?;
     }
-    let (mut packets, mut buffer) = (VecDeque::new(), [0; MTU]);
+    let mut packets = VecDeque::new();
+    let mut buffer = [0; MTU];
     loop {
         match poll.poll(&mut events, None) {
             Err(error) if error.kind() != ErrorKind::Interrupted => return Err(error),

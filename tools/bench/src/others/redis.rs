@@ -43,8 +43,8 @@ impl Servers<'_> {
     }
 
     fn start(&self, server: u16, flags: &str) -> Result<Process, String> {
-        let (addr, directory) =
-            (self.hosts.addr(server, self.port + server), self.directory.join(server.to_string()));
+        let addr = self.hosts.addr(server, self.port + server);
+        let directory = self.directory.join(server.to_string());
         fs::create_dir(&directory).map_err(|error| format!("{}: {error}", directory.display()))?;
         let started = self.hosts.start(server, self.program, |command| {
             command.args([
@@ -75,7 +75,8 @@ impl Servers<'_> {
 /// Repeats inline commands until their replies start with `wanted`.
 fn expect(processes: &mut [Process], server: SocketAddr, commands: &str, wanted: &str) -> Result<(), String> {
     let ask = || -> io::Result<String> {
-        let (mut stream, mut replies) = (TcpStream::connect(server)?, String::new());
+        let mut stream = TcpStream::connect(server)?;
+        let mut replies = String::new();
         stream.set_read_timeout(Some(PATIENCE))?;
         stream.write_all(format!("{commands}\r\nQUIT\r\n").as_bytes())?;
         stream.read_to_string(&mut replies).map(|_| replies)

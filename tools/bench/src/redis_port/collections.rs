@@ -62,7 +62,8 @@ impl Workload {
     }
 
     fn title(self, size: u64) -> String {
-        let ((command, _), (before, after)) = (self.command(), self.sizes(size));
+        let (command, _) = self.command();
+        let (before, after) = self.sizes(size);
         if before == after {
             format!("{command}, {size} elements")
         } else {
@@ -72,7 +73,8 @@ impl Workload {
 
     /// Fills the collection, and returns its benchmark.
     fn prepare(self, name: String, port: u16, size: u64) -> Result<Run<'static>, String> {
-        let ((command, kind), (before, after)) = (self.command(), self.sizes(size));
+        let (command, kind) = self.command();
+        let (before, after) = self.sizes(size);
         let collection = Collection { port, kind, key: format!("{kind:?}:{size}") };
         collection.resize(before)?;
         let value = format!("{RANDOM:v>VALUE$}");

@@ -30,7 +30,8 @@ impl BullMq {
                 command.stdin(Stdio::piped()).stdout(Stdio::piped());
             })?);
         }
-        let (address, millis) = (load.system.address(load.workload), 2 * load.duration.as_millis());
+        let address = load.system.address(load.workload);
+        let millis = 2 * load.duration.as_millis();
         ask(&mut workers, outcome, |zone| format!("fill {address} {}", if zone == 0 { backlog } else { 0 }))?;
         ask(&mut workers, outcome, |zone| {
             format!("work {address} {} {millis}", (load.clients - zone).div_ceil(HOSTS))

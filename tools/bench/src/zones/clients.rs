@@ -65,7 +65,8 @@ impl Load<'_> {
     /// Measures the operations that begin after a warm-up, and at least one for each client.
     #[expect(clippy::disallowed_methods, reason = "a benchmark is where time is measured")]
     pub(super) fn run(&self, outcome: &mut Outcome) -> Fallible<()> {
-        let (mut poll, mut events) = (Poll::new()?, Events::with_capacity(1024));
+        let mut poll = Poll::new()?;
+        let mut events = Events::with_capacity(1024);
         let clients = usize::from(self.clients);
         let all = (0..clients + usize::from(self.workers)).map(|index| self.connect(index, &poll));
         let mut all = all.collect::<Fallible<Vec<_>>>()?;
@@ -74,7 +75,9 @@ impl Load<'_> {
         let queue = format!("queue:{unique}");
         let wait = if self.system.is_valkey() && self.workload != Workload::Get { "\nWAIT 1 0" } else { "" };
         let from = Instant::now() + self.duration / 4;
-        let (until, mut running, mut used) = (from + self.duration, clients, None);
+        let until = from + self.duration;
+        let mut running = clients;
+        let mut used = None;
         let mut ready: Vec<usize> = (0..all.len()).rev().collect();
         while running > 0 {
             let now = Instant::now();
@@ -97,7 +100,8 @@ impl Load<'_> {
                 }
                 if now < until || client.busy.is_zero() {
                     unique += 1;
-                    (client.began, client.awaits_worker) = (Some(now), self.workers > 0);
+                    client.began = Some(now);
+                    client.awaits_worker = self.workers > 0;
                     client.send(&(self.workload.commands(index, unique, &queue) + wait))?;
                 }
             }
@@ -147,7 +151,8 @@ impl Client {
         for line in commands.lines() {
             command(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>(), &mut out);
         }
-        (self.replies, self.has_failed) = (commands.lines().count(), false);
+        self.replies = commands.lines().count();
+        self.has_failed = false;
         // The socket's buffer is empty, and larger than any operation.
         Ok(self.stream.write_all(&out)?)
     }

@@ -102,8 +102,10 @@ impl<'a> System<'a> {
         init.extend((0..self.layout.founders).map(|founder| format!(" {}", self.listen(founder))));
         ctl(&init, options)?;
         for number in numbers {
-            let (listen, zone) = (self.listen(number), number % HOSTS);
-            let (resp, metrics) = (listen.port(), listen.port() + METRICS);
+            let listen = self.listen(number);
+            let zone = number % HOSTS;
+            let resp = listen.port();
+            let metrics = listen.port() + METRICS;
             let mut flags = format!(
                 "--config {dir}/haystackd.toml --host h{number} --zone z{zone} \
                  --resp 127.0.0.1:{resp} --metrics 127.0.0.1:{metrics} --log-level error"
@@ -122,7 +124,9 @@ impl<'a> System<'a> {
     }
 
     fn ask(&self, command: &str, options: &Options) -> Fallible<std::process::Output> {
-        let (address, dir, timeout) = (self.listen(0), self.dir(0), PATIENCE.as_secs());
+        let address = self.listen(0);
+        let dir = self.dir(0);
+        let timeout = PATIENCE.as_secs();
         ctl(&format!("--connect {address} --key-file {dir}/admin.key --timeout {timeout} {command}"), options)
     }
 

@@ -64,7 +64,8 @@ impl Names {
         }
         self.next = now + PAUSE;
         let (tell, told) = mpsc::sync_channel(1);
-        let (mut all, lookup) = (self.all.clone(), self.lookup);
+        let mut all = self.all.clone();
+        let lookup = self.lookup;
         let look = move || {
             for name in &mut all {
                 // If the lookup fails, keep the previous addresses.
@@ -86,7 +87,8 @@ impl Names {
         match self.under_way.as_ref()?.try_recv() {
             Ok(all) => {
                 let before = self.addresses();
-                (self.all, self.under_way) = (all, None);
+                self.all = all;
+                self.under_way = None;
                 Some((before, self.addresses()))
             }
             Err(TryRecvError::Empty) => None,

@@ -178,7 +178,8 @@ impl Client {
         let mut list = self.list_with(ListOptions::prefix(prefix).keys_only());
         let mut deleted = 0;
         loop {
-            let (mut keys, mut bytes) = (Vec::new(), 0);
+            let mut keys = Vec::new();
+            let mut bytes = 0;
             while keys.len() < DELETE_KEYS_MAX
                 && bytes < DELETE_BYTES_MAX
                 && let Some(entry) = list.next().await

@@ -43,9 +43,12 @@ impl Shared {
         // Lift the core client's limits, and let the I/O thread apply them to calls only. Otherwise the long polls of
         // watches could use up the limits and block calls.
         let limits = Limits { operations: config.limits.operations.clamp(1, CALLS_MAX), ..config.limits };
-        (config.limits.operations, config.limits.bytes) = (OPERATIONS_LIMIT, usize::MAX);
+        config.limits.operations = OPERATIONS_LIMIT;
+        config.limits.bytes = usize::MAX;
         let io = EventLoop::new(NodeId, config, names, send_errors)?;
-        let (clock, waker, signals) = (io.clock, io.waker()?, Arc::<Signals>::default());
+        let clock = io.clock;
+        let waker = io.waker()?;
+        let signals = Arc::<Signals>::default();
         let (calls, call_queue) = async_channel::bounded(QUEUE_MAX);
         let (controls, control_queue) = mpsc::channel();
         let state = Thread::new(io, limits, Arc::clone(&signals), call_queue, control_queue);
@@ -116,7 +119,8 @@ impl<M> Owned<M> {
     where
         M: Machine,
     {
-        let (id, task) = (shared.next_task.fetch_add(1, Ordering::Relaxed), Task::new(machine));
+        let id = shared.next_task.fetch_add(1, Ordering::Relaxed);
+        let task = Task::new(machine);
         shared.control(Control::Start(id, Running::new(task.clone(), timeout, alarm)));
         Self { id, task, shared: Arc::clone(shared) }
     }

@@ -243,7 +243,8 @@ impl Thread {
             let Limits { operations, bytes, .. } = self.limits;
             return send(&call.reply, Err(ClientError::Backlog { operations, bytes }));
         }
-        let (client, deadline) = (&mut self.io.client, call.deadline);
+        let client = &mut self.io.client;
+        let deadline = call.deadline;
         let (bytes, submitted) = match call.work {
             Work::Plain(operation) => (operation.bytes(), client.submit(now, operation, deadline)),
             Work::Data(request) => (request.bytes(), client.submit_data(now, request, deadline)),
@@ -262,7 +263,8 @@ impl Thread {
 
     /// Answers the calls that wait for a connection or a map. Returns whether that made room for further calls.
     fn answer_waiting(&mut self, now: Instant) -> bool {
-        let (io, before) = (&self.io, self.waiting.len());
+        let io = &self.io;
+        let before = self.waiting.len();
         self.waiting.retain(|call| {
             let is_late = call.deadline <= now;
             let result = match call.work {
@@ -321,7 +323,8 @@ impl Thread {
                     break;
                 }
             };
-            (running.map_deadline, state.map_error) = (None, None);
+            running.map_deadline = None;
+            state.map_error = None;
             let Some((tag, request)) = state.machine.poll_request(map, now) else { break };
             let wait = request.wait();
             let submitted = match request {

@@ -196,7 +196,8 @@ mod tests {
     #[test]
     fn retries_stop_at_the_timeout_and_the_error_quotes_the_last_reply() {
         let timeout = Duration::from_millis(700);
-        let (start, mut asked) = (clock::now(), 0);
+        let start = clock::now();
+        let mut asked = 0;
         let reply = retry_until_elected(timeout, |left| {
             asked += 1;
             assert!(left <= timeout && (asked == 1 || left < timeout), "{left:?}");

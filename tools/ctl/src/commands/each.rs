@@ -22,7 +22,8 @@ pub(crate) fn ask_each(
     let (sender, receiver) = channel();
     for (place, address) in addresses.iter().enumerate() {
         let options = context.options(std::slice::from_ref(address)).timeout(limit);
-        let (sender, request) = (sender.clone(), request.clone());
+        let sender = sender.clone();
+        let request = request.clone();
         // The threads are detached: each ends at its timeout, or with the process.
         thread::spawn(move || drop(sender.send((place, ask(options, request, limit)))));
     }

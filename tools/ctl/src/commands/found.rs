@@ -213,7 +213,8 @@ mod tests {
     #[test]
     fn the_command_succeeds_only_if_all_daemons_abandon_their_data() {
         let done = || Response::Done("d".into());
-        let (refused, silent) = (Response::Refused("r".into()), Response::Silent("s".into()));
+        let refused = Response::Refused("r".into());
+        let silent = Response::Silent("s".into());
         assert_eq!(exit(&[done(), done()]), Exit::Done);
         assert_eq!(exit(&[done(), silent.clone()]), Exit::Unreachable);
         assert_eq!(exit(&[silent, refused, done()]), Exit::Refused);
@@ -227,7 +228,8 @@ mod tests {
 
     #[test]
     fn abandon_old_data_json_has_the_documented_shape() {
-        let (address, said) = ("a:1".to_owned(), Response::Refused("lives".into()));
+        let address = "a:1".to_owned();
+        let said = Response::Refused("lives".into());
         assert_eq!(
             shape(&[(&address, &said)], Exit::Refused),
             json!({

@@ -26,7 +26,8 @@ const STALE_TYPE_WAIT: Duration = Duration::from_secs(1);
 /// # Errors
 /// If no replica that can serve the read answers.
 pub(crate) fn get(asked: &Get, context: &Context) -> Result<Exit, Failure> {
-    let (key, stored) = (asked.key.as_bytes(), asked.db.key(&asked.key));
+    let key = asked.key.as_bytes();
+    let stored = asked.db.key(&asked.key);
     let mut connection = context.open()?;
     let (mut found, stale) = if asked.stale {
         let read = connection.get_stale(&stored).map_err(|error| context.failure(&error, false))?;
@@ -36,10 +37,12 @@ pub(crate) fn get(asked: &Get, context: &Context) -> Result<Exit, Failure> {
     };
     let is_empty = found.as_ref().is_some_and(|found| found.value.is_empty());
     if is_empty && (!asked.stale || is_collection_now(&mut connection, &stored, context)) {
-        let (mut string, mut is_collection, mut length) = (None, false, 0);
+        let mut string = None;
+        let mut is_collection = false;
+        let mut length = 0;
         let read = reader::read(&mut connection, &[stored], &mut |record, version| {
-            (string, is_collection) =
-                (Some(Versioned { value: record.value, version }), record.part.is_some());
+            string = Some(Versioned { value: record.value, version });
+            is_collection = record.part.is_some();
             record.part.map_or(Ok(()), |part| print_part(key, &part, version, context.json, &mut length))
         });
         match read {
@@ -82,7 +85,8 @@ fn print_part(key: &[u8], part: &Part, version: Version, json: bool, length: &mu
     if json {
         let mut object = json!(Typed::new(Database::default(), Some(part)));
         output::about(key).into_iter().for_each(|(name, value)| object[name] = value);
-        (object["found"], object["version"]) = (true.into(), version.to_string().into());
+        object["found"] = true.into();
+        object["version"] = version.to_string().into();
         return writeln!(io::stdout(), "{object}");
     }
     for element in elements_of(part) {

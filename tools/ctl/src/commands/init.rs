@@ -209,7 +209,8 @@ fn start_command(dir: &Path, has_instances: bool) -> String {
 }
 
 fn advice(files: &Files, asked: &Init) -> String {
-    let (dir, start) = (asked.dir.display(), start_command(&asked.dir, asked.instances.is_some()));
+    let dir = asked.dir.display();
+    let start = start_command(&asked.dir, asked.instances.is_some());
     if asked.join || asked.hosts.len() == 1 {
         return format!(
             "Start the {}: {start}",

@@ -38,7 +38,8 @@ const SILENCE_MAX: Duration = Duration::from_secs(30);
 /// # Errors
 /// Outside a pod, or if the step fails.
 pub(crate) fn kubernetes(asked: &Kubernetes, context: &Context) -> Result<Exit, Failure> {
-    let (pod, api) = (&asked.pod, Api::of_pod(&asked.pod)?);
+    let pod = &asked.pod;
+    let api = Api::of_pod(&asked.pod)?;
     match &asked.command {
         KubernetesCommand::Init { domain, file } => init(pod, &api, domain, file),
         KubernetesCommand::Sidecar { replicas, secrets } => sidecar(asked, &api, *replicas, secrets),
@@ -68,7 +69,9 @@ fn init(pod: &Pod, api: &Api, domain: &str, file: &Path) -> Result<(), Failure> 
 /// Only a signal ends the sidecar: if it exited, its pod would become unready.
 fn sidecar(asked: &Kubernetes, api: &Api, replicas: u32, secrets: &[PathBuf]) -> Result<(), Failure> {
     let stop = stop_after_report()?;
-    let (mut secrets, mut scaler, mut log) = (Secrets::read(secrets), Scaler::default(), Log::default());
+    let mut secrets = Secrets::read(secrets);
+    let mut scaler = Scaler::default();
+    let mut log = Log::default();
     let mut scale = || {
         // A new context reads the key file again, which may have been rotated.
         let context = Context::new(asked.options.clone().over(Options::of_environment()?))?;
@@ -90,7 +93,8 @@ fn sidecar(asked: &Kubernetes, api: &Api, replicas: u32, secrets: &[PathBuf]) ->
 
 /// Giving up loses no data: the volume stays, and the sidecar starts the pod again if a group needs it.
 fn pre_stop(pod: &Pod, api: &Api, replicas: u32, context: &Context) -> Result<(), Failure> {
-    let (mut patience, mut log) = (Limit::of(SILENCE_MAX), Log::default());
+    let mut patience = Limit::of(SILENCE_MAX);
+    let mut log = Log::default();
     loop {
         match drain(pod, api, replicas, context, &mut log) {
             Ok(true) => return Ok(()),

@@ -47,7 +47,8 @@ fn text(view: &View, group: &GroupStatus, slot: Slot) -> String {
         |ballot| view.row(ballot.node).map_or_else(|| ballot.node.short(), super::status::who),
     );
     let replicas = replicas(view, group);
-    let (group, number) = (group.group, group.view);
+    let number = group.view;
+    let group = group.group;
     format!(
         "slot {slot}, partition {group} (slots {slots}, view {number})\nleader {leader}\nreplicas {replicas}"
     )
@@ -86,7 +87,8 @@ mod tests {
     #[test]
     fn key_location_json_has_the_documented_shape() {
         let view = view_of([status_of(1)]);
-        let (slot, group) = (Slot(5), group_of(&view, Slot(5)).unwrap());
+        let slot = Slot(5);
+        let group = group_of(&view, Slot(5)).unwrap();
         let json = shape(&view, group, b"\xff", slot);
         assert_eq!((&json["key_b64"], &json["slot"], &json["group"]), (&"/w==".into(), &5.into(), &1.into()));
         assert_eq!(json["leader"]["name"], "n1");

@@ -96,7 +96,8 @@ fn acquire(
 ) -> Result<BlockingLockGuard, ClientError> {
     let host = rustix::system::uname();
     let label = format!("pid {} on {}", std::process::id(), host.nodename().to_string_lossy());
-    let (name, options) = (asked.name.as_bytes(), LockOptions::new().ttl(asked.ttl).label(label));
+    let name = asked.name.as_bytes();
+    let options = LockOptions::new().ttl(asked.ttl).label(label);
     // Try without waiting first, so that an unreachable cluster is reported as an error. The waiting call below keeps
     // retrying through outages.
     match client.lock(name, options.clone().no_wait()) {
@@ -120,7 +121,8 @@ fn acquire(
 fn release(guard: BlockingLockGuard, name: &str, ttl: Duration) {
     let (sender, released) = sync_channel(1);
     thread::spawn(move || sender.send(guard.release()));
-    let (start, mut signals) = (uptime(), Signals::new([SIGINT, SIGTERM]).ok());
+    let start = uptime();
+    let mut signals = Signals::new([SIGINT, SIGTERM]).ok();
     let result = loop {
         let result = released.recv_timeout(RELEASE_POLL);
         let is_stopped = signals.as_mut().is_some_and(|signals| signals.pending().count() > 0);

@@ -107,7 +107,8 @@ mod tests {
     #[test]
     fn members_are_shown_with_their_gossip_and_directory_states() {
         let mut status = without(status_of(1), 3);
-        (status.nodes[1].zone, status.nodes[1].host) = ("east".to_owned(), "h2".to_owned());
+        status.nodes[1].zone = "east".to_owned();
+        status.nodes[1].host = "h2".to_owned();
         let text = text(&view_of([status]));
         let lines = words(&text);
         let id = |number: u8| format!("{number:02x}").repeat(16);

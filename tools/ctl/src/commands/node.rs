@@ -115,7 +115,8 @@ mod tests {
         let state = Some(NodeState::Gone);
         status.nodes.push(NodeStatus { node: Some(node(9)), up: false, state, ..status.nodes[2].clone() });
         let mut removed = status.groups[0].replicas[2].clone();
-        (removed.node, removed.report) = (node(9), None);
+        removed.node = node(9);
+        removed.report = None;
         status.groups[0].replicas.push(removed);
         let missing = before_restart(&view_of([status]), &Plans::default()).join("; ");
         assert!(missing.contains("the directory shrinks after a minute"), "{missing}");

@@ -116,7 +116,8 @@ mod tests {
             .flat_map(|group| &mut group.replicas)
             .flat_map(|replica| &mut replica.report)
         {
-            (report.keys, report.bytes) = (7, 500);
+            report.keys = 7;
+            report.bytes = 500;
         }
         let view = view_of([status]);
         let text = text(&view, &shown(&view, None));

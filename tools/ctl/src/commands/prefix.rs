@@ -28,8 +28,10 @@ pub(crate) fn list(asked: &List, context: &Context) -> Result<Exit, Failure> {
     if asked.null && context.json {
         return Err(Failure::usage("-0 and --json are different output formats: use one of them"));
     }
-    let (prefix, mut is_empty) = (asked.prefix().as_bytes(), true);
-    let (mut out, mut line) = (BufWriter::new(io::stdout().lock()), Vec::new());
+    let prefix = asked.prefix().as_bytes();
+    let mut is_empty = true;
+    let mut out = BufWriter::new(io::stdout().lock());
+    let mut line = Vec::new();
     let unwritable = |error: io::Error| match error.kind() {
         ErrorKind::BrokenPipe => Ok(Exit::Done),
         _ => Err(output::cannot_write(&error)),
@@ -107,9 +109,12 @@ pub(crate) fn delete(prefix: &OsStr, db: Db, is_confirmed: bool, context: &Conte
     let client = context.client()?;
     client.map().map_err(|error| context.client_failure(&error, false))?;
     let stop = stop_after_cleanup()?;
-    let (mut deleted, mut is_interrupted, mut meter) = (0, false, Meter::new());
+    let mut deleted = 0;
+    let mut is_interrupted = false;
+    let mut meter = Meter::new();
     let result = client.delete_prefix_with(db.key(prefix), |so_far| {
-        (deleted, is_interrupted) = (so_far, stop.load(Ordering::Relaxed));
+        deleted = so_far;
+        is_interrupted = stop.load(Ordering::Relaxed);
         meter.show(|| format!("deleted {} so far", count(so_far, "key")));
         if is_interrupted { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     });

@@ -68,7 +68,8 @@ fn in_database(mut transaction: Transaction, db: Db) -> Transaction {
 
 /// For each `get` that found an empty value, the type of the collection that its key holds after the transaction.
 fn collection_types(ops: &[Op], results: &[OpResult], db: Db, context: &Context) -> Vec<Option<Type>> {
-    let (mut types, mut connection) = (vec![None; ops.len()], None);
+    let mut types = vec![None; ops.len()];
+    let mut connection = None;
     for ((op, result), kind) in ops.iter().zip(results).zip(&mut types) {
         if op.action == Action::Get && result.record().is_some_and(|found| found.value.is_empty()) {
             // The transaction has run, so a failed lookup must not fail the command.

@@ -56,7 +56,8 @@ pub(crate) fn verify(asked: &Verify, context: &Context) -> Result<Exit, Failure>
             "--duration is extended, since one turn on every partition takes that long at --rate {rate}"
         ));
     }
-    let (started, history) = (wall(), History::new(&plan));
+    let started = wall();
+    let history = History::new(&plan);
     let mut run = Run { plan: &plan, context, start: now(), history, file, failure: None };
     let tickets = run.load(connections, &interrupt);
     let duration = run.start.elapsed();
@@ -94,8 +95,11 @@ impl Run<'_> {
     /// Runs the clients to their end, and returns the writes whose outcome is unknown.
     fn load(&mut self, connections: Vec<Connection>, interrupt: &AtomicBool) -> Vec<Ticket> {
         let (sender, records) = mpsc::sync_channel(QUEUED_MAX);
-        let (plan, start, stop) = (self.plan, self.start, &AtomicBool::new(false));
-        let (mut tickets, mut meter) = (Vec::new(), Meter::new());
+        let plan = self.plan;
+        let start = self.start;
+        let stop = &AtomicBool::new(false);
+        let mut tickets = Vec::new();
+        let mut meter = Meter::new();
         thread::scope(|scope| {
             for (number, connection) in (1..).zip(connections) {
                 let client = Client::new(number, plan, start, connection, sender.clone());
@@ -150,7 +154,8 @@ impl Run<'_> {
         let resolves = tickets.iter().cloned().map(Operation::Resolve);
         let begun = self.start.elapsed();
         let mut reads = run_all(written.iter().map(name).map(Operation::get).chain(resolves).collect());
-        let (ended, resolved) = (self.start.elapsed(), reads.split_off(written.len()));
+        let ended = self.start.elapsed();
+        let resolved = reads.split_off(written.len());
         let unresolved = tickets.into_iter().zip(resolved).filter(|(_, outcome)| outcome.is_err());
         let mut left: BTreeSet<_> = unresolved.map(|(ticket, _)| ticket.key).collect();
         let mut reachable = Vec::new();

@@ -88,7 +88,8 @@ pub(crate) fn cas(asked: &Cas, context: &Context) -> Result<Exit, Failure> {
                 kind.inspect(|kind| object["actual"]["type"] = kind.name().into());
                 output::json(&object)?;
             } else if let Some((kind, Versioned { version, .. })) = kind.zip(empty) {
-                let (key, kind) = (output::quoted(&key), kind.name());
+                let key = output::quoted(&key);
+                let kind = kind.name();
                 say(&format!("nothing was changed: {key} holds a {kind}; --version {version} replaces it"));
             } else {
                 say(&found_instead(&key, actual.as_ref()));
@@ -193,7 +194,8 @@ pub(super) fn execute(transaction: Transaction, context: &Context) -> Result<Txn
     let settled = settle(&mut context.client()?, &transaction, context.timeout);
     settled.map_err(|why| failure(why, context))?.map_err(|error| match &error {
         ClientError::NotANumber { key, .. } if let Some(kind) = explain(key, context) => {
-            let (key, kind) = (output::quoted_key(key), kind.name());
+            let key = output::quoted_key(key);
+            let kind = kind.name();
             Failure::new(
                 Exit::Refused,
                 format!("refused: {key} holds a {kind}, not a counter: use another key"),

@@ -223,7 +223,8 @@ fn key_rotation_accepts_its_three_steps_only_in_order() {
     fs::set_permissions(&ring, PermissionsExt::from_mode(0o640)).unwrap();
     let link = dir.path().join("link");
     std::os::unix::fs::symlink(&ring, &link).unwrap();
-    let (ab, ba) = (format!("{a}{b}"), format!("{b}{a}"));
+    let ab = format!("{a}{b}");
+    let ba = format!("{b}{a}");
     for (step, key, status, holds) in [
         ("use", &new, 3, &a),
         ("add", &client, 2, &a),

@@ -53,7 +53,8 @@ fn words(line: &str) -> Vec<&str> {
 
 /// Each admin command line, with the request that it must send.
 fn orders() -> Vec<(&'static str, Order)> {
-    let (old, group) = (node(3), GroupId(2));
+    let old = node(3);
+    let group = GroupId(2);
     vec![
         ("drain n3", Order::Drain { node: old }),
         ("keep 127.0.0.3", Order::Keep { node: old }),

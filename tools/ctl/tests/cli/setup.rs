@@ -36,7 +36,8 @@ impl Hosts {
 
     /// Checks that a command fails for this reason, and leaves the host `dir` as it was.
     fn refuses(&self, dir: &str, args: &str, why: &str) {
-        let (before, (status, _, error)) = (self.files(dir), self.run(&format!("{args} --dir {dir}")));
+        let before = self.files(dir);
+        let (status, _, error) = self.run(&format!("{args} --dir {dir}"));
         assert!(status == 2 && error.contains(why), "{args}: {error}");
         assert_eq!(self.files(dir), before, "{args}");
     }
@@ -60,8 +61,10 @@ impl Hosts {
     fn accepts(&self, dir: &str, name: &str) -> bool {
         let [ca, own] = ["a/ca.crt", &format!("{dir}/redis.pem")]
             .map(|path| CertificateDer::from_pem_slice(self.read(path).as_bytes()).unwrap());
-        let (roots, own) = ([anchor_from_trusted_cert(&ca).unwrap()], EndEntityCert::try_from(&own).unwrap());
-        let (now, usage) = (UnixTime::now(), KeyUsage::server_auth());
+        let roots = [anchor_from_trusted_cert(&ca).unwrap()];
+        let own = EndEntityCert::try_from(&own).unwrap();
+        let now = UnixTime::now();
+        let usage = KeyUsage::server_auth();
         own.verify_for_usage(ALL_VERIFICATION_ALGS, &roots, &[], now, usage, None, None).is_ok()
             && own.verify_is_valid_for_subject_name(&ServerName::try_from(name).unwrap()).is_ok()
     }
@@ -69,8 +72,8 @@ impl Hosts {
     /// Writes a self-signed `FILE.crt` and `FILE.key`.
     fn own_certificate(&self, file: &str, name: &str, last_year: i32) {
         use base64::Engine as _;
-        let (mut params, key) =
-            (CertificateParams::new([name.to_owned()]).unwrap(), KeyPair::generate().unwrap());
+        let mut params = CertificateParams::new([name.to_owned()]).unwrap();
+        let key = KeyPair::generate().unwrap();
         params.not_after = date_time_ymd(last_year, 1, 1);
         let certificate = params.self_signed(&key).unwrap();
         for (end, label, der) in
@@ -93,7 +96,8 @@ fn each_host_gets_the_shared_files_and_a_certificate_of_its_own() {
     let token = token.strip_suffix("@[::1]:6379").unwrap();
     assert_eq!((&said["sentinels"][0], &said["ca_cert"]), (&"[::1]:26379".into(), &"a/ca.crt".into()));
     hosts.succeeds("install a/cluster.bundle --announce n4.example --dir b");
-    let (first, second) = (hosts.files("a"), hosts.files("b"));
+    let first = hosts.files("a");
+    let second = hosts.files("b");
     for (name, text) in &first {
         let mode = fs::metadata(hosts.0.path().join("a").join(name)).unwrap().permissions().mode() & 0o777;
         let expected = match name.as_str() {

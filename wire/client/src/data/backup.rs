@@ -253,8 +253,8 @@ impl Backup {
         if !job.is_required() {
             return;
         }
-        let (slots, is_first) =
-            (job.request.slots, matches!(job.request.step, Step::Probe | Step::Freeze { .. }));
+        let slots = job.request.slots;
+        let is_first = matches!(job.request.step, Step::Probe | Step::Freeze { .. });
         let result = match outcome {
             Ok(Answer::Backup(reply)) => self.on_reply(job, *reply),
             Ok(_) => Err(unexpected(slots)),
@@ -467,7 +467,9 @@ impl Backup {
         if matches!(self.phase, Phase::Holding | Phase::Releasing | Phase::Reading { .. }) {
             self.enter(next, &Step::End);
         }
-        (self.phase, self.unanswered, self.id) = (next, 0, self.id.wrapping_add(1));
+        self.phase = next;
+        self.unanswered = 0;
+        self.id = self.id.wrapping_add(1);
     }
 
     /// Begins a phase by sending the same step to every partition.

@@ -170,7 +170,8 @@ impl Lease {
         let tag = self.next_tag;
         let request = if self.in_flight.is_none() && self.due.is_some_and(|due| due <= now) {
             let (step, request) = self.next_step();
-            (self.in_flight, self.due) = (Some(InFlight { tag, step, sent: now }), None);
+            self.in_flight = Some(InFlight { tag, step, sent: now });
+            self.due = None;
             request
         } else {
             let (inner, request) = self.watcher.as_mut()?.poll_request(map, now)?;
@@ -193,7 +194,10 @@ impl Lease {
         self.last_error = None;
         match (step, outcome) {
             (_, Err(error)) => self.on_error(step, error, now),
-            (Step::Fence, Ok(_)) => (self.unknown, self.due) = (None, Some(now)),
+            (Step::Fence, Ok(_)) => {
+                self.unknown = None;
+                self.due = Some(now);
+            }
             (Step::Release, Ok(_)) => self.enter(LeaseState::Released),
             (Step::Acquire, Ok(Answer::Executed { at, verdict: Verdict::Then(_) })) => {
                 self.on_owned(at, Some(sent), now);
@@ -206,7 +210,10 @@ impl Lease {
             }
             (Step::Renew, Ok(Answer::Executed { verdict, .. })) => match (verdict, self.version) {
                 (Verdict::Then(_), Some(version)) => self.on_owned(version, Some(sent), now),
-                _ if self.state == LeaseState::Acquiring => (self.version, self.due) = (None, Some(now)),
+                _ if self.state == LeaseState::Acquiring => {
+                    self.version = None;
+                    self.due = Some(now);
+                }
                 _ => self.enter(LeaseState::Lost),
             },
             (_, Ok(_)) => self.enter(LeaseState::Failed(TaskError::unexpected_answer())),
@@ -239,7 +246,10 @@ impl Lease {
 
     /// Changes the state, and cancels the scheduled request and the watch.
     fn enter(&mut self, state: LeaseState) {
-        (self.state, self.due, self.watcher, self.watching) = (state, None, None, None);
+        self.state = state;
+        self.due = None;
+        self.watcher = None;
+        self.watching = None;
     }
 
     fn next_step(&self) -> (Step, Request) {
@@ -267,7 +277,9 @@ impl Lease {
     /// Handles a reply showing that this lease owns the key. `sent`, if known, is the send time of the request that set
     /// the key's time to live.
     fn on_owned(&mut self, version: Version, sent: Option<Instant>, now: Instant) {
-        (self.version, self.may_own, self.due) = (Some(version), true, Some(now));
+        self.version = Some(version);
+        self.may_own = true;
+        self.due = Some(now);
         let Some(sent) = sent.filter(|_| self.state != LeaseState::Releasing) else { return };
         let valid_until = sent + (self.ttl - self.ttl / 100 - MARGIN);
         // If the reply took two thirds of the time to live or more, too little time is left to renew. Do not report the
@@ -313,7 +325,8 @@ impl Lease {
         match watcher.error().cloned() {
             None => {}
             Some(TaskError::HistoryLost | TaskError::OtherCluster) => {
-                (self.watcher, may_be_free) = (None, true)
+                self.watcher = None;
+                may_be_free = true;
             }
             Some(error) => {
                 self.in_flight = None;
@@ -344,6 +357,7 @@ impl Lease {
         if matches!(error, Error::HistoryForked { .. }) {
             self.unknown = None;
         }
-        (self.last_error, self.due) = (Some(error), Some(now + RETRY_PAUSE));
+        self.last_error = Some(error);
+        self.due = Some(now + RETRY_PAUSE);
     }
 }

@@ -121,7 +121,8 @@ impl Lister {
         // Skip keys up to the last one returned, so that a newly written key cannot break the order.
         cursor.after = cursor.after.take().max(self.last.clone());
         cursor.limit = cursor.limit.min(PAGES_MAX / map.partitions.len()).clamp(PAGE_MIN, PAGE_MAX);
-        let (after, limit) = (cursor.after.clone(), cursor.limit as u32);
+        let after = cursor.after.clone();
+        let limit = cursor.limit as u32;
         if let Some(slots) = split_above(&mut cursor.slots, slots.last) {
             let rest = Cursor { slots, ..cursor.clone() };
             self.empty.push_back(self.cursors.len());
@@ -129,7 +130,8 @@ impl Lister {
         }
         self.empty.pop_front();
         self.in_flight += 1;
-        let (prefix, values) = (self.prefix.clone(), self.values);
+        let prefix = self.prefix.clone();
+        let values = self.values;
         let query = if self.is_typed && !self.cursors[index].lacks_types {
             Query::ListTyped { slots, prefix, after, limit, values }
         } else {
@@ -158,7 +160,8 @@ impl Lister {
             }
             Ok(Answer::Response(Response::Skipped(key))) => {
                 let cursor = &mut self.cursors[index];
-                (cursor.after, cursor.limit) = (Some(Bytes::copy_from_slice(&key)), cursor.limit * 4);
+                cursor.after = Some(Bytes::copy_from_slice(&key));
+                cursor.limit = cursor.limit * 4;
                 self.empty.push_back(index);
             }
             Ok(_) => self.error = Some(TaskError::unexpected_answer()),

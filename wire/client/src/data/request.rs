@@ -223,7 +223,8 @@ pub fn check(transaction: &Transaction, limits: &Limits) -> Result<(), Invalid> 
         return Err(Invalid::TooManyKeys { count, limit: KEYS_MAX });
     }
     check_items(transaction, limits)?;
-    let (bytes, limit) = (transaction.encoded_len(), TRANSACTION_BYTES_MAX - EXECUTE_OVERHEAD);
+    let bytes = transaction.encoded_len();
+    let limit = TRANSACTION_BYTES_MAX - EXECUTE_OVERHEAD;
     if bytes > limit { Err(Invalid::TooLarge { bytes, limit }) } else { Ok(()) }
 }
 

@@ -91,12 +91,14 @@ fn decode(reader: &mut Reader<'_>) -> Result<ResumeToken, DecodeError> {
         Ok(number) if number < SLOTS => Ok(Slot(number)),
         _ => Err(DecodeError::Invalid("slot")),
     };
-    let (cluster, pattern) = (ClusterId(reader.array("cluster")?), reader.u32("pattern")?);
+    let cluster = ClusterId(reader.array("cluster")?);
+    let pattern = reader.u32("pattern")?;
     let mut first = reader.varint("slot")?;
     let mut parts = Vec::new();
     while parts.is_empty() || reader.remaining() > 0 {
         let last = first + reader.varint("slots")?;
-        let (history, index) = (HistoryId(reader.varint("history")?), LogIndex(reader.varint("index")?));
+        let history = HistoryId(reader.varint("history")?);
+        let index = LogIndex(reader.varint("index")?);
         let within = match reader.varint("count")? {
             0 => None,
             count => Some((slot(reader.varint("slot")?)?, count)),

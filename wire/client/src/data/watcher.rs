@@ -95,7 +95,8 @@ impl Cursor {
             seen -= u64::from(is_seen);
             place >= start && !is_seen && contains(self.slots, *slot)
         });
-        (self.events, self.next) = (events.into(), next);
+        self.events = events.into();
+        self.next = next;
         self.advance();
     }
 
@@ -111,7 +112,8 @@ impl Cursor {
     fn advance(&mut self) {
         let index = self.events.front().map_or(self.next, |(_, event, _)| event.version.index);
         if index > self.position.index {
-            (self.position.index, self.position.within) = (index, None);
+            self.position.index = index;
+            self.position.within = None;
         }
     }
 }
@@ -180,7 +182,9 @@ impl Watcher {
         if from.is_none() {
             cursor.position.history = partition.history;
         }
-        let (slots, history, pattern) = (partition.slots(), cursor.position.history, self.pattern.clone());
+        let slots = partition.slots();
+        let history = cursor.position.history;
+        let pattern = self.pattern.clone();
         let query = if cursor.untyped.is_some() {
             Query::ChangesTyped { slots, history, pattern, from: cursor.position.index }
         } else {
@@ -232,7 +236,8 @@ impl Watcher {
             Ok(_) => self.error = Some(TaskError::unexpected_answer()),
             Err(Error::Usage(Usage::NoPartition { .. })) => self.idle.push_back(index),
             Err(error) if is_transient(&error) => {
-                (self.last_error, cursor.is_failing) = (Some(error), true);
+                self.last_error = Some(error);
+                cursor.is_failing = true;
                 self.retry(index, now);
             }
             Err(error) => self.error = Some(error.into()),
@@ -242,7 +247,9 @@ impl Watcher {
     fn accept(&mut self, index: usize, next: LogIndex, events: Vec<Event>, types: Vec<Option<Type>>) {
         let cursor = &mut self.cursors[index];
         self.unanswered -= usize::from(!core::mem::replace(&mut cursor.is_answered, true));
-        (self.last_error, cursor.is_failing, cursor.untyped) = (None, false, None);
+        self.last_error = None;
+        cursor.is_failing = false;
+        cursor.untyped = None;
         cursor.fill(next, events, types);
         if cursor.events.is_empty() { self.idle.push_back(index) } else { self.ready.push_back(index) }
     }

@@ -65,7 +65,8 @@ pub(super) fn plan(commit: LargeCommit, limit: PartSize) -> Option<(Vec<Planned>
     let home = entries.last()?.key.clone();
     let mut parts = Parts { limit, planned: Vec::new(), next_number: 0, takes_more: false };
     parts.add_moves(&mut entries)?;
-    (parts.next_number, parts.takes_more) = (FIRST_PLAIN_PART, false);
+    parts.next_number = FIRST_PLAIN_PART;
+    parts.takes_more = false;
     for entry in entries {
         let cuts = cuts.remove(&entry.key).unwrap_or_default();
         parts.add_entry(entry, cuts)?;
@@ -108,7 +109,8 @@ fn entries(transaction: Transaction, absences: &Absences) -> Option<Vec<Entry>> 
 
 /// An edit that keeps the key's expiry, and changes these rows.
 fn partial(edit: &Edit, base: Base, rows: Vec<RowState>) -> Step {
-    let (kind, metadata) = (edit.kind, edit.metadata.clone());
+    let kind = edit.kind;
+    let metadata = edit.metadata.clone();
     Step::Change(Change::Edit(Box::new(Edit { kind, base, metadata, expiry: Expiry::Keep, rows })))
 }
 
@@ -122,7 +124,8 @@ struct Parts {
 
 impl Parts {
     fn push(&mut self, entry: &Entry, step: Step, is_last: bool) {
-        let (growth, is_alone) = (step.growth(&entry.key), step.is_alone());
+        let growth = step.growth(&entry.key);
+        let is_alone = step.is_alone();
         let other = if let Step::Move(source) = &step { slot_of(source) } else { entry.slot };
         let slots = SlotRange { first: entry.slot.min(other), last: entry.slot.max(other) };
         let piece = Piece { key: entry.key.clone(), expected: entry.expected, step, is_last };
@@ -135,12 +138,14 @@ impl Parts {
                     && self.limit.holds(last.size.plus(size)) =>
             {
                 last.part.pieces.push(piece);
-                (last.size, last.growth) = (last.size.plus(size), last.growth + growth);
+                last.size = last.size.plus(size);
+                last.growth = last.growth + growth;
             }
             _ => {
                 let part = Part { number: self.next_number, pieces: vec![piece] };
                 self.planned.push(Planned { part, slots, size, growth });
-                (self.next_number, self.takes_more) = (self.next_number + 1, !is_alone);
+                self.next_number = self.next_number + 1;
+                self.takes_more = !is_alone;
             }
         }
     }
@@ -157,7 +162,8 @@ impl Parts {
             }
         }
         let targets: BTreeSet<_> = moves.values().map(|(at, _)| &entries[*at].key).collect();
-        let (mut waypoints, mut last_legs) = (Vec::new(), Vec::new());
+        let mut waypoints = Vec::new();
+        let mut last_legs = Vec::new();
         for (source, (at, creation)) in moves {
             let slot = slot_of(&source);
             let found =
@@ -225,9 +231,11 @@ impl Parts {
             self.add_rows(entry, &mut edit, Vec::new());
             cuts.into_iter().for_each(|cut| self.push(entry, Step::Cut(cut), false));
         }
-        let (mut rows, mut bytes) = (Vec::new(), 0);
+        let mut rows = Vec::new();
+        let mut bytes = 0;
         for row in std::mem::take(&mut edit.rows) {
-            let (len, long) = (row.encoded_len(), row.value.clone().filter(|it| it.len() > self.limit.bytes));
+            let len = row.encoded_len();
+            let long = row.value.clone().filter(|it| it.len() > self.limit.bytes);
             if long.is_some()
                 || !rows.is_empty()
                     && !self.limit.holds(PartSize { work: rows.len() + 2, bytes: bytes + len })
@@ -286,7 +294,8 @@ mod tests {
     #[test]
     fn only_the_first_piece_of_an_edit_has_its_base_and_only_the_last_its_expiry() {
         let parts = parts_of(vec![edit("k", Base::Empty, &[1, 1, 1, 1, 150, 1])]).unwrap();
-        let (mut edits, mut fragments) = (Vec::new(), Vec::new());
+        let mut edits = Vec::new();
+        let mut fragments = Vec::new();
         for Piece { step, is_last, .. } in parts.into_iter().flat_map(|part| part.pieces) {
             match step {
                 Step::Change(Change::Edit(edit)) => {
@@ -314,7 +323,8 @@ mod tests {
                 }
                 _ => None,
             });
-        let (out, back) = ((true, true, false), (true, false, true));
+        let out = (true, true, false);
+        let back = (true, false, true);
         assert_eq!(moves.collect::<Vec<_>>(), [out, out, back, back]);
     }
 

@@ -213,8 +213,8 @@ fn a_view_change_costs_a_few_round_trips_and_few_retries() {
         sim.run(lasts);
         sim.daemons.iter_mut().for_each(|daemon| daemon.default_act = Act::Serve);
         written(sim.complete(op));
-        let (took, asked) =
-            (sim.now - start, sim.daemons.iter().map(|daemon| daemon.seen.len()).sum::<usize>());
+        let took = sim.now - start;
+        let asked = sim.daemons.iter().map(|daemon| daemon.seen.len()).sum::<usize>();
         assert!(took < ms(2 * lasts + 6), "{took:?} for {lasts} ms");
         assert!(asked - before < 12, "{} requests", asked - before);
     }
@@ -277,7 +277,8 @@ fn a_new_history_of_the_directory_alone_ends_no_session() {
     {
         let mut cluster = sim.cluster();
         let map = cluster.map();
-        (map.history, map.epoch) = (HistoryId(1), Epoch(2));
+        map.history = HistoryId(1);
+        map.epoch = Epoch(2);
         cluster.group(1).leader = Some(1);
     }
     put(&mut sim, &key, "2");

@@ -57,7 +57,8 @@ fn disturb(sim: &mut ClientSim) {
             sim.restart(index, &cluster);
         }
         11 => {
-            let (group, new) = (1 + sim.rng.below(2) as u32, sim.cluster().groups.len() as u32 + 1);
+            let group = 1 + sim.rng.below(2) as u32;
+            let new = sim.cluster().groups.len() as u32 + 1;
             if new <= 6 {
                 sim.cluster().split(group, new);
             }
@@ -107,7 +108,8 @@ fn one_run(seed: u64) -> [u64; 3] {
     heal(&mut sim);
     let mut counts = [0; 3];
     let mut unknown = Vec::new();
-    let (mut sure, mut never) = (Vec::new(), Vec::new());
+    let mut sure = Vec::new();
+    let mut never = Vec::new();
     for (op, value) in told {
         match sim.finish(op) {
             Ok(Answer::Applied { .. }) => sure.push(value),

@@ -211,7 +211,8 @@ impl ClientSim {
     }
 
     fn drain(&mut self) {
-        let (now, mut buf) = (self.now.as_nanos(), Vec::new());
+        let now = self.now.as_nanos();
+        let mut buf = Vec::new();
         for index in 0..self.daemons.len() {
             if self.daemons[index].alive {
                 self.serve(index);

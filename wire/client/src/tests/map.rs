@@ -84,7 +84,8 @@ fn a_hint_from_a_node_without_a_replica_routes_directly_to_the_leader() {
         let mut sim = sim(3, daemons, &[daemons - 1, daemons - 2], 0);
         put(&mut sim);
         sim.run(10);
-        let (forwarder, leader) = (seen(&sim, 0), seen(&sim, daemons - 1));
+        let forwarder = seen(&sim, 0);
+        let leader = seen(&sim, daemons - 1);
         put(&mut sim);
         put(&mut sim);
         assert_eq!(seen(&sim, 0), forwarder, "of {daemons}");

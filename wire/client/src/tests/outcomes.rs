@@ -361,7 +361,9 @@ fn a_forked_history_is_reported_even_if_its_epochs_restart() {
     {
         let mut cluster = sim.cluster();
         let map = cluster.map();
-        (map.history, map.partitions[0].history, map.epoch) = (HistoryId(1), HistoryId(1), Epoch(2));
+        map.history = HistoryId(1);
+        map.partitions[0].history = HistoryId(1);
+        map.epoch = Epoch(2);
         let group = cluster.group(1);
         group.sessions.clear();
         group.len += 1 << 40;
@@ -379,7 +381,10 @@ fn a_forked_history_is_reported_even_if_its_epochs_restart() {
 
 #[test]
 fn an_oversized_key_or_value_is_rejected_at_submission() {
-    let mut sim = ClientSim::with(14, 1, 1, |config| (config.limits.key, config.limits.value) = (4, 8));
+    let mut sim = ClientSim::with(14, 1, 1, |config| {
+        config.limits.key = 4;
+        config.limits.value = 8;
+    });
     let deadline = sim.now;
     let mut submit = |operation| sim.client.submit(deadline, operation, deadline).unwrap_err();
     assert_eq!(submit(put("12345", "")), Error::Usage(Usage::KeyTooLong { bytes: 5, limit: 4 }));

@@ -155,7 +155,8 @@ fn a_daemon_found_dead_in_one_group_is_avoided_in_the_others() {
 fn requests_to_a_vanished_process_are_rerouted_at_once() {
     // Make the retry timeout so long that it cannot be the cause of the rerouting.
     let mut sim = ClientSim::with(17, 3, 1, |config| {
-        (config.timeouts.retry, config.timeouts.retry_most) = (ms(60_000), ms(60_000));
+        config.timeouts.retry = ms(60_000);
+        config.timeouts.retry_most = ms(60_000);
     });
     written(sim.call(Operation::put("a", "1"), 5000));
     sim.daemons[0].script.push_back(Act::Ignore);
@@ -326,7 +327,8 @@ fn consecutive_scan_pages_cover_the_whole_partition() {
         written(sim.call(Operation::put(key_of(&map, 2, n), "v"), 5000));
     }
     let slots = map.partition(GroupId(2)).unwrap().slots();
-    let (mut after, mut keys) = (None, 0);
+    let mut after = None;
+    let mut keys = 0;
     loop {
         let scan = Operation::Scan { slots, after: after.clone(), limit: 50 };
         let Ok(Answer::Page { pairs, more, .. }) = sim.call(scan, 5000) else { panic!("no page") };
@@ -379,8 +381,8 @@ fn admin_requests_reach_their_target_and_mutating_ones_are_never_resent() {
 #[test]
 fn a_maintenance_request_is_answered_like_an_admin_request_and_sent_once() {
     let mut sim = ClientSim::new(12, 3, 1);
-    let (deadline, request) =
-        (sim.now + ms(4000), haystack_wire::message::maintenance::Maintenance::EndRestore);
+    let deadline = sim.now + ms(4000);
+    let request = haystack_wire::message::maintenance::Maintenance::EndRestore;
     let target = AdminTarget::Address(sim.daemons[1].addr);
     let op = sim.client.submit_maintenance(sim.now, target, request, deadline).unwrap();
     assert_eq!(sim.finish(op), Ok(Answer::Admin(Box::new(AdminReply::Done("EndRestore at 1".into())))));
@@ -398,7 +400,8 @@ fn after_an_admin_request_times_out_the_next_goes_to_another_daemon() {
         sim.run(1000);
         sim.daemons[dead].alive = false;
         let mut order = || {
-            let (request, deadline) = (AdminRequest::AbandonOldData, sim.now + ms(4000));
+            let request = AdminRequest::AbandonOldData;
+            let deadline = sim.now + ms(4000);
             let op = sim.client.submit_admin(sim.now, AdminTarget::Any, request, deadline).unwrap();
             sim.finish(op)
         };

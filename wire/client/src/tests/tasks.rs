@@ -44,8 +44,11 @@ fn store(cluster: &mut Cluster, key: String, value: &Bytes) {
 
 #[test]
 fn an_interrupted_backup_retries_with_back_off_until_its_period_ends() {
-    let (map, period) = (map(1), Duration::from_secs(90));
-    let (mut backup, mut now, mut holds) = (Backup::new(1, 1000).retry_for(period), START, 0);
+    let map = map(1);
+    let period = Duration::from_secs(90);
+    let mut backup = Backup::new(1, 1000).retry_for(period);
+    let mut now = START;
+    let mut holds = 0;
     while let Some(at) = backup.poll_timeout().filter(|_| holds < 100) {
         now = at;
         while let Some((tag, Request::Backup(request))) = backup.poll_request(&map, now) {
@@ -70,7 +73,8 @@ fn a_listing_is_in_key_order_and_complete_across_splits() {
         store(&mut sim.cluster(), key, &Bytes::from_static(&[0; 40]));
     }
     sim.run(200);
-    let (mut lister, mut listed) = (Lister::new("p/".into(), None, true), Vec::new());
+    let mut lister = Lister::new("p/".into(), None, true);
+    let mut listed = Vec::new();
     while !lister.is_finished() {
         while let Some((tag, request)) = lister.poll_request(sim.client.map().unwrap(), sim.now) {
             let outcome = sim.request(request, 1000);
@@ -91,7 +95,9 @@ fn a_listing_of_large_values_in_many_partitions_buffers_few_of_them() {
     let map = cluster.map().clone();
     let value = Bytes::from(vec![0; 1 << 20]);
     (0..2000).for_each(|n| store(&mut cluster, format!("{n:04}"), &value));
-    let (mut lister, mut listed, mut pages) = (Lister::new(Bytes::new(), None, true), 0, Vec::new());
+    let mut lister = Lister::new(Bytes::new(), None, true);
+    let mut listed = 0;
+    let mut pages = Vec::new();
     while !lister.is_finished() {
         while let Some((tag, Request::Query(query))) = lister.poll_request(&map, START) {
             let Query::List { slots, .. } = query else { panic!("not a list") };
@@ -159,7 +165,8 @@ fn an_empty_value_is_read_again_with_its_type_unless_the_leader_is_old() {
         (changes(6, events.clone()), None),
         (Err(Error::Refused(Refusal::Malformed)), None),
     ] {
-        let (map, mut watcher) = (map(1), Watcher::new(Pattern::Key("k".into())).with_types());
+        let map = map(1);
+        let mut watcher = Watcher::new(Pattern::Key("k".into())).with_types();
         answer(&mut watcher, &map, &[], 5);
         answer(&mut watcher, &map, &events, 6);
         assert_eq!(watcher.poll_typed_event(), Ok(None));
@@ -206,7 +213,8 @@ fn a_token_resumes_in_the_middle_of_an_entry_even_after_a_split() {
 
 #[test]
 fn a_watcher_applies_backpressure_and_fails_on_lost_history_or_an_invalid_token() {
-    let (map, pattern) = (map(8), Pattern::Prefix("{a}/".into()));
+    let map = map(8);
+    let pattern = Pattern::Prefix("{a}/".into());
     let log = [Event { key: "{a}/1".into(), version: version(5), kind: EventKind::Deleted }];
     let mut watcher = Watcher::new(pattern.clone());
     assert_eq!([5, 6, 6].map(|end| answer(&mut watcher, &map, &log, end)), [1, 1, 0]);
@@ -229,7 +237,8 @@ fn a_watcher_applies_backpressure_and_fails_on_lost_history_or_an_invalid_token(
 
 #[test]
 fn a_watcher_has_no_contact_until_the_partition_that_failed_answers() {
-    let (map, mut watcher) = (map(2), Watcher::new(Pattern::Prefix(Bytes::new())));
+    let map = map(2);
+    let mut watcher = Watcher::new(Pattern::Prefix(Bytes::new()));
     answer(&mut watcher, &map, &[], 5);
     assert!(watcher.has_contact());
     let [failing, healthy] = [(); 2].map(|()| watcher.poll_request(&map, START).unwrap().0);
@@ -315,7 +324,8 @@ fn a_lock_waiter_retries_when_its_watch_starts_and_when_the_lock_is_released_or_
     let mut lock = Locking::new(true);
     lock.expect(0, "acquire", found("other", Some(2000)));
     lock.expect(10, "watch", changes(9, Vec::new()));
-    let ((first, _), (watch, _)) = (lock.poll(20).unwrap(), lock.poll(20).unwrap());
+    let (first, _) = lock.poll(20).unwrap();
+    let (watch, _) = lock.poll(20).unwrap();
     // The release event arrives before the reply to the acquisition.
     let released = Event { key: "lock".into(), version: version(60), kind: EventKind::Deleted };
     lock.0.handle_outcome(watch, changes(61, vec![released]), at(25));
@@ -362,7 +372,8 @@ fn a_lease_gives_up_at_once_if_the_existing_key_has_no_ttl_or_waiting_is_disable
 
 #[test]
 fn a_lease_whose_renewals_are_all_too_slow_stops_renewing() {
-    let (mut lock, mut now) = (Locking::new(true), 0);
+    let mut lock = Locking::new(true);
+    let mut now = 0;
     while let Some((tag, _)) = lock.poll(now).filter(|_| now < 100_000) {
         now += 2500;
         lock.0.handle_outcome(tag, applied(7), at(now));

@@ -371,7 +371,8 @@ fn a_final_refusal_ends_a_transaction_promptly_and_releases_its_locks() {
     for (call, refusal) in [("prepare", Refusal::Malformed), ("execute", Refusal::Full)] {
         let mut sim = ClientSim::ready(2);
         sim.on(call, Act::Ignore);
-        let (op, start) = (sim.begin(increment(&[0, 7]), 60_000), sim.now);
+        let op = sim.begin(increment(&[0, 7]), 60_000);
+        let start = sim.now;
         sim.run(50);
         sim.on(call, Act::Refuse(refusal.clone()));
         assert_eq!(sim.end(op), Err(Error::Refused(refusal)));
@@ -442,7 +443,8 @@ fn a_large_commit_aborts_if_a_partition_starts_a_new_history_before_the_decision
     let share = Share { slots: SlotRange { first: Slot(0), last: Slot(16383) }, below: LogIndex(9) };
     let staged = Act::Answer(LargeReply::Staged(share).into());
     for forked in [0, 3] {
-        let (mut sim, at_once) = (ClientSim::ready(4), staged.clone());
+        let mut sim = ClientSim::ready(4);
+        let at_once = staged.clone();
         sim.daemons[0].rule = Some(Box::new(move |request| {
             Some(match call(request)? {
                 LargeCall::Open { home, .. } => {

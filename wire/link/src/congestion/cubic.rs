@@ -92,7 +92,8 @@ impl Cubic {
 
     /// Grows the window in congestion avoidance (RFC 9438, sections 4.2 to 4.5).
     fn grow(&mut self, sample: &AckSample) {
-        let (packet, window) = (self.packet, self.window);
+        let packet = self.packet;
+        let window = self.window;
         if self.epoch.is_none() {
             self.plateau = self.plateau.max(window);
             let missing = (self.plateau - window) * (MS_CUBED_PER_PACKET / packet);

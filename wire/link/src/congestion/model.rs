@@ -177,7 +177,9 @@ impl Model {
             }
         }
         self.confirmed = Duration::MAX;
-        (self.phase, self.phase_began, self.rounds) = (phase, now, 0);
+        self.phase = phase;
+        self.phase_began = now;
+        self.rounds = 0;
         self.round.began = now;
     }
 
@@ -217,11 +219,13 @@ impl Model {
 
     /// Moves to the next phase if the current one is complete.
     fn advance(&mut self, sample: &AckSample) {
-        let (now, rounds) = (sample.now, self.rounds);
+        let now = sample.now;
+        let rounds = self.rounds;
         let elapsed = now.saturating_since(self.phase_began);
         match self.phase {
             Phase::ProbeRtt if rounds >= 2 && elapsed >= PROBE_RTT_TIME => {
-                (self.shortest, self.shortest_at) = (self.confirmed, now);
+                self.shortest = self.confirmed;
+                self.shortest_at = now;
                 self.enter(now, Phase::Cruise);
             }
             Phase::Start | Phase::ProbeRtt => {}
@@ -323,7 +327,9 @@ impl Controller for Model {
             self.remember();
             self.rates = [0; 2];
             self.first = minimum_window(self.packet);
-            (self.phase, self.known, self.stalls) = (Phase::Start, 0, 0);
+            self.phase = Phase::Start;
+            self.known = 0;
+            self.stalls = 0;
         }
     }
 
@@ -413,7 +419,8 @@ mod tests {
         let mut flow = Flow::new();
         flow.rounds(30, RATE, 2 * RTT);
         assert!(flow.lose());
-        let (noticed, now) = (flow.now, flow.now + RTT);
+        let noticed = flow.now;
+        let now = flow.now + RTT;
         let mut lose = |newest_sent_at| {
             flow.model.on_loss(&LossSample { now, newest_sent_at, lost: 1200, in_flight: 50_000 })
         };

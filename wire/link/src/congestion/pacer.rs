@@ -31,7 +31,8 @@ impl Pacer {
         let elapsed = (now.nanos_since(self.at) / 1000).min(ELAPSED_MAX);
         let leaked = elapsed * rate.min(RATE_MAX) / 1_000_000;
         if leaked >= self.backlog {
-            (self.backlog, self.at) = (0, now);
+            self.backlog = 0;
+            self.at = now;
         } else if leaked > 0 {
             self.backlog -= leaked;
             // Advance `at` only by the time that the drained bytes took. Setting it to `now` would discard fractions of
@@ -42,7 +43,8 @@ impl Pacer {
 
     /// Empties the bucket, and then records a sent packet.
     pub(crate) const fn restart(&mut self, now: Instant, bytes: usize) {
-        (self.backlog, self.at) = (bytes as u64, now);
+        self.backlog = bytes as u64;
+        self.at = now;
     }
 
     /// Records a sent packet.
@@ -73,7 +75,9 @@ mod tests {
     fn first_burst_is_immediate_and_later_packets_are_paced() {
         for rate in [3_000, 1_000_000, 50_000_000] {
             let mut now = Instant::ZERO;
-            let (mut pacer, mut at_once, mut sent) = (Pacer::new(now), None, 0_u64);
+            let mut pacer = Pacer::new(now);
+            let mut at_once = None;
+            let mut sent = 0_u64;
             while sent < 2 * rate + 100_000 {
                 if let Some(next) = pacer.held_until(now, rate, 10_000) {
                     assert!(next > now, "the event loop would spin");
@@ -95,7 +99,9 @@ mod tests {
 
     #[test]
     fn late_timers_do_not_reduce_the_rate() {
-        let (rate, mut now, mut sent) = (12_500_000, Instant::ZERO, 0_u64);
+        let rate = 12_500_000;
+        let mut now = Instant::ZERO;
+        let mut sent = 0_u64;
         let mut pacer = Pacer::new(now);
         while now < Instant::ZERO + Duration::from_secs(1) {
             while pacer.held_until(now, rate, 12_000).is_none() {

@@ -42,7 +42,8 @@ fn version_negotiation_and_reset_match_golden_bytes() {
     assert_eq!(verneg(), hex("c000686179730600000000000000c500000000000000d0010268972f2c"));
     assert_eq!(reset(&KeyRing::empty()), hex("c0006861797305010203040506070807e18318"));
     assert_eq!(reset(&cluster()), hex("e0006861797305010203040506070848c4a25fecd45eed495c36c728fdb045"));
-    let (dst_cid, src_cid) = (ConnectionId(0xc5), ConnectionId(0xd0));
+    let dst_cid = ConnectionId(0xc5);
+    let src_cid = ConnectionId(0xd0);
     let versions = Versions { min: 1, max: 2 };
     assert_eq!(peek(&verneg()), Ok(Peeked::VersionNegotiation { dst_cid, src_cid, versions }));
 }
@@ -51,7 +52,8 @@ fn version_negotiation_and_reset_match_golden_bytes() {
 fn peek_parses_headers_of_unknown_versions() {
     let mut hello = hex("c0ff686179730100000000000000000000000000000009");
     hello.resize(HELLO_MIN_BYTES, 0x5a);
-    let (dst_cid, src_cid) = (ConnectionId(0), ConnectionId(9));
+    let dst_cid = ConnectionId(0);
+    let src_cid = ConnectionId(9);
     assert_eq!(peek(&hello), Ok(Peeked::Long { version: 255, kind: 1, dst_cid, src_cid }));
     assert!(verneg().len() < hello.len());
     let short = hex("4fff0102030405060708000000000000002a");

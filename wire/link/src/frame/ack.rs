@@ -43,7 +43,8 @@ pub fn put_ack(
     for range in ranges.take(ACK_RANGES_MAX - 1) {
         let (next_low, next_high) = range.into_inner();
         assert!(next_low <= next_high && next_high + 1 < low, "ranges descend with a gap between them");
-        let (gap, length) = (low - next_high - 2, next_high - next_low);
+        let gap = low - next_high - 2;
+        let length = next_high - next_low;
         if out.len() - start + varint_len(gap) + varint_len(length) > room {
             break;
         }

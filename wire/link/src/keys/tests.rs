@@ -152,7 +152,8 @@ fn reset_tokens_are_equal_only_if_every_byte_is() {
 #[test]
 fn reset_tokens_differ_by_key_network_and_connection() {
     let client = KeyRing::from_file_text(&cluster().client_key(Rights::ALL).unwrap()).unwrap();
-    let (network, id) = (NetworkId([1; 16]), ConnectionId(1));
+    let network = NetworkId([1; 16]);
+    let id = ConnectionId(1);
     let token = cluster().reset_token(network, id);
     assert!(token.is_some() && token == cluster().reset_token(network, id));
     assert_ne!(token, client.reset_token(network, id));

@@ -66,7 +66,8 @@ fn ack_of_unsent_packet_is_rejected() {
 
 #[test]
 fn loss_is_detected_by_packet_or_time_threshold() {
-    let (mut sent, rtt) = (sent(10), rtt(40));
+    let mut sent = sent(10);
+    let rtt = rtt(40);
     ack(&mut sent, at(45), &[4..=4]);
     assert_eq!(lost(&mut sent, at(45), &rtt), [run(0), run(1)], "three or more behind, or 45 ms old");
     assert_eq!(sent.loss_at(), Some(at(2 + 45)));
@@ -79,7 +80,8 @@ fn loss_is_detected_by_packet_or_time_threshold() {
 
 #[test]
 fn spurious_loss_raises_the_reordering_threshold() {
-    let (mut sent, rtt) = (sent(40), rtt(100));
+    let mut sent = sent(40);
+    let rtt = rtt(100);
     ack(&mut sent, at(50), &[8..=8]);
     assert_eq!(lost(&mut sent, at(50), &rtt).len(), 6);
     sent.begin_recovery(6);
@@ -93,7 +95,8 @@ fn spurious_loss_raises_the_reordering_threshold() {
 
 #[test]
 fn probe_timeouts_resend_oldest_packets_and_the_third_resends_all() {
-    let (mut sent, rtt) = (sent(10), rtt(10));
+    let mut sent = sent(10);
+    let rtt = rtt(10);
     let first = sent.probe_at(&rtt).unwrap();
     assert_eq!(first, at(9) + 10 * MS + 20 * MS + 9 * MS, "srtt + 4 rttvar + delay after the last");
     for (round, expected) in [vec![0, 1], vec![2, 3], (4..10).collect()].into_iter().enumerate() {
@@ -115,7 +118,9 @@ fn probe_timeouts_resend_oldest_packets_and_the_third_resends_all() {
 
 #[test]
 fn probe_backoff_starts_after_six_timeouts_on_a_lossy_path_with_little_in_flight() {
-    let (mut bulk, mut sent, rtt) = (sent(100), sent(1), rtt(10));
+    let mut bulk = sent(100);
+    let mut sent = sent(1);
+    let rtt = rtt(10);
     (0..3).for_each(|_| _ = bulk.on_probe_timeout(true, |_| ()));
     assert!(bulk.is_blackout());
     let factors = [(); 9].map(|()| {

@@ -186,7 +186,8 @@ fn datagram_under_another_key_is_rejected() {
 fn sealed_and_unsealed_endpoints_reject_each_other() {
     let (mut plain, _) = sealers(&KeyRing::empty(), &ASSOCIATION);
     let (mut sealed, _) = sealers(&cluster(), &ASSOCIATION);
-    let (plain_datagram, sealed_datagram) = (seal(&mut plain, 1, &[1; 20]), seal(&mut sealed, 1, &[1; 20]));
+    let plain_datagram = seal(&mut plain, 1, &[1; 20]);
+    let sealed_datagram = seal(&mut sealed, 1, &[1; 20]);
     assert_eq!(open(&sealed, &plain_datagram), Err(DropReason::Unsealed));
     assert_eq!(open(&plain, &sealed_datagram), Err(DropReason::Sealed));
     assert!(Sealer::derive(&cluster(), KeyId::NONE, &ASSOCIATION).is_err(), "a key is required");
@@ -259,7 +260,8 @@ fn sealing_and_opening_happen_in_place() {
     for keys in rings() {
         let (mut sealer, _) = sealers(&keys, &ASSOCIATION);
         let mut buffer = Vec::with_capacity(1200);
-        let (place, capacity) = (buffer.as_ptr(), buffer.capacity());
+        let place = buffer.as_ptr();
+        let capacity = buffer.capacity();
         for packet_number in 0..10 {
             buffer.clear();
             let draft = sealer.start(&mut buffer, CID, packet_number, false).unwrap();
@@ -276,7 +278,8 @@ fn sealing_and_opening_happen_in_place() {
 fn ciphertext_differs_from_plaintext_and_between_packet_numbers() {
     let (mut sealer, _) = sealers(&cluster(), &ASSOCIATION);
     let frames = [0; 64];
-    let (first, second) = (seal(&mut sealer, 1, &frames), seal(&mut sealer, 2, &frames));
+    let first = seal(&mut sealer, 1, &frames);
+    let second = seal(&mut sealer, 2, &frames);
     assert!(first[18..82] != frames && first[18..82] != second[18..82]);
 }
 

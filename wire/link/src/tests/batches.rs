@@ -76,10 +76,12 @@ fn batch_grows_until_it_fills_a_datagram_or_is_sent() {
 
 #[test]
 fn client_delays_its_ack_until_the_next_request_only_if_both_ends_support_lazy_acks() {
-    let (new, old) = (Limits::default(), Limits { features: Features::BATCHES, ..Limits::default() });
+    let new = Limits::default();
+    let old = Limits { features: Features::BATCHES, ..Limits::default() };
     for (daemon, client, is_lazy) in [(new, new, true), (new, old, false), (old, new, false)] {
         let mut sim = pair(1, daemon, client);
-        let (acks, probes) = (sim.stats(1).ack_only_out, sim.stats(0).probe_timeouts);
+        let acks = sim.stats(1).ack_only_out;
+        let probes = sim.stats(0).probe_timeouts;
         for id in 0..50 {
             for (from, wait) in [(1, 2), (0, 20)] {
                 say(&mut sim, from, id, 10).unwrap();
@@ -101,7 +103,8 @@ fn client_delays_its_ack_until_the_next_request_only_if_both_ends_support_lazy_a
 
 #[test]
 fn batching_requires_support_at_both_ends() {
-    let (new, old) = (Limits::default(), Limits { features: Features::NONE, ..Limits::default() });
+    let new = Limits::default();
+    let old = Limits { features: Features::NONE, ..Limits::default() };
     for (daemon, client, messages) in [(new, new, 1), (new, old, 3), (old, new, 3)] {
         let mut sim = pair(2, daemon, client);
         for from in [0, 1] {
@@ -120,7 +123,8 @@ fn batched_messages_arrive_once_despite_faults_and_full_windows() {
             pair(seed, Limits { unacknowledged_bytes: most, ..Limits::default() }, Limits::default());
         sim.network.faults =
             Faults { loss: 0.2, duplication: 0.1, delay: 2 * MS, jitter: 5 * MS, ..sim.network.faults };
-        let (mut taken, mut got) = (Vec::new(), Vec::new());
+        let mut taken = Vec::new();
+        let mut got = Vec::new();
         for id in 0..3000 {
             // Send slowly at first, so that the last message is often partly sent; then overload the link.
             let longest = if sim.rng.chance(0.1) { 3000 } else { 200 };

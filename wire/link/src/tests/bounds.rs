@@ -78,7 +78,8 @@ fn client_over_the_link_limit_connects_once_a_slot_is_free() {
     sim.run(5 * SECOND);
     assert_eq!(sim.stats(0).links, 3);
     assert!(sim.stats(0).drop_links_full > 0);
-    let (now, links) = (sim.now, sim.hosts[0].links.clone());
+    let now = sim.now;
+    let links = sim.hosts[0].links.clone();
     for (at, link) in links.into_iter().enumerate() {
         let first = sim.hosts[0].addr;
         sim.hosts[at + 1].endpoint.disconnect(first);
@@ -91,7 +92,8 @@ fn client_over_the_link_limit_connects_once_a_slot_is_free() {
 #[test]
 fn closed_links_leave_no_state() {
     let mut sim = LinkSim::new(5, true);
-    let (peer, client) = (sim.peer(), sim.client());
+    let peer = sim.peer();
+    let client = sim.client();
     sim.add(peer);
     sim.add(client.clone());
     for _ in 0..200 {
@@ -99,7 +101,8 @@ fn closed_links_leave_no_state() {
         sim.run_until(5 * SECOND, "up", |sim| sim.is_established(0, 1));
         sim.send(1, 0, Class::Client, 100).unwrap();
         sim.run(10 * MS);
-        let (now, link) = (sim.now, sim.link(1, 0).unwrap());
+        let now = sim.now;
+        let link = sim.link(1, 0).unwrap();
         sim.hosts[1].endpoint.close(now, link);
         sim.run(10 * MS);
         sim.restart(1, client.clone());

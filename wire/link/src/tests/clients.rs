@@ -7,7 +7,8 @@ use crate::frame::{Class, Extent, Part, put_message};
 /// A daemon (host 0), with one peer and `clients` clients connected to it.
 fn served(seed: u64, clients: usize, change: impl FnOnce(&mut Limits)) -> LinkSim {
     let mut sim = LinkSim::new(seed, true);
-    let (peer, client) = (sim.peer(), sim.client());
+    let peer = sim.peer();
+    let client = sim.client();
     let mut daemon = peer.clone();
     change(&mut daemon.limits);
     sim.add(daemon);
@@ -69,7 +70,9 @@ fn unacknowledged_replies_share_one_memory_limit() {
     const LIMIT: usize = 32 << 20;
     for replaced in [false, true] {
         let mut sim = served(4, 6, |limits| limits.unacknowledged_bytes = LIMIT);
-        let (now, answer, alive) = (sim.now, message(0, 1 << 20), 7);
+        let now = sim.now;
+        let answer = message(0, 1 << 20);
+        let alive = 7;
         let links: Vec<LinkId> = (2..alive).map(|client| sim.link(0, client).unwrap()).collect();
         (2..alive).for_each(|client| sim.cut(0, client));
         let endpoint = &mut sim.hosts[0].endpoint;
@@ -98,7 +101,8 @@ fn unacknowledged_replies_share_one_memory_limit() {
 #[test]
 fn peer_connects_when_clients_fill_the_link_limit() {
     let mut sim = served(5, 0, |limits| limits.links = 3);
-    let (peer, client) = (sim.peer(), sim.client());
+    let peer = sim.peer();
+    let client = sim.client();
     for _ in 0..4 {
         let client = sim.add(client.clone());
         sim.connect(client, 0);

@@ -158,7 +158,8 @@ fn bulk_transfer_does_not_delay_consensus_messages() {
     sim.run(200 * MS);
     let mut worst = Duration::ZERO;
     for _ in 0..50 {
-        let (before, start) = (sim.checker.deliveries, sim.now);
+        let before = sim.checker.deliveries;
+        let start = sim.now;
         sim.send(0, 1, Class::Broadcast, 1000).unwrap();
         sim.send(0, 1, Class::Membership, 100).unwrap();
         sim.run_until(SECOND, "consensus", |sim| sim.checker.deliveries == before + 2);
@@ -179,11 +180,13 @@ fn broadcast_client_and_bulk_classes_share_bandwidth_8_to_3_to_1() {
             }
         }
     }
-    let (a, b) = (sim.hosts[0].end, sim.hosts[1].end);
+    let a = sim.hosts[0].end;
+    let b = sim.hosts[1].end;
     sim.run_until(60 * SECOND, "a part", |sim| sim.checker.deliveries > 2400);
     let delivered = |class| sim.checker.delivered(a, b, class) as f64;
-    let (first, second, third) =
-        (delivered(Class::Broadcast), delivered(Class::Client), delivered(Class::Bulk));
+    let first = delivered(Class::Broadcast);
+    let second = delivered(Class::Client);
+    let third = delivered(Class::Bulk);
     assert!((2.2..3.2).contains(&(first / second)), "{first} to {second}");
     assert!((2.5..3.5).contains(&(second / third)), "{second} to {third}");
 }
@@ -194,7 +197,8 @@ fn heartbeats_bypass_a_full_congestion_window() {
     sim.network.faults.delay = 100 * MS;
     (0..2).for_each(|_| sim.send(0, 1, Class::Bulk, 16 << 20).unwrap());
     sim.run(90 * MS);
-    let (link, before) = (sim.link(0, 1).unwrap(), sim.hosts[1].datagrams.len());
+    let link = sim.link(0, 1).unwrap();
+    let before = sim.hosts[1].datagrams.len();
     assert_eq!(before, 0);
     for _ in 0..5 {
         sim.hosts[0].endpoint.send_datagram(sim.now, link, Bytes::from_static(b"alive")).unwrap();
@@ -227,7 +231,8 @@ fn loss_detection_adapts_to_reordering() {
         sim.send(0, 1, Class::Bulk, 4 << 20).unwrap();
         sim.run_until(60 * SECOND, "4 MiB", |sim| sim.checker.deliveries == round);
         let now = (sim.stats(0).packets_lost, sim.stats(0).datagrams_out);
-        let (lost, sent) = (now.0 - before.0, now.1 - before.1);
+        let lost = now.0 - before.0;
+        let sent = now.1 - before.1;
         assert!(
             lost * [1, 5, 50][round as usize - 1] < sent,
             "round {round}: {lost} of {sent} taken for lost"
@@ -246,7 +251,8 @@ fn spurious_loss_does_not_shrink_the_window() {
     sim.run_until(SECOND, "a loss", |sim| sim.stats(0).packets_lost > 0);
     sim.network.faults.loss = 0.0;
     sim.run(300 * MS);
-    let (lost, spurious) = (sim.stats(0).packets_lost, sim.stats(0).packets_spuriously_lost);
+    let lost = sim.stats(0).packets_lost;
+    let spurious = sim.stats(0).packets_spuriously_lost;
     assert!(lost > spurious);
     let window = |sim: &LinkSim| {
         let link = sim.hosts[0].endpoint.link(sim.hosts[0].links[0]).unwrap();
@@ -278,8 +284,10 @@ fn bulk_data_is_paced_and_small_messages_are_not() {
     assert_eq!(recorded(&mut sim).len(), 9 + 1, "the message and an MTU probe are sent at once");
     sim.send(0, 1, Class::Bulk, 4 << 20).unwrap();
     sim.run(250 * MS);
-    let (start, until) = (sim.hosts[0].sent, sim.now + 50 * MS);
-    let (mut largest, mut more) = (0, true);
+    let start = sim.hosts[0].sent;
+    let until = sim.now + 50 * MS;
+    let mut largest = 0;
+    let mut more = true;
     while more {
         let before = sim.hosts[0].sent;
         more = sim.step(until);
@@ -336,7 +344,8 @@ fn daemons_of_different_versions_reconnect_promptly() {
 #[test]
 fn one_way_partitions_lose_no_message() {
     let mut sim = LinkSim::pair(14, true);
-    let (a, b) = (sim.hosts[0].addr, sim.hosts[1].addr);
+    let a = sim.hosts[0].addr;
+    let b = sim.hosts[1].addr;
     for (from, to) in [(a, b), (b, a)] {
         sim.network.heal();
         sim.network.cut(from, to);
@@ -356,7 +365,8 @@ fn queued_retransmission_of_an_acked_message_does_not_block_other_classes() {
         let mut sim = LinkSim::pair(21, false);
         sim.run(Duration::from_secs(1));
         let link = sim.link(0, 1).unwrap();
-        let (now, endpoint) = (sim.now, &mut sim.hosts[0].endpoint);
+        let now = sim.now;
+        let endpoint = &mut sim.hosts[0].endpoint;
         // The message's packet is declared lost and then acknowledged.
         let send = &mut endpoint.link_mut(link).unwrap().send[stale.index()];
         let mut runs = Vec::new();

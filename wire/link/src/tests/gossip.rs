@@ -39,7 +39,8 @@ fn gossip_reaches_a_process_without_a_link_and_names_its_sender() {
 #[test]
 fn gossip_with_foreign_key_or_from_clients_is_dropped() {
     let mut sim = LinkSim::new(2, true);
-    let (peer, client) = (sim.peer(), sim.client());
+    let peer = sim.peer();
+    let client = sim.client();
     sim.add(peer.clone());
     sim.add(client);
     let mut stranger = LinkSim::new(3, true).peer();

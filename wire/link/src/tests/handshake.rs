@@ -55,7 +55,8 @@ fn a_handshake_takes_five_datagrams_and_two_round_trips() {
         assert!(record.iter().all(|wire| wire.message.len() <= 1200));
         for at in [0, 1] {
             let host = &sim.hosts[at];
-            let (remote, link) = (sim.hosts[1 - at].end, host.links[0]);
+            let remote = sim.hosts[1 - at].end;
+            let link = host.links[0];
             let up = LinkEvent::Up { link, remote, role: Role::Peer, addr: sim.hosts[1 - at].addr };
             assert_eq!(host.events, [up]);
             let remote = host.endpoint.remote(link).unwrap();
@@ -122,8 +123,10 @@ fn repeated_handshake_resumes_the_session() {
             (0..20).for_each(|_| sim.send(0, 1, class, 400).unwrap());
             (0..20).for_each(|_| sim.send(1, 0, class, 400).unwrap());
         }
-        let (caller, now) = (round % 2, sim.now);
-        let (first, addr) = (sim.hosts[0].addr, sim.hosts[1 - caller].addr);
+        let caller = round % 2;
+        let now = sim.now;
+        let first = sim.hosts[0].addr;
+        let addr = sim.hosts[1 - caller].addr;
         sim.hosts[1].endpoint.connect(now, first);
         sim.hosts[caller].endpoint.unreachable(now, addr);
         sim.run(5 * MS);
@@ -141,7 +144,8 @@ fn repeated_handshake_resumes_the_session() {
 fn a_new_process_at_an_old_address_gets_a_link_of_its_own() {
     for sealed in [false, true] {
         let mut sim = LinkSim::pair(8, sealed);
-        let (old, setup) = (sim.link(0, 1).unwrap(), sim.peer());
+        let old = sim.link(0, 1).unwrap();
+        let setup = sim.peer();
         sim.send(0, 1, Class::Broadcast, 100).unwrap();
         sim.run(SECOND);
         sim.restart(1, setup);
@@ -171,7 +175,8 @@ fn a_new_process_at_an_old_address_gets_a_link_of_its_own() {
 #[test]
 fn restarted_peer_is_reconnected_even_if_only_fair_loss_messages_are_sent() {
     let mut sim = LinkSim::pair(9, true);
-    let (old, setup) = (sim.link(0, 1).unwrap(), sim.peer());
+    let old = sim.link(0, 1).unwrap();
+    let setup = sim.peer();
     sim.restart(1, setup);
     for _ in 0..40 {
         let _ = sim.hosts[0].endpoint.send_datagram(sim.now, old, message(0, 50));
@@ -194,7 +199,8 @@ fn process_declared_dead_cannot_reconnect() {
 #[test]
 fn client_claiming_a_peer_id_gets_none_of_its_messages() {
     let mut sim = LinkSim::new(12, true);
-    let (peer, client) = (sim.peer(), sim.client());
+    let peer = sim.peer();
+    let client = sim.client();
     sim.add(peer.clone());
     sim.add(peer);
     let victim = sim.hosts[1].end;
@@ -213,7 +219,8 @@ fn client_claiming_a_peer_id_gets_none_of_its_messages() {
 fn client_claiming_a_peer_identity_cannot_lock_the_peer_out() {
     for order in ["the client first", "the peer first", "the client before the peer's third leg"] {
         let mut sim = LinkSim::new(13, true);
-        let (peer, client) = (sim.peer(), sim.client());
+        let peer = sim.peer();
+        let client = sim.client();
         sim.add(peer.clone());
         sim.add(peer);
         let victim = sim.hosts[1].end;
@@ -235,7 +242,8 @@ fn client_claiming_a_peer_identity_cannot_lock_the_peer_out() {
 #[test]
 fn idle_client_link_ends_and_is_redialled() {
     let mut sim = LinkSim::new(11, true);
-    let (peer, client) = (sim.peer(), sim.client());
+    let peer = sim.peer();
+    let client = sim.client();
     sim.add(peer);
     sim.add(client);
     sim.connect(1, 0);
@@ -259,7 +267,8 @@ fn idle_client_link_ends_and_is_redialled() {
 fn session_is_replaced_after_a_lost_close_frame_and_both_ends_report_down() {
     for sealed in [false, true] {
         let mut sim = LinkSim::new(12, sealed);
-        let (peer, client) = (sim.peer(), sim.client());
+        let peer = sim.peer();
+        let client = sim.client();
         sim.add(peer);
         sim.add(client);
         sim.connect(1, 0);
@@ -267,7 +276,8 @@ fn session_is_replaced_after_a_lost_close_frame_and_both_ends_report_down() {
         sim.send(1, 0, Class::Client, 50).unwrap();
         sim.run(SECOND);
         // The CLOSE frame is lost.
-        let (now, link) = (sim.now, sim.link(0, 1).unwrap());
+        let now = sim.now;
+        let link = sim.link(0, 1).unwrap();
         sim.hosts[0].endpoint.close(now, link);
         sim.cut(0, 1);
         sim.flush();
@@ -384,7 +394,8 @@ fn unconfirmed_session_restarts_without_events_or_message_loss() {
         }
         sim.run(15 * SECOND);
         assert_eq!(sim.stats(1).half_open, 0);
-        let (now, addr) = (sim.now, sim.hosts[1].addr);
+        let now = sim.now;
+        let addr = sim.hosts[1].addr;
         if answered {
             // Let host 1 initiate the next handshake.
             sim.hosts[0].endpoint.disconnect(addr);
@@ -429,7 +440,8 @@ fn version_is_negotiated_with_a_later_release_in_both_directions() {
             assert!(stats.unknown_frames > 0, "host {at} received no GREASE frame");
         }
         // A reply is sent once, in the request's version.
-        let (before, addrs) = (sim.stats(0).gossip_out, [0, 1].map(|host| sim.hosts[host].addr));
+        let before = sim.stats(0).gossip_out;
+        let addrs = [0, 1].map(|host| sim.hosts[host].addr);
         for (from, to, message) in [(1, 0, "who are you?"), (0, 1, "one that speaks two versions")] {
             sim.hosts[from].endpoint.send_gossip(addrs[to], None, message.as_bytes()).unwrap();
             sim.run(SECOND);

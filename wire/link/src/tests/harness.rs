@@ -247,7 +247,8 @@ impl LinkSim {
     }
 
     pub(super) fn connect(&mut self, from: usize, to: usize) {
-        let (now, addr) = (self.now, self.hosts[to].addr);
+        let now = self.now;
+        let addr = self.hosts[to].addr;
         self.hosts[from].endpoint.connect(now, addr);
         self.flush();
     }
@@ -282,7 +283,8 @@ impl LinkSim {
     /// Sends the next numbered message of a class, `len` bytes long.
     pub(super) fn send(&mut self, from: usize, to: usize, class: Class, len: usize) -> Result<(), SendError> {
         let link = self.link(from, to).ok_or(SendError::Gone)?;
-        let (me, peer) = (self.hosts[from].end, self.hosts[to].end);
+        let me = self.hosts[from].end;
+        let peer = self.hosts[to].end;
         let message = message(self.checker.sent(me, peer, class), len);
         self.hosts[from].endpoint.send(self.now, link, class, message.clone())?;
         self.checker.on_sent(me, peer, class, &message);
@@ -320,7 +322,8 @@ impl LinkSim {
             self.fetch(at);
             // Start with a non-empty buffer, as in a GSO batch.
             let mut buf = b"others".to_vec();
-            let (from, before) = (self.hosts[at].addr, buf.len());
+            let from = self.hosts[at].addr;
+            let before = buf.len();
             while let Some(transmit) = self.hosts[at].endpoint.append_transmit(self.now, &mut buf) {
                 self.hosts[at].sent += 1;
                 let message = buf.split_off(before);

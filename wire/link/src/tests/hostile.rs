@@ -142,7 +142,8 @@ fn peer_connects_when_the_half_open_limit_excludes_clients() {
     let mut setup = sim.peer();
     setup.limits.half_open = 0;
     sim.add(setup);
-    let (client, peer) = (sim.client(), sim.peer());
+    let client = sim.client();
+    let peer = sim.peer();
     let [client, peer] = [client, peer].map(|setup| sim.add(setup));
     for host in [client, peer] {
         sim.connect(host, 0);
@@ -228,7 +229,8 @@ fn replayed_datagrams_neither_redeliver_messages_nor_replace_the_session() {
 #[test]
 fn replayed_older_hello_does_not_replace_a_newer_handshake() {
     let mut sim = LinkSim::pair(5, true);
-    let (caller, called) = (sim.hosts[0].addr, sim.hosts[1].addr);
+    let caller = sim.hosts[0].addr;
+    let called = sim.hosts[1].addr;
     // Replay the first handshake's HELLO while the second handshake is half-open.
     let mut hellos: Vec<Vec<u8>> = Vec::new();
     for _ in 0..2 {

@@ -35,7 +35,8 @@ fn stream(sim: &mut LinkSim, from: usize) {
 
 /// Checks that every message arrives in the original session. Returns the most packets sent under one key.
 fn finish(sim: &mut LinkSim) -> u64 {
-    let (a, b) = (sim.hosts[0].end, sim.hosts[1].end);
+    let a = sim.hosts[0].end;
+    let b = sim.hosts[1].end;
     sim.run_until(60 * SECOND, "delivery", |sim| sim.checker.missing(a, b) + sim.checker.missing(b, a) == 0);
     let mut events = sim.hosts.iter().flat_map(|host| &host.events);
     assert!(!events.any(|event| matches!(event, LinkEvent::Down { .. })), "a session ended");
@@ -55,7 +56,8 @@ fn keys_are_replaced_early_even_if_only_one_end_tracks_usage() {
                 sim.network.faults =
                     Faults { loss: rate, duplication: rate, replay: rate, jitter: MS, ..sim.network.faults };
                 stream(&mut sim, from);
-                let (used, handshakes) = (finish(&mut sim), sim.stats(0).handshakes);
+                let used = finish(&mut sim);
+                let handshakes = sim.stats(0).handshakes;
                 let case = format!("{limits:?}, client {client}, from {from}, seed {seed}");
                 assert!(used < LIMIT, "{case}: {used} packets under one key");
                 assert!(handshakes < 16, "{case}: {handshakes} handshakes");

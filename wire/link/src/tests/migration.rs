@@ -36,7 +36,8 @@ fn assert_unbroken(sim: &LinkSim) {
 fn client_link_survives_nat_rebinding_without_a_handshake() {
     for sealed in [false, true] {
         let mut sim = LinkSim::new(1, sealed);
-        let (daemon, client) = (sim.peer(), sim.client());
+        let daemon = sim.peer();
+        let client = sim.client();
         sim.add(daemon);
         sim.add(client);
         sim.connect(1, 0);
@@ -120,7 +121,8 @@ fn attacker_racing_packets_gets_a_challenge_but_no_messages() {
 fn unvalidated_address_gets_only_periodic_challenges() {
     let mut sim = LinkSim::pair(5, true);
     let attacker: SocketAddr = ATTACKER.parse().unwrap();
-    let (here, there) = (sim.hosts[0].addr, sim.hosts[1].addr);
+    let here = sim.hosts[0].addr;
+    let there = sim.hosts[1].addr;
     // Host 0's packets appear to come from an unreachable address.
     sim.routes.push((there, attacker));
     sim.record = Some(Vec::new());

@@ -7,7 +7,8 @@ use crate::frame::Class;
 /// Sends 4 MiB. Returns the largest delivered datagram size and the duration.
 fn transfer(sim: &mut LinkSim) -> (usize, haystack_base::time::Duration) {
     sim.record = Some(Vec::new());
-    let (before, start) = (sim.checker.deliveries, sim.now);
+    let before = sim.checker.deliveries;
+    let start = sim.now;
     sim.send(0, 1, Class::Bulk, 4 << 20).unwrap();
     sim.run_until(60 * SECOND, "4 MiB", |sim| sim.checker.deliveries > before);
     let longest = sim.network.faults.mtu;
@@ -127,7 +128,8 @@ fn fair_loss_messages_arrive_after_mtu_shrinks() {
 #[test]
 fn unsent_mtu_probe_does_not_raise_the_mtu() {
     let mut sim = LinkSim::pair_at(7, true, 5 * MS);
-    let (now, id) = (sim.now, sim.link(0, 1).unwrap());
+    let now = sim.now;
+    let id = sim.link(0, 1).unwrap();
     let path = sim.hosts[0].endpoint.link_mut(id).unwrap().path.as_deref_mut().unwrap();
     let unanswered = Outgoing { bytes: 40, eliciting: true, acknowledges: 0 };
     while path.sent.has_room() {

@@ -22,7 +22,10 @@ fn random_len(rng: &mut Rng) -> usize {
 
 fn random_faults(rng: &mut Rng) -> Faults {
     let mut some = |most: f64| if rng.chance(0.5) { rng.below(1000) as f64 / 1000.0 * most } else { 0.0 };
-    let (loss, duplication, corruption, replay) = (some(0.4), some(0.3), some(0.1), some(0.1));
+    let loss = some(0.4);
+    let duplication = some(0.3);
+    let corruption = some(0.1);
+    let replay = some(0.1);
     let delay = Duration::from_micros(10 + rng.below(60_000));
     let jitter = if rng.chance(0.5) { Duration::from_micros(rng.below(100_000)) } else { Duration::ZERO };
     Faults { loss, duplication, corruption, truncation: 0.3 * corruption, delay, jitter, replay, ..ETHERNET }
@@ -42,7 +45,8 @@ fn disturb(sim: &mut LinkSim, a: usize, b: usize) {
         sim.network.heal();
     }
     if sim.rng.chance(0.2) {
-        let (now, addr) = (sim.now, sim.hosts[b].addr);
+        let now = sim.now;
+        let addr = sim.hosts[b].addr;
         sim.hosts[a].endpoint.unreachable(now, addr);
     }
 }
@@ -76,7 +80,8 @@ fn storm_in(mut sim: LinkSim, seed: u64) -> u64 {
     for _ in 0..60 {
         let pause = Duration::from_micros(sim.rng.below(100_000));
         sim.run(pause);
-        let (a, b) = (sim.rng.below(3) as usize, sim.rng.below(3) as usize);
+        let a = sim.rng.below(3) as usize;
+        let b = sim.rng.below(3) as usize;
         disturb(&mut sim, a, b);
         send_some(&mut sim, a, b);
     }
@@ -125,7 +130,8 @@ fn spurious_timeouts_do_not_change_the_trace() {
 /// Runs traffic while processes restart and clients close their links at random.
 fn churn(seed: u64, sealed: bool) {
     let mut sim = LinkSim::new(seed, sealed);
-    let (peer, client) = (sim.peer(), sim.client());
+    let peer = sim.peer();
+    let client = sim.client();
     let setups = [peer.clone(), peer.clone(), peer, client];
     for setup in &setups {
         sim.add(setup.clone());
@@ -138,7 +144,8 @@ fn churn(seed: u64, sealed: bool) {
     for _ in 0..80 {
         let pause = Duration::from_micros(sim.rng.below(200_000));
         sim.run(pause);
-        let (a, b) = (sim.rng.below(4) as usize, sim.rng.below(4) as usize);
+        let a = sim.rng.below(4) as usize;
+        let b = sim.rng.below(4) as usize;
         disturb(&mut sim, a, b);
         send_some(&mut sim, a, b);
         if sim.rng.chance(0.1) {
@@ -253,8 +260,10 @@ fn two_ways(seed: u64) -> (LinkSim, [SocketAddr; 2], [SocketAddr; 2]) {
     let setup = sim.peer();
     sim.add(setup.clone());
     sim.add(setup);
-    let (here, there) = (sim.hosts[0].addr, sim.hosts[1].addr);
-    let (other_here, other_there) = ("10.1.0.1:7400".parse().unwrap(), "10.1.0.2:7400".parse().unwrap());
+    let here = sim.hosts[0].addr;
+    let there = sim.hosts[1].addr;
+    let other_here = "10.1.0.1:7400".parse().unwrap();
+    let other_there = "10.1.0.2:7400".parse().unwrap();
     sim.aliases.extend([(other_here, 0), (other_there, 1)]);
     sim.routes.push((other_there, other_here));
     (sim, [here, there], [other_here, other_there])
@@ -317,7 +326,8 @@ fn late_handshake_completion_on_second_path_duplicates_no_message() {
         let late = sim.record.take().unwrap().pop().unwrap();
         assert_eq!((late.from, late.to), (here, there));
         sim.run(3 * SECOND);
-        let (now, before) = (sim.now, sim.stats(1).welcome_out);
+        let now = sim.now;
+        let before = sim.stats(1).welcome_out;
         sim.hosts[0].endpoint.connect(now, other_there);
         sim.run_until(SECOND, "an answer over the other way", |sim| sim.stats(1).welcome_out > before);
         sim.inject(1, late.from, &late.message);

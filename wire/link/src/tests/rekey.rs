@@ -53,7 +53,8 @@ fn mesh(seed: u64, loss: f64) -> LinkSim {
 fn key_rotation_under_load_preserves_all_sessions() {
     for seed in 0..20 {
         let mut sim = mesh(seed, if seed % 2 == 0 { 0.0 } else { 0.1 });
-        let (old, new) = (sim.keys.clone(), new_cluster_key([9; 32]));
+        let old = sim.keys.clone();
+        let new = new_cluster_key([9; 32]);
         let before = sim.hosts.iter().map(|host| host.events.len()).sum::<usize>();
         give(&mut sim, &format!("{old}{new}"));
         give(&mut sim, &format!("{new}{old}"));
@@ -87,7 +88,8 @@ fn key_rotation_under_load_preserves_all_sessions() {
 #[test]
 fn removing_a_key_closes_client_links_that_use_it() {
     let mut sim = LinkSim::new(1, true);
-    let (peer, client) = (sim.peer(), sim.client());
+    let peer = sim.peer();
+    let client = sim.client();
     sim.add(peer);
     sim.add(client);
     sim.connect(1, 0);
@@ -109,7 +111,8 @@ fn removing_a_key_closes_client_links_that_use_it() {
 #[test]
 fn removing_a_key_drops_its_half_open_handshakes() {
     let mut sim = LinkSim::new(2, true);
-    let (peer, client) = (sim.peer(), sim.client());
+    let peer = sim.peer();
+    let client = sim.client();
     sim.add(peer);
     sim.add(client);
     sim.connect(1, 0);

@@ -261,7 +261,9 @@ mod tests {
     use crate::message::rows::{Index, SUBKEY_BYTES_MAX, Type};
 
     fn records(group: &Bytes, consumer: &Bytes) -> [Record; 3] {
-        let (id, group, consumer) = (Id { ms: 1, seq: 2 }, || group.clone(), || consumer.clone());
+        let id = Id { ms: 1, seq: 2 };
+        let group = || group.clone();
+        let consumer = || consumer.clone();
         [
             Record::Group(Group { name: group(), last_id: id, entries_read: None }),
             Record::Consumer(Consumer { group: group(), name: consumer(), seen_ms: 3, active_ms: Some(4) }),

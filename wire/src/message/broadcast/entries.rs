@@ -114,7 +114,9 @@ impl Entries {
     /// # Panics
     /// If [`from_encoded`](Self::from_encoded) was given invalid bytes.
     pub fn placed(&self) -> impl Iterator<Item = (Entry<&[u8]>, Range<usize>)> {
-        let (mut reader, len, mut end) = (Reader::new(&self.bytes), self.bytes.len(), 0);
+        let mut reader = Reader::new(&self.bytes);
+        let len = self.bytes.len();
+        let mut end = 0;
         (0..self.count).map(move |_| {
             let entry = Entry::read(&mut reader).expect("entries are checked where they arrive");
             let start = core::mem::replace(&mut end, len - reader.remaining());
@@ -144,7 +146,8 @@ impl Entries {
 
 impl<Body: AsRef<[u8]>> FromIterator<Entry<Body>> for Entries {
     fn from_iter<I: IntoIterator<Item = Entry<Body>>>(entries: I) -> Self {
-        let (mut count, mut bytes) = (0, Vec::new());
+        let mut count = 0;
+        let mut bytes = Vec::new();
         for entry in entries {
             entry.encode(&mut bytes);
             count += 1;

@@ -40,7 +40,8 @@ impl WriteRequest<'_> {
 impl Encode for WriteRequest<'_> {
     #[inline]
     fn encode<B: BufMut>(&self, out: &mut B) {
-        let ([request, command, write], len) = (Self::TAGS, self.command_len());
+        let [request, command, write] = Self::TAGS;
+        let len = self.command_len();
         out.put_u8(request);
         put_varint(out, self.id);
         self.group.encode(out);

@@ -131,7 +131,8 @@ impl Encode for Item {
 
 impl Decode for Item {
     fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let (value, version) = (VALUE.get(reader, "Item.value")?, Plain.get(reader, "Item.version")?);
+        let value = VALUE.get(reader, "Item.value")?;
+        let version = Plain.get(reader, "Item.version")?;
         let count @ ..=2 = reader.u8("Item.ttl_ms")? else { return Err(DecodeError::Invalid("Item.ttl_ms")) };
         let ttl_ms = (count > 0).then(|| Amount.get(reader, "Item.ttl_ms")).transpose()?;
         let date = (count > 1).then(|| Fixed.get(reader, "Item.date")).transpose()?;

@@ -286,7 +286,8 @@ fn leadership_transfer_completes_within_two_round_trips() {
             let leader = sim.settle();
             let to = (leader + 1) % count;
             sim.nodes[leader].state.may_lead = false;
-            let (now, replica) = (sim.now, &mut sim.nodes[leader]);
+            let now = sim.now;
+            let replica = &mut sim.nodes[leader];
             replica.election.hand_over(now, &replica.state, super::harness::node(to));
             sim.flush(leader);
             let took = sim.run_until(ms(100), |sim| sim.active_leader() == Some(to)).expect("no hand-over");
@@ -356,7 +357,8 @@ fn leader_emerges_after_random_cuts_stalls_and_crashes_end() {
         for _ in 0..30 {
             let cuts: Vec<bool> = (0..count * count).map(|_| sim.shared.rng.chance(0.3)).collect();
             sim.connect(|a, b| !cuts[a * count + b]);
-            let (who, long) = (sim.shared.rng.below(count as u64) as usize, ms(sim.shared.rng.below(400)));
+            let who = sim.shared.rng.below(count as u64) as usize;
+            let long = ms(sim.shared.rng.below(400));
             sim.stall(who, long);
             let pause = ms(sim.shared.rng.below(1500));
             sim.run(pause);

@@ -78,7 +78,8 @@ impl Process for Replica {
         if let Some((from, message)) = sim.nodes[index].received.take() {
             receive(sim, from, index, message);
         }
-        let (now, replica) = (sim.now, &mut sim.nodes[index]);
+        let now = sim.now;
+        let replica = &mut sim.nodes[index];
         if replica.election.is_quiescent() {
             replica.election.look(now, &replica.state);
         }
@@ -315,7 +316,8 @@ fn receive(sim: &mut ElectionSim, from: usize, to: usize, message: Message) {
 }
 
 fn adopted(sim: &mut ElectionSim, index: usize, ballot: Ballot) {
-    let (alive, replica) = (sim.is_alive(index), &mut sim.nodes[index]);
+    let alive = sim.is_alive(index);
+    let replica = &mut sim.nodes[index];
     if !alive || replica.state.leading != Some(ballot) {
         return;
     }

@@ -13,7 +13,8 @@ use crate::election::reads::READ_ROUNDS_LIMIT;
 use crate::election::{Election, Output};
 
 fn read(sim: &mut ElectionSim, index: usize) -> u64 {
-    let (now, replica) = (sim.now, &mut sim.nodes[index]);
+    let now = sim.now;
+    let replica = &mut sim.nodes[index];
     let nonce = replica.election.read_round(now, &replica.state);
     sim.flush(index);
     nonce
@@ -92,7 +93,8 @@ fn non_leader_read_is_never_confirmed() {
 /// elections. A read must not be confirmed if a majority had promised a higher ballot before it arrived.
 #[test]
 fn deposed_leader_never_confirms_read_under_random_faults() {
-    let (mut confirmed, mut overtaken) = (0, 0);
+    let mut confirmed = 0;
+    let mut overtaken = 0;
     for seed in 0..60 {
         let count = [3, 5][seed as usize % 2];
         let mut sim = ElectionSim::start(seed, count);
@@ -106,8 +108,8 @@ fn deposed_leader_never_confirms_read_under_random_faults() {
                 sim.connect(|a, b| !cuts[a * count + b]);
             }
             if sim.shared.rng.chance(0.03) {
-                let (who, long) =
-                    (sim.shared.rng.below(count as u64) as usize, ms(sim.shared.rng.below(1500)));
+                let who = sim.shared.rng.below(count as u64) as usize;
+                let long = ms(sim.shared.rng.below(1500));
                 sim.stall(who, long);
             }
             for index in 0..count {
@@ -170,7 +172,8 @@ fn confirmations(election: &mut Election) -> Vec<u64> {
 #[test]
 fn responses_to_earlier_read_round_do_not_confirm_a_later_round() {
     let (mut sim, leader, others) = led();
-    let (now, state) = (sim.now, sim.nodes[leader].state);
+    let now = sim.now;
+    let state = sim.nodes[leader].state;
     let ballot = state.promised;
     let first = sim.nodes[leader].election.read_round(now, &state);
     let second = sim.nodes[leader].election.read_round(now, &state);
@@ -186,7 +189,8 @@ fn responses_to_earlier_read_round_do_not_confirm_a_later_round() {
 #[test]
 fn response_to_later_read_round_confirms_earlier_rounds() {
     let (mut sim, leader, others) = led();
-    let (now, state) = (sim.now, sim.nodes[leader].state);
+    let now = sim.now;
+    let state = sim.nodes[leader].state;
     let nonces: Vec<u64> = (0..3).map(|_| sim.nodes[leader].election.read_round(now, &state)).collect();
     answer(&mut sim, leader, others[0], nonces[2], state.promised);
     assert_eq!(confirmations(&mut sim.nodes[leader].election), nonces);
@@ -196,7 +200,8 @@ fn response_to_later_read_round_confirms_earlier_rounds() {
 fn reordered_responses_still_confirm_reads() {
     let mut sim = ElectionSim::start(14, 5);
     let leader = sim.settle();
-    let (now, state) = (sim.now, sim.nodes[leader].state);
+    let now = sim.now;
+    let state = sim.nodes[leader].state;
     let nonces = [(); 2].map(|()| sim.nodes[leader].election.read_round(now, &state));
     answer(&mut sim, leader, (leader + 1) % 5, nonces[1], state.promised);
     answer(&mut sim, leader, (leader + 1) % 5, nonces[0], state.promised);
@@ -207,7 +212,8 @@ fn reordered_responses_still_confirm_reads() {
 #[test]
 fn responses_promising_another_ballot_confirm_no_reads() {
     let (mut sim, leader, others) = led();
-    let (now, state) = (sim.now, sim.nodes[leader].state);
+    let now = sim.now;
+    let state = sim.nodes[leader].state;
     let nonce = sim.nodes[leader].election.read_round(now, &state);
     let mut lower = state.promised;
     lower.n -= 1;
@@ -223,7 +229,8 @@ fn responses_promising_another_ballot_confirm_no_reads() {
 fn duplicate_responses_from_one_replica_do_not_form_majority() {
     let mut sim = ElectionSim::start(12, 5);
     let leader = sim.settle();
-    let (now, state) = (sim.now, sim.nodes[leader].state);
+    let now = sim.now;
+    let state = sim.nodes[leader].state;
     let nonce = sim.nodes[leader].election.read_round(now, &state);
     let other = (leader + 1) % 5;
     for _ in 0..10 {
@@ -237,7 +244,8 @@ fn duplicate_responses_from_one_replica_do_not_form_majority() {
 #[test]
 fn responses_from_previous_leadership_confirm_no_reads() {
     let (mut sim, leader, others) = led();
-    let (now, old) = (sim.now, sim.nodes[leader].state);
+    let now = sim.now;
+    let old = sim.nodes[leader].state;
     let nonce = sim.nodes[leader].election.read_round(now, &old);
     let ballot = Ballot { n: old.promised.n + 2, ..old.promised };
     // The replica is re-elected before the responses from its first leadership arrive.
@@ -254,7 +262,8 @@ fn responses_from_previous_leadership_confirm_no_reads() {
 #[test]
 fn open_read_rounds_are_bounded() {
     let (mut sim, leader, others) = led();
-    let (now, state) = (sim.now, sim.nodes[leader].state);
+    let now = sim.now;
+    let state = sim.nodes[leader].state;
     let election = &mut sim.nodes[leader].election;
     let mut last = 0;
     for _ in 0..READ_ROUNDS_LIMIT + 10 {
@@ -272,7 +281,8 @@ fn read_requests_do_not_queue_up_for_dead_replica() {
     let (mut sim, leader, others) = led();
     sim.kill(others[0]);
     sim.run(ms(1000));
-    let (now, state) = (sim.now, sim.nodes[leader].state);
+    let now = sim.now;
+    let state = sim.nodes[leader].state;
     sim.nodes[leader].election.read_round(now, &state);
     assert_eq!(asked_urgently(&mut sim.nodes[leader].election), [node(others[1])]);
 }
@@ -290,7 +300,8 @@ fn recovered_peer_gets_reliable_requests_again() {
     sim.run(ms(2000));
     sim.connect(|_, _| true);
     sim.run(ms(150));
-    let (now, state) = (sim.now, sim.nodes[leader].state);
+    let now = sim.now;
+    let state = sim.nodes[leader].state;
     sim.nodes[leader].election.read_round(now, &state);
     let mut asked = asked_urgently(&mut sim.nodes[leader].election);
     asked.sort_unstable();

@@ -400,7 +400,8 @@ fn leadership_transfer_is_sent_only_by_leader_to_group_member() {
 #[test]
 fn invalid_messages_are_dropped_and_counted() {
     let mut bench = Bench::new(3).follows(3, 1);
-    let (nonce, good) = (bench.nonce(), ballot(3, 1));
+    let nonce = bench.nonce();
+    let good = ballot(3, 1);
     bench.handle(7, HeartbeatBody::Answer(ack(nonce, good, true)));
     bench.handle(0, HeartbeatBody::Answer(ack(nonce, good, true)));
     bench.handle(1, HeartbeatBody::Answer(ack(nonce.wrapping_add(4), good, true)));
@@ -472,7 +473,8 @@ fn random_input_causes_no_panic_or_unbounded_growth() {
             priority: rng.below(3) as u32 * 1_000_000,
             node: [node(rng.below(7) as usize), NodeId::default()][usize::from(rng.chance(0.1))],
         };
-        let (one, two) = (any(&bench), any(&bench));
+        let one = any(&bench);
+        let two = any(&bench);
         let nonce = [rng.u64(), bench.nonce(), bench.nonce() ^ 1, bench.nonce().wrapping_sub(4)]
             [rng.below(4) as usize];
         let body = match rng.below(3) {

@@ -60,7 +60,8 @@ fn leader_is_stable_on_high_latency_links_when_round_trip_time_is_known() {
         }
         sim.run(ms(10_000));
         let leader = sim.active_leader().expect("a leader over long links");
-        let (leads, step_downs) = (sim.shared.leads.len(), sim.shared.step_downs.len());
+        let leads = sim.shared.leads.len();
+        let step_downs = sim.shared.step_downs.len();
         sim.run(minutes(10));
         assert_eq!((sim.shared.leads.len(), sim.shared.step_downs.len()), (leads, step_downs), "{half} ms");
         assert_eq!(sim.active_leader(), Some(leader));
@@ -237,7 +238,8 @@ fn idle_replica_sends_each_peer_two_messages_per_second_without_memory_growth() 
     let capacities = |sim: &ElectionSim| -> Vec<usize> {
         sim.nodes.iter().map(|replica| replica.election.outputs.capacity()).collect()
     };
-    let (before, memory) = (sim.shared.messages, capacities(&sim));
+    let before = sim.shared.messages;
+    let memory = capacities(&sim);
     sim.run(ms(100_000));
     let rate = (sim.shared.messages - before) as f64 / 100.0;
     assert!((11.9..=12.1).contains(&rate), "{rate} messages a second");

@@ -15,7 +15,8 @@ const NEVER: Ballot = Ballot { n: 0, priority: 0, node: haystack_wire::ids::Node
 
 #[test]
 fn rule_6_follower_sends_one_cumulative_ack_per_flush() {
-    let (log, one) = ([1, 2, 3, 4], ballot(1, 1));
+    let log = [1, 2, 3, 4];
+    let one = ballot(1, 1);
     let mut solo = Solo::follower(3, &log[..1]);
     for index in 1..4 {
         let from = id(1);

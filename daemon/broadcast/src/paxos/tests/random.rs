@@ -68,7 +68,9 @@ pub(super) fn run(seed: u64, mutations: Mutations, adjust: impl FnOnce(&mut Chao
     let mut chaos = Chaos::draw(&mut rng);
     adjust(&mut chaos);
     let mut sim = BroadcastSim::new(seed ^ 0x5eed, chaos.count, tiny(), mutations);
-    (sim.network.faults, sim.lazy_flush, sim.fetch_loss) = (chaos.faults, chaos.lazy_flush, chaos.fetch_loss);
+    sim.network.faults = chaos.faults;
+    sim.lazy_flush = chaos.lazy_flush;
+    sim.fetch_loss = chaos.fetch_loss;
     let mut value = 0;
     for action in 0..chaos.actions {
         act(&mut sim, &mut rng, &chaos, &mut value);
@@ -115,7 +117,8 @@ fn act(sim: &mut BroadcastSim, rng: &mut Rng, chaos: &Chaos, value: &mut u64) {
         sim.with(node, |core, now| core.dropped(now, to));
     }
     if rng.chance(chaos.cut) {
-        let (a, b) = (rng.below(chaos.count as u64) as usize, rng.below(chaos.count as u64) as usize);
+        let a = rng.below(chaos.count as u64) as usize;
+        let b = rng.below(chaos.count as u64) as usize;
         let cut = !sim.network.is_cut(a, b);
         sim.network.set_cut(a, b, cut);
         if rng.chance(0.5) {
@@ -147,7 +150,9 @@ fn act(sim: &mut BroadcastSim, rng: &mut Rng, chaos: &Chaos, value: &mut u64) {
 
 /// Heals all links and checks that every surviving replica gets all old and new entries.
 fn heal(sim: &mut BroadcastSim, rng: &mut Rng, value: &mut u64, heartbeats: bool) {
-    (sim.network.faults, sim.lazy_flush, sim.fetch_loss) = (HEALTHY, 0.0, 0.0);
+    sim.network.faults = HEALTHY;
+    sim.lazy_flush = 0.0;
+    sim.fetch_loss = 0.0;
     sim.network.heal();
     let live = sim.live();
     let mut wanted: Vec<u64> = Vec::new();

@@ -14,7 +14,8 @@ const NEVER: Ballot = Ballot { n: 0, priority: 0, node: haystack_wire::ids::Node
 #[test]
 fn rule_1_lower_prepare_is_nacked_and_duplicate_gets_same_promise() {
     let mut solo = Solo::follower(3, &[10, 11]);
-    let (high, low) = (ballot(5, 2), ballot(4, 1));
+    let high = ballot(5, 2);
+    let low = ballot(4, 1);
     let first = solo.hear(2, prepare(high));
     assert_eq!(first, [(vec![2], promise(high, ballot(1, 1), 2, 0))]);
     assert_eq!(solo.hear(2, prepare(high)), first, "a duplicate Prepare gets the same Promise");
@@ -90,7 +91,8 @@ fn rule_2_candidate_stops_pulling_when_only_snapshot_is_missing() {
     solo.lead(9);
     solo.hear(2, promise(ballot(9, 0), ballot(3, 2), 4, 3));
     let log = [1, 2, 3, 4];
-    let (id, chain) = (sync_on_snapshot(ballot(9, 0), &log, 3).0, chain_of(&log[..3]));
+    let id = sync_on_snapshot(ballot(9, 0), &log, 3).0;
+    let chain = chain_of(&log[..3]);
     let reply = Message::PullReply {
         ballot: ballot(9, 0),
         from: at(3),
@@ -196,7 +198,8 @@ fn rule_3_leader_steps_down_if_follower_decided_beyond_its_log() {
 #[test]
 fn rule_4_sync_is_applied_atomically() {
     let mut solo = Solo::follower(3, &[1, 2, 3]);
-    let (log, two) = ([1, 20, 30, 40, 50], ballot(2, 2));
+    let log = [1, 20, 30, 40, 50];
+    let two = ballot(2, 2);
     assert!(solo.hear(2, sync(two, &log, 0, 0, 5)).is_empty(), "a Sync of an unpromised ballot is ignored");
     solo.hear(2, prepare(two));
     let said = solo.hear(2, sync(two, &log, 0, 0, 2));
@@ -239,7 +242,8 @@ fn rule_4_late_reply_to_earlier_sync_does_not_stall_current_sync() {
 
 #[test]
 fn rule_4_sync_in_current_round_never_truncates() {
-    let (log, one) = ([1, 2, 3, 4], ballot(1, 1));
+    let log = [1, 2, 3, 4];
+    let one = ballot(1, 1);
     let mut solo = Solo::follower(3, &log);
     for (base, first, last) in [(0, 0, 2), (1, 1, 1), (0, 0, 4), (2, 3, 4)] {
         let said = solo.hear(1, sync(one, &log, base, first, last));
@@ -286,7 +290,8 @@ fn rule_4_new_promise_drops_staged_entries_but_keeps_snapshot() {
 
 #[test]
 fn rule_4_sync_below_decided_index_is_rejected() {
-    let (log, two) = ([1, 2, 3, 4], ballot(2, 2));
+    let log = [1, 2, 3, 4];
+    let two = ballot(2, 2);
     let mut solo = Solo::follower(3, &log[..3]);
     solo.hear(1, accept(ballot(1, 1), &log[..3], 3, 3));
     assert_eq!(solo.core.decided(), at(3));
@@ -318,7 +323,8 @@ fn rule_4_failed_snapshot_fetch_is_retried() {
 
 #[test]
 fn rule_5_follower_buffers_out_of_order_accepts_and_requests_missing_entries() {
-    let (log, one) = ([1, 2, 3, 4, 5, 6], ballot(1, 1));
+    let log = [1, 2, 3, 4, 5, 6];
+    let one = ballot(1, 1);
     let mut solo = Solo::follower(3, &log[..1]);
     let asks = |said: Said| match said[..] {
         [(_, Message::Accepted { len, missing, .. })] => (len.0, missing.map(|missing| missing.0)),
@@ -359,7 +365,8 @@ fn rule_5_full_gap_buffer_keeps_lowest_indexes() {
 
 #[test]
 fn rule_5_overlapping_accept_never_truncates() {
-    let (log, one) = ([1, 2, 3, 4], ballot(1, 1));
+    let log = [1, 2, 3, 4];
+    let one = ballot(1, 1);
     let mut solo = Solo::follower(3, &log);
     for (first, last) in [(0, 2), (1, 4), (3, 4), (0, 0)] {
         let said = solo.hear(1, accept(one, &log[..last], first, 0));
@@ -377,7 +384,8 @@ fn rule_5_conflicting_accept_in_same_ballot_panics() {
 
 #[test]
 fn rule_5_accept_before_sync_completes_is_dropped() {
-    let (log, two) = ([1, 20, 30], ballot(2, 2));
+    let log = [1, 20, 30];
+    let two = ballot(2, 2);
     let mut solo = Solo::follower(3, &[1, 2, 3]);
     solo.hear(2, prepare(two));
     assert!(solo.hear(2, accept(two, &log, 2, 3)).is_empty());

@@ -131,7 +131,8 @@ impl Model {
             let mut blur = |values: &[u64], noise: u64| {
                 values.get(at).unwrap_or(&0) * (100 - noise + self.rng.below(2 * noise + 1)) / 100
             };
-            let (bytes, operations) = (blur(&self.bytes, self.noise), blur(&self.operations, 5 * self.noise));
+            let bytes = blur(&self.bytes, self.noise);
+            let operations = blur(&self.operations, 5 * self.noise);
             let load =
                 PartitionLoad { leader: partition.replicas[0], slots: partition.slots(), bytes, operations };
             self.coordinator.loads.set_partition(self.now, partition.group, load);
@@ -165,7 +166,8 @@ impl Model {
         let partition = self.map().partition(group).cloned();
         self.copies +=
             replicas.iter().filter(|node| partition.iter().any(|it| !it.replicas.contains(node))).count();
-        let (view, slots) = (ViewId(view.0 + 1), partition.map(|partition| partition.slots()));
+        let view = ViewId(view.0 + 1);
+        let slots = partition.map(|partition| partition.slots());
         let mut old = GroupReport { group, history: HistoryId(0), view, replicas, slots, progress: None };
         let Some(child) = split else { return self.apply(&DirectoryCommand::Record(old)) };
         old.slots.as_mut().unwrap().last = Slot(child.first.0 - 1);
@@ -358,7 +360,8 @@ fn repair_aborts_a_split_of_its_partition() {
 fn repair_needs_no_reports_but_uses_them_to_avoid_a_small_node() {
     for sends_reports in [false, true] {
         let mut model = Model::new("abc", 4, 3);
-        (model.bytes, model.sends_reports) = (vec![100 * MIB; 4], sends_reports);
+        model.bytes = vec![100 * MIB; 4];
+        model.sends_reports = sends_reports;
         model.limits.insert(id(4), 64 * MIB);
         model.join("de");
         model.pass(5);
@@ -409,7 +412,8 @@ fn unequal_nodes_fill_evenly_and_then_ignore_noise() {
         model.apply(&DirectoryCommand::Set(Settings { max_concurrent_repairs, ..model.map().settings }));
         model.join("defgh");
         model.limits = (1..=8).map(|number| (id(number), (4 + rng.below(8)) * GIB)).collect();
-        (model.bytes, model.noise) = ((0..48).map(|_| (10 + rng.below(100)) * MIB).collect(), 2);
+        model.bytes = (0..48).map(|_| (10 + rng.below(100)) * MIB).collect();
+        model.noise = 2;
         model.pass(400);
         assert!(ratio(&model.fills()) < 1.2, "seed {seed}: {:?}", model.fills());
         assert_eq!(model.pass(600), 0, "seed {seed}");
@@ -425,7 +429,8 @@ fn rebalancing_ends_even_if_hosts_zones_or_sizes_rule_out_an_even_result() {
         model.join(["a", "aab", "abCabC", "deF", "ddEEfg"][seed as usize % 5]);
         model.limits = (1..=9).map(|number| (id(number), (4 * GIB) << rng.below(3))).collect();
         model.bytes = (0..24).map(|_| (16 * MIB) << rng.below(5)).collect();
-        (model.operations, model.noise) = ((0..24).map(|_| 1_000 << rng.below(4)).collect(), 1);
+        model.operations = (0..24).map(|_| 1_000 << rng.below(4)).collect();
+        model.noise = 1;
         model.pass(300);
         restless.extend(Some((seed, model.pass(600))).filter(|(_, plans)| *plans > 0));
     }
@@ -461,7 +466,8 @@ fn fifteen_nodes_form_five_replica_sets_with_one_leader_per_node() {
     for (founders, bytes) in [(15, 0), (3, 0), (3, 100 * MIB)] {
         for hosts in ["abcabcabcabcabc", "abcdefghijklmno"] {
             let mut model = Model::new(&hosts[..founders], 15, 3);
-            (model.bytes, model.operations) = (vec![bytes; 15], vec![5_000; 15]);
+            model.bytes = vec![bytes; 15];
+            model.operations = vec![5_000; 15];
             model.pass(70);
             model.join(&hosts[founders..]);
             model.pass(60);

@@ -91,7 +91,8 @@ impl Model {
     }
 
     fn partition_report(&self, part: &Partition) -> PartitionReport {
-        let ([low, high], len) = (self.weight_range(part), SAMPLE_LEN as u64);
+        let [low, high] = self.weight_range(part);
+        let len = SAMPLE_LEN as u64;
         let slot_at = |weight| Slot(self.weight_below.partition_point(|below| *below <= weight) as u16 - 1);
         let records: Vec<Slot> = (0..len)
             .filter(|_| low < high)
@@ -103,8 +104,8 @@ impl Model {
         };
         let mut requests: Vec<_> = records.iter().enumerate().map(request).collect();
         requests.sort_by_key(|span| span.first);
-        let (bytes, operations) =
-            (self.share(part, self.bytes), self.share(part, 1000 * self.demand_percent));
+        let bytes = self.share(part, self.bytes);
+        let operations = self.share(part, 1000 * self.demand_percent);
         let distribution = Some(Distribution { record_bytes: bytes, records, requests, watches: Vec::new() });
         PartitionReport { group: part.group, slots: part.slots(), bytes, operations, distribution }
     }
@@ -220,7 +221,8 @@ fn busy_cluster_with_independent_keys_spreads_over_new_nodes_after_a_minute() {
 #[test]
 fn overloaded_partition_splits_although_its_leader_is_new_and_a_replica_often_suspected() {
     let mut model = Model::new(MIB, |_| 1);
-    (model.demand_percent, model.busy_replica) = (100, 1);
+    model.demand_percent = 100;
+    model.busy_replica = 1;
     model.grow_to(6);
     for health in [Health::Doubtful, Health::Alive].repeat(40) {
         model.members.insert(info(2).node, member(info(2), health));
@@ -316,7 +318,8 @@ fn split_waits_for_a_backup_a_failed_replica_and_the_opt_in() {
             model.members.insert(info(3).node, member(info(3), health));
         },
         |model, blocks| {
-            let (epoch, mut mode) = (model.directory.map().unwrap().epoch, model.directory.mode());
+            let epoch = model.directory.map().unwrap().epoch;
+            let mut mode = model.directory.mode();
             mode.splitting.auto_split = !blocks;
             model.apply(&DirectoryCommand::SetMode { epoch, mode });
         },

@@ -52,7 +52,8 @@ impl Bootstrap {
 
     /// Changes the advertised address.
     pub fn set_addr(&mut self, addr: SocketAddr) {
-        (self.me.addr, self.config.advertise) = (addr, addr);
+        self.me.addr = addr;
+        self.config.advertise = addr;
         let (standing, cluster) = announced(&self.phase);
         self.push(Output::Announce(standing, cluster));
     }

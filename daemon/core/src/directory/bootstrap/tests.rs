@@ -61,7 +61,8 @@ impl BootstrapSim {
     fn start(&mut self, at: usize) {
         let founders = self.hosts.iter().map(|host| host.addr).collect();
         let mut config = Config::new(&format!("n{at}"), self.hosts[at].addr, founders);
-        (config.partitions, config.bootstrap_delay) = (AUTO_PARTITIONS, Duration::ZERO);
+        config.partitions = AUTO_PARTITIONS;
+        config.bootstrap_delay = Duration::ZERO;
         let mut identity = match &self.hosts[at].disk {
             Some(bytes) => IdentityRecord::decode(bytes).unwrap(),
             None => IdentityRecord::fresh(&config.name),
@@ -126,7 +127,8 @@ impl BootstrapSim {
         &mut self,
         Envelope { from: sender, to: at, message: (from, to, message) }: Envelope<Message>,
     ) {
-        let (now, addr) = (self.now, self.hosts[sender].addr);
+        let now = self.now;
+        let addr = self.hosts[sender].addr;
         let Some(process) = self.hosts[at].process.as_mut().filter(|one| one.me.node == to) else { return };
         if matches!(message, DirectoryMessage::Introduce { .. }) {
             process.on_introduce(now, from, addr, &message);
@@ -261,7 +263,8 @@ fn process_in_a_copied_state_directory_does_not_replace_the_original() {
     (0..2).for_each(|at| sim.start(at));
     let addr = sim.hosts[0].addr;
     let founder = sim.hosts[0].process.as_ref().unwrap();
-    let (node, word) = (founder.me.node, founder.introduction());
+    let node = founder.me.node;
+    let word = founder.introduction();
     let mut identity = founder.identity.clone();
     let elsewhere = SocketAddr::from(([10, 0, 9, 9], 7400));
     let config = Config { seeds: vec![addr], ..Config::new("copy", elsewhere, Vec::new()) };
@@ -367,7 +370,8 @@ fn bootstrap_under_random_faults_forms_exactly_one_cluster() {
         let count = sim.hosts.len();
         sim.network.faults.loss = [0.0, 0.1, 0.4][(seed % 3) as usize];
         for _ in 0..sim.rng.below(400) {
-            let (at, other) = (sim.rng.below(count as u64) as usize, sim.rng.below(count as u64) as usize);
+            let at = sim.rng.below(count as u64) as usize;
+            let other = sim.rng.below(count as u64) as usize;
             match sim.rng.below(40) {
                 0..4 if sim.hosts[at].process.is_none() => sim.start(at),
                 4 => sim.crash(at),

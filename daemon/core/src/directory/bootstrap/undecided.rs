@@ -69,7 +69,8 @@ impl Bootstrap {
     /// the nodes left out could go on as the original.
     pub(super) fn fork_obstacle(&self) -> Option<String> {
         let Original { cluster, holders, .. } = self.original()?;
-        let (holders, founders) = ((*holders)?, &self.config.founders);
+        let holders = (*holders)?;
+        let founders = &self.config.founders;
         if founders.len() < self.config.founder_names.len() {
             return None;
         }

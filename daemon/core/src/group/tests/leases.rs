@@ -59,7 +59,8 @@ fn timeout_with_a_stale_timestamp_serves_no_lease_read() {
     let mut three = leased();
     // Simulate a process that reads its clock, stalls for a second, receives a GET, and then runs its timers with the
     // time from before the stall.
-    let (before, now) = (three.now, three.now + Duration::from_secs(1));
+    let before = three.now;
+    let now = three.now + Duration::from_secs(1);
     let mut sink = ask(&mut three);
     let leader = &mut three.groups[0];
     leader.handle_timeout(before, &mut sink);

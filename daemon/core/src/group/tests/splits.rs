@@ -46,7 +46,8 @@ impl Three {
             ..first_view(GroupId(1), (0..3).map(id).collect(), Some(OLD))
         };
         let replica = |at: usize| {
-            let (rng, limits) = (Rng::from_u64(at as u64 + 1), Limits::default());
+            let rng = Rng::from_u64(at as u64 + 1);
+            let limits = Limits::default();
             if at > 0 {
                 return Group::new(&config(at), id(at), start.clone(), limits, now, rng);
             }
@@ -70,7 +71,8 @@ impl Three {
                 self.rest(at, sink, &mut mail);
             }
             while let Some((from, to, out)) = mail.pop_front() {
-                let (group, mut sink) = (&mut self.groups[to], Sink::new());
+                let group = &mut self.groups[to];
+                let mut sink = Sink::new();
                 match out {
                     Out::Broadcast { message: PeerMessage::Broadcast { view, message, .. }, .. } => {
                         let _ = group.on_broadcast(self.now, id(from), view, message, &mut sink);
@@ -238,7 +240,8 @@ fn preparation_is_undone_when_a_split_is_no_longer_requested() {
     let mut alone = Alone::new(0, 16_383);
     let session = alone.open();
     alone.put(session, 1);
-    let (at, new) = (Slot(100), GroupId(2));
+    let at = Slot(100);
+    let new = GroupId(2);
     let division = Some(Division { at, new });
     let change =
         Change { plan: PlanId(1), group: GroupId(1), view: ViewId(0), replicas: vec![id(0)], division };

@@ -199,7 +199,8 @@ fn peek_needs_no_read_round_but_take_does() {
         (TurnRequest::Fetch { is_peek: true, keys: wanted("a"), selections: Vec::new() }, true),
         (take(1, "a"), false),
     ] {
-        let (reply_to, mut sink) = (ReplyTo { received: three.now, ..ORIGIN }, Sink::new());
+        let reply_to = ReplyTo { received: three.now, ..ORIGIN };
+        let mut sink = Sink::new();
         three.groups[0].on_request(
             three.now,
             reply_to,

@@ -227,7 +227,9 @@ impl Fetch {
         if node == self.source {
             self.reported = now;
         }
-        let (group, snapshot, part) = (self.group, self.snapshot, asked.part.clone());
+        let group = self.group;
+        let snapshot = self.snapshot;
+        let part = asked.part.clone();
         let have = self.collected.received();
         sink.push_back(Out::Bulk {
             to: node,
@@ -268,7 +270,8 @@ impl Fetch {
     /// Stops requesting parts from a source for a while, and shrinks its window.
     fn leave_out(&mut self, now: Instant, node: NodeId) {
         for peer in self.sources.iter_mut().filter(|peer| peer.node == node) {
-            (peer.skipped_until, peer.window) = (now + BACKOFF, 1);
+            peer.skipped_until = now + BACKOFF;
+            peer.window = 1;
         }
     }
 

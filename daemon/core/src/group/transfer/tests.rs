@@ -213,7 +213,8 @@ fn follower_freezes_a_shared_snapshot_unless_it_has_already_applied_later_writes
     let now = Instant::from_nanos(1);
     // A follower before, at and past the snapshot's index.
     for (count, freezes) in [(50, true), (100, true), (101, false)] {
-        let (mut replica, mut serving) = (machine(count), Serving::default());
+        let mut replica = machine(count);
+        let mut serving = Serving::default();
         serving.share(now, wanted, LogIndex(count + 1), &mut replica);
         for at in count + 1..110 {
             if serving.awaits(LogIndex(at)) {

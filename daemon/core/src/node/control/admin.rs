@@ -211,7 +211,8 @@ fn no_coordinator(cx: &Context<'_>, cluster: &Cluster) -> AdminReply {
             "the cluster has no partition map yet, and so no coordinator; `haystackctl status` shows why";
         return AdminReply::Refused(text.to_owned());
     };
-    let (replicas, peers) = (&map.directory.replicas, cluster.liveness(cx.now, cx.transport));
+    let replicas = &map.directory.replicas;
+    let peers = cluster.liveness(cx.now, cx.transport);
     let missing: Vec<String> =
         replicas.iter().filter(|node| !peers.responds(**node)).map(|node| cluster.name_of(*node)).collect();
     if 2 * missing.len() < replicas.len() {

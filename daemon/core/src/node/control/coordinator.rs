@@ -236,7 +236,8 @@ fn member_statuses(
     cluster: &Cluster,
     directory: &DirectoryMachine,
 ) -> BTreeMap<NodeId, MemberStatus> {
-    let (membership, versions) = (cluster.membership(), cluster.config().links.versions);
+    let membership = cluster.membership();
+    let versions = cluster.config().links.versions;
     // An unapplied entry may raise the feature level before a new node's admission is applied. So while any entry is
     // unapplied, require the highest level that this node supports.
     let is_settled =
@@ -270,7 +271,8 @@ fn member_statuses(
         } else {
             continue;
         };
-        let (info, is_namesake) = (record.info.clone(), cluster.is_namesake(node));
+        let info = record.info.clone();
+        let is_namesake = cluster.is_namesake(node);
         statuses.insert(node, MemberStatus { info, health, silence: Duration::ZERO, is_namesake });
     }
     statuses

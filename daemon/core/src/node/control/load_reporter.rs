@@ -88,7 +88,9 @@ impl LoadReporter {
         if elapsed >= period {
             let percent = self.busy.saturating_sub(self.busy_before).as_nanos() * 100 / elapsed.as_nanos();
             self.processor_percent = percent.min(100) as u32 / PERCENT_STEP * PERCENT_STEP;
-            (self.period_start, self.busy_before, self.is_due) = (cx.now, self.busy, true);
+            self.period_start = cx.now;
+            self.busy_before = self.busy;
+            self.is_due = true;
             cx.worker.end_load_period(cx.now);
         }
         if cx.worker.has_backup() {

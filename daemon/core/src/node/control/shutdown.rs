@@ -131,7 +131,8 @@ impl Shutdown {
             }
             None => PeerState::Unconfirmed,
         };
-        let (me, liveness) = (cluster.me(), cluster.liveness(cx.now, cx.transport));
+        let me = cluster.me();
+        let liveness = cluster.liveness(cx.now, cx.transport);
         let recorded = map.nodes.iter().map(|record| record.info.node);
         let known = cluster.membership().members().map(|member| member.node).chain(recorded);
         let peers = known

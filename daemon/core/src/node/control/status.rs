@@ -257,7 +257,8 @@ fn node_statuses(
     cluster: &Cluster,
     reports: &Reports,
 ) -> Vec<NodeStatus> {
-    let (me, bootstrap) = (cluster.me(), cluster.bootstrap());
+    let me = cluster.me();
+    let bootstrap = cluster.bootstrap();
     let mut known: BTreeMap<NodeId, NodeInfo> = BTreeMap::new();
     // List the configured initial members only until there is a map. After that, an absent one may have left on
     // purpose.
@@ -277,7 +278,8 @@ fn node_statuses(
     known.insert(me, cluster.config().info(me));
     let status = |info: &NodeInfo| {
         let node = info.node;
-        let (path, state) = (transport.path_to(node), cluster.state_of(node));
+        let path = transport.path_to(node);
+        let state = cluster.state_of(node);
         NodeStatus {
             node: Some(node),
             name: info.name.clone(),

@@ -189,7 +189,8 @@ fn drain_moves_replicas_off_the_node_and_reports_its_plans_and_events() {
     let node = NodeId([1; 16]);
     let told = sim.ask(1, order(Order::Drain { node }));
     assert!(matches!(&told, AdminReply::Done(what) if what.contains("n0")), "{told:?}");
-    let (mut seen, start) = (0, sim.now);
+    let mut seen = 0;
+    let start = sim.now;
     let names = |sim: &NodeSim| {
         sim.node(2).map().unwrap().partitions.iter().any(|part| part.replicas.contains(&node))
     };

@@ -89,9 +89,11 @@ fn batch_decoding_per_iteration_is_bounded_by_the_bytes_received() {
 fn query_flood_is_limited_without_blocking_admin_changes_or_other_datagrams() {
     let mut sim = NodeSim::founders(1, 1, 1);
     sim.pass(Duration::from_secs(1));
-    let (now, node) = (sim.now, sim.nodes[0].as_mut().unwrap());
+    let now = sim.now;
+    let node = sim.nodes[0].as_mut().unwrap();
     let is_taken = |node: &mut Node, request| {
-        let (before, message) = (node.stats().drop_excess, ClientMessage::Admin { id: 7, request });
+        let before = node.stats().drop_excess;
+        let message = ClientMessage::Admin { id: 7, request };
         node.on_client_bytes(now, LinkId(u64::MAX), Rights::ALL, &encode_whole(&message));
         node.stats().drop_excess == before
     };

@@ -48,7 +48,8 @@ fn node_pulls_the_map_from_a_peer_after_the_directory_dies() {
             (0..9).partition(|at| sim.node(*at).hosts(GroupId::DIRECTORY));
         // Reconnect two of the nodes without a directory replica, so that their link comes last in each node's list of
         // peers.
-        let (now, other) = (sim.now, sim.node(told[2]).id());
+        let now = sim.now;
+        let other = sim.node(told[2]).id();
         let node = sim.nodes[told[1]].as_mut().unwrap();
         let link = node.transport.endpoint_mut().link_to(other).unwrap();
         node.transport.endpoint_mut().close(now, link);
@@ -84,7 +85,8 @@ fn split_is_recorded_although_the_first_relay_cannot_reach_the_coordinator() {
         sim.order(Order::Lead { group: GROUP, node });
         sim.pass(Duration::from_secs(2));
     }
-    let (leader, new) = (sim.leader(), GroupId(2));
+    let leader = sim.leader();
+    let new = GroupId(2);
     sim.order(Order::Split { group: GROUP });
     while !sim.live().any(|node| node.hosts(new)) {
         sim.pass(TURN);
@@ -105,7 +107,8 @@ fn request_is_forwarded_although_the_first_replica_cannot_reach_the_leader() {
     let mut sim = NodeSim::founders(5, 5, 1);
     sim.pass(Duration::from_secs(3));
     let asked = (0..5).find(|at| !sim.node(*at).hosts(GROUP)).unwrap();
-    let (leader, first) = (sim.leader(), sim.followers()[0]);
+    let leader = sim.leader();
+    let first = sim.followers()[0];
     sim.network.cut_both(asked, leader);
     sim.network.cut_both(first, leader);
     sim.pass(Duration::from_secs(5));

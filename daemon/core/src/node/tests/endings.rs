@@ -36,7 +36,8 @@ fn node_that_withdrew_its_bootstrap_grant_does_not_vote_and_reports_why() {
 fn removed_node_cannot_link_to_newer_members() {
     let mut sim = NodeSim::founders(3, 3, 4);
     sim.pass(Duration::from_secs(3));
-    let (old, late) = (sim.node(2).id(), sim.node(1).id());
+    let old = sim.node(2).id();
+    let late = sim.node(1).id();
     let paused = sim.nodes[2].take();
     let now = sim.now;
     sim.nodes[0].as_mut().unwrap().with_cluster(now, |cluster, cx| cluster.declare_gone(cx, old));
@@ -140,8 +141,10 @@ fn two_nodes_stopping_together_promptly_transfer_leadership_to_the_remaining_nod
 fn non_member_is_not_ready() {
     let mut sim = NodeSim::founders(3, 3, 2);
     sim.pass(Duration::from_secs(3));
-    let (one, two) = (sim.node(1).id(), sim.node(2).id());
-    (sim.nodes[1], sim.nodes[2]) = (None, None);
+    let one = sim.node(1).id();
+    let two = sim.node(2).id();
+    sim.nodes[1] = None;
+    sim.nodes[2] = None;
     let at = [sim.join("n1", &[one]), sim.join("n2", &[two])];
     sim.pass(Duration::from_secs(10));
     for at in at {

@@ -36,7 +36,8 @@ fn reports(sim: &NodeSim, at: usize, text: &str) -> bool {
 fn a_replica_that_differs_from_the_majority_is_reported_and_rebuilt() {
     for offset in [0, 1] {
         let (mut sim, leader) = cluster();
-        let (at, digest) = ((leader + offset) % 3, replica(&mut sim, leader).machine().digest());
+        let at = (leader + offset) % 3;
+        let digest = replica(&mut sim, leader).machine().digest();
         diverge(&mut sim, at);
         sim.pass(Duration::from_secs(70));
         for node in 0..3 {

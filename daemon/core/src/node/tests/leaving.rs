@@ -67,7 +67,8 @@ fn refused_leave_reports_the_reason() {
     sim.pass(Duration::from_secs(3));
     let why = leave(&mut sim, 1).unwrap_err();
     assert!(why.contains("add a node"), "{why}");
-    (sim.nodes[1], sim.nodes[2]) = (None, None);
+    sim.nodes[1] = None;
+    sim.nodes[2] = None;
     let why = leave(&mut sim, 0).unwrap_err();
     assert!(why.contains("coordinator"), "{why}");
 }

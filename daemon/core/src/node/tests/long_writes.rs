@@ -35,7 +35,8 @@ impl Fixture {
 
     /// Returns whether the command was appended at once.
     fn submit(&mut self, command: &Command) -> bool {
-        let (before, body) = (self.group().broadcast().len(), RequestBody::command(command));
+        let before = self.group().broadcast().len();
+        let body = RequestBody::command(command);
         let request =
             Request { id: 1, group: GROUP, history: HistoryId(0), body: RequestBody::Command(body) };
         let leader = self.sim.nodes[self.leader].as_mut().unwrap();

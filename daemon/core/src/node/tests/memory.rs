@@ -120,7 +120,8 @@ fn leaders_of_many_partitions_together_stay_within_one_followers_memory_limit() 
 
 #[test]
 fn forbidden_write_takes_no_room_among_the_delayed_writes() {
-    let (mut sim, group) = (Fixture::new(&[MIB; 3], 1).sim, GroupId(1));
+    let mut sim = Fixture::new(&[MIB; 3], 1).sim;
+    let group = GroupId(1);
     let leads = |node: &&mut Node| node.worker.group(group).is_some_and(Group::leads);
     let leader = sim.nodes.iter_mut().flatten().find(leads).unwrap();
     let body = RequestBody::Command(RequestBody::command(&Command::OpenSession));

@@ -99,13 +99,16 @@ fn recovery_on_an_empty_node_is_refused_while_another_has_data() {
     let stranger = (0..7).find(|at| !replicas.contains(&sim.node(*at).id())).unwrap();
     assert!(told(&sim.recover(stranger, 1)).contains("nothing is lost"));
     assert!(told(&sim.recover(stranger, 9)).contains("there is no partition 9"));
-    let (first, second) = (sim.at(replicas[0]), sim.at(replicas[1]));
-    (sim.nodes[first], sim.nodes[second]) = (None, None);
+    let first = sim.at(replicas[0]);
+    let second = sim.at(replicas[1]);
+    sim.nodes[first] = None;
+    sim.nodes[second] = None;
     sim.pass(Duration::from_secs(3));
     assert!(told(&sim.recover(stranger, 1)).contains("recover it there"));
     let left = sim.at(replicas[2]);
     assert!(told(&sim.recover(left, 1)).contains("from its local replica"));
-    let (now, old) = (sim.now, HistoryId(0));
+    let now = sim.now;
+    let old = HistoryId(0);
     let late = AdminRequest::Recover { group: GroupId(1), history: old };
     let reply = sim.nodes[left].as_mut().unwrap().admin(now, &late).unwrap();
     assert!(told(&reply).contains("already been recovered"), "{reply:?}");
@@ -116,7 +119,8 @@ fn concurrent_recoveries_converge_on_one_history() {
     let mut sim = NodeSim::founders(0, 0, 2);
     for at in 0..5 {
         let mut config = Config::new(&format!("n{at}"), addr(at), (0..5).map(addr).collect());
-        (config.partitions, config.replicas) = (2, 5);
+        config.partitions = 2;
+        config.replicas = 5;
         sim.add(config, &[]);
     }
     sim.pass(Duration::from_secs(3));
@@ -145,7 +149,8 @@ fn replica_that_missed_a_split_recovers_both_partitions() {
     let at = sim.at(late);
     sim.cut_off(at, true);
     sim.pass(Duration::from_secs(2));
-    let (now, place) = (sim.now, sim.at(coordinator));
+    let now = sim.now;
+    let place = sim.at(coordinator);
     let order = AdminRequest::Order { order: Order::Split { group: GroupId(1) }, dry: false };
     sim.nodes[place].as_mut().unwrap().admin(now, &order);
     sim.pass(Duration::from_secs(3));
@@ -181,7 +186,8 @@ fn node_unknown_to_the_recovered_directory_keeps_its_data() {
     let node = sim.node(at).id();
     let held: Vec<GroupId> = sim.node(at).groups().map(Group::id).collect();
     assert!(!held.is_empty());
-    (sim.nodes[0], sim.nodes[1]) = (None, None);
+    sim.nodes[0] = None;
+    sim.nodes[1] = None;
     sim.cut_off(2, false);
     sim.pass(Duration::from_secs(4));
     assert_eq!(sim.node(2).map().unwrap().record(node), None, "its directory is older");
@@ -212,7 +218,8 @@ fn recovered_map_does_not_remove_nodes_that_it_omits() {
     let third = sim.nodes[0].as_mut().unwrap();
     assert!(third.map().unwrap().record(node).is_some());
     let mut recovered = before;
-    (recovered.history, recovered.epoch) = (HistoryId(1 << 21), Epoch(1 << 49));
+    recovered.history = HistoryId(1 << 21);
+    recovered.epoch = Epoch(1 << 49);
     third.adopt_map(now, recovered.clone());
     assert!(!third.has_ended(node) && third.endpoint().link_to(node).is_some());
     // Within one history, a node that drops out of the table has been removed.
@@ -233,16 +240,19 @@ fn recovery_finds_a_replica_in_a_view_that_the_map_lacks() {
     let (old, others): (Vec<usize>, Vec<usize>) = (0..5).partition(has);
     let leader = *old.iter().find(|at| sim.node(**at).worker.group(group).unwrap().leads()).unwrap();
     let stays = *old.iter().find(|at| **at != leader).unwrap();
-    let (comes, stranger) = (others[0], others[1]);
+    let comes = others[0];
+    let stranger = others[1];
     let next = [leader, stays, comes].map(|at| sim.node(at).id()).to_vec();
     let change = Change { plan: PlanId(77), group, view: ViewId(0), replicas: next, division: None };
     while !sim.node(comes).worker.group(group).is_some_and(Group::votes) {
         let message = ViewMessage::Change { change: change.clone(), relayed: false };
-        let (now, from) = (sim.now, sim.node(stranger).id());
+        let now = sim.now;
+        let from = sim.node(stranger).id();
         sim.nodes[leader].as_mut().unwrap().on_view_message(now, from, message);
         sim.pass(TURN);
     }
-    (sim.nodes[leader], sim.nodes[stays]) = (None, None);
+    sim.nodes[leader] = None;
+    sim.nodes[stays] = None;
     sim.pass(Duration::from_secs(5));
     assert_eq!(sim.node(stranger).map().unwrap().partition(group), before.partition(group));
     let status = sim.gathered(stranger);

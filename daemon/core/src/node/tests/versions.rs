@@ -19,7 +19,8 @@ fn newer_release_joins_and_its_unknown_messages_are_dropped_and_counted() {
 
     // Send a message of an unknown kind, as a later release might, in every message class.
     let before: Vec<u64> = (0..3).map(|at| sim.node(at).stats().drop_malformed).collect();
-    let (now, ids) = (sim.now, [0, 1, 2].map(|at| sim.node(at).id()));
+    let now = sim.now;
+    let ids = [0, 1, 2].map(|at| sim.node(at).id());
     let node = sim.nodes[later].as_mut().unwrap();
     for id in ids {
         let link = node.transport.endpoint_mut().link_to(id).unwrap();

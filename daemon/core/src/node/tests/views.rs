@@ -306,7 +306,8 @@ fn group_is_recoverable_after_its_next_view_loses_its_majority() {
     let group = GroupId(1);
     let leads = |sim: &NodeSim| (0..7).find(|at| sim.node(*at).worker.group(group).is_some_and(Group::leads));
     let at = leads(&sim).unwrap();
-    let (leader, view) = (sim.node(at).id(), sim.node(at).worker.group(group).unwrap().view());
+    let leader = sim.node(at).id();
+    let view = sim.node(at).worker.group(group).unwrap().view();
     let stays =
         *sim.node(at).worker.group(group).unwrap().replicas().iter().find(|node| **node != leader).unwrap();
     let replicas = vec![leader, stays];
@@ -365,7 +366,8 @@ fn group_is_recoverable_after_a_learner_dies_at_the_stop_sign() {
 fn split_is_recorded_although_its_leader_cannot_reach_the_coordinator() {
     let mut sim = NodeSim::founders(7, 7, 1);
     sim.pass(Duration::from_secs(3));
-    let (group, new) = (GroupId(1), GroupId(2));
+    let group = GroupId(1);
+    let new = GroupId(2);
     let coordinator = sim.node(0).coordinator().unwrap().node;
     let place = |sim: &NodeSim, id: NodeId| (0..7).find(|at| sim.node(*at).id() == id).unwrap();
     let replicas = sim.node(0).map().unwrap().partition(group).unwrap().replicas.clone();

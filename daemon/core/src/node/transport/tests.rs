@@ -19,7 +19,8 @@ fn answer(magnitude: u32) -> GroupHeartbeat {
         happy: true,
         grants_lease: true,
     };
-    let (group, view) = (GroupId(1024), ViewId(u32::MAX));
+    let group = GroupId(1024);
+    let view = ViewId(u32::MAX);
     GroupHeartbeat { group, view, body: HeartbeatBody::Answer(ack) }
 }
 
@@ -166,7 +167,8 @@ fn blocked() -> (Transport, LinkId) {
 #[test]
 fn client_that_claims_a_peers_id_does_not_unblock_groups_waiting_for_that_peer() {
     let (mut local, _) = blocked();
-    let (link, remote) = (LinkId(u64::MAX), LinkEnd { node: PEER, boot: Boot(0) });
+    let link = LinkId(u64::MAX);
+    let remote = LinkEnd { node: PEER, boot: Boot(0) };
     local.on_link_event(LinkEvent::Up { link, remote, role: Role::Client(Rights::ALL), addr: addr(9) });
     assert!(local.on_link_event(LinkEvent::Writable { link, class: Class::Broadcast }).is_none());
     assert_eq!(local.take_blocked(PEER), BTreeSet::from([GROUP]));
@@ -192,7 +194,8 @@ fn a_node_hears_gossip_from_other_boots_of_itself() {
         )
     };
     let heard = |sender, receiver| {
-        let (mut sender, mut receiver) = (boot(sender), boot(receiver));
+        let mut sender = boot(sender);
+        let mut receiver = boot(receiver);
         let gossip = Gossip {
             cluster: None,
             from: node,

@@ -204,7 +204,8 @@ impl Worker {
 
     fn review_shortages(&mut self) {
         let Some(journal) = &self.journal else { return };
-        let (own, is_blocked) = (journal.state(), journal.is_blocked());
+        let own = journal.state();
+        let is_blocked = journal.is_blocked();
         let disk = |node| if node == self.me { Some(&own) } else { self.durability.impaired.get(&node) };
         for group in self.groups.values_mut() {
             let lacks_quorum = meets_every_majority(group, |node| disk(node) == Some(&DiskState::Full));
@@ -234,7 +235,8 @@ impl Worker {
             let must_wait = Query::is_watch(command) && is_backlogged(journal, group);
             return if must_wait { Err(Refusal::Overloaded) } else { Ok(None) };
         }
-        let (is_short, lacks_quorum) = (self.is_short(group), group.broadcast().shortage().lacks_quorum);
+        let is_short = self.is_short(group);
+        let lacks_quorum = group.broadcast().shortage().lacks_quorum;
         // If this leader lacks space but a majority has some, the client should retry: another leader is about to take
         // over.
         if lacks_quorum
@@ -297,7 +299,8 @@ impl Worker {
                 && self.map.as_ref().is_some_and(|map| is_replicated(map, self.me, responds))
         };
         journal.handle_tick(now, &self.groups, is_repaired);
-        let (sync_time, retention) = (journal.sync_time(), self.config.retention(self.groups.len()));
+        let sync_time = journal.sync_time();
+        let retention = self.config.retention(self.groups.len());
         self.groups.values_mut().for_each(|group| group.broadcast_mut().set_disk(sync_time, retention));
         self.review_shortages();
         if !self.lacks_space(self.me) {

@@ -113,7 +113,9 @@ impl Worker {
         if let Err(refusal) = self.check_disk(request) {
             return self.refuse(to, request, refusal);
         }
-        let (number, fence, history) = (forward.number(), forward.fence(), request.history);
+        let number = forward.number();
+        let fence = forward.fence();
+        let history = request.history;
         let waiter = Waiter { to, id: request.id, group: request.group };
         let led = self.groups.get_mut(&request.group).filter(|it| it.leads() && it.history() == history);
         let admitted = led.map(|group| group.admit_forward(now, number.session, &fence));
@@ -143,8 +145,8 @@ impl Worker {
             Ok(_) if !self.forwards.has_room_for(bytes) => Outcome::Refused(Refusal::Overloaded),
             Ok(_) => {
                 self.load.count(now, &to, request);
-                let (payload, deadline) =
-                    (detached(&payload), now + Duration::from_millis(FORWARD_HOLD_MAX_MS.into()));
+                let payload = detached(&payload);
+                let deadline = now + Duration::from_millis(FORWARD_HOLD_MAX_MS.into());
                 self.forwards.insert(Held { waiter, history, number, payload, fence, bytes, deadline });
                 return Handled::Taken;
             }

@@ -153,7 +153,8 @@ impl Measured {
         let usage = store.watches().subscription_usage().max(group.watchers());
         let mut sample = Vec::new();
         if usage < threshold {
-            (self.watch_usage, self.watches_delayed_at) = (0, None);
+            self.watch_usage = 0;
+            self.watches_delayed_at = None;
         } else if usage.abs_diff(self.watch_usage) <= threshold / 16 {
             return false;
         } else {
@@ -192,7 +193,8 @@ impl Worker {
             known.is_reported &= own.is_some_and(|own| own.leads());
             own.is_some()
         });
-        let (mut is_urgent, mut outdated) = (false, Vec::new());
+        let mut is_urgent = false;
+        let mut outdated = Vec::new();
         for group in groups.values().filter(|group| group.leads()) {
             let Some(store) = group.store() else { continue };
             let measured = led.entry(group.id()).or_insert_with(|| Measured::new(now, store.slots()));

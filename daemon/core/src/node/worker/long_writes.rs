@@ -97,7 +97,8 @@ impl LongWrites {
 
     fn take_off(&mut self, now: Instant, flight: Flight) {
         self.flights.push(flight);
-        (self.was_full, self.appended_at) = (!self.has_room(), now);
+        self.was_full = !self.has_room();
+        self.appended_at = now;
     }
 }
 
@@ -135,7 +136,8 @@ impl Worker {
             let is_due = |write: &mut Waiting| may_append || now >= write.since + WAIT_MAX;
             let Some(write) = self.long_writes.waiting.pop_front_if(is_due) else { break };
             self.long_writes.waiting_bytes -= write.bytes;
-            let (to, request) = (write.to, write.request.clone());
+            let to = write.to;
+            let request = write.request.clone();
             if !may_append {
                 self.refuse(to, &request, Refusal::Overloaded);
             } else if self.append_long(now, write) != Handled::Taken {
@@ -166,7 +168,8 @@ impl Worker {
         {
             // The time that a commit takes on an idle path is no queueing, and must not shrink the window.
             let idle = group.min_rtt() + self.journal().map_or(Duration::ZERO, Journal::fastest_sync);
-            let (end, due) = (group.broadcast().len(), now + 2 * idle + DELAY_TARGET);
+            let end = group.broadcast().len();
+            let due = now + 2 * idle + DELAY_TARGET;
             self.long_writes.take_off(now, Flight { group: id, end, bytes, due });
         }
         handled

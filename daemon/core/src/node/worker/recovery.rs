@@ -96,7 +96,8 @@ impl Worker {
             .group(view.group)
             .is_some_and(|own| own.is_stuck(|node| responds(node) && !self.is_vacant(view, node)));
         if 2 * live.len() > view.replicas.len() && !is_stuck {
-            let (live, all) = (live.len(), view.replicas.len());
+            let live = live.len();
+            let all = view.replicas.len();
             return Err(format!(
                 "{live} of its {all} replicas are reachable, which is a majority: nothing is lost"
             ));
@@ -114,7 +115,8 @@ impl Worker {
 
     /// Recovers a local replica, and the groups split off from it that survive nowhere else.
     fn recover_replica(&mut self, now: Instant, map: &PartitionMap, old: ViewStart, responds: Responds<'_>) {
-        let (id, history) = (old.group, old.history);
+        let id = old.group;
+        let history = old.history;
         let next = self.view_after_loss(now, old);
         let Some(group) = self.groups.get_mut(&id) else { return };
         let missed = group.slots().into_iter().flat_map(|slots| split_off(map, id, slots));

@@ -150,8 +150,9 @@ mod tests {
     #[test]
     fn rate_limiter_keeps_to_the_configured_rate_for_any_piece_size() {
         for piece in [4_096, 262_144, 3_000_000] {
-            let (mut rate, mut given, mut now) =
-                (RateLimiter::default(), 0, Instant::from_nanos(5_000_000_000));
+            let mut rate = RateLimiter::default();
+            let mut given = 0;
+            let mut now = Instant::from_nanos(5_000_000_000);
             let end = now + Duration::from_secs(10);
             while now < end {
                 if rate.paid_until <= now {

@@ -156,7 +156,8 @@ impl Checkpointer {
                 break;
             }
         }
-        let (offset, bytes) = (running.offset, frames.iter().map(|frame| envelope::len(frame) as u64).sum());
+        let offset = running.offset;
+        let bytes = frames.iter().map(|frame| envelope::len(frame) as u64).sum();
         running.offset += bytes;
         Some((
             Work::Checkpoint { path: running.path.clone(), offset, frames, is_last: running.next.is_none() },
@@ -313,7 +314,8 @@ impl Checkpointer {
             return None;
         };
         let group = groups.get_mut(&id).filter(|group| space.fits_checkpoint(group.stored_bytes()))?;
-        let (base, mut snapshot) = (recorder.next_number(), group.position());
+        let base = recorder.next_number();
+        let mut snapshot = group.position();
         group.machine_mut().begin_checkpoint(snapshot.index);
         if mutated!(self, CheckpointOffByOne)
             && let Some(chain) = group.broadcast().chain(snapshot.index + 1)

@@ -49,7 +49,8 @@ impl Priority {
 
     pub(super) fn handle_piece(&mut self, bytes: u64) {
         self.long_owed = self.long_owed.saturating_sub(bytes);
-        (self.owed, self.has_advanced) = (self.owed.max(0) - bytes as i64, true);
+        self.owed = self.owed.max(0) - bytes as i64;
+        self.has_advanced = true;
         self.paused_since.take_if(|_| self.owed <= 0);
     }
 
@@ -85,7 +86,8 @@ mod tests {
 
     #[test]
     fn log_pauses_for_an_advancing_checkpoint_but_only_once_for_a_stalled_checkpoint() {
-        let (mut priority, now) = (Priority::default(), Instant::ZERO);
+        let mut priority = Priority::default();
+        let now = Instant::ZERO;
         priority.handle_piece(100);
         priority.handle_sealed(now, 100);
         priority.handle_piece(100);

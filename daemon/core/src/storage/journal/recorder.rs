@@ -74,9 +74,11 @@ pub(super) struct Recorder {
 
 impl Recorder {
     pub(super) fn new(catalog: Catalog, images: &[Image], batch: u64, mutations: Mutations) -> Self {
-        let (mut replicas, mut baseless) = (GroupMap::default(), BTreeSet::new());
+        let mut replicas = GroupMap::default();
+        let mut baseless = BTreeSet::new();
         for Image { view, log, checkpointed_bytes, .. } in images {
-            let (stream, checkpointed_bytes) = (catalog.current[&view.group], *checkpointed_bytes);
+            let stream = catalog.current[&view.group];
+            let checkpointed_bytes = *checkpointed_bytes;
             if matches!(catalog.bases[&stream].origin, Origin::Split { .. }) {
                 baseless.insert(view.group);
             }
@@ -130,9 +132,11 @@ impl Recorder {
     /// which saves a sync.
     pub(super) fn record(&mut self, group: &mut Group, with_decided: bool) {
         let first = group.broadcast_mut().take_unlogged();
-        let (view, vote) = (group.view(), group.broadcast().vote());
+        let view = group.view();
+        let vote = group.broadcast().vote();
         let Some(replica) = self.replicas.get_mut(&group.id()) else { return };
-        let (stream, is_detached) = (replica.stream, replica.is_detached);
+        let stream = replica.stream;
+        let is_detached = replica.is_detached;
         let Some((old_view, old)) =
             replica.logged.as_mut().map(|logged| std::mem::replace(logged, (view, vote)))
         else {
@@ -164,7 +168,8 @@ impl Recorder {
     pub(super) fn begin(&mut self, group: &mut Group, base: u64, origin: Origin, snapshot: SnapshotId) {
         self.record(group, false);
         let Some(replica) = self.replicas.get_mut(&group.id()) else { return };
-        let (stream, vote) = (replica.stream, group.broadcast().vote());
+        let stream = replica.stream;
+        let vote = group.broadcast().vote();
         replica.logged = Some((group.view(), vote));
         self.push(Record::Begin { stream, base, origin, view: group.began(), snapshot });
         self.push(Record::Ballots { stream, promised: vote.promised, accepted_round: vote.accepted_round });
@@ -179,8 +184,8 @@ impl Recorder {
     pub(super) fn commit(&mut self, group: &mut Group, base: u64, bytes: Option<u64>) {
         self.record(group, false);
         let Some(replica) = self.replicas.get_mut(&group.id()) else { return };
-        (replica.is_detached, replica.checkpointed_bytes) =
-            (false, bytes.unwrap_or(replica.checkpointed_bytes));
+        replica.is_detached = false;
+        replica.checkpointed_bytes = bytes.unwrap_or(replica.checkpointed_bytes);
         let stream = replica.stream;
         self.files.extend(bytes.map(|_| base));
         self.push(Record::Commit { group: group.id(), stream, base });
@@ -336,8 +341,8 @@ impl Recorder {
         let decided =
             if may_split && !mutated!(self, SplitLoggedEarly) { log.applied() } else { log.decided() };
         loop {
-            let (entries, chain) =
-                (log.chunk(first), log.chain(first).expect("compaction stops at the unlogged entries"));
+            let entries = log.chunk(first);
+            let chain = log.chain(first).expect("compaction stops at the unlogged entries");
             let next = first + entries.len() as u64;
             if entries.bytes().len() >= LONG_WRITE_BYTES {
                 self.note_long(&entries);

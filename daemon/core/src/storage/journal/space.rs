@@ -57,7 +57,9 @@ impl Space {
     /// Recomputes the budgets. `groups` pairs each replica with its size at its last checkpoint, and `exports` is the
     /// size of the states that wait to be exported.
     pub(super) fn measure<'a>(&mut self, groups: impl Iterator<Item = (&'a Group, u64)>, exports: u64) {
-        let (mut total, mut growth, mut replaced) = (0, exports, 0);
+        let mut total = 0;
+        let mut growth = exports;
+        let mut replaced = 0;
         for (group, checkpointed) in groups {
             // A checkpoint writes the unapplied entries to the log again. Allow for them in the log budget, or each
             // checkpoint could trigger the next.
@@ -65,7 +67,8 @@ impl Space {
             growth += group.stored_bytes().saturating_sub(checkpointed);
             replaced = replaced.max(group.stored_bytes().min(checkpointed));
         }
-        (self.state_bytes, self.reserve) = (total, growth + replaced);
+        self.state_bytes = total;
+        self.reserve = growth + replaced;
     }
 
     pub(super) fn set_free(&mut self, free: Option<u64>) {

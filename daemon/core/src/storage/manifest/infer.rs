@@ -13,7 +13,9 @@ use crate::storage::scan::{find_extents, read_segment};
 /// Builds a manifest for the unbroken sequence of batches that ends with the newest one. The node's ID is unknown, and
 /// left zero.
 pub(in crate::storage) fn infer(disk: &mut dyn Disk, dir: &str) -> Result<Option<Manifest>, Error> {
-    let (mut found, mut bytes, mut segment_bytes) = (Vec::new(), Vec::new(), 0);
+    let mut found = Vec::new();
+    let mut bytes = Vec::new();
+    let mut segment_bytes = 0;
     let names = disk.list(dir).map_err(Error::reading(dir))?;
     for file in names.iter().filter_map(|name| layout::segment_number(name)) {
         // The segment size was in the lost manifest, so read each file to its end.
@@ -35,7 +37,8 @@ pub(in crate::storage) fn infer(disk: &mut dyn Disk, dir: &str) -> Result<Option
         }
     }
     extents.reverse();
-    let (node, boots) = (NodeId([0; 16]), Vec::new());
+    let node = NodeId([0; 16]);
+    let boots = Vec::new();
     Ok((!extents.is_empty()).then_some(Manifest {
         node,
         inode: 0,

@@ -131,7 +131,8 @@ fn a_password_replaces_the_users_file_and_is_never_shown() {
     let (_dir, file) = key_file("hunter2\n", 0o444);
     let open = [ALONE, ("RESP", "[::]"), ("INSECURE_RESP_WITHOUT_TLS", "yes-i-know")];
     let with = |more: &[(&str, &str)]| load(&[&open, more].concat(), "");
-    let (direct, in_file) = (("RESP_PASSWORD", "hunter2"), ("RESP_PASSWORD_FILE", &*file));
+    let direct = ("RESP_PASSWORD", "hunter2");
+    let in_file = ("RESP_PASSWORD_FILE", &*file);
     for password in [direct, in_file] {
         let resolved = with(&[password]).unwrap();
         assert!(!format!("{resolved} {resolved:?}").contains("hunter2"));

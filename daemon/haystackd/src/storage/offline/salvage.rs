@@ -44,7 +44,8 @@ impl Selection {
 
     fn add(&mut self, replica: Replica) {
         let rank = |replica: &Replica| (replica.round, replica.position, replica.is_latest);
-        let (range, index) = (replica.store.slots(), self.replicas.len());
+        let range = replica.store.slots();
+        let index = self.replicas.len();
         for slot in &mut self.slots[range.first.0.into()..=range.last.0.into()] {
             let best = if replica.round.is_some() { &mut slot.voter } else { &mut slot.decided };
             if best.and_then(|at| self.replicas[at].as_ref()).is_none_or(|best| rank(best) < rank(&replica)) {
@@ -134,7 +135,8 @@ impl Selection {
 }
 
 pub(super) fn salvage(paths: &[PathBuf]) -> Result<(), Failure> {
-    let (mut selection, mut first) = (Selection::new(), None);
+    let mut selection = Selection::new();
+    let mut first = None;
     source::read_all(paths, &mut |source| {
         if let Some(cluster) = source.cluster
             && let (other, path) = first.get_or_insert_with(|| (cluster, source.path.clone()))
@@ -180,7 +182,8 @@ fn write_key(out: &mut impl Write, store: &Store, key: &[u8], item: &Item) -> io
         rows.filter_map(move |row| Some(Row { subkey: copied_subkey(head.kind, index, &row.subkey)?, ..row }))
     };
     let mut rest = copied_indexes(head.kind).iter().flat_map(rows_in).peekable();
-    let (mut offset, mut is_last) = (0, false);
+    let mut offset = 0;
+    let mut is_last = false;
     while !is_last {
         let rows = rest.by_ref().take(PART_ROWS_MAX).collect();
         is_last = rest.peek().is_none();
@@ -319,7 +322,8 @@ mod tests {
             let mut shares = Vec::new();
             for (store, key) in stores.iter_mut().zip(&keys) {
                 for number in 0..4 {
-                    let (target, bytes) = (Target::Value(Expiry::Never), vec![b'v'; FRAGMENT_BYTES].into());
+                    let target = Target::Value(Expiry::Never);
+                    let bytes = vec![b'v'; FRAGMENT_BYTES].into();
                     let step = Step::Fragment { target, len: 4 * FRAGMENT_BYTES as u32, bytes };
                     let piece =
                         Piece { key: key.clone(), expected: Expected::Any, step, is_last: number == 3 };
@@ -331,7 +335,8 @@ mod tests {
             if is_committed {
                 call(&mut stores[0], LargeCall::Decide { session, seq: 1, ack_below: 1, id, shares });
             }
-            let (mut selection, mut out) = (Selection::new(), Vec::new());
+            let mut selection = Selection::new();
+            let mut out = Vec::new();
             for store in stores {
                 selection.add(Replica { store, ..replica(0, Some(1), 2) });
             }

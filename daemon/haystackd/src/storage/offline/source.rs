@@ -121,8 +121,8 @@ impl Source {
     fn add_contents(&mut self, Contents { manifest, metadata, replicas, lost, damage }: Contents) {
         let record = metadata.map.as_ref().and_then(|map| map.record(manifest.node));
         self.name = record.map(|record| record.info.name.clone()).filter(|name| !name.is_empty());
-        (self.node, self.cluster) =
-            (Some(manifest.node).filter(NodeId::is_durable), metadata.map.map(|map| map.cluster));
+        self.node = Some(manifest.node).filter(NodeId::is_durable);
+        self.cluster = metadata.map.map(|map| map.cluster);
         for mut image in replicas {
             image.apply_all();
             let Image { view, log, machine: Machine::Data(store), .. } = image else { continue };
@@ -190,7 +190,9 @@ impl fmt::Display for Source {
         write!(f, ", {} replicas of partitions", self.replicas.len())?;
         self.damage.iter().try_for_each(|error| write!(f, "\n  {error}"))?;
         self.replicas.iter().try_for_each(|Replica { label, store, position, .. }| {
-            let (slots, keys, bytes) = (store.slots(), store.len(), store.keys().record_bytes());
+            let slots = store.slots();
+            let keys = store.len();
+            let bytes = store.keys().record_bytes();
             write!(
                 f,
                 "\n  {label}: slots {}-{}, position {position}, {keys} keys, {bytes} bytes",

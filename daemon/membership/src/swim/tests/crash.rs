@@ -82,7 +82,8 @@ fn survivors_confirm_each_others_suspicion_under_loss() {
 fn lossy(seed: u64, loss: f64, nodes: usize) -> SwimSim {
     let mut sim = SwimSim::formed(seed, nodes);
     sim.shared.check_codec = false;
-    (sim.network.faults.loss, sim.network.faults.duplication) = (loss, 0.02);
+    sim.network.faults.loss = loss;
+    sim.network.faults.duplication = 0.02;
     sim.network.faults.set_delay(Duration::from_millis(1), Duration::from_millis(40));
     sim
 }

@@ -78,7 +78,8 @@ impl Process for Node {
                 node.outputs.push((sim.now, output));
                 continue;
             };
-            let (from, len) = (node.addr, gossip.encoded_len());
+            let from = node.addr;
+            let len = gossip.encoded_len();
             assert!(len <= GOSSIP_LIMIT, "{len} bytes in {gossip:?}");
             if sim.shared.check_codec {
                 assert_eq!(decode_whole::<Gossip>(&encode_whole(&gossip), "gossip").as_ref(), Ok(&gossip));
@@ -160,7 +161,8 @@ impl Harness for SwimSim {
     }
 
     fn start(&mut self, config: Config) -> usize {
-        let (addr, index) = (config.addr, self.nodes.len());
+        let addr = config.addr;
+        let index = self.nodes.len();
         let swim = Swim::new(config, self.now, self.shared.rng.fork());
         self.shared.bound.insert(addr, index);
         self.add(Node { swim, addr, outputs: Vec::new(), sent: 0, bytes: 0 });
@@ -186,7 +188,8 @@ impl Harness for SwimSim {
     fn reset(&mut self) {
         for node in &mut self.nodes {
             node.outputs.clear();
-            (node.sent, node.bytes) = (0, 0);
+            node.sent = 0;
+            node.bytes = 0;
         }
     }
 

@@ -166,12 +166,14 @@ fn reply_to_unknown_sender_is_no_larger_than_request() {
 #[test]
 fn replayed_probe_request_is_answered_at_recorded_address() {
     let mut sim = SwimSim::formed(5, 3);
-    let (requester, target) = (sim.id(1), sim.id(2));
+    let requester = sim.id(1);
+    let target = sim.id(2);
     let request = GossipBody::PingReq { sequence: 1, target, addr: addr(2) };
     let swim = &mut sim.nodes[0].swim;
     swim.handle(sim.now, addr(66), from(requester, request, vec![]));
     // The target never answers, so the indirect probe ends with a Nack to the requester.
-    let (mut told, mut now) = (0, sim.now);
+    let mut told = 0;
+    let mut now = sim.now;
     for _ in 0..200 {
         while let Some(output) = swim.poll_output() {
             if let Output::Send { to, gossip, .. } = output {

@@ -137,7 +137,8 @@ fn graceful_leave_reaches_all_members_and_is_permanent() {
     let before = sim.nodes[7].sent;
     // Replay the departed node's old Alive record. No member may add the node back.
     for node in 0..7 {
-        let (from, to) = (sim.nodes[(node + 1) % 7].addr, sim.nodes[node].addr);
+        let from = sim.nodes[(node + 1) % 7].addr;
+        let to = sim.nodes[node].addr;
         let swim = &sim.nodes[(node + 1) % 7].swim;
         let gossip = swim.compose(GossipBody::Delta, vec![old.clone()]);
         sim.inject(from, to, gossip);
@@ -210,7 +211,8 @@ fn duplicate_name_is_reported() {
     config.name = "n2".to_owned();
     let second = sim.start(config);
     sim.run(seconds(30));
-    let (a, b) = (sim.id(2), sim.id(second));
+    let a = sim.id(2);
+    let b = sim.id(second);
     let conflict = Conflict::Name { name: "n2".to_owned(), first: a.min(b), second: a.max(b) };
     for node in 0..5 {
         assert_eq!(sim.conflicts(node), std::slice::from_ref(&conflict));
@@ -249,7 +251,8 @@ fn later_boot_replaces_earlier_boot() {
     let node = sim.id(3);
     sim.crash(3);
     let mut config = sim.config(3);
-    (config.node, config.boot) = (node, Boot(1));
+    config.node = node;
+    config.boot = Boot(1);
     sim.start(config);
     let back = |sim: &SwimSim| {
         let mut seen = (0..3).map(|at| sim.nodes[at].swim.get(node));

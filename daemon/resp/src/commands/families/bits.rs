@@ -73,7 +73,9 @@ fn setbit(request: &Request, view: &mut View) -> Result<Reply, Reply> {
 }
 
 fn bitfield(request: &Request, view: &mut View) -> Result<Reply, Reply> {
-    let (mut words, mut overflow, mut steps) = (&request.words[2..], Overflow::Wrap, Vec::new());
+    let mut words = &request.words[2..];
+    let mut overflow = Overflow::Wrap;
+    let mut steps = Vec::new();
     while let [name, arguments @ ..] = words {
         words = match (&*lowercase(name), arguments) {
             (b"overflow", [mode, rest @ ..]) => {
@@ -163,7 +165,9 @@ fn bitpos(request: &Request, view: &mut View) -> Result<Reply, Reply> {
         return Err(SYNTAX);
     }
     let offset = |at: usize| request.words.get(at).map(|word| integer(word)).transpose();
-    let (start, unit, end) = (offset(3)?, parse_unit(request.words.get(5))?, offset(4)?);
+    let start = offset(3)?;
+    let unit = parse_unit(request.words.get(5))?;
+    let end = offset(4)?;
     let bits = bit_range(&value, start.unwrap_or(0), end.unwrap_or(-1), unit);
     let [head, bytes, _] = split_range(&bits);
     view.spend(0, bytes.len() as u64)?;
@@ -177,7 +181,9 @@ fn bitpos(request: &Request, view: &mut View) -> Result<Reply, Reply> {
 }
 
 fn bitop(request: &Request, view: &mut View) -> Result<Reply, Reply> {
-    let (operator, target, sources) = (lowercase(&request.words[1]), &request.keys[0], &request.keys[1..]);
+    let operator = lowercase(&request.words[1]);
+    let target = &request.keys[0];
+    let sources = &request.keys[1..];
     let initial = match (&*operator, sources.len()) {
         (b"and", _) | (b"not", 1) => u8::MAX,
         (b"or" | b"xor", _) => 0,

@@ -76,7 +76,8 @@ impl Time {
 
     /// Converts an argument of at least `min` to milliseconds from now, which may be negative, and to its date.
     fn parse(self, args: &Arguments<'_>, word: &[u8], min: i64) -> Result<(i64, Option<i64>), Reply> {
-        let (number, now) = (integer(word)?, args.context.unix_ms.cast_signed());
+        let number = integer(word)?;
+        let now = args.context.unix_ms.cast_signed();
         let ms = number
             .checked_mul(if self.in_seconds() { 1000 } else { 1 })
             .filter(|ms| number >= min && (self.is_absolute() || ms.checked_add(now).is_some()))

@@ -94,7 +94,8 @@ fn hgetall(request: &Request, view: &mut View) -> Result<Reply, Reply> {
 }
 
 fn hincrby(request: &Request, view: &mut View) -> Result<Reply, Reply> {
-    let (name, increment) = (&request.words[2], request.integer(3)?);
+    let name = &request.words[2];
+    let increment = request.integer(3)?;
     let mut hash = open(request, view)?;
     let old = get(&mut hash, name).map_or(Some(0), |value| parse_number(&value));
     let old = old.ok_or(Reply::error("ERR hash value is not an integer"))?;
@@ -104,7 +105,8 @@ fn hincrby(request: &Request, view: &mut View) -> Result<Reply, Reply> {
 }
 
 fn hincrbyfloat(request: &Request, view: &mut View) -> Result<Reply, Reply> {
-    let (name, increment) = (&request.words[2], Float::parse(&request.words[3])?);
+    let name = &request.words[2];
+    let increment = Float::parse(&request.words[3])?;
     if !increment.is_finite() {
         return Err(Reply::error("ERR value is NaN or Infinity"));
     }
@@ -159,7 +161,8 @@ fn hset(request: &Request, view: &mut View) -> Result<Reply, Reply> {
 }
 
 fn hsetnx(request: &Request, view: &mut View) -> Result<Reply, Reply> {
-    let (mut hash, name) = (open(request, view)?, &request.words[2]);
+    let mut hash = open(request, view)?;
+    let name = &request.words[2];
     Ok(Reply::count(get(&mut hash, name).is_none() && set(&mut hash, name, request.words[3].clone())))
 }
 

@@ -90,7 +90,8 @@ fn add(request: &Request, view: &mut View) -> Result<Reply, Reply> {
 
 /// The union of all keys, and whether any of them is dense.
 fn union(request: &Request, view: &mut View) -> Result<(Registers, bool), Reply> {
-    let (mut union, mut has_dense) = ([0; REGISTERS], false);
+    let mut union = [0; REGISTERS];
+    let mut has_dense = false;
     for key in &request.keys {
         let Some(value) = view.string(key)? else { continue };
         view.spend(0, value.len() as u64)?;
@@ -151,7 +152,8 @@ fn debug(request: &Request, view: &mut View) -> Result<Reply, Reply> {
 
 /// Checks that both encodings keep their registers, and that the estimate is within five standard errors.
 fn self_test(_: &Request, view: &mut View) -> Result<Reply, Reply> {
-    let (mut counter, mut expected) = (Counter::open(None)?, [0; REGISTERS]);
+    let mut counter = Counter::open(None)?;
+    let mut expected = [0; REGISTERS];
     for count in 1..=SELF_TEST_ELEMENTS {
         let (index, rank) = place(&count.to_le_bytes());
         raise_all(&mut counter, view, [(index, rank)].into_iter())?;
@@ -186,7 +188,8 @@ mod tests {
                 bytes.resize(intact.len() - 1 + rng.below(3) as usize, rng.u64() as u8);
                 let Ok(mut counter) = Counter::open(Some(&bytes)) else { continue };
                 let before = counter.registers();
-                let (index, rank) = (rng.below(REGISTERS as u64) as usize, 1 + rng.below(51) as u8);
+                let index = rng.below(REGISTERS as u64) as usize;
+                let rank = 1 + rng.below(51) as u8;
                 let raised = counter.raise(index, rank, &mut 0);
                 if let Ok(mut expected) = before {
                     assert_eq!(raised.ok(), Some(expected[index] < rank));

@@ -69,7 +69,9 @@ fn transfer(view: &mut View, from: &Bytes, to: &Bytes, events: [&'static str; 2]
 }
 
 fn copy(request: &Request, view: &mut View) -> Result<Reply, Reply> {
-    let (mut rest, mut replaces, mut database) = (request.words[3..].iter(), false, request.context.database);
+    let mut rest = request.words[3..].iter();
+    let mut replaces = false;
+    let mut database = request.context.database;
     while let Some(word) = rest.next() {
         match &*lowercase(word) {
             b"replace" => replaces = true,
@@ -77,7 +79,8 @@ fn copy(request: &Request, view: &mut View) -> Result<Reply, Reply> {
             _ => return Err(SYNTAX),
         }
     }
-    let (from, to) = (&request.keys[0], &database.key(&request.words[2]));
+    let from = &request.keys[0];
+    let to = &database.key(&request.words[2]);
     let is_copied = can_transfer(view, from, to, replaces)?;
     if is_copied {
         view.copy(from, to)?;
@@ -87,7 +90,8 @@ fn copy(request: &Request, view: &mut View) -> Result<Reply, Reply> {
 }
 
 fn rename(request: &Request, view: &mut View, replaces: bool) -> Result<Reply, Reply> {
-    let (from, to) = (&request.keys[0], &request.keys[1]);
+    let from = &request.keys[0];
+    let to = &request.keys[1];
     view.get(from).ok_or(Reply::error("ERR no such key"))?;
     let is_renamed = from != to && can_transfer(view, from, to, replaces)?;
     if is_renamed {
@@ -98,7 +102,8 @@ fn rename(request: &Request, view: &mut View, replaces: bool) -> Result<Reply, R
 
 fn move_key(request: &Request, view: &mut View) -> Result<Reply, Reply> {
     let database = request.context.parse_database(&request.words[2])?;
-    let (from, to) = (&request.keys[0], &database.key(&request.words[1]));
+    let from = &request.keys[0];
+    let to = &database.key(&request.words[1]);
     let is_moved = can_transfer(view, from, to, false)?;
     if is_moved {
         transfer(view, from, to, ["move_from", "move_to"])?;

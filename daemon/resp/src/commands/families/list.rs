@@ -90,7 +90,8 @@ fn search(
 ) -> Result<Vec<(u64, Row)>, Reply> {
     let skips = depth.min(list.len()) > list.elements_in(READ_SEARCH_BYTES_MAX)
         && element.len() <= SEARCHED_BYTES_MAX;
-    let (mut walk, mut found) = (Walk::new(list, from, depth, !skips && wanted >= list.len())?, Vec::new());
+    let mut walk = Walk::new(list, from, depth, !skips && wanted >= list.len())?;
+    let mut found = Vec::new();
     let wanted = usize::try_from(wanted).unwrap_or(usize::MAX);
     while found.len() < wanted
         && let Some(window) = walk.next(list)?
@@ -168,7 +169,8 @@ fn move_element(request: &Request, view: &mut View, from: End, to: End) -> Resul
 
 /// `LMOVE`, and `BLMOVE`, which adds a timeout.
 fn lmove(request: &Request, view: &mut View) -> Result<Reply, Reply> {
-    let (from, to) = (arguments::end(&request.words[3], ENDS)?, arguments::end(&request.words[4], ENDS)?);
+    let from = arguments::end(&request.words[3], ENDS)?;
+    let to = arguments::end(&request.words[4], ENDS)?;
     request.words.get(5).map(|word| timeout(word)).transpose()?;
     move_element(request, view, from, to)
 }
@@ -187,7 +189,8 @@ fn lindex(request: &Request, view: &mut View) -> Result<Reply, Reply> {
 
 fn linsert(request: &Request, view: &mut View) -> Result<Reply, Reply> {
     let side = arguments::end(&request.words[2], ["before", "after"])?;
-    let (mut list, element) = (open(request, view)?, request.words[4].clone());
+    let mut list = open(request, view)?;
+    let element = request.words[4].clone();
     let Some((pivot, _)) = search(&mut list, &request.words[3], Front, 1, u64::MAX)?.pop() else {
         return Ok(Reply::Integer(if list.exists() { -1 } else { 0 }));
     };
@@ -205,7 +208,9 @@ fn llen(request: &Request, view: &mut View) -> Result<Reply, Reply> {
 }
 
 fn lpos(request: &Request, view: &mut View) -> Result<Reply, Reply> {
-    let (mut occurrence, mut count, mut depth) = (1, None, 0);
+    let mut occurrence = 1;
+    let mut count = None;
+    let mut depth = 0;
     for option in request.words[3..].chunks(2) {
         let [name, value] = option else { return Err(SYNTAX) };
         match &*lowercase(name) {
@@ -221,7 +226,8 @@ fn lpos(request: &Request, view: &mut View) -> Result<Reply, Reply> {
             _ => return Err(SYNTAX),
         }
     }
-    let (from, skipped) = (if occurrence < 0 { Back } else { Front }, occurrence.unsigned_abs() - 1);
+    let from = if occurrence < 0 { Back } else { Front };
+    let skipped = occurrence.unsigned_abs() - 1;
     let wanted = count.map_or(1, limit_or_max).saturating_add(skipped);
     let found = search(&mut open(request, view)?, &request.words[2], from, wanted, limit_or_max(depth))?;
     let mut ranks =
@@ -230,14 +236,16 @@ fn lpos(request: &Request, view: &mut View) -> Result<Reply, Reply> {
 }
 
 fn lrange(request: &Request, view: &mut View) -> Result<Reply, Reply> {
-    let (first, last) = (request.integer(2)?, request.integer(3)?);
+    let first = request.integer(2)?;
+    let last = request.integer(3)?;
     let mut list = open(request, view)?;
     list.range(Index::Order, ranks::between(first, last, list.len())).map(elements)
 }
 
 fn lrem(request: &Request, view: &mut View) -> Result<Reply, Reply> {
     let count = request.integer(2)?;
-    let (mut list, from) = (open(request, view)?, if count < 0 { Back } else { Front });
+    let mut list = open(request, view)?;
+    let from = if count < 0 { Back } else { Front };
     let found = search(&mut list, &request.words[3], from, limit_or_max(count.unsigned_abs()), u64::MAX)?;
     let rows: Vec<Row> = found.into_iter().map(|(_, row)| row).collect();
     ranks::remove(&mut list, &rows).map(|()| Reply::count(rows.len()))
@@ -254,7 +262,8 @@ fn lset(request: &Request, view: &mut View) -> Result<Reply, Reply> {
 }
 
 fn ltrim(request: &Request, view: &mut View) -> Result<Reply, Reply> {
-    let (first, last) = (request.integer(2)?, request.integer(3)?);
+    let first = request.integer(2)?;
+    let last = request.integer(3)?;
     let mut list = open(request, view)?;
     let kept = ranks::between(first, last, list.len());
     let removed = [0..kept.start, kept.end..list.len()];

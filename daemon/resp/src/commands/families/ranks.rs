@@ -74,7 +74,8 @@ pub(super) fn remove(collection: &mut Collection<'_>, rows: &[Row]) -> Result<()
 /// Removes up to `limit` elements from one end of a list or sorted set, and returns their rows in that order.
 pub(super) fn pop(collection: &mut Collection<'_>, from: End, limit: u64) -> Result<Vec<Row>, Reply> {
     let len = collection.len();
-    let (ranks, is_cut) = (part(0..len, from, 0, limit), limit < len && collection.prefers_cut(limit));
+    let ranks = part(0..len, from, 0, limit);
+    let is_cut = limit < len && collection.prefers_cut(limit);
     if limit < len && !is_cut {
         collection.check_edited(limit)?;
     }
@@ -195,7 +196,8 @@ impl Walk {
 
     /// Moves towards the next row of a list that has this value. The leader compares the rows in between.
     pub(super) fn skip_to(&mut self, list: &mut Collection<'_>, value: &Bytes) -> Result<(), Reply> {
-        let (start, searched_rows) = (self.visited, list.limits().searched_rows);
+        let start = self.visited;
+        let searched_rows = list.limits().searched_rows;
         while (list.elements_in(UNSKIPPED_BYTES)..self.limit).contains(&self.visited) {
             if self.visited >= searched_rows {
                 return Err(over_limit(&format!(

@@ -128,7 +128,8 @@ fn smismember(request: &Request, view: &mut View) -> Result<Reply, Reply> {
 }
 
 fn smove(request: &Request, view: &mut View) -> Result<Reply, Reply> {
-    let (mut source, member) = (open(request, view)?, &request.words[3]);
+    let mut source = open(request, view)?;
+    let member = &request.words[3];
     if !source.exists() {
         return Ok(Reply::Integer(0));
     }

@@ -48,7 +48,8 @@ impl<'a> Pattern<'a> {
             return Err(pattern_too_long());
         }
         let Some(star) = word.iter().position(|byte| *byte == b'*') else { return Ok(Self::Constant) };
-        let (prefix, rest) = (&word[..star], &word[star + 1..]);
+        let prefix = &word[..star];
+        let rest = &word[star + 1..];
         let arrow = rest.windows(3).position(|bytes| bytes.starts_with(b"->"));
         Ok(Self::Key {
             prefix,
@@ -184,7 +185,8 @@ fn sorted_elements(
             return Ok(options.select(set::ordered(source.all()?.iter().map(decode))));
         }
         // A set has no order of its own, so Redis sorts it before storing it.
-        (options.by, options.is_alpha) = (Pattern::Element, true);
+        options.by = Pattern::Element;
+        options.is_alpha = true;
     }
     let mut weighted = Vec::new();
     for element in source.all()?.iter().map(decode) {

@@ -153,7 +153,8 @@ fn zrank(request: &Request, view: &mut View, from: End) -> Result<Reply, Reply> 
         return Err(wrong_arity(request.definition.name));
     }
     let has_score = arguments::optional_flag(&request.words[3..], b"withscore")?;
-    let (mut set, member) = (open(request, view)?, request.words[2].clone());
+    let mut set = open(request, view)?;
+    let member = request.words[2].clone();
     let Some(score) = score(&mut set, &member) else {
         return Ok(if has_score { Reply::NilArray } else { Reply::Nil });
     };

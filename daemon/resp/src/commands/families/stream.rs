@@ -124,7 +124,8 @@ impl Page {
 
 /// The error for a subcommand's options.
 fn bad_options(words: &[Bytes]) -> Reply {
-    let (subcommand, command) = (echoed(&words[1]), echoed(&words[0]).to_uppercase());
+    let subcommand = echoed(&words[1]);
+    let command = echoed(&words[0]).to_uppercase();
     Reply::error(format!(
         "ERR unknown subcommand or wrong number of arguments for '{subcommand}'. Try {command} HELP."
     ))
@@ -136,10 +137,12 @@ fn help(command: &str, usage: &[&'static str]) -> Reply {
 }
 
 fn xadd(request: &Request, view: &mut View) -> Result<Reply, Reply> {
-    let (mut trim, mut creates) = (Trim::default(), true);
+    let mut trim = Trim::default();
+    let mut creates = true;
     let mut rest = trim.parse(&request.words[2..])?;
     while rest.first().is_some_and(|word| word.eq_ignore_ascii_case(b"nomkstream")) {
-        (creates, rest) = (false, trim.parse(&rest[1..])?);
+        creates = false;
+        rest = trim.parse(&rest[1..])?;
     }
     let new_id = rest.split_off_first().map(|word| NewId::parse(word)).transpose()?;
     trim.check(false)?;
@@ -202,7 +205,8 @@ fn xdel(request: &Request, view: &mut View) -> Result<Reply, Reply> {
         return Ok(Reply::Integer(0));
     }
     let ids: Vec<Id> = request.words[2..].iter().map(|word| ids::parse(word)).collect::<Result<_, _>>()?;
-    let (mut metadata, mut deleted) = (Metadata::decode(stream.metadata()), 0);
+    let mut metadata = Metadata::decode(stream.metadata());
+    let mut deleted = 0;
     for id in ids {
         let subkey = id.subkey();
         if stream.get(Index::Order, &subkey).is_some() {
@@ -231,14 +235,17 @@ fn xrange(request: &Request, view: &mut View, from: End) -> Result<Reply, Reply>
             _ => return Err(SYNTAX),
         }
     }
-    let (mut page, mut stream) = (Page::new(view), open(request, view, 1)?);
+    let mut page = Page::new(view);
+    let mut stream = open(request, view, 1)?;
     if count == 0 && stream.exists() {
         return Ok(Reply::NilArray);
     }
     // Without a count, the range may be far shorter than the rest of the stream.
     let ahead = if from == End::Front && count < u64::MAX { count } else { 1 };
-    let (start, end) = (rank(&mut stream, Some(low), ahead), rank(&mut stream, ids::next(high), 0));
-    let (start, end) = (start?, end?);
+    let start = rank(&mut stream, Some(low), ahead);
+    let end = rank(&mut stream, ids::next(high), 0);
+    let start = start?;
+    let end = end?;
     let count = count.min(end.saturating_sub(start));
     let entries = match from {
         End::Front => page.entries(&stream.range(Index::Order, start..start + count)?),
@@ -251,7 +258,9 @@ fn xsetid(request: &Request, view: &mut View) -> Result<Reply, Reply> {
     let too_small = |what: &str, bound: &str| {
         Err(Reply::error(format!("ERR The {what} specified in XSETID is smaller than {bound}")))
     };
-    let (last_id, mut added, mut deleted) = (ids::parse(&request.words[2])?, None, Id::default());
+    let last_id = ids::parse(&request.words[2])?;
+    let mut added = None;
+    let mut deleted = Id::default();
     for option in request.words[3..].chunks(2) {
         match (&*lowercase(&option[0]), option.get(1)) {
             (b"entriesadded", Some(count)) => {

@@ -53,7 +53,9 @@ fn put(args: &Arguments<'_>, at: usize, expiry: Option<Expiry>, output: Output) 
 }
 
 fn set(args: &Arguments<'_>) -> Result<Native, Reply> {
-    let (mut condition, mut output, mut ttl) = (None, Output::OkOrNil, TtlOption::Missing);
+    let mut condition = None;
+    let mut output = Output::OkOrNil;
+    let mut ttl = TtlOption::Missing;
     let mut rest = args.words[3..].iter();
     while let Some(word) = rest.next() {
         match (&*lowercase(word), &condition) {
@@ -86,7 +88,8 @@ fn mset(args: &Arguments<'_>, output: Output) -> Result<Native, Reply> {
 }
 
 fn getex(args: &Arguments<'_>) -> Result<Native, Reply> {
-    let (mut rest, mut ttl) = (args.words[2..].iter(), TtlOption::Missing);
+    let mut rest = args.words[2..].iter();
+    let mut ttl = TtlOption::Missing;
     while let Some(word) = rest.next() {
         ttl = ttl.and(&lowercase(word), b"persist", &mut rest)?;
     }

@@ -33,7 +33,9 @@ fn filled(len: usize) -> Server {
 #[test]
 fn random_batches_on_partial_views_match_a_plain_model() {
     for seed in 0..120 {
-        let (mut rng, mut server, mut model) = (Rng::from_u64(seed), Server::default(), Model::default());
+        let mut rng = Rng::from_u64(seed);
+        let mut server = Server::default();
+        let mut model = Model::default();
         for _ in 0..60 {
             server.answer_limit = [None, Some(1), Some(3), Some(100)][rng.below(4) as usize];
             let steps: Vec<Step> =
@@ -71,7 +73,9 @@ const BULK: Limits = Limits::large(SCRIPT_TIMEOUT, 1 << 30);
 fn random_batches_with_cuts_and_moves_match_a_plain_model() {
     let mut cuts = 0;
     for seed in 0..120 {
-        let (mut rng, mut server, mut model) = (Rng::from_u64(seed), Server::default(), Model::default());
+        let mut rng = Rng::from_u64(seed);
+        let mut server = Server::default();
+        let mut model = Model::default();
         // Every trim of more than one element is a cut.
         server.limits = Limits { edited_rows: 1, ..BULK };
         for _ in 0..40 {
@@ -145,7 +149,8 @@ fn extreme_arguments_and_garbage_rows_cause_no_panic_and_errors_change_nothing()
     const OTHERS: &str =
         "K,K,l,z,,-,+,[1,(2,left,max,after,count N,rank N,limit N N,byscore,rev,incr,weights N,by *,store l";
     let definitions = [hash::COMMANDS, list::COMMANDS, set::COMMANDS, sort::COMMANDS, sorted_set::COMMANDS];
-    let (definitions, mut rng) = (definitions.into_iter().flatten().collect::<Vec<_>>(), Rng::from_u64(0));
+    let definitions = definitions.into_iter().flatten().collect::<Vec<_>>();
+    let mut rng = Rng::from_u64(0);
     let one_of = |rng: &mut Rng, list: &'static str| {
         list.split(',').nth(rng.below(list.split(',').count() as u64) as usize).unwrap()
     };
@@ -219,15 +224,17 @@ fn searches_that_skip_rows_see_the_changes_of_their_batch() {
     // Long elements make a short list large enough for skipping.
     let element = |n: u64| format!("{n}{}", "x".repeat(16_000));
     for seed in 0..40 {
-        let (mut rng, mut server) = (Rng::from_u64(seed), Server::default());
+        let mut rng = Rng::from_u64(seed);
+        let mut server = Server::default();
         let mut list: Vec<u64> = (0..200).map(|_| rng.below(60)).collect();
         server.run(&list.iter().map(|n| format!("rpush l {}", element(*n))).collect::<Vec<_>>());
         assert!(server.run(&["lrem l 0 absent".to_owned()]).1.read < 50);
         server.answer_limit = rng.chance(0.5).then_some(30);
         let step = |_| {
-            let (n, at) = (rng.below(60), rng.below(list.len() as u64) as usize);
-            let (value, ranks) =
-                (element(n), (0..list.len()).filter(|at| list[*at] == n).collect::<Vec<_>>());
+            let n = rng.below(60);
+            let at = rng.below(list.len() as u64) as usize;
+            let value = element(n);
+            let ranks = (0..list.len()).filter(|at| list[*at] == n).collect::<Vec<_>>();
             let replies = ranks.iter().map(|rank| Reply::count(*rank));
             match (rng.below(6), &ranks[..]) {
                 (0, _) => {
@@ -282,7 +289,8 @@ fn commands_that_change_nothing_write_nothing() {
 fn repeated_insertions_at_one_spot_keep_positions_short() {
     let ranks: [fn(usize) -> usize; 3] = [|_| 1, |len| len - 1, |len| len / 2];
     for rank in ranks {
-        let (mut server, mut expected) = (filled(2), vec![0, 1]);
+        let mut server = filled(2);
+        let mut expected = vec![0, 1];
         for new in 2..1200 {
             server.ask(&format!("linsert l before {} {new}", expected[rank(new)]));
             expected.insert(rank(new), new);

@@ -38,7 +38,8 @@ fn attempt(op: &Op, view: &mut View) -> Reply {
 
 /// What a command would miss of the keys that a view lacks.
 fn lacking(op: &Op, view: &View) -> Needs {
-    let (mut is_lacking, mut empty) = (false, View::new(view.limits));
+    let mut is_lacking = false;
+    let mut empty = View::new(view.limits);
     op.for_each_key(|key, _| is_lacking |= view.lacks(key));
     if is_lacking {
         attempt(op, &mut empty);

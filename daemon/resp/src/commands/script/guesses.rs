@@ -95,7 +95,8 @@ impl Guesser {
             candidates.max_by_key(|(sample, _)| (sample.len() == words.len(), similarity(sample, words)));
         let Some((_, reply)) = best else { return Guess::Keep };
         let Some(credit) = self.credit.checked_sub(COMMAND_BYTES + reply.size()) else { return Guess::Stop };
-        (self.credit, self.imitated) = (credit, words.to_vec());
+        self.credit = credit;
+        self.imitated = words.to_vec();
         Guess::Replace(reply.clone())
     }
 

@@ -92,7 +92,8 @@ impl Cells {
         start: usize,
         others: impl Iterator<Item = (&'a Bytes, &'a usize)>,
     ) -> impl Iterator<Item = (&'a Bytes, &'a Cell)> {
-        let (mut sorted, mut others) = (&self.cells[start..self.sorted], others.peekable());
+        let mut sorted = &self.cells[start..self.sorted];
+        let mut others = others.peekable();
         std::iter::from_fn(move || {
             let other = others.next_if(|(other, _)| sorted.first().is_none_or(|(key, _)| *other < key));
             let (key, cell) = other.map(|(_, at)| &self.cells[*at]).or_else(|| sorted.split_off_first())?;

@@ -52,7 +52,8 @@ impl Draft {
             self.pending[Index::Names as usize].rebase(|subkey| lost.contains(subkey));
         }
         self.pending[Index::Order as usize].rebase(|subkey| removal.covers(subkey));
-        (self.stored, self.implied_names) = (Arc::new(self.stored.without(&removal)), OnceLock::new());
+        self.stored = Arc::new(self.stored.without(&removal));
+        self.implied_names = OnceLock::new();
         self.cuts.push(removal);
         work
     }

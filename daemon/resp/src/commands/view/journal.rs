@@ -66,11 +66,14 @@ impl View {
     /// Takes the effects since the last call.
     pub(crate) fn take_effects(&mut self) -> Effects {
         if self.limits.is_bulk && self.misses.needs.len() > GUESSED_KEYS_MAX {
-            (self.journal, self.outbox.publications, self.misses.has_interrupted) = (None, Vec::new(), true);
+            self.journal = None;
+            self.outbox.publications = Vec::new();
+            self.misses.has_interrupted = true;
         }
         // An exhausted view is never committed, so its many writes need not travel.
         if self.is_exhausted() {
-            (self.journal, self.outbox.publications) = (None, Vec::new());
+            self.journal = None;
+            self.outbox.publications = Vec::new();
         }
         Effects {
             writes: self.journal.replace(Vec::new()).unwrap_or_default(),

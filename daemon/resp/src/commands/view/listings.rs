@@ -148,12 +148,14 @@ impl View {
         listing: &Listing,
         pattern: Option<&Bytes>,
     ) -> Result<(BTreeSet<Bytes>, i64), Reply> {
-        let (pattern, database) = (pattern.map_or(&b"*"[..], |pattern| pattern), listing.database);
+        let pattern = pattern.map_or(&b"*"[..], |pattern| pattern);
+        let database = listing.database;
         let start = database.key(&glob::prefix(pattern).into());
         let cells = || self.cells.with_prefix(&start);
         let steps: usize = cells().map(|(key, _)| KEY_STEPS + key.len() * pattern.len().max(1)).sum();
         self.spend(0, steps as u64)?;
-        let (mut created, mut deleted) = (BTreeSet::new(), 0);
+        let mut created = BTreeSet::new();
+        let mut deleted = 0;
         // A stored key may have changed its type. If it has not, the scan returns it twice, which is allowed.
         let is_by_type = listing.option(b"type").is_some();
         for (key, cell) in self.cells.with_prefix(&start) {

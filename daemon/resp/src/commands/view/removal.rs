@@ -55,7 +55,8 @@ impl Removal {
 
     /// The ranks that these remaining rows had before, below and above the removed ones.
     pub(super) fn undo(&self, ranks: Range<u64>) -> impl Iterator<Item = Range<u64>> {
-        let (gap, count) = (self.ranks.start, self.count());
+        let gap = self.ranks.start;
+        let count = self.count();
         let parts = [ranks.start..ranks.end.min(gap), ranks.start.max(gap) + count..ranks.end + count];
         parts.into_iter().filter(|part| !part.is_empty())
     }

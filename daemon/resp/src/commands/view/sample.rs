@@ -16,7 +16,8 @@ const PREDICTED_DRAWS_MAX: usize = 4096;
 impl Collection<'_> {
     /// Random rows of the main index: up to `count` distinct ones, or exactly `-count` that may repeat.
     pub(crate) fn sample(&mut self, count: i64) -> Result<Vec<Row>, Reply> {
-        let (len, is_distinct) = (self.len(), count > 0);
+        let len = self.len();
+        let is_distinct = count > 0;
         let count = if is_distinct { count.unsigned_abs().min(len) } else { count.unsigned_abs() };
         if len == 0 || count == 0 {
             return Ok(Vec::new());
@@ -27,7 +28,8 @@ impl Collection<'_> {
         } else {
             self.draw_from_all(count, is_distinct)?
         };
-        let (bytes, limit) = (row_bytes(&rows), self.limits().result_bytes);
+        let bytes = row_bytes(&rows);
+        let limit = self.limits().result_bytes;
         if bytes > limit as u64 {
             return Err(over_limit(&format!("return more than {limit} bytes; use a smaller count")));
         }
@@ -48,9 +50,13 @@ impl Collection<'_> {
         self.view.spend(count, 0)?;
         self.place(index)?;
         let Some(Draft { stored, pending, .. }) = self.draft() else { return Ok(Vec::new()) };
-        let (stored, pending, mut seed) = (stored.index(index), &pending[index as usize], self.view.seed);
+        let stored = stored.index(index);
+        let pending = &pending[index as usize];
+        let mut seed = self.view.seed;
         let mut draws = std::iter::repeat_with(|| pending.draw(stored, random(&mut seed, u64::MAX)));
-        let (mut rows, mut missed, mut seen) = (Vec::new(), BTreeSet::new(), BTreeSet::new());
+        let mut rows = Vec::new();
+        let mut missed = BTreeSet::new();
+        let mut seen = BTreeSet::new();
         // Fewer than half of the draws are repeats, so only inconsistent rows can use up these attempts.
         let attempts = draws.by_ref().take(4 * count as usize + 128).flatten();
         let accepted =

@@ -147,7 +147,8 @@ impl Stored {
         let remaining = order.without_range(removal);
         let total_bytes =
             u128::from(self.total_bytes) * u128::from(remaining.len) / u128::from(order.len.max(1));
-        let (metadata, indexes) = (self.metadata.clone(), [names, remaining]);
+        let metadata = self.metadata.clone();
+        let indexes = [names, remaining];
         Self { metadata, total_bytes: total_bytes as u64, indexes, ..*self }
     }
 
@@ -172,7 +173,8 @@ impl Stored {
 
 /// The number of leading positions below `len` for which `holds` is true. It must be false for all later positions.
 pub(super) fn count_leading(len: usize, holds: impl Fn(usize) -> bool) -> usize {
-    let (mut low, mut high) = (0, len);
+    let mut low = 0;
+    let mut high = len;
     while low < high {
         let middle = low.midpoint(high);
         if holds(middle) { low = middle + 1 } else { high = middle }

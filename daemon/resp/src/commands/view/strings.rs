@@ -13,7 +13,8 @@ impl Cell {
             return 0;
         };
         let old = self.entry.as_mut().map(|entry| std::mem::take(&mut entry.value)).unwrap_or_default();
-        let (len, reused) = (end.max(old.len()), if old.is_unique() { old.len() } else { 0 });
+        let len = end.max(old.len());
+        let reused = if old.is_unique() { old.len() } else { 0 };
         let mut value = Vec::from(old);
         value.resize(len, 0);
         value[offset..end].copy_from_slice(bytes);

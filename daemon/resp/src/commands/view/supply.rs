@@ -76,7 +76,8 @@ impl View {
                 Arc::make_mut(&mut draft.stored).merge(Arc::unwrap_or_clone(more.stored));
                 draft.implied_names = OnceLock::new();
             } else if let (Some(entry), Some(read)) = (&mut cell.entry, new.entry) {
-                (entry.value, cell.lacks_value) = (read.value, new.lacks_value);
+                entry.value = read.value;
+                cell.lacks_value = new.lacks_value;
             }
         }
     }
@@ -87,8 +88,10 @@ impl View {
         command: impl Fn(&mut Self) -> Reply,
         mut read: impl FnMut(&mut Self, &Needs) -> bool,
     ) -> Reply {
-        let (earlier, writes, seed, work) =
-            (std::mem::take(&mut self.misses), self.writes, self.seed, self.work);
+        let earlier = std::mem::take(&mut self.misses);
+        let writes = self.writes;
+        let seed = self.seed;
+        let work = self.work;
         loop {
             let reply = command(self);
             let missed = std::mem::take(&mut self.misses);
@@ -97,7 +100,8 @@ impl View {
                 self.misses.merge(missed);
                 return reply;
             }
-            (self.seed, self.work) = (seed, work);
+            self.seed = seed;
+            self.work = work;
         }
     }
 }

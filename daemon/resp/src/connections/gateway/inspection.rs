@@ -16,14 +16,16 @@ const TIMEOUT_SHARE: u32 = 3;
 impl Gateway {
     /// Answers a question to this daemon's Redis port. The node has checked the client's right to ask it.
     pub fn inspect(&mut self, question: &Question, is_admin: bool) -> Findings {
-        let (now, pool) = (self.shared.now, &self.shared.pool);
+        let now = self.shared.now;
+        let pool = &self.shared.pool;
         match question {
             Question::Commands => {
-                let (mut slow, gateways) =
-                    (pool.slow_log.slowest(self.shared.unix_ms / 1000), pool.native_ids.read().clone());
+                let mut slow = pool.slow_log.slowest(self.shared.unix_ms / 1000);
+                let gateways = pool.native_ids.read().clone();
                 slow.iter_mut().filter(|_| !is_admin).for_each(anonymize);
                 let mut recent = pool.recent.write();
-                let (keys, clients) = (recent.keys(now), is_admin.then(|| recent.clients(now)));
+                let keys = recent.keys(now);
+                let clients = is_admin.then(|| recent.clients(now));
                 Findings::Activity(Box::new(Activity { keys, clients, slow, gateways }))
             }
             Question::Redis(command) => {
@@ -35,7 +37,8 @@ impl Gateway {
 
     #[cold]
     pub(super) fn run_surveys(&mut self, now: Instant) {
-        let (nodes, patience) = (self.shared.surveyed_nodes(), self.shared.config.timeout / TIMEOUT_SHARE);
+        let nodes = self.shared.surveyed_nodes();
+        let patience = self.shared.config.timeout / TIMEOUT_SHARE;
         while let Some((ids, total)) =
             self.shared.surveys.poll(now, &mut self.shared.backend.client, &nodes, patience)
         {

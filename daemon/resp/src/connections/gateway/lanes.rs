@@ -99,10 +99,13 @@ impl Gateway {
         let shared = &mut self.shared;
         shared.pool.budget.set_limit(bulk.budget_bytes);
         // A short timeout is meant for the latency of small commands.
-        (shared.backend.limits, shared.backend.timeout) = (bulk.large, shared.config.timeout.max(TIMEOUT));
+        shared.backend.limits = bulk.large;
+        shared.backend.timeout = shared.config.timeout.max(TIMEOUT);
         let executor = &mut shared.executor;
-        (executor.lane.is_running, executor.lane.answer_bytes) = (true, answer_bytes);
-        (executor.activity.is_enabled, executor.bytes_max) = (true, None);
+        executor.lane.is_running = true;
+        executor.lane.answer_bytes = answer_bytes;
+        executor.activity.is_enabled = true;
+        executor.bytes_max = None;
         // A row may hold two long values.
         shared.backend.client.set_download_limit(2 * answer_bytes + ROW_BYTES_MAX);
         self.update_spare_memory();
@@ -136,7 +139,8 @@ impl Gateway {
 
     #[cold]
     fn address(&mut self, mut transfer: Transfer) -> Option<Handover> {
-        let (mut gateway, mut encoding) = (self.shared.pool.bulk_lane(), None);
+        let mut gateway = self.shared.pool.bulk_lane();
+        let mut encoding = None;
         match transfer {
             Transfer::Run(ref mut unit) => {
                 let connection = self.connections.get(&unit.owner);
@@ -163,7 +167,8 @@ impl Gateway {
         match transfer {
             Transfer::Run(mut unit) => {
                 self.update_spare_memory();
-                let (origin, cargo) = ((sender, unit.owner), unit.cargo.get_or_insert_default());
+                let origin = (sender, unit.owner);
+                let cargo = unit.cargo.get_or_insert_default();
                 let reservation = Arc::clone(
                     cargo.reservation.get_or_insert_with(|| self.shared.pool.budget.reservation()),
                 );

@@ -31,7 +31,8 @@ impl Daemon {
 
     fn with(config: Config) -> Self {
         let users = Users::parse(&format!("web {RIGHT} read\nops {OTHER} read\nbot {TOKEN} read")).ok();
-        let (pool, config) = (Pool::new(2), Config { users, sentinel_auth: true, ..config });
+        let pool = Pool::new(2);
+        let config = Config { users, sentinel_auth: true, ..config };
         let gateways = [0, 1].map(|index| {
             let client = haystack_client_core::Config::new(vec![SocketAddr::from(([127, 0, 0, 1], 7400))]);
             Gateway::in_pool(pool.clone(), index, config.clone(), client, Instant::ZERO, Rng::from_u64(1))
@@ -41,7 +42,8 @@ impl Daemon {
     }
 
     fn connect(&mut self, port: Port, host: &str, commands: &str) -> Client {
-        let (at, address) = (self.accepted % 2, SocketAddr::new(host.parse().unwrap(), 1));
+        let at = self.accepted % 2;
+        let address = SocketAddr::new(host.parse().unwrap(), 1);
         self.accepted += 1;
         let client = (at, self.gateways[at].handle_connect(port, address, address).unwrap());
         self.send(client, commands);

@@ -33,8 +33,8 @@ impl Batch {
         } else {
             unit.batch_max
         };
-        let (units_max, deadline) =
-            (self.units_max.unwrap_or(own_max).min(own_max), self.deadline.unwrap_or(unit.deadline));
+        let units_max = self.units_max.unwrap_or(own_max).min(own_max);
+        let deadline = self.deadline.unwrap_or(unit.deadline);
         let joint = Self {
             units: self.units + 1,
             units_max: Some(units_max),
@@ -76,7 +76,8 @@ impl Executor {
         if self.parking.is_empty() || !units.iter().all(|unit| batch.add(now, backend, unit)) {
             return units;
         }
-        let (mut all, mut pops) = (Vec::with_capacity(2 * units.len()), Vec::new());
+        let mut all = Vec::with_capacity(2 * units.len());
+        let mut pops = Vec::new();
         for unit in units {
             unit.for_each_push(|key, count| {
                 pops.extend(

@@ -228,7 +228,9 @@ impl Executor {
             self.jobs.get(id).is_some_and(|job| may_run(job)) && !self.lane.paused.contains_key(id)
         };
         let at = self.calls.iter().position(is_ready)?;
-        let (job, mut batch, id) = (self.calls.remove(at)?, Batch::default(), self.next_id());
+        let job = self.calls.remove(at)?;
+        let mut batch = Batch::default();
+        let id = self.next_id();
         let count = self.jobs.get_mut(&job)?.add_scripts(&mut batch, now, unix_ms, false);
         self.interpreting.insert(id, vec![(job, count)]);
         Some((BatchId(id), batch))
@@ -246,7 +248,9 @@ mod tests {
 
     #[test]
     fn a_large_reply_waits_for_memory_and_a_small_one_does_not() {
-        let (now, mut rng, mut executor) = (Instant::ZERO, Rng::from_u64(1), Executor::default());
+        let now = Instant::ZERO;
+        let mut rng = Rng::from_u64(1);
+        let mut executor = Executor::default();
         let client = Client::new(Config::new(vec![([127, 0, 0, 1], 7400).into()]), now, rng.fork()).unwrap();
         let mut backend = Backend::new(client, rng, Default::default(), Default::default());
         let budget = Budget::default();

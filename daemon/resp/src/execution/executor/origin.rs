@@ -42,8 +42,8 @@ impl Executor {
     ) {
         let key = unit.anchor.as_deref().cloned().unwrap_or_default();
         if unit.calls().next().is_some() {
-            let (group, mut spans) =
-                (backend.partition(&key), self.routes.expects(now, &unit, Decline::Spans));
+            let group = backend.partition(&key);
+            let mut spans = self.routes.expects(now, &unit, Decline::Spans);
             unit.for_each_place(|key| spans = spans || backend.partition(key) != group);
             unit.may_stray = spans;
         }
@@ -130,7 +130,8 @@ impl Executor {
             Decline::Spans | Decline::Publishes => self.routes.expect(now, &unit, reason),
             Decline::NeedsSource | Decline::Other => {}
         }
-        (unit.stays, unit.is_contested) = (!may_leave || reason != Decline::Spans, true);
+        unit.stays = !may_leave || reason != Decline::Spans;
+        unit.is_contested = true;
         self.retry(now, backend, unit);
     }
 }

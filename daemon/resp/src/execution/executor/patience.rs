@@ -90,7 +90,8 @@ impl Activity {
     pub(super) fn extend(&mut self, now: Instant, backend: &Backend, unit: &mut Unit) {
         self.extensions += 1;
         unit.extensions += 1;
-        (unit.submitted, unit.deadline) = (now, unit.deadline.max(now + backend.timeout));
+        unit.submitted = now;
+        unit.deadline = unit.deadline.max(now + backend.timeout);
     }
 }
 

@@ -38,7 +38,8 @@ impl Inputs {
     /// Adds to a pass's misses what the next passes would probably miss.
     pub(in crate::execution) fn widen(&self, missed: &mut Needs) {
         let mut budget = (self.limits.result_bytes.saturating_sub(self.earlier_bytes) / AHEAD_SHARE) as u64;
-        let (omits_previews, mut ranked) = (missed.len() > PREVIEWED_KEYS_MAX, None);
+        let omits_previews = missed.len() > PREVIEWED_KEYS_MAX;
+        let mut ranked = None;
         for (key, need) in missed.iter_mut().filter(|(_, need)| !need.selects.is_empty()) {
             if omits_previews && need.selects.len() > 1 {
                 need.selects.remove(&Select::Preview);

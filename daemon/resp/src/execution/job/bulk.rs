@@ -75,7 +75,9 @@ impl Job {
     /// Reads again, with a turn on all known keys. An earlier turn is kept, so that no writer gets in between.
     pub(super) fn take_renewable_turn(&mut self, cx: &mut Context<'_>) -> Progress {
         let turn = self.turn.unwrap_or_else(|| cx.backend.rng.below(u64::MAX));
-        (self.evaluation, self.read_rows, self.turns) = (Evaluation::default(), 0, self.turns + 1);
+        self.evaluation = Evaluation::default();
+        self.read_rows = 0;
+        self.turns = self.turns + 1;
         self.read(cx, Mode::Renewable { turn })
     }
 

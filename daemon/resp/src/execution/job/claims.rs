@@ -103,7 +103,8 @@ impl Job {
         };
         let request = ClaimPage::request(slots, prefix, after);
         cx.backend.submit(cx.now, Owner::Part(Reader::Job(self.id), 0), request, self.deadline);
-        (self.phase, self.supplement_start) = (Phase::Searching(search), cx.now);
+        self.phase = Phase::Searching(search);
+        self.supplement_start = cx.now;
         Ok(Progress::Waits)
     }
 

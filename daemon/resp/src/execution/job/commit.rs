@@ -63,7 +63,8 @@ impl Job {
 
     /// Commits these writes and the job's messages, or validates its reads if there are none.
     pub(super) fn commit(&mut self, cx: &mut Context<'_>, then: Vec<Op>) -> Result<Progress, Failure> {
-        let (seen, publishes) = (&self.inputs.seen, !self.evaluation.view.outbox.publications.is_empty());
+        let seen = &self.inputs.seen;
+        let publishes = !self.evaluation.view.outbox.publications.is_empty();
         if then.is_empty() && !publishes && self.is_atomic {
             return Ok(Progress::Done);
         }

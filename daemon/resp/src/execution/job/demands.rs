@@ -100,7 +100,8 @@ impl Job {
         self.note_first_missed(&needs);
         self.inputs.supplement(&Misses { needs, ..Misses::default() }, round.seen);
         self.evaluation.view.take_supply(supply.clone());
-        (self.phase, self.supplies) = (Phase::Supplied(supply), self.supplies + 1);
+        self.phase = Phase::Supplied(supply);
+        self.supplies = self.supplies + 1;
     }
 
     pub(in crate::execution) const fn is_supplying(&self) -> bool {

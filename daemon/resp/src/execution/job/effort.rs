@@ -30,7 +30,8 @@ impl Effort {
     }
 
     pub(super) fn end(&mut self, now: Instant) {
-        (self.finished, self.running) = (self.total(now), None);
+        self.finished = self.total(now);
+        self.running = None;
     }
 
     fn total(&self, now: Instant) -> Duration {
@@ -57,7 +58,8 @@ mod tests {
     fn many_quick_steps_fill_a_timeout_but_one_stalled_step_does_not() {
         for begin in [Effort::begin_read, Effort::begin_scripts] {
             for (steps, fills) in [(1, false), (100, true)] {
-                let (mut effort, mut now) = (Effort::default(), Instant::ZERO);
+                let mut effort = Effort::default();
+                let mut now = Instant::ZERO;
                 for _ in 0..steps {
                     begin(&mut effort, now);
                     now += TIMEOUT / steps;

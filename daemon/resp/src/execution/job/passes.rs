@@ -52,7 +52,10 @@ impl Job {
         self.inputs.may_have_claims = cx.backend.may_have_claims();
         self.inputs.outbox.classes = cx.backend.audience.classes();
         self.evaluation = Evaluation::new(&self.inputs, cx.backend.rng.u64());
-        (self.is_atomic, self.passes, self.supplies, self.unix_ms) = (is_atomic, 0, 0, None);
+        self.is_atomic = is_atomic;
+        self.passes = 0;
+        self.supplies = 0;
+        self.unix_ms = None;
         self.evaluate(cx)
     }
 
@@ -81,17 +84,21 @@ impl Job {
             ..PASSES_BEFORE_IMITATION => Guessing::Absence,
             _ => Guessing::Imitation,
         };
-        let (allowed, mut hashes) = (if may_demand { self.demands_allowed() } else { 0 }, BTreeSet::new());
+        let allowed = if may_demand { self.demands_allowed() } else { 0 };
+        let mut hashes = BTreeSet::new();
         let prepared = |(script, (call, seed)): (usize, (&Call, u64))| {
             let mut call = call.clone();
             // Further calls of a script guess at first, so that one read serves the misses of all.
             let demands =
                 if hashes.insert(call.hash) || guessing == Guessing::Imitation { allowed } else { 0 };
             call.scope.quota = Quota { job: self.id, script, demands };
-            (call.scope.context.unix_ms, call.scope.seed, call.scope.guessing) = (unix_ms, seed, guessing);
+            call.scope.context.unix_ms = unix_ms;
+            call.scope.seed = seed;
+            call.scope.guessing = guessing;
             call
         };
-        let (view, limit) = (&self.evaluation.view, if self.is_suspect { 1 } else { usize::MAX });
+        let view = &self.evaluation.view;
+        let limit = if self.is_suspect { 1 } else { usize::MAX };
         let undeclared = self.inputs.discovered.iter().chain(view.misses.needs.keys());
         batch.add(
             view,
@@ -171,7 +178,8 @@ impl Job {
         } else if let Some(request) = request {
             cx.backend.submit(cx.now, Owner::Part(Reader::Job(self.id), 0), request, self.deadline);
             self.effort.begin_read(cx.now);
-            (self.phase, self.supplement_start) = (Phase::Listing(lister), cx.now);
+            self.phase = Phase::Listing(lister);
+            self.supplement_start = cx.now;
             Ok(Progress::Waits)
         } else if self.evaluation.view.misses.is_empty() {
             self.evaluation.repeat(&self.inputs, self.passes >= SHARED_PASSES_MAX);
@@ -187,7 +195,8 @@ impl Job {
             ([unit @ Unit { guessed_failure: None, is_pipeline: false, .. }], Failure::Refused(_))
                 if unit.steps.iter().any(|step| matches!(step, Step::Script(_))) =>
             {
-                (unit.guessed_failure, unit.is_solo) = (Some(Box::new(failure)), true);
+                unit.guessed_failure = Some(Box::new(failure));
+                unit.is_solo = true;
                 self.evaluation.results.clear();
                 Ok(Progress::Done)
             }

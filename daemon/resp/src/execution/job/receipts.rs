@@ -22,7 +22,9 @@ impl Job {
         if self.units.iter().all(|unit| unit.remote.is_none()) {
             return true;
         }
-        let (spans, evaluation, mut bytes) = (self.spans_partitions(cx.backend), &self.evaluation, 0);
+        let spans = self.spans_partitions(cx.backend);
+        let evaluation = &self.evaluation;
+        let mut bytes = 0;
         let queues = evaluation
             .view
             .written_collections()

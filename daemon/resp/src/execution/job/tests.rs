@@ -22,7 +22,8 @@ fn item(value: &'static str, index: u64) -> Item {
 
 /// Runs a read whose key changes before each request. Returns whether a locking read that finds `value` ends the job.
 fn ends_with_locking_read(output: Output, value: &'static str) -> bool {
-    let (now, mut rng) = (Instant::ZERO, Rng::from_u64(1));
+    let now = Instant::ZERO;
+    let mut rng = Rng::from_u64(1);
     let client = Client::new(Config::new(vec![([127, 0, 0, 1], 7400).into()]), now, rng.fork()).unwrap();
     let backend = &mut Backend::new(client, rng, Default::default(), Default::default());
     backend.has_collections = false;

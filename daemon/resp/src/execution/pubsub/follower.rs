@@ -70,11 +70,13 @@ impl Follower {
 
     pub(super) fn set_running(&mut self, now: Instant, runs: bool) {
         if !runs {
-            (self.cursors, self.due) = (Vec::new(), None);
+            self.cursors = Vec::new();
+            self.due = None;
         } else if !self.is_running() {
             let slots = SlotRange { first: Slot(0), last: Slot(SLOTS - 1) };
             self.cursors.push(Cursor { slots, lineage: None, next: None, request: None, due: now });
-            (self.started, self.due) = (now, Some(now));
+            self.started = now;
+            self.due = Some(now);
         }
     }
 
@@ -153,7 +155,8 @@ impl Follower {
             return Ok(None);
         };
         let mut page = None;
-        (cursor.request, cursor.due) = (None, now);
+        cursor.request = None;
+        cursor.due = now;
         match (outcome, cursor.lineage) {
             (Ok(Answer::Response(Response::Changes { next, events })), Some(lineage)) => {
                 let is_first = cursor.next.replace(next).is_none();

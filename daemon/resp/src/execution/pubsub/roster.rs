@@ -49,7 +49,8 @@ struct Header {
 
 impl Header {
     fn encode(self) -> Vec<u8> {
-        let (mut out, topics) = (Vec::new(), self.topics.map_or(0, |count| count + 1));
+        let mut out = Vec::new();
+        let topics = self.topics.map_or(0, |count| count + 1);
         for number in [self.daemon, self.gateway, self.sequence, self.epoch, self.calls_roll.into(), topics] {
             put_varint(&mut out, number);
         }
@@ -58,7 +59,10 @@ impl Header {
 
     fn decode(reader: &mut Reader<'_>) -> Option<Self> {
         let mut next = || reader.varint("announcement").ok();
-        let (daemon, gateway, sequence, epoch) = (next()?, next()?, next()?, next()?);
+        let daemon = next()?;
+        let gateway = next()?;
+        let sequence = next()?;
+        let epoch = next()?;
         Some(Self {
             daemon,
             gateway,
@@ -198,7 +202,9 @@ impl Roster {
         }
         // While nothing can be announced, short-lived subscriptions would pile up without limit.
         if self.changed_weight > 2 * SUBSCRIPTION_BYTES_MAX {
-            (self.changed, self.changed_weight, self.is_urgent) = (BTreeSet::new(), 0, true);
+            self.changed = BTreeSet::new();
+            self.changed_weight = 0;
+            self.is_urgent = true;
             self.own.epoch += 1;
             subscribers.all().keys().for_each(|topic| self.note_change(topic));
         }
@@ -216,7 +222,8 @@ impl Roster {
     }
 
     fn announce(&mut self, now: Instant, backend: &mut Backend, subscribers: &Subscribers) {
-        let (mut body, mut topics) = (Vec::new(), Vec::new());
+        let mut body = Vec::new();
+        let mut topics = Vec::new();
         while body.len() < ANNOUNCEMENT_BYTES
             && let Some(topic) = self.changed.pop_first()
         {
@@ -231,7 +238,8 @@ impl Roster {
         if !std::mem::take(&mut self.is_urgent) {
             self.paced_until = self.paced_until.max(now) + PACE;
         }
-        (self.in_flight, self.sent_at) = (Some(topics), now);
+        self.in_flight = Some(topics);
+        self.sent_at = now;
         let post = Action::Post { feed: Feed::Roster, payload: [self.own.encode(), body].concat().into() };
         let request = Request::Transaction(Transaction::single(mailbox(Database::default()).clone(), post));
         backend.submit(now, Owner::PubSub(PubSubRequest::Announcement), request, now + TIMEOUT);
@@ -240,7 +248,8 @@ impl Roster {
     pub(super) fn handle_announced(&mut self, now: Instant, is_committed: bool) {
         if let Some(topics) = self.in_flight.take().filter(|_| !is_committed) {
             topics.iter().for_each(|topic| self.note_change(topic));
-            (self.is_urgent, self.retry_at) = (true, now + PACE);
+            self.is_urgent = true;
+            self.retry_at = now + PACE;
         }
     }
 
@@ -290,7 +299,8 @@ impl Roster {
         if header.epoch != member.last.epoch {
             member.clear(totals);
         }
-        (member.last, member.heard_at) = (header, now);
+        member.last = header;
+        member.heard_at = now;
         while let Some(topic) = Topic::decode(reader)
             && let Some(count) = reader.varint("count").ok().and_then(|count| u32::try_from(count).ok())
         {

@@ -191,7 +191,8 @@ impl Subscriptions {
 
     /// Takes the next item of the inbox, and returns the work done.
     fn start_item(&mut self) -> Option<usize> {
-        (self.current, self.push) = (None, None);
+        self.current = None;
+        self.push = None;
         let item = self.inbox.pop_front()?;
         self.inbox_bytes -= item.bytes();
         match item {
@@ -243,7 +244,8 @@ mod tests {
 
     #[test]
     fn the_frames_of_many_patterns_take_at_most_twice_the_budget_and_one_more() {
-        let (mut subscriptions, memory) = (Subscriptions::default(), Budget::default());
+        let mut subscriptions = Subscriptions::default();
+        let memory = Budget::default();
         memory.set_limit(SHARED_BYTES_MIN + 1000);
         for id in 1..=5 {
             let pattern = Topic { kind: TopicKind::Pattern, name: "*".repeat(id).into() };

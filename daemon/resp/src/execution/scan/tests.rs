@@ -21,7 +21,10 @@ fn all_keys() -> Keyspace {
 }
 
 fn map() -> PartitionMap {
-    let (history, view, first, last) = (HistoryId(0), ViewId(0), Slot(0), Slot(SLOTS - 1));
+    let history = HistoryId(0);
+    let view = ViewId(0);
+    let first = Slot(0);
+    let last = Slot(SLOTS - 1);
     PartitionMap {
         cluster: ClusterId([1; 16]),
         history,
@@ -101,8 +104,10 @@ fn collision_with_a_late_key_that_is_no_landmark_skips_nothing() {
 
 #[test]
 fn scan_that_alternates_between_daemons_returns_each_key_once_without_long_searches() {
-    let (mut store, mut daemons) = (Store::new(), <[Cursors; 3]>::default());
-    let (mut cursor, mut found) = (0, BTreeSet::new());
+    let mut store = Store::new();
+    let mut daemons = <[Cursors; 3]>::default();
+    let mut cursor = 0;
+    let mut found = BTreeSet::new();
     for page in 1.. {
         let keys;
         (cursor, keys) = store.scan(&mut daemons[page % 3], cursor);

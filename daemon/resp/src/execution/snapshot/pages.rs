@@ -38,14 +38,16 @@ impl Default for Pages {
 impl Pages {
     /// Notes that the answer for these keys was too large.
     pub(super) fn shrink(&mut self, positions: &[usize]) {
-        (self.keys, self.window) = (self.keys.min(positions.len().div_ceil(DIVISOR)), 1);
+        self.keys = self.keys.min(positions.len().div_ceil(DIVISOR));
+        self.window = 1;
     }
 
     pub(super) fn handle_answer(&mut self, bytes: usize) {
         if bytes > SHORT_ANSWER_BYTES {
             self.window = 1;
         } else {
-            (self.keys, self.window) = (KEYS_MAX.min(2 * self.keys), WINDOW);
+            self.keys = KEYS_MAX.min(2 * self.keys);
+            self.window = WINDOW;
         }
     }
 }
@@ -66,12 +68,16 @@ impl Round {
 
     /// Takes keys from the end of the first partition's list. A key with too many selections has pages of its own.
     fn next_page(&mut self) -> Option<(Vec<usize>, Vec<Selection>)> {
-        let (pages, mut unsent) = (self.pages.as_mut()?, self.unsent.first_entry()?);
-        let (mut part, mut selections, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let pages = self.pages.as_mut()?;
+        let mut unsent = self.unsent.first_entry()?;
+        let mut part = Vec::new();
+        let mut selections = Vec::new();
+        let mut bytes = 0;
         while part.len() < pages.keys
             && let Some(&at) = unsent.get().last()
         {
-            let (own, requested) = (selections_of(&self.selections, at), pages.requested.get(&at).copied());
+            let own = selections_of(&self.selections, at);
+            let requested = pages.requested.get(&at).copied();
             // Further rows are of no use if an earlier page has found no collection.
             let seen = &self.seen[at];
             let is_useless = seen.at != Default::default() && seen.collection.is_none();

@@ -80,7 +80,8 @@ impl Parser {
             if len >= LONG_BYTES {
                 self.read = word.start;
                 self.move_words(&mut large);
-                (large.long, large.demand) = (Some((len, Vec::new())), large.demand + len);
+                large.long = Some((len, Vec::new()));
+                large.demand = large.demand + len;
             } else if large.demand > large.granted || !self.take_word(word)? {
                 break;
             }
@@ -155,7 +156,8 @@ mod tests {
         let mut input = encode(&words(&[3, 3 * LONG_BYTES, 2, LONG_BYTES, 7]));
         input.extend(fitting.iter().flat_map(|words| encode(words)));
         for piece in [1, 7, 5000, usize::MAX] {
-            let (mut parser, mut parsed) = (Parser::default(), Vec::new());
+            let mut parser = Parser::default();
+            let mut parsed = Vec::new();
             for piece in input.chunks(piece) {
                 parser.push(piece);
                 loop {

@@ -63,10 +63,10 @@ fn with_list(rows: u32) -> Log {
 }
 
 fn fetch(store: &Store, key: &Bytes, select: Select, ahead: u32) -> Vec<Found> {
-    let (wanted, observed) =
-        (Wanted { key: key.clone(), needs_value: true }, store.keys().observe(key, true, 0));
-    let (selection, mut budget) =
-        (Selection { key: 0, select, ahead }, FetchBudget::new(TRANSACTION_BYTES_MAX));
+    let wanted = Wanted { key: key.clone(), needs_value: true };
+    let observed = store.keys().observe(key, true, 0);
+    let selection = Selection { key: 0, select, ahead };
+    let mut budget = FetchBudget::new(TRANSACTION_BYTES_MAX);
     store.collections().excerpts(&[wanted], &[observed], &[selection], &mut budget).remove(0).found
 }
 
@@ -130,7 +130,8 @@ fn every_replacement_frees_a_small_collection_at_once_and_a_large_one_by_ticks()
 
 #[test]
 fn an_entry_that_deletes_many_small_collections_frees_only_some() {
-    let (mut log, keys) = (Log::new(), (0..60).map(|n| key(true, n)));
+    let mut log = Log::new();
+    let keys = (0..60).map(|n| key(true, n));
     log.transact(1, all(keys.clone().map(|key| (key, push(0..100)))), false);
     log.transact(1, all(keys.map(|key| (key, Action::Delete))), false);
     assert_eq!(
@@ -311,7 +312,8 @@ fn reads_are_cut_at_their_limits_but_return_one_required_row() {
 
 #[test]
 fn one_large_collection_is_copied_in_ranges_and_weighs_on_its_slot() {
-    let (mut log, mut rng) = (Log::new(), Rng::from_u64(1));
+    let mut log = Log::new();
+    let mut rng = Rng::from_u64(1);
     log.run(1, &A, edit(Base::Own, 0..2000, Some(1000)));
     log.run(1, &A, edit(Base::Own, 0..1, Some(ROW_BYTES_MAX)));
     let id = log.store.freeze(LogIndex(log.next));
@@ -331,7 +333,8 @@ fn one_large_collection_is_copied_in_ranges_and_weighs_on_its_slot() {
 fn the_snapshot_format_with_collections_is_stable_and_used_only_while_there_are_any() {
     let encoding = |log: &mut Log| {
         log.store.begin_checkpoint(LogIndex(log.next));
-        let (mut bytes, mut next) = (Vec::new(), Some(Part::Contents));
+        let mut bytes = Vec::new();
+        let mut next = Some(Part::Contents);
         while let Some((piece, rest)) = next.and_then(|part| log.store.checkpoint_piece(&part, usize::MAX)) {
             bytes.extend(piece);
             next = rest;

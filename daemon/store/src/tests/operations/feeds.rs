@@ -12,7 +12,8 @@ fn post(bytes: usize) -> Action {
 
 #[test]
 fn a_post_is_recorded_only_if_its_feed_is_watched_and_its_conditions_hold() {
-    let (mut log, mailbox) = (Log::new(), key(true, 0));
+    let mut log = Log::new();
+    let mailbox = key(true, 0);
     let from = log.subscribe(1, EVERYTHING);
     log.run(1, &mailbox, post(1));
     log.subscribe(1, MESSAGES);
@@ -31,7 +32,8 @@ fn a_post_is_recorded_only_if_its_feed_is_watched_and_its_conditions_hold() {
 
 #[test]
 fn a_full_feed_delays_long_posts_and_takes_nothing_from_watchers_or_the_memory_limit() {
-    let (mut log, key) = (Log::new(), key(true, 0));
+    let mut log = Log::new();
+    let key = key(true, 0);
     let [changes, messages] = [EVERYTHING, MESSAGES].map(|pattern| log.subscribe(1, pattern));
     log.run(1, &key, set("v", Expiry::Never));
     (0..32).for_each(|_| drop(log.run(1, &key, post(1 << 20))));
@@ -54,7 +56,8 @@ fn a_full_feed_delays_long_posts_and_takes_nothing_from_watchers_or_the_memory_l
 
 #[test]
 fn feeds_survive_snapshots_checkpoints_and_splits() {
-    let (mut log, mut rng) = (Log::new(), Rng::from_u64(1));
+    let mut log = Log::new();
+    let mut rng = Rng::from_u64(1);
     let patterns = [MESSAGES, Pattern::Feed(Feed::Expiries)];
     let [_, from] = patterns.clone().map(|pattern| log.subscribe(1, pattern));
     for key in (0..20).map(|n| key(true, n)) {
@@ -77,7 +80,8 @@ fn feeds_survive_snapshots_checkpoints_and_splits() {
 
 #[test]
 fn a_node_with_crowded_feeds_delays_posts_sooner_but_only_for_seconds() {
-    let (mut log, key) = (Log::new(), key(true, 0));
+    let mut log = Log::new();
+    let key = key(true, 0);
     log.subscribe(1, MESSAGES);
     (0..6).for_each(|_| drop(log.run(1, &key, post(1 << 20))));
     let admitted = |log: &Log| {

@@ -41,7 +41,8 @@ const NEVER: [bool; 2] = [false, false];
 
 #[test]
 fn full_partition_admits_only_transactions_that_leave_its_records_no_larger() {
-    let (mut log, [large, counter, new]) = (Log::new(), [0, 1, 2].map(|n| key(true, n)));
+    let mut log = Log::new();
+    let [large, counter, new] = [0, 1, 2].map(|n| key(true, n));
     log.plain(put(&large, &"v".repeat(10_000)));
     log.plain(put(&counter, "0"));
     let text = |len| set(&"v".repeat(len), Expiry::Never);
@@ -70,7 +71,9 @@ fn full_partition_admits_only_transactions_that_leave_its_records_no_larger() {
 
 #[test]
 fn full_home_partition_needs_no_overdraft_to_delete_keys_of_other_partitions() {
-    let (mut log, home, others) = (Log::new(), key(true, 0), keys_in(..FIRST, 500));
+    let mut log = Log::new();
+    let home = key(true, 0);
+    let others = keys_in(..FIRST, 500);
     log.plain(put(&home, "value"));
     let locked = Locked { lock: version(0), item: log.store.keys().item(&home, true, 0) };
     for (action, expected) in [(Action::Delete, ALWAYS), (Action::Touch(Expiry::After(9)), WITH_OVERDRAFT)] {
@@ -82,7 +85,8 @@ fn full_home_partition_needs_no_overdraft_to_delete_keys_of_other_partitions() {
 
 #[test]
 fn watcher_gets_every_change_of_the_largest_transaction_in_one_page() {
-    let (mut log, keys) = (Log::new(), keys_in(FIRST..=LAST, KEYS_MAX + 2000));
+    let mut log = Log::new();
+    let keys = keys_in(FIRST..=LAST, KEYS_MAX + 2000);
     let write = set("v", Expiry::After(1));
     assert_eq!(log.admits(&log.for_all(&keys[..=KEYS_MAX], &write)), Err(Refusal::Malformed));
     keys.chunks(KEYS_MAX).for_each(|keys| _ = log.call(1, &log.for_all(keys, &write)));
@@ -98,7 +102,8 @@ fn watcher_gets_every_change_of_the_largest_transaction_in_one_page() {
 
 #[test]
 fn transaction_that_would_copy_far_too_much_is_refused_before_it_is_appended() {
-    let (mut log, key) = (Log::new(), key(true, 0));
+    let mut log = Log::new();
+    let key = key(true, 0);
     log.plain(put(&key, &"v".repeat(2000)));
     let reads = log.for_all(&vec![key; 20_000], &Action::Get);
     assert!(matches!(log.admits(&reads), Err(Refusal::TooLarge { .. })));
@@ -127,7 +132,8 @@ fn long_lists_and_times_to_live_exceed_level_3_but_a_leaders_own_unlock_does_not
 
 #[test]
 fn longest_time_to_live_is_exact_and_gets_a_timer_only_when_it_is_near() {
-    let (mut log, key) = (Log::new(), key(true, 0));
+    let mut log = Log::new();
+    let key = key(true, 0);
     log.run(SECOND, &key, set("v", Expiry::After(TTL_MAX_MS)));
     assert_eq!(
         (log.store.keys().item(&key, true, 0).unwrap().ttl_ms, log.store.keys().next_due()),
@@ -140,8 +146,10 @@ fn longest_time_to_live_is_exact_and_gets_a_timer_only_when_it_is_near() {
 
 #[test]
 fn observe_detects_keys_set_and_deleted_in_one_transaction_and_few_others_even_after_a_split() {
-    let (mut log, keys) = (Log::new(), keys_in(FIRST..=LAST, 1200));
-    let (before, (touched, others)) = (log.store.applied(), keys.split_at(200));
+    let mut log = Log::new();
+    let keys = keys_in(FIRST..=LAST, 1200);
+    let before = log.store.applied();
+    let (touched, others) = keys.split_at(200);
     let changed = |store: &Store, keys: &[Bytes]| {
         let is_changed = |key: &&Bytes| matches!(store.keys().observe(key, false, 0), Observed::Absent { unset_from } if unset_from > before);
         keys.iter().filter(|key| store.rows().owned_slot(key).is_ok()).filter(is_changed).count()
@@ -157,7 +165,9 @@ fn observe_detects_keys_set_and_deleted_in_one_transaction_and_few_others_even_a
 
 #[test]
 fn pending_long_values_delay_repeated_reads_but_not_reads_of_distinct_keys() {
-    let (log, keys, mut pending) = (Log::new(), keys_in(FIRST..=LAST, 20_000), Pending::default());
+    let log = Log::new();
+    let keys = keys_in(FIRST..=LAST, 20_000);
+    let mut pending = Pending::default();
     for slot in FIRST.0..=LAST.0 {
         pending.push(Admission { slot: Some(Slot(slot)), sets: Some(2000), ..Admission::default() });
     }
@@ -170,7 +180,9 @@ fn pending_long_values_delay_repeated_reads_but_not_reads_of_distinct_keys() {
 
 #[test]
 fn many_results_without_values_count_towards_the_reply_cache_limit() {
-    let (mut log, key, mut pending) = (Log::new(), key(true, 0), Pending::default());
+    let mut log = Log::new();
+    let key = key(true, 0);
+    let mut pending = Pending::default();
     log.store.set_limits(Limits { pinned: 60_000, ..Limits::default() });
     let inspect = |seq, count| {
         let transaction = transaction(vec![(&key, Action::Inspect); count]);

@@ -19,7 +19,8 @@ fn receipt(session: u64, seq: u64, ack_below: u64) -> Receipt {
 }
 
 fn commit(seq: u64, action: Action, receipts: &[Receipt]) -> Call {
-    let (receipts, transaction) = (receipts.to_vec(), Transaction::single(key(true, 0), action));
+    let receipts = receipts.to_vec();
+    let transaction = Transaction::single(key(true, 0), action);
     Call::ExecuteFor { receipts, session: id(0), seq, ack_below: 1, transaction, remote: Vec::new() }
 }
 
@@ -43,7 +44,8 @@ impl Log {
 
 #[test]
 fn unusable_receipts_are_listed_and_leave_the_keys_and_the_other_numbers_untouched() {
-    let (mut log, good) = (start(), receipt(1, 10, 3));
+    let mut log = start();
+    let good = receipt(1, 10, 3);
     log.increment_for(1, &[receipt(1, 4, 2)]);
     assert_eq!(log.resolve(1, 5), Err(Outcome::NeverApplies));
     let mut foreign = receipt(1, 6, 1);
@@ -80,9 +82,11 @@ fn failed_transaction_leaves_its_numbers_unused() {
 
 #[test]
 fn replies_count_as_memory_and_survive_snapshots_and_splits() {
-    let (mut log, reply) = (start(), Bytes::from(vec![7; 100_000]));
+    let mut log = start();
+    let reply = Bytes::from(vec![7; 100_000]);
     let receipts = [Receipt { reply: reply.clone(), ..receipt(1, 500, 499) }, receipt(0, 1, 1)];
-    let (frozen, before) = (log.store.freeze(LogIndex(log.next)), log.store.bytes());
+    let frozen = log.store.freeze(LogIndex(log.next));
+    let before = log.store.bytes();
     assert_eq!(log.increment_for(2, &receipts), log.increment_for(2, &receipts));
     assert!(log.store.bytes() > before + 100_000);
     let copy = |store: &Store, id| restore(store, id, &pull(store, id, &mut Rng::from_u64(1))).unwrap();

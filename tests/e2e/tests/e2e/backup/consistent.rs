@@ -70,15 +70,19 @@ fn back_up_transfers(has_faults: bool) {
     );
     let load = Arc::new(Load::default());
     let spawn = |seed| {
-        let (load, options) = (Arc::clone(&load), cluster.client());
+        let load = Arc::clone(&load);
+        let options = cluster.client();
         thread::spawn(move || load.run(options, seed))
     };
     let writers: Vec<_> = (0..clients).map(spawn).collect();
     // Discard the first latencies, which include opening the clients' sessions.
     load.longest_after(2 * clients * partitions);
 
-    let (dir, mut rng) = (tempfile::tempdir().unwrap(), Rng::from_u64(1));
-    let (mut files, mut between, mut during) = (Vec::new(), Duration::ZERO, Duration::ZERO);
+    let dir = tempfile::tempdir().unwrap();
+    let mut rng = Rng::from_u64(1);
+    let mut files = Vec::new();
+    let mut between = Duration::ZERO;
+    let mut during = Duration::ZERO;
     for round in 0..backups {
         between = between.max(load.longest_after(clients * partitions));
         let file = path(&dir, &round.to_string());
@@ -147,7 +151,8 @@ fn backup_at_the_memory_limit_is_consistent_unless_the_client_key_is_read_only()
     let load = feed(&mut cluster.ctl_command(&["load", "-", "--timeout", "60"]), lines.as_bytes());
     assert!(text(&load.stderr).contains("memory limit"), "{}", text(&load.stderr));
     let dir = tempfile::tempdir().unwrap();
-    let (file, key) = (path(&dir, "backup"), path(&dir, "key"));
+    let file = path(&dir, "backup");
+    let key = path(&dir, "key");
     let back_up = |admin, args: &[&str]| {
         fs::write(&key, cluster.client_key(Rights { read: true, write: false, admin })).unwrap();
         ctl_command(&cluster.address("n1"), &["backup", "--key-file", &key, "--timeout", "60"])

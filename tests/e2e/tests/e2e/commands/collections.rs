@@ -76,7 +76,8 @@ fn every_type_survives_a_dump_both_kinds_of_backup_and_a_salvage() {
     let input =
         format!("{SAMPLE}{claims}\n{}", ["hash", "list", "set", "zset", "stream"].map(large).concat());
     run(&source, "load -", input, 0);
-    let (expected, dump) = (contents(&source), ok(&source, "dump"));
+    let expected = contents(&source);
+    let dump = ok(&source, "dump");
     assert_eq!(expected.len() as u64, 11 + 5 * LARGE);
 
     let dir = tempfile::tempdir().unwrap();
@@ -125,7 +126,8 @@ fn every_type_survives_a_dump_both_kinds_of_backup_and_a_salvage() {
 #[test]
 fn a_busy_queue_is_read_whole_and_a_moving_job_is_backed_up_once() {
     let (source, mut redis) = with_redis_port(&[]);
-    let (target, dir) = (cluster(), tempfile::tempdir().unwrap());
+    let target = cluster();
+    let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("backup").display().to_string();
     let lists = ["{a}", "{b}", "{d}"].map(|key| large("list").replace("large-list", key));
     run(&source, "load -", lists.concat(), 0);
@@ -245,7 +247,8 @@ fn data_commands_name_collections_and_keep_databases_apart() {
 
 #[test]
 fn stray_text_around_typed_records_is_named() {
-    let (cluster, dir) = (cluster(), tempfile::tempdir().unwrap());
+    let cluster = cluster();
+    let dir = tempfile::tempdir().unwrap();
     let indented = format!("{:#}", json!([{ "key": "k", "type": "zset", "elements": [["m", 1.5]] }]));
     let file = dir.path().join("records.json");
     for (text, status, phrase) in [
@@ -259,7 +262,8 @@ fn stray_text_around_typed_records_is_named() {
 
 #[test]
 fn a_load_into_one_database_changes_no_other() {
-    let (cluster, file) = (cluster(), tempfile::NamedTempFile::new().unwrap());
+    let cluster = cluster();
+    let file = tempfile::NamedTempFile::new().unwrap();
     ok(&cluster, "put k old --db 1");
     fails(&cluster, "list", 0, "pass --db 1");
     let dump = ok(&cluster, "dump --db 1");
@@ -269,7 +273,8 @@ fn a_load_into_one_database_changes_no_other() {
     }
     assert_eq!([0, 1, 9].map(|db| ok(&cluster, &format!("get k --db {db}"))), ["old", "new", "old"]);
 
-    let (before, mixed) = (contents(&cluster), "a\tv\n".repeat(300) + &dump);
+    let before = contents(&cluster);
+    let mixed = "a\tv\n".repeat(300) + &dump;
     fs::write(&file, &mixed).unwrap();
     fails(&cluster, &format!("load {} --db 2", file.path().display()), 2, "line 301 is of database 1");
     let claims =

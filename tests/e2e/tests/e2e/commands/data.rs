@@ -86,7 +86,9 @@ fn an_interrupted_prefix_delete_says_how_many_keys_are_gone() {
     let delete = spawn(&mut command(cluster, "delete --prefix k"));
     watch.next_timeout(PATIENCE).unwrap().unwrap();
     delete.signal(Signal::INT);
-    let (out, said, left) = (delete.out.rest(), delete.err.rest(), ok(cluster, "list").lines().count());
+    let out = delete.out.rest();
+    let said = delete.err.rest();
+    let left = ok(cluster, "list").lines().count();
     if out.is_empty() {
         assert!(
             said.contains(&format!("interrupted\ndeleted {} keys, and others may remain", 30_000 - left)),

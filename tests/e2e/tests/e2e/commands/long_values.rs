@@ -12,7 +12,8 @@ fn sorted_dump(cluster: &Cluster) -> Vec<String> {
 
 #[test]
 fn long_values_and_elements_pass_through_every_data_command() {
-    let (source, dir) = (&cluster(), tempfile::tempdir().unwrap());
+    let source = &cluster();
+    let dir = tempfile::tempdir().unwrap();
     let long = "0123456789a".repeat(400_000);
     let watch = spawn(&mut command(source, "watch string"));
     watch.err.next();

@@ -36,7 +36,8 @@ struct Redis {
 
 impl Redis {
     fn start(flags: &[&str]) -> Self {
-        let (address, dir) = (ports::address(), tempfile::tempdir().unwrap());
+        let address = ports::address();
+        let dir = tempfile::tempdir().unwrap();
         let mut command = redis_server(&address);
         let _process = spawn(command.args(["--enable-debug-command", "yes"]).args(flags).current_dir(&dir));
         let client = redis::Client::open(format!("redis://{address}")).unwrap();
@@ -67,11 +68,13 @@ fn proxy(
     intercept: impl FnMut(&[String]) -> Option<&'static str> + Send + 'static,
 ) -> String {
     let upstream = redis::Client::open(format!("redis://{upstream}")).unwrap();
-    let (address, intercept) = (ports::address(), Arc::new(Mutex::new(intercept)));
+    let address = ports::address();
+    let intercept = Arc::new(Mutex::new(intercept));
     let listener = TcpListener::bind(&address).unwrap();
     thread::spawn(move || {
         for mut client in listener.incoming().map(Result::unwrap) {
-            let (mut server, intercept) = (upstream.get_connection().unwrap(), Arc::clone(&intercept));
+            let mut server = upstream.get_connection().unwrap();
+            let intercept = Arc::clone(&intercept);
             thread::spawn(move || {
                 client.set_nodelay(true).unwrap();
                 let mut parser = redis::Parser::new();
@@ -135,7 +138,8 @@ fn problems(report: &Value) -> Value {
 #[test]
 #[ignore = "needs redis-server"]
 fn a_read_only_user_imports_every_type_and_a_second_run_overwrites_only_on_request() {
-    let ((cluster, mut ours), mut redis) = (with_redis_port(&[]), Redis::start(&[]));
+    let (cluster, mut ours) = with_redis_port(&[]);
+    let mut redis = Redis::start(&[]);
     redis.run("ACL SETUSER reader on >secret ~* +@read +info +select; SET text v EX 900; SELECT 3");
     [3, 4096].into_iter().for_each(|elements| redis.fill(elements));
     redis.run("ZADD zset3 -inf low; EXPIRE list4096 900; XADD drained 7-7 f v; XDEL drained 7-7");
@@ -168,7 +172,8 @@ fn a_read_only_user_imports_every_type_and_a_second_run_overwrites_only_on_reque
 #[test]
 #[ignore = "needs redis-server"]
 fn mirror_deletes_what_the_source_no_longer_has_but_only_in_the_imported_databases() {
-    let ((cluster, mut ours), mut redis) = (with_redis_port(&[]), Redis::start(&[]));
+    let (cluster, mut ours) = with_redis_port(&[]);
+    let mut redis = Redis::start(&[]);
     redis.fill(3);
     redis.run(&format!("MSET{}", String::from_iter((0..2500).map(|n| format!(" k{n} v")))));
     redis.run("SELECT 1; RPUSH queue a b; SELECT 2; SET two v");
@@ -196,7 +201,8 @@ fn mirror_deletes_what_the_source_no_longer_has_but_only_in_the_imported_databas
 #[ignore = "needs redis-server"]
 fn mirror_and_a_partial_dump_report_elements_that_await_redelivery() {
     // Without a Redis port, nothing requeues the claim.
-    let (cluster, redis) = (cluster(), Redis::start(&[]));
+    let cluster = cluster();
+    let redis = Redis::start(&[]);
     let claims =
         json!({ "key": "{haystack.claims.abcde}0123456789abcdefq", "type": "list", "elements": ["job"] });
     run(&cluster, "load -", claims.to_string(), 0);
@@ -212,7 +218,8 @@ fn mirror_and_a_partial_dump_report_elements_that_await_redelivery() {
 #[test]
 #[ignore = "needs redis-server"]
 fn long_values_and_elements_are_copied_and_verified() {
-    let (cluster, mut redis) = (cluster(), Redis::start(&[]));
+    let cluster = cluster();
+    let mut redis = Redis::start(&[]);
     let long = "y".repeat(5 << 20);
     redis.run(&format!("SET string {long} EX 900; RPUSH list a {long} b; HSET hash f {long}"));
     import(&cluster, &redis.address, 0);
@@ -223,8 +230,8 @@ fn long_values_and_elements_are_copied_and_verified() {
 #[test]
 #[ignore = "needs redis-server"]
 fn whatever_the_cluster_cannot_hold_is_reported() {
-    let (cluster, mut redis) =
-        (Cluster::found(1, &["--partitions=4", "--value-limit=1MiB"]), Redis::start(&["--databases", "20"]));
+    let cluster = Cluster::found(1, &["--partitions=4", "--value-limit=1MiB"]);
+    let mut redis = Redis::start(&["--databases", "20"]);
     redis.run(
         "SETRANGE long 2000000 x; SET {haystack.db01.fa}k v; XGROUP CREATE jobs g 0 MKSTREAM; PFADD seen a",
     );
@@ -248,9 +255,11 @@ fn whatever_the_cluster_cannot_hold_is_reported() {
 #[test]
 #[ignore = "needs redis-server"]
 fn keys_that_change_between_the_copy_and_the_verification_are_reported() {
-    let (cluster, mut redis) = (cluster(), Redis::start(&[]));
+    let cluster = cluster();
+    let mut redis = Redis::start(&[]);
     redis.fill(3);
-    let (upstream, mut seen) = (redis.address.clone(), 0);
+    let upstream = redis.address.clone();
+    let mut seen = 0;
     let address = proxy(&upstream, move |words| {
         // The verification begins with the second `INFO keyspace`.
         if words == ["INFO", "keyspace"] {
@@ -266,7 +275,8 @@ fn keys_that_change_between_the_copy_and_the_verification_are_reported() {
 #[test]
 #[ignore = "needs redis-server"]
 fn every_primary_of_a_redis_cluster_is_imported_and_exported() {
-    let (cluster, buses) = (cluster(), [(); 2].map(|()| ports::reserve().to_string()));
+    let cluster = cluster();
+    let buses = [(); 2].map(|()| ports::reserve().to_string());
     let [mut low, mut high] =
         buses.each_ref().map(|bus| Redis::start(&["--cluster-enabled", "yes", "--cluster-port", bus]));
     low.run("CLUSTER ADDSLOTSRANGE 0 8191");
@@ -300,9 +310,11 @@ fn every_primary_of_a_redis_cluster_is_imported_and_exported() {
 #[test]
 #[ignore = "needs redis-server"]
 fn errors_name_their_remedy_and_never_the_password() {
-    let (cluster, mut redis) = (Cluster::found(1, &["--memory-limit=1MiB"]), Redis::start(&[]));
+    let cluster = Cluster::found(1, &["--memory-limit=1MiB"]);
+    let mut redis = Redis::start(&[]);
     redis.run("SET k v; CONFIG SET requirepass hunter2; ACL SETUSER blind on >hunter2 +ping");
-    let (address, file) = (redis.address.clone(), redis.dir.path().join("password"));
+    let address = redis.address.clone();
+    let file = redis.dir.path().join("password");
     for (url, status, phrase) in [
         (format!("http://:hunter2@{address}"), 2, "expected redis://"),
         (format!("redis://:hunter2/@{address}"), 2, "percent-encode"),

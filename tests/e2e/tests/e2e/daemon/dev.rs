@@ -171,7 +171,8 @@ fn dev_reports_each_invalid_option_once() {
 
 #[test]
 fn users_and_the_value_limit_reach_the_daemons() {
-    let (dir, port) = (tempfile::tempdir().unwrap(), ports::reserve().to_string());
+    let dir = tempfile::tempdir().unwrap();
+    let port = ports::reserve().to_string();
     let users = dir.path().join("users").display().to_string();
     let (_, token, _) = outcome(&["user", "add", "app", "--file", &users, "--prefix", "app:"]);
     let _dev = Dev::start(&["--nodes=1", "--resp-port", &port, "--resp-users", &users, "--value-limit=100"]);

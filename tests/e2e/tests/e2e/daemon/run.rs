@@ -110,7 +110,8 @@ fn daemon_notifies_systemd_of_ready_and_stopping_and_exits_with_0() {
 
 #[test]
 fn clean_stop_transfers_leadership_and_the_restarted_daemon_has_no_vote() {
-    let (dir, addrs) = (tempfile::tempdir().unwrap(), [(); 3].map(|()| ports::address()));
+    let dir = tempfile::tempdir().unwrap();
+    let addrs = [(); 3].map(|()| ports::address());
     let start = |n| Process::start(&mut member(dir.path(), &addrs, n));
     let daemons: Vec<Process> = (0..3).map(start).collect();
     daemons.iter().for_each(|daemon| drop(daemon.logs_until("ready: every partition")));

@@ -58,7 +58,8 @@ fn assert_healthy(addr: &str) {
 
 #[test]
 fn blocked_stderr_does_not_prevent_a_stop() {
-    let (dir, (stderr, _unread)) = (tempfile::tempdir().unwrap(), full_stream());
+    let dir = tempfile::tempdir().unwrap();
+    let (stderr, _unread) = full_stream();
     let mut command = haystackd(&args(&alone(ports::reserve(), dir.path())));
     let systemd = notify_socket(&mut command, dir.path());
     let daemon = Process::start(command.stderr(stderr));

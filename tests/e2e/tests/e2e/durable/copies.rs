@@ -29,7 +29,8 @@ fn spare_hosts() -> Cluster {
 
 #[test]
 fn a_copy_of_a_running_cluster_is_refused_until_it_is_forked() {
-    let (production, mut drill) = (Cluster::durable(3, FLAGS), spare_hosts());
+    let production = Cluster::durable(3, FLAGS);
+    let mut drill = spare_hosts();
     let ids = NAMES.map(|name| node_id(&production, name));
     let mut records = load(&production, "early", 200);
     let oldest = snapshot(&production, "n1", drill.state_dir("n1"));
@@ -65,7 +66,8 @@ fn a_copy_of_a_running_cluster_is_refused_until_it_is_forked() {
 
 #[test]
 fn a_cluster_restarts_at_new_addresses_without_intervention() {
-    let (mut old, mut new) = (Cluster::durable(3, FLAGS), spare_hosts());
+    let mut old = Cluster::durable(3, FLAGS);
+    let mut new = spare_hosts();
     let records = load(&old, "a", 100);
     old.kill_all();
     // Rotate the directories, so that each node's name changes along with its address.
@@ -81,7 +83,8 @@ fn a_cluster_restarts_at_new_addresses_without_intervention() {
 fn recover_uses_quarantined_data_after_rollback_to_snapshots_taken_at_different_times() {
     let mut cluster = Cluster::durable(5, &["--partitions", "16"]);
     cluster.order(&["config", "set", "auto_split", "yes"]);
-    let (records, names) = (load(&cluster, "a", 500), cluster.running());
+    let records = load(&cluster, "a", 500);
+    let names = cluster.running();
     // Snapshot and restart the nodes one by one. Later snapshots record the earlier nodes' restarts, so all nodes but
     // the last are detected as rolled back.
     for name in &names {
@@ -143,7 +146,8 @@ fn mounted_or_symlinked_data_directory_is_refused_with_advice_on_where_to_mount(
 
 #[test]
 fn forking_a_minority_warns_and_replicates_to_the_empty_nodes() {
-    let (production, mut drill) = (Cluster::durable(3, FLAGS), spare_hosts());
+    let production = Cluster::durable(3, FLAGS);
+    let mut drill = spare_hosts();
     let records = load(&production, "a", 100);
     let dir = [drill.state_dir("n1")];
     poll("a copy that has caught up", || {

@@ -15,7 +15,8 @@ use super::{
 };
 
 fn flip_bit(path: &Path, offset: u64) {
-    let (file, mut byte) = (File::options().read(true).write(true).open(path).unwrap(), [0]);
+    let file = File::options().read(true).write(true).open(path).unwrap();
+    let mut byte = [0];
     file.read_exact_at(&mut byte, offset).unwrap();
     file.write_all_at(&[byte[0] ^ 1], offset).unwrap();
 }
@@ -48,7 +49,8 @@ fn node_with_a_damaged_log_is_rebuilt_from_its_peers_under_a_new_id() {
         ("n2", truncate, "truncated"),
         ("n3", remove, "missing"),
     ] {
-        let (dir, id) = (cluster.state_dir(name), node_id(&cluster, name));
+        let dir = cluster.state_dir(name);
+        let id = node_id(&cluster, name);
         let line = damage(&mut cluster, name, &dir.join(FIRST_SEGMENT), how);
         assert!(line.contains(cause) && line.contains("rejoining under a new id"), "{line}");
         assert_ne!(node_id(&cluster, name), id);
@@ -114,7 +116,9 @@ fn long_values_pass_through_snapshots_checkpoints_and_salvage() {
 #[test]
 fn a_copied_state_directory_is_refused_until_storage_claim() {
     let mut cluster = Cluster::durable(3, FLAGS);
-    let (records, dir, id) = (load(&cluster, "a", 100), cluster.state_dir("n1"), node_id(&cluster, "n1"));
+    let records = load(&cluster, "a", 100);
+    let dir = cluster.state_dir("n1");
+    let id = node_id(&cluster, "n1");
     let paths = [dir.clone()];
     storage(&["claim", "--moved"], &paths, 73);
     for (claim, keeps_id) in [("--moved", true), ("--copy", false)] {
@@ -144,7 +148,8 @@ fn a_copied_state_directory_is_refused_until_storage_claim() {
 #[test]
 fn starting_on_another_nodes_state_directory_logs_the_stored_name() {
     let mut cluster = Cluster::durable(3, FLAGS);
-    let (from, to) = (cluster.state_dir("n2"), cluster.state_dir("n1"));
+    let from = cluster.state_dir("n2");
+    let to = cluster.state_dir("n1");
     // `inspect` takes the name from the partition map, which is stored a moment after the bootstrap.
     poll("a stored map", || {
         cluster.start_all();
@@ -172,8 +177,10 @@ fn starting_on_another_nodes_state_directory_logs_the_stored_name() {
 #[test]
 fn node_with_a_rolled_back_state_directory_rejoins_under_a_new_id() {
     let mut cluster = Cluster::durable(3, FLAGS);
-    let (mut records, dir) = (load(&cluster, "before", 100), cluster.state_dir("n1"));
-    let (image, id) = (dir.with_extension("image"), node_id(&cluster, "n1"));
+    let mut records = load(&cluster, "before", 100);
+    let dir = cluster.state_dir("n1");
+    let image = dir.with_extension("image");
+    let id = node_id(&cluster, "n1");
     cluster.stop("n1");
     copy(&dir, &image);
     cluster.start("n1");
@@ -192,7 +199,8 @@ fn node_with_a_rolled_back_state_directory_rejoins_under_a_new_id() {
 #[test]
 fn a_single_node_refuses_newer_and_damaged_files_and_keeps_them() {
     let mut cluster = Cluster::durable(1, FLAGS);
-    let (records, dir) = (load(&cluster, "a", 100), cluster.state_dir("n1"));
+    let records = load(&cluster, "a", 100);
+    let dir = cluster.state_dir("n1");
     cluster.stop("n1");
 
     let manifest = dir.join("data/manifest");
@@ -295,7 +303,8 @@ fn writes_that_a_forced_recovery_discarded_can_be_salvaged_from_quarantine() {
 #[test]
 fn storage_discard_drops_a_damaged_sole_replica() {
     let mut cluster = Cluster::durable(1, &["--partitions", "2"]);
-    let (records, dir) = (load(&cluster, "a", 100), cluster.state_dir("n1"));
+    let records = load(&cluster, "a", 100);
+    let dir = cluster.state_dir("n1");
     // Write filler until the log exceeds 256 MiB, which triggers checkpoints.
     let mut connection = Connection::connect(cluster.client().timeout(Duration::from_secs(60))).unwrap();
     for _ in (0..600).take_while(|_| files(&dir.join("data"), "checkpoint-").len() < 3) {

@@ -53,8 +53,8 @@ impl Drop for Volume {
 /// Restarts `n1` under strace, which injects `fault` into every sync of the log from the 50th on.
 fn inject(cluster: &mut Cluster, fault: &str) {
     cluster.stop("n1");
-    let (segment, fault) =
-        (cluster.state_dir("n1").join(FIRST_SEGMENT), format!("inject=fdatasync:{fault}:when=50+"));
+    let segment = cluster.state_dir("n1").join(FIRST_SEGMENT);
+    let fault = format!("inject=fdatasync:{fault}:when=50+");
     cluster.wrap(
         "n1",
         &["strace", "-D", "-f", "-o", "/dev/null", "-e", &fault, "-P", segment.to_str().unwrap()],

@@ -29,7 +29,8 @@ fn start(cluster: &mut Cluster, name: &str) {
 
 /// Replaces a stopped node's state directory with a file-level copy of `source`.
 fn restore(cluster: &Cluster, name: &str, source: &Path) {
-    let (dir, next) = (cluster.state_dir(name), cluster.state_dir("next"));
+    let dir = cluster.state_dir(name);
+    let next = cluster.state_dir("next");
     copy(source, &next);
     fs::remove_dir_all(&dir).and_then(|()| fs::rename(next, dir)).unwrap();
 }
@@ -39,7 +40,8 @@ fn fork_label_restores_staggered_snapshots_once_and_leaves_a_running_cluster_alo
     let mut cluster = Cluster::unstarted(3, &[&["--durable=true"], FLAGS].concat());
     configure(&mut cluster, &["--storage-fork=install"]);
     cluster.start_all();
-    let (original, mut records) = (cluster_id(&cluster), super::Records::new());
+    let original = cluster_id(&cluster);
+    let mut records = super::Records::new();
     let snapshots = NAMES.map(|name| {
         if name != "n3" {
             records.extend(load(&cluster, name, 100));
@@ -55,7 +57,8 @@ fn fork_label_restores_staggered_snapshots_once_and_leaves_a_running_cluster_alo
     cluster.start_all();
     NAMES.iter().for_each(|name| until_repaired(&cluster, name));
     assert_holds(&cluster, &records);
-    let (fork, ids) = (cluster_id(&cluster), NAMES.map(|name| node_id(&cluster, name)));
+    let fork = cluster_id(&cluster);
+    let ids = NAMES.map(|name| node_id(&cluster, name));
     assert_ne!(fork, original);
 
     let quarantined = |cluster: &Cluster| {
@@ -101,7 +104,8 @@ fn fork_label_waits_while_founders_leaves_out_nodes_with_data() {
     let mut cluster = Cluster::durable(1, FLAGS);
     ["n2", "n3"].iter().for_each(|name| cluster.join_with(name, &[]));
     NAMES.iter().for_each(|name| until_repaired(&cluster, name));
-    let (records, original) = (load(&cluster, "a", 10), cluster_id(&cluster));
+    let records = load(&cluster, "a", 10);
+    let original = cluster_id(&cluster);
     NAMES.iter().for_each(|name| cluster.stop(name));
     configure(&mut cluster, &["--storage-fork=new"]);
     for name in NAMES {
@@ -125,9 +129,11 @@ fn moved_flag(line: &str) -> String {
 #[test]
 fn moved_token_accepts_one_copy_of_one_state() {
     let mut cluster = Cluster::durable(1, FLAGS);
-    let (id, dir) = (node_id(&cluster, "n1"), cluster.state_dir("n1"));
+    let id = node_id(&cluster, "n1");
+    let dir = cluster.state_dir("n1");
     let older = snapshot(&cluster, "n1", cluster.state_dir("older"));
-    let (records, same) = (load(&cluster, "a", 10), cluster.state_dir("same"));
+    let records = load(&cluster, "a", 10);
+    let same = cluster.state_dir("same");
     cluster.stop("n1");
     copy(&dir, &same);
     restore(&cluster, "n1", &same);
@@ -148,7 +154,8 @@ fn moved_token_accepts_one_copy_of_one_state() {
 #[test]
 fn moved_token_ends_the_hold_on_files_restored_in_place() {
     let mut cluster = Cluster::durable(3, FLAGS);
-    let (records, backup) = (load(&cluster, "a", 10), cluster.state_dir("backup"));
+    let records = load(&cluster, "a", 10);
+    let backup = cluster.state_dir("backup");
     cluster.kill_all();
     copy(&cluster.state_dir("n1"), &backup);
     fs::rename(backup.join("data/stamp"), cluster.state_dir("n1").join("data/stamp")).unwrap();
@@ -166,7 +173,8 @@ fn moved_token_ends_the_hold_on_files_restored_in_place() {
 #[test]
 fn outdated_snapshot_at_a_new_address_rejoins_only_if_configured_to() {
     let mut cluster = Cluster::durable(3, FLAGS);
-    let (mut records, id) = (load(&cluster, "a", 10), node_id(&cluster, "n3"));
+    let mut records = load(&cluster, "a", 10);
+    let id = node_id(&cluster, "n3");
     cluster.stop("n3");
     let [refused, rejoining] = ["refused", "rejoining"].map(|name| cluster.state_dir(name));
     [&refused, &rejoining].into_iter().for_each(|to| copy(&cluster.state_dir("n3"), to));

@@ -46,7 +46,8 @@ fn all_nodes_die_under_load_and_return_with_every_acknowledged_write() {
 #[test]
 fn removed_node_that_starts_again_rejoins_under_a_new_id() {
     let mut cluster = Cluster::durable(4, FLAGS);
-    let (records, id) = (load(&cluster, "a", 100), node_id(&cluster, "n4"));
+    let records = load(&cluster, "a", 100);
+    let id = node_id(&cluster, "n4");
     cluster.kill("n4");
     cluster.poll_json(&["members"], |answer| answer.to_string().contains("\"dead\""));
     cluster.order(&["remove", "n4", "--wait", "--timeout", "60"]);

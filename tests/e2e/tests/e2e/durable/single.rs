@@ -28,7 +28,8 @@ fn single_node_is_healthy_until_it_has_had_peers() {
 
 #[test]
 fn single_node_keeps_its_data_and_health_under_a_new_name_and_address() {
-    let (mut old, mut new) = (Cluster::durable(1, FLAGS), Cluster::unstarted(1, &["--durable=true"]));
+    let mut old = Cluster::durable(1, FLAGS);
+    let mut new = Cluster::unstarted(1, &["--durable=true"]);
     let records = load(&old, "a", 10);
     old.kill_all();
     fs::rename(old.state_dir("n1"), new.state_dir("renamed")).unwrap();

@@ -165,14 +165,16 @@ fn a_watcher_that_falls_behind_gets_an_error_instead_of_a_gap() {
 #[test]
 fn a_lock_has_one_holder_and_passes_to_a_waiter() {
     let node = Node::start();
-    let (client, options) = (node.connect(), LockOptions::new().ttl(HOUR));
+    let client = node.connect();
+    let options = LockOptions::new().ttl(HOUR);
     let first = client.lock("l", options.clone().label("first")).unwrap();
     let held = client.lock("l", options.clone().no_wait()).unwrap_err();
     assert!(matches!(&held, ClientError::LockHeld { owner, .. } if owner.starts_with(b"first ")), "{held}");
     let late = client.lock("l", options.clone().wait(Duration::from_millis(50))).unwrap_err();
     assert!(matches!(late, ClientError::LockTimeout { .. }), "{late}");
 
-    let (token, fence) = (first.fencing_token(), first.fence());
+    let token = first.fencing_token();
+    let fence = first.fence();
     let passes =
         |fence: Condition| client.txn(Txn::new().when(fence).then(Op::put("k", "v"))).unwrap().succeeded;
     assert!(passes(fence.clone()) && first.is_held() && !first.wait_lost(Duration::ZERO));
@@ -194,7 +196,8 @@ fn a_lock_has_one_holder_and_passes_to_a_waiter() {
 #[test]
 fn a_holder_learns_that_its_lock_is_lost() {
     let node = Node::start();
-    let (client, options) = (node.connect(), LockOptions::new().ttl(Duration::from_secs(2)));
+    let client = node.connect();
+    let options = LockOptions::new().ttl(Duration::from_secs(2));
     let [taken, cut_off] = ["a", "b"].map(|name| client.lock(name, options.clone()).unwrap());
     client.put("a", "intruder").unwrap();
     assert!(taken.wait_lost(PATIENCE) && !taken.is_held() && taken.remaining().is_zero());

@@ -67,7 +67,9 @@ fn die_after(cluster: &Cluster, keys: &[String], datagrams: u64) -> bool {
     let then = keys.iter().map(|key| data::Op { key: key.clone().into(), action: Action::Increment(1) });
     let transaction = Transaction { then: then.collect(), ..Transaction::default() };
     client.submit_data(now(), Request::Transaction(transaction), now() + PATIENCE).unwrap();
-    let (mut inbound, mut outbound, mut sent) = (vec![0; 65_536], Vec::new(), 0);
+    let mut inbound = vec![0; 65_536];
+    let mut outbound = Vec::new();
+    let mut sent = 0;
     loop {
         while let Some(transmit) = client.poll_transmit(now(), &mut outbound) {
             socket.send_to(&outbound, transmit.to).unwrap();

@@ -74,7 +74,8 @@ fn write_to_a_stalled_cluster_fails_definitely_or_with_a_resolvable_ticket() {
 fn dropped_futures_leave_no_lock_and_lose_no_event() {
     let node = Node::start();
     block_on(async {
-        let (client, options) = (narrow(&node).await, LockOptions::new().ttl(HOUR));
+        let client = narrow(&node).await;
+        let options = LockOptions::new().ttl(HOUR);
         let mut watch = client.watch("l").await.unwrap();
         node.cluster.signal("n1", "STOP");
         let brief = Duration::from_millis(50);
@@ -85,7 +86,8 @@ fn dropped_futures_leave_no_lock_and_lose_no_event() {
         }
         node.cluster.signal("n1", "CONT");
 
-        let (own, options) = (client.clone(), options.wait(PATIENCE).label("second"));
+        let own = client.clone();
+        let options = options.wait(PATIENCE).label("second");
         // Use `tokio::spawn` to check at compile time that the future is `Send`.
         let guard = tokio::spawn(async move { own.lock("l", options).await }).await.unwrap().unwrap();
         guard.release().await.unwrap();

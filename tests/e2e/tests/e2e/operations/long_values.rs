@@ -57,7 +57,8 @@ fn a_long_value_needs_the_same_rights_as_a_short_one() {
         )
         .unwrap()
     });
-    let (value, forbidden) = (long(2 << 20, 1), ClientError::Request(Error::Refused(Refusal::Forbidden)));
+    let value = long(2 << 20, 1);
+    let forbidden = ClientError::Request(Error::Refused(Refusal::Forbidden));
     writer.put("k", &value).unwrap();
     assert!(reader.get("k").unwrap().unwrap().value == value);
     assert_eq!(reader.put("k", &value).err().as_ref(), Some(&forbidden));
@@ -67,7 +68,8 @@ fn a_long_value_needs_the_same_rights_as_a_short_one() {
 #[test]
 fn one_read_of_a_partition_may_exceed_a_message() {
     let node = Node::start();
-    let (client, keys) = (node.connect(), [1, 2, 3, 4, 5].map(|seed| (format!("{{tag}}{seed}"), seed)));
+    let client = node.connect();
+    let keys = [1, 2, 3, 4, 5].map(|seed| (format!("{{tag}}{seed}"), seed));
     keys.iter().for_each(|(key, seed)| assert!(client.put(key, long(1_000_000, *seed)).is_ok()));
     let read = client.txn(keys.iter().map(|(key, _)| Op::get(key)).collect()).unwrap();
     let values = read.results.iter().map(|result| &result.record().unwrap().value[..]);
@@ -101,7 +103,8 @@ fn compare_and_swap_takes_and_returns_long_values() {
 #[test]
 fn concurrent_large_transactions_are_serializable() {
     let node = Node::start();
-    let (client, keys) = (node.connect(), spread_keys("k", 4));
+    let client = node.connect();
+    let keys = spread_keys("k", 4);
     let write = |seed| {
         let txn = Txn::new().then(Op::incr("count", 1));
         let txn = keys.iter().fold(txn, |txn, key| txn.then(Op::put(key, long(1 << 20, seed))));
@@ -113,7 +116,8 @@ fn concurrent_large_transactions_are_serializable() {
     });
     order.sort_unstable();
     assert_eq!(order.map(|(count, _)| count), [1, 2, 3]);
-    let (read, last) = (client.txn(keys.iter().map(Op::get).collect()).unwrap(), long(1 << 20, order[2].1));
+    let read = client.txn(keys.iter().map(Op::get).collect()).unwrap();
+    let last = long(1 << 20, order[2].1);
     assert!(read.results.iter().all(|result| result.record().unwrap().value == last));
 }
 

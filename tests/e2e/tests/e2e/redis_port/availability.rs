@@ -22,12 +22,16 @@ struct Seen {
 
 /// Increments a counter, and reads or writes a register, until `stop`.
 fn work(mut redis: Connection, client: u64, start: Instant, rounds: &AtomicU64, stop: &AtomicBool) -> Seen {
-    let (tag, mut seen) = (TAGS[client as usize % 4], Seen::default());
-    let (counter, register) = (format!("{tag}counter"), format!("{tag}register"));
+    let tag = TAGS[client as usize % 4];
+    let mut seen = Seen::default();
+    let counter = format!("{tag}counter");
+    let register = format!("{tag}register");
     while !stop.load(Relaxed) {
-        let (round, first) = (rounds.fetch_add(1, Relaxed), start.elapsed());
+        let round = rounds.fetch_add(1, Relaxed);
+        let first = start.elapsed();
         seen.counts.push(redis.incr(&counter, 1).unwrap());
-        let (begun, value) = (start.elapsed(), round << 8 | client);
+        let begun = start.elapsed();
+        let value = round << 8 | client;
         let (action, answer) = if round % 3 == 0 {
             (Action::Put(value), redis.set(&register, value).map(|()| Answer::Written))
         } else {
@@ -47,9 +51,11 @@ fn twenty_leader_kills_surface_no_error_and_repeat_no_increment() {
     // Use five replicas, so that two daemons can be killed before each wait for rejoining, which dominates the run
     // time.
     let mut store = Store::start_with(5, &[], |_| {});
-    let (start, shared) = (Instant::now(), Arc::new((<[AtomicU64; 8]>::default(), AtomicBool::new(false))));
+    let start = Instant::now();
+    let shared = Arc::new((<[AtomicU64; 8]>::default(), AtomicBool::new(false)));
     let clients = [0, 1, 2, 3, 4, 5, 6, 7].map(|client| {
-        let (redis, shared) = (store.connect(0), Arc::clone(&shared));
+        let redis = store.connect(0);
+        let shared = Arc::clone(&shared);
         thread::spawn(move || work(redis, client, start, &shared.0[client as usize], &shared.1))
     });
     let until_all_advance = || {
@@ -128,7 +134,8 @@ fn a_stopping_daemon_answers_every_command_that_it_applies() {
             2 => (encode(&["EVAL", "return redis.call('incr', KEYS[1])", "1", key]), 1),
             _ => (format!("MULTI\nINCR {key}\nSET other 1\nEXEC\n").into(), 4),
         };
-        let (mut redis, mut answered) = (store.raw(0), 0);
+        let mut redis = store.raw(0);
+        let mut answered = 0;
         thread::spawn(move || {
             loop {
                 redis.send(&request);

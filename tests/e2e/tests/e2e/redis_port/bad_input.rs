@@ -19,7 +19,8 @@ fn survives(prepare: impl FnOnce(&mut Cluster), abuse: impl FnOnce(&Store)) {
             .map(|group| group["leader"].to_string())
             .collect::<Vec<_>>()
     };
-    let (before, mut bystander) = (leaders(), store.raw(0));
+    let before = leaders();
+    let mut bystander = store.raw(0);
     assert_eq!(bystander.ask(&["INCR", "bystander"]), ":1");
     abuse(&store);
     assert_eq!(bystander.ask(&["INCR", "bystander"]), ":2");
@@ -71,7 +72,9 @@ fn malformed_requests_get_one_error_and_end_their_connection() {
 
 #[test]
 fn oversized_requests_and_line_breaks_get_one_error_and_keep_their_connection() {
-    let (mib, huge, injected) = ("x".repeat(1 << 20), "x".repeat(137 << 20), "x\r\n+OK\r\n");
+    let mib = "x".repeat(1 << 20);
+    let huge = "x".repeat(137 << 20);
+    let injected = "x\r\n+OK\r\n";
     let many: Vec<String> = (0..2_100_000).map(|number| number.to_string()).collect();
     let many: Vec<&str> = ["DEL"].into_iter().chain(many.iter().map(String::as_str)).collect();
     let cases: [(&[&str], &str); 20] = [
@@ -113,7 +116,8 @@ fn a_client_that_never_reads_is_disconnected() {
     survives(
         |_| {},
         |store| {
-            let (mut redis, key) = (store.raw(0), "k".repeat(1000));
+            let mut redis = store.raw(0);
+            let key = "k".repeat(1000);
             assert_eq!(redis.ask(&["SET", &key, &"x".repeat(100_000)]), "+OK");
             let requests = encode(&["GET", &key]).repeat(8192);
             poll("the connection to end", || (!redis.send(&requests)).then_some(()));
@@ -162,7 +166,8 @@ fn restrict_scripts(cluster: &mut Cluster) {
 
 #[test]
 fn a_script_that_exceeds_a_limit_has_no_effect() {
-    let (time, memory) = ("ran for more than 200 ms", "MiB of memory");
+    let time = "ran for more than 200 ms";
+    let memory = "MiB of memory";
     // Some scripts approach two limits, and the host's speed decides which they hit first.
     let either = "the script had no effect";
     // One allocation of 1.2 GB fails at once.

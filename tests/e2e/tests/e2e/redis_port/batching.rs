@@ -43,7 +43,8 @@ fn a_watcher_gets_one_event_with_its_own_version_per_write() {
 #[test]
 fn exec_aborts_if_an_absent_watched_key_was_set_and_deleted() {
     let store = Store::start(&[]);
-    let (mut watcher, mut writer) = (store.raw(0), store.raw(1));
+    let mut watcher = store.raw(0);
+    let mut writer = store.raw(1);
     let script = "EVAL \"redis.call('set', KEYS[1], 1) redis.call('del', KEYS[1])\" 1 k";
     for writes in ["SET k 1\nDEL k", "APPEND k 1\nDEL k", "MULTI\nMSET a 1 b 1 k 1\nDEL k\nEXEC", script] {
         assert_eq!(watcher.ask(&["WATCH", "k"]), "+OK");
@@ -75,7 +76,8 @@ fn writes_that_involve_a_lost_partition_leave_healthy_keys_usable() {
         places.iter().filter(move |it| it["leader"]["name"] == name).map(|it| it["key"].as_str().unwrap())
     };
     // The lost key has the higher slot, so its partition would decide a transaction on both keys.
-    let (healthy, lost) = (keys_of("n1").next().unwrap(), keys_of("n2").next_back().unwrap());
+    let healthy = keys_of("n1").next().unwrap();
+    let lost = keys_of("n2").next_back().unwrap();
     let mut redis = Raw::connect(port);
     poll("both keys", || (redis.ask(&["MSET", healthy, "0", lost, "0"]) == "+OK").then_some(()));
     cluster.kill("n2");

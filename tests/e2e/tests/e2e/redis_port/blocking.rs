@@ -36,7 +36,8 @@ fn await_blocked(redis: &mut Raw, count: usize) {
 
 /// Opens a connection to the first daemon, and waits until these commands have blocked it.
 pub(super) fn block(store: &Store, lines: &str) -> Raw {
-    let (mut redis, mut observer) = (store.raw(0), store.raw(0));
+    let mut redis = store.raw(0);
+    let mut observer = store.raw(0);
     let before = blocked_clients(&mut observer);
     send(&mut redis, lines);
     await_blocked(&mut observer, before + 1);
@@ -134,7 +135,9 @@ fn wait_ends_with_client_unblock_a_revoked_token_or_a_stop() {
 #[test]
 fn elements_return_in_order_if_their_reply_was_never_written() {
     let store = Store::start(&["--resp-redeliver=false"]);
-    let (mut client, mut observer, large) = (store.raw(0), store.raw(1), "x".repeat(1 << 20));
+    let mut client = store.raw(0);
+    let mut observer = store.raw(1);
+    let large = "x".repeat(1 << 20);
     // The reply is too large for the sockets' buffers.
     assert_eq!(ask(&mut observer, "RPUSH q first second"), ":2");
     (3..=14).for_each(|len| assert_eq!(observer.ask(&["RPUSH", "q", &large]), format!(":{len}")));
@@ -148,7 +151,8 @@ fn elements_return_in_order_if_their_reply_was_never_written() {
 #[test]
 fn redelivery_requeues_only_what_no_later_command_has_confirmed() {
     let store = Store::start(REDELIVER);
-    let (mut client, mut observer) = (store.raw(0), store.raw(1));
+    let mut client = store.raw(0);
+    let mut observer = store.raw(1);
     assert_eq!(ask(&mut observer, "RPUSH q 1 2 3 4;ZADD z 1.5 m;EXPIRE z 1000"), ":1");
     assert_eq!(ask(&mut client, "BRPOP q 0"), "*2 $1 q $1 4");
     assert_eq!(ask(&mut client, "BRPOP q 0;BRPOP q 0;BZPOPMIN z 0"), "*3 $1 z $1 m $3 1.5");
@@ -163,7 +167,8 @@ fn redelivery_requeues_only_what_no_later_command_has_confirmed() {
 #[test]
 fn claims_in_a_backup_are_requeued_after_its_restore() {
     let dir = tempfile::tempdir().unwrap();
-    let (file, source) = (dir.path().join("backup").display().to_string(), Store::start(REDELIVER));
+    let file = dir.path().join("backup").display().to_string();
+    let source = Store::start(REDELIVER);
     let mut client = source.raw(0);
     assert_eq!(ask(&mut client, "SELECT 1;RPUSH q 1 2;BLPOP q 0;BLPOP q 0"), "*2 $1 q $1 2");
     source.cluster.order(&["backup", &file]);
@@ -176,7 +181,8 @@ fn claims_in_a_backup_are_requeued_after_its_restore() {
 #[test]
 fn redelivery_works_on_a_full_store() {
     let store = Store::start(&[REDELIVER, &["--memory-limit", "16MiB"]].concat());
-    let (mut client, mut observer) = (store.raw(0), store.raw(1));
+    let mut client = store.raw(0);
+    let mut observer = store.raw(1);
     assert_eq!(ask(&mut observer, "RPUSH b 1 2"), ":2");
     for bytes in [256 << 10, 8 << 10, 256, 1] {
         while !observer.ask(&["RPUSH", "{b}ballast", &"x".repeat(bytes)]).starts_with("-OOM") {}

@@ -17,7 +17,8 @@ struct Daemon {
 
 impl Daemon {
     fn start(partitions: usize, flags: &[&str]) -> Self {
-        let (port, metrics) = (reserve_address(), ports::address());
+        let port = reserve_address();
+        let metrics = ports::address();
         let own = ["--partitions", &partitions.to_string(), "--replicas=1", "--resp", &port.to_string()];
         let mut cluster = Cluster::for_redis(1, &[&own, &["--metrics", &metrics][..], flags].concat());
         cluster.start_all();
@@ -41,7 +42,8 @@ impl Daemon {
 fn large_requests_and_replies_keep_their_place_in_a_pipeline() {
     for partitions in [1, 64] {
         let daemon = Daemon::start(partitions, &[]);
-        let (redis, long) = (&mut daemon.connect(), "x".repeat(2 << 20));
+        let redis = &mut daemon.connect();
+        let long = "x".repeat(2 << 20);
         check(
             redis,
             &format!("SET k0 old; MSET {} k1 last; MGET k0 k1", each(5000, "k# #")),
@@ -73,8 +75,8 @@ fn large_requests_and_replies_keep_their_place_in_a_pipeline() {
 #[ignore = "depends on deadlines: needs release binaries and an idle host"]
 fn blocked_clients_and_subscribers_get_long_values() {
     let daemon = Daemon::start(4, &[]);
-    let ([mut writer, mut worker, mut subscriber], long) =
-        ([(); 3].map(|()| daemon.connect()), "x".repeat(3 << 20));
+    let [mut writer, mut worker, mut subscriber] = [(); 3].map(|()| daemon.connect());
+    let long = "x".repeat(3 << 20);
     subscriber.ask(&["SUBSCRIBE", "news"]);
     worker.send(&encode(&["BLPOP", "jobs", "0"]));
     daemon.until_metric("blocked_clients", |count| count == 1.0);
@@ -88,7 +90,8 @@ fn blocked_clients_and_subscribers_get_long_values() {
 #[ignore = "depends on deadlines: needs release binaries and an idle host"]
 fn only_commands_on_data_may_have_more_than_65536_words() {
     let daemon = Daemon::start(1, &[]);
-    let (redis, names) = (&mut daemon.connect(), " get".repeat(65_536));
+    let redis = &mut daemon.connect();
+    let names = " get".repeat(65_536);
     let refusal = run(redis, &format!("COMMAND INFO{names}")).line;
     assert!(refusal.contains("the maximum for 'command' is 65536"), "{refusal}");
     check(redis, &format!("RPUSH get job; BLPOP{names} 0"), "*2 $3 get $3 job");
@@ -99,7 +102,8 @@ fn only_commands_on_data_may_have_more_than_65536_words() {
 #[ignore = "depends on deadlines: needs release binaries and an idle host"]
 fn a_long_script_delays_no_other_and_is_cancelled_when_its_client_leaves() {
     let daemon = Daemon::start(1, &["--resp-script-timeout=60s"]);
-    let (mut leaver, redis) = (daemon.connect(), &mut daemon.connect());
+    let mut leaver = daemon.connect();
+    let redis = &mut daemon.connect();
     leaver.send(&encode(&["EVAL", "redis.call('set', KEYS[1], 1) for _ = 1, 5e9 do end", "1", "k"]));
     daemon.until_metric("bulk_bytes", |bytes| bytes > 0.0);
     check(redis, "EVAL return(redis.call('incr',KEYS[1])) 1 other", ":1");
@@ -114,7 +118,9 @@ fn a_long_script_delays_no_other_and_is_cancelled_when_its_client_leaves() {
 fn a_long_script_succeeds_on_a_busy_key_whose_other_writers_outwait_their_timeout() {
     let daemon = Daemon::start(4, &["--resp-timeout=1s"]);
     let script = "local n = redis.call('incr', KEYS[1]) for _ = 1, 1e8 do end return n";
-    let (is_done, mut slow, mut fast) = (AtomicBool::new(false), daemon.connect(), daemon.connect());
+    let is_done = AtomicBool::new(false);
+    let mut slow = daemon.connect();
+    let mut fast = daemon.connect();
     let (own, others) = thread::scope(|scope| {
         let others = scope.spawn(|| {
             let commands = ["INCR n", "EVAL return(redis.call('incr',KEYS[1])) 1 n"].into_iter().cycle();
@@ -166,7 +172,8 @@ fn fifty_large_writers_and_fifty_oversized_ones_wait_their_turn_for_memory() {
 #[ignore = "depends on deadlines: needs release binaries and an idle host"]
 fn a_request_that_announces_its_excess_is_refused_without_reserving_memory() {
     let daemon = Daemon::start(1, &[]);
-    let (redis, len) = (&mut daemon.connect(), 17 << 20);
+    let redis = &mut daemon.connect();
+    let len = 17 << 20;
     redis.send(format!("*4\r\n$5\r\nRPUSH\r\n$1\r\nk\r\n${len}\r\n").as_bytes());
     assert!(redis.next().unwrap().line.contains("value_limit"));
     redis.send(("x".repeat(len) + "\r\n$4\r\nlast\r\n").as_bytes());
@@ -181,7 +188,8 @@ fn a_request_that_announces_its_excess_is_refused_without_reserving_memory() {
 #[ignore = "depends on deadlines: needs release binaries and an idle host"]
 fn a_command_runs_to_its_end_after_its_client_closes_the_sending_side() {
     let daemon = Daemon::start(64, &[]);
-    let (mut redis, line) = (daemon.connect(), format!("DEL {}", each(32_000, "k#")));
+    let mut redis = daemon.connect();
+    let line = format!("DEL {}", each(32_000, "k#"));
     check(&mut redis, "SET k1 1", "+OK");
     redis.send(&encode(&line.split_whitespace().collect::<Vec<_>>()));
     redis.0.get_ref().shutdown(std::net::Shutdown::Write).unwrap();

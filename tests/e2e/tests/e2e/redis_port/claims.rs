@@ -141,8 +141,10 @@ fn other_writes_leave_a_job_protected() {
 
 #[test]
 fn restored_and_loaded_claims_return_although_their_daemon_still_uses_the_queue() {
-    let (dir, store) = (tempfile::tempdir().unwrap(), Store::start(UNREAD));
-    let (dir, mut admin) = (dir.path().display(), store.raw(1));
+    let dir = tempfile::tempdir().unwrap();
+    let store = Store::start(UNREAD);
+    let dir = dir.path().display();
+    let mut admin = store.raw(1);
     let mut fill = |database, jobs: &str| {
         ask(&mut admin, &format!("SELECT {database};DEL q;RPUSH q {jobs}"));
         hold(&store, database, "BLPOP q 0")
@@ -167,8 +169,10 @@ fn restored_and_loaded_claims_return_although_their_daemon_still_uses_the_queue(
 
 #[test]
 fn a_restore_skips_the_claims_of_kept_queues() {
-    let (dir, store) = (tempfile::tempdir().unwrap(), Store::start(UNREAD));
-    let (file, mut admin) = (format!("{}/backup", dir.path().display()), store.raw(1));
+    let dir = tempfile::tempdir().unwrap();
+    let store = Store::start(UNREAD);
+    let file = format!("{}/backup", dir.path().display());
+    let mut admin = store.raw(1);
     let announces_jobs = |args: &[&str]| {
         let output = store.cluster.ctl(args);
         assert!(output.status.success(), "{output:?}");
@@ -178,7 +182,8 @@ fn a_restore_skips_the_claims_of_kept_queues() {
     ask(&mut admin, "RPUSH q1 j1 j2;RPUSH q2 j1");
     let workers = ["BLPOP q1 0", "BLPOP q2 0"].map(|pop| hold(&store, 0, pop));
     ctl(&store, &format!("backup {file}"));
-    let (dump, restore) = (ctl(&store, "dump"), ["restore", &file, "--prefix", "q"]);
+    let dump = ctl(&store, "dump");
+    let restore = ["restore", &file, "--prefix", "q"];
     settle(&store, workers);
     assert!(!announces_jobs(&restore) && claims(&store).is_empty());
 

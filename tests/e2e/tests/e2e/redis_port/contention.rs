@@ -74,7 +74,8 @@ fn transfers_by_script_and_by_multi_all_succeed() {
     let store = Store::start(&[]);
     let transfer = Script::new("redis.call('decr', KEYS[1]) redis.call('incr', KEYS[2])");
     contend(&store, |redis, client| {
-        let (from, to) = (TAGS[client % 4], TAGS[(client + 1) % 4]);
+        let from = TAGS[client % 4];
+        let to = TAGS[(client + 1) % 4];
         if client < CLIENTS / 2 {
             transfer.key(from).key(to).invoke(redis)
         } else {
@@ -97,7 +98,8 @@ fn a_script_never_fails_on_a_state_that_did_not_exist() {
 #[test]
 fn mget_of_many_absent_keys_finishes_while_other_keys_are_set_and_deleted() {
     let store = Store::start(&[]);
-    let (mut reader, mut writer) = (store.connect(0), store.connect(1));
+    let mut reader = store.connect(0);
+    let mut writer = store.connect(1);
     let absent: Vec<String> = (0..2000).map(|number| format!("absent{number}")).collect();
     let reads = thread::spawn(move || {
         (0..3).for_each(|_| assert_eq!(reader.mget(&absent), Ok(vec![None::<u8>; absent.len()])));

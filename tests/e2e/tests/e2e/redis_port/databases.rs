@@ -92,7 +92,8 @@ fn cluster_port_has_only_database_0() {
     let port = reserve_address();
     let store =
         Store::start_with(3, &[], |cluster| cluster.add_flags("n1", &["--resp-cluster", &port.to_string()]));
-    let (mut standalone, mut cluster) = (store.raw(0), Raw::connect(port));
+    let mut standalone = store.raw(0);
+    let mut cluster = Raw::connect(port);
     assert_eq!(standalone.pipeline("SET a 0; SELECT 1; SET a 1"), "+OK; +OK; +OK");
     for command in ["SELECT 1", "MOVE a 2", "COPY a b DB 1", r#"EVAL "return redis.call('select', 1)" 0"#] {
         assert!(cluster.pipeline(command).contains("only database 0"), "{command}");

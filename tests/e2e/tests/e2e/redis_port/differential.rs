@@ -103,7 +103,8 @@ impl Pair {
             .stdout(Stdio::null())
             .spawn()
             .unwrap();
-        let (store, queued) = (Store::start(&[]), Default::default());
+        let store = Store::start(&[]);
+        let queued = Default::default();
         Self {
             store,
             server: (child, addr),
@@ -282,13 +283,16 @@ impl Generator {
 #[ignore = "needs redis-server"]
 #[expect(clippy::disallowed_methods, reason = "both servers convert absolute times by the wall clock")]
 fn random_commands_get_the_replies_of_a_real_server() {
-    let (mut pair, mut differences) = (Pair::start(), Vec::new());
+    let mut pair = Pair::start();
+    let mut differences = Vec::new();
     let is_valkey = Raw::connect(pair.server.1).ask(&["delifeq", "a", "b"]) == ":0";
     let data = if is_valkey { format!("{DATA},{VALKEY_DATA}") } else { DATA.to_owned() };
     for seed in seeds(36) {
         pair.reset(if seed % 2 == 0 { "2" } else { "3" });
         let unix_seconds = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs();
-        let (rng, data, has_transactions) = (Rng::from_u64(seed), data.clone(), seed % 3 > 0);
+        let rng = Rng::from_u64(seed);
+        let data = data.clone();
+        let has_transactions = seed % 3 > 0;
         if let Err(difference) = (Generator { rng, data, has_transactions, unix_seconds }).run(&mut pair) {
             println!("seed {seed}:\n{}", pair.history.join("\n"));
             differences.push(format!("seed {seed}, {difference}"));
@@ -301,7 +305,8 @@ fn random_commands_get_the_replies_of_a_real_server() {
 #[test]
 #[ignore = "needs redis-server"]
 fn chosen_commands_and_scripts_get_the_replies_of_a_real_server() {
-    let (mut pair, mut differences) = (Pair::start(), Vec::new());
+    let mut pair = Pair::start();
+    let mut differences = Vec::new();
     for protocol in ["2", "3"] {
         pair.reset(protocol);
         for command in lines(include_str!("commands.txt")).flat_map(|line| line.split("; ")) {

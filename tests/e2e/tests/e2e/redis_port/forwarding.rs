@@ -16,7 +16,8 @@ fn forwarded_commands_apply_once_and_succeed_while_their_executor_dies() {
     // The comment makes the script too long to travel with each call.
     let script = format!("return redis.call('hincrby', KEYS[1], 'n', 1) --{}", "x".repeat(1000));
     let commands: [&[&str]; 2] = [&["HINCRBY", "hash", "n", "1"], &["EVAL", &script, "1", "hash"]];
-    let (answered, stop) = (&AtomicU64::new(0), &AtomicBool::new(false));
+    let answered = &AtomicU64::new(0);
+    let stop = &AtomicBool::new(false);
     store.lead("hash", "n3");
     let mut counts: Vec<u64> = thread::scope(|scope| {
         let clients = [0, 1, 2, 3].map(|client| {

@@ -55,7 +55,8 @@ fn blocked_consumers_learn_of_any_change_to_their_group() {
 #[test]
 fn a_deletion_that_races_with_a_new_consumer_ends_its_wait() {
     let store = Store::start(&[]);
-    let (mut consumer, mut writer) = (store.raw(0), store.raw(1));
+    let mut consumer = store.raw(0);
+    let mut writer = store.raw(1);
     for _ in 0..30 {
         assert_eq!(ask(&mut writer, "XGROUP CREATE s g $ MKSTREAM"), "+OK");
         send(&mut consumer, WAIT);

@@ -39,7 +39,8 @@ fn redis_rs_works_over_resp2_and_resp3() {
 #[test]
 fn redis_port_and_haystackctl_see_the_same_keys() {
     let store = Store::start(&[]);
-    let (mut redis, ctl) = (store.raw(0), |args: &[&str]| text(&store.cluster.ctl(args).stdout));
+    let mut redis = store.raw(0);
+    let ctl = |args: &[&str]| text(&store.cluster.ctl(args).stdout);
     assert_eq!(redis.ask(&["SET", "count", "41", "EX", "1000"]), "+OK");
     assert_eq!(ctl(&["incr", "count"]).trim(), "42");
     assert_ne!(ctl(&["ttl", "count"]).trim(), "none");
@@ -62,7 +63,8 @@ fn each_holder_of_a_lock_gets_a_higher_token() {
         assert_eq!(redis.set_options("lock", "rival", take.clone()), Ok(false));
         let mut token =
             |owner| redis::cmd("HAYSTACK.TOKEN").arg("lock").arg(owner).query(&mut redis).unwrap();
-        let (own, other): (Option<u64>, _) = (token(owner), token(owner + 1));
+        let own: Option<u64> = token(owner);
+        let other = token(owner + 1);
         assert!(own > highest && other.is_none(), "{own:?} after {highest:?}; {other:?}");
         highest = own;
         assert_eq!(redis::cmd("DELIFEQ").arg("lock").arg(owner).query(&mut redis), Ok(1));
@@ -75,7 +77,8 @@ fn scan_cursor_stays_valid_across_daemons_and_partition_splits() {
     let store = Store::start(&[]);
     let keys: Vec<String> = (0..2000).map(|number| format!("key{number:04}")).collect();
     let () = store.connect(0).mset(&keys.iter().map(|key| (key, 1)).collect::<Vec<_>>()).unwrap();
-    let (mut daemons, mut pages) = ([0, 1, 2].map(|daemon| store.raw(daemon)), 0);
+    let mut daemons = [0, 1, 2].map(|daemon| store.raw(daemon));
+    let mut pages = 0;
     let found = Raw::scan(|cursor| {
         pages += 1;
         // Split the partition that is being scanned, and later one that the scan has not reached yet.

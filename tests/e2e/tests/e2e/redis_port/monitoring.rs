@@ -100,7 +100,8 @@ fn client_list_and_kill_reach_the_connections_of_other_threads() {
 fn user_with_prefixes_learns_nothing_of_other_users() {
     let (_store, [mut root, mut web]) = start_with_users();
     assert_eq!(root.pipeline("SET secret 1"), "+OK");
-    let (full, restricted) = (fresh_info(&mut root), web.pipeline("INFO all"));
+    let full = fresh_info(&mut root);
+    let restricted = web.pipeline("INFO all");
     for name in ["db0", "cmdstat_set", "keyspace_hits", "used_memory_dataset", "total_net_input_bytes"] {
         assert!(field(&full, name) != "absent" && field(&restricted, name) == "absent", "{name}");
     }

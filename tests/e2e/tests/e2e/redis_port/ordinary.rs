@@ -64,7 +64,8 @@ fn a_full_store_lets_clients_free_release_and_renew() {
                           redis.call('del', key) end end return redis.call('exists', unpack(KEYS))";
     for partitions in [1, 64] {
         let (_cluster, connect) = start(partitions, &["--memory-limit=16MiB"]);
-        let (redis, large) = (&mut connect(), "x".repeat(300_000));
+        let redis = &mut connect();
+        let large = "x".repeat(300_000);
         let small = each(100, "a# value b# value lock# owner n# 0");
         check(redis, &format!("MSET {small} {}", each(4, &format!("large# {large}"))), "+OK");
         check(redis, &format!("PFADD seen {}", each(2000, "#")), ":1");
@@ -130,7 +131,8 @@ fn transfer(from: &Cluster, export: &[&str], import: &str) -> (Cluster, Raw) {
 fn check_bulk_commands(partitions: usize) {
     // One daemon, since unoptimized builds on a busy host apply such transactions too slowly to keep their leaders.
     let (mut cluster, connect) = start(partitions, &["--durable=true"]);
-    let (redis, keys) = (&mut connect(), each(BULK, "key#"));
+    let redis = &mut connect();
+    let keys = each(BULK, "key#");
     let client = BlockingClient::connect(cluster.client()).unwrap().with_timeout(PATIENCE);
     let mut watch = client.watch_prefix("key").unwrap();
     let set_many = format!("MULTI; MSET {}; {} EXEC", each(BULK, "key# 1"), each(BULK, "EXPIRE key# 900;"));
@@ -216,7 +218,8 @@ fn an_oversized_value_gets_advice_that_works() {
 #[test]
 fn watch_notices_a_key_that_one_transaction_sets_and_deletes() {
     let (_cluster, connect) = start(4, &[]);
-    let (watcher, writer) = (&mut connect(), &mut connect());
+    let watcher = &mut connect();
+    let writer = &mut connect();
     // The extra command makes the transaction span partitions, or run optimistically.
     for extra in ["PING", "SET a v", "APPEND a v"] {
         check(watcher, "WATCH b", "+OK");

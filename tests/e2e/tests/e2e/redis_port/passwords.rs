@@ -27,7 +27,9 @@ fn password_costs_one_hash_for_all_threads_and_ports_and_can_be_replaced() {
     let (code, out, error) = user(&file, "add web --prefix web/ --password-file -", "hunter2\r\n");
     assert!(code == 0 && out.is_empty() && error.contains("chmod 640"), "{error}");
     assert!(!fs::read_to_string(&file).unwrap().contains("hunter2"));
-    let (cluster_port, sentinel_port, http) = (reserve_address(), reserve_address(), ports::address());
+    let cluster_port = reserve_address();
+    let sentinel_port = reserve_address();
+    let http = ports::address();
     let store = Store::start_with(3, &["--resp-users", &file], |cluster| {
         cluster.add_flags("n1", &["--resp-threads", "3", "--metrics", &http]);
         cluster.add_flags("n1", &["--resp-cluster", &cluster_port.to_string()]);

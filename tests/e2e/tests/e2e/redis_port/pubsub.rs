@@ -64,7 +64,8 @@ fn messages_and_counts_cover_all_daemons_threads_and_databases() {
 #[test]
 fn a_subscription_covers_exactly_the_messages_that_its_daemon_acknowledges_meanwhile() {
     let (_cluster, connect) = start(4, &["--resp-threads=2"]);
-    let (redis, subscriber) = (&mut connect(), &mut connect());
+    let redis = &mut connect();
+    let subscriber = &mut connect();
     for _ in 0..100 {
         check(redis, "PUBLISH c early", ":0");
         check(subscriber, "SUBSCRIBE c", "*3 $9 subscribe $1 c :1");
@@ -79,7 +80,8 @@ fn subscribers_miss_nothing_when_a_leader_dies_and_a_new_node_takes_over() {
     const MAILBOX: &str = "{haystack.pubsub.bbei}";
     let mut store = Store::start(&[]);
     store.lead(MAILBOX, "n3");
-    let (subscriber, redis) = (&mut subscribed(store.raw(0), "SUBSCRIBE c"), &mut store.raw(1));
+    let subscriber = &mut subscribed(store.raw(0), "SUBSCRIBE c");
+    let redis = &mut store.raw(1);
     let mut publish = || redis.ask(&["EVAL", PUBLISH_COUNT, "1", "count", "c"]).starts_with(':');
     assert!(publish());
     thread::scope(|scope| {
@@ -102,7 +104,8 @@ fn subscribers_miss_nothing_when_a_leader_dies_and_a_new_node_takes_over() {
 #[test]
 fn publishing_leaves_no_key_and_works_in_a_full_store() {
     let (cluster, connect) = start(1, &["--memory-limit=16MiB"]);
-    let (redis, subscriber) = (&mut connect(), &mut subscribed(connect(), "SUBSCRIBE c"));
+    let redis = &mut connect();
+    let subscriber = &mut subscribed(connect(), "SUBSCRIBE c");
     check(redis, "PUBLISH c first; DBSIZE", ":0");
     assert_eq!(next_payload(subscriber), "first");
     let dump = cluster.ctl(&["dump"]);
@@ -118,7 +121,8 @@ fn publishing_leaves_no_key_and_works_in_a_full_store() {
 #[test]
 fn subscribers_that_exceed_a_limit_do_not_affect_others() {
     let (_cluster, connect) = start(1, &["--memory-limit=16MiB"]);
-    let (redis, reader) = (&mut connect(), &mut subscribed(connect(), "SUBSCRIBE small"));
+    let redis = &mut connect();
+    let reader = &mut subscribed(connect(), "SUBSCRIBE small");
     let _never_reads = subscribed(connect(), "SUBSCRIBE large");
     let round = format!("PUBLISH small text; PUBLISH large {}", "x".repeat(1 << 20));
     let is_evicted = (0..100).any(|_| {
@@ -153,7 +157,8 @@ fn rights_and_prefixes_apply_to_channels_also_after_a_reload() {
         check(&mut redis, &format!("AUTH {user} {token}"), "+OK");
         redis
     };
-    let (redis, _other) = (&mut login("app"), subscribed(login("reader"), "SUBSCRIBE c"));
+    let redis = &mut login("app");
+    let _other = subscribed(login("reader"), "SUBSCRIBE c");
     for command in [
         "PUBLISH c x",
         "SUBSCRIBE a/1 c",

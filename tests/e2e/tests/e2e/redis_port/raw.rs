@@ -59,7 +59,8 @@ impl Raw {
         let read = self.0.read_until(b'\n', &mut line);
         read.inspect_err(|error| assert_ne!(error.kind(), ErrorKind::WouldBlock, "no reply")).ok()?;
         let line = escaped(line.strip_suffix(b"\r\n")?);
-        let (mut body, mut items) = (String::new(), Vec::new());
+        let mut body = String::new();
+        let mut items = Vec::new();
         match (&line[..1], line[1..].parse::<usize>()) {
             ("$" | "=", Ok(len)) => {
                 let mut bytes = vec![0; len + 2];
@@ -92,7 +93,8 @@ impl Raw {
     /// Runs a SCAN to completion, and returns its keys sorted and deduplicated. `page` sends one SCAN with the given
     /// cursor.
     pub(crate) fn scan(mut page: impl FnMut(&str) -> Frame) -> Vec<String> {
-        let (mut cursor, mut keys) = ("0".to_owned(), std::collections::BTreeSet::new());
+        let mut cursor = "0".to_owned();
+        let mut keys = std::collections::BTreeSet::new();
         loop {
             let reply = page(&cursor);
             let [next, found] = &reply.items[..] else { panic!("SCAN {cursor}: {reply}") };

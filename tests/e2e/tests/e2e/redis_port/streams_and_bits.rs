@@ -35,7 +35,8 @@ fn approximate_trims_remove_entries_in_steps_and_keep_the_expiry() {
 #[test]
 fn approximate_trim_removes_entries_that_are_too_large_to_read_together() {
     let store = Store::start(&[]);
-    let (mut redis, value) = (store.raw(0), "x".repeat(1_000_000));
+    let mut redis = store.raw(0);
+    let value = "x".repeat(1_000_000);
     redis.send(&encode(&["XADD", "s", "1-*", "f", &value]).repeat(18));
     (0..18).for_each(|seq| assert_eq!(redis.next().unwrap().body, format!("1-{seq}")));
     transaction(&mut redis, (0..400).map(|_| "XADD s * f v".to_owned()));

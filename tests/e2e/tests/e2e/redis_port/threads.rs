@@ -112,7 +112,8 @@ fn buffer_limit_applies_to_all_threads_together() {
         redis.send(&request[..request.len() - 3]);
         redis
     });
-    let (mut observer, all) = (admitted(&store), format!("connected_clients:{}", clients.len() + 1));
+    let mut observer = admitted(&store);
+    let all = format!("connected_clients:{}", clients.len() + 1);
     poll("an eviction", || (!observer.ask(&["INFO", "clients"]).contains(&all)).then_some(()));
 }
 

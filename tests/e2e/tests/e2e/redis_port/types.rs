@@ -35,7 +35,8 @@ fn huge_counts_are_refused_without_effect_and_long_lists_can_be_searched() {
     load(redis, "RPUSH l", "#", 210_000);
     load(redis, "ZADD z", "# #", 70_000);
     check(redis, "SET kept 1; SADD s a; EXPIRE l 9000; WATCH l z s kept", "+OK");
-    let (union, sample) = (format!("ZUNIONSTORE kept 30 {}", each(30, "z")), "SRANDMEMBER s -2000001");
+    let union = format!("ZUNIONSTORE kept 30 {}", each(30, "z"));
+    let sample = "SRANDMEMBER s -2000001";
     let reads = format!("{union}; {sample}; SRANDMEMBER s -9223372036854775807");
     check_refused(redis, &reads, "the maximum is 2000000");
     // Applications drain a key by reading and deleting it. The deletion must not apply without the read.
@@ -79,7 +80,8 @@ fn huge_counts_are_refused_without_effect_and_long_lists_can_be_searched() {
 #[test]
 fn elements_may_be_as_large_as_values() {
     let (_cluster, connect) = start(1, &["--durable=true"]);
-    let (redis, large) = (&mut connect(), "x".repeat(2 << 20));
+    let redis = &mut connect();
+    let large = "x".repeat(2 << 20);
     let oversized = "x".repeat((16 << 20) + 1);
     for command in ["HSET h #", "RPUSH l", "SADD s", "ZADD z 1"].map(|it| it.replace('#', &large)) {
         check_refused(redis, &format!("{command} {oversized}"), "maximum allowed size");
@@ -101,7 +103,8 @@ fn elements_may_be_as_large_as_values() {
 fn consumers_can_drain_a_full_store() {
     for partitions in [1, 64] {
         let (_cluster, connect) = start(partitions, &["--memory-limit=16MiB"]);
-        let (redis, padding) = (&mut connect(), "x".repeat(100));
+        let redis = &mut connect();
+        let padding = "x".repeat(100);
         load(redis, "RPUSH l", &padding, 5000);
         load(redis, "ZADD z", "# #", 5000);
         check(redis, &format!("HSET h {}; SADD s {}", each(200, "# 1"), each(200, "#")), ":200");
@@ -142,7 +145,8 @@ fn a_scan_returns_each_element_once_while_the_collection_changes() {
     let (_cluster, connect) = start(1, &[]);
     let redis = &mut connect();
     load(redis, "HSET h", "old# 1", 2000);
-    let (mut pages, mut returned) = (0, 0);
+    let mut pages = 0;
+    let mut returned = 0;
     let fields = Raw::scan(|cursor| {
         pages += 1;
         let changes = format!("HSET h {}; HDEL h new{pages}.0", each(20, &format!("new{pages}.# 1")));
@@ -238,7 +242,8 @@ fn a_watch_tells_sets_from_empty_strings_through_splits_and_leader_changes() {
     let mut command = store.cluster.ctl_command(&["watch", "--prefix", "k", "--timeout", "60"]);
     let watch = Process::start(command.stdout(Stdio::piped()).stderr(Stdio::piped()));
     watch.logs_until("watching");
-    let (mut redis, mut expected) = (store.raw(0), BTreeSet::new());
+    let mut redis = store.raw(0);
+    let mut expected = BTreeSet::new();
     std::thread::scope(|scope| {
         let changes = scope.spawn(|| {
             for ((partition, tag), name) in ["1", "2", "3"].into_iter().zip(TAGS).zip(NAMES) {

@@ -141,7 +141,8 @@ fn check_rolling_upgrade_and_rollback(from: &Release) {
         let (_reference, port) = single_node(from.binary("haystackd"));
         let mut reference = connect(port);
         let ports = NODES.map(|name| add_port(cluster, name));
-        let (before, after) = (&from.binary("haystackd"), &binary("haystackd"));
+        let before = &from.binary("haystackd");
+        let after = &binary("haystackd");
         // The first step only opens a Redis port on the old release.
         let steps = [(2, before), (0, after), (1, after), (2, after), (0, before), (1, before), (2, before)];
         let mut workers = Vec::new();
@@ -196,7 +197,8 @@ fn check_stored_data(from: &Release, writer: fn(&str) -> PathBuf, reader: fn(&st
     source.stop("n1");
     source.use_haystackd(writer("haystackd"));
     source.start_all();
-    let (ctl, mut redis) = (Ctl::new(writer("haystackctl"), &source), connect(port));
+    let ctl = Ctl::new(writer("haystackctl"), &source);
+    let mut redis = connect(port);
     let mut records = ctl.load("early", 500);
     extend(from, &mut redis, 1);
     for start in (0..LARGE_LEN).step_by(PAGE_LEN) {
@@ -208,8 +210,9 @@ fn check_stored_data(from: &Release, writer: fn(&str) -> PathBuf, reader: fn(&st
     records.extend(ctl.load("late", 500));
     extend(from, &mut redis, 2);
     let _late = claim(port, "late");
-    let (expected, last_token, versioned) =
-        (contents(from, &mut redis), token(&ctl), ctl.json("get data-early-0"));
+    let expected = contents(from, &mut redis);
+    let last_token = token(&ctl);
+    let versioned = ctl.json("get data-early-0");
 
     let mut copies = Vec::new();
     for (saves, loads) in [(writer, reader), (reader, writer)] {
@@ -342,8 +345,10 @@ fn a_wiped_initial_member_gives_up_its_second_cluster_for_one_of_the_old_release
 #[test]
 #[ignore = "needs earlier releases: run tests/upgrade --all"]
 fn the_third_haystackctl_fails_at_consumer_groups_instead_of_omitting_them() {
-    let ((cluster, port), dir) = (single_node(binary("haystackd")), tempfile::tempdir().unwrap());
-    let (mut redis, file) = (connect(port), dir.path().join("backup"));
+    let (cluster, port) = single_node(binary("haystackd"));
+    let dir = tempfile::tempdir().unwrap();
+    let mut redis = connect(port);
+    let file = dir.path().join("backup");
     run(&mut redis, "XADD jobs 1-1 f v");
     assert!(Ctl::new(THIRD.binary("haystackctl"), &cluster).ok("dump").contains("jobs"));
     run(&mut redis, "XGROUP CREATE jobs g 0");

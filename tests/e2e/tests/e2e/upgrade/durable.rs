@@ -68,7 +68,8 @@ fn the_old_haystackctl_works_with_new_daemons() {
 fn the_new_haystackctl_works_with_old_daemons() {
     let (_cluster, ctl) = check_commands(SECOND.binary("haystackd"), binary("haystackctl"), SECOND.flags);
     check_operations(&ctl);
-    let (values, file) = (contents(&ctl, "value"), backup(&ctl));
+    let values = contents(&ctl, "value");
+    let file = backup(&ctl);
     assert_eq!(ctl.ok("delete --prefix data-"), "500\n");
     read_backup(&ctl, "restore --prefix data- --drop-expired -", &file);
     assert!(contents(&ctl, "value") == values);
@@ -140,9 +141,11 @@ fn new_release_reads_all_data_from_old_state_directories_and_backups() {
     fill("early");
     old.ok("split 1 --wait");
     fill("late");
-    let (values, versions) = (contents(old, "value"), contents(old, "version"));
+    let values = contents(old, "value");
+    let versions = contents(old, "version");
     assert_eq!((values.len(), values.values().filter(|(_, expires)| *expires).count()), (2200, 200));
-    let (file, last_token) = (backup(old), token(old));
+    let file = backup(old);
+    let last_token = token(old);
     let identities = |cluster: &Cluster| {
         let status = cluster.poll_json(&["status"], is_whole);
         let nodes = status["nodes"].as_array().unwrap().iter();
@@ -175,10 +178,12 @@ fn new_release_reads_all_data_from_old_state_directories_and_backups() {
 #[test]
 #[ignore = "needs earlier releases: run tests/upgrade --all"]
 fn fencing_tokens_rise_through_restores_by_either_release() {
-    let (old, new) = (|name| SECOND.binary(name), binary);
+    let old = |name| SECOND.binary(name);
+    let new = binary;
     let (_source, ctl) = single_node(old("haystackd"), old("haystackctl"));
     ctl.ok("put k v");
-    let (file, last) = (backup(&ctl), Cell::new(token(&ctl)));
+    let file = backup(&ctl);
+    let last = Cell::new(token(&ctl));
     let restore = |haystackd, haystackctl, line: &str, file: &[u8]| {
         let (_cluster, ctl) = single_node(haystackd, haystackctl);
         let said = read_backup(&ctl, line, file);

@@ -89,8 +89,10 @@ fn labels(cluster: &Cluster, name: &str) -> Vec<String> {
 fn keys_users_certificates_and_labels_of_the_fourth_release_survive_an_upgrade_and_a_rollback() {
     let temporary = tempfile::tempdir().unwrap();
     let dir = temporary.path();
-    let (old_ctl, old) = (&FOURTH.binary("haystackctl"), &FOURTH.binary("haystackd"));
-    let (new_ctl, new) = (&binary("haystackctl"), &binary("haystackd"));
+    let old_ctl = &FOURTH.binary("haystackctl");
+    let old = &FOURTH.binary("haystackd");
+    let new_ctl = &binary("haystackctl");
+    let new = &binary("haystackd");
     write_files(old_ctl, dir, "init --redis --dir n1 --password-file - 127.0.0.1");
     let token = write_files(old, dir, "user add reader --file n1/users --rights read --prefix public/");
     // Each release installs the other's bundle.
@@ -102,7 +104,8 @@ fn keys_users_certificates_and_labels_of_the_fourth_release_survive_an_upgrade_a
     let mut cluster = cluster(old.clone(), 3, &dir.join("n1"), &["--storage-fork=install"]);
     let hosts = NODES.map(|name| Host::new(&mut cluster, name, &dir.join(name), &dir.join("n1/ca.crt")));
     cluster.start_all();
-    let (id, applied) = (cluster.ask(&["status"])["cluster"].clone(), labels(&cluster, "n1"));
+    let id = cluster.ask(&["status"])["cluster"].clone();
+    let applied = labels(&cluster, "n1");
     assert!(id.is_string() && applied.len() == 1, "{id}, {applied:?}");
     let admin_key = dir.join("n1/admin.key").display().to_string();
     let rolling_check = |cluster: &Cluster, ctl| {
@@ -146,7 +149,8 @@ fn the_golden_bundle_installs_and_the_golden_backups_restore() {
     cluster.start_all();
     host.check_access(TOKEN);
 
-    let (ctl, redis) = (Ctl::new(binary("haystackctl"), &cluster), &mut host.login());
+    let ctl = Ctl::new(binary("haystackctl"), &cluster);
+    let redis = &mut host.login();
     read_backup(&ctl, "restore -", include_bytes!("../../../../fuzz/seeds/backup/format-1-groups"));
     let pending: Vec<(String, String, u64, u64)> = query(redis, "XPENDING jobs workers - + 10").unwrap();
     let pending: Vec<_> =

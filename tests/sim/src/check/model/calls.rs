@@ -122,7 +122,8 @@ impl Model {
                 date: None,
             }),
         });
-        let (mut updates, mut local) = (Vec::new(), Vec::new());
+        let mut updates = Vec::new();
+        let mut local = Vec::new();
         for (key, change) in changes {
             self.committed.push((key.clone(), change.clone()));
             match locked(key) {

@@ -99,7 +99,8 @@ impl Model {
         if !store.keys().has_collections() && self.collections.is_empty() {
             return Ok(());
         }
-        let (group, soundness) = (self.group, store.collections().check());
+        let group = self.group;
+        let soundness = store.collections().check();
         ensure!(
             soundness.is_ok(),
             Apply,
@@ -114,7 +115,8 @@ impl Model {
             if self.large.outcomes.contains_key(key) {
                 continue;
             }
-            let (stored, expected) = (Collection::stored(store, key), self.collections.get(key));
+            let stored = Collection::stored(store, key);
+            let expected = self.collections.get(key);
             ensure!(
                 stored.as_ref() == expected,
                 Apply,

@@ -109,7 +109,8 @@ pub(crate) fn decide(models: &mut [&mut Model], id: TransactionId) -> Result<Com
     let parts: BTreeMap<_, _> =
         models.iter_mut().filter_map(|it| it.large.parts.remove(&id)).flatten().collect();
     let pieces: Vec<Piece> = parts.into_values().flatten().filter(|piece| piece.step.locks()).collect();
-    let (mut owners, mut collections) = (BTreeMap::new(), BTreeMap::new());
+    let mut owners = BTreeMap::new();
+    let mut collections = BTreeMap::new();
     for Piece { key, expected, .. } in &pieces {
         let owner = models.iter().position(|it| it.locks.get(key).is_some_and(|(holder, _)| *holder == id));
         ensure!(
@@ -131,7 +132,8 @@ pub(crate) fn decide(models: &mut [&mut Model], id: TransactionId) -> Result<Com
 /// The one change to each key that has the effect of its pieces. An edit lists all rows of its collection.
 fn net_changes(pieces: Vec<Piece>, mut collections: BTreeMap<Bytes, Collection>) -> BTreeMap<Bytes, Change> {
     const CREATED: &str = "a client edits a collection before it cuts, moves or joins rows";
-    let (mut changes, mut joined) = (BTreeMap::new(), Vec::new());
+    let mut changes = BTreeMap::new();
+    let mut joined = Vec::new();
     for Piece { key, step, .. } in pieces {
         match step {
             Step::Keep => {}
@@ -166,7 +168,8 @@ fn net_changes(pieces: Vec<Piece>, mut collections: BTreeMap<Bytes, Collection>)
     for (key, collection) in collections {
         if let Some(Change::Edit(edit)) = changes.get_mut(&key) {
             let row = |((index, subkey), value)| RowState { index, subkey, value: Some(value) };
-            (edit.base, edit.rows) = (Base::Empty, collection.rows.into_iter().map(row).collect());
+            edit.base = Base::Empty;
+            edit.rows = collection.rows.into_iter().map(row).collect();
         }
     }
     changes

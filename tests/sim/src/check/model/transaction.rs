@@ -31,9 +31,13 @@ impl Draft {
         self.is_changed = true;
         match expiry {
             Expiry::Keep => {}
-            Expiry::Never => (self.expiry, item.ttl_ms) = (expiry, None),
+            Expiry::Never => {
+                self.expiry = expiry;
+                item.ttl_ms = None;
+            }
             Expiry::After(ms) | Expiry::At { ttl_ms: ms, .. } => {
-                (self.expiry, item.ttl_ms) = (expiry, Some(ms))
+                self.expiry = expiry;
+                item.ttl_ms = Some(ms);
             }
         }
     }
@@ -110,7 +114,8 @@ pub(crate) fn evaluate(
         Test::AtLeast(min) => number(read(key)).is_some_and(|number| number >= *min),
         Test::AtMost(max) => number(read(key)).is_some_and(|number| number <= *max),
     });
-    let (mut drafts, mut results) = (BTreeMap::new(), Vec::new());
+    let mut drafts = BTreeMap::new();
+    let mut results = Vec::new();
     for op in if holds { &transaction.then } else { &transaction.otherwise } {
         let stored = Draft {
             item: read(&op.key),

@@ -159,7 +159,8 @@ fn nodes_that_return_at_new_addresses_keep_their_ids() {
     for seed in 0..6 {
         let mut sim = start(seed, 3, 0);
         stop_load(&mut sim);
-        let (ids, records) = (original_ids(&sim.world), await_records(&mut sim, &(0..3)));
+        let ids = original_ids(&sim.world);
+        let records = await_records(&mut sim, &(0..3));
         for hosts in [0, 1, 2].chunks(1 + seed as usize % 3) {
             sim.cut_power(hosts);
             hosts.iter().for_each(|at| sim.world.hosts[*at].home = moved(sim.world.hosts[*at].home, 1));
@@ -175,7 +176,8 @@ fn nodes_that_return_at_new_addresses_keep_their_ids() {
 #[test]
 fn node_that_returns_empty_at_a_new_address_replaces_its_predecessor_promptly() {
     for seed in 0..3 {
-        let (mut sim, at) = (start(seed, 3, 0), seed as usize);
+        let mut sim = start(seed, 3, 0);
+        let at = seed as usize;
         sim.world.kill(at);
         sim.injector.wipe(&mut sim.world, at);
         sim.world.hosts[at].home = moved(sim.world.hosts[at].home, 1);
@@ -239,15 +241,14 @@ fn forced_recovery_reads_quarantined_data_after_two_of_three_disks_are_rolled_ba
         let oldest = sim.world.disks[0].files.synced();
         sim.pass(2 * SECONDS).unwrap();
         stop_load(&mut sim);
-        let (middle, records) = (sim.world.disks[1].files.synced(), await_records(&mut sim, &(0..3)));
+        let middle = sim.world.disks[1].files.synced();
+        let records = await_records(&mut sim, &(0..3));
         split_group(&mut sim, 1);
         sim.cut_power(&[0, 1, 2]);
-        (
-            sim.world.disks[0].files,
-            sim.world.disks[1].files,
-            sim.world.roster.copies,
-            sim.monitor.is_disabled,
-        ) = (oldest, middle, 0..3, true);
+        sim.world.disks[0].files = oldest;
+        sim.world.disks[1].files = middle;
+        sim.world.roster.copies = 0..3;
+        sim.monitor.is_disabled = true;
         sim.world.disks.iter_mut().for_each(|disk| disk.ledger = None);
         sim.pass(20 * SECONDS).unwrap();
         for group in if seed & 1 == 0 { [0, 3, 2, 1] } else { [1, 2, 3, 0] } {
@@ -268,11 +269,9 @@ fn replica_that_conflicts_with_a_rolled_back_majority_is_quarantined_and_rebuilt
         sim.pass(150 * MILLIS).unwrap();
         let ids = original_ids(&sim.world);
         (0..3).for_each(|at| sim.world.kill(at));
-        (
-            [sim.world.disks[0].files, sim.world.disks[1].files],
-            sim.world.roster.copies,
-            sim.monitor.is_disabled,
-        ) = (images, 0..3, true);
+        [sim.world.disks[0].files, sim.world.disks[1].files] = images;
+        sim.world.roster.copies = 0..3;
+        sim.monitor.is_disabled = true;
         sim.world.disks.iter_mut().for_each(|disk| disk.ledger = None);
         (0..2).for_each(|at| sim.world.restart(at));
         sim.pass(seed % 3 * 2 * SECONDS).unwrap();
@@ -307,7 +306,8 @@ fn disk_copy_with_identical_inodes_requires_storage_claim() {
 #[test]
 fn labels_take_effect_exactly_once_despite_power_cuts() {
     let sim = start(1, 3, 0);
-    let (config, id) = (daemon_config(&sim.world, 0), sim.world.id_at(0));
+    let config = daemon_config(&sim.world, 0);
+    let id = sim.world.id_at(0);
     let open = |disk: &mut Disk, once: &Once| {
         let disk = &mut Files(disk);
         once.claim_moved(disk, &config)?;
@@ -356,7 +356,8 @@ fn labels_take_effect_exactly_once_despite_power_cuts() {
 fn node_with_files_restored_in_place_does_not_vote_until_all_witnesses_have_answered() {
     let mut sim = start(1, 3, 0);
     sim.world.kill(2);
-    let (image, old) = (sim.world.disks[0].files.synced(), sim.world.id_at(0));
+    let image = sim.world.disks[0].files.synced();
+    let old = sim.world.id_at(0);
     sim.pass(4 * SECONDS).unwrap();
     [0, 1].into_iter().for_each(|at| sim.world.kill(at));
     restore_files(&mut sim, 0, &image);

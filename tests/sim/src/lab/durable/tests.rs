@@ -27,7 +27,8 @@ fn start(seed: u64, scenario: Scenario) -> Cluster {
 
 /// Waits until a write submitted after this call succeeds, and returns how long that took.
 fn await_write(sim: &mut Cluster) -> Result<u64, Violation> {
-    let (since, first) = (sim.world.now(), sim.world.record.history.ops.len());
+    let since = sim.world.now();
+    let first = sim.world.record.history.ops.len();
     sim.await_state("a write succeeds", |world| {
         world.record.history.ops[first..]
             .iter()
@@ -175,7 +176,8 @@ fn a_node_that_was_removed_before_a_forced_recovery_joins_again() {
 #[test]
 fn a_restarted_node_catches_up_without_a_snapshot() {
     let mut scenario = scenario(3, 1);
-    (scenario.limits.tail_min, scenario.limits.tail_lagging) = (256, 256);
+    scenario.limits.tail_min = 256;
+    scenario.limits.tail_lagging = 256;
     scenario.limits.tail_scale = 1;
     let mut sim = start(1, scenario);
     let at = (sim.world.leading_host() + 1) % 3;
@@ -233,7 +235,10 @@ fn a_leader_whose_checkpoints_fail_hands_over_and_recovers() {
 fn growing() -> Scenario {
     let mut scenario = scenario(3, 2);
     let load = &mut scenario.load;
-    (load.keys, load.small, load.mix, load.think) = (1_500, (1_000, 1_000), [0, 1, 0, 0, 0, 0], 20 * MILLIS);
+    load.keys = 1_500;
+    load.small = (1_000, 1_000);
+    load.mix = [0, 1, 0, 0, 0, 0];
+    load.think = 20 * MILLIS;
     scenario.storage.iter_mut().for_each(|storage| storage.limits.piece = 16 << 10);
     scenario
 }
@@ -275,20 +280,28 @@ fn one_full_disk_fails_no_writes_and_its_node_catches_up() {
 #[test]
 fn disk_use_and_writes_are_bounded_with_1024_groups() {
     let mut scenario = growing();
-    (scenario.shape.founders, scenario.shape.degree, scenario.shape.partitions) = (1, 1, 1_024);
-    (scenario.load.depth, scenario.load.think, scenario.disk) = ((64, 64), 40 * MILLIS, (50_000, 100_000));
-    scenario.storage.iter_mut().for_each(|storage| (storage.replays, storage.limits.batch) = (0, SEGMENT));
+    scenario.shape.founders = 1;
+    scenario.shape.degree = 1;
+    scenario.shape.partitions = 1_024;
+    scenario.load.depth = (64, 64);
+    scenario.load.think = 40 * MILLIS;
+    scenario.disk = (50_000, 100_000);
+    if let Some(storage) = &mut scenario.storage {
+        storage.replays = 0;
+        storage.limits.batch = SEGMENT;
+    }
     scenario.cpu.turn = MILLIS;
     let mut sim = start(1, scenario);
-    let (mut peak, mut state) = (0, 0);
+    let mut peak = 0;
+    let mut state = 0;
     while sim.world.record.history.ops.len() < 5 * 1_500 {
         sim.pass(10 * MILLIS).unwrap();
         peak = peak.max(sim.world.disks[0].files.used_bytes());
         state = sim.world.nodes().flat_map(|(_, node)| node.groups()).map(|group| group.stored_bytes()).sum();
     }
     assert!(state > 1_000_000 && peak <= 3 * state + 1_024 * 8_192, "{peak} bytes on disk for {state}");
-    let (log, checkpoints) =
-        (gauge(&sim.world, 0, "wal_written_bytes"), gauge(&sim.world, 0, "checkpoint_written_bytes"));
+    let log = gauge(&sim.world, 0, "wal_written_bytes");
+    let checkpoints = gauge(&sim.world, 0, "checkpoint_written_bytes");
     assert!(checkpoints > 0 && checkpoints < 4 * log, "{checkpoints} bytes of checkpoints for {log} of log");
     sim.black_out();
     finish(&mut sim).unwrap();
@@ -323,7 +336,9 @@ fn a_removed_node_gives_up_its_id_on_a_full_disk() {
 #[test]
 fn disk_space_reserved_for_checkpoints_survives_a_restart() {
     let mut scenario = growing();
-    (scenario.shape.founders, scenario.shape.degree, scenario.shape.partitions) = (1, 1, 16);
+    scenario.shape.founders = 1;
+    scenario.shape.degree = 1;
+    scenario.shape.partitions = 16;
     scenario.storage.iter_mut().for_each(|storage| storage.limits.log_min = 2 << 20);
     let mut sim = start(1, scenario);
     sim.await_state("all have checkpoints", |world| gauge(world, 0, "checkpoints") >= 16).unwrap();

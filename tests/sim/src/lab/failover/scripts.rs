@@ -71,7 +71,8 @@ pub(super) fn one_way_to_one(sim: &mut Cluster, watch: &mut Stopwatch) -> Check 
 pub(super) fn duplicated_heartbeats(sim: &mut Cluster, watch: &mut Stopwatch) -> Check {
     let leader = current_leader(&sim.world, FIRST)?;
     let kept = (leader + 1) % sim.world.founders().end;
-    (sim.world.net.faults.duplication, sim.world.net.faults.reorder_window) = (1.0, Duration::from_millis(1));
+    sim.world.net.faults.duplication = 1.0;
+    sim.world.net.faults.reorder_window = Duration::from_millis(1);
     keep_links(sim, |a, b| (a != leader && b != leader) || a == kept || b == kept);
     watch.serves_in_time(sim, "the leader keeps one link of four, which duplicates every datagram")
 }

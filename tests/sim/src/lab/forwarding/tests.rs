@@ -26,7 +26,8 @@ fn slow_command_is_not_fenced_and_does_not_disturb_the_client_or_lose_its_sessio
 #[test]
 fn unanswered_command_is_fenced_even_if_its_origin_has_given_up() -> Check {
     let mut script = start(scenario())?;
-    let (awaited, forgotten) = (script.forward(HIGH)?, script.forward(HIGH)?);
+    let awaited = script.forward(HIGH)?;
+    let forgotten = script.forward(HIGH)?;
     script.give_up(&forgotten)?;
     script.sim.pass(11 * SECONDS)?;
     script.expect(awaited.op, &Answer::NeverApplies)?;

@@ -122,8 +122,8 @@ pub(crate) fn a_backup_between_commit_and_finish(mutations: Mutations) -> Check 
 /// A backup runs while a delayed duplicate Prepare locks a key that a later transfer has changed.
 pub(crate) fn a_backup_of_a_duplicate_lock(mutations: Mutations) -> Check {
     let mut transfer = Transfer::start(mutations)?;
-    let (client, leader) =
-        (transfer.sim.world.clients().start, transfer.sim.world.leader_of(transfer.participant));
+    let client = transfer.sim.world.clients().start;
+    let leader = transfer.sim.world.leader_of(transfer.participant);
     let until = transfer.sim.world.now() + 2 * SECONDS;
     transfer.sim.world.net.inject(client, leader, LinkFault::Clogged(until));
     transfer.complete()?;
@@ -233,7 +233,8 @@ mod tests {
     fn slow_backup_needs_no_retry_despite_exceeding_the_idle_limit_and_a_leader_change() -> Check {
         let mut transfer = Transfer::start(Mutations::none())?;
         transfer.back_up_around(transfer.gate(FIRST_PAGE, PARTICIPANT), |transfer| {
-            let (group, sim) = (transfer.participant, &mut transfer.sim);
+            let group = transfer.participant;
+            let sim = &mut transfer.sim;
             let old = sim.world.leader_of(group);
             let node = sim
                 .world

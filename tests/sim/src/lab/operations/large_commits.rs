@@ -115,7 +115,8 @@ fn begin_commit(sim: &mut Cluster) -> Check {
     });
     await_idle(sim, 0)?;
     spawn(sim, 0, |mut io| async move {
-        let (mut draft, [source, target, trimmed, string]) = (draft(&mut io).await?, keys());
+        let mut draft = draft(&mut io).await?;
+        let [source, target, trimmed, string] = keys();
         draft.edit((&source, None), Type::List, &[], (0..PLACES).map(|place| (place, true)));
         draft.edit((&target, Some(&source)), Type::SortedSet, &[], [(3, false)].into_iter());
         draft.edit((&trimmed, Some(&trimmed)), Type::SortedSet, &[(2, 20)], [(7, true)].into_iter());
@@ -293,7 +294,8 @@ fn check_overwritten(sim: &mut Cluster, key: Bytes, stamp: u64) -> Check {
 
 /// A key changes after a commit has read it, and before the commit locks it.
 pub(crate) fn a_write_before_the_lock(mutations: Mutations) -> Check {
-    let (sim, [.., string]) = (&mut start(3, mutations)?, keys());
+    let sim = &mut start(3, mutations)?;
+    let [.., string] = keys();
     hold_in(sim, Phase::Opened)?;
     overwrite(sim, &string, u64::MAX)?;
     settle(sim)?;
@@ -329,8 +331,10 @@ pub(crate) fn a_client_that_outsleeps_its_commit(mutations: Mutations) -> Check 
 
 /// A delayed copy of a `Stage` locks its key again, after the commit has unlocked it and another client has written it.
 pub(crate) fn a_stage_that_comes_late(mutations: Mutations) -> Check {
-    let (sim, [first, second, ..]) = (&mut start(3, mutations)?, keys());
-    let (client, leader) = (sim.world.clients().start, sim.world.leader_of(PARTICIPANT));
+    let sim = &mut start(3, mutations)?;
+    let [first, second, ..] = keys();
+    let client = sim.world.clients().start;
+    let leader = sim.world.leader_of(PARTICIPANT);
     spawn(sim, 0, |mut io| async move {
         let mut draft = draft(&mut io).await?;
         let [first, second, .., string] = keys();

@@ -36,13 +36,15 @@ struct Results {
 }
 
 pub(crate) fn batching_on_and_off(seed: u64, mutations: Mutations) -> Check {
-    let ((on, merged), (off, separate)) = (run(seed, true, mutations)?, run(seed, false, mutations)?);
+    let (on, merged) = run(seed, true, mutations)?;
+    let (off, separate) = run(seed, false, mutations)?;
     for (on, off) in on.replies.values().flatten().zip(off.replies.values().flatten()) {
         ensure!(on == off, Linearizable, "a client saw {on:?} with batching, and {off:?} without");
     }
     ensure!(on.counts == off.counts, Counter, "increments returned {:?} with batching", on.counts);
     for key in on.events.keys().chain(off.events.keys()) {
-        let (on, off) = (on.events.get(key), off.events.get(key));
+        let on = on.events.get(key);
+        let off = off.events.get(key);
         ensure!(on == off, Watch, "the events of {key:?} are {on:?} with batching, and {off:?} without");
     }
     ensure!(!on.events.is_empty(), Live, "the watcher saw no event");
@@ -57,11 +59,13 @@ fn run(seed: u64, batches: bool, mutations: Mutations) -> Result<(Results, [usiz
     scenario.redis.iter_mut().for_each(|gateways| gateways.batches = batches);
     let mut sim = lab::start(seed, scenario, mutations)?;
     start_watch(&mut sim, 0, Pattern::Prefix(WATCHED.into()))?;
-    let (results, mut dice) = (Rc::new(RefCell::new(Results::default())), Dice::new(seed, "commands"));
+    let results = Rc::new(RefCell::new(Results::default()));
+    let mut dice = Dice::new(seed, "commands");
     for at in 0..4 {
         // The connections have from zero to three watched keys.
         let keys = [0, 1, 2, 3].map(|key| format!("{}{at}/{key}", if key < at { WATCHED } else { PRIVATE }));
-        let (results, mut dice) = (Rc::clone(&results), dice.fork());
+        let results = Rc::clone(&results);
+        let mut dice = dice.fork();
         connect(&mut sim, at, move |mut io| async move {
             for _ in 0..12 {
                 let commands = draw_pipeline(&mut dice, &keys);
@@ -72,7 +76,8 @@ fn run(seed: u64, batches: bool, mutations: Mutations) -> Result<(Results, [usiz
         });
     }
     for at in 0..24 {
-        let (results, prefix) = (Rc::clone(&results), [WATCHED, SHARED][at % 2]);
+        let results = Rc::clone(&results);
+        let prefix = [WATCHED, SHARED][at % 2];
         connect(&mut sim, at, move |mut io| async move {
             for _ in 0..5 {
                 let reply = io.ask(vec![script("EVAL", INCREMENT, &format!("1 {prefix}count 1"))]).await?;
@@ -85,7 +90,8 @@ fn run(seed: u64, batches: bool, mutations: Mutations) -> Result<(Results, [usiz
     await_unlocked(&mut sim)?;
     await_watchers(&mut sim)?;
 
-    let (mut results, record) = (results.take(), &sim.world.record);
+    let mut results = results.take();
+    let record = &sim.world.record;
     results.counts.sort_unstable();
     for event in &record.observed.borrow().watches[0].events {
         results.events.entry(event.key.clone()).or_default().push(event.kind.clone());
@@ -139,7 +145,9 @@ fn draw_pipeline(dice: &mut Dice, keys: &[String; 4]) -> Vec<Command> {
     let kinds = if dice.chance(300_000) { 6 } else { 20 };
     let mut commands = Vec::new();
     for _ in 0..dice.magnitude(2, 40) {
-        let (key, other, value) = (&keys[dice.index(4)], &keys[dice.index(4)], dice.below(4));
+        let key = &keys[dice.index(4)];
+        let other = &keys[dice.index(4)];
+        let value = dice.below(4);
         let single = |line: String| vec![command(&line)];
         commands.extend(match dice.below(kinds) {
             0 | 1 => single(format!("SET {key} {value}")),

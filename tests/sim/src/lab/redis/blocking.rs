@@ -75,7 +75,8 @@ impl Queues {
     /// Runs until the leader has applied one more entry, and has not yet delivered the reply.
     fn await_commit(&mut self) -> Check {
         let applied = |sim: &Cluster| sim.world.stores().map(|store| store.applied()).max();
-        let (before, until) = (applied(&self.sim), self.sim.world.now() + SECONDS);
+        let before = applied(&self.sim);
+        let until = self.sim.world.now() + SECONDS;
         while applied(&self.sim) == before {
             ensure!(self.sim.world.now() < until, Live, "no pop was committed");
             self.sim.pass(10 * MICROS)?;

@@ -97,7 +97,9 @@ pub(crate) fn an_executor_that_never_reports(seed: u64, mutations: Mutations) ->
 pub(crate) fn an_executor_that_misses_its_verdict(seed: u64, mutations: Mutations) -> Check {
     let mut counter = Counter::new(seed, mutations)?;
     counter.start_commit()?;
-    let (executor, origin, sim) = (counter.host(EXECUTOR), counter.host(ORIGIN), &mut counter.sim);
+    let executor = counter.host(EXECUTOR);
+    let origin = counter.host(ORIGIN);
+    let sim = &mut counter.sim;
     sim.world.daemons().for_each(|daemon| sim.world.net.cut(daemon, executor));
     set_paused(sim, origin, true);
     step_until(sim, "the executor gives up", have_answered)?;
@@ -137,7 +139,8 @@ pub(crate) fn a_parked_pop_without_a_push(seed: u64, mutations: Mutations) -> Ch
     for gateway in 0..GATEWAYS {
         connect(&mut sim, gateway, |mut io| async move {
             succeed(&mut io, ["RPUSH q 1 2", "BLPOP q 0", "BLPOP q 0"].map(command).into()).await?;
-            let (start, reply) = (io.now(), io.ask(vec![command("BLPOP q 0.05")]).await?);
+            let start = io.now();
+            let reply = io.ask(vec![command("BLPOP q 0.05")]).await?;
             let millis = (io.now() - start) / MILLIS;
             ensure!(
                 reply == Reply::NilArray && millis < 60,

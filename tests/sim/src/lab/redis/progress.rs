@@ -87,7 +87,8 @@ async fn use_bank(mut io: Connection) -> Check {
     let mut accounts = command(ACCOUNTS);
     while io.think().await {
         io.dice.shuffle(&mut accounts);
-        let (from, to) = (&accounts[0], &accounts[1]);
+        let from = &accounts[0];
+        let to = &accounts[1];
         let commands = match io.dice.below(9) {
             0..4 => transaction([format!("DECR {from}"), format!("INCR {to}")]),
             4..8 => vec![script("EVAL", TRANSFER, &format!("2 {from} {to} -1 1"))],
@@ -211,7 +212,8 @@ fn increment_one_key(seed: u64, mutations: Mutations, disturb: fn(&mut Cluster) 
     disturb(&mut sim)?;
     run_clients(&mut sim)?;
     connect(&mut sim, 0, |mut io| async move {
-        let (value, total) = (number(&succeed(&mut io, vec![command("GET hot")]).await?)?, total.get());
+        let value = number(&succeed(&mut io, vec![command("GET hot")]).await?)?;
+        let total = total.get();
         ensure!(value == total, Counter, "the key holds {value} after increments of {total} in all");
         Ok(())
     });
@@ -273,7 +275,8 @@ pub(crate) fn pipelines_into_a_dead_partition(seed: u64, mutations: Mutations) -
                 gets([healthy, "c"]),
             ];
             while io.think().await {
-                let (start, command) = (io.now(), &commands[io.dice.index(3)]);
+                let start = io.now();
+                let command = &commands[io.dice.index(3)];
                 succeed(&mut io, command.clone()).await?;
                 let millis = (io.now() - start) / MILLIS;
                 ensure!(millis < 150, Progress, "{command:?} took {millis} ms on a healthy partition");

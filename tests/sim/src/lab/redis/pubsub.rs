@@ -29,7 +29,8 @@ pub(crate) fn messages_through_failovers_and_splits(seed: u64, mutations: Mutati
     let mut scenario = scenario(seed | 1, 1, mutations);
     scenario.redis.iter_mut().for_each(|gateways| gateways.think = 40 * MILLIS);
     let sim = &mut lab::start(seed, scenario, mutations)?;
-    let (subscribers, expected) = (Rc::new(RefCell::new(Vec::new())), Expected::default());
+    let subscribers = Rc::new(RefCell::new(Vec::new()));
+    let expected = Expected::default();
     for gateway in 0..GATEWAYS {
         let subscribers = Rc::clone(&subscribers);
         connect(sim, gateway, |mut io| async move {
@@ -78,7 +79,8 @@ pub(crate) fn messages_through_failovers_and_splits(seed: u64, mutations: Mutati
 
 /// Starts one publisher with a channel of its own, and for each database a script that contends for a counter.
 fn start_publishers(sim: &mut Cluster, gateway: usize, expected: &Expected) {
-    let (expected, channel) = (Rc::clone(expected), format!("own{gateway}"));
+    let expected = Rc::clone(expected);
+    let channel = format!("own{gateway}");
     connect(sim, gateway, |mut io| async move {
         let mut sent = 0;
         while io.think().await {

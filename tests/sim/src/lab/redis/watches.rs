@@ -46,15 +46,20 @@ pub(crate) fn a_key_that_comes_and_goes_during_exec(seed: u64, mutations: Mutati
 /// and reads whether the watcher's `EXEC` has taken effect.
 fn race(sim: &mut Cluster, tags: (&str, &str), delay: u64, meanwhile: Meanwhile) -> Check {
     let round = sim.world.now();
-    let (watched, written) = (format!("{}watched{round}", tags.0), format!("{}written{round}", tags.1));
+    let watched = format!("{}watched{round}", tags.0);
+    let written = format!("{}written{round}", tags.1);
     let pulsed =
         if meanwhile == Meanwhile::UnrelatedPulse { format!("{watched}.other") } else { watched.clone() };
-    let (watch, write) = (command(&format!("WATCH {watched}")), transaction([format!("SET {written} 1")]));
+    let watch = command(&format!("WATCH {watched}"));
+    let write = transaction([format!("SET {written} 1")]);
     let pulse =
         transaction([format!("SET {pulsed} 1"), format!("DEL {pulsed}"), format!("EXISTS {written}")]);
 
-    let (is_watching, replies) = (Rc::new(Cell::new(false)), Rc::<[OnceCell<Reply>; 2]>::default());
-    let (flag, of_watcher, of_other) = (Rc::clone(&is_watching), Rc::clone(&replies), Rc::clone(&replies));
+    let is_watching = Rc::new(Cell::new(false));
+    let replies = Rc::<[OnceCell<Reply>; 2]>::default();
+    let flag = Rc::clone(&is_watching);
+    let of_watcher = Rc::clone(&replies);
+    let of_other = Rc::clone(&replies);
     connect(sim, 0, |mut io| async move {
         io.ask(vec![watch]).await?;
         flag.set(true);

@@ -32,7 +32,9 @@ pub(super) fn withdrawing_scenario(
         scenario.shape.degree = 1;
     }
     if let Some(it) = &mut scenario.redis {
-        (it.withdraws, it.redelivers, it.timeout) = (true, true, haystack_resp::limits::TIMEOUT);
+        it.withdraws = true;
+        it.redelivers = true;
+        it.timeout = haystack_resp::limits::TIMEOUT;
     }
     scenario
 }
@@ -127,7 +129,8 @@ pub(crate) fn a_gateway_that_is_cut_off(seed: u64, mutations: Mutations) -> Chec
 pub(crate) fn gateways_under_loss_and_an_election(seed: u64, mutations: Mutations) -> Check {
     let mut sim = start(seed, 1, true, mutations)?;
     (0..GATEWAYS).for_each(|zone| connect(&mut sim, zone, |_| async { Ok(()) }));
-    let (links, loss) = (links(&sim.world), LinkFault::Lossy(200_000));
+    let links = links(&sim.world);
+    let loss = LinkFault::Lossy(200_000);
     links.iter().for_each(|[from, to]| sim.world.net.inject(from.1, to.1, loss));
     sim.pass(60 * SECONDS)?;
     links.iter().for_each(|[from, to]| sim.world.net.revert(from.1, to.1, loss));
@@ -146,8 +149,8 @@ pub(crate) fn a_shared_connection_into_a_dead_partition(seed: u64, mutations: Mu
     sim.pass(200 * MILLIS)?;
     connect(&mut sim, victim + 1, |mut io| async move {
         succeed(&mut io, vec![command("CLIENT SETINFO LIB-NAME ioredis")]).await?;
-        let (start, commands) =
-            (io.now(), ["INCR a", "INCR b"].repeat(100).into_iter().map(command).collect());
+        let start = io.now();
+        let commands = ["INCR a", "INCR b"].repeat(100).into_iter().map(command).collect();
         for (pair, count) in io.pipeline(commands).await?.chunks(2).zip(1..) {
             ensure!(
                 matches!(pair, [Reply::Error(_), Reply::Integer(it)] if *it == count),

@@ -48,7 +48,8 @@ impl Zones {
     ) -> Result<Self, Violation> {
         let mut scenario = scenario(is_durable.into(), partitions, mutations);
         scenario.network.link_delay = (Duration::from_micros(10), Duration::from_micros(10));
-        (scenario.network.jitter, scenario.disk) = (Duration::ZERO, (MILLIS, MILLIS));
+        scenario.network.jitter = Duration::ZERO;
+        scenario.disk = (MILLIS, MILLIS);
         scenario.storage.iter_mut().for_each(|storage| storage.limits = Default::default());
         scenario.redis.iter_mut().for_each(|it| it.timeout = haystack_resp::Config::default().timeout);
         let mut sim = lab::start(0, scenario, mutations)?;

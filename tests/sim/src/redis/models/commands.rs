@@ -103,7 +103,9 @@ pub(super) fn draw(dice: &mut Dice, prefix: &str, may_write: bool) -> String {
     // One key gets most commands, so that they often meet the uncommitted changes of their own batch.
     let key = u8::from(dice.chance(150_000));
     let words = templates[dice.index(templates.len())].split(' ').map(|word| {
-        let (rank, score, count) = (dice.below(500) as i64 - 250, member(dice), dice.magnitude(1, 30));
+        let rank = dice.below(500) as i64 - 250;
+        let score = member(dice);
+        let count = dice.magnitude(1, 30);
         match word {
             "key" => format!("{prefix}{}{key}", family.name),
             "other" => format!("{prefix}{}{}", family.name, 1 - key),

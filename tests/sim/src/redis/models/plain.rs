@@ -54,7 +54,8 @@ impl Plain {
     }
 
     fn run(&mut self, words: &[&str]) -> Vec<i64> {
-        let (name, mut elements) = (words[0], self.0.remove(words[1]).unwrap_or_default());
+        let name = words[0];
+        let mut elements = self.0.remove(words[1]).unwrap_or_default();
         let numbers: Vec<i64> = words[2..].iter().filter_map(|word| word.parse().ok()).collect();
         let reply = match name {
             "PEXPIRE" => Vec::new(),

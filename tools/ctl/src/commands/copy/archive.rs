@@ -378,7 +378,8 @@ fn decode_trailer(mut payload: Bytes) -> Option<(Totals, Vec<SlotRange>)> {
     let totals = Totals { records: payload.try_get_u64_le().ok()?, bytes: payload.try_get_u64_le().ok()? };
     let mut scanned = Vec::new();
     while !payload.is_empty() {
-        let (first, last) = (payload.try_get_u16_le().ok()?, payload.try_get_u16_le().ok()?);
+        let first = payload.try_get_u16_le().ok()?;
+        let last = payload.try_get_u16_le().ok()?;
         scanned.push(SlotRange { first: Slot(first), last: Slot(last) });
     }
     Some((totals, scanned))

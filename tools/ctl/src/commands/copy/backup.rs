@@ -57,7 +57,8 @@ pub(crate) fn backup(asked: &Backup, context: &Context) -> Result<Exit, Failure>
 /// Verifies a backup, and returns its summary and the name of its source.
 fn verify(asked: &Backup) -> Result<(Summary, String), Failure> {
     let mut source = Source::open(&asked.file)?;
-    let (summary, name) = (source.verify(|_| {})?, source.name());
+    let summary = source.verify(|_| {})?;
+    let name = source.name();
     if asked.consistent && !summary.is_consistent {
         let remedy = "Take another backup with --consistent";
         return Err(Failure::new(Exit::Refused, format!("{name} is intact, but {NOT_CONSISTENT}. {remedy}")));
@@ -176,7 +177,8 @@ fn copy(
     let mut writer = Writer::new(out, header(&map)).map_err(cannot_write)?;
     // Interleaved pages let a restore keep all partitions busy.
     let mut walk = Walk::new(&slots_of(&map), Order::Interleaved);
-    let (mut scanned, mut meter) = (Vec::new(), Meter::new());
+    let mut scanned = Vec::new();
+    let mut meter = Meter::new();
     while let Some((slots, page)) =
         walk.next(connection).map_err(|(slots, error)| unreadable(slots, &error, context))?
     {

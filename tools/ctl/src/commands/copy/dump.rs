@@ -72,7 +72,8 @@ pub(crate) fn dump(asked: &Dump, context: &Context) -> Result<Exit, Failure> {
 
 fn dump_prefix(prefix: &[u8], context: &Context) -> Result<Exit, Failure> {
     let start = now();
-    let (mut output, mut tally) = (Output::new(io::stdout().lock(), context.json), Tally::default());
+    let mut output = Output::new(io::stdout().lock(), context.json);
+    let mut tally = Tally::default();
     let stopped = |failure: Failure, tally: Tally| {
         failure.prefixed(&format!("the dump is NOT complete: it stopped after {}", tally.text()))
     };
@@ -86,7 +87,9 @@ fn dump_prefix(prefix: &[u8], context: &Context) -> Result<Exit, Failure> {
     };
     let claims = list(&claims_prefix(prefix)).filter(|entry| entry.as_ref().map_or(true, lacks));
     let mut entries = list(prefix).chain(claims).peekable();
-    let (mut connection, mut page, mut bytes) = (context.open()?, Page::default(), 0);
+    let mut connection = context.open()?;
+    let mut page = Page::default();
+    let mut bytes = 0;
     while let Some(entry) = entries.next() {
         let Entry { key, value, version, ttl, collection: kind, .. } =
             entry.map_err(|error| stopped(context.client_failure(&error, false), tally))?;

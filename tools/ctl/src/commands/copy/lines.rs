@@ -270,7 +270,9 @@ pub(crate) fn looks_like_json(line: &[u8]) -> bool {
 /// writes JSON, with base64 for each field that a plain line cannot hold. A collection, a key with a time to live
 /// and a key outside database 0 are always written as JSON.
 pub(crate) fn write(record: &Record, out: &mut Vec<u8>) {
-    let ((database, key), value, start) = (Database::split(&record.key), &record.value[..], out.len());
+    let (database, key) = Database::split(&record.key);
+    let value = &record.value[..];
+    let start = out.len();
     let is_simple = database.number() == 0 && record.part.is_none() && record.ttl_ms.is_none();
     let has_plain_fields = fits_plain(key) && fits_plain(value) && is_simple;
     if has_plain_fields && !key.is_empty() && !key.starts_with(BYTE_ORDER_MARK) {
@@ -323,7 +325,8 @@ pub(crate) struct DumpWriter {
 impl DumpWriter {
     /// Appends a record's line.
     pub(crate) fn write(&mut self, record: &Record, out: &mut Vec<u8>) {
-        let (Record { key, value, .. }, start) = (record, out.len());
+        let Record { key, value, .. } = record;
+        let start = out.len();
         write(record, out);
         if looks_like_json(&out[start..]) {
             return;
@@ -353,7 +356,8 @@ fn write_fields(
 ) {
     let text =
         |plain: Option<&'_ [u8]>| plain.and_then(|bytes| str::from_utf8(bytes).ok().map(str::to_owned));
-    let (key_text, value_text) = (text(plain_key), text(plain_value));
+    let key_text = text(plain_key);
+    let value_text = text(plain_value);
     let (database, key) = Database::split(key);
     let written = Written {
         typed: Typed::new(database, part.as_deref()),

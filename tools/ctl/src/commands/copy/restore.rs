@@ -51,7 +51,8 @@ pub(crate) fn restore(asked: &Restore, context: &Context) -> Result<Exit, Failur
     if asked.prefix.is_some() {
         return prefix::restore(asked, source, &selection, start, context);
     }
-    let (mut sizes, mut has_claims) = (Sizes::new(), false);
+    let mut sizes = Sizes::new();
+    let mut has_claims = false;
     let summary = source.verify(|record| {
         if selection.drops(record) {
             sizes.expiring += u64::from(record.is_last())

@@ -159,7 +159,8 @@ pub(crate) fn bundle(asked: &cli::Bundle, context: &Context) -> Result<Exit, Fai
 
 /// A config without the lines of [`HOST_SETTINGS`], and the keys that it had.
 fn without_host_settings(config: &str) -> (String, Vec<&str>) {
-    let (mut text, mut omitted) = (String::new(), Vec::new());
+    let mut text = String::new();
+    let mut omitted = Vec::new();
     for line in config.lines() {
         let key = line.split_once('=').map(|(key, _)| key.trim().trim_matches(['"', '\'']));
         match key.filter(|key| HOST_SETTINGS.contains(key)) {

@@ -20,7 +20,9 @@ pub(super) struct Host {
 impl Host {
     pub(super) fn among(members: &[String]) -> Self {
         let hostname = rustix::system::uname().nodename().to_string_lossy().to_ascii_lowercase();
-        let (mut entry, mut namesakes, mut addresses) = (None, Vec::new(), Vec::new());
+        let mut entry = None;
+        let mut namesakes = Vec::new();
+        let mut addresses = Vec::new();
         for member in without_ports(members) {
             let targets = (member.as_str(), DEFAULT_PORT).to_socket_addrs();
             let targets: Vec<SocketAddr> = targets.into_iter().flatten().collect();

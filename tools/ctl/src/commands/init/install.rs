@@ -22,7 +22,8 @@ use crate::instances::Config;
 /// # Errors
 /// If the bundle is invalid, the directory has files of another cluster, or a file cannot be written.
 pub(crate) fn install(asked: &Install, context: &Context) -> Result<Exit, Failure> {
-    let (dir, is_piped) = (&asked.dir, asked.bundle == Path::new("-"));
+    let dir = &asked.dir;
+    let is_piped = asked.bundle == Path::new("-");
     let source = if is_piped { Path::new("/dev/stdin") } else { &asked.bundle };
     let shown = source.display().to_string();
     let bundle = Bundle::parse(&files::read(source)?).map_err(|failure| failure.prefixed(&shown))?;
@@ -72,7 +73,8 @@ pub(crate) fn install(asked: &Install, context: &Context) -> Result<Exit, Failur
 fn share_a_key(own: &str, other: Option<&str>) -> bool {
     let ids =
         |text| KeyRing::from_file_text(text).map(|ring| ring.cluster_keys().collect()).unwrap_or_default();
-    let (own, other): (Vec<_>, Vec<_>) = (ids(own), ids(other.unwrap_or_default()));
+    let own: Vec<_> = ids(own);
+    let other: Vec<_> = ids(other.unwrap_or_default());
     own.iter().any(|id| other.contains(id))
 }
 
@@ -103,7 +105,8 @@ pub(super) fn files_of_host(
         }
     };
     if !is_explicit && !identity.covers(&address) && identity.covers(&host.hostname) {
-        (address, is_explicit) = (host.hostname.clone(), true);
+        address = host.hostname.clone();
+        is_explicit = true;
     }
     identity.require(
         &address,

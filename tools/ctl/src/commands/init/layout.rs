@@ -104,8 +104,9 @@ pub(super) fn instance_settings(index: u16, count: u16) -> String {
 
 /// The disabled Redis ports of an instance.
 pub(super) fn instance_redis_examples(index: u16) -> String {
-    let (resp, resp_cluster, resp_sentinel) =
-        (RESP_PORT + index, RESP_CLUSTER_PORT + index, RESP_SENTINEL_PORT + index);
+    let resp = RESP_PORT + index;
+    let resp_cluster = RESP_CLUSTER_PORT + index;
+    let resp_sentinel = RESP_SENTINEL_PORT + index;
     format!(
         "\n# Ports for Redis clients. Without `resp_users`, they give every user of this host access to all data.\n\
          # resp = \"127.0.0.1:{resp}\"\n\

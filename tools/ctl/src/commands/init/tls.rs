@@ -76,7 +76,8 @@ impl Authority {
         let compare = || {
             let [own, other] =
                 [&self.certificate, text].map(|text| CertificateDer::from_pem_slice(text.as_bytes()));
-            let (own, other) = (own.ok()?, other.ok()?);
+            let own = own.ok()?;
+            let other = other.ok()?;
             Some(
                 EndEntityCert::try_from(&own).ok()?.subject()
                     == EndEntityCert::try_from(&other).ok()?.issuer(),
@@ -97,11 +98,13 @@ fn authority_params(key: &KeyPair) -> CertificateParams {
 }
 
 fn params(name: &str, days: u32) -> CertificateParams {
-    let (mut params, now) = (CertificateParams::default(), OffsetDateTime::from(clock::wall()));
+    let mut params = CertificateParams::default();
+    let now = OffsetDateTime::from(clock::wall());
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, name);
     // A client's clock may be behind.
-    (params.not_before, params.not_after) = (now - DAY, now + days * DAY);
+    params.not_before = now - DAY;
+    params.not_after = now + days * DAY;
     params
 }
 

@@ -30,7 +30,8 @@ pub(super) fn change(step: Step, asked: &KeyChange, context: &Context) -> Result
     let about = |file: &Path, exit, problem: &str| {
         Failure::new(exit, format!("key file {}: {problem}", file.display()))
     };
-    let ((_, given), (_, text)) = (read_key_file(&asked.key)?, read_key_file(&asked.ring)?);
+    let (_, given) = read_key_file(&asked.key)?;
+    let (_, text) = read_key_file(&asked.ring)?;
     let given: Vec<&str> = given.lines().collect();
     let [(line, key)] = keys(&given)[..] else {
         return Err(about(
@@ -96,7 +97,8 @@ fn keys(lines: &[&str]) -> Vec<(usize, KeyId)> {
 /// Replaces a file's contents atomically. Keeps its owner, group and mode, so that the daemon can still read it.
 fn replace(file: &Path, text: &str) -> io::Result<()> {
     let file = fs::canonicalize(file)?;
-    let (old, directory) = (fs::metadata(&file)?, file.parent().unwrap_or(&file));
+    let old = fs::metadata(&file)?;
+    let directory = file.parent().unwrap_or(&file);
     let mut new = NamedTempFile::new_in(directory)?;
     fchown(&new, Some(old.uid()), Some(old.gid()))?;
     new.as_file().set_permissions(old.permissions())?;

@@ -44,9 +44,11 @@ impl Api {
                 ))
             })
         };
-        let (host, port) = (variable("KUBERNETES_SERVICE_HOST")?, variable("KUBERNETES_SERVICE_PORT")?);
+        let host = variable("KUBERNETES_SERVICE_HOST")?;
+        let port = variable("KUBERNETES_SERVICE_PORT")?;
         let host = if host.contains(':') { format!("[{host}]") } else { host };
-        let (namespace, authorities) = (account("namespace")?, account("ca.crt")?);
+        let namespace = account("namespace")?;
+        let authorities = account("ca.crt")?;
         let roots = parse_pem(authorities.as_bytes()).filter_map(|item| match item {
             Ok(PemItem::Certificate(certificate)) => Some(certificate),
             _ => None,

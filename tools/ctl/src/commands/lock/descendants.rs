@@ -68,7 +68,8 @@ mod tests {
     fn a_grandchild_that_ignores_sigterm_is_killed_after_its_parent_has_exited() {
         let script = r#"sh -c '(trap "" TERM; echo ready; exec sleep 600) & wait'; echo "status $?""#;
         let mut root = Command::new("sh").args(["-c", script]).stdout(Stdio::piped()).spawn().unwrap();
-        let (mut out, mut said) = (BufReader::new(root.stdout.take().unwrap()), String::new());
+        let mut out = BufReader::new(root.stdout.take().unwrap());
+        let mut said = String::new();
         out.read_line(&mut said).unwrap();
         assert!(stop(Pid::from_child(&root), BTreeSet::new(), uptime() + Duration::from_millis(200), || {}));
         // The pipe closes only when `sleep` is gone.

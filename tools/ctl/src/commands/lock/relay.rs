@@ -94,8 +94,8 @@ impl Witness {
     fn start(deadline: Duration) -> io::Result<Self> {
         let (socket, theirs) = UnixStream::pair()?;
         socket.set_write_timeout(Some(Duration::from_millis(1)))?;
-        let (lines, (sender, reports)) =
-            (BufReader::new(socket.try_clone()?).lines(), sync_channel(REPORTS_MAX));
+        let lines = BufReader::new(socket.try_clone()?).lines();
+        let (sender, reports) = sync_channel(REPORTS_MAX);
         thread::Builder::new().spawn(move || {
             lines
                 .map_while(|line| line.ok()?.parse().ok())

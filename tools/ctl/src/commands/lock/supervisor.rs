@@ -213,7 +213,8 @@ fn supervise(socket: &UnixStream, command: impl Iterator<Item = OsString>) -> io
     let mut was_asked_to_end = false;
     // Remember the descendants at the time of the last signal, because on some systems they cannot be found once
     // orphaned. The list expires, since process IDs are reused.
-    let (mut known, mut known_until) = (BTreeSet::new(), Duration::ZERO);
+    let mut known = BTreeSet::new();
+    let mut known_until = Duration::ZERO;
     loop {
         if uptime() >= known_until {
             known.clear();
@@ -249,7 +250,8 @@ fn supervise(socket: &UnixStream, command: impl Iterator<Item = OsString>) -> io
 }
 
 fn send_stdin(socket: &UnixStream, stdin: BorrowedFd<'_>) -> io::Result<()> {
-    let (descriptors, mut space) = ([stdin], [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))]);
+    let descriptors = [stdin];
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut rights = SendAncillaryBuffer::new(&mut space);
     rights.push(SendAncillaryMessage::ScmRights(&descriptors));
     sendmsg(socket, &[IoSlice::new(&[0])], &mut rights, SendFlags::empty())?;

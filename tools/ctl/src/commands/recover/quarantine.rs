@@ -38,7 +38,8 @@ impl Quarantine {
             names.sort();
             say(&format!("reading the quarantined files of {}", names.join(", ")));
         }
-        let (limit, mut has_all) = (Limit::of(READ_MAX), true);
+        let limit = Limit::of(READ_MAX);
+        let mut has_all = true;
         loop {
             let mut is_complete = true;
             // Nodes that have finished are asked again too, so that they keep the replicas in memory.

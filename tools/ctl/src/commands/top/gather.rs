@@ -53,9 +53,11 @@ fn route(view: &View, row: &NodeStatus) -> Result<AdminTarget, &'static str> {
 /// # Errors
 /// If the key may not read, or the socket fails.
 pub(super) fn gather(connection: &mut Connection, view: &View) -> Result<Gathered, Error> {
-    let (mut gathered, mut interviews) = (Gathered::default(), BTreeMap::<NodeId, Interview>::new());
+    let mut gathered = Gathered::default();
+    let mut interviews = BTreeMap::<NodeId, Interview>::new();
     for (node, row) in view.members().filter_map(|row| Some((row.node?, row))) {
-        let (name, questions) = (view.name_of(node), [Question::Requests, Question::Commands].into());
+        let name = view.name_of(node);
+        let questions = [Question::Requests, Question::Commands].into();
         match route(view, row) {
             Ok(via) => drop(interviews.insert(node, Interview { name, via, questions })),
             Err(reason) => drop(gathered.missing_nodes.insert(name, reason)),
@@ -71,7 +73,8 @@ pub(super) fn gather(connection: &mut Connection, view: &View) -> Result<Gathere
             None => gathered.missing_partitions.push(partition.group),
         }
     }
-    let (mut ready, mut in_flight) = (Vec::from_iter(interviews), BTreeMap::new());
+    let mut ready = Vec::from_iter(interviews);
+    let mut in_flight = BTreeMap::new();
     loop {
         for (node, interview) in ready.drain(..) {
             if let Some(question) = interview.questions.front().cloned() {
@@ -92,7 +95,8 @@ pub(super) fn gather(connection: &mut Connection, view: &View) -> Result<Gathere
 impl Gathered {
     /// Takes the outcome of an interview's first question.
     fn take(&mut self, interview: &mut Interview, outcome: Result<Findings, Error>) -> Result<(), Error> {
-        let (name, questions) = (interview.name.clone(), &mut interview.questions);
+        let name = interview.name.clone();
+        let questions = &mut interview.questions;
         match (questions.pop_front(), outcome) {
             (_, Ok(Findings::Forbidden)) => return Err(Error::Refused(Refusal::Forbidden)),
             (Some(Question::Requests), Ok(Findings::Activity(activity))) => {

@@ -57,7 +57,8 @@ fn slowest(ports: &[(String, Activity)]) -> impl Iterator<Item = Slow<'_>> {
         let slow = alike.entry(shape).or_insert(Slow { node, entry, count: 0 });
         slow.count += 1;
         if entry.micros > slow.entry.micros {
-            (slow.node, slow.entry) = (node, entry);
+            slow.node = node;
+            slow.entry = entry;
         }
     }
     alike.into_values()

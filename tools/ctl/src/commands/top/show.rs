@@ -59,7 +59,8 @@ fn section(title: &str, columns: &[Column], rows: impl ExactSizeIterator<Item = 
 }
 
 pub(super) fn text(rankings: &Rankings<'_>, gathered: &Gathered) -> String {
-    let (left, right) = (Column::left, Column::right);
+    let left = Column::left;
+    let right = Column::right;
     let rate = |per_minute| if per_minute == 0 { "-".to_owned() } else { about_rate(per_minute) };
     let hottest = rankings
         .hottest

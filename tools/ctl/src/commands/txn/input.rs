@@ -184,7 +184,8 @@ impl ConditionFields {
 impl OpFields {
     fn op(self) -> Result<Op, String> {
         let key = key(self.key, self.key_b64)?;
-        let (mut value, mut by) = (value(self.value, self.value_b64)?, self.by);
+        let mut value = value(self.value, self.value_b64)?;
+        let mut by = self.by;
         let mut expiry = match (self.ttl, self.ttl_ms) {
             (None, None) => None,
             (Some(text), None) => Some(Expiry::After(ttl_ms(&text)?)),
@@ -205,7 +206,8 @@ impl OpFields {
             "expire" => Action::Expire(expiry.take().ok_or(r#"`expire` needs `ttl`, such as "30s""#)?),
             "persist" => Action::Expire(Expiry::Never),
             _ => {
-                let (known, meant) = (OPERATIONS.join(", "), did_you_mean(&name, OPERATIONS));
+                let known = OPERATIONS.join(", ");
+                let meant = did_you_mean(&name, OPERATIONS);
                 return Err(format!("unknown operation `{}`, expected one of {known}{meant}", self.op));
             }
         };

@@ -203,7 +203,8 @@ fn calm(view: &View, plans: &Plans) -> (usize, Vec<String>) {
         (replicas > 0)
             .then(|| (replicas, format!("{} still has {}", row.name, count(replicas as u64, "replica"))))
     });
-    let (mut steps, mut what) = (0, Vec::new());
+    let mut steps = 0;
+    let mut what = Vec::new();
     for (replicas, sentence) in leavers {
         steps += replicas;
         what.push(sentence);

@@ -64,7 +64,10 @@ fn a_split_is_complete_when_both_halves_have_a_leader() {
     let mut new = status.groups[2].clone();
     new.group = GroupId(9);
     for (group, (first, last)) in [(&mut status.groups[2], (8192, 12_287)), (&mut new, (12_288, 16_383))] {
-        group.slots.iter_mut().for_each(|slots| (slots.first.0, slots.last.0) = (first, last));
+        if let Some(slots) = &mut group.slots {
+            slots.first.0 = first;
+            slots.last.0 = last;
+        }
     }
     let mut leaderless = new.clone();
     leaderless.replicas.iter_mut().for_each(|replica| replica.report = None);
@@ -128,7 +131,9 @@ fn restart_is_blocked_by_down_or_joining_nodes_too_few_replicas_or_open_plans() 
     assert_eq!(missing(fresh), "n2 (127.0.0.2:7400) is joining");
     let mut gone = status_of(1);
     let mut old = gone.nodes[2].clone();
-    (old.node, old.up, old.state) = (Some(node(7)), false, Some(NodeState::Gone));
+    old.node = Some(node(7));
+    old.up = false;
+    old.state = Some(NodeState::Gone);
     gone.nodes.push(old);
     assert_eq!(missing(gone), "", "a removed node does not block a restart");
     let open = plans([plan(1, 1, &[2, 1, 3], Purpose::Balance)]);
@@ -142,7 +147,8 @@ fn restart_is_blocked_until_replicas_apply_what_was_decided_at_the_previous_poll
         let mut status = status_of(1);
         for (replica, index) in status.groups[1].replicas.iter_mut().zip([decided, decided, applied]) {
             let report = replica.report.as_mut().unwrap();
-            (report.decided, report.applied) = (LogIndex(index), LogIndex(index));
+            report.decided = LogIndex(index);
+            report.applied = LogIndex(index);
         }
         match watch.judge(&Goal::Restart, &view_of([status]), Plans::default()) {
             Seen::Left(left, ..) => left.what,
@@ -192,7 +198,8 @@ fn progress_line_shows_finished_plans_copied_bytes_copy_rate_and_time_left() {
     let left = |steps| Left { steps, what: vec![format!("{steps} to go")] };
     let copied = |id, copied: u64| {
         let mut plan = plan(id, 1, &[4, 2, 3], Purpose::Drain);
-        (plan.copied, plan.total) = (copied << 20, 100 << 20);
+        plan.copied = copied << 20;
+        plan.total = 100 << 20;
         plan
     };
     let first = plans([copied(1, 50), copied(2, 0)]);
@@ -224,7 +231,8 @@ fn host_check_counts_all_daemons_at_the_hosts_address() {
     for (second_label, asked) in cases {
         let mut status = status_of(1);
         status.nodes[1].addr = "127.0.0.1:7401".parse().unwrap();
-        (status.nodes[0].host, status.nodes[1].host) = ("a".to_owned(), second_label.to_owned());
+        status.nodes[0].host = "a".to_owned();
+        status.nodes[1].host = second_label.to_owned();
         let goal = Goal::RestartHost(asked.map(str::to_owned));
         assert!(left(&goal, &view_of([status]), &Plans::default()).1.contains("no majority"), "{goal:?}");
     }

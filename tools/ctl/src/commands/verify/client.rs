@@ -85,7 +85,8 @@ impl<'a> Client<'a> {
 
     fn drive(&mut self, stop: &AtomicBool) -> Result<(), Error> {
         loop {
-            let (now, is_stopped) = (self.start.elapsed(), stop.load(Ordering::Relaxed));
+            let now = self.start.elapsed();
+            let is_stopped = stop.load(Ordering::Relaxed);
             let next = self
                 .idle
                 .peek()
@@ -120,7 +121,8 @@ impl<'a> Client<'a> {
         } else {
             // Count the writes, so that each one gets a unique value.
             self.writes += 1;
-            let (new, last) = (self.writes * 10 + u64::from(self.number), self.last_seen[key]);
+            let new = self.writes * 10 + u64::from(self.number);
+            let last = self.last_seen[key];
             let expect = match (self.rng.below(4), last) {
                 (0 | 1, _) => None,
                 (_, None) => Some(Expect::Absent),

@@ -55,7 +55,10 @@ impl HistoryFile {
         let text = |value: Option<u64>| Value::from(value.map(|value| value.to_string()));
         match record.action {
             Action::Put(new) => line["value"] = text(Some(new)),
-            Action::Cas { expect, new } => (line["expect"], line["value"]) = (text(expect), text(Some(new))),
+            Action::Cas { expect, new } => {
+                line["expect"] = text(expect);
+                line["value"] = text(Some(new));
+            }
             Action::Get | Action::Delete => {}
         }
         match &record.outcome {

@@ -88,7 +88,8 @@ impl History {
     }
 
     pub(super) fn add(&mut self, record: &Record) {
-        let (tally, took) = (&mut self.tallies[kind(record.action)], record.ended - record.begun);
+        let tally = &mut self.tallies[kind(record.action)];
+        let took = record.ended - record.begun;
         match &record.outcome {
             Ok(_) => {
                 tally.latencies_us.push(u32::try_from(took.as_micros()).unwrap_or(u32::MAX));
@@ -135,7 +136,8 @@ impl History {
     }
 
     pub(super) fn progress(&self, elapsed: Duration, duration: Duration) -> String {
-        let (answered, troubled) = (count(self.answered(), "operation"), self.outages.len());
+        let answered = count(self.answered(), "operation");
+        let troubled = self.outages.len();
         let time = match elapsed <= duration {
             true => format!("{} of {} s", elapsed.as_secs(), duration.as_secs()),
             false => "waiting for pending operations".to_owned(),
@@ -234,7 +236,8 @@ mod tests {
     fn a_key_that_cannot_be_read_at_the_end_is_untested() {
         let mut history = history([(0, 1, Action::Put(1), Ok(Answer::Written))]);
         assert!(history.is_tested(0));
-        let (begun, ended) = (Duration::from_secs(1), Duration::from_secs(2));
+        let begun = Duration::from_secs(1);
+        let ended = Duration::from_secs(2);
         history.add_final_read(&Record {
             client: 0,
             key: 0,

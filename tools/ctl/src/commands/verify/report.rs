@@ -146,7 +146,8 @@ impl<'a> Report<'a> {
         longest.sort_by_key(|window| window.begun);
         let seconds = |time: Duration| format!("{:.2} s", time.as_secs_f64());
         let rows = longest.iter().map(|window| {
-            let (at, length) = (seconds(window.begun), seconds(window.ended - window.begun));
+            let at = seconds(window.begun);
+            let length = seconds(window.ended - window.begun);
             let is_open = self.windows.last() == Some(window)
                 && self.untested.iter().any(|key| window.keys.contains(key));
             let length = if is_open { format!("over {length}") } else { length };

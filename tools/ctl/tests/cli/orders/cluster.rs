@@ -125,7 +125,8 @@ impl Cluster {
     pub(crate) fn lose_majority(&mut self, addr: SocketAddr) {
         self.status.nodes[0].addr = addr;
         for row in &mut self.status.nodes[1..] {
-            (row.up, row.reported) = (false, false);
+            row.up = false;
+            row.reported = false;
         }
         for group in &mut self.status.groups {
             group.leader = None;
@@ -186,7 +187,8 @@ impl Cluster {
             let replicas = next(&before);
             let is_copied = replicas.iter().any(|node| !before.contains(node));
             let total = if is_copied { BYTES } else { 0 };
-            let (group, view) = (group.group, group.view);
+            let view = group.view;
+            let group = group.group;
             let plan = Plan { id: PlanId(id), group, view, replicas, purpose, split };
             PlanStatus { plan, before, age_ms: 100, copied: 0, total }
         });

@@ -42,8 +42,8 @@ fn payload_is_resent_only_while_every_attempt_was_refused() {
 #[test]
 fn refused_forward_fails_definitely_and_frees_its_number() {
     let mut sim = ClientSim::ready(1);
-    (sim.daemons[0].script, sim.daemons[0].default_act) =
-        ([Act::Serve].into(), Act::Refuse(Refusal::Malformed));
+    sim.daemons[0].script = [Act::Serve].into();
+    sim.daemons[0].default_act = Act::Refuse(Refusal::Malformed);
     for _ in 0..100 {
         assert_eq!(sim.request(forward(1), 1000), Err(Error::Refused(Refusal::Malformed)));
     }

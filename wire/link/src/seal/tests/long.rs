@@ -67,7 +67,8 @@ fn client_ring(rights: Rights) -> KeyRing {
 #[test]
 fn bit_flipped_or_truncated_long_datagram_is_rejected() {
     for keys in rings() {
-        let (mut alice, bob) = (alice(&keys), bob(&keys));
+        let mut alice = alice(&keys);
+        let bob = bob(&keys);
         for kind in KINDS {
             let whole = seal(&mut alice, kind);
             for bit in 0..whole.len() * 8 {

@@ -15,7 +15,8 @@ fn addr(host: u8) -> SocketAddr {
 /// A process configured as the only initial member.
 fn process(host: u8, change: impl Fn(&mut Config, &mut IdentityRecord)) -> Bootstrap {
     let mut config = Config::new(&format!("n{host}"), addr(host), vec![addr(host)]);
-    let (node, mut identity) = (NodeId([host; 16]), IdentityRecord::fresh(&config.name));
+    let node = NodeId([host; 16]);
+    let mut identity = IdentityRecord::fresh(&config.name);
     identity.begin(node);
     change(&mut config, &mut identity);
     Bootstrap::new(
@@ -67,7 +68,8 @@ fn process_pause_does_not_count_towards_the_bootstrap_delay() {
 #[test]
 fn gossip_from_existing_cluster_delays_bootstrap_until_the_contact_expires() {
     let mut founder = process(1, |_, _| {});
-    let (from, beacon) = (NodeId([2; 16]), Beacon::default());
+    let from = NodeId([2; 16]);
+    let beacon = Beacon::default();
     let gossip = Gossip { cluster: Some(OLD), from, beacon, body: GossipBody::Delta, updates: Vec::new() };
     founder.on_gossip(START, addr(2), &gossip);
     assert_eq!(founder.contacts().next(), None, "the source address of a datagram may be spoofed");
@@ -85,7 +87,8 @@ fn a_standby_daemon_blocks_the_bootstrap() {
 #[test]
 fn bootstrap_after_abandoning_a_cluster_waits_for_its_members_until_seed_timeout() {
     let mut founder = process(1, |_, identity| {
-        (identity.grant, identity.members) = (Grant::Joined { cluster: OLD }, vec![addr(2)])
+        identity.grant = Grant::Joined { cluster: OLD };
+        identity.members = vec![addr(2)];
     });
     founder.abandon(START).unwrap();
     assert_eq!(bootstraps_after(&mut founder), Some(SEED_TIMEOUT));

@@ -63,7 +63,8 @@ fn earlier_waiter_that_returns_does_not_delay_the_holders_commit() {
 fn waiter_for_two_keys_is_not_overtaken_on_the_free_one() {
     let mut leader = Leader::new();
     leader.send(&prepare(1, "a"));
-    let (both, later) = (leader.send(&take(1, "ab")), leader.send(&prepare(2, "b")));
+    let both = leader.send(&take(1, "ab"));
+    let later = leader.send(&prepare(2, "b"));
     leader.send(&finish(1, "a"));
     assert!(leader.is_served(both) && leader.waits(later));
 }
@@ -76,7 +77,8 @@ fn waiters_behind_an_old_lock_leave_their_other_keys_usable_and_keep_their_rank(
         leader.send(&take(1, "ab"));
         leader.pass(50);
     }
-    let (second, first) = (leader.send(&take(2, "ab")), leader.send(&take(1, "ab")));
+    let second = leader.send(&take(2, "ab"));
+    let first = leader.send(&take(1, "ab"));
     assert!(leader.serves(&leader.put(1, "b")));
     leader.send(&finish(1, "a"));
     assert!(leader.is_served(first) && leader.waits(second));
@@ -113,7 +115,8 @@ fn late_prepare_of_a_committed_transaction_does_not_lock_a_contended_key() {
     let mut leader = Leader::new();
     leader.send(&prepare(1, "a"));
     leader.send(&leader.put(1, "a"));
-    let (id, change) = (transaction_id(1), data::Change::Delete);
+    let id = transaction_id(1);
+    let change = data::Change::Delete;
     let updates =
         vec![Update { key: "a".into(), lock: leader.store().locks().lock_of(id, b"a").unwrap(), change }];
     leader.send(&Call::Finish { id, updates, unchanged: Vec::new() });

@@ -60,7 +60,8 @@ fn a_repeated_guarded_call_does_not_conflict_with_itself() {
 fn a_call_keeps_its_guard_when_it_meets_a_lock() {
     for call in guarded(&Leader::new()) {
         for (is_applied, expected) in [(true, Refusal::Forbidden), (false, Refusal::Overloaded)] {
-            let (mut leader, id) = (Leader::new(), transaction_id(1));
+            let mut leader = Leader::new();
+            let id = transaction_id(1);
             leader.inherit(&prepare(1, "a"));
             if is_applied {
                 leader.settle();

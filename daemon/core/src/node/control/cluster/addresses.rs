@@ -44,7 +44,8 @@ impl Cluster {
     }
 
     pub(super) fn check_addresses(&mut self, cx: &mut Context<'_>) {
-        let (now, transport) = (cx.now, &*cx.transport);
+        let now = cx.now;
+        let transport = &*cx.transport;
         let unanswered = transport.peers().filter_map(|(link, node)| {
             let gossiped = self.membership.member(node).map(|member| member.addr);
             let addr = gossiped.or_else(|| Some(self.map()?.record(node)?.info.addr))?;

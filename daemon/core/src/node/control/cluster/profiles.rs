@@ -54,7 +54,9 @@ impl Profiles {
     /// Sets or clears the cluster, and adopts its mode from the disk and the peers.
     pub(super) fn set_cluster(&mut self, cx: &mut Context<'_>, cluster: Option<ClusterId>) {
         let stored = cx.worker.journal().map(|journal| journal.metadata().peers.clone()).unwrap_or_default();
-        (self.cluster, self.epoch, self.mode) = (cluster, stored.epoch, stored.mode);
+        self.cluster = cluster;
+        self.epoch = stored.epoch;
+        self.mode = stored.mode;
         self.marks = stored.witnesses.iter().map(|witness| (witness.node, witness.mark)).collect();
         cx.worker.set_mode(self.mode);
         let known =

@@ -25,7 +25,8 @@ impl Cluster {
         if self.id().is_none() || mutated!(self.config, CopyUnvetted) {
             return;
         }
-        let (me, own_addr) = (self.me(), self.config.advertise);
+        let me = self.me();
+        let own_addr = self.config.advertise;
         let map = cx.worker.journal().and_then(|journal| journal.metadata().map.as_ref());
         let records = || map.iter().flat_map(|map| &map.nodes).filter(|record| record.info.is_located());
         let founders = self.bootstrap.bootstrap_proposal().map_or(&[][..], |list| &list.founders);

@@ -12,12 +12,14 @@ use haystack_wire::slot::slot_of;
 
 /// Keeps the keys within `owned`, and returns the range of their slots. `None` if there are no such keys.
 pub(super) fn span_of(keys: &mut Vec<Bytes>, owned: SlotRange) -> Option<SlotRange> {
-    let (mut first, mut last) = (owned.last, owned.first);
+    let mut first = owned.last;
+    let mut last = owned.first;
     keys.retain(|key| {
         let slot = slot_of(key);
         let is_owned = (owned.first..=owned.last).contains(&slot);
         if is_owned {
-            (first, last) = (first.min(slot), last.max(slot));
+            first = first.min(slot);
+            last = last.max(slot);
         }
         is_owned
     });
@@ -63,7 +65,8 @@ pub(super) fn keys_of(request: &RequestBody) -> Option<Vec<Bytes>> {
 pub(super) fn condense<T: Copy>(mut items: Vec<(T, u64)>, slot: impl Fn(T) -> Slot) -> Vec<T> {
     items.sort_by_key(|(item, _)| slot(*item));
     let total: u64 = items.iter().map(|(_, weight)| weight).sum();
-    let (mut sample, mut passed) = (Vec::new(), 0);
+    let mut sample = Vec::new();
+    let mut passed = 0;
     for (item, weight) in items {
         passed += weight;
         sample.resize(((passed * SAMPLE_LEN as u64 + total / 2) / total.max(1)) as usize, item);

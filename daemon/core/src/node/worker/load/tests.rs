@@ -16,7 +16,8 @@ pub(in crate::node::worker) const GROUP: GroupId = GroupId(1);
 const SLOTS: SlotRange = SlotRange { first: Slot(0), last: Slot(16_383) };
 
 pub(in crate::node::worker) fn leader() -> (Worker, Instant) {
-    let (me, mut now) = (NodeId([1; 16]), Instant::ZERO);
+    let me = NodeId([1; 16]);
+    let mut now = Instant::ZERO;
     let config = Config::new("n1", ([127, 0, 0, 1], 7400).into(), Vec::new());
     let view = first_view(GROUP, vec![me], Some(SLOTS));
     let mut group = Group::new(&config, me, view, config.store_limits(), now, Rng::from_u64(1));
@@ -27,7 +28,8 @@ pub(in crate::node::worker) fn leader() -> (Worker, Instant) {
     }
     assert!(group.leads());
     let mut worker = Worker::new(config, me, Rng::from_u64(2), slog::Logger::root(slog::Discard, slog::o!()));
-    (worker.mode.level, worker.mode.splitting.auto_split) = (LEVEL_MAX, true);
+    worker.mode.level = LEVEL_MAX;
+    worker.mode.splitting.auto_split = true;
     worker.place(group);
     worker.survey_partitions(now);
     (worker, now)
@@ -44,7 +46,8 @@ fn new_watches_are_delayed_by_pending_subscriptions_but_not_by_other_pending_ent
     for body in std::iter::repeat_n(RequestBody::command(&Command::OpenSession), WATCHERS_MAX) {
         log.propose(Entry { kind: EntryKind::Command, body }).unwrap();
     }
-    let (history, pattern) = (HistoryId(0), Pattern::Key("key".into()));
+    let history = HistoryId(0);
+    let pattern = Pattern::Key("key".into());
     let watch = Query::Watch { slots: SLOTS, history, pattern, from: None, wait_ms: 0 };
     let request = Request { id: 1, group: GROUP, history, body: RequestBody::Command(encode_whole(&watch)) };
     let to = ReplyTo { handle: [7, 0], forwarded: false, downloads: false, received: now };

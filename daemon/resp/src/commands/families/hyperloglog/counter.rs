@@ -110,7 +110,8 @@ impl<'a> Counter<'a> {
             }
             return Ok(());
         }
-        let (mut at, mut rest) = (HEADER_BYTES, &mut union[..]);
+        let mut at = HEADER_BYTES;
+        let mut rest = &mut union[..];
         while at < self.0.len() {
             let (run, next) = Run::read(&self.0, at).ok_or(CORRUPTED)?;
             let ranks = rest.split_off_mut(..run.len).ok_or(CORRUPTED)?;
@@ -149,7 +150,8 @@ impl<'a> Counter<'a> {
             return Ok(is_raised);
         }
         self.make_dense()?;
-        let (at, shift) = (HEADER_BYTES + index / 4 * 3, index % 4 * 6);
+        let at = HEADER_BYTES + index / 4 * 3;
+        let shift = index % 4 * 6;
         let group = u32::from_le_bytes([self.0[at], self.0[at + 1], self.0[at + 2], 0]);
         let is_raised = u32::from(rank) > group >> shift & 0x3f;
         if is_raised {
@@ -161,10 +163,16 @@ impl<'a> Counter<'a> {
 
     /// Returns `None`, and changes nothing, if the counter would outgrow the sparse encoding.
     fn raise_sparse(&mut self, index: usize, rank: u8, work: &mut usize) -> Result<Option<bool>, Reply> {
-        let (mut previous, mut at, mut before) = (HEADER_BYTES, HEADER_BYTES, index);
+        let mut previous = HEADER_BYTES;
+        let mut at = HEADER_BYTES;
+        let mut before = index;
         let (old, end) = loop {
             match Run::read(&self.0, at).ok_or(CORRUPTED)? {
-                (run, next) if run.len <= before => (previous, at, before) = (at, next, before - run.len),
+                (run, next) if run.len <= before => {
+                    previous = at;
+                    at = next;
+                    before = before - run.len;
+                }
                 found => break found,
             }
         };

@@ -46,18 +46,22 @@ fn series(mut sum: f64, mut term: impl FnMut() -> f64) -> f64 {
 
 /// The correction for this share of empty registers, which must be below 1.
 fn sigma(share: f64) -> f64 {
-    let (mut power, mut weight) = (share, 0.5);
+    let mut power = share;
+    let mut weight = 0.5;
     series(share, || {
-        (power, weight) = (power * power, weight * 2.0);
+        power = power * power;
+        weight = weight * 2.0;
         power * weight
     })
 }
 
 /// The correction for this share of registers that are not saturated.
 fn tau(share: f64) -> f64 {
-    let (mut root, mut weight) = (share, 1.0);
+    let mut root = share;
+    let mut weight = 1.0;
     let sum = series(1.0 - share, || {
-        (root, weight) = (root.sqrt(), weight / 2.0);
+        root = root.sqrt();
+        weight = weight / 2.0;
         -((1.0 - root) * (1.0 - root) * weight)
     });
     sum / 3.0
@@ -71,7 +75,8 @@ pub(super) fn estimate(registers: &Registers) -> i64 {
     if counts[0] as usize == REGISTERS {
         return 0;
     }
-    let (all, count) = (REGISTERS as f64, |rank: usize| f64::from(counts[rank]));
+    let all = REGISTERS as f64;
+    let count = |rank: usize| f64::from(counts[rank]);
     let saturated = all * tau((all - count(RANK_MAX)) / all);
     let sum =
         (1..RANK_MAX).rfold(saturated, |sum, rank| (sum + count(rank)) / 2.0) + all * sigma(count(0) / all);

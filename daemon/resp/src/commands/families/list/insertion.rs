@@ -35,7 +35,8 @@ fn digit(position: &[u8], offset: usize) -> u64 {
 impl Gap {
     /// The gap of at least this width that has the shortest positions between two others.
     fn find(before: &[u8], after: &[u8], width: u64) -> Result<Self, Reply> {
-        let (mut prefix, mut has_diverged) = (Vec::new(), false);
+        let mut prefix = Vec::new();
+        let mut has_diverged = false;
         while prefix.len() < SUBKEY_BYTES_MAX {
             let low = digit(before, prefix.len());
             let high = if has_diverged { u64::MAX } else { digit(after, prefix.len()) };
@@ -67,7 +68,8 @@ impl Gap {
 /// Inserts an element before the one with this rank, which is not the first.
 pub(super) fn insert(list: &mut Collection<'_>, rank: u64, value: Bytes) -> Result<(), Reply> {
     let neighbors = list.range(Index::Order, rank - 1..rank + 1)?;
-    let (before, after) = (&neighbors[0].subkey, &neighbors[1].subkey);
+    let before = &neighbors[0].subkey;
+    let after = &neighbors[1].subkey;
     let subkey = Gap::find(before, after, 2)?.choose();
     let has_grown = subkey.len() > SHORT_BYTES_MAX.max(before.len()).max(after.len());
     if !(has_grown && insert_renumbering(list, rank, &value)?) {
@@ -80,7 +82,8 @@ pub(super) fn insert(list: &mut Collection<'_>, rank: u64, value: Bytes) -> Resu
 /// are too large to write again.
 fn insert_renumbering(list: &mut Collection<'_>, rank: u64, value: &Bytes) -> Result<bool, Reply> {
     let radius = list.elements_in(LARGE_READ_BYTES / 4).min(RENUMBERED_MAX);
-    let (start, end) = (rank.saturating_sub(radius), rank + radius);
+    let start = rank.saturating_sub(radius);
+    let end = rank + radius;
     let [before, rows, after] = [start.saturating_sub(1)..start, start..end, end..end + 1]
         .map(|ranks| list.range(Index::Order, ranks));
     let rows = rows?;

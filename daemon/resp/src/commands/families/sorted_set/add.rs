@@ -70,7 +70,8 @@ fn add(request: &Request, view: &mut View, mut flags: Flags) -> Result<Reply, Re
     let scores: Option<Vec<f64>> = pairs.iter().map(|[score, _]| parse_double(score)).collect();
     let scores = scores.ok_or(Reply::error("ERR value is not a valid float"))?;
     let mut set = members::open(request, view)?;
-    let (mut count, mut new) = (0, None);
+    let mut count = 0;
+    let mut new = None;
     for ([_, member], given) in pairs.iter().zip(scores) {
         let subkey = names::subkey(member);
         let old = set.get(Index::Names, &subkey).map(|value| score_of(&value));

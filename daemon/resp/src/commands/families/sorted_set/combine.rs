@@ -34,7 +34,9 @@ fn combine(
     is_stored: bool,
 ) -> Result<(Vec<Scored>, bool), Reply> {
     let (mut sources, options) = sources(request, view, if is_stored { 2 } else { 1 })?;
-    let (mut options, mut aggregate, mut has_scores) = (options.iter(), algebra::sum as Aggregate, false);
+    let mut options = options.iter();
+    let mut aggregate = algebra::sum as Aggregate;
+    let mut has_scores = false;
     while let Some(option) = options.next() {
         match &*lowercase(option) {
             b"withscores" if !is_stored => has_scores = true,

@@ -90,7 +90,8 @@ fn members_at(set: &mut Collection<'_>, ranks: &[u64]) -> Result<Vec<Scored>, Re
 /// The number of leading members for which `holds` is true. This finds a member's place if the scores differ but rise with
 /// the members, which works in Redis too.
 fn count_leading(set: &mut Collection<'_>, holds: impl Fn(&Bytes) -> bool) -> Result<u64, Reply> {
-    let (probes, mut unknown) = (set.elements_in(ranks::SMALL_READ_BYTES).clamp(2, PROBES), 0..set.len());
+    let probes = set.elements_in(ranks::SMALL_READ_BYTES).clamp(2, PROBES);
+    let mut unknown = 0..set.len();
     while !unknown.is_empty() {
         let probed: Vec<u64> =
             unknown.clone().step_by(ranks::count(&unknown).div_ceil(probes) as usize).collect();
@@ -122,7 +123,8 @@ impl Bounds {
         match self {
             Self::Indexes(first, last) => Ok(ranks::between(*first, *last, set.len())),
             Self::Cuts(min, max) => {
-                let (start, end) = (min.rank(set, ahead), max.rank(set, 0));
+                let start = min.rank(set, ahead);
+                let end = max.rank(set, 0);
                 let start = start?;
                 Ok(start..end?.max(start))
             }
@@ -143,13 +145,18 @@ impl Query {
     /// Parses the words after the key. A `form` is given if the command's name implies it.
     fn parse(words: &[Bytes], form: Option<(By, End)>, is_stored: bool) -> Result<Self, Reply> {
         let (mut by, mut from) = form.unzip();
-        let (mut rest, mut offset, mut limit, mut has_scores) = (&words[2..], 0, -1, false);
+        let mut rest = &words[2..];
+        let mut offset = 0;
+        let mut limit = -1;
+        let mut has_scores = false;
         while let [option, tail @ ..] = rest {
             rest = tail;
             match (&*lowercase(option), tail) {
                 (b"withscores", _) if !is_stored => has_scores = true,
                 (b"limit", [first, count, tail @ ..]) => {
-                    (offset, limit, rest) = (integer(first)?, integer(count)?, tail)
+                    offset = integer(first)?;
+                    limit = integer(count)?;
+                    rest = tail;
                 }
                 (b"rev", _) if from.is_none() => from = Some(End::Back),
                 (b"byscore", _) if by.is_none() => by = Some(By::Score),
@@ -157,7 +164,8 @@ impl Query {
                 _ => return Err(SYNTAX),
             }
         }
-        let (by, from) = (by.unwrap_or(By::Rank), from.unwrap_or(End::Front));
+        let by = by.unwrap_or(By::Rank);
+        let from = from.unwrap_or(End::Front);
         match by {
             By::Rank if limit != -1 => {
                 return Err(Reply::error(
@@ -216,6 +224,7 @@ pub(super) fn remove(request: &Request, view: &mut View, by: By) -> Result<Reply
     let bounds = Bounds::parse(&request.words[2..], by, End::Front)?;
     let mut set = open(request, view)?;
     let removed = bounds.ranks(&mut set, AHEAD_ROWS)?;
-    let (count, kept) = (ranks::count(&removed), [0..removed.start, removed.end..set.len()]);
+    let count = ranks::count(&removed);
+    let kept = [0..removed.start, removed.end..set.len()];
     ranks::trim(&mut set, [removed, 0..0], kept).map(|()| Reply::count(count))
 }

@@ -89,7 +89,8 @@ impl Terms {
         if may_claim && !self.omits_fields {
             return page.find(stream, id);
         }
-        let (below, until) = (rank(stream, Some(id), 0), rank(stream, ids::next(id), 0)?);
+        let below = rank(stream, Some(id), 0);
+        let until = rank(stream, ids::next(id), 0)?;
         Ok((below? < until).then(|| id_reply(id)))
     }
 
@@ -118,7 +119,8 @@ fn read_entries(
 }
 
 pub(super) fn xclaim(request: &Request, view: &mut View) -> Result<Reply, Reply> {
-    let (words, mut page) = (&request.words, Page::new(view));
+    let words = &request.words;
+    let mut page = Page::new(view);
     let stream = &mut open(request, view, 1)?;
     let mut group = find(request, stream)?;
     let mut terms = Terms::parse(request, "XCLAIM")?;
@@ -127,7 +129,8 @@ pub(super) fn xclaim(request: &Request, view: &mut View) -> Result<Reply, Reply>
     let mut member = Member::open(stream, &group, &words[3], terms.now_ms)?;
     let pending = gather(ids.iter().map(|id| group::pending(stream, &group, *id)))?;
     let wanted = ids.iter().zip(&pending).map(|(id, pending)| (*id, terms.takes(pending.as_ref())));
-    let (entries, mut claimed) = (read_entries(stream, &terms, &member, &mut page, wanted)?, Vec::new());
+    let entries = read_entries(stream, &terms, &member, &mut page, wanted)?;
+    let mut claimed = Vec::new();
     for (id, entry) in ids.into_iter().zip(entries) {
         // An ID may be repeated, so the row is read again.
         match (group::pending(stream, &group, id)?, entry) {
@@ -149,15 +152,18 @@ pub(super) fn xclaim(request: &Request, view: &mut View) -> Result<Reply, Reply>
 }
 
 pub(super) fn xautoclaim(request: &Request, view: &mut View) -> Result<Reply, Reply> {
-    let (words, mut page) = (&request.words, Page::new(view));
+    let words = &request.words;
+    let mut page = Page::new(view);
     let mut terms = Terms::parse(request, "XAUTOCLAIM")?;
-    let (first, mut count, mut options) =
-        (ids::parse_bound(&words[5], End::Front)?, DEFAULT_COUNT, &words[6..]);
+    let first = ids::parse_bound(&words[5], End::Front)?;
+    let mut count = DEFAULT_COUNT;
+    let mut options = &words[6..];
     while let Some(name) = options.split_off_first() {
         match (&*lowercase(name), options) {
             (b"count", [value, rest @ ..]) => {
                 let value = parse_number(value).filter(|count| (1..=COUNT_MAX).contains(count));
-                (count, options) = (value.ok_or(Reply::error("ERR COUNT must be > 0"))?.unsigned_abs(), rest);
+                count = value.ok_or(Reply::error("ERR COUNT must be > 0"))?.unsigned_abs();
+                options = rest;
             }
             (b"justid", _) => terms.omits_fields = true,
             _ => return Err(SYNTAX),
@@ -165,7 +171,8 @@ pub(super) fn xautoclaim(request: &Request, view: &mut View) -> Result<Reply, Re
     }
     let stream = &mut open(request, view, 1)?;
     let group = find(request, stream)?;
-    let (mut member, count) = (Member::open(stream, &group, &words[3], terms.now_ms)?, count.min(page.room));
+    let mut member = Member::open(stream, &group, &words[3], terms.now_ms)?;
+    let count = count.min(page.room);
     // Without a minimum idle time, every examined entry counts. One more row gives the cursor.
     let examined = if terms.idle_ms_min == 0 { count } else { count * EXAMINED_PER_CLAIM };
     let subkeys = group::between(&Prefix::pending(&group.name), first, ids::LAST);
@@ -179,7 +186,9 @@ pub(super) fn xautoclaim(request: &Request, view: &mut View) -> Result<Reply, Re
     });
     let wanted = candidates.map(|pending| (pending.id, terms.is_due(pending)));
     let entries = read_entries(stream, &terms, &member, &mut page, wanted)?;
-    let (mut claimed, mut lost, mut passed) = (Vec::new(), Vec::new(), 0);
+    let mut claimed = Vec::new();
+    let mut lost = Vec::new();
+    let mut passed = 0;
     for (old, entry) in pending.iter().zip(entries) {
         if (claimed.len() + lost.len()) as u64 == count {
             break;

@@ -89,7 +89,8 @@ pub(super) fn ranks(
     ahead: u64,
 ) -> Result<Range<u64>, Reply> {
     let start = stream.rank(Index::Names, &subkeys.start, ahead.try_into().unwrap_or(u32::MAX));
-    let (end, start) = (stream.rank(Index::Names, &subkeys.end, 0)?, start?);
+    let end = stream.rank(Index::Names, &subkeys.end, 0)?;
+    let start = start?;
     Ok(start..end.max(start))
 }
 

@@ -22,7 +22,8 @@ pub(super) const SUBCOMMANDS: &[(&str, i32)] =
 const USAGE: &[&str] = &["CONSUMERS <key> <group>", "GROUPS <key>", "STREAM <key> [FULL [COUNT <count>]]"];
 
 pub(super) fn xinfo(request: &Request, view: &mut View) -> Result<Reply, Reply> {
-    let (words, page) = (&request.words, Page::new(view));
+    let words = &request.words;
+    let page = Page::new(view);
     match (&*lowercase(&words[1]), &words[2..]) {
         (b"stream", [_, ..]) => describe(&mut open_existing(request, view, 2)?, parse_full(words)?, page),
         (b"groups", [_]) => each_group(&mut open_existing(request, view, 2)?, summarize_group),
@@ -43,8 +44,8 @@ fn each_group(
     stream: &mut Collection<'_>,
     describe: impl Fn(&mut Collection<'_>, &Group, Result<Reply, Reply>) -> Result<Reply, Reply>,
 ) -> Result<Reply, Reply> {
-    let (counters, rows) =
-        (Counters::read(stream), group::rows(stream, Prefix::groups().bounds(), u64::MAX)?);
+    let counters = Counters::read(stream);
+    let rows = group::rows(stream, Prefix::groups().bounds(), u64::MAX)?;
     let counters = counters?;
     let groups = rows.iter().map(Group::from_row).map(|group| {
         let lag = counters.lag(stream, &group);
@@ -90,8 +91,8 @@ fn pending_entries(
 ) -> Result<[Reply; 2], Reply> {
     let prefix =
         consumer.map_or_else(|| Prefix::pending(&group.name), |name| Prefix::owned(&group.name, name));
-    let (total, listed) =
-        (group::count(stream, &prefix), Filter::first(count, consumer).list(stream, group)?);
+    let total = group::count(stream, &prefix);
+    let listed = Filter::first(count, consumer).list(stream, group)?;
     let describe = |pending: Pending| {
         let owner = consumer.is_none().then_some(Reply::Bulk(pending.consumer));
         let numbers = [pending.delivered_ms, pending.deliveries].map(Reply::count);
@@ -106,8 +107,8 @@ fn describe_group(
     lag: Result<Reply, Reply>,
     count: u64,
 ) -> Result<Reply, Reply> {
-    let (pending, consumers) =
-        (pending_entries(stream, group, None, count), group::consumers(stream, group)?);
+    let pending = pending_entries(stream, group, None, count);
+    let consumers = group::consumers(stream, group)?;
     let consumers = gather(consumers.into_iter().map(|consumer| {
         let [total, listed] = pending_entries(stream, group, Some(&consumer.name), count)?;
         Ok(Reply::fields([
@@ -150,8 +151,11 @@ fn describe(stream: &mut Collection<'_>, full: Option<u64>, mut page: Page) -> R
         Some(count) => each_group(stream, |stream, group, lag| describe_group(stream, group, lag, count)),
         None => group::count(stream, &Prefix::groups()).map(Reply::count),
     };
-    let (first, last) = (stream.range(Index::Order, 0..full.unwrap_or(1)), last_row(stream));
-    let (first, last, metadata) = (first?, last?, Metadata::decode(stream.metadata()));
+    let first = stream.range(Index::Order, 0..full.unwrap_or(1));
+    let last = last_row(stream);
+    let first = first?;
+    let last = last?;
+    let metadata = Metadata::decode(stream.metadata());
     // Clients require the size of Redis's radix tree, so it is estimated.
     let nodes = stream.len().div_ceil(trim::STEP);
     let mut fields = vec![

@@ -52,8 +52,10 @@ impl Counters {
 
     /// The number of entries that a group has yet to read, or nil.
     pub(super) fn lag(&self, stream: &mut Collection<'_>, group: &Group) -> Result<Reply, Reply> {
-        let (id, added) = (group.last_id, self.metadata.entries_added);
-        let (below, kept) = (rank(stream, Some(id), 0), rank(stream, ids::next(id), 0)?);
+        let id = group.last_id;
+        let added = self.metadata.entries_added;
+        let below = rank(stream, Some(id), 0);
+        let kept = rank(stream, ids::next(id), 0)?;
         let below = below?;
         let read = match group.entries_read {
             _ if added == 0 => return Ok(Reply::Integer(0)),

@@ -40,7 +40,8 @@ struct Options {
 }
 
 fn parse_options(words: &[Bytes], subcommand: Subcommand) -> Result<Options, Reply> {
-    let (mut options, mut rest) = (Options::default(), words.get(5..).unwrap_or_default());
+    let mut options = Options::default();
+    let mut rest = words.get(5..).unwrap_or_default();
     while let Some(name) = rest.split_off_first() {
         match (&*lowercase(name), rest) {
             (b"mkstream", _) if subcommand == Subcommand::Create => options.creates_stream = true,
@@ -49,7 +50,8 @@ fn parse_options(words: &[Bytes], subcommand: Subcommand) -> Result<Options, Rep
                 if count < -1 {
                     return Err(Reply::error("ERR value for ENTRIESREAD must be positive or -1"));
                 }
-                (options.entries_read, rest) = (count.try_into().ok(), tail);
+                options.entries_read = count.try_into().ok();
+                rest = tail;
             }
             _ => return Err(bad_options(words)),
         }
@@ -80,7 +82,8 @@ pub(super) fn xgroup(request: &Request, view: &mut View) -> Result<Reply, Reply>
              MKSTREAM option to create an empty stream automatically.",
         ));
     }
-    let (name, last_id) = (&words[3], Metadata::decode(stream.metadata()).last_id);
+    let name = &words[3];
+    let last_id = Metadata::decode(stream.metadata()).last_id;
     let starting = |parse: fn(&[u8]) -> Result<Id, Reply>| {
         let last_id = if words[4] == "$" { last_id } else { parse(&words[4])? };
         Ok::<_, Reply>(Group { name: name.clone(), last_id, entries_read }.row())

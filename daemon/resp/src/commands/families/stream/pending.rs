@@ -57,7 +57,8 @@ impl<'a> Filter<'a> {
             && name.eq_ignore_ascii_case(b"idle")
         {
             let idle = u64::try_from(integer(idle)?).ok().filter(|idle| *idle > 0);
-            (delivered_ms, words) = (idle.map(|idle| now_ms.saturating_sub(idle)), rest);
+            delivered_ms = idle.map(|idle| now_ms.saturating_sub(idle));
+            words = rest;
         }
         let [first, last, count, rest @ ..] = words else { return Err(SYNTAX) };
         let count = integer(count)?.try_into().unwrap_or(0);
@@ -83,7 +84,8 @@ impl<'a> Filter<'a> {
             };
             let is_idle = |it: &Pending| self.delivered_ms.is_none_or(|latest| it.delivered_ms <= latest);
             found.extend(gather(rows.iter().map(entry))?.into_iter().flatten().filter(is_idle));
-            (start, step) = (start.saturating_add(step), step.saturating_mul(4));
+            start = start.saturating_add(step);
+            step = step.saturating_mul(4);
         }
         found.truncate(self.count.try_into().unwrap_or(usize::MAX));
         Ok(found)
@@ -91,7 +93,8 @@ impl<'a> Filter<'a> {
 }
 
 pub(super) fn xpending(request: &Request, view: &mut View) -> Result<Reply, Reply> {
-    let (words, now_ms) = (&request.words, request.context.unix_ms);
+    let words = &request.words;
+    let now_ms = request.context.unix_ms;
     let filter = match words.len() {
         3 => None,
         6..=9 => Some(Filter::parse(&words[3..], now_ms)?),

@@ -154,7 +154,8 @@ pub(super) fn xreadgroup(request: &Request, view: &mut View) -> Result<Reply, Re
 /// Runs `XREADGROUP`. Unless it `is_first`, an attempt that finds nothing changes nothing: the blocked consumers of a
 /// stream would otherwise keep waking each other.
 pub(crate) fn read_group(request: &Request, view: &mut View, is_first: bool) -> Result<Reply, Reply> {
-    let (words, options) = (&request.words, ReadOptions::parse(&request.words)?);
+    let words = &request.words;
+    let options = ReadOptions::parse(&request.words)?;
     let [group, consumer] = options.member.ok_or(SYNTAX)?;
     let find = |stream: &mut Collection<'_>, at: usize| {
         let missing = || group::no_key_or_group(&words[at], group, " in XREADGROUP with GROUP option");
@@ -212,14 +213,16 @@ fn deliver(
     };
     // One more entry tells a blocking attempt how many are left.
     let ahead = options.count.checked_add(1).unwrap_or(AHEAD_DEFAULT);
-    let (counters, prefix) = (Counters::read(stream), Prefix::pending(&group.name));
+    let counters = Counters::read(stream);
+    let prefix = Prefix::pending(&group.name);
     let Range { start, end } = undelivered(stream, &group, ahead).inspect_err(|_| {
         // An entry can be pending already, but only after `XGROUP SETID` or `XCLAIM FORCE`.
         stream.expect_none(Index::Names, group::between(&prefix, first, ids::LAST));
     })?;
     let count = options.count.min(end - start).min(page.room);
     stream.check_edited(if options.is_acknowledged { 0 } else { 2 * count })?;
-    let (rows, counters) = (stream.range_within(start..start + count, DELIVERED_BYTES_MAX)?, counters?);
+    let rows = stream.range_within(start..start + count, DELIVERED_BYTES_MAX)?;
+    let counters = counters?;
     let mut entries = Vec::new();
     for (row, rank) in rows.iter().zip(start..) {
         if !page.admits(member) {
@@ -254,7 +257,8 @@ fn redeliver(
     let owned = group::rows(stream, subkeys, count.min(page.room))?;
     stream.check_edited(owned.len() as u64)?;
     let mut read = |id: Id, page: &mut Page| {
-        let (pending, entry) = (group::pending(stream, group, id), page.find(stream, id));
+        let pending = group::pending(stream, group, id);
+        let entry = page.find(stream, id);
         Ok((id, pending?, entry?))
     };
     let ids = owned.iter().map(|row| groups::id_of(&row.subkey));

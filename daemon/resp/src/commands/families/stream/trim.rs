@@ -50,7 +50,8 @@ fn read_bounded(stream: &mut Collection<'_>, ranks: Range<u64>) -> Result<Vec<Ro
         return stream.range(Index::Order, ranks);
     }
     // The sizes of the rows are unknown, so they are only read ahead, which the leader limits by size.
-    let (mut rows, mut bytes) = (Vec::new(), 0);
+    let mut rows = Vec::new();
+    let mut bytes = 0;
     for at in ranks.clone() {
         let Some(row) = stream.row(Index::Order, at, (ranks.end - at - 1) as u32)? else { break };
         bytes += (row.subkey.len() + row.value.len()) as u64;
@@ -66,7 +67,8 @@ impl Trim {
     /// Parses the trimming options at the start of `words`, and returns the remaining words.
     pub(super) fn parse<'a>(&mut self, mut words: &'a [Bytes]) -> Result<&'a [Bytes], Reply> {
         while let [name, first, rest @ ..] = words {
-            let (mut value, mut rest) = (first, rest);
+            let mut value = first;
+            let mut rest = rest;
             match &*lowercase(name) {
                 b"limit" => self.limit = Some(parse_count(value, "LIMIT")?),
                 b"maxlen" | b"minid" if self.threshold.is_some() => {
@@ -76,7 +78,9 @@ impl Trim {
                 }
                 name @ (b"maxlen" | b"minid") => {
                     if let (b"~" | b"=", [second, tail @ ..]) = (&first[..], rest) {
-                        (self.is_approximate, value, rest) = (first == "~", second, tail);
+                        self.is_approximate = first == "~";
+                        value = second;
+                        rest = tail;
                     }
                     self.threshold = Some(match name {
                         b"maxlen" => Threshold::MaxLen(parse_count(value, "MAXLEN")?),
@@ -130,7 +134,8 @@ impl Trim {
         if count == 0 {
             return Ok(0);
         }
-        let (kept, rows_max) = (stream.len().saturating_sub(count), stream.limits().edited_rows / 2);
+        let kept = stream.len().saturating_sub(count);
+        let rows_max = stream.limits().edited_rows / 2;
         // Clearing would remove the consumer groups too.
         let may_clear = stream.rows(Index::Names) == 0;
         if (kept > 0 || !may_clear) && stream.prefers_cut(count) {

@@ -40,7 +40,9 @@ fn rows(server: &Server) -> Vec<&[Vec<Row>; 2]> {
 fn batches_with_short_answers_and_cuts_match_single_commands() {
     let mut cuts = 0;
     for seed in 0..150 {
-        let (mut rng, mut plain, mut batched) = (Rng::from_u64(seed), delivered(12), delivered(12));
+        let mut rng = Rng::from_u64(seed);
+        let mut plain = delivered(12);
+        let mut batched = delivered(12);
         plain.limits = Limits::ONE_ENTRY;
         for _ in 0..12 {
             batched.answer_limit = [None, Some(1), Some(3), Some(100)][rng.below(4) as usize];
@@ -124,7 +126,8 @@ fn a_delivery_stops_at_its_limits_and_the_next_one_continues() {
         let mut server = delivered(1);
         server.ask("xgroup create x G1 $");
         (0..40).for_each(|_| drop(server.ask(&format!("xadd x * {fields}"))));
-        (server.limits.delivered_entries, server.answer_limit) = (limit, Some(3));
+        server.limits.delivered_entries = limit;
+        server.answer_limit = Some(3);
         assert_eq!(count(server.ask("xreadgroup group G1 C streams x >")), first);
         assert_eq!(count(server.ask("xreadgroup group G1 C streams x >")), 40 - first);
         assert_eq!(count(server.ask("xreadgroup group G1 C streams x 0")), first);
@@ -135,7 +138,8 @@ fn a_delivery_stops_at_its_limits_and_the_next_one_continues() {
 
 #[test]
 fn a_long_name_is_refused_where_it_would_be_stored_and_otherwise_not_found() {
-    let (mut server, name) = (delivered(1), "n".repeat(NAME_BYTES_MAX));
+    let mut server = delivered(1);
+    let name = "n".repeat(NAME_BYTES_MAX);
     assert_eq!(server.ask(&format!("xgroup create x {name} 0")), OK);
     assert!(matches!(
         server.ask(&format!("xreadgroup group {name} {name} streams x >")),

@@ -59,7 +59,8 @@ impl Step {
     }
 
     pub(super) fn command(&self) -> String {
-        let ([key, other], [a, b]) = (&self.keys, self.numbers.map(|number| number.to_string()));
+        let [key, other] = &self.keys;
+        let [a, b] = self.numbers.map(|number| number.to_string());
         self.template.replace('K', key).replace('D', other).replace('A', &a).replace('B', &b)
     }
 }
@@ -107,7 +108,9 @@ fn read(&Step { template, numbers: [a, b], .. }: &Step, own: &[Element], other: 
 }
 
 fn write(step: &Step, own: &mut Vec<Element>, other: &mut Vec<Element>, actual: &Reply) -> Reply {
-    let (command, [a, b], len) = (step.template.split(' ').next().unwrap(), step.numbers, own.len());
+    let command = step.template.split(' ').next().unwrap();
+    let [a, b] = step.numbers;
+    let len = own.len();
     let found = own.iter().position(|element| element.0 == a);
     match command {
         "lpop" | "rpoplpush" | "spop" if len == 0 => Reply::Nil,

@@ -42,13 +42,15 @@ impl Rows {
                     Found::Rank { index, subkey: subkey.clone(), rank: rank as u64 }
                 }
                 Select::Range { index, from, skip, count } => {
-                    let (rows, skip) = (&self.indexes[index as usize], skip as usize);
+                    let rows = &self.indexes[index as usize];
+                    let skip = skip as usize;
                     let count = (count as usize + *ahead as usize).min(limit).min(rows.len() - skip);
                     let first = if from == End::Front { skip } else { rows.len() - skip - count };
                     Found::Rows { index, first: first as u64, rows: rows[first..first + count].to_vec() }
                 }
                 Select::Search { from, skip, ref value } => {
-                    let (index, rows) = (Index::Order, &self.indexes[Index::Order as usize]);
+                    let index = Index::Order;
+                    let rows = &self.indexes[Index::Order as usize];
                     let len = rows.len() as u64;
                     let rank = |at| if from == End::Front { at } else { len - 1 - at };
                     let passed =
@@ -123,7 +125,9 @@ impl Server {
 
     pub(super) fn run(&mut self, commands: &[String]) -> (Vec<Reply>, Cost) {
         let ops: Vec<_> = commands.iter().map(|command| parse(command)).collect();
-        let (mut known, mut needs, mut cost) = (BTreeMap::new(), Needs::new(), Cost::default());
+        let mut known = BTreeMap::new();
+        let mut needs = Needs::new();
+        let mut cost = Cost::default();
         for op in ops.iter().filter(|_| self.answer_limit.is_none()) {
             if let Ok(Op::Family(request)) = op {
                 request.keys.iter().for_each(|key| request.prefetch(needs.entry(key.clone()).or_default()));
@@ -178,7 +182,8 @@ impl Server {
         let ops = view.changes(|key| self.keys.contains_key(key));
         let mut before: BTreeMap<_, _> =
             ops.iter().filter_map(|op| self.keys.remove_entry(&op.key)).collect();
-        let (mut written, mut cuts) = (ops.len(), view.cuts());
+        let mut written = ops.len();
+        let mut cuts = view.cuts();
         for op in ops {
             let Action::Edit(edit) = op.action else { continue };
             let mut indexes = match &edit.base {

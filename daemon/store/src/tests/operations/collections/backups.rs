@@ -93,7 +93,8 @@ fn a_backup_holds_up_only_the_garbage_that_it_may_still_read() {
 fn a_streams_pages_have_its_frozen_groups_and_then_its_entries() {
     let id = |ms| Id { ms, seq: 0 };
     let pending = (1..50).map(|ms| {
-        let (group, consumer) = ("group".into(), "consumer".into());
+        let group = "group".into();
+        let consumer = "consumer".into();
         group_row(&Record::Pending(Pending { group, id: id(ms), consumer, delivered_ms: 0, deliveries: 1 }))
     });
     let entries = (1..50).map(|ms| Row { subkey: id(ms).subkey(), value: "entry".into() });

@@ -53,7 +53,8 @@ impl Log {
         let call = stage(commit, 0, pieces);
         assert!(matches!(self.admit_large(&call), Ok(Admitted::Append(_))));
         let LargeReply::Staged(share) = reply(self.large(&call)) else { panic!("not staged") };
-        let (seq, shares) = (self.next, vec![share]);
+        let seq = self.next;
+        let shares = vec![share];
         (LargeCall::Decide { session: id(0), seq, ack_below: seq, id: commit, shares }, share)
     }
 
@@ -112,7 +113,8 @@ fn a_stage_that_meets_a_changed_or_locked_key_stores_nothing() {
     let mut log = Log::new();
     log.run(1, &A, set("old", Expiry::Never));
     log.prepare(1, &C);
-    let (first, second) = (log.open_commit(), log.open_commit());
+    let first = log.open_commit();
+    let second = log.open_commit();
     let absent = Piece { expected: Expected::Absent, ..putting(&A, "new") };
     assert_eq!(reply(log.large(&stage(first, 0, &[putting(&B, "b"), absent]))), LargeReply::Conflict);
     assert_eq!(
@@ -192,12 +194,14 @@ fn a_count_that_began_between_two_stages_waits_for_the_whole_commit() {
 fn a_cut_removes_members_with_their_names_in_slices_and_is_one_event() {
     let mut log = Log::new();
     let set = |rows| {
-        let (kind, metadata) = (Type::SortedSet, Bytes::new());
+        let kind = Type::SortedSet;
+        let metadata = Bytes::new();
         Action::Edit(Box::new(Edit { kind, base: Base::Own, metadata, expiry: Expiry::Keep, rows }))
     };
     let rows = (0..100).flat_map(|n| {
         let scored = Scored { member: format!("{n:>0$}", n * 20).into(), score: n as f64 };
-        let (order, name) = (scored.order_row(), names::subkey(&scored.member));
+        let order = scored.order_row();
+        let name = names::subkey(&scored.member);
         [(Index::Order, order.subkey, order.value), (Index::Names, name, scored.name_value())]
     });
     log.run(
@@ -236,7 +240,8 @@ fn a_move_takes_one_slice_within_a_slot_and_many_between_slots() {
 
 #[test]
 fn touching_strings_keeps_their_values_and_bounds_each_slice() {
-    let (mut log, value) = (Log::new(), "v".repeat(600_000));
+    let mut log = Log::new();
+    let value = "v".repeat(600_000);
     let pieces = [A, B, C].map(|key| {
         log.run(1, &key, set(&value, Expiry::Never));
         piece(&key, Step::Change(Change::Touch(Expiry::After(5))), true)
@@ -255,9 +260,10 @@ fn touching_strings_keeps_their_values_and_bounds_each_slice() {
 
 #[test]
 fn records_parts_and_locks_survive_a_snapshot_and_follow_their_slots_in_a_split() {
-    let (mut log, mut rng) = (Log::new(), Rng::from_u64(1));
-    let (commit, pieces): (_, Vec<_>) =
-        (log.open_commit(), (0..20).map(|n| putting(&key(true, n), "v")).collect());
+    let mut log = Log::new();
+    let mut rng = Rng::from_u64(1);
+    let commit = log.open_commit();
+    let pieces: Vec<_> = (0..20).map(|n| putting(&key(true, n), "v")).collect();
     let LargeReply::Staged(share) = reply(log.large(&stage(commit, FIRST_PLAIN_PART, &pieces))) else {
         panic!()
     };
@@ -280,7 +286,8 @@ fn records_parts_and_locks_survive_a_snapshot_and_follow_their_slots_in_a_split(
 #[test]
 fn a_full_store_refuses_growth_and_stages_deletions_one_commit_at_a_time() {
     let mut log = Log::new();
-    let (low, high) = (log.open_commit(), log.open_commit());
+    let low = log.open_commit();
+    let high = log.open_commit();
     log.store.set_limits(Limits { memory: 0, ..Limits::default() });
     let deleting = |id, key| stage(id, 0, &[piece(key, Step::Change(Change::Delete), true)]);
     let parts = vec![Part { number: 0, pieces: vec![putting(&A, "v")] }];
@@ -288,7 +295,9 @@ fn a_full_store_refuses_growth_and_stages_deletions_one_commit_at_a_time() {
         log.admit_large(&LargeCall::Stage { id: low, growth: 50, is_draining: false, parts }),
         Err(Refusal::Full)
     );
-    let (a, b, c) = (A, B, C);
+    let a = A;
+    let b = B;
+    let c = C;
     log.large(&deleting(high, &a));
     assert!(matches!(log.admit_large(&deleting(low, &b)), Ok(Admitted::Append(_))));
     log.large(&deleting(low, &b));

@@ -64,7 +64,8 @@ fn an_entry_that_would_return_a_long_value_fails_without_effect() {
 
 #[test]
 fn readers_watchers_backups_and_touches_share_a_long_value() {
-    let (mut log, value) = (Log::new(), pattern(TRANSACTION_BYTES_MAX + 1));
+    let mut log = Log::new();
+    let value = pattern(TRANSACTION_BYTES_MAX + 1);
     let from = log.subscribe(1, EVERYTHING);
     log.put_long(1, &A, &value);
     log.push_long(&B, &value);
@@ -91,7 +92,9 @@ fn readers_watchers_backups_and_touches_share_a_long_value() {
 
 #[test]
 fn long_values_survive_snapshots_checkpoints_and_splits_while_they_change() {
-    let (mut log, mut rng, value) = (Log::new(), Rng::from_u64(1), pattern(COPIED_MAX + 1));
+    let mut log = Log::new();
+    let mut rng = Rng::from_u64(1);
+    let value = pattern(COPIED_MAX + 1);
     let [_, from] = [Pattern::Key(A), MESSAGES].map(|pattern| log.subscribe(1, pattern));
     let last = key(true, 0);
     log.put_long(1, &last, &value.slice(1..));
@@ -109,7 +112,8 @@ fn long_values_survive_snapshots_checkpoints_and_splits_while_they_change() {
         assert_eq!(store.rows().row(Table::Parts, &part).unwrap().value, b"staged");
     };
 
-    let (id, bytes) = (log.store.freeze(LogIndex(log.next)), log.store.bytes());
+    let id = log.store.freeze(LogIndex(log.next));
+    let bytes = log.store.bytes();
     log.store.begin_checkpoint(id.index);
     let mut pieces = 0;
     let from_checkpoint = read_checkpoint(&mut log, id, |log| {
@@ -156,7 +160,8 @@ fn a_long_value_with_a_missing_repeated_or_damaged_piece_is_rejected() {
 
 #[test]
 fn long_events_have_their_own_budget_and_age() {
-    let (mut log, value) = (Log::new(), Bytes::from(vec![0; LARGE_VALUE_LIMIT]));
+    let mut log = Log::new();
+    let value = Bytes::from(vec![0; LARGE_VALUE_LIMIT]);
     let patterns = [Pattern::Key(A), Pattern::Key(B), MESSAGES];
     let [_, _, from] = patterns.clone().map(|pattern| log.subscribe(1, pattern));
     let kept = |log: &Log, from| {
@@ -183,7 +188,8 @@ fn long_events_have_their_own_budget_and_age() {
 
 #[test]
 fn one_tick_frees_a_bounded_share_of_expired_long_values() {
-    let (mut log, value) = (Log::new(), Bytes::from(vec![0; LARGE_VALUE_LIMIT / 2]));
+    let mut log = Log::new();
+    let value = Bytes::from(vec![0; LARGE_VALUE_LIMIT / 2]);
     for key in [A, B, C] {
         log.slice(1).change(&key, &Change::Put { value: value.clone(), expiry: Expiry::After(1) });
     }
@@ -196,7 +202,8 @@ fn one_tick_frees_a_bounded_share_of_expired_long_values() {
 #[test]
 fn a_value_is_joined_over_several_slices_despite_late_copies_snapshots_and_splits() {
     const FRAGMENT_BYTES: usize = 1 << 20;
-    let (mut log, value) = (Log::new(), pattern(9 * FRAGMENT_BYTES));
+    let mut log = Log::new();
+    let value = pattern(9 * FRAGMENT_BYTES);
     let commit = TransactionId { seq: LARGE_SEQ, ..FOREIGN };
     let stage = |log: &mut Log, number: u32| {
         let bytes = value.slice(number as usize * FRAGMENT_BYTES..).slice(..FRAGMENT_BYTES);
@@ -205,7 +212,8 @@ fn a_value_is_joined_over_several_slices_despite_late_copies_snapshots_and_split
         log.slice(1).stage(commit, &[large::Part { number, pieces }]);
     };
     (0..9).for_each(|number| stage(&mut log, number));
-    let (below, staged) = (LogIndex(log.next), log.store.bytes());
+    let below = LogIndex(log.next);
+    let staged = log.store.bytes();
     let slice = |log: &mut Log| log.slice(1).slice(commit, below, SLICE_WORK_MAX);
     slice(&mut log);
     assert!(log.store.locks().is_locked(&A) && log.store.is_empty() && log.store.bytes() <= staged);

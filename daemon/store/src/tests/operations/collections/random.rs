@@ -16,7 +16,8 @@ fn subkey(rng: &mut Rng) -> Bytes {
 }
 
 fn random_rows(rng: &mut Rng) -> Vec<RowState> {
-    let (count, sets) = (rng.below(120), [0.2, 0.9][rng.below(2) as usize]);
+    let count = rng.below(120);
+    let sets = [0.2, 0.9][rng.below(2) as usize];
     let row = |_| RowState {
         index: Index::ALL[rng.below(2) as usize],
         subkey: subkey(rng),
@@ -33,7 +34,8 @@ fn step(log: &mut Log, model: &mut Model, rng: &mut Rng) {
     let tag = key(true, rng.below(4) as usize);
     let mut pair = ["a", "b"].map(|name| Bytes::from(format!("{{{}}}{name}", str::from_utf8(&tag).unwrap())));
     rng.shuffle(&mut pair);
-    let ([key, other], time) = (pair, log.next * SECOND);
+    let [key, other] = pair;
+    let time = log.next * SECOND;
     match rng.below(14) {
         0 => _ = (log.plain(put(&key, "")), model.remove(&key)),
         1 => {
@@ -49,7 +51,8 @@ fn step(log: &mut Log, model: &mut Model, rng: &mut Rng) {
                 7 => (Base::Moved(other.clone()), model.remove(&other)),
                 _ => (Base::Own, model.remove(&key)),
             };
-            let (mut expected, rows) = (kept.unwrap_or_default(), random_rows(rng));
+            let mut expected = kept.unwrap_or_default();
+            let rows = random_rows(rng);
             for RowState { index, subkey, value } in rows.clone() {
                 match value {
                     Some(value) => expected.insert((index, subkey), value),
@@ -81,7 +84,8 @@ fn compare(store: &Store, model: &Model, rng: &mut Rng) {
         .filter(|key| store.collections().head(key).is_some());
     assert!(listed.eq(own.clone().map(|(key, _)| key.clone())));
     for (key, expected) in own {
-        let (index, subkey) = (Index::ALL[rng.below(2) as usize], subkey(rng));
+        let index = Index::ALL[rng.below(2) as usize];
+        let subkey = subkey(rng);
         let rows = expected.iter().filter(|((of, _), _)| *of == index);
         let rows: Vec<_> =
             rows.map(|((_, subkey), value)| Row { subkey: subkey.clone(), value: value.clone() }).collect();
@@ -100,7 +104,8 @@ fn compare(store: &Store, model: &Model, rng: &mut Rng) {
         );
 
         let len = rows.len() as u64;
-        let (skip, count) = (rng.below(len + 1), rng.below(len + 2));
+        let skip = rng.below(len + 1);
+        let count = rng.below(len + 2);
         let end = len.min(skip + count);
         for (from, first, end) in [(End::Front, skip, end), (End::Back, len - end, len - skip)] {
             let found = (first < end).then(|| Found::Rows {
@@ -138,10 +143,13 @@ fn collections_match_plain_maps_through_snapshots_checkpoints_and_splits() {
             Limits::default(),
             Shape { slots: 6, fanout: 4, packed: 48 },
         );
-        let (mut log, mut model, rng) = (Log { store, next: 0 }, Model::new(), &mut Rng::from_u64(seed));
+        let mut log = Log { store, next: 0 };
+        let mut model = Model::new();
+        let rng = &mut Rng::from_u64(seed);
         log.apply(&Command::OpenSession);
         for _ in 0..3 {
-            let (id, frozen) = (log.store.freeze(LogIndex(log.next)), model.clone());
+            let id = log.store.freeze(LogIndex(log.next));
+            let frozen = model.clone();
             log.store.begin_checkpoint(id.index);
             for _ in 0..25 {
                 step(&mut log, &mut model, rng);

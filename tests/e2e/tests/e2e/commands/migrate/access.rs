@@ -14,10 +14,13 @@ const CERTIFICATES: &str = "new='openssl req -nodes -newkey ec -pkeyopt ec_param
 #[test]
 #[ignore = "needs redis-server and openssl"]
 fn tls_sockets_and_passwords_work_as_in_valkey_cli_and_redis_py() {
-    let (cluster, mut redis) = (cluster(), Redis::start(&["--unixsocket", "socket"]));
-    let (dir, tls) = (redis.dir.path().to_owned(), ports::address());
+    let cluster = cluster();
+    let mut redis = Redis::start(&["--unixsocket", "socket"]);
+    let dir = redis.dir.path().to_owned();
+    let tls = ports::address();
     checked(&Command::new("sh").args(["-ec", CERTIFICATES]).current_dir(&dir).output().unwrap(), 0);
-    let (plain, (host, port)) = (redis.address.clone(), tls.split_once(':').unwrap());
+    let plain = redis.address.clone();
+    let (host, port) = tls.split_once(':').unwrap();
     let check = |rest: &str, status, phrase: &str| {
         let mut command = command(&cluster, &format!("import -n 0 {rest}"));
         let (_, said) = checked(&feed(command.current_dir(&dir), b"p@ss\n"), status);
@@ -28,7 +31,8 @@ fn tls_sockets_and_passwords_work_as_in_valkey_cli_and_redis_py() {
         "SET k v; {} tls-ca-cert-file ca.crt tls-auth-clients no tls-port {port}",
         serve("ca")
     ));
-    let (url, verified) = (format!("rediss://{tls}"), "verified 1");
+    let url = format!("rediss://{tls}");
+    let verified = "verified 1";
     check(&url, 3, "--cacert");
     check(&format!("{url} --cacert other.crt"), 3, "--cacert");
     check(&format!("{url}?ssl_ca_certs=ca.crt"), 3, "not valid for name");

@@ -5,7 +5,8 @@ use super::*;
 #[test]
 #[ignore = "needs redis-server"]
 fn every_type_returns_to_redis_unchanged() {
-    let (cluster, [mut from, mut to]) = (cluster(), [(); 2].map(|()| Redis::start(&[])));
+    let cluster = cluster();
+    let [mut from, mut to] = [(); 2].map(|()| Redis::start(&[]));
     from.run("SET text v EX 900; PFADD seen a b; SELECT 3");
     [3, 4096].into_iter().for_each(|elements| from.fill(elements));
     from.run(
@@ -28,16 +29,18 @@ fn every_type_returns_to_redis_unchanged() {
 #[test]
 #[ignore = "needs redis-server"]
 fn existing_keys_are_replaced_or_deleted_only_on_request() {
-    let ((cluster, mut ours), mut redis) = (with_redis_port(&[]), Redis::start(&[]));
+    let (cluster, mut ours) = with_redis_port(&[]);
+    let mut redis = Redis::start(&[]);
     for line in ["RPUSH app:list a", "MSET app:same v other v", "EXPIRE other 900"] {
         call::<()>(&mut ours, line);
     }
     redis.run("MSET app:list mine app:same v app:extra v keep v; SELECT 4; SET foreign v; SELECT 0");
-    let (address, mut keys) = (redis.address.clone(), |pattern| {
+    let address = redis.address.clone();
+    let mut keys = |pattern| {
         let mut keys: Vec<String> = call(&mut redis.connection, &format!("KEYS {pattern}"));
         keys.sort();
         (keys.join(" "), call::<String>(&mut redis.connection, "TYPE app:list"))
-    });
+    };
     let report = export(&cluster, &format!("{address} --prefix app:"), 1);
     assert_eq!((counts(&report), problems(&report)), ([0, 2, 1], json!({ "conflict": 1 })));
     assert_eq!(report["extra"]["keys"], 1);
@@ -59,11 +62,13 @@ fn existing_keys_are_replaced_or_deleted_only_on_request() {
 #[test]
 #[ignore = "needs redis-server"]
 fn a_key_that_does_not_fit_or_is_refused_leaves_nothing_and_evicts_nothing() {
-    let (cluster, mut redis) = (cluster(), Redis::start(&["--maxmemory", "4mb"]));
+    let cluster = cluster();
+    let mut redis = Redis::start(&["--maxmemory", "4mb"]);
     let list = json!({ "key": "list", "type": "list", "elements": vec!["x".repeat(10_000); 600] });
     run(&cluster, "load -", list.to_string(), 0);
     redis.run("SET list old; ACL SETUSER narrow on nopass ~list +@all");
-    let (before, line) = (redis.digest(), format!("export {} --overwrite", redis.address));
+    let before = redis.digest();
+    let line = format!("export {} --overwrite", redis.address);
     fails(&cluster, &line, 3, "memory is full");
     redis.run("CONFIG SET maxmemory-policy allkeys-lru");
     fails(&cluster, &line, 3, "would evict");
@@ -78,7 +83,8 @@ fn a_key_that_does_not_fit_or_is_refused_leaves_nothing_and_evicts_nothing() {
 #[test]
 #[ignore = "needs redis-server"]
 fn jobs_that_await_redelivery_are_reported() {
-    let (cluster, redis) = (cluster(), Redis::start(&[]));
+    let cluster = cluster();
+    let redis = Redis::start(&[]);
     let claims =
         json!({ "key": "{haystack.claims.abcde}0123456789abcdefq", "type": "list", "elements": ["job"] });
     run(&cluster, "load -", claims.to_string(), 0);

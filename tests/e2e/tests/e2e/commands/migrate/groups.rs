@@ -43,12 +43,13 @@ impl Redis {
 #[test]
 #[ignore = "needs redis-server"]
 fn groups_survive_an_import_a_backup_a_dump_and_an_export() {
-    let ([source, target], [mut from, mut to]) =
-        ([(); 2].map(|()| cluster()), [(); 2].map(|()| Redis::start(&[])));
+    let [source, target] = [(); 2].map(|()| cluster());
+    let [mut from, mut to] = [(); 2].map(|()| Redis::start(&[]));
     from.fill_groups();
     from.run("ACL SETUSER reader on >secret ~* +@read +info +select");
     assert_eq!(counts(&import(&source, &format!("reader:secret@{}/0", from.address), 0)), [3, 0, 3]);
-    let (dump, file) = (ok(&source, "dump --db 0"), from.dir.path().join("backup").display().to_string());
+    let dump = ok(&source, "dump --db 0");
+    let file = from.dir.path().join("backup").display().to_string();
     ok(&source, &format!("backup {file}"));
     let destination = format!("{}/0", to.address);
     for (line, input) in [
@@ -79,7 +80,8 @@ fn groups_survive_an_import_a_backup_a_dump_and_an_export() {
 #[test]
 #[ignore = "needs redis-server"]
 fn groups_move_with_the_commands_of_redis_5() {
-    let (cluster, [mut from, mut to]) = (cluster(), [(); 2].map(|()| Redis::start(&[])));
+    let cluster = cluster();
+    let [mut from, mut to] = [(); 2].map(|()| Redis::start(&[]));
     redis::cmd("EVAL").arg((FILL_GROUPS, 1, "few", 5)).exec(&mut from.connection).unwrap();
     let old = |redis: &Redis| {
         let address = proxy(&redis.address, |words| match &*words[0] {

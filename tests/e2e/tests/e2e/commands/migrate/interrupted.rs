@@ -6,7 +6,8 @@ use super::*;
 
 /// Starts a proxy that loses the first reply to each distinct transaction, and to the first of each other command.
 fn lossy(redis: &Redis) -> String {
-    let (mut seen, mut transaction) = (HashSet::new(), None);
+    let mut seen = HashSet::new();
+    let mut transaction = None;
     proxy(&redis.address, move |words| {
         let request = match (&*words[0], &mut transaction) {
             ("MULTI", _) => {
@@ -29,7 +30,8 @@ fn lossy(redis: &Redis) -> String {
 #[test]
 #[ignore = "needs redis-server"]
 fn a_write_whose_reply_is_lost_is_applied_once() {
-    let (cluster, [mut from, mut to]) = (cluster(), [(); 2].map(|()| Redis::start(&[])));
+    let cluster = cluster();
+    let [mut from, mut to] = [(); 2].map(|()| Redis::start(&[]));
     from.run("SELECT 1; SET text v; RPUSH short a a");
     from.fill(2100);
     from.fill_groups();
@@ -63,7 +65,8 @@ fn restarting(redis: &Redis, verb: &'static str, meanwhile: &'static str) -> Str
 #[test]
 #[ignore = "needs redis-server"]
 fn a_restart_begins_the_copy_again_unless_the_source_has_lost_keys() {
-    let (cluster, mut redis) = (cluster(), Redis::start(&[]));
+    let cluster = cluster();
+    let mut redis = Redis::start(&[]);
     redis.fill(3);
     let whole = redis.digest();
     assert_eq!(counts(&import(&cluster, &restarting(&redis, "LRANGE", "PING"), 0)), [5, 0, 5]);
@@ -79,12 +82,14 @@ fn a_restart_begins_the_copy_again_unless_the_source_has_lost_keys() {
 #[test]
 #[ignore = "needs redis-server"]
 fn a_restart_between_two_sessions_makes_no_mirror_delete_keys() {
-    let (cluster, mut redis) = (cluster(), Redis::start(&[]));
+    let cluster = cluster();
+    let mut redis = Redis::start(&[]);
     redis.run("SET a 1; SELECT 1; SET b 2");
     assert_eq!(counts(&import(&cluster, &redis.address, 0)), [2, 0, 2]);
     let mut server =
         redis::Client::open(format!("redis://{}", redis.address)).unwrap().get_connection().unwrap();
-    let (mut has_read, mut has_restarted) = (false, false);
+    let mut has_read = false;
+    let mut has_restarted = false;
     let source = proxy(&redis.address, move |words| {
         has_read |= words[0] == "GET";
         if words == ["INFO"] && has_read && !std::mem::replace(&mut has_restarted, true) {

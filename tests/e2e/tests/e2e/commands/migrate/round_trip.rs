@@ -14,7 +14,8 @@ use super::*;
 
 /// A new cluster, and a client of its Redis port. The settings that concern the tools are the defaults.
 fn new_cluster() -> (Cluster, redis::Client) {
-    let (mut cluster, port) = (Cluster::unstarted(3, &[]), ports::address());
+    let mut cluster = Cluster::unstarted(3, &[]);
+    let port = ports::address();
     cluster.add_flags("n1", &["--resp", &port]);
     cluster.start_all();
     (cluster, redis::Client::open(format!("redis://{port}")).unwrap())

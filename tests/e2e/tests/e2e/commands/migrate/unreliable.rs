@@ -18,7 +18,8 @@ pub(super) fn lying(redis: &Redis, replies: &[(&'static str, &'static str)]) -> 
 #[test]
 #[ignore = "needs redis-server"]
 fn every_database_is_imported_although_the_source_counts_no_keys() {
-    let (cluster, mut redis) = (cluster(), Redis::start(&["--databases", "20"]));
+    let cluster = cluster();
+    let mut redis = Redis::start(&["--databases", "20"]);
     redis.run("MSET a 1 b 2; SELECT 15; SET c 3");
     // Kvrocks also ignores SELECT, which must not multiply the keys.
     let source =
@@ -33,7 +34,8 @@ fn every_database_is_imported_although_the_source_counts_no_keys() {
 #[test]
 #[ignore = "needs redis-server"]
 fn a_database_that_cannot_be_selected_does_not_pass_for_an_empty_one() {
-    let (cluster, mut redis) = (cluster(), Redis::start(&[]));
+    let cluster = cluster();
+    let mut redis = Redis::start(&[]);
     redis.run("SET a 1; ACL SETUSER default -select");
     let uncounted = lying(&redis, &[NO_INFO]);
     fails(&cluster, &format!("import redis://{uncounted}"), 3, "+select");
@@ -45,7 +47,8 @@ fn a_database_that_cannot_be_selected_does_not_pass_for_an_empty_one() {
 #[test]
 #[ignore = "needs redis-server"]
 fn an_incomplete_source_fails_the_import_and_nothing_is_deleted() {
-    let (cluster, mut redis) = (cluster(), Redis::start(&[]));
+    let cluster = cluster();
+    let mut redis = Redis::start(&[]);
     redis.run("SET a 1; RPUSH b x y");
     ok(&cluster, "put stale v");
     for (replies, kind) in [
@@ -70,7 +73,8 @@ fn an_incomplete_source_fails_the_import_and_nothing_is_deleted() {
 #[test]
 #[ignore = "needs redis-server"]
 fn expired_keys_that_the_source_still_counts_are_told_from_hidden_ones() {
-    let (cluster, mut redis) = (cluster(), Redis::start(&[]));
+    let cluster = cluster();
+    let mut redis = Redis::start(&[]);
     redis.run("SET a 1; SET b 2 EX 900");
     let report = import(&cluster, &format!("{}/0", lying(&redis, &[SHORT_SCAN])), 1);
     assert_eq!(problems(&report), json!({ "unlisted": 1 }));
@@ -83,7 +87,8 @@ fn expired_keys_that_the_source_still_counts_are_told_from_hidden_ones() {
 #[test]
 #[ignore = "needs redis-server"]
 fn a_destination_that_ignores_select_gets_only_database_0_and_keeps_it() {
-    let ((cluster, mut ours), mut redis) = (with_redis_port(&[]), Redis::start(&[]));
+    let (cluster, mut ours) = with_redis_port(&[]);
+    let mut redis = Redis::start(&[]);
     ["SET a 1", "SELECT 1", "SET b 2"].into_iter().for_each(|line| call::<()>(&mut ours, line));
     let destination = lying(&redis, &[("SELECT", "+OK\r\n"), ("TIME", "*2\r\n:18446744073709551\r\n:0\r\n")]);
     assert_eq!(problems(&export(&cluster, &format!("{destination} --mirror"), 1)), json!({ "database": 1 }));
@@ -95,7 +100,8 @@ fn a_destination_that_ignores_select_gets_only_database_0_and_keeps_it() {
 #[test]
 #[ignore = "needs redis-server"]
 fn a_key_that_is_renewed_or_counted_meanwhile_is_copied_as_it_ends_up() {
-    let ((cluster, mut ours), mut redis) = (with_redis_port(&[]), Redis::start(&[]));
+    let (cluster, mut ours) = with_redis_port(&[]);
+    let mut redis = Redis::start(&[]);
     redis.run("SET session 1 EX 100; PFADD seen a");
     let mut writer = redis::Client::open(format!("redis://{}", redis.address)).unwrap().get_connection().ok();
     let source = proxy(&redis.address, move |words| {

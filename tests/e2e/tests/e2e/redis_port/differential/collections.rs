@@ -35,7 +35,8 @@ fn edit_fields(frame: &mut Frame, mut keeps: impl FnMut(&str, &mut Frame) -> boo
         let mut fields = Vec::from_iter(frame.items.chunks(2).map(|it| [it[0].clone(), it[1].clone()]));
         fields.retain_mut(|[name, value]| keeps(&name.body, value));
         fields.sort();
-        (frame.line, frame.items) = (frame.line[..1].to_owned(), fields.concat());
+        frame.line = frame.line[..1].to_owned();
+        frame.items = fields.concat();
     }
 }
 
@@ -252,7 +253,8 @@ fn random_commands_on_streams_get_the_replies_of_a_real_server() {
 }
 
 fn compare_random_commands(count: u64, is_chosen: fn(&&str) -> bool) {
-    let (mut pair, mut differences) = (start(), Vec::new());
+    let mut pair = start();
+    let mut differences = Vec::new();
     for seed in seeds(count) {
         pair.reset(if seed % 2 == 0 { "2" } else { "3" });
         let mut grammar = Grammar::new(seed);
@@ -269,7 +271,9 @@ fn compare_random_commands(count: u64, is_chosen: fn(&&str) -> bool) {
 #[test]
 #[ignore = "needs redis-server"]
 fn every_command_treats_a_key_of_every_type_as_a_real_server_does() {
-    let (mut pair, mut grammar, mut differences) = (start(), Grammar::new(0), Vec::new());
+    let mut pair = start();
+    let mut grammar = Grammar::new(0);
+    let mut differences = Vec::new();
     pair.reset("2");
     for create in ["del k", "set k 1", "hset k a 1", "rpush k 1", "sadd k 1", "zadd k 0 1", "xadd k 1-1 a 1"]
     {

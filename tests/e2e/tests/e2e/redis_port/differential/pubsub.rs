@@ -14,7 +14,8 @@ fn exchange(redis: &mut Raw, commands: &str) -> Vec<String> {
 #[test]
 #[ignore = "needs redis-server"]
 fn subscribers_and_publishers_get_the_replies_of_a_real_server() {
-    let (mut pair, mut differences) = (Pair::start(), Vec::new());
+    let mut pair = Pair::start();
+    let mut differences = Vec::new();
     for protocol in ["2", "3"] {
         pair.reset(protocol);
         // Only on one daemon does a `PING` wait for earlier messages.

@@ -24,8 +24,9 @@ fn set_load(sim: &mut Cluster, is_active: bool) {
 }
 
 fn assert_all_keys_are_readable(sim: &mut Cluster, seed: u64) {
-    let (auditor, first, keys) =
-        (sim.world.auditor(), sim.world.record.history.ops.len(), sim.world.record.keys.len());
+    let auditor = sim.world.auditor();
+    let first = sim.world.record.history.ops.len();
+    let keys = sim.world.record.keys.len();
     set_load(sim, false);
     sim.world.hosts[auditor].actor_mut().unwrap().read_all(0..keys as u32);
     sim.world.schedule_turn(auditor);

@@ -82,9 +82,11 @@ fn large_transactions_are_atomic_with_concurrent_increments() {
     const INCREMENTS: i64 = 100;
     let sim = &mut start(1);
     // The sum of the values that were taken from one counter, and the replies to the increments of another.
-    let (taken, tickets) = (Rc::new(RefCell::new(0)), Rc::new(RefCell::new(Vec::new())));
+    let taken = Rc::new(RefCell::new(0));
+    let tickets = Rc::new(RefCell::new(Vec::new()));
     for (gateway, rounds) in [(0, 2), (1, INCREMENTS)] {
-        let (taken, tickets) = (Rc::clone(&taken), Rc::clone(&tickets));
+        let taken = Rc::clone(&taken);
+        let tickets = Rc::clone(&tickets);
         connect(sim, gateway, move |mut io| async move {
             for round in 0..rounds {
                 let pipeline = match (gateway, round) {

@@ -20,7 +20,8 @@ fn start(redelivers: bool) -> Cluster {
 /// Cuts the first gateway off as soon as a write has been applied, and heals it once it has withdrawn.
 fn isolate_at_next_commit(sim: &mut Cluster) {
     let applied = |world: &World| world.stores().map(|store| store.applied()).max();
-    let (before, gateway) = (applied(&sim.world), sim.world.gateway_hosts().start);
+    let before = applied(&sim.world);
+    let gateway = sim.world.gateway_hosts().start;
     let until = sim.world.now() + SECONDS;
     while applied(&sim.world) == before {
         assert!(sim.world.now() < until, "nothing was committed");

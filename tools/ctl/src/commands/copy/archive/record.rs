@@ -49,7 +49,8 @@ fn encode_part(part: &Part) -> Vec<u8> {
 
 /// Decodes the payload of the block at byte `start` of its file. The records share the payload's memory.
 pub(crate) fn decode(mut payload: Bytes, start: u64) -> Result<Vec<Record>, Defect> {
-    let (mut records, invalid) = (Vec::new(), || Defect::Damaged(start, "a record is invalid"));
+    let mut records = Vec::new();
+    let invalid = || Defect::Damaged(start, "a record is invalid");
     while let Ok(flags) = payload.try_get_u8() {
         if flags & !(EXPIRES | COLLECTION) != 0 {
             return Err(Defect::Newer("record flags", flags.into()));
@@ -83,10 +84,13 @@ fn decode_record(flags: u8, payload: &mut Bytes) -> Option<Record> {
 
 fn decode_part(kind: Type, mut bytes: Bytes) -> Option<Part> {
     let is_last = bytes.try_get_u8().ok().filter(|flag| *flag <= 1)? == 1;
-    let (offset, len) = (bytes.try_get_u64_le().ok()?, bytes.try_get_u8().ok()?);
-    let (metadata, mut rows) = (take(&mut bytes, len.into(), METADATA_BYTES_MAX)?, Vec::new());
+    let offset = bytes.try_get_u64_le().ok()?;
+    let len = bytes.try_get_u8().ok()?;
+    let metadata = take(&mut bytes, len.into(), METADATA_BYTES_MAX)?;
+    let mut rows = Vec::new();
     while !bytes.is_empty() {
-        let (subkey_len, value_len) = (bytes.try_get_u16_le().ok()?, bytes.try_get_u32_le().ok()?);
+        let subkey_len = bytes.try_get_u16_le().ok()?;
+        let value_len = bytes.try_get_u32_le().ok()?;
         let subkey = take(&mut bytes, subkey_len.into(), SUBKEY_BYTES_MAX)?;
         rows.push(Row { subkey, value: take(&mut bytes, value_len as usize, LARGE_ROW_LIMIT)? });
     }

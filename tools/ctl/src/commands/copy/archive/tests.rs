@@ -124,8 +124,9 @@ fn every_bit_flip_is_detected_and_never_taken_for_a_newer_release() {
 
 #[test]
 fn missing_repeated_and_trailing_blocks_are_detected() {
-    let (start, records, trailer) =
-        (&GOLDEN[..RECORDS_AT], &GOLDEN[RECORDS_AT..TRAILER_AT], &GOLDEN[TRAILER_AT..]);
+    let start = &GOLDEN[..RECORDS_AT];
+    let records = &GOLDEN[RECORDS_AT..TRAILER_AT];
+    let trailer = &GOLDEN[TRAILER_AT..];
     for file in [[start, trailer].concat(), [start, records, records, trailer].concat(), GOLDEN.repeat(2)] {
         assert!(matches!(read(&file), Err(Defect::Damaged(..))));
         assert!(matches!(read(&with_checksums(&file)), Err(Defect::Damaged(..))));

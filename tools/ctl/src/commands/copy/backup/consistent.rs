@@ -56,7 +56,8 @@ pub(super) fn write(
     let mut driver =
         Driver::new(connection, None, RETRY_PERIOD).map_err(|error| context.failure(&error, false))?;
     let first_map = driver.map.clone();
-    let (mut writer, mut meter) = (Writer::new(file, header(&first_map))?, Meter::new());
+    let mut writer = Writer::new(file, header(&first_map))?;
+    let mut meter = Meter::new();
     let mut announced = None;
     loop {
         signals.check()?;

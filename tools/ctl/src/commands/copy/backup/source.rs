@@ -61,7 +61,8 @@ impl Source {
     pub(crate) fn verify(&mut self, mut visit: impl FnMut(&Record)) -> Result<Summary, Failure> {
         let failed = |defect| unusable(&self.name, &defect);
         let mut reader = Reader::new(&self.file).map_err(failed)?;
-        let (mut totals, mut meter) = (Totals::default(), Meter::new());
+        let mut totals = Totals::default();
+        let mut meter = Meter::new();
         loop {
             match reader.next().map_err(failed)? {
                 Item::End(summary) => return Ok(summary),

@@ -40,7 +40,8 @@ pub(crate) fn temporary_key(key: &[u8], id: u64) -> Bytes {
 
 /// The action that adds the elements of `part` to `base`.
 pub(super) fn edit(part: &Part, base: Base, expiry: Expiry) -> Action {
-    let (kind, metadata) = (part.kind, part.metadata.clone());
+    let kind = part.kind;
+    let metadata = part.metadata.clone();
     Action::Edit(Box::new(Edit { kind, base, metadata, expiry, rows: part.stored_rows().collect() }))
 }
 

@@ -82,12 +82,14 @@ fn length(head: &Head) -> u64 {
 pub(crate) fn read(connection: &mut Connection, keys: &[Bytes], visit: Visit<'_>) -> Result<(), ReadError> {
     for keys in batches(keys, Bytes::len) {
         let heads = fetch(connection, &Vec::from_iter(keys.iter().map(|key| (key, None))))?;
-        let (heads, heads_at): (Vec<_>, _) = (keys.iter().zip(heads).collect(), now());
+        let heads: Vec<_> = keys.iter().zip(heads).collect();
+        let heads_at = now();
         let weight = |head: &Head| (head.bytes + length(head) * ROW_WEIGHT) as usize;
         for batch in batches(&heads, |(_, state)| state.small_head().map_or(0, weight)) {
             let small = batch.iter().map(|(key, state)| (*key, state.small_head()));
             let small: Vec<_> = small.filter(|(_, head)| head.is_some()).collect();
-            let (mut filled, filled_at) = (fetch(connection, &small)?.into_iter(), now());
+            let mut filled = fetch(connection, &small)?.into_iter();
+            let filled_at = now();
             for (key, state) in batch {
                 let filled = state.small_head().and_then(|_| filled.next()).map(|state| (state, filled_at));
                 finish(connection, key, filled.unwrap_or_else(|| (state.clone(), heads_at)), visit)?;
@@ -175,7 +177,8 @@ fn finish(
         },
         State::Unread => return read_frozen(connection, key, visit),
     };
-    let (version, listed) = (item.version, Listed { key: key.clone(), item });
+    let version = item.version;
+    let listed = Listed { key: key.clone(), item };
     Ok(parts
         .into_iter()
         .try_for_each(|part| visit(aged(Record::stored(listed.clone(), part), at), version))?)
@@ -217,7 +220,8 @@ fn fetch_with<'a>(
     keys: impl ExactSizeIterator<Item = &'a Bytes>,
     request: impl Fn(&[usize]) -> Request,
 ) -> Result<Vec<State>, Error> {
-    let (map, mut partitions) = (connection.map()?, BTreeMap::<_, Vec<usize>>::new());
+    let map = connection.map()?;
+    let mut partitions = BTreeMap::<_, Vec<usize>>::new();
     let mut all = vec![State::Unread; keys.len()];
     for (position, key) in keys.enumerate() {
         partitions.entry(map.group_of(slot_of(key))).or_default().push(position);
@@ -237,7 +241,8 @@ fn fetch_with<'a>(
 }
 
 fn request<'a>(wanted: impl Iterator<Item = (&'a Bytes, Option<&'a Head>)>) -> Request {
-    let (mut keys, mut selections) = (Vec::new(), Vec::new());
+    let mut keys = Vec::new();
+    let mut selections = Vec::new();
     for (key, head) in wanted {
         for &index in head.map_or(&[][..], |head| copied_indexes(head.kind)) {
             let select = Select::Range { index, from: End::Front, skip: 0, count: PART_ROWS_MAX as u64 };
@@ -268,8 +273,11 @@ fn states(outcome: Result<Answer, Error>) -> Result<Vec<State>, Error> {
 }
 
 fn read_frozen(connection: &mut Connection, key: &Bytes, visit: Visit<'_>) -> Result<(), ReadError> {
-    let (timeout, mut spool, mut version) = (connection.timeout(), Spool::new(), UNCOMMITTED);
-    let (mut driver, mut frozen_at) = (Driver::new(connection, Some(key.clone()), timeout)?, now());
+    let timeout = connection.timeout();
+    let mut spool = Spool::new();
+    let mut version = UNCOMMITTED;
+    let mut driver = Driver::new(connection, Some(key.clone()), timeout)?;
+    let mut frozen_at = now();
     let mut record = |listed: Listed, part| {
         version = listed.item.version;
         Record::stored(listed, part)
@@ -277,7 +285,10 @@ fn read_frozen(connection: &mut Connection, key: &Bytes, visit: Visit<'_>) -> Re
     loop {
         match driver.task.poll_output() {
             None => driver.step()?,
-            Some(BackupOutput::Begin) => (spool, frozen_at) = (Spool::new(), now()),
+            Some(BackupOutput::Begin) => {
+                spool = Spool::new();
+                frozen_at = now();
+            }
             Some(BackupOutput::Entries(all)) => spool.push(all.into_iter().map(|it| record(it, None)))?,
             Some(BackupOutput::Parts(all)) => {
                 spool.push(all.into_iter().map(|(listed, part)| record(listed, Some(part))))?;

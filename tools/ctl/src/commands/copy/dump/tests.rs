@@ -93,7 +93,8 @@ fn all(store: &Store) -> Vec<Record> {
 fn all_pages_of_all_partitions_are_written() {
     let store = store(4);
     for json in [false, true] {
-        let (mut out, mut tally) = (Vec::new(), Tally::default());
+        let mut out = Vec::new();
+        let mut tally = Tally::default();
         write_all(&store.parts, &mut |asked| store.answer(asked), json, &mut out, &mut tally, |_| {})
             .unwrap();
         assert_eq!(records(&out), all(&store));
@@ -105,7 +106,9 @@ fn all_pages_of_all_partitions_are_written() {
 fn no_key_is_skipped_or_repeated_when_partitions_split_during_a_dump() {
     let mut store = store(2);
     let parts = store.parts.clone();
-    let (mut out, mut tally, mut asked) = (Vec::new(), Tally::default(), 0);
+    let mut out = Vec::new();
+    let mut tally = Tally::default();
+    let mut asked = 0;
     let mut ask = |question| {
         asked += 1;
         match asked {
@@ -131,7 +134,9 @@ fn no_key_is_skipped_or_repeated_when_partitions_split_during_a_dump() {
 fn an_interleaved_walk_reads_every_key_and_slot_once_across_splits() {
     let mut store = store(2);
     let mut walk = Walk::new(&store.parts, Order::Interleaved);
-    let (mut keys, mut pages, mut scanned) = (Vec::new(), Vec::new(), Vec::new());
+    let mut keys = Vec::new();
+    let mut pages = Vec::new();
+    let mut scanned = Vec::new();
     while let Some((slots, page)) = walk.next(&mut |asked| store.answer(asked)).unwrap() {
         pages.push(slots);
         keys.extend(page.records.into_iter().map(|(record, _)| record.key));
@@ -160,7 +165,8 @@ fn a_dump_fails_if_a_new_partition_extends_beyond_the_slot_range_being_read() {
 #[test]
 fn a_failed_dump_reports_the_unreadable_slots() {
     let store = store(3);
-    let (mut out, mut tally) = (Vec::new(), Tally::default());
+    let mut out = Vec::new();
+    let mut tally = Tally::default();
     let mut ask = |asked| match asked {
         Asked::Page(slots, _) if slots == store.parts[1] => Err(Error::Timeout(Wait::Answer(GroupId(2)))),
         asked => store.answer(asked),

@@ -103,7 +103,8 @@ fn kind(line: &[u8]) -> Kind {
 
 /// Splits a line at spaces outside quotes, and removes the quotes around each word.
 fn words(line: &str) -> Vec<&str> {
-    let (mut quote, mut is_escaped) = (None, false);
+    let mut quote = None;
+    let mut is_escaped = false;
     let is_separator = |c: char| {
         match c {
             _ if is_escaped => is_escaped = false,

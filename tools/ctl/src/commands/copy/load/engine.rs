@@ -146,7 +146,8 @@ impl<'a, P: Pipe, W: Watcher> Engine<'a, P, W> {
             // Check before every line: the signal may also have killed the process that produces the input, leaving a
             // truncated last line that must not be loaded.
             if self.interrupt.is_some_and(|interrupt| interrupt.load(Ordering::SeqCst)) {
-                (self.is_read, self.report.is_interrupted) = (true, true);
+                self.is_read = true;
+                self.report.is_interrupted = true;
                 // A resumed load must start at the latest submitted line, because that line may hold further records.
                 self.note_first_missing(self.begun.max(1));
                 return Ok(());

@@ -30,7 +30,8 @@ fn args(line: &str) -> Load {
 
 /// Parses `reader` with the `load` arguments in `line`. Returns the records as `key=value`, and all error messages.
 fn stream(line: &str, reader: impl Read + Send + 'static, is_pipe: bool) -> (Vec<String>, String) {
-    let (mut records, mut errors) = (Vec::new(), String::new());
+    let mut records = Vec::new();
+    let mut errors = String::new();
     let source = match source::open(Box::new(reader), is_pipe, &args(line)) {
         Ok(source) => source,
         Err(error) => return (records, error),
@@ -61,9 +62,10 @@ fn clean(records: &[&str]) -> (Vec<String>, String) {
 #[test]
 fn consul_namespaces_are_accepted_and_never_merged() {
     let record = |scope: &str| format!(r#"{{"key":"k","flags":0,"value":"MQ=="{scope}}}"#);
-    let (plain, default) = (record(""), record(r#","namespace":"default","partition":"default""#));
-    let (team, europe) =
-        (record(r#","namespace":"team""#), record(r#","namespace":"team","partition":"eu""#));
+    let plain = record("");
+    let default = record(r#","namespace":"default","partition":"default""#);
+    let team = record(r#","namespace":"team""#);
+    let europe = record(r#","namespace":"team","partition":"eu""#);
     assert_eq!(load("-", format!("[{plain},{default}]")), clean(&["k=1", "k=1"]));
     assert_eq!(load("-", format!("[{europe}]")), clean(&["k=1"]));
     for mixed in [format!("[{plain},{team}]"), format!("[{team}]\n[{europe}]")] {
@@ -123,7 +125,8 @@ fn utf16(text: &str, order: fn(u16) -> [u8; 2]) -> Vec<u8> {
 
 #[test]
 fn every_format_loads_in_every_encoding() {
-    let (a, b) = (r#"{"key": "oslo", "value": "no"}"#, r#"{"value": "🏰", "key": "köln"}"#);
+    let a = r#"{"key": "oslo", "value": "no"}"#;
+    let b = r#"{"value": "🏰", "key": "köln"}"#;
     let consul =
         r#"[{"key":"oslo","flags":0,"value":"bm8="},{"key":"köln","flags":null,"value":"8J+PsA=="}]"#;
     let etcd = r#"{"header":{"revision":3},"kvs":[{"key":"b3Nsbw==","version":1,"value":"bm8="},{"key":"a8O2bG4=","value":"8J+PsA=="}],"count":2}"#;
@@ -335,7 +338,7 @@ proptest! {
 
     #[test]
     fn any_dump_is_auto_detected(pairs in prop::collection::vec((r#"[\[\]{}",; a1]{0,4}"#, "[ \t]?"), 0..5)) {
-        let (mut writer, mut dump) = (DumpWriter::default(), Vec::new());
+        let mut writer = DumpWriter::default(); let mut dump = Vec::new();
         for (key, value) in &pairs {
             writer.write(&Record::new(key.to_string().into(), value.to_string().into()).unwrap(), &mut dump);
         }

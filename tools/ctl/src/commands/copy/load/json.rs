@@ -57,7 +57,8 @@ impl Entry {
     }
 
     fn record(self, schema: Schema) -> Result<Record, BadLine> {
-        let (scope, is_consul) = (self.scope(), schema != Schema::Records || self.has_flags);
+        let scope = self.scope();
+        let is_consul = schema != Schema::Records || self.has_flags;
         if !is_consul && (self.partition.is_some() || self.namespace.is_some()) {
             let problem = "only Consul exports have `namespace` and `partition`; use --format consul if the values are \
                            base64, or remove these fields";
@@ -171,7 +172,8 @@ struct Document<'a> {
 
 impl Document<'_> {
     fn push_entry<E: serde::de::Error>(self, entry: Entry) -> Result<(), E> {
-        let (scope, record) = (entry.scope(), entry.record(self.schema));
+        let scope = entry.scope();
+        let record = entry.record(self.schema);
         if self.schema != Schema::ConsulNamespaces && record.is_ok() {
             let first = self.position.scope.get_or_init(|| {
                 // Warn, because loading another namespace's export later could overwrite these keys.
@@ -222,7 +224,9 @@ impl<'de> Visitor<'de> for Document<'_> {
             }
             return Ok(());
         }
-        let (mut has_warned, mut has_values, before) = (false, false, self.position.records.get());
+        let mut has_warned = false;
+        let mut has_values = false;
+        let before = self.position.records.get();
         while let Some(entry) = array.next_element::<EtcdEntry>()? {
             if entry.has_lease() && !std::mem::replace(&mut has_warned, true) {
                 say(&format!(
@@ -247,7 +251,8 @@ impl<'de> Visitor<'de> for Document<'_> {
             return self.push_entry(Entry::deserialize(MapAccessDeserializer::new(object))?);
         }
         let before = self.position.records.get();
-        let (mut more, mut count) = (false, 0);
+        let mut more = false;
+        let mut count = 0;
         while let Some(name) = object.next_key::<String>()? {
             match &*name {
                 "header" => _ = object.next_value::<IgnoredAny>()?,

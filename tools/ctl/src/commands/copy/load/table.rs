@@ -215,7 +215,8 @@ impl<R: Read> Read for Strict<R> {
                 (State::Quoted, b'"') => State::AfterQuote,
                 (State::Quoted, _) | (State::FieldStart | State::AfterQuote, b'"') => State::Quoted,
                 (_, b'\r' | b'\n') => {
-                    (self.state, self.row_bytes) = (State::FieldStart, 0);
+                    self.state = State::FieldStart;
+                    self.row_bytes = 0;
                     return Ok(count + 1);
                 }
                 _ if byte == self.delimiter => State::FieldStart,

@@ -407,7 +407,8 @@ fn reader_delivers_each_line_of_a_slow_pipe_without_waiting_for_the_next() {
 fn load_report_json_has_the_documented_shape() {
     let (mut report, ..) = load("a\t1\n{\nb\t2\n", 1, Faults::default());
     report.retries = 3;
-    (report.elapsed, report.longest_silence) = (Duration::from_millis(1500), Duration::from_millis(412));
+    report.elapsed = Duration::from_millis(1500);
+    report.longest_silence = Duration::from_millis(412);
     let json = report.to_json(None, Exit::Usage);
     let problem = json["problems"][0]["message"].clone();
     assert_eq!(

@@ -41,7 +41,8 @@ impl Access {
         let address = (asked.socket.clone().map(Address::Unix).or(url.address.take()))
             .unwrap_or_else(|| Address::Tcp(host.to_owned(), asked.port.unwrap_or(DEFAULT_PORT)));
         let has_password = url.options.contains_key("password");
-        let (tls, logins) = (Tls::new(asked, &mut url)?, logins(asked, &mut url)?);
+        let tls = Tls::new(asked, &mut url)?;
+        let logins = logins(asked, &mut url)?;
         if has_password && !url.options.is_empty() {
             // Their names may be the rest of that password.
             say("warning: ignoring unknown options of the URL. In a password, write & as %26");
@@ -49,7 +50,8 @@ impl Access {
             let names = Vec::from_iter(url.options.into_keys()).join(", ");
             say(&format!("warning: ignoring these options of the URL: {names}"));
         }
-        let (timeout, patience) = (context.timeout, context.limit.unwrap_or(DEFAULT_PATIENCE));
+        let timeout = context.timeout;
+        let patience = context.limit.unwrap_or(DEFAULT_PATIENCE);
         let database = asked.number.or(url.database);
         Ok(Self { direction, address, database, tls, logins, timeout, patience })
     }
@@ -71,7 +73,8 @@ fn parse(direction: Direction, text: &str) -> Result<Url, Failure> {
 
 fn logins(asked: &Redis, url: &mut Url) -> Result<Vec<Vec<Vec<u8>>>, Failure> {
     let named = asked.user.clone().map(Vec::from);
-    let (query_user, query_password) = (url.take("username"), url.take("password"));
+    let query_user = url.take("username");
+    let query_password = url.take("password");
     let variable = |name| env::var_os(name).filter(|it| !it.is_empty()).map(OsString::into_vec);
     let password = given_password(asked)?
         .or(url.password.clone().filter(|it| !it.is_empty()))
@@ -84,7 +87,8 @@ fn logins(asked: &Redis, url: &mut Url) -> Result<Vec<Vec<Vec<u8>>>, Failure> {
         Some(user) => vec![vec![user, password]],
         None => vec![vec![password]],
     };
-    let (user, mut logins) = (named.clone().or(url.user.clone()).or(query_user.clone()), Vec::new());
+    let user = named.clone().or(url.user.clone()).or(query_user.clone());
+    let mut logins = Vec::new();
     logins.extend(password.clone().into_iter().flat_map(|password| with(user.clone(), password)));
     // In `redis://WORD@host`, redis-py takes the word for a user, and `valkey-cli` for a password.
     if let Some(word) = url.user.clone().filter(|_| url.password.is_none()) {

@@ -34,10 +34,12 @@ pub(super) struct Digest {
 impl Digest {
     /// Adds a record whose time to live counts from the start of the transfer.
     pub(super) fn add(&mut self, record: &Record) {
-        (self.deadline_ms, self.date) = (record.ttl_ms, record.date);
+        self.deadline_ms = record.ttl_ms;
+        self.date = record.date;
         let Some(part) = &record.part else { return self.sum = hash_string(&record.value) };
         let elements = elements_of(part);
-        (self.kind, self.length) = (Some(part.kind), self.length + elements.len() as u64);
+        self.kind = Some(part.kind);
+        self.length = self.length + elements.len() as u64;
         groups_of(part).for_each(|record| self.add_group(record));
         let chain = |seed, word: &Bytes| xxh3_64_with_seed(word, seed);
         for (element, position) in elements.iter().zip(part.offset..) {

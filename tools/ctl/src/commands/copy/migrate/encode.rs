@@ -21,7 +21,9 @@ const DRAFT_TTL_MS: &str = "600000";
 
 /// For each slot, a number that hashes to it.
 static TAGS: LazyLock<Vec<u32>> = LazyLock::new(|| {
-    let (mut tags, mut missing, mut number) = (vec![0; SLOTS.into()], usize::from(SLOTS), 0);
+    let mut tags = vec![0; SLOTS.into()];
+    let mut missing = usize::from(SLOTS);
+    let mut number = 0;
     while missing > 0 {
         number += 1;
         let tag = &mut tags[usize::from(slot_of(number.to_string().as_bytes()).0)];

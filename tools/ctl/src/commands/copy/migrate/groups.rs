@@ -126,7 +126,8 @@ impl Groups {
     }
 
     fn add_pending(&mut self, mut page: Page, entries: Vec<Value>, mut now_ms: u64) -> Result<(), Problem> {
-        let (anchor, left) = (page.anchor, page.left);
+        let anchor = page.anchor;
+        let left = page.left;
         for entry in entries {
             let (id, consumer, idle_ms, deliveries) = pending_entry(entry)?;
             if let Some((_, delivered_ms)) = anchor.filter(|(first, _)| *first == id) {
@@ -135,9 +136,11 @@ impl Groups {
                     continue;
                 }
             }
-            let (group, delivered_ms) = (page.group.clone(), now_ms.saturating_sub(idle_ms));
+            let group = page.group.clone();
+            let delivered_ms = now_ms.saturating_sub(idle_ms);
             self.records.push(Record::Pending(Pending { group, id, consumer, delivered_ms, deliveries }));
-            (page.anchor, page.left) = (Some((id, delivered_ms)), page.left.saturating_sub(1));
+            page.anchor = Some((id, delivered_ms));
+            page.left = page.left.saturating_sub(1);
         }
         if page.left == left {
             return Err(Cause::Changed.with(format!("a group has lost {left} pending entries")));

@@ -92,7 +92,8 @@ impl Reader {
         let probe = server.run(probe.map(|key| command("HPTTL", &key.name, &["FIELDS", "1", ""])))?;
         let has_field_expiry = !matches!(&probe[..], [Value::ServerError(error)] if error.code() == "ERR");
         loop {
-            let (mut keys, mut bytes) = (Vec::new(), 0);
+            let mut keys = Vec::new();
+            let mut bytes = 0;
             while let Some(key) = pending.pop_if(|_| bytes < PIPELINE_BYTES) {
                 bytes += key.bytes;
                 keys.push(key);
@@ -153,7 +154,8 @@ impl Reader {
         let mut replies = server.run(keys.iter().flat_map(Reading::size_commands))?.into_iter();
         let features = server.features();
         keys.retain_mut(|key| {
-            let (length, memory) = (replies.next(), key.kind.and_then(|_| replies.next()));
+            let length = replies.next();
+            let memory = key.kind.and_then(|_| replies.next());
             let sized = key.set_size(length.unwrap_or(Value::Nil), memory, features);
             if !self.limits.allows_groups && key.groups.take().is_some() {
                 batch.problems.push((self.database.key(&key.name), Cause::ConsumerGroups.into()));
@@ -204,7 +206,8 @@ impl Reader {
         batch: &mut Batch,
     ) -> Result<Vec<Reading>, Failure> {
         let commands = keys.iter().flat_map(|key| [key.page_command(), command("PTTL", &key.name, &[])]);
-        let (mut replies, elapsed_ms) = (server.run(commands)?.into_iter(), self.elapsed_ms());
+        let mut replies = server.run(commands)?.into_iter();
+        let elapsed_ms = self.elapsed_ms();
         keys.retain_mut(|key| {
             let [page, ttl] = [(); 2].map(|()| replies.next().unwrap_or(Value::Nil));
             let added = decode::<i64>(ttl).and_then(|ttl| match ttl {
@@ -306,13 +309,15 @@ impl Reading {
             length = facts.take("length")?;
         }
         let length = u64::from(decode::<u32>(length)?);
-        (self.length, self.bytes) = (length, length);
+        self.length = length;
+        self.bytes = length;
         if let Some(memory) = memory {
             let memory = decode::<u64>(memory).ok();
             let element =
                 memory.map_or(ELEMENT_BYTES_GUESS, |bytes| bytes / length.max(1)) + ELEMENT_OVERHEAD;
             let page = (2 * PART_BYTES_MAX as u64 / element).clamp(1, PART_ROWS_MAX as u64);
-            (self.page, self.bytes) = ((length > page).then_some(page), length.min(page) * element);
+            self.page = (length > page).then_some(page);
+            self.bytes = length.min(page) * element;
             if self.groups.is_some() {
                 // A decoded reply takes several times the memory that Redis needs for a pending entry.
                 self.bytes += memory.unwrap_or(u64::MAX).min(PART_BYTES_MAX as u64) * 4;
@@ -324,13 +329,15 @@ impl Reading {
     /// The problem if the key ends early with a last page of this length. Comparing two reads cannot find a source that
     /// truncates its replies.
     fn shortfall(&self, page: usize) -> Option<Problem> {
-        let (read, length) = (self.read + page as u64, self.length);
+        let read = self.read + page as u64;
+        let length = self.length;
         (read < length)
             .then(|| Cause::Changed.with(format!("its length was {length}, but Redis returned {read}")))
     }
 
     fn page_command(&self) -> Cmd {
-        let (key, cursor) = (&self.name, self.cursor.as_deref().unwrap_or("0"));
+        let key = &self.name;
+        let cursor = self.cursor.as_deref().unwrap_or("0");
         let Some(kind) = self.kind else { return command("GET", key, &[]) };
         if let Some(command) = self.groups.as_ref().and_then(|groups| groups.command(key)) {
             return command;
@@ -376,7 +383,8 @@ impl Reading {
 fn parse_elements(kind: Type, reply: Value) -> Option<Vec<Element>> {
     let string = |value| if let Value::BulkString(bytes) = value { Some(Bytes::from(bytes)) } else { None };
     let text = |value| String::from_redis_value(value).ok();
-    let (mut values, mut elements) = (reply.into_sequence().ok()?.into_iter(), Vec::new());
+    let mut values = reply.into_sequence().ok()?.into_iter();
+    let mut elements = Vec::new();
     while let Some(first) = values.next() {
         elements.push(match kind {
             Type::List | Type::Set => Element::Plain(string(first)?),

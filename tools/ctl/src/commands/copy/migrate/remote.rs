@@ -47,7 +47,8 @@ pub(super) struct Shard<'a> {
 
 impl Remote {
     pub(super) fn open(access: Access) -> Result<Self, Failure> {
-        let (direction, only) = (access.direction, access.database);
+        let direction = access.direction;
+        let only = access.database;
         let endpoint = Endpoint::new(access.address.clone(), access.into());
         // A database that does not exist must not pass for an empty one.
         let mut server = Server::connect(&endpoint, only.unwrap_or(0))?;
@@ -56,8 +57,8 @@ impl Remote {
                 endpoint.refusal("it is a Sentinel. Name the primary, which `SENTINEL MASTERS` shows")
             );
         }
-        let (cluster_id, is_cluster) =
-            (server.fact("haystack_cluster_id"), server.is("cluster_enabled", "1"));
+        let cluster_id = server.fact("haystack_cluster_id");
+        let is_cluster = server.is("cluster_enabled", "1");
         let node = Node { endpoint, slots: vec![0..=SLOTS - 1], caches_info: cluster_id.is_some() };
         if node.caches_info && is_cluster && only.is_none() {
             say("warning: this port shows only database 0; name the `resp` port to copy the others too");

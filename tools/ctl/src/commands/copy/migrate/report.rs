@@ -46,7 +46,8 @@ impl Cause {
 
     /// The name in JSON, and the explanation with its remedy.
     fn describe(self, direction: Direction) -> (&'static str, String) {
-        let (verb, destination) = (direction.verb(), direction.destination());
+        let verb = direction.verb();
+        let destination = direction.destination();
         let (kind, message) = match self {
             Self::Changed => (
                 "changed",
@@ -174,7 +175,8 @@ impl Affected {
     fn to_json(&self) -> Value {
         let example = |Example { database, name, detail }: &Example| {
             let mut object = Value::Object(name.as_deref().map(output::about).unwrap_or_default());
-            (object["db"], object["detail"]) = (json!(database), json!(detail));
+            object["db"] = json!(database);
+            object["detail"] = json!(detail);
             object
         };
         json!({ "keys": self.keys, "examples": Vec::from_iter(self.examples.iter().map(example)) })
@@ -220,7 +222,9 @@ impl Report {
 
     /// Forgets what was compared, but not what was changed.
     pub(super) fn start_over(&mut self) {
-        (self.kept, self.verified, self.restarts) = (0, 0, self.restarts + 1);
+        self.kept = 0;
+        self.verified = 0;
+        self.restarts = self.restarts + 1;
         (self.extra, self.problems, self.reported) = Default::default();
     }
 
@@ -274,8 +278,11 @@ impl Report {
 
     pub(super) fn text(&self, redis: &str) -> String {
         let direction = self.direction;
-        let (verb, toward, destination) = (direction.verb(), direction.toward(), direction.destination());
-        let (copied, seconds) = (count(self.copied, "key"), self.elapsed.as_secs_f64());
+        let verb = direction.verb();
+        let toward = direction.toward();
+        let destination = direction.destination();
+        let copied = count(self.copied, "key");
+        let seconds = self.elapsed.as_secs_f64();
         let mut text =
             format!("copied {copied} {toward} {redis} and verified {} in {seconds:.2} s", self.verified);
         for (verb, keys) in [("overwrote", self.overwritten), ("kept", self.kept), ("deleted", self.deleted)]
@@ -318,8 +325,10 @@ impl Report {
     /// The report as JSON (docs/reference/json.md#import-and-export).
     pub(super) fn to_json(&self, redis: &str) -> Value {
         let problem = |(cause, affected): (&Cause, &Affected)| {
-            let (mut object, (kind, message)) = (affected.to_json(), cause.describe(self.direction));
-            (object["kind"], object["message"]) = (kind.into(), message.into());
+            let mut object = affected.to_json();
+            let (kind, message) = cause.describe(self.direction);
+            object["kind"] = kind.into();
+            object["message"] = message.into();
             object
         };
         json!({

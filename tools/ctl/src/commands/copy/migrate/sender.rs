@@ -65,7 +65,8 @@ pub(super) struct Sender {
 
 impl Sender {
     pub(super) fn new(mut server: Server, mode: Mode, origin: Instant) -> Result<Self, Failure> {
-        let (before, reply) = (now(), server.run([cmd("TIME")])?.remove(0));
+        let before = now();
+        let reply = server.run([cmd("TIME")])?.remove(0);
         let elapsed = (before - origin) + (now() - before) / 2;
         let time = redis::from_redis_value::<(u64, u64)>(reply);
         let micros =
@@ -113,7 +114,8 @@ impl Sender {
 
     /// Writes the collected keys.
     pub(super) fn flush(&mut self) -> Result<(), Failure> {
-        let (records, bytes) = (std::mem::take(&mut self.queue), std::mem::take(&mut self.queue_bytes));
+        let records = std::mem::take(&mut self.queue);
+        let bytes = std::mem::take(&mut self.queue_bytes);
         self.check_room(bytes)?;
         let mut keys = Vec::from_iter(records.iter().map(|record| self.key(record)));
         let transactions =
@@ -174,7 +176,9 @@ impl Sender {
 
     /// Gives complete drafts their names and expiry, and deletes the others.
     fn publish(&mut self, keys: Vec<Key>) -> Result<(), Failure> {
-        let (mut complete, mut transactions, mut garbage) = (Vec::new(), Vec::new(), Vec::new());
+        let mut complete = Vec::new();
+        let mut transactions = Vec::new();
+        let mut garbage = Vec::new();
         for Key { name, deadline_ms, draft, failure } in keys {
             let Some(Draft { name: draft, .. }) = draft else { continue };
             if let Some(failure) = failure {

@@ -103,7 +103,8 @@ impl Endpoint {
     }
 
     pub(super) fn failure(&self, error: &RedisError) -> Failure {
-        let (direction, text) = (self.access.direction, error.to_string());
+        let direction = self.access.direction;
+        let text = error.to_string();
         let detail = error.detail().unwrap_or_default();
         let (exit, reason) = match error.code() {
             Some(code) if code == "WRONGPASS" || detail == "invalid password" => (
@@ -143,7 +144,8 @@ impl Endpoint {
 
     pub(super) fn refusal(&self, reason: impl Display) -> Failure {
         let direction = self.access.direction;
-        let (verb, toward) = (direction.verb(), direction.toward());
+        let verb = direction.verb();
+        let toward = direction.toward();
         Failure::new(Exit::Refused, format!("cannot {verb} {toward} {}: {reason}", self.address))
     }
 }
@@ -161,7 +163,8 @@ pub(super) struct Server {
 
 impl Server {
     pub(super) fn connect(endpoint: &Rc<Endpoint>, database: u32) -> Result<Self, Failure> {
-        let (endpoint, facts) = (Rc::clone(endpoint), InfoDict::new(""));
+        let endpoint = Rc::clone(endpoint);
+        let facts = InfoDict::new("");
         let mut server = Self { endpoint, link: None, database, facts, has_resent: false };
         server.exchange(&[], 0)?;
         Ok(server)
@@ -218,7 +221,9 @@ impl Server {
     }
 
     fn exchange(&mut self, packed: &[u8], count: usize) -> Result<Vec<Value>, Failure> {
-        let (endpoint, mut limit, mut said) = (Rc::clone(&self.endpoint), None::<Limit>, None);
+        let endpoint = Rc::clone(&self.endpoint);
+        let mut limit = None::<Limit>;
+        let mut said = None;
         let earlier: Option<String> = self.fact("run_id");
         self.has_resent = false;
         loop {

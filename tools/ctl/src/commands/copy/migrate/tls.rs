@@ -26,12 +26,15 @@ impl Tls {
     /// Takes the TLS options from `url`. Returns `None` if nothing asks for TLS.
     pub(super) fn new(asked: &Redis, url: &mut Url) -> Result<Option<Self>, Failure> {
         let mut path = |flag: &Option<PathBuf>, name| flag.clone().or(url.take_path(name));
-        let (file, dir) = (path(&asked.cacert, "ssl_ca_certs"), path(&asked.cacertdir, "ssl_ca_path"));
-        let (cert, key) = (path(&asked.cert, "ssl_certfile"), path(&asked.key, "ssl_keyfile"));
+        let file = path(&asked.cacert, "ssl_ca_certs");
+        let dir = path(&asked.cacertdir, "ssl_ca_path");
+        let cert = path(&asked.cert, "ssl_certfile");
+        let key = path(&asked.key, "ssl_keyfile");
         let data = url.take("ssl_ca_data");
         let mut word = |name| url.take(name).map(|it| String::from_utf8_lossy(&it).to_lowercase());
         let is_on = |word: String| !matches!(&*word, "0" | "f" | "false" | "n" | "no");
-        let (is_asked, checks_name) = (word("ssl").is_some_and(is_on), word("ssl_check_hostname").map(is_on));
+        let is_asked = word("ssl").is_some_and(is_on);
+        let checks_name = word("ssl_check_hostname").map(is_on);
         let is_private = asked.cacert.is_some() || asked.cacertdir.is_some();
         let requirement = word("ssl_cert_reqs");
         let check = match requirement.as_deref().map(|it| it.trim_start_matches("cert_")) {
@@ -111,7 +114,8 @@ fn certificates_under(dir: &Path) -> Result<Vec<CertificateDer<'static>>, Failur
 }
 
 fn identity(cert: &Path, key: &Path, provider: &CryptoProvider) -> Result<CertifiedKey, Failure> {
-    let (chain, text) = (certificates_in(cert)?, read(key)?);
+    let chain = certificates_in(cert)?;
+    let text = read(key)?;
     let wrong = |problem: &str| Failure::usage(format!("{}: {problem}", key.display()));
     if text.contains("ENCRYPTED") {
         return Err(wrong("the key has a passphrase: remove that with `openssl pkey -in FILE -out NEW`"));

@@ -87,7 +87,8 @@ impl<'a> Transfer<'a> {
 
     /// Reports the copied keys that the source has deleted since, which the verification would take for extra keys.
     fn find_deleted(&mut self, shard: &Shard<'_>, database: Database, names: Spool) -> Result<(), Failure> {
-        let (mut server, context) = (shard.connect()?, self.context);
+        let mut server = shard.connect()?;
+        let context = self.context;
         let failed = |error| context.failure(&error, false);
         for batch in names.batches().map_err(failed)? {
             let names = Vec::from_iter(batch.map_err(failed)?.into_iter().map(|record| record.key));
@@ -178,7 +179,8 @@ impl<'a> Transfer<'a> {
         mut names: Vec<Bytes>,
         cause: Cause,
     ) -> Result<u64, Failure> {
-        let (redis, mut equal) = (self.reader(database), 0);
+        let redis = self.reader(database);
+        let mut equal = 0;
         let [mut theirs, mut ours]: [HashMap<Bytes, Digest>; 2] = Default::default();
         names.retain(|name| !self.report.has_failed(database, name));
         let begun_ms = redis.elapsed_ms();
@@ -202,7 +204,8 @@ impl<'a> Transfer<'a> {
             Ok(())
         });
         read.map_err(|error| error.failure(self.context))?;
-        let (now_ms, features) = (redis.elapsed_ms(), server.features());
+        let now_ms = redis.elapsed_ms();
+        let features = server.features();
         let [originals, copies] = self.direction.pick([&theirs, &ours], [&ours, &theirs]);
         for key in &keys {
             match difference(

@@ -121,7 +121,8 @@ impl Sizes {
 
     /// Returns the reason if the daemon that sent `status` would refuse the longest value.
     pub(super) fn oversized_value(&self, status: &Status) -> Option<String> {
-        let (name, limit) = (&status.name, counter(status, "limits.value_bytes")?);
+        let name = &status.name;
+        let limit = counter(status, "limits.value_bytes")?;
         let row_limit = limit.saturating_mul(2).saturating_add(ROW_FRAMING_BYTES);
         let limits = [("the value", &self.longest, limit), ("an element", &self.longest_row, row_limit)];
         let (what, Longest { bytes, key }, limit) =

@@ -67,14 +67,16 @@ fn read(
     interrupted: &AtomicBool,
     sender: &SyncSender<Batch>,
 ) -> Result<(Totals, Expiries), Failure> {
-    let (mut written, mut expiries) = (Totals::default(), Expiries::default());
+    let mut written = Totals::default();
+    let mut expiries = Expiries::default();
     while let Some(chunk) = chunks.next()? {
         let mut records = chunk.into_iter();
         while records.len() > 0 {
             if interrupted.load(Ordering::Relaxed) {
                 return Err(Failure::new(Exit::No, "interrupted"));
             }
-            let (mut batch, mut bytes) = (Vec::new(), 0);
+            let mut batch = Vec::new();
+            let mut bytes = 0;
             while batch.len() < BATCH_RECORDS
                 && bytes < BATCH_BYTES
                 && let Some(mut record) = records.next()

@@ -66,7 +66,10 @@ impl<'a> Merge<'a> {
     pub(super) fn mark_queues(&mut self, backup: &[u8], queues: &[Bytes]) {
         match Queues::mark(&mut self.connection, backup, queues) {
             Ok(queues) => self.queues = queues,
-            Err(error) => (self.tally.stop, self.tally.stopped_at_collection) = (Some(error), true),
+            Err(error) => {
+                self.tally.stop = Some(error);
+                self.tally.stopped_at_collection = true;
+            }
         }
     }
 

@@ -31,7 +31,8 @@ pub(super) fn restore(
     start: Instant,
     context: &Context,
 ) -> Result<Exit, Failure> {
-    let (mut matched, mut queues) = (0, BTreeSet::new());
+    let mut matched = 0;
+    let mut queues = BTreeSet::new();
     let summary = source.verify(|record| {
         if selection.matches(record) {
             matched += u64::from(record.is_last());
@@ -40,7 +41,8 @@ pub(super) fn restore(
             );
         }
     })?;
-    let (name, prefix) = (source.name(), quoted(selection.prefix));
+    let name = source.name();
+    let prefix = quoted(selection.prefix);
     if matched == 0 {
         let is_glob = selection.prefix.iter().any(|byte| b"*?[".contains(byte));
         let advice = if is_glob {
@@ -57,7 +59,8 @@ pub(super) fn restore(
         .map_err(|failure| failure.prefixed(&format!("cannot restore {name}")))?;
     let interrupted = stop_after_cleanup()?;
     let mut merge = Merge::new(connection, selection, asked.overwrite);
-    let (has_claims, mut is_stopped) = (!queues.is_empty(), false);
+    let has_claims = !queues.is_empty();
+    let mut is_stopped = false;
     if !asked.overwrite {
         merge.mark_queues(&summary.id.to_le_bytes(), &Vec::from_iter(queues));
     }
@@ -126,8 +129,8 @@ pub(super) fn restore(
 fn connect(summary: &Summary, selection: &Selection<'_>, context: &Context) -> Result<Connection, Failure> {
     let failed = |error| context.failure(&error, false);
     let mut connection = context.open()?;
-    let (origin, cluster) =
-        (summary.header.cluster, connection.map().map_err(failed).map_err(with_wait_advice)?.cluster);
+    let origin = summary.header.cluster;
+    let cluster = connection.map().map_err(failed).map_err(with_wait_advice)?.cluster;
     if origin != cluster {
         say(&format!("the backup is of cluster {}, and this is cluster {}", origin.short(), cluster.short()));
     }

@@ -93,7 +93,8 @@ impl<'a> Selection<'a> {
 
     /// Reports the counts on standard error, and adds them to the command's JSON object.
     pub(super) fn report(&self, Expiries { expiring, expired }: Expiries, object: &mut Value) {
-        let (keys, age) = (count(expired, "key"), about_time(self.age));
+        let keys = count(expired, "key");
+        let age = about_time(self.age);
         if self.drops_expired {
             say(&format!(
                 "dropped {keys} that expired in the {age} since the backup; {} will expire at the original time",
@@ -135,7 +136,8 @@ impl<'a> Chunks<'a> {
     /// record matches, and `None` after the last chunk.
     pub(super) fn next(&mut self) -> Result<Option<Vec<Record>>, Failure> {
         let Some(reader) = &mut self.reader else { return Ok(None) };
-        let (mut chunk, mut bytes) = (Vec::new(), 0);
+        let mut chunk = Vec::new();
+        let mut bytes = 0;
         while bytes < CHUNK_BYTES {
             match reader.next().map_err(|defect| unusable(self.name, &defect))? {
                 Item::Records(records) => {

@@ -55,7 +55,9 @@ impl Splits {
         let limit = |status: &Status| Some(MemoryUsage::from_status(status, status.node)?.limit);
         let mut limits: Vec<u64> = statuses.iter().filter_map(limit).collect();
         limits.sort_unstable();
-        let (smallest, nodes, degree) = (*limits.first()?, limits.len() as u64, u64::from(view.base.degree));
+        let smallest = *limits.first()?;
+        let nodes = limits.len() as u64;
+        let degree = u64::from(view.base.degree);
         let all = sizes.memory(SlotRange { first: Slot(0), last: Slot(SLOTS - 1) });
         let total: u64 = all.clone().sum();
         // Splits cannot be undone, so make none for a backup that would still be refused. Empty partitions are spread by
@@ -81,7 +83,8 @@ impl Splits {
 
     /// Whether the partition with these slots is split. It is not if one slot has nearly all of its data.
     pub(super) fn includes(self, sizes: &Sizes, slots: SlotRange) -> bool {
-        let (total, heaviest) = (sizes.memory(slots).sum::<u64>(), sizes.memory(slots).max().unwrap_or(0));
+        let total = sizes.memory(slots).sum::<u64>();
+        let heaviest = sizes.memory(slots).max().unwrap_or(0);
         total > self.size && total - heaviest >= total / 8
     }
 }
@@ -115,7 +118,8 @@ mod tests {
 
     #[test]
     fn accepted_split_that_does_not_happen_is_requested_again() {
-        let (mut requests, now) = (Requests::default(), crate::clock::now());
+        let mut requests = Requests::default();
+        let now = crate::clock::now();
         let [whole, half] = [7, 3].map(|last| SlotRange { first: Slot(0), last: Slot(last) });
         requests.record(now, whole);
         assert!(!requests.is_due(now, whole) && requests.is_due(now, half));

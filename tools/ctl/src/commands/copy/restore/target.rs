@@ -76,7 +76,8 @@ impl<'a> Target<'a> {
             None => return Err(too_old(&view, &mut self.connection, self.context)),
             Some(_) => view.founded().map_err(|why| with_wait_advice(why.into()))?,
         }
-        let (mut resumed, mut splits) = (false, None);
+        let mut resumed = false;
+        let mut splits = None;
         self.wait(self.context.timeout, |target, view| {
             resumed = floor(&view.base).is_some();
             if !resumed && view.keys() > 0 {
@@ -196,7 +197,8 @@ impl<'a> Target<'a> {
 
     /// Checks the clocks, and returns the floor: the history ID that every partition's new history must exceed.
     pub(super) fn choose_floor(&mut self, asked: &Restore, header: &Header) -> Result<HistoryId, Failure> {
-        let (start, mut statuses) = (now(), Vec::new());
+        let start = now();
+        let mut statuses = Vec::new();
         self.wait(self.context.timeout, |target, view| {
             Ok(target.ask_all(view).map(|all| statuses = all).err())
         })?;
@@ -353,7 +355,9 @@ impl<'a> Target<'a> {
         timeout: Duration,
         mut step: impl FnMut(&mut Self, &View) -> Result<Pending, Failure>,
     ) -> Result<(), Failure> {
-        let (mut seen, mut limit, mut meter) = (BTreeSet::new(), Limit::of(timeout), Meter::new());
+        let mut seen = BTreeSet::new();
+        let mut limit = Limit::of(timeout);
+        let mut meter = Meter::new();
         loop {
             self.check_interrupt()?;
             let pending = match self.look().and_then(|view| Ok(view.founded().map(|()| view)?)) {

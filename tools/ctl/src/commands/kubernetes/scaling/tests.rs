@@ -30,7 +30,8 @@ fn orders(status: Status, count: u32) -> Vec<Step> {
 
 /// A scaler that has just raised the count from 1 to 3.
 fn recalling() -> Scaler {
-    let (mut scaler, view) = (Scaler::default(), view_of([without(without(pods(), 2), 3)]));
+    let mut scaler = Scaler::default();
+    let view = view_of([without(without(pods(), 2), 3)]);
     for _ in 1..STRANDED_ROUNDS {
         assert!(scaler.steps(&view, target(1)).iter().all(|step| matches!(step, Step::Order(_))));
     }
@@ -86,7 +87,8 @@ fn a_down_node_is_removed_only_once_its_pod_runs_under_another_id() {
 #[test]
 fn nodes_outside_the_stateful_set_are_left_alone() {
     let mut status = Status { degree: 1, ..pods() };
-    (status.nodes[1].name, status.nodes[2].name) = ("kv-old-1".to_owned(), "vm".to_owned());
+    status.nodes[1].name = "kv-old-1".to_owned();
+    status.nodes[2].name = "vm".to_owned();
     assert_eq!(orders(status, 1), []);
 }
 

@@ -63,7 +63,8 @@ fn one_status_suffices_if_all_data_is_served_or_most_nodes_report() {
 #[test]
 fn further_daemons_are_asked_until_one_reports_the_data_as_served() {
     let mut fake = Fake::new([(3, Some(standby(3))), (2, None), (1, Some(status_of(1)))]);
-    (fake.connected, fake.given) = (vec![address(3)], vec![address(2), address(3)]);
+    fake.connected = vec![address(3)];
+    fake.given = vec![address(2), address(3)];
     let found = survey(&mut fake, LIMIT);
     assert_eq!(fake.asked, [address(2), address(1)], "configured addresses, then discovered ones");
     assert_eq!(found.answers.len(), 2);
@@ -75,7 +76,8 @@ fn further_daemons_are_asked_until_one_reports_the_data_as_served() {
 fn further_daemons_are_asked_if_the_first_is_isolated() {
     let cut = without(without(status_of(1), 2), 3);
     let mut fake = Fake::new([(1, Some(cut)), (2, Some(without(status_of(2), 1)))]);
-    (fake.connected, fake.given) = (vec![address(1), address(2)], vec![address(1)]);
+    fake.connected = vec![address(1), address(2)];
+    fake.given = vec![address(1)];
     let found = survey(&mut fake, LIMIT);
     assert_eq!((found.answers.len(), fake.asked), (2, vec![address(2)]));
 }
@@ -83,7 +85,8 @@ fn further_daemons_are_asked_if_the_first_is_isolated() {
 #[test]
 fn no_daemon_is_asked_twice_and_the_survey_fails_if_none_answers() {
     let mut fake = Fake::new([(1, Some(founding())), (2, Some(founding()))]);
-    (fake.connected, fake.given) = (vec![address(1), address(2)], vec![address(2), address(2), address(3)]);
+    fake.connected = vec![address(1), address(2)];
+    fake.given = vec![address(2), address(2), address(3)];
     let found = survey(&mut fake, LIMIT);
     assert_eq!(fake.asked, [address(2), address(3)]);
     assert_eq!(found.answers.len(), 1, "the same daemon at two addresses");

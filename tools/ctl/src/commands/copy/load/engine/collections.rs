@@ -54,7 +54,8 @@ impl Collections {
 impl<P: Pipe, W: Watcher> Engine<'_, P, W> {
     pub(super) fn write_collections(&mut self) {
         let Collections { records, lines, open, .. } = std::mem::take(&mut self.collections);
-        (self.collections.open, self.last) = (open, Some(now()));
+        self.collections.open = open;
+        self.last = Some(now());
         let outcomes = self.pipe.write_collections(&records);
         for ((record, (number, span)), outcome) in records.iter().zip(lines).zip(outcomes) {
             self.report.input_bytes += span;

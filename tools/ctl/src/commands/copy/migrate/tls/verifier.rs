@@ -59,7 +59,8 @@ impl Verifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<(), Error> {
-        let (own, all) = (Certificate::parse(der)?, self.algorithms.all);
+        let own = Certificate::parse(der)?;
+        let all = self.algorithms.all;
         let has_signed = |issuer: Certificate<'_>| {
             let fitting = all.iter().filter(|it| *it.signature_alg_id() == *own.algorithm);
             issuer.subject == own.issuer && issuer.has_signed(fitting, &own.body, own.signature)

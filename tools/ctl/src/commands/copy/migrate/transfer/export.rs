@@ -22,7 +22,8 @@ impl Transfer<'_> {
     /// Counts the keys to copy. Returns a warning if `--mirror` would empty a database, which may be another
     /// application's.
     pub(in super::super) fn prepare_export(&mut self, remote: &Remote) -> Result<Option<String>, Failure> {
-        let (mut counts, shards) = (BTreeMap::<Database, u64>::new(), remote.shards(false)?);
+        let mut counts = BTreeMap::<Database, u64>::new();
+        let shards = remote.shards(false)?;
         for (shard, database) in self.paired(&shards) {
             self.list_cluster(shard, database, |_, entries| {
                 *counts.entry(database).or_default() += entries.len() as u64;
@@ -48,7 +49,8 @@ impl Transfer<'_> {
 
     pub(in super::super) fn export(&mut self, remote: &Remote) -> Result<(), Failure> {
         say(&format!("exporting about {} to {}", count(self.report.total, "key"), remote.name));
-        let (shards, mut connection) = (remote.shards(false)?, self.context.open()?);
+        let shards = remote.shards(false)?;
+        let mut connection = self.context.open()?;
         let (present, absent): (Vec<_>, Vec<_>) =
             self.paired(&shards).into_iter().partition(|it| it.0.exists);
         for (shard, database) in absent {
@@ -59,8 +61,8 @@ impl Transfer<'_> {
         }
         let mut copies = Vec::new();
         for &(shard, database) in &present {
-            let (mut sender, mut names) =
-                (Sender::new(shard.connect()?, self.mode, self.start)?, Spool::new());
+            let mut sender = Sender::new(shard.connect()?, self.mode, self.start)?;
+            let mut names = Spool::new();
             let sent = self.list_cluster(shard, database, |this, entries| {
                 this.send(&mut connection, &mut sender, database, &entries)?;
                 this.remember(&mut names, entries.iter().map(|entry| name_of(&entry.key)))
@@ -138,7 +140,8 @@ impl Transfer<'_> {
 
     /// Compares both sides, and returns the names that only Redis has.
     fn verify_export(&mut self, shard: &Shard<'_>, database: Database) -> Result<Spool, Failure> {
-        let (mut server, mut extra) = (shard.connect()?, Spool::new());
+        let mut server = shard.connect()?;
+        let mut extra = Spool::new();
         self.list_cluster(shard, database, |this, entries| {
             let names = entries.iter().map(|entry| name_of(&entry.key)).collect();
             this.report.verified += this.compare(&mut server, database, names, Cause::Changed)?;

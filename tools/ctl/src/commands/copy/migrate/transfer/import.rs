@@ -18,7 +18,8 @@ use crate::output::count;
 impl Transfer<'_> {
     /// Returns a warning if `--mirror` would delete everything.
     pub(in super::super) fn prepare_import(&mut self, remote: &Remote) -> Result<Option<String>, Failure> {
-        (self.report.libraries, self.report.scripts) = (remote.libraries, remote.scripts);
+        self.report.libraries = remote.libraries;
+        self.report.scripts = remote.scripts;
         if !self.report.is_mirror {
             return Ok(None);
         }
@@ -61,7 +62,8 @@ impl Transfer<'_> {
             self.find_claims(&Vec::from_iter(copies.iter().map(|(_, database, _)| *database)))?;
         }
         // The verification finds the databases anew, instead of relying on the copy's list.
-        let (current, mut extras) = (remote.shards(self.report.is_mirror)?, Vec::new());
+        let current = remote.shards(self.report.is_mirror)?;
+        let mut extras = Vec::new();
         copies
             .into_iter()
             .try_for_each(|(shard, database, names)| self.find_deleted(shard, database, names))?;
@@ -82,7 +84,8 @@ impl Transfer<'_> {
 
     /// Copies all keys, and returns their names for [`Self::find_deleted`].
     fn copy(&mut self, shard: &Shard<'_>, database: Database) -> Result<Spool, Failure> {
-        let (reader, mut spool) = (self.reader(database), Spool::new());
+        let reader = self.reader(database);
+        let mut spool = Spool::new();
         shard.connect()?.scan(|server, mut names| {
             names.retain(|name| name.starts_with(self.prefix));
             let mut kept = Vec::new();
@@ -105,7 +108,8 @@ impl Transfer<'_> {
         self.progress(&records)?;
         let remaining =
             |record: &Record| Some(record.ttl_ms?.saturating_sub(reader.elapsed_ms()).clamp(1, TTL_MAX_MS));
-        let (outcomes, mut stop) = (self.writer.write(&mut self.connection, &records, &remaining), None);
+        let outcomes = self.writer.write(&mut self.connection, &records, &remaining);
+        let mut stop = None;
         for (Record { key, .. }, outcome) in records.into_iter().zip(outcomes) {
             match outcome {
                 Outcome::Written { existed } => {

@@ -39,7 +39,8 @@ impl Transfer<'_> {
         database: Database,
         extra: Spool,
     ) -> Result<(), Failure> {
-        let (mut server, context) = (shard.connect()?, self.context);
+        let mut server = shard.connect()?;
+        let context = self.context;
         let failed = |error| context.failure(&error, false);
         for batch in extra.batches().map_err(failed)? {
             let mut names = Vec::from_iter(batch.map_err(failed)?.into_iter().map(|record| record.key));

@@ -42,7 +42,9 @@ struct Census {
 impl Transfer<'_> {
     /// Compares both sides, and returns the names that only the cluster has.
     pub(super) fn verify(&mut self, shard: &Shard<'_>, database: Database) -> Result<Spool, Failure> {
-        let (mut server, mut census, mut extra) = (shard.connect()?, Census::default(), Spool::new());
+        let mut server = shard.connect()?;
+        let mut census = Census::default();
+        let mut extra = Spool::new();
         self.list_cluster(shard, database, |this, entries| {
             let names = this.check_copies(&mut server, database, &entries, &mut census)?;
             this.remember(&mut extra, names)
@@ -74,7 +76,9 @@ impl Transfer<'_> {
         entries: &[Entry],
         census: &mut Census,
     ) -> Result<Vec<Bytes>, Failure> {
-        let (mut shared, mut extra, elapsed) = (Vec::new(), Vec::new(), self.elapsed());
+        let mut shared = Vec::new();
+        let mut extra = Vec::new();
+        let elapsed = self.elapsed();
         let names = entries.iter().map(|entry| name_of(&entry.key)).collect();
         for (Entry { key, ttl, .. }, (name, presence)) in entries.iter().zip(server.look_up(names)?) {
             let is_expiring = ttl.is_some_and(|ttl| ttl <= Duration::from_millis(EXPIRY_TOLERANCE_MS));
@@ -129,7 +133,8 @@ impl Transfer<'_> {
     ) -> Result<(), Failure> {
         // The size is read last, so keys that expire during the verification cannot make it too large.
         let size = shard.size(server)?;
-        let (expected, found) = (size.keys.max(census.permanent), census.found.min(census.listed));
+        let expected = size.keys.max(census.permanent);
+        let found = census.found.min(census.listed);
         let unlisted = expected.saturating_sub(found);
         if unlisted == 0 {
             return if size.keys == 0 {
