@@ -10,8 +10,6 @@ use crate::workspace::{members, report, root};
 const CYCLES_ALLOWED: &[(&str, &str)] = &[
     // Messages of different families contain each other.
     ("wire", "message"),
-    // These modules each add methods to `Endpoint`, and define a part of its state.
-    ("wire/link", ""),
     // The Redis workloads share a ledger, which holds the state of each.
     ("tests/sim", "redis"),
     ("tests/sim", "views"),

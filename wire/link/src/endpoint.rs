@@ -10,14 +10,12 @@ use haystack_base::time::{Duration, Instant};
 
 use super::config::{EndpointConfig, Features};
 use super::handshake::Handshakes;
-use super::incomplete::Incomplete;
-use super::lifecycle::PEER_LINK_RESERVE;
 use super::path::base_id;
 use super::ready::Ready;
 use super::send::Run;
 use super::session::{Context, Ended, Heard};
 use super::stats::LinkStats;
-use super::table::{LINKS_MAX, Table};
+use super::table::{LINKS_MAX, PEER_LINK_RESERVE, Table};
 use super::{DownReason, LinkEvent, LinkId, Remote, Transmit};
 use crate::arena::Arena;
 use crate::datagram::{Peeked, peek};
@@ -39,6 +37,16 @@ pub(super) enum Timer {
     HalfOpen,
     /// The earliest deadline of a link.
     Link(LinkId),
+}
+
+/// The reassembly memory of all peer links or of all client links.
+#[derive(Debug, Default)]
+pub(super) struct Incomplete {
+    /// Buffered bytes.
+    pub(super) kept: usize,
+    /// The only link that may buffer more while the budget is exceeded, and when that right expires. Exempting one link
+    /// guarantees that some message completes.
+    pub(super) turn: Option<(LinkId, Instant)>,
 }
 
 /// The links of one process.

@@ -3,23 +3,13 @@
 use haystack_base::time::{Duration, Instant};
 
 use super::LinkId;
-use super::endpoint::Endpoint;
+use super::endpoint::{Endpoint, Incomplete};
 use crate::keys::Role;
 
 /// How long a peer keeps the exclusive right to exceed the budget without making progress.
 const PEER_PAUSE: Duration = Duration::from_secs(1);
 /// How long a client may exceed the budget: enough for 4 MiB at 7 Mbit/s.
 const CLIENT_TURN: Duration = Duration::from_secs(5);
-
-/// The reassembly memory of all peer links or of all client links.
-#[derive(Debug, Default)]
-pub(super) struct Incomplete {
-    /// Buffered bytes.
-    pub(super) kept: usize,
-    /// The only link that may buffer more while the budget is exceeded, and when that right expires. Exempting one link
-    /// guarantees that some message completes.
-    turn: Option<(LinkId, Instant)>,
-}
 
 impl Endpoint {
     const fn incomplete(&mut self, role: Role) -> &mut Incomplete {

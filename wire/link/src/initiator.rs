@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use haystack_base::time::{Duration, Instant};
 
 use super::endpoint::{Endpoint, Timer};
-use super::handshake::{HELLO_PAUSE, HELLO_PAUSE_MAX, Handshakes, missing, session_of};
+use super::handshake::{Attempt, Dial, HELLO_PAUSE, HELLO_PAUSE_MAX, Handshakes, missing, session_of};
 use super::path::{Agreed, Path, base_id, fresh_id};
 use super::session::Party;
 use super::{DownReason, LinkId};
@@ -15,33 +15,6 @@ use crate::seal::{Association, Envelope, OpenedLong, Sealer};
 
 /// Maximum HELLOs (a few seconds' worth) to an address that was not passed to [`Endpoint::connect`].
 const UNREQUESTED_HELLOS_MAX: u32 = 6;
-
-/// An outgoing handshake in progress.
-#[derive(Debug)]
-pub(super) struct Attempt {
-    began: Instant,
-    local_id: ConnectionId,
-    random: [u8; 16],
-    cookie: Vec<u8>,
-    version: u8,
-    pause: Duration,
-    hellos: u32,
-    /// Whether a RETRY was answered since the timer last sent a HELLO. `negotiated` tracks VERNEG separately, because
-    /// one handshake in a mixed-version cluster may need both.
-    retried: bool,
-    negotiated: bool,
-}
-
-/// The state of a dialled address.
-#[derive(Debug, Default)]
-pub(super) struct Dial {
-    /// True if requested by [`Endpoint::connect`], false if triggered internally, for example by a RESET.
-    pub(super) wanted: bool,
-    pub(super) attempt: Option<Attempt>,
-    timer: Option<Instant>,
-    /// When a handshake or gossip datagram last came from this address. Not authenticated.
-    pub(super) last_arrival: Option<Instant>,
-}
 
 impl Endpoint {
     /// Dials `addr` until a link is up, and redials whenever the link is lost or the remote process is replaced.

@@ -70,6 +70,7 @@ pub mod keys;
 pub mod seal;
 
 mod accept;
+mod admission;
 mod assembly;
 mod config;
 mod congestion;
@@ -91,6 +92,7 @@ mod ready;
 mod recv;
 mod rekey;
 mod reset;
+mod reset_limit;
 mod responder;
 mod rtt;
 mod send;

@@ -8,13 +8,12 @@ use haystack_base::time::Instant;
 use super::endpoint::{Endpoint, Timer};
 use super::path::{Path, base_id};
 use super::session::Link;
+use super::table::PEER_LINK_RESERVE;
 use super::{DownReason, LinkEvent, LinkId};
 use crate::datagram::ConnectionId;
 use crate::frame::Frame;
 use crate::keys::Role;
 
-/// Extra link slots reserved for peers: enough for hundreds of peers to restart several times.
-pub(super) const PEER_LINK_RESERVE: usize = 2048;
 /// Maximum queued connectionless datagrams. This is enough to answer all HELLOs received in one loop iteration.
 const OUTBOX_MAX: usize = 1024;
 

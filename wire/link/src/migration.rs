@@ -10,19 +10,9 @@ use haystack_base::time::Instant;
 
 use super::LinkId;
 use super::endpoint::Endpoint;
+use super::path::Candidate;
 use crate::datagram::SHORT_HEADER_BYTES;
 use crate::frame::Frame;
-
-/// A new remote address that awaits validation.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Candidate {
-    addr: SocketAddr,
-    challenge: [u8; 8],
-    /// Bytes received from the address since the last challenge: the anti-amplification budget.
-    received: usize,
-    /// Earliest time of the next challenge.
-    again_at: Instant,
-}
 
 impl Endpoint {
     /// Challenges `from` if the highest-numbered packet, of `len` bytes, came from a new address.

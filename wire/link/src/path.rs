@@ -8,7 +8,6 @@ use haystack_base::time::{Duration, Instant};
 use super::config::{Congestion, Features};
 use super::congestion::{AckSample, Controller, Pacer, controller};
 use super::loss::{Acked, Outgoing, Sent};
-use super::migration::Candidate;
 use super::mtu::Mtu;
 use super::recv::Received;
 use super::rtt::{ACK_HOLD, LAZY_ACK_HOLD, Rtt};
@@ -28,6 +27,17 @@ const BESIDE_BATCH: usize = 96;
 /// The initiator sets this bit in the responder's connection ID to start a new session, and clears it to resume the one
 /// in the WELCOME. Every datagram carries it, so any datagram can complete the handshake.
 const FRESH: u64 = 1;
+
+/// A new remote address that awaits validation.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Candidate {
+    pub(super) addr: SocketAddr,
+    pub(super) challenge: [u8; 8],
+    /// Bytes received from the address since the last challenge: the anti-amplification budget.
+    pub(super) received: usize,
+    /// Earliest time of the next challenge.
+    pub(super) again_at: Instant,
+}
 
 /// The connection ID without the [`FRESH`] bit.
 pub(super) const fn base_id(id: ConnectionId) -> ConnectionId {

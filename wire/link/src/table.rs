@@ -17,6 +17,8 @@ const PLACE_BITS: u32 = 24;
 
 /// Hard limit on the number of links.
 pub(super) const LINKS_MAX: usize = 1 << PLACE_BITS;
+/// Extra link slots reserved for peers: enough for hundreds of peers to restart several times.
+pub(super) const PEER_LINK_RESERVE: usize = 2048;
 
 /// A pass-through hasher for connection IDs and node IDs, which are already random. The maps that use it are never
 /// iterated, so their order cannot affect determinism.
