@@ -25,6 +25,11 @@ pub mod splitting;
 pub mod turn;
 pub mod view;
 
+mod command;
+mod detached;
+mod expiry;
+mod limits;
+
 use core::net::SocketAddr;
 
 use bytes::{BufMut, Bytes};

@@ -8,8 +8,6 @@ use crate::workspace::{members, report, root};
 
 /// The modules whose children may import each other, as a crate's directory and a module path.
 const CYCLES_ALLOWED: &[(&str, &str)] = &[
-    // Messages of different families contain each other.
-    ("wire", "message"),
     // The Redis workloads share a ledger, which holds the state of each.
     ("tests/sim", "redis"),
     ("tests/sim", "views"),

@@ -13,10 +13,11 @@ use super::format::{
 use super::membership::MemberState;
 use super::plan::{Order, PlanId, Plans, Purpose, Settings};
 use crate::codec::{DecodeError, Reader};
-use crate::ids::{Ballot, ClusterId, Epoch, GroupId, HistoryId, LogIndex, NodeId, Slot, ViewId};
+use crate::ids::{Ballot, ClusterId, Epoch, GroupId, HistoryId, LogIndex, NodeId, ViewId};
 
-/// Maximum bytes of a human-readable message; longer ones are truncated.
-pub const TEXT_LIMIT: usize = 4096;
+pub use super::directory::SlotRange;
+pub use super::limits::TEXT_LIMIT;
+
 /// Longest version or configured address, in bytes.
 pub const WORD_LIMIT: usize = 300;
 /// Maximum events in an answer.
@@ -294,15 +295,6 @@ pub struct GroupStatus {
     pub replicas: Vec<ReplicaStatus>,
 }
 
-/// A contiguous range of hash slots.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SlotRange {
-    /// The first slot.
-    pub first: Slot,
-    /// The last slot, inclusive.
-    pub last: Slot,
-}
-
 /// A replica of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplicaStatus {
@@ -435,7 +427,6 @@ record!(GroupStatus {
     replicas: Many::cut(REPLICAS_LIMIT, 17, Plain),
 });
 
-record!(SlotRange { first: Plain, last: Plain });
 record!(ReplicaStatus { node: Plain, report: Maybe(Plain) });
 
 /// Minimum encoded size of a [`ReplicaReport`].

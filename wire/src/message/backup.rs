@@ -8,10 +8,10 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::MESSAGE_LIMIT;
-use super::admin::SlotRange;
-use super::client::KEY_LIMIT;
 use super::data::{Item, Listed, TransactionId, Update};
+use super::directory::SlotRange;
 use super::format::{Amount, Blob, Fixed, Flag, Many, Maybe, Plain, record, tagged};
+use super::limits::KEY_LIMIT;
 use super::rows::{METADATA_BYTES_MAX, MarksGroups, Row, SUBKEY_BYTES_MAX, Type};
 use crate::ids::{LogIndex, NodeId, Version};
 

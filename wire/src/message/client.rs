@@ -7,20 +7,18 @@ mod codec;
 
 use bytes::Bytes;
 
-use super::admin::SlotRange;
 use super::backup::BackupReply;
-use super::data::Response;
-use super::download::DownloadReply;
+use super::data::{Listed, Response};
+use super::detached::DownloadReply;
+use super::directory::SlotRange;
 use super::large::LargeReply;
 use crate::codec::Encode as _;
 use crate::ids::{Epoch, GroupId, HistoryId, LogIndex, NodeId, SessionId, Slot, Version, ViewId};
+
+pub use super::command::{Command, EXPIRE_LIMIT, Expect, Write};
+pub use super::limits::{COMMAND_LIMIT, KEY_LIMIT, VALUE_LIMIT};
 pub use borrowed::{BorrowedChange, BorrowedExpect, BorrowedWrite};
 
-/// Longest key: 64 KiB.
-pub const KEY_LIMIT: usize = 64 * 1024;
-/// Longest value in one message: 1.5 MiB, so that a CAS with an expected and a new value of this size
-/// fits one message of class 1 (4 MiB).
-pub const VALUE_LIMIT: usize = 1536 * 1024;
 /// The default of `value_limit`.
 pub const DEFAULT_VALUE_LIMIT: usize = 16 << 20;
 
@@ -29,99 +27,8 @@ pub fn value_limit_below_level_5(value_limit: usize) -> usize {
     if value_limit == DEFAULT_VALUE_LIMIT { 1 << 20 } else { value_limit.min(VALUE_LIMIT) }
 }
 
-/// Maximum size of an encoded command. It holds a CAS with the longest key and two values of [`VALUE_LIMIT`], and fits
-/// in a class 1 message (4 MiB) with its headers.
-pub const COMMAND_LIMIT: usize = 4 * 1024 * 1024 - 64 * 1024;
-/// Maximum sessions that one command ends.
-pub const EXPIRE_LIMIT: usize = 16 * 1024;
 /// Maximum outstanding operations per session: the size of its replicated reply cache.
 pub const SESSION_WINDOW: u64 = 64;
-
-/// A command of a data group's state machine: the body of a log entry.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Command {
-    /// Opens a session, whose id is the position of this entry.
-    OpenSession,
-    /// A write that applies at most once per (session, seq), however often it is retried.
-    Write {
-        /// The client's session in this group.
-        session: SessionId,
-        /// The operation's sequence number in its session. Starts at 1 and is never reused.
-        seq: u64,
-        /// Acknowledges the replies below this sequence number, so the session can drop them.
-        ack_below: u64,
-        /// What to write.
-        write: Write,
-    },
-    /// Determines whether the write (session, seq) was applied. If not, prevents it from applying later.
-    Resolve {
-        /// The session.
-        session: SessionId,
-        /// The operation's number.
-        seq: u64,
-        /// The operation's key, which the group must own to answer.
-        key: Bytes,
-    },
-    /// Ends sessions that the leader found idle for too long.
-    ExpireSessions {
-        /// The sessions to end. They may include sessions inherited from another group in a split.
-        sessions: Vec<SessionId>,
-    },
-    /// Closes a session at its client's request, unless it still caches an unacknowledged reply, which a retry may
-    /// need.
-    CloseSession {
-        /// The session.
-        session: SessionId,
-        /// The first unused sequence number. Acknowledges all replies below it.
-        ack_below: u64,
-    },
-}
-
-/// A write to a single key.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Write {
-    /// Sets the value.
-    Put {
-        /// The key.
-        key: Bytes,
-        /// The value.
-        value: Bytes,
-    },
-    /// Removes the key.
-    Delete {
-        /// The key.
-        key: Bytes,
-    },
-    /// Compare-and-swap: sets the value if the key is in the expected state.
-    Cas {
-        /// The key.
-        key: Bytes,
-        /// The expected state of the key.
-        expect: Expect,
-        /// The new value.
-        value: Bytes,
-    },
-}
-
-impl Write {
-    /// The key that is written.
-    pub const fn key(&self) -> &Bytes {
-        match self {
-            Self::Put { key, .. } | Self::Delete { key } | Self::Cas { key, .. } => key,
-        }
-    }
-}
-
-/// What a CAS expects.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Expect {
-    /// The key does not exist.
-    Absent,
-    /// The key has this value.
-    Value(Bytes),
-    /// The key has this version.
-    Version(Version),
-}
 
 /// A client's request to the group that serves a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -189,6 +96,12 @@ pub struct Pair {
     pub value: Bytes,
     /// The value's version.
     pub version: Version,
+}
+
+impl From<Listed> for Pair {
+    fn from(Listed { key, item }: Listed) -> Self {
+        Self { key, value: item.value, version: item.version }
+    }
 }
 
 /// A value with its version.

@@ -9,16 +9,18 @@ mod transaction;
 
 use bytes::Bytes;
 
-use super::admin::SlotRange;
 use super::census::Census;
-use super::client::Pair;
+use super::directory::SlotRange;
 use super::forward::Receipt;
 use super::rows::{Excerpt, Type};
 use crate::ids::{GroupId, HistoryId, LogIndex, SessionId, Slot, Version};
 use crate::slot::slot_of;
+
+pub use super::expiry::{Date, Expiry, LEVEL_DATES, TTL_MAX_MS};
+pub use super::limits::TRANSACTION_BYTES_MAX;
 pub use codec::{Kind, stamp, unstamp};
 pub use transaction::{
-    Action, Change, Condition, Expiry, Failure, Op, OpResult, Test, Transaction, Verdict, parse_number,
+    Action, Change, Condition, Failure, Op, OpResult, Test, Transaction, Verdict, parse_number,
 };
 
 /// Maximum conditions and operations of one transaction, both branches together.
@@ -27,10 +29,6 @@ pub const OPERATIONS_MAX: usize = 100_000;
 pub const KEYS_MAX: usize = 32_000;
 /// The longest list that a [`Call`] may hold at feature level 3.
 pub const LEVEL_3_OPERATIONS_MAX: usize = 10_000;
-/// Maximum bytes of an encoded [`Call::Execute`], and of its encoded [`Decision`]: 3.5 MiB, which holds a CAS of the longest values.
-pub const TRANSACTION_BYTES_MAX: usize = 3584 * 1024;
-/// Longest time to live: 100,000 years. It is exact as a JSON number, and a deadline in microseconds fits 62 bits.
-pub const TTL_MAX_MS: u64 = 36_525_000 * 24 * 3600 * 1000;
 /// Longest time to live at feature level 3: 10 years.
 pub const LEVEL_3_TTL_MAX_MS: u64 = 3653 * 24 * 3600 * 1000;
 /// Longest time for which a [`Call::Prepare`] may lock keys before their partition recovers the transaction.
@@ -45,12 +43,6 @@ pub const WATCHERS_MAX: usize = 10_000;
 pub const PATTERN_BYTES_MAX: usize = 1024 * 1024;
 /// The placeholder version that a transaction sees when it reads its own write. No stored value has this version.
 pub const UNCOMMITTED: Version = Version { group: GroupId::DIRECTORY, index: LogIndex::ZERO };
-
-/// The feature level of [`Expiry::At`].
-pub const LEVEL_DATES: u32 = 5;
-
-/// A time in milliseconds since the Unix epoch.
-pub type Date = std::num::NonZeroU64;
 
 /// A stored value.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -466,12 +458,6 @@ pub struct TypedEntry {
 impl From<Listed> for TypedEntry {
     fn from(listed: Listed) -> Self {
         Self { listed, kind: None }
-    }
-}
-
-impl From<Listed> for Pair {
-    fn from(Listed { key, item }: Listed) -> Self {
-        Self { key, value: item.value, version: item.version }
     }
 }
 

@@ -5,8 +5,6 @@ mod map;
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-use super::admin::SlotRange;
-use super::plan::Settings;
 use crate::ids::{ClusterId, Epoch, GroupId, HistoryId, NodeId, Slot, ViewId};
 
 /// Longest name of a node, in bytes.
@@ -267,4 +265,43 @@ pub struct PartitionMap {
     pub nodes: Vec<NodeRecord>,
     /// The partitions, by first slot, covering all slots.
     pub partitions: Vec<Partition>,
+}
+
+/// A contiguous range of hash slots.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SlotRange {
+    /// The first slot.
+    pub first: Slot,
+    /// The last slot, inclusive.
+    pub last: Slot,
+}
+
+/// Cluster-wide settings, stored in the directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Settings {
+    /// A group refuses writes while fewer than this many of its replicas respond. At least 1. A majority is required
+    /// regardless of this setting.
+    pub min_replicas_for_writes: u32,
+    /// Milliseconds of silence before a node's replicas are replaced. A process proven to have stopped is replaced at
+    /// once. `None` uses the coordinator's configuration.
+    pub repair_after_ms: Option<u64>,
+    /// Maximum groups that are changed at once, 1 or more.
+    pub max_concurrent_repairs: u32,
+    /// Maximum bytes per second that a node sends to learners, over all groups; 0 for no limit.
+    pub snapshot_rate: u64,
+    /// Whether to suspend repairs for unresponsive nodes until an administrator removes them. Nodes that are proven to
+    /// have stopped are still replaced.
+    pub pause_repairs: bool,
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        Self {
+            min_replicas_for_writes: 1,
+            repair_after_ms: None,
+            max_concurrent_repairs: 8,
+            snapshot_rate: 0,
+            pause_repairs: false,
+        }
+    }
 }

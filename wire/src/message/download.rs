@@ -8,19 +8,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::MESSAGE_LIMIT;
 use super::backup::BackupReply;
-use super::client::{COMMAND_LIMIT, Outcome, Refusal, RequestBody, VALUE_LIMIT};
+use super::client::{Outcome, Refusal, RequestBody, VALUE_LIMIT};
 use super::data::{EventKind, Observed, Response};
-use super::format::{Amount, Blob, Fixed, Many, Plain, record, tagged};
+use super::format::{Amount, Plain, tagged};
 use super::rows::{Found, ROW_BYTES_MAX, Row};
 use crate::codec::{decode_whole, encode_whole};
-use crate::ids::NodeId;
+
+pub use super::detached::{DownloadReply, Gap, Outline, PIECE_BYTES, Token};
 
 /// The most bytes of detached values in one answer.
 pub const DOWNLOAD_LIMIT: usize = 256 << 20;
-/// The length of every piece but a download's last.
-pub const PIECE_BYTES: usize = 256 << 10;
 /// A node drops the values of a download that no request has named for this long.
 pub const DOWNLOAD_IDLE_MAX: Duration = Duration::from_secs(10);
 /// The answer to a request that is not [wrapped](DownloadRequest::Wrapped), if the true answer has a long value.
@@ -30,15 +28,6 @@ const ATTACHED_BYTES_MAX: usize = 2048;
 /// Once the values that stay have this size together, only tiny ones follow them.
 const ATTACHED_TOTAL_MAX: usize = 256 << 10;
 const TINY_BYTES_MAX: usize = 16;
-
-/// Names a download.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Token {
-    /// The node that keeps the values. Other nodes forward requests to it.
-    pub node: NodeId,
-    /// A random number. Knowing it proves the right to read the values.
-    pub secret: u128,
-}
 
 /// A request that travels like a [`Query`](super::data::Query). Older releases refuse it as `Malformed`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -68,51 +57,10 @@ impl DownloadRequest {
     }
 }
 
-/// The answer to a [`DownloadRequest`].
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum DownloadReply {
-    /// The answer's values must be downloaded.
-    Detached {
-        /// The download.
-        token: Token,
-        /// The rest of the answer.
-        outline: Outline,
-    },
-    /// A piece.
-    Piece {
-        /// The download.
-        token: Token,
-        /// The piece's number.
-        number: u32,
-        /// The piece's bytes.
-        bytes: Bytes,
-    },
-    /// The node does not have the values, so the client must repeat its request.
-    Gone(Token),
-}
-
 impl From<DownloadReply> for Outcome {
     fn from(reply: DownloadReply) -> Self {
         Self::Download(Box::new(reply))
     }
-}
-
-/// An answer without its detached values.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Outline {
-    /// The encoded [`Outcome`], in which each detached value is empty.
-    pub outcome: Bytes,
-    /// The detached values, in order.
-    pub gaps: Vec<Gap>,
-}
-
-/// The place of a detached value.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Gap {
-    /// The number of values before it in the answer.
-    pub position: u32,
-    /// Its length.
-    pub len: u32,
 }
 
 impl Outline {
@@ -285,14 +233,6 @@ tagged!(DownloadRequest {
     58 => Piece { token: Plain, number: Amount },
     59 => End(token: Plain),
 });
-tagged!(DownloadReply {
-    1 => Detached { token: Plain, outline: Plain },
-    2 => Piece { token: Plain, number: Amount, bytes: Blob(PIECE_BYTES) },
-    3 => Gone(token: Plain),
-});
-record!(Token { node: Plain, secret: Fixed });
-record!(Outline { outcome: Blob(COMMAND_LIMIT), gaps: Many::of(MESSAGE_LIMIT / 2, 2, Plain) });
-record!(Gap { position: Amount, len: Amount });
 
 #[cfg(test)]
 mod tests {

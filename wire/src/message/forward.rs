@@ -3,9 +3,9 @@
 
 use bytes::Bytes;
 
-use super::client::{Command, KEY_LIMIT};
-use super::data::TRANSACTION_BYTES_MAX;
+use super::command::Command;
 use super::format::{Blob, Counter, Many, Maybe, Plain, record};
+use super::limits::{KEY_LIMIT, TRANSACTION_BYTES_MAX};
 use crate::codec::{Encode as _, decode_whole, encode_whole};
 use crate::ids::{GroupId, SessionId, Slot};
 use crate::slot::slot_of;

@@ -2,10 +2,10 @@
 
 use bytes::{BufMut as _, Bytes};
 
-use super::admin::SlotRange;
-use super::client::{KEY_LIMIT, VALUE_LIMIT};
 use super::data::{Change, Expiry, Feed, TransactionId};
+use super::directory::SlotRange;
 use super::format::{Amount, Blob, Counter, Flag, Many, Maybe, Plain, record, tagged};
+use super::limits::{KEY_LIMIT, VALUE_LIMIT};
 use super::rows::{Index, SUBKEY_BYTES_MAX};
 use crate::codec::{Encode as _, decode_whole};
 use crate::ids::{LogIndex, SessionId, Slot, Version};

@@ -1,4 +1,4 @@
-//! Reconfiguration plans, cluster settings, and admin requests to the coordinator.
+//! Reconfiguration plans, and admin requests to the coordinator.
 
 use bytes::BufMut;
 
@@ -6,6 +6,8 @@ use super::directory::{Partition, REPLICAS_LIMIT};
 use super::format::{Amount, Counter, Flag, Format, Many, Maybe, Plain, Text, record, tagged};
 use crate::codec::{Decode, DecodeError, Encode, Reader};
 use crate::ids::{GroupId, NodeId, ViewId};
+
+pub use super::directory::Settings;
 
 /// Names a plan of the directory: numbered from 1, never used again.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -93,36 +95,6 @@ pub struct Plans {
     pub held_up: String,
 }
 
-/// Cluster-wide settings, stored in the directory.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Settings {
-    /// A group refuses writes while fewer than this many of its replicas respond. At least 1. A majority is required
-    /// regardless of this setting.
-    pub min_replicas_for_writes: u32,
-    /// Milliseconds of silence before a node's replicas are replaced. A process proven to have stopped is replaced at
-    /// once. `None` uses the coordinator's configuration.
-    pub repair_after_ms: Option<u64>,
-    /// Maximum groups that are changed at once, 1 or more.
-    pub max_concurrent_repairs: u32,
-    /// Maximum bytes per second that a node sends to learners, over all groups; 0 for no limit.
-    pub snapshot_rate: u64,
-    /// Whether to suspend repairs for unresponsive nodes until an administrator removes them. Nodes that are proven to
-    /// have stopped are still replaced.
-    pub pause_repairs: bool,
-}
-
-impl Default for Settings {
-    fn default() -> Self {
-        Self {
-            min_replicas_for_writes: 1,
-            repair_after_ms: None,
-            max_concurrent_repairs: 8,
-            snapshot_rate: 0,
-            pause_repairs: false,
-        }
-    }
-}
-
 /// An action that an administrator requests from the coordinator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Order {
@@ -201,14 +173,7 @@ record!(Plan {
 record!(PlanStatus { plan: Plain, before: REPLICAS, age_ms: Amount, copied: Amount, total: Amount });
 record!(Plans {
     plans: Many::cut(PLANS_LIMIT, PLAN_STATUS_MIN, Plain),
-    held_up: Text(super::admin::TEXT_LIMIT),
-});
-record!(Settings {
-    min_replicas_for_writes: Amount,
-    repair_after_ms: Maybe(Amount),
-    max_concurrent_repairs: Amount,
-    snapshot_rate: Amount,
-    pause_repairs: Flag,
+    held_up: Text(super::limits::TEXT_LIMIT),
 });
 tagged!(Order {
     1 => Drain { node: Plain },

@@ -5,9 +5,9 @@
 use bytes::{BufMut, Bytes};
 
 use super::MESSAGE_LIMIT;
-use super::client::{KEY_LIMIT, VALUE_LIMIT};
-use super::data::Expiry;
+use super::expiry::Expiry;
 use super::format::{Amount, Blob, Format, Many, Maybe, Plain, record, tagged};
+use super::limits::{KEY_LIMIT, VALUE_LIMIT};
 use crate::codec::{Decode, DecodeError, Encode, Reader};
 
 /// The feature level of collections, databases and pub/sub.

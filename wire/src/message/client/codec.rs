@@ -1,15 +1,15 @@
-//! The encodings of client requests, replies and commands.
+//! The encodings of client requests and replies.
 
 use bytes::{BufMut, Bytes};
 
 use super::{
-    COMMAND_LIMIT, Command, EXPIRE_LIMIT, Effect, Expect, KEY_LIMIT, Outcome, Pair, Refusal, Reply, Request,
-    RequestBody, RouteHint, VALUE_LIMIT, Versioned, Write, WriteRequest,
+    COMMAND_LIMIT, Command, Effect, KEY_LIMIT, Outcome, Pair, Refusal, Reply, Request, RequestBody,
+    RouteHint, VALUE_LIMIT, Versioned, WriteRequest,
 };
 use crate::codec::{Encode, encode_whole, put_varint, varint_len};
 use crate::message::MESSAGE_LIMIT;
 use crate::message::data::TRANSACTION_BYTES_MAX;
-use crate::message::format::{Amount, Blob, Boxed, Counter, Flag, Many, Mark, Maybe, Plain, record, tagged};
+use crate::message::format::{Amount, Blob, Boxed, Flag, Many, Mark, Maybe, Plain, record, tagged};
 
 const KEY: Blob = Blob(KEY_LIMIT);
 const VALUE: Blob = Blob(VALUE_LIMIT);
@@ -61,26 +61,6 @@ impl Encode for WriteRequest<'_> {
         request + 1 + varint_len(command as u64) + command
     }
 }
-
-tagged!(Command {
-    1 => OpenSession,
-    2 => Write { session: Plain, seq: Counter, ack_below: Counter, write: Plain },
-    3 => Resolve { session: Plain, seq: Counter, key: KEY },
-    4 => ExpireSessions { sessions: Many::of(EXPIRE_LIMIT, 2, Plain) },
-    5 => CloseSession { session: Plain, ack_below: Counter },
-});
-
-tagged!(Write {
-    1 => Put { key: KEY, value: VALUE },
-    2 => Delete { key: KEY },
-    3 => Cas { key: KEY, expect: Plain, value: VALUE },
-});
-
-tagged!(Expect {
-    1 => Absent,
-    2 => Value(value: VALUE),
-    3 => Version(version: Plain),
-});
 
 record!(Request { id: Mark, group: Plain, history: Plain, body: Plain });
 

@@ -3,17 +3,17 @@
 use bytes::{BufMut, Bytes};
 
 use super::{
-    Action, AwaitedKey, Call, Change, Condition, Date, Decision, Event, EventKind, Expiry, Failure, Feed,
-    Item, KEYS_MAX, Listed, Locked, OPERATIONS_MAX, Observed, Op, OpResult, Pattern, Query, Remote, Response,
-    TTL_MAX_MS, Test, Transaction, TransactionId, TypedEntry, Update, Verdict, WAIT_KEYS_MAX, Wanted,
+    Action, AwaitedKey, Call, Change, Condition, Decision, Event, EventKind, Failure, Feed, Item, KEYS_MAX,
+    Listed, Locked, OPERATIONS_MAX, Observed, Op, OpResult, Pattern, Query, Remote, Response, Test,
+    Transaction, TransactionId, TypedEntry, Update, Verdict, WAIT_KEYS_MAX, Wanted,
 };
 use crate::codec::{Decode, DecodeError, Encode, Reader, decode_whole, put_varint};
 use crate::ids::SessionId;
-use crate::message::client::{KEY_LIMIT, VALUE_LIMIT};
 use crate::message::format::{
     Amount, Blob, Boxed, Counter, Fixed, Flag, Format, Many, Maybe, Plain, record, tagged,
 };
 use crate::message::forward::{RECEIPTS, Receipt};
+use crate::message::limits::{KEY_LIMIT, VALUE_LIMIT};
 use crate::message::{COUNTER_LIMIT, MESSAGE_LIMIT};
 
 const KEY: Blob = Blob(KEY_LIMIT);
@@ -80,34 +80,6 @@ impl Format<i64> for Signed {
     }
     fn get(&self, reader: &mut Reader<'_>, field: &'static str) -> Result<i64, DecodeError> {
         reader.array(field).map(i64::from_be_bytes)
-    }
-}
-
-/// A varint from 1 to [`TTL_MAX_MS`].
-struct Ttl;
-
-impl Format<u64> for Ttl {
-    fn len(&self, value: &u64) -> usize {
-        Amount.len(value)
-    }
-    fn put<B: BufMut>(&self, value: &u64, out: &mut B) {
-        Amount.put(value, out);
-    }
-    fn get(&self, reader: &mut Reader<'_>, field: &'static str) -> Result<u64, DecodeError> {
-        let ms = reader.varint(field)?;
-        if (1..=TTL_MAX_MS).contains(&ms) { Ok(ms) } else { Err(DecodeError::Invalid(field)) }
-    }
-}
-
-impl Format<Date> for Fixed {
-    fn len(&self, _: &Date) -> usize {
-        8
-    }
-    fn put<B: BufMut>(&self, value: &Date, out: &mut B) {
-        out.put_u64(value.get());
-    }
-    fn get(&self, reader: &mut Reader<'_>, field: &'static str) -> Result<Date, DecodeError> {
-        Date::new(reader.u64(field)?).ok_or(DecodeError::Invalid(field))
     }
 }
 
@@ -283,7 +255,6 @@ tagged!(Change {
     5 => Touch(expiry: Plain),
 });
 
-tagged!(Expiry { 1 => Keep, 2 => Never, 3 => After(ms: Ttl), 4 => At { ttl_ms: Ttl, date: Fixed } });
 tagged!(OpResult { 1 => Got(item: Maybe(Plain)), 2 => Done { previous: Maybe(Plain) }, 3 => Number(number: Signed) });
 tagged!(Verdict { 1 => Then(results: LIST), 2 => Otherwise(results: LIST), 3 => Failed(failure: Plain) });
 tagged!(Failure { 1 => NotANumber(key: KEY), 2 => Overflow(key: KEY), 3 => TooLarge, 4 => Empty });

@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::{Date, Feed, Item, KEYS_MAX, UNCOMMITTED};
+use super::{Expiry, Feed, Item, KEYS_MAX, UNCOMMITTED};
 use crate::ids::{Slot, Version};
-use crate::message::client::{Expect, Write};
+use crate::message::command::{Expect, Write};
 use crate::message::rows::{Base, Edit};
 use crate::slot::slot_of;
 
@@ -94,25 +94,6 @@ pub enum Action {
         feed: Feed,
         /// The entry.
         payload: Bytes,
-    },
-}
-
-/// When a key expires.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
-pub enum Expiry {
-    /// Keeps the current expiry. A new key does not expire.
-    Keep,
-    /// The key never expires.
-    Never,
-    /// The key expires after this many milliseconds, from 1 to [`TTL_MAX_MS`](super::TTL_MAX_MS).
-    After(u64),
-    /// Like [`Self::After`], for an expiry that a client gave as a date. Needs [`LEVEL_DATES`](super::LEVEL_DATES).
-    At {
-        /// The time until the date, by the sender's clock.
-        ttl_ms: u64,
-        /// The replicas only store this, so that readers get it back exactly.
-        date: Date,
     },
 }
 
@@ -239,41 +220,6 @@ impl Action {
     /// Whether the action only reads.
     pub const fn is_read(&self) -> bool {
         matches!(self, Self::Get | Self::GetNonEmpty | Self::Inspect)
-    }
-}
-
-impl Expiry {
-    /// The expiry of a key that was read with this time to live and date.
-    pub const fn of(ttl_ms: Option<u64>, date: Option<Date>) -> Self {
-        match (ttl_ms, date) {
-            (None, _) => Self::Never,
-            (Some(ms), None) => Self::After(ms),
-            (Some(ttl_ms), Some(date)) => Self::At { ttl_ms, date },
-        }
-    }
-
-    /// The time to live that this sets, if any.
-    pub const fn new_ttl_ms(self) -> Option<u64> {
-        self.ttl_ms(None)
-    }
-
-    /// The date that this sets, if any.
-    pub const fn date(self) -> Option<Date> {
-        if let Self::At { date, .. } = self { Some(date) } else { None }
-    }
-
-    /// The key's new time to live, given its previous one, `before`.
-    const fn ttl_ms(self, before: Option<u64>) -> Option<u64> {
-        match self {
-            Self::Keep => before,
-            Self::Never => None,
-            Self::After(ms) | Self::At { ttl_ms: ms, .. } => Some(ms),
-        }
-    }
-
-    /// The net effect of applying `earlier` and then `self`.
-    const fn after(self, earlier: Self) -> Self {
-        if matches!(self, Self::Keep) { earlier } else { self }
     }
 }
 

@@ -5,10 +5,12 @@ use bytes::BufMut;
 use super::{
     AUTO_PARTITIONS, BootstrapProposal, DirectoryMessage, FOUNDERS_LIMIT, GROUPS_LIMIT, GroupView, ListId,
     MapDelta, NAME_LIMIT, NODES_LIMIT, NodeInfo, NodeRecord, NodeState, Partition, PartitionMap,
-    ProposalStatus, REPLICAS_LIMIT, SUCCEEDS_LIMIT, Standing,
+    ProposalStatus, REPLICAS_LIMIT, SUCCEEDS_LIMIT, Settings, SlotRange, Standing,
 };
 use crate::codec::{Decode, DecodeError, Encode, Reader};
-use crate::message::format::{ADDR_MIN, Addr, Fixed, Format, Many, Maybe, Plain, Text, record, tagged};
+use crate::message::format::{
+    ADDR_MIN, Addr, Amount, Fixed, Flag, Format, Many, Maybe, Plain, Text, record, tagged,
+};
 
 /// Minimum encoded size of a [`NodeInfo`]: an id, a name, an address, a zone, a host.
 pub(super) const INFO_MIN: usize = 16 + 1 + ADDR_MIN + 1 + 1;
@@ -81,6 +83,15 @@ record!(BootstrapProposal {
     degree: Degree,
     founders: infos(FOUNDERS_LIMIT),
 });
+record!(SlotRange { first: Plain, last: Plain });
+record!(Settings {
+    min_replicas_for_writes: Amount,
+    repair_after_ms: Maybe(Amount),
+    max_concurrent_repairs: Amount,
+    snapshot_rate: Amount,
+    pause_repairs: Flag,
+});
+
 record!(Partition {
     group: Plain,
     history: Plain,

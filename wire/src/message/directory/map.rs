@@ -115,7 +115,7 @@ mod tests {
     use super::super::{GroupView, NodeState};
     use super::*;
     use crate::ids::{ClusterId, Epoch, HistoryId, ViewId};
-    use crate::message::plan::Settings;
+    use crate::message::directory::Settings;
     use crate::slot::even_partitions;
 
     fn node(number: u8) -> NodeId {

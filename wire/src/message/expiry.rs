@@ -1,0 +1,98 @@
+//! The expiry of strings and collections.
+
+use bytes::BufMut;
+
+use super::format::{Amount, Fixed, Format, tagged};
+use crate::codec::{DecodeError, Reader};
+
+/// Longest time to live: 100,000 years. It is exact as a JSON number, and a deadline in microseconds fits 62 bits.
+pub const TTL_MAX_MS: u64 = 36_525_000 * 24 * 3600 * 1000;
+/// The feature level of [`Expiry::At`].
+pub const LEVEL_DATES: u32 = 5;
+
+/// A time in milliseconds since the Unix epoch.
+pub type Date = std::num::NonZeroU64;
+
+/// When a key expires.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+pub enum Expiry {
+    /// Keeps the current expiry. A new key does not expire.
+    Keep,
+    /// The key never expires.
+    Never,
+    /// The key expires after this many milliseconds, from 1 to [`TTL_MAX_MS`].
+    After(u64),
+    /// Like [`Self::After`], for an expiry that a client gave as a date. Needs [`LEVEL_DATES`].
+    At {
+        /// The time until the date, by the sender's clock.
+        ttl_ms: u64,
+        /// The replicas only store this, so that readers get it back exactly.
+        date: Date,
+    },
+}
+
+impl Expiry {
+    /// The expiry of a key that was read with this time to live and date.
+    pub const fn of(ttl_ms: Option<u64>, date: Option<Date>) -> Self {
+        match (ttl_ms, date) {
+            (None, _) => Self::Never,
+            (Some(ms), None) => Self::After(ms),
+            (Some(ttl_ms), Some(date)) => Self::At { ttl_ms, date },
+        }
+    }
+
+    /// The time to live that this sets, if any.
+    pub const fn new_ttl_ms(self) -> Option<u64> {
+        self.ttl_ms(None)
+    }
+
+    /// The date that this sets, if any.
+    pub const fn date(self) -> Option<Date> {
+        if let Self::At { date, .. } = self { Some(date) } else { None }
+    }
+
+    /// The key's new time to live, given its previous one, `before`.
+    pub(super) const fn ttl_ms(self, before: Option<u64>) -> Option<u64> {
+        match self {
+            Self::Keep => before,
+            Self::Never => None,
+            Self::After(ms) | Self::At { ttl_ms: ms, .. } => Some(ms),
+        }
+    }
+
+    /// The net effect of applying `earlier` and then `self`.
+    pub(super) const fn after(self, earlier: Self) -> Self {
+        if matches!(self, Self::Keep) { earlier } else { self }
+    }
+}
+
+/// A varint from 1 to [`TTL_MAX_MS`].
+struct Ttl;
+
+impl Format<u64> for Ttl {
+    fn len(&self, value: &u64) -> usize {
+        Amount.len(value)
+    }
+    fn put<B: BufMut>(&self, value: &u64, out: &mut B) {
+        Amount.put(value, out);
+    }
+    fn get(&self, reader: &mut Reader<'_>, field: &'static str) -> Result<u64, DecodeError> {
+        let ms = reader.varint(field)?;
+        if (1..=TTL_MAX_MS).contains(&ms) { Ok(ms) } else { Err(DecodeError::Invalid(field)) }
+    }
+}
+
+impl Format<Date> for Fixed {
+    fn len(&self, _: &Date) -> usize {
+        8
+    }
+    fn put<B: BufMut>(&self, value: &Date, out: &mut B) {
+        out.put_u64(value.get());
+    }
+    fn get(&self, reader: &mut Reader<'_>, field: &'static str) -> Result<Date, DecodeError> {
+        Date::new(reader.u64(field)?).ok_or(DecodeError::Invalid(field))
+    }
+}
+
+tagged!(Expiry { 1 => Keep, 2 => Never, 3 => After(ms: Ttl), 4 => At { ttl_ms: Ttl, date: Fixed } });
