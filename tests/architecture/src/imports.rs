@@ -6,13 +6,6 @@ use std::path::Path;
 
 use crate::workspace::{members, report, root};
 
-/// The modules whose children may import each other, as a crate's directory and a module path.
-const CYCLES_ALLOWED: &[(&str, &str)] = &[
-    // The Redis workloads share a ledger, which holds the state of each.
-    ("tests/sim", "redis"),
-    ("tests/sim", "views"),
-];
-
 /// The modules that each module imports, each with one imported item as an example.
 type Graph = BTreeMap<String, BTreeMap<String, String>>;
 
@@ -166,21 +159,12 @@ fn cycle_detection_follows_nested_relative_and_reexported_imports() {
 #[test]
 fn modules_have_no_import_cycles() {
     let mut breaches = Vec::new();
-    let mut unused = CYCLES_ALLOWED.to_vec();
     for dir in members() {
         for (from, targets) in cycles(&sibling_imports(&crate_modules(&dir))) {
-            let parent = (dir.as_str(), from.rsplit_once("::").map_or("", |(parent, _)| parent));
-            unused.retain(|allowed| *allowed != parent);
-            if !CYCLES_ALLOWED.contains(&parent) {
-                breaches.push(format!(
-                    "{dir}: {from} imports {targets:?}; move what they share into its own module"
-                ));
-            }
+            breaches
+                .push(format!("{dir}: {from} imports {targets:?}; move what they share into its own module"));
         }
     }
-    breaches.extend(
-        unused.iter().map(|parent| format!("{parent:?} has no cycles; remove it from CYCLES_ALLOWED")),
-    );
     report(&breaches);
 }
 

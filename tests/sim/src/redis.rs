@@ -1,11 +1,13 @@
 //! Redis gateways on the clients' hosts, with their workloads and checkers (docs/internals/testing.md#redis-gateways).
 
 mod bulk;
+mod call;
 pub(crate) mod connection;
 mod dependencies;
 mod driver;
 pub(crate) mod events;
 mod groups;
+mod histories;
 mod interpreters;
 mod ledger;
 pub(crate) mod libraries;
@@ -15,6 +17,7 @@ mod queues;
 pub(crate) mod replies;
 mod roles;
 mod sequences;
+mod socket;
 mod units;
 pub(crate) mod wakeups;
 pub(crate) mod workloads;

@@ -1,7 +1,6 @@
 //! The client's end of a Redis connection. Workloads are `async` functions, which the driver polls in virtual time.
 
 use std::cell::{RefCell, RefMut};
-use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::rc::{Rc, Weak};
 use std::task::Poll;
@@ -11,32 +10,11 @@ use haystack_kit::Dice;
 use haystack_resp::{Protocol, Reply};
 
 use super::replies::is_unavailable;
+use super::socket::Socket;
 use super::{Gateways, Ledger};
-use crate::check::{Property, Violation, ensure};
+use crate::check::{Violation, ensure};
 
-pub(crate) type Command = Vec<String>;
-
-/// State shared between a task and the driver.
-#[derive(Debug, Default)]
-pub(super) struct Socket {
-    pub(super) now: u64,
-    /// Whether workloads may start new commands.
-    pub(super) is_active: bool,
-    /// When the task wants to be polled.
-    pub(super) wakes: u64,
-    pub(super) unsent: Vec<u8>,
-    /// The unanswered commands, each with the number of bytes that follow it in its pipeline.
-    pub(super) pending: VecDeque<(Command, usize)>,
-    pub(super) replies: Vec<Reply>,
-    /// Once the connection has subscribed, the channels and payloads of the messages that it has received.
-    pub(super) messages: Option<Vec<(Bytes, Bytes)>>,
-    /// Whether the client has closed the connection, and the gateway has yet to notice.
-    pub(super) is_closing: bool,
-    /// When the connection was closed, or its gateway died.
-    pub(super) closed: Option<u64>,
-    /// Whether the gateway has closed the connection behind the latest replies, because it is isolated.
-    pub(super) is_withdrawn: bool,
-}
+pub(crate) use super::socket::Command;
 
 pub(crate) struct Connection {
     pub(crate) dice: Dice,
@@ -88,12 +66,6 @@ pub(super) fn decode(bytes: &mut &[u8]) -> Option<Reply> {
         }
         _ => return None,
     })
-}
-
-#[track_caller]
-pub(super) fn unexpected(reply: &Reply) -> Violation {
-    let checker = std::panic::Location::caller();
-    Violation::new(Property::Integrity, format!("unexpected Redis reply at {checker}: {reply:?}"))
 }
 
 impl Connection {

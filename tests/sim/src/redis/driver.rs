@@ -14,9 +14,10 @@ use haystack_wire::Instant;
 use haystack_wire::message::forward::Forwarded;
 
 use super::bulk::BulkLane;
-use super::connection::{Connection, Socket, decode, may_block};
+use super::connection::{Connection, decode, may_block};
 use super::interpreters::Interpreters;
 use super::roles::{self, Role, Task};
+use super::socket::Socket;
 use super::{Gateways, Ledger};
 use crate::check::{Check, Violation, ensure};
 use crate::clock::Clock;

@@ -5,27 +5,12 @@ use std::collections::BTreeSet;
 
 use haystack_resp::Reply;
 
-use super::connection::{Connection, command, unexpected};
-use super::ledger::WriteOutcome;
-use super::replies::{fate, number};
-use super::units::{self, Call};
+use super::call::{Call, WriteOutcome};
+use super::connection::{Connection, command};
+use super::histories::groups::Job;
+use super::replies::{fate, number, unexpected};
+use super::units;
 use crate::check::{Check, Violation, ensure};
-
-#[derive(Debug)]
-struct Job {
-    add: Call,
-    /// The calls that returned the job, each with whether it asked for new entries.
-    deliveries: Vec<(Call, bool)>,
-    /// Its `XACK` calls, each with whether it reported the job as pending.
-    acks: Vec<(Call, bool)>,
-}
-
-#[derive(Debug, Default)]
-pub(super) struct History {
-    jobs: Vec<Job>,
-    /// How many new entries the reads whose replies are still missing may have taken.
-    unreported_max: usize,
-}
 
 /// Creates a key's group `workers`, unless it exists.
 pub(super) async fn create(io: &mut Connection, key: &str) -> Check {
@@ -145,19 +130,6 @@ async fn acknowledge(io: &mut Connection, line: &str, job: usize) -> Check {
     let jobs = &mut io.ledger().groups.jobs;
     jobs[job].acks[at] = (call, replies == [Reply::Integer(1)]);
     jobs[job].check(job)
-}
-
-impl Job {
-    fn check(&self, number: usize) -> Check {
-        let is_late = |(delivery, _): &(Call, bool)| {
-            self.acks.iter().any(|(ack, _)| ack.is_acknowledged() && ack.precedes(*delivery))
-        };
-        ensure!(!self.deliveries.iter().any(is_late), Queue, "job {number} came after its XACK: {self:?}");
-        let is_repeated = |calls: &[(Call, bool)]| calls.iter().filter(|(_, counts)| *counts).count() > 1;
-        ensure!(!is_repeated(&self.deliveries), Queue, "job {number} was new twice: {self:?}");
-        ensure!(!is_repeated(&self.acks), Queue, "job {number} was pending for two XACKs: {self:?}");
-        Ok(())
-    }
 }
 
 /// Checks that every job is waiting, pending or acknowledged, as its calls say.

@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{dependencies, groups, messages, models, queues, wakeups};
+use super::call::WriteOutcome;
+use super::histories::{dependencies, groups, messages, models, queues, wakeups};
 use crate::check::{Check, ensure};
 use crate::coverage::Coverage;
 
@@ -11,14 +12,6 @@ use crate::coverage::Coverage;
 pub(super) const TALLY_WRITES: usize = 20;
 /// The number of keys to which each connection writes its ascending sequence.
 pub(super) const SEQUENCE_KEYS: usize = 8;
-
-/// A write's outcome, as known to the client.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum WriteOutcome {
-    Unknown,
-    Applied,
-    Never,
-}
 
 /// The writes to one counter or string.
 #[derive(Debug, Default)]

@@ -4,29 +4,14 @@
 //! in which order the model must run them.
 
 mod commands;
-mod plain;
 
+use super::call::Call;
 use super::connection::Connection;
+use super::histories::models::Unit;
+use super::histories::plain::summarize;
 use super::replies::ids;
-use super::units::{self, Call, check_real_time};
-use crate::check::{Check, Violation, ensure};
-use plain::{Plain, summarize};
-
-#[derive(Debug)]
-struct Unit {
-    call: Call,
-    lines: Vec<String>,
-    /// The summary of each command's reply, if the unit was acknowledged.
-    replies: Vec<Vec<i64>>,
-}
-
-#[derive(Debug, Default)]
-pub(super) struct History {
-    writes: Vec<Unit>,
-    reads: Vec<Unit>,
-    /// The final journal, once the audit has read it.
-    journal: Option<Vec<usize>>,
-}
+use super::units;
+use crate::check::{Check, Violation};
 
 pub(super) async fn work(mut io: Connection) -> Check {
     let prefix = io.enter_key_space().await?;
@@ -89,42 +74,4 @@ pub(super) async fn audit(mut io: Connection) -> Check {
     let replies = units::read(&mut io, &[format!("LRANGE {prefix}journal 0 -1")]).await?;
     io.ledger().models.journal = Some(ids(&replies[0])?);
     Ok(())
-}
-
-impl History {
-    /// Replays the journal. A read must match one of the states that can have existed while it ran.
-    pub(super) fn check(&self) -> Check {
-        let Some(journal) = &self.journal else { return Ok(()) };
-        for (id, unit) in self.writes.iter().enumerate() {
-            unit.call.check_effects(unit, journal.iter().filter(|entry| **entry == id).count())?;
-        }
-        let order: Vec<&Unit> = journal.iter().map(|id| &self.writes[*id]).collect();
-        check_real_time("the journal", order.iter().map(|unit| unit.call))?;
-        let window = |read: Call| {
-            let first = order.iter().rposition(|write| write.call.precedes(read)).map_or(0, |at| at + 1);
-            first..=order.iter().position(|write| read.precedes(write.call)).unwrap_or(order.len())
-        };
-        let mut unmatched: Vec<_> = self.reads.iter().map(|read| (window(read.call), read)).collect();
-        let mut plain = Plain::default();
-        for at in 0..=order.len() {
-            unmatched
-                .retain(|(window, read)| !window.contains(&at) || plain.run_all(&read.lines) != read.replies);
-            if let Some((window, read)) = unmatched.iter().find(|(window, _)| *window.end() == at) {
-                let last = plain.run_all(&read.lines);
-                ensure!(
-                    false,
-                    Model,
-                    "{read:?} matches no state after {window:?} writes; the last gives {last:?}"
-                );
-            }
-            let Some(write) = order.get(at) else { break };
-            let expected = plain.run_all(&write.lines);
-            ensure!(
-                !write.call.is_acknowledged() || write.replies == expected,
-                Model,
-                "the model replies {expected:?} to {write:?}"
-            );
-        }
-        Ok(())
-    }
 }

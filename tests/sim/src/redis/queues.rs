@@ -1,69 +1,20 @@
 //! Job queues with blocking pops and moves. A job may be lost, repeated or overtaken only in the cases that
 //! docs/reference/redis-blocking.md lists.
 
-use std::cell::RefCell;
-use std::rc::{Rc, Weak};
+use std::rc::Rc;
 
 use haystack_resp::Reply;
 
-use super::Gateways;
-use super::connection::{Connection, Socket, command, transaction, unexpected};
-use super::ledger::WriteOutcome;
-use super::replies::{fate, ids, number};
-use super::units::{self, Call, check_real_time};
-use crate::check::{Check, Violation, ensure};
+use super::call::Call;
+use super::connection::{Connection, command, transaction};
+use super::histories::queues::{Job, PURGED, Pop, QUEUES, Source};
+use super::replies::{fate, ids, number, unexpected};
+use super::units;
+use crate::check::{Check, Violation};
 use crate::scenario::SECONDS;
 
 /// The time within which a healed cluster must put back undelivered jobs.
 const RETURN_WITHIN: u64 = 30 * SECONDS;
-
-/// The queues that one kind of consumer reads.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Source {
-    Lists,
-    /// A job's score is its ID.
-    SortedSet,
-    /// A list whose jobs are moved to the list `done`.
-    Moves,
-}
-
-const QUEUES: [(&str, Source); 4] =
-    [("high", Source::Lists), ("low", Source::Lists), ("ranked", Source::SortedSet), ("todo", Source::Moves)];
-/// The index of the queue that is sometimes deleted.
-const PURGED: usize = 1;
-
-#[derive(Debug)]
-struct Job {
-    /// An index into [`QUEUES`].
-    queue: usize,
-    push: Call,
-    /// The pops that returned the job, in the order of their replies.
-    pops: Vec<usize>,
-}
-
-#[derive(Debug)]
-struct Pop {
-    source: Source,
-    call: Call,
-    /// The most jobs that the pop takes.
-    count: usize,
-    /// When the reply arrived, even if it was `UNCERTAIN`.
-    answered: Option<u64>,
-    /// How long the pop may run on at an executor or in the bulk lane after its connection has closed.
-    grace: u64,
-    /// Whether the client lived to send another command.
-    is_confirmed: bool,
-    socket: Rc<RefCell<Socket>>,
-    gateway: Weak<()>,
-}
-
-#[derive(Debug, Default)]
-pub(super) struct History {
-    jobs: Vec<Job>,
-    pops: Vec<Pop>,
-    /// The deletions of [`PURGED`].
-    purges: Vec<Call>,
-}
 
 pub(super) async fn produce(mut io: Connection) -> Check {
     let prefix = io.enter_key_space().await?;
@@ -177,127 +128,5 @@ pub(super) async fn audit(mut io: Connection) -> Check {
             return losses.and_then(|()| history.check_order(&io.settings, &waiting));
         }
         io.sleep(SECONDS).await;
-    }
-}
-
-impl Pop {
-    /// Whether the pop may have taken a job that its client never saw.
-    fn may_have_taken(&self, job: &Job) -> bool {
-        let abandoned = self.socket.borrow().closed.map(|closed| closed + self.grace);
-        self.call.outcome == WriteOutcome::Unknown
-            && self.source == QUEUES[job.queue].1
-            && self.answered.or(abandoned).is_none_or(|end| job.push.start <= end)
-    }
-}
-
-impl History {
-    fn jobs_of(&self, source: Source) -> impl Iterator<Item = (usize, &Job)> {
-        self.jobs.iter().enumerate().filter(move |(_, job)| QUEUES[job.queue].1 == source)
-    }
-
-    /// Moves lose nothing, so the two lists together hold every job in order.
-    fn check_moves(&self, done: &[usize], todo: &[usize]) -> Check {
-        let all = [done, todo].concat();
-        for (id, job) in self.jobs_of(Source::Moves) {
-            job.push.check_effects(job, all.iter().filter(|stored| **stored == id).count())?;
-        }
-        let unreported = done.iter().filter(|id| self.jobs[**id].pops.is_empty());
-        self.explain("moved", unreported.copied(), |_| true)?;
-        check_real_time("the moved jobs", all.iter().map(|id| self.jobs[*id].push))
-    }
-
-    fn may_be_purged(&self, job: &Job) -> bool {
-        job.queue == PURGED
-            && self
-                .purges
-                .iter()
-                .any(|purge| purge.outcome != WriteOutcome::Never && !purge.precedes(job.push))
-    }
-
-    /// Checks that no job has outlived a deletion of its queue, even if it was claimed then.
-    fn check_purges(&self, waiting: &[usize]) -> Check {
-        for (id, job) in self.jobs.iter().enumerate().filter(|(_, job)| job.queue == PURGED) {
-            for purge in
-                self.purges.iter().filter(|purge| purge.is_acknowledged() && job.push.precedes(**purge))
-            {
-                let is_back =
-                    waiting.contains(&id) || job.pops.iter().any(|pop| purge.precedes(self.pops[*pop].call));
-                ensure!(!is_back, Queue, "job {id} outlived the deletion {purge:?}: {job:?}");
-            }
-        }
-        Ok(())
-    }
-
-    fn check_losses(&self, settings: &Gateways, waiting: &[usize]) -> Check {
-        let is_delivered =
-            |job: &Job| job.pops.iter().any(|id| self.pops[*id].is_confirmed || !settings.redelivers);
-        let jobs = self.jobs_of(Source::Lists).chain(self.jobs_of(Source::SortedSet));
-        let lost = jobs
-            .filter(|(_, job)| !self.may_be_purged(job))
-            .filter(|(id, job)| job.push.is_acknowledged() && !is_delivered(job) && !waiting.contains(id));
-        self.explain("lost", lost.map(|(id, _)| id), |pop| {
-            !settings.redelivers && (pop.gateway.strong_count() == 0 || settings.forgets_outcomes)
-        })
-    }
-
-    /// Checks that the eligible pops of unknown outcome can account for all these jobs.
-    fn explain(
-        &self,
-        fate: &str,
-        jobs: impl Iterator<Item = usize>,
-        is_eligible: impl Fn(&Pop) -> bool,
-    ) -> Check {
-        let mut room: Vec<_> =
-            self.pops.iter().filter(|pop| is_eligible(pop)).map(|pop| (pop, pop.count)).collect();
-        let mut jobs: Vec<usize> = jobs.collect();
-        jobs.sort_unstable();
-        // A pop that can account for a job can also account for any older one, so the newest job chooses first.
-        for (id, job) in jobs.into_iter().rev().map(|id| (id, &self.jobs[id])) {
-            let found = room.iter_mut().find(|(pop, room)| *room > 0 && pop.may_have_taken(job));
-            ensure!(
-                found.is_some(),
-                Queue,
-                "job {id} was {fate}, and no interrupted pop explains that: {job:?}"
-            );
-            found.into_iter().for_each(|(_, room)| *room -= 1);
-        }
-        Ok(())
-    }
-
-    fn check_duplicates(&self, settings: &Gateways, waiting: &[usize]) -> Check {
-        for (id, job) in self.jobs.iter().enumerate() {
-            let stored = waiting.iter().filter(|waiting| **waiting == id).count();
-            let times = stored + job.pops.len();
-            ensure!(
-                times == 0 || job.push.outcome != WriteOutcome::Never,
-                Definite,
-                "the failed job {id} exists"
-            );
-            let may_repeat =
-                settings.redelivers && settings.has_faults && QUEUES[job.queue].1 != Source::Moves;
-            ensure!(times <= 1 || may_repeat && stored <= 1, Queue, "job {id} exists {times} times: {job:?}");
-        }
-        Ok(())
-    }
-
-    /// Checks that no pop skipped an older job, unless that job may have been on its way back to the queue.
-    fn check_order(&self, settings: &Gateways, waiting: &[usize]) -> Check {
-        // A gateway requeues the claims of a pop whose outcome is forgotten, without telling the client.
-        if settings.redelivers && settings.forgets_outcomes {
-            return Ok(());
-        }
-        let pops = |job: &Job| job.pops.iter().map(|id| self.pops[*id].call).collect::<Vec<_>>();
-        let delivered: Vec<_> = self.jobs.iter().filter_map(|job| Some((job, *pops(job).first()?))).collect();
-        for (id, job) in
-            self.jobs.iter().enumerate().filter(|(id, job)| !job.pops.is_empty() || waiting.contains(id))
-        {
-            let interrupted = self.pops.iter().filter(|pop| pop.may_have_taken(job)).map(|pop| pop.call);
-            let queued_until = interrupted.chain(pops(job)).map(|pop| pop.start).min().unwrap_or(u64::MAX);
-            let overtaker = delivered.iter().find(|(later, pop)| {
-                later.queue == job.queue && job.push.precedes(later.push) && pop.end < queued_until
-            });
-            ensure!(overtaker.is_none(), Queue, "{overtaker:?} overtook job {id}: {job:?}");
-        }
-        Ok(())
     }
 }

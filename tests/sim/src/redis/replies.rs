@@ -2,9 +2,14 @@
 
 use haystack_resp::Reply;
 
-use super::connection::unexpected;
-use super::ledger::WriteOutcome;
-use crate::check::Violation;
+use super::call::WriteOutcome;
+use crate::check::{Property, Violation};
+
+#[track_caller]
+pub(super) fn unexpected(reply: &Reply) -> Violation {
+    let checker = std::panic::Location::caller();
+    Violation::new(Property::Integrity, format!("unexpected Redis reply at {checker}: {reply:?}"))
+}
 
 /// Whether a command had no effect, and may succeed if it is sent again.
 pub(crate) fn is_unavailable(reply: &Reply) -> bool {

@@ -2,9 +2,10 @@
 
 use haystack_resp::Reply;
 
+use super::call::WriteOutcome;
 use super::connection::{Command, Connection, command, script};
 use super::events::WATCHED;
-use super::ledger::{Acknowledged, SEQUENCE_KEYS, SequenceRead, WriteOutcome, check_sequence_value};
+use super::ledger::{Acknowledged, SEQUENCE_KEYS, SequenceRead, check_sequence_value};
 use super::replies::{fate, number, numbers};
 use crate::check::{Check, Violation};
 

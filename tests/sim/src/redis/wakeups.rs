@@ -1,14 +1,12 @@
 //! Clients that block without a timeout, each on a new key. No later write to that key can hide a lost wake-up.
 
-use std::cell::RefCell;
-use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use haystack_resp::Reply;
 
-use super::connection::{Connection, Socket, command};
+use super::call::WriteOutcome;
+use super::connection::{Connection, command};
 use super::groups;
-use super::ledger::WriteOutcome;
 use super::replies::fate;
 use crate::check::{Check, ensure};
 
@@ -20,23 +18,6 @@ const COMMANDS: [(&str, &str); 5] = [
     ("XREAD BLOCK 0 STREAMS key 0", "XADD key 0-* field 1"),
     ("XREADGROUP GROUP workers c BLOCK 0 STREAMS key >", "XADD key 0-* field 1"),
 ];
-
-#[derive(Debug, Default)]
-pub(crate) struct Waiters {
-    started: u64,
-    /// The unanswered clients, by the write that serves them.
-    blocked: BTreeMap<String, Rc<RefCell<Socket>>>,
-    /// The writes that have not been acknowledged yet.
-    owed: Vec<String>,
-}
-
-impl Waiters {
-    /// An acknowledged write whose client is still connected and blocked.
-    pub(crate) fn stranded(&self) -> Option<String> {
-        let connected = self.blocked.iter().filter(|(_, socket)| socket.borrow().closed.is_none());
-        connected.map(|(write, _)| write).find(|write| !self.owed.contains(write)).cloned()
-    }
-}
 
 /// Whether `UNCERTAIN` is the right reply. An isolated gateway cannot learn the outcome of a commit, and must release its
 /// clients. It may close their connections without a reply only if a repetition is harmless: for a read, and for a pop

@@ -2,10 +2,11 @@
 
 use haystack_resp::Reply;
 
-use super::connection::{Connection, command, script, transaction, unexpected};
+use super::call::WriteOutcome;
+use super::connection::{Connection, command, script, transaction};
 use super::events::WATCHED;
-use super::ledger::{Acknowledged, Scan, SequenceRead, TALLY_WRITES, WriteOutcome};
-use super::replies::{fate, number, numbers};
+use super::ledger::{Acknowledged, Scan, SequenceRead, TALLY_WRITES};
+use super::replies::{fate, number, numbers, unexpected};
 use super::sequences;
 use crate::check::{Check, Violation, ensure};
 

@@ -12,13 +12,12 @@ use haystack_wire::codec::decode_whole;
 use haystack_wire::ids::{ClusterId, Epoch, HistoryId, LogIndex, NodeId, ViewId};
 use haystack_wire::message::client::{Reply, Request};
 use haystack_wire::message::directory::{GroupView, Partition, PartitionMap};
-use haystack_wire::message::plan::Settings;
+use haystack_wire::message::plan::{PlanId, Settings};
 use haystack_wire::message::view::{GroupReport, StopSign, ViewMessage};
 use haystack_wire::rng::Rng;
 
 use super::Views;
 use super::clients::Client;
-use super::phases::Coordinator;
 use super::plan::{MS, Plan};
 use crate::check::references::ReferenceLogs;
 use crate::check::views::Tally;
@@ -67,6 +66,12 @@ pub(super) enum Event {
     /// The coordinators resend their proposed reconfigurations.
     Resend,
     Maps,
+}
+
+/// A simulated coordinator, which proposes reconfigurations. A run may have two competing coordinators.
+#[derive(Debug, Default)]
+pub(super) struct Coordinator {
+    pub(super) proposal: Option<(PlanId, Vec<NodeId>)>,
 }
 
 /// The state of one run.

@@ -9,7 +9,7 @@ use haystack_wire::message::plan::PlanId;
 use haystack_wire::message::view::{Change, ViewMessage};
 
 use super::events::{Event, ViewSim};
-use super::plan::{HOSTS_MAX, MS};
+use super::plan::{Fault, HOSTS_MAX, MS};
 use crate::check::{Check, ensure};
 use crate::harness::{GROUP, Harness, Message, id, index};
 
@@ -19,41 +19,6 @@ const PROGRESS_TIMEOUT: u64 = 20_000 * MS;
 const CLEANUP_TIMEOUT: u64 = 45_000 * MS;
 /// The interval at which a coordinator resends its proposal.
 const RESEND_INTERVAL: u64 = 200 * MS;
-
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Fault {
-    CutOneWay,
-    CutBothWays,
-    Partition,
-    Isolate,
-    Heal,
-    Pause,
-    Crash,
-    CrashLeader,
-    CrashLearner,
-    Lead,
-}
-
-impl Fault {
-    pub(super) const ALL: [Self; 10] = [
-        Self::CutOneWay,
-        Self::CutBothWays,
-        Self::Partition,
-        Self::Isolate,
-        Self::Heal,
-        Self::Pause,
-        Self::Crash,
-        Self::CrashLeader,
-        Self::CrashLearner,
-        Self::Lead,
-    ];
-}
-
-/// A simulated coordinator, which proposes reconfigurations. A run may have two competing coordinators.
-#[derive(Debug, Default)]
-pub(super) struct Coordinator {
-    proposal: Option<(PlanId, Vec<NodeId>)>,
-}
 
 impl ViewSim {
     /// Runs the fault phase and then the healing phase.

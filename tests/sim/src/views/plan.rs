@@ -9,6 +9,35 @@ pub(super) const MS: u64 = 1_000_000;
 /// The maximum number of live hosts.
 pub(super) const HOSTS_MAX: usize = 9;
 
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Fault {
+    CutOneWay,
+    CutBothWays,
+    Partition,
+    Isolate,
+    Heal,
+    Pause,
+    Crash,
+    CrashLeader,
+    CrashLearner,
+    Lead,
+}
+
+impl Fault {
+    pub(super) const ALL: [Self; 10] = [
+        Self::CutOneWay,
+        Self::CutBothWays,
+        Self::Partition,
+        Self::Isolate,
+        Self::Heal,
+        Self::Pause,
+        Self::Crash,
+        Self::CrashLeader,
+        Self::CrashLearner,
+        Self::Lead,
+    ];
+}
+
 /// The parameters of one run. Times are in nanoseconds.
 #[derive(Clone, Debug)]
 pub(super) struct Plan {
@@ -31,7 +60,7 @@ pub(super) struct Plan {
     pub(super) delay: (u64, u64),
     /// Mean time between two faults.
     pub(super) faults: u64,
-    /// Weights of the faults, in the order of [`super::phases::Fault::ALL`].
+    /// Weights of the faults, in the order of [`Fault::ALL`].
     pub(super) weights: Vec<u32>,
     /// Mean time between two proposals of a coordinator.
     pub(super) proposal_interval: u64,
@@ -82,8 +111,7 @@ impl Plan {
         let hosts = dice.range(4, 7) as usize;
         let some = |dice: &mut Dice, most: u64| if dice.coin() { dice.below(most) as Ppm } else { 0 };
         let slow = dice.range(1, 40) * MS;
-        let weights =
-            super::phases::Fault::ALL.map(|_| if dice.coin() { dice.range(1, 9) as u32 } else { 0 });
+        let weights = Fault::ALL.map(|_| if dice.coin() { dice.range(1, 9) as u32 } else { 0 });
         Self {
             hosts,
             replicas: dice.pick(&[1, 2, 3, 3, 3, 4]).unwrap_or(3),

@@ -6,7 +6,7 @@ use std::ops::Range;
 use haystack_resp::Reply;
 
 use crate::check::Violation;
-use crate::redis::connection::unexpected;
+use crate::redis::replies::unexpected;
 
 /// The summaries of a null value, and of the error for a missing key or index.
 const NIL: i64 = -2;
@@ -16,7 +16,7 @@ const ERROR: i64 = -3;
 type Element = (i64, i64);
 
 /// The numbers in a command's reply, sorted if their order is unspecified.
-pub(super) fn summarize(line: &str, reply: &Reply) -> Result<Vec<i64>, Violation> {
+pub(in crate::redis) fn summarize(line: &str, reply: &Reply) -> Result<Vec<i64>, Violation> {
     let mut numbers = Vec::new();
     flatten(reply, &mut numbers).ok_or_else(|| unexpected(reply))?;
     match line.split(' ').next() {

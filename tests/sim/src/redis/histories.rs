@@ -1,0 +1,9 @@
+//! What each workload records in the ledger, and the checks of those records. The workloads have the same module names.
+
+pub(super) mod dependencies;
+pub(super) mod groups;
+pub(super) mod messages;
+pub(super) mod models;
+pub(super) mod plain;
+pub(super) mod queues;
+pub(super) mod wakeups;

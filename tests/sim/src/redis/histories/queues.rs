@@ -1,0 +1,179 @@
+//! The history of the job queues, checked for losses, duplicates and order.
+
+use std::cell::RefCell;
+use std::rc::{Rc, Weak};
+
+use crate::check::{Check, ensure};
+use crate::redis::Gateways;
+use crate::redis::call::{Call, WriteOutcome, check_real_time};
+use crate::redis::socket::Socket;
+
+/// The queues that one kind of consumer reads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::redis) enum Source {
+    Lists,
+    /// A job's score is its ID.
+    SortedSet,
+    /// A list whose jobs are moved to the list `done`.
+    Moves,
+}
+
+pub(in crate::redis) const QUEUES: [(&str, Source); 4] =
+    [("high", Source::Lists), ("low", Source::Lists), ("ranked", Source::SortedSet), ("todo", Source::Moves)];
+/// The index of the queue that is sometimes deleted.
+pub(in crate::redis) const PURGED: usize = 1;
+
+#[derive(Debug)]
+pub(in crate::redis) struct Job {
+    /// An index into [`QUEUES`].
+    pub(in crate::redis) queue: usize,
+    pub(in crate::redis) push: Call,
+    /// The pops that returned the job, in the order of their replies.
+    pub(in crate::redis) pops: Vec<usize>,
+}
+
+#[derive(Debug)]
+pub(in crate::redis) struct Pop {
+    pub(in crate::redis) source: Source,
+    pub(in crate::redis) call: Call,
+    /// The most jobs that the pop takes.
+    pub(in crate::redis) count: usize,
+    /// When the reply arrived, even if it was `UNCERTAIN`.
+    pub(in crate::redis) answered: Option<u64>,
+    /// How long the pop may run on at an executor or in the bulk lane after its connection has closed.
+    pub(in crate::redis) grace: u64,
+    /// Whether the client lived to send another command.
+    pub(in crate::redis) is_confirmed: bool,
+    pub(in crate::redis) socket: Rc<RefCell<Socket>>,
+    pub(in crate::redis) gateway: Weak<()>,
+}
+
+#[derive(Debug, Default)]
+pub(in crate::redis) struct History {
+    pub(in crate::redis) jobs: Vec<Job>,
+    pub(in crate::redis) pops: Vec<Pop>,
+    /// The deletions of [`PURGED`].
+    pub(in crate::redis) purges: Vec<Call>,
+}
+
+impl Pop {
+    /// Whether the pop may have taken a job that its client never saw.
+    fn may_have_taken(&self, job: &Job) -> bool {
+        let abandoned = self.socket.borrow().closed.map(|closed| closed + self.grace);
+        self.call.outcome == WriteOutcome::Unknown
+            && self.source == QUEUES[job.queue].1
+            && self.answered.or(abandoned).is_none_or(|end| job.push.start <= end)
+    }
+}
+
+impl History {
+    fn jobs_of(&self, source: Source) -> impl Iterator<Item = (usize, &Job)> {
+        self.jobs.iter().enumerate().filter(move |(_, job)| QUEUES[job.queue].1 == source)
+    }
+
+    /// Moves lose nothing, so the two lists together hold every job in order.
+    pub(in crate::redis) fn check_moves(&self, done: &[usize], todo: &[usize]) -> Check {
+        let all = [done, todo].concat();
+        for (id, job) in self.jobs_of(Source::Moves) {
+            job.push.check_effects(job, all.iter().filter(|stored| **stored == id).count())?;
+        }
+        let unreported = done.iter().filter(|id| self.jobs[**id].pops.is_empty());
+        self.explain("moved", unreported.copied(), |_| true)?;
+        check_real_time("the moved jobs", all.iter().map(|id| self.jobs[*id].push))
+    }
+
+    fn may_be_purged(&self, job: &Job) -> bool {
+        job.queue == PURGED
+            && self
+                .purges
+                .iter()
+                .any(|purge| purge.outcome != WriteOutcome::Never && !purge.precedes(job.push))
+    }
+
+    /// Checks that no job has outlived a deletion of its queue, even if it was claimed then.
+    pub(in crate::redis) fn check_purges(&self, waiting: &[usize]) -> Check {
+        for (id, job) in self.jobs.iter().enumerate().filter(|(_, job)| job.queue == PURGED) {
+            for purge in
+                self.purges.iter().filter(|purge| purge.is_acknowledged() && job.push.precedes(**purge))
+            {
+                let is_back =
+                    waiting.contains(&id) || job.pops.iter().any(|pop| purge.precedes(self.pops[*pop].call));
+                ensure!(!is_back, Queue, "job {id} outlived the deletion {purge:?}: {job:?}");
+            }
+        }
+        Ok(())
+    }
+
+    pub(in crate::redis) fn check_losses(&self, settings: &Gateways, waiting: &[usize]) -> Check {
+        let is_delivered =
+            |job: &Job| job.pops.iter().any(|id| self.pops[*id].is_confirmed || !settings.redelivers);
+        let jobs = self.jobs_of(Source::Lists).chain(self.jobs_of(Source::SortedSet));
+        let lost = jobs
+            .filter(|(_, job)| !self.may_be_purged(job))
+            .filter(|(id, job)| job.push.is_acknowledged() && !is_delivered(job) && !waiting.contains(id));
+        self.explain("lost", lost.map(|(id, _)| id), |pop| {
+            !settings.redelivers && (pop.gateway.strong_count() == 0 || settings.forgets_outcomes)
+        })
+    }
+
+    /// Checks that the eligible pops of unknown outcome can account for all these jobs.
+    fn explain(
+        &self,
+        fate: &str,
+        jobs: impl Iterator<Item = usize>,
+        is_eligible: impl Fn(&Pop) -> bool,
+    ) -> Check {
+        let mut room: Vec<_> =
+            self.pops.iter().filter(|pop| is_eligible(pop)).map(|pop| (pop, pop.count)).collect();
+        let mut jobs: Vec<usize> = jobs.collect();
+        jobs.sort_unstable();
+        // A pop that can account for a job can also account for any older one, so the newest job chooses first.
+        for (id, job) in jobs.into_iter().rev().map(|id| (id, &self.jobs[id])) {
+            let found = room.iter_mut().find(|(pop, room)| *room > 0 && pop.may_have_taken(job));
+            ensure!(
+                found.is_some(),
+                Queue,
+                "job {id} was {fate}, and no interrupted pop explains that: {job:?}"
+            );
+            found.into_iter().for_each(|(_, room)| *room -= 1);
+        }
+        Ok(())
+    }
+
+    pub(in crate::redis) fn check_duplicates(&self, settings: &Gateways, waiting: &[usize]) -> Check {
+        for (id, job) in self.jobs.iter().enumerate() {
+            let stored = waiting.iter().filter(|waiting| **waiting == id).count();
+            let times = stored + job.pops.len();
+            ensure!(
+                times == 0 || job.push.outcome != WriteOutcome::Never,
+                Definite,
+                "the failed job {id} exists"
+            );
+            let may_repeat =
+                settings.redelivers && settings.has_faults && QUEUES[job.queue].1 != Source::Moves;
+            ensure!(times <= 1 || may_repeat && stored <= 1, Queue, "job {id} exists {times} times: {job:?}");
+        }
+        Ok(())
+    }
+
+    /// Checks that no pop skipped an older job, unless that job may have been on its way back to the queue.
+    pub(in crate::redis) fn check_order(&self, settings: &Gateways, waiting: &[usize]) -> Check {
+        // A gateway requeues the claims of a pop whose outcome is forgotten, without telling the client.
+        if settings.redelivers && settings.forgets_outcomes {
+            return Ok(());
+        }
+        let pops = |job: &Job| job.pops.iter().map(|id| self.pops[*id].call).collect::<Vec<_>>();
+        let delivered: Vec<_> = self.jobs.iter().filter_map(|job| Some((job, *pops(job).first()?))).collect();
+        for (id, job) in
+            self.jobs.iter().enumerate().filter(|(id, job)| !job.pops.is_empty() || waiting.contains(id))
+        {
+            let interrupted = self.pops.iter().filter(|pop| pop.may_have_taken(job)).map(|pop| pop.call);
+            let queued_until = interrupted.chain(pops(job)).map(|pop| pop.start).min().unwrap_or(u64::MAX);
+            let overtaker = delivered.iter().find(|(later, pop)| {
+                later.queue == job.queue && job.push.precedes(later.push) && pop.end < queued_until
+            });
+            ensure!(overtaker.is_none(), Queue, "{overtaker:?} overtook job {id}: {job:?}");
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,30 @@
+//! The state of a simulated Redis connection.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use haystack_resp::Reply;
+
+pub(crate) type Command = Vec<String>;
+
+/// State shared between a task and the driver.
+#[derive(Debug, Default)]
+pub(super) struct Socket {
+    pub(super) now: u64,
+    /// Whether workloads may start new commands.
+    pub(super) is_active: bool,
+    /// When the task wants to be polled.
+    pub(super) wakes: u64,
+    pub(super) unsent: Vec<u8>,
+    /// The unanswered commands, each with the number of bytes that follow it in its pipeline.
+    pub(super) pending: VecDeque<(Command, usize)>,
+    pub(super) replies: Vec<Reply>,
+    /// Once the connection has subscribed, the channels and payloads of the messages that it has received.
+    pub(super) messages: Option<Vec<(Bytes, Bytes)>>,
+    /// Whether the client has closed the connection, and the gateway has yet to notice.
+    pub(super) is_closing: bool,
+    /// When the connection was closed, or its gateway died.
+    pub(super) closed: Option<u64>,
+    /// Whether the gateway has closed the connection behind the latest replies, because it is isolated.
+    pub(super) is_withdrawn: bool,
+}
