@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Background jobs for tests/run and .ci/run. Jobs that are still running are stopped when the script exits.
+# Background jobs for the test scripts. Jobs that are still running are stopped when the script exits.
 
 scratch=$(mktemp -d)
 declare -A job_pids
@@ -13,7 +13,7 @@ trap stop_jobs EXIT
 # usage: start NAME NICENESS COMMAND... The command may be an exported function.
 start() {
   # Where the kernel schedules by session, the session's nice value is the one that counts.
-  local script="[ $2 = 0 ] || { nice > /proc/self/autogroup; } 2>/dev/null || true; TIMEFORMAT='$1 took %0R s'; time \"\$@\""
+  local script="[ $2 = 0 ] || { nice > /proc/self/autogroup; } 2>/dev/null || true; TIMEFORMAT='$1 took %0R s, and %0U + %0S s of processor time'; time \"\$@\""
   # Bash makes background commands ignore SIGINT, as nohup does with SIGHUP. Some tests send these signals.
   setsid env --default-signal=HUP,INT,QUIT nice -n "$2" bash -euo pipefail -c "$script" "$1" "${@:3}" > "$scratch/$1" 2>&1 &
   job_pids[$1]=$!

@@ -3,6 +3,7 @@
 use crate::{Coverage, Options, Profile, Schedule, first_seeds, run, views_soak};
 
 #[test]
+#[ignore = "slow without optimization: run tests/simulate"]
 fn safety_and_liveness_hold_under_random_faults() {
     let soak = first_seeds(8, &Options::default());
     assert!(soak.violations.is_empty(), "{:?}", soak.violations);
@@ -19,6 +20,7 @@ fn same_seed_gives_the_same_trace() {
 }
 
 #[test]
+#[ignore = "slow without optimization: run tests/simulate"]
 fn safety_and_liveness_hold_under_rapid_leader_changes() {
     let options = Options { profile: Profile::Storm, ..Options::default() };
     let soak = first_seeds(2, &options);
@@ -34,6 +36,7 @@ fn safety_and_liveness_hold_under_membership_churn() {
 }
 
 #[test]
+#[ignore = "slow without optimization: run tests/simulate"]
 fn expiry_transaction_watch_and_lock_workloads_pass_their_checks_under_faults() {
     let memory = Options { operations: true, twice: true, ..Options::default() };
     let durable = Options { operations: true, durable: true, profile: Profile::Churn, ..Options::default() };
@@ -60,6 +63,7 @@ fn expiry_transaction_watch_and_lock_workloads_pass_their_checks_under_faults() 
 }
 
 #[test]
+#[ignore = "slow without optimization: run tests/simulate"]
 fn redis_gateway_workloads_pass_their_checks_under_faults() {
     let memory = Options { redis: true, twice: true, ..Options::default() };
     let durable = Options { redis: true, durable: true, profile: Profile::Churn, ..Options::default() };
@@ -90,6 +94,7 @@ fn redis_gateway_workloads_pass_their_checks_under_faults() {
 }
 
 #[test]
+#[ignore = "slow without optimization: run tests/simulate"]
 fn consumer_groups_lose_no_job_under_faults() {
     let others = crate::redis_workloads().filter(|name| *name != "groups");
     let redis = true;
@@ -102,6 +107,7 @@ fn consumer_groups_lose_no_job_under_faults() {
 }
 
 #[test]
+#[ignore = "slow without optimization: run tests/simulate"]
 fn safety_holds_at_the_memory_limit() {
     let soak = first_seeds(3, &Options { profile: Profile::Memory, ..Options::default() });
     assert!(soak.violations.is_empty(), "{:?}", soak.violations);
@@ -109,6 +115,7 @@ fn safety_holds_at_the_memory_limit() {
 }
 
 #[test]
+#[ignore = "slow without optimization: run tests/simulate"]
 fn initial_members_bootstrap_exactly_one_cluster_under_faults() {
     let options = Options { profile: Profile::Founding, ..Options::default() };
     let soak = first_seeds(100, &options);
@@ -116,6 +123,7 @@ fn initial_members_bootstrap_exactly_one_cluster_under_faults() {
 }
 
 #[test]
+#[ignore = "slow without optimization: run tests/simulate"]
 fn safety_and_liveness_hold_across_random_view_changes() {
     let none = haystack_core::mutation::Mutations::none();
     let (seeds, violations, coverage) = views_soak(1, 1_000, 2, false, none, |run| println!("{run:?}"));
@@ -125,6 +133,7 @@ fn safety_and_liveness_hold_across_random_view_changes() {
 }
 
 #[test]
+#[ignore = "slow without optimization: run tests/simulate"]
 fn directed_schedules_pass_without_mutations() {
     for schedule in Schedule::ALL {
         let violation = schedule.play(haystack_core::mutation::Mutations::none());
@@ -134,6 +143,7 @@ fn directed_schedules_pass_without_mutations() {
 
 /// Random seeds rarely or never catch these mutations.
 #[test]
+#[ignore = "slow without optimization: run tests/simulate"]
 fn directed_schedules_catch_their_mutations() {
     use crate::check::Property;
     use haystack_core::mutation::Mutations;
@@ -150,6 +160,7 @@ fn directed_schedules_catch_their_mutations() {
 
 /// Covers the mutations that a few seeds catch. `haystack-sim --mutations` covers all.
 #[test]
+#[ignore = "slow without optimization: run tests/simulate"]
 fn mutations_are_caught_within_a_bounded_number_of_seeds() {
     use haystack_core::mutation::{Mutation, Mutations};
     let planted = [

@@ -16,11 +16,13 @@ fn wiped_initial_members_rejoin_without_seeds() {
 }
 
 #[test]
+#[ignore = "slow without optimization: run tests/simulate"]
 fn wiped_initial_members_rejoin_peers_that_restarted_meanwhile() {
     rejoin(Survivors::Restarted);
 }
 
 #[test]
+#[ignore = "slow without optimization: run tests/simulate"]
 fn wiped_initial_members_wait_for_paused_seeds() {
     rejoin(Survivors::PausedSeeds);
 }

@@ -233,7 +233,7 @@ fn broadcast_is_safe_under_random_faults_and_progresses_after_healing() {
 }
 
 #[test]
-#[ignore = "soak test: takes minutes"]
+#[ignore = "takes minutes: run tests/soak"]
 fn broadcast_is_safe_and_recovers_for_ten_thousand_seeds() {
     utob_holds(1_000_000..1_010_000);
 }

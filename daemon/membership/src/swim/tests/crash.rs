@@ -99,7 +99,7 @@ fn packet_loss_causes_no_false_deaths() {
 }
 
 #[test]
-#[ignore = "soak test: simulating days of 30 % loss takes minutes"]
+#[ignore = "simulating days of 30 % loss takes minutes: run tests/soak"]
 fn days_of_packet_loss_cause_no_false_deaths() {
     for (seed, nodes) in [(1, 5), (2, 5), (3, 5), (4, 3), (5, 2), (6, 9)] {
         let mut sim = lossy(seed, 0.3, nodes);

@@ -36,7 +36,7 @@ fn idle_traffic_per_node_is_independent_of_cluster_size() {
 }
 
 #[test]
-#[ignore = "soak test: 512 nodes take half a minute"]
+#[ignore = "512 nodes take half a minute: run tests/soak"]
 fn idle_traffic_per_node_is_constant_up_to_512_nodes() {
     let (messages, bytes) = idle(512);
     assert!((2.0..2.1).contains(&messages) && bytes <= 160.0, "{messages} messages, {bytes} bytes");

@@ -111,6 +111,7 @@ fn recover(sim: &mut Cluster, group: GroupId, hosts: &[usize], fallback: usize) 
 }
 
 #[test]
+#[ignore = "slow without optimization: run tests/simulate"]
 fn cloned_node_is_rejected_whether_stale_or_up_to_date() {
     for seed in 0..8 {
         let mut sim = start(seed, 3, 1);
@@ -174,6 +175,7 @@ fn nodes_that_return_at_new_addresses_keep_their_ids() {
 }
 
 #[test]
+#[ignore = "slow without optimization: run tests/simulate"]
 fn node_that_returns_empty_at_a_new_address_replaces_its_predecessor_promptly() {
     for seed in 0..3 {
         let mut sim = start(seed, 3, 0);
@@ -191,6 +193,7 @@ fn node_that_returns_empty_at_a_new_address_replaces_its_predecessor_promptly() 
 }
 
 #[test]
+#[ignore = "slow without optimization: run tests/simulate"]
 fn fork_uses_the_newest_disk_image_despite_power_cuts() {
     for seed in 0..12 {
         let mut sim = start(seed, 3, 3);
@@ -261,6 +264,7 @@ fn forced_recovery_reads_quarantined_data_after_two_of_three_disks_are_rolled_ba
 
 /// Two of three disks are rolled back by 150 ms, too little for the third node's witness records to detect reliably.
 #[test]
+#[ignore = "slow without optimization: run tests/simulate"]
 fn replica_that_conflicts_with_a_rolled_back_majority_is_quarantined_and_rebuilt() {
     let mut rebuilt = 0;
     for seed in 0..24 {

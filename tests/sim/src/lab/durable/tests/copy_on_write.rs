@@ -52,6 +52,7 @@ fn assert_resumes(mut sim: Cluster) {
 }
 
 #[test]
+#[ignore = "slow without optimization: run tests/simulate"]
 fn reads_continue_when_any_number_of_disks_fill_under_load() {
     for seed in 0..16 {
         let (nodes, full) = [(1, 1), (3, 1), (3, 2), (3, 3)][seed as usize / 2 % 4];
@@ -72,6 +73,7 @@ fn reads_continue_when_any_number_of_disks_fill_under_load() {
 }
 
 #[test]
+#[ignore = "slow without optimization: run tests/simulate"]
 fn election_succeeds_on_full_disks_by_freeing_spare_segments() {
     for seed in 0..4 {
         let mut scenario = scenario(3, 1);
