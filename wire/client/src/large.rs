@@ -299,7 +299,7 @@ impl Run {
             _ => return Progress::Call(Step::Malformed),
         }
         attempt.steps.retain(|step| *step != key);
-        // Like any transaction, the commit locks one partition after another in the order of slots, which rules out deadlocks.
+        // The commit locks one partition after another in the order of slots, which rules out deadlocks.
         if attempt.steps.is_empty() && attempt.shares[attempt.current].parts.is_empty() {
             attempt.current += 1;
         }

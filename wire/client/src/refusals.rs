@@ -1,6 +1,6 @@
 //! Decides what follows a refusal: a retry, a fence, or a failure.
 //!
-//! A refusal shows only that its own attempt was not appended. A write fails definitely only once that is known of all
+//! A refusal shows only that its own attempt had no effect. A write fails definitely only once that is known of all
 //! its attempts.
 
 use std::time::Duration;

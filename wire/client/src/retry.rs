@@ -1,7 +1,7 @@
 //! Decides when an operation is sent again, and what is known about it when its deadline passes.
 //!
-//! A retry is always safe: a read changes nothing, and a write keeps its session and sequence number, by which its group
-//! recognizes a duplicate.
+//! Retries are safe: a read changes nothing, and a write keeps its session and sequence number, by which its group
+//! recognizes a duplicate. Admin requests that change the cluster have neither property, and are sent once.
 
 use std::time::Duration;
 
@@ -161,7 +161,7 @@ pub(super) fn expire(key: Key, ops: &Ops, groups: &Groups) -> Step {
     Step::Fail(match (op.may_be_appended(), op.refusal.clone().or(refusal)) {
         // An unanswered attempt may still be appended, whatever the other attempts were told.
         (true, _) => op.session.and_then(|_| op.ticket()).map_or(Error::Timeout(wait), Error::Unknown),
-        // Every attempt was refused before the log, or none was sent. No more will be, so the failure is definite.
+        // Every attempt was refused and had no effect, or none was sent. No more will be, so the failure is definite.
         (false, Some(refusal)) => Error::Refused(refusal),
         (false, None) => Error::Unreachable(wait),
     })

@@ -76,7 +76,8 @@ pub(super) fn locate(map: &PartitionMap, op: &mut Op) -> Result<Option<SlotRange
         }
         None => {}
     }
-    // In a new history the session's ID may belong to another client, so the write must not be retried there.
+    // A new history may lack the cached reply, and in another cluster the session's ID may belong to another client. So
+    // the write must not be retried there.
     match ended(map, op) {
         Some(history) => Err(op.forked(history)),
         None => Ok(partition.map(Partition::slots)),

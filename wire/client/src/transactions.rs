@@ -68,7 +68,7 @@ impl Transactions {
             coordinator.phase = Phase::Executing;
             return None;
         }
-        // The try holds no lock yet, so its wait blocks no running try.
+        // The try holds no lock yet, so no `Prepare` waits for it. A turn that it holds times out.
         if !self.has_room(finishing) || self.deferred.front().is_some_and(|first| *first != entry.key) {
             entry.wait_in(State::Deferred);
             self.deferred.push_back(entry.key);
@@ -129,7 +129,7 @@ impl Transactions {
         id
     }
 
-    /// Moves an operation's deadline to `now`, unless it has participants, which only a decision may unlock.
+    /// Moves an operation's deadline to `now`, unless it has participants, whose locks an early end would leave behind.
     pub(super) fn give_up(&self, now: Instant, id: OpId, ops: &mut Ops) {
         let key = self.restarted.get(&id).copied().unwrap_or(Key::of_id(id));
         if let Some(mut entry) = ops.entry(key)

@@ -6,7 +6,8 @@
 //! (Cachin, Guerraoui, Rodrigues, section 2.4):
 //!
 //! - PL1, reliable delivery: if neither process crashes, every accepted message is eventually delivered.
-//! - PL2, no duplication: no message is delivered twice.
+//! - PL2, no duplication: no message is delivered twice, with one exception. If the remote ends a session from which
+//!   nothing was ever received, the sender keeps its messages, and the remote's next link delivers them again.
 //! - PL3, no creation: every delivered message was sent by the other end. Without keys, this holds against corruption
 //!   but not against attackers.
 //! - FIFO: classes 1 and 3 deliver messages in the order in which they were sent.

@@ -189,8 +189,8 @@ impl Reconfiguration {
 
     pub(super) fn on_change(&mut self, now: Instant, replica: &mut Replica, change: Change, sink: &mut Sink) {
         if change.view != replica.view() {
-            // The plan was made for another set of voters. This check is what makes a delayed Change, or one from a
-            // deposed coordinator, harmless.
+            // The plan was made for another set of voters. A Change for this view is safe whoever sent it, even a deposed
+            // coordinator, since the group's log decides the stop-sign.
             return;
         }
         let differs = change.replicas != replica.replicas() || change.division.is_some();

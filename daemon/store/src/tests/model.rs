@@ -437,7 +437,8 @@ proptest! {
     #[test]
     fn corrupted_snapshot_is_rejected_or_restores_the_same_state(seed: u64, place: prop::sample::Index, bit in 0..8u8) {
         let mut generator = Generator::new(seed);
-        let mut store = store(); let mut model = Model::new();
+        let mut store = store();
+        let mut model = Model::new();
         for at in 0..60 {
             let bytes = generator.body(at, &model);
             store.apply(LogIndex(at), &bytes);

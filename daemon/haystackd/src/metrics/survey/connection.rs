@@ -18,6 +18,14 @@ use crate::random;
 const DATAGRAM_MAX: usize = 65_536;
 /// The most datagrams read from a socket before the client sends again.
 const READ_BUDGET: usize = 256;
+/// Errors after which a socket still works. The kernel reports ICMP errors about earlier sends on receive.
+const TRANSIENT: [ErrorKind; 5] = [
+    ErrorKind::Interrupted,
+    ErrorKind::ConnectionRefused,
+    ErrorKind::ConnectionReset,
+    ErrorKind::HostUnreachable,
+    ErrorKind::NetworkUnreachable,
+];
 
 /// A client and its sockets. Dropping it closes the links.
 pub(super) struct Connection {
@@ -79,14 +87,17 @@ impl Connection {
         let now = self.clock.now();
         let mut has_more = false;
         for socket in self.sockets.iter().flatten() {
-            has_more |= (0..READ_BUDGET).all(|_| match socket.recv(&mut self.buffer) {
-                Ok((len, from)) => {
-                    self.client.handle_datagram(now, from, &mut self.buffer[..len]);
-                    true
+            let mut budget = READ_BUDGET;
+            while budget > 0 {
+                match socket.recv(&mut self.buffer) {
+                    Ok((len, from)) => self.client.handle_datagram(now, from, &mut self.buffer[..len]),
+                    Err(error) if error.kind() == ErrorKind::WouldBlock => break,
+                    Err(error) if TRANSIENT.contains(&error.kind()) => {}
+                    Err(error) => return Err(Error::io("receiving", &error)),
                 }
-                // Other errors are ICMP errors about earlier sends.
-                Err(error) => error.kind() != ErrorKind::WouldBlock,
-            });
+                budget -= 1;
+            }
+            has_more |= budget == 0;
         }
         if self.client.poll_timeout().is_some_and(|due| due <= now) {
             self.client.handle_timeout(now);
