@@ -36,7 +36,7 @@ static TAG_NUMBERS: LazyLock<Vec<u32>> = LazyLock::new(|| {
         let entry = &mut numbers[usize::from(high ^ low[number as usize & 255])];
         if *entry == 0 {
             *entry = number;
-            missing = missing - 1;
+            missing -= 1;
         }
     }
     numbers

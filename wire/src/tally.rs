@@ -52,8 +52,8 @@ impl<T: Clone> Tally<T> {
         }
         let new = || Item { label: label(), weight: 0, samples: 0 };
         let item = self.current.entry(xxh3_64(identity)).or_insert_with(new);
-        item.weight = item.weight + weight;
-        item.samples = item.samples + 1;
+        item.weight += weight;
+        item.samples += 1;
         &mut item.label
     }
 
@@ -65,8 +65,8 @@ impl<T: Clone> Tally<T> {
         let mut items = self.current.clone();
         for (hash, old) in &self.previous {
             let item = items.entry(*hash).or_insert_with(|| Item { weight: 0, samples: 0, ..old.clone() });
-            item.weight = item.weight + old.weight;
-            item.samples = item.samples + old.samples;
+            item.weight += old.weight;
+            item.samples += old.samples;
         }
         let frequent = items.into_values().filter(|item| item.samples >= SAMPLES_MIN);
         let mut rates: Vec<_> = frequent.map(|item| (item.label, item.weight * 60_000 / millis)).collect();
@@ -79,7 +79,7 @@ impl<T: Clone> Tally<T> {
             *self = Self { since: now, ..Self::default() };
         } else if self.since + PERIOD <= now {
             self.previous = std::mem::take(&mut self.current);
-            self.since = self.since + PERIOD;
+            self.since += PERIOD;
         }
     }
 }

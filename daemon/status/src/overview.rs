@@ -222,7 +222,7 @@ fn events_json(view: &View, records: &[EventRecord]) -> Vec<Value> {
         match rows.iter_mut().rfind(|(newest, ..)| is_bulk && is_alike(&newest.event)) {
             Some((_, oldest, count)) if record.age_ms.saturating_sub(*oldest) <= BURST_MS => {
                 *oldest = record.age_ms;
-                *count = *count + 1;
+                *count += 1;
             }
             _ => rows.push((record, record.age_ms, 1)),
         }

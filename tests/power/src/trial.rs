@@ -125,8 +125,8 @@ impl<'a> Trial<'a> {
                 },
             );
             self.recovery = recovery.unwrap_or(self.recovery);
-            self.writes = self.writes + writes;
-            self.checkpoints = self.checkpoints + checkpoints;
+            self.writes += writes;
+            self.checkpoints += checkpoints;
             *aimed.entry(moment).or_insert(0) += 1;
         }
         aimed.remove(&Moment::Recovered);

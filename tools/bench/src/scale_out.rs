@@ -204,7 +204,7 @@ impl Cluster {
             run(SPREAD_RUN)?;
             turns::check(over)?;
             count = partitions(&observe()?[0]).count();
-            elapsed = elapsed + SPREAD_RUN;
+            elapsed += SPREAD_RUN;
         }
         self.limit(None)?;
         eprintln!("{nodes} nodes: {count} partitions after {elapsed:?} of load");

@@ -218,7 +218,7 @@ impl Job {
         if is_reading && current.in_flight < READS_MAX {
             let range = current.requested..current.requested + read_len(&self.keys[current.requested..], map);
             current.requested = range.end;
-            current.reads = current.reads + 1;
+            current.reads += 1;
             return Next::Read(range);
         }
         if current.in_flight > 0 {

@@ -75,8 +75,8 @@ impl Outline {
                 gaps.push(Gap { position, len: value.len() as u32 });
                 values.push(core::mem::take(value));
             }
-            position = position + 1;
-            attached = attached + value.len();
+            position += 1;
+            attached += value.len();
         });
         (Self { outcome: encode_whole(&outcome), gaps }, values)
     }

@@ -164,7 +164,7 @@ impl Log {
             self.stop = Some(self.len());
         }
         self.end_chain = chain;
-        self.end_weight = self.end_weight + weight(entry);
+        self.end_weight += weight(entry);
         let head = (place.range().len() - entry.body.as_ref().len()) as u8;
         self.records.push_back(Record { place, head, kind: entry.kind, chain, end_weight: self.end_weight });
     }
@@ -222,7 +222,7 @@ impl Log {
         }
         let Some(last) = self.records.drain(..count).next_back() else { return };
         // The hash of the dropped prefix is kept, so that logs can still be compared from `start` on.
-        self.start = self.start + count as u64;
+        self.start += count as u64;
         self.start_chain = last.chain;
         self.start_weight = last.end_weight;
         match self.records.front() {

@@ -101,7 +101,7 @@ impl Wal {
         };
         let offset = self.offset;
         self.offset = offset + sector::padded(len);
-        self.next_batch = self.next_batch + 1;
+        self.next_batch += 1;
         self.writing = Some(Writing::Batch);
         let batch = Batch { header, payload };
         self.unsynced = Some((file, offset, batch.clone()));

@@ -410,7 +410,7 @@ impl View {
             return self.delete_absent(key);
         }
         self.written_bytes += write.bytes();
-        self.writes = self.writes + 1;
+        self.writes += 1;
         self.work = self.work + 1 + key_work(key);
         if self.is_exhausted() {
             return;

@@ -122,8 +122,8 @@ mod tests {
             let now = Instant::ZERO + Duration::from_micros(40 * at);
             if !sampler.skips(now, 4) {
                 sampler.choose(now, &[0, 1, 1, 2], |command: &usize, weight| {
-                    weights[*command] = weights[*command] + weight;
-                    samples = samples + 1;
+                    weights[*command] += weight;
+                    samples += 1;
                 });
             }
         }

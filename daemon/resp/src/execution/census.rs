@@ -89,8 +89,8 @@ impl KeyCounter {
         let mut ttl_sum = 0;
         for census in self.answers.values().filter(|census| includes(census.slots.first)) {
             let KeyCounts { keys, expiring, mean_ttl_ms } = census.of(database);
-            total.keys = total.keys + keys;
-            total.expiring = total.expiring + expiring;
+            total.keys += keys;
+            total.expiring += expiring;
             ttl_sum += u128::from(expiring) * u128::from(mean_ttl_ms);
         }
         KeyCounts { mean_ttl_ms: (ttl_sum / u128::from(total.expiring.max(1))) as u64, ..total }

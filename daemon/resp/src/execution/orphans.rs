@@ -70,7 +70,7 @@ impl Orphans {
         slots: SlotRange,
         outcome: Result<Answer, Failure>,
     ) {
-        self.in_flight = self.in_flight - 1;
+        self.in_flight -= 1;
         self.next_sweep = now + SWEEP_PERIOD;
         let Some(ClaimPage { entries, next }) = outcome.ok().and_then(ClaimPage::of) else { return };
         for Listed { key, item } in &entries {

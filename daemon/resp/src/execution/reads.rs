@@ -103,7 +103,7 @@ impl Reads {
         let ends = units.iter().map(|unit| Deadline::new(now, unit.deadline, true).attempt);
         let deadline = ends.fold(limit, Instant::min).into();
         self.waiting_keys = 0;
-        self.shared_batches = self.shared_batches + 1;
+        self.shared_batches += 1;
         self.start(now, backend, units, deadline, true);
     }
 

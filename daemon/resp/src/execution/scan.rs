@@ -277,7 +277,7 @@ impl Walk {
         {
             self.position.after = None;
         }
-        self.range = self.range + 1;
+        self.range += 1;
         self.hidden_until = None;
     }
 

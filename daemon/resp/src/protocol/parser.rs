@@ -242,7 +242,7 @@ impl Parser {
             None => return Ok(false),
             Some(b"\r\n") => {
                 self.read = word.end + 2;
-                self.remaining = self.remaining - 1;
+                self.remaining -= 1;
             }
             Some(_) => return error("a bulk string is longer than announced"),
         }
@@ -253,7 +253,7 @@ impl Parser {
     /// Skips the rest of a request, starting with the word that makes it too large.
     fn refuse(&mut self, word: Range<usize>) -> Parsed {
         self.read = word.start;
-        self.remaining = self.remaining - 1;
+        self.remaining -= 1;
         self.begin_skipping(word.len() + 2);
         Parsed::TooLarge
     }
@@ -276,7 +276,7 @@ impl Parser {
                 self.skipping = None;
             } else if let Some((len, header)) = self.string_header()? {
                 self.skipping = Some(header + len + 2);
-                self.remaining = self.remaining - 1;
+                self.remaining -= 1;
             } else {
                 return Ok(false);
             }

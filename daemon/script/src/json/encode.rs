@@ -32,7 +32,7 @@ fn array_length(table: &Table, settings: &Settings) -> Result<i64, Error> {
     for pair in table.pairs::<Value, bool>() {
         let (Value::Integer(index @ 1..), _) = pair? else { return Ok(0) };
         length = index.max(length);
-        count = count + 1;
+        count += 1;
     }
     let safe = settings.sparse_safe as i64;
     let ratio = settings.sparse_ratio as i64;

@@ -80,7 +80,7 @@ fn quantile(histogram: &Histogram<f64>, share: f64) -> Option<f64> {
         if rate > 0.0 && rank <= rate {
             return Some((lower + (upper - lower) * rank / rate).round());
         }
-        rank = rank - rate;
+        rank -= rate;
         lower = upper;
     }
     None

@@ -347,10 +347,10 @@ impl Admitter<'_> {
                 (None, Change::Edit(edit)) => {
                     let (more, less) = self.balance_of(key, edit);
                     added = added + more + self.moved_by(edit);
-                    removed = removed + less;
+                    removed += less;
                     if key.starts_with(CLAIMS_PREFIX.as_bytes()) {
-                        claims_added = claims_added + more;
-                        claims_removed = claims_removed + less;
+                        claims_added += more;
+                        claims_removed += less;
                         overhead += claim_overhead(key, edit);
                     }
                 }

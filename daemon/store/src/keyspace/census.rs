@@ -52,8 +52,8 @@ impl Keyspace {
         for row in expired.take(UNCOUNTED_MAX) {
             if let Some(database) = Database::showing(Table::Schedule.user_key(row.key)) {
                 let counts = &mut databases[usize::from(database.number())];
-                counts.keys = counts.keys - 1;
-                counts.expiring = counts.expiring - 1;
+                counts.keys -= 1;
+                counts.expiring -= 1;
             }
         }
         while databases.pop_if(|counts| counts.keys == 0).is_some() {}

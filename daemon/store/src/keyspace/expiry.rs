@@ -119,7 +119,7 @@ impl Keyspace {
         {
             let key = Table::Schedule.user_key(row.key).to_vec();
             let long = Some(self.free_key(&key)).filter(|len| *len > COPIED_MAX).unwrap_or(0);
-            left = left - 1;
+            left -= 1;
             bytes = bytes + key.len() + long / VALUE_BYTES_PER_KEY_BYTE;
         }
         if left > 0 {

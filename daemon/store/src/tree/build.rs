@@ -131,8 +131,8 @@ impl Tree {
         let mut bytes = 0;
         for mut run in runs {
             run.end(&heap, None);
-            len = len + run.len;
-            bytes = bytes + run.bytes;
+            len += run.len;
+            bytes += run.bytes;
             nodes.append(&mut run.nodes);
         }
         while nodes.len() > 1 {

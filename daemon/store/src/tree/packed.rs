@@ -56,8 +56,8 @@ pub(super) fn write(cell: &mut [u8], key: &[u8], version: Version, value: &[u8],
     let mut at = HEADER;
     extensions(key, version, home).iter().flatten().for_each(|(flag, field)| {
         cell[at..at + 4].copy_from_slice(&field.to_le_bytes());
-        flags = flags | flag;
-        at = at + 4;
+        flags |= flag;
+        at += 4;
     });
     let padding = cell.len() - at - key.len() - value.len();
     assert!(padding <= PADDING.into(), "the cell belongs to the record's size class");

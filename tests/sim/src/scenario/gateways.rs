@@ -98,7 +98,7 @@ pub(crate) fn add_gateways(seed: u64, scenario: &mut Scenario, enabled: &impl Fn
     let gateways = dice.range(2, 3);
     let connections = dice.range(2, 6);
     scenario.load.clients = 1 + gateways as usize;
-    scenario.load.think = 4 * scenario.load.think;
+    scenario.load.think *= 4;
     // The timeout must allow for a transaction that locks its partitions one at a time.
     let least = 40 * scenario.network.link_delay.1;
     scenario.redis = Some(Gateways {

@@ -77,7 +77,7 @@ pub(crate) fn add_operations(seed: u64, scenario: &mut Scenario, enabled: &impl 
     let workloads = is_drawn.map(|(is_drawn, is_enabled)| (is_drawn || is_idle) && is_enabled);
     let load = &mut scenario.load;
     load.clients = load.clients.clamp(2, 4);
-    load.think = 4 * load.think;
+    load.think *= 4;
     let tasks = (load.clients * workloads.iter().filter(|is_on| **is_on).count()) as u64;
     let mix = Mix {
         workloads,

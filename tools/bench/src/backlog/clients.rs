@@ -46,7 +46,7 @@ pub(super) struct Tally {
 
 impl Tally {
     pub(super) fn add(&mut self, other: Self) {
-        self.succeeded = self.succeeded + other.succeeded;
+        self.succeeded += other.succeeded;
         self.longest = self.longest.max(other.longest);
         other.errors.into_iter().for_each(|(error, count)| *self.errors.entry(error).or_default() += count);
     }

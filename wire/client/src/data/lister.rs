@@ -161,7 +161,7 @@ impl Lister {
             Ok(Answer::Response(Response::Skipped(key))) => {
                 let cursor = &mut self.cursors[index];
                 cursor.after = Some(Bytes::copy_from_slice(&key));
-                cursor.limit = cursor.limit * 4;
+                cursor.limit *= 4;
                 self.empty.push_back(index);
             }
             Ok(_) => self.error = Some(TaskError::unexpected_answer()),

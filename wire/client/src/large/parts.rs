@@ -139,12 +139,12 @@ impl Parts {
             {
                 last.part.pieces.push(piece);
                 last.size = last.size.plus(size);
-                last.growth = last.growth + growth;
+                last.growth += growth;
             }
             _ => {
                 let part = Part { number: self.next_number, pieces: vec![piece] };
                 self.planned.push(Planned { part, slots, size, growth });
-                self.next_number = self.next_number + 1;
+                self.next_number += 1;
                 self.takes_more = !is_alone;
             }
         }

@@ -40,7 +40,7 @@ impl Worker {
         }
         if now >= self.integrity.next_audit && self.mode.level >= LEVEL_RESTORE {
             self.integrity.next_audit = now + AUDIT_PERIOD;
-            self.integrity.rounds = self.integrity.rounds + 1;
+            self.integrity.rounds += 1;
             let repeat = self.integrity.rounds.is_multiple_of(IDLE_ROUNDS);
             self.groups.values_mut().for_each(|group| group.begin_audit(repeat, &mut self.outputs));
         }

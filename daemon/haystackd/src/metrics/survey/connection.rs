@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use haystack_client_core::{AdminTarget, Client, Completion, Config, Error, OpId};
-use haystack_socket::Socket;
+use haystack_socket::{Socket, is_family_unsupported};
 use haystack_wire::Instant;
 use haystack_wire::message::admin::AdminRequest;
 use haystack_wire::rng::Rng;
@@ -114,8 +114,8 @@ impl Connection {
             if self.sockets[family].is_none() {
                 match self.bind(to) {
                     Ok(socket) => self.sockets[family] = Some(socket),
-                    // The daemon itself is reachable over the other family.
-                    Err(_) if self.sockets[1 - family].is_some() => {}
+                    // The daemon itself may be reachable over the other family.
+                    Err(error) if is_family_unsupported(&error) || self.sockets[1 - family].is_some() => {}
                     Err(error) => return Err(Error::io("opening a socket", &error)),
                 }
             }

@@ -77,7 +77,7 @@ impl Job {
         let turn = self.turn.unwrap_or_else(|| cx.backend.rng.below(u64::MAX));
         self.evaluation = Evaluation::default();
         self.read_rows = 0;
-        self.turns = self.turns + 1;
+        self.turns += 1;
         self.read(cx, Mode::Renewable { turn })
     }
 

@@ -101,7 +101,7 @@ impl Job {
         self.inputs.supplement(&Misses { needs, ..Misses::default() }, round.seen);
         self.evaluation.view.take_supply(supply.clone());
         self.phase = Phase::Supplied(supply);
-        self.supplies = self.supplies + 1;
+        self.supplies += 1;
     }
 
     pub(in crate::execution) const fn is_supplying(&self) -> bool {

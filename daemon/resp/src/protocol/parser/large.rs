@@ -81,7 +81,7 @@ impl Parser {
                 self.read = word.start;
                 self.move_words(&mut large);
                 large.long = Some((len, Vec::new()));
-                large.demand = large.demand + len;
+                large.demand += len;
             } else if large.demand > large.granted || !self.take_word(word)? {
                 break;
             }

@@ -32,7 +32,7 @@ fn work(mut redis: Connection, client: u64, start: Instant, rounds: &AtomicU64, 
         seen.counts.push(redis.incr(&counter, 1).unwrap());
         let begun = start.elapsed();
         let value = round << 8 | client;
-        let (action, answer) = if round % 3 == 0 {
+        let (action, answer) = if round.is_multiple_of(3) {
             (Action::Put(value), redis.set(&register, value).map(|()| Answer::Written))
         } else {
             (Action::Get, redis.get(&register).map(Answer::Found))

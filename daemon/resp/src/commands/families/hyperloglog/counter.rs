@@ -171,7 +171,7 @@ impl<'a> Counter<'a> {
                 (run, next) if run.len <= before => {
                     previous = at;
                     at = next;
-                    before = before - run.len;
+                    before -= run.len;
                 }
                 found => break found,
             }

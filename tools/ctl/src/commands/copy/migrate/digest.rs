@@ -39,7 +39,7 @@ impl Digest {
         let Some(part) = &record.part else { return self.sum = hash_string(&record.value) };
         let elements = elements_of(part);
         self.kind = Some(part.kind);
-        self.length = self.length + elements.len() as u64;
+        self.length += elements.len() as u64;
         groups_of(part).for_each(|record| self.add_group(record));
         let chain = |seed, word: &Bytes| xxh3_64_with_seed(word, seed);
         for (element, position) in elements.iter().zip(part.offset..) {

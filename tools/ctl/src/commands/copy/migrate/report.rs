@@ -224,7 +224,7 @@ impl Report {
     pub(super) fn start_over(&mut self) {
         self.kept = 0;
         self.verified = 0;
-        self.restarts = self.restarts + 1;
+        self.restarts += 1;
         (self.extra, self.problems, self.reported) = Default::default();
     }
 
