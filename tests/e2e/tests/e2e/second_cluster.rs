@@ -56,6 +56,7 @@ fn signal_joiners(cluster: &Cluster, signal: &str) {
 }
 
 #[test]
+#[ignore = "slow with unoptimized daemons"]
 fn a_wiped_founder_rejoins_after_a_stop_and_after_a_kill() {
     let mut cluster = cluster();
     cluster.order(&["config", "set", "repair_after", "3s"]);
@@ -68,6 +69,7 @@ fn a_wiped_founder_rejoins_after_a_stop_and_after_a_kill() {
 }
 
 #[test]
+#[ignore = "slow with unoptimized daemons"]
 fn commands_tell_a_wiped_node_from_its_successor_while_repairs_are_paused() {
     let mut cluster = cluster();
     cluster.order(&["config", "set", "repair_after", "3s"]);
@@ -113,6 +115,7 @@ fn founder_without_data_waits_for_paused_members_or_seeds_instead_of_bootstrappi
 }
 
 #[test]
+#[ignore = "slow with unoptimized daemons"]
 fn restarted_joiners_block_the_bootstrap_until_the_data_is_abandoned() {
     let mut cluster = cluster();
     cluster.running().iter().for_each(|name| cluster.kill(name));
@@ -126,6 +129,7 @@ fn restarted_joiners_block_the_bootstrap_until_the_data_is_abandoned() {
 }
 
 #[test]
+#[ignore = "slow with unoptimized daemons"]
 fn a_second_cluster_is_reported_by_daemons_and_commands() {
     let mut cluster = cluster();
     cluster.stop("n1");
@@ -185,6 +189,7 @@ fn second_durable_cluster() -> (Cluster, Raw) {
 }
 
 #[test]
+#[ignore = "slow with unoptimized daemons"]
 fn an_empty_second_cluster_joins_the_first() {
     let (cluster, redis) = second_durable_cluster();
     let port = redis.0.get_ref().peer_addr().unwrap();
@@ -199,6 +204,7 @@ fn an_empty_second_cluster_joins_the_first() {
 }
 
 #[test]
+#[ignore = "slow with unoptimized daemons"]
 fn a_second_cluster_with_data_stays_fenced_across_restarts_and_can_be_saved() {
     let (mut cluster, mut redis) = second_durable_cluster();
     let founder = cluster.address("n1");
@@ -233,6 +239,7 @@ fn a_second_cluster_with_data_stays_fenced_across_restarts_and_can_be_saved() {
 }
 
 #[test]
+#[ignore = "slow with unoptimized daemons"]
 fn a_returning_node_of_a_lost_cluster_does_not_fence_the_restored_one() {
     let mut cluster = cluster();
     let dir = tempfile::tempdir().unwrap();

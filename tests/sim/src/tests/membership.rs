@@ -131,6 +131,7 @@ fn traffic_per_node_does_not_grow_with_the_cluster() {
 }
 
 #[test]
+#[ignore = "slow without optimization: run tests/simulate"]
 fn same_seed_gives_the_same_measurements() {
     let told = |outcome: Outcome| format!("{outcome:?}");
     let run = |seed| {

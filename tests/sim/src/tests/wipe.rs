@@ -11,6 +11,7 @@ fn rejoin(survivors: Survivors) {
 }
 
 #[test]
+#[ignore = "slow without optimization: run tests/simulate"]
 fn wiped_initial_members_rejoin_without_seeds() {
     rejoin(Survivors::Running);
 }

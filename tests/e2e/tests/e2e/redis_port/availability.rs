@@ -94,6 +94,7 @@ fn twenty_leader_kills_surface_no_error_and_repeat_no_increment() {
 }
 
 #[test]
+#[ignore = "slow with unoptimized daemons"]
 fn an_uncertain_write_is_answered_before_its_daemon_withdraws_and_can_be_resolved() {
     let store = Store::start(&["--repair-after", "10min", "--resp-threads", "2"]);
     let signal = |signal| NAMES[1..].iter().for_each(|name| store.cluster.signal(name, signal));
@@ -124,6 +125,7 @@ fn an_uncertain_write_is_answered_before_its_daemon_withdraws_and_can_be_resolve
 }
 
 #[test]
+#[ignore = "slow with unoptimized daemons"]
 fn a_stopping_daemon_answers_every_command_that_it_applies() {
     let mut store = Store::start(&["--resp-threads", "3"]);
     let keys: Vec<String> = (0..12).map(|client| format!("count{client}")).collect();

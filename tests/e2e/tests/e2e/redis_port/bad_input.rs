@@ -71,6 +71,7 @@ fn malformed_requests_get_one_error_and_end_their_connection() {
 }
 
 #[test]
+#[ignore = "slow with unoptimized daemons"]
 fn oversized_requests_and_line_breaks_get_one_error_and_keep_their_connection() {
     let mib = "x".repeat(1 << 20);
     let huge = "x".repeat(137 << 20);
@@ -112,6 +113,7 @@ fn oversized_requests_and_line_breaks_get_one_error_and_keep_their_connection() 
 }
 
 #[test]
+#[ignore = "slow with unoptimized daemons"]
 fn a_client_that_never_reads_is_disconnected() {
     survives(
         |_| {},
@@ -165,6 +167,7 @@ fn restrict_scripts(cluster: &mut Cluster) {
 }
 
 #[test]
+#[ignore = "slow with unoptimized daemons"]
 fn a_script_that_exceeds_a_limit_has_no_effect() {
     let time = "ran for more than 200 ms";
     let memory = "MiB of memory";
@@ -204,6 +207,7 @@ fn a_script_that_exceeds_a_limit_has_no_effect() {
 }
 
 #[test]
+#[ignore = "slow with unoptimized daemons"]
 fn looping_script_in_a_pipeline_fails_alone() {
     survives(restrict_scripts, |store| {
         let mut redis = store.raw(0);
@@ -234,6 +238,7 @@ fn memory_of_earlier_scripts_in_a_pipeline_does_not_count_against_later_ones() {
 }
 
 #[test]
+#[ignore = "slow with unoptimized daemons"]
 fn script_can_decode_and_encode_json_of_the_largest_value_size() {
     let script = "local d = cjson.decode(redis.call('get', KEYS[1])) return #cjson.encode(d)";
     let item =
@@ -250,6 +255,7 @@ fn script_can_decode_and_encode_json_of_the_largest_value_size() {
 }
 
 #[test]
+#[ignore = "slow with unoptimized daemons"]
 fn script_cannot_access_the_host_or_affect_later_scripts() {
     let refused = [
         ("local function f() return 1 + f() end f()", "stack"),

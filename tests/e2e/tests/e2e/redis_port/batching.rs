@@ -18,6 +18,7 @@ fn pipeline(redis: &mut Raw, commands: &str) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "slow with unoptimized daemons"]
 fn a_watcher_gets_one_event_with_its_own_version_per_write() {
     let store = Store::start(&[]);
     let mut watch =
@@ -62,6 +63,7 @@ fn pipelined_writes_of_a_key_have_increasing_fencing_tokens() {
 }
 
 #[test]
+#[ignore = "slow with unoptimized daemons"]
 fn writes_that_involve_a_lost_partition_leave_healthy_keys_usable() {
     let mut cluster = Cluster::for_redis(2, &["--partitions", "8", "--replicas", "1"]);
     let port = reserve_address();

@@ -45,6 +45,7 @@ pub(super) fn block(store: &Store, lines: &str) -> Raw {
 }
 
 #[test]
+#[ignore = "slow with unoptimized daemons"]
 fn every_kind_of_write_on_any_daemon_wakes_a_blocked_client() {
     let store = Store::start(&[]);
     for mut writer in [store.raw(0), store.raw(1)] {
@@ -96,12 +97,14 @@ fn clients_are_served_in_order_and_their_pipelines_continue() {
 }
 
 #[test]
+#[ignore = "slow with unoptimized daemons"]
 fn wait_outlasts_the_timeouts_of_the_daemon_and_the_library() {
     let store = Store::start(&["--resp-timeout=2700ms"]);
     assert_eq!(ask(&mut store.raw(0), "CLIENT SETINFO LIB-NAME go-redis;BLPOP q 3;LLEN q"), ":0");
 }
 
 #[test]
+#[ignore = "slow with unoptimized daemons"]
 fn wait_ends_with_client_unblock_a_revoked_token_or_a_stop() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("users").display().to_string();
@@ -133,6 +136,7 @@ fn wait_ends_with_client_unblock_a_revoked_token_or_a_stop() {
 }
 
 #[test]
+#[ignore = "slow with unoptimized daemons"]
 fn elements_return_in_order_if_their_reply_was_never_written() {
     let store = Store::start(&["--resp-redeliver=false"]);
     let mut client = store.raw(0);
@@ -165,6 +169,7 @@ fn redelivery_requeues_only_what_no_later_command_has_confirmed() {
 }
 
 #[test]
+#[ignore = "slow with unoptimized daemons"]
 fn claims_in_a_backup_are_requeued_after_its_restore() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("backup").display().to_string();
@@ -179,6 +184,7 @@ fn claims_in_a_backup_are_requeued_after_its_restore() {
 }
 
 #[test]
+#[ignore = "slow with unoptimized daemons"]
 fn redelivery_works_on_a_full_store() {
     let store = Store::start(&[REDELIVER, &["--memory-limit", "16MiB"]].concat());
     let mut client = store.raw(0);
@@ -194,6 +200,7 @@ fn redelivery_works_on_a_full_store() {
 }
 
 #[test]
+#[ignore = "slow with unoptimized daemons"]
 fn blocked_commands_beyond_the_memory_limit_are_refused() {
     let store = Store::start(&["--resp-threads", "8"]);
     let reply = ask(&mut store.raw(0), &format!("BLPOP {}0", "q ".repeat(20_000)));

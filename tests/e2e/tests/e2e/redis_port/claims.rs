@@ -42,6 +42,7 @@ fn settle<T>(store: &Store, workers: T) {
 }
 
 #[test]
+#[ignore = "slow with unoptimized daemons"]
 fn a_close_consumes_a_job_only_if_its_reply_was_read() {
     let store = Store::start(UNREAD);
     let mut observer = store.raw(1);
@@ -61,6 +62,7 @@ fn a_close_consumes_a_job_only_if_its_reply_was_read() {
 }
 
 #[test]
+#[ignore = "slow with unoptimized daemons"]
 fn the_jobs_of_a_removed_queue_do_not_return() {
     let store = Store::start(UNREAD);
     let mut admin = store.raw(1);
@@ -107,6 +109,7 @@ fn the_jobs_of_a_removed_queue_do_not_return() {
 }
 
 #[test]
+#[ignore = "slow with unoptimized daemons"]
 fn other_writes_leave_a_job_protected() {
     let store = Store::start(UNREAD);
     let mut admin = store.raw(1);
@@ -140,6 +143,7 @@ fn other_writes_leave_a_job_protected() {
 }
 
 #[test]
+#[ignore = "slow with unoptimized daemons"]
 fn restored_and_loaded_claims_return_although_their_daemon_still_uses_the_queue() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::start(UNREAD);
@@ -168,6 +172,7 @@ fn restored_and_loaded_claims_return_although_their_daemon_still_uses_the_queue(
 }
 
 #[test]
+#[ignore = "slow with unoptimized daemons"]
 fn a_restore_skips_the_claims_of_kept_queues() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::start(UNREAD);

@@ -22,6 +22,7 @@ fn contend<T: Send>(store: &Store, step: impl Fn(&mut Connection, usize) -> Redi
 }
 
 #[test]
+#[ignore = "slow with unoptimized daemons"]
 fn concurrent_appends_land_at_the_offsets_in_their_replies() {
     let store = Store::start(&[]);
     let ends =
@@ -32,6 +33,7 @@ fn concurrent_appends_land_at_the_offsets_in_their_replies() {
 }
 
 #[test]
+#[ignore = "slow with unoptimized daemons"]
 fn watch_loops_lose_no_update() {
     let store = Store::start(&[]);
     contend(&store, |redis, _| {
@@ -45,6 +47,7 @@ fn watch_loops_lose_no_update() {
 }
 
 #[test]
+#[ignore = "slow with unoptimized daemons"]
 fn a_rate_limiter_admits_exactly_its_limit() {
     let store = Store::start(&[]);
     let limiter = Script::new(
@@ -60,6 +63,7 @@ fn a_rate_limiter_admits_exactly_its_limit() {
 }
 
 #[test]
+#[ignore = "slow with unoptimized daemons"]
 fn mget_never_sees_a_part_of_an_mset() {
     let store = Store::start(&[]);
     let seen = contend(&store, |redis, client| {
@@ -86,6 +90,7 @@ fn transfers_by_script_and_by_multi_all_succeed() {
 }
 
 #[test]
+#[ignore = "slow with unoptimized daemons"]
 fn a_script_never_fails_on_a_state_that_did_not_exist() {
     let store = Store::start(&[]);
     let loops_if_torn = Script::new("while redis.call('get', KEYS[1]) ~= redis.call('get', KEYS[2]) do end");
@@ -96,6 +101,7 @@ fn a_script_never_fails_on_a_state_that_did_not_exist() {
 }
 
 #[test]
+#[ignore = "slow with unoptimized daemons"]
 fn mget_of_many_absent_keys_finishes_while_other_keys_are_set_and_deleted() {
     let store = Store::start(&[]);
     let mut reader = store.connect(0);

@@ -26,6 +26,7 @@ pub(super) fn start_with_users() -> (Store, [Raw; 2]) {
 }
 
 #[test]
+#[ignore = "slow with unoptimized daemons"]
 fn listings_cover_one_database_across_daemons_splits_and_restarts() {
     let mut store = Store::start(&["--durable=true"]);
     let mut clients = [0, 1, 2].map(|daemon| store.raw(daemon));

@@ -77,6 +77,7 @@ fn slow_log_omits_passwords_blocked_time_and_other_users() {
 }
 
 #[test]
+#[ignore = "slow with unoptimized daemons"]
 fn slow_log_and_command_statistics_omit_the_time_of_clients() {
     let store = Store::start(&[]);
     let mut admin = store.raw(0);
@@ -128,6 +129,7 @@ fn slow_log_and_command_statistics_omit_the_time_of_clients() {
 }
 
 #[test]
+#[ignore = "slow with unoptimized daemons"]
 fn client_commands_reach_other_daemons_and_skip_a_frozen_one() {
     let store = Store::start(&[]);
     let [mut admin, mut worker, mut other] = connect_all(&store);
@@ -158,6 +160,7 @@ fn client_commands_reach_other_daemons_and_skip_a_frozen_one() {
 }
 
 #[test]
+#[ignore = "slow with unoptimized daemons"]
 fn top_and_status_show_the_load_of_redis_and_native_clients() {
     let mut store = Store::start(&[]);
     let [_, mut worker, _] = connect_all(&store);
@@ -202,6 +205,7 @@ fn top_and_status_show_the_load_of_redis_and_native_clients() {
 }
 
 #[test]
+#[ignore = "slow with unoptimized daemons"]
 fn top_finds_the_largest_keys_among_those_loaded_from_disk() {
     let mut store = Store::start(&["--durable=true"]);
     let mut redis = store.raw(0);

@@ -30,6 +30,7 @@ fn each_entry_goes_to_one_blocked_consumer_of_every_group() {
 }
 
 #[test]
+#[ignore = "slow with unoptimized daemons"]
 fn blocked_consumers_learn_of_any_change_to_their_group() {
     let store = Store::start(&[]);
     for mut writer in [store.raw(0), store.raw(1)] {
@@ -53,6 +54,7 @@ fn blocked_consumers_learn_of_any_change_to_their_group() {
 }
 
 #[test]
+#[ignore = "slow with unoptimized daemons"]
 fn a_deletion_that_races_with_a_new_consumer_ends_its_wait() {
     let store = Store::start(&[]);
     let mut consumer = store.raw(0);

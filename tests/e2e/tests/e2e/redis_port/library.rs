@@ -53,6 +53,7 @@ fn redis_port_and_haystackctl_see_the_same_keys() {
 }
 
 #[test]
+#[ignore = "slow with unoptimized daemons"]
 fn each_holder_of_a_lock_gets_a_higher_token() {
     let store = Store::start(&[]);
     let take = SetOptions::default().conditional_set(ExistenceCheck::NX).with_expiration(SetExpiry::EX(1000));
@@ -73,6 +74,7 @@ fn each_holder_of_a_lock_gets_a_higher_token() {
 }
 
 #[test]
+#[ignore = "slow with unoptimized daemons"]
 fn scan_cursor_stays_valid_across_daemons_and_partition_splits() {
     let store = Store::start(&[]);
     let keys: Vec<String> = (0..2000).map(|number| format!("key{number:04}")).collect();

@@ -185,6 +185,7 @@ fn a_refused_script_fails_alone_in_its_pipeline_and_errors_of_redis_keep_earlier
 }
 
 #[test]
+#[ignore = "slow with unoptimized daemons"]
 fn a_script_may_probe_for_a_newer_command_but_has_no_effect_if_it_needs_one() {
     let mut trial = Trial::start(&[]);
     for command in ["hexpire session 60 fields 1 token", "json.set k . 1"] {

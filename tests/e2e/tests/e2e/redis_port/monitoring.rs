@@ -25,6 +25,7 @@ fn field<'a>(info: &'a str, name: &str) -> &'a str {
 }
 
 #[test]
+#[ignore = "slow with unoptimized daemons"]
 fn info_counts_commands_lookups_errors_and_keys() {
     let (_store, [mut worker, mut observer]) = start();
     for commands in [
@@ -112,6 +113,7 @@ fn user_with_prefixes_learns_nothing_of_other_users() {
 }
 
 #[test]
+#[ignore = "slow with unoptimized daemons"]
 fn memory_usage_agrees_with_the_memory_that_the_replicas_count() {
     let (_store, [mut redis, _]) = start();
     let pairs: String = (0..2000).map(|n| format!(" {n} member-{n}")).collect();

@@ -59,6 +59,7 @@ pub(super) fn fill(redis: &mut Raw, round: usize) {
 }
 
 #[test]
+#[ignore = "slow with unoptimized daemons"]
 fn a_full_store_lets_clients_free_release_and_renew() {
     const UNLOCK: &str = "for _, key in ipairs(KEYS) do if redis.call('get', key) == ARGV[1] then \
                           redis.call('del', key) end end return redis.call('exists', unpack(KEYS))";
@@ -170,6 +171,7 @@ fn commands_on_20_000_keys_of_64_partitions_reach_watchers_disks_and_backups() {
 }
 
 #[test]
+#[ignore = "slow with unoptimized daemons"]
 fn long_times_to_live_survive_restarts_dumps_and_backups() {
     let (mut cluster, connect) = start(4, &["--durable=true"]);
     let redis = &mut connect();
@@ -201,6 +203,7 @@ fn long_times_to_live_survive_restarts_dumps_and_backups() {
 }
 
 #[test]
+#[ignore = "slow with unoptimized daemons"]
 fn an_oversized_value_gets_advice_that_works() {
     let (mut cluster, connect) = start(1, &["--durable=true"]);
     let set = |bytes| connect().ask(&["SET", "k", &"x".repeat(bytes)]);

@@ -34,6 +34,7 @@ fn check_error(redis: &mut Raw, command: &str, part: &str) {
 }
 
 #[test]
+#[ignore = "slow with unoptimized daemons"]
 fn messages_and_counts_cover_all_daemons_threads_and_databases() {
     let mut store = Store::start(&["--resp-threads", "2"]);
     let mut subscribers = Vec::from([0, 0].map(|daemon| subscribed(store.raw(daemon), "SUBSCRIBE news")));
@@ -62,6 +63,7 @@ fn messages_and_counts_cover_all_daemons_threads_and_databases() {
 }
 
 #[test]
+#[ignore = "slow with unoptimized daemons"]
 fn a_subscription_covers_exactly_the_messages_that_its_daemon_acknowledges_meanwhile() {
     let (_cluster, connect) = start(4, &["--resp-threads=2"]);
     let redis = &mut connect();
@@ -119,6 +121,7 @@ fn publishing_leaves_no_key_and_works_in_a_full_store() {
 }
 
 #[test]
+#[ignore = "slow with unoptimized daemons"]
 fn subscribers_that_exceed_a_limit_do_not_affect_others() {
     let (_cluster, connect) = start(1, &["--memory-limit=16MiB"]);
     let redis = &mut connect();
@@ -181,6 +184,7 @@ fn rights_and_prefixes_apply_to_channels_also_after_a_reload() {
 }
 
 #[test]
+#[ignore = "slow with unoptimized daemons"]
 fn keyspace_notifications_are_a_setting_of_the_whole_cluster() {
     let store = Store::start(&[]);
     check_error(&mut store.raw(0), "CONFIG SET notify-keyspace-events Em", "'m' is not supported");

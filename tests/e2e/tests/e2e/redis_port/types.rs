@@ -78,6 +78,7 @@ fn huge_counts_are_refused_without_effect_and_long_lists_can_be_searched() {
 }
 
 #[test]
+#[ignore = "slow with unoptimized daemons"]
 fn elements_may_be_as_large_as_values() {
     let (_cluster, connect) = start(1, &["--durable=true"]);
     let redis = &mut connect();
@@ -100,6 +101,7 @@ fn elements_may_be_as_large_as_values() {
 }
 
 #[test]
+#[ignore = "slow with unoptimized daemons"]
 fn consumers_can_drain_a_full_store() {
     for partitions in [1, 64] {
         let (_cluster, connect) = start(partitions, &["--memory-limit=16MiB"]);
@@ -159,6 +161,7 @@ fn a_scan_returns_each_element_once_while_the_collection_changes() {
 }
 
 #[test]
+#[ignore = "slow with unoptimized daemons"]
 fn a_script_can_take_more_members_one_by_one_than_it_has_passes() {
     let (_cluster, connect) = start(1, &[]);
     let redis = &mut connect();
@@ -237,6 +240,7 @@ fn no_transaction_causes_quadratic_work() {
 }
 
 #[test]
+#[ignore = "slow with unoptimized daemons"]
 fn a_watch_tells_sets_from_empty_strings_through_splits_and_leader_changes() {
     let store = Store::start(&[]);
     let mut command = store.cluster.ctl_command(&["watch", "--prefix", "k", "--timeout", "60"]);

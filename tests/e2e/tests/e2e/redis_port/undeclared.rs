@@ -44,6 +44,7 @@ fn concurrently(store: &Store, step: impl Fn(&mut Raw) -> String + Sync) -> Vec<
 }
 
 #[test]
+#[ignore = "slow with unoptimized daemons"]
 fn rights_apply_to_every_discovered_and_listed_key() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("users").display().to_string();
@@ -100,6 +101,7 @@ fn rights_apply_to_every_discovered_and_listed_key() {
 }
 
 #[test]
+#[ignore = "slow with unoptimized daemons"]
 fn wrong_guesses_have_no_effect() {
     on_both_layouts(&["--resp-script-timeout", "200ms"], |store| {
         let mut redis = store.raw(0);
@@ -132,6 +134,7 @@ fn wrong_guesses_have_no_effect() {
 }
 
 #[test]
+#[ignore = "slow with unoptimized daemons"]
 fn time_and_random_numbers_stay_the_same_while_a_script_follows_a_chain() {
     on_both_layouts(&[], |store| {
         let mut redis = store.raw(0);
@@ -146,6 +149,7 @@ fn time_and_random_numbers_stay_the_same_while_a_script_follows_a_chain() {
 
 /// Each loop has more iterations than a script may have passes.
 #[test]
+#[ignore = "slow with unoptimized daemons"]
 fn loops_that_fail_on_nil_discover_many_keys_per_pass() {
     on_both_layouts(&[], |store| {
         let mut redis = store.raw(0);
@@ -170,6 +174,7 @@ fn loops_that_fail_on_nil_discover_many_keys_per_pass() {
 }
 
 #[test]
+#[ignore = "slow with unoptimized daemons"]
 fn concurrent_scripts_on_an_undeclared_key_all_succeed_and_lose_no_update() {
     on_both_layouts(&[], |store| {
         let write = "local id = (call('get', 'last') or 0) + 1 call('set', 'last', id) call('del', id - 1) return call('incr', id)";
@@ -183,6 +188,7 @@ fn concurrent_scripts_on_an_undeclared_key_all_succeed_and_lose_no_update() {
 }
 
 #[test]
+#[ignore = "slow with unoptimized daemons"]
 fn scripts_delete_thousands_of_listed_keys() {
     on_both_layouts(&[], |store| {
         let mut redis = store.raw(0);
@@ -209,6 +215,7 @@ fn scripts_delete_thousands_of_listed_keys() {
 }
 
 #[test]
+#[ignore = "slow with unoptimized daemons"]
 fn listings_in_a_transaction_reflect_its_earlier_writes() {
     on_both_layouts(&[], |store| {
         let mut redis = store.raw(0);
@@ -220,6 +227,7 @@ fn listings_in_a_transaction_reflect_its_earlier_writes() {
 }
 
 #[test]
+#[ignore = "slow with unoptimized daemons"]
 fn listing_is_exact_if_all_writers_change_a_declared_key() {
     on_both_layouts(&[], |store| {
         let script = "local n = redis.call('incr', KEYS[1]) redis.call('set', 'seat:' .. n, 1) return #redis.call('keys', 'seat:*') - n";

@@ -142,6 +142,7 @@ fn cloned_node_is_rejected_whether_stale_or_up_to_date() {
 
 /// A damaged copy gets a new node ID, so peers cannot detect it as a duplicate.
 #[test]
+#[ignore = "slow without optimization: run tests/simulate"]
 fn damaged_copies_do_not_join_the_original_cluster() {
     let mut sim = start(1, 3, 3);
     let ids = original_ids(&sim.world);
@@ -156,6 +157,7 @@ fn damaged_copies_do_not_join_the_original_cluster() {
 }
 
 #[test]
+#[ignore = "slow without optimization: run tests/simulate"]
 fn nodes_that_return_at_new_addresses_keep_their_ids() {
     for seed in 0..6 {
         let mut sim = start(seed, 3, 0);
@@ -225,6 +227,7 @@ fn fork_uses_the_newest_disk_image_despite_power_cuts() {
 }
 
 #[test]
+#[ignore = "slow without optimization: run tests/simulate"]
 fn forked_cluster_does_not_join_the_original_listed_in_its_seeds() {
     let mut sim = start(1, 3, 1);
     sim.world.scenario.shape.joiners[0].seeds = vec![1];
@@ -238,6 +241,7 @@ fn forked_cluster_does_not_join_the_original_listed_in_its_seeds() {
 /// Two of three disks are rolled back to before a split. The third node detects the rollback, so the two nodes
 /// quarantine their data, and forced recovery must read the data from the quarantine.
 #[test]
+#[ignore = "slow without optimization: run tests/simulate"]
 fn forced_recovery_reads_quarantined_data_after_two_of_three_disks_are_rolled_back() {
     for seed in 0..4 {
         let mut sim = start(seed, 3, 0);

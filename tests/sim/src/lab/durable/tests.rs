@@ -134,6 +134,7 @@ fn damaged_log_segment_is_readable_up_to_the_damage() {
 }
 
 #[test]
+#[ignore = "slow without optimization: run tests/simulate"]
 fn a_node_that_was_removed_while_down_joins_again() {
     let mut sim = start(1, scenario(3, 2));
     let node = sim.world.id_at(0).unwrap();
@@ -250,6 +251,7 @@ fn growing() -> Scenario {
 }
 
 #[test]
+#[ignore = "slow without optimization: run tests/simulate"]
 fn full_disks_refuse_writes_until_there_is_space() {
     let mut sim = start(1, growing());
     sim.world.daemons().for_each(|at| sim.world.disks[at].files.capacity = 1 << 20);
@@ -325,6 +327,7 @@ fn node_starts_on_a_disk_filled_by_other_programs() {
 }
 
 #[test]
+#[ignore = "slow without optimization: run tests/simulate"]
 fn a_removed_node_gives_up_its_id_on_a_full_disk() {
     let mut sim = start(1, scenario(3, 1));
     let node = sim.world.id_at(0).unwrap();

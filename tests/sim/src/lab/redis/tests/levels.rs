@@ -63,6 +63,7 @@ fn large_transaction(line: &str) -> Vec<Command> {
 }
 
 #[test]
+#[ignore = "slow without optimization: run tests/simulate"]
 fn a_large_transaction_recognizes_a_collection() {
     let sim = &mut start(0);
     for (line, expected) in [
