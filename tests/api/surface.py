@@ -37,7 +37,7 @@ class Surface:
 
     def all_implementations(self) -> dict[str, str]:
         """The trait implementations of all public types in the workspace, whether or not the package leads to them."""
-        facts = {}
+        facts: dict[str, str] = {}
         for item in self.docs.paths:
             ((kind, body),) = self.docs[item]["inner"].items()
             if kind in ("enum", "struct", "union"):
