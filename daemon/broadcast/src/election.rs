@@ -509,6 +509,7 @@ impl Election {
     }
 
     /// The next action for the caller.
+    #[inline]
     pub fn poll_output(&mut self) -> Option<Output> {
         self.outputs.pop_or_rewind()
     }

@@ -446,6 +446,7 @@ impl Broadcast {
     }
 
     /// The next action for the caller.
+    #[inline]
     pub fn poll_output(&mut self) -> Option<Output> {
         self.outputs.pop_or_rewind()
     }

@@ -169,6 +169,7 @@ impl<'a> Reader<'a> {
     ///
     /// # Errors
     /// If the input is too short.
+    #[inline]
     pub fn take_bytes(&mut self, count: usize, field: &'static str) -> Result<Bytes, DecodeError> {
         let before = self.rest.len();
         let slice = self.take(count, field)?;
@@ -231,6 +232,7 @@ impl<'a> Reader<'a> {
     ///
     /// # Errors
     /// If the input is too short.
+    #[inline]
     pub fn varint(&mut self, field: &'static str) -> Result<u64, DecodeError> {
         let first = *self.rest.first().ok_or(DecodeError::Truncated(field))?;
         Ok(match first {
@@ -245,6 +247,7 @@ impl<'a> Reader<'a> {
     ///
     /// # Errors
     /// If the input is too short or the number is over [`COUNTER_LIMIT`].
+    #[inline]
     pub fn counter(&mut self, field: &'static str) -> Result<u64, DecodeError> {
         let value = self.varint(field)?;
         if value <= COUNTER_LIMIT { Ok(value) } else { Err(DecodeError::TooLong(field)) }
@@ -254,6 +257,7 @@ impl<'a> Reader<'a> {
     ///
     /// # Errors
     /// If the input is too short or the number is over `limit`.
+    #[inline]
     pub fn size(&mut self, limit: usize, field: &'static str) -> Result<usize, DecodeError> {
         let value = self.varint(field)?;
         usize::try_from(value).ok().filter(|size| *size <= limit).ok_or(DecodeError::TooLong(field))
@@ -263,6 +267,7 @@ impl<'a> Reader<'a> {
     ///
     /// # Errors
     /// If the input is too short or the length is over `limit`.
+    #[inline]
     pub fn bytes(&mut self, limit: usize, field: &'static str) -> Result<Bytes, DecodeError> {
         let len = self.size(limit, field)?;
         self.take_bytes(len, field)
@@ -272,6 +277,7 @@ impl<'a> Reader<'a> {
     ///
     /// # Errors
     /// If the input is empty or the byte is neither.
+    #[inline]
     pub fn bool(&mut self, field: &'static str) -> Result<bool, DecodeError> {
         match self.u8(field)? {
             0 => Ok(false),

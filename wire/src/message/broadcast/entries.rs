@@ -56,6 +56,7 @@ impl<Body: AsRef<[u8]>> Encode for Entry<Body> {
 }
 
 impl<'a> Entry<&'a [u8]> {
+    #[inline]
     fn read(reader: &mut Reader<'a>) -> Result<Self, DecodeError> {
         let head = reader.varint("Entry.kind")?;
         let kind = match head & ((1 << KIND_BITS) - 1) {

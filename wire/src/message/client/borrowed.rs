@@ -1,6 +1,5 @@
 //! Zero-copy decoding of writes. The leader decodes every write for admission, and each replica again to apply it.
 
-use crate::codec::COUNTER_LIMIT;
 use crate::codec::{Decode as _, DecodeError, Reader};
 use crate::ids::{SessionId, Version};
 
@@ -73,8 +72,8 @@ impl<'a> BorrowedWrite<'a> {
     fn read(reader: &mut Reader<'a>) -> Result<Self, DecodeError> {
         Ok(Self {
             session: SessionId::decode(reader)?,
-            seq: counter(reader)?,
-            ack_below: counter(reader)?,
+            seq: reader.counter("counter")?,
+            ack_below: reader.counter("counter")?,
             change: BorrowedChange::read(reader)?,
         })
     }
@@ -108,11 +107,7 @@ impl<'a> BorrowedChange<'a> {
     }
 }
 
-fn counter(reader: &mut Reader<'_>) -> Result<u64, DecodeError> {
-    let value = reader.varint("counter")?;
-    if value <= COUNTER_LIMIT { Ok(value) } else { Err(DecodeError::TooLong("counter")) }
-}
-
+#[inline]
 fn blob<'a>(reader: &mut Reader<'a>, limit: usize) -> Result<&'a [u8], DecodeError> {
     let len = reader.size(limit, "blob")?;
     reader.take(len, "blob")
