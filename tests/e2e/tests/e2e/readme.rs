@@ -105,7 +105,10 @@ fn console_blocks_name_existing_programs_and_flags() {
         }
         let words: Vec<&str> = line.split_whitespace().collect();
         let (program, rest) = match &words[..] {
-            ["cargo", "run", "--release", "-p", package, "--", rest @ ..] => (binary(package), rest.to_vec()),
+            ["cargo", "run", "--release", "-p", package, "--", rest @ ..]
+            | ["cargo", "run", "--profile", _, "-p", package, "--", rest @ ..] => {
+                (binary(package), rest.to_vec())
+            }
             ["cargo", "build", ..] => continue,
             [path, rest @ ..] if path.starts_with("target/") => {
                 (binary(path.rsplit('/').next().unwrap()), rest.to_vec())

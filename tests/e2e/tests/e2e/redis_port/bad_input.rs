@@ -238,7 +238,7 @@ fn memory_of_earlier_scripts_in_a_pipeline_does_not_count_against_later_ones() {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
+#[ignore = "depends on deadlines: needs release binaries and an idle host"]
 fn script_can_decode_and_encode_json_of_the_largest_value_size() {
     let script = "local d = cjson.decode(redis.call('get', KEYS[1])) return #cjson.encode(d)";
     let item =
