@@ -103,6 +103,24 @@ fn cited_pages_exist() {
 }
 
 #[test]
+fn source_paths_in_the_manual_exist() {
+    let mut broken = Vec::new();
+    for (path, text) in text_files(&root().join("docs")) {
+        let quoted = prose(&text).flat_map(|line| line.split('`').skip(1).step_by(2));
+        let is_source =
+            |word: &&str| ["wire/", "daemon/", "tools/", "tests/"].iter().any(|dir| word.starts_with(dir));
+        // Capitals and asterisks mark placeholders.
+        let is_literal = |word: &&str| !word.contains(|c: char| c.is_uppercase() || c == '*');
+        for source in quoted.filter_map(|code| code.split(' ').next()).filter(is_source).filter(is_literal) {
+            if !root().join(source).exists() {
+                broken.push(format!("{}: {source}", path.display()));
+            }
+        }
+    }
+    assert!(broken.is_empty(), "not in the repository:\n{}", broken.join("\n"));
+}
+
+#[test]
 fn missing_files_and_headings_are_detected() {
     let readme = root().join("README.md");
     assert!(resolves(&readme, "#client-example"));

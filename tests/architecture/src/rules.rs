@@ -224,9 +224,11 @@ fn protocol_code_uses_no_system_clock_os_randomness_or_io() {
 #[test]
 fn libraries_open_with_their_contract_invariants_and_first_file() {
     let mut breaches = Vec::new();
-    for dir in members().iter().filter(|dir| is_under(dir, &["wire", "daemon"])) {
-        let text = fs::read_to_string(root().join(dir).join("src/lib.rs")).unwrap();
-        let headings: Vec<_> = text.lines().filter_map(|line| line.strip_prefix("//! # ")).collect();
+    for dir in members().iter().filter(|dir| !is_under(dir, &["tests"])) {
+        let Ok(text) = fs::read_to_string(root().join(dir).join("src/lib.rs")) else { continue };
+        // Hidden lines of examples start like headings.
+        let prose = text.split("//! ```").step_by(2).flat_map(str::lines);
+        let headings: Vec<_> = prose.filter_map(|line| line.strip_prefix("//! # ")).collect();
         if !headings.starts_with(&["Contract", "Invariants", "Where to start"]) {
             breaches.push(format!(
                 "{dir}/src/lib.rs: open with the headings Contract, Invariants and Where to start"

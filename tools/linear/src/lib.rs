@@ -1,11 +1,19 @@
 //! Checks the history of one key for linearizability.
 //!
+//! # Contract
+//!
 //! The check is exact: just-in-time linearization (Lowe, "Testing for linearizability", 2017) with memoization. It
 //! visits invocations and responses in order, and keeps all possible *configurations*: the key's value, and which
 //! pending operations have taken effect. The checker applies pending operations only when it reaches a response, since
 //! no client could tell if they took effect earlier. If no configuration is left, the history is not linearizable.
 //!
+//! # Invariants
+//!
 //! It depends on nothing in the product, and shares no code with the simulator's checkers.
+//!
+//! # Where to start
+//!
+//! [`check`], in this file.
 
 #[cfg(test)]
 mod tests;
