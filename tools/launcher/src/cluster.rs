@@ -14,8 +14,8 @@ use haystack_wire::keys::{Rights, new_cluster_key};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::binaries::is_unoptimized;
-use crate::process::{self, PATIENCE};
+use crate::binaries::{is_unoptimized, locate};
+use crate::process::{self, PATIENCE, poll};
 use crate::{binary, ctl_command, json, ports, prebuilt, signal, text};
 
 /// What `haystackctl init` writes, apart from addresses and files.
@@ -272,6 +272,18 @@ impl Cluster {
             self.start(&name);
         }
         self.order(&["wait", "--ready", "--timeout", "60"]);
+        // A Redis port learns a moment later that the partitions answer, and refuses clients until then.
+        if self.haystackd == locate("haystackd") {
+            for name in self.running() {
+                poll(&format!("the Redis port of {name}"), || (!self.is_opening(&name)).then_some(()));
+            }
+        }
+    }
+
+    /// Whether a daemon has logged that it has a Redis port, but not yet that it accepts clients.
+    fn is_opening(&self, name: &str) -> bool {
+        let log = self.log(name);
+        log.rfind("serving the Redis protocol") > log.rfind("accepting Redis clients")
     }
 
     /// Kills a daemon with SIGKILL.
@@ -421,19 +433,6 @@ pub fn is_whole(status: &Value) -> bool {
 
 /// The pause between polls with `haystackctl`, which would otherwise take a whole core from the other tests.
 const CTL_POLL_INTERVAL: Duration = Duration::from_millis(50);
-
-/// Calls `check` until it returns a value, for conditions that have no event to wait for.
-#[expect(clippy::disallowed_methods, reason = "a test of real daemons ends in real time")]
-pub fn poll<T>(what: &str, mut check: impl FnMut() -> Option<T>) -> T {
-    let start = Instant::now();
-    loop {
-        if let Some(found) = check() {
-            return found;
-        }
-        assert!(start.elapsed() < PATIENCE, "timed out waiting for {what}");
-        std::thread::sleep(Duration::from_millis(20));
-    }
-}
 
 impl Drop for Cluster {
     fn drop(&mut self) {

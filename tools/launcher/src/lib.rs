@@ -31,8 +31,9 @@ use std::process::{Command, Output, Stdio};
 use rustix::process::Signal;
 
 pub use binaries::{binary, locate, prebuilt, root};
-pub use cluster::{Cluster, Place, is_whole, poll};
+pub use cluster::{Cluster, Place, is_whole};
 pub use dev::Dev;
+pub use process::poll;
 
 /// Builds a `haystackctl` command that connects to the addresses in `connect`.
 pub fn ctl_command(connect: &str, args: &[&str]) -> Command {

@@ -1,12 +1,13 @@
 //! Child processes that end with this process, and whose output is read line by line.
 
 use std::ffi::OsStr;
+use std::fs;
 use std::io::{BufRead as _, BufReader, Read};
 use std::os::unix::process::CommandExt as _;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::LazyLock;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process, setrlimit};
 
@@ -43,6 +44,19 @@ pub fn command(program: impl AsRef<OsStr>) -> Command {
 pub fn raise_open_file_limit() {
     let limit = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }).unwrap();
+}
+
+/// Calls `check` until it returns a value, for conditions that have no event to wait for.
+#[expect(clippy::disallowed_methods, reason = "a test of real daemons ends in real time")]
+pub fn poll<T>(what: &str, mut check: impl FnMut() -> Option<T>) -> T {
+    let start = Instant::now();
+    loop {
+        if let Some(found) = check() {
+            return found;
+        }
+        assert!(start.elapsed() < PATIENCE, "timed out waiting for {what}");
+        std::thread::sleep(Duration::from_millis(20));
+    }
 }
 
 /// A running process, which is killed when dropped.
@@ -168,7 +182,18 @@ impl Lines {
     }
 }
 
-/// Sends a signal to a process that the test started.
+/// Sends a signal to a process that the test started. After SIGSTOP, waits until it has stopped.
 pub fn kill(pid: u32, signal: Signal) {
     kill_process(Pid::from_raw(pid as i32).unwrap(), signal).unwrap();
+    if signal == Signal::STOP {
+        // One thread takes the signal and then stops the others, which can answer requests until then.
+        poll("a process to stop", || (!has_live_thread(pid)).then_some(()));
+    }
+}
+
+/// Whether a thread of this process is running, or sleeps interruptibly (proc_pid_stat(5)).
+fn has_live_thread(pid: u32) -> bool {
+    let threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+    let mut stats = threads.filter_map(|thread| fs::read_to_string(thread.path().join("stat")).ok());
+    stats.any(|stat| stat.rsplit_once(") ").is_some_and(|(_, rest)| rest.starts_with(['R', 'S'])))
 }
