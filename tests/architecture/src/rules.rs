@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::workspace::{code, dependencies, is_under, manifest, members, report, root, sources};
@@ -322,7 +322,10 @@ fn packed_assignments_are_recognized() {
 #[test]
 fn each_statement_assigns_one_value() {
     let mut breaches = Vec::new();
-    for path in members().iter().flat_map(|dir| sources(&root().join(dir))) {
+    // The tests of golden bytes prove compatibility by staying as they were released.
+    let is_golden =
+        |path: &PathBuf| path.with_extension("").iter().rev().take(2).any(|name| name == "golden");
+    for path in members().iter().flat_map(|dir| sources(&root().join(dir))).filter(|path| !is_golden(path)) {
         let lines = code(&path);
         for (at, (number, line)) in lines.iter().enumerate() {
             let mut statement = line.trim().to_owned();

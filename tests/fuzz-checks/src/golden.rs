@@ -42,12 +42,10 @@ fn golden_state_directory_opens_with_all_its_data() {
         assert_eq!(metadata.map.as_ref().map(|map| map.cluster), persisted.grant.cluster());
         assert_eq!((metadata.peers.mode.level, metadata.peers.witnesses.len()), (2, 2));
 
-        let mut replicas = Vec::new();
-        let mut records = BTreeMap::new();
+        let (mut replicas, mut records) = (Vec::new(), BTreeMap::new());
         for mut image in opened.stored.replicas {
             image.apply_all();
-            let vote = image.log.vote();
-            let store = image.machine.store();
+            let (vote, store) = (image.log.vote(), image.machine.store());
             replicas.push((
                 image.view.group.0,
                 image.view.view.0,

@@ -138,11 +138,8 @@ fn entries() -> Entries {
 
 fn broadcasts() -> Vec<(BroadcastMessage, &'static str)> {
     use BroadcastMessage::*;
-    let ballot = BALLOT;
-    let accepted_round = OLD;
-    let chain = CHAIN;
-    let decided = LogIndex(9);
-    let len = LogIndex(100);
+    let (ballot, accepted_round, chain) = (BALLOT, OLD, CHAIN);
+    let (decided, len) = (LogIndex(9), LogIndex(100));
     vec![
         (Prepare { ballot, decided, accepted_round, len }, "01 412c 07 aa*16 09 01 00 bb*16 4064"),
         (Promise { ballot, accepted_round, len, decided }, "02 412c 07 aa*16 01 00 bb*16 4064 09"),
@@ -219,8 +216,7 @@ fn heartbeats() -> Vec<(GroupHeartbeat, &'static str)> {
 
 fn commands() -> Vec<(Command, &'static str)> {
     let write = |write| Command::Write { session: SESSION, seq: 70, ack_below: 6, write };
-    let key = text("key");
-    let value = text("v");
+    let (key, value) = (text("key"), text("v"));
     let cas = |expect| write(Write::Cas { key: text("key"), expect, value: text("v") });
     vec![
         (Command::OpenSession, "01"),
@@ -326,8 +322,7 @@ fn peers() -> Vec<(PeerMessage, String)> {
         body: RequestBody::Get { key: text("key"), stale: false },
     };
     let reply = Reply { id: 77, hint: None, outcome: Outcome::NeverApplies };
-    let group = GROUP;
-    let snapshot = SNAPSHOT;
+    let (group, snapshot) = (GROUP, SNAPSHOT);
     let piece = |rest, bytes| PeerMessage::SnapshotPiece { group, snapshot, mark: 77, rest, bytes };
     let pull = |part| PeerMessage::SnapshotPull { group, snapshot, mark: 77, part, have: 9 };
     let after = Some(SessionId { group, index: LogIndex(9) });

@@ -50,8 +50,7 @@ fn datagrams(keys: KeyRing) -> [Vec<u8>; 5] {
     let mut seal = |kind: LongKind, dst_cid, parameters| {
         let mut out = Vec::new();
         let receiver = kind.binds_receiver().then_some(BOB);
-        let dst_cid = ConnectionId(dst_cid);
-        let src_cid = ConnectionId(0xc5);
+        let (dst_cid, src_cid) = (ConnectionId(dst_cid), ConnectionId(0xc5));
         let envelope = Envelope { kind, version: 1, dst_cid, src_cid, key_id: alice.active_key(), receiver };
         alice.seal(&mut out, &envelope, &parameters).unwrap();
         out

@@ -81,8 +81,7 @@ fn calls() -> Vec<(Call, &'static str)> {
 }
 
 fn queries() -> Vec<(Query, &'static str)> {
-    let history = HistoryId(1);
-    let pattern = Pattern::Prefix(text("p"));
+    let (history, pattern) = (HistoryId(1), Pattern::Prefix(text("p")));
     vec![
         (Query::Read { keys: wanted() }, "20 01 01 'k' 01"),
         (Query::Observe { keys: wanted() }, "23 01 01 'k' 01"),
@@ -130,8 +129,7 @@ fn decisions() -> Vec<(Decision, &'static str)> {
 }
 
 pub(super) fn outcomes() -> Vec<(Outcome, &'static str)> {
-    let at = LogIndex(9);
-    let key = text("k");
+    let (at, key) = (LogIndex(9), text("k"));
     let kinds = [EventKind::Put(text("v")), EventKind::Deleted, EventKind::Expired];
     let events = kinds.map(|kind| Event { key: key.clone(), version: VERSION, kind }).to_vec();
     let responses = [
@@ -264,8 +262,7 @@ fn a_time_to_live_outside_its_range_is_invalid() {
 #[test]
 fn dates_match_golden_bytes() {
     check(&[(Expiry::of(Some(1000), Date::new(0x0102)), "04 43e8 00*6 0102")]);
-    let plain = encode_whole(&item());
-    let dated = Item { date: Date::new(7), ..item() };
+    let (plain, dated) = (encode_whole(&item()), Item { date: Date::new(7), ..item() });
     let start = plain.strip_suffix(b"\x01\x43\xe8").unwrap();
     assert_eq!(encode_whole(&dated), [start, b"\x02\x43\xe8", &7_u64.to_be_bytes()].concat());
     assert_eq!(read::<Item>(&encode_whole(&dated)), Ok(dated));

@@ -22,8 +22,7 @@ fn requests_match_golden_bytes_and_are_invalid_queries_to_older_releases() {
 #[test]
 fn receipts_match_golden_bytes() {
     let number = Number { session: SESSION, seq: 7, ack_below: 6, slot: Slot(0x102) };
-    let receipts = vec![Receipt { number, reply: text("r") }];
-    let transaction = Transaction::default();
+    let (receipts, transaction) = (vec![Receipt { number, reply: text("r") }], Transaction::default());
     let call = Call::ExecuteFor {
         receipts: receipts.clone(),
         session: SESSION,

@@ -24,10 +24,8 @@ pub(super) fn clients() -> [(ClientMessage, String); 4] {
 
 pub(super) fn servers() -> [(ServerMessage, String); 5] {
     const SLOW: &str = "01 02 03 01 01 'a' 04 0a000001 1ce8 01 'u' 01 'n'";
-    let key = KeyName::of(b"k");
-    let addr = SocketAddr::from(([10, 0, 0, 1], 7400));
-    let user = "u".to_owned();
-    let name = "n".to_owned();
+    let (key, addr) = (KeyName::of(b"k"), SocketAddr::from(([10, 0, 0, 1], 7400)));
+    let (user, name) = ("u".to_owned(), "n".to_owned());
     let client = ClientRate { addr, native: None, user: user.clone(), name: name.clone(), per_minute: 8 };
     let slow = vec![SlowCommand { id: 1, unix_s: 2, micros: 3, words: vec![text("a")], addr, user, name }];
     let activity = Activity {
@@ -56,9 +54,7 @@ pub(super) fn servers() -> [(ServerMessage, String); 5] {
 }
 
 pub(super) fn peers() -> [(PeerMessage, String); 3] {
-    let token = ForwardToken(7);
-    let question = Question::Requests.into();
-    let findings = Findings::Absent.into();
+    let (token, question, findings) = (ForwardToken(7), Question::Requests.into(), Findings::Absent.into());
     let load =
         RedisLoad { connections: 1, commands_per_minute: 2, errors_per_minute: 3, p50_us: 4, p99_us: 5 };
     [

@@ -36,8 +36,7 @@ fn calls_match_golden_bytes_and_are_invalid_calls_to_older_releases() {
         (LargeCall::Forget { id: ID }, format!("08 {ID_HEX}")),
     ];
     for (call, hex) in calls {
-        let bytes = call.to_command();
-        let is_stage = matches!(call, LargeCall::Stage { .. });
+        let (bytes, is_stage) = (call.to_command(), matches!(call, LargeCall::Stage { .. }));
         assert_eq!(bytes, unhex(&format!("19 {hex}")));
         assert_eq!([LargeCall::is_stage(&bytes), LargeCall::is_draining(&bytes)], [is_stage; 2]);
         assert_eq!(LargeCall::of(&bytes), Some(call));

@@ -139,8 +139,7 @@ fn oversized_member_metadata_is_rejected_unless_truncated_first() {
 
 #[test]
 fn beacon_merge_adopts_only_newer_fields() {
-    let low = OLD;
-    let high = BALLOT;
+    let (low, high) = (OLD, BALLOT);
     let at = |epoch, history, view, coordinator| Beacon {
         epoch: Epoch(epoch),
         history: HistoryId(history),

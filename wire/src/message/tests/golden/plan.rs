@@ -26,8 +26,7 @@ const START_OF_DIRECTORY: &str = "05 01 02 02 aa*16 bb*16 4064 c4*8 00";
 
 pub(super) fn views() -> Vec<(ViewMessage, String)> {
     use ViewMessage::*;
-    let group = GROUP;
-    let replicas = vec![A, B];
+    let (group, replicas) = (GROUP, vec![A, B]);
     let change = |division| {
         let change = self::Change { plan: PLAN, group, view: VIEW, replicas: replicas.clone(), division };
         Change { change, relayed: division.is_some() }
@@ -73,8 +72,7 @@ const SETTINGS: &str = "02 01 43e8 08 4064 01";
 
 fn orders() -> Vec<(Order, String)> {
     use Order::*;
-    let group = GROUP;
-    let node = B;
+    let (group, node) = (GROUP, B);
     vec![
         (Drain { node }, "01 bb*16".to_owned()),
         (Keep { node }, "02 bb*16".to_owned()),

@@ -32,10 +32,7 @@ fn manifests() -> Vec<(Manifest, &'static str)> {
 }
 
 fn records() -> Vec<(Record, &'static str)> {
-    let stream = 7;
-    let base = 8;
-    let group = GROUP;
-    let view = start(Some(SLOTS));
+    let (stream, base, group, view) = (7, 8, GROUP, start(Some(SLOTS)));
     let begin = |origin, bytes| {
         let record = Record::Begin { stream, base, origin, view: view.clone(), snapshot: SNAPSHOT };
         (record, format!("01 07 08 {bytes} {START} 43e8 d1*16 c1*8"))

@@ -30,8 +30,7 @@ fn requests_match_golden_bytes_and_are_invalid_queries_to_older_releases() {
 fn envelopes_match_golden_bytes_and_are_invalid_calls_to_older_releases() {
     let id = TransactionId { session: SESSION, seq: 7, home: Slot(0x102) };
     let call = Call::Prepare { id, patience_ms: 1000, growth: 0, keys: Vec::new() };
-    let plain = CommitOptions::default();
-    let encoded = encode_whole(&call);
+    let (plain, encoded) = (CommitOptions::default(), encode_whole(&call));
     assert_eq!(Envelope::encode_call(plain, &call), encoded);
     for (options, header) in [
         (CommitOptions { turn: Some(NONCE), ..plain }, "1f 01 0102030405060708 00 00 00"),
