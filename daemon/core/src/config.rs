@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use haystack_memory::Budget;
 use haystack_wire::ids::{DEFAULT_CLUSTER_NAME, NetworkId, NodeId};
 use haystack_wire::keys::KeyRing;
 use haystack_wire::message::client::{DEFAULT_VALUE_LIMIT, value_limit_below_level_5};
@@ -110,6 +111,8 @@ pub struct Config {
     pub volatile_disk: bool,
     /// Maximum bytes stored by all replicas on this node. Beyond it, writes that would use more memory are refused.
     pub memory_limit: u64,
+    /// The memory of the whole daemon, which the node shares with the Redis port.
+    pub memory: Budget,
     /// Largest value in bytes, up to 64 MiB. See also [`Self::value_limit_at`].
     pub value_limit: usize,
     /// Period of election rounds.
@@ -188,6 +191,7 @@ impl Config {
             storage: StorageLimits::default(),
             volatile_disk: false,
             memory_limit: 4 << 30,
+            memory: Budget::default(),
             value_limit: DEFAULT_VALUE_LIMIT,
             round: Duration::from_millis(100),
             read_lease: Duration::ZERO,

@@ -176,6 +176,7 @@ impl fmt::Display for Resolved {
         }
         writeln!(f, "rejoin_if_outdated = {}", self.once.rejoin_if_outdated)?;
         writeln!(f, "memory_limit = \"{}\"", Size(node.memory_limit))?;
+        writeln!(f, "memory_ceiling = \"{}\"", Size(node.memory.ceiling()))?;
         writeln!(f, "value_limit = \"{}\"", Size(node.value_limit as u64))?;
         writeln!(f, "congestion = \"{}\"", node.links.congestion)?;
         writeln!(f, "read_lease = {}", node.read_lease.as_millis())?;

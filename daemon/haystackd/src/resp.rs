@@ -38,7 +38,6 @@ use slog::{Logger, crit, info, warn};
 
 use crate::clock::{Clock, unix_millis};
 use crate::config::Redelivery;
-use crate::config::memory::own_share;
 use crate::config::resp::Resp;
 use crate::error::Failure;
 use crate::random;
@@ -155,11 +154,13 @@ impl Listeners {
             sentinel_auth: config.sentinel.needs_auth,
             redelivers: config.redelivery != Redelivery::Off,
             users: config.users.clone(),
-            bulk: Some(Bulk::new(own_share(node.memory_limit) as usize, config.script_timeout)),
+            bulk: Some(Bulk::new(node.memory.ceiling() as usize, config.script_timeout)),
         };
         let clock = Clock::start();
         let failure = || Failure::system("start the Redis port");
-        let pool = Pool::new(config.threads).with_random_ids(u64::from_le_bytes(random::bytes()?));
+        let pool = Pool::new(config.threads)
+            .with_memory(node.memory.clone())
+            .with_random_ids(u64::from_le_bytes(random::bytes()?));
         let mut threads = Threads::default();
         let mut servers = Vec::new();
         for index in 0..=pool.bulk_lane() {

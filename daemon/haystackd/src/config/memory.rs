@@ -8,7 +8,7 @@ const MIB: u64 = 1 << 20;
 const DEFAULT_MAX: u64 = 4 << 30;
 /// Memory needed regardless of the data: the program, buffers, and the log tails of 64 partitions.
 const BASE_BYTES: u64 = 32 * MIB;
-/// A small `memory_limit` reduces a daemon's [share](own_share) to no less than this.
+/// A small `memory_limit` reduces a daemon's [ceiling](default_ceiling) to no less than this.
 const SHARE_MIN: u64 = 1 << 30;
 
 /// The default `memory_limit`: about half of the `available` bytes. The other half is for allocator overhead, logs,
@@ -33,8 +33,8 @@ pub(crate) fn available() -> u64 {
 
 /// The memory that a daemon with this `memory_limit` treats as its own. A limit below the default suggests that the
 /// host is shared.
-pub(crate) fn own_share(limit: u64) -> u64 {
-    available().min(limit.saturating_mul(2).saturating_add(BASE_BYTES).max(SHARE_MIN))
+pub(crate) fn default_ceiling(available: u64, limit: u64) -> u64 {
+    available.min(limit.saturating_mul(2).saturating_add(BASE_BYTES).max(SHARE_MIN))
 }
 
 type ReadFile<'a> = &'a dyn Fn(&Path) -> Option<String>;

@@ -8,6 +8,7 @@ use std::time::Duration;
 use haystack_core::config::{Config, LEASE_MIN};
 use haystack_core::storage::Once;
 use haystack_input::units::format_millis;
+use haystack_memory::Budget;
 use haystack_wire::ids::{DEFAULT_CLUSTER_NAME, NetworkId};
 use haystack_wire::keys::KeyRing;
 use haystack_wire::message::directory::{
@@ -92,13 +93,16 @@ pub(crate) fn resolve_on(
         check.range("partitions", u64::from(partitions), 1, GROUPS_LIMIT as u64, |n| n.to_string());
         node.partitions = partitions;
     }
+    let ceiling = settings.memory_ceiling.map(|Size(bytes)| bytes);
     if let Some(Size(limit)) = settings.memory_limit {
         check.range("memory_limit", limit, MEMORY_LIMIT_MIN, u64::MAX, |n| Size(n).to_string());
         node.memory_limit = limit;
     } else {
-        node.memory_limit =
-            super::memory::default_limit((host.memory)() / instance.map_or(1, |(_, count)| count));
+        let share = (host.memory)() / instance.map_or(1, |(_, count)| count);
+        node.memory_limit = super::memory::default_limit(ceiling.unwrap_or(share));
     }
+    let default_ceiling = || super::memory::default_ceiling((host.memory)(), node.memory_limit);
+    node.memory = Budget::new(ceiling.unwrap_or_else(default_ceiling));
     if let Some(Size(limit)) = settings.value_limit {
         check.range("value_limit", limit, 1, LARGE_VALUE_LIMIT as u64, |n| Size(n).to_string());
         node.value_limit = usize::try_from(limit).unwrap_or(usize::MAX);

@@ -119,6 +119,10 @@ settings! {
     /// refused [default: about half of the RAM or cgroup limit, at most 4GiB]
     #[structopt(long, value_name = "SIZE")]
     memory_limit: Option<Size>,
+    /// Memory for the whole daemon, with its buffers, logs and scripts [default: the RAM or cgroup limit, but at most
+    /// twice `memory_limit` plus 32MiB, or 1GiB if that is more]
+    #[structopt(long, value_name = "SIZE")]
+    memory_ceiling: Option<Size>,
     /// Maximum value size, up to 64MiB [default: 16MiB]
     #[structopt(long, value_name = "SIZE")]
     value_limit: Option<Size>,

@@ -32,6 +32,8 @@ const ID_BASES: u64 = 1 << 46;
 pub struct Pool {
     /// The number of gateways, apart from the bulk lane.
     pub(super) gateways: usize,
+    /// The memory of the whole daemon.
+    pub(super) memory: haystack_memory::Budget,
     pub(super) budget: Budget,
     /// Script sources by SHA-1 hash.
     pub(super) scripts: Locked<Cache<Hash, Bytes>>,
@@ -116,6 +118,7 @@ impl Pool {
         let commands = (0..=gateways).map(|_| Arc::new(CommandStats::new())).collect();
         Self {
             gateways,
+            memory: haystack_memory::Budget::default(),
             budget: Budget::default(),
             id_base: 0,
             native_ids: Locked::default(),
@@ -137,6 +140,17 @@ impl Pool {
             connections,
             stats,
         }
+    }
+
+    /// Makes the gateways draw on this budget. Without one, their memory is not limited.
+    #[must_use]
+    pub fn with_memory(self, memory: haystack_memory::Budget) -> Self {
+        Self { memory, ..self }
+    }
+
+    /// The memory of the whole daemon.
+    pub const fn memory(&self) -> &haystack_memory::Budget {
+        &self.memory
     }
 
     /// Starts the client IDs at a random number, so that the connections of different daemons have different IDs.

@@ -6,6 +6,7 @@ mod bad_input;
 mod batching;
 mod blocking;
 mod bulk;
+mod ceiling;
 mod claims;
 mod contention;
 mod databases;
@@ -52,10 +53,12 @@ impl Store {
     }
 
     fn start_with(count: usize, flags: &[&str], prepare: impl FnOnce(&mut Cluster)) -> Self {
-        let mut cluster = Cluster::for_redis(
-            count,
-            &[&["--partitions", "4", "--replicas", &count.to_string()], flags].concat(),
-        );
+        Self::launch(count, &[&["--partitions", "4"], flags].concat(), prepare)
+    }
+
+    /// Like [`Self::start_with`], but `flags` choose the partitions.
+    fn launch(count: usize, flags: &[&str], prepare: impl FnOnce(&mut Cluster)) -> Self {
+        let mut cluster = Cluster::for_redis(count, &[&["--replicas", &count.to_string()], flags].concat());
         let ports = NAMES.map(|name| {
             let port = reserve_address();
             cluster.add_flags(name, &["--resp", &port.to_string()]);

@@ -1,0 +1,245 @@
+//! The ledger of a daemon's memory.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+const MIB: u64 = 1 << 20;
+/// The memory of an idle daemon: code, stacks and fixed buffers.
+const PROGRAM_BYTES: u64 = 24 * MIB;
+/// One part in this many of the ceiling is never granted. The kernel charges socket buffers, page tables and dirty pages to
+/// the same cgroup, and measurements arrive late.
+const MARGIN_DIVISOR: u64 = 16;
+/// A ceiling that nothing reaches, and that leaves room for sums.
+const UNLIMITED: u64 = 1 << 60;
+
+/// What memory is used for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Use {
+    /// The state of the replicas, including those that are being copied to this node or freed.
+    Records,
+    /// What the node holds beside its records: logs, old values, writes that wait for the disk, and messages.
+    Replication,
+    /// Connections, and the small commands that they run.
+    Connections,
+    /// Large requests, commands and replies, and the processes that run scripts.
+    Commands,
+}
+
+impl Use {
+    /// Every use.
+    pub const ALL: [Self; 4] = [Self::Records, Self::Replication, Self::Connections, Self::Commands];
+}
+
+#[derive(Debug)]
+struct Ledger {
+    ceiling: u64,
+    /// The sum of the shares, by use.
+    held: [u64; Use::ALL.len()],
+    /// The latest measurement.
+    resident: u64,
+    /// The part of that measurement which no share covered.
+    uncovered: u64,
+}
+
+impl Ledger {
+    const fn held(&self, purpose: Use) -> u64 {
+        self.held[purpose as usize]
+    }
+
+    fn guaranteed(&self, purpose: Use) -> u64 {
+        match purpose {
+            Use::Replication => (self.ceiling / 8).min(512 * MIB),
+            Use::Connections => (self.ceiling / 32).min(128 * MIB),
+            Use::Records | Use::Commands => 0,
+        }
+    }
+
+    /// The bytes that can be granted in all.
+    const fn usable(&self) -> u64 {
+        self.ceiling - self.ceiling / MARGIN_DIVISOR
+    }
+
+    /// The bytes that are in use or guaranteed.
+    fn committed(&self) -> u64 {
+        let shares = Use::ALL.map(|purpose| self.held(purpose).max(self.guaranteed(purpose)));
+        shares.iter().sum::<u64>() + self.uncovered.max(PROGRAM_BYTES)
+    }
+
+    fn available(&self, purpose: Use) -> u64 {
+        let own = self.guaranteed(purpose).saturating_sub(self.held(purpose));
+        own + self.usable().saturating_sub(self.committed())
+    }
+}
+
+/// The memory that a daemon may use. Clones refer to the same budget, also across threads.
+#[derive(Clone, Debug)]
+pub struct Budget(Arc<Mutex<Ledger>>);
+
+impl Default for Budget {
+    /// A budget that grants everything.
+    fn default() -> Self {
+        Self::new(UNLIMITED)
+    }
+}
+
+impl Budget {
+    /// A budget for a daemon whose processes must stay below `ceiling` bytes together.
+    pub fn new(ceiling: u64) -> Self {
+        let ceiling = ceiling.min(UNLIMITED);
+        Self(Arc::new(Mutex::new(Ledger { ceiling, held: [0; _], resident: 0, uncovered: 0 })))
+    }
+
+    fn ledger(&self) -> MutexGuard<'_, Ledger> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The bytes that the daemon must stay below.
+    pub fn ceiling(&self) -> u64 {
+        self.ledger().ceiling
+    }
+
+    /// An empty share.
+    pub fn share(&self, purpose: Use) -> Share {
+        Share { budget: self.clone(), purpose, bytes: 0 }
+    }
+
+    /// The sum of all shares of a use.
+    pub fn held(&self, purpose: Use) -> u64 {
+        self.ledger().held(purpose)
+    }
+
+    /// The bytes that a use can always get, whatever the others hold.
+    pub fn guaranteed(&self, purpose: Use) -> u64 {
+        self.ledger().guaranteed(purpose)
+    }
+
+    /// The bytes by which the shares of a use can grow now.
+    pub fn available(&self, purpose: Use) -> u64 {
+        self.ledger().available(purpose)
+    }
+
+    /// The bytes that one command could get beside the present records, if it waited for all others to end.
+    pub fn attainable(&self) -> u64 {
+        let ledger = self.ledger();
+        let guarantees: u64 = Use::ALL.map(|purpose| ledger.guaranteed(purpose)).iter().sum();
+        ledger.usable().saturating_sub(PROGRAM_BYTES + ledger.held(Use::Records) + guarantees)
+    }
+
+    /// The bytes that holders must give back. A follower cannot refuse records, so they may outgrow what was granted earlier.
+    pub fn deficit(&self) -> u64 {
+        let ledger = self.ledger();
+        ledger.committed().saturating_sub(ledger.usable())
+    }
+
+    /// Records the measured memory of the daemon's processes.
+    pub fn observe(&self, resident: u64) {
+        let mut ledger = self.ledger();
+        ledger.resident = resident;
+        ledger.uncovered = resident.saturating_sub(ledger.held.iter().sum());
+    }
+
+    /// The latest measurement.
+    pub fn resident(&self) -> u64 {
+        self.ledger().resident
+    }
+
+    /// Whether the measured memory has used up half of the margin. Nothing may grow then.
+    pub fn is_near_ceiling(&self) -> bool {
+        let ledger = self.ledger();
+        ledger.resident >= ledger.usable().midpoint(ledger.ceiling)
+    }
+}
+
+/// One holder's part of the budget. Dropping it frees that part.
+#[derive(Debug)]
+pub struct Share {
+    budget: Budget,
+    purpose: Use,
+    bytes: u64,
+}
+
+impl Share {
+    /// The size of the share.
+    pub const fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// Changes the share to this size if the budget allows it, and returns whether it did. Shrinking always succeeds.
+    #[must_use]
+    pub fn try_set(&mut self, bytes: u64) -> bool {
+        self.change(bytes, |ledger, purpose, growth| growth <= ledger.available(purpose))
+    }
+
+    /// Changes the share to cover memory that is in use already, or that cannot be refused.
+    pub fn set(&mut self, bytes: u64) {
+        self.change(bytes, |_, _, _| true);
+    }
+
+    fn change(&mut self, bytes: u64, allows: impl FnOnce(&Ledger, Use, u64) -> bool) -> bool {
+        if bytes == self.bytes {
+            return true;
+        }
+        let mut ledger = self.budget.ledger();
+        if !allows(&ledger, self.purpose, bytes.saturating_sub(self.bytes)) {
+            return false;
+        }
+        let held = &mut ledger.held[self.purpose as usize];
+        *held = *held - self.bytes + bytes;
+        self.bytes = bytes;
+        true
+    }
+}
+
+impl Drop for Share {
+    fn drop(&mut self) {
+        self.set(0);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const CEILING: u64 = 1024 * MIB;
+
+    #[test]
+    fn commands_get_what_the_records_leave_and_no_guarantee() {
+        let budget = Budget::new(CEILING);
+        let mut records = budget.share(Use::Records);
+        records.set(500 * MIB);
+        let mut command = budget.share(Use::Commands);
+        assert!(!command.try_set(budget.attainable() + 1));
+        assert!(command.try_set(budget.attainable()));
+        assert_eq!(budget.available(Use::Commands), 0);
+        for purpose in [Use::Replication, Use::Connections] {
+            let mut share = budget.share(purpose);
+            assert!(share.try_set(budget.guaranteed(purpose)));
+            assert!(!share.try_set(budget.guaranteed(purpose) + 1));
+        }
+        drop(command);
+        assert_eq!(budget.available(Use::Commands), budget.attainable());
+    }
+
+    #[test]
+    fn records_that_outgrow_earlier_grants_cause_a_deficit() {
+        let budget = Budget::new(CEILING);
+        let mut reply = budget.share(Use::Commands);
+        assert!(reply.try_set(budget.attainable()));
+        let mut records = budget.share(Use::Records);
+        records.set(100 * MIB);
+        assert_eq!(budget.deficit(), 100 * MIB);
+        assert!(reply.try_set(reply.bytes() - 60 * MIB), "shrinking needs no room");
+        assert_eq!(budget.deficit(), 40 * MIB);
+    }
+
+    #[test]
+    fn measured_memory_without_a_share_delays_commands_but_refuses_none() {
+        let budget = Budget::new(CEILING);
+        let attainable = budget.attainable();
+        budget.observe(PROGRAM_BYTES + 300 * MIB);
+        assert_eq!(budget.available(Use::Commands), attainable - 300 * MIB);
+        assert_eq!(budget.attainable(), attainable);
+        assert!(!budget.is_near_ceiling());
+        budget.observe(CEILING - 10 * MIB);
+        assert!(budget.is_near_ceiling());
+    }
+}
