@@ -59,11 +59,10 @@ impl Store {
     /// Like [`Self::start_with`], but `flags` choose the partitions.
     fn launch(count: usize, flags: &[&str], prepare: impl FnOnce(&mut Cluster)) -> Self {
         let mut cluster = Cluster::for_redis(count, &[&["--replicas", &count.to_string()], flags].concat());
-        let ports = NAMES.map(|name| {
-            let port = reserve_address();
+        let ports = NAMES.map(|_| reserve_address());
+        for (name, port) in NAMES.iter().zip(ports).take(count) {
             cluster.add_flags(name, &["--resp", &port.to_string()]);
-            port
-        });
+        }
         prepare(&mut cluster);
         cluster.start_all();
         Self { cluster, ports }
