@@ -34,6 +34,7 @@ use crate::busy_poll::BusyPoll;
 use crate::clock::{Clock, unix_millis};
 use crate::config::{Names, Source};
 use crate::error::Failure;
+use crate::footprint;
 use crate::identity_file::{IdentityFile, Writer};
 use crate::inflow::{BATCH, Inflow};
 use crate::logging::QUEUE_BYTES;
@@ -179,6 +180,8 @@ pub(crate) struct EventLoop {
     counters: Counters,
     /// How long iterations took.
     took: Durations,
+    /// The sum of `took` at which the loop next asks for a measurement of memory.
+    measure_at: Duration,
     /// How long the loop has had work but no processor between iterations, as under a CPU quota.
     starved: Duration,
     questions: Option<Questions>,
@@ -244,6 +247,7 @@ impl EventLoop {
             rejoins: Vec::new(),
             counters: Counters::default(),
             took: Durations::default(),
+            measure_at: Duration::ZERO,
             starved: Duration::ZERO,
             questions,
             waker,
@@ -395,6 +399,10 @@ impl EventLoop {
         self.check_stop(now);
         let took = now.saturating_since(begun);
         self.took.note(took);
+        if self.took.sum >= self.measure_at {
+            self.measure_at = self.took.sum + footprint::WORK_MIN;
+            footprint::note_work();
+        }
         self.parts.busy_poll.note(begun.saturating_since(self.now), took);
         if let (true, Some(questions)) = (woken, &self.questions) {
             questions.answer(|| self.snapshot(now));

@@ -48,11 +48,16 @@ use std::process::ExitCode;
 
 use cli::{Asked, Cli};
 use error::Failure;
+use rustix::event::{PollFd, PollFlags, poll};
 use rustix::process::{DumpableBehavior, set_dumpable_behavior};
 use signal_hook::consts::{SIGUSR1, SIGUSR2};
 
 /// Parses the command line and runs the command.
 pub fn main() -> ExitCode {
+    if std::env::args_os().nth(1).is_some_and(|command| command == "script-worker") {
+        // An interpreter has no secrets before its first request, and must stay visible until then (`footprint::watch`).
+        let _ = poll(&mut [PollFd::new(&std::io::stdin(), PollFlags::IN)], None);
+    }
     disable_core_dumps();
     match cli::parse().and_then(start) {
         Ok(()) => ExitCode::SUCCESS,

@@ -22,7 +22,7 @@ use crate::metrics::Access;
 use crate::random;
 use crate::report::Reporter;
 use crate::resp::Listeners;
-use crate::{storage, waiting};
+use crate::{footprint, storage, waiting};
 use haystack_socket::{SOCKET_BUFFER, Socket, bind_with_fallback};
 
 /// Runs a daemon until it is told to stop.
@@ -118,6 +118,8 @@ fn serve(
     let persisted = Arc::new(persisted);
     let reporter = Reporter { to_dev: child_of_dev };
     let config = resolved.node.clone();
+    footprint::start(config.memory.clone())
+        .map_err(Failure::system("start the thread that measures memory"))?;
     let rng = Rng::from_seed(random::bytes()?);
     let clock = Clock::start();
     let node = if let Some(before) = before {

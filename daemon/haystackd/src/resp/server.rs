@@ -24,7 +24,7 @@ use super::workers::{WORKERS_MAX, Workers};
 use crate::clock::{self, Clock, ThreadClock};
 use crate::config::Redelivery;
 use crate::config::resp::Resp;
-use crate::footprint::process_bytes;
+use crate::footprint::{self, process_bytes};
 
 /// The first reserved poll token. Connections use their IDs as tokens, which stay far below it.
 const WORKERS: usize = usize::MAX - WORKERS_MAX;
@@ -145,6 +145,9 @@ impl Server {
             }
             let now = self.clock.now();
             self.gateway.set_time(now);
+            if !events.is_empty() {
+                footprint::note_work();
+            }
             for event in &events {
                 match event.token() {
                     SOCKET => self.intake.set_readable(),

@@ -61,6 +61,7 @@ impl Worker {
         let mut command = Command::new("/proc/self/exe");
         command.arg0("haystackd").arg("script-worker").env_clear().process_group(0);
         let process = command.stdin(stdin).stdout(stdout).stderr(Stdio::null()).spawn()?;
+        crate::footprint::watch(process.id());
         Ok(Self {
             process,
             input,
