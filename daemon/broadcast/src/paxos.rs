@@ -302,6 +302,15 @@ impl Broadcast {
         self.log.weight_from(self.log.start())
     }
 
+    /// Bytes of the entries that have been received, but are not in the log yet.
+    pub fn staged_bytes(&self) -> u64 {
+        match &self.part {
+            Part::Follower(follower) => follower.staged_weight(),
+            Part::Candidate(candidate) => candidate.staged_weight(),
+            Part::Leader(_) => 0,
+        }
+    }
+
     /// Chained hash of the entries below `index`, for `compacted() <= index <= len()`.
     pub fn chain(&self, index: LogIndex) -> Option<u64> {
         self.log.chain(index)

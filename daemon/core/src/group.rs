@@ -114,6 +114,8 @@ pub struct Group {
     shape: Shape,
     /// Stored bytes at the last [`Self::take_size_change`].
     last_size: u64,
+    /// The measure of [`Self::take_turnover`] at its last call.
+    last_turnover: u64,
     observe: bool,
 }
 
@@ -178,6 +180,7 @@ impl Group {
             initial_map_proposed: false,
             shape,
             last_size: 0,
+            last_turnover: 0,
             observe: config.observe,
         }
     }
@@ -404,6 +407,26 @@ impl Group {
     pub fn take_size_change(&mut self) -> u64 {
         let bytes = self.stored_bytes();
         bytes.abs_diff(std::mem::replace(&mut self.last_size, bytes))
+    }
+
+    /// Bytes of the feeds, which are state but do not count towards the memory limit.
+    pub(crate) fn feed_bytes(&self) -> u64 {
+        self.store().map_or(0, |store| store.watches().feed_bytes())
+    }
+
+    /// Bytes that the replica holds beside its state: its log, staged entries and old values.
+    pub fn replication_bytes(&self) -> u64 {
+        let log = &self.replica.broadcast;
+        let old = self.store().map_or(0, |store| store.overlays().bytes() + store.overlays().backup_bytes());
+        Self::FIXED_BYTES as u64 + log.log_bytes() + log.staged_bytes() + old
+    }
+
+    /// Roughly the bytes of entries and old values that the replica has taken in since the previous call.
+    #[inline]
+    pub(crate) fn take_turnover(&mut self) -> u64 {
+        let old = self.store().map_or(0, |store| store.overlays().bytes());
+        let bytes = self.replica.broadcast.appended_bytes() + old;
+        bytes.abs_diff(std::mem::replace(&mut self.last_turnover, bytes))
     }
 
     /// The nodes that store this group's writes: voters and learners.

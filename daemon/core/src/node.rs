@@ -64,6 +64,9 @@ use transport::{Incoming, Transport};
 pub use types::{Command, Event, Identity, Lsn, Outlook, Record, Rejected, Unready, Wakeup};
 use worker::Worker;
 
+/// Measuring the links visits each of them, so it is done at most this often.
+const MEASUREMENT_PERIOD: Duration = Duration::from_millis(100);
+
 /// A node as a deterministic state machine.
 ///
 /// # The driver's contract
@@ -92,6 +95,8 @@ pub struct Node {
     batch: Vec<PeerMessage>,
     /// Bytes in the driver's buffers, for the metrics.
     driver_bytes: u64,
+    /// When the memory of the links is next measured.
+    next_measurement: Instant,
     /// Whether to emit [`Event::Sent`].
     reports_sends: bool,
 }
@@ -163,6 +168,7 @@ impl Node {
             inspector: Inspector::default(),
             batch: Vec::new(),
             driver_bytes: 0,
+            next_measurement: now,
         };
         if let Some(stored) = stored {
             node.worker.resume(now, stored, local.boot);
@@ -182,6 +188,10 @@ impl Node {
     pub fn handle_timeout(&mut self, now: Instant) {
         self.transport.handle_timeout(now);
         self.downloads.expire(now);
+        if now >= self.next_measurement {
+            self.next_measurement = now + MEASUREMENT_PERIOD;
+            self.worker.note_external_memory(self.endpoint().memory() as u64);
+        }
         loop {
             if self.control.poll_timeout() <= now {
                 self.with_control(now, Control::handle_timeout);

@@ -77,6 +77,11 @@ impl Candidate {
         deadline.into_iter().chain(self.retry.at()).min()
     }
 
+    pub(super) fn staged_weight(&self) -> u64 {
+        let current = if let Phase::Adopting(adoption) = &self.phase { Some(adoption) } else { None };
+        current.into_iter().chain(self.aside.as_deref()).map(|adoption| adoption.staged.weight()).sum()
+    }
+
     pub(super) fn promises(&self) -> &[Option<Promised>] {
         &self.promises
     }

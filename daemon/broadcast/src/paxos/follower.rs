@@ -70,6 +70,10 @@ pub(super) struct Follower {
 }
 
 impl Follower {
+    pub(super) fn staged_weight(&self) -> u64 {
+        self.gap_weight + self.staged.as_ref().map_or(0, |(staged, _)| staged.weight())
+    }
+
     /// Schedules a retransmission of the reply to the leader.
     pub(super) const fn repeat(&mut self, to_leader: bool) {
         self.ack_due |= to_leader;

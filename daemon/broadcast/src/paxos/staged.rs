@@ -57,6 +57,10 @@ impl Staged {
         }
     }
 
+    pub(super) const fn weight(&self) -> u64 {
+        self.weight
+    }
+
     /// The index of the first missing entry.
     pub(super) fn next(&self) -> LogIndex {
         self.base + self.chains.len() as u64

@@ -3,10 +3,12 @@
 use haystack_wire::Instant;
 use haystack_wire::ids::{LogIndex, NodeId};
 
+use super::leader::Peer;
 use super::stream::Flow;
 use super::{Broadcast, Limits, Part};
 
-/// The weights of applied entries that one replica keeps. They exceed the [`Limits`] in a large partition.
+/// The weights of applied entries that one replica keeps. They exceed the [`Limits`] in a large partition, and are lower
+/// when memory is short.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Tails {
     /// Replaces [`Limits::tail_min`] while the group takes writes.
@@ -52,9 +54,22 @@ impl Broadcast {
         self.tails
     }
 
-    /// Changes how much of the applied log is kept.
-    pub const fn set_tails(&mut self, tails: Tails) {
-        self.tails = tails;
+    /// Changes how much of the applied log is kept. Lower limits take effect at once, also in an idle group.
+    pub fn set_tails(&mut self, tails: Tails) {
+        let before = std::mem::replace(&mut self.tails, tails);
+        if tails.busy < before.busy || tails.lagging < before.lagging || tails.transfer < before.transfer {
+            self.compact(tails.busy);
+        }
+    }
+
+    /// Whether the log is kept for a copy, and therefore bounded by [`Tails::transfer`].
+    pub fn serves_copy(&self) -> bool {
+        let peers = if let Part::Leader(leader) = &self.part { &leader.peers[..] } else { &[] };
+        let is_copying = |peer: &Peer| {
+            self.clock.saturating_since(peer.heard) <= self.limits.patience
+                && matches!(&peer.flow, Flow::Open(stream) if stream.on_snapshot() || peer.copies.is_some())
+        };
+        self.snapshots.hold().is_some() || peers.iter().any(is_copying)
     }
 
     /// Whether the partition is large enough to have longer tails than the [`Limits`] give.
@@ -95,7 +110,7 @@ impl Broadcast {
     /// Shrinks an idle group's tail to [`Limits::tail_min`], except for the entries that a peer still needs.
     pub fn shrink_tail(&mut self, now: Instant) {
         self.clock = self.clock.max(now);
-        self.compact(self.limits.tail_min);
+        self.compact(self.limits.tail_min.min(self.tails.busy));
     }
 
     /// Drops the applied entries that no peer needs, except for the newest `least` bytes.

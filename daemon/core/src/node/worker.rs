@@ -19,6 +19,7 @@ mod reclaimer;
 mod reconfiguration;
 mod recovery;
 mod restore;
+mod shares;
 mod snapshots;
 mod throttle;
 mod timers;
@@ -68,6 +69,7 @@ use long_writes::LongWrites;
 use memory::MemoryLimiter;
 use quarantine::Quarantine;
 use reclaimer::Reclaimer;
+use shares::Shares;
 use snapshots::SnapshotScheduler;
 use throttle::Throttle;
 use timers::GroupTimers;
@@ -108,6 +110,7 @@ pub(super) struct Worker {
     integrity: Integrity,
     snapshots: SnapshotScheduler,
     limiter: MemoryLimiter,
+    shares: Shares,
     load: LoadMeter,
     /// An upper bound on the bytes of the frozen states of backups.
     backup_bytes: u64,
@@ -119,6 +122,7 @@ impl Worker {
     pub(super) fn new(config: Config, me: NodeId, mut rng: Rng, log: Logger) -> Self {
         Self {
             limiter: MemoryLimiter::new(me, config.memory_limit, log.clone()),
+            shares: Shares::new(&config.memory),
             faults: Injector::new(rng.fork()),
             config,
             me,
@@ -425,7 +429,9 @@ impl Worker {
             if let Some(journal) = &mut self.journal {
                 journal.record(group);
             }
-            self.limiter.handle_flushed(group.take_size_change());
+            let size_change = group.take_size_change();
+            self.limiter.handle_flushed(size_change);
+            let has_drifted = self.shares.note_change(size_change + group.take_turnover());
             self.timers.set(id, group.poll_timeout());
             self.reclaimer.watch(group);
             self.throttle.watch(group);
@@ -433,6 +439,9 @@ impl Worker {
             self.snapshots.watch(now, group);
             if let growth @ 1.. = group.take_backup_growth() {
                 self.handle_backup_growth(growth);
+            }
+            if has_drifted {
+                self.assign_budgets();
             }
         }
         true

@@ -55,6 +55,8 @@ const TICK_MAX: Duration = Duration::from_secs(1);
 const SURVEY_PERIOD: Duration = Duration::from_secs(1);
 /// The shortest time between two warnings about failed writes.
 const WARNING_PERIOD: Duration = Duration::from_secs(30);
+/// A batch is in memory as records, as sectors, and aligned for direct I/O.
+const BATCH_COPIES: u64 = 3;
 
 type Groups = GroupMap<Group>;
 
@@ -467,7 +469,12 @@ impl Journal {
         }
     }
 
-    const fn queued_bytes(&self) -> u64 {
+    /// The bytes of the queued records, and of the batch that is being written.
+    pub(crate) fn memory(&self) -> u64 {
+        self.queued_bytes() + BATCH_COPIES * self.wal.unsynced_bytes()
+    }
+
+    pub(crate) const fn queued_bytes(&self) -> u64 {
         self.recorder.bytes() + self.wal.unwritten_bytes()
     }
 

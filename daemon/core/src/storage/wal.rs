@@ -183,6 +183,10 @@ impl Wal {
         self.unwritten.len() as u64
     }
 
+    pub(super) fn unsynced_bytes(&self) -> u64 {
+        self.unsynced.as_ref().map_or(0, |(.., batch)| batch.payload.len() as u64)
+    }
+
     /// The bytes left in the current segment.
     pub(super) const fn room(&self) -> u64 {
         self.manifest.segment_bytes - self.offset

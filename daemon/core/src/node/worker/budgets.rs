@@ -17,6 +17,7 @@ const SIZE_PER_TAIL: u64 = 64;
 impl Worker {
     /// Adapts every replica's budgets to its current size and the feature level.
     pub(super) fn assign_budgets(&mut self) {
+        self.update_shares();
         let total = self.groups.values().map(Group::stored_bytes).sum();
         let value_limit = self.config.value_limit_at(self.mode.level);
         for group in self.groups.values_mut() {

@@ -63,6 +63,10 @@ pub(super) struct Forwards {
 }
 
 impl Forwards {
+    pub(super) const fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     fn find(&mut self, history: HistoryId, number: Number) -> Option<&mut Held> {
         self.held.get_mut(self.handles.get(&(history, number.session, number.seq))?)
     }

@@ -65,6 +65,10 @@ impl Default for LongWrites {
 }
 
 impl LongWrites {
+    pub(super) const fn bytes(&self) -> usize {
+        self.waiting_bytes
+    }
+
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
         (!self.waiting.is_empty()).then_some(self.next_release)
     }

@@ -53,6 +53,10 @@ pub(super) struct Throttle {
 }
 
 impl Throttle {
+    pub(super) const fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
         (!self.queues.is_empty()).then(|| self.released_at + PERIOD)
     }
