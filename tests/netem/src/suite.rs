@@ -25,14 +25,13 @@ pub(crate) fn run(scenarios: &[&Scenario], seeds: &[u64]) -> ExitCode {
         // A scenario that ignores the seed runs only once.
         let seeds = if scenario.draws { seeds } else { &seeds[..1] };
         for seed in seeds {
-            let results = run_isolated(scenario, *seed);
-            for problem in results.iter().flat_map(|row| &row.problems) {
-                println!("  {problem}");
-            }
-            rows.extend(results);
+            rows.extend(run_isolated(scenario, *seed));
         }
     }
     println!("\n{}\n", table(&rows));
+    for row in &rows {
+        row.problems.iter().for_each(|problem| println!("{}: {problem}", row.fault));
+    }
     let failed = rows.iter().filter(|row| !row.problems.is_empty()).count();
     println!("{} passed, {failed} failed", rows.len() - failed);
     if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
