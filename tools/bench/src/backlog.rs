@@ -1,7 +1,5 @@
 //! Measures large requests, and what they cost the clients of other keys.
 
-mod clients;
-
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 use std::path::PathBuf;
@@ -10,9 +8,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
+use haystack_launcher::cgroup::Cgroup;
+use haystack_launcher::requests::{Client, Request, Tally};
 use structopt::StructOpt;
 
-use crate::cgroup::Cgroup;
 use crate::daemons::Daemons;
 use crate::hosts::{HOSTS, Hosts};
 use crate::others::{Other, Running};
@@ -21,7 +20,6 @@ use crate::report::machine;
 use crate::samples::{Samples, Unit};
 use crate::turns;
 use crate::variants::{Partitions, Variant, seconds, select};
-use clients::{Client, Request, Tally};
 
 const VARIANT: Variant = Variant { partitions: Partitions::Auto, durable: true };
 const VALUE_BYTES: usize = 16 << 20;

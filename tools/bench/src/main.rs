@@ -13,7 +13,6 @@
 //! `load.rs`, the closed loop; then `daemons.rs`.
 
 mod backlog;
-mod cgroup;
 mod chart;
 mod collection;
 mod daemons;

@@ -14,7 +14,6 @@ use crate::hosts::{HOSTS, Hosts};
 use crate::keys::{Choice, randomize};
 use crate::load::numbered;
 use crate::process::Process;
-pub(crate) use redis::command;
 
 /// The start-up timeout.
 const PATIENCE: Duration = Duration::from_secs(20);

@@ -10,9 +10,9 @@ use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
 use haystack_client::{GroupStatus, Status};
+use haystack_launcher::cgroup::Cgroup;
 use structopt::StructOpt;
 
-use crate::cgroup::Cgroup;
 use crate::chart::{self, Bar, Panel};
 use crate::daemons::{Daemons, counter, partitions};
 use crate::load::{self, Load, Mix};

@@ -3,8 +3,8 @@
 //! # Contract
 //!
 //! A [`Cluster`] starts, signals and restarts daemons on reserved ports, and runs `haystackctl` against them. It needs
-//! no privileges, and no other program than `/bin/sh`. Helpers panic if an operation fails or a wait takes more than a
-//! minute.
+//! no privileges, except for namespaces and cgroups, and no other program than `/bin/sh`. Helpers panic if an operation
+//! fails or a wait takes more than a minute.
 //!
 //! # Invariants
 //!
@@ -18,12 +18,14 @@
 #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 mod binaries;
+pub mod cgroup;
 mod cluster;
 mod dev;
 pub mod metrics;
 pub mod netns;
 pub mod ports;
 pub mod process;
+pub mod requests;
 
 use std::io::Write;
 use std::process::{Command, Output, Stdio};

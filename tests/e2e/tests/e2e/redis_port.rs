@@ -23,6 +23,7 @@ mod passwords;
 mod pubsub;
 pub(crate) mod raw;
 mod redis_rs_cluster;
+mod soak;
 mod streams_and_bits;
 mod threads;
 mod types;

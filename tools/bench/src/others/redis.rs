@@ -10,16 +10,6 @@ use super::PATIENCE;
 use crate::hosts::Hosts;
 use crate::process::{Process, serve};
 
-/// Appends a command.
-pub(crate) fn command(words: &[&[u8]], out: &mut Vec<u8>) {
-    out.extend_from_slice(format!("*{}\r\n", words.len()).as_bytes());
-    for word in words {
-        out.extend_from_slice(format!("${}\r\n", word.len()).as_bytes());
-        out.extend_from_slice(word);
-        out.extend_from_slice(b"\r\n");
-    }
-}
-
 /// How servers are started. They use consecutive ports from `port` on.
 pub(super) struct Servers<'a> {
     pub(super) program: &'a Path,

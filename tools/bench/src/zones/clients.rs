@@ -4,6 +4,7 @@ use std::fmt::Display;
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::time::{Duration, Instant};
 
+use haystack_launcher::requests::command;
 use mio::net::TcpStream;
 use mio::{Events, Interest, Poll, Token};
 use rustix::time::{ClockId, clock_gettime};
@@ -12,7 +13,6 @@ use super::Fallible;
 use super::systems::System;
 use super::workloads::Workload;
 use crate::hosts;
-use crate::others::command;
 
 /// The time that the last operations get after the end of a measurement.
 const PATIENCE: Duration = Duration::from_secs(15);

@@ -2,9 +2,8 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
-use crate::process::until;
+use crate::process::poll;
 
 const ROOT: &str = "/sys/fs/cgroup";
 /// The CPU time per period in microseconds, which is the least that the kernel accepts. A larger quota would need a
@@ -15,15 +14,14 @@ const V2_QUOTA: &str = "cpu.max";
 const V1_MEMORY: &str = "memory.limit_in_bytes";
 const V2_MEMORY: &str = "memory.max";
 const PROCESSES: &str = "cgroup.procs";
-/// A daemon's interpreters exit shortly after it.
-const EXIT_TIME: Duration = Duration::from_secs(10);
 
 /// A cgroup that is removed on drop. Its daemon must have exited by then.
-pub(crate) struct Cgroup(PathBuf);
+#[derive(Debug)]
+pub struct Cgroup(PathBuf);
 
 impl Cgroup {
     /// A cgroup for [`Self::limit_cpu`]. The default parent is the root of the hierarchy that has the CPU controller.
-    pub(crate) fn for_cpu(parent: Option<&Path>, number: u16) -> Result<Self, String> {
+    pub fn for_cpu(parent: Option<&Path>, number: u16) -> Result<Self, String> {
         let v1 = Path::new(ROOT).join("cpu");
         let default = if v1.join(V1_QUOTA).exists() { v1 } else { ROOT.into() };
         Self::create(parent.unwrap_or(&default), number, "cpu", [V1_QUOTA, V2_QUOTA])
@@ -31,9 +29,9 @@ impl Cgroup {
 
     /// A cgroup with a memory limit.
     ///
-    /// Under version 1, the default parent is the benchmark's own cgroup, so that its limit still applies. Version 2
+    /// Under version 1, the default parent is this process's own cgroup, so that its limit still applies. Version 2
     /// allows no controller for the children of a cgroup with processes, so there it is the root.
-    pub(crate) fn with_memory(parent: Option<&Path>, number: u16, bytes: u64) -> Result<Self, String> {
+    pub fn with_memory(parent: Option<&Path>, number: u16, bytes: u64) -> Result<Self, String> {
         let cgroups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
         let own = cgroups.lines().find_map(|line| line.split_once(":memory:"));
         let default: PathBuf = own.map_or(ROOT.into(), |(_, path)| format!("{ROOT}/memory{path}").into());
@@ -44,7 +42,7 @@ impl Cgroup {
 
     /// Creates a cgroup, and checks that it has one of the controller's `files`.
     fn create(parent: &Path, number: u16, controller: &str, files: [&str; 2]) -> Result<Self, String> {
-        let path = parent.join(format!("haystack-bench-{}-{number}", std::process::id()));
+        let path = parent.join(format!("haystack-{}-{number}", std::process::id()));
         fs::create_dir(&path).map_err(|error| {
             format!(
                 "cannot create {}: {error}; run as root, or pass a delegated cgroup as --cgroup",
@@ -62,19 +60,19 @@ impl Cgroup {
     }
 
     /// Moves all threads of a process into the cgroup.
-    pub(crate) fn add(&self, process: u32) -> Result<(), String> {
+    pub fn add(&self, process: u32) -> Result<(), String> {
         self.write(PROCESSES, &process.to_string())
     }
 
     /// The words that run a command in the cgroup. A daemon reads its memory limit when it starts, so it cannot be
     /// moved later.
-    pub(crate) fn wrapper(&self) -> Vec<String> {
+    pub fn wrapper(&self) -> Vec<String> {
         let processes = self.0.join(PROCESSES).display().to_string();
         vec!["sh".into(), "-c".into(), r#"echo $$ > "$0" && exec "$@""#.into(), processes]
     }
 
     /// Limits the cgroup to a share of one core, or lifts the limit.
-    pub(crate) fn limit_cpu(&self, share: Option<f64>) -> Result<(), String> {
+    pub fn limit_cpu(&self, share: Option<f64>) -> Result<(), String> {
         let period = share.map(|share| (QUOTA_MICROS / share).round());
         match (self.has(V2_QUOTA), period) {
             (true, Some(period)) => self.write(V2_QUOTA, &format!("{QUOTA_MICROS} {period}")),
@@ -85,6 +83,23 @@ impl Cgroup {
             }
             (false, None) => self.write(V1_QUOTA, "-1"),
         }
+    }
+
+    /// The anonymous and the mapped memory of the cgroup's processes, in bytes.
+    pub fn resident(&self) -> u64 {
+        let names = if self.has(V2_MEMORY) { ["anon", "file_mapped"] } else { ["rss", "mapped_file"] };
+        names.map(|name| self.figure("memory.stat", name)).iter().sum()
+    }
+
+    /// How many of its processes the kernel has killed for lack of memory.
+    pub fn kills(&self) -> u64 {
+        self.figure(if self.has(V2_MEMORY) { "memory.events" } else { "memory.oom_control" }, "oom_kill")
+    }
+
+    /// The number after `name` in a file with one name and number per line.
+    fn figure(&self, file: &str, name: &str) -> u64 {
+        let text = fs::read_to_string(self.0.join(file)).unwrap();
+        text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok()).unwrap()
     }
 
     fn has(&self, file: &str) -> bool {
@@ -100,8 +115,8 @@ impl Cgroup {
 
 impl Drop for Cgroup {
     fn drop(&mut self) {
-        if !until(EXIT_TIME, || fs::remove_dir(&self.0).is_ok()) {
-            eprintln!("cannot remove {}", self.0.display());
-        }
+        // A daemon's interpreters exit shortly after it.
+        let what = format!("the processes in {} to exit", self.0.display());
+        poll(&what, || fs::remove_dir(&self.0).ok());
     }
 }

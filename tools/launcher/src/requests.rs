@@ -3,27 +3,36 @@
 use std::collections::BTreeMap;
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{Ipv4Addr, TcpStream};
-use std::time::Duration;
-
-use crate::others::command;
-use crate::process::now;
+use std::time::{Duration, Instant};
 
 /// Large requests wait for each other.
 const PATIENCE: Duration = Duration::from_secs(600);
 
-pub(super) struct Request {
+/// Appends a command.
+pub fn command(words: &[&[u8]], out: &mut Vec<u8>) {
+    out.extend_from_slice(format!("*{}\r\n", words.len()).as_bytes());
+    for word in words {
+        out.extend_from_slice(format!("${}\r\n", word.len()).as_bytes());
+        out.extend_from_slice(word);
+        out.extend_from_slice(b"\r\n");
+    }
+}
+
+/// An encoded command.
+#[derive(Debug)]
+pub struct Request {
     line: String,
     encoded: Vec<u8>,
 }
 
 impl Request {
     /// A command whose words are separated by spaces.
-    pub(super) fn new(line: &str) -> Self {
+    pub fn new(line: &str) -> Self {
         Self { line: line.to_owned(), encoded: Vec::new() }.with(0, 0)
     }
 
     /// The command with `count` further, distinct words of this length.
-    pub(super) fn with(self, count: usize, bytes: usize) -> Self {
+    pub fn with(self, count: usize, bytes: usize) -> Self {
         let numbered = |number: usize| {
             let mut word = number.to_string().into_bytes();
             word.resize(bytes, b'x');
@@ -35,37 +44,50 @@ impl Request {
         command(&words.collect::<Vec<_>>(), &mut encoded);
         Self { encoded, ..self }
     }
+
+    /// The bytes that a client sends.
+    pub fn encoded(&self) -> &[u8] {
+        &self.encoded
+    }
 }
 
-#[derive(Default)]
-pub(super) struct Tally {
-    pub(super) succeeded: u64,
+/// The outcomes of requests.
+#[derive(Debug, Default)]
+pub struct Tally {
+    /// The number of replies that were no error.
+    pub succeeded: u64,
     errors: BTreeMap<String, u64>,
-    pub(super) longest: Duration,
+    /// The longest time from a request to the end of its reply.
+    pub longest: Duration,
 }
 
 impl Tally {
-    pub(super) fn add(&mut self, other: Self) {
+    /// Adds the outcomes of other requests.
+    pub fn add(&mut self, other: Self) {
         self.succeeded += other.succeeded;
         self.longest = self.longest.max(other.longest);
         other.errors.into_iter().for_each(|(error, count)| *self.errors.entry(error).or_default() += count);
     }
 
-    pub(super) fn failed(&self) -> u64 {
+    /// The number of errors and lost connections.
+    pub fn failed(&self) -> u64 {
         self.errors.values().sum()
     }
 
     /// Prints the counts and the errors to standard error.
-    pub(super) fn report(&self, name: &str) {
+    pub fn report(&self, name: &str) {
         eprintln!("{name}: {} succeeded, the longest request took {:.3?}", self.succeeded, self.longest);
         self.errors.iter().for_each(|(error, count)| eprintln!("  {count} times: {error}"));
     }
 }
 
-pub(super) struct Client {
+/// A client of a server on loopback.
+#[derive(Debug)]
+pub struct Client {
     port: u16,
     stream: Option<BufReader<TcpStream>>,
-    pub(super) tally: Tally,
+    /// The outcomes of its requests so far.
+    pub tally: Tally,
 }
 
 /// Reads one reply, and returns its line if it is an error.
@@ -88,13 +110,15 @@ fn skip_reply(stream: &mut BufReader<TcpStream>) -> io::Result<Option<String>> {
 }
 
 impl Client {
-    pub(super) fn new(port: u16) -> Self {
+    /// A client that connects when it first sends.
+    pub fn new(port: u16) -> Self {
         Self { port, stream: None, tally: Tally::default() }
     }
 
     /// Sends a request, and counts its outcome.
-    pub(super) fn call(&mut self, request: &Request) {
-        let start = now();
+    #[expect(clippy::disallowed_methods, reason = "a client of real daemons measures real time")]
+    pub fn call(&mut self, request: &Request) {
+        let start = Instant::now();
         match self.exchange(request).unwrap_or_else(|error| Some(format!("connection: {error}"))) {
             None => self.tally.succeeded += 1,
             Some(error) => *self.tally.errors.entry(error).or_default() += 1,
