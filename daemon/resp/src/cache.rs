@@ -32,12 +32,18 @@ impl<K: Clone + Ord, V> Cache<K, V> {
             self.order.push_back((key, ENTRY_BYTES + bytes));
             self.bytes += ENTRY_BYTES + bytes;
         }
-        while self.bytes > CACHE_BYTES_MAX
+        self.trim(CACHE_BYTES_MAX);
+    }
+
+    /// Forgets entries until at most this many bytes remain, and returns how many do.
+    pub(crate) fn trim(&mut self, capacity: usize) -> usize {
+        while self.bytes > capacity
             && let Some((oldest, bytes)) = self.order.pop_front()
         {
             self.entries.remove(&oldest);
             self.bytes -= bytes;
         }
+        self.bytes
     }
 }
 

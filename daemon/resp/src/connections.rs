@@ -27,6 +27,7 @@ pub(crate) mod load;
 mod loads;
 mod local;
 mod login;
+mod memory;
 mod output;
 mod overdue;
 mod parsing;

@@ -2,7 +2,6 @@
 
 pub(crate) mod audience;
 pub(crate) mod backend;
-pub(crate) mod budget;
 pub(crate) mod census;
 mod claim_pages;
 pub(crate) mod contact;
@@ -24,6 +23,7 @@ pub(crate) mod pubsub;
 mod queues;
 mod reads;
 pub(crate) mod report;
+pub(crate) mod reservations;
 pub(crate) mod returns;
 mod routes;
 pub(crate) mod scan;

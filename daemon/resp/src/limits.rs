@@ -25,9 +25,8 @@ pub const PASSWORDS_WAITING_MAX: usize = 64;
 pub const RESULT_BYTES_MAX: usize = 16 << 20;
 /// Bytes that one connection may buffer in each direction. Clients write a whole pipeline before they read.
 pub const CONNECTION_BYTES_MAX: usize = 64 << 20;
-/// Bytes that all connections may buffer, and separately the values that all running commands may hold.
-/// Large requests and replies have their own [budget](Bulk::budget_bytes).
-pub const BUFFERED_BYTES_MAX: usize = 256 << 20;
+/// The most bytes in the jobs of the ordinary lane. Beyond that, large ones move to the bulk lane.
+pub const JOB_BYTES_MAX: usize = 256 << 20;
 /// The limit on keys per command, transaction or script, and on watches per connection.
 pub const KEYS_MAX: usize = haystack_wire::message::data::KEYS_MAX;
 /// The most bytes in the blocked commands of one daemon. Its threads get equal shares.
@@ -222,8 +221,6 @@ pub struct Bulk {
     pub requests: RequestLimits,
     /// The memory that the daemon may use.
     pub memory_bytes: usize,
-    /// The memory that large requests, bulk units and large replies share. One of them at a time may exceed it.
-    pub budget_bytes: usize,
 }
 
 impl Bulk {
@@ -242,25 +239,16 @@ impl Bulk {
                 small_bytes: VALUE_LIMIT,
             },
             memory_bytes,
-            budget_bytes: (memory_bytes / 8).min(2 << 30),
         }
     }
 
     /// The memory that a job reserves for the answer to a read.
     pub(crate) fn answer_bytes(&self, value_limit: usize) -> usize {
-        (self.budget_bytes / 16).clamp(value_limit.min(64 << 20), 64 << 20)
+        (self.memory_bytes / 128).clamp(value_limit.min(64 << 20), 64 << 20)
     }
 
     /// The number of the lane's interpreters. Together they may use two fifths of the memory.
     pub fn interpreters(&self) -> usize {
         (self.memory_bytes / 5 * 2 / self.large.script_bytes.max(1)).clamp(2, BULK_INTERPRETERS_MAX)
-    }
-
-    /// The most memory for one bulk unit: what the store, with its overhead, and the shared budget leave.
-    pub(crate) fn unit_bytes(&self, stored_bytes: usize) -> usize {
-        let taken =
-            stored_bytes.saturating_add(stored_bytes / 4 + self.budget_bytes + self.memory_bytes / 16);
-        // A full store must still be able to run the commands that empty it.
-        self.memory_bytes.saturating_sub(taken).max(self.memory_bytes / 4)
     }
 }

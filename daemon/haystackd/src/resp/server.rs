@@ -38,6 +38,8 @@ const ACCEPTS_BUDGET: usize = 64;
 const READS_BUDGET: usize = 256;
 const HANDSHAKES_BUDGET: usize = 4;
 const READ_BYTES: usize = 64 << 10;
+/// An estimate of the memory of a TLS session, with its keys and buffers.
+const TLS_STREAM_BYTES: usize = 16 << 10;
 /// How long to pause after `accept` fails, for example for lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// How long to pause while the other threads have not taken the connections that were dealt to them.
@@ -83,7 +85,7 @@ pub(super) struct Server {
 
 impl Server {
     pub(super) fn new(
-        gateway: Gateway,
+        mut gateway: Gateway,
         clock: Clock,
         mut socket: Socket,
         mut listeners: Vec<Listener>,
@@ -98,6 +100,7 @@ impl Server {
         let waker = Waker::new(poll.registry(), WAKER)?;
         let workers = Workers::new(poll.registry().try_clone()?, WORKERS, gateway.interpreters());
         let clock = ThreadClock::new(clock, gateway.is_bulk_lane().then_some(BULK_STEP_MAX));
+        gateway.set_stream_bytes(if config.tls.is_some() { TLS_STREAM_BYTES } else { 0 });
         let server = Self {
             gateway,
             measure_at: clock.now(),

@@ -26,7 +26,7 @@ use crate::execution::report;
 use crate::execution::returns::Popped;
 use crate::execution::unit::Step;
 use crate::execution::waiters::LINGER_TIME;
-use crate::limits::{BLOCKED_BYTES_MAX, BLOCKED_KEY_BYTES};
+use crate::limits::BLOCKED_KEY_BYTES;
 use crate::protocol::limit::Limit;
 use crate::protocol::reply::Reply;
 
@@ -142,7 +142,7 @@ impl Connection {
             shared.backend.resolve(now, owner, doubt, self.deadline);
             return self.awaited = Some(Awaited::Blocked(blocked));
         }
-        if command.pops.is_some() && shared.blocked.returns.is_full() {
+        if command.pops.is_some() && shared.blocked.returns.bytes() > shared.memory.returned_bytes_max() {
             return self.pause(shared, blocked, &Failure::busy());
         }
         let claims = shared.config.redelivers && command.pops.is_some();
@@ -314,9 +314,10 @@ impl Connection {
             return Ok(());
         }
         let bytes = self.running_bytes + blocked.command.keys().len() * BLOCKED_KEY_BYTES;
-        if shared.blocked.bytes + bytes > BLOCKED_BYTES_MAX / shared.pool.gateways {
+        let bytes_max = shared.memory.blocked_bytes_max();
+        if shared.blocked.bytes + bytes > bytes_max / shared.pool.gateways {
             return Err(Limit::Connections.error(format!(
-                "ERR the blocked commands of this daemon would exceed {BLOCKED_BYTES_MAX} bytes, where each key adds \
+                "ERR the blocked commands of this daemon would exceed {bytes_max} bytes, where each key adds \
                  {BLOCKED_KEY_BYTES} bytes; wait for fewer keys, or use another daemon"
             )));
         }

@@ -34,11 +34,11 @@ const OUTPUT_PAUSE_BYTES: usize = 1 << 20;
 /// Input that is read ahead while commands run. Beyond it, TCP slows the client down.
 const READ_AHEAD_BYTES: usize = 256 << 10;
 /// The same for a pipeline whose [end must be found](Trace::reads_on). Linux buffers up to 10 MiB per connection.
-const READ_ON_BYTES: usize = 12 << 20;
+pub(super) const READ_ON_BYTES: usize = 12 << 20;
 /// This much output is sent at once, without waiting for the rest of its pipeline.
 const FLUSH_BYTES: usize = 4096;
 /// Connections with less than this are never evicted, since that would free nothing.
-const EVICTABLE_BYTES_MIN: usize = 4 * KEPT_BYTES;
+pub(super) const EVICTABLE_BYTES_MIN: usize = 4 * KEPT_BYTES;
 
 #[derive(Debug, Default)]
 enum Life {
@@ -146,6 +146,7 @@ impl Connection {
             (false, false) => READ_AHEAD_BYTES,
         };
         matches!(self.life, Life::Open)
+            && (!self.waits_for_memory() || self.is_blocked())
             && (self.input.parser.buffered() < limit
                 || self.input.is_starved && !self.input.parser.needs_memory())
     }
@@ -269,7 +270,7 @@ impl Connection {
     pub(super) fn evict(&mut self, shared: &mut Shared) {
         shared.stats.evicted += 1;
         let error: LimitError = Limit::Connections
-            .error("ERR the buffers of this daemon's connections are full; send less at a time");
+            .error("ERR the buffers of this daemon's connections are full; send less at a time, and read replies promptly");
         // Only dropping the connection frees its output and its undelivered elements at once.
         if self.output.memory() + self.output.shared_bytes() + self.deliveries.bytes >= EVICTABLE_BYTES_MIN {
             self.note_refusal(&error);
@@ -426,7 +427,9 @@ impl Connection {
             } else if let Some(request) = self.input.next(shared, self.session.user.is_none()) {
                 self.handle_request(shared, request);
             } else if self.input.parser.needs_memory() {
-                self.admit_large(shared);
+                if !self.admit_large(shared) {
+                    return false;
+                }
             } else {
                 let is_idle = self.input.parser.is_empty() && !self.session.is_in_transaction();
                 if matches!(self.life, Life::Ended) || is_idle && shared.stop_at.is_some() {

@@ -394,6 +394,9 @@ impl Connection {
     fn execute(&mut self, shared: &mut Shared) -> Result<Work, Reply> {
         self.session.multi().ok_or(Reply::error("ERR EXEC without MULTI"))?;
         let (multi, watches) = self.session.end_transaction();
+        if let Some(Multi { failure: Some(failure), .. }) = &multi {
+            return Err(failure.reply());
+        }
         let Some(Multi { queued, bytes, is_aborted: false, .. }) = multi else {
             return Err(Reply::error("EXECABORT Transaction discarded because of previous errors."));
         };

@@ -4,6 +4,7 @@ mod failover;
 mod fan_out;
 mod inspection;
 mod lanes;
+mod memory;
 mod wakeups;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -25,6 +26,7 @@ use haystack_wire::time::earliest;
 use super::blocked::BlockedClients;
 use super::clients::{Action, Interrupt};
 use super::connection::Connection;
+use super::memory::Memory;
 use super::pool::Pool;
 use super::recent::Sampler;
 use super::refusals::Refused;
@@ -39,7 +41,7 @@ use crate::execution::executor::Executor;
 use crate::execution::pubsub::PubSub;
 use crate::execution::returns::Returns;
 use crate::id_map::IdMap;
-use crate::limits::{BUFFERED_BYTES_MAX, RequestLimits};
+use crate::limits::RequestLimits;
 use crate::protocol::limit::{Limit, LimitError};
 use crate::protocol::reply::Reply;
 use lanes::Guest;
@@ -51,8 +53,6 @@ const CONNECTIONS_BUDGET: usize = 256;
 const OUTPUT_DELAY_MAX: Duration = Duration::from_millis(3);
 /// The shortest time between two requests for a newer partition map.
 const MAP_REQUEST_PAUSE: Duration = Duration::from_millis(50);
-/// How often an idle gateway that buffers more than its share checks whether the other gateways need the memory.
-const SHARE_CHECK_PERIOD: Duration = Duration::from_millis(50);
 
 /// The Redis port of one daemon, or one thread of that port, without I/O.
 ///
@@ -103,11 +103,12 @@ impl Gateway {
         now: Instant,
         mut rng: Rng,
     ) -> Result<Self, Error> {
-        // The per-connection limits already bound the client's operations and bytes.
+        // The gateway's memory already covers the client's operations and bytes.
         client.limits = Limits { operations: OPERATIONS_LIMIT, bytes: usize::MAX, ..client.limits };
         let lane = config.bulk.filter(|_| index == pool.bulk_lane());
         let mut shared = Shared {
             requests: RequestLimits::ONE_ENTRY,
+            memory: Memory::new(&pool.memory),
             holders: Default::default(),
             contact: Contact::new(now, config.withdraws && lane.is_none()),
             sentinel: Default::default(),
@@ -350,8 +351,7 @@ impl Gateway {
 
     /// Whether this gateway would admit a connection. If not, another gateway of the pool may be able to make room.
     pub fn has_room(&self) -> bool {
-        self.shared.pool.open_connections() < self.shared.config.connections
-            || self.oldest_anonymous().is_some()
+        self.shared.pool.open_connections() < self.connections_max() || self.oldest_anonymous().is_some()
     }
 
     fn oldest_anonymous(&self) -> Option<ConnectionId> {
@@ -370,7 +370,7 @@ impl Gateway {
         remote: SocketAddr,
     ) -> Result<ConnectionId, &'static [u8]> {
         let id = loop {
-            if let Some(id) = self.shared.pool.open_connection(self.shared.config.connections) {
+            if let Some(id) = self.shared.pool.open_connection(self.connections_max()) {
                 break id;
             }
             self.shared.stats.rejected += 1;
@@ -479,7 +479,7 @@ impl Gateway {
             self.next_map_request(),
             self.shared.contact.poll_timeout(),
             self.shared.holders.poll_timeout(),
-            self.exceeds_share().then(|| now + SHARE_CHECK_PERIOD),
+            self.next_memory_review(),
         ])
     }
 
@@ -487,7 +487,9 @@ impl Gateway {
     pub fn run(&mut self, now: Instant, unix_ms: u64) {
         self.update_topology(now);
         self.exchange_stats();
-        self.enforce_memory_limit();
+        if self.shared.memory.review_at <= now {
+            self.review_memory(now);
+        }
         let shared = &mut self.shared;
         shared.now = now;
         shared.unix_ms = unix_ms;
@@ -624,35 +626,6 @@ impl Gateway {
             .collect::<Vec<_>>()
             .into_iter()
             .for_each(|id| self.update(id, &change));
-    }
-
-    const fn exceeds_share(&self) -> bool {
-        self.shared.stats.buffered_bytes * self.shared.pool.gateways as u64 > BUFFERED_BYTES_MAX as u64
-    }
-
-    #[inline]
-    fn enforce_memory_limit(&mut self) {
-        if self.exceeds_share() {
-            self.evict_largest();
-        }
-    }
-
-    /// Closes the connections with the largest buffers. A gateway may exceed its share while the pool is within the limit.
-    #[cold]
-    fn evict_largest(&mut self) {
-        while self.exceeds_share() {
-            self.exchange_stats();
-            if self.shared.stats.buffered_bytes + self.shared.others.buffered_bytes
-                <= BUFFERED_BYTES_MAX as u64
-            {
-                return;
-            }
-            let largest = self.connections.iter().max_by_key(|(_, connection)| connection.evictable_bytes());
-            let Some((&id, _)) = largest.filter(|(_, connection)| connection.evictable_bytes() > 0) else {
-                return;
-            };
-            self.update(id, Connection::evict);
-        }
     }
 }
 

@@ -1,4 +1,4 @@
-//! The connections that hold a part of the bulk lane's budget, or wait for one.
+//! The connections that hold memory of large commands or wait for it, and the pace of their clients.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,14 +7,13 @@ use std::time::Duration;
 use haystack_wire::Instant;
 
 use crate::execution::backend::ConnectionId;
-use crate::execution::budget::Reservation;
+use crate::execution::reservations::{RETRY_PERIOD, Reservation};
 
-/// How often connections that wait for memory ask again. Other threads free it without notice.
-const RETRY_PERIOD: Duration = Duration::from_millis(5);
-const CHECK_PERIOD: Duration = Duration::from_millis(500);
-/// While others wait for memory, a holder's client must send or read this much in this time.
-const PROGRESS_BYTES_MIN: u64 = 256 << 10;
-const PROGRESS_TIME: Duration = Duration::from_secs(10);
+const CHECK_PERIOD: Duration = Duration::from_millis(100);
+/// The time over which a client's pace is measured.
+const WINDOW: Duration = Duration::from_secs(1);
+/// A client is slow if, at its pace, it needs more windows than this to transfer what it holds.
+const WINDOWS_MAX: u64 = 5;
 
 /// The memory of a large request or transaction that has not reached the bulk lane.
 #[derive(Debug)]
@@ -25,41 +24,53 @@ pub(super) struct Intake {
 }
 
 #[derive(Debug, Default)]
+struct Pace {
+    /// The start of the current window, and the connection's traffic until then.
+    start: Option<(Instant, u64)>,
+    is_slow: bool,
+}
+
+#[derive(Debug, Default)]
 pub(super) struct Holders {
-    /// When each connection last made progress, and its traffic until then.
-    progress: BTreeMap<ConnectionId, (Instant, u64)>,
+    paces: BTreeMap<ConnectionId, Pace>,
     due: Instant,
 }
 
 impl Holders {
     pub(super) fn add(&mut self, now: Instant, id: ConnectionId, is_waiting: bool) {
-        self.progress.entry(id).or_insert((now, 0));
+        self.paces.entry(id).or_default();
         if is_waiting {
             self.due = self.due.min(now + RETRY_PERIOD);
         }
     }
 
     pub(super) fn remove(&mut self, id: ConnectionId) {
-        self.progress.remove(&id);
+        self.paces.remove(&id);
     }
 
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
-        (!self.progress.is_empty()).then_some(self.due)
+        (!self.paces.is_empty()).then_some(self.due)
     }
 
     /// Begins a check, and returns the connections to check.
     pub(super) fn begin_check(&mut self, now: Instant) -> Vec<ConnectionId> {
         self.due = now + CHECK_PERIOD;
-        self.progress.keys().copied().collect()
+        self.paces.keys().copied().collect()
     }
 
-    /// Whether a connection has transferred too little for too long. Only the time in which it `harms` others counts.
-    pub(super) fn is_stalled(&mut self, now: Instant, id: ConnectionId, traffic: u64, harms: bool) -> bool {
-        let Some(last) = self.progress.get_mut(&id) else { return false };
-        if !harms || traffic >= last.1 + PROGRESS_BYTES_MIN {
-            *last = (now, traffic);
+    /// Whether a client is slow. Only the time in which it holds `bytes` that depend on it counts.
+    pub(super) fn is_slow(&mut self, now: Instant, id: ConnectionId, traffic: u64, bytes: usize) -> bool {
+        let Some(pace) = self.paces.get_mut(&id) else { return false };
+        if bytes == 0 {
+            *pace = Pace::default();
+            return false;
         }
-        last.0 + PROGRESS_TIME <= now
+        let (start, before) = *pace.start.get_or_insert((now, traffic));
+        if start + WINDOW <= now {
+            pace.is_slow = traffic.saturating_sub(before) * WINDOWS_MAX < bytes as u64;
+            pace.start = Some((now, traffic));
+        }
+        pace.is_slow
     }
 }
 
@@ -68,15 +79,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_slow_holder_that_delays_others_is_stalled() {
+    fn a_client_is_slow_if_it_has_transferred_little_of_what_it_holds() {
         let id = ConnectionId(1);
-        let end = Instant::ZERO + PROGRESS_TIME;
-        for (traffic, harms, expected) in
-            [(1, true, true), (1, false, false), (PROGRESS_BYTES_MIN, true, false)]
+        let start = Instant::ZERO;
+        for (traffic, [first, last], expected) in
+            [(19, [100, 100], true), (20, [100, 100], false), (0, [0, 100], false), (0, [100, 0], false)]
         {
             let mut holders = Holders::default();
-            holders.add(Instant::ZERO, id, false);
-            assert_eq!(holders.is_stalled(end, id, traffic, harms), expected);
+            holders.add(start, id, false);
+            assert!(!holders.is_slow(start, id, 0, first));
+            assert_eq!(holders.is_slow(start + WINDOW, id, traffic, last), expected);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! A connection's large requests and replies (docs/internals/bulk-lane.md#memory).
+//! A connection's large requests and replies (docs/internals/memory.md#large-commands).
 //!
 //! A connection reserves memory only while it runs no command. Otherwise that command could wait for the reservation.
 
@@ -11,31 +11,58 @@ use super::holders::Intake;
 use super::shared::Shared;
 use crate::commands::family::Access;
 use crate::commands::table::{Command, Kind};
-use crate::execution::executor::Desertion;
+use crate::execution::backend::Failure;
+use crate::execution::executor::{Desertion, WRITTEN_WORD_BYTES};
+use crate::execution::reservations::{Wait, no_memory};
 use crate::execution::unit::{Cargo, Unit};
 use crate::limits::SHARED_BYTES_MIN;
 use crate::protocol::reply::Reply;
 
 /// A reservation grows by this fraction more than is needed, so that few commands of a transaction lock the budget.
 const SPARE_SHARE: usize = 16;
+/// A command is expected to need this many times its request, for parsing, evaluating and committing.
+const EXPANSION: usize = 3;
+
+fn is_write(command: &Command) -> bool {
+    matches!(command.kind, Kind::Data(definition) if definition.access != Access::Read)
+}
 
 impl Connection {
     /// Reserves the memory that the input and the queued commands need, and returns whether the connection may continue.
     #[cold]
     pub(super) fn reserve(&mut self, shared: &mut Shared) -> bool {
         let queued = self.session.queued_memory();
-        let budget = &shared.pool.budget;
+        let reservations = &shared.pool.reservations;
         let intake = self.intake.get_or_insert_with(|| {
-            Box::new(Intake { reservation: budget.reservation(), granted: 0, is_waiting: false })
+            Box::new(Intake { reservation: reservations.open(), granted: 0, is_waiting: false })
         });
         let demand = queued + self.input.parser.demand();
         if demand > intake.granted {
+            let outline = self.input.parser.outline();
+            let written =
+                outline.as_ref().filter(|it| it.name.and_then(|it| Command::named(it)).is_some_and(is_write));
+            let rows = written.map_or(0, |it| it.words * WRITTEN_WORD_BYTES);
+            let reservation = &intake.reservation;
             let bytes = demand + demand / SPARE_SHARE;
-            intake.is_waiting = !intake.reservation.try_set(bytes);
+            if let Err(failure) = reservation.check(bytes + rows) {
+                return self.refuse_intake(shared, failure);
+            }
+            if !intake.is_waiting {
+                // Requests that are admitted together must also be able to finish together.
+                reservation.expect(EXPANSION * (queued + outline.map_or(0, |it| it.likely_bytes)) + rows);
+            }
+            intake.is_waiting = !reservation.try_set(bytes);
             shared.holders.add(shared.now, self.id, intake.is_waiting);
             if intake.is_waiting {
+                self.arrival.handle_input(0, true);
+                match reservation.review(shared.now) {
+                    Wait::Continues => {}
+                    Wait::Yields => reservation.release_spare(),
+                    Wait::Ends => return self.refuse_intake(shared, no_memory()),
+                }
                 return false;
             }
+            reservation.keep(bytes);
             intake.granted = bytes;
         }
         self.input.is_starved &= !self.input.parser.needs_memory();
@@ -43,22 +70,43 @@ impl Connection {
         true
     }
 
-    /// Refuses a write as soon as it announces a value beyond `value_limit`, and otherwise reserves its memory.
+    /// Discards the large request and the queued commands. Returns true, since the connection may continue.
+    fn refuse_intake(&mut self, shared: &mut Shared, failure: Failure) -> bool {
+        self.intake = None;
+        if self.input.parser.demand() == 0 {
+            self.session.drop_transaction(failure);
+            return true;
+        }
+        self.skip_large();
+        self.session.exec = None;
+        self.start_timeout(shared);
+        self.fail(shared, &Form::Single, &failure);
+        true
+    }
+
+    fn skip_large(&mut self) {
+        self.input.parser.skip_large();
+        self.input.is_starved = false;
+        self.session.abort_transaction();
+    }
+
+    /// Refuses a write as soon as it announces a value beyond `value_limit`, and otherwise reserves its memory. Returns
+    /// whether the connection may continue.
     #[cold]
-    pub(super) fn admit_large(&mut self, shared: &mut Shared) {
-        if let Some((name, len)) = self.input.parser.announced().filter(|(_, len)| *len > KEY_LIMIT)
-            && let Some(command) = Command::named(name)
-            && matches!(command.kind, Kind::Data(definition) if definition.access != Access::Read)
+    pub(super) fn admit_large(&mut self, shared: &mut Shared) -> bool {
+        if let Some(outline) = self.input.parser.outline()
+            && let Some(len) = outline.long.filter(|len| *len > KEY_LIMIT)
+            && let Some(command) =
+                outline.name.and_then(|name| Command::named(name)).filter(|it| is_write(it))
             && let Err(error) = self.session.context(shared).check_value(len)
         {
-            self.input.parser.skip_announced();
-            self.input.is_starved = false;
-            self.session.abort_transaction();
+            self.skip_large();
             self.running.since = shared.now;
             self.running.push(command, Vec::new());
             self.reply(&error);
+            true
         } else {
-            self.reserve(shared);
+            self.reserve(shared)
         }
     }
 
@@ -103,15 +151,21 @@ impl Connection {
         }
         let mut chunks = reply.into_chunks(self.session.protocol);
         let own = self.intake.take().map(|intake| intake.reservation);
-        own.unwrap_or_else(|| shared.pool.budget.reservation()).attach(&mut chunks);
+        own.unwrap_or_else(|| shared.pool.reservations.open()).attach(&mut chunks);
         shared.holders.add(shared.now, self.id, false);
         self.reply_in_chunks(chunks);
     }
 
-    /// Whether the connection holds a part of the budget that only its client can free.
-    pub(super) fn depends_on_client(&self) -> bool {
-        self.output.shared_bytes() > 0
-            || self.awaited.is_none() && self.intake.as_ref().is_some_and(|intake| !intake.is_waiting)
+    pub(super) fn waits_for_memory(&self) -> bool {
+        self.intake.as_ref().is_some_and(|intake| intake.is_waiting)
+    }
+
+    /// The memory that only the client can free, by reading or sending. It may include that of the buffers.
+    pub(super) fn dependent_bytes(&self, with_buffers: bool) -> usize {
+        let awaits_input = self.awaited.is_none() && !self.waits_for_memory();
+        let request = self.intake.as_ref().filter(|_| awaits_input).map_or(0, |intake| intake.granted);
+        let counts_buffers = with_buffers && (awaits_input || !self.output.is_empty());
+        self.output.shared_bytes() + request + if counts_buffers { self.evictable_bytes() } else { 0 }
     }
 
     /// Has the running command cancelled if it is in the bulk lane, now or later, since nobody will wait for it.

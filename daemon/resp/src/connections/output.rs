@@ -12,7 +12,7 @@ pub(super) const KEPT_BYTES: usize = 4096;
 pub(super) struct Output {
     /// What precedes the buffer. Each chunk is marked if it belongs to a large reply or message.
     chunks: VecDeque<(Bytes, bool)>,
-    /// The lengths of the marked chunks, which the budget of the bulk lane covers, and of all chunks.
+    /// The lengths of the marked chunks, which a reservation covers, and of all chunks.
     shared_bytes: usize,
     chunk_bytes: usize,
     buffer: Vec<u8>,

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use haystack_memory::Budget;
 use haystack_wire::ids::NodeId;
 
 use super::clients::Client;
@@ -19,8 +20,8 @@ use crate::cache::Cache;
 use crate::commands::script::Hash;
 use crate::execution::audience::SharedAudience;
 use crate::execution::backend::{ConnectionId, Doubts};
-use crate::execution::budget::Budget;
 use crate::execution::cursors::Cursors;
+use crate::execution::reservations::Reservations;
 use crate::locked::Locked;
 use crate::protocol::limit::Limit;
 
@@ -33,8 +34,8 @@ pub struct Pool {
     /// The number of gateways, apart from the bulk lane.
     pub(super) gateways: usize,
     /// The memory of the whole daemon.
-    pub(super) memory: haystack_memory::Budget,
-    pub(super) budget: Budget,
+    pub(super) memory: Budget,
+    pub(super) reservations: Reservations,
     /// Script sources by SHA-1 hash.
     pub(super) scripts: Locked<Cache<Hash, Bytes>>,
     pub(super) cursors: Locked<Cursors>,
@@ -89,7 +90,7 @@ struct Connections {
 impl Pool {
     /// The counters and gauges of all gateways together.
     pub fn stats(&self) -> Stats {
-        let (bulk_bytes, bulk_waiting) = self.budget.usage();
+        let (bulk_bytes, bulk_waiting) = self.reservations.usage();
         let password_hashes = self.verifier.read().hashes;
         self.stats
             .read()
@@ -116,10 +117,11 @@ impl Pool {
         let (scripts, cursors, doubts, primaries, connections) = Default::default();
         let (clients, settings, baseline, node) = Default::default();
         let commands = (0..=gateways).map(|_| Arc::new(CommandStats::new())).collect();
+        let memory = Budget::default();
         Self {
             gateways,
-            memory: haystack_memory::Budget::default(),
-            budget: Budget::default(),
+            reservations: Reservations::new(&memory),
+            memory,
             id_base: 0,
             native_ids: Locked::default(),
             slow_log: Arc::default(),
@@ -144,12 +146,12 @@ impl Pool {
 
     /// Makes the gateways draw on this budget. Without one, their memory is not limited.
     #[must_use]
-    pub fn with_memory(self, memory: haystack_memory::Budget) -> Self {
-        Self { memory, ..self }
+    pub fn with_memory(self, memory: Budget) -> Self {
+        Self { reservations: Reservations::new(&memory), memory, ..self }
     }
 
     /// The memory of the whole daemon.
-    pub const fn memory(&self) -> &haystack_memory::Budget {
+    pub const fn memory(&self) -> &Budget {
         &self.memory
     }
 

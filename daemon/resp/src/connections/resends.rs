@@ -10,11 +10,10 @@ use haystack_wire::Instant;
 
 use super::arrival::PIECE_BYTES_MIN;
 use super::awaited::Awaited;
-use super::connection::Connection;
+use super::connection::{Connection, READ_ON_BYTES};
 use super::overdue::{Entry, Head, Key, LongHead};
 use super::shared::Shared;
 use super::trace::{Resend, Stage, Trace};
-use crate::limits::BUFFERED_BYTES_MAX;
 
 /// A resend follows this soon after the client's timeout. Redisson pauses for up to 2 s.
 const RESEND_DELAY_MAX: Duration = Duration::from_secs(3);
@@ -211,5 +210,6 @@ impl Connection {
 
 /// Reading on must not cause any connection to be evicted.
 const fn has_spare_memory(shared: &Shared) -> bool {
-    shared.stats.buffered_bytes + shared.others.buffered_bytes < BUFFERED_BYTES_MAX as u64 / 4
+    shared.stats.buffered_bytes + shared.others.buffered_bytes + (READ_ON_BYTES as u64)
+        < shared.memory.capacity as u64 / 4
 }

@@ -15,6 +15,7 @@ use super::subscriber::Subscriber;
 use super::users::User;
 use super::verifier::Key;
 use crate::commands::table::Command;
+use crate::execution::backend::Failure;
 use crate::execution::unit::Watch;
 use crate::limits::{KEYS_MAX, REQUEST_BYTES_MAX, RequestLimits};
 use crate::protocol::limit::Limit;
@@ -64,6 +65,8 @@ pub(super) struct Multi {
     words: usize,
     /// Whether a command was refused while queuing, which makes `EXEC` fail.
     pub(super) is_aborted: bool,
+    /// The error for `EXEC`, if the transaction was dropped between two commands.
+    pub(super) failure: Option<Failure>,
     /// Whether any of its requests has arrived together with another.
     is_pipelined: bool,
 }
@@ -193,6 +196,13 @@ impl Session {
     /// Makes `EXEC` fail.
     pub(super) fn abort_transaction(&mut self) {
         self.multi.iter_mut().for_each(|multi| *multi = Multi { is_aborted: true, ..Multi::default() });
+    }
+
+    /// Frees the queued commands, and makes `EXEC` report this failure.
+    pub(super) fn drop_transaction(&mut self, failure: Failure) {
+        if let Some(multi) = &mut self.multi {
+            *multi = Multi { is_aborted: true, failure: Some(failure), ..Multi::default() };
+        }
     }
 
     pub(super) fn end_transaction(&mut self) -> (Option<Multi>, Watches) {

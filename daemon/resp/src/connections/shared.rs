@@ -13,6 +13,7 @@ use haystack_wire::message::large::LEVEL_LARGE;
 use super::blocked::BlockedClients;
 use super::clients::Interrupt;
 use super::holders::Holders;
+use super::memory::Memory;
 use super::pool::Pool;
 use super::recent::Sampler;
 use super::sentinel::Sentinel;
@@ -92,6 +93,7 @@ pub enum Port {
 pub(super) struct Shared {
     pub(super) config: Config,
     pub(super) requests: RequestLimits,
+    pub(super) memory: Memory,
     pub(super) holders: Holders,
     pub(super) backend: Backend,
     pub(super) executor: Executor,

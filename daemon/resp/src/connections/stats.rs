@@ -32,7 +32,7 @@ pub struct Stats {
     pub(super) forwarded: u64,
     pub(super) bulk_units: u64,
     pub(super) extensions: u64,
-    /// The reserved part of the bulk lane's budget, and the number of holders that wait for more.
+    /// The memory that large commands have reserved, and the number of holders that wait for more.
     pub(super) bulk_bytes: usize,
     pub(super) bulk_waiting: usize,
     pub(super) blocked: u64,
@@ -89,7 +89,7 @@ impl Stats {
             ("connections_rejected", "Redis connections refused at the connection limit.", self.rejected),
             (
                 "connections_evicted",
-                "Redis connections closed because their buffers were too large.",
+                "Redis connections closed to free the memory that they held.",
                 self.evicted,
             ),
             ("commands", "Redis commands received.", self.commands),

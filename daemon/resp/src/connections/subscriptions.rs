@@ -7,7 +7,6 @@ use super::shared::{Port, Shared};
 use crate::commands::pubsub::{Topic, TopicKind};
 use crate::commands::table::{Command, Kind, Local, PubSub};
 use crate::execution::pubsub::Gate;
-use crate::limits::SUBSCRIPTION_BYTES_MAX;
 use crate::protocol::limit::Limit;
 use crate::protocol::reply::{Protocol, Reply};
 
@@ -60,16 +59,19 @@ impl Session {
     pub(super) fn check_room(&self, shared: &Shared, topics: &[Topic]) -> Result<(), Reply> {
         let added: usize =
             topics.iter().filter(|it| !self.subscriber.topics().contains(it)).map(Topic::weight).sum();
-        let holder = if self.subscriber.weight() + added > SUBSCRIPTION_BYTES_MAX / 2 {
+        let bytes_max = shared.memory.subscription_bytes_max();
+        let holder = if self.subscriber.weight() + added > bytes_max / 2 {
             "connection"
-        } else if shared.backend.audience.local().read().weight + added > SUBSCRIPTION_BYTES_MAX {
+        } else if shared.backend.audience.local().read().weight + added > bytes_max {
             "daemon"
         } else {
             return Ok(());
         };
         Err(Limit::Connections.error(format!(
-            "ERR too many subscriptions on this {holder}: a daemon allows about 250000 channels or 16384 patterns, and a \
-             connection half of that; unsubscribe from some, or use another {holder}"
+            "ERR too many subscriptions on this {holder}: the daemon allows about {} channels or {} patterns, and a \
+             connection half of that; unsubscribe from some, or use another {holder}",
+            bytes_max / Topic::new(TopicKind::Channel, b"").weight(),
+            bytes_max / Topic::new(TopicKind::Pattern, b"").weight(),
         )))
     }
 

@@ -16,7 +16,6 @@ use crate::execution::backend::{Failure, Owner};
 use crate::execution::pubsub::Setting;
 use crate::execution::scan::Walk;
 use crate::execution::unit::{Done, Step};
-use crate::limits::BUFFERED_BYTES_MAX;
 use crate::protocol::reply::{OK, Reply};
 
 /// Commands up to this size run however much memory the others hold.
@@ -61,7 +60,7 @@ impl Connection {
     const fn is_too_costly(&self, shared: &Shared) -> bool {
         self.running_bytes > SMALL_BYTES_MAX
             && self.intake.is_none()
-            && shared.stats.running_bytes + shared.others.running_bytes > BUFFERED_BYTES_MAX as u64
+            && shared.stats.running_bytes + shared.others.running_bytes > shared.memory.capacity as u64
     }
 
     pub(super) fn begin(&mut self, shared: &mut Shared, work: Work, position: u64) {

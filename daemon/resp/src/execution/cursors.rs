@@ -129,11 +129,17 @@ impl Cursors {
         self.bytes += entry.bytes();
         self.order.insert(serial, cursor);
         self.entries.insert(cursor, entry);
-        while self.bytes > CACHE_BYTES_MAX
+        self.trim(CACHE_BYTES_MAX);
+    }
+
+    /// Forgets cursors until at most this many bytes remain, and returns how many do.
+    pub(crate) fn trim(&mut self, capacity: usize) -> usize {
+        while self.bytes > capacity
             && let Some((_, oldest)) = self.order.pop_first()
         {
             self.remove(oldest);
         }
+        self.bytes
     }
 
     /// Records that a scan has used a cursor. Forgetting used cursors keeps a long scan from evicting those of others.

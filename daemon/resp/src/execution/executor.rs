@@ -41,6 +41,7 @@ use crate::commands::script::{Batch, BatchId, Hash, Outcomes};
 use crate::id_map::IdMap;
 use crate::protocol::limit::{Limit, LimitError};
 use bulk::Lane;
+pub(crate) use bulk::WRITTEN_WORD_BYTES;
 use escalation::Escalations;
 pub(crate) use escalation::{Desertion, Transfer};
 use patience::Activity;
@@ -134,6 +135,14 @@ impl Executor {
 
     pub(crate) const fn lookups(&self) -> Lookups {
         self.lookups.plus(self.reads.lookups)
+    }
+
+    /// Cuts each cache down to this size, and returns their memory.
+    pub(crate) fn trim_caches(&mut self, bytes: usize) -> usize {
+        self.sources.trim(bytes)
+            + self.contended.trim(bytes)
+            + self.routes.trim_caches(bytes)
+            + self.waiters.trim_cache(bytes)
     }
 
     pub(crate) fn submit(&mut self, now: Instant, backend: &mut Backend, mut unit: Unit) {
@@ -427,7 +436,9 @@ impl Executor {
         self.queues.leave(unit);
         match &unit.remote {
             Some(remote) => self.report(remote, done.err()),
-            None if self.lane.is_running => self.finish_bulk(unit, done),
+            None if self.lane.is_running => {
+                self.escalations.outbox.push_back(Transfer::Done(unit.owner, done))
+            }
             None => self.done.push_back((unit.owner, done)),
         }
     }

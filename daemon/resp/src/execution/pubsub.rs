@@ -16,7 +16,7 @@ use haystack_wire::time::earliest;
 
 use super::audience::Audience;
 use super::backend::{Backend, ConnectionId, Failure, PubSubRequest};
-use super::budget::Budget;
+use super::reservations::Reservations;
 use crate::commands::pubsub::Topic;
 use follower::{Follower, Gap};
 use roster::Roster;
@@ -267,7 +267,11 @@ impl PubSub {
     }
 
     /// The next message to hand to a connection, unless the budget is spent.
-    pub(crate) fn next_push(&mut self, budget: &mut usize, memory: &Budget) -> Option<(ConnectionId, &Push)> {
+    pub(crate) fn next_push(
+        &mut self,
+        budget: &mut usize,
+        memory: &Reservations,
+    ) -> Option<(ConnectionId, &Push)> {
         if self.may_deliver() { self.subscriptions.next_push(budget, memory) } else { None }
     }
 

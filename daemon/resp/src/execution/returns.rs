@@ -14,7 +14,7 @@ use super::executor::Executor;
 use super::unit::{Done, Step, Unit};
 use crate::commands::claims::{Element, Settle, Task, queue_of};
 use crate::commands::context::Context;
-use crate::limits::{BULK_READ_ROWS_MAX, RETURNED_BYTES_MAX};
+use crate::limits::BULK_READ_ROWS_MAX;
 use crate::protocol::reply::Reply;
 
 /// The units of this module use these IDs, which no connection reaches.
@@ -100,9 +100,9 @@ impl Returns {
         self.bytes == 0
     }
 
-    /// Whether blocking pops must pause until tasks have finished.
-    pub(crate) const fn is_full(&self) -> bool {
-        self.bytes > RETURNED_BYTES_MAX
+    /// The memory of the unfinished tasks.
+    pub(crate) const fn bytes(&self) -> usize {
+        self.bytes
     }
 
     /// Reserves enough claim numbers for any pop, and returns the first.

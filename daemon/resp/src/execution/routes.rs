@@ -37,6 +37,10 @@ fn last_key() -> &'static Bytes {
 }
 
 impl Routes {
+    pub(super) fn trim_caches(&mut self, bytes: usize) -> usize {
+        self.busy.trim(bytes) + self.scripts.trim(bytes)
+    }
+
     pub(super) fn expects(&self, now: Instant, unit: &Unit, reason: Decline) -> bool {
         unit.calls().any(|call| self.scripts.get(&call.hash).is_some_and(|it| now < it.0 && it.1 == reason))
     }

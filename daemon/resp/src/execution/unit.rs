@@ -14,8 +14,8 @@ use haystack_wire::slot::slot_of;
 
 use super::audience::Audience;
 use super::backend::{Backend, ConnectionId, Failure};
-use super::budget::Reservation;
 use super::report::{Decline, Terms};
+use super::reservations::Reservation;
 use super::snapshot::Seen;
 use super::span::Span;
 use crate::commands::blocking::Attempt;
@@ -81,6 +81,8 @@ pub(crate) struct Cargo {
     pub(crate) reservation: Option<Arc<Reservation>>,
     /// The part of the reservation that holds the request.
     pub(crate) request_bytes: usize,
+    /// The memory that an earlier attempt has needed, and had to give back or could not get.
+    pub(crate) needed_bytes: usize,
     pub(crate) steps: Option<Deferred>,
     /// The limit of the ordinary lane that the unit has exceeded.
     pub(crate) exceeded: Option<Limit>,
@@ -304,6 +306,12 @@ impl Unit {
         let mut uses = 0;
         self.for_each_place(|_| uses += 1);
         uses
+    }
+
+    /// The reservation and the cargo of a unit in the bulk lane.
+    pub(super) fn reservation(&self) -> Option<(&Reservation, &Cargo)> {
+        let cargo = self.cargo.as_deref()?;
+        Some((cargo.reservation.as_deref()?, cargo))
     }
 
     /// The number of words that may become rows: those of scripts and of commands on collections.

@@ -105,6 +105,10 @@ pub(crate) struct Waiters {
 }
 
 impl Waiters {
+    pub(super) fn trim_cache(&mut self, bytes: usize) -> usize {
+        self.served.trim(bytes)
+    }
+
     pub(crate) const fn arrive(&mut self, id: ConnectionId) -> Place {
         self.last_arrival += 1;
         (self.last_arrival, id)

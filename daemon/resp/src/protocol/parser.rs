@@ -84,7 +84,7 @@ impl Parser {
 
     /// Whether all input has been returned as requests.
     pub(crate) const fn is_empty(&self) -> bool {
-        self.buffered() == 0 && self.large.is_none()
+        self.buffered() == 0 && self.large.is_none() && self.skipping.is_none()
     }
 
     /// Bytes of memory in use, apart from those granted for a large request.

@@ -7,6 +7,7 @@ use haystack_core::directory::identity_file::Intent;
 use haystack_core::mutation::Mutation;
 use haystack_core::node::Node;
 use haystack_core::storage;
+use haystack_memory::Budget;
 use haystack_resp::{Gateway, Pool};
 use haystack_wire::link::Features;
 use haystack_wire::rng::Rng;
@@ -236,7 +237,7 @@ fn new_gateway(world: &mut World, host: usize, settings: Gateways, mut rng: Rng)
         ..Default::default()
     };
     let local = world.hosts[host].clock.at(world.now());
-    let pool = Pool::new(1);
+    let pool = Pool::new(1).with_memory(settings.memory_ceiling.map(Budget::new).unwrap_or_default());
     let gateways = [0, pool.bulk_lane()].map(|index| {
         let mut gateway =
             Gateway::in_pool(pool.clone(), index, config.clone(), client.clone(), local, rng.fork())

@@ -78,6 +78,8 @@ pub(crate) struct Gateways {
     pub(crate) latency_max: Option<u64>,
     /// If set, these limits of the lanes replace the defaults.
     pub(crate) bulk: Option<Bulk>,
+    /// If set, the gateway and its bulk lane share a budget with this ceiling.
+    pub(crate) memory_ceiling: Option<u64>,
     /// If set, gateways are told this feature level instead of the cluster's.
     pub(crate) assumed_level: Option<u32>,
 }
@@ -95,6 +97,7 @@ impl Gateways {
 /// Turns all clients but the first into Redis gateways. The first one watches some of their keys.
 pub(crate) fn add_gateways(seed: u64, scenario: &mut Scenario, enabled: &impl Fn(&str) -> bool) {
     let dice = &mut Dice::new(seed, "redis");
+    let lanes = tiny_bulk(seed).filter(|_| enabled("large"));
     let gateways = dice.range(2, 3);
     let connections = dice.range(2, 6);
     scenario.load.clients = 1 + gateways as usize;
@@ -117,7 +120,8 @@ pub(crate) fn add_gateways(seed: u64, scenario: &mut Scenario, enabled: &impl Fn
         batches: true,
         withdraws: Dice::new(seed, "withdrawal").coin(),
         executors: Dice::new(seed, "executors").pick(&[1, 3, 3, 3]).unwrap_or(0),
-        bulk: tiny_bulk(seed).filter(|_| enabled("large")),
+        bulk: lanes.map(|(bulk, _)| bulk),
+        memory_ceiling: lanes.and_then(|(_, ceiling)| ceiling),
         ..Gateways::default()
     });
     scenario.operations = Some(Mix {
@@ -137,13 +141,14 @@ pub(crate) fn default_bulk() -> Bulk {
     Bulk::new(4 << 30, SCRIPT_TIMEOUT)
 }
 
-/// For half of the seeds, draws thresholds at which the workloads' commands go to the bulk lane.
-fn tiny_bulk(seed: u64) -> Option<Bulk> {
+/// For half of the seeds, draws thresholds at which the workloads' commands go to the bulk lane, and maybe a ceiling
+/// under which they wait for memory.
+fn tiny_bulk(seed: u64) -> Option<(Bulk, Option<u64>)> {
     let dice = &mut Dice::new(seed, "lanes");
     let mut bulk = default_bulk();
     let mut lower =
         |limit: usize, least, most| if dice.coin() { dice.magnitude(least, most) as usize } else { limit };
-    let Bulk { small, requests, budget_bytes, .. } = &mut bulk;
+    let Bulk { small, requests, .. } = &mut bulk;
     small.keys = lower(small.keys, 2, 16);
     small.probed_keys = small.keys;
     small.read_rows = lower(small.read_rows as usize, 16, 256) as u64;
@@ -152,9 +157,9 @@ fn tiny_bulk(seed: u64) -> Option<Bulk> {
     small.commit_bytes = lower(small.commit_bytes, 256, 8 << 10);
     requests.small_words = lower(requests.small_words, 8, 256);
     requests.small_bytes = lower(requests.small_bytes, 256, 4 << 10);
-    // Such a budget admits one unit at a time.
-    *budget_bytes = lower(*budget_bytes, 1 << 10, 1 << 20);
-    dice.coin().then_some(bulk)
+    // Such a ceiling leaves 41 to 66 MiB for commands, and each read reserves 32 MiB.
+    let ceiling = dice.coin().then(|| (84 << 20) + 32 * dice.magnitude(1 << 10, 1 << 20));
+    dice.coin().then_some((bulk, ceiling))
 }
 
 fn choose_workloads(dice: &mut Dice, scenario: &mut Scenario, enabled: &impl Fn(&str) -> bool) {

@@ -5,12 +5,9 @@ use haystack_wire::Instant;
 use super::Gateway;
 use crate::connections::connection::Connection;
 use crate::execution::pubsub::Push;
-use crate::limits::BUFFERED_BYTES_MAX;
 
 /// The work of delivery in one loop iteration: about 1,000 short messages, or 1 MiB.
 const DELIVERY_BUDGET: usize = 1 << 20;
-/// Messages may fill the connections' buffers up to here. The rest is kept for the other clients.
-const SUBSCRIBERS_BYTES_MAX: u64 = BUFFERED_BYTES_MAX as u64 / 4 * 3;
 
 impl Gateway {
     pub(super) fn run_pubsub(&mut self, now: Instant) {
@@ -38,8 +35,10 @@ impl Gateway {
     }
 
     fn evict_slow_subscribers(&mut self) {
-        while self.shared.stats.buffered_bytes + self.shared.others.buffered_bytes > SUBSCRIBERS_BYTES_MAX
-            && self.shared.stats.buffered_bytes * self.shared.pool.gateways as u64 > SUBSCRIBERS_BYTES_MAX
+        // A quarter of the memory is kept for the other clients.
+        let bytes_max = (self.shared.memory.capacity / 4 * 3) as u64;
+        while self.shared.stats.buffered_bytes + self.shared.others.buffered_bytes > bytes_max
+            && self.shared.stats.buffered_bytes * self.shared.pool.gateways as u64 > bytes_max
         {
             let subscribers = self
                 .connections
@@ -53,7 +52,7 @@ impl Gateway {
     fn fan_out(&mut self) {
         let mut budget = DELIVERY_BUDGET;
         while let Some((id, &Push { ref topic, ref frame, is_shared })) =
-            self.shared.pubsub.next_push(&mut budget, &self.shared.pool.budget)
+            self.shared.pubsub.next_push(&mut budget, &self.shared.pool.reservations)
         {
             // A delivery can span loop iterations, so the connection may have unsubscribed since it began.
             let Some(connection) =
@@ -68,6 +67,7 @@ impl Gateway {
             if connection.push(frame, is_shared) {
                 self.shared.stats.messages_delivered += 1;
                 connection.charge(&mut self.shared.stats);
+                self.enforce_memory_limit();
             } else {
                 self.update(id, Connection::evict);
             }

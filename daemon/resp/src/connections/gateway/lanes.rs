@@ -10,16 +10,14 @@ use super::Gateway;
 use crate::connections::awaited::{Awaited, Form};
 use crate::connections::connection::Connection;
 use crate::execution::backend::ConnectionId;
-use crate::execution::budget::Reservation;
 use crate::execution::executor::Transfer;
+use crate::execution::reservations::Reservation;
 use crate::execution::unit::Done;
-use crate::limits::{BUFFERED_BYTES_MAX, Bulk, Limits, RequestLimits, TIMEOUT};
+use crate::limits::{Bulk, Limits, RequestLimits, TIMEOUT};
 use crate::protocol::reply::{Protocol, Reply};
 
 /// A shorter reply returns as it is.
 const ENCODED_BYTES_MIN: usize = 64 << 10;
-/// The jobs of the ordinary lane may hold the daemon's memory divided by this.
-const JOBS_SHARE: usize = 16;
 
 /// A message that the driver must pass to [`Gateway::handle_handover`]. Those to one gateway must stay in order.
 #[derive(Debug)]
@@ -97,7 +95,6 @@ impl Gateway {
     pub(super) fn become_bulk_lane(&mut self, bulk: &Bulk) {
         let answer_bytes = bulk.answer_bytes(self.shared.config.value_limit);
         let shared = &mut self.shared;
-        shared.pool.budget.set_limit(bulk.budget_bytes);
         // A short timeout is meant for the latency of small commands.
         shared.backend.limits = bulk.large;
         shared.backend.timeout = shared.config.timeout.max(TIMEOUT);
@@ -108,7 +105,6 @@ impl Gateway {
         executor.bytes_max = None;
         // A row may hold two long values.
         shared.backend.client.set_download_limit(2 * answer_bytes + ROW_BYTES_MAX);
-        self.update_spare_memory();
     }
 
     /// Sets the limits of an ordinary gateway.
@@ -120,14 +116,7 @@ impl Gateway {
         // No budget covers this gateway's reads, so one that meets a long value moves to the bulk lane.
         shared.backend.client.set_download_limit(if bulk.is_some() { 0 } else { DOWNLOAD_LIMIT });
         shared.executor.activity.is_enabled = bulk.is_some();
-        shared.executor.bytes_max =
-            Some(bulk.map_or(usize::MAX, |bulk| bulk.memory_bytes / JOBS_SHARE).min(BUFFERED_BYTES_MAX));
-    }
-
-    fn update_spare_memory(&mut self) {
-        let stored_bytes = self.shared.pool.node.read().stored_bytes as usize;
-        self.shared.executor.lane.unit_bytes =
-            self.shared.config.bulk.map_or(0, |it| it.unit_bytes(stored_bytes));
+        self.apply_capacity();
     }
 
     /// The next message to or from the bulk lane. Ask after each [`run`](Self::run).
@@ -166,12 +155,10 @@ impl Gateway {
     pub fn handle_handover(&mut self, now: Instant, Handover { sender, encoding, transfer, .. }: Handover) {
         match transfer {
             Transfer::Run(mut unit) => {
-                self.update_spare_memory();
                 let origin = (sender, unit.owner);
                 let cargo = unit.cargo.get_or_insert_default();
-                let reservation = Arc::clone(
-                    cargo.reservation.get_or_insert_with(|| self.shared.pool.budget.reservation()),
-                );
+                let reservation =
+                    Arc::clone(cargo.reservation.get_or_insert_with(|| self.shared.pool.reservations.open()));
                 self.guests
                     .insert(self.shared.executor.accept(now, *unit), Guest { origin, encoding, reservation });
             }
@@ -182,31 +169,6 @@ impl Gateway {
                 }
             }
             Transfer::Done(owner, done) => self.shared.executor.handle_bulk_result(owner, done),
-        }
-    }
-
-    /// Lets the connections that wait for memory ask again, and closes those that keep others from getting any.
-    #[cold]
-    pub(super) fn check_holders(&mut self, now: Instant) {
-        let is_short = self.shared.pool.budget.is_short();
-        for id in self.shared.holders.begin_check(now) {
-            match self.connections.get(&id).filter(|it| it.intake.is_some() || it.output.shared_bytes() > 0) {
-                None => self.shared.holders.remove(id),
-                Some(it)
-                    if self.shared.holders.is_stalled(
-                        now,
-                        id,
-                        it.traffic(),
-                        is_short && it.depends_on_client(),
-                    ) =>
-                {
-                    self.update(id, Connection::evict)
-                }
-                Some(it) if it.intake.as_ref().is_some_and(|intake| intake.is_waiting) => {
-                    self.update(id, |_, _| {})
-                }
-                Some(_) => {}
-            }
         }
     }
 }

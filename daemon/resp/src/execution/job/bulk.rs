@@ -152,7 +152,6 @@ impl Job {
             }
             is_same
         });
-        self.written_rows = transaction.then.iter().map(|op| op.action.edited_rows()).sum();
         let cuts = self.evaluation.view.cuts();
         let is_draining = !cuts.is_empty() || transaction.then.iter().any(|op| self.inputs.is_drained_by(op));
         let commit = LargeCommit { transaction, cuts, absences: self.absences(), is_draining };
@@ -160,6 +159,33 @@ impl Job {
         cx.backend.submit(cx.now, owner, Request::Large(Box::new(commit)), self.deadline);
         self.phase = Phase::Committing;
         Progress::Waits
+    }
+
+    /// Ends the job without effect, and frees its memory. Its unit starts again once it has this much.
+    pub(in crate::execution) fn restart(&mut self, bytes: usize) -> Progress {
+        if let Some((reservation, _)) = self.units[0].reservation() {
+            reservation.release_spare();
+            // Doubling keeps the repeated work below the useful work.
+            reservation.expect(2 * bytes);
+        }
+        self.units[0].cargo.iter_mut().for_each(|cargo| cargo.needed_bytes = bytes);
+        self.abandon()
+    }
+
+    /// Reserves the memory of the commit and the reply, since neither can wait or fail once the writes are sent. Returns
+    /// the job's progress if it cannot go on.
+    pub(super) fn reserve_end(&mut self, writes: &[Op]) -> Result<Option<Progress>, Failure> {
+        self.written_rows = writes.iter().map(|op| op.action.edited_rows()).sum();
+        let Some((reservation, cargo)) = self.units[0].reservation() else { return Ok(None) };
+        let bytes = self.final_bytes(cargo.request_bytes);
+        reservation.check(bytes)?;
+        let is_reserved = reservation.try_set(bytes.max(cargo.needed_bytes));
+        Ok((!is_reserved).then(|| self.restart(bytes)))
+    }
+
+    /// The memory that an evaluated job needs until its reply is encoded.
+    pub(in crate::execution) fn final_bytes(&self, request_bytes: usize) -> usize {
+        self.footprint(request_bytes).max(self.evaluation.reply_bytes)
     }
 
     /// An estimate of the memory that the job needs in order to finish with the data that it has, and with its request.

@@ -63,6 +63,11 @@ impl Job {
 
     /// Commits these writes and the job's messages, or validates its reads if there are none.
     pub(super) fn commit(&mut self, cx: &mut Context<'_>, then: Vec<Op>) -> Result<Progress, Failure> {
+        if self.is_bulk()
+            && let Some(progress) = self.reserve_end(&then)?
+        {
+            return Ok(progress);
+        }
         let seen = &self.inputs.seen;
         let publishes = !self.evaluation.view.outbox.publications.is_empty();
         if then.is_empty() && !publishes && self.is_atomic {

@@ -16,7 +16,7 @@ use crate::commands::pubsub::{
 };
 use crate::execution::audience::{Local, Position};
 use crate::execution::backend::ConnectionId;
-use crate::execution::budget::Budget;
+use crate::execution::reservations::Reservations;
 use crate::execution::topics::{LOOKUP_COST, Topics, match_cost};
 use crate::limits::SHARED_BYTES_MIN;
 use crate::protocol::reply::{Protocol, Reply};
@@ -176,7 +176,11 @@ impl Subscriptions {
     }
 
     /// The next message to hand to a connection, unless the budget is spent.
-    pub(super) fn next_push(&mut self, budget: &mut usize, memory: &Budget) -> Option<(ConnectionId, &Push)> {
+    pub(super) fn next_push(
+        &mut self,
+        budget: &mut usize,
+        memory: &Reservations,
+    ) -> Option<(ConnectionId, &Push)> {
         while self.targets.is_empty() && *budget > 0 {
             let cost = match self.topics.pop_front() {
                 Some(topic) => self.start_topic(topic, memory)?,
@@ -207,7 +211,7 @@ impl Subscriptions {
     }
 
     /// Finds the subscribers of a topic that get the current message, and returns the work done.
-    fn start_topic(&mut self, topic: Topic, memory: &Budget) -> Option<usize> {
+    fn start_topic(&mut self, topic: Topic, memory: &Reservations) -> Option<usize> {
         let (Message { channel, payload }, post) = self.current.as_ref()?;
         let pattern = (topic.kind == TopicKind::Pattern).then_some(&topic.name);
         let cost = pattern.map_or(LOOKUP_COST, |pattern| match_cost(pattern, &channel.name));
@@ -229,9 +233,10 @@ impl Subscriptions {
         let mut frame = Vec::with_capacity(reply.size());
         reply.encode(Protocol::V2, &mut frame);
         let mut frame = Bytes::from(frame);
-        let is_shared = frame.len() >= SHARED_BYTES_MIN && !memory.is_flooded();
+        // A message cannot wait, since all later ones would wait too. A deficit closes the slow subscribers.
+        let is_shared = frame.len() >= SHARED_BYTES_MIN && !memory.is_overcommitted();
         if is_shared {
-            memory.reservation().attach(std::slice::from_mut(&mut frame));
+            memory.open().attach(std::slice::from_mut(&mut frame));
         }
         self.push = Some(Push { topic, frame, is_shared });
         Some(cost + subscribers.len())
@@ -240,13 +245,17 @@ impl Subscriptions {
 
 #[cfg(test)]
 mod tests {
+    use haystack_memory::{Budget, Use};
+
     use super::*;
 
     #[test]
-    fn the_frames_of_many_patterns_take_at_most_twice_the_budget_and_one_more() {
+    fn the_frames_of_many_patterns_exceed_the_budget_by_at_most_one() {
         let mut subscriptions = Subscriptions::default();
-        let memory = Budget::default();
-        memory.set_limit(SHARED_BYTES_MIN + 1000);
+        let budget = Budget::new(1 << 30);
+        let mut records = budget.share(Use::Records);
+        records.set(budget.attainable() - 2 * SHARED_BYTES_MIN as u64 - 1000);
+        let memory = Reservations::new(&budget);
         for id in 1..=5 {
             let pattern = Topic { kind: TopicKind::Pattern, name: "*".repeat(id).into() };
             subscriptions.subscribers.update(&pattern, |subscribers| {

@@ -22,6 +22,16 @@ pub(super) struct Large {
     granted: usize,
 }
 
+/// The part of a large request that its headers have told.
+pub(crate) struct Outline<'a> {
+    pub(crate) name: Option<&'a Bytes>,
+    pub(crate) words: usize,
+    /// The length of the long string that the parser is waiting for.
+    pub(crate) long: Option<usize>,
+    /// The memory of the whole request, if its further words are like the earlier ones.
+    pub(crate) likely_bytes: usize,
+}
+
 impl Parser {
     /// The memory that a large request needs so far, or 0.
     pub(crate) const fn demand(&self) -> usize {
@@ -33,16 +43,22 @@ impl Parser {
         matches!(&self.large, Some(large) if large.demand > large.granted)
     }
 
-    /// The first word of a large request, and the length of the long string that it is waiting for.
-    pub(crate) fn announced(&self) -> Option<(&Bytes, usize)> {
+    /// What is known of a large request so far.
+    pub(crate) fn outline(&self) -> Option<Outline<'_>> {
         let large = self.large.as_ref()?;
-        Some((large.words.first()?, large.long.as_ref()?.0))
+        let long = large.long.as_ref().map(|(len, _)| *len);
+        let announced = large.words.len() + usize::from(long.is_some());
+        let words = large.words.len() + self.remaining;
+        let likely_bytes = large.demand + (words - announced) * (large.bytes / announced.max(1));
+        Some(Outline { name: large.words.first(), words, long, likely_bytes })
     }
 
-    /// Discards the request with the [announced](Self::announced) string.
-    pub(crate) fn skip_announced(&mut self) {
-        if let Some((len, arrived)) = self.large.take().and_then(|large| large.long) {
-            self.refuse(0..len - arrived.len());
+    /// Discards the large request, if there is one.
+    pub(crate) fn skip_large(&mut self) {
+        match self.large.take().map(|large| large.long) {
+            Some(Some((len, arrived))) => drop(self.refuse(0..len - arrived.len())),
+            Some(None) => self.begin_skipping(0),
+            None => {}
         }
     }
 
@@ -77,12 +93,14 @@ impl Parser {
             if large.bytes + len > limits.bytes {
                 return Ok(Some(self.refuse(word)));
             }
+            // The name tells whether the request can fit at all, so it needs no grant.
+            let is_name = large.words.is_empty() && self.words.is_empty();
             if len >= LONG_BYTES {
                 self.read = word.start;
                 self.move_words(&mut large);
                 large.long = Some((len, Vec::new()));
                 large.demand += len;
-            } else if large.demand > large.granted || !self.take_word(word)? {
+            } else if large.demand > large.granted && !is_name || !self.take_word(word)? {
                 break;
             }
             large.bytes += len;
@@ -171,6 +189,20 @@ mod tests {
             }
             assert!(parsed[0] == Parsed::TooLarge && parsed[1..] == fitting.clone().map(Parsed::Request));
             assert_eq!(parser.position(), input.len() as u64);
+        }
+    }
+
+    #[test]
+    fn a_request_that_waits_for_memory_tells_its_name_and_can_be_skipped() {
+        for lengths in [&[3; 9][..], &[3, 200, 1], &[3, LONG_BYTES, 1]] {
+            let mut parser = Parser::default();
+            parser.push(&[encode(&words(lengths)), encode(&words(&[4]))].concat());
+            assert_eq!(parser.next_within(false, &LIMITS), Ok(None));
+            let outline = parser.outline().unwrap();
+            assert_eq!((&outline.name.unwrap()[..], outline.words), (&b"aaa"[..], lengths.len()));
+            parser.skip_large();
+            assert_eq!(parser.next_within(false, &LIMITS), Ok(Some(Parsed::Request(words(&[4])))));
+            assert!(parser.is_empty());
         }
     }
 

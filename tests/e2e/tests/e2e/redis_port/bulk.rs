@@ -149,8 +149,7 @@ fn a_long_script_succeeds_on_a_busy_key_whose_other_writers_outwait_their_timeou
 #[test]
 #[ignore = "depends on deadlines: needs release binaries and an idle host"]
 fn fifty_large_writers_and_fifty_oversized_ones_wait_their_turn_for_memory() {
-    // With this limit, a daemon assumes that it has 1 GiB, and lets large requests share 128 MiB.
-    let daemon = Daemon::start(4, &["--memory-limit=400MiB", "--value-limit=4MiB"]);
+    let daemon = Daemon::start(4, &["--memory-ceiling=256MiB", "--value-limit=4MiB"]);
     let [fitting, oversized] = [4 << 20, 24 << 20].map(|len| encode(&["SET", "k", &"x".repeat(len)]));
     thread::scope(|scope| {
         for (request, expected) in [(&fitting, "+OK"), (&oversized, "value_limit")].repeat(50) {
@@ -164,7 +163,7 @@ fn fifty_large_writers_and_fifty_oversized_ones_wait_their_turn_for_memory() {
     });
     let status = std::fs::read_to_string(format!("/proc/{}/status", daemon.cluster.pid("n1"))).unwrap();
     let peak = status.split("VmHWM:").nth(1).unwrap().split_whitespace().next().unwrap();
-    assert!(peak.parse::<u64>().unwrap() < 640 << 10, "the daemon used {peak} KiB");
+    assert!(peak.parse::<u64>().unwrap() < 256 << 10, "the daemon used {peak} KiB");
     daemon.until_metric("bulk_bytes", |bytes| bytes == 0.0);
 }
 

@@ -106,12 +106,12 @@ fn connection_limit_and_user_reload_cover_all_threads() {
 #[test]
 #[ignore = "slow with unoptimized daemons"]
 fn buffer_limit_applies_to_all_threads_together() {
-    let store = start(&[], |_| {});
-    // The unfinished requests take 280 MiB, of which each thread holds a third. None is large enough to wait for memory.
-    let request = encode(&["ECHO", &"x".repeat(7 * (1 << 20) / 5)]);
-    let clients = [(); 200].map(|()| {
+    let store = start(&["--memory-ceiling=256MiB"], |_| {});
+    // The unread pipelines take 300 MB, of which each thread holds a third.
+    let requests = encode(&["ECHO", &"x".repeat(10_000)]).repeat(5000);
+    let clients = [(); 6].map(|()| {
         let mut redis = admitted(&store);
-        redis.send(&request[..request.len() - 3]);
+        redis.send(&requests);
         redis
     });
     let mut observer = admitted(&store);

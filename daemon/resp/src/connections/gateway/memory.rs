@@ -1,0 +1,158 @@
+//! Keeps a gateway's connections within the daemon's budget, and takes memory back from slow clients
+//! (docs/internals/memory.md#connections).
+
+use std::time::Duration;
+
+use haystack_wire::Instant;
+
+use super::Gateway;
+use crate::connections::connection::{Connection, EVICTABLE_BYTES_MIN};
+use crate::connections::shared::Shared;
+use crate::limits::JOB_BYTES_MAX;
+
+/// How often a gateway that is busy, or holds much, looks at the budget. Other threads change it without notice.
+const REVIEW_PERIOD: Duration = Duration::from_millis(50);
+/// While memory is tight, a longer request counts as large. It then waits for its memory, and is not read meanwhile.
+const TIGHT_REQUEST_BYTES: usize = 128 << 10;
+/// While memory is needed elsewhere, each cache keeps the connections' guarantee divided by this.
+const CACHE_DIVISOR: usize = 32;
+/// The jobs of the ordinary lane may hold the daemon's memory divided by this.
+const JOBS_DIVISOR: usize = 16;
+
+impl Gateway {
+    /// Sets the memory that the driver needs for each connection, such as that of TLS.
+    pub const fn set_stream_bytes(&mut self, bytes: usize) {
+        self.shared.memory.stream_bytes = bytes;
+    }
+
+    pub(super) fn connections_max(&self) -> usize {
+        self.shared.config.connections.min(self.shared.memory.connections_max())
+    }
+
+    /// The memory that changes with each command. The native client encodes a running command once more.
+    const fn busy_bytes(&self) -> usize {
+        let Shared { stats, executor, .. } = &self.shared;
+        (stats.buffered_bytes + 2 * stats.running_bytes) as usize + executor.bytes
+    }
+
+    #[inline]
+    pub(super) fn enforce_memory_limit(&mut self) {
+        if self.busy_bytes() > self.shared.memory.covered {
+            self.fit_into_budget();
+        }
+    }
+
+    /// Whether this gateway holds more than an equal part of this many bytes.
+    const fn exceeds_part_of(&self, bytes: usize) -> bool {
+        self.shared.memory.bytes() * self.shared.pool.gateways > bytes
+    }
+
+    pub(super) fn next_memory_review(&self) -> Option<Instant> {
+        let memory = &self.shared.memory;
+        self.exceeds_part_of(memory.guaranteed).then_some(memory.review_at)
+    }
+
+    /// Charges what changes slowly, and gives back what others need.
+    #[cold]
+    pub(super) fn review_memory(&mut self, now: Instant) {
+        let Shared { memory, executor, pool, index, .. } = &mut self.shared;
+        memory.review_at = now + REVIEW_PERIOD;
+        let is_needed = memory.is_borrowing() && (memory.is_tight() || pool.reservations.usage().1 > 0);
+        let capacity = if is_needed { memory.guaranteed / CACHE_DIVISOR } else { usize::MAX };
+        memory.cache_bytes = executor.trim_caches(capacity);
+        if *index == 0 {
+            memory.cache_bytes += pool.scripts.write().trim(capacity);
+            memory.cache_bytes += pool.cursors.write().trim(capacity);
+        }
+        self.fit_into_budget();
+        if is_needed {
+            for (id, _) in self.connections.iter().filter(|(_, it)| it.evictable_bytes() > 0) {
+                self.shared.holders.add(now, *id, false);
+            }
+        }
+    }
+
+    fn update_share(&mut self) {
+        let Shared { memory, blocked, backend, index, .. } = &self.shared;
+        let subscriptions = if *index == 0 { backend.audience.local().read().weight } else { 0 };
+        let standing = self.connections.len() * memory.connection_bytes()
+            + memory.cache_bytes
+            + blocked.bytes
+            + blocked.returns.bytes()
+            + subscriptions;
+        if self.is_bulk_lane() {
+            // Reservations cover this lane's jobs.
+            self.shared.memory.cover(0, standing);
+            self.shared.memory.covered = usize::MAX;
+        } else {
+            let busy = self.busy_bytes();
+            self.shared.memory.cover(busy, standing);
+            self.apply_capacity();
+        }
+    }
+
+    /// Derives the limits of the ordinary lane. What exceeds them moves to the bulk lane, where it can wait for memory.
+    pub(super) fn apply_capacity(&mut self) {
+        let Shared { memory, config, backend, executor, requests, .. } = &mut self.shared;
+        let mut job_bytes = JOB_BYTES_MAX.min(memory.capacity / 2);
+        if let Some(bulk) = config.bulk.filter(|_| backend.limits.escalates) {
+            job_bytes = job_bytes.min(bulk.memory_bytes / JOBS_DIVISOR);
+            let request_bytes = if memory.is_tight() { TIGHT_REQUEST_BYTES } else { usize::MAX };
+            requests.small_bytes = bulk.requests.small_bytes.min(request_bytes);
+        }
+        executor.bytes_max = Some(job_bytes);
+    }
+
+    /// Adjusts the share, and closes the connections with the largest buffers while the budget does not allow it.
+    #[cold]
+    fn fit_into_budget(&mut self) {
+        loop {
+            self.update_share();
+            let Shared { memory, stats, pool, .. } = &self.shared;
+            // Within half of the guarantee, buffers are not the cause, and their clients must not pay.
+            if memory.held <= memory.capacity
+                || !self.exceeds_part_of(memory.capacity)
+                || stats.buffered_bytes as usize * pool.gateways <= memory.guaranteed / 2
+            {
+                return;
+            }
+            let largest = self.connections.iter().max_by_key(|(_, connection)| connection.evictable_bytes());
+            let Some((&id, _)) = largest.filter(|(_, connection)| connection.evictable_bytes() > 0) else {
+                return;
+            };
+            self.update(id, Connection::evict);
+        }
+    }
+
+    /// Lets the connections that wait for memory ask again, and closes the slow clients whose memory others need.
+    #[cold]
+    pub(super) fn check_holders(&mut self, now: Instant) {
+        let with_buffers = self.shared.memory.is_borrowing();
+        let mut slow = Vec::new();
+        for id in self.shared.holders.begin_check(now) {
+            let holds = |it: &Connection| it.intake.is_some() || it.dependent_bytes(with_buffers) > 0;
+            let Some(connection) = self.connections.get(&id).filter(|it| holds(it)) else {
+                self.shared.holders.remove(id);
+                continue;
+            };
+            let bytes = connection.dependent_bytes(with_buffers);
+            if self.shared.holders.is_slow(now, id, connection.traffic(), bytes) {
+                // A slow request loses what it has reserved ahead.
+                connection.intake.iter().for_each(|intake| intake.reservation.release_spare());
+                slow.extend((bytes >= EVICTABLE_BYTES_MIN).then_some((bytes, id)));
+            }
+            if connection.waits_for_memory() {
+                self.update(id, |_, _| {});
+            }
+        }
+        slow.sort_unstable();
+        let slow_bytes = slow.iter().map(|(bytes, _)| bytes).sum();
+        let mut needed = self.shared.pool.reservations.reclaim(self.shared.index, slow_bytes);
+        while needed > 0
+            && let Some((bytes, id)) = slow.pop()
+        {
+            needed = needed.saturating_sub(bytes);
+            self.update(id, Connection::evict);
+        }
+    }
+}
