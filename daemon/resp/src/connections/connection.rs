@@ -272,7 +272,8 @@ impl Connection {
         let error: LimitError = Limit::Connections
             .error("ERR the buffers of this daemon's connections are full; send less at a time, and read replies promptly");
         // Only dropping the connection frees its output and its undelivered elements at once.
-        if self.output.memory() + self.output.shared_bytes() + self.deliveries.bytes >= EVICTABLE_BYTES_MIN {
+        if self.output.memory() + self.output.reserved_bytes() + self.deliveries.bytes >= EVICTABLE_BYTES_MIN
+        {
             self.note_refusal(&error);
             self.drop_output(Life::Dropped);
         } else {

@@ -165,7 +165,7 @@ impl Connection {
         let awaits_input = self.awaited.is_none() && !self.waits_for_memory();
         let request = self.intake.as_ref().filter(|_| awaits_input).map_or(0, |intake| intake.granted);
         let counts_buffers = with_buffers && (awaits_input || !self.output.is_empty());
-        self.output.shared_bytes() + request + if counts_buffers { self.evictable_bytes() } else { 0 }
+        self.output.reserved_bytes() + request + if counts_buffers { self.evictable_bytes() } else { 0 }
     }
 
     /// Has the running command cancelled if it is in the bulk lane, now or later, since nobody will wait for it.

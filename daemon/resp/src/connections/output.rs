@@ -15,6 +15,8 @@ pub(super) struct Output {
     /// The lengths of the marked chunks, which a reservation covers, and of all chunks.
     shared_bytes: usize,
     chunk_bytes: usize,
+    /// The sent part of the first chunk, if that is marked. A chunk is freed only as a whole.
+    shared_sent: usize,
     buffer: Vec<u8>,
     /// The sent part of the buffer. It is empty while there are chunks.
     sent: usize,
@@ -33,6 +35,11 @@ impl Output {
 
     pub(super) const fn shared_bytes(&self) -> usize {
         self.shared_bytes
+    }
+
+    /// The memory that reservations cover.
+    pub(super) const fn reserved_bytes(&self) -> usize {
+        self.shared_bytes + self.shared_sent
     }
 
     /// The memory that counts against the limits of connections.
@@ -66,6 +73,7 @@ impl Output {
             chunk.advance(bytes);
             self.chunk_bytes -= bytes;
             self.shared_bytes -= if *is_shared { bytes } else { 0 };
+            self.shared_sent = if *is_shared && !chunk.is_empty() { self.shared_sent + bytes } else { 0 };
             self.chunks.pop_front_if(|(chunk, _)| chunk.is_empty());
             return self.chunks.shrink_to(2 * self.chunks.len());
         }
@@ -80,6 +88,16 @@ impl Output {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_shared_chunk_stays_reserved_until_all_of_it_is_sent() {
+        let mut output = Output::default();
+        output.share("abc".into());
+        output.advance(2);
+        assert_eq!(output.reserved_bytes(), 3);
+        output.advance(1);
+        assert_eq!(output.reserved_bytes(), 0);
+    }
 
     #[test]
     fn shared_chunks_keep_their_place_among_buffered_bytes() {

@@ -156,3 +156,72 @@ impl Gateway {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::net::SocketAddr;
+
+    use haystack_memory::{Budget, Use};
+    use haystack_wire::message::large::LEVEL_LARGE;
+    use haystack_wire::rng::Rng;
+
+    use super::*;
+    use crate::limits::{Bulk, SCRIPT_TIMEOUT};
+    use crate::{Config, Pool, Port, Reply};
+
+    /// The replies to these requests while another use holds all memory for commands.
+    fn replies_without_memory(requests: &[&[&str]]) -> Vec<String> {
+        let budget = Budget::new(256 << 20);
+        let mut other = budget.share(Use::Commands);
+        other.set(budget.attainable());
+        let address = SocketAddr::from(([127, 0, 0, 1], 7400));
+        let config = Config {
+            bulk: Some(Bulk::new(256 << 20, SCRIPT_TIMEOUT)),
+            value_limit: 16 << 20,
+            ..Config::default()
+        };
+        let client = haystack_client_core::Config::new(vec![address]);
+        let pool = Pool::new(1).with_memory(budget);
+        let mut now = Instant::ZERO;
+        let mut gateway = Gateway::in_pool(pool.clone(), 0, config, client, now, Rng::from_u64(1)).unwrap();
+        gateway.set_level(LEVEL_LARGE);
+        let id = gateway.handle_connect(Port::Standalone, address, address).unwrap();
+        let mut replies = Vec::new();
+        for words in requests {
+            let mut request = Vec::new();
+            Reply::strings(words.iter().map(|word| bytes::Bytes::copy_from_slice(word.as_bytes())))
+                .encode(crate::Protocol::V2, &mut request);
+            let mut pieces = request.chunks(64 << 10).peekable();
+            while pieces.peek().is_some() || gateway.output(id).is_empty() {
+                if let Some(piece) = pieces.next_if(|_| gateway.wants_input(id)) {
+                    gateway.handle_input(id, piece);
+                }
+                now = now + Duration::from_millis(10);
+                gateway.run(now, 0);
+                assert!(now < Instant::ZERO + Duration::from_secs(10), "no reply after {replies:?}");
+            }
+            let reply = String::from_utf8(gateway.output(id).to_vec()).unwrap();
+            gateway.handle_sent(id, reply.len());
+            replies.push(reply);
+        }
+        assert_eq!(pool.reservations.usage(), (0, 0));
+        replies
+    }
+
+    #[test]
+    fn a_request_that_gets_no_memory_fails_in_time_and_keeps_its_connection() {
+        let replies = replies_without_memory(&[&["SET", "k", &"x".repeat(2 << 20)], &["ECHO", "a"]]);
+        assert!(replies[0].starts_with("-NOTAPPLIED") && replies[0].contains("more memory"), "{replies:?}");
+        assert_eq!(replies[1], "$1\r\na\r\n");
+    }
+
+    #[test]
+    fn a_transaction_that_gets_no_memory_fails_at_its_exec() {
+        let value = "x".repeat(100_000);
+        let set = ["SET", "k", &value];
+        let replies =
+            replies_without_memory(&[&[&["MULTI"][..]][..], &[&set[..]; 20], &[&["EXEC"][..]]].concat());
+        assert!(replies[1..21].iter().all(|reply| reply == "+QUEUED\r\n"), "{replies:?}");
+        assert!(replies[21].starts_with("-NOTAPPLIED") && replies[21].contains("more memory"), "{replies:?}");
+    }
+}

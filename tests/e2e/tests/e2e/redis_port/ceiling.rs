@@ -2,6 +2,8 @@
 //!
 //! These tests set the ceiling by a flag and measure resident memory, so they need no cgroup.
 
+mod waits;
+
 use std::fs;
 
 use super::{NAMES, Store};
