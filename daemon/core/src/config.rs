@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use haystack_memory::Budget;
+use haystack_memory::{Budget, Use};
 use haystack_wire::ids::{DEFAULT_CLUSTER_NAME, NetworkId, NodeId};
 use haystack_wire::keys::KeyRing;
 use haystack_wire::message::client::{DEFAULT_VALUE_LIMIT, value_limit_below_level_5};
@@ -244,6 +244,22 @@ impl Config {
     /// The bytes of all feeds on the node, beyond which its leaders keep each feed small. One full feed always fits.
     pub(crate) fn feed_budget(&self) -> u64 {
         (self.memory_limit / 8).max(64 << 20)
+    }
+
+    /// The largest batch of the write-ahead log that fits the daemon's memory.
+    pub(crate) fn batch_budget(&self) -> u64 {
+        (self.memory.guaranteed(Use::Replication) / 32).next_power_of_two().max(256 << 10)
+    }
+
+    /// The bounds of the links, lowered to fit the daemon's memory. A client may use half of the free room for replies,
+    /// which must hold the longest one.
+    pub(crate) fn link_limits(&self) -> haystack_wire::link::Limits {
+        let bytes = usize::try_from(self.memory.ceiling() / 16).unwrap_or(usize::MAX).max(16 << 20);
+        haystack_wire::link::Limits {
+            assembly_bytes: self.links.assembly_bytes.min(bytes / 2),
+            unacknowledged_bytes: self.links.unacknowledged_bytes.min(bytes),
+            ..self.links
+        }
     }
 
     /// The description of this node that is sent to peers.

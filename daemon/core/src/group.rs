@@ -415,7 +415,7 @@ impl Group {
     }
 
     /// Bytes that the replica holds beside its state: its log, staged entries and old values.
-    pub fn replication_bytes(&self) -> u64 {
+    pub(crate) fn replication_bytes(&self) -> u64 {
         let log = &self.replica.broadcast;
         let old = self.store().map_or(0, |store| store.overlays().bytes() + store.overlays().backup_bytes());
         Self::FIXED_BYTES as u64 + log.log_bytes() + log.staged_bytes() + old

@@ -190,7 +190,7 @@ impl Node {
         self.downloads.expire(now);
         if now >= self.next_measurement {
             self.next_measurement = now + MEASUREMENT_PERIOD;
-            self.worker.note_external_memory(self.endpoint().memory() as u64);
+            self.worker.note_external_memory(self.endpoint().memory() as u64 + self.downloads.memory());
         }
         loop {
             if self.control.poll_timeout() <= now {
@@ -452,6 +452,11 @@ impl Node {
     /// The local replicas.
     pub fn groups(&self) -> impl Iterator<Item = &Group> {
         self.worker.groups()
+    }
+
+    /// The daemon's memory, of which the node holds shares.
+    pub fn memory(&self) -> &haystack_memory::Budget {
+        &self.control.cluster().config().memory
     }
 
     /// The links.

@@ -5,6 +5,8 @@ pub(crate) mod durable;
 pub(crate) mod failover;
 pub(crate) mod forwarding;
 pub(crate) mod large;
+#[cfg(test)]
+mod memory;
 pub(crate) mod operations;
 pub(crate) mod placement;
 pub(crate) mod redis;

@@ -139,6 +139,8 @@ pub(crate) struct Scenario {
     pub(crate) sealed: bool,
     pub(crate) limits: Limits,
     pub(crate) links: link::Limits,
+    /// The ceiling of every daemon's memory budget, if it has one.
+    pub(crate) memory_ceiling: Option<u64>,
     /// The rates at which daemons drop, duplicate and delay group messages internally.
     pub(crate) buggify: FaultRates,
     pub(crate) session_ttl: Duration,
@@ -286,6 +288,7 @@ impl Scenario {
             buffer: dice.magnitude(32 << 10, 4 << 20),
             load: load(dice),
             operations: None,
+            memory_ceiling: None,
             parts: None,
             redis: None,
             splits: options.auto.then(|| split_limits(seed)),

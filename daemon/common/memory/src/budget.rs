@@ -38,6 +38,8 @@ struct Ledger {
     resident: u64,
     /// The part of that measurement which no share covered.
     uncovered: u64,
+    /// How often a share could not grow.
+    refusals: u64,
 }
 
 impl Ledger {
@@ -85,7 +87,7 @@ impl Budget {
     /// A budget for a daemon whose processes must stay below `ceiling` bytes together.
     pub fn new(ceiling: u64) -> Self {
         let ceiling = ceiling.min(UNLIMITED);
-        Self(Arc::new(Mutex::new(Ledger { ceiling, held: [0; _], resident: 0, uncovered: 0 })))
+        Self(Arc::new(Mutex::new(Ledger { ceiling, held: [0; _], resident: 0, uncovered: 0, refusals: 0 })))
     }
 
     fn ledger(&self) -> MutexGuard<'_, Ledger> {
@@ -128,6 +130,16 @@ impl Budget {
     pub fn deficit(&self) -> u64 {
         let ledger = self.ledger();
         ledger.committed().saturating_sub(ledger.usable())
+    }
+
+    /// How often a share could not grow. While this number rises, holders of optional memory should give it back.
+    pub fn refusals(&self) -> u64 {
+        self.ledger().refusals
+    }
+
+    /// Counts a refusal for a holder that found too little [available](Self::available), and so did not ask.
+    pub fn note_refusal(&self) {
+        self.ledger().refusals += 1;
     }
 
     /// Records the measured memory of the daemon's processes.
@@ -180,6 +192,7 @@ impl Share {
         }
         let mut ledger = self.budget.ledger();
         if !allows(&ledger, self.purpose, bytes.saturating_sub(self.bytes)) {
+            ledger.refusals += 1;
             return false;
         }
         let held = &mut ledger.held[self.purpose as usize];

@@ -5,18 +5,40 @@ use haystack_wire::ids::NodeId;
 use haystack_wire::message::view::ViewMessage;
 
 use super::{Group, Machine, Sink};
-use crate::broadcast::Tails;
+use crate::broadcast::{Lag, Tails};
 use crate::store::Limits;
 
 impl Group {
     /// Sets the memory budgets for lagging peers, the longest value, and whether the feature level allows progress
     /// messages.
-    pub(crate) fn set_budgets(&mut self, tails: Tails, value_limit: usize, shares_progress: bool) {
+    pub(crate) fn set_budgets(
+        &mut self,
+        tails: Tails,
+        overlay: u64,
+        value_limit: usize,
+        shares_progress: bool,
+    ) {
         if let Machine::Data(store) = &mut self.replica.machine {
-            store.set_limits(Limits { overlay: tails.transfer, value: value_limit, ..*store.limits() });
+            store.set_limits(Limits { overlay, value: value_limit, ..*store.limits() });
             self.replica.broadcast.set_tails(tails);
             self.replica.shares_progress = shares_progress;
         }
+    }
+
+    /// Whether this replica keeps entries and old values for a copy that has not stalled.
+    pub(crate) fn is_copying(&self) -> bool {
+        self.replica.broadcast.serves_copy() && !self.pacer.has_stalled()
+    }
+
+    /// Whether a write of `bytes` would restart a paced copy. If memory has reduced the transfer budget, one long write
+    /// can exceed the reserve that pacing leaves.
+    pub(crate) fn would_outrun_copy(&self, now: Instant, bytes: u64) -> bool {
+        let log = &self.replica.broadcast;
+        let budget = log.tails().transfer;
+        let is_outrun = |lag: Lag| log.appended_bytes() - lag.position + bytes > budget / 8 * 7;
+        self.write_rate.is_some()
+            && budget < log.limits().tail_transfer
+            && log.lags(now).filter(|lag| lag.needs_snapshot).any(is_outrun)
     }
 
     /// Does the periodic work for lagging peers. The node calls this a few times a second.

@@ -24,10 +24,10 @@ const COPY_MAX: Duration = Duration::from_secs(512);
 const PHASE_GUESS: Duration = Duration::from_secs(4);
 /// The shortest period over which a peer's speed is measured.
 const SAMPLE: Duration = Duration::from_millis(200);
-/// A voter limits writes only if it could replicate `tail_transfer` bytes in this time: 8 MiB/s by default. A slower
+/// A voter limits writes only if it could replicate the [`scale`] in this time: 8 MiB/s by default. A slower
 /// voter is probably faulty, and the group does not need it.
 const VOTER_TIME_MAX: Duration = Duration::from_secs(32);
-/// A voter is *slow* while it limits writes to less than `tail_transfer` bytes in this time: 32 MiB/s by default.
+/// A voter is *slow* while it limits writes to less than the [`scale`] in this time: 32 MiB/s by default.
 const SLOW_VOTER_TIME: Duration = Duration::from_secs(8);
 /// The total time for which a slow voter may limit writes.
 const SLOW_VOTER_PATIENCE: Duration = Duration::from_secs(30);
@@ -131,6 +131,7 @@ pub(super) struct Pacer {
     degree: u32,
     /// Whether `snapshot_rate` is set.
     is_capped: bool,
+    has_stalled: bool,
 }
 
 impl Pacer {
@@ -159,21 +160,29 @@ impl Pacer {
         })
     }
 
+    /// Whether peers lagged at the last review, and none of them advanced.
+    pub(super) const fn has_stalled(&self) -> bool {
+        self.has_stalled
+    }
+
     /// Samples the peers' progress. Returns the bytes of log per second that the leader may append, if there is a limit.
     pub(super) fn review(&mut self, now: Instant, replica: &Replica, transfer: &Transfer) -> Option<u64> {
         let log = &replica.broadcast;
         // A learner must come close to the end of the log before it can vote. A voter only has to stay near enough for
         // a quick failover.
-        let tolerated = |lag: &Lag| log.limits().tail_transfer / if lag.is_voter { 8 } else { 256 };
+        let tolerated = |lag: &Lag| scale(replica) / if lag.is_voter { 8 } else { 256 };
         let behind = || log.lags(now).filter(|lag| lag.needs_snapshot || lag.bytes > tolerated(lag));
         self.peers.retain(|node, _| behind().any(|lag| lag.node == *node));
         self.slow_voters.begin_review(now);
         let rates = behind().filter_map(|lag| {
             let rate = self.rate_for(now, replica, transfer, lag)?;
-            let is_slow = lag.is_voter && rate < per_second(log.limits().tail_transfer, SLOW_VOTER_TIME);
+            let is_slow = lag.is_voter && rate < per_second(scale(replica), SLOW_VOTER_TIME);
             (!is_slow || self.slow_voters.may_limit(lag.node, !lag.needs_snapshot)).then_some(rate)
         });
-        rates.min().filter(|_| !mutated!(replica, CopyUnpaced))
+        let rate = rates.min();
+        let advanced_at = self.peers.values().map(|progress| progress.advanced_at).max();
+        self.has_stalled = advanced_at.is_some_and(|at| now >= at + STALLED_AFTER);
+        rate.filter(|_| !mutated!(replica, CopyUnpaced))
     }
 
     /// The lowest write rate during a copy. A group that has all its voters is in no danger, so its writes take priority
@@ -198,7 +207,7 @@ impl Pacer {
         let rate_min = per_second(budget, COPY_MAX).max(1);
         if !lag.needs_snapshot {
             let speed = progress.speed?;
-            let voter_min = per_second(replica.broadcast.limits().tail_transfer, VOTER_TIME_MAX);
+            let voter_min = per_second(scale(replica), VOTER_TIME_MAX);
             return match lag.is_voter {
                 true => (speed > voter_min).then_some(speed / 4 * 3),
                 false => Some(speed / 2).filter(|rate| *rate >= rate_min),
@@ -218,6 +227,11 @@ impl Pacer {
             replica.replicas().iter().filter(|node| replica.responds(**node) && !lacks_state(**node));
         Some(per_second(room, time).max(self.copy_floor(budget, healthy.count())))
     }
+}
+
+/// The bytes against which lags and speeds are judged. With little memory, a peer must be helped at a smaller lag.
+fn scale(replica: &Replica) -> u64 {
+    replica.broadcast.limits().tail_transfer.min(replica.broadcast.tails().transfer)
 }
 
 fn per_second(bytes: u64, time: Duration) -> u64 {

@@ -21,9 +21,12 @@ const MEMORY_DIVISOR: u64 = 4;
 /// The memory that a download needs for each of its values.
 const VALUE_OVERHEAD: u64 = 96;
 
+/// A buffer's address and length.
+type Identity = (usize, usize);
+
 #[derive(Debug)]
 struct Download {
-    values: Vec<Bytes>,
+    values: Vec<Identity>,
     layout: Layout,
     used: Instant,
 }
@@ -32,14 +35,14 @@ struct Download {
 pub(super) struct Downloads {
     me: NodeId,
     open: BTreeMap<Token, Download>,
-    /// How often the downloads hold each buffer, by its address and length. Many clients often read one value, which
-    /// then takes its memory only once.
-    buffers: BTreeMap<(usize, usize), u32>,
+    /// Each buffer, and how often the downloads hold it. Many clients often read one value, which then takes its memory
+    /// only once.
+    buffers: BTreeMap<Identity, (Bytes, u32)>,
     bytes: u64,
     bytes_max: u64,
 }
 
-fn identity(value: &Bytes) -> (usize, usize) {
+fn identity(value: &Bytes) -> Identity {
     (value.as_ptr().addr(), value.len())
 }
 
@@ -66,21 +69,23 @@ impl Downloads {
         if self.open.len() >= DOWNLOADS_MAX || self.bytes > self.bytes_max {
             return Outcome::Refused(Refusal::Overloaded);
         }
-        for value in &values {
-            let holders = self.buffers.entry(identity(value)).or_default();
-            self.bytes += VALUE_OVERHEAD + if *holders == 0 { value.len() as u64 } else { 0 };
+        let identities = values.iter().map(identity).collect();
+        for value in values {
+            let (buffer, holders) = self.buffers.entry(identity(&value)).or_insert((value, 0));
+            self.bytes += VALUE_OVERHEAD + if *holders == 0 { buffer.len() as u64 } else { 0 };
             *holders += 1;
         }
         let token = Token { node: self.me, secret: u128::from_be_bytes(rng.bytes()) };
-        self.open.insert(token, Download { values, layout, used: now });
+        self.open.insert(token, Download { values: identities, layout, used: now });
         DownloadReply::Detached { token, outline }.into()
     }
 
     pub(super) fn piece(&mut self, now: Instant, token: Token, number: u32) -> DownloadReply {
         let Some(download) = self.open.get_mut(&token) else { return DownloadReply::Gone(token) };
         download.used = now;
+        let value = |index: usize| &self.buffers[&download.values[index]].0;
         let spans: Vec<_> =
-            download.layout.spans(number).map(|(index, range)| download.values[index].slice(range)).collect();
+            download.layout.spans(number).map(|(index, range)| value(index).slice(range)).collect();
         let bytes = if let [only] = &spans[..] { only.clone() } else { spans.concat().into() };
         DownloadReply::Piece { token, number, bytes }
     }
@@ -88,13 +93,18 @@ impl Downloads {
     pub(super) fn end(&mut self, token: Token) {
         for value in self.open.remove(&token).into_iter().flat_map(|download| download.values) {
             self.bytes -= VALUE_OVERHEAD;
-            if let Entry::Occupied(holders) = self.buffers.entry(identity(&value)).and_modify(|it| *it -= 1)
-                && *holders.get() == 0
+            if let Entry::Occupied(held) = self.buffers.entry(value).and_modify(|(_, holders)| *holders -= 1)
+                && held.get().1 == 0
             {
-                holders.remove();
-                self.bytes -= value.len() as u64;
+                self.bytes -= held.remove().0.len() as u64;
             }
         }
+    }
+
+    /// The bytes that only the downloads keep alive. A value that is still in the store costs nothing.
+    pub(super) fn memory(&self) -> u64 {
+        let own = |buffer: &Bytes| if buffer.is_unique() { buffer.len() as u64 } else { 0 };
+        self.buffers.values().map(|(buffer, _)| VALUE_OVERHEAD + own(buffer)).sum()
     }
 
     /// Drops the downloads that their clients have abandoned.
@@ -139,6 +149,9 @@ mod tests {
         downloads.expire(later);
         assert_eq!(downloads.piece(later, idle, 0), DownloadReply::Gone(idle));
         assert_eq!(downloads.bytes, first.len() as u64 + VALUE_OVERHEAD);
+        assert_eq!(downloads.memory(), VALUE_OVERHEAD);
+        drop((first, last));
+        assert_eq!(downloads.memory(), downloads.bytes);
         downloads.end(used);
         assert_eq!((downloads.bytes, downloads.buffers.len()), (0, 0));
     }

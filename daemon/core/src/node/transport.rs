@@ -108,7 +108,7 @@ impl Transport {
             network: config.network,
             keys: config.keys.clone(),
             accepts: true,
-            limits: Limits { datagrams: DATAGRAMS_MAX, ..config.links },
+            limits: Limits { datagrams: DATAGRAMS_MAX, ..config.link_limits() },
         };
         Self {
             me: local.node,

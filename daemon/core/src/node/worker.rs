@@ -3,6 +3,7 @@
 //! The worker calls no other component. After every input the caller drains [`Worker::poll_output`], because replicas are
 //! split and retired as their outputs pass through it.
 
+mod allowances;
 mod backups;
 mod budgets;
 mod dirty;
@@ -31,6 +32,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use haystack_wire::Instant;
 use haystack_wire::codec::decode_whole;
+use haystack_wire::frame::Class;
 use haystack_wire::group_map::GroupMap;
 use haystack_wire::ids::{Ballot, GroupId, HistoryId, LogIndex, NodeId, ViewId};
 use haystack_wire::keys::Rights;
@@ -60,6 +62,7 @@ use crate::faults::Injector;
 use crate::group::{Group, Handled, Headroom, Heard, Out, ReplyTo, Sink};
 use crate::stats::Stats;
 use crate::storage::Journal;
+use allowances::Allowances;
 use dirty::Dirty;
 use durability::Durability;
 use forwards::Forwards;
@@ -111,6 +114,7 @@ pub(super) struct Worker {
     snapshots: SnapshotScheduler,
     limiter: MemoryLimiter,
     shares: Shares,
+    allowances: Allowances,
     load: LoadMeter,
     /// An upper bound on the bytes of the frozen states of backups.
     backup_bytes: u64,
@@ -120,9 +124,11 @@ pub(super) struct Worker {
 
 impl Worker {
     pub(super) fn new(config: Config, me: NodeId, mut rng: Rng, log: Logger) -> Self {
+        let shares = Shares::new(&config.memory);
         Self {
             limiter: MemoryLimiter::new(me, config.memory_limit, log.clone()),
-            shares: Shares::new(&config.memory),
+            allowances: Allowances::new(shares.allowance(), 0, 0, &[]),
+            shares,
             faults: Injector::new(rng.fork()),
             config,
             me,
@@ -219,7 +225,8 @@ impl Worker {
         let Some(store) = self.groups.get(&id).and_then(Group::store) else { return };
         let total =
             || self.groups().filter_map(Group::store).map(|store| store.watches().feed_bytes()).sum::<u64>();
-        let is_crowded = store.watches().has_large_feeds() && total() > self.config.feed_budget();
+        let budget = self.config.feed_budget().min(self.allowances.readers);
+        let is_crowded = store.watches().has_large_feeds() && total() > budget;
         if is_crowded != store.limits().are_feeds_crowded
             && let Some(group) = self.groups.get_mut(&id)
         {
@@ -285,7 +292,8 @@ impl Worker {
             return;
         };
         self.dirty.insert(id);
-        if self.journal.as_ref().is_some_and(|journal| durability::must_drop(journal, group, &message)) {
+        let queue_max = self.allowances.journal;
+        if self.journal.as_ref().is_some_and(|it| durability::must_drop(it, queue_max, group, &message)) {
             self.stats.disk_backpressure += 1;
             return;
         }
@@ -397,6 +405,9 @@ impl Worker {
         let is_due = self.snapshots.poll_timeout().is_some_and(|at| at <= now);
         if is_due {
             let rate = self.map.as_ref().map_or(0, |map| map.settings.snapshot_rate);
+            let window = self.config.links.classes[Class::Bulk.index()].bytes;
+            let withheld = (window as u64).saturating_sub(self.allowances.pieces) as usize;
+            let capacity = |peer| capacity(peer).map(|room| room.saturating_sub(withheld));
             self.dirty.extend(self.snapshots.step(now, &mut self.groups, rate, capacity, &mut self.outputs));
         }
         is_due

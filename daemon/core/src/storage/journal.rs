@@ -181,7 +181,8 @@ impl Journal {
         now: Instant,
         log: Logger,
     ) -> (Self, Vec<Image>) {
-        let Stored { replicas, overruled, catalog, wal, is_restored, claim_token, intent, .. } = stored;
+        let Stored { replicas, overruled, catalog, mut wal, is_restored, claim_token, intent, .. } = stored;
+        wal.limit_batches(config.batch_budget());
         let mut recorder = Recorder::new(catalog, &replicas, wal.next_batch(), config.mutations);
         let journal = Self {
             checkpointer: Checkpointer::new(config, overruled, &mut recorder),
@@ -377,6 +378,11 @@ impl Journal {
             return Vec::new();
         }
         self.recorder.detached().map(|group| (group, self.checkpointer.written_bytes(group))).collect()
+    }
+
+    /// Sets the bytes of old values that checkpoints should stay below.
+    pub(crate) const fn set_overlay_target(&mut self, bytes: u64) {
+        self.checkpointer.set_overlay_target(bytes);
     }
 
     /// Takes the states that were exported to quarantine, for the caller to free incrementally.

@@ -65,6 +65,11 @@ impl Wal {
         }
     }
 
+    /// Keeps batches within `bytes`, a multiple of 4 KiB.
+    pub(super) fn limit_batches(&mut self, bytes: u64) {
+        self.batch_bytes = self.batch_bytes.min(bytes);
+    }
+
     /// Starts to write a transaction. The log must be [idle](Self::is_idle).
     pub(super) fn submit(&mut self, transaction: Bytes) {
         assert!(self.is_idle(), "one transaction is written at a time");

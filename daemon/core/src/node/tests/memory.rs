@@ -1,5 +1,6 @@
 //! Memory limits across nodes.
 
+use haystack_memory::{Budget, Use};
 use haystack_wire::ids::SessionId;
 use haystack_wire::message::client::{Command, Request, RequestBody, Write};
 use haystack_wire::message::memory::{MemoryUsage, Pressure};
@@ -136,6 +137,64 @@ fn forbidden_write_takes_no_room_among_the_delayed_writes() {
         );
         assert_eq!(leader.worker.hold_writes(group), usize::from(write));
     }
+}
+
+#[test]
+fn tails_use_free_memory_and_give_it_back_to_a_command_that_waits() {
+    let mut sim = NodeSim::new(0);
+    let budgets = [(); 3].map(|()| Budget::new(64 * MIB));
+    for (at, budget) in budgets.iter().enumerate() {
+        let config = Config::new(&format!("n{at}"), addr(at), (0..3).map(addr).collect());
+        sim.add(Config { partitions: 1, memory: budget.clone(), ..config }, &[]);
+    }
+    sim.pass(Duration::from_secs(5));
+    sim.until_whole(3);
+    let leads = |at: usize| sim.node(at).worker.group(GroupId(1)).is_some_and(Group::leads);
+    let leader = (0..3).find(|at| leads(*at)).unwrap();
+    let budget = &budgets[leader];
+    sim.nodes[(leader + 1) % 3] = None;
+    let mut cluster = Fixture { sim, sessions: BTreeMap::new(), next_key: 0 };
+    for _ in 0..200 {
+        (0..5).for_each(|_| _ = cluster.write("same", Some(20_000)));
+        cluster.sim.pass(TURN);
+    }
+    assert!(budget.held(Use::Replication) > budget.guaranteed(Use::Replication) * 5 / 4);
+    assert_eq!(budget.deficit(), 0);
+
+    let mut command = budget.share(Use::Commands);
+    assert!(!command.try_set(budget.attainable()));
+    cluster.sim.pass(Duration::from_secs(1));
+    assert!(command.try_set(budget.attainable()));
+}
+
+#[test]
+fn short_write_overtakes_the_longer_ones_that_wait_for_memory() {
+    let mut sim = NodeSim::new(0);
+    for at in 0..3 {
+        let config = Config::new(&format!("n{at}"), addr(at), (0..3).map(addr).collect());
+        sim.add(Config { partitions: 1, memory: Budget::new(24 * MIB), ..config }, &[]);
+    }
+    sim.pass(Duration::from_secs(5));
+    sim.until_whole(3);
+    let mut cluster = Fixture { sim, sessions: BTreeMap::new(), next_key: 0 };
+    assert!(cluster.write("first", Some(1)));
+    cluster.sim.pass(Duration::from_secs(1));
+    let leads = |node: &&mut Node| node.worker.group(GroupId(1)).is_some_and(Group::leads);
+    cluster.sim.nodes.iter_mut().flatten().find(leads).unwrap().worker.hold_writes(GroupId(1));
+    // Without followers, no entry is decided.
+    cluster.sim.network.connect(3, |_, _| false);
+    (0..14).for_each(|_| assert!(!cluster.write("long", Some(15_000))));
+    cluster.sim.pass(TURN);
+    let mut appends = |value| {
+        let len =
+            |sim: &NodeSim| sim.live().map(|it| it.worker.group(GroupId(1)).unwrap().broadcast().len()).max();
+        let before = len(&cluster.sim);
+        cluster.write("next", Some(value));
+        cluster.sim.pass(TURN);
+        len(&cluster.sim) > before
+    };
+    assert!(!appends(15_000));
+    assert!(appends(10));
 }
 
 #[test]

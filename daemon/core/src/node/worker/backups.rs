@@ -19,7 +19,7 @@ impl Worker {
     /// Client writes are never refused to keep a backup alive.
     #[cold]
     pub(super) fn handle_backup_growth(&mut self, bytes: u64) {
-        let budget = self.config.backup_budget();
+        let budget = self.config.backup_budget().min(self.allowances.readers);
         self.backup_bytes += bytes;
         if self.backup_bytes <= budget {
             return;

@@ -1,4 +1,5 @@
-//! Divides the node's memory for log tails among its replicas (docs/internals/large-partitions.md#log-tails).
+//! Gives each replica its limits: those that suit its size (docs/internals/large-partitions.md#log-tails), lowered to
+//! the node's allowances.
 
 use haystack_wire::Instant;
 use haystack_wire::message::maintenance::LEVEL_PROGRESS;
@@ -6,29 +7,69 @@ use haystack_wire::message::view::ViewMessage;
 use haystack_wire::slot::SLOTS;
 
 use super::Worker;
+use super::allowances::{Allowances, Holding};
 use crate::broadcast::Tails;
 use crate::config::Config;
 use crate::group::{Group, Out};
 use crate::mutation::mutated;
+use crate::storage::Journal;
 
 /// A partition's size divided by this number bounds the tail that it keeps while no peer lags.
 const SIZE_PER_TAIL: u64 = 64;
 
 impl Worker {
-    /// Adapts every replica's budgets to its current size and the feature level.
+    /// Measures the node, and adapts all limits to its memory, the replicas' sizes and the feature level.
     pub(super) fn assign_budgets(&mut self) {
-        self.update_shares();
+        let held = self.update_shares();
+        let holdings: Vec<Holding> = self.groups().map(holding).collect();
+        let allowances = Allowances::new(self.shares.allowance(), held, self.waiting_bytes(), &holdings);
+        self.allowances = allowances;
         let total = self.groups.values().map(Group::stored_bytes).sum();
         let value_limit = self.config.value_limit_at(self.mode.level);
-        for group in self.groups.values_mut() {
+        // One short write can move a long value into an overlay, which must not end a copy or stop the writes.
+        let overlay_margin = allowances.readers.min(value_limit as u64);
+        let retention = self.config.retention(self.groups.len()).min(allowances.tail);
+        let sync_time = self.journal().map(Journal::sync_time).unwrap_or_default();
+        for (group, holding) in self.groups.values_mut().zip(holdings) {
             let slots = group.slots().map_or(0, |slots| u64::from(slots.last.0 - slots.first.0) + 1);
-            let tails = tails(&self.config, self.mode.level, slots, group.stored_bytes(), total);
-            group.set_budgets(tails, value_limit, self.mode.level >= LEVEL_PROGRESS);
+            let most = tails(&self.config, self.mode.level, slots, group.stored_bytes(), total);
+            let is_stalled = !holding.is_copying && group.broadcast().serves_copy();
+            let transfer = if holding.is_copying {
+                allowances.transfer(holding.transfer(), group.broadcast().tails().transfer)
+            } else if is_stalled {
+                allowances.transfers.min(allowances.tail)
+            } else {
+                allowances.transfers
+            };
+            let has_checkpoint = group.store().is_some_and(|store| store.overlays().checkpoint_bytes() > 0);
+            let overlay = if is_stalled && !has_checkpoint {
+                transfer
+            } else {
+                transfer.max(allowances.checkpoint) + overlay_margin
+            };
+            let tail = if holding.is_copying { transfer } else { allowances.tail };
+            let tails = Tails {
+                busy: most.busy.min(tail),
+                lagging: most.lagging.min(tail),
+                transfer: most.transfer.min(transfer),
+            };
+            group.broadcast_mut().set_disk(sync_time, retention);
+            group.set_budgets(
+                tails,
+                overlay.min(most.transfer),
+                value_limit,
+                self.mode.level >= LEVEL_PROGRESS,
+            );
         }
+        if let Some(journal) = &mut self.journal {
+            journal.set_overlay_target(allowances.checkpoint);
+        }
+        self.throttle_congested();
     }
 
     /// Runs the replicas' periodic work for lagging peers, and reports on the snapshots that are being saved here.
     pub(super) fn review_lags(&mut self, now: Instant) {
+        self.shares.handle_tick(now);
         self.assign_budgets();
         self.groups.values_mut().for_each(|group| group.handle_tick(now, &mut self.outputs));
         let Some(journal) = self.journal.as_mut().filter(|_| self.mode.level >= LEVEL_PROGRESS) else {
@@ -45,7 +86,17 @@ impl Worker {
     }
 }
 
-/// The tails of a partition that has `slots` slots and `bytes` of the node's `total` bytes.
+fn holding(group: &Group) -> Holding {
+    let unapplied = group.broadcast().unapplied_bytes();
+    Holding {
+        unapplied,
+        tail: group.broadcast().log_bytes() - unapplied,
+        overlay: group.store().map_or(0, |store| store.overlays().snapshot_bytes()),
+        is_copying: group.is_copying(),
+    }
+}
+
+/// The longest tails of a partition that has `slots` slots and `bytes` of the node's `total` bytes.
 fn tails(config: &Config, level: u32, slots: u64, bytes: u64, total: u64) -> Tails {
     let least = Tails::unscaled(&config.limits);
     if mutated!(config, TailUnscaled) {

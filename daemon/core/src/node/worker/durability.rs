@@ -51,10 +51,16 @@ pub(super) struct Durability {
 
 /// Whether a follower must drop this message because its disk is full or too far behind. The leader resends the
 /// message.
-pub(super) fn must_drop(journal: &Journal, group: &Group, message: &BroadcastMessage) -> bool {
+pub(super) fn must_drop(
+    journal: &Journal,
+    queue_max: u64,
+    group: &Group,
+    message: &BroadcastMessage,
+) -> bool {
     matches!(message, BroadcastMessage::Accept { entries, .. } | BroadcastMessage::Sync { entries, .. } if !entries.is_empty())
-        && is_backlogged(journal, group)
-        && (journal.is_queue_full() || !completes_election(group, message))
+        && (journal.queued_bytes() > queue_max && group.store().is_some()
+            || is_backlogged(journal, group)
+                && (journal.is_queue_full() || !completes_election(group, message)))
 }
 
 /// Whether this is a new leader's short `Sync` that a follower must accept despite a full disk. The leader serves no
@@ -105,6 +111,7 @@ impl Worker {
             }
         }
         self.outputs.push_back(Out::Map);
+        self.assign_budgets();
         self.check_storage(now, &|_| false);
     }
 
@@ -299,9 +306,6 @@ impl Worker {
                 && self.map.as_ref().is_some_and(|map| is_replicated(map, self.me, responds))
         };
         journal.handle_tick(now, &self.groups, is_repaired);
-        let sync_time = journal.sync_time();
-        let retention = self.config.retention(self.groups.len());
-        self.groups.values_mut().for_each(|group| group.broadcast_mut().set_disk(sync_time, retention));
         self.review_shortages();
         if !self.lacks_space(self.me) {
             self.durability.had_space_at = now;

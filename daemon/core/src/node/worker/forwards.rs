@@ -20,6 +20,7 @@ use haystack_wire::message::forward::{
 };
 
 use super::Worker;
+use super::throttle::has_room;
 use crate::group::{Group, Handled, Out, ReplyTo, is_permitted};
 use crate::store::Admitted;
 
@@ -71,8 +72,8 @@ impl Forwards {
         self.held.get_mut(self.handles.get(&(history, number.session, number.seq))?)
     }
 
-    fn has_room_for(&self, bytes: usize) -> bool {
-        self.held.len() < HELD_MAX && self.bytes + bytes <= HELD_BYTES_MAX
+    fn has_room_for(&self, bytes: usize, allowance: u64) -> bool {
+        self.held.len() < HELD_MAX && has_room(self.bytes, bytes, allowance.min(HELD_BYTES_MAX as u64))
     }
 
     fn insert(&mut self, held: Held) {
@@ -146,7 +147,9 @@ impl Worker {
             Ok(Admitted::Answer(outcome)) => outcome,
             // This needs no fence: all earlier attempts were refused, and no later one has the payload.
             Ok(_) if !self.forwards.has_executor => Outcome::NeverApplies,
-            Ok(_) if !self.forwards.has_room_for(bytes) => Outcome::Refused(Refusal::Overloaded),
+            Ok(_) if !self.forwards.has_room_for(bytes, self.allowances.long_waiting) => {
+                Outcome::Refused(Refusal::Overloaded)
+            }
             Ok(_) => {
                 self.load.count(now, &to, request);
                 let payload = detached(&payload);

@@ -13,7 +13,7 @@ use haystack_wire::message::client::{Refusal, RequestBody};
 use haystack_wire::message::turn::Envelope;
 
 use super::Worker;
-use super::throttle::{BYTES_MAX, PERIOD, WAIT_MAX, Waiting};
+use super::throttle::{PERIOD, WAIT_MAX, Waiting, has_room};
 use crate::group::{Group, Handled};
 use crate::storage::Journal;
 
@@ -123,7 +123,7 @@ impl Worker {
         };
         let refused = if let Some(earlier) = self.long_writes.waiting.iter_mut().find(is_copy) {
             std::mem::replace(earlier, Waiting { since: earlier.since, ..write })
-        } else if self.long_writes.waiting_bytes + write.bytes > BYTES_MAX {
+        } else if !has_room(self.long_writes.waiting_bytes, write.bytes, self.allowances.long_waiting) {
             write
         } else {
             self.long_writes.waiting_bytes += write.bytes;

@@ -1,6 +1,8 @@
-//! Delays a leader's writes while a peer or a checkpoint needs time to catch up.
+//! Delays a leader's writes while a peer or a checkpoint needs time to catch up, or while memory is short.
 //!
-//! Writes wait in arrival order. Refusing them instead would make clients back off exponentially, and starve some.
+//! Writes wait in *lanes* by size, each in arrival order, and the lanes share the group's rate equally. A short write
+//! therefore never waits for the bytes of long ones. Refusing writes instead would make clients back off exponentially,
+//! and starve some.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -21,8 +23,14 @@ pub(super) const PERIOD: Duration = Duration::from_millis(1);
 const BURST: Duration = Duration::from_millis(50);
 /// A write that has waited this long is refused as `Overloaded`.
 pub(super) const WAIT_MAX: Duration = Duration::from_secs(2);
-/// The maximum bytes of all waiting writes. Further writes are refused as `Overloaded`.
-pub(super) const BYTES_MAX: usize = 128 << 20;
+/// The maximum bytes of a queue of writes, however much memory there is.
+const BYTES_MAX: u64 = 128 << 20;
+/// The longest write of each lane but the last.
+const LANE_BYTES: [usize; 3] = [1 << 10, 8 << 10, 64 << 10];
+const LANES: usize = LANE_BYTES.len() + 1;
+/// The first lane's lowest rate is `tail_transfer` divided by this number of seconds: 128 KiB/s by default. Short writes
+/// thus meet their deadlines however little memory a copy has.
+const SHORT_RATE_DIVISOR: u64 = 2048;
 /// The memory of a waiting write apart from its command.
 const WRITE_OVERHEAD: usize = 256;
 /// The maximum number of one group's writes that are released in one loop iteration.
@@ -37,24 +45,50 @@ pub(super) struct Waiting {
     pub(super) bytes: usize,
 }
 
+/// Whether a queue of `queued` bytes can take a write of `bytes`. An empty queue takes any write.
+pub(super) fn has_room(queued: usize, bytes: usize, allowance: u64) -> bool {
+    queued == 0 || (queued + bytes) as u64 <= allowance.min(BYTES_MAX)
+}
+
 #[derive(Debug, Default)]
-struct Queue {
+struct Lane {
     writes: VecDeque<Waiting>,
-    /// The bytes that the group may append now. A large write makes this negative.
+    /// The bytes that the lane may append now. A large write makes this negative.
     credit: i64,
+}
+
+impl Lane {
+    fn needs_credit(&self) -> bool {
+        !self.writes.is_empty() || self.credit < 0
+    }
+}
+
+/// Divides the bytes that `rate` allows in the `elapsed` time among the lanes that need them, or else among all.
+/// The first lane gets at least `short_rate`.
+fn earn(lanes: &mut [Lane; LANES], rate: Option<u64>, short_rate: u64, elapsed: Duration) {
+    let Some(rate) = rate else { return lanes.iter_mut().for_each(|lane| lane.credit = i64::MAX) };
+    let needy = lanes.iter().filter(|lane| lane.needs_credit()).count();
+    let earners = if needy == 0 { LANES } else { needy };
+    for (number, lane) in lanes.iter_mut().enumerate() {
+        let rate = rate.div_ceil(earners as u64).max(if number == 0 { short_rate } else { 0 });
+        let earned = |time: Duration| (u128::from(rate) * time.as_micros()).div_ceil(1_000_000) as i64;
+        let income = if needy == 0 || lane.needs_credit() { earned(elapsed) } else { 0 };
+        lane.credit = lane.credit.saturating_add(income).min(earned(BURST));
+    }
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Throttle {
-    /// The groups that have a rate limit or waiting writes.
-    queues: BTreeMap<GroupId, Queue>,
-    bytes: usize,
+    /// The groups that have a rate limit or waiting writes, or are congested.
+    queues: BTreeMap<GroupId, [Lane; LANES]>,
+    /// The bytes in each lane, summed over the groups.
+    bytes: [usize; LANES],
     released_at: Instant,
 }
 
 impl Throttle {
-    pub(super) const fn bytes(&self) -> usize {
-        self.bytes
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes.iter().sum()
     }
 
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
@@ -104,53 +138,76 @@ impl Worker {
     /// Makes the group's writes wait until the next release, and returns how many are waiting.
     #[cfg(test)]
     pub(in crate::node) fn hold_writes(&mut self, group: GroupId) -> usize {
-        self.throttle.queues.entry(group).or_default().writes.len()
+        self.throttle.queues.entry(group).or_default().iter().map(|lane| lane.writes.len()).sum()
     }
 
     #[cold]
     pub(super) fn delay(&mut self, write: Waiting) -> Handled {
-        if self.throttle.bytes + write.bytes > BYTES_MAX {
+        let lane = LANE_BYTES.partition_point(|longest| *longest < write.bytes);
+        if !has_room(self.throttle.bytes[lane], write.bytes, self.allowances.waiting) {
             return self.refuse(write.to, &write.request, Refusal::Overloaded);
         }
-        self.throttle.bytes += write.bytes;
-        self.throttle.queues.entry(write.request.group).or_default().writes.push_back(write);
+        self.throttle.bytes[lane] += write.bytes;
+        self.throttle.queues.entry(write.request.group).or_default()[lane].writes.push_back(write);
         Handled::Taken
+    }
+
+    /// Starts throttling the groups whose writes exceed the allowances.
+    pub(super) fn throttle_congested(&mut self) {
+        for (id, group) in self.groups.iter() {
+            if self.is_congested(group, LANES - 1) {
+                self.throttle.queues.entry(*id).or_default();
+            }
+        }
+    }
+
+    /// Whether a lane must wait for earlier writes to be applied and to reach the disk. The first lane has room
+    /// beyond the others, so that they cannot starve it.
+    fn is_congested(&self, group: &Group, lane: usize) -> bool {
+        let factor = if lane == 0 { 3 } else { 1 };
+        let queued = self.journal().map_or(0, Journal::queued_bytes);
+        group.leads()
+            && group.store().is_some()
+            && (group.broadcast().unapplied_bytes() > factor * self.allowances.unapplied
+                || queued > factor * (self.allowances.journal / 2))
     }
 
     /// Submits the waiting writes that their groups' rates allow.
     pub(super) fn release_writes(&mut self, now: Instant) {
         let elapsed = now.saturating_since(std::mem::replace(&mut self.throttle.released_at, now)).min(BURST);
         let mut queues = std::mem::take(&mut self.throttle.queues);
-        queues.retain(|id, queue| {
+        queues.retain(|id, lanes| {
             let rate = self.group(*id).filter(|group| group.leads()).and_then(Group::write_rate);
-            let earned =
-                |rate, time: Duration| (u128::from(rate) * time.as_micros()).div_ceil(1_000_000) as i64;
-            queue.credit = rate.map_or(i64::MAX, |rate| {
-                queue.credit.saturating_add(earned(rate, elapsed)).min(earned(rate, BURST))
-            });
-            self.release_from(now, *id, queue);
-            rate.is_some() || !queue.writes.is_empty()
+            earn(lanes, rate, self.config.limits.tail_transfer / SHORT_RATE_DIVISOR, elapsed);
+            for (number, lane) in lanes.iter_mut().enumerate() {
+                self.release_from(now, *id, number, lane);
+            }
+            rate.is_some()
+                || lanes.iter().any(|lane| !lane.writes.is_empty())
+                || self.group(*id).is_some_and(|group| self.is_congested(group, LANES - 1))
         });
         self.throttle.queues = queues;
     }
 
-    fn release_from(&mut self, now: Instant, id: GroupId, queue: &mut Queue) {
+    fn release_from(&mut self, now: Instant, id: GroupId, number: usize, lane: &mut Lane) {
         let appended = |worker: &Self| worker.group(id).map_or(0, |group| group.broadcast().appended_bytes());
         for _ in 0..RELEASED_MAX {
-            let Some(since) = queue.writes.front().map(|write| write.since) else { return };
+            let Some(&Waiting { since, bytes, .. }) = lane.writes.front() else { return };
             // A write waits for at most one pause of the write-ahead log. A long queue is released gradually, because
             // the group refuses writes beyond its limit on undecided entries.
             let is_full = |group: &Group| {
                 group.leads() && group.broadcast().unapplied_bytes() > self.config.limits.inflight / 2
+                    || self.is_congested(group, number)
+                    || number == LANES - 1 && group.would_outrun_copy(now, bytes as u64)
             };
-            let must_wait = queue.credit <= 0
+            let must_wait = lane.credit <= 0
                 || self.log_paused_since().is_some_and(|paused| paused <= since)
                 || self.group(id).is_some_and(is_full);
             if must_wait && now < since + WAIT_MAX {
                 return;
             }
-            let Some(Waiting { to, rights, request, bytes, .. }) = queue.writes.pop_front() else { return };
-            self.throttle.bytes -= bytes;
+            let Some(Waiting { to, rights, request, .. }) = lane.writes.pop_front() else { return };
+            self.throttle.bytes[number] -= bytes;
             let before = appended(self);
             if must_wait {
                 self.refuse(to, &request, Refusal::Overloaded);
@@ -158,7 +215,7 @@ impl Worker {
                 self.refuse(to, &request, Refusal::NotLeader);
             }
             // A retry that is answered from the session's cache appends nothing, and so costs nothing.
-            queue.credit -= appended(self).saturating_sub(before) as i64;
+            lane.credit -= appended(self).saturating_sub(before) as i64;
         }
     }
 

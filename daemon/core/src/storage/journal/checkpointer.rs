@@ -77,6 +77,8 @@ pub(super) struct Checkpointer {
     piece: usize,
     /// Whether long writes wait for the checkpoint.
     is_awaited: bool,
+    /// The bytes that the overlay should stay below, if that is less than its limit.
+    overlay_target: u64,
     mutations: Mutations,
 }
 
@@ -101,6 +103,7 @@ impl Checkpointer {
             retry_at: Instant::default(),
             piece: config.storage.piece,
             is_awaited: false,
+            overlay_target: u64::MAX,
             mutations: config.mutations,
         }
     }
@@ -118,6 +121,14 @@ impl Checkpointer {
 
     pub(super) const fn set_awaited(&mut self, is_awaited: bool) {
         self.is_awaited = is_awaited;
+    }
+
+    pub(super) const fn set_overlay_target(&mut self, bytes: u64) {
+        self.overlay_target = bytes;
+    }
+
+    fn overlay_max(&self, store: &Store) -> u64 {
+        store.limits().overlay.min(self.overlay_target)
     }
 
     pub(super) fn export(&mut self, stream: u64, view: ViewStart, machine: Machine) {
@@ -264,7 +275,7 @@ impl Checkpointer {
         space.is_log_nearly_full()
             || groups[group]
                 .store()
-                .is_some_and(|store| store.overlays().checkpoint_bytes() > store.limits().overlay / 2)
+                .is_some_and(|store| store.overlays().checkpoint_bytes() > self.overlay_max(store) / 2)
     }
 
     fn is_urgent(&self, groups: &Groups, recorder: &Recorder, space: &Space) -> bool {
@@ -274,7 +285,7 @@ impl Checkpointer {
             || recorder.next_baseless().is_some()
             || groups[group]
                 .store()
-                .is_some_and(|store| store.overlays().bytes() > store.limits().overlay / 4)
+                .is_some_and(|store| store.overlays().bytes() > self.overlay_max(store) / 4)
     }
 
     fn start(

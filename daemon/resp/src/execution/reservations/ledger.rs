@@ -196,6 +196,7 @@ impl Ledger {
         let held = self.held(number);
         let mut available = self.available();
         if wanted - held > available {
+            self.memory.note_refusal();
             return false;
         }
         let modest_bytes = self.modest_bytes();
