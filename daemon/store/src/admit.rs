@@ -2,6 +2,7 @@
 
 mod calls;
 mod claims;
+mod draining;
 mod edits;
 mod large;
 

@@ -188,10 +188,20 @@ impl Client {
     /// # Errors
     /// As for [`submit`](Self::submit); the request is then not sent. Errors from [`data::check`] other than [`Usage`]
     /// errors are reported as [`Error::Io`] of kind `InvalidInput`.
-    pub fn submit_data(
+    pub fn submit_data(&mut self, now: Instant, request: Request, deadline: Instant) -> Result<OpId, Error> {
+        self.submit_data_as(now, request, false, deadline)
+    }
+
+    /// Like [`submit_data`](Self::submit_data). With `is_overwrite`, the request is a transaction whose conditions ensure
+    /// that none of its edits grows a collection. Full partitions other than its home, which cannot see that, then admit it.
+    ///
+    /// # Errors
+    /// As for [`submit_data`](Self::submit_data).
+    pub fn submit_data_as(
         &mut self,
         now: Instant,
         mut request: Request,
+        is_overwrite: bool,
         deadline: Instant,
     ) -> Result<OpId, Error> {
         let checked = calls::check(&request, &self.ledger.limits);
@@ -214,6 +224,9 @@ impl Client {
         // Bind a query to the current cluster, since it may contain a log position that is meaningless in any other.
         let bound = self.map().filter(|_| is_query).map(|map| Bound::any_history(map.cluster));
         let mut op = Op::of_data(data, deadline, bound);
+        if is_overwrite && let Some(coordinator) = op.coordinator() {
+            coordinator.is_overwrite = true;
+        }
         if let Some(verdict) = op.coordinator().and_then(|coordinator| coordinator.verdict_without_keys()) {
             // Receipts that are never sent do not count against the limits.
             op.bytes = op.coordinator().map_or(0, |coordinator| coordinator.transaction.encoded_len());

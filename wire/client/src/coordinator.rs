@@ -40,6 +40,8 @@ pub(super) struct Coordinator {
     pub(super) transaction: Transaction,
     pub(super) options: CommitOptions,
     pub(super) absences: Absences,
+    /// Whether the caller knows that no edit grows its collection.
+    pub(super) is_overwrite: bool,
     /// `None` unless the request is a `CommitFor`.
     receipts: Option<Vec<Receipt>>,
     /// The encoded length of the transaction and its receipts.
@@ -101,6 +103,7 @@ impl Coordinator {
             transaction,
             options: CommitOptions { is_immediate: false, ..options },
             absences,
+            is_overwrite: false,
             receipts: None,
             bytes,
             slots,

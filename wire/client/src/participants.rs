@@ -102,10 +102,11 @@ pub(super) struct Part {
 }
 
 /// An upper estimate of the bytes by which an operation grows its partition.
-fn growth(data::Op { key, action }: &data::Op) -> usize {
+fn growth(data::Op { key, action }: &data::Op, is_overwrite: bool) -> usize {
     match action {
         Action::Put { value, .. } => key.len() + value.len(),
         Action::Increment(_) => key.len() + NUMBER_BYTES,
+        Action::Edit(_) if is_overwrite => 0,
         Action::Edit(edit) => {
             // Removals are not counted, so that consumers can drain a full partition.
             let rows = edit
@@ -126,7 +127,12 @@ fn growth(data::Op { key, action }: &data::Op) -> usize {
 }
 
 impl Participants {
-    pub(super) fn new(id: TransactionId, transaction: &Transaction, map: &PartitionMap) -> Self {
+    pub(super) fn new(
+        id: TransactionId,
+        transaction: &Transaction,
+        is_overwrite: bool,
+        map: &PartitionMap,
+    ) -> Self {
         let plan = |wanted: Wanted| Planned {
             slot: slot_of(&wanted.key),
             wanted,
@@ -138,7 +144,7 @@ impl Participants {
         let mut keys: Vec<Planned> = distinct_keys(transaction).into_iter().map(plan).collect();
         for op in transaction.ops() {
             if let Ok(at) = keys.binary_search_by(|planned| planned.wanted.key.cmp(&op.key)) {
-                keys[at].growth = keys[at].growth.max(growth(op));
+                keys[at].growth = keys[at].growth.max(growth(op, is_overwrite));
                 keys[at].is_fetched |= op.action.returns_value();
             }
         }

@@ -76,7 +76,7 @@ impl Transactions {
         }
         // The ID names the home and the sequence number, so a participant can fence the try without this client.
         let id = TransactionId { session, seq, home };
-        let mut participants = Participants::new(id, &coordinator.transaction, map);
+        let mut participants = Participants::new(id, &coordinator.transaction, coordinator.is_overwrite, map);
         let partitions = participants.partitions(map);
         coordinator.participant_count = partitions - 1;
         self.participating += coordinator.participant_count;

@@ -97,7 +97,7 @@ pub struct CommitOptions {
     /// Whether the call is refused as `Overloaded` instead of waiting for a lock or for another client's turn. A call
     /// that never waits cannot deadlock, so it may be sent out of slot order.
     pub is_immediate: bool,
-    /// Whether the transaction takes elements out of a collection. It may then use half of a full node's overdraft, so
+    /// Whether the transaction takes elements out of a collection. It may then use up to half of a full node's overdraft, so
     /// that consumers can move or record what they take.
     pub is_draining: bool,
     /// The call is refused as `Forbidden` if one of its keys matches this filter and may have [claims](crate::claims).

@@ -226,7 +226,7 @@ pub(crate) struct Backend {
     /// The configured timeout. In the bulk lane it applies to each request, and not to a whole unit.
     pub(crate) timeout: Duration,
     flights: IdMap<OpId, Flight>,
-    large_edits: LargeEdits<Owner, (Request, Deadline)>,
+    large_edits: LargeEdits<Owner, (Request, bool, Deadline)>,
     ended: VecDeque<(Owner, Result<Answer, Failure>)>,
     /// The results of commits with messages. They come last, so that their counts reflect the roster pages that arrived with them.
     posted: VecDeque<(Owner, Result<Answer, Failure>)>,
@@ -428,7 +428,7 @@ impl Backend {
         now: Instant,
         owner: Owner,
         transaction: Transaction,
-        mut options: CommitOptions,
+        (mut options, is_overwrite): (CommitOptions, bool),
         rider: Rider,
         deadline: Deadline,
     ) {
@@ -445,11 +445,11 @@ impl Backend {
             Rider::None => Request::Commit(transaction, options),
         };
         if !is_large {
-            return self.submit(now, owner, request, deadline);
+            return self.submit_as(now, owner, request, is_overwrite, deadline);
         }
         // A commit that started just before its deadline would probably end with an unknown outcome.
         let until = deadline.attempt - deadline.attempt.saturating_since(now) / 3;
-        self.large_edits.push(owner, home, rows, until, (request, deadline));
+        self.large_edits.push(owner, home, rows, until, (request, is_overwrite, deadline));
         self.start_large_edits(now);
     }
 
@@ -459,7 +459,9 @@ impl Backend {
             && let Some((owner, ready)) = self.large_edits.poll(now)
         {
             match ready {
-                Some((request, deadline)) => self.submit(now, owner, request, deadline),
+                Some((request, is_overwrite, deadline)) => {
+                    self.submit_as(now, owner, request, is_overwrite, deadline)
+                }
                 None => self
                     .ended
                     .push_back((owner, Err(Failure::timeout("too many large writes were ahead of it")))),
@@ -476,10 +478,21 @@ impl Backend {
         &mut self,
         now: Instant,
         owner: Owner,
-        mut request: Request,
+        request: Request,
         deadline: impl Into<Deadline>,
     ) {
-        let Deadline { attempt, outcome: deadline } = self.deadline(now, deadline.into());
+        self.submit_as(now, owner, request, false, deadline.into());
+    }
+
+    fn submit_as(
+        &mut self,
+        now: Instant,
+        owner: Owner,
+        mut request: Request,
+        is_overwrite: bool,
+        deadline: Deadline,
+    ) {
+        let Deadline { attempt, outcome: deadline } = self.deadline(now, deadline);
         if attempt <= now {
             return self
                 .ended
@@ -527,7 +540,7 @@ impl Backend {
             .map(|(key, _, payload)| Box::new((key.clone(), payload.clone())));
         let submitted = match take_plain(&mut request) {
             Some(operation) => self.client.submit(now, operation, until),
-            None => self.client.submit_data(now, request, until),
+            None => self.client.submit_data_as(now, request, is_overwrite, until),
         };
         match submitted {
             Ok(op) => self.track(op, Flight { owner, purpose, post, deadline }),

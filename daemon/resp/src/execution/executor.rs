@@ -356,7 +356,7 @@ impl Executor {
             if backend.may_have_claims() { removed_keys(&transaction) } else { Default::default() };
         let options = CommitOptions { is_merged, unclaimed, ..CommitOptions::default() };
         let deadline = Deadline::new(now, unit.deadline, unit.is_pipeline);
-        backend.commit(now, Owner::Direct(unit.owner), transaction, options, Rider::None, deadline);
+        backend.commit(now, Owner::Direct(unit.owner), transaction, (options, false), Rider::None, deadline);
         self.direct.insert(unit.owner, unit);
     }
 

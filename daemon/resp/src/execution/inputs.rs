@@ -167,6 +167,16 @@ impl Inputs {
             && self.seen.get(key).is_some_and(|seen| seen.collection.is_some())
     }
 
+    /// Whether there are edits, and none of them grows the collection that was read.
+    pub(super) fn only_overwrites(&self, ops: &[Op]) -> bool {
+        let verdict = |Op { key, action }: &Op| {
+            let Action::Edit(edit) = action else { return None };
+            let stored = self.seen.get(key).and_then(|seen| seen.collection.as_deref());
+            Some(stored.is_some_and(|stored| !stored.may_grow_by(edit)))
+        };
+        ops.iter().filter_map(verdict).reduce(|a, b| a && b).unwrap_or(false)
+    }
+
     /// Whether an operation deletes a collection, or removes more of its rows than it sets.
     pub(super) fn is_drained_by(&self, Op { key, action }: &Op) -> bool {
         let stored = || self.seen.get(key).and_then(|seen| seen.collection.as_deref());

@@ -151,6 +151,8 @@ pub(super) struct Job {
     is_compact: bool,
     /// Whether a leader has not understood a guard, so that only a turn protects the absent watched keys.
     is_unguarded: bool,
+    /// Whether a commit was refused for lack of memory. Only then is it worth finding out what the edits replace.
+    found_store_full: bool,
     /// Whether the job finds claims itself, instead of having its commit refused for them.
     searches_claims: bool,
     read_bytes: usize,

@@ -12,7 +12,7 @@ use haystack_wire::message::large::{
 use haystack_wire::message::rows::Base;
 use haystack_wire::slot::slot_of;
 
-use super::{Admitted, Admitter};
+use super::{Admitted, Admitter, record_bytes};
 use crate::limits::{RECORD_OVERHEAD, REPLY_OVERHEAD};
 use crate::pending::{Admission, Pending};
 use crate::sessions::{Window, window};
@@ -151,13 +151,19 @@ impl Admitter<'_> {
                 _ => {}
             }
         }
+        // Parts become the growth or vanish, so they must not be counted as well. The announced growth ignores what the
+        // commit replaces, so it refuses only a call that adds something itself.
+        let is_too_large = growth > 0
+            && self.bytes().saturating_sub(self.staged_bytes()).saturating_add(growth) > self.limits().memory
+            && parts.iter().flat_map(|part| &part.pieces).any(|piece| self.may_grow(piece));
         let ahead = match self.keys.foreign_lock(id, parts) {
             // Two large commits may each hold keys that the other needs. The client learns the holder's ID, so that the
             // higher one can give way.
             Some(key) if let Some(holder) = self.keys.large_commits().holder_of(key) => Some(holder),
             // An ordinary transaction ends soon or is recovered, so its lock is worth waiting for.
             Some(key) => return Ok(Admitted::Wait(key.clone())),
-            None => self.check_staging(id, growth, admission.growth, pending)?,
+            None if is_too_large => return Err(Refusal::Full),
+            None => self.check_staging(id, admission.growth, pending)?,
         };
         Ok(if ahead.is_some() {
             Admitted::Answer(LargeReply::Locked(ahead).into())
@@ -184,23 +190,45 @@ impl Admitter<'_> {
         }
     }
 
-    /// Checks that there is memory for a commit's whole `growth`, and for staging `bytes` more. Returns the commit to which
-    /// this one must give way, if any.
+    /// Whether a piece may take more memory than what it replaces.
+    fn may_grow(&self, Piece { key, step, is_last, .. }: &Piece) -> bool {
+        match step {
+            Step::Change(Change::Put { value, .. }) => record_bytes(key, value) > self.held_by(key),
+            Step::Fragment { target: Target::Value(_), len, .. } => {
+                record_bytes(key, &[]) + u64::from(*len) > self.held_by(key)
+            }
+            Step::Fragment { target: Target::Row { index, subkey }, len, .. } => {
+                let rows = self.keys.rows.table(Table::Rows);
+                let old =
+                    self.keys.collections().get(key).and_then(|it| rows.get(&it.id.row_key(*index, subkey)));
+                old.is_none_or(|old| old.value.len() < *len as usize)
+            }
+            // The key's later pieces would count the replaced rows a second time.
+            Step::Change(Change::Edit(edit)) if edit.base != Base::Own && !is_last => true,
+            Step::Change(Change::Edit(edit)) => {
+                let (added, removed) = self.balance_of(key, edit);
+                added > removed
+            }
+            _ => false,
+        }
+    }
+
+    /// The memory of the parts and locks of large commits.
+    fn staged_bytes(&self) -> u64 {
+        let rows = &self.keys.rows;
+        let locks = if self.keys.locker.large() > 0 { rows.bytes_of_tables([Table::Locks]) } else { 0 };
+        rows.bytes_of_tables([Table::Parts]) + locks
+    }
+
+    /// Checks that there is memory for staging `bytes` more. Returns the commit to which this one must give way, if any.
     fn check_staging(
         &self,
         id: TransactionId,
-        growth: u64,
         bytes: u64,
         pending: &Pending,
     ) -> Result<Option<TransactionId>, Refusal> {
-        let rows = &self.keys.rows;
         let limits = self.limits();
-        let locks = if self.keys.locker.large() > 0 { rows.bytes_of_tables([Table::Locks]) } else { 0 };
-        let staged = rows.bytes_of_tables([Table::Parts]) + locks;
-        // Parts become the growth or vanish, so they must not be counted as well.
-        if growth > 0 && self.bytes().saturating_sub(staged).saturating_add(growth) > limits.memory {
-            return Err(Refusal::Full);
-        }
+        let staged = self.staged_bytes();
         let fits = self.bytes().saturating_add(pending.growth + bytes) <= limits.memory;
         // Waiting for memory follows the order of waiting for locks, so the two cannot form a cycle.
         if (!fits || staged > CROWDED_BYTES)

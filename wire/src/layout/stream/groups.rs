@@ -160,6 +160,12 @@ pub fn id_of(subkey: &[u8]) -> Id {
     Id::from_subkey(&subkey[subkey.len().saturating_sub(ID_BYTES)..])
 }
 
+/// The subkeys that differ from that of a pending entry only in their ID.
+pub fn ids_beside(subkey: &[u8]) -> Range<Bytes> {
+    let prefix = &subkey[..subkey.len().saturating_sub(ID_BYTES)];
+    Bytes::copy_from_slice(prefix)..[prefix, &[u8::MAX; ID_BYTES]].concat().into()
+}
+
 /// Whether a row only repeats a [`Pending`] by its consumer. Such rows come last.
 pub fn is_derived(subkey: &[u8]) -> bool {
     subkey.first().is_some_and(|tag| *tag >= OWNED)

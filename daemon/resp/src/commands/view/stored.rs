@@ -7,7 +7,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use haystack_wire::layout::names;
 use haystack_wire::layout::sorted_set::Scored;
-use haystack_wire::message::rows::{End, Excerpt, Found, Index, Row, RowState, Select, Type};
+use haystack_wire::message::rows::{Base, Edit, End, Excerpt, Found, Index, Row, RowState, Select, Type};
 use serde::{Deserialize, Serialize};
 
 use super::removal::Removal;
@@ -163,6 +163,22 @@ impl Stored {
     pub(super) fn implied_names(&self) -> BTreeMap<Bytes, Bytes> {
         let members = self.index(Index::Order).rows.iter().map(|(_, row)| Scored::from_order_row(row));
         members.map(|scored| (names::subkey(&scored.member), scored.name_value())).collect()
+    }
+
+    /// Whether an edit may leave the collection larger. It must remove only rows that exist.
+    pub(crate) fn may_grow_by(&self, edit: &Edit) -> bool {
+        let mut added = edit.metadata.len();
+        let mut removed = self.metadata.len();
+        for RowState { index, subkey, value } in &edit.rows {
+            let bytes = |value: &Bytes| FACT_OVERHEAD + subkey.len() + value.len();
+            added += value.as_ref().map_or(0, bytes);
+            removed += match self.index(*index).get(subkey).flatten() {
+                Some(old) => bytes(old),
+                None if value.is_none() => bytes(&Bytes::new()),
+                None => 0,
+            };
+        }
+        edit.base != Base::Own || edit.kind != self.kind || added > removed
     }
 
     /// Whether `select` asks for one row, which is known not to exist.

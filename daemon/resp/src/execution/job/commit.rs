@@ -189,7 +189,8 @@ impl Job {
             Rider::None
         };
         let owner = Owner::Part(Reader::Job(self.id), 0);
-        cx.backend.commit(cx.now, owner, transaction, options, rider, self.deadline);
+        let is_overwrite = self.found_store_full && self.inputs.only_overwrites(&transaction.then);
+        cx.backend.commit(cx.now, owner, transaction, (options, is_overwrite), rider, self.deadline);
         self.phase = phase;
         Progress::Waits
     }
@@ -211,12 +212,16 @@ impl Job {
             return self.copy_instead(cx);
         }
         if matches!(&outcome, Err(Failure::Refused(error)) if error.limit == Limit::StoreFull)
-            && self.inputs.limits.delivered_entries > DELIVERED_ENTRIES_WHEN_FULL
+            && !self.found_store_full
             && !self.is_merged()
-            && self.changes().iter().any(|op| self.inputs.is_of_groups(op))
+            && let changes = self.changes()
+            && (changes.iter().any(|op| self.inputs.is_of_groups(op))
+                || self.inputs.only_overwrites(&changes))
         {
-            // A refusal has no effect, so the commands can run again with shorter deliveries.
-            self.inputs.limits.delivered_entries = DELIVERED_ENTRIES_WHEN_FULL;
+            // A refusal has no effect, so the commands can run again, with shorter deliveries and their exact growth.
+            self.found_store_full = true;
+            let delivered = &mut self.inputs.limits.delivered_entries;
+            *delivered = DELIVERED_ENTRIES_WHEN_FULL.min(*delivered);
             self.evaluation.repeat(&self.inputs, false);
             return self.evaluate(cx);
         }

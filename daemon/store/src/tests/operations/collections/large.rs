@@ -284,6 +284,30 @@ fn records_parts_and_locks_survive_a_snapshot_and_follow_their_slots_in_a_split(
 }
 
 #[test]
+fn a_full_store_stages_pieces_that_add_nothing_whatever_growth_their_commit_announces() {
+    let mut log = Log::new();
+    log.transact(1, all([(A, set("old", Expiry::Never)), (B, push(0..2))]), false);
+    let id = log.open_commit();
+    log.store.set_limits(Limits { memory: 0, ..Limits::default() });
+    let fragment = |len| {
+        piece(&A, Step::Fragment { target: Target::Value(Expiry::Never), len, bytes: bytes("n") }, false)
+    };
+    for (piece, is_admitted) in [
+        (putting(&A, "new"), true),
+        (putting(&A, "more"), false),
+        (fragment(3), true),
+        (fragment(4), false),
+        (editing(&B, push(0..2), true), true),
+        (editing(&B, push(0..3), true), false),
+        (editing(&B, edit(Base::Empty, 0..1, Some(1)), false), false),
+    ] {
+        let parts = vec![Part { number: 0, pieces: vec![piece] }];
+        let call = LargeCall::Stage { id, growth: 1 << 20, is_draining: false, parts };
+        assert_eq!(log.admit_large(&call).is_ok(), is_admitted, "{call:?}");
+    }
+}
+
+#[test]
 fn a_full_store_refuses_growth_and_stages_deletions_one_commit_at_a_time() {
     let mut log = Log::new();
     let low = log.open_commit();
