@@ -39,7 +39,7 @@ pub(crate) use names::{Addresses, Names};
 use places::Places;
 use settings::KEYS;
 pub(crate) use settings::Settings;
-pub(crate) use values::{Partitions, Redelivery, Size};
+pub(crate) use values::{MemoryLimit, Partitions, Redelivery, Size};
 
 /// The default TCP port for metrics.
 pub(crate) const METRICS_PORT: u16 = 9742;
@@ -99,12 +99,14 @@ impl Resolved {
         let old = read(shown);
         let new = read(&self.to_string());
         let keys: BTreeSet<&String> = old.keys().chain(new.keys()).collect();
-        let is_reloaded = |key: &str| match key {
+        let is_omitted = |key: &str| match key {
             "resp_users" | "resp_password_file" => new.contains_key(key) && old.contains_key("resp_timeout"),
             "resp_tls_cert" | "resp_tls_key" => new.contains_key(key) && old.contains_key(key),
+            // By default it follows the limit, which is listed then.
+            "memory_ceiling" => old.get("memory_limit") != new.get("memory_limit"),
             _ => RELOADED.contains(&key),
         };
-        let differ = |key: &&String| !is_reloaded(key) && old.get(*key) != new.get(*key);
+        let differ = |key: &&String| !is_omitted(key) && old.get(*key) != new.get(*key);
         keys.into_iter().filter(differ).cloned().collect()
     }
 }
@@ -176,7 +178,10 @@ impl fmt::Display for Resolved {
         }
         writeln!(f, "rejoin_if_outdated = {}", self.once.rejoin_if_outdated)?;
         writeln!(f, "memory_limit = \"{}\"", Size(node.memory_limit))?;
-        writeln!(f, "memory_ceiling = \"{}\"", Size(node.memory.ceiling()))?;
+        // A default ceiling can be one that the key does not accept.
+        let ceiling = node.memory.ceiling();
+        let comment = if ceiling <= node.memory_limit || ceiling < memory::CEILING_MIN { "# " } else { "" };
+        writeln!(f, "{comment}memory_ceiling = \"{}\"", Size(ceiling))?;
         writeln!(f, "value_limit = \"{}\"", Size(node.value_limit as u64))?;
         writeln!(f, "congestion = \"{}\"", node.links.congestion)?;
         writeln!(f, "read_lease = {}", node.read_lease.as_millis())?;

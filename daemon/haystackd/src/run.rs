@@ -183,12 +183,12 @@ fn log_start(resolved: &Resolved, socket: &Socket, log: &Logger) {
         "addr" => %socket.local_addr().unwrap_or(resolved.listen),
         "advertise" => %node.advertise, "founders" => node.founder_names.join(","),
         "cluster" => &resolved.cluster, "sealed" => !node.keys.is_empty(), "memory_limit_bytes" => node.memory_limit,
-        "durable" => resolved.durable, "state_dir" => %resolved.state_dir.display(), "version" => env!("CARGO_PKG_VERSION"));
-    let available = config::memory::available();
-    let largest = config::memory::largest_limit(available);
+        "memory_ceiling_bytes" => node.memory.ceiling(), "durable" => resolved.durable,
+        "state_dir" => %resolved.state_dir.display(), "version" => env!("CARGO_PKG_VERSION"));
+    let largest = node.memory.safe_limit();
     if node.memory_limit > largest {
-        warn!(log, "memory_limit does not fit into the RAM or cgroup limit; lower it, or the kernel may kill the daemon";
-            "limit_bytes" => node.memory_limit, "available_bytes" => available, "largest_safe_bytes" => largest);
+        warn!(log, "memory_limit does not fit into the daemon's memory; lower it, or writes may be refused before it is reached";
+            "limit_bytes" => node.memory_limit, "available_bytes" => node.memory.ceiling(), "largest_safe_bytes" => largest);
     }
     if node.founders.len() < node.founder_names.len() {
         warn!(log, "{}", config::NOT_ALL_PRESENT; "key" => "founders");
@@ -237,9 +237,9 @@ pub(crate) fn check_config(file: Option<PathBuf>) -> Result<(), Failure> {
     if !resolved.absent.0.is_empty() {
         return Err(Failure::Unresolved(resolved.absent));
     }
-    let largest = config::Size(config::memory::largest_limit(config::memory::available()));
+    let largest = config::Size(resolved.node.memory.safe_limit());
     let mut warning = if resolved.node.memory_limit > largest.0 {
-        format!("\n# warning: memory_limit does not fit into the RAM or cgroup limit; lower it to {largest}")
+        format!("\n# warning: memory_limit does not fit into the daemon's memory; lower it to {largest}")
     } else {
         String::new()
     };

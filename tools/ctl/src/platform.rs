@@ -15,7 +15,8 @@ cfg_select! {
 }
 
 pub(crate) use system::{
-    CLOCK, adopt_orphans, die_with_parent, disable_core_dumps, is_from_terminal, own_program, processes,
+    CLOCK, adopt_orphans, die_with_parent, disable_core_dumps, is_from_terminal, memory, own_program,
+    processes,
 };
 
 /// A running process.

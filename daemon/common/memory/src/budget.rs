@@ -8,6 +8,8 @@ const PROGRAM_BYTES: u64 = 24 * MIB;
 /// One part in this many of the ceiling is never granted. The kernel charges socket buffers, page tables and dirty pages to
 /// the same cgroup, and measurements arrive late.
 const MARGIN_DIVISOR: u64 = 16;
+/// Records leave this much for commands at most, or as much as the margin if that is less.
+const COMMANDS_RESERVE_MAX: u64 = 256 * MIB;
 /// A ceiling that nothing reaches, and that leaves room for sums.
 const UNLIMITED: u64 = 1 << 60;
 
@@ -40,6 +42,7 @@ struct Ledger {
     uncovered: u64,
     /// How often a share could not grow.
     refusals: u64,
+    is_near_ceiling: bool,
 }
 
 impl Ledger {
@@ -87,7 +90,9 @@ impl Budget {
     /// A budget for a daemon whose processes must stay below `ceiling` bytes together.
     pub fn new(ceiling: u64) -> Self {
         let ceiling = ceiling.min(UNLIMITED);
-        Self(Arc::new(Mutex::new(Ledger { ceiling, held: [0; _], resident: 0, uncovered: 0, refusals: 0 })))
+        let ledger =
+            Ledger { ceiling, held: [0; _], resident: 0, uncovered: 0, refusals: 0, is_near_ceiling: false };
+        Self(Arc::new(Mutex::new(ledger)))
     }
 
     fn ledger(&self) -> MutexGuard<'_, Ledger> {
@@ -147,6 +152,9 @@ impl Budget {
         let mut ledger = self.ledger();
         ledger.resident = resident;
         ledger.uncovered = resident.saturating_sub(ledger.held.iter().sum());
+        let usable = ledger.usable();
+        let threshold = if ledger.is_near_ceiling { usable } else { usable.midpoint(ledger.ceiling) };
+        ledger.is_near_ceiling = resident >= threshold;
     }
 
     /// The latest measurement.
@@ -154,10 +162,24 @@ impl Budget {
         self.ledger().resident
     }
 
-    /// Whether the measured memory has used up half of the margin. Nothing may grow then.
+    /// Whether the measured memory has used up half of the margin, and has not left the margin since. Nothing may grow then.
     pub fn is_near_ceiling(&self) -> bool {
+        self.ledger().is_near_ceiling
+    }
+
+    /// The largest `memory_limit` that always fits: records take up to 1.5 times their counted size.
+    pub fn safe_limit(&self) -> u64 {
+        (self.ceiling().saturating_sub(PROGRAM_BYTES + 8 * MIB) / 3 * 2 / MIB).max(1) * MIB
+    }
+
+    /// The counted size to which the records may grow from `stored`. Beyond the [safe limit](Self::safe_limit), that depends
+    /// on what they really take. Commands give way to them, apart from a reserve for reads.
+    pub fn records_limit(&self, stored: u64) -> u64 {
+        let safe = self.safe_limit();
         let ledger = self.ledger();
-        ledger.resident >= ledger.usable().midpoint(ledger.ceiling)
+        let reserve = (ledger.ceiling / MARGIN_DIVISOR).min(COMMANDS_RESERVE_MAX);
+        let taken = ledger.committed() - ledger.held(Use::Commands) + reserve;
+        safe.max((stored + ledger.usable()).saturating_sub(taken))
     }
 }
 
@@ -254,5 +276,28 @@ mod tests {
         assert!(!budget.is_near_ceiling());
         budget.observe(CEILING - 10 * MIB);
         assert!(budget.is_near_ceiling());
+    }
+
+    #[test]
+    fn a_daemon_stays_near_its_ceiling_until_the_margin_is_free_again() {
+        let budget = Budget::new(CEILING);
+        for (resident, is_near) in [(991, false), (992, true), (960, true), (959, false), (991, false)] {
+            budget.observe(resident * MIB);
+            assert_eq!(budget.is_near_ceiling(), is_near, "{resident}");
+        }
+    }
+
+    #[test]
+    fn records_exceed_the_safe_limit_only_as_far_as_measured_memory_allows() {
+        let budget = Budget::new(CEILING);
+        let stored = 680 * MIB;
+        for (resident, limit) in [(600, 816), (740, 676), (900, 661)] {
+            budget.observe(resident * MIB);
+            assert_eq!(budget.records_limit(stored), limit * MIB, "{resident}");
+        }
+        let mut command = budget.share(Use::Commands);
+        command.set(300 * MIB);
+        budget.observe(900 * MIB);
+        assert_eq!(budget.records_limit(stored), 816 * MIB, "a command's memory returns soon");
     }
 }

@@ -8,7 +8,6 @@ use std::time::Duration;
 use haystack_core::config::{Config, LEASE_MIN};
 use haystack_core::storage::Once;
 use haystack_input::units::format_millis;
-use haystack_memory::Budget;
 use haystack_wire::ids::{DEFAULT_CLUSTER_NAME, NetworkId};
 use haystack_wire::keys::KeyRing;
 use haystack_wire::message::directory::{
@@ -24,8 +23,6 @@ use super::secret::read_keys;
 use super::{INSECURE_WORDS, METRICS_PORT, Partitions, Resolved, Settings, Size};
 use crate::error::{Failure, Problem, Problems};
 
-/// The minimum `memory_limit` in bytes: one value of the default maximum size.
-const MEMORY_LIMIT_MIN: u64 = 1 << 20;
 /// The default `leave_within` in seconds, enough for 60 GiB at 100 MiB/s.
 const LEAVE_WITHIN: u32 = 600;
 /// Longest `leave_within`, in seconds: an hour, about what systemd can be asked to wait for.
@@ -53,10 +50,11 @@ pub(crate) fn resolve_on(
         settings.state_dir.as_ref().map_or("/var/lib/haystack".into(), |dir| check.path("state_dir", dir));
     let mut node = Config::new("", listen, Vec::new());
     let names = check.addresses(&settings, listen, (host.belongs)(&state_dir), &mut node);
-    let key_file = settings.key_file.map(|file| check.path("key_file", &file));
+    let key_file = settings.key_file.as_ref().map(|file| check.path("key_file", file));
     let keys = key_file.as_deref().and_then(|path| check.file("key_file", read_keys(path)));
     check.exposure(listen, keys.as_ref(), settings.insecure_listen_without_key.as_deref());
     let instance = settings.instance.as_deref().and_then(|text| check.instance(text));
+    check.memory(&settings, instance.map_or(1, |(_, count)| count), &mut node);
     let host_label = settings.host.or_else(|| instance.map(|_| (host.name)())).unwrap_or_default();
     let name = settings
         .name
@@ -93,16 +91,6 @@ pub(crate) fn resolve_on(
         check.range("partitions", u64::from(partitions), 1, GROUPS_LIMIT as u64, |n| n.to_string());
         node.partitions = partitions;
     }
-    let ceiling = settings.memory_ceiling.map(|Size(bytes)| bytes);
-    if let Some(Size(limit)) = settings.memory_limit {
-        check.range("memory_limit", limit, MEMORY_LIMIT_MIN, u64::MAX, |n| Size(n).to_string());
-        node.memory_limit = limit;
-    } else {
-        let share = (host.memory)() / instance.map_or(1, |(_, count)| count);
-        node.memory_limit = super::memory::default_limit(ceiling.unwrap_or(share));
-    }
-    let default_ceiling = || super::memory::default_ceiling((host.memory)(), node.memory_limit);
-    node.memory = Budget::new(ceiling.unwrap_or_else(default_ceiling));
     if let Some(Size(limit)) = settings.value_limit {
         check.range("value_limit", limit, 1, LARGE_VALUE_LIMIT as u64, |n| Size(n).to_string());
         node.value_limit = usize::try_from(limit).unwrap_or(usize::MAX);

@@ -137,6 +137,13 @@ const WRONG: &[(&str, &str, &str)] = &[
     ("founders = [\"n2\"]\npartitions = 1025", "h.toml:2: partitions", "the maximum is 1024"),
     ("founders = [\"n2\"]\nmemory_limit = 1000", "h.toml:2: memory_limit", "the minimum is 1MiB"),
     ("founders = [\"n2\"]\nmemory_limit = \"1 Gbit\"", "h.toml:2", "GiB or TiB"),
+    ("founders = [\"n2\"]\nmemory_ceiling = \"1MiB\"", "h.toml:2: memory_ceiling", "the minimum is 64MiB"),
+    ("founders = [\"n2\"]\nmemory_ceiling = \"17GiB\"", "h.toml:2: memory_ceiling", "cgroup limit of 16GiB"),
+    (
+        "founders = [\"n2\"]\nmemory_ceiling = \"1GiB\"\nmemory_limit = \"1GiB\"",
+        "h.toml:2: memory_ceiling",
+        "raise it to 2080MiB, or lower that to 496MiB",
+    ),
     ("founders = [\"n2\"]\nmemory_limit = -1", "h.toml:2", "negative"),
     ("founders = [\"n2\"]\nvalue_limit = \"1TiB\"", "h.toml:2: value_limit", "the maximum is"),
     ("founders = [\"n2\"]\nname = \"\"", "h.toml:2: name", "1 to 64 bytes"),
@@ -406,4 +413,23 @@ fn out_of_range_replica_counts_durations_and_zone_name_lengths_are_refused() {
     }
     let text = format!("founders = [\"127.0.0.1\"]\nzone = \"{}\"", "z".repeat(65));
     assert!(matches!(load_text(&text), Err(Failure::Config(_))));
+}
+
+#[test]
+fn the_memory_limit_and_the_ceiling_follow_from_each_other_and_the_host() {
+    for (lines, expected) in [
+        ("", [4096, 8224]),
+        ("memory_limit = 'auto'", [8176, 16_384]),
+        ("memory_limit = '16MiB'", [16, 1024]),
+        ("memory_limit = '20GiB'", [20_480, 16_384]),
+        ("memory_ceiling = '256MiB'", [112, 256]),
+        ("memory_ceiling = '12GiB'", [4096, 12_288]),
+        ("memory_ceiling = '12GiB'\nmemory_limit = 'auto'", [6128, 12_288]),
+        ("instance = '1/4'\nmemory_limit = 'auto'", [2032, 4096]),
+        ("instance = '1/32'", [240, 512]),
+        ("instance = '1/4'\nmemory_limit = '6GiB'", [6144, 12_320]),
+    ] {
+        let node = load_text(&format!("founders = ['127.0.0.1']\n{lines}")).unwrap().node;
+        assert_eq!([node.memory_limit >> 20, node.memory.ceiling() >> 20], expected, "{lines}");
+    }
 }

@@ -10,7 +10,7 @@ use mio::{Interest, Registry, Token};
 
 use super::layout::{Home, Layout};
 use crate::cli::Dev;
-use crate::config::{Settings, Size, memory};
+use crate::config::{MemoryLimit, Settings, Size, memory};
 use crate::outlook::Replicas;
 use crate::report::{Report, signal_name};
 
@@ -59,14 +59,19 @@ pub(super) fn settings(
     home: &Home,
 ) -> Settings {
     let all = layout.addrs();
-    let share = || Size(memory::default_limit(memory::available() / all.len().max(1) as u64));
+    let available = memory::available();
+    let daemons = all.len().max(1) as u64;
+    let limit = memory::limit(options.memory_limit, available / daemons);
+    let ceiling = memory::default_ceiling(available, daemons, limit);
     Settings {
         name: Some(name.to_owned()),
         listen: Some(addr.to_string()),
         founders: all.iter().map(SocketAddr::to_string).collect(),
         partitions: Some(layout.partitions),
         replicas: Some(layout.replicas),
-        memory_limit: Some(options.memory_limit.unwrap_or_else(share)),
+        memory_limit: Some(MemoryLimit::Bytes(Size(limit))),
+        // The whole memory is the daemon's own default, and need not be valid as a setting.
+        memory_ceiling: (ceiling < available).then_some(Size(ceiling)),
         value_limit: options.value_limit,
         resp_users: options.resp_users.clone(),
         key_file: options.key_file.clone(),
@@ -97,6 +102,7 @@ impl Member {
         flag(&mut command, "--partitions", settings.partitions.map(|count| count.to_string()));
         flag(&mut command, "--replicas", settings.replicas.map(|count| count.to_string()));
         flag(&mut command, "--memory-limit", settings.memory_limit.map(|size| size.to_string()));
+        flag(&mut command, "--memory-ceiling", settings.memory_ceiling.map(|size| size.to_string()));
         flag(&mut command, "--value-limit", settings.value_limit.map(|size| size.to_string()));
         flag(&mut command, "--key-file", settings.key_file.as_deref());
         flag(&mut command, "--durable", settings.durable.map(|durable| durable.to_string()));

@@ -108,3 +108,14 @@ fn stopping_host_does_not_wait_for_a_repair_that_host_separation_forbids() {
         assert!(!cluster.log(name).contains("repair did not finish in time"));
     }
 }
+
+#[test]
+fn init_prints_the_memory_limit_that_the_daemon_derives() {
+    for (args, file) in [(&[][..], "haystackd.toml"), (&["--instances", "2"], "instance-2.toml")] {
+        let dir = tempfile::tempdir().unwrap();
+        let mut command = ctl_command("127.0.0.1", &["init", "127.0.0.1:7500", "--dir"]);
+        let said = String::from_utf8(command.arg(dir.path()).args(args).output().unwrap().stdout).unwrap();
+        let limit = effective(&dir.path().join(file), "memory_limit");
+        assert!(said.contains(&format!("stores up to {limit},")), "{limit}: {said}");
+    }
+}

@@ -13,6 +13,8 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use haystack_client::DEFAULT_PORT;
+use haystack_input::memory::auto_limit;
+use haystack_input::units::format_size;
 use haystack_wire::address::Address;
 use haystack_wire::keys::{KeyRing, Rights, new_cluster_key};
 use haystack_wire::message::directory::FOUNDERS_LIMIT;
@@ -23,7 +25,7 @@ use crate::cli::Init;
 use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
 use crate::instances::{self, CONFIG_DIR};
-use crate::output;
+use crate::{output, platform};
 pub(crate) use bundle::bundle;
 use files::{ADMIN_KEY, CLUSTER_KEY, CONFIG, Files};
 use host::own_address;
@@ -72,8 +74,24 @@ pub(crate) fn init(asked: &Init, context: &Context) -> Result<Exit, Failure> {
     if !asked.join && shared_port(&asked.hosts).is_none() {
         say("the hosts use different ports: on each host, add its port to `listen`, as in \"[::]:7401\"");
     }
-    let (written, json) = files::written(&asked.dir, files::names(&files));
+    let (written, json) = summary(asked, &files);
     report(context, &format!("{written}\n{}", advice(&files, asked)), &json)
+}
+
+/// The written files, and the size of the store that their config gives on this host, as text and as JSON.
+fn summary(asked: &Init, files: &Files) -> (String, Value) {
+    let (mut text, mut json) = files::written(&asked.dir, files::names(files));
+    let share = platform::memory().map(|bytes| bytes / u64::from(asked.instances.unwrap_or(1)));
+    let limit = share.map(auto_limit);
+    if let Some(limit) = limit {
+        let daemon = if asked.instances.is_some() { "each daemon" } else { "the daemon" };
+        text += &format!(
+            "\nOn this host, {daemon} stores up to {}, about half of its memory (memory_limit = \"auto\").",
+            format_size(limit)
+        );
+    }
+    json["memory_limit_bytes"] = limit.into();
+    (text, json)
 }
 
 /// Writes the files, unless one of them exists.
@@ -184,6 +202,8 @@ fn config(asked: &Init, index: u16) -> Result<String, Failure> {
          listen = \"{listen}\"\n\n\
          {advertise}key_file = \"{CLUSTER_KEY}\"\n\n\
          {partitions}{storage}\n\
+         # Store data in about half of the daemon's memory. Set a size if other programs need memory on this host.\n\
+         memory_limit = \"auto\"\n\n\
          # On the Redis port, requeue a popped job that may not have reached its worker. Jobs may then run twice.\n\
          resp_redeliver = \"unread\"\n\n\
          # Status page, metrics, /readyz for restarts, /servingz for load balancers. Loopback hides them from other hosts.\n\

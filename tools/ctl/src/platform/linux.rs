@@ -28,6 +28,13 @@ pub(crate) fn die_with_parent() -> io::Result<()> {
     Ok(process::set_parent_process_death_signal(Some(Signal::KILL))?)
 }
 
+/// The bytes that this process may use, if they are known.
+pub(crate) fn memory() -> Option<u64> {
+    let info = rustix::system::sysinfo();
+    let ram = u64::try_from(u128::from(info.totalram) * u128::from(info.mem_unit)).ok()?;
+    Some(haystack_input::memory::available(ram))
+}
+
 /// A path to the running executable, valid even if an upgrade has replaced its file.
 pub(crate) fn own_program() -> io::Result<PathBuf> {
     Ok("/proc/self/exe".into())

@@ -27,6 +27,11 @@ pub(crate) const fn die_with_parent() -> io::Result<()> {
     Ok(())
 }
 
+/// POSIX cannot tell, and the daemon does not run on this system anyway.
+pub(crate) const fn memory() -> Option<u64> {
+    None
+}
+
 pub(crate) fn own_program() -> io::Result<PathBuf> {
     std::env::current_exe()
 }

@@ -19,7 +19,7 @@ const RIGHT: &[(&str, &[&str])] = &[
     ("leave_on_stop", &["true", "false"]),
     ("leave_within", &["60"]),
     ("state_dir", &["\"a\\tb\\u007f\\n# c\""]),
-    ("memory_limit", &["\"1536KiB\"", "9223372036854775807"]),
+    ("memory_limit", &["\"1536KiB\"", "9223372036854775807", "\"auto\""]),
     ("congestion", &["\"model\""]),
     ("busy_poll", &["0", "1000"]),
     ("metrics", &["\"::1\""]),

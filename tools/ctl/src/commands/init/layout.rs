@@ -96,7 +96,7 @@ pub(super) fn instance_settings(index: u16, count: u16) -> String {
     let number = index + 1;
     format!(
         "\n# This is daemon {number} of {count} on its host. Unless they are set here, `host` is the hostname, `name` is\n\
-         # HOST-{number}, and `memory_limit` follows from 1/{count} of the memory.\n\
+         # HOST-{number}, and the daemon's memory is 1/{count} of the host's.\n\
          instance = \"{number}/{count}\"\n\
          state_dir = \"/var/lib/haystack@instance-{number}\"\n"
     )

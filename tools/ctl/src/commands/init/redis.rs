@@ -12,7 +12,7 @@ use super::host::without_ports;
 use super::install::files_of_host;
 use super::layout::{MASTER_NAME, RESP_PORT, RESP_SENTINEL_PORT};
 use super::tls::{Authority, Identity, subject_name};
-use super::{create_cluster_files, report, start_command};
+use super::{create_cluster_files, report, start_command, summary};
 use crate::cli::Init;
 use crate::commands::key::random;
 use crate::context::{Context, say};
@@ -71,7 +71,7 @@ pub(super) fn init(asked: &Init, mut shared: Files, context: &Context) -> Result
     );
     let sentinels: Vec<String> = hosts.iter().map(|host| endpoint(host, RESP_SENTINEL_PORT)).collect();
     let ca_cert = bundle.get(CA_CERT).map(|_| path(CA_CERT));
-    let (written, mut json) = files::written(&asked.dir, files::names(&files));
+    let (written, mut json) = summary(asked, &files);
     let start = start_command(&asked.dir, asked.instances.is_some());
     let steps = if hosts.len() == 1 {
         format!("Then run: {start}")
