@@ -76,6 +76,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} refuses writes for lack of memory"
           runbook: /usr/share/doc/stormy-haystack/operations/alerts.md#haystackmemoryfull
+      - alert: HaystackMemoryNearCeiling
+        expr: haystack_memory_measured_bytes / haystack_memory_ceiling_bytes > 0.9 or haystack_memory_near_ceiling == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The resident memory of {{ $labels.instance }} is near its ceiling"
+          runbook: /usr/share/doc/stormy-haystack/operations/alerts.md#haystackmemorynearceiling
       - alert: HaystackDiskFilling
         expr: haystack_storage_free_bytes < 2 * haystack_storage_needed_bytes
         for: 10m

@@ -91,6 +91,18 @@ tests:
         exp_samples: [{labels: '{alertname="HaystackMemoryFull",job="faulty"}', value: 1}]
   - interval: 1m
     input_series:
+      - {series: 'haystack_memory_measured_bytes{job="healthy",instance="a"}', values: '85x60'}
+      - {series: 'haystack_memory_measured_bytes{job="faulty",instance="a"}', values: '92x60'}
+      - {series: 'haystack_memory_ceiling_bytes{job="healthy",instance="a"}', values: '100x60'}
+      - {series: 'haystack_memory_ceiling_bytes{job="faulty",instance="a"}', values: '100x60'}
+      - {series: 'haystack_memory_near_ceiling{job="healthy",instance="a"}', values: '0x60'}
+      - {series: 'haystack_memory_near_ceiling{job="faulty",instance="b"}', values: '1x60'}
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{labels: '{alertname="HaystackMemoryNearCeiling",job="faulty"}', value: 2}]
+  - interval: 1m
+    input_series:
       - {series: 'haystack_storage_free_bytes{job="healthy",instance="a"}', values: '300x60'}
       - {series: 'haystack_storage_free_bytes{job="faulty",instance="a"}', values: '150x60'}
       - {series: 'haystack_storage_needed_bytes{job="healthy",instance="a"}', values: '100x60'}

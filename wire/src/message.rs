@@ -49,7 +49,7 @@ use gateways::GatewayReport;
 use inspection::{Findings, Question, RedisLoad};
 use maintenance::{Maintenance, Profile};
 use membership::{Beat, Gossip};
-use memory::MemoryReport;
+use memory::{Footprint, MemoryReport};
 use snapshot::Part;
 use splitting::{LoadReport, OVERSIZED_MAX, Oversized, SplitSetting};
 use view::ViewMessage;
@@ -253,6 +253,8 @@ pub enum PeerMessage {
     },
     /// The load on the sender's Redis port, if it has one. Class 2: it precedes [`Self::Report`].
     RedisLoad(RedisLoad),
+    /// The sender's measured memory. Class 2: it precedes [`Self::Report`].
+    Footprint(Footprint),
 }
 
 /// An opaque return address for a forwarded request, which lets the forwarder stay stateless.
@@ -388,6 +390,7 @@ tagged!(PeerMessage {
     32 => Inspect { token: Plain, id: Mark, is_admin: Flag, question: Boxed },
     33 => Inspected { token: Plain, id: Mark, findings: Boxed },
     34 => RedisLoad(load: Plain),
+    35 => Footprint(footprint: Plain),
 });
 
 tagged!(ClientMessage {

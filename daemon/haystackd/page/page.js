@@ -129,7 +129,7 @@ function nodeCard(node, place) {
   const { memory, disk, condition, redis } = node;
   const isDown = !node.up && !node.answered;
   const diskState = condition?.disk && condition.disk !== "ok" ? `disk ${condition.disk}` : null;
-  const trouble = (memory?.full && "memory full") || diskState || (!node.up && "cut off");
+  const trouble = (memory?.full && "memory full") || (memory?.near_ceiling && "near ceiling") || diskState || (!node.up && "cut off");
   const state = isDown ? (node.state === "gone" ? "gone" : "unreachable") : trouble || node.state || node.standing || "unknown";
   const tone = isDown ? "unavailable" : trouble || node.cause || state !== "up" ? "degraded" : "ok";
   const used = memory && memory.used_bytes / memory.limit_bytes;
@@ -145,6 +145,12 @@ function nodeCard(node, place) {
       latency: redis.p50_us === null ? "–" : `p50 ${micros(redis.p50_us)}, p99 ${micros(redis.p99_us)}`,
     }),
     memory: memory ? [bar(used, used > 0.8 ? "degraded" : "ok"), `${bytes(memory.used_bytes)} of ${bytes(memory.limit_bytes)}`] : "–",
+    ...(memory?.ceiling_bytes && {
+      resident: [
+        bar(memory.resident_bytes / memory.ceiling_bytes, memory.near_ceiling ? "degraded" : "ok"),
+        `${bytes(memory.resident_bytes)} of ${bytes(memory.ceiling_bytes)}`,
+      ],
+    }),
     disk: disk ? `${free}log ${bytes(disk.wal_bytes)}` : node.durable === false ? "none (memory mode)" : "–",
   };
   return html(

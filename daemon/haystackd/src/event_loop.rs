@@ -420,6 +420,7 @@ impl EventLoop {
             is_stopping: matches!(self.phase, Phase::Draining | Phase::Stopping(_) | Phase::Over),
             is_restoring: self.parts.node.mode().restore.is_some(),
             measures: self.parts.node.metrics(now),
+            memory: self.parts.config.memory.clone(),
             counters: self.counters.iter().chain(self.inflow.arrivals.iter()).collect(),
             turns: self.took,
             reload_failed: self.reload.has_failed,

@@ -49,6 +49,7 @@ pub(crate) struct Snapshot {
     pub(crate) is_stopping: bool,
     pub(crate) is_restoring: bool,
     pub(crate) measures: Metrics,
+    pub(crate) memory: haystack_memory::Budget,
     /// The event loop's counters.
     pub(crate) counters: Vec<Counter>,
     /// The durations of loop iterations.

@@ -2,7 +2,7 @@
 
 use haystack_wire::ids::NodeId;
 use haystack_wire::message::admin::NodeStatus;
-use haystack_wire::message::memory::{MemoryUsage, Pressure};
+use haystack_wire::message::memory::{Footprint, MemoryUsage, Pressure};
 use serde_json::{Value, json};
 
 use crate::plans::learners;
@@ -10,6 +10,18 @@ use crate::units;
 use crate::view::{View, group_name, who};
 
 const REMEDY: &str = "delete keys, add nodes, or raise `memory_limit` (a restart is safe only when `haystackctl rolling-check` allows it)";
+
+const CEILING_REMEDY: &str =
+    "delete keys, add nodes, or give the daemon more memory (`memory_ceiling`, or its container's limit)";
+
+/// A node's measured memory, under the same conditions as its [`usage`].
+fn footprint(view: &View, node: &NodeStatus) -> Option<Footprint> {
+    view.answers.iter().find_map(|(_, status)| Footprint::from_status(status, node.node?))
+}
+
+fn describe_footprint(footprint: Footprint) -> String {
+    describe(MemoryUsage { used: footprint.resident, limit: footprint.ceiling })
+}
 
 /// A node's memory usage. `None` if the node did not report, or if it or the answering daemon runs an older release.
 fn usage(view: &View, node: Option<NodeId>) -> Option<MemoryUsage> {
@@ -28,11 +40,19 @@ fn describe(usage: MemoryUsage) -> String {
     format!("{} of {}", units::about(usage.used), units::about(usage.limit))
 }
 
-/// A problem message for each node that has reached its memory limit. Such a node makes the cluster degraded.
+/// A problem message for each node that has reached its memory limit or its ceiling. Such a node makes the cluster degraded.
 pub(crate) fn problems(view: &View) -> impl Iterator<Item = String> {
-    nodes_under(view, Pressure::Full).map(|(node, usage)| {
+    let full = nodes_under(view, Pressure::Full).map(|(node, usage)| {
         format!("{node}: memory is full ({usage}); its partitions refuse writes beyond the limit: {REMEDY}")
-    })
+    });
+    let near = view.nodes.iter().filter_map(|node| {
+        let resident = describe_footprint(footprint(view, node).filter(|it| it.is_near_ceiling)?);
+        Some(format!(
+            "{}: memory is near the ceiling ({resident} resident); its partitions refuse writes that add data: {CEILING_REMEDY}",
+            who(node)
+        ))
+    });
+    full.chain(near)
 }
 
 /// Warnings about nodes near their memory limit, and about planned replicas that do not fit on their target node.
@@ -68,9 +88,56 @@ pub(crate) fn cell(view: &View, node: &NodeStatus) -> String {
     usage(view, node.node).map_or_else(|| "-".to_owned(), describe)
 }
 
+/// Whether the table of nodes has a column for resident memory.
+pub(crate) fn is_measured(view: &View) -> bool {
+    view.nodes.iter().any(|node| footprint(view, node).is_some())
+}
+
+/// A node's cell in that column.
+pub(crate) fn resident_cell(view: &View, node: &NodeStatus) -> String {
+    footprint(view, node).map_or_else(|| "-".to_owned(), describe_footprint)
+}
+
 /// The `memory` field of a node.
 pub(crate) fn json(view: &View, node: &NodeStatus) -> Value {
+    let footprint = footprint(view, node);
     usage(view, node.node).map_or(Value::Null, |usage| {
-        json!({"used_bytes": usage.used, "limit_bytes": usage.limit, "full": usage.pressure() == Pressure::Full})
+        json!({
+            "used_bytes": usage.used,
+            "limit_bytes": usage.limit,
+            "full": usage.pressure() == Pressure::Full,
+            "resident_bytes": footprint.map(|it| it.resident),
+            "ceiling_bytes": footprint.map(|it| it.ceiling),
+            "near_ceiling": footprint.map(|it| it.is_near_ceiling),
+        })
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::{node, status_of, view_of};
+    use crate::health::{Health, judge};
+    use crate::tests::text_of;
+
+    #[test]
+    fn a_node_near_its_ceiling_degrades_the_cluster_and_an_older_one_has_no_figures() {
+        let mut status = status_of(1);
+        for number in 1..=3 {
+            status.counters.extend(MemoryUsage { used: 1, limit: 100 << 20 }.to_counters(node(number)));
+        }
+        for (number, is_near_ceiling) in [(1, false), (2, true)] {
+            let footprint = Footprint { resident: 250 << 20, ceiling: 256 << 20, is_near_ceiling };
+            status.counters.extend(footprint.to_counters(node(number)));
+        }
+        let view = view_of([status]);
+        let verdict = judge(&view);
+        assert_eq!(verdict.health, Health::Degraded);
+        let [problem] = &verdict.problems[..] else { panic!("{:?}", verdict.problems) };
+        assert!(problem.starts_with("n2") && problem.contains("`memory_ceiling`"), "{problem}");
+        assert!(text_of(&view).to_lowercase().contains("  resident"));
+        let near: Vec<_> =
+            view.nodes.iter().map(|node| json(&view, node)["near_ceiling"].as_bool()).collect();
+        assert_eq!(near, [Some(false), Some(true), None]);
+    }
 }

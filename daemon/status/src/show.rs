@@ -181,6 +181,8 @@ fn nodes(view: &View) -> String {
     columns.extend(["replicas", "leads", "rtt", "loss"].map(Column::right));
     let has_memory = memory::is_reported(view);
     columns.extend(has_memory.then(|| Column::right("memory")));
+    let has_resident = memory::is_measured(view);
+    columns.extend(has_resident.then(|| Column::right("resident")));
     let loads = loads(view);
     let rows = rows(view).into_iter().map(|row| {
         let node = row.current;
@@ -200,6 +202,7 @@ fn nodes(view: &View) -> String {
         cells.push(measured(format!("{:.2} ms", node.rtt_us as f64 / 1000.0)));
         cells.push(measured(format!("{:.2} %", f64::from(node.loss_ppm) / 10_000.0)));
         cells.extend(has_memory.then(|| memory::cell(view, node)));
+        cells.extend(has_resident.then(|| memory::resident_cell(view, node)));
         cells
     });
     text::table(&columns, rows)

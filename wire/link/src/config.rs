@@ -73,13 +73,16 @@ impl Features {
     pub const PEER_BATCHES: Self = Self(8);
     /// Accepts leader checks (`LeaderCheck`).
     pub const LEADER_CHECKS: Self = Self(16);
+    /// Accepts a peer's measured memory (`Footprint`).
+    pub const FOOTPRINTS: Self = Self(32);
     /// All features that this release supports.
     pub const ALL: Self = Self(
         Self::BATCHES.0
             | Self::LAZY_ACKS.0
             | Self::MAP_DELTAS.0
             | Self::PEER_BATCHES.0
-            | Self::LEADER_CHECKS.0,
+            | Self::LEADER_CHECKS.0
+            | Self::FOOTPRINTS.0,
     );
 
     /// The intersection with the features that the remote advertised.

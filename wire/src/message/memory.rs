@@ -2,7 +2,8 @@
 
 use super::admin::Status;
 use super::directory::GROUPS_LIMIT;
-use super::format::{Amount, Many, Plain, record};
+use super::format::{Amount, Flag, Many, Plain, record};
+use crate::codec::VARINT_MAX;
 use crate::ids::{GroupId, NodeId};
 
 /// Upper bound on the bytes that one write adds to a store: the largest key and value, with their overhead.
@@ -17,6 +18,30 @@ pub struct MemoryReport {
     pub unshared: Vec<PartitionSize>,
 }
 
+impl MemoryReport {
+    /// No partition has this ID. Its entry is the part of the limit that the sender cannot use, because its memory ceiling
+    /// is too close. Releases without a ceiling count that part as used, which has the same effect.
+    const WITHHELD: GroupId = GroupId(u32::MAX);
+
+    /// A report with as many of the `unshared` partitions as fit.
+    pub fn new(limit: u64, withheld: u64, unshared: impl Iterator<Item = PartitionSize>) -> Self {
+        // Both numbers saturate on the wire, but their difference must survive.
+        let withheld = withheld.saturating_sub(limit.saturating_sub(VARINT_MAX));
+        let sizes = [PartitionSize { group: Self::WITHHELD, bytes: withheld }].into_iter().chain(unshared);
+        Self { limit, unshared: sizes.filter(|size| size.bytes > 0).take(GROUPS_LIMIT).collect() }
+    }
+
+    /// The part of the limit that the sender cannot use.
+    pub fn withheld(&self) -> u64 {
+        self.unshared.first().filter(|size| size.group == Self::WITHHELD).map_or(0, |size| size.bytes)
+    }
+
+    /// The entries of real partitions.
+    pub fn partitions(&self) -> impl Iterator<Item = &PartitionSize> {
+        self.unshared.iter().filter(|size| size.group != Self::WITHHELD)
+    }
+}
+
 /// The size of one replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PartitionSize {
@@ -28,6 +53,38 @@ pub struct PartitionSize {
 
 record!(MemoryReport { limit: Amount, unshared: Many::of(GROUPS_LIMIT, 2, Plain) });
 record!(PartitionSize { group: Plain, bytes: Amount });
+
+/// The measured memory of a daemon's processes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Footprint {
+    /// The resident bytes, or 0 if they are not measured.
+    pub resident: u64,
+    /// The bytes that the daemon must stay below.
+    pub ceiling: u64,
+    /// Whether writes that add data are refused because of the ceiling.
+    pub is_near_ceiling: bool,
+}
+
+record!(Footprint { resident: Amount, ceiling: Amount, is_near_ceiling: Flag });
+
+impl Footprint {
+    /// Entries for [`Status::counters`].
+    pub fn to_counters(self, node: NodeId) -> impl Iterator<Item = (String, u64)> {
+        let values = [self.resident, self.ceiling, self.is_near_ceiling.into()];
+        Self::counter_names(node).into_iter().zip(values).filter(|(_, value)| *value > 0)
+    }
+
+    /// The footprint of `node`, if the status includes it.
+    pub fn from_status(status: &Status, node: NodeId) -> Option<Self> {
+        let [resident, ceiling, near] =
+            Self::counter_names(node).map(|wanted| status.counters.iter().find(|(name, _)| *name == wanted));
+        Some(Self { resident: resident?.1, ceiling: ceiling?.1, is_near_ceiling: near.is_some() })
+    }
+
+    fn counter_names(node: NodeId) -> [String; 3] {
+        ["resident_bytes", "ceiling_bytes", "near_ceiling"].map(|field| format!("usage.{node}.{field}"))
+    }
+}
 
 /// How close a node is to its memory limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

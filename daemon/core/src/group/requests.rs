@@ -49,14 +49,21 @@ pub struct Headroom {
     pub overdraft: u64,
     /// Whether disk space is short. The other fields then do not shrink as the partition grows.
     pub is_disk_short: bool,
+    /// Whether a node has lowered its limit because of its ceiling. It has no memory for large commits beyond the overdraft.
+    pub is_ceiling_close: bool,
 }
 
 impl Headroom {
     /// The smallest overdraft, which holds the largest reply.
     pub const OVERDRAFT_MIN: u64 = 4 << 20;
     /// The headroom of a partition whose data must not grow.
-    pub const EXHAUSTED: Self =
-        Self { total: 0, available: 0, overdraft: Self::OVERDRAFT_MIN, is_disk_short: true };
+    pub const EXHAUSTED: Self = Self {
+        total: 0,
+        available: 0,
+        overdraft: Self::OVERDRAFT_MIN,
+        is_disk_short: true,
+        is_ceiling_close: false,
+    };
 
     /// The headroom that satisfies both limits.
     #[must_use]
@@ -66,6 +73,7 @@ impl Headroom {
             available: self.available.min(other.available),
             overdraft: self.overdraft.min(other.overdraft),
             is_disk_short: self.is_disk_short || other.is_disk_short,
+            is_ceiling_close: self.is_ceiling_close || other.is_ceiling_close,
         }
     }
 }
@@ -471,15 +479,18 @@ impl Requests {
         {
             self.size_at_shortage = None;
         }
-        let Some(Headroom { total, available, mut overdraft, is_disk_short }) = self.headroom else {
+        let Some(Headroom { total, available, mut overdraft, is_disk_short, is_ceiling_close }) =
+            self.headroom
+        else {
             return store.admit(command, self.proposals.reservations());
         };
         let limits = *store.limits();
         let size = store.bytes() + self.proposals.reserved_bytes();
-        // Consumers may grow the state by half of the overdraft. The rest is left for transactions that do not grow it.
-        let mut allowance = if is_draining { overdraft / 2 } else { 0 };
-        // A large commit stages what it adds before it frees what it removes.
-        if LargeCall::is_stage(command) {
+        // Consumers may grow the state by a part of the overdraft. The rest is left for transactions that do not grow it.
+        let mut allowance =
+            if is_draining { store.admitter().draining_allowance(command, overdraft) } else { 0 };
+        // A large commit stages what it adds before it frees what it removes. Only a node's ceiling leaves no room for that.
+        if LargeCall::is_stage(command) && !is_ceiling_close {
             if LargeCall::is_draining(command) {
                 allowance = overdraft.saturating_mul(STAGING_OVERDRAFTS).min(STAGING_BYTES_MAX);
             }

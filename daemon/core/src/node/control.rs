@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use haystack_wire::Instant;
 use haystack_wire::ids::{Epoch, GroupId, NodeId};
-use haystack_wire::link::LinkId;
+use haystack_wire::link::{Features, LinkId};
 use haystack_wire::message::admin::{AdminReply, AdminRequest, ClusterEvent, ReplicaStatus, Status};
 use haystack_wire::message::inspection::{LEVEL_INSPECTION, RedisLoad};
 use haystack_wire::message::maintenance::Maintenance;
@@ -182,6 +182,7 @@ impl Control {
             PeerMessage::Load(report) => self.coordinator.handle_load_report(cx, from, *report),
             PeerMessage::Oversized(partitions) => self.status.note_oversized(&partitions),
             PeerMessage::RedisLoad(load) => self.status.handle_redis_load(from, load),
+            PeerMessage::Footprint(footprint) => self.status.handle_footprint(from, footprint),
             PeerMessage::Ordered { mark, reply } => self.admin.handle_reply(cx, mark, reply),
             PeerMessage::ReportPull { mark } => {
                 if let oversized @ [_, ..] = self.coordinator.oversized() {
@@ -191,6 +192,11 @@ impl Control {
                     && self.cluster.profiles().supported_by(from) >= LEVEL_INSPECTION
                 {
                     cx.transport.reply_to_peer(cx.now, link, &PeerMessage::RedisLoad(load));
+                }
+                if let Some(footprint) = cx.worker.footprint()
+                    && cx.transport.endpoint().has_feature(link, Features::FOOTPRINTS)
+                {
+                    cx.transport.reply_to_peer(cx.now, link, &PeerMessage::Footprint(footprint));
                 }
                 let replicas =
                     status::replica_reports(cx.worker, self.cluster.liveness(cx.now, cx.transport));

@@ -10,7 +10,7 @@ use haystack_wire::message::admin::{LATENCY_COUNTERS, Status};
 use haystack_wire::message::directory::Standing;
 use haystack_wire::message::maintenance::DiskState;
 use haystack_wire::message::membership::Member;
-use haystack_wire::message::memory::MemoryUsage;
+use haystack_wire::message::memory::{Footprint, MemoryUsage};
 
 use super::control::Control;
 use super::router::{Latencies, Router};
@@ -36,6 +36,8 @@ pub struct Metrics {
     pub replicas: Vec<ReplicaMetrics>,
     /// Stored bytes and their limit.
     pub memory: MemoryUsage,
+    /// The daemon's memory and its ceiling, if the driver measures it.
+    pub footprint: Option<Footprint>,
     /// Request latencies.
     pub latencies: Latencies,
     /// The feature level, the state of storage, and replicas in trouble.
@@ -119,6 +121,7 @@ impl Source<'_> {
             peers: self.peers(now),
             replicas: self.worker.groups().map(replica).collect(),
             memory: self.worker.memory_usage(),
+            footprint: self.worker.footprint(),
             latencies: self.router.latencies(),
             gauges: self.gauges(),
             syncs: self.worker.journal().map(|journal| journal.metrics().syncs),

@@ -47,7 +47,7 @@ use haystack_wire::message::election::{GroupHeartbeat, LeaderCheck};
 use haystack_wire::message::forward::{ForwardRequest, LEVEL_FORWARDING};
 use haystack_wire::message::large::{LEVEL_LARGE, LargeCall};
 use haystack_wire::message::maintenance::{ClusterMode, LEVEL_BACKUP, LEVEL_DATA, LEVEL_LIMITS};
-use haystack_wire::message::memory::{MemoryReport, MemoryUsage};
+use haystack_wire::message::memory::{Footprint, MemoryReport, MemoryUsage};
 use haystack_wire::message::rows::LEVEL_COLLECTIONS;
 use haystack_wire::message::turn::{Envelope, TurnRequest};
 use haystack_wire::message::view::ViewStart;
@@ -126,7 +126,7 @@ impl Worker {
     pub(super) fn new(config: Config, me: NodeId, mut rng: Rng, log: Logger) -> Self {
         let shares = Shares::new(&config.memory);
         Self {
-            limiter: MemoryLimiter::new(me, config.memory_limit, log.clone()),
+            limiter: MemoryLimiter::new(me, &config, log.clone()),
             allowances: Allowances::new(shares.allowance(), 0, 0, &[]),
             shares,
             faults: Injector::new(rng.fork()),
@@ -546,6 +546,10 @@ impl Worker {
 
     pub(super) fn memory_usage(&self) -> MemoryUsage {
         self.limiter.usage(&self.groups)
+    }
+
+    pub(super) fn footprint(&self) -> Option<Footprint> {
+        self.limiter.footprint()
     }
 
     /// The memory limit of this node, or of a peer that has reported it.

@@ -5,6 +5,7 @@ use std::fmt;
 
 use haystack_core::node::{PartCounter, PeerMetrics, ReplicaMetrics};
 use haystack_core::stats::{Counter, Durations};
+use haystack_memory::Use;
 use haystack_wire::message::directory::Standing;
 use haystack_wire::message::memory::Pressure;
 use prometheus_client::collector::Collector;
@@ -23,6 +24,14 @@ const GAUGES: [&str; 2] = ["links", "half_open"];
 const MEMORY: &str = "memory";
 /// Counters that are renamed to end in their unit.
 const RENAMED: [(&str, &str); 2] = [("bytes_in", "received_bytes"), ("bytes_out", "sent_bytes")];
+
+/// The label of each use of the memory budget.
+const USES: [(Use, [(&str, &str); 1]); Use::ALL.len()] = [
+    (Use::Records, [("use", "records")]),
+    (Use::Replication, [("use", "replication")]),
+    (Use::Connections, [("use", "connections")]),
+    (Use::Commands, [("use", "commands")]),
+];
 
 /// The empty label set.
 const PLAIN: [(&str, &str); 0] = [];
@@ -71,7 +80,7 @@ struct Page(Snapshot);
 impl Collector for Page {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
         let mut page = Families(encoder);
-        let Snapshot { ready, measures, counters, turns, reload_failed, redis, .. } = &self.0;
+        let Snapshot { ready, measures, memory, counters, turns, reload_failed, redis, .. } = &self.0;
         page.gauge(
             "build_info",
             "The version of the daemon.",
@@ -101,14 +110,31 @@ impl Collector for Page {
                 page.gauge(name, about, [(&PLAIN, bytes as f64)])?;
             }
         }
-        let is_full = measures.memory.pressure() == Pressure::Full;
+        let is_near = measures.footprint.is_some_and(|footprint| footprint.is_near_ceiling);
+        let is_full = is_near || measures.memory.pressure() == Pressure::Full;
         for (name, about, value) in [
             ("memory_limit_bytes", "The memory limit of this node.", measures.memory.limit as f64),
             ("memory_used_bytes", "Bytes that count towards the memory limit.", measures.memory.used as f64),
             ("memory_full", "Whether writes that add data are refused, or about to be.", f64::from(is_full)),
+            ("memory_ceiling_bytes", "The memory that the daemon must stay below.", memory.ceiling() as f64),
+            (
+                "memory_measured_bytes",
+                "Resident memory of the daemon and its script interpreters.",
+                memory.resident() as f64,
+            ),
+            (
+                "memory_near_ceiling",
+                "Whether writes that add data are refused because of the ceiling.",
+                f64::from(is_near),
+            ),
         ] {
             page.gauge(name, about, [(&PLAIN, value)])?;
         }
+        page.gauge(
+            "memory_budget_bytes",
+            "Memory that is reserved in the daemon's budget, by use.",
+            USES.iter().map(|(purpose, label)| (label, memory.held(*purpose) as f64)),
+        )?;
         page.durations(
             "turn_duration_seconds",
             "Duration of event loop iterations.",

@@ -97,6 +97,7 @@ fn memory(session: &Session, shared: &Shared) -> String {
     let used = shared.resident_bytes;
     let peak = shared.peak_bytes;
     let limit = shared.config.memory_limit;
+    let ceiling = shared.pool.memory().ceiling();
     let mut text = fields! {
         used_memory: used,
         used_memory_human: human(used),
@@ -105,6 +106,8 @@ fn memory(session: &Session, shared: &Shared) -> String {
         used_memory_peak: peak,
         used_memory_peak_human: human(peak),
         used_memory_peak_perc: format!("{:.2}%", 100.0 * used as f64 / peak.max(1) as f64),
+        total_system_memory: ceiling,
+        total_system_memory_human: human(ceiling),
         // The ratio of `used_memory_rss` to `used_memory`.
         mem_fragmentation_ratio: "1.00",
         maxmemory: limit,

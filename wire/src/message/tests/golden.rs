@@ -33,7 +33,7 @@ use crate::message::directory::*;
 use crate::message::election::{GroupHeartbeat, Heartbeat, HeartbeatAck, HeartbeatBody, LeaderCheck};
 use crate::message::gateways::{GatewayReport, PrimaryChoice};
 use crate::message::large::LargeReply;
-use crate::message::memory::{MemoryReport, PartitionSize};
+use crate::message::memory::{Footprint, MemoryReport, PartitionSize};
 use crate::message::snapshot::Part;
 use crate::message::{ClientMessage, ForwardToken, PeerMessage, ServerMessage, SnapshotId};
 use crate::slot::even_partitions;
@@ -363,6 +363,14 @@ fn peers() -> Vec<(PeerMessage, String)> {
             }),
             "11 404d 01 02 09".to_owned(),
         ),
+        (
+            PeerMessage::Memory(MemoryReport::new(77, 9, [].into_iter())),
+            "11 404d 01 c0000000ffffffff 09".to_owned(),
+        ),
+        (
+            PeerMessage::Footprint(Footprint { resident: 9, ceiling: 77, is_near_ceiling: true }),
+            "23 09 404d 01".to_owned(),
+        ),
         (PeerMessage::ReportPull { mark: 77 }, "0a 404d".to_owned()),
         (
             PeerMessage::Report { mark: 77, replicas: vec![report(); 2] },
@@ -494,5 +502,5 @@ fn server_messages_match_golden_bytes() {
 fn peer_messages_match_golden_bytes() {
     let samples = borrowed([peers(), copies::peers()].concat());
     check(&samples);
-    has_all_kinds(&samples, 0, 34);
+    has_all_kinds(&samples, 0, 35);
 }

@@ -20,7 +20,7 @@ use haystack_wire::message::maintenance::Condition;
 use haystack_wire::message::membership::{
     RESP_CLUSTER_TAG, RESP_SENTINEL_TAG, RESP_TAG, port_counter, primary_counter,
 };
-use haystack_wire::message::memory::MemoryUsage;
+use haystack_wire::message::memory::{Footprint, MemoryUsage};
 use haystack_wire::message::splitting::Oversized;
 use haystack_wire::message::{PeerMessage, ServerMessage};
 
@@ -76,6 +76,8 @@ pub(super) struct StatusCollector {
     /// The load on this daemon's Redis port, and on those of the peers that have reported in the latest round.
     pub(super) redis_load: Option<RedisLoad>,
     redis_loads: BTreeMap<NodeId, RedisLoad>,
+    /// The measured memory of the nodes that have reported in the latest round.
+    footprints: BTreeMap<NodeId, Footprint>,
 }
 
 impl StatusCollector {
@@ -110,6 +112,12 @@ impl StatusCollector {
         }
     }
 
+    pub(super) fn handle_footprint(&mut self, from: NodeId, footprint: Footprint) {
+        if self.round.as_ref().is_some_and(|round| round.awaited.contains(&from)) {
+            self.footprints.insert(from, footprint);
+        }
+    }
+
     pub(super) fn note_oversized(&mut self, partitions: &[Oversized]) {
         if !partitions.is_empty() {
             self.oversized = partitions.to_vec();
@@ -135,6 +143,7 @@ impl StatusCollector {
     fn begin_round(&mut self, cx: &mut Context<'_>, cluster: &Cluster, request: (LinkId, u64)) {
         self.mark += 1;
         self.redis_loads = self.redis_load.map(|load| (cluster.me(), load)).into_iter().collect();
+        self.footprints = cx.worker.footprint().map(|own| (cluster.me(), own)).into_iter().collect();
         let liveness = cluster.liveness(cx.now, cx.transport);
         let reports = Reports::from([(cluster.me(), replica_reports(cx.worker, liveness))]);
         let mut peers: Vec<_> = cx.transport.peers().filter(|(_, node)| liveness.responds(*node)).collect();
@@ -177,6 +186,11 @@ impl StatusCollector {
             reports.keys().filter_map(condition).partition(|(_, condition)| condition.is_healthy());
         let counters = |(node, condition): (NodeId, Condition)| condition.to_counters(node);
         status.counters.extend(troubled.into_iter().flat_map(counters));
+        let footprints = |is_near| {
+            let chosen = self.footprints.iter().filter(move |(_, it)| it.is_near_ceiling == is_near);
+            chosen.flat_map(|(node, footprint)| footprint.to_counters(*node))
+        };
+        status.counters.extend(footprints(true));
         status.counters.extend(memory_counters(cx.worker, reports));
         status.counters.extend(healthy.into_iter().flat_map(counters));
         status.counters.extend(cluster.sentinel_primary().map(|node| (primary_counter(node), 1)));
@@ -187,6 +201,7 @@ impl StatusCollector {
                 .extend([RESP_TAG, RESP_CLUSTER_TAG, RESP_SENTINEL_TAG].into_iter().filter_map(port));
         }
         status.counters.extend(self.redis_loads.iter().flat_map(|(node, load)| load.to_counters(*node)));
+        status.counters.extend(footprints(false));
         self.replies.push_back(StatusReply { status, requests });
     }
 }

@@ -22,10 +22,16 @@ struct Fixture {
 
 impl Fixture {
     fn new(limits: &[u64], partitions: u32) -> Self {
+        Self::with_budgets(limits, partitions, &[])
+    }
+
+    /// The first nodes get these budgets.
+    fn with_budgets(limits: &[u64], partitions: u32, budgets: &[Budget]) -> Self {
         let mut sim = NodeSim::new(0);
         for (at, limit) in limits.iter().enumerate() {
             let config = Config::new(&format!("n{at}"), addr(at), (0..limits.len()).map(addr).collect());
-            sim.add(Config { partitions, memory_limit: *limit, ..config }, &[]);
+            let memory = budgets.get(at).cloned().unwrap_or_default();
+            sim.add(Config { partitions, memory_limit: *limit, memory, ..config }, &[]);
         }
         sim.pass(Duration::from_secs(5));
         sim.until_whole(3);
@@ -240,4 +246,36 @@ fn a_full_node_that_is_down_blocks_no_writes() {
     cluster.sim.nodes[2] = None;
     cluster.sim.pass(Duration::from_secs(45));
     assert!(cluster.write("more", Some(2 * VALUE)));
+}
+
+#[test]
+fn any_replica_near_its_ceiling_stops_growth_until_it_has_memory_again() {
+    let budgets = [(); 3].map(|()| Budget::new(256 * MIB));
+    let mut cluster = Fixture::with_budgets(&[112 * MIB; 3], 1, &budgets);
+    for (at, budget) in budgets.iter().enumerate() {
+        assert!(["a", "b"].iter().all(|key| cluster.write(key, Some(VALUE))));
+        budget.observe(250 * MIB);
+        cluster.sim.pass(Duration::from_secs(1));
+        assert!(!cluster.write("c", Some(VALUE)), "node {at}");
+        assert!(cluster.write("a", Some(VALUE)) && cluster.write("b", None));
+        assert!(cluster.sim.node(at).metrics(cluster.sim.now).footprint.unwrap().is_near_ceiling);
+        let id = cluster.sim.node(at).id();
+        assert!(cluster.sim.live().all(|node| node.worker.memory_limit_of(id) == Some(112 * MIB)));
+        budget.observe(200 * MIB);
+        cluster.sim.pass(Duration::from_secs(1));
+        assert!(!cluster.sim.node(at).metrics(cluster.sim.now).footprint.unwrap().is_near_ceiling);
+    }
+    assert!(cluster.write("c", Some(VALUE)));
+}
+
+#[test]
+fn a_followers_limit_that_exceeds_its_ceiling_is_lowered() {
+    let budget = Budget::new(35 * MIB);
+    let mut cluster = Fixture::with_budgets(&[1024 * MIB; 3], 3, std::slice::from_ref(&budget));
+    budget.observe(30 * MIB);
+    cluster.flood("k");
+    let usage = cluster.usage(0);
+    assert!(usage.used.abs_diff(budget.safe_limit()) <= budget.safe_limit() / 25, "{usage:?}");
+    assert_eq!(usage.limit, 1024 * MIB);
+    assert!(cluster.sim.node(0).metrics(cluster.sim.now).footprint.unwrap().is_near_ceiling);
 }

@@ -1,6 +1,7 @@
 //! The node's memory limit.
 
 mod budget;
+mod ceiling;
 mod limiter;
 
 use haystack_wire::group_map::GroupMap;

@@ -77,6 +77,7 @@ fn a_draining_commit_may_use_half_of_the_overdraft() {
             available: free,
             overdraft: 100_000,
             is_disk_short: false,
+            is_ceiling_close: false,
         }));
         let prepare =
             Call::Prepare { id: transaction_id(1), patience_ms: 1000, growth: 4096, keys: wanted("b") };

@@ -14,7 +14,9 @@ const OVERDRAFT_DIVISOR: u64 = 20;
 /// The estimated memory usage of one node: this node, or a peer that shares a partition with it.
 #[derive(Clone, Copy, Debug)]
 struct Account {
+    /// The limit is lowered by what the node withholds.
     usage: MemoryUsage,
+    is_lowered: bool,
     /// Bytes that writes in flight from this node may add.
     reserved: u64,
     /// The limit on `reserved`. Once it is reached, writes that add data are not admitted.
@@ -31,6 +33,7 @@ impl Account {
             available: if self.reserved < self.window { unreserved } else { unreserved.min(0) },
             overdraft: (self.usage.limit / OVERDRAFT_DIVISOR).max(Headroom::OVERDRAFT_MIN),
             is_disk_short: false,
+            is_ceiling_close: self.is_lowered,
         }
     }
 }
@@ -57,6 +60,8 @@ enum Mode {
 pub(super) struct Budget {
     me: NodeId,
     limit: u64,
+    /// The part of `limit` that this node cannot use, because of its ceiling.
+    withheld: u64,
     /// The linked peers' memory reports. A peer whose release sends none has no entry, and limits no writes.
     peers: BTreeMap<NodeId, Peer>,
     accounts: BTreeMap<NodeId, Account>,
@@ -65,7 +70,12 @@ pub(super) struct Budget {
 
 impl Budget {
     pub(super) const fn new(me: NodeId, limit: u64) -> Self {
-        Self { me, limit, peers: BTreeMap::new(), accounts: BTreeMap::new(), mode: Mode::Stale }
+        Self { me, limit, withheld: 0, peers: BTreeMap::new(), accounts: BTreeMap::new(), mode: Mode::Stale }
+    }
+
+    pub(super) const fn withhold(&mut self, bytes: u64) {
+        self.withheld = bytes;
+        self.invalidate();
     }
 
     pub(super) fn handle_report(&mut self, from: NodeId, report: MemoryReport) {
@@ -164,14 +174,18 @@ impl Budget {
         let mut credit = u64::MAX;
         self.accounts.clear();
         for (node, (stored, reserved)) in shared {
-            let usage = match self.peers.get(&node) {
-                _ if node == self.me => MemoryUsage { used: stored, limit: self.limit },
-                Some(peer) if !peer.is_down => peer.usage(groups, node, stored),
+            let (usage, withheld) = match self.peers.get(&node) {
+                _ if node == self.me => (
+                    MemoryUsage { used: stored, limit: self.limit.saturating_sub(self.withheld) },
+                    self.withheld,
+                ),
+                Some(peer) if !peer.is_down => (peer.usage(groups, node, stored), peer.report.withheld()),
                 _ => continue,
             };
             let share = usage.limit.saturating_sub(usage.used) / shares;
             credit = credit.min(share.saturating_sub(reserved));
-            self.accounts.insert(node, Account { usage, reserved, window: share.max(usage.limit / STEPS) });
+            let window = share.max(usage.limit / STEPS).max(1);
+            self.accounts.insert(node, Account { usage, is_lowered: withheld > 0, reserved, window });
         }
         self.mode = credit.checked_sub(WRITE_GROWTH_MAX).map_or(Mode::Tight, |credit| Mode::Ample { credit });
     }
@@ -182,9 +196,9 @@ impl Peer {
     /// report. A report from before a reconfiguration may list shared partitions, which are skipped.
     fn usage(&self, groups: &Groups, node: NodeId, shared: u64) -> MemoryUsage {
         let is_counted = |group| groups.get(&group).is_some_and(|group| is_shared(group, node));
-        let unshared = self.report.unshared.iter().filter(|size| !is_counted(size.group));
+        let unshared = self.report.partitions().filter(|size| !is_counted(size.group));
         let used = unshared.fold(shared, |sum, size| sum.saturating_add(size.bytes));
-        MemoryUsage { used, limit: self.report.limit }
+        MemoryUsage { used, limit: self.report.limit.saturating_sub(self.report.withheld()) }
     }
 }
 

@@ -7,12 +7,14 @@ use haystack_wire::Instant;
 use haystack_wire::ids::{GroupId, NodeId};
 use haystack_wire::link::LinkId;
 use haystack_wire::message::directory::{NodeState, PartitionMap};
-use haystack_wire::message::memory::{MemoryReport, MemoryUsage, PartitionSize, Pressure};
+use haystack_wire::message::memory::{Footprint, MemoryReport, MemoryUsage, PartitionSize, Pressure};
 use haystack_wire::message::view::Change;
 use slog::{Logger, info, warn};
 
 use super::budget::Budget;
+use super::ceiling::CeilingGuard;
 use super::{Groups, STEPS};
+use crate::config::Config;
 use crate::group::{Group, Headroom};
 
 /// The minimum time between two warnings of the same kind (refused writes, or postponed replica transfers).
@@ -28,6 +30,9 @@ pub(in crate::node) struct MemoryLimiter {
     limit: u64,
     log: Logger,
     budget: Budget,
+    guard: CeilingGuard,
+    /// The change of usage that is worth a review, and a report.
+    step: u64,
     /// The last report sent on each peer link.
     sent: BTreeMap<LinkId, MemoryReport>,
     /// Bytes by which replicas have changed since the last review.
@@ -38,11 +43,14 @@ pub(in crate::node) struct MemoryLimiter {
 }
 
 impl MemoryLimiter {
-    pub(in crate::node) fn new(me: NodeId, limit: u64, log: Logger) -> Self {
+    pub(in crate::node) fn new(me: NodeId, config: &Config, log: Logger) -> Self {
+        let limit = config.memory_limit;
         Self {
             limit,
             log,
             budget: Budget::new(me, limit),
+            guard: CeilingGuard::new(config.memory.clone()),
+            step: limit.min(config.memory.ceiling()) / STEPS,
             sent: BTreeMap::new(),
             drift: 0,
             logged: Pressure::Normal,
@@ -54,6 +62,10 @@ impl MemoryLimiter {
     /// This node's usage.
     pub(in crate::node) fn usage(&self, groups: &Groups) -> MemoryUsage {
         MemoryUsage { used: groups.values().map(Group::stored_bytes).sum(), limit: self.limit }
+    }
+
+    pub(in crate::node) fn footprint(&self) -> Option<Footprint> {
+        self.guard.footprint()
     }
 
     /// The limit of this node, or of a peer that has reported it.
@@ -130,7 +142,7 @@ impl MemoryLimiter {
     }
 
     pub(in crate::node) const fn is_review_due(&self) -> bool {
-        self.drift > self.limit / STEPS
+        self.drift > self.step
     }
 
     /// Logs a change of pressure, and offers `send` a report for each peer whose last one is out of date. A report
@@ -146,18 +158,23 @@ impl MemoryLimiter {
         let state = |node| map.and_then(|map| map.record(node)).map(|record| record.state);
         let is_down = |node| matches!(state(node), Some(NodeState::Down | NodeState::Gone));
         self.budget.update_peers(|node| peers.contains_key(&node), is_down);
-        self.log_pressure(self.usage(groups));
+        let usage = self.usage(groups);
+        self.log_pressure(usage);
+        self.guard.review(usage, &self.log);
+        let withheld = self.guard.withheld(self.limit);
+        self.budget.withhold(withheld);
         // A full node reports every change, since even a small delete can decide whether the next write fits.
-        let tolerance = if self.logged == Pressure::Full { 0 } else { self.limit / STEPS };
+        let tolerance = if self.logged == Pressure::Full { 0 } else { self.step };
         let mut previous = std::mem::take(&mut self.sent);
         for (node, link) in peers {
             let unshared = groups.values().filter(|group| !group.replicas().contains(node));
             let sizes =
                 unshared.map(|group| PartitionSize { group: group.id(), bytes: group.stored_bytes() });
-            let report =
-                MemoryReport { limit: self.limit, unshared: sizes.filter(|size| size.bytes > 0).collect() };
+            let report = MemoryReport::new(self.limit, withheld, sizes);
             let last = previous.remove(link);
-            let is_current = last.as_ref().is_some_and(|last| distance(last, &report) <= tolerance);
+            let is_current = last.as_ref().is_some_and(|last| {
+                distance(last, &report) <= tolerance && (last.withheld() > 0) == (withheld > 0)
+            });
             let known = if !is_current && send(*link, &report) { Some(report) } else { last };
             self.sent.extend(known.map(|report| (*link, report)));
         }

@@ -1,0 +1,60 @@
+//! Lowers a node's memory limit while its daemon is short of memory (docs/internals/memory.md#the-last-defence).
+
+use haystack_memory::Budget;
+use haystack_wire::message::memory::{Footprint, MemoryUsage, Pressure};
+use slog::{Logger, info, warn};
+
+/// A node that its ceiling has filled counts as full until it has this fraction of its lowered limit more room.
+const HYSTERESIS: u64 = 50;
+
+#[derive(Debug)]
+pub(super) struct CeilingGuard {
+    memory: Budget,
+    /// The counted bytes that the daemon has memory for, whatever its `memory_limit` is.
+    allowed: u64,
+    /// Whether that keeps the records from growing.
+    is_refusing: bool,
+}
+
+impl CeilingGuard {
+    pub(super) fn new(memory: Budget) -> Self {
+        Self { allowed: memory.safe_limit(), memory, is_refusing: false }
+    }
+
+    /// The part of `limit` that the node cannot use. It is never 0 while writes are refused, so that leaders know why.
+    pub(super) fn withheld(&self, limit: u64) -> u64 {
+        limit.saturating_sub(self.allowed).max(self.is_refusing.into())
+    }
+
+    /// Follows the latest measurement.
+    pub(super) fn review(&mut self, MemoryUsage { used, limit }: MemoryUsage, log: &Logger) {
+        let is_near = self.memory.is_near_ceiling();
+        // The limit must not follow the records upward, or writes on the overdraft would renew that overdraft.
+        self.allowed = if is_near { self.allowed.min(used) } else { self.memory.records_limit(used) };
+        let padding = if self.is_refusing { self.allowed / HYSTERESIS } else { 0 };
+        let usage = MemoryUsage { used: used + padding, limit: self.allowed };
+        let is_refusing = is_near || self.allowed < limit && usage.pressure() == Pressure::Full;
+        if std::mem::replace(&mut self.is_refusing, is_refusing) == is_refusing {
+            return;
+        }
+        let resident = self.memory.resident();
+        let ceiling = self.memory.ceiling();
+        if is_refusing {
+            warn!(log, "memory is near the ceiling; writes that add data will be refused";
+                "resident_bytes" => resident, "ceiling_bytes" => ceiling, "used_bytes" => used,
+                "remedy" => "delete keys, add nodes, or give the daemon more memory (memory_ceiling)");
+        } else {
+            info!(log, "memory is no longer near the ceiling"; "resident_bytes" => resident, "ceiling_bytes" => ceiling);
+        }
+    }
+
+    /// `None` unless the driver measures memory.
+    pub(super) fn footprint(&self) -> Option<Footprint> {
+        let resident = self.memory.resident();
+        (resident > 0).then(|| Footprint {
+            resident,
+            ceiling: self.memory.ceiling(),
+            is_near_ceiling: self.is_refusing,
+        })
+    }
+}
