@@ -41,6 +41,7 @@ pub use connections::verifier::{Attempt, Verdict};
 pub use execution::backend::ConnectionId;
 pub use execution::contact::Service;
 pub use id_map::IdMap;
+pub use protocol::entry::StreamEntry;
 pub use protocol::limit::{Limit, LimitError};
 pub use protocol::parser::{Parsed, Parser, ProtocolError};
 pub use protocol::reply::{Protocol, Reply};

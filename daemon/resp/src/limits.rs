@@ -96,6 +96,8 @@ pub struct Limits {
     pub edited_rows: u64,
     /// The most entries that one command delivers to a consumer.
     pub delivered_entries: u64,
+    /// The bytes in the reply after which such a command stops.
+    pub delivered_bytes: u64,
     /// The most bytes that a unit reads, and in its reply.
     pub result_bytes: usize,
     /// The most bytes that a unit writes.
@@ -127,6 +129,7 @@ impl Limits {
         searched_rows: 2_000_000,
         edited_rows: EDITED_ROWS_MAX as u64,
         delivered_entries: DELIVERED_ENTRIES_MAX,
+        delivered_bytes: DELIVERED_BYTES_MAX,
         result_bytes: RESULT_BYTES_MAX,
         commit_bytes: TRANSACTION_BYTES_MAX,
         message_bytes: VALUE_LIMIT,
@@ -160,6 +163,7 @@ impl Limits {
             searched_rows: 20_000_000,
             edited_rows: BULK_ITEMS_MAX as u64,
             delivered_entries: DELIVERED_ENTRIES_MAX,
+            delivered_bytes: DELIVERED_BYTES_MAX,
             // 256 MiB of elements, and up to 64 bytes for the subkey and the framing of each.
             result_bytes: (256 + 128) << 20,
             commit_bytes: BULK_BYTES_MAX,

@@ -70,6 +70,13 @@ pub(crate) fn from_reply(lua: &Lua, reply: &Reply, protocol: Protocol) -> Result
             lua,
             pairs.iter().map(|(first, second)| array(lua, [first, second].into_iter().map(convert))),
         ),
+        Reply::Entry(entry) => {
+            let words = lua.create_table_with_capacity(entry.word_count(), 0)?;
+            (1..)
+                .zip(entry.words())
+                .try_for_each(|(index, word)| words.raw_seti(index, lua.create_string(word)?))?;
+            array(lua, [entry.id().into_lua(lua), Ok(Value::Table(words))].into_iter())
+        }
         Reply::Refused(error) => Err(mlua::Error::external(error.clone())),
         Reply::Encoded(_) => Err(mlua::Error::runtime("a command returned the reply of another script")),
     }

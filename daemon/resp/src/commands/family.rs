@@ -11,8 +11,11 @@ use super::context::{Context, integer};
 use super::event_classes::Event;
 use super::native::{Change, Native, Output};
 use super::pubsub::TopicKind;
-use super::view::{Need, View};
+use super::view::{Need, View, costs};
 use crate::protocol::reply::Reply;
+
+/// In the bulk lane, a request with more words counts their replies in advance, and does not prefetch their rows.
+const FEW_WORDS_MAX: usize = 4096;
 
 /// Checks the arguments, and runs the command on a view. It may be called several times, and must change nothing before
 /// it returns an error.
@@ -282,11 +285,51 @@ impl Request {
         if *access != Access::Read && !matches!(prefetch, Prefetch::Value | Prefetch::Source) {
             self.words.iter().try_for_each(|word| self.context.check_value(word.len()))?;
         }
+        if self.words.len() > FEW_WORDS_MAX && view.limits.is_bulk && !view.is_journaled() {
+            self.prepare_many(view)?;
+        }
         let reply = run(self, view)?;
         if let Some(event) = *event {
             self.keys.iter().for_each(|key| view.report(key, &[event]));
         }
         Ok(reply)
+    }
+
+    /// The fields or members that the command names, if they are too many to prefetch in the bulk lane.
+    pub(crate) fn many_names(&self) -> Option<impl ExactSizeIterator<Item = &Bytes>> {
+        let (start, step) = match self.definition.prefetch {
+            _ if self.words.len() <= FEW_WORDS_MAX => return None,
+            Prefetch::Names(step) => (1 + self.keys.len(), step),
+            Prefetch::Members => (3 + self.words.len() % 2, 2),
+            _ => return None,
+        };
+        Some(self.words[start..].iter().step_by(step))
+    }
+
+    #[cold]
+    fn prepare_many(&self, view: &mut View) -> Result<(), Reply> {
+        if let Some(names) = self.many_names()
+            && let Some(kind) = view.get(&self.keys[0]).and_then(|entry| entry.kind)
+        {
+            view.collection(self.keys[0].clone(), kind)?.require_names(names)?;
+        }
+        // Such a command may have an element of its reply, or a source, for each word.
+        let has_replies = self.definition.access != Access::Write;
+        view.allocate(if has_replies { self.words.len() * costs::REPLY_ELEMENT } else { 0 })
+    }
+
+    /// The memory that the command's writes will take if all its elements are new.
+    pub(crate) fn expected_write_bytes(&self) -> usize {
+        let elements = self.words.get(1 + self.keys.len()..).unwrap_or_default();
+        let bytes = || elements.iter().map(Bytes::len).sum::<usize>();
+        match self.definition.prefetch {
+            _ if self.definition.access != Access::Write => 0,
+            Prefetch::Names(step) => elements.len() / step * costs::WRITTEN_ROW + bytes(),
+            Prefetch::Members => elements.len() * costs::WRITTEN_ROW + bytes(),
+            // A list shares the buffers of its elements with the request.
+            _ if self.definition.name.contains("push") => elements.len() * costs::WRITTEN_ROW,
+            _ => bytes(),
+        }
     }
 
     /// Adds the rows that the command will probably read from one of its keys.

@@ -3,10 +3,12 @@
 mod bounds;
 mod cells;
 mod collection;
+pub(crate) mod costs;
 mod cuts;
 mod fates;
 mod journal;
 mod listings;
+mod meter;
 mod needs;
 mod outbox;
 mod pending;
@@ -33,6 +35,7 @@ pub(crate) use collection::{Collection, row_bytes};
 pub(crate) use fates::{Fate, Fates};
 pub(crate) use journal::Effects;
 pub(crate) use listings::{Listed, Listing, Listings};
+pub(crate) use meter::{Lender, Meter, STEP_BYTES};
 pub(crate) use needs::{Misses, Need, Needs};
 pub(crate) use outbox::Outbox;
 use pending::{Pending, RowChange};
@@ -98,13 +101,17 @@ impl Draft {
     }
 
     /// The stored state of a subkey, if it is known.
-    fn stored_row(&self, index: Index, subkey: &[u8]) -> Option<Option<&Bytes>> {
+    fn stored_row(&self, index: Index, subkey: &[u8], meter: &mut Meter) -> Option<Option<&Bytes>> {
         let known = self.stored.index(index).get(subkey);
         if known.is_some() || (self.stored.kind, index) != (Type::SortedSet, Index::Names) {
             return known;
         }
         // Schedulers list a sorted set's first member and then remove it by name, which would cost a pass per member.
-        self.implied_names.get_or_init(|| Arc::new(self.stored.implied_names())).get(subkey).map(Some)
+        let derive = || {
+            let fits = meter.hold(self.stored.index(Index::Order).known_rows() * costs::COPIED_ROW);
+            Arc::new(if fits { self.stored.implied_names() } else { BTreeMap::new() })
+        };
+        self.implied_names.get_or_init(derive).get(subkey).map(Some)
     }
 
     fn rows(&self, index: Index) -> u64 {
@@ -116,12 +123,16 @@ impl Draft {
         self.stored.kind != Type::Stream && self.rows(self.stored.kind.main_index()) == 0
     }
 
-    fn edit(&self, key: &Bytes, expiry: Expiry) -> Edit {
+    fn edit(&self, key: &Bytes, expiry: Expiry, rows: Vec<RowState>) -> Edit {
         let base = match &self.origin {
             None => Base::Empty,
             Some(origin) if origin == key => Base::Own,
             Some(origin) => Base::Moved(origin.clone()),
         };
+        Edit { kind: self.stored.kind, base, metadata: self.metadata.clone(), expiry, rows }
+    }
+
+    fn changed_rows(&self) -> Vec<RowState> {
         let rows = Index::ALL.into_iter().zip(&self.pending).flat_map(|(index, pending)| {
             pending.net_changes().map(move |(subkey, value)| RowState {
                 index,
@@ -129,7 +140,15 @@ impl Draft {
                 value: value.clone(),
             })
         });
-        Edit { kind: self.stored.kind, base, metadata: self.metadata.clone(), expiry, rows: rows.collect() }
+        rows.collect()
+    }
+
+    fn take_changed_rows(&mut self) -> Vec<RowState> {
+        let mut rows = Vec::with_capacity(self.pending.iter().map(Pending::changed_rows).sum());
+        for (index, pending) in Index::ALL.into_iter().zip(&mut self.pending) {
+            rows.extend(pending.take_net_changes().map(|(subkey, value)| RowState { index, subkey, value }));
+        }
+        rows
     }
 }
 
@@ -157,6 +176,11 @@ impl Cell {
 
     fn guess() -> Self {
         Self { is_guess: true, ..Self::default() }
+    }
+
+    fn counted_guess(key: &[u8], meter: &mut Meter) -> Self {
+        meter.hold(costs::GUESSED_KEY + key.len());
+        Self::guess()
     }
 
     fn bytes(&self) -> usize {
@@ -231,6 +255,8 @@ pub(crate) struct View {
     /// With redelivery, what the writes so far mean for the claims on their keys.
     #[serde(skip)]
     pub(crate) fates: Option<Fates>,
+    #[serde(skip)]
+    pub(crate) meter: Meter,
     /// The writes of the running script. Only an interpreter's view has a journal.
     journal: Option<Vec<(Bytes, Write)>>,
     /// The collections that have been empty at some point of the running command.
@@ -281,7 +307,7 @@ impl View {
 
     /// Prepares the use of a key that may not have been read. An unknown key is guessed to be absent.
     pub(crate) fn require(&mut self, key: &Bytes, needs_value: bool) -> Result<(), Reply> {
-        let cell = self.cells.get_or_insert(key, Cell::guess);
+        let cell = self.cells.get_or_insert(key, || Cell::counted_guess(key, &mut self.meter));
         let is_lacking = cell.lacks_value && needs_value;
         if cell.is_guess {
             self.misses.guess(key).value |= needs_value;
@@ -311,7 +337,7 @@ impl View {
 
     /// Opens a key that must hold a collection of this type or nothing.
     pub(crate) fn collection(&mut self, key: Bytes, kind: Type) -> Result<Collection<'_>, Reply> {
-        let cell = self.cells.get_or_insert(&key, Cell::guess);
+        let cell = self.cells.get_or_insert(&key, || Cell::counted_guess(&key, &mut self.meter));
         if cell.is_guess {
             self.misses.guess(&key).select(Select::Preview, 1);
         }
@@ -343,6 +369,17 @@ impl View {
     pub(crate) fn spend(&mut self, rows: u64, bytes: u64) -> Result<(), Reply> {
         self.work += rows + bytes / BYTES_PER_WORK;
         if self.is_exhausted() { Err(self.exhausted()) } else { Ok(()) }
+    }
+
+    /// Counts memory that the running command is about to allocate, and frees when it ends.
+    pub(crate) fn allocate(&mut self, bytes: usize) -> Result<(), Reply> {
+        self.meter.allocate(bytes);
+        self.spend(0, 0)
+    }
+
+    /// Fails unless the running command may allocate a value of this length. Writing the value counts it.
+    pub(crate) fn check_room(&mut self, bytes: usize) -> Result<(), Reply> {
+        if self.meter.has_room(bytes) { Ok(()) } else { Err(self.exhausted()) }
     }
 
     pub(crate) fn put(&mut self, key: &Bytes, value: Bytes, expiry: Expiry) -> Result<(), Reply> {
@@ -425,10 +462,14 @@ impl View {
         let Some(cell) = self.cells.get_mut(key) else { return };
         match (write, &mut cell.draft) {
             (Write::Put(value, expiry), _) => {
+                self.meter.free(cell.entry.as_ref().map_or(0, |old| costs::own_bytes(&old.value)));
+                self.meter.hold(costs::own_bytes(&value));
                 cell.fill(value, None);
                 cell.expire(expiry);
             }
-            (Write::Patch(offset, bytes), _) => self.written_bytes += cell.patch(offset, &bytes),
+            (Write::Patch(offset, bytes), _) => {
+                self.written_bytes += cell.patch(offset, &bytes, &mut self.meter)
+            }
             (Write::Expire(expiry), _) => cell.expire(expiry),
             (Write::Delete, _) => drop(cell.take()),
             (Write::Take(_), _) => {
@@ -445,9 +486,22 @@ impl View {
             }
             (Write::Metadata(metadata), Some(draft)) => draft.metadata = metadata,
             (Write::Row(index, subkey, change), Some(draft)) => {
-                draft.pending[index as usize].set(subkey, change)
+                let value_bytes = change.value.as_ref().map_or(0, costs::own_bytes);
+                let row_bytes = costs::WRITTEN_ROW
+                    + subkey.len()
+                    + if index == Index::Order { costs::ORDERED_ROW } else { 0 };
+                let is_new = draft.pending[index as usize].set(subkey, change);
+                self.meter.hold(value_bytes + if is_new { row_bytes } else { 0 });
             }
-            (Write::Cut(removal), Some(draft)) => self.work += draft.cut(*removal),
+            (Write::Cut(removal), Some(draft)) => {
+                // Each cut copies what is known of the stored rows, and frees the copy of the cut before it.
+                let bytes = draft.stored.facts() * costs::COPIED_ROW;
+                if !(if draft.cuts.is_empty() { self.meter.hold(bytes) } else { self.meter.has_room(bytes) })
+                {
+                    return;
+                }
+                self.work += draft.cut(*removal, &mut self.meter)
+            }
             (Write::Metadata(_) | Write::Row(..) | Write::Cut(_), None) => return,
         }
         cell.is_written = true;
@@ -461,6 +515,7 @@ impl View {
 
     /// Deletes the collections that the command has left empty.
     pub(crate) fn end_command(&mut self) {
+        self.meter.end_command();
         while let Some(key) = self.emptied.pop() {
             if self.draft_mut(&key).is_some_and(|draft| draft.is_emptied()) {
                 self.delete(&key);
@@ -479,11 +534,36 @@ impl View {
 
     /// Whether the view has exceeded its limits, and ignores writes. It must not be committed then.
     pub(crate) const fn is_exhausted(&self) -> bool {
-        self.written_bytes > self.limits.written_bytes() || self.work > self.limits.work()
+        self.written_bytes > self.limits.written_bytes()
+            || self.work > self.limits.work()
+            || self.meter.is_short()
     }
 
     /// The net changes. A new expiry is written with the value, so that it changes the version.
     pub(crate) fn changes(&self, existed: impl Fn(&Bytes) -> bool) -> Vec<Op> {
+        self.operations(existed, Draft::changed_rows)
+    }
+
+    /// Like [`Self::changes`], but moves the rows of all types but streams. Only the collections' lengths remain valid.
+    pub(crate) fn take_changes(&mut self, existed: impl Fn(&Bytes) -> bool) -> Vec<Op> {
+        let copied =
+            |draft: &Draft| if draft.stored.kind == Type::Stream { draft.changed_rows() } else { Vec::new() };
+        let mut ops = self.operations(existed, copied);
+        for Op { key, action } in &mut ops {
+            if let (Action::Edit(edit), Some(draft)) = (action, self.draft_mut(key))
+                && edit.kind != Type::Stream
+            {
+                edit.rows = draft.take_changed_rows();
+            }
+        }
+        ops
+    }
+
+    fn operations(
+        &self,
+        existed: impl Fn(&Bytes) -> bool,
+        rows: impl Fn(&Draft) -> Vec<RowState>,
+    ) -> Vec<Op> {
         let mut ops = Vec::new();
         for (key, cell) in self.cells.iter().filter(|(_, cell)| cell.is_written) {
             let mut push = |action| ops.push(Op { key: key.clone(), action });
@@ -492,7 +572,7 @@ impl View {
                     let expiry =
                         if cell.has_new_deadline { Expiry::of(*ttl_ms, *date) } else { Expiry::Keep };
                     push(match &cell.draft {
-                        Some(draft) => Action::Edit(Box::new(draft.edit(key, expiry))),
+                        Some(draft) => Action::Edit(Box::new(draft.edit(key, expiry, rows(draft)))),
                         None => Action::Put { value: value.clone(), expiry },
                     });
                 }

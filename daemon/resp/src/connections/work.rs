@@ -305,7 +305,10 @@ impl Connection {
             }
             (Form::Exec(loads), Ok(Done::Replies(replies))) => {
                 self.finish_transaction();
-                self.reply(&Reply::Array(loads.finish(shared, replies)))
+                // The bulk lane has encoded any other large reply.
+                let may_be_large = !loads.sources.is_empty();
+                let reply = Reply::Array(loads.finish(shared, replies));
+                if may_be_large { self.reply_of_any_size(shared, reply) } else { self.reply(&reply) }
             }
             (Form::Load(loads), Ok(Done::Replies(replies))) => self.reply(&loads.finish(shared, replies)[0]),
             (Form::Lookup(request), Ok(Done::Replies(replies))) => {

@@ -35,7 +35,7 @@ pub(super) struct Evaluation {
     pub(super) publishers: Vec<usize>,
     /// The replies of the current unit's finished steps.
     replies: Vec<Reply>,
-    pub(super) reply_bytes: usize,
+    reply_bytes: usize,
     /// The lookups of each unit, up to the last that has any.
     pub(super) lookups: Vec<Lookups>,
     /// The view's count of writes when the current step began.
@@ -67,7 +67,7 @@ impl Evaluation {
 
     /// An upper bound on the memory of the writes, misses and replies.
     pub(super) const fn bytes(&self) -> usize {
-        self.view.written_bytes() + self.view.misses.bytes() + self.reply_bytes
+        self.view.written_bytes() + self.view.meter.used() + self.view.misses.bytes() + self.reply_bytes
     }
 
     /// Evaluates steps until a script must run. Returns whether the pass has ended.
@@ -121,6 +121,9 @@ impl Evaluation {
         }
         self.publishers.resize(self.view.outbox.publications.len(), self.results.len());
         self.reply_bytes += reply.size();
+        if self.limits.is_bulk {
+            self.view.meter.hold(reply.footprint());
+        }
         let error = match reply {
             _ if self.view.is_exhausted() || self.reply_bytes > self.limits.result_bytes => {
                 too_much_data(&self.limits)

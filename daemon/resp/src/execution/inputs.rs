@@ -11,11 +11,13 @@ use haystack_wire::message::rows::{Base, Index, RowState, Select, Type};
 
 use super::snapshot::Seen;
 use super::unit::Unit;
-use crate::commands::view::{Listings, Misses, Need, Needs, Outbox, View};
+use crate::commands::view::{Listings, Meter, Misses, Need, Needs, Outbox, View};
 use crate::limits::Limits;
 
 /// Fewer new keys are inserted one by one.
 const MERGED_KEYS_MIN: usize = 256;
+/// An evaluation that needs more memory moves to the bulk lane.
+const ORDINARY_BYTES_MAX: usize = 12 << 20;
 
 #[derive(Debug, Default)]
 pub(super) struct Inputs {
@@ -61,7 +63,7 @@ impl Inputs {
                 step.for_each_key(|key, needs_value| {
                     let need = needs.entry(key.clone()).or_default();
                     need.value |= needs_value;
-                    step.prefetch(need);
+                    step.prefetch(need, limits.is_bulk);
                 });
             }
         }
@@ -102,6 +104,9 @@ impl Inputs {
 
     pub(super) fn view(&self) -> View {
         let mut view = View::new(self.limits);
+        if self.limits.escalates {
+            view.meter = Meter::new(ORDINARY_BYTES_MAX);
+        }
         view.fates = self.may_have_claims.then(Default::default);
         view.listings = self.listings.clone();
         view.outbox = self.outbox.emptied();

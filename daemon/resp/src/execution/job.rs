@@ -11,6 +11,7 @@ mod commit;
 mod compact;
 mod demands;
 mod effort;
+mod memory;
 mod passes;
 mod postponed;
 mod read_ahead;
@@ -40,10 +41,10 @@ use crate::commands::view::{Needs, Supply};
 use crate::limits::Limits;
 use crate::protocol::limit::{Limit, LimitError};
 use bulk::Renewals;
-pub(super) use bulk::WRITTEN_ROW_BYTES;
 use claims::ClaimSearch;
 pub(super) use claims::removed_keys;
 use effort::Effort;
+use memory::Memory;
 
 /// After a conflict on a key, jobs that use it take a turn at once for this long.
 const CONTENDED_TIME: Duration = Duration::from_secs(1);
@@ -139,12 +140,7 @@ pub(super) struct Job {
     /// The number of turns taken so far. Each is held longer than the one before.
     turns: u32,
     renewals: Renewals,
-    /// In the bulk lane, the number of rows that this attempt has read.
-    read_rows: usize,
-    /// In the bulk lane, the number of rows that the job writes, or an estimate until it commits.
-    written_rows: usize,
-    /// In the bulk lane, the number of rows and ranges that the job's commands name.
-    selections: usize,
+    memory: Memory,
     /// Whether the evaluation's input is one linearizable snapshot of all keys.
     is_atomic: bool,
     /// Whether the commit in flight is a [`Self::compact`] one.
@@ -496,7 +492,7 @@ impl Job {
         } else {
             self.note_changes(cx, &round);
             let is_atomic = round.is_atomic();
-            self.begin_evaluation(cx, round.seen, is_atomic)
+            self.begin_evaluation(cx, round.into_seen(), is_atomic)
         }
     }
 

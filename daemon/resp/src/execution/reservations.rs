@@ -45,6 +45,8 @@ pub(crate) struct Reservation {
 /// A chunk of a reply, which frees its part of a reservation when it is dropped.
 struct Charged {
     bytes: Bytes,
+    /// The length of the later chunks.
+    rest: usize,
     reservation: Arc<Reservation>,
 }
 
@@ -52,7 +54,7 @@ impl Drop for Charged {
     fn drop(&mut self) {
         let Reservation { ledger, number } = &*self.reservation;
         let mut ledger = ledger.write();
-        let rest = ledger.held(*number).saturating_sub(self.bytes.len());
+        let rest = ledger.held(*number).min(self.rest);
         ledger.settle(*number, rest);
     }
 }
@@ -152,10 +154,20 @@ impl Reservation {
 
     /// Makes the reservation cover these chunks, each until all its clones are dropped.
     pub(crate) fn attach(self: Arc<Self>, chunks: &mut [Bytes]) {
-        self.settle(chunks.iter().map(Bytes::len).sum());
+        self.attach_within(chunks, usize::MAX);
+    }
+
+    /// Like [`Self::attach`], for chunks whose buffers have at most this many bytes. A long value may occur many times.
+    pub(crate) fn attach_within(self: Arc<Self>, chunks: &mut [Bytes], bytes_max: usize) {
+        let mut rest: usize = chunks.iter().map(Bytes::len).sum();
+        self.settle(rest.min(bytes_max));
         for chunk in chunks {
-            *chunk =
-                Bytes::from_owner(Charged { bytes: std::mem::take(chunk), reservation: Arc::clone(&self) });
+            rest -= chunk.len();
+            *chunk = Bytes::from_owner(Charged {
+                bytes: std::mem::take(chunk),
+                rest,
+                reservation: Arc::clone(&self),
+            });
         }
     }
 }

@@ -369,6 +369,11 @@ impl Round {
         self.parts.iter().flatten().map(|at| &self.keys[*at].key)
     }
 
+    /// Frees the requests, which may be large, and returns the results.
+    pub(super) fn into_seen(self) -> Vec<Seen> {
+        self.seen
+    }
+
     pub(super) const fn is_complete(&self) -> bool {
         self.in_flight == 0
     }

@@ -29,6 +29,9 @@ use crate::protocol::reply::Reply;
 
 /// A message of up to this size waits to share a commit with the messages of other connections.
 const SHARED_MESSAGE_BYTES_MAX: usize = 1024;
+/// The memory of a parsed command with a short reply, and of each of its keys with an element of the reply.
+const STEP_BYTES: usize = 256;
+const KEY_USE_BYTES: usize = 128;
 
 #[derive(Clone, Debug)]
 pub(crate) enum Step {
@@ -182,8 +185,9 @@ impl Step {
     }
 
     /// Adds the rows that the step will probably read from one of its keys.
-    pub(super) fn prefetch(&self, need: &mut Need) {
+    pub(super) fn prefetch(&self, need: &mut Need, is_bulk: bool) {
         match self {
+            Self::Op(Op::Family(request)) if is_bulk && request.many_names().is_some() => {}
             Self::Op(Op::Family(request)) => request.prefetch(need),
             Self::Script(_) => need.select(Select::Preview, 1),
             Self::Op(_) | Self::Reply(_) => {}
@@ -314,16 +318,17 @@ impl Unit {
         Some((cargo.reservation.as_deref()?, cargo))
     }
 
-    /// The number of words that may become rows: those of scripts and of commands on collections.
-    pub(super) fn element_words(&self) -> usize {
-        let words = |step: &Step| match step {
-            Step::Op(Op::Family(request)) if step.writes() => {
-                request.words.len().saturating_sub(request.keys.len() + 1)
-            }
-            Step::Script(call) => call.arguments.len(),
-            _ => 0,
-        };
-        self.steps.iter().map(words).sum()
+    /// The memory of the unit's request and steps in the bulk lane.
+    pub(super) fn parsed_bytes(&self) -> usize {
+        let request_bytes = self.cargo.as_ref().map_or(0, |cargo| cargo.request_bytes);
+        request_bytes + self.steps.len() * STEP_BYTES + self.key_uses() * KEY_USE_BYTES
+    }
+
+    /// The memory that the unit's writes to collections will probably take.
+    pub(super) fn expected_write_bytes(&self) -> usize {
+        self.ops()
+            .map(|op| if let Op::Family(request) = op { request.expected_write_bytes() } else { 0 })
+            .sum()
     }
 
     pub(super) fn spans_partitions(&self, map: &PartitionMap) -> bool {

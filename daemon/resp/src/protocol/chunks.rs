@@ -6,6 +6,8 @@ use super::reply::{Protocol, Reply, put_number};
 
 /// A chunk ends at this size. A string of this size is a chunk of its own, and is not copied.
 const CHUNK_BYTES: usize = 256 << 10;
+/// The bytes around the text of a typical element.
+const FRAMING_BYTES: usize = 10;
 
 struct Chunks {
     protocol: Protocol,
@@ -43,6 +45,7 @@ impl Chunks {
                     self.add(second);
                 }
             }
+            Reply::Entry(entry) => entry.words().for_each(|word| self.add(Reply::Bulk(word))),
             other => other.encode(self.protocol, &mut self.current),
         }
         if self.current.len() >= CHUNK_BYTES {
@@ -52,6 +55,27 @@ impl Chunks {
 }
 
 impl Reply {
+    /// The memory of the reply and of its [chunks](Self::into_chunks), without the buffers that it shares with others.
+    pub(crate) fn footprint(&self) -> usize {
+        let copied = |len: usize| if len < CHUNK_BYTES { len } else { 0 };
+        let contents = match self {
+            Self::Bulk(bytes) | Self::Encoded(bytes) => {
+                copied(bytes.len()) + if bytes.is_unique() { bytes.len() } else { 0 }
+            }
+            Self::Array(items) | Self::Set(items) => items.iter().map(Self::footprint).sum(),
+            Self::Map(pairs) | Self::Pairs(pairs) | Self::NestedMap(pairs) => {
+                pairs.iter().map(|(first, second)| first.footprint() + second.footprint()).sum()
+            }
+            Self::Entry(entry) if entry.encoded_bytes() < CHUNK_BYTES => {
+                size_of_val(&**entry) + entry.encoded_bytes()
+            }
+            Self::Entry(entry) => entry.words().map(|word| FRAMING_BYTES + copied(word.len())).sum(),
+            Self::Integer(_) | Self::Nil => 0,
+            other => other.size(),
+        };
+        size_of::<Self>() + FRAMING_BYTES + contents
+    }
+
     /// Encodes the reply. Each element is freed once it is encoded, so the memory in use does not double.
     pub(crate) fn into_chunks(self, protocol: Protocol) -> Vec<Bytes> {
         let mut chunks = Chunks { protocol, finished: Vec::new(), current: Vec::new() };
@@ -63,7 +87,28 @@ impl Reply {
 
 #[cfg(test)]
 mod tests {
+    use haystack_wire::layout::stream::{self, Id};
+
     use super::*;
+    use crate::protocol::entry::StreamEntry;
+
+    #[test]
+    fn an_entry_is_encoded_like_an_array_of_its_id_and_its_words() {
+        let id = Id { ms: u64::MAX, seq: u64::MAX };
+        let words = [0, 9, 10, CHUNK_BYTES].map(|len| Bytes::from(vec![b'x'; len]));
+        let row = stream::row_value(&words);
+        let entry = Reply::Entry(Box::new(StreamEntry::new(id, row.clone())));
+        let [mut plain, mut expected] = [Vec::new(), Vec::new()];
+        entry.encode(Protocol::V2, &mut plain);
+        Reply::Array(vec![Reply::bulk(id.to_string()), Reply::strings(words)])
+            .encode(Protocol::V2, &mut expected);
+        assert!(plain == expected);
+        assert!((plain.len()..plain.len() + 64).contains(&entry.size()));
+        assert!(entry.footprint() < 256);
+        let chunks = entry.into_chunks(Protocol::V2);
+        assert!(chunks.concat() == expected);
+        assert!(chunks.iter().any(|chunk| row.as_ptr_range().contains(&chunk.as_ptr())));
+    }
 
     #[test]
     fn chunks_equal_the_plain_encoding_and_share_long_strings() {

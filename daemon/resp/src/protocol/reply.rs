@@ -5,6 +5,7 @@ use std::borrow::Cow;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::entry::StreamEntry;
 use super::limit::{Limit, LimitError};
 
 /// Most bytes of a client's word that an error repeats.
@@ -59,6 +60,8 @@ pub enum Reply {
     NestedMap(Vec<(Reply, Reply)>),
     /// A reply that is already encoded for its connection.
     Encoded(Bytes),
+    /// An entry of a stream.
+    Entry(Box<StreamEntry>),
 }
 
 pub(crate) const OK: Reply = Reply::Status(Cow::Borrowed("OK"));
@@ -139,6 +142,7 @@ impl Reply {
                 Self::Status(text) | Self::Error(text) => text.len(),
                 Self::Refused(error) => error.text.len(),
                 Self::Bulk(bytes) | Self::Encoded(bytes) => bytes.len(),
+                Self::Entry(entry) => entry.encoded_bytes(),
                 Self::Text(text) | Self::BigNumber(text) => text.len(),
                 Self::Array(items) | Self::Set(items) => items.iter().map(Self::size).sum(),
                 Self::Map(pairs) | Self::Pairs(pairs) | Self::NestedMap(pairs) => {
@@ -162,6 +166,7 @@ impl Reply {
             Self::Map(pairs) | Self::Pairs(pairs) | Self::NestedMap(pairs) => {
                 put_number(out, b'*', 2 * pairs.len())
             }
+            Self::Entry(entry) => entry.put_head(out),
             _ => {}
         }
         b""
@@ -198,6 +203,10 @@ impl Reply {
                 }
             }
             Self::Encoded(bytes) => out.extend_from_slice(bytes),
+            Self::Entry(entry) => {
+                entry.put_head(out);
+                entry.words().for_each(|word| put_string(out, b'$', &word));
+            }
         }
     }
 }
@@ -213,7 +222,7 @@ pub(super) fn put_number(out: &mut Vec<u8>, kind: u8, number: impl itoa::Integer
     put_line(out, kind, itoa::Buffer::new().format(number));
 }
 
-fn put_string(out: &mut Vec<u8>, kind: u8, bytes: &[u8]) {
+pub(super) fn put_string(out: &mut Vec<u8>, kind: u8, bytes: &[u8]) {
     put_number(out, kind, bytes.len());
     out.extend_from_slice(bytes);
     out.extend_from_slice(b"\r\n");

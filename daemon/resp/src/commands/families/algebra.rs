@@ -9,7 +9,7 @@ use haystack_wire::message::rows::{End, Index, Row, Type};
 
 use super::arguments;
 use super::ranks::Walk;
-use crate::commands::view::{Collection, View};
+use crate::commands::view::{Collection, View, costs};
 use crate::protocol::reply::{Reply, SYNTAX};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -64,12 +64,14 @@ impl Source {
     }
 
     fn members(&self, view: &mut View) -> Result<Vec<Scored>, Reply> {
+        view.allocate(self.len as usize * costs::COMPARED_ELEMENT)?;
         Ok(self.open(view)?.all()?.iter().map(|row| self.decode(row)).collect())
     }
 
     /// The weighted scores of the members with these subkeys.
     fn probe(&self, view: &mut View, subkeys: &[Bytes]) -> Result<Vec<Option<f64>>, Reply> {
         view.spend(subkeys.len() as u64, 0)?;
+        view.allocate(subkeys.len() * size_of::<Option<f64>>())?;
         let mut source = self.open(view)?;
         // One range is cheaper to fetch than most of its rows separately.
         let bytes = source.limits().result_bytes as u64 / 8 * 3;
@@ -135,6 +137,7 @@ fn intersection(
     while found.len() < limit
         && let Some(window) = walk.next(&mut smallest.open(view)?)?
     {
+        view.allocate(window.len() * costs::COMPARED_ELEMENT)?;
         let candidates: Vec<Scored> = window.iter().map(|(_, row)| smallest.decode(row)).collect();
         let subkeys = subkeys(&candidates);
         let probes = read_each(&sources, |source| source.probe(view, &subkeys))?;
@@ -151,6 +154,7 @@ fn intersection(
 fn difference(view: &mut View, mut sources: Vec<Source>) -> Result<Vec<Scored>, Reply> {
     let first = sources.remove(0);
     let members = first.members(view)?;
+    view.allocate(members.len() * costs::COMPARED_ELEMENT)?;
     let subkeys = subkeys(&members);
     let mut remaining: BTreeMap<&Bytes, Scored> = subkeys.iter().zip(members).collect();
     read_each(&sources, |source| {

@@ -194,6 +194,7 @@ fn bitop(request: &Request, view: &mut View) -> Result<Reply, Reply> {
     let values: Vec<Bytes> = values.collect::<Result<_, _>>()?;
     view.spend(0, values.iter().map(|value| value.len() as u64).sum())?;
     let len = values.iter().map(Bytes::len).max().unwrap_or(0);
+    view.check_room(len)?;
     let mut result = vec![initial; len];
     for value in &values {
         let pairs = result.iter_mut().zip(&value[..]);
@@ -207,6 +208,7 @@ fn bitop(request: &Request, view: &mut View) -> Result<Reply, Reply> {
         }
     }
     result.resize(len, 0);
+    drop(values);
     if len == 0 {
         view.delete(target);
     } else {

@@ -39,19 +39,19 @@ fn open<'a>(request: &Request, view: &'a mut View) -> Result<Collection<'a>, Rep
     view.collection(request.key(1), Type::Hash)
 }
 
-fn find(hash: &mut Collection<'_>, subkey: Bytes) -> Option<Field> {
-    hash.get(Index::Names, &subkey).map(|value| Field::from_row(&Row { subkey, value }))
+fn find(hash: &mut Collection<'_>, subkey: &Bytes) -> Option<Field> {
+    hash.get(Index::Names, subkey).map(|value| Field::from_row(&Row { subkey: subkey.clone(), value }))
 }
 
 /// The value of a field.
 pub(super) fn get(hash: &mut Collection<'_>, name: &[u8]) -> Option<Bytes> {
-    find(hash, names::subkey(name)).map(|field| field.value)
+    find(hash, &names::subkey(name)).map(|field| field.value)
 }
 
 /// Sets a field, and returns whether it is new.
 fn set(hash: &mut Collection<'_>, name: &Bytes, value: Bytes) -> bool {
     let subkey = names::subkey(name);
-    if let Some(old) = find(hash, subkey.clone()) {
+    if let Some(old) = find(hash, &subkey) {
         hash.replace(Index::Names, Row { subkey, value: Field { value, ..old }.row_value() });
         return false;
     }

@@ -16,7 +16,7 @@ use crate::commands::family::Access::{Read, ReadWrite};
 use crate::commands::family::Prefetch::Preview;
 use crate::commands::family::{Definition, Keys, Request, command};
 use crate::commands::float::parse_double_leniently;
-use crate::commands::view::View;
+use crate::commands::view::{View, costs};
 use crate::limits::PATTERN_BYTES_MAX;
 use crate::protocol::reply::{Reply, SYNTAX};
 use crate::protocol::words::lowercase;
@@ -188,8 +188,10 @@ fn sorted_elements(
         options.by = Pattern::Element;
         options.is_alpha = true;
     }
-    let mut weighted = Vec::new();
-    for element in source.all()?.iter().map(decode) {
+    let rows = source.all()?;
+    view.allocate(rows.len() * costs::COMPARED_ELEMENT)?;
+    let mut weighted = Vec::with_capacity(rows.len());
+    for element in rows.into_iter().map(|row| decode(&row)) {
         let value = options.by.look_up(request, view, &element)?;
         let weight = if options.is_alpha {
             Weight::Text(value)
@@ -211,7 +213,8 @@ fn sort(request: &Request, view: &mut View) -> Result<Reply, Reply> {
     let count = elements.len() as u64 * options.get.len() as u64;
     view.check_read(count)?;
     view.spend(count, 0)?;
-    let mut values = Vec::new();
+    view.allocate(count as usize * costs::REPLY_ELEMENT)?;
+    let mut values = Vec::with_capacity(count as usize);
     for element in &elements {
         for pattern in &options.get {
             values.push(pattern.look_up(request, view, element)?);

@@ -20,7 +20,7 @@ use crate::commands::family::Access::{Read, ReadWrite, Write};
 use crate::commands::family::Prefetch::{self, Head, Preview, Rows};
 use crate::commands::family::{Definition, Keys, Request, command};
 use crate::commands::view::{Collection, Need, View, over_limit};
-use crate::limits::DELIVERED_BYTES_MAX;
+use crate::protocol::entry::StreamEntry;
 use crate::protocol::limit::Limit;
 use crate::protocol::reply::{OK, Reply, SYNTAX, echoed, wrong_arity};
 use crate::protocol::words::lowercase;
@@ -75,22 +75,27 @@ fn id_reply(id: Id) -> Reply {
 }
 
 fn entry_reply(row: &Row) -> Reply {
-    let words = stream::words(&row.value).into_iter().map(Reply::Bulk).collect();
-    Reply::Array(vec![id_reply(Id::from_subkey(&row.subkey)), Reply::Array(words)])
+    Reply::Entry(Box::new(StreamEntry::new(Id::from_subkey(&row.subkey), row.value.clone())))
 }
 
-/// Converts rows to the entries of one reply. It stops at the reply's limit, since an entry with many short fields takes
-/// far more memory than its row.
+/// Converts rows to the entries of one reply. It stops at the reply's limit.
 struct Page {
     bytes: usize,
     limit: usize,
     /// How many more entries a consumer may get.
     room: u64,
+    /// The bytes after which a consumer gets no more.
+    delivered_bytes: u64,
 }
 
 impl Page {
     const fn new(view: &View) -> Self {
-        Self { bytes: 0, limit: view.limits.result_bytes, room: view.limits.delivered_entries }
+        Self {
+            bytes: 0,
+            limit: view.limits.result_bytes,
+            room: view.limits.delivered_entries,
+            delivered_bytes: view.limits.delivered_bytes,
+        }
     }
 
     fn entry(&mut self, row: &Row) -> Result<Reply, Reply> {
@@ -110,7 +115,7 @@ impl Page {
 
     /// Counts one more entry for a consumer, unless the reply is full.
     fn admits(&mut self, member: &Member) -> bool {
-        let has_room = self.room > 0 && (self.bytes as u64) < DELIVERED_BYTES_MAX;
+        let has_room = self.room > 0 && (self.bytes as u64) < self.delivered_bytes;
         self.room = if has_room { self.room - 1 } else { 0 };
         // Both rows of a pending entry hold the names, which may be far longer than the entry.
         self.bytes += if has_room { 2 * (member.new.group.len() + member.new.name.len()) } else { 0 };
@@ -118,7 +123,12 @@ impl Page {
     }
 
     fn entries<'a>(&mut self, rows: impl IntoIterator<Item = &'a Row>) -> Result<Vec<Reply>, Reply> {
-        rows.into_iter().map(|row| self.entry(row)).collect()
+        let rows = rows.into_iter();
+        let mut entries = Vec::with_capacity(rows.size_hint().0);
+        for row in rows {
+            entries.push(self.entry(row)?);
+        }
+        Ok(entries)
     }
 }
 

@@ -145,8 +145,11 @@ fn splice(request: &Request, view: &mut View, offset: Option<usize>, part: &[u8]
     let start = offset.unwrap_or(old.len());
     let end = start.saturating_add(part.len());
     request.context.check_value(end)?;
-    let mut new = BytesMut::zeroed(end.max(old.len()));
+    let len = end.max(old.len());
+    view.check_room(len)?;
+    let mut new = BytesMut::zeroed(len);
     new[..old.len()].copy_from_slice(&old);
     new[start..end].copy_from_slice(part);
-    view.put(&request.keys[0], new.freeze(), Expiry::Keep).map(|()| Reply::count(end.max(old.len())))
+    drop(old);
+    view.put(&request.keys[0], new.freeze(), Expiry::Keep).map(|()| Reply::count(len))
 }

@@ -42,6 +42,12 @@ impl Limits {
 impl View {
     /// The error of a view that [is exhausted](Self::is_exhausted).
     pub(super) fn exhausted(&self) -> Reply {
+        if self.meter.is_short() {
+            return Limit::DataSize.error(format!(
+                "ERR the command, transaction or script needs over {} MiB of memory, which is more than it can get; split it",
+                self.meter.used() >> 20
+            ));
+        }
         Limit::DataSize.error(format!(
             "ERR the transaction or script reads or writes too much data: it may use elements {} times and write {} \
              bytes in all; split it",

@@ -6,18 +6,23 @@
 //! that they are fetched together.
 
 use std::ops::Range;
+use std::sync::Arc;
 
 use bytes::Bytes;
+use haystack_wire::layout::names;
 use haystack_wire::message::rows::{End, Index, Row, Select, Type};
 
 use super::pending::RowChange;
 use super::stored::{FACT_OVERHEAD, count_leading};
-use super::{Draft, Need, View, Write, key_work};
+use super::{Draft, Need, View, Write, costs, key_work};
 use crate::protocol::limit::Limit;
 use crate::protocol::reply::Reply;
 
 /// Rows that a leader compares count as work too, so that a transaction with many searches cannot hold its list for long.
 const SEARCHED_ROWS_PER_WORK: u64 = 3;
+/// Reading this many short rows as one range takes less memory and time than reading one row by its name.
+const RANGE_ROWS_PER_NAME: u64 = 2;
+const SHORT_ROW_BYTES: u64 = 128;
 
 /// A key that holds a collection of one type, or nothing. The first write creates the collection.
 pub(crate) struct Collection<'a> {
@@ -78,9 +83,9 @@ impl Collection<'_> {
 
     /// The value of a row.
     pub(crate) fn get(&mut self, index: Index, subkey: &Bytes) -> Option<Bytes> {
-        let View { cells, misses, work, limits, .. } = &mut *self.view;
+        let View { cells, misses, work, limits, meter, .. } = &mut *self.view;
         *work += key_work(&self.key);
-        if *work > limits.work() {
+        if *work > limits.work() || meter.is_short() {
             return None;
         }
         let cell = cells.get(&self.key)?;
@@ -90,15 +95,46 @@ impl Collection<'_> {
         }
         *work += 1;
         let source = match cell.draft.as_deref() {
-            Some(draft @ Draft { origin: Some(origin), .. }) => match draft.stored_row(index, subkey) {
-                Some(known) => return known.cloned(),
-                None => origin,
-            },
+            Some(draft @ Draft { origin: Some(origin), .. }) => {
+                match draft.stored_row(index, subkey, meter) {
+                    Some(known) => return known.cloned(),
+                    None => origin,
+                }
+            }
             _ if cell.is_guess => &self.key,
             _ => return None,
         };
-        misses.of(source).select(Select::Row { index, subkey: subkey.clone() }, 0);
+        let need = misses.of(source);
+        let before = need.selects.len();
+        need.select(Select::Row { index, subkey: subkey.clone() }, 0);
+        meter.hold((need.selects.len() - before) * costs::SELECTION);
         None
+    }
+
+    /// Interrupts the command unless the rows with these names are known. For many names, this takes far less memory than
+    /// prefetching or guessing: an absent key needs no read, and a small collection is read as one range.
+    pub(crate) fn require_names<'a>(
+        &mut self,
+        names: impl ExactSizeIterator<Item = &'a Bytes>,
+    ) -> Result<(), Reply> {
+        let Some(draft) = self.draft().filter(|draft| draft.cuts.is_empty()) else { return Ok(()) };
+        let stored = Arc::clone(&draft.stored);
+        let index = Index::Names;
+        let count = stored.index(index).len;
+        let Some(rest) = stored.rest_of(&Select::Range { index, from: End::Front, skip: 0, count }) else {
+            return Ok(());
+        };
+        if count <= RANGE_ROWS_PER_NAME * names.len() as u64 && stored.element_bytes() <= SHORT_ROW_BYTES {
+            return Err(self.interrupt([(rest, 0)]));
+        }
+        let mut result = Ok(());
+        for subkey in names.map(|name| names::subkey(name)).filter(|it| stored.index(index).get(it).is_none())
+        {
+            self.view.meter.hold(costs::SELECTION);
+            self.view.spend(0, 0)?;
+            result = Err(self.interrupt([(Select::Row { index, subkey }, 0)]));
+        }
+        result
     }
 
     /// The value of a row that probably exists. Unlike [`Self::get`], it fails instead of guessing.
@@ -132,10 +168,13 @@ impl Collection<'_> {
     /// Prepares an index for reads by rank.
     pub(super) fn place(&mut self, index: Index) -> Result<(), Reply> {
         self.view.spend(key_work(&self.key), 0)?;
-        let View { cells, work, limits, .. } = &mut *self.view;
+        let View { cells, work, limits, meter, .. } = &mut *self.view;
         let Some(draft) = cells.get_mut(&self.key).and_then(|cell| cell.draft.as_deref_mut()) else {
             return Ok(());
         };
+        if !meter.has_room(draft.pending[index as usize].unplaced_rows() * costs::PLACED_ROW) {
+            return Err(self.view.exhausted());
+        }
         let unplaced = draft.pending[index as usize].place(draft.stored.index(index), work, limits.work());
         let selects: Vec<_> =
             unplaced.iter().map(|subkey| (Select::Rank { index, subkey: subkey.clone() }, 0)).collect();
@@ -197,11 +236,15 @@ impl Collection<'_> {
         }
         let count = ranks.end - ranks.start;
         self.check_read(count)?;
+        self.view.meter.allocate(count as usize * costs::used_row(self.kind, index));
         self.view.spend(count, 0)?;
         self.place(index)?;
         let Some(Draft { stored, pending, cuts, .. }) = self.draft() else { return Ok(Vec::new()) };
         match pending[index as usize].range(stored.index(index), &ranks) {
-            Ok(rows) if rows.len() as u64 == count => self.view.spend(0, row_bytes(&rows)).map(|()| rows),
+            Ok(rows) if rows.len() as u64 == count => {
+                self.view.meter.allocate(costs::joined_names(self.kind, &rows));
+                self.view.spend(0, row_bytes(&rows)).map(|()| rows)
+            }
             // A wrong guess has this effect, but then the reply is discarded.
             Ok(_) => Err(Limit::Internal.error("ERR the key's rows are inconsistent; delete the key")),
             Err(needed) => {
@@ -210,6 +253,9 @@ impl Collection<'_> {
                 if !cuts.is_empty() {
                     return Err(self.interrupt([(select, ahead)]));
                 }
+                // The job thus waits for its memory, or is refused, before it reads the rows.
+                let expected = stored.least_memory(index, &needed);
+                self.view.check_room(expected)?;
                 self.need().select_rest(select, count, ahead);
                 Err(self.view.interrupt())
             }

@@ -15,7 +15,7 @@ use haystack_wire::message::rows::{End, Index, Row, Select, Type};
 use haystack_wire::slot::slot_of;
 
 use super::removal::Removal;
-use super::{Collection, Draft, View, Write};
+use super::{Collection, Draft, Meter, View, Write};
 use crate::protocol::reply::Reply;
 
 /// A cut visits everything that its draft holds. It must remove at least one row for this many of those, so that a loop
@@ -32,7 +32,7 @@ impl Draft {
     }
 
     /// Applies [`Write::Cut`], and returns its work.
-    pub(super) fn cut(&mut self, mut removal: Removal) -> u64 {
+    pub(super) fn cut(&mut self, mut removal: Removal, meter: &mut Meter) -> u64 {
         // An interpreter is not trusted.
         let end = removal.ranks.end.min(self.stored.index(Index::Order).len);
         removal.ranks = removal.ranks.start.min(end)..end;
@@ -43,7 +43,7 @@ impl Draft {
             removal.names = removal.count();
             // A stored name changes only after it was read, or was implied by a row that was read.
             let is_cut = |subkey: &&Bytes| {
-                self.stored_row(Index::Names, subkey)
+                self.stored_row(Index::Names, subkey, meter)
                     .flatten()
                     .is_some_and(|it| removal.covers_name(subkey, it))
             };

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use haystack_wire::database::Database;
 use serde::{Deserialize, Serialize};
 
-use super::{Cell, Listing, Misses, Needs, View, Write};
+use super::{Cell, Listing, Misses, Needs, View, Write, costs};
 use crate::commands::pubsub::Publication;
 use crate::limits::Limits;
 
@@ -48,6 +48,11 @@ impl View {
     /// An empty view that records its writes.
     pub(crate) fn journaled(limits: Limits) -> Self {
         Self { journal: Some(Vec::new()), ..Self::new(limits) }
+    }
+
+    /// Whether a script uses this view.
+    pub(crate) const fn is_journaled(&self) -> bool {
+        self.journal.is_some()
     }
 
     /// Copies a key from another view, unless this view has it. Returns the bytes added.
@@ -102,10 +107,11 @@ impl View {
             std::mem::swap(&mut self.misses.needs, &mut misses.needs);
         }
         for (key, need) in misses.needs {
-            let cell = self.cells.get_or_insert(&key, Cell::guess);
+            let cell = self.cells.get_or_insert(&key, || Cell::counted_guess(&key, &mut self.meter));
             // The script may have guessed about a key that this view has but did not lend.
             self.misses.has_interrupted |= need.is_guess && !cell.is_guess;
             self.misses.count += need.selects.len() as u64;
+            self.meter.hold(need.selects.len() * costs::SELECTION);
             self.misses.of(&key).merge(need);
         }
         writes.into_iter().for_each(|(key, write)| self.apply(&key, write));

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use haystack_wire::database::{Database, reserved_prefix};
 use serde::{Deserialize, Serialize};
 
-use super::{Cell, View};
+use super::{Cell, View, costs};
 use crate::commands::glob;
 use crate::protocol::limit::LimitError;
 use crate::protocol::reply::{OK, Reply};
@@ -122,6 +122,7 @@ impl View {
         let mut keys = BTreeSet::new();
         for listing @ Listing { database, .. } in listings {
             match self.listings.results.get(listing).map(|listed| &**listed) {
+                Some(Listed::Names(names)) if !self.meter.has_room(names.len() * costs::GUESSED_KEY) => {}
                 Some(Listed::Names(names)) => keys.extend(names.iter().map(|name| database.key(name))),
                 _ => self.misses.list(listing.clone()),
             }
@@ -135,9 +136,9 @@ impl View {
         if !self.misses.listings.is_empty() {
             return Err(self.interrupt());
         }
-        for key in &keys {
-            self.require(key, false)?;
-            self.delete(key);
+        for key in keys {
+            self.require(&key, false)?;
+            self.delete(&key);
         }
         Ok(OK)
     }
@@ -176,6 +177,7 @@ impl View {
         created: BTreeSet<Bytes>,
     ) -> Result<Reply, Reply> {
         self.spend((listed.len() + created.len()) as u64, size_of_words(listed) as u64)?;
+        self.allocate((listed.len() + created.len()) * costs::REPLY_ELEMENT)?;
         let remains = |name: &&Bytes| {
             let cell = self.cells.get(&listing.database.key(name));
             !created.contains(*name) && cell.is_none_or(|cell| cell.is_guess || listing.accepts(cell))

@@ -89,6 +89,8 @@ impl View {
     pub(super) fn add_publication(&mut self, database: Database, publication: Publication) {
         self.written_bytes += publication.bytes();
         self.writes += 1;
+        // The commit copies it into a post.
+        self.meter.hold(2 * (size_of::<Publication>() + publication.bytes()));
         if !self.is_exhausted() {
             self.outbox.publications.push((database, publication));
         }

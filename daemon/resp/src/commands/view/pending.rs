@@ -35,7 +35,8 @@ pub(super) struct Pending {
     changes: BTreeMap<Bytes, RowChange>,
     /// The number of rows added, less those removed.
     growth: i64,
-    unplaced: Vec<Bytes>,
+    /// The rows that were added or removed since the last placing. Before the first, all are unplaced and none is listed.
+    unplaced: Option<Vec<Bytes>>,
     /// The placed new rows in order, each with the stored rank of its subkey.
     added: VecDeque<(Bytes, u64)>,
     /// The stored ranks of the placed removals, in order.
@@ -70,13 +71,16 @@ impl Pending {
         self.changes.get(subkey).map(|change| change.value.as_ref())
     }
 
-    pub(super) fn set(&mut self, subkey: Bytes, change: RowChange) {
+    /// Returns whether this is the row's first change.
+    pub(super) fn set(&mut self, subkey: Bytes, change: RowChange) -> bool {
         if change.existed != change.value.is_some() {
             self.growth += if change.existed { -1 } else { 1 };
-            self.unplaced.push(subkey.clone());
+            self.unplaced.iter_mut().for_each(|unplaced| unplaced.push(subkey.clone()));
         }
-        self.changes.entry(subkey).or_insert(RowChange { value: None, ..change }).value =
-            change.value.clone();
+        let before = self.changes.len();
+        let first = RowChange { value: None, ..change };
+        self.changes.entry(subkey).or_insert(first).value = change.value;
+        self.changes.len() > before
     }
 
     pub(super) fn changed_rows(&self) -> usize {
@@ -90,7 +94,6 @@ impl Pending {
             change.existed &= !is_cut(subkey);
             if change.existed != change.value.is_some() {
                 self.growth += if change.existed { -1 } else { 1 };
-                self.unplaced.push(subkey.clone());
             }
         }
     }
@@ -101,10 +104,25 @@ impl Pending {
         effective.map(|(subkey, change)| (subkey, &change.value))
     }
 
+    /// Like [`Self::net_changes`], but frees the changes one by one. Only [`Self::len`] remains valid.
+    pub(super) fn take_net_changes(&mut self) -> impl Iterator<Item = (Bytes, Option<Bytes>)> {
+        let Self { changes, .. } = std::mem::replace(self, Self { growth: self.growth, ..Self::default() });
+        let effective = changes.into_iter().filter(|(_, change)| change.existed || change.value.is_some());
+        effective.map(|(subkey, change)| (subkey, change.value))
+    }
+
+    /// An upper bound on the number of rows that [`Self::place`] places.
+    pub(super) fn unplaced_rows(&self) -> usize {
+        self.unplaced.as_ref().map_or(self.changes.len(), Vec::len)
+    }
+
     /// Places all changes whose stored ranks are known, and returns the subkeys of the others. The methods below require
     /// that there are none. It adds to the view's `work`, and stops beyond `work_max`.
     pub(super) fn place(&mut self, stored: &StoredIndex, work: &mut u64, work_max: u64) -> &[Bytes] {
-        let mut unplaced = std::mem::take(&mut self.unplaced);
+        let mut unplaced = self.unplaced.take().unwrap_or_else(|| {
+            let moved = self.changes.iter().filter(|(_, change)| change.existed != change.value.is_some());
+            moved.map(|(subkey, _)| subkey.clone()).collect()
+        });
         // In this order, the insertions into the queues move few elements.
         unplaced.sort();
         unplaced.retain(|subkey| {
@@ -112,8 +130,7 @@ impl Pending {
             *work += cost.unwrap_or(1);
             cost.is_none()
         });
-        self.unplaced = unplaced;
-        &self.unplaced
+        self.unplaced.insert(unplaced)
     }
 
     /// Returns the work done, or `None` if the stored rank is unknown.
@@ -257,6 +274,7 @@ impl Pending {
         if !survivors.is_empty() {
             let needed = self.span(stored, &survivors);
             let known = stored.range(&needed).ok_or_else(|| needed.clone())?;
+            rows.reserve_exact(added.len() + (survivors.end - survivors.start) as usize);
             // Any number of removed rows may lie between the survivors, so they are not visited.
             let surviving = survivors.filter_map(|at| known.get((self.survivor(at) - needed.start) as usize));
             rows.extend(surviving.filter_map(|(_, row)| current(&row.subkey, Some(&row.value))));

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use haystack_wire::message::rows::{End, Row, Select};
 
-use super::{Collection, Draft, over_limit, random, row_bytes};
+use super::{Collection, Draft, costs, over_limit, random, row_bytes};
 use crate::protocol::reply::Reply;
 
 /// The most future draws of a script whose rows are read in advance.
@@ -23,6 +23,7 @@ impl Collection<'_> {
             return Ok(Vec::new());
         }
         self.check_read(count)?;
+        self.view.allocate(count as usize * costs::used_row(self.kind, self.kind.main_index()))?;
         let rows = if 2 * count < len {
             self.draw(count, is_distinct)?
         } else {
@@ -33,6 +34,7 @@ impl Collection<'_> {
         if bytes > limit as u64 {
             return Err(over_limit(&format!("return more than {limit} bytes; use a smaller count")));
         }
+        self.view.meter.allocate(costs::joined_names(self.kind, &rows));
         self.view.spend(count, bytes).map(|()| rows)
     }
 
@@ -48,6 +50,8 @@ impl Collection<'_> {
     fn draw(&mut self, count: u64, is_distinct: bool) -> Result<Vec<Row>, Reply> {
         let index = self.kind.main_index();
         self.view.spend(count, 0)?;
+        // Each draw may miss its row.
+        self.view.allocate(count as usize * costs::SELECTION)?;
         self.place(index)?;
         let Some(Draft { stored, pending, .. }) = self.draft() else { return Ok(Vec::new()) };
         let stored = stored.index(index);

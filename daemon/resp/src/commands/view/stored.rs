@@ -10,6 +10,7 @@ use haystack_wire::layout::sorted_set::Scored;
 use haystack_wire::message::rows::{Base, Edit, End, Excerpt, Found, Index, Row, RowState, Select, Type};
 use serde::{Deserialize, Serialize};
 
+use super::costs;
 use super::removal::Removal;
 
 /// The bytes that a row or rank counts for, in addition to its subkey and value.
@@ -117,6 +118,21 @@ impl Stored {
     /// The number of rows in an index, and how many of them were read with their ranks.
     pub(crate) const fn progress(&self, index: Index) -> (u64, u64) {
         (self.index(index).len, self.index(index).known_rows() as u64)
+    }
+
+    /// A lower bound on the memory that reading the unknown rows among these ranks will add.
+    pub(super) fn least_memory(&self, index: Index, ranks: &Range<u64>) -> usize {
+        let own = self.index(index);
+        let count = ranks.end - ranks.start;
+        // Some rows may be far longer than others, so the bytes are known only for all of them.
+        let bytes = match self.kind {
+            _ if count < own.len => 0,
+            Type::SortedSet => self.total_bytes / 3,
+            _ if self.indexes.iter().map(|it| it.len).sum::<u64>() > own.len => 0,
+            _ => self.total_bytes,
+        };
+        let unknown = count as usize - own.known(ranks).len();
+        unknown * (FACT_OVERHEAD + costs::STORED_ROW) + (bytes as usize).saturating_sub(self.read_bytes)
     }
 
     /// The part of a read that is still unanswered. Previews and searches have none, since they may end anywhere.

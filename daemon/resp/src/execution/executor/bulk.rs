@@ -11,19 +11,19 @@ use haystack_wire::message::data::{Action, Expiry, Op, Transaction};
 
 use super::Executor;
 use crate::commands::script::{Batch, BatchId};
+use crate::commands::view::costs;
 use crate::execution::backend::{Backend, ConnectionId, Failure, Owner, too_much_data};
-use crate::execution::job::{Context, WRITTEN_ROW_BYTES, check_key_count, removed_keys};
+use crate::execution::job::{Context, check_key_count, removed_keys};
 use crate::execution::reservations::{RETRY_PERIOD, Wait, no_memory};
 use crate::execution::unit::{Step, Unit};
 
 /// The longest time for which a unit tries to commit, however many conflicts it has.
 const UNIT_TIME_MAX: Duration = Duration::from_secs(600);
 /// The memory of a key in a commit that reads nothing.
-const WRITTEN_KEY_BYTES: usize = 384;
+const WRITTEN_KEY_BYTES: usize = 320;
 
 /// The least memory that a word of a write takes in the bulk lane, in addition to its request.
-pub(crate) const WRITTEN_WORD_BYTES: usize =
-    if WRITTEN_ROW_BYTES < WRITTEN_KEY_BYTES / 2 { WRITTEN_ROW_BYTES } else { WRITTEN_KEY_BYTES / 2 };
+pub(crate) const WRITTEN_WORD_BYTES: usize = costs::WRITTEN_ROW / 2;
 
 type Answers = Vec<(usize, Result<Answer, Failure>)>;
 
@@ -161,11 +161,11 @@ impl Executor {
                 // The interpreter needs the memory that the unit would reserve ahead.
                 reservation.expect(0);
             }
+            let answer_bytes = if unit.is_direct() && unit.writes() { 0 } else { self.lane.answer_bytes };
             // The maps of a job with too many keys could exhaust the memory before the job notices.
-            bytes = cargo.request_bytes
+            bytes = unit.parsed_bytes()
                 + unit.key_uses().min(backend.limits.keys) * WRITTEN_KEY_BYTES
-                + unit.element_words() * WRITTEN_ROW_BYTES
-                + if unit.is_direct() && unit.writes() { 0 } else { self.lane.answer_bytes };
+                + unit.expected_write_bytes().max(answer_bytes);
             bytes = bytes.max(cargo.needed_bytes);
         }
         let Some(mut unit) = self.reserve_for_unit(now, unit, bytes) else { return };
@@ -186,11 +186,10 @@ impl Executor {
         let Some(job) = self.jobs.get_mut(&id) else { return };
         let Some((reservation, cargo)) = job.first_unit().reservation() else { return };
         if !job.may_abandon() {
-            return reservation.commit(job.final_bytes(cargo.request_bytes));
+            return reservation.commit(job.final_bytes());
         }
-        let footprint = job.footprint(cargo.request_bytes);
         let answer_bytes = if job.is_reading() { self.lane.answer_bytes } else { 0 };
-        let bytes = cargo.needed_bytes.max(footprint + answer_bytes);
+        let bytes = job.footprint(answer_bytes);
         reservation.keep(cargo.request_bytes);
         let failure = match reservation.check(bytes) {
             Err(failure) => failure,
@@ -198,7 +197,7 @@ impl Executor {
             Ok(()) => match reservation.review(now) {
                 // A read is in flight already, so its job may pause only with room for the answer.
                 Wait::Continues
-                    if !job.is_reading() || footprint + answer_bytes / 2 <= reservation.bytes() =>
+                    if !job.is_reading() || job.footprint(answer_bytes / 2) <= reservation.bytes() =>
                 {
                     // The unit that will free memory may be waiting for this job's keys.
                     job.yield_turn(&mut Context { now, backend, contended: &mut self.contended });

@@ -1,5 +1,4 @@
-//! What a job does differently in the bulk lane: its turn, its commit and its memory
-//! (docs/internals/bulk-lane.md).
+//! What a job does differently in the bulk lane: its turn and its commit (docs/internals/bulk-lane.md).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -25,13 +24,6 @@ use crate::protocol::limit::Limit;
 const RENEWAL_PERIOD: Duration = Duration::from_millis(500);
 /// A job gives up its turn if a read gets no answer for this long. The read may wait for a writer that waits for the turn.
 const STALLED_TIME: Duration = Duration::from_secs(1);
-/// The memory of a key in a job's maps, rounds and commit, of a row, and of a request for rows, in addition to their bytes.
-const KEY_BYTES: usize = 768;
-const ROW_BYTES: usize = 128;
-const SELECTION_BYTES: usize = 384;
-pub(in crate::execution) const WRITTEN_ROW_BYTES: usize = 192;
-/// A script's data exists this many times: in the job, in the pipe's frames, and in the interpreter.
-const SCRIPT_COPIES: usize = 3;
 
 /// The partitions that have granted a renewable turn.
 #[derive(Debug, Default)]
@@ -65,8 +57,7 @@ impl Job {
     pub(super) fn prepare_bulk(&mut self) {
         // No leader checks a large commit for claims.
         self.searches_claims = true;
-        self.selections = self.inputs.needs.values().map(|need| need.selects.len()).sum();
-        self.written_rows = self.units[0].element_words();
+        self.estimate_memory();
         // The ordinary lane has run the script without guesses, so another timeout needs no second run to be final.
         self.is_suspect =
             self.units[0].cargo.as_ref().is_some_and(|it| it.exceeded == Some(Limit::ScriptTime));
@@ -76,7 +67,7 @@ impl Job {
     pub(super) fn take_renewable_turn(&mut self, cx: &mut Context<'_>) -> Progress {
         let turn = self.turn.unwrap_or_else(|| cx.backend.rng.below(u64::MAX));
         self.evaluation = Evaluation::default();
-        self.read_rows = 0;
+        self.memory.read_rows = 0;
         self.turns += 1;
         self.read(cx, Mode::Renewable { turn })
     }
@@ -90,7 +81,7 @@ impl Job {
         self.renewals.silent_since = None;
         if let Ok(Answer::Response(Response::Fetched { excerpts, .. })) = outcome {
             let rows = |found: &Found| if let Found::Rows { rows, .. } = found { rows.len() } else { 1 };
-            self.read_rows += excerpts.iter().flat_map(|it| &it.found).map(rows).sum::<usize>();
+            self.memory.read_rows += excerpts.iter().flat_map(|it| &it.found).map(rows).sum::<usize>();
         }
         if let (Phase::Reading(round), Ok(_)) = (&self.phase, outcome)
             && let Some(key) = round.key_of(part).filter(|_| self.turn.is_some())
@@ -159,45 +150,5 @@ impl Job {
         cx.backend.submit(cx.now, owner, Request::Large(Box::new(commit)), self.deadline);
         self.phase = Phase::Committing;
         Progress::Waits
-    }
-
-    /// Ends the job without effect, and frees its memory. Its unit starts again once it has this much.
-    pub(in crate::execution) fn restart(&mut self, bytes: usize) -> Progress {
-        if let Some((reservation, _)) = self.units[0].reservation() {
-            reservation.release_spare();
-            // Doubling keeps the repeated work below the useful work.
-            reservation.expect(2 * bytes);
-        }
-        self.units[0].cargo.iter_mut().for_each(|cargo| cargo.needed_bytes = bytes);
-        self.abandon()
-    }
-
-    /// Reserves the memory of the commit and the reply, since neither can wait or fail once the writes are sent. Returns
-    /// the job's progress if it cannot go on.
-    pub(super) fn reserve_end(&mut self, writes: &[Op]) -> Result<Option<Progress>, Failure> {
-        self.written_rows = writes.iter().map(|op| op.action.edited_rows()).sum();
-        let Some((reservation, cargo)) = self.units[0].reservation() else { return Ok(None) };
-        let bytes = self.final_bytes(cargo.request_bytes);
-        reservation.check(bytes)?;
-        let is_reserved = reservation.try_set(bytes.max(cargo.needed_bytes));
-        Ok((!is_reserved).then(|| self.restart(bytes)))
-    }
-
-    /// The memory that an evaluated job needs until its reply is encoded.
-    pub(in crate::execution) fn final_bytes(&self, request_bytes: usize) -> usize {
-        self.footprint(request_bytes).max(self.evaluation.reply_bytes)
-    }
-
-    /// An estimate of the memory that the job needs in order to finish with the data that it has, and with its request.
-    pub(in crate::execution) fn footprint(&self, request_bytes: usize) -> usize {
-        let view = &self.evaluation.view;
-        // Replies share the bytes that were read. The commit encodes the written bytes once more.
-        let data = request_bytes + self.read_bytes + self.evaluation.reply_bytes / 4 + view.written_bytes();
-        let copies = if self.units[0].calls().next().is_some() { SCRIPT_COPIES } else { 1 };
-        data * copies
-            + (self.inputs.needs.len() + view.misses.needs.len()) * KEY_BYTES
-            + self.selections * SELECTION_BYTES
-            + self.read_rows * ROW_BYTES
-            + self.written_rows * WRITTEN_ROW_BYTES
     }
 }

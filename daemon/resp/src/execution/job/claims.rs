@@ -79,7 +79,7 @@ impl Job {
         mut search: Box<ClaimSearch>,
     ) -> Result<Progress, Failure> {
         let Some(&first) = search.slots.first() else {
-            let mut then = self.changes();
+            let mut then = self.take_changes();
             then.extend(
                 search
                     .found

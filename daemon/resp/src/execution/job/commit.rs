@@ -18,6 +18,9 @@ use crate::protocol::limit::Limit;
 impl Job {
     /// Ends a pass. Unless it has missed data, commits its writes, or validates its reads if it has no writes.
     pub(super) fn conclude(&mut self, cx: &mut Context<'_>) -> Result<Progress, Failure> {
+        if self.is_bulk() && self.evaluation.view.meter.is_short() {
+            return self.restart_with_more();
+        }
         if !self.evaluation.view.misses.is_empty() {
             return self.supplement(cx);
         }
@@ -48,23 +51,34 @@ impl Job {
         if !self.write_reports(cx) {
             return Ok(self.abandon());
         }
-        let mut then = self.changes();
+        if self.searches_claims && self.fated_keys().next().is_some() {
+            return self.search_claims(cx);
+        }
+        let mut then = self.take_changes();
         cx.backend.mutation.omit_rows(&mut then);
         // Without a commit, no leader would report claims.
-        if (self.searches_claims || then.is_empty()) && self.fated_keys().next().is_some() {
+        if then.is_empty() && self.fated_keys().next().is_some() {
             return self.search_claims(cx);
         }
         self.commit(cx, then)
     }
 
-    pub(super) fn changes(&self) -> Vec<Op> {
+    /// The changes to commit. The bulk lane evaluates again before any further commit, so its view need not keep them.
+    pub(super) fn take_changes(&mut self) -> Vec<Op> {
+        if !self.is_bulk() {
+            return self.changes();
+        }
+        self.evaluation.view.take_changes(|key| self.inputs.seen[key].item.is_some())
+    }
+
+    fn changes(&self) -> Vec<Op> {
         self.evaluation.view.changes(|key| self.inputs.seen[key].item.is_some())
     }
 
     /// Commits these writes and the job's messages, or validates its reads if there are none.
     pub(super) fn commit(&mut self, cx: &mut Context<'_>, then: Vec<Op>) -> Result<Progress, Failure> {
         if self.is_bulk()
-            && let Some(progress) = self.reserve_end(&then)?
+            && let Some(progress) = self.reserve_end()?
         {
             return Ok(progress);
         }

@@ -16,7 +16,6 @@ use crate::execution::inputs::Supplement;
 use crate::execution::lister::Lister;
 use crate::execution::snapshot::{Mode, Round, Seen};
 use crate::execution::unit::{Step, Unit};
-use crate::limits::DELIVERED_BYTES_MAX;
 use crate::protocol::limit::{Limit, LimitError};
 
 /// A job whose scripts have taken this long commits its finished commands, so that it does not outlast its turn.
@@ -61,7 +60,7 @@ impl Job {
 
     pub(super) fn evaluate(&mut self, cx: &mut Context<'_>) -> Result<Progress, Failure> {
         self.evaluation_start = cx.now;
-        if self.evaluation.advance(&self.units, &self.inputs) {
+        if self.metered(|job| job.evaluation.advance(&job.units, &job.inputs)) {
             self.conclude(cx)
         } else {
             Ok(Progress::Calls)
@@ -120,8 +119,11 @@ impl Job {
                 return Ok(Progress::Calls);
             }
             self.is_suspect &= outcome.is_ok();
-            self.evaluation.handle_script(&self.units, outcome);
-            if self.evaluation.advance(&self.units, &self.inputs) {
+            let has_ended = self.metered(|job| {
+                job.evaluation.handle_script(&job.units, outcome);
+                job.evaluation.advance(&job.units, &job.inputs)
+            });
+            if has_ended {
                 return self.conclude(cx);
             }
         }
@@ -271,7 +273,7 @@ impl Job {
             self.phase = Phase::Supplementing(round);
             return Ok(Progress::Waits);
         }
-        self.add_missed(cx, round.seen)
+        self.add_missed(cx, round.into_seen())
     }
 
     /// Continues with the state that was read for each missed key.
@@ -291,7 +293,8 @@ impl Job {
             Supplement::Extends => {
                 // An answer holds about 1 MiB of rows. A pass for each would take quadratic time.
                 // But a delivery needs no more than it can return, so there is one whenever the bytes have doubled.
-                let doublings = |bytes: usize| (bytes as u64 / DELIVERED_BYTES_MAX).checked_ilog2();
+                let delivered_bytes = self.inputs.limits.delivered_bytes;
+                let doublings = |bytes: usize| (bytes as u64 / delivered_bytes).checked_ilog2();
                 if self.inputs.limits.is_bulk
                     && doublings(self.inputs.earlier_bytes) == doublings(self.read_bytes)
                     && let needs = self.inputs.unanswered(&misses.needs)
@@ -303,6 +306,7 @@ impl Job {
                     self.inputs.earlier_bytes = self.read_bytes;
                     return Ok(self.request_missed(cx));
                 }
+                drop(misses);
                 self.evaluation.repeat(&self.inputs, self.passes >= SHARED_PASSES_MAX);
                 self.evaluate(cx)
             }

@@ -3,6 +3,7 @@
 //! These tests set the ceiling by a flag and measure resident memory, so they need no cgroup.
 
 mod full;
+mod replies;
 mod waits;
 
 use std::fs;

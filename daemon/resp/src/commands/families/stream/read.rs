@@ -15,7 +15,6 @@ use super::{Page, id_reply, ids, last_row, open, rank};
 use crate::commands::context::integer;
 use crate::commands::family::Request;
 use crate::commands::view::{Collection, Need, View};
-use crate::limits::DELIVERED_BYTES_MAX;
 use crate::protocol::reply::{Reply, SYNTAX};
 use crate::protocol::words::lowercase;
 
@@ -221,7 +220,7 @@ fn deliver(
     })?;
     let count = options.count.min(end - start).min(page.room);
     stream.check_edited(if options.is_acknowledged { 0 } else { 2 * count })?;
-    let rows = stream.range_within(start..start + count, DELIVERED_BYTES_MAX)?;
+    let rows = stream.range_within(start..start + count, page.delivered_bytes)?;
     let counters = counters?;
     let mut entries = Vec::new();
     for (row, rank) in rows.iter().zip(start..) {

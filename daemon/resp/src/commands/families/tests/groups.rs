@@ -117,16 +117,17 @@ fn a_delivery_stops_at_its_limits_and_the_next_one_continues() {
         Reply::Array(parts) if let Reply::Array(entries) = &parts[1] => entries.len(),
         other => panic!("{other:?}"),
     };
-    // Short fields take far more memory in a reply than in their rows.
+    // Short fields take far more bytes in a reply than in their rows.
     for (fields, limit, first) in [
-        (format!("f {}", "v".repeat(1 << 20)), 100, 32),
-        ("f v ".repeat(20_000) + "f v", 100, 26),
+        (format!("f {}", "v".repeat((32 << 10) - 64)), 100, 32),
+        ("f v ".repeat(2889) + "f v", 100, 26),
         ("f v".into(), 30, 30),
     ] {
         let mut server = delivered(1);
         server.ask("xgroup create x G1 $");
         (0..40).for_each(|_| drop(server.ask(&format!("xadd x * {fields}"))));
         server.limits.delivered_entries = limit;
+        server.limits.delivered_bytes = 1 << 20;
         server.answer_limit = Some(3);
         assert_eq!(count(server.ask("xreadgroup group G1 C streams x >")), first);
         assert_eq!(count(server.ask("xreadgroup group G1 C streams x >")), 40 - first);

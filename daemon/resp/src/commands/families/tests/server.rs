@@ -13,8 +13,9 @@ use haystack_wire::message::rows::{Base, End, Excerpt, Found, Head, Index, Row, 
 use crate::commands::context::Context;
 use crate::commands::op::Op;
 use crate::commands::table::{Command, Kind};
-use crate::commands::view::{Entry, Need, Needs, Stored, View, row_bytes};
+use crate::commands::view::{Entry, Meter, Need, Needs, Stored, View, row_bytes};
 use crate::limits::Limits;
+use crate::protocol::limit::Limit;
 use crate::protocol::reply::Reply;
 
 #[derive(Clone)]
@@ -96,6 +97,8 @@ pub(super) struct Server {
     /// If set, reads are cut short at this size, and the first pass knows no keys.
     pub(super) answer_limit: Option<usize>,
     pub(super) limits: Limits,
+    /// The meter with which each pass starts.
+    pub(super) meter: Meter,
     /// The number of cuts so far.
     pub(super) cuts: usize,
     seed: u64,
@@ -138,6 +141,7 @@ impl Server {
             cost.passes += 1;
             assert!(cost.passes < 5000, "no progress: {commands:?}");
             let mut view = View::new(self.limits);
+            view.meter = self.meter.clone();
             for (key, stored) in &known {
                 let entry =
                     stored.as_ref().map(|stored| Entry { kind: Some(stored.kind), ..Entry::default() });
@@ -151,6 +155,9 @@ impl Server {
                 })
             };
             let replies = ops.iter().zip(self.seed..).map(execute).collect();
+            if view.meter.is_short() {
+                return (vec![Limit::DataSize.error("short")], cost);
+            }
             if self.read(&view.misses.needs, &mut known, &mut cost) && !view.misses.has_interrupted {
                 self.seed += ops.len() as u64;
                 cost.written = self.commit(&view);

@@ -1,0 +1,108 @@
+//! Counts the memory of an evaluation before it is allocated (docs/internals/memory.md#large-commands).
+
+use std::fmt::Debug;
+use std::sync::Arc;
+
+/// A meter asks for at least this much more than it needs, so that it rarely asks.
+pub(crate) const STEP_BYTES: usize = 256 << 10;
+/// If memory is plentiful, it asks for this fraction more as well.
+const SPARE_SHARE: usize = 16;
+
+/// The source of further memory for an evaluation.
+pub(crate) trait Lender: Debug + Send + Sync {
+    /// Reserves this many bytes for the whole evaluation if that needs no wait, and returns whether it did.
+    fn lend(&self, bytes: usize) -> bool;
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Meter {
+    used: usize,
+    /// The part of `used` that the running command frees when it ends.
+    scratch: usize,
+    /// The bytes that the evaluation may use. Once it is short, those that it has asked for.
+    limit: usize,
+    lender: Option<Arc<dyn Lender>>,
+    is_short: bool,
+}
+
+impl Default for Meter {
+    fn default() -> Self {
+        Self::new(usize::MAX)
+    }
+}
+
+impl Meter {
+    pub(crate) const fn new(limit: usize) -> Self {
+        Self { used: 0, scratch: 0, limit, lender: None, is_short: false }
+    }
+
+    /// Sets the bytes that are reserved already, and the source of more.
+    pub(crate) fn fund(&mut self, limit: usize, lender: Arc<dyn Lender>) {
+        self.limit = limit;
+        self.lender = Some(lender);
+    }
+
+    pub(crate) const fn used(&self) -> usize {
+        self.used
+    }
+
+    pub(crate) const fn limit(&self) -> usize {
+        self.limit
+    }
+
+    /// Whether memory was denied. Some command has then left out a part of its work, so the evaluation is void.
+    pub(crate) const fn is_short(&self) -> bool {
+        self.is_short
+    }
+
+    /// Whether the evaluation may use this many bytes in all.
+    #[inline]
+    fn reaches(&mut self, bytes: usize) -> bool {
+        if bytes > self.limit {
+            self.borrow(bytes);
+        }
+        !self.is_short
+    }
+
+    #[cold]
+    fn borrow(&mut self, bytes: usize) {
+        let least = bytes + STEP_BYTES;
+        if self.is_short {
+            // The command has gone on to its other keys, which tells more of what it needs.
+            self.limit = least;
+            return;
+        }
+        let lend = |bytes: &usize| self.lender.as_ref().is_some_and(|lender| lender.lend(*bytes));
+        let granted = [least + bytes / SPARE_SHARE, least].into_iter().find(lend);
+        self.limit = granted.unwrap_or(least);
+        self.is_short = granted.is_none();
+    }
+
+    /// Whether this many further bytes may be allocated. It does not count them.
+    pub(crate) fn has_room(&mut self, bytes: usize) -> bool {
+        self.reaches(self.used + bytes)
+    }
+
+    /// Counts memory that outlasts the running command, and returns whether it may be allocated.
+    #[inline]
+    pub(crate) fn hold(&mut self, bytes: usize) -> bool {
+        self.used += bytes;
+        self.reaches(self.used)
+    }
+
+    /// Reverses [`Self::hold`].
+    pub(super) fn free(&mut self, bytes: usize) {
+        self.used -= bytes.min(self.used - self.scratch);
+    }
+
+    /// Counts memory until the running command ends.
+    #[inline]
+    pub(super) fn allocate(&mut self, bytes: usize) {
+        self.scratch += bytes;
+        self.hold(bytes);
+    }
+
+    pub(super) fn end_command(&mut self) {
+        self.used -= std::mem::take(&mut self.scratch);
+    }
+}

@@ -1,0 +1,126 @@
+//! The memory of a job in the bulk lane (docs/internals/memory.md#large-commands).
+
+use std::sync::Arc;
+
+use super::{Job, Phase, Progress};
+use crate::commands::view::{Lender, STEP_BYTES, costs};
+use crate::execution::backend::Failure;
+use crate::execution::reservations::Reservation;
+
+/// The memory of a key in a job's maps, rounds and commit, in addition to its bytes.
+const KEY_BYTES: usize = 768;
+/// A listed name exists this many times when its listing ends.
+const LISTING_COPIES: usize = 3;
+/// A script's data exists this many times: in the job, in the pipe's frames, and in the interpreter.
+const SCRIPT_COPIES: usize = 3;
+/// A delivery reads up to twice its bytes and copies them once, so they may be this part of the attainable memory.
+const DELIVERY_SHARE: u64 = 8;
+/// The attainable memory that allows the delivery of one short entry.
+const DELIVERED_ENTRY_BYTES: u64 = 2048;
+
+#[derive(Debug, Default)]
+pub(super) struct Memory {
+    /// The memory of the request, and of the steps that were parsed from it.
+    request_bytes: usize,
+    /// The number of rows and ranges that the job's commands name.
+    selections: usize,
+    /// The number of rows that this attempt has read.
+    pub(super) read_rows: usize,
+    /// The most that the job has needed or expects to need. It keeps that much, since each pass needs it again.
+    peak: usize,
+}
+
+/// Lends an evaluation the part of its job's reservation that the inputs leave.
+#[derive(Debug)]
+struct Credit {
+    reservation: Option<Arc<Reservation>>,
+    input_bytes: usize,
+}
+
+impl Lender for Credit {
+    fn lend(&self, bytes: usize) -> bool {
+        self.reservation.as_ref().is_none_or(|it| it.try_set(self.input_bytes + bytes))
+    }
+}
+
+impl Job {
+    pub(super) fn estimate_memory(&mut self) {
+        let unit = &self.units[0];
+        self.memory.request_bytes = unit.parsed_bytes();
+        self.memory.selections = self.inputs.needs.values().map(|need| need.selects.len()).sum();
+        self.memory.peak = self.input_bytes() + unit.expected_write_bytes();
+        let Some((reservation, cargo)) = unit.reservation() else { return };
+        self.memory.peak = self.memory.peak.max(cargo.needed_bytes);
+        // A delivery must fit, since a refusal would stop the consumers of a backlog for good.
+        let attainable = reservation.limit() as u64;
+        let limits = &mut self.inputs.limits;
+        limits.delivered_bytes = limits.delivered_bytes.min(attainable / DELIVERY_SHARE).max(1);
+        limits.delivered_entries = limits.delivered_entries.min(attainable / DELIVERED_ENTRY_BYTES).max(1);
+    }
+
+    /// The memory that the job holds between its passes.
+    fn input_bytes(&self) -> usize {
+        let listing = if let Phase::Listing(lister) = &self.phase { lister.bytes() } else { 0 };
+        let copies = if self.units[0].calls().next().is_some() { SCRIPT_COPIES } else { 1 };
+        (self.memory.request_bytes + self.read_bytes) * copies
+            + listing * LISTING_COPIES
+            + self.inputs.needs.len() * KEY_BYTES
+            + self.memory.selections * costs::SELECTION
+            + self.memory.read_rows * costs::STORED_ROW
+    }
+
+    /// The memory that the job needs for its next step, if that may read an answer of this size.
+    pub(in crate::execution) fn footprint(&self, answer_bytes: usize) -> usize {
+        let missed = self.evaluation.view.misses.needs.len() * KEY_BYTES;
+        self.memory.peak.max(self.final_bytes() + missed + answer_bytes + STEP_BYTES)
+    }
+
+    /// The memory that an evaluated job needs until its reply is encoded.
+    pub(in crate::execution) fn final_bytes(&self) -> usize {
+        self.input_bytes() + self.evaluation.view.meter.used()
+    }
+
+    /// Evaluates steps with the memory that is reserved, or can be without a wait. Returns whether the pass has ended.
+    pub(super) fn metered(&mut self, evaluate: impl FnOnce(&mut Self) -> bool) -> bool {
+        if !self.is_bulk() {
+            return evaluate(self);
+        }
+        let input_bytes = self.input_bytes();
+        let reservation = self.units[0].cargo.as_ref().and_then(|cargo| cargo.reservation.clone());
+        let meter = &mut self.evaluation.view.meter;
+        let reserved = self.memory.peak.saturating_sub(input_bytes).max(meter.used() + STEP_BYTES);
+        meter.fund(reserved, Arc::new(Credit { reservation, input_bytes }));
+        let has_ended = evaluate(self);
+        self.memory.peak = self.memory.peak.max(input_bytes + self.evaluation.view.meter.limit());
+        has_ended
+    }
+
+    /// Ends a job whose pass has lacked memory. Nothing has an effect before the commit, so the unit can start again.
+    pub(super) fn restart_with_more(&mut self) -> Result<Progress, Failure> {
+        if let Some((reservation, _)) = self.units[0].reservation() {
+            reservation.check(self.memory.peak)?;
+        }
+        Ok(self.restart(self.memory.peak))
+    }
+
+    /// Ends the job without effect, and frees its memory. Its unit starts again once it has this much.
+    pub(in crate::execution) fn restart(&mut self, bytes: usize) -> Progress {
+        if let Some((reservation, _)) = self.units[0].reservation() {
+            reservation.release_spare();
+            // Doubling keeps the repeated work below the useful work.
+            reservation.expect(2 * bytes);
+        }
+        self.units[0].cargo.iter_mut().for_each(|cargo| cargo.needed_bytes = bytes);
+        self.abandon()
+    }
+
+    /// Reserves the memory of the commit and the reply, since neither can wait or fail once the writes are sent. Returns
+    /// the job's progress if it cannot go on.
+    pub(super) fn reserve_end(&mut self) -> Result<Option<Progress>, Failure> {
+        let Some((reservation, cargo)) = self.units[0].reservation() else { return Ok(None) };
+        let bytes = self.final_bytes();
+        reservation.check(bytes)?;
+        let is_reserved = reservation.try_set(bytes.max(cargo.needed_bytes));
+        Ok((!is_reserved).then(|| self.restart(bytes)))
+    }
+}
