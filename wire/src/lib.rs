@@ -33,7 +33,7 @@ pub mod storage;
 pub mod tally;
 
 pub use haystack_base::time::Instant;
-pub use haystack_base::{cache, codec, queue, rng, time};
+pub use haystack_base::{cache, codec, queue, rng, rope, time};
 pub use haystack_link as link;
 pub use haystack_link::{arena, batch, datagram, frame, keys, seal};
 

@@ -38,6 +38,7 @@ pub use crate::codec::COUNTER_LIMIT;
 use crate::codec::{Decode, DecodeError, Encode, Reader};
 use crate::frame::MESSAGE_MAX_BYTES;
 use crate::ids::{Epoch, GroupId, LogIndex, NodeId, ViewId};
+use crate::rope::Rope;
 use admin::{AdminReply, AdminRequest, ReplicaReport};
 use broadcast::BroadcastMessage;
 use client::{Reply, Request};
@@ -418,6 +419,11 @@ impl Encode for ReplyMessage<'_> {
     fn encode<B: BufMut>(&self, out: &mut B) {
         out.put_u8(1);
         self.0.encode(out);
+    }
+
+    fn encode_shared(&self, out: &mut Rope) {
+        out.own().push(1);
+        self.0.encode_shared(out);
     }
 
     fn encoded_len(&self) -> usize {

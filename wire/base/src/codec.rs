@@ -6,6 +6,8 @@ use byteorder::{BigEndian, ByteOrder};
 use bytes::{BufMut, Bytes};
 use thiserror::Error;
 
+use crate::rope::Rope;
+
 /// Largest number a varint holds (2^62 - 1).
 pub const VARINT_MAX: u64 = (1 << 62) - 1;
 
@@ -34,6 +36,12 @@ pub enum DecodeError {
 pub trait Encode {
     /// Appends the value's bytes to `out`.
     fn encode<B: BufMut>(&self, out: &mut B);
+
+    /// Appends the same bytes as [`Encode::encode`], but may share long strings instead of copying them.
+    #[inline]
+    fn encode_shared(&self, out: &mut Rope) {
+        self.encode(out.own());
+    }
 
     /// How many bytes [`Encode::encode`] appends. The default encodes into a temporary buffer, so frequently sent types
     /// override it to compute the length directly.

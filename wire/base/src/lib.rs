@@ -4,7 +4,8 @@
 //!
 //! [`time::Instant`] and [`rng::Rng`] replace the system's clock and randomness. The driver supplies the time and the
 //! seed, so the simulator can replay a run byte for byte. [`codec`] encodes and decodes numbers and byte strings, and
-//! [`ids`] names clusters, processes and connections. [`cache`] and [`queue`] reduce CPU cache misses.
+//! [`ids`] names clusters, processes and connections. [`cache`] and [`queue`] reduce CPU cache misses, and [`rope`]
+//! avoids copies of long values.
 //!
 //! # Invariants
 //!
@@ -21,4 +22,5 @@ pub mod codec;
 pub mod ids;
 pub mod queue;
 pub mod rng;
+pub mod rope;
 pub mod time;

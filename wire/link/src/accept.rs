@@ -4,6 +4,7 @@ use bytes::Bytes;
 use haystack_base::codec::Encode;
 use haystack_base::time::Instant;
 
+use super::body::Body;
 use super::config::DATAGRAM_MAX_BYTES;
 use super::config::Features;
 use super::session::Link;
@@ -24,6 +25,15 @@ impl Endpoint {
         message: Bytes,
     ) -> Result<(), SendError> {
         self.accept(link, class, message.len(), |link| link.send[class.index()].push(message))
+    }
+
+    /// Like [`Endpoint::send`], for a message whose long strings are [shared](Encode::encode_shared) instead of copied.
+    ///
+    /// # Errors
+    /// If the message is refused. Nothing is queued.
+    pub fn send_long(&mut self, link: LinkId, class: Class, message: &impl Encode) -> Result<(), SendError> {
+        let len = message.encoded_len();
+        self.accept(link, class, len, |link| link.send[class.index()].push_body(Body::long(message, len)))
     }
 
     /// Like [`Endpoint::send`] on [`Class::Client`], but encodes directly into the send queue. The message joins unsent

@@ -22,6 +22,8 @@ pub(super) struct Assembly {
     /// The message up to the first byte that is missing.
     head: Vec<u8>,
     crc: Hasher,
+    /// Whether a fragment came on an association that omits the CRC of messages.
+    skips_crc: bool,
     /// Non-overlapping out-of-order fragments by offset. A tree, because the sender controls their number.
     early: BTreeMap<usize, Vec<u8>>,
     /// The message's length and CRC-32, known once its final fragment has arrived.
@@ -40,6 +42,12 @@ impl Assembly {
         Self { likely: len + len / 8, ..Self::default() }
     }
 
+    /// Stops checking the CRC. A session may change its association in the middle of a message, so one fragment without
+    /// a CRC exempts the whole message.
+    pub(super) const fn skip_crc(&mut self) {
+        self.skips_crc = true;
+    }
+
     /// Adds a fragment and returns the number of new bytes.
     ///
     /// # Errors
@@ -55,7 +63,9 @@ impl Assembly {
         // PL3: all fragments must agree on where the message ends. No stored byte then lies beyond that end, so the
         // message is complete exactly when `head` reaches it.
         match (self.end, last) {
-            (Some(known), Some(crc)) if known != (end, crc) => return Err(Contradiction),
+            (Some((total, known)), Some(crc)) if total != end || known != crc && !self.skips_crc => {
+                return Err(Contradiction);
+            }
             (Some((total, _)), None) if end > total => return Err(Contradiction),
             (None, Some(_)) if highest > end => return Err(Contradiction),
             (None, Some(crc)) => self.end = Some((end, crc)),
@@ -67,7 +77,8 @@ impl Assembly {
     /// Stores the bytes of a fragment and returns how many were new. Stored fragments that lie entirely within the new
     /// fragment are replaced, so that later insertions need not scan them again.
     fn keep(&mut self, offset: usize, payload: &[u8]) -> usize {
-        let Self { head, crc, early, likely, .. } = self;
+        let Self { head, crc, skips_crc, early, likely, .. } = self;
+        let mut crc = (!*skips_crc).then_some(crc);
         let reaches = |(at, piece): (&usize, &Vec<u8>)| (*at, at + piece.len());
         let before = early.range(..=offset).next_back().map_or(0, |piece| reaches(piece).1);
         // A retransmission may be cut differently from the original. Trim the fragment at both ends, so that stored
@@ -89,11 +100,11 @@ impl Assembly {
             return new;
         }
         // `head` grows only at its end and without gaps, so the running CRC sees each byte once and in order.
-        append(head, crc, bytes, *likely);
+        append(head, crc.as_deref_mut(), bytes, *likely);
         while let Some(first) = early.first_entry()
             && *first.key() == head.len()
         {
-            append(head, crc, &first.remove(), *likely);
+            append(head, crc.as_deref_mut(), &first.remove(), *likely);
         }
         new
     }
@@ -101,6 +112,11 @@ impl Assembly {
     /// Bytes received, each counted once.
     pub(super) fn buffered(&self) -> usize {
         self.head.len() + self.early.values().map(Vec::len).sum::<usize>()
+    }
+
+    /// Bytes that are preallocated and not received yet.
+    pub(super) fn preallocated(&self) -> usize {
+        self.head.capacity().min(self.likely).saturating_sub(self.head.len())
     }
 
     /// Number of out-of-order fragments.
@@ -122,7 +138,7 @@ impl Assembly {
         let mut head = self.head;
         // PL3: each fragment was authenticated on its own. The sender's CRC of the whole message also catches a mistake
         // in cutting or joining them.
-        if head.len() != total || self.crc.finalize() != crc {
+        if head.len() != total || !self.skips_crc && self.crc.finalize() != crc {
             return Err(Contradiction);
         }
         if head.capacity() - total > total / 4 {
@@ -134,7 +150,7 @@ impl Assembly {
 }
 
 /// Appends `bytes` to the contiguous prefix and updates its CRC.
-fn append(head: &mut Vec<u8>, crc: &mut Hasher, bytes: &[u8], likely: usize) {
+fn append(head: &mut Vec<u8>, crc: Option<&mut Hasher>, bytes: &[u8], likely: usize) {
     let len = head.len() + bytes.len();
     if len > head.capacity() {
         let likely = likely.min(PREALLOCATION_FACTOR * len);
@@ -145,7 +161,9 @@ fn append(head: &mut Vec<u8>, crc: &mut Hasher, bytes: &[u8], likely: usize) {
         }
     }
     head.extend_from_slice(bytes);
-    crc.update(bytes);
+    if let Some(crc) = crc {
+        crc.update(bytes);
+    }
 }
 
 #[cfg(test)]
@@ -232,6 +250,23 @@ mod tests {
         let mut assembly = Assembly::default();
         assembly.insert(Part::Piece { offset: 15 }, &[0; 6]).unwrap();
         assert_eq!(assembly.insert(Part::Last { offset: 10, crc: 1 }, &[0; 10]), Err(Contradiction));
+    }
+
+    #[test]
+    fn crc_is_not_checked_once_a_fragment_has_come_without_one() {
+        let real = crc32fast::hash(&[7; 20]);
+        for (first, second) in [(real, 0), (0, real)] {
+            let mut assembly = Assembly::default();
+            for crc in [first, second] {
+                if crc == 0 {
+                    assembly.skip_crc();
+                }
+                assembly.insert(Part::Last { offset: 10, crc }, &[7; 10]).unwrap();
+            }
+            assert_eq!(assembly.insert(Part::Last { offset: 5, crc: 0 }, &[7; 10]), Err(Contradiction));
+            assembly.insert(Part::Piece { offset: 0 }, &[7; 10]).unwrap();
+            assert_eq!(assembly.finish().unwrap(), &[7; 20][..]);
+        }
     }
 
     /// This test would take minutes if insertion were linear in the number of fragments.

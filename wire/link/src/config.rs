@@ -75,6 +75,8 @@ impl Features {
     pub const LEADER_CHECKS: Self = Self(16);
     /// Accepts a peer's measured memory (`Footprint`).
     pub const FOOTPRINTS: Self = Self(32);
+    /// Omits the CRC of fragmented messages on sealed associations, whose tags already cover every byte.
+    pub const NO_MESSAGE_CRC: Self = Self(64);
     /// All features that this release supports.
     pub const ALL: Self = Self(
         Self::BATCHES.0
@@ -82,7 +84,8 @@ impl Features {
             | Self::MAP_DELTAS.0
             | Self::PEER_BATCHES.0
             | Self::LEADER_CHECKS.0
-            | Self::FOOTPRINTS.0,
+            | Self::FOOTPRINTS.0
+            | Self::NO_MESSAGE_CRC.0,
     );
 
     /// The intersection with the features that the remote advertised.

@@ -330,7 +330,21 @@ pub fn put_message<B: BufMut>(
     payload: &[u8],
     extent: Extent,
 ) {
-    assert!(part_fits(part, payload.len()), "a message of over 16 MiB, or an empty piece of one");
+    put_message_header(out, class, sequence, part, payload.len(), extent);
+    out.put_slice(payload);
+}
+
+/// Appends a MSG frame up to its payload, which has `len` bytes.
+#[inline(always)]
+pub(crate) fn put_message_header<B: BufMut>(
+    out: &mut B,
+    class: Class,
+    sequence: u64,
+    part: Part,
+    len: usize,
+    extent: Extent,
+) {
+    assert!(part_fits(part, len), "a message of over 16 MiB, or an empty piece of one");
     let delimited = if extent == Extent::Delimited { MSG_DELIMITED } else { 0 };
     let mut header = [MSG | class.bits() << 3 | part.bits() | delimited; 5];
     header[1..].copy_from_slice(&SequenceBits::of(sequence).0.to_be_bytes());
@@ -343,7 +357,7 @@ pub fn put_message<B: BufMut>(
             out.put_u32(crc);
         }
     }
-    put_payload(out, payload, extent);
+    put_length(out, len, extent);
 }
 
 /// Bytes that [`put_datagram`] appends for a payload of `payload_len` bytes.
@@ -354,14 +368,15 @@ pub const fn datagram_len(payload_len: usize, extent: Extent) -> usize {
 /// Appends a DGRAM frame.
 pub fn put_datagram<B: BufMut>(out: &mut B, payload: &[u8], extent: Extent) {
     out.put_u8(if extent == Extent::Delimited { DGRAM } else { DGRAM_REST });
-    put_payload(out, payload, extent);
+    put_length(out, payload.len(), extent);
+    out.put_slice(payload);
 }
 
-fn put_payload<B: BufMut>(out: &mut B, payload: &[u8], extent: Extent) {
+#[inline(always)]
+fn put_length<B: BufMut>(out: &mut B, len: usize, extent: Extent) {
     if extent == Extent::Delimited {
-        put_varint(out, payload.len() as u64);
+        put_varint(out, len as u64);
     }
-    out.put_slice(payload);
 }
 
 /// Removes the length prefix of the final MSG or DGRAM frame, which begins at `start` and has `payload` bytes. The

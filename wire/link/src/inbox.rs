@@ -59,8 +59,12 @@ pub(super) struct RecvClass {
     buffered: usize,
     /// Number of out-of-order fragments in `early`.
     scattered: usize,
-    /// The length of the last fragmented message, used for preallocation. Ordered classes only.
-    usual: usize,
+    /// Bytes that `early` has preallocated.
+    preallocated: usize,
+    /// The length of the last fragmented message, used for preallocation.
+    usual: u32,
+    /// Whether the current association's last fragments carry their message's CRC.
+    pub(super) has_crc: bool,
     /// Message bytes received, each counted once.
     received: u64,
     /// Bytes and messages that the application has polled.
@@ -81,7 +85,9 @@ impl RecvClass {
             early: BTreeMap::new(),
             buffered: 0,
             scattered: 0,
+            preallocated: 0,
             usual: 0,
+            has_crc: true,
             received: 0,
             consumed: Credit { bytes: 0, messages: 0 },
             announced,
@@ -89,13 +95,13 @@ impl RecvClass {
         }
     }
 
-    /// Bytes buffered for messages that cannot be delivered yet, including bookkeeping overhead.
+    /// Bytes buffered for messages that cannot be delivered yet, including preallocation and bookkeeping overhead.
     pub(super) fn buffered(&self) -> usize {
         // Fast path: this runs for every datagram.
         if self.early.is_empty() {
             return 0;
         }
-        self.buffered + (self.early.len() + self.scattered) * BOOKKEEPING_BYTES
+        self.buffered + self.preallocated + (self.early.len() + self.scattered) * BOOKKEEPING_BYTES
     }
 
     /// Whether a frame would need buffering because it is a fragment or out of order.
@@ -146,14 +152,20 @@ impl RecvClass {
         payload: &[u8],
         mut deliver: impl FnMut(Bytes),
     ) -> Result<Taken, Violation> {
-        let usual = self.usual;
+        // Clients use an unordered class. Preallocating for one message at a time keeps them from multiplying their window.
+        let usual = if self.ordered || self.early.is_empty() { self.usual as usize } else { 0 };
         let early = self.early.entry(sequence).or_insert_with(|| Early::Pieces(Assembly::after(usual)));
         // The whole message may already be waiting for its turn, which makes any fragment of it redundant.
         let Early::Pieces(assembly) = early else { return Ok(Taken::Duplicate) };
+        if !self.has_crc {
+            assembly.skip_crc();
+        }
         let before = assembly.scattered();
+        let preallocated = assembly.preallocated();
         let new = assembly.insert(part, payload).map_err(|_| Violation::Corrupt)?;
         let complete = assembly.is_complete();
         self.scattered = self.scattered - before + assembly.scattered();
+        self.preallocated = self.preallocated - preallocated + assembly.preallocated();
         self.buffered += new;
         // Credit counts only payload, so it does not limit the overhead of many tiny fragments.
         if self.scattered * BOOKKEEPING_BYTES > self.limits.bytes {
@@ -187,13 +199,15 @@ impl RecvClass {
         mut deliver: impl FnMut(Bytes),
     ) -> Result<Taken, Violation> {
         // Fragments of this message exist only if it was sent earlier with a smaller MTU.
-        let (known, scattered) = if self.early.is_empty() {
-            (0, 0)
+        let (known, scattered, preallocated) = if self.early.is_empty() {
+            (0, 0, 0)
         } else {
             match self.early.get(&sequence) {
                 Some(Early::Whole(_)) => return Ok(Taken::Duplicate),
-                Some(Early::Pieces(assembly)) => (assembly.buffered(), assembly.scattered()),
-                None => (0, 0),
+                Some(Early::Pieces(assembly)) => {
+                    (assembly.buffered(), assembly.scattered(), assembly.preallocated())
+                }
+                None => (0, 0, 0),
             }
         };
         self.count(payload.len().checked_sub(known).ok_or(Violation::Corrupt)?)?;
@@ -201,6 +215,7 @@ impl RecvClass {
             self.early.remove(&sequence);
             self.buffered -= known;
             self.scattered -= scattered;
+            self.preallocated -= preallocated;
         }
         if !self.ordered {
             self.deliver_unordered(sequence, arena.copy(payload), &mut deliver);
@@ -247,11 +262,9 @@ impl RecvClass {
         let message = match self.early.remove(&sequence) {
             Some(Early::Whole(message)) => message,
             Some(Early::Pieces(assembly)) => {
+                self.preallocated -= assembly.preallocated();
                 let message = assembly.finish().map_err(|_| Violation::Corrupt)?;
-                // Ordered classes are peer-only, so clients cannot trigger preallocation.
-                if self.ordered {
-                    self.usual = message.len();
-                }
+                self.usual = message.len() as u32;
                 message
             }
             None => return Err(Violation::Corrupt),
@@ -319,7 +332,7 @@ impl RecvClass {
     }
 
     pub(super) fn memory(&self) -> usize {
-        self.delivered.memory() + self.early.len() * 64 + self.buffered
+        self.delivered.memory() + self.early.len() * 64 + self.buffered + self.preallocated
     }
 
     /// Releases spare capacity.

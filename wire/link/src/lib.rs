@@ -73,6 +73,7 @@ pub mod seal;
 mod accept;
 mod admission;
 mod assembly;
+mod body;
 mod config;
 mod congestion;
 mod endpoint;

@@ -10,10 +10,11 @@ use haystack_base::cache::{prefetch_bytes, prefetch_front};
 use haystack_base::codec::Encode;
 use haystack_base::queue::Queue as _;
 
+use super::body::Body;
 use super::config::{ClassLimits, Credit};
 use super::ranges::RangeSet;
 use crate::batch;
-use crate::frame::{Class, Extent, Part, message_len, message_room, put_message};
+use crate::frame::{Class, Extent, Part, message_len, message_room, put_message_header};
 
 /// Minimum free bytes in a datagram to add a fragment.
 const PIECE_MIN: usize = 64;
@@ -53,30 +54,12 @@ pub(super) enum Filled {
     },
 }
 
-/// The bytes of a message.
-#[derive(Debug)]
-enum Body {
-    /// A buffer that other links may share.
-    Shared(Bytes),
-    /// An owned buffer. More messages may be batched into it until transmission starts.
-    Own(Vec<u8>),
-}
-
-impl core::ops::Deref for Body {
-    type Target = [u8];
-    fn deref(&self) -> &[u8] {
-        match self {
-            Self::Shared(bytes) => bytes,
-            Self::Own(bytes) => bytes,
-        }
-    }
-}
-
 #[derive(Debug)]
 struct Message {
     bytes: Body,
-    /// CRC-32 of the whole message, computed when it is first fragmented.
+    /// CRC-32 of the whole message, computed when its last fragment first needs it.
     crc: Option<u32>,
+    is_fragmented: bool,
     acked: bool,
 }
 
@@ -105,6 +88,8 @@ pub(super) struct SendClass {
     refused: Option<usize>,
     /// The buffer of an acknowledged message, kept for reuse.
     spare: Vec<u8>,
+    /// Whether the current association's last fragments carry their message's CRC, and not 0.
+    pub(super) has_crc: bool,
 }
 
 impl SendClass {
@@ -124,6 +109,7 @@ impl SendClass {
             pieces: BTreeMap::new(),
             refused: None,
             spare: Vec::new(),
+            has_crc: true,
         }
     }
 
@@ -175,13 +161,16 @@ impl SendClass {
         // holds. Only the last message grows, and only at its end, so batching keeps the FIFO order.
         if waits
             && self.buffered + more <= self.limits.bytes
-            && let Some(Message { bytes: Body::Own(last), crc: None, .. }) = self.queue.back_mut()
+            && let Some(Message { bytes: Body::Own(last), is_fragmented: false, .. }) = self.queue.back_mut()
             && last.len() + more <= room.min(self.limits.message_bytes).min(batch::LIMIT)
         {
             let before = last.len();
             batch::push(last, message);
             self.buffered += last.len() - before;
             return;
+        }
+        if len > batch::LIMIT {
+            return self.push_body(Body::long(message, len));
         }
         let mut bytes =
             if self.queue.len() < SPARE_USERS { core::mem::take(&mut self.spare) } else { Vec::new() };
@@ -192,11 +181,12 @@ impl SendClass {
         self.push_body(Body::Own(bytes));
     }
 
-    fn push_body(&mut self, bytes: Body) {
+    /// Queues a message that passed [`Self::admits`].
+    pub(super) fn push_body(&mut self, bytes: Body) {
         self.buffered += bytes.len();
         // The position in the queue is the sequence, so the order of sequences is the order of sending (FIFO), and a
         // retransmission keeps its sequence (PL2).
-        self.queue.push_back(Message { bytes, crc: None, acked: false });
+        self.queue.push_back(Message { bytes, crc: None, is_fragmented: false, acked: false });
         self.end += 1;
     }
 
@@ -272,7 +262,8 @@ impl SendClass {
             && self.allowed() == Some(payload)
             && message_len(Part::Whole, payload, Extent::Delimited) <= room
         {
-            put_message(out, self.class, self.next, Part::Whole, &message.bytes, Extent::Delimited);
+            put_message_header(out, self.class, self.next, Part::Whole, payload, Extent::Delimited);
+            message.bytes.copy_to(0..payload, out);
             note_whole(runs, self.class, self.next);
             self.sent_bytes += payload as u64;
             self.next += 1;
@@ -371,7 +362,8 @@ impl SendClass {
         if range == (0..total) {
             for extent in [Extent::Delimited, Extent::Rest] {
                 if message_len(Part::Whole, total, extent) <= room {
-                    put_message(out, class, sequence, Part::Whole, &message.bytes, extent);
+                    put_message_header(out, class, sequence, Part::Whole, total, extent);
+                    message.bytes.copy_to(range, out);
                     note_whole(runs, class, sequence);
                     return Some((total, extent == Extent::Rest));
                 }
@@ -386,11 +378,14 @@ impl SendClass {
         }
         // Fragments are addressed by offset, so a retransmission may cut the message differently, for example after the
         // MTU has shrunk.
-        let crc = *message.crc.get_or_insert_with(|| crc32fast::hash(&message.bytes));
+        message.is_fragmented = true;
         let offset = range.start as u32;
-        let last = Part::Last { offset, crc };
-        let (part, len) = match message_room(last, room, Extent::Rest) {
-            Some(most) if range.end == total && most >= range.len() => (last, range.len()),
+        let (part, len) = match message_room(Part::Last { offset, crc: 0 }, room, Extent::Rest) {
+            Some(most) if range.end == total && most >= range.len() => {
+                let crc =
+                    if self.has_crc { *message.crc.get_or_insert_with(|| message.bytes.crc()) } else { 0 };
+                (Part::Last { offset, crc }, range.len())
+            }
             _ => {
                 let piece = Part::Piece { offset };
                 // Leave at least one byte for the last fragment, which carries the CRC.
@@ -403,7 +398,8 @@ impl SendClass {
         }
         let delimited = message_len(part, len, Extent::Delimited) <= room;
         let extent = if delimited { Extent::Delimited } else { Extent::Rest };
-        put_message(out, class, sequence, part, &message.bytes[range.start..range.start + len], extent);
+        put_message_header(out, class, sequence, part, len, extent);
+        message.bytes.copy_to(range.start..range.start + len, out);
         runs.push(Run::Piece { class, sequence, offset, len: len as u32 });
         Some((len, !delimited))
     }
@@ -452,7 +448,7 @@ impl SendClass {
                 bytes.clear();
                 self.spare = bytes;
             }
-            if message.crc.is_some() {
+            if message.is_fragmented {
                 self.pieces.remove(&sequence);
             }
         }

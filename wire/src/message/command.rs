@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::format::{Blob, Counter, Many, Plain, tagged};
+use super::format::{Blob, Counter, Many, Plain, Shared, tagged};
 use super::limits::{KEY_LIMIT, VALUE_LIMIT};
 use crate::ids::{SessionId, Version};
 
@@ -10,7 +10,7 @@ use crate::ids::{SessionId, Version};
 pub const EXPIRE_LIMIT: usize = 16 * 1024;
 
 const KEY: Blob = Blob(KEY_LIMIT);
-const VALUE: Blob = Blob(VALUE_LIMIT);
+const VALUE: Shared = Shared(VALUE_LIMIT);
 
 /// A command of a data group's state machine: the body of a log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]

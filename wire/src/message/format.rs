@@ -9,6 +9,7 @@ use bytes::{BufMut, Bytes};
 
 use crate::codec::{Decode, DecodeError, Encode, Reader, VARINT_MAX, put_bytes, put_varint, varint_len};
 use crate::ids::{Ballot, Epoch, GroupId, HistoryId, LogIndex, SessionId, Slot, Version, ViewId};
+use crate::rope::Rope;
 use crate::slot::SLOTS;
 
 /// The wire encoding of a field of type `T`.
@@ -17,6 +18,11 @@ pub(crate) trait Format<T> {
     fn len(&self, value: &T) -> usize;
     /// Appends `value`.
     fn put<B: BufMut>(&self, value: &T, out: &mut B);
+    /// Appends `value` for [`Encode::encode_shared`].
+    #[inline]
+    fn share(&self, value: &T, out: &mut Rope) {
+        self.put(value, out.own());
+    }
     /// Decodes a value. Allocates at most a constant multiple of the remaining input length.
     fn get(&self, reader: &mut Reader<'_>, field: &'static str) -> Result<T, DecodeError>;
 }
@@ -30,6 +36,10 @@ impl<T: Encode + Decode> Format<T> for Plain {
     }
     fn put<B: BufMut>(&self, value: &T, out: &mut B) {
         value.encode(out);
+    }
+    #[inline]
+    fn share(&self, value: &T, out: &mut Rope) {
+        value.encode_shared(out);
     }
     fn get(&self, reader: &mut Reader<'_>, _: &'static str) -> Result<T, DecodeError> {
         T::decode(reader)
@@ -45,6 +55,10 @@ impl<T: Encode + Decode> Format<Box<T>> for Boxed {
     }
     fn put<B: BufMut>(&self, value: &Box<T>, out: &mut B) {
         value.as_ref().encode(out);
+    }
+    #[inline]
+    fn share(&self, value: &Box<T>, out: &mut Rope) {
+        value.as_ref().encode_shared(out);
     }
     fn get(&self, reader: &mut Reader<'_>, _: &'static str) -> Result<Box<T>, DecodeError> {
         T::decode(reader).map(Box::new)
@@ -165,6 +179,27 @@ impl Format<Bytes> for Blob {
     }
 }
 
+/// Like [`Blob`], but a [`Rope`] shares the bytes. That keeps their whole buffer alive until the receiver acknowledges
+/// them, so this format does not suit small pieces of a large buffer.
+pub(crate) struct Shared(pub(crate) usize);
+
+impl Format<Bytes> for Shared {
+    fn len(&self, value: &Bytes) -> usize {
+        Blob(self.0).len(value)
+    }
+    fn put<B: BufMut>(&self, value: &Bytes, out: &mut B) {
+        put_bytes(out, value);
+    }
+    #[inline]
+    fn share(&self, value: &Bytes, out: &mut Rope) {
+        put_varint(out.own(), value.len() as u64);
+        out.push(value);
+    }
+    fn get(&self, reader: &mut Reader<'_>, field: &'static str) -> Result<Bytes, DecodeError> {
+        reader.bytes(self.0, field)
+    }
+}
+
 /// Length-prefixed UTF-8 with the given maximum length. The encoder truncates longer text, so that the message stays
 /// decodable.
 pub(crate) struct Text(pub(crate) usize);
@@ -205,6 +240,13 @@ impl<T, F: Format<T>> Format<Option<T>> for Maybe<F> {
         out.put_u8(u8::from(value.is_some()));
         if let Some(value) = value {
             self.0.put(value, out);
+        }
+    }
+    #[inline]
+    fn share(&self, value: &Option<T>, out: &mut Rope) {
+        out.own().put_u8(u8::from(value.is_some()));
+        if let Some(value) = value {
+            self.0.share(value, out);
         }
     }
     fn get(&self, reader: &mut Reader<'_>, field: &'static str) -> Result<Option<T>, DecodeError> {
@@ -253,6 +295,14 @@ impl<T, F: Format<T>> Format<Vec<T>> for Many<F> {
         put_varint(out, values.len() as u64);
         for value in values {
             self.each.put(value, out);
+        }
+    }
+    #[inline]
+    fn share(&self, value: &Vec<T>, out: &mut Rope) {
+        let values = self.sent(value);
+        put_varint(out.own(), values.len() as u64);
+        for value in values {
+            self.each.share(value, out);
         }
     }
     fn get(&self, reader: &mut Reader<'_>, field: &'static str) -> Result<Vec<T>, DecodeError> {
@@ -309,6 +359,11 @@ macro_rules! record {
                 use $crate::message::format::Format as _;
                 $($format.put(&self.$field, out);)+
             }
+            #[inline]
+            fn encode_shared(&self, out: &mut $crate::rope::Rope) {
+                use $crate::message::format::Format as _;
+                $($format.share(&self.$field, out);)+
+            }
             fn encoded_len(&self) -> usize {
                 use $crate::message::format::Format as _;
                 0 $(+ $format.len(&self.$field))+
@@ -345,6 +400,18 @@ macro_rules! tagged {
                         out.put_u8($tag);
                         $($($format.put($field, out);)+)?
                         $($inner_format.put($inner, out);)?
+                    })+
+                }
+            }
+            #[inline]
+            fn encode_shared(&self, out: &mut $crate::rope::Rope) {
+                #[allow(unused_imports, reason = "an enum may have no fields")]
+                use $crate::message::format::Format as _;
+                match self {
+                    $(Self::$variant $({ $($field),+ })? $(($inner))? => {
+                        out.own().push($tag);
+                        $($($format.share($field, out);)+)?
+                        $($inner_format.share($inner, out);)?
                     })+
                 }
             }

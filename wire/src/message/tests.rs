@@ -16,16 +16,24 @@ use super::client::{
 use super::data::{Call, Decision, Query};
 use super::{ClientMessage, PeerMessage, ReplyMessage, ServerMessage};
 use crate::codec::{Decode, DecodeError, Encode, decode_whole, encode_whole};
+use crate::rope::{Rope, SHARED_MIN};
 use crate::storage::{CheckpointFrame, Manifest, Record};
 
 fn read<T: Decode>(bytes: &Bytes) -> Result<T, DecodeError> {
     decode_whole(bytes, "message")
 }
 
+fn shared_parts(value: &impl Encode) -> Vec<Bytes> {
+    let mut rope = Rope::default();
+    value.encode_shared(&mut rope);
+    rope.into_parts()
+}
+
 /// Asserts that the value round-trips, that `encoded_len` is exact, and that truncated encodings are rejected.
 fn assert_round_trip<T: Encode + Decode + PartialEq + Debug>(value: &T) {
     let bytes = encode_whole(value);
     assert_eq!(bytes.len(), value.encoded_len(), "{value:?}");
+    assert_eq!(shared_parts(value).concat(), bytes);
     assert_eq!(read::<T>(&bytes).as_ref(), Ok(value));
     let mut longer = BytesMut::from(&bytes[..]);
     longer.extend_from_slice(&[0]);
@@ -141,6 +149,7 @@ proptest! {
             let mut out = BytesMut::new();
             borrowed.encode(&mut out);
             prop_assert_eq!(borrowed.encoded_len(), out.len());
+            prop_assert_eq!(shared_parts(&borrowed).concat(), out.to_vec());
             let body = RequestBody::Command(RequestBody::command(&command));
             let message = ClientMessage::Request(Request { id, group, history, body });
             prop_assert_eq!(out.freeze(), encode_whole(&message));
@@ -151,6 +160,7 @@ proptest! {
     fn borrowed_reply_encodes_like_the_owned_message(reply in arbitrary::reply()) {
         let bytes = encode_whole(&ReplyMessage(&reply));
         prop_assert_eq!(ReplyMessage(&reply).encoded_len(), bytes.len());
+        prop_assert_eq!(shared_parts(&ReplyMessage(&reply)).concat(), bytes.to_vec());
         prop_assert_eq!(bytes, encode_whole(&ServerMessage::Reply(reply)));
     }
 
@@ -229,6 +239,36 @@ fn decoded_entry_bodies_point_into_the_message_buffer() {
     for entry in entries.iter() {
         assert!(whole.contains(&entry.body.as_ptr()));
     }
+}
+
+#[test]
+fn long_values_and_entries_are_shared_by_requests_replies_and_log_records() {
+    use super::client::{Outcome, Reply, Versioned};
+    use crate::ids::{GroupId, HistoryId, LogIndex, SessionId, Version};
+
+    fn assert_shares(message: &impl Encode, long: &Bytes) {
+        let parts = shared_parts(message);
+        assert!(parts.concat() == encode_whole(message));
+        assert!(parts.iter().any(|part| core::ptr::eq(&**part, &**long)));
+    }
+    let value = Bytes::from(vec![7; SHARED_MIN]);
+    let id = 1;
+    let group = GroupId(1);
+    let history = HistoryId(0);
+    let index = LogIndex(2);
+    let write = &Write::Put { key: "k".into(), value: value.clone() };
+    let session = SessionId { group, index };
+    assert_shares(&WriteRequest { id, group, history, session, seq: 1, ack_below: 1, write }, &value);
+    let request = Request { id, group, history, body: RequestBody::Command(value.clone()) };
+    assert_shares(&PeerMessage::Forward { token: super::ForwardToken(1), request }, &value);
+    let found = Some(Versioned { value: value.clone(), version: Version { group, index } });
+    assert_shares(
+        &ReplyMessage(&Reply { id, hint: None, outcome: Outcome::Read { at: index, found } }),
+        &value,
+    );
+    let entries = super::broadcast::Entries::from_iter([Entry { kind: EntryKind::Command, body: value }]);
+    let bytes = entries.bytes().clone();
+    assert_shares(&Record::Append { stream: 1, first: index, chain: 0, decided: index, entries }, &bytes);
 }
 
 #[test]

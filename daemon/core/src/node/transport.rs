@@ -27,6 +27,7 @@ use haystack_wire::message::copies::{Inquiry, Reference};
 use haystack_wire::message::election::{GroupHeartbeat, LEADER_CHECKS_LIMIT, LeaderCheck};
 use haystack_wire::message::membership::Gossip;
 use haystack_wire::rng::Rng;
+use haystack_wire::rope::SHARED_MIN;
 use haystack_wire::seal::SealError;
 
 use crate::config::Config;
@@ -269,10 +270,14 @@ impl Transport {
     pub(super) fn send_consensus(&mut self, now: Instant, to: &[NodeId], message: &PeerMessage) {
         use BroadcastMessage::{Accept, Accepted};
         match message {
-            PeerMessage::Broadcast { message: Accept { entries, .. }, .. }
+            PeerMessage::Broadcast { group, message: Accept { entries, .. }, .. }
                 if entries.bytes().len() >= CHUNK_BYTES =>
             {
-                self.send_unbatched(now, to, message);
+                if entries.bytes().len() >= SHARED_MIN {
+                    self.send_long(now, to, *group, message);
+                } else {
+                    self.send_unbatched(now, to, message);
+                }
             }
             PeerMessage::Broadcast { group, message: Accept { .. } | Accepted { .. }, .. } => {
                 self.send_batched(now, to, *group, message)
@@ -308,15 +313,37 @@ impl Transport {
         self.release_held(now);
     }
 
+    /// Sends long entries, which the links share with the log.
+    #[inline(never)]
+    fn send_long(&mut self, now: Instant, to: &[NodeId], group: GroupId, message: &PeerMessage) {
+        self.send_each(now, to, group, message, |endpoint, link, _| {
+            endpoint.send_long(link, Class::Broadcast, message)
+        });
+    }
+
     /// Adds a short message to each receiver's outgoing batch, which all groups share.
     fn send_batched(&mut self, now: Instant, to: &[NodeId], group: GroupId, message: &PeerMessage) {
         self.encoded.clear();
         message.encode(&mut self.encoded);
+        self.send_each(now, to, group, message, |endpoint, link, encoded| {
+            endpoint.send_batched_to_peer(link, &Encoded(encoded))
+        });
+    }
+
+    /// Calls `send` with each receiver's link, and with the buffer of [`Self::send_batched`].
+    #[inline(always)]
+    fn send_each(
+        &mut self,
+        now: Instant,
+        to: &[NodeId],
+        group: GroupId,
+        message: &PeerMessage,
+        send: impl Fn(&mut Endpoint, LinkId, &[u8]) -> Result<(), SendError>,
+    ) {
         for node in to {
             for _ in 0..self.faults.copies(*node, || encode_whole(message)) {
                 let link = self.endpoint.link_to(*node).ok_or(SendError::Gone);
-                let sent =
-                    link.and_then(|link| self.endpoint.send_batched_to_peer(link, &Encoded(&self.encoded)));
+                let sent = link.and_then(|link| send(&mut self.endpoint, link, &self.encoded));
                 if self.counted(sent) == Err(SendError::WouldBlock) {
                     self.blocked.entry(*node).or_default().insert(group);
                 }
@@ -398,7 +425,11 @@ impl Transport {
         class: Class,
         message: &PeerMessage,
     ) -> bool {
-        let bytes = self.encode(message);
+        let len = message.encoded_len();
+        if len >= SHARED_MIN {
+            return self.endpoint.send_long(link, class, message).is_ok();
+        }
+        let bytes = self.encode_sized(message, len);
         self.endpoint.send(now, link, class, bytes).is_ok()
     }
 
@@ -549,7 +580,10 @@ impl Transport {
     }
 
     fn encode(&mut self, message: &PeerMessage) -> Bytes {
-        let len = message.encoded_len();
+        self.encode_sized(message, message.encoded_len())
+    }
+
+    fn encode_sized(&mut self, message: &PeerMessage, len: usize) -> Bytes {
         if len >= CHUNK_BYTES {
             let mut own = Vec::with_capacity(len);
             message.encode(&mut own);

@@ -1,12 +1,14 @@
 //! Batching of queued messages.
 
 use bytes::BufMut;
-use haystack_base::codec::{Decode, DecodeError, Encode, Reader, put_bytes};
+use haystack_base::codec::{Decode, DecodeError, Encode, Reader, put_bytes, put_varint};
+use haystack_base::rope::Rope;
 use haystack_kit::Faults;
 
 use super::super::*;
 use super::harness::*;
 use crate::batch;
+use crate::frame::{Class, Extent, Part, put_message};
 
 /// A numbered message. Like every message, it starts with a tag other than 0.
 #[derive(Clone, Debug)]
@@ -20,6 +22,13 @@ impl Encode for Request {
         out.put_u8(1);
         out.put_u32(self.id as u32);
         put_bytes(out, &self.body);
+    }
+
+    fn encode_shared(&self, out: &mut Rope) {
+        out.own().put_u8(1);
+        out.own().put_u32(self.id as u32);
+        put_varint(out.own(), self.body.len() as u64);
+        out.push(&self.body);
     }
 }
 
@@ -113,6 +122,56 @@ fn batching_requires_support_at_both_ends() {
             assert_eq!(fetch(&mut sim, 1 - from).len(), messages);
         }
     }
+}
+
+#[test]
+fn long_messages_share_their_strings_and_arrive_despite_faults_between_any_releases() {
+    let new = Limits::default();
+    let old = Limits { features: Features::BATCHES, ..new };
+    for (seed, (daemon, client)) in (0..).zip([(new, new), (new, old), (old, new)]) {
+        let mut sim = pair(seed, daemon, client);
+        sim.network.faults = Faults { loss: 0.1, duplication: 0.1, jitter: 5 * MS, ..sim.network.faults };
+        let link = sim.link(1, 0).unwrap();
+        let request = |id| Request { id, body: vec![id as u8; 20_000 + 9_001 * id as usize].into() };
+        let requests: Vec<_> = (0..8).map(request).collect();
+        for request in &requests {
+            sim.hosts[1].endpoint.send_batched(link, request).unwrap();
+            assert!(!request.body.is_unique());
+        }
+        sim.run(60 * SECOND);
+        let mut ids = fetch(&mut sim, 0).concat();
+        ids.sort_unstable();
+        assert_eq!(ids, Vec::from_iter(0..8));
+        assert!(requests.iter().all(|request| request.body.is_unique()), "the link has let go of them");
+        assert_eq!(sim.kept(0), 0);
+    }
+}
+
+#[test]
+fn sealed_link_checks_the_crc_of_messages_unless_both_ends_omit_it() {
+    let new = Limits::default();
+    let old = Limits { features: Features::BATCHES, ..new };
+    for (daemon, client, violations) in [(new, new, 0), (new, old, 1), (old, new, 1)] {
+        let mut sim = pair(3, daemon, client);
+        sim.say(1, 0, |out| {
+            put_message(out, Class::Client, 0, Part::Piece { offset: 0 }, b"x", Extent::Delimited);
+            put_message(out, Class::Client, 0, Part::Last { offset: 1, crc: 0 }, b"y", Extent::Rest);
+        });
+        assert_eq!(sim.stats(0).violations, violations);
+    }
+}
+
+#[test]
+fn preallocation_counts_as_reassembly_memory_and_serves_one_message_of_a_client() {
+    let mut sim = pair(4, Limits::default(), Limits::default());
+    say(&mut sim, 1, 0, 100_000).unwrap();
+    sim.run(SECOND);
+    let kept = [1, 2].map(|sequence| {
+        let part = Part::Piece { offset: 0 };
+        sim.say(1, 0, |out| put_message(out, Class::Client, sequence, part, &[7; 1000], Extent::Rest));
+        sim.kept(0)
+    });
+    assert!((16_000..17_000).contains(&kept[0]) && kept[1] < kept[0] + 2000, "{kept:?}");
 }
 
 #[test]

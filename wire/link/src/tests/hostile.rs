@@ -416,6 +416,7 @@ fn one_byte_fragments_count_their_bookkeeping_towards_reassembly_memory() {
 #[test]
 fn protocol_violation_ends_the_session_and_a_new_one_is_established() {
     type BadFrames = fn(&mut Vec<u8>);
+    const WRONG_CRC: usize = 5;
     let violations: [BadFrames; 7] = [
         |out| {
             for at in 0..600 {
@@ -450,7 +451,8 @@ fn protocol_violation_ends_the_session_and_a_new_one_is_established() {
         },
     ];
     for (at, violation) in violations.into_iter().enumerate() {
-        let mut sim = LinkSim::pair(10 + at as u64, true);
+        // Sealed associations omit the CRC of messages.
+        let mut sim = LinkSim::pair(10 + at as u64, at != WRONG_CRC);
         say(&mut sim, violation);
         assert_eq!(sim.hosts[1].downs(DownReason::Violation), 1, "violation {at}");
         sim.run(2 * SECOND);

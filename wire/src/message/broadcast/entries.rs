@@ -8,6 +8,7 @@ use bytes::{BufMut, Bytes};
 use crate::arena;
 use crate::codec::{Decode, DecodeError, Encode, Reader, put_varint, varint_len};
 use crate::message::{MESSAGE_LIMIT, MESSAGE_ROOM};
+use crate::rope::Rope;
 
 /// Maximum size of an entry's body, chosen so that a message with a single entry fits within the link's message limit.
 pub const ENTRY_LIMIT: usize = MESSAGE_LIMIT - MESSAGE_ROOM;
@@ -131,6 +132,12 @@ impl Entries {
         Self { count: self.count, bytes: arena::detached(&self.bytes) }
     }
 
+    #[inline]
+    fn put_count<B: BufMut>(&self, out: &mut B) {
+        assert!(self.count <= ENTRIES_LIMIT, "{} entries in one message", self.count);
+        put_varint(out, self.count as u64);
+    }
+
     /// The entries in `range` (0-based), without copying.
     ///
     /// # Panics
@@ -165,9 +172,14 @@ impl fmt::Debug for Entries {
 
 impl Encode for Entries {
     fn encode<B: BufMut>(&self, out: &mut B) {
-        assert!(self.count <= ENTRIES_LIMIT, "{} entries in one message", self.count);
-        put_varint(out, self.count as u64);
+        self.put_count(out);
         out.put_slice(&self.bytes);
+    }
+
+    #[inline]
+    fn encode_shared(&self, out: &mut Rope) {
+        self.put_count(out.own());
+        out.push(&self.bytes);
     }
 
     fn encoded_len(&self) -> usize {

@@ -9,10 +9,11 @@ use super::{
 use crate::codec::{Encode, encode_whole, put_varint, varint_len};
 use crate::message::MESSAGE_LIMIT;
 use crate::message::data::TRANSACTION_BYTES_MAX;
-use crate::message::format::{Amount, Blob, Boxed, Flag, Many, Mark, Maybe, Plain, record, tagged};
+use crate::message::format::{Amount, Blob, Boxed, Flag, Many, Mark, Maybe, Plain, Shared, record, tagged};
+use crate::rope::Rope;
 
 const KEY: Blob = Blob(KEY_LIMIT);
-const VALUE: Blob = Blob(VALUE_LIMIT);
+const VALUE: Shared = Shared(VALUE_LIMIT);
 /// The list format of a page, limited only by the message size.
 const PAIRS: Many<Plain> = Many::of(MESSAGE_LIMIT / PAIR_MIN, PAIR_MIN, Plain);
 /// Minimum encoded size of a [`Pair`].
@@ -34,12 +35,10 @@ impl WriteRequest<'_> {
         let numbers = varint_len(self.seq) + varint_len(self.ack_below);
         1 + self.session.encoded_len() + numbers + self.write.encoded_len()
     }
-}
 
-/// Produces the same bytes as the equivalent [`Request`], but copies the key and value only once.
-impl Encode for WriteRequest<'_> {
-    #[inline]
-    fn encode<B: BufMut>(&self, out: &mut B) {
+    /// Appends everything that precedes the write.
+    #[inline(always)]
+    fn put_head<B: BufMut>(&self, out: &mut B) {
         let [request, command, write] = Self::TAGS;
         let len = self.command_len();
         out.put_u8(request);
@@ -52,7 +51,20 @@ impl Encode for WriteRequest<'_> {
         self.session.encode(out);
         put_varint(out, self.seq);
         put_varint(out, self.ack_below);
+    }
+}
+
+/// Produces the same bytes as the equivalent [`Request`], without encoding the command into a buffer first.
+impl Encode for WriteRequest<'_> {
+    #[inline]
+    fn encode<B: BufMut>(&self, out: &mut B) {
+        self.put_head(out);
         self.write.encode(out);
+    }
+
+    fn encode_shared(&self, out: &mut Rope) {
+        self.put_head(out.own());
+        self.write.encode_shared(out);
     }
 
     fn encoded_len(&self) -> usize {
@@ -65,7 +77,7 @@ impl Encode for WriteRequest<'_> {
 record!(Request { id: Mark, group: Plain, history: Plain, body: Plain });
 
 tagged!(RequestBody {
-    1 => Command(command: Blob(COMMAND_LIMIT)),
+    1 => Command(command: Shared(COMMAND_LIMIT)),
     2 => Get { key: KEY, stale: Flag },
     3 => Scan { slots: Plain, after: Maybe(KEY), limit: Amount },
 });

@@ -10,14 +10,15 @@ use super::{
 use crate::codec::{Decode, DecodeError, Encode, Reader, decode_whole, put_varint};
 use crate::ids::SessionId;
 use crate::message::format::{
-    Amount, Blob, Boxed, Counter, Fixed, Flag, Format, Many, Maybe, Plain, record, tagged,
+    Amount, Blob, Boxed, Counter, Fixed, Flag, Format, Many, Maybe, Plain, Shared, record, tagged,
 };
 use crate::message::forward::{RECEIPTS, Receipt};
 use crate::message::limits::{KEY_LIMIT, VALUE_LIMIT};
 use crate::message::{COUNTER_LIMIT, MESSAGE_LIMIT};
+use crate::rope::Rope;
 
 const KEY: Blob = Blob(KEY_LIMIT);
-const VALUE: Blob = Blob(VALUE_LIMIT);
+const VALUE: Shared = Shared(VALUE_LIMIT);
 /// The format of a list with at most one element per operation of a transaction.
 const LIST: Many<Plain> = Many::of(OPERATIONS_MAX, 1, Plain);
 /// The format of a list with at most one element per key of a transaction or query.
@@ -83,15 +84,28 @@ impl Format<i64> for Signed {
     }
 }
 
-/// A byte counts which of the time to live and the date follow, so an item without a date has the bytes of earlier releases.
-impl Encode for Item {
-    fn encode<B: BufMut>(&self, out: &mut B) {
-        VALUE.put(&self.value, out);
+impl Item {
+    /// Appends what follows the value. A byte counts which of the time to live and the date follow, so an item without a
+    /// date has the bytes of earlier releases.
+    #[inline]
+    fn put_rest<B: BufMut>(&self, out: &mut B) {
         self.version.encode(out);
         let Some(ms) = self.ttl_ms else { return out.put_u8(0) };
         out.put_u8(1 + u8::from(self.date.is_some()));
         Amount.put(&ms, out);
         self.date.iter().for_each(|date| Fixed.put(date, out));
+    }
+}
+
+impl Encode for Item {
+    fn encode<B: BufMut>(&self, out: &mut B) {
+        VALUE.put(&self.value, out);
+        self.put_rest(out);
+    }
+
+    fn encode_shared(&self, out: &mut Rope) {
+        VALUE.share(&self.value, out);
+        self.put_rest(out.own());
     }
 
     fn encoded_len(&self) -> usize {
