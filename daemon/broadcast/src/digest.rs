@@ -1,6 +1,7 @@
 //! Chained log hashes. If two logs have the same chain hash at an index, their entries below that index are identical.
 
 use haystack_wire::message::broadcast::{Entry, EntryKind};
+use twox_hash::XxHash3_64;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// The chain hash of the empty log.
@@ -8,6 +9,9 @@ pub const EMPTY: u64 = 0;
 
 /// Mixed into a stop-sign's seed, so that its hash differs from that of a command with the same body.
 const STOP_SIGN: u64 = 0x9e37_79b9_7f4a_7c15;
+
+/// From this length on, `twox_hash` is faster than `xxhash_rust`, because it selects vector instructions at run time.
+const VECTORIZED_MIN: usize = 1024;
 
 /// The chain hash of a log that ends in `entry`: XXH3-64 of the body, seeded with `before`, the hash of the earlier
 /// entries. It detects bugs and accidental corruption, but not deliberate tampering.
@@ -17,7 +21,13 @@ pub fn chain(before: u64, entry: &Entry<impl AsRef<[u8]>>) -> u64 {
         EntryKind::Command => before,
         EntryKind::StopSign => before ^ STOP_SIGN,
     };
-    xxh3_64_with_seed(entry.body.as_ref(), seed)
+    let body = entry.body.as_ref();
+    if body.len() < VECTORIZED_MIN { xxh3_64_with_seed(body, seed) } else { hash_long(body, seed) }
+}
+
+#[inline(never)]
+fn hash_long(body: &[u8], seed: u64) -> u64 {
+    XxHash3_64::oneshot_with_seed(seed, body)
 }
 
 #[cfg(test)]
@@ -44,5 +54,15 @@ mod tests {
         let entry = Entry { kind: EntryKind::Command, body: Bytes::from_static(b"hay") };
         assert_eq!(chain(EMPTY, &entry), xxhash_rust::xxh3::xxh3_64(b"hay"));
         assert_eq!(chain(1, &entry), xxh3_64_with_seed(b"hay", 1));
+        let long: Vec<u8> = (0..100_000_u32).map(|at| (at % 251) as u8).collect();
+        for len in (VECTORIZED_MIN - 1..VECTORIZED_MIN + 1100).chain([long.len()]) {
+            let body = &long[..len];
+            for seed in [EMPTY, STOP_SIGN ^ len as u64] {
+                assert_eq!(
+                    chain(seed, &Entry { kind: EntryKind::Command, body }),
+                    xxh3_64_with_seed(body, seed)
+                );
+            }
+        }
     }
 }

@@ -10,6 +10,7 @@
 
 use haystack_wire::ids::{GroupId, SessionId, Slot, Version};
 use haystack_wire::message::client::{Effect, Versioned};
+use twox_hash::XxHash3_128;
 use xxhash_rust::xxh3::{xxh3_128, xxh3_128_with_seed};
 
 use crate::replies::{Answer, CachedReply};
@@ -30,6 +31,14 @@ const FOUND: u64 = 8 << 56;
 const EXECUTED: u64 = 9 << 56;
 const BYTES: u64 = 10 << 56;
 
+/// From this length on, `twox_hash` is faster than `xxhash_rust`, because it selects vector instructions at run time.
+const VECTORIZED_MIN: usize = 1024;
+
+#[inline(never)]
+fn hash_long(value: &[u8], seed: u64) -> u128 {
+    XxHash3_128::oneshot_with_seed(seed, value)
+}
+
 /// Hashes an element that is encoded as 64-bit words. Each kind of element has a fixed number of words.
 fn element<const N: usize>(words: [u64; N]) -> u128 {
     xxh3_128(words.map(u64::to_le_bytes).as_flattened())
@@ -40,6 +49,10 @@ const fn words(hash: u128) -> [u64; 2] {
     [hash as u64, (hash >> 64) as u64]
 }
 
+/// What one record adds to the digest. It is kept as bytes, which need no alignment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Term([u8; 16]);
+
 /// A key's hash, computed once per write for both the old and the new record.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct KeyHash([u64; 2]);
@@ -49,11 +62,16 @@ impl KeyHash {
         Self(words(xxh3_128(key)))
     }
 
+    pub(super) fn term(self, value: &[u8], version: Version) -> Term {
+        Term(self.record(value, version).to_le_bytes())
+    }
+
     fn record(self, value: &[u8], version: Version) -> u128 {
         let kind = RECORD | u64::from(version.group.0);
         // Fold both halves of the product into the seed, so that every input bit affects it.
         let product = u128::from(self.0[0] ^ kind) * u128::from(self.0[1] ^ version.index.0);
-        xxh3_128_with_seed(value, product as u64 ^ (product >> 64) as u64)
+        let seed = product as u64 ^ (product >> 64) as u64;
+        if value.len() < VECTORIZED_MIN { xxh3_128_with_seed(value, seed) } else { hash_long(value, seed) }
     }
 }
 
@@ -136,6 +154,14 @@ impl Digest {
         self.0 = self.0.wrapping_sub(element);
     }
 
+    pub(super) fn add_term(&mut self, term: Term) {
+        self.add(u128::from_le_bytes(term.0));
+    }
+
+    pub(super) fn remove_term(&mut self, term: Term) {
+        self.remove(u128::from_le_bytes(term.0));
+    }
+
     pub(super) fn add_record(&mut self, key: KeyHash, value: &[u8], version: Version) {
         self.add(key.record(value, version));
     }
@@ -158,6 +184,16 @@ mod tests {
     use haystack_wire::ids::LogIndex;
 
     use super::*;
+
+    #[test]
+    fn long_values_keep_the_hashes_of_earlier_releases() {
+        let long: Vec<u8> = (0..100_000_u32).map(|at| (at % 251) as u8).collect();
+        for len in (VECTORIZED_MIN..VECTORIZED_MIN + 1100).chain([long.len()]) {
+            for seed in [0, RECORD ^ len as u64] {
+                assert_eq!(hash_long(&long[..len], seed), xxh3_128_with_seed(&long[..len], seed));
+            }
+        }
+    }
 
     /// Varies one field at a time, to show that every field affects the hash.
     #[test]

@@ -150,14 +150,19 @@ impl Rows {
         value: Option<&Bytes>,
     ) -> Option<(Version, usize)> {
         match value {
-            Some(value) if value.len() > COPIED_MAX => self.share(table, key, value),
+            Some(value) if value.len() >= REMEMBERED_MIN => self.set_long(table, key, value),
             _ => self.replace(table, key, value.map(|value| Contents::Copy(value))),
         }
     }
 
     #[cold]
-    fn share(&mut self, table: Option<Table>, key: &[u8], value: &Bytes) -> Option<(Version, usize)> {
-        self.replace(table, key, Some(Contents::Shared(&self.long_record(table, key, value))))
+    fn set_long(&mut self, table: Option<Table>, key: &[u8], value: &Bytes) -> Option<(Version, usize)> {
+        let large = if value.len() > COPIED_MAX {
+            self.long_record(table, key, value)
+        } else {
+            remembering(key, value, self.current_version())
+        };
+        self.replace(table, key, Some(Contents::Shared(&large)))
     }
 
     /// Prepares a value beyond [`COPIED_MAX`] for storing.
@@ -199,13 +204,22 @@ impl Rows {
     #[inline]
     pub(super) fn write(&mut self, version: Version, write: &BorrowedChange<'_>) -> (Effect, bool) {
         let key = write.key();
+        let long = match *write {
+            BorrowedChange::Put { value, .. } if value.len() >= REMEMBERED_MIN => {
+                Some(remembering(key, value, version))
+            }
+            _ => None,
+        };
         let mut change =
             Changing { table: None, key: KeyHash::new(key), version, overlays: &mut self.overlays };
         let mut was_collection = false;
         let effect = self.trees.records.update(key, &mut self.digest, |old, digest| {
             was_collection = old.is_some_and(|old| old.value.is_empty())
                 && self.trees.tables[Table::Heads as usize].get(key).is_some();
-            change.decide(old, was_collection, write, digest)
+            match &long {
+                Some(long) => (change.put(old, Contents::Shared(long), digest), Effect::Written),
+                None => change.decide(old, was_collection, write, digest),
+            }
         });
         self.stats.writes += 1;
         if let Effect::Deleted { previous: Some(previous) } = effect {
@@ -214,6 +228,14 @@ impl Rows {
         let retires = was_collection && !matches!(effect, Effect::Mismatch { .. });
         (effect, retires)
     }
+}
+
+/// A value of this length remembers its term in the digest. Its removal would otherwise read it all from memory again.
+const REMEMBERED_MIN: usize = 16 << 10;
+
+#[inline(never)]
+fn remembering(key: &[u8], value: &[u8], version: Version) -> Large {
+    Large::copied(key, value, version, |value| KeyHash::new(key).term(value, version))
 }
 
 /// Whether the stored record satisfies a CAS condition.
@@ -266,16 +288,26 @@ impl Changing<'_> {
         }
     }
 
+    #[inline]
     fn put<'w>(&mut self, old: Option<Record<'_>>, value: Contents<'w>, digest: &mut Digest) -> Change<'w> {
         self.leave(old, digest);
-        digest.add_record(self.key, value.fingerprint(), self.version);
+        if let Contents::Shared(large) = value
+            && let Some(term) = large.term(self.version)
+        {
+            digest.add_term(term);
+        } else {
+            digest.add_record(self.key, value.fingerprint(), self.version);
+        }
         Change::Put(self.version, value)
     }
 
     /// Removes the old record from the digest and saves it for frozen states.
     fn leave(&mut self, old: Option<Record<'_>>, digest: &mut Digest) {
         let Some(old) = old else { return };
-        digest.remove_record(self.key, old.fingerprint(), old.version);
+        match old.term() {
+            Some(term) => digest.remove_term(term),
+            None => digest.remove_record(self.key, old.fingerprint(), old.version),
+        }
         self.overlays.save_record(self.table, &old);
     }
 }

@@ -32,6 +32,8 @@ use hints::Hints;
 use inner::Inner;
 use leaf::Leaf;
 
+use crate::digest::Term;
+
 pub(super) use build::{Remains, Run};
 pub(super) use heap::Heap;
 pub(super) use iter::Iter;
@@ -59,6 +61,12 @@ impl<'a> Record<'a> {
     #[inline]
     pub(super) fn fingerprint(&self) -> &'a [u8] {
         self.large.map_or(self.value, Large::fingerprint)
+    }
+
+    /// The record's term in the digest, if it remembers that.
+    #[inline]
+    pub(super) fn term(&self) -> Option<Term> {
+        self.large?.term(self.version)
     }
 
     /// The value as owned bytes: shared for an out-of-line record, otherwise copied.

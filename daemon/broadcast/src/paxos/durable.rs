@@ -115,7 +115,7 @@ impl Broadcast {
 
     /// The entries from `first` on, as many as fit into one message.
     pub fn chunk(&self, first: LogIndex) -> Entries {
-        self.log.slice(first, self.log.chunk_end(first, self.len(), self.limits.chunk))
+        self.log.slice(first, self.log.message_end(first, self.len(), self.limits.chunk))
     }
 
     /// The weight of the entries that are not applied.

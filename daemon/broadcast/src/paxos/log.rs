@@ -14,6 +14,9 @@ use crate::digest;
 /// The record queue never shrinks below this capacity. Above it, the queue shrinks when less than a quarter full.
 const RECORDS_KEPT: usize = 1024;
 
+/// An entry of this size is sent and logged by itself. A further message costs less than copying it next to other entries.
+pub(super) const ALONE_BYTES: u64 = 64 << 10;
+
 /// The size of `entry` in bytes, as counted by [`super::Limits`].
 pub(super) fn weight(entry: &Entry<impl AsRef<[u8]>>) -> u64 {
     entry.body.as_ref().len() as u64 + ENTRY_OVERHEAD
@@ -256,6 +259,17 @@ impl Log {
         LogIndex(low)
     }
 
+    /// Like [`Self::chunk_end`], but separates each entry of [`ALONE_BYTES`], so that [`Self::slice`] shares it.
+    pub(super) fn message_end(&self, first: LogIndex, limit: LogIndex, chunk: u64) -> LogIndex {
+        let end = self.chunk_end(first, limit, chunk);
+        if self.weight_between(first, end) < ALONE_BYTES {
+            return end;
+        }
+        let mut records = self.records.range((first - self.start) as usize..(end - self.start) as usize);
+        let long = records.position(|record| record.place.range().len() as u64 >= ALONE_BYTES);
+        long.map_or(end, |before| first + before.max(1) as u64)
+    }
+
     /// The entries `from..to`, which must all be in the log.
     pub(super) fn slice(&self, from: LogIndex, to: LogIndex) -> Entries {
         assert!(self.start <= from && from <= to && to <= self.len(), "only what is here can be sent");
@@ -304,6 +318,15 @@ mod tests {
             }
         }
         assert_eq!(log.chunk_end(LogIndex(4), LogIndex(4), 100), LogIndex(4));
+    }
+
+    #[test]
+    fn long_entries_get_messages_of_their_own_which_share_the_log() {
+        let log = log_of(&[10, 20, 70_000, 80_000, 30_000, 40_000, 5]);
+        let end = |first| log.message_end(LogIndex(first), log.len(), 1 << 20).0;
+        assert_eq!([0, 2, 3, 4, 7].map(end), [2, 3, 4, 7, 7]);
+        let sent = log.slice(LogIndex(2), LogIndex(3));
+        assert!(std::ptr::eq(sent.iter().next().unwrap().body, log.entry(LogIndex(2)).unwrap().body));
     }
 
     #[test]

@@ -7,6 +7,7 @@ use haystack_wire::message::broadcast::BroadcastMessage;
 
 use super::adopt::Promised;
 use super::leader::{Leader, Peer};
+use super::log::ALONE_BYTES;
 use super::stream::{Flow, Plan, Stream};
 use super::types::{Limits, Output, Recipients};
 use super::{Broadcast, Part};
@@ -257,7 +258,9 @@ impl Broadcast {
             if stream.next >= self.len() {
                 return None;
             }
-            if self.log.weight_from(stream.confirmed.min(stream.next)) <= window.min(self.limits.chunk) {
+            if self.log.weight_from(stream.confirmed.min(stream.next))
+                <= window.min(self.limits.chunk).min(ALONE_BYTES)
+            {
                 return Some(Outgoing { plan: None, first: stream.next, last: self.len() });
             }
         }
@@ -277,7 +280,7 @@ impl Broadcast {
         let sent = self.log.weight_between(stream.confirmed, first);
         // With nothing in flight, allow one message of any size, or a large entry could never be sent.
         let room = if sent == 0 { u64::MAX } else { window.saturating_sub(sent) };
-        let mut last = self.log.chunk_end(first, limit.max(first), self.limits.chunk.min(room));
+        let mut last = self.log.message_end(first, limit.max(first), self.limits.chunk.min(room));
         if stream.held || self.log.weight_between(first, last) > room {
             last = first;
         }

@@ -46,3 +46,26 @@ fn incremental_digest_matches_recomputation_with_many_changed_sessions() {
         assert_eq!(half.digest(), from_scratch(half));
     }
 }
+
+/// Long values remember their terms in the digest, whereas the recomputation hashes every value.
+#[test]
+fn incremental_digest_matches_recomputation_with_long_values() {
+    let mut log = Log::new();
+    let mut rng = Rng::from_u64(8);
+    let keys: Vec<Bytes> = (0..8).map(|n| key(true, n)).collect();
+    for seq in 1..200_u64 {
+        let key = &keys[rng.below(8) as usize];
+        let value = seq.to_string().repeat([1, 5_000, 17_000][rng.below(3) as usize]);
+        let change = match rng.below(5) {
+            0 => Write::Delete { key: key.clone() },
+            1 => cas(key, Expect::Absent, &value),
+            _ => put(key, &value),
+        };
+        assert!(matches!(log.apply(&write(0, seq, seq, change)), Outcome::Applied { .. }));
+        assert_eq!(log.store.digest(), from_scratch(&log.store), "after write {seq}");
+    }
+    let there = log.store.divide(LogIndex(log.next), Slot(8192), GroupId(9)).expect("the split is valid");
+    for half in [&log.store, &there] {
+        assert_eq!(half.digest(), from_scratch(half));
+    }
+}

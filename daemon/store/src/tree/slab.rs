@@ -10,6 +10,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::cells::Cells;
 use super::{COPIED_MAX, Contents, Record, packed};
+use crate::digest::Term;
 
 /// A slab shrinks when it has more holes than `HOLES_MIN` plus one in `CELLS_PER_HOLE` of its cells.
 const CELLS_PER_HOLE: u32 = 64;
@@ -28,8 +29,17 @@ pub(crate) struct Large {
     pub(super) key: Bytes,
     pub(super) value: Bytes,
     version: Version,
-    /// The hash of the value. Used only beyond [`COPIED_MAX`].
-    hash: [u8; 8],
+    hash: Hash,
+}
+
+/// What a large record remembers, so that its value is not hashed again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Hash {
+    None,
+    /// The hash of a value beyond [`COPIED_MAX`].
+    Value([u8; 8]),
+    /// The term in the digest of a shorter value, which is valid only with the record's version.
+    Term(Term),
 }
 
 impl Large {
@@ -37,24 +47,44 @@ impl Large {
     pub(crate) fn new(key: &[u8], value: &Bytes, known: Option<Record<'_>>) -> Self {
         let hash = match known.and_then(|known| known.large) {
             Some(known) if core::ptr::eq(&*known.value, &**value) => known.hash,
-            _ => xxh3_64(value).to_le_bytes(),
+            _ => Hash::Value(xxh3_64(value).to_le_bytes()),
         };
         Self::with_hash(key, value, hash)
     }
 
     /// Like [`Self::new`], but the value's length stands for its hash.
     pub(crate) fn unhashed(key: &[u8], value: &Bytes) -> Self {
-        Self::with_hash(key, value, (value.len() as u64).to_le_bytes())
+        Self::with_hash(key, value, Hash::Value((value.len() as u64).to_le_bytes()))
     }
 
-    fn with_hash(key: &[u8], value: &Bytes, hash: [u8; 8]) -> Self {
+    /// A record with a copy of a value of at most [`COPIED_MAX`] bytes, whose term in the digest it remembers.
+    pub(crate) fn copied(
+        key: &[u8],
+        value: &[u8],
+        version: Version,
+        term: impl FnOnce(&[u8]) -> Term,
+    ) -> Self {
+        let value = Bytes::copy_from_slice(value);
+        Self { key: Bytes::copy_from_slice(key), hash: Hash::Term(term(&value)), value, version }
+    }
+
+    /// The remembered term in the digest, if the record is stored with this version.
+    #[inline]
+    pub(crate) fn term(&self, version: Version) -> Option<Term> {
+        match self.hash {
+            Hash::Term(term) if version == self.version => Some(term),
+            _ => None,
+        }
+    }
+
+    fn with_hash(key: &[u8], value: &Bytes, hash: Hash) -> Self {
         let version = Version { group: GroupId(0), index: LogIndex::ZERO };
         Self { key: Bytes::copy_from_slice(key), value: value.clone(), version, hash }
     }
 
     #[inline]
     pub(super) fn fingerprint(&self) -> &[u8] {
-        if self.value.len() > COPIED_MAX { &self.hash } else { &self.value }
+        if let Hash::Value(hash) = &self.hash { hash } else { &self.value }
     }
 }
 
@@ -135,9 +165,15 @@ impl Slab {
                 let (key, value, hash) = match contents {
                     Contents::Copy(value) => {
                         debug_assert!(value.len() <= COPIED_MAX, "a longer value needs its hash");
-                        (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value), [0; 8])
+                        (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value), Hash::None)
                     }
-                    Contents::Shared(large) => (large.key.clone(), large.value.clone(), large.hash),
+                    Contents::Shared(large) => {
+                        let hash = match large.hash {
+                            Hash::Term(_) if version != large.version => Hash::None,
+                            hash => hash,
+                        };
+                        (large.key.clone(), large.value.clone(), hash)
+                    }
                 };
                 *large_mut(chunks, index) = Some(Large { key, value, version, hash });
             }

@@ -190,7 +190,7 @@ fn rule_9_stop_sign_decision_is_resent_until_followers_know_it() {
 fn rule_10_messages_are_bounded_unless_they_carry_one_entry() {
     let limits = Limits::default();
     let mut solo = Solo::leader(3, 1, limits);
-    let sizes = [10, 400_000, 10, 200_000, 50_000, 100_000, 10, 300_000, 300_000];
+    let sizes = [10, 400_000, 10, 60_000, 60_000, 60_000, 60_000, 60_000, 10, 100_000, 10, 300_000];
     for size in sizes {
         let body = Bytes::from(vec![0; size]);
         solo.core.propose(Entry { kind: EntryKind::Command, body }).unwrap();
@@ -204,5 +204,9 @@ fn rule_10_messages_are_bounded_unless_they_carry_one_entry() {
         assert!(entries.len() == 1 || bytes <= 256 << 10);
         counts.push(entries.len());
     }
-    assert_eq!(counts, [1, 1, 3, 2, 1, 1], "each message holds as many entries as fit");
+    assert_eq!(
+        counts,
+        [1, 1, 5, 2, 1, 1, 1],
+        "long entries travel alone, and the others fill their messages"
+    );
 }
