@@ -96,7 +96,7 @@ impl Log<'_> {
                 // The log may begin in the middle of an obsolete transaction. Skip batches until a new transaction
                 // begins.
                 if let Some((_, payloads)) = &mut transaction {
-                    payloads.push(batch.payload.clone());
+                    payloads.extend_from_slice(&batch.payload);
                 }
                 if let Some((first, payloads)) = transaction.take_if(|_| batch.header.ends) {
                     let records =
@@ -181,7 +181,7 @@ impl Segment<'_> {
             payload.extend_from_slice(sectors.next()?.filter(|(other, _)| *other == header)?.1);
         }
         payload.truncate(header.len);
-        Some(Batch { header, payload: payload.into() })
+        Some(Batch { header, payload: vec![payload.into()] })
     }
 
     /// Whether the batch that follows `tail` was certainly never synced. Only the last batch can be unsynced, so this

@@ -33,7 +33,8 @@ pub(super) struct Header {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Batch {
     pub(super) header: Header,
-    pub(super) payload: Bytes,
+    /// The parts of the payload, which share long entries with the replicas' logs.
+    pub(super) payload: Vec<Bytes>,
 }
 
 /// The bytes that a batch with this much payload occupies.
@@ -49,14 +50,24 @@ pub(super) const fn capacity(bytes: u64) -> usize {
 /// Encodes a batch as `size` bytes at `offset` of segment `file`.
 pub(super) fn encode(batch: &Batch, file: u64, offset: u64, size: u64) -> Vec<u8> {
     let Header { salt, number, len, begins, ends } = batch.header;
-    let mut out = vec![0; size as usize];
-    let mut payload = batch.payload.chunks(PAYLOAD);
-    for (sector, offset) in out.chunks_exact_mut(SECTOR).zip((offset..).step_by(SECTOR)) {
-        let mut body = &mut sector[4..];
-        body.put_u64(salt);
-        body.put_u64(number);
-        body.put_u32(len as u32 | if begins { BEGINS } else { 0 } | if ends { ENDS } else { 0 });
-        body.put_slice(payload.next().unwrap_or_default());
+    let mut header = [0; HEADER];
+    let mut fields = &mut header[4..];
+    fields.put_u64(salt);
+    fields.put_u64(number);
+    fields.put_u32(len as u32 | if begins { BEGINS } else { 0 } | if ends { ENDS } else { 0 });
+    let mut out = Vec::with_capacity(size as usize);
+    let mut parts = batch.payload.iter().map(|part| &part[..]);
+    let mut part = parts.next();
+    for offset in (offset..offset + size).step_by(SECTOR) {
+        let end = out.len() + SECTOR;
+        out.extend_from_slice(&header);
+        while let Some(bytes) = part.filter(|_| out.len() < end) {
+            let (fitting, rest) = bytes.split_at(bytes.len().min(end - out.len()));
+            out.extend_from_slice(fitting);
+            part = if rest.is_empty() { parts.next() } else { Some(rest) };
+        }
+        out.resize(end, 0);
+        let sector = &mut out[end - SECTOR..];
         let crc = checksum(sector, file, offset);
         BigEndian::write_u32(sector, crc);
     }

@@ -2,8 +2,11 @@
 //!
 //! One write is in progress at a time. A segment is listed in the manifest before its first batch, and unlisted before reuse.
 
+use std::collections::VecDeque;
+
 use bytes::Bytes;
 use haystack_wire::rng::Rng;
+use haystack_wire::rope::Rope;
 use haystack_wire::storage::{Extent, Manifest};
 
 use super::job::Work;
@@ -24,7 +27,8 @@ pub(super) struct Wal {
     next_batch: u64,
     batch_bytes: u64,
     /// The unwritten rest of the current transaction. `begins` is set if none of it has been written yet.
-    unwritten: Bytes,
+    unwritten: VecDeque<Bytes>,
+    unwritten_bytes: usize,
     begins: bool,
     writing: Option<Writing>,
     /// The batch that is not synced yet, with its segment and offset.
@@ -55,7 +59,8 @@ impl Wal {
             offset,
             next_batch,
             batch_bytes,
-            unwritten: Bytes::new(),
+            unwritten: VecDeque::new(),
+            unwritten_bytes: 0,
             begins: false,
             writing: None,
             unsynced: None,
@@ -71,9 +76,10 @@ impl Wal {
     }
 
     /// Starts to write a transaction. The log must be [idle](Self::is_idle).
-    pub(super) fn submit(&mut self, transaction: Bytes) {
+    pub(super) fn submit(&mut self, transaction: Rope) {
         assert!(self.is_idle(), "one transaction is written at a time");
-        self.unwritten = transaction;
+        self.unwritten_bytes = transaction.len();
+        self.unwritten = transaction.into_parts().into();
         self.begins = true;
     }
 
@@ -94,9 +100,9 @@ impl Wal {
             self.writing = Some(Writing::Manifest);
             return Some(Work::Manifest(self.manifest.clone()));
         }
-        let len = self.unwritten.len().min(sector::capacity(self.room().min(self.batch_bytes)));
+        let len = self.unwritten_bytes.min(sector::capacity(self.room().min(self.batch_bytes)));
         let Extent { file, salt, .. } = *self.manifest.extents.last().filter(|_| len > 0)?;
-        let payload = self.unwritten.split_to(len);
+        let payload = self.take_unwritten(len);
         let header = Header {
             salt,
             number: self.next_batch,
@@ -111,6 +117,19 @@ impl Wal {
         let batch = Batch { header, payload };
         self.unsynced = Some((file, offset, batch.clone()));
         Some(Work::Append { file, offset, batch })
+    }
+
+    /// Takes the next `len` bytes of the transaction.
+    fn take_unwritten(&mut self, mut len: usize) -> Vec<Bytes> {
+        self.unwritten_bytes -= len;
+        let mut parts = Vec::new();
+        while let Some(first) = self.unwritten.front_mut().filter(|_| len > 0) {
+            let part = first.split_to(len.min(first.len()));
+            len -= part.len();
+            parts.push(part);
+            self.unwritten.pop_front_if(|first| first.is_empty());
+        }
+        parts
     }
 
     /// Records that the write in progress has succeeded. Returns whether it completed the transaction.
@@ -169,11 +188,11 @@ impl Wal {
 
     /// Whether the rest of the transaction goes into the next segment.
     pub(super) const fn needs_segment(&self) -> bool {
-        !self.unwritten.is_empty() && self.room() == 0
+        self.unwritten_bytes > 0 && self.room() == 0
     }
 
     pub(super) const fn is_idle(&self) -> bool {
-        self.writing.is_none() && self.unsynced.is_none() && self.unwritten.is_empty()
+        self.writing.is_none() && self.unsynced.is_none() && self.unwritten_bytes == 0
     }
 
     pub(super) const fn writing(&self) -> Option<Writing> {
@@ -185,7 +204,7 @@ impl Wal {
     }
 
     pub(super) const fn unwritten_bytes(&self) -> u64 {
-        self.unwritten.len() as u64
+        self.unwritten_bytes as u64
     }
 
     pub(super) fn unsynced_bytes(&self) -> u64 {

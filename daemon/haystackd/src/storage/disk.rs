@@ -102,11 +102,18 @@ impl Disk for FileDisk {
 
     fn write_pages(&mut self, path: &str, offset: u64, bytes: &[u8]) -> io::Result<()> {
         if self.may_write_direct {
-            let mut aligned = Vec::<u8>::with_capacity(PAGE + bytes.len());
-            let start = aligned.as_ptr().addr().wrapping_neg() % PAGE;
-            aligned.resize(start, 0);
-            aligned.extend_from_slice(bytes);
-            match self.writable(path)?.write(offset, &aligned[start..], true) {
+            let mut copy = Vec::<u8>::new();
+            // The allocator aligns most long buffers to a page.
+            let aligned = if bytes.as_ptr().addr().is_multiple_of(PAGE) {
+                bytes
+            } else {
+                copy.reserve_exact(PAGE + bytes.len());
+                let start = copy.as_ptr().addr().wrapping_neg() % PAGE;
+                copy.resize(start, 0);
+                copy.extend_from_slice(bytes);
+                &copy[start..]
+            };
+            match self.writable(path)?.write(offset, aligned, true) {
                 // The file system has no direct I/O, or needs another alignment (fcntl(2), write(2)).
                 Err(error) if error.kind() == io::ErrorKind::InvalidInput => self.may_write_direct = false,
                 result => return result,

@@ -5,12 +5,12 @@
 
 use std::collections::BTreeSet;
 
-use bytes::Bytes;
 use haystack_wire::codec::Encode as _;
 use haystack_wire::group_map::GroupMap;
 use haystack_wire::ids::{GroupId, LogIndex, ViewId};
 use haystack_wire::message::SnapshotId;
 use haystack_wire::message::broadcast::Entries;
+use haystack_wire::rope::Rope;
 use haystack_wire::storage::{Origin, Record};
 
 use super::priority::LONG_WRITE_BYTES;
@@ -54,7 +54,7 @@ pub(super) struct Recorder {
     /// Replicas that need their own checkpoint: they are detached, or are still replayed from the group that they split
     /// from.
     baseless: BTreeSet<GroupId>,
-    transaction: Vec<u8>,
+    transaction: Rope,
     votes: Vec<LoggedVote>,
     /// A lower bound on the number of the open transaction's first batch.
     batch: u64,
@@ -97,7 +97,7 @@ impl Recorder {
             catalog,
             replicas,
             baseless,
-            transaction: Vec::new(),
+            transaction: Rope::default(),
             votes: Vec::new(),
             batch,
             metadata_pin: 0,
@@ -229,7 +229,7 @@ impl Recorder {
     }
 
     pub(super) fn push(&mut self, record: Record) {
-        record.encode(&mut self.transaction);
+        record.encode_shared(&mut self.transaction);
         self.bases_changed |= matches!(
             record,
             Record::Begin { .. } | Record::Commit { .. } | Record::Drop { .. } | Record::Exported { .. }
@@ -239,9 +239,11 @@ impl Recorder {
     }
 
     /// Ends the open transaction. `pin` is the first log batch that the checkpoint in progress needs.
-    pub(super) fn seal(&mut self, pin: Option<u64>) -> (Bytes, Effects) {
+    pub(super) fn seal(&mut self, pin: Option<u64>) -> (Rope, Effects) {
         if let Some(cut) = self.cut.take() {
-            return (self.transaction.drain(..cut).collect(), Effects::default());
+            let mut first = std::mem::take(&mut self.transaction).into_parts().concat();
+            self.transaction = first.split_off(cut).into();
+            return (first.into(), Effects::default());
         }
         self.has_ballots = false;
         let mut obsolete = Vec::new();
@@ -253,9 +255,11 @@ impl Recorder {
             self.base_pin = self.catalog.bases.values().map(|base| base.pin).min().unwrap_or(u64::MAX);
         }
         let floor = self.base_pin.min(self.metadata_pin).min(pin.unwrap_or(u64::MAX));
+        let next = sized_like(self.transaction.own());
+        let votes = sized_like(&self.votes);
         (
-            take_sized(&mut self.transaction).into(),
-            Effects { votes: take_sized(&mut self.votes), floor, obsolete },
+            std::mem::replace(&mut self.transaction, next.into()),
+            Effects { votes: std::mem::replace(&mut self.votes, votes), floor, obsolete },
         )
     }
 
@@ -367,10 +371,8 @@ impl Recorder {
     }
 }
 
-/// Takes a transaction's buffer and replaces it with a preallocated one, so that the next transaction avoids repeated
-/// reallocation.
-fn take_sized<T>(buffer: &mut Vec<T>) -> Vec<T> {
+/// The successor of a transaction's buffer. It is preallocated, so that the next transaction avoids repeated reallocation.
+fn sized_like<T>(buffer: &[T]) -> Vec<T> {
     const BYTES_MAX: usize = 64 << 10;
-    let room = (2 * buffer.len()).min(BYTES_MAX / size_of::<T>());
-    std::mem::replace(buffer, Vec::with_capacity(room))
+    Vec::with_capacity((2 * buffer.len()).min(BYTES_MAX / size_of::<T>()))
 }
