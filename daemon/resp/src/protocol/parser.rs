@@ -1,6 +1,7 @@
 //! Reads requests from a connection's bytes. A request is a flat array of bulk strings, or one line of words.
 
 mod large;
+mod long;
 
 use std::ops::Range;
 
@@ -68,6 +69,9 @@ impl Parser {
         if self.start > self.buffer.len() / 2 {
             self.buffer.drain(..self.start);
             self.offset += std::mem::take(&mut self.start) as u64;
+        }
+        if bytes.len() >= long::BYTES_MIN {
+            self.reserve_announced(bytes);
         }
         self.buffer.extend_from_slice(bytes);
     }
@@ -227,6 +231,11 @@ impl Parser {
             if !self.take_word(word)? {
                 return Ok(None);
             }
+        }
+        if self.read >= long::BYTES_MIN
+            && let Some(words) = self.hand_over()
+        {
+            return Ok(Some(Parsed::Request(words)));
         }
         // Copy the request, so that a queued command does not keep the whole buffer alive.
         let request = Bytes::copy_from_slice(&self.buffer[self.start..][..self.read]);

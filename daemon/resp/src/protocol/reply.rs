@@ -224,6 +224,8 @@ pub(super) fn put_number(out: &mut Vec<u8>, kind: u8, number: impl itoa::Integer
 
 pub(super) fn put_string(out: &mut Vec<u8>, kind: u8, bytes: &[u8]) {
     put_number(out, kind, bytes.len());
+    // Otherwise the line break would double a buffer that a long string has just filled.
+    out.reserve(bytes.len() + 2);
     out.extend_from_slice(bytes);
     out.extend_from_slice(b"\r\n");
 }
