@@ -228,6 +228,7 @@ fn drain(options: &Options, over: &AtomicBool, table: &mut Samples) -> Result<()
     Ok(())
 }
 
+/// Reports no rates, because this Redis has neither replicas nor a disk, and the cluster's log is not warmed up.
 fn values(options: &Options, over: &AtomicBool, table: &mut Samples) -> Result<(), String> {
     for (clients, bytes, size) in [(8, VALUE_BYTES, "16 MiB"), (50, 100_000, "100 kB")] {
         let row = format!("{clients} clients write {size}");
@@ -236,14 +237,11 @@ fn values(options: &Options, over: &AtomicBool, table: &mut Samples) -> Result<(
         for is_cluster in [false, true] {
             let mut system = System::start(options, is_cluster, over)?;
             let servers = system.pids().len();
-            let start = now();
             let mut sum = Tally::default();
             let tallies = system
                 .observe((options, table, &row), || Ok(repeat(options, over, servers, 1, &requests)))?;
             tallies.into_iter().for_each(|tally| sum.add(tally));
             sum.report(&row);
-            let rate = (sum.succeeded * bytes as u64) as f64 / 1e6 / start.elapsed().as_secs_f64();
-            table.add(format!("{row}: per second"), system.name(), Unit::Megabytes, rate);
             table.add(format!("{row}: errors"), system.name(), Unit::Total, sum.failed() as f64);
             turns::check(over)?;
         }

@@ -100,6 +100,27 @@ impl Running {
         })
     }
 
+    /// Waits until the replicas have every write so far.
+    pub(crate) fn await_replicas(&self) -> Result<(), String> {
+        let replicas = self.processes.len() - 1;
+        let wait = || {
+            let mut connection =
+                ::redis::Client::open(format!("redis://{}", self.primary))?.get_connection()?;
+            // WAIT covers only the writes up to its own connection's last one.
+            ::redis::cmd("SET").arg("ready").arg(0).exec(&mut connection)?;
+            ::redis::cmd("WAIT")
+                .arg(replicas)
+                .arg(PATIENCE.as_millis() as u64)
+                .query::<usize>(&mut connection)
+        };
+        match wait().map_err(|error| format!("{}: {error}", self.version))? {
+            current if current < replicas => {
+                Err(format!("{}: only {current} of {replicas} replicas have caught up", self.version))
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// The primary's resident memory in MB.
     pub(crate) fn resident(&self) -> Result<f64, String> {
         self.processes[0].resident()

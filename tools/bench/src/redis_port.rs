@@ -1,11 +1,13 @@
 //! Compares the daemon's Redis port with a Redis primary that has two asynchronous replicas.
 
+mod bulk;
 mod collections;
 mod comparison;
 mod queues;
 mod strings;
 mod tool;
 
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use structopt::StructOpt;
@@ -19,7 +21,7 @@ use comparison::Comparison;
 pub(crate) struct Options {
     #[structopt(flatten)]
     variants: Variants,
-    /// Workloads to measure [default: all but celery and bullmq, which install their libraries]
+    /// Workloads to measure [default: all but set-100k, which needs up to 10 GB of disk, and celery and bullmq, which install their libraries]
     #[structopt(long, use_delimiter = true, possible_values = &workload_names())]
     workloads: Vec<String>,
     /// Database for the queue libraries
@@ -38,6 +40,7 @@ fn workload_names() -> Vec<&'static str> {
         &strings::WORKLOADS.map(|(name, _)| name)[..],
         &collections::WORKLOADS.map(|(name, _)| name),
         &queues::WORKLOADS.map(|(name, _)| name),
+        &[bulk::NAME],
     ]
     .concat()
 }
@@ -46,11 +49,24 @@ fn workload_names() -> Vec<&'static str> {
 pub(crate) fn run(options: &Options) -> Result<(), String> {
     let names = &options.workloads;
     let over = turns::catch_signals()?;
-    let mut comparison = Comparison::start(options, &over)?;
+    let mut tables = String::new();
+    if names.is_empty() || names.iter().any(|name| name != bulk::NAME) {
+        tables += &compare(options, &over)?;
+    }
+    if names.iter().any(|name| name == bulk::NAME) {
+        tables += &bulk::run(options, &over)?.to_string();
+    }
+    print!("{}\n{tables}", machine());
+    Ok(())
+}
+
+/// Runs the workloads that share one set of servers, and returns their tables.
+fn compare(options: &Options, over: &AtomicBool) -> Result<String, String> {
+    let names = &options.workloads;
+    let mut comparison = Comparison::start(options, over)?;
     let libraries = if names.is_empty() { Vec::new() } else { select(&queues::WORKLOADS, names) };
     let jobs = queues::run(&comparison, &libraries)?;
     strings::run(&mut comparison, &select(&strings::WORKLOADS, names))?;
     collections::run(&mut comparison, &select(&collections::WORKLOADS, names))?;
-    print!("{}\n{comparison}{jobs}", machine());
-    Ok(())
+    Ok(format!("{comparison}{jobs}"))
 }
