@@ -148,9 +148,6 @@ impl Server {
             }
             let now = self.clock.now();
             self.gateway.set_time(now);
-            if !events.is_empty() {
-                footprint::note_work();
-            }
             for event in &events {
                 match event.token() {
                     SOCKET => self.intake.set_readable(),
@@ -164,6 +161,9 @@ impl Server {
             }
             if self.next_accept().is_some_and(|at| at <= now) {
                 self.accept(now, &mut mailbox);
+            }
+            if !self.readable.is_empty() {
+                footprint::note_work();
             }
             self.step(now, &mailbox);
             while let Some(interrupt) = self.gateway.poll_interrupt() {
@@ -235,7 +235,10 @@ impl Server {
             match message {
                 Message::Order(order) => self.handle_order(now, order),
                 Message::Interrupt(interrupt) => self.gateway.handle_interrupt(interrupt),
-                Message::Handover(handover) => self.gateway.handle_handover(now, handover),
+                Message::Handover(handover) => {
+                    footprint::note_work();
+                    self.gateway.handle_handover(now, handover);
+                }
                 Message::Forwarded(units) => {
                     units.into_iter().for_each(|unit| self.gateway.handle_forwarded(now, unit))
                 }
