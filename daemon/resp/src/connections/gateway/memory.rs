@@ -14,6 +14,8 @@ use crate::limits::JOB_BYTES_MAX;
 const REVIEW_PERIOD: Duration = Duration::from_millis(50);
 /// While memory is tight, a longer request counts as large. It then waits for its memory, and is not read meanwhile.
 const TIGHT_REQUEST_BYTES: usize = 128 << 10;
+/// A connection with less may merely have read ahead, or be waiting for the memory of a large request.
+const HEAVY_BYTES_MIN: usize = 512 << 10;
 /// While memory is needed elsewhere, each cache keeps the connections' guarantee divided by this.
 const CACHE_DIVISOR: usize = 32;
 /// The jobs of the ordinary lane may hold the daemon's memory divided by this.
@@ -116,8 +118,12 @@ impl Gateway {
             {
                 return;
             }
+            // Light connections may overdraw by the budget's margin. The deficit stops large commands from growing.
+            let is_beyond_margin = memory.held > memory.capacity + 2 * memory.guaranteed;
+            let bytes_min = if is_beyond_margin { 1 } else { HEAVY_BYTES_MIN };
             let largest = self.connections.iter().max_by_key(|(_, connection)| connection.evictable_bytes());
-            let Some((&id, _)) = largest.filter(|(_, connection)| connection.evictable_bytes() > 0) else {
+            let Some((&id, _)) = largest.filter(|(_, connection)| connection.evictable_bytes() >= bytes_min)
+            else {
                 return;
             };
             self.update(id, Connection::evict);

@@ -150,9 +150,12 @@ fn a_long_script_succeeds_on_a_busy_key_whose_other_writers_outwait_their_timeou
 #[ignore = "depends on deadlines: needs release binaries and an idle host"]
 fn fifty_large_writers_and_fifty_oversized_ones_wait_their_turn_for_memory() {
     let daemon = Daemon::start(4, &["--memory-ceiling=256MiB", "--value-limit=4MiB"]);
-    let [fitting, oversized] = [4 << 20, 24 << 20].map(|len| encode(&["SET", "k", &"x".repeat(len)]));
+    let oversized = encode(&["SET", "k", &"x".repeat(24 << 20)]);
+    // Equal requests would look like resends of one that has waited.
+    let fitting: Vec<_> =
+        (0..50).map(|at| encode(&["SET", "k", &format!("{at:02}").repeat(2 << 20)])).collect();
     thread::scope(|scope| {
-        for (request, expected) in [(&fitting, "+OK"), (&oversized, "value_limit")].repeat(50) {
+        for (request, expected) in fitting.iter().flat_map(|it| [(it, "+OK"), (&oversized, "value_limit")]) {
             let mut redis = daemon.connect();
             scope.spawn(move || {
                 redis.send(request);
