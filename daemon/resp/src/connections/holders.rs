@@ -14,6 +14,8 @@ const CHECK_PERIOD: Duration = Duration::from_millis(100);
 const WINDOW: Duration = Duration::from_secs(1);
 /// A client is slow if, at its pace, it needs more windows than this to transfer what it holds.
 const WINDOWS_MAX: u64 = 5;
+/// The driver reads a limited amount per loop iteration. If this much arrives per check, the daemon may be the slow one.
+const BUSY_BYTES: u64 = 32 << 10;
 
 /// The memory of a large request or transaction that has not reached the bulk lane.
 #[derive(Debug)]
@@ -27,6 +29,7 @@ pub(super) struct Intake {
 struct Pace {
     /// The start of the current window, and the connection's traffic until then.
     start: Option<(Instant, u64)>,
+    checks: u64,
     is_slow: bool,
 }
 
@@ -59,15 +62,26 @@ impl Holders {
     }
 
     /// Whether a client is slow. Only the time in which it holds `bytes` that depend on it counts.
-    pub(super) fn is_slow(&mut self, now: Instant, id: ConnectionId, traffic: u64, bytes: usize) -> bool {
+    pub(super) fn is_slow(
+        &mut self,
+        now: Instant,
+        id: ConnectionId,
+        traffic: u64,
+        bytes: usize,
+        is_sender: bool,
+    ) -> bool {
         let Some(pace) = self.paces.get_mut(&id) else { return false };
         if bytes == 0 {
             *pace = Pace::default();
             return false;
         }
         let (start, before) = *pace.start.get_or_insert((now, traffic));
+        pace.checks += 1;
         if start + WINDOW <= now {
-            pace.is_slow = traffic.saturating_sub(before) * WINDOWS_MAX < bytes as u64;
+            let moved = traffic.saturating_sub(before);
+            let is_throttled = is_sender && moved >= pace.checks * BUSY_BYTES;
+            pace.is_slow = moved * WINDOWS_MAX < bytes as u64 && !is_throttled;
+            pace.checks = 0;
             pace.start = Some((now, traffic));
         }
         pace.is_slow
@@ -87,8 +101,8 @@ mod tests {
         {
             let mut holders = Holders::default();
             holders.add(start, id, false);
-            assert!(!holders.is_slow(start, id, 0, first));
-            assert_eq!(holders.is_slow(start + WINDOW, id, traffic, last), expected);
+            assert!(!holders.is_slow(start, id, 0, first, false));
+            assert_eq!(holders.is_slow(start + WINDOW, id, traffic, last, false), expected);
         }
     }
 }

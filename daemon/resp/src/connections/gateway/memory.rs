@@ -134,6 +134,7 @@ impl Gateway {
     #[cold]
     pub(super) fn check_holders(&mut self, now: Instant) {
         let with_buffers = self.shared.memory.is_borrowing();
+        let has_waiters = self.shared.pool.reservations.usage().1 > 0;
         let mut slow = Vec::new();
         for id in self.shared.holders.begin_check(now) {
             let holds = |it: &Connection| it.intake.is_some() || it.dependent_bytes(with_buffers) > 0;
@@ -142,7 +143,10 @@ impl Gateway {
                 continue;
             };
             let bytes = connection.dependent_bytes(with_buffers);
-            if self.shared.holders.is_slow(now, id, connection.traffic(), bytes) {
+            // Frequent checks tell a slow sender from a busy gateway.
+            self.shared.holders.add(now, id, has_waiters && connection.intake.is_some());
+            if self.shared.holders.is_slow(now, id, connection.traffic(), bytes, connection.output.is_empty())
+            {
                 // A slow request loses what it has reserved ahead.
                 connection.intake.iter().for_each(|intake| intake.reservation.release_spare());
                 slow.extend((bytes >= EVICTABLE_BYTES_MIN).then_some((bytes, id)));
