@@ -52,6 +52,7 @@ use crate::faults::{FaultCounters, FaultRates};
 use crate::group::{Group, Handled, Out, ReplyTo};
 use crate::stats::Stats;
 use crate::storage::{Completion, Job, Journal, Opened, Stored};
+use crate::store::Defrag;
 pub use control::REPAIR_WAIT_MAX;
 use control::{Context, Control};
 use downloads::Downloads;
@@ -294,6 +295,11 @@ impl Node {
     /// Records the size of the driver's buffers, for the metrics.
     pub const fn note_driver_memory(&mut self, bytes: u64) {
         self.driver_bytes = bytes;
+    }
+
+    /// Continues a pass over the records of all replicas. Returns whether it has finished.
+    pub fn defragment(&mut self, defrag: &mut Defrag) -> bool {
+        self.worker.defragment(defrag)
     }
 
     /// Records how long the driver has worked since it started, not counting its waits for input.

@@ -35,6 +35,7 @@ use crate::clock::{Clock, unix_millis};
 use crate::config::{Names, Source};
 use crate::error::Failure;
 use crate::footprint;
+use crate::heap::Janitor;
 use crate::identity_file::{IdentityFile, Writer};
 use crate::inflow::{BATCH, Inflow};
 use crate::logging::QUEUE_BYTES;
@@ -189,6 +190,8 @@ pub(crate) struct EventLoop {
     waker: Arc<Waker>,
     reload: Reload,
     watchdog: Option<Watchdog>,
+    /// When the janitor of the loop's present thread must run.
+    janitor_at: Instant,
     /// When the last iteration ended.
     now: Instant,
 }
@@ -253,6 +256,7 @@ impl EventLoop {
             waker,
             reload: Reload::default(),
             watchdog: Watchdog::start(now),
+            janitor_at: now,
             now,
         })
     }
@@ -265,14 +269,20 @@ impl EventLoop {
         if self.is_durable() {
             return self.run_durable();
         }
+        let mut janitor = Janitor::new(self.parts.config.memory.clone(), self.now).with_records();
         while self.phase != Phase::Over {
-            self.iterate(false)?;
+            self.iterate(false, &mut janitor)?;
         }
         self.finish()
     }
 
     /// Runs one iteration, first waiting for events unless `has_work`. Returns a log write that the caller must start.
-    fn iterate(&mut self, has_work: bool) -> Result<Option<(Job, Placement)>, Failure> {
+    fn iterate(
+        &mut self,
+        has_work: bool,
+        janitor: &mut Janitor,
+    ) -> Result<Option<(Job, Placement)>, Failure> {
+        self.janitor_at = janitor.run(self.now, Some(&mut self.parts.node));
         let next = self.parts.node.poll_wakeup(self.now);
         if next.is_some_and(|(_, why)| why == Wakeup::Snapshots) {
             // Snapshot work keeps the loop from sleeping, so yield to other daemons and clients that share this core.
@@ -312,7 +322,7 @@ impl EventLoop {
         };
         let feed = self.watchdog.as_ref().map(Watchdog::next);
         let more = self.inflow.is_waiting() || self.unsent;
-        match (more, earliest([due, stop, feed])) {
+        match (more, earliest([due, stop, feed, Some(self.janitor_at)])) {
             (true, _) => Some(Duration::ZERO),
             (false, Some(at)) => Some(at.saturating_since(self.now)),
             (false, None) => None,

@@ -27,6 +27,7 @@ mod error;
 mod event_loop;
 mod footprint;
 pub mod fuzz;
+mod heap;
 mod identity_file;
 mod inflow;
 mod logging;

@@ -182,9 +182,10 @@ impl Listeners {
             let mailbox = Mailbox::new(Arc::clone(&threads), inbox, index, passwords.clone());
             let alive = alive.clone();
             let log = log.clone();
+            let memory = pool.memory().clone();
             let run = move || {
                 let _alive = alive;
-                if let Err(error) = server.run(mailbox) {
+                if let Err(error) = server.run(mailbox, memory) {
                     crit!(log, "the Redis port failed; restart the daemon to serve it again"; "error" => %error);
                 }
             };

@@ -17,6 +17,7 @@ use haystack_wire::message::data::{Call, unstamp};
 use crate::admit::{Admitted, Admitter};
 use crate::backups::Backups;
 use crate::collections::{Collections, Editor};
+use crate::defrag::Defrag;
 use crate::digest::Digest;
 use crate::keyspace::Keyspace;
 use crate::large::LargeCommits;
@@ -42,6 +43,11 @@ impl Store {
     /// The state at the start of a group that owns the slots from `first` to `last`, inclusive.
     pub fn new(group: GroupId, first: Slot, last: Slot, limits: Limits) -> Self {
         Self::with_shape(group, first, last, limits, Shape::DEFAULT)
+    }
+
+    /// Continues a pass over the records and tables. Returns whether it has finished them.
+    pub fn defragment(&mut self, defrag: &mut Defrag) -> bool {
+        defrag.each(self.keys.rows.trees.iter_mut(), |defrag, records| records.defragment(defrag))
     }
 
     pub(super) fn with_shape(group: GroupId, first: Slot, last: Slot, limits: Limits, shape: Shape) -> Self {

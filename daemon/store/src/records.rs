@@ -9,6 +9,7 @@ use core::iter::Peekable;
 use haystack_wire::ids::{GroupId, Slot};
 use haystack_wire::slot::slot_of;
 
+use crate::defrag::Defrag;
 use crate::digest::{Digest, KeyHash};
 use crate::tree::{Change, Contents, Iter, Lookup, Record, Shape, Tree};
 
@@ -106,6 +107,11 @@ impl Records {
 
     pub(super) fn trees(&self) -> impl Iterator<Item = &Tree> {
         core::iter::once(&self.tree).chain(self.outgoing.as_ref().map(|outgoing| &outgoing.tree))
+    }
+
+    pub(super) fn defragment(&mut self, defrag: &mut Defrag) -> bool {
+        let outgoing = self.outgoing.as_mut().map(|outgoing| &mut outgoing.tree);
+        defrag.each(core::iter::once(&mut self.tree).chain(outgoing), |defrag, tree| tree.defragment(defrag))
     }
 
     /// Returns the trees, for incremental freeing.

@@ -27,6 +27,7 @@ use bytes::Bytes;
 use haystack_wire::ids::{GroupId, Version};
 use haystack_wire::message::rows::ROW_BYTES_MAX;
 
+use crate::defrag::Defrag;
 use heap::Address;
 use hints::Hints;
 use inner::Inner;
@@ -339,6 +340,14 @@ impl Tree {
         self.update(key, |_| (Change::Put(version, contents), ()));
     }
 
+    /// Continues a pass over the slabs and then the nodes. Returns whether it has finished them.
+    pub(super) fn defragment(&mut self, defrag: &mut Defrag) -> bool {
+        defrag.each(self.heap.slabs.iter_mut().map(Some).chain([None]), |defrag, slab| match slab {
+            Some(slab) => slab.defragment(defrag),
+            None => self.root.defragment(defrag),
+        })
+    }
+
     /// The tree's node size limits.
     pub(super) const fn shape(&self) -> Shape {
         self.heap.shape
@@ -370,6 +379,16 @@ impl Node {
         match self {
             Self::Leaf(leaf) => leaf.split(fences, heap).map(|(key, right)| (key, Self::Leaf(right))),
             Self::Inner(inner) => inner.rebalance(key, fences, heap, has_shrunk),
+        }
+    }
+
+    fn defragment(&mut self, defrag: &mut Defrag) -> bool {
+        match self {
+            Self::Leaf(leaf) => {
+                leaf.defragment(defrag);
+                true
+            }
+            Self::Inner(inner) => Inner::defragment(inner, defrag),
         }
     }
 

@@ -35,6 +35,7 @@ const DIRECTIONS: &[(&str, &[&str])] = &[
         "daemon/haystackd",
         &[
             "haystack-wire",
+            "haystack-allocator",
             "haystack-core",
             "haystack-socket",
             "haystack-elements",
@@ -66,6 +67,7 @@ const DIRECTIONS: &[(&str, &[&str])] = &[
     ("daemon/common/elements", &["haystack-wire"]),
     ("daemon/common/instrument", &["haystack-wire"]),
     ("tools/linear", &[]),
+    ("daemon/common/allocator", &[]),
     ("daemon/common/memory", &[]),
     ("daemon/common/password", &[]),
     ("daemon/common/signals", &[]),
@@ -85,6 +87,7 @@ const NOT_SANS_IO: &[&str] = &[
     "daemon/haystackd",
     "daemon/script",
     "daemon/status",
+    "daemon/common/allocator",
     "daemon/common/input",
     "daemon/common/password",
     "daemon/common/signals",
@@ -165,6 +168,16 @@ fn crates_depend_only_on_their_allowed_workspace_crates() {
         }
     }
     report(&breaches);
+}
+
+/// The workspace's lints forbid unsafe code.
+#[test]
+fn only_the_allocator_crate_may_contain_unsafe_code() {
+    assert_eq!(manifest(".")["workspace"]["lints"]["rust"]["unsafe_code"].as_str(), Some("forbid"));
+    let inherits =
+        |dir: &str| manifest(dir).get("lints").is_some_and(|lints| lints.get("workspace").is_some());
+    let exempt: Vec<String> = members().into_iter().filter(|dir| !inherits(dir)).collect();
+    assert_eq!(exempt, ["daemon/common/allocator"]);
 }
 
 #[test]

@@ -43,6 +43,8 @@ struct Ledger {
     /// How often a share could not grow.
     refusals: u64,
     is_near_ceiling: bool,
+    /// The bytes by which shares have shrunk so far. It wraps.
+    returned: u64,
 }
 
 impl Ledger {
@@ -90,8 +92,15 @@ impl Budget {
     /// A budget for a daemon whose processes must stay below `ceiling` bytes together.
     pub fn new(ceiling: u64) -> Self {
         let ceiling = ceiling.min(UNLIMITED);
-        let ledger =
-            Ledger { ceiling, held: [0; _], resident: 0, uncovered: 0, refusals: 0, is_near_ceiling: false };
+        let ledger = Ledger {
+            ceiling,
+            held: [0; _],
+            resident: 0,
+            uncovered: 0,
+            refusals: 0,
+            returned: 0,
+            is_near_ceiling: false,
+        };
         Self(Arc::new(Mutex::new(ledger)))
     }
 
@@ -145,6 +154,11 @@ impl Budget {
     /// Counts a refusal for a holder that found too little [available](Self::available), and so did not ask.
     pub fn note_refusal(&self) {
         self.ledger().refusals += 1;
+    }
+
+    /// A wrapping count of the bytes that holders have given back. The allocator may still keep them.
+    pub fn returned(&self) -> u64 {
+        self.ledger().returned
     }
 
     /// Records the measured memory of the daemon's processes.
@@ -217,6 +231,7 @@ impl Share {
             ledger.refusals += 1;
             return false;
         }
+        ledger.returned = ledger.returned.wrapping_add(self.bytes.saturating_sub(bytes));
         let held = &mut ledger.held[self.purpose as usize];
         *held = *held - self.bytes + bytes;
         self.bytes = bytes;
@@ -264,6 +279,7 @@ mod tests {
         assert_eq!(budget.deficit(), 100 * MIB);
         assert!(reply.try_set(reply.bytes() - 60 * MIB), "shrinking needs no room");
         assert_eq!(budget.deficit(), 40 * MIB);
+        assert_eq!(budget.returned(), 60 * MIB);
     }
 
     #[test]

@@ -6,6 +6,7 @@
 mod allowances;
 mod backups;
 mod budgets;
+mod defrag;
 mod dirty;
 mod durability;
 mod forwards;

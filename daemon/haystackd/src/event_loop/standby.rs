@@ -70,12 +70,15 @@ impl<T> Standby<T> {
         Ok(Some(event_loop))
     }
 
-    /// Sleeps until a parked loop has work, and takes it.
-    pub(super) fn wait(&self) -> io::Result<T> {
+    /// Sleeps until a parked loop has work, and takes it. Calls `chore` before each sleep, and again after the time that
+    /// it returns.
+    pub(super) fn wait(&self, mut chore: impl FnMut() -> Duration) -> io::Result<T> {
         loop {
+            let timeout = Timespec::try_from(chore()).map_err(io::Error::other)?;
             let mut ready = [Event { flags: EventFlags::empty(), data: NO_DATA }; 2];
-            retry_on_intr(|| epoll::wait(&self.poller, &mut ready[..], None))?;
-            if let Some(event_loop) = self.take()? {
+            if retry_on_intr(|| epoll::wait(&self.poller, &mut ready[..], Some(&timeout)))? > 0
+                && let Some(event_loop) = self.take()?
+            {
                 return Ok(event_loop);
             }
         }
@@ -102,7 +105,7 @@ mod tests {
         let standby = Standby::new(events.as_fd()).unwrap();
         for round in 0..300 {
             thread::scope(|scope| {
-                let other = scope.spawn(|| standby.wait().unwrap());
+                let other = scope.spawn(|| standby.wait(|| NEVER).unwrap());
                 let is_event = round % 3 == 0;
                 let timeout = if is_event { NEVER } else { Duration::from_micros(round % 2) };
                 standby

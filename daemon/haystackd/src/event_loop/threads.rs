@@ -3,7 +3,8 @@
 use std::io;
 use std::os::fd::AsFd as _;
 use std::panic::{self, AssertUnwindSafe};
-use std::sync::{Arc, mpsc};
+use std::sync::Arc;
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::Duration;
 
@@ -13,11 +14,19 @@ use haystack_core::storage::Job;
 use super::log_writes::{BLOCKING_MAX, Placement};
 use super::standby::{Standby, Wake};
 use super::{End, EventLoop, Phase};
+use crate::clock::Clock;
 use crate::error::Failure;
+use crate::heap::Janitor;
 use crate::storage::Runner;
 
 /// The stack size of a loop thread, equal to the usual size for a main thread.
 const STACK_BYTES: usize = 8 << 20;
+
+/// Runs the janitor of a thread that does not have the loop. Returns how long the thread may sleep.
+fn tidy(janitor: &mut Janitor, clock: Clock) -> Duration {
+    let now = clock.now();
+    janitor.run(now, None).saturating_since(now)
+}
 
 impl EventLoop {
     /// Runs the loop on two new threads. The main thread only waits, so that the process can exit even if a loop thread
@@ -26,26 +35,45 @@ impl EventLoop {
         let standby = Standby::new(self.poll.registry().as_fd());
         let standby = Arc::new(standby.map_err(Failure::system("create an event poller"))?);
         let (ended, end) = mpsc::channel();
+        let clock = self.parts.clock;
+        let memory = self.parts.config.memory.clone();
+        let janitor = || Janitor::new(memory.clone(), clock.now()).with_records();
         for first in [None, Some(Box::new(self))] {
             let standby = Arc::clone(&standby);
             let ended = ended.clone();
-            let run = AssertUnwindSafe(move || Self::drive(first, &standby));
+            let janitor = janitor();
+            let run = AssertUnwindSafe(move || Self::drive(first, &standby, janitor, clock));
             thread::Builder::new()
                 .name("loop".to_owned())
                 .stack_size(STACK_BYTES)
                 .spawn(move || ended.send(panic::catch_unwind(run)))
                 .map_err(Failure::system("start the event loop's threads"))?;
         }
-        end.recv().expect("a sender is held here").unwrap_or_else(|panic| panic::resume_unwind(panic))
+        // The records that were loaded from disk lie in this thread's heap.
+        let mut janitor = janitor();
+        loop {
+            let result = end.recv_timeout(tidy(&mut janitor, clock));
+            if !matches!(result, Err(RecvTimeoutError::Timeout)) {
+                return result
+                    .expect("a sender is held here")
+                    .unwrap_or_else(|panic| panic::resume_unwind(panic));
+            }
+        }
     }
 
     /// Runs the loop whenever this thread has it, and stands by otherwise.
-    fn drive(first: Option<Box<Self>>, standby: &Standby<Box<Self>>) -> Result<End, Failure> {
+    fn drive(
+        first: Option<Box<Self>>,
+        standby: &Standby<Box<Self>>,
+        mut janitor: Janitor,
+        clock: Clock,
+    ) -> Result<End, Failure> {
         let failure = |source| Failure::System { what: "hand over the event loop", source };
-        let mut this = first.map_or_else(|| standby.wait().map_err(failure), Ok)?;
+        let mut this =
+            first.map_or_else(|| standby.wait(|| tidy(&mut janitor, clock)).map_err(failure), Ok)?;
         let mut has_work = false;
         loop {
-            let (job, placement) = this.iterate(std::mem::take(&mut has_work))?.unzip();
+            let (job, placement) = this.iterate(std::mem::take(&mut has_work), &mut janitor)?.unzip();
             if let Some(exit) = this.exit.take() {
                 this.start_jobs(job);
                 let Some(rejoined) = this.on_exit(exit)? else { return Ok(End::Stopped) };
@@ -57,7 +85,8 @@ impl EventLoop {
                 this.is_writing_in_loop = true;
                 let write = job.zip(this.lanes.as_ref().map(|lanes| lanes.log_runner()));
                 standby.park(this, timeout, wake).map_err(failure)?;
-                this = Self::write_and_resume(write, standby).map_err(failure)?;
+                this =
+                    Self::write_and_resume(write, standby, || tidy(&mut janitor, clock)).map_err(failure)?;
                 has_work = true;
             } else {
                 this.start_jobs(job);
@@ -85,7 +114,11 @@ impl EventLoop {
     }
 
     /// Performs `write`, if there is one, while the loop is parked. Returns once this thread owns the loop again.
-    fn write_and_resume(write: Option<(Job, Runner)>, standby: &Standby<Box<Self>>) -> io::Result<Box<Self>> {
+    fn write_and_resume(
+        write: Option<(Job, Runner)>,
+        standby: &Standby<Box<Self>>,
+        chore: impl FnMut() -> Duration,
+    ) -> io::Result<Box<Self>> {
         if let Some((job, runner)) = write {
             let completion = runner.run(job);
             if let Some(mut this) = standby.take()? {
@@ -94,6 +127,6 @@ impl EventLoop {
             }
             runner.report(completion);
         }
-        standby.wait()
+        standby.wait(chore)
     }
 }

@@ -5,6 +5,7 @@ use std::io::{self, ErrorKind, Write as _};
 use std::sync::Arc;
 use std::time::Duration;
 
+use haystack_memory::Budget;
 use haystack_resp::{ConnectionId, Gateway, IdMap, Port, Service};
 use haystack_socket::{Intake, Outflow, Socket};
 use haystack_wire::Instant;
@@ -25,6 +26,7 @@ use crate::clock::{self, Clock, ThreadClock};
 use crate::config::Redelivery;
 use crate::config::resp::Resp;
 use crate::footprint::{self, process_bytes};
+use crate::heap::Janitor;
 
 /// The first reserved poll token. Connections use their IDs as tokens, which stay far below it.
 const WORKERS: usize = usize::MAX - WORKERS_MAX;
@@ -133,14 +135,16 @@ impl Server {
     }
 
     /// Serves until it has been stopped and every connection is closed.
-    pub(super) fn run(mut self, mut mailbox: Mailbox) -> io::Result<()> {
+    pub(super) fn run(mut self, mut mailbox: Mailbox, memory: Budget) -> io::Result<()> {
+        let mut janitor_at = self.clock.now();
+        let mut janitor = Janitor::new(memory, janitor_at);
         let mut events = Events::with_capacity(1024);
         while !self.is_stopping
             || !self.streams.is_empty()
             || !self.lingering.is_empty()
             || self.gateway.has_undelivered()
         {
-            let timeout = self.timeout();
+            let timeout = self.timeout(janitor_at);
             self.clock.begin_sleep();
             match self.poll.poll(&mut events, timeout) {
                 Err(error) if error.kind() != ErrorKind::Interrupted => return Err(error),
@@ -173,6 +177,7 @@ impl Server {
                 mailbox.hand_over_unit(handover);
             }
             self.gateway.publish_stats();
+            janitor_at = janitor.run(now, None);
         }
         let now = self.clock.now();
         self.gateway.client().close_sessions(now, now + Duration::from_secs(1));
@@ -213,7 +218,7 @@ impl Server {
         }
     }
 
-    fn timeout(&self) -> Option<Duration> {
+    fn timeout(&self, janitor_at: Instant) -> Option<Duration> {
         let now = self.clock.now();
         let has_work = self.has_unsent
             || self.intake.is_waiting()
@@ -225,6 +230,7 @@ impl Server {
             self.lingering.poll_timeout(),
             self.receipts.poll_timeout(),
             self.next_liveness_check(),
+            Some(janitor_at),
         ];
         earliest([has_work.then_some(now), self.gateway.poll_timeout(now), earliest(others)])
             .map(|at| at.saturating_since(now))

@@ -7,6 +7,7 @@
 use memmap2::MmapMut;
 
 use super::size_class;
+use crate::defrag::Defrag;
 
 /// Bytes of a huge page on x86-64, and on arm64 with 4 KiB pages.
 const HUGE_PAGE: usize = 2 << 20;
@@ -127,6 +128,14 @@ impl Cells {
         self.pages.truncate(len.saturating_sub(self.paged_from).div_ceil(self.per_page) as usize);
         let (number, within) = self.locate(len.min(self.paged_from));
         self.chunks.truncate(number + usize::from(within > 0));
+    }
+
+    /// Continues a pass over the chunks. Pages return to the kernel as a whole, so they need none.
+    pub(super) fn defragment(&mut self, defrag: &mut Defrag) -> bool {
+        defrag.each(&mut self.chunks, |defrag, chunk| {
+            defrag.boxed(chunk);
+            true
+        })
     }
 
     /// Frees one page or chunk of a discarded array, and returns its size in bytes.

@@ -3,6 +3,7 @@
 use haystack_wire::cache::prefetch;
 
 use super::{Fences, Heap, Node, Split, common, equal_range};
+use crate::defrag::Defrag;
 
 /// Bytes of each separator that are cached for searching.
 const HEAD: usize = size_of::<u128>();
@@ -115,6 +116,23 @@ impl Inner {
     /// Removes and returns the child if this node has exactly one.
     pub(super) fn take_only(&mut self) -> Option<Node> {
         if self.children.len() == 1 { self.children.pop() } else { None }
+    }
+
+    /// Continues a pass over the subtree. Returns whether it has finished.
+    pub(super) fn defragment(this: &mut Box<Self>, defrag: &mut Defrag) -> bool {
+        if !defrag.each(&mut this.children, |defrag, child| child.defragment(defrag)) {
+            return false;
+        }
+        this.separators.iter_mut().for_each(|separator| defrag.boxed(separator));
+        defrag.list(&mut this.heads);
+        defrag.list(&mut this.separators);
+        defrag.list(&mut this.children);
+        defrag.relocate((&raw const **this).addr(), size_of::<Self>(), || {
+            let new = Box::new(core::mem::replace(&mut **this, Self::with_capacity(0)));
+            drop(core::mem::replace(this, new));
+            (&raw const **this).addr()
+        });
+        true
     }
 
     /// Recomputes the common prefix and the key heads, after any change of the separators or fence keys.

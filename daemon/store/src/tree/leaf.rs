@@ -10,6 +10,7 @@ use haystack_wire::cache::prefetch;
 
 use super::heap::{Address, Heap};
 use super::{Fences, Record, Shape, common, equal_range, size_class};
+use crate::defrag::Defrag;
 
 const HEAD: usize = 4;
 const ADDRESS: usize = 5;
@@ -263,6 +264,10 @@ impl Leaf {
         let addresses: Vec<Address> = slots.into_iter().flatten().collect();
         addresses.iter().for_each(|address| heap.prefetch(*address));
         *self = Self::of(&addresses, fences, heap);
+    }
+
+    pub(super) fn defragment(&mut self, defrag: &mut Defrag) {
+        defrag.boxed(&mut self.buffer);
     }
 
     /// The bytes that the leaf takes from the allocator.

@@ -10,11 +10,14 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::cells::Cells;
 use super::{COPIED_MAX, Contents, Record, packed};
+use crate::defrag::Defrag;
 use crate::digest::Term;
 
-/// A slab shrinks when it has more holes than `HOLES_MIN` plus one in `CELLS_PER_HOLE` of its cells.
+/// A slab shrinks when it has more holes than a few spare ones plus one in `CELLS_PER_HOLE` of its cells.
 const CELLS_PER_HOLE: u32 = 64;
-const HOLES_MIN: u32 = 4;
+/// The most spare holes, and the most bytes in them. A node may have thousands of short slabs.
+const SPARE_HOLES: usize = 4;
+const SPARE_BYTES: usize = 1024;
 /// Large records are listed in chunks, so that growth never copies a long list.
 const LARGE_PER_CHUNK: usize = 128;
 /// Bytes of a record to prefetch. The hardware prefetcher handles the rest of a longer record.
@@ -100,6 +103,7 @@ pub(super) struct Slab {
     /// The length of the array, including holes.
     len: u32,
     hole_count: u32,
+    spare_holes: u32,
     /// The indexes of all holes, and of former holes beyond `len`. The array grows only while this list is empty, so a
     /// former hole never becomes valid again.
     holes: Vec<u32>,
@@ -117,7 +121,8 @@ impl Slab {
     /// A slab with cells of this size or, without a size, for large records.
     pub(super) fn new(cell: Option<usize>) -> Self {
         let array = cell.map_or(Array::Large(Vec::new()), |size| Array::Packed(Cells::new(size)));
-        Self { array, len: 0, hole_count: 0, holes: Vec::new() }
+        let spare_holes = cell.map_or(SPARE_HOLES, |size| SPARE_HOLES.min(SPARE_BYTES / size)) as u32;
+        Self { array, len: 0, hole_count: 0, spare_holes, holes: Vec::new() }
     }
 
     /// The record at `index`, unless that is a hole or beyond the end.
@@ -212,7 +217,7 @@ impl Slab {
 
     /// The index of the last cell, if the slab has too many holes or nothing but holes.
     pub(super) fn surplus(&self) -> Option<u32> {
-        let is_sparse = self.hole_count > HOLES_MIN + self.len / CELLS_PER_HOLE;
+        let is_sparse = self.hole_count > self.spare_holes + self.len / CELLS_PER_HOLE;
         self.len.checked_sub(1).filter(|_| is_sparse || self.hole_count == self.len)
     }
 
@@ -242,6 +247,24 @@ impl Slab {
             self.holes = self.holes.iter().copied().filter(|hole| *hole < last).collect();
         }
         hole
+    }
+
+    /// Continues a pass over the slab. Returns whether it has finished.
+    pub(super) fn defragment(&mut self, defrag: &mut Defrag) -> bool {
+        match &mut self.array {
+            Array::Packed(cells) => cells.defragment(defrag),
+            Array::Large(chunks) => defrag.each(chunks, |defrag, chunk| {
+                let is_finished = defrag.each(chunk.iter_mut().flatten(), |defrag, large| {
+                    defrag.buffer(&mut large.key);
+                    defrag.buffer(&mut large.value);
+                    true
+                });
+                if is_finished {
+                    defrag.list(chunk);
+                }
+                is_finished
+            }),
+        }
     }
 
     /// Frees a part of a discarded slab, and returns the cost in units of one deallocation. `None` if nothing is left.

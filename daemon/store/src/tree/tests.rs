@@ -7,6 +7,7 @@ use haystack_wire::rng::Rng;
 use proptest::prelude::*;
 
 use super::*;
+use crate::defrag::Defrag;
 
 const HOME: GroupId = GroupId(3);
 const TINY: Shape = Shape { slots: 6, fanout: 4, packed: 48 };
@@ -280,6 +281,61 @@ fn emptied_slabs_release_their_cells_and_can_be_filled_again() {
             assert_eq!(emptied.footprint(), size_of::<slab::Slab>(), "after {count} records");
         }
     }
+}
+
+/// A pass that empties the place of each record's value, as if it were a page.
+fn defrag_of_values(tree: &Tree) -> Defrag {
+    let values = tree.iter(None).filter(|record| record.packed_size() == 0).map(|record| record.value);
+    Defrag::new(values.map(|value| value.as_ptr().addr()..value.as_ptr().addr() + 1).collect())
+}
+
+#[test]
+fn defragmenting_moves_large_values_in_bounded_steps_unless_they_are_shared() {
+    let version = Version { group: HOME, index: LogIndex(1) };
+    let mut tree = Tree::new(HOME, Shape::DEFAULT);
+    (0..1000).for_each(|key| tree.put(&number(key), version, Contents::Copy(&[key as u8; 5000])));
+    let shared = tree.get(&number(7)).unwrap().share();
+    let mut defrag = defrag_of_values(&tree);
+    let mut is_finished = false;
+    while !is_finished {
+        let before = defrag.moved();
+        defrag.allow(100);
+        is_finished = tree.defragment(&mut defrag);
+        assert!(defrag.moved() - before <= 50_000);
+    }
+    assert!(defrag.moved() >= 999 * 5000);
+    assert_eq!(tree.get(&number(7)).unwrap().value.as_ptr(), shared.as_ptr());
+    assert!((0..1000).all(|key| tree.get(&number(key)).unwrap().value == [key as u8; 5000]));
+}
+
+#[test]
+fn defragmenting_between_writes_changes_no_record() {
+    let mut rng = Rng::from_u64(7);
+    let mut tree = Tree::new(HOME, TINY);
+    let mut model = Model::new();
+    let mut moved = 0;
+    for index in 0..20 {
+        // Tiny pages around all allocations that the tree is likely to have.
+        let starts = tree.iter(None).map(|record| record.key.as_ptr().addr() >> 16 << 16);
+        let starts: std::collections::BTreeSet<usize> = starts.collect();
+        let pages = starts.into_iter().flat_map(|start| (start..start + (1 << 16)).step_by(16));
+        let mut defrag = Defrag::new(pages.map(|start| start..start + 16).collect());
+        let mut is_finished = false;
+        while !is_finished {
+            for _ in 0..3 {
+                let key = number(rng.below(500)).to_vec();
+                let value = vec![rng.below(256) as u8; rng.below(60) as usize];
+                let version = Version { group: HOME, index: LogIndex(index) };
+                let step = if rng.chance(0.3) { Step::Remove(key) } else { Step::Put(key, value, version) };
+                run(&mut tree, &mut model, &step);
+            }
+            defrag.allow(1 + rng.below(8) as usize);
+            is_finished = tree.defragment(&mut defrag);
+        }
+        moved += defrag.moved();
+        check(&tree, &model);
+    }
+    assert!(moved > 0);
 }
 
 #[test]

@@ -1,0 +1,77 @@
+//! Checks the assumptions about mimalloc against the kernel's page tables.
+
+use std::fs::File;
+use std::os::unix::fs::FileExt as _;
+use std::thread;
+
+use super::*;
+
+#[global_allocator]
+static ALLOCATOR: MiMalloc = MiMalloc;
+
+fn addresses(block: &[u8]) -> Range<usize> {
+    block.as_ptr().addr()..block.as_ptr().addr() + block.len()
+}
+
+/// Whether any 4 KiB page that starts in the range is resident (proc_pid_pagemap(5)).
+fn is_resident(range: Range<usize>) -> bool {
+    let map = File::open("/proc/self/pagemap").unwrap();
+    (range.start.div_ceil(4096)..range.end.div_ceil(4096)).any(|page| {
+        let mut entry = [0; 8];
+        map.read_exact_at(&mut entry, 8 * page as u64).unwrap();
+        u64::from_ne_bytes(entry) >> 63 == 1
+    })
+}
+
+#[test]
+fn mimalloc_is_the_reviewed_release() {
+    assert_eq!(
+        mi_version(),
+        VERSION,
+        "compare `Area` and the sizes with the new sources, then update VERSION"
+    );
+}
+
+#[test]
+fn pages_show_how_many_bytes_are_in_use() {
+    let mut blocks: Vec<Vec<u8>> = (0..1000).map(|_| vec![1; 7168]).collect();
+    let used = |blocks: &[Vec<u8>]| -> usize {
+        let holds = |page: &Page| blocks.iter().any(|block| page.addresses.contains(&block.as_ptr().addr()));
+        pages().iter().filter(|page| holds(page)).map(|page| page.used).sum()
+    };
+    assert_eq!(used(&blocks), 1000 * 7168);
+    blocks = blocks.into_iter().step_by(4).collect();
+    assert_eq!(used(&blocks), 250 * 7168);
+}
+
+#[test]
+fn release_returns_what_another_thread_has_freed() {
+    let block = vec![1_u8; 8 << 20];
+    // Leave out the start, which small allocations may use again.
+    let range = addresses(&block[4 << 20..]);
+    thread::spawn(|| drop(block)).join().unwrap();
+    assert!(is_resident(range.clone()));
+    release();
+    assert!(!is_resident(range));
+}
+
+#[test]
+fn trimming_returns_the_ends_of_reused_pages_and_spares_all_blocks() {
+    let sizes = [(120 << 10, 68 << 10), (1000 << 10, 576 << 10), (60 << 10, 10 << 10), (17 << 20, 3000)];
+    let mut blocks = Vec::new();
+    for (before, after) in sizes.into_iter().cycle().take(40) {
+        drop(std::hint::black_box(vec![1_u8; before]));
+        blocks.push(vec![2_u8; after]);
+    }
+    blocks.push(vec![2; 17 << 20]);
+    assert!(trim(0..usize::MAX) >= 20);
+    for block in &blocks {
+        assert!(*block == vec![2; block.len()]);
+    }
+    trim(0..usize::MAX);
+    for (block, page) in blocks.chunks_exact(4).flat_map(|four| [(&four[0], 128 << 10), (&four[1], 1 << 20)])
+    {
+        let Range { start, end } = addresses(block);
+        assert!(!is_resident(end..start + page));
+    }
+}
