@@ -219,8 +219,11 @@ mod tests {
 
     /// A heap of 100 MiB whose pages are filled to these percentages in turn.
     fn heap(percentages: &[usize]) -> Vec<Page> {
-        let page = |(at, used)| Page { addresses: at * PAGE..(at + 1) * PAGE, used: PAGE * used / 100 };
-        (0..1600_usize).zip(percentages.iter().copied().cycle()).map(page).collect()
+        let page = |(at, used): (usize, usize)| Page {
+            addresses: at * PAGE..(at + 1) * PAGE,
+            used: PAGE * used / 100,
+        };
+        (0..1600).zip(percentages.iter().copied().cycle()).map(page).collect()
     }
 
     #[test]

@@ -17,6 +17,8 @@ pub(super) const HUGE_FROM: usize = 16 * HUGE_PAGE;
 const SHORT_CHUNKS: u32 = 64;
 /// The least bytes of a short chunk.
 const SHORT_BYTES: usize = 768;
+/// Short chunks of long cells are sized to waste least in an array of this many bytes.
+const SHORT_ARRAY: usize = 16 << 10;
 
 #[derive(Debug)]
 pub(super) struct Cells {
@@ -52,8 +54,16 @@ impl Cells {
     pub(super) fn new(size: usize) -> Self {
         let chunk = (64 * size).next_power_of_two().clamp(4 << 10, 64 << 10);
         let least = SHORT_BYTES.div_ceil(size);
-        let per_short_chunk =
-            (least..2 * least + 4).min_by_key(|cells| size_class(cells * size) / cells).unwrap_or(least);
+        let cost = |cells: &usize| {
+            let bytes = *cells * size;
+            if size > SHORT_BYTES {
+                // Beside the allocator's rounding, count the last chunk, which is half empty on average.
+                SHORT_ARRAY * size_class(bytes) / bytes + bytes / 2
+            } else {
+                size_class(bytes) / *cells
+            }
+        };
+        let per_short_chunk = (least..2 * least + 4).min_by_key(cost).unwrap_or(least);
         Self {
             per_short_chunk: per_short_chunk as u32,
             size: size as u32,
@@ -128,14 +138,21 @@ impl Cells {
         self.pages.truncate(len.saturating_sub(self.paged_from).div_ceil(self.per_page) as usize);
         let (number, within) = self.locate(len.min(self.paged_from));
         self.chunks.truncate(number + usize::from(within > 0));
+        if self.chunks.capacity() > 4 * self.chunks.len() {
+            self.chunks.shrink_to_fit();
+        }
     }
 
     /// Continues a pass over the chunks. Pages return to the kernel as a whole, so they need none.
     pub(super) fn defragment(&mut self, defrag: &mut Defrag) -> bool {
-        defrag.each(&mut self.chunks, |defrag, chunk| {
+        let is_finished = defrag.each(&mut self.chunks, |defrag, chunk| {
             defrag.boxed(chunk);
             true
-        })
+        });
+        if is_finished {
+            defrag.list(&mut self.chunks);
+        }
+        is_finished
     }
 
     /// Frees one page or chunk of a discarded array, and returns its size in bytes.

@@ -251,7 +251,7 @@ impl Slab {
 
     /// Continues a pass over the slab. Returns whether it has finished.
     pub(super) fn defragment(&mut self, defrag: &mut Defrag) -> bool {
-        match &mut self.array {
+        let is_finished = match &mut self.array {
             Array::Packed(cells) => cells.defragment(defrag),
             Array::Large(chunks) => defrag.each(chunks, |defrag, chunk| {
                 let is_finished = defrag.each(chunk.iter_mut().flatten(), |defrag, large| {
@@ -264,7 +264,11 @@ impl Slab {
                 }
                 is_finished
             }),
+        };
+        if is_finished {
+            defrag.list(&mut self.holes);
         }
+        is_finished
     }
 
     /// Frees a part of a discarded slab, and returns the cost in units of one deallocation. `None` if nothing is left.
