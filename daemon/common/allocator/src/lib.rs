@@ -61,7 +61,8 @@ pub struct Page {
     pub used: usize,
 }
 
-/// Takes back the blocks that other threads have freed, and returns all empty pages to the kernel.
+/// Takes back the blocks that other threads have freed, and returns all empty pages to the kernel. The main thread also
+/// adopts the pages of threads that have ended.
 pub fn release() {
     mi_collect(true);
 }

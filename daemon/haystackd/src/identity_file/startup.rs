@@ -40,7 +40,7 @@ pub(crate) fn interruptible_with<T: Send + 'static>(
 ) -> Result<Option<T>, Failure> {
     let (done, wait) = mpsc::sync_channel(1);
     let thread = thread::Builder::new().name("life".to_owned());
-    thread
+    let thread = thread
         .spawn(move || drop(done.send(access())))
         .map_err(Failure::system("start the identity file thread"))?;
     let mut reload = false;
@@ -57,6 +57,10 @@ pub(crate) fn interruptible_with<T: Send + 'static>(
             reload = true;
         }
     };
+    // The main thread adopts the ended thread's heap, with the records that it has loaded. Otherwise the next new thread
+    // would, and that may never return memory.
+    thread.join().expect("the thread has sent its result");
+    haystack_allocator::release();
     if reload {
         // Raise the signal again for the event loop.
         signal_hook::low_level::raise(SIGHUP).map_err(Failure::system("defer a reload"))?;

@@ -202,13 +202,14 @@ impl Disk for FileDisk {
         let count = thread::available_parallelism().map_or(1, |cores| cores.get().min(THREADS_MAX));
         let run = || task(&mut Self { bytes_read: self.bytes_read(), ..Self::new(&self.root) });
         thread::scope(|scope| {
-            for _ in 1..count {
-                // If the system refuses a thread, the remaining threads do its share.
-                if thread::Builder::new().name("replay".to_owned()).spawn_scoped(scope, run).is_err() {
-                    break;
-                }
-            }
+            // If the system refuses a thread, the remaining threads do its share.
+            let spawn = |_| thread::Builder::new().name("replay".to_owned()).spawn_scoped(scope, run).ok();
+            let threads: Vec<_> = (1..count).map_while(spawn).collect();
             run();
+            // Unlike the end of the scope, a join also waits until the thread has given up its heap.
+            for thread in threads {
+                thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+            }
         });
     }
 }
