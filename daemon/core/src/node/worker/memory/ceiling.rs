@@ -18,7 +18,7 @@ pub(super) struct CeilingGuard {
 
 impl CeilingGuard {
     pub(super) fn new(memory: Budget) -> Self {
-        Self { allowed: memory.safe_limit(), memory, is_refusing: false }
+        Self { memory, allowed: u64::MAX, is_refusing: false }
     }
 
     /// The part of `limit` that the node cannot use. It is never 0 while writes are refused, so that leaders know why.
@@ -26,8 +26,9 @@ impl CeilingGuard {
         limit.saturating_sub(self.allowed).max(self.is_refusing.into())
     }
 
-    /// Follows the latest measurement.
+    /// Follows the latest measurement. Without one, nothing is known about what the records take.
     pub(super) fn review(&mut self, MemoryUsage { used, limit }: MemoryUsage, log: &Logger) {
+        let resident @ 1.. = self.memory.resident() else { return };
         let is_near = self.memory.is_near_ceiling();
         // The limit must not follow the records upward, or writes on the overdraft would renew that overdraft.
         self.allowed = if is_near { self.allowed.min(used) } else { self.memory.records_limit(used) };
@@ -37,7 +38,6 @@ impl CeilingGuard {
         if std::mem::replace(&mut self.is_refusing, is_refusing) == is_refusing {
             return;
         }
-        let resident = self.memory.resident();
         let ceiling = self.memory.ceiling();
         if is_refusing {
             warn!(log, "memory is near the ceiling; writes that add data will be refused";
