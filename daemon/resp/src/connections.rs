@@ -1,6 +1,7 @@
 //! Layer 4: client connections, with their buffers, users, transactions and pipelines.
 
 mod accounting;
+pub(crate) mod allowances;
 mod arrival;
 mod awaited;
 mod blocked;

@@ -27,6 +27,7 @@ pub(crate) mod reservations;
 pub(crate) mod returns;
 mod routes;
 pub(crate) mod scan;
+mod sizing;
 mod snapshot;
 pub(crate) mod span;
 pub(crate) mod survey;

@@ -27,6 +27,7 @@ mod protocol;
 
 pub use commands::script;
 pub use commands::table::command_names;
+pub use connections::allowances::{Allowances, Loan};
 pub use connections::clients::Interrupt;
 pub use connections::gateway::{Gateway, Handover};
 pub use connections::load::LoadMeter;

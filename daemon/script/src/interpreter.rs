@@ -108,7 +108,10 @@ fn explain(error: &Error, limits: &Limits) -> LimitError {
 }
 
 fn out_of_memory(limits: &Limits) -> LimitError {
-    Limit::ScriptMemory.abort(format_args!("it used more than {} MiB of memory", limits.script_bytes >> 20))
+    Limit::ScriptMemory.abort(format_args!(
+        "it used more than {} MiB of memory; process less data per call",
+        limits.script_bytes >> 20
+    ))
 }
 
 /// The reason to abort a script that has raised this value, if Redis has no such error.
@@ -220,8 +223,10 @@ impl Interpreter {
             Err(error) => return Ok(scope.finish(&Reply::error(error), protocol)),
         };
         scope.is_read_only |= declares_no_writes;
-        let arguments =
-            (function, keys, values::strings(&self.lua, arguments.iter())?, scope.seed as u32 % (1 << 31));
+        let strings = values::strings(&self.lua, arguments.iter())?;
+        // Lua has its own copy.
+        drop(arguments);
+        let arguments = (function, keys, strings, scope.seed as u32 % (1 << 31));
         json::Settings::reset(&self.lua);
         self.lua.set_app_data(Running { scope, protocol: Protocol::V2, abort: None });
         let result = self.runner.call::<(bool, Value)>(arguments);

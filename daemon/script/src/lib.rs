@@ -16,6 +16,7 @@
 //! `interpreter.rs`, then `worker.rs` for the process and its sandbox.
 
 mod bit;
+mod frames;
 mod interpreter;
 mod json;
 mod library;
@@ -25,5 +26,6 @@ mod structs;
 mod values;
 mod worker;
 
+pub use frames::{Report, decode_report, encode_batch, encode_supply, frame_len};
 pub use interpreter::Interpreter;
-pub use worker::{Report, decode_report, encode_batch, encode_supply, explain_exit, serve};
+pub use worker::{explain_exit, serve};

@@ -4,7 +4,7 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::{self, BufReader, Read as _, Write as _};
+use std::io::{self, BufReader, Read as _};
 use std::os::fd::AsFd as _;
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::ExitStatus;
@@ -20,17 +20,12 @@ use nix::sys::timer::{Expiration, Timer, TimerSetTimeFlags};
 use nix::time::ClockId;
 use seccompiler::{BpfProgram, SeccompAction, SeccompFilter};
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
 
 use crate::Interpreter;
+use crate::frames::{self, LENGTH_BYTES, PIPE_BYTES, Report};
 
-const LENGTH_BYTES: usize = 4;
-/// The default capacity of a pipe (pipe(7)), so that one read empties it.
-const READ_BYTES: usize = 64 << 10;
 /// A batch starts no further script after this CPU time, so that slow scripts do not hold back the finished ones.
 const BATCH_TIME_MAX: Duration = Duration::from_millis(5);
-/// A batch's outcomes may have this many bytes in addition to the reply and the writes of its last script.
-const OUTCOMES_SLACK_BYTES: usize = 64 << 20;
 /// The CPU timer's signal. Its default action ends the process without a core dump (signal(7)).
 const TIME_SIGNAL: Signal = Signal::SIGVTALRM;
 /// Signals that are meant for the daemon. A worker blocks them, and exits when its standard input closes.
@@ -54,15 +49,6 @@ const ALLOWED_CALLS: [libc::c_long; 14] = [
     libc::SYS_write,
 ];
 
-/// A worker's answer to a batch or a supply.
-#[derive(Debug, Serialize, Deserialize)]
-pub enum Report {
-    /// A script waits for a supply.
-    Suspended(Demand),
-    /// The batch's outcomes, or why no script could run.
-    Ended(Result<Outcomes, LimitError>),
-}
-
 /// The worker's ends of its pipes.
 struct Pipes {
     input: BufReader<io::Stdin>,
@@ -78,48 +64,16 @@ impl Pipes {
         }
         let mut body = vec![0; u32::from_be_bytes(len) as usize];
         self.input.read_exact(&mut body)?;
-        postcard::from_bytes(&body).map(Some).map_err(|_| io::ErrorKind::InvalidData.into())
+        frames::decode(&body).map(Some)
     }
 
     fn send(&mut self, report: &Report) -> io::Result<()> {
-        self.output.write_all(&frame(report))
+        frames::write_report(report, &mut self.output)
     }
 
     /// If a pipe fails, the script guesses, and the worker ends when it reports the batch.
     fn demand(&mut self, demand: Demand) -> Supply {
         self.send(&Report::Suspended(demand)).and_then(|()| self.receive()).ok().flatten().unwrap_or_default()
-    }
-}
-
-fn frame(message: &impl Serialize) -> Vec<u8> {
-    let mut frame =
-        postcard::to_allocvec(&([0_u8; LENGTH_BYTES], message)).expect("a vector has room for any message");
-    let len = (frame.len() - LENGTH_BYTES) as u32;
-    frame[..LENGTH_BYTES].copy_from_slice(&len.to_be_bytes());
-    frame
-}
-
-/// Encodes a batch as a length-prefixed frame for a worker's standard input.
-pub fn encode_batch(batch: &Batch) -> Vec<u8> {
-    frame(batch)
-}
-
-/// Encodes the answer to [`Report::Suspended`] likewise.
-pub fn encode_supply(supply: &Supply) -> Vec<u8> {
-    frame(supply)
-}
-
-/// Decodes a worker's output, or returns `None` while it is incomplete.
-///
-/// # Errors
-/// If the bytes are not a report. The worker must not be used again.
-pub fn decode_report(bytes: &[u8], limits: &Limits) -> io::Result<Option<Report>> {
-    let len_max = limits.result_bytes + limits.written_bytes() + OUTCOMES_SLACK_BYTES;
-    let Some((len, body)) = bytes.split_first_chunk() else { return Ok(None) };
-    match u32::from_be_bytes(*len) as usize {
-        len if len > len_max || body.len() > len => Err(io::ErrorKind::InvalidData.into()),
-        len if body.len() < len => Ok(None),
-        _ => postcard::from_bytes(body).map(Some).map_err(|_| io::ErrorKind::InvalidData.into()),
     }
 }
 
@@ -190,7 +144,7 @@ pub fn serve() -> io::Result<()> {
     // Block the daemon's signals: a service manager may send them to workers too, but running scripts must finish
     // before the daemon stops. Replacing the inherited mask also unblocks the timer's signal.
     SigSet::from_iter(DAEMON_SIGNALS).thread_set_mask()?;
-    let input = BufReader::with_capacity(READ_BYTES, io::stdin());
+    let input = BufReader::with_capacity(PIPE_BYTES, io::stdin());
     let output = File::from(io::stdout().as_fd().try_clone_to_owned()?);
     let pipes = Rc::new(RefCell::new(Pipes { input, output }));
     let notify = SigevNotify::SigevSignal { signal: TIME_SIGNAL, si_value: 0 };

@@ -34,6 +34,8 @@ impl Use {
 #[derive(Debug)]
 struct Ledger {
     ceiling: u64,
+    /// The memory that the daemon's processes may use without a share.
+    fixed: u64,
     /// The sum of the shares, by use.
     held: [u64; Use::ALL.len()],
     /// The latest measurement.
@@ -68,7 +70,7 @@ impl Ledger {
     /// The bytes that are in use or guaranteed.
     fn committed(&self) -> u64 {
         let shares = Use::ALL.map(|purpose| self.held(purpose).max(self.guaranteed(purpose)));
-        shares.iter().sum::<u64>() + self.uncovered.max(PROGRAM_BYTES)
+        shares.iter().sum::<u64>() + self.uncovered.max(self.fixed)
     }
 
     fn available(&self, purpose: Use) -> u64 {
@@ -94,6 +96,7 @@ impl Budget {
         let ceiling = ceiling.min(UNLIMITED);
         let ledger = Ledger {
             ceiling,
+            fixed: PROGRAM_BYTES,
             held: [0; _],
             resident: 0,
             uncovered: 0,
@@ -118,6 +121,11 @@ impl Budget {
         Share { budget: self.clone(), purpose, bytes: 0 }
     }
 
+    /// Withholds memory from all uses for good. It is for a process that must always be able to run.
+    pub fn set_aside(&self, bytes: u64) {
+        self.ledger().fixed += bytes;
+    }
+
     /// The sum of all shares of a use.
     pub fn held(&self, purpose: Use) -> u64 {
         self.ledger().held(purpose)
@@ -137,7 +145,7 @@ impl Budget {
     pub fn attainable(&self) -> u64 {
         let ledger = self.ledger();
         let guarantees: u64 = Use::ALL.map(|purpose| ledger.guaranteed(purpose)).iter().sum();
-        ledger.usable().saturating_sub(PROGRAM_BYTES + ledger.held(Use::Records) + guarantees)
+        ledger.usable().saturating_sub(ledger.fixed + ledger.held(Use::Records) + guarantees)
     }
 
     /// The bytes that holders must give back. A follower cannot refuse records, so they may outgrow what was granted earlier.

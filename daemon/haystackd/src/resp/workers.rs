@@ -1,138 +1,73 @@
 //! The child processes that run scripts. Each is started on demand, and exits when its standard input closes.
+//!
+//! A process ends before the memory that was reserved for it is released (docs/internals/memory.md#scripts).
 
-use std::io::{self, ErrorKind, Read as _, Write as _};
-use std::os::fd::OwnedFd;
-use std::os::unix::process::CommandExt as _;
-use std::process::{Child, Command, Stdio};
+mod process;
+
+use std::io;
 use std::time::Duration;
 
-use haystack_resp::limits::{BULK_INTERPRETERS_MAX, Limits};
-use haystack_resp::script::BatchId;
-use haystack_resp::{Gateway, Limit, LimitError};
+use haystack_resp::limits::BULK_INTERPRETERS_MAX;
+use haystack_resp::script::{Allowance, Batch, BatchId, Outcomes};
+use haystack_resp::{Allowances, Gateway, Limit, LimitError, Loan};
 use haystack_script::Report;
 use haystack_wire::Instant;
-use mio::unix::pipe::{Receiver, Sender};
-use mio::{Interest, Registry, Token};
+use mio::{Registry, Token};
+
+use process::{Fault, Process};
 
 /// The most script workers of one thread.
 pub(super) const WORKERS_MAX: usize = BULK_INTERPRETERS_MAX;
 /// The wall-clock timeout for a stalled worker is at least this, and a multiple of the CPU time limit that it enforces itself.
 const STALL_MAX: Duration = Duration::from_secs(5);
 const STALL_FACTOR: u32 = 8;
-/// An idle worker of the bulk lane ends after this time, which frees its memory.
-const BULK_IDLE_MAX: Duration = Duration::from_secs(2);
+/// An idle worker with a loan ends after this time.
+const LOAN_IDLE_MAX: Duration = Duration::from_secs(2);
+/// How often to check whether others need the loans. Other threads ask for memory without notice.
+const RECALL_PERIOD: Duration = Duration::from_millis(20);
 
 struct Worker {
-    process: Child,
-    /// Pipes are used because reading from a Unix socket needlessly wakes the process that wrote to it.
-    input: Sender,
-    output: Receiver,
+    process: Process,
+    /// Declared after the process, which is therefore dropped first.
+    loan: Option<Loan>,
     /// The running batch, and the deadline at which it is aborted.
     batch: Option<(BatchId, Instant)>,
-    /// The limits of the latest batch.
-    limits: Limits,
-    /// When the worker ends if it is idle.
-    retires_at: Option<Instant>,
+    /// When the latest batch ended, if any has.
+    idle_since: Option<Instant>,
     /// Whether the batch waits for a supply.
     is_suspended: bool,
-    request: Vec<u8>,
-    sent: usize,
-    response: Vec<u8>,
 }
 
 pub(super) struct Workers {
     registry: Registry,
     first_token: usize,
     slots: Vec<Option<Worker>>,
-}
-
-impl Worker {
-    fn start(registry: &Registry, token: Token) -> io::Result<Self> {
-        let (stdin, input) = io::pipe()?;
-        let (output, stdout) = io::pipe()?;
-        let mut input = Sender::from(OwnedFd::from(input));
-        let mut output = Receiver::from(OwnedFd::from(output));
-        input.set_nonblocking(true)?;
-        output.set_nonblocking(true)?;
-        registry.register(&mut input, token, Interest::WRITABLE)?;
-        registry.register(&mut output, token, Interest::READABLE)?;
-        // Run the current executable, even if its file has been replaced. Use a separate process group, so that Ctrl-C
-        // does not reach the worker.
-        let mut command = Command::new("/proc/self/exe");
-        command.arg0("haystackd").arg("script-worker").env_clear().process_group(0);
-        let process = command.stdin(stdin).stdout(stdout).stderr(Stdio::null()).spawn()?;
-        crate::footprint::watch(process.id());
-        Ok(Self {
-            process,
-            input,
-            output,
-            batch: None,
-            limits: Limits::default(),
-            retires_at: None,
-            is_suspended: false,
-            request: Vec::new(),
-            sent: 0,
-            response: Vec::new(),
-        })
-    }
-
-    /// Sends the request and, if `reads` is set, reads the response, without blocking. Returns the report once it is
-    /// complete. After an error the worker must be discarded.
-    fn exchange(&mut self, reads: bool) -> io::Result<Option<Report>> {
-        while self.sent < self.request.len() {
-            match self.input.write(&self.request[self.sent..]) {
-                Ok(len) => self.sent += len,
-                Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(None),
-                Err(error) => return Err(error),
-            }
-        }
-        if !reads {
-            return Ok(None);
-        }
-        let mut buffer = [0; 16 << 10];
-        loop {
-            match self.output.read(&mut buffer) {
-                Ok(0) => return Err(ErrorKind::UnexpectedEof.into()),
-                Ok(len) => self.response.extend_from_slice(&buffer[..len]),
-                Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(None),
-                Err(error) => return Err(error),
-            }
-            if let Some(report) = haystack_script::decode_report(&self.response, &self.limits)? {
-                self.request = Vec::new();
-                self.sent = 0;
-                self.response = Vec::new();
-                return Ok(Some(report));
-            }
-        }
-    }
-
-    /// Kills the worker, and explains its exit. A worker that was already dying reports its original signal.
-    fn end(&mut self) -> LimitError {
-        let status = self.process.kill().and_then(|()| self.process.wait());
-        status.map_or_else(
-            |error| Limit::Internal.abort(format!("its interpreter is lost: {error}")),
-            |status| haystack_script::explain_exit(status, &self.limits),
-        )
-    }
-}
-
-impl Drop for Worker {
-    fn drop(&mut self) {
-        self.end();
-    }
+    allowances: Allowances,
+    /// The number of slots whose standing allowance is set aside.
+    standing: usize,
+    /// The loan for scripts that have exceeded their allowance, and are the next to run.
+    loan: Option<Loan>,
+    recall_at: Instant,
 }
 
 impl Workers {
-    pub(super) fn new(registry: Registry, first_token: usize, count: usize) -> Self {
-        Self { registry, first_token, slots: (0..count).map(|_| None).collect() }
+    pub(super) fn new(registry: Registry, first_token: usize, gateway: &Gateway) -> Self {
+        Self {
+            registry,
+            first_token,
+            slots: (0..gateway.interpreters()).map(|_| None).collect(),
+            allowances: gateway.allowances(),
+            standing: 0,
+            loan: None,
+            recall_at: Instant::ZERO,
+        }
     }
 
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
-        self.slots
-            .iter()
-            .flatten()
-            .filter_map(|worker| worker.batch.map(|(_, at)| at).or(worker.retires_at))
-            .min()
+        let due = |worker: &Worker| {
+            worker.batch.map(|(_, at)| at).or(worker.loan.is_some().then_some(self.recall_at))
+        };
+        self.slots.iter().flatten().filter_map(due).min()
     }
 
     pub(super) fn handle_event(&mut self, now: Instant, at: usize, gateway: &mut Gateway) {
@@ -141,62 +76,151 @@ impl Workers {
 
     fn serve(&mut self, now: Instant, at: usize, reads: bool, gateway: &mut Gateway) {
         let Some(worker) = &mut self.slots[at] else { return };
-        let is_stalled = worker.batch.is_some_and(|(_, limit)| limit <= now);
-        let (outcomes, has_ended) = match worker.exchange(reads) {
-            Ok(Some(Report::Ended(outcomes))) if !worker.is_suspended => (outcomes, false),
-            Ok(Some(Report::Suspended(demand))) if !is_stalled => {
-                if let Some((id, _)) = worker.batch {
-                    worker.is_suspended = true;
-                    gateway.handle_demand(now, id, demand);
-                }
-                return;
-            }
+        let batch = worker.batch;
+        let is_stalled = batch.is_some_and(|(_, limit)| limit <= now);
+        let outcomes = match worker.process.exchange(reads, gateway.limits()) {
             Ok(None) if !is_stalled => return,
-            Ok(_) | Err(_) => (Err(worker.end()), true),
+            Ok(None) => Err(worker.process.end(gateway.limits())),
+            Err(fault) => Err(fault),
+            Ok(Some(frame)) => {
+                if gateway.is_bulk_lane() {
+                    // The job's reservation is about to shrink, and the decoded report takes the place of the process.
+                    worker.process.end(gateway.limits());
+                }
+                match haystack_script::decode_report(&frame) {
+                    Ok(Report::Ended(outcomes)) if !worker.is_suspended => Ok(outcomes),
+                    Ok(Report::Suspended(demand)) if !is_stalled => {
+                        if let Some((id, _)) = batch {
+                            worker.is_suspended = true;
+                            gateway.handle_demand(now, id, demand);
+                        }
+                        return;
+                    }
+                    _ => Err(worker.process.end(gateway.limits())),
+                }
+            }
         };
-        if let Some((id, _)) = worker.batch.take() {
-            worker.retires_at = gateway.is_bulk_lane().then(|| now + BULK_IDLE_MAX);
-            gateway.handle_scripts(now, id, outcomes);
+        let allowance = worker.process.allowance();
+        let was_new = worker.idle_since.replace(now).is_none();
+        worker.batch = None;
+        let had_loan = worker.loan.is_some();
+        if outcomes.is_err() || gateway.is_bulk_lane() {
+            self.slots[at] = None;
         }
-        self.slots[at].take_if(|_| has_ended);
+        let Some((id, _)) = batch else { return };
+        let outcomes = match outcomes {
+            Ok(outcomes) => outcomes,
+            Err(Fault::Failed(reason)) => Err(reason),
+            Err(Fault::Outgrown) => self.outgrown(allowance, was_new, had_loan, gateway),
+        };
+        gateway.handle_scripts(now, id, outcomes);
     }
 
-    /// Assigns waiting scripts to idle workers, resumes suspended ones, and kills stalled workers.
+    /// The result of a batch that has exceeded its allowance. Without outcomes, the gateway sends its scripts again.
+    fn outgrown(
+        &mut self,
+        allowance: Allowance,
+        was_new: bool,
+        had_loan: bool,
+        gateway: &Gateway,
+    ) -> Result<Outcomes, LimitError> {
+        if gateway.is_bulk_lane() {
+            return Err(allowance.exceeded());
+        }
+        let lend = |needed| self.allowances.lend(needed, gateway.limits().escalates);
+        let larger = lend(allowance.next());
+        // Only a new process can tell that the scripts are at fault, and not what earlier ones have left behind.
+        let is_at_fault = was_new && larger.is_none();
+        // Even then each runs once more, alone. It should not have to exceed the standing allowance first.
+        self.loan = larger.or_else(|| had_loan.then_some(allowance).and_then(lend));
+        if is_at_fault { Err(allowance.exceeded()) } else { Ok(Outcomes::new()) }
+    }
+
+    /// Assigns waiting scripts to idle workers, resumes suspended ones, and ends those that are stalled or not needed.
     pub(super) fn run(&mut self, now: Instant, gateway: &mut Gateway) {
+        self.return_loans(now);
         for at in 0..self.slots.len() {
-            self.slots[at]
-                .take_if(|worker| worker.retires_at.is_some_and(|at| at <= now) && worker.batch.is_none());
-            if self.slots[at].as_ref().and_then(|worker| worker.batch).is_some_and(|(_, limit)| limit <= now)
-            {
-                self.serve(now, at, true, gateway);
+            match self.slots[at].as_ref().and_then(|worker| worker.batch) {
+                Some((id, _)) if gateway.is_bulk_lane() && !gateway.awaits_scripts(id) => {
+                    self.slots[at] = None;
+                    gateway.handle_scripts(now, id, Ok(Outcomes::new()));
+                }
+                Some((_, limit)) if limit <= now => self.serve(now, at, true, gateway),
+                _ => {}
             }
             if let Some(worker) = self.slots[at].as_mut().filter(|worker| worker.is_suspended)
                 && let Some(supply) = worker.batch.and_then(|(id, _)| gateway.poll_supply(now, id))
             {
                 worker.is_suspended = false;
-                worker.request = haystack_script::encode_supply(&supply);
+                worker.process.request(haystack_script::encode_supply(&supply));
                 self.serve(now, at, false, gateway);
             }
             while self.slots[at].as_ref().is_none_or(|worker| worker.batch.is_none())
                 && let Some((id, batch)) = gateway.poll_scripts()
             {
-                let start = || Worker::start(&self.registry, Token(self.first_token + at));
-                match self.slots[at].take().map_or_else(start, Ok) {
-                    Ok(worker) => {
-                        let worker = self.slots[at].insert(worker);
-                        worker.limits = *gateway.limits();
-                        worker.batch =
-                            Some((id, now + STALL_MAX.max(worker.limits.script_time * STALL_FACTOR)));
-                        worker.request = haystack_script::encode_batch(&batch);
-                        self.serve(now, at, false, gateway);
-                    }
-                    Err(error) => gateway.handle_scripts(
-                        now,
-                        id,
-                        Err(Limit::Internal.abort(format!("cannot start an interpreter: {error}"))),
-                    ),
+                match self.assign(now, at, (id, batch), gateway) {
+                    Ok(()) => self.serve(now, at, false, gateway),
+                    Err(reason) => gateway.handle_scripts(now, id, Err(reason)),
                 }
             }
         }
+        self.loan = None;
+    }
+
+    /// Ends the idle workers whose loans are unused, or needed by others.
+    fn return_loans(&mut self, now: Instant) {
+        let is_idle_borrower = |worker: &Worker| worker.loan.is_some() && worker.batch.is_none();
+        if now < self.recall_at || !self.slots.iter().flatten().any(is_idle_borrower) {
+            return;
+        }
+        self.recall_at = now + RECALL_PERIOD;
+        let are_recalled = self.allowances.are_recalled();
+        for slot in &mut self.slots {
+            slot.take_if(|worker| {
+                is_idle_borrower(worker)
+                    && (are_recalled || worker.idle_since.is_none_or(|since| since + LOAN_IDLE_MAX <= now))
+            });
+        }
+    }
+
+    fn start(&self, at: usize) -> io::Result<Worker> {
+        let process = Process::start(&self.registry, Token(self.first_token + at))?;
+        Ok(Worker { process, loan: None, batch: None, idle_since: None, is_suspended: false })
+    }
+
+    /// Gives a batch to the idle or new worker of a slot.
+    fn assign(
+        &mut self,
+        now: Instant,
+        at: usize,
+        (id, batch): (BatchId, Batch),
+        gateway: &Gateway,
+    ) -> Result<(), LimitError> {
+        let limits = gateway.limits();
+        let standing = batch.allowance().unwrap_or(self.allowances.standing());
+        let held = self.slots[at].as_ref().map_or(standing, |worker| worker.process.allowance());
+        let mut loan = self.loan.take().filter(|loan| loan.allowance > held);
+        let mut allowance = loan.as_ref().map_or(held, |loan| loan.allowance);
+        let admits = |len| {
+            if len > allowance.frame_bytes() && !limits.is_bulk {
+                loan = self.allowances.lend(Allowance::for_frame(len), limits.escalates);
+                allowance = loan.as_ref().map_or(held, |loan| loan.allowance);
+            }
+            len <= allowance.frame_bytes()
+        };
+        let frame = haystack_script::encode_batch(&batch, admits).ok_or_else(|| allowance.exceeded())?;
+        while self.standing <= at && !limits.is_bulk {
+            self.allowances.add_interpreter();
+            self.standing += 1;
+        }
+        let worker = self.slots[at].take().map_or_else(|| self.start(at), Ok);
+        let worker =
+            worker.map_err(|error| Limit::Internal.abort(format!("cannot start an interpreter: {error}")))?;
+        let worker = self.slots[at].insert(worker);
+        worker.loan = loan.or(worker.loan.take());
+        worker.batch = Some((id, now + STALL_MAX.max(limits.script_time * STALL_FACTOR)));
+        worker.process.allow(allowance);
+        worker.process.request(frame);
+        Ok(())
     }
 }

@@ -3,6 +3,7 @@
 //! A script runs on a partial copy of the store, and has no effect but its [`Outcome`]. It can therefore run in another
 //! process, be killed at any time, and be run again when a key has changed meanwhile.
 
+mod allowance;
 mod demands;
 mod guesses;
 
@@ -29,6 +30,7 @@ use crate::limits::{Limits, SCRIPT_STEP_BYTES, SCRIPT_STEP_INPUT_BYTES, SCRIPT_S
 use crate::protocol::limit::{Limit, LimitError};
 use crate::protocol::reply::{OK, Protocol, Reply};
 use crate::protocol::words;
+pub use allowance::Allowance;
 pub(crate) use demands::Quota;
 pub use demands::{Demand, Supplier};
 pub(crate) use guesses::Guessing;
@@ -197,9 +199,21 @@ pub struct Batch {
     /// calls in its sequence.
     sequences: Vec<(View, Vec<Call>)>,
     bytes: usize,
+    #[serde(skip)]
+    allowance: Option<Allowance>,
 }
 
 impl Batch {
+    /// An empty batch whose job has reserved the memory of its interpreter.
+    pub(crate) fn within(allowance: Allowance) -> Self {
+        Self { allowance: Some(allowance), ..Self::default() }
+    }
+
+    /// In the bulk lane, the memory that is reserved for the interpreter until the batch's outcomes are reported.
+    pub const fn allowance(&self) -> Option<Allowance> {
+        self.allowance
+    }
+
     pub(crate) const fn has_room(&self) -> bool {
         self.bytes < BATCH_BYTES_MAX
     }
@@ -420,7 +434,7 @@ impl Scope {
     /// Ends the script with this reply.
     pub fn finish(mut self, reply: &Reply, protocol: Protocol) -> Outcome {
         self.view.misses.has_interrupted |= self.guesser.has_imitated();
-        let mut encoded = Vec::new();
+        let mut encoded = Vec::with_capacity(reply.size());
         reply.encode(protocol, &mut encoded);
         let reply = self.refusal.map_or(Ok(encoded.into()), Err);
         Outcome { reply, effects: self.view.take_effects(), view: self.view }

@@ -23,6 +23,7 @@ use haystack_wire::message::rows::LEVEL_COLLECTIONS;
 use haystack_wire::rng::Rng;
 use haystack_wire::time::earliest;
 
+use super::allowances::Allowances;
 use super::blocked::BlockedClients;
 use super::clients::{Action, Interrupt};
 use super::connection::Connection;
@@ -445,7 +446,18 @@ impl Gateway {
 
     /// The next scripts to run. Take them only when an interpreter is free.
     pub fn poll_scripts(&mut self) -> Option<(BatchId, Batch)> {
-        self.shared.executor.poll_scripts(self.shared.now, self.shared.unix_ms)
+        let Shared { executor, backend, pool, now, unix_ms, .. } = &mut self.shared;
+        executor.poll_scripts(*now, backend, &pool.memory, *unix_ms)
+    }
+
+    /// Whether a job still waits for this batch. If not, nothing covers the batch's [allowance](Batch::allowance).
+    pub fn awaits_scripts(&self, id: BatchId) -> bool {
+        self.shared.executor.awaits_scripts(id)
+    }
+
+    /// The memory for the batches that have no allowance of their own.
+    pub fn allowances(&self) -> Allowances {
+        Allowances::new(self.shared.pool.clone())
     }
 
     /// Takes the demand for which a batch is suspended. [`poll_supply`](Self::poll_supply) has the answer.

@@ -5,6 +5,7 @@
 
 mod batches;
 mod bulk;
+mod bulk_scripts;
 mod escalation;
 mod origin;
 mod patience;
@@ -671,10 +672,16 @@ impl Executor {
     }
 
     /// The next scripts to run.
-    pub(crate) fn poll_scripts(&mut self, now: Instant, unix_ms: u64) -> Option<(BatchId, Batch)> {
+    pub(crate) fn poll_scripts(
+        &mut self,
+        now: Instant,
+        backend: &mut Backend,
+        memory: &haystack_memory::Budget,
+        unix_ms: u64,
+    ) -> Option<(BatchId, Batch)> {
         self.calls.front()?;
         if self.lane.is_running {
-            return self.poll_bulk_scripts(now, unix_ms);
+            return self.poll_bulk_scripts(now, backend, memory, unix_ms);
         }
         let mut batch = Batch::default();
         let mut parts = Vec::new();
@@ -706,6 +713,11 @@ impl Executor {
     ) {
         let Some(parts) = self.interpreting.remove(&id) else { return };
         self.end_demands(now, backend, id);
+        let outcomes = if self.lane.is_running {
+            self.end_allowance(now, backend, parts[0].0, outcomes)
+        } else {
+            outcomes
+        };
         let (outcomes, is_suspect) = match outcomes {
             Ok(outcomes) => (outcomes, false),
             Err(reason) if matches!(parts[..], [(_, 1)]) => (vec![Err(reason)], false),

@@ -37,6 +37,7 @@ use super::snapshot::{Mode, Round, Seen, Wants, release_turn};
 use super::span::Span;
 use super::unit::{Done, Unit, Watch};
 use crate::cache::Cache;
+use crate::commands::script::Allowance;
 use crate::commands::view::{Needs, Supply};
 use crate::limits::Limits;
 use crate::protocol::limit::{Limit, LimitError};
@@ -141,6 +142,8 @@ pub(super) struct Job {
     turns: u32,
     renewals: Renewals,
     memory: Memory,
+    /// In the bulk lane, the memory that the job's reservation must cover for its interpreter.
+    pub(super) allowance: Option<Allowance>,
     /// Whether the evaluation's input is one linearizable snapshot of all keys.
     is_atomic: bool,
     /// Whether the commit in flight is a [`Self::compact`] one.

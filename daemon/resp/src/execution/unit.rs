@@ -16,6 +16,7 @@ use super::audience::Audience;
 use super::backend::{Backend, ConnectionId, Failure};
 use super::report::{Decline, Terms};
 use super::reservations::Reservation;
+use super::sizing::Sizing;
 use super::snapshot::Seen;
 use super::span::Span;
 use crate::commands::blocking::Attempt;
@@ -89,6 +90,7 @@ pub(crate) struct Cargo {
     pub(crate) steps: Option<Deferred>,
     /// The limit of the ordinary lane that the unit has exceeded.
     pub(crate) exceeded: Option<Limit>,
+    pub(crate) sizing: Sizing,
 }
 
 #[derive(Debug)]

@@ -10,7 +10,6 @@ use haystack_wire::Instant;
 use haystack_wire::message::data::{Action, Expiry, Op, Transaction};
 
 use super::Executor;
-use crate::commands::script::{Batch, BatchId};
 use crate::commands::view::costs;
 use crate::execution::backend::{Backend, ConnectionId, Failure, Owner, too_much_data};
 use crate::execution::job::{Context, check_key_count, removed_keys};
@@ -213,17 +212,5 @@ impl Executor {
         // Bulk work that makes progress must not extend a wait for memory.
         self.cancelled.insert(job.first_unit().owner);
         self.end_job(now, backend, id, Some(failure));
-    }
-
-    /// Each job has an interpreter to itself, and makes no demands: guesses find many keys faster.
-    pub(super) fn poll_bulk_scripts(&mut self, now: Instant, unix_ms: u64) -> Option<(BatchId, Batch)> {
-        let is_ready = |id: &u64| self.jobs.contains_key(id) && !self.lane.paused.contains_key(id);
-        let at = self.calls.iter().position(is_ready)?;
-        let job = self.calls.remove(at)?;
-        let mut batch = Batch::default();
-        let id = self.next_id();
-        let count = self.jobs.get_mut(&job)?.add_scripts(&mut batch, now, unix_ms, false);
-        self.interpreting.insert(id, vec![(job, count)]);
-        Some((BatchId(id), batch))
     }
 }

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use haystack_memory::Budget;
+
 use super::{Job, Phase, Progress};
 use crate::commands::view::{Lender, STEP_BYTES, costs};
 use crate::execution::backend::Failure;
@@ -11,8 +13,6 @@ use crate::execution::reservations::Reservation;
 const KEY_BYTES: usize = 768;
 /// A listed name exists this many times when its listing ends.
 const LISTING_COPIES: usize = 3;
-/// A script's data exists this many times: in the job, in the pipe's frames, and in the interpreter.
-const SCRIPT_COPIES: usize = 3;
 /// A delivery reads up to twice its bytes and copies them once, so they may be this part of the attainable memory.
 const DELIVERY_SHARE: u64 = 8;
 /// The attainable memory that allows the delivery of one short entry.
@@ -61,8 +61,8 @@ impl Job {
     /// The memory that the job holds between its passes.
     fn input_bytes(&self) -> usize {
         let listing = if let Phase::Listing(lister) = &self.phase { lister.bytes() } else { 0 };
-        let copies = if self.units[0].calls().next().is_some() { SCRIPT_COPIES } else { 1 };
-        (self.memory.request_bytes + self.read_bytes) * copies
+        self.memory.request_bytes
+            + self.read_bytes
             + listing * LISTING_COPIES
             + self.inputs.needs.len() * KEY_BYTES
             + self.memory.selections * costs::SELECTION
@@ -71,8 +71,27 @@ impl Job {
 
     /// The memory that the job needs for its next step, if that may read an answer of this size.
     pub(in crate::execution) fn footprint(&self, answer_bytes: usize) -> usize {
-        let missed = self.evaluation.view.misses.needs.len() * KEY_BYTES;
-        self.memory.peak.max(self.final_bytes() + missed + answer_bytes + STEP_BYTES)
+        let allowance = self.allowance.map_or(0, |allowance| allowance.0);
+        self.memory.peak.max(self.step_bytes() + answer_bytes + allowance)
+    }
+
+    fn step_bytes(&self) -> usize {
+        self.final_bytes() + self.evaluation.view.misses.needs.len() * KEY_BYTES + STEP_BYTES
+    }
+
+    /// Adds an allowance for the next scripts to the job's footprint.
+    pub(in crate::execution) fn size_allowance(&mut self, memory: &Budget) {
+        let limit = self.units[0].reservation().map_or(memory.attainable() as usize, |(it, _)| it.limit());
+        let attainable = limit.saturating_sub(self.step_bytes());
+        let data_bytes = self.memory.request_bytes + self.read_bytes;
+        let sizing = &mut self.units[0].cargo.get_or_insert_default().sizing;
+        self.allowance = Some(sizing.next(memory, data_bytes, attainable));
+    }
+
+    /// Notes that the interpreter has ended. Returns whether its scripts should run again with a larger allowance.
+    pub(in crate::execution) fn end_allowance(&mut self, is_exceeded: bool) -> bool {
+        self.allowance = None;
+        is_exceeded && self.units[0].cargo.as_mut().is_some_and(|cargo| cargo.sizing.raise())
     }
 
     /// The memory that an evaluated job needs until its reply is encoded.
@@ -105,6 +124,8 @@ impl Job {
 
     /// Ends the job without effect, and frees its memory. Its unit starts again once it has this much.
     pub(in crate::execution) fn restart(&mut self, bytes: usize) -> Progress {
+        // An allowance is sized anew, and reserved only once an interpreter is free.
+        let bytes = self.allowance.take().map_or(bytes, |_| self.footprint(0));
         if let Some((reservation, _)) = self.units[0].reservation() {
             reservation.release_spare();
             // Doubling keeps the repeated work below the useful work.

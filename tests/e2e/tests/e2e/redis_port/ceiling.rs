@@ -5,6 +5,7 @@
 mod churn;
 mod full;
 mod replies;
+mod scripts;
 mod waits;
 
 use std::fs;
