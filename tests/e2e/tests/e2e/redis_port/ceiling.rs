@@ -4,6 +4,7 @@
 
 mod churn;
 mod full;
+mod replication;
 mod replies;
 mod scripts;
 mod waits;
