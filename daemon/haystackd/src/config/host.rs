@@ -24,13 +24,21 @@ pub(crate) struct Host {
     pub(crate) belongs: fn(&Path) -> bool,
 }
 
+/// Bytes that this process may use: the host's RAM or its cgroup's limit, whichever is less.
+pub(crate) fn available_memory() -> u64 {
+    // Use `sysinfo`, because `ProcSubset=pid` in the systemd unit hides `/proc/meminfo`.
+    let info = rustix::system::sysinfo();
+    let ram = u64::try_from(u128::from(info.totalram) * u128::from(info.mem_unit)).unwrap_or(u64::MAX);
+    haystack_input::memory::available(ram)
+}
+
 impl Host {
     pub(super) fn this() -> Self {
         Self {
             lookup: |name, port| (name, port).to_socket_addrs().map(Iterator::collect),
             owns: is_local,
             source_for,
-            memory: super::memory::available,
+            memory: available_memory,
             name: || rustix::system::uname().nodename().to_string_lossy().into_owned(),
             belongs: identity_file::belongs,
         }

@@ -18,14 +18,6 @@ pub(crate) const CEILING_MIN: u64 = 64 * MIB;
 const DEFAULT_CEILING_MIN: u64 = 1 << 30;
 const SHARED_CEILING_MIN: u64 = 256 * MIB;
 
-/// Bytes that this process may use: the host's RAM or its cgroup's limit, whichever is less.
-pub(crate) fn available() -> u64 {
-    // Use `sysinfo`, because `ProcSubset=pid` in the systemd unit hides `/proc/meminfo`.
-    let info = rustix::system::sysinfo();
-    let ram = u64::try_from(u128::from(info.totalram) * u128::from(info.mem_unit)).unwrap_or(u64::MAX);
-    haystack_input::memory::available(ram)
-}
-
 /// The `memory_limit` of a daemon that has this much memory.
 pub(crate) fn limit(setting: Option<MemoryLimit>, memory: u64) -> u64 {
     match setting {

@@ -10,6 +10,7 @@ use mio::{Interest, Registry, Token};
 
 use super::layout::{Home, Layout};
 use crate::cli::Dev;
+use crate::config::host::available_memory;
 use crate::config::{MemoryLimit, Settings, Size, memory};
 use crate::outlook::Replicas;
 use crate::report::{Report, signal_name};
@@ -59,7 +60,7 @@ pub(super) fn settings(
     home: &Home,
 ) -> Settings {
     let all = layout.addrs();
-    let available = memory::available();
+    let available = available_memory();
     let daemons = all.len().max(1) as u64;
     let limit = memory::limit(options.memory_limit, available / daemons);
     let ceiling = memory::default_ceiling(available, daemons, limit);

@@ -5,8 +5,6 @@ use haystack_wire::codec::Reader;
 use haystack_wire::layout::stream::Id;
 use serde::{Deserialize, Serialize};
 
-use super::reply::{put_number, put_string};
-
 /// An upper bound on the encoding of an entry without its fields: two headers and an ID.
 const HEAD_BYTES_MAX: usize = 64;
 
@@ -50,13 +48,6 @@ impl StreamEntry {
     /// An upper bound on the encoded length.
     pub(super) const fn encoded_bytes(&self) -> usize {
         self.encoded_bytes as usize
-    }
-
-    /// Appends what precedes the words.
-    pub(super) fn put_head(&self, out: &mut Vec<u8>) {
-        put_number(out, b'*', 2);
-        put_string(out, b'$', self.id().as_bytes());
-        put_number(out, b'*', self.word_count);
     }
 }
 

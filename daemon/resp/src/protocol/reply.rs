@@ -166,7 +166,7 @@ impl Reply {
             Self::Map(pairs) | Self::Pairs(pairs) | Self::NestedMap(pairs) => {
                 put_number(out, b'*', 2 * pairs.len())
             }
-            Self::Entry(entry) => entry.put_head(out),
+            Self::Entry(entry) => put_entry_head(out, entry),
             _ => {}
         }
         b""
@@ -204,7 +204,7 @@ impl Reply {
             }
             Self::Encoded(bytes) => out.extend_from_slice(bytes),
             Self::Entry(entry) => {
-                entry.put_head(out);
+                put_entry_head(out, entry);
                 entry.words().for_each(|word| put_string(out, b'$', &word));
             }
         }
@@ -222,12 +222,19 @@ pub(super) fn put_number(out: &mut Vec<u8>, kind: u8, number: impl itoa::Integer
     put_line(out, kind, itoa::Buffer::new().format(number));
 }
 
-pub(super) fn put_string(out: &mut Vec<u8>, kind: u8, bytes: &[u8]) {
+fn put_string(out: &mut Vec<u8>, kind: u8, bytes: &[u8]) {
     put_number(out, kind, bytes.len());
     // Otherwise the line break would double a buffer that a long string has just filled.
     out.reserve(bytes.len() + 2);
     out.extend_from_slice(bytes);
     out.extend_from_slice(b"\r\n");
+}
+
+/// Appends what precedes the words of a stream's entry.
+fn put_entry_head(out: &mut Vec<u8>, entry: &StreamEntry) {
+    put_number(out, b'*', 2);
+    put_string(out, b'$', entry.id().as_bytes());
+    put_number(out, b'*', entry.word_count());
 }
 
 #[cfg(test)]
