@@ -44,6 +44,7 @@ mod adopt;
 mod counters;
 mod durable;
 mod enter;
+mod evict;
 mod follower;
 mod leader;
 mod lease;
@@ -119,6 +120,7 @@ pub struct Broadcast {
     log: Log,
     decided: LogIndex,
     applied: LogIndex,
+    is_evicted: bool,
     part: Part,
     snapshots: Snapshots,
     outputs: VecDeque<Output>,
@@ -172,6 +174,7 @@ impl Broadcast {
             log: Log::new(start),
             decided: LogIndex::ZERO,
             applied: LogIndex::ZERO,
+            is_evicted: false,
             part: Part::Follower(Follower::default()),
             snapshots: Snapshots::default(),
             outputs: VecDeque::new(),
@@ -512,8 +515,9 @@ impl Broadcast {
     /// Applies a staged log atomically (rule 4): truncates, installs any snapshot, appends, and enters `round`.
     fn commit(&mut self, staged: Staged, round: Ballot) {
         let Staged { snapshot, base, end, .. } = staged;
+        let decided = self.decided;
         if let Some(snapshot) = snapshot {
-            assert!(snapshot.index > self.decided, "a snapshot never takes the state back");
+            assert!(snapshot.index > decided || self.is_evicted, "a snapshot never takes the state back");
             assert!(
                 round > self.accepted_round || snapshot.index > self.len(),
                 "within a round a log only grows (rule 4)"
@@ -530,6 +534,8 @@ impl Broadcast {
         assert!(self.len() == end, "a Sync and an adoption are taken whole or not at all (rules 2 and 4)");
         // The round changes in the same step as the log, so no Promise pairs it with a part of that log.
         self.accepted_round = round;
+        // An evicted replica takes even a snapshot below its decided index. The entries in between are in the new log.
+        self.set_decided(decided);
     }
 
     fn truncate(&mut self, index: LogIndex) {

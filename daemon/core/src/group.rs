@@ -8,6 +8,7 @@ mod backups;
 mod blocked;
 mod clock;
 mod context;
+mod eviction;
 mod fetches;
 mod guards;
 mod image;
@@ -62,6 +63,7 @@ use crate::store::{Limits, Lookup, Remains, Store};
 use audit::Audit;
 use backups::Backups;
 use clock::Clock;
+use eviction::Evicted;
 use large::LargeCommits;
 use pacer::Pacer;
 use reconfiguration::Reconfiguration;
@@ -97,6 +99,8 @@ pub struct Group {
     /// An announced view and its designated leader. The replica enters the view once it can do so in one short step.
     deferred_view: Option<Box<(ViewStart, Option<NodeId>)>>,
     transfer: Transfer,
+    /// `None` unless the replica [is evicted](Self::is_evicted).
+    evicted: Option<Box<Evicted>>,
     retention: Retention,
     pacer: Pacer,
     /// See [`Self::write_rate`].
@@ -168,7 +172,8 @@ impl Group {
             reconfiguration: Reconfiguration::new(now),
             splitter: Splitter::new(config.split_step),
             deferred_view: None,
-            transfer: Transfer::default(),
+            transfer: Transfer::new(&config.memory),
+            evicted: None,
             retention: Retention::default(),
             pacer: Pacer::default(),
             write_rate: None,
@@ -367,6 +372,7 @@ impl Group {
         let Vote { accepted_round, len, .. } = self.replica.broadcast.vote();
         self.leader() == Some(accepted_round)
             && self.replica.broadcast.is_backed()
+            && !self.is_evicted()
             && self.election().is_some_and(|election| len >= election.decided_anywhere())
     }
 
@@ -374,7 +380,8 @@ impl Group {
     pub(crate) fn position(&self) -> SnapshotId {
         let index = self.replica.broadcast.freezable();
         let chain = self.replica.broadcast.chain(index).expect("compaction stops at the applied state");
-        SnapshotId { index, digest: self.replica.machine.digest(), chain }
+        let digest = self.evicted.as_ref().map_or_else(|| self.replica.machine.digest(), |old| old.digest);
+        SnapshotId { index, digest, chain }
     }
 
     pub(crate) const fn broadcast_mut(&mut self) -> &mut Broadcast {

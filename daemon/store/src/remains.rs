@@ -1,5 +1,6 @@
 //! Frees discarded records in bounded steps.
 
+use crate::limits::RECORD_OVERHEAD;
 use crate::tree;
 
 /// The records of a discarded store. Freeing a gigabyte at once would stall the event loop for tens of milliseconds.
@@ -8,6 +9,7 @@ pub struct Remains {
     pub(super) nodes: tree::Remains,
     /// The mean size of a record in bytes.
     pub(super) record_size: u64,
+    pub(super) bytes: u64,
 }
 
 impl Remains {
@@ -21,7 +23,12 @@ impl Remains {
             bytes += tree.bytes();
             len += tree.len();
         }));
-        Self { nodes, record_size: bytes / len.max(1) }
+        Self { nodes, record_size: bytes / len.max(1), bytes: bytes + len * RECORD_OVERHEAD }
+    }
+
+    /// The memory that the records took when they were discarded.
+    pub const fn bytes(&self) -> u64 {
+        self.bytes
     }
 
     /// Frees about `budget` records or nodes, or fewer if the records are large. True while more is left.

@@ -14,8 +14,8 @@ use haystack_wire::message::snapshot::Part;
 use thiserror::Error;
 
 use crate::digest::{Digest, KeyHash};
-use crate::frozen::{FORMAT, FORMAT_COLLECTIONS, FORMAT_LARGE, FORMAT_TABLES, FrozenId};
-use crate::limits::Limits;
+use crate::frozen::{ENCODED_OVERHEAD, FORMAT, FORMAT_COLLECTIONS, FORMAT_LARGE, FORMAT_TABLES, FrozenId};
+use crate::limits::{Limits, RECORD_OVERHEAD};
 use crate::locks::Locker;
 use crate::machine::Store;
 use crate::records::{Records, SlotRule};
@@ -102,6 +102,12 @@ impl Restore {
         self.received
     }
 
+    /// Roughly the memory that the pieces received so far take, as [`Store::bytes`] will count it.
+    pub fn bytes(&self) -> u64 {
+        self.received
+            + self.loaders.iter().map(Loader::len).sum::<u64>() * (RECORD_OVERHEAD - ENCODED_OVERHEAD)
+    }
+
     /// Adds a piece from the start of `part`; `left` says whether more of the part follows. The table of contents must
     /// come first. Adding it returns the list of the other parts, which may arrive in any order. No piece may be added
     /// twice.
@@ -173,11 +179,12 @@ impl Restore {
 
     /// Abandons the restore, returning its records for incremental freeing.
     pub fn into_remains(self) -> Remains {
+        let bytes = self.bytes();
         let tables = (*self.store.keys.rows.trees.tables).into_iter().flat_map(Records::into_trees);
         let record_size = self.received / self.loaders.iter().map(Loader::len).sum::<u64>().max(1);
         let nodes =
             self.loaders.into_iter().fold(tree::Remains::of(tables), |nodes, loader| loader.abandon(nodes));
-        Remains { nodes, record_size }
+        Remains { nodes, record_size, bytes }
     }
 
     fn contents(&mut self, reader: &mut Reader<'_>) -> Result<Vec<Part>, RestoreError> {

@@ -14,7 +14,7 @@ use crate::lab::operations::{self, backups, large_commits};
 use crate::lab::redis::{
     batching, blocking, executors, progress, pubsub, resends, scripts, watches, withdrawal, zones,
 };
-use crate::lab::{copies, durable, forwarding, large, placement, splits};
+use crate::lab::{copies, durable, eviction, forwarding, large, placement, splits};
 
 /// A schedule with a name.
 #[derive(Clone, Copy, Debug)]
@@ -74,6 +74,7 @@ impl Schedule {
         TailUnscaled => in_both_modes(large::a_failover_with_a_lagging_follower),
         SplitAtOnce => over_seeds(large::a_split_with_a_straggler),
         SplitLoggedEarly => once(large::a_straggler_that_loses_power),
+        EvictedCheckpointed => once(eviction::a_power_cut_during_an_eviction),
         ReceiptUnchecked => over_seeds(forwarding::a_receipt_behind_its_fence),
         ReceiptNotStored => over_seeds(forwarding::an_executor_that_dies_after_its_commit),
         ReceiptStoredOnFailure => over_seeds(forwarding::a_receipt_whose_condition_fails),

@@ -2,6 +2,7 @@
 
 pub(crate) mod copies;
 pub(crate) mod durable;
+pub(crate) mod eviction;
 pub(crate) mod failover;
 pub(crate) mod forwarding;
 pub(crate) mod large;
@@ -122,6 +123,7 @@ pub(crate) fn calm(founders: usize, partitions: u32, apart: bool) -> Scenario {
     shape.joiners.clear();
     scenario.bootstrap_in_storm = false;
     scenario.faults.fill(0);
+    scenario.crowded_hosts = 0;
     scenario.limits = haystack_core::broadcast::Limits::default();
     scenario.links = haystack_wire::link::Limits::default();
     scenario.network.link_delay = (Duration::from_micros(50), Duration::from_micros(500));

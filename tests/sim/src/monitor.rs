@@ -128,6 +128,7 @@ impl Monitor {
         let has_image = world.roster.rolled_back.contains(&node);
         let (name, is_expected) = match exit {
             Exit::Failed(_) => ("exit_failed", true),
+            Exit::Reload => ("exit_reload", true),
             Exit::Stalled(_) => ("exit_stalled", true),
             Exit::Revoked(Revocation::Removed) => {
                 ("exit_removed", world.roster.is_lost(node) || self.is_disabled)

@@ -146,6 +146,8 @@ pub(crate) struct Scenario {
     pub(crate) session_ttl: Duration,
     /// The smallest of the daemons' memory limits, or `None` if they use the default limit.
     pub(crate) memory_limit: Option<u64>,
+    /// The hosts whose daemons have no room for a second copy of a replica, as a bit set.
+    pub(crate) crowded_hosts: u64,
     /// The network's behaviour during the fault phase.
     pub(crate) network: Faults,
     /// Whether the fault phase starts before bootstrap.
@@ -195,6 +197,12 @@ pub(crate) struct Scenario {
     pub(crate) redis: Option<Gateways>,
     /// The thresholds of automatic splits. If set, `auto` replaces the shape's number of partitions.
     pub(crate) splits: Option<SplitLimits>,
+}
+
+/// Picks no host, all hosts or a random half of them.
+fn draw_crowded_hosts(seed: u64) -> u64 {
+    let mut dice = Dice::new(seed, "crowded hosts");
+    [0, u64::MAX, dice.u64()][dice.index(3)]
 }
 
 impl Scenario {
@@ -285,6 +293,7 @@ impl Scenario {
             disk: (50 * MICROS, dice.magnitude(100 * MICROS, 30 * MILLIS)),
             storage: None,
             first_release: Vec::new(),
+            crowded_hosts: draw_crowded_hosts(seed),
             buffer: dice.magnitude(32 << 10, 4 << 20),
             load: load(dice),
             operations: None,

@@ -8,6 +8,7 @@ use haystack_wire::ids::{Ballot, LogIndex};
 use haystack_wire::message::SnapshotId;
 use haystack_wire::message::broadcast::{BroadcastMessage, Entries};
 
+use super::evict::SNAPSHOT_NEEDED;
 use super::follower::Follower;
 use super::retry::{Retry, flight};
 use super::staged::{Fit, Staged};
@@ -84,6 +85,10 @@ impl Candidate {
 
     pub(super) fn promises(&self) -> &[Option<Promised>] {
         &self.promises
+    }
+
+    pub(super) const fn staged_snapshot(&self) -> Option<SnapshotId> {
+        if let Phase::Adopting(adoption) = &self.phase { adoption.staged.snapshot } else { None }
     }
 
     pub(super) const fn hasten(&mut self, now: Instant) {
@@ -436,7 +441,11 @@ impl Broadcast {
         if let Part::Leader(leader) = &self.part
             && leader.ballot == ballot
         {
-            self.follower_staged(now, peer, from);
+            if from == SNAPSHOT_NEEDED {
+                self.follower_evicted(now, peer);
+            } else {
+                self.follower_staged(now, peer, from);
+            }
             return;
         }
         // The log is the one that the Promise described only until this replica promises again or is synced. After
@@ -448,7 +457,8 @@ impl Broadcast {
             self.nack(self.peers[peer]);
             return;
         }
-        if from > self.len() {
+        // An evicted replica's log lacks decided entries, so a candidate chooses it only if a disk was rolled back.
+        if from > self.len() || self.is_evicted {
             self.counters.drop_implausible += 1;
             return;
         }
@@ -464,7 +474,7 @@ impl Broadcast {
         let (first, snapshot) = if from >= self.compacted() {
             (from, None)
         } else {
-            match self.offer_snapshot(now, from) {
+            match self.offer_snapshot(now, from + 1) {
                 Some(snapshot) => (snapshot.index, Some(snapshot)),
                 None => {
                     // The state is not frozen yet. `snapshot_frozen` runs this Pull again, and so checks the promise

@@ -72,6 +72,12 @@ counters! {
     outrun,
     /// Followers that needed a snapshot.
     snapshot_plans,
+    /// Times this replica freed its state to make room for a snapshot.
+    evicted,
+    /// Snapshots that did not fit, and turned out to hold only entries of the local log.
+    snapshots_avoided,
+    /// Requests for a snapshot from evicted followers.
+    snapshots_requested,
     /// Proposals refused because the in-flight limit was reached.
     overloaded,
     /// Views entered after the first.

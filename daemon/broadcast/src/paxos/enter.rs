@@ -66,8 +66,14 @@ impl Broadcast {
         self.applied = start;
     }
 
-    /// Marks the whole local log as decided. Only for forced recovery, since it bypasses rule 7.
+    /// Marks the whole local log as decided. Only for forced recovery, since it bypasses rule 7. An evicted replica
+    /// continues with an empty state.
     pub fn decide_all(&mut self, now: Instant) {
+        if std::mem::take(&mut self.is_evicted) {
+            // The entries would apply to a state that is gone.
+            self.decided = self.len();
+            self.applied = self.len();
+        }
         self.set_decided(self.len());
         self.settle(now);
     }
@@ -86,11 +92,11 @@ impl Broadcast {
         self.applied = start;
     }
 
-    /// Whether this replica is a voter and holds all entries decided in earlier views.
+    /// Whether this replica is a voter, and holds its state and all entries decided in earlier views.
     pub fn can_lead(&self) -> bool {
         // A candidate adopts its own log if no promiser has a better one. Without the earlier views' entries, it would
         // then write over their indexes.
-        self.votes && (self.len() >= self.log.base() || mutated!(self, LeadWithoutState))
+        self.votes && !self.is_evicted && (self.len() >= self.log.base() || mutated!(self, LeadWithoutState))
     }
 
     /// Where the view's own entries begin.

@@ -89,6 +89,10 @@ impl Follower {
         self.synced_more |= accepted;
     }
 
+    pub(super) fn staged_snapshot(&self) -> Option<SnapshotId> {
+        self.staged.as_ref()?.0.snapshot
+    }
+
     fn buffer(&mut self, piece: AcceptPiece, most: u64) -> bool {
         let size = piece.weight();
         if self.gap.get(&piece.first).is_some_and(|there| there.end() >= piece.end()) {
@@ -196,6 +200,9 @@ impl Broadcast {
         if !self.admits(from, ballot) {
             return;
         }
+        if self.is_evicted {
+            return self.ask_for_snapshot();
+        }
         // Until the Sync, the log may end in entries of a deposed leader. Appending after them, or taking the decided
         // index, would pass them off as this leader's.
         if self.accepted_round != ballot {
@@ -277,6 +284,10 @@ impl Broadcast {
     /// Rule 7: advances `decided`. The index must come from the leader of `accepted_round`, since only then is the
     /// local log known to be a prefix of the sender's.
     fn learn_decided(&mut self, decided: LogIndex) {
+        if self.is_evicted {
+            // There is no state to apply the entries to.
+            return;
+        }
         // A majority without this replica may have decided entries that have not arrived here.
         self.set_decided(decided.min(self.len()).max(self.decided));
     }
@@ -296,7 +307,7 @@ impl Broadcast {
     /// Rule 4: stages a Sync and applies it atomically. A partial log with the new `accepted_round` could win an
     /// adoption while lacking decided entries.
     #[inline(never)]
-    pub(super) fn on_sync(&mut self, from: NodeId, ballot: Ballot, piece: SyncPiece) {
+    pub(super) fn on_sync(&mut self, from: NodeId, ballot: Ballot, mut piece: SyncPiece) {
         if !self.admits(from, ballot) {
             return;
         }
@@ -305,10 +316,20 @@ impl Broadcast {
             self.counters.drop_implausible += 1;
             return;
         }
+        if !self.is_evicted && piece.base == self.decided {
+            // A snapshot of exactly the decided entries adds nothing, so the entries after it are a whole Sync (rule 3).
+            piece.snapshot = None;
+        }
         let SyncPiece { base, snapshot, first, .. } = piece;
+        let is_accept =
+            self.accepted_round == ballot && snapshot.is_none_or(|snapshot| snapshot.index <= self.len());
+        if self.is_evicted && (is_accept || snapshot.is_none()) {
+            // With more entries, this log could win an adoption, although the state that it continues is gone.
+            return self.ask_for_snapshot();
+        }
         // After the first Sync of a ballot, the log is a prefix of the leader's, and may be acknowledged. A further
         // Sync must not truncate it, and so counts as an Accept, unless its snapshot lies beyond the log.
-        if self.accepted_round == ballot && snapshot.is_none_or(|snapshot| snapshot.index <= self.len()) {
+        if is_accept {
             if mutated!(self, LateSyncTruncates) && snapshot.is_none() {
                 self.truncate(first.max(self.decided));
             }
@@ -322,7 +343,8 @@ impl Broadcast {
         }
         // Take only a Sync that keeps all decided entries, and leaves no hole between them and its own.
         let continues = match snapshot {
-            Some(snapshot) => snapshot.index > self.decided,
+            // The leader may be unable to decide, and so to take a newer snapshot, until an evicted follower acknowledges.
+            Some(snapshot) => snapshot.index > self.decided || self.is_evicted,
             None => base >= self.decided && base <= self.len(),
         };
         if !continues {
@@ -459,8 +481,13 @@ impl Broadcast {
             // A leader that has stepped down still follows its own ballot, and has nobody to answer.
             return;
         }
-        // If a disk sync is pending, the acknowledgement is deferred until it completes.
-        if synced_more || ack_due && is_whole {
+        if self.is_evicted {
+            // An acknowledgement would make the leader replace the snapshot with entries.
+            if ack_due {
+                self.ask_for_snapshot();
+            }
+        } else if synced_more || ack_due && is_whole {
+            // If a disk sync is pending, the acknowledgement is deferred until it completes.
             let missing = gap_seen.then_some(len);
             self.send(ballot.node, BroadcastMessage::Accepted { ballot, len, missing, credit });
         } else if ack_due && !self.is_backed() {

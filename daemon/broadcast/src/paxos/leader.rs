@@ -72,6 +72,8 @@ pub(super) struct Peer {
     pub(super) credit: u64,
     /// When the follower last requested a snapshot chunk. Cleared once the follower has nearly caught up.
     pub(super) copies: Option<Instant>,
+    /// Whether the follower has asked for a snapshot, and acknowledged nothing since.
+    pub(super) is_evicted: bool,
 }
 
 impl Leader {
@@ -94,6 +96,7 @@ impl Peer {
             decided_sent: LogIndex::ZERO,
             credit: limits.window,
             copies: None,
+            is_evicted: false,
         }
     }
 
@@ -180,6 +183,9 @@ impl Broadcast {
                 self.plan(now, peer);
                 return;
             }
+            // A follower that has restarted has its old state again, and refuses a snapshot older than that. If it is
+            // still evicted, it asks again.
+            Flow::Open(_) if follower.is_evicted => follower.is_evicted = false,
             Flow::Open(_) => {
                 // This Promise is a duplicate, and planning again would restart a Sync that is under way.
                 self.counters.drop_repeated += 1;
@@ -216,6 +222,7 @@ impl Broadcast {
         let acked = follower.acked.map_or(ack.len, |acked| acked.max(ack.len));
         follower.acked = Some(acked);
         follower.credit = ack.credit;
+        follower.is_evicted = false;
         // An older acknowledgement, or a gap below the highest one, would only cause needless retransmissions.
         if ack.len == acked || more {
             self.follower_accepted(now, peer, ack.missing.filter(|missing| *missing == acked), more);

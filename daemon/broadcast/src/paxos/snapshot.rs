@@ -110,11 +110,10 @@ impl Broadcast {
         }
     }
 
-    /// Returns the frozen snapshot if it is usable and its index is above `from`. Otherwise requests a new snapshot and
+    /// Returns the frozen snapshot if it is usable and its index is at least `least`. Otherwise requests a new snapshot and
     /// returns `None`.
-    pub(super) fn offer_snapshot(&mut self, now: Instant, from: LogIndex) -> Option<SnapshotId> {
-        // A snapshot at or below `from` would give the peer nothing that it lacks.
-        if let Some(id) = self.snapshots.usable(&self.log).filter(|id| id.index > from) {
+    pub(super) fn offer_snapshot(&mut self, now: Instant, least: LogIndex) -> Option<SnapshotId> {
+        if let Some(id) = self.snapshots.usable(&self.log).filter(|id| id.index >= least) {
             self.snapshots.touch(now);
             return Some(id);
         }
@@ -253,11 +252,16 @@ impl Broadcast {
         self.settle(now);
     }
 
-    /// Resets the log and the state machine to `snapshot`, as part of [`Self::commit`].
-    pub(super) fn install(&mut self, snapshot: SnapshotId) {
-        // A frozen snapshot is of the state that is about to be replaced.
+    /// Gives up the snapshots of a state that is about to be replaced or freed.
+    pub(super) fn forget_state(&mut self) {
         self.thaw();
         self.snapshots.freezing = None;
+    }
+
+    /// Resets the log and the state machine to `snapshot`, as part of [`Self::commit`].
+    pub(super) fn install(&mut self, snapshot: SnapshotId) {
+        self.forget_state();
+        self.is_evicted = false;
         self.snapshots.fetched = None;
         // Pending Decided and Freeze outputs refer to the replaced log.
         self.outputs.retain(|output| !matches!(output, Output::Decided { .. } | Output::Freeze));

@@ -187,6 +187,14 @@ impl Collected {
         }
     }
 
+    /// Roughly the memory that the pieces received so far take.
+    pub(super) fn bytes(&self) -> u64 {
+        match self {
+            Self::Directory { .. } => self.received(),
+            Self::Data(restore) => restore.bytes(),
+        }
+    }
+
     /// Adds a piece of `part`; `left` says whether more of it follows. Returns further parts to request.
     pub(crate) fn push(&mut self, part: &Part, piece: &[u8], left: bool) -> Result<Vec<Part>, Unusable> {
         match self {

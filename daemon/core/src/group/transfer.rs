@@ -12,6 +12,7 @@ mod serve;
 #[cfg(test)]
 mod tests;
 
+use haystack_memory::{Budget, Share, Use};
 use haystack_wire::Instant;
 use haystack_wire::ids::{GroupId, LogIndex, NodeId};
 use haystack_wire::message::{PeerMessage, SnapshotId};
@@ -20,24 +21,93 @@ use super::machine::{Machine, Shape};
 use super::replica::Replica;
 use super::{Out, Sink};
 use crate::broadcast::Broadcast;
-use crate::store::{FrozenId, Remains};
+use crate::store::{FrozenId, Remains, Store};
 use fetch::{Fetch, Progress};
 use serve::Serving;
 
 /// How many records and tree leaves of a discarded state one call frees. This takes a few tenths of a millisecond.
 const FREED_AT_ONCE: usize = 2_000;
+/// The pieces in flight take at most one part in this many of the free memory.
+const IN_FLIGHT_DIVISOR: u64 = 4;
 
 /// The snapshot transfers of one replica, which serves at most one snapshot and fetches at most one at a time.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Transfer {
     serving: Serving,
     fetch: Option<Box<Fetch>>,
     ready: Option<(SnapshotId, Box<Machine>)>,
     /// Discarded states that are being freed incrementally.
     remains: Vec<Remains>,
+    /// Covers the fetched and the discarded states, and the pieces in flight.
+    share: Share,
+    /// Whether received pieces must wait for memory.
+    must_wait: bool,
 }
 
 impl Transfer {
+    pub(super) fn new(memory: &Budget) -> Self {
+        Self {
+            serving: Serving::default(),
+            fetch: None,
+            ready: None,
+            remains: Vec::new(),
+            share: memory.share(Use::Records),
+            must_wait: false,
+        }
+    }
+
+    pub(super) const fn is_fetching(&self) -> bool {
+        self.fetch.is_some()
+    }
+
+    pub(super) const fn is_freeing(&self) -> bool {
+        !self.remains.is_empty()
+    }
+
+    pub(super) const fn holds_memory(&self) -> bool {
+        self.is_fetching() || self.ready.is_some() || self.is_freeing() || self.share.bytes() > 0
+    }
+
+    /// The snapshot of which a piece waits to be restored.
+    pub(super) fn arriving(&self) -> Option<SnapshotId> {
+        self.fetch.as_ref().filter(|fetch| fetch.has_arrived()).map(|fetch| fetch.snapshot())
+    }
+
+    /// The memory that the transfer needs, if the snapshot takes at least `expected` bytes.
+    fn bytes(&self, expected: u64) -> u64 {
+        let restored = self.fetch.as_deref().map_or(0, Fetch::restored_bytes);
+        let ready = self.ready.as_ref().and_then(|(_, machine)| machine.store()).map_or(0, Store::bytes);
+        let remains: u64 = self.remains.iter().map(Remains::bytes).sum();
+        expected.max(restored + ready + remains) + self.fetch.as_deref().map_or(0, Fetch::in_flight_bytes)
+    }
+
+    /// Whether a snapshot of `expected` bytes leaves `spare` bytes of the budget free.
+    pub(super) fn fits(&self, memory: &Budget, expected: u64, spare: u64) -> bool {
+        self.bytes(expected) + spare <= self.share.bytes() + memory.available(Use::Records)
+    }
+
+    /// Takes the memory for a snapshot of `expected` bytes, and paces the fetch by what is left.
+    pub(super) fn reserve(&mut self, now: Instant, memory: &Budget, expected: u64, must_wait: bool) {
+        // Records take precedence over other uses, so only `must_wait` can hold them up.
+        self.share.set(self.bytes(expected));
+        self.must_wait = must_wait && self.is_fetching();
+        if let Some(fetch) = &mut self.fetch {
+            fetch.limit_in_flight(memory.available(Use::Records) / IN_FLIGHT_DIVISOR);
+            if must_wait {
+                fetch.note_waiting(now);
+            }
+        }
+    }
+
+    /// Gives up a snapshot that the replica has reached by applying its log.
+    pub(super) fn drop_obsolete(&mut self, now: Instant, broadcast: &mut Broadcast) {
+        let held = self.fetch.as_deref().map(Fetch::snapshot).or(self.ready.as_ref().map(|(id, _)| *id));
+        if let Some(snapshot) = held.filter(|snapshot| snapshot.index <= broadcast.applied()) {
+            self.drop_snapshot();
+            broadcast.snapshot_lost(now, snapshot);
+        }
+    }
+
     pub(super) const fn serving(&mut self) -> &mut Serving {
         &mut self.serving
     }
@@ -66,10 +136,7 @@ impl Transfer {
             fetch.set_source(source);
             return false;
         }
-        self.drop_fetch();
-        if let Some((_, machine)) = self.ready.take() {
-            self.discard(*machine);
-        }
+        self.drop_snapshot();
         let mut fetch = Fetch::new(now, shape, source, others, snapshot);
         fetch.ask(now, sink);
         self.fetch = Some(Box::new(fetch));
@@ -78,6 +145,14 @@ impl Transfer {
 
     fn drop_fetch(&mut self) {
         self.remains.extend(self.fetch.take().and_then(|fetch| fetch.into_remains()));
+    }
+
+    /// Discards the incoming snapshot, whether it is complete or not.
+    fn drop_snapshot(&mut self) {
+        self.drop_fetch();
+        if let Some((_, machine)) = self.ready.take() {
+            self.discard(*machine);
+        }
     }
 
     /// Queues a state machine to be freed incrementally.
@@ -95,10 +170,7 @@ impl Transfer {
 
     /// All data that remains to be freed when the replica is removed.
     pub(super) fn into_remains(mut self) -> Vec<Remains> {
-        self.drop_fetch();
-        if let Some((_, machine)) = self.ready.take() {
-            self.discard(*machine);
-        }
+        self.drop_snapshot();
         self.remains
     }
 
@@ -177,7 +249,7 @@ impl Transfer {
 
     /// Whether there are pieces to restore or discarded states to free.
     pub(super) fn has_work(&self) -> bool {
-        !self.remains.is_empty() || self.fetch.as_deref().is_some_and(Fetch::has_arrived)
+        self.is_freeing() || self.arriving().is_some() && !self.must_wait
     }
 
     /// Whether pieces arrive faster than they are restored.
@@ -188,7 +260,9 @@ impl Transfer {
     /// Frees part of a discarded state, and restores the next received piece.
     pub(super) fn restore_piece(&mut self, now: Instant, broadcast: &mut Broadcast, sink: &mut Sink) {
         self.remains.pop_if(|remains| !remains.free(FREED_AT_ONCE));
-        let Some(fetch) = self.fetch.as_mut().filter(|fetch| fetch.has_arrived()) else { return };
+        let Some(fetch) = self.fetch.as_mut().filter(|fetch| fetch.has_arrived() && !self.must_wait) else {
+            return;
+        };
         let snapshot = fetch.snapshot();
         match fetch.restore_piece() {
             Progress::Under => fetch.ask(now, sink),
@@ -219,9 +293,14 @@ impl Transfer {
             Some((ready, machine)) if ready == snapshot => machine,
             _ => panic!("snapshot at {} is installed but was not fetched", snapshot.index),
         };
+        self.replace(old, *new);
+    }
+
+    /// Replaces `old`, and queues it to be freed.
+    pub(super) fn replace(&mut self, old: &mut Machine, new: Machine) {
         // Any snapshot that this replica serves is frozen in the old state.
         self.serving.forget();
-        self.discard(std::mem::replace(old, *new));
+        self.discard(std::mem::replace(old, new));
     }
 
     /// Repeats overdue requests, drops silent sources, and releases a shared snapshot that is no longer requested.

@@ -21,6 +21,7 @@ mod reclaimer;
 mod reconfiguration;
 mod recovery;
 mod restore;
+mod room;
 mod shares;
 mod snapshots;
 mod throttle;
@@ -131,6 +132,7 @@ impl Worker {
             allowances: Allowances::new(shares.allowance(), 0, 0, &[]),
             shares,
             faults: Injector::new(rng.fork()),
+            snapshots: SnapshotScheduler::new(&config.memory),
             config,
             me,
             log,
@@ -153,7 +155,6 @@ impl Worker {
             durability: Durability::default(),
             quarantine: Quarantine::default(),
             integrity: Integrity::default(),
-            snapshots: SnapshotScheduler::default(),
             load: LoadMeter::new(),
             backup_bytes: 0,
             stats: Stats::default(),
@@ -405,6 +406,7 @@ impl Worker {
     ) -> bool {
         let is_due = self.snapshots.poll_timeout().is_some_and(|at| at <= now);
         if is_due {
+            self.make_room(now);
             let rate = self.map.as_ref().map_or(0, |map| map.settings.snapshot_rate);
             let window = self.config.links.classes[Class::Bulk.index()].bytes;
             let withheld = (window as u64).saturating_sub(self.allowances.pieces) as usize;
@@ -513,6 +515,8 @@ impl Worker {
         self.check_integrity(now);
         self.review_lags(now);
         self.check_storage(now, responds);
+        self.make_room(now);
+        self.reload_stranded(now);
         self.expire_quarantine(now);
         self.expire_forwards(now);
     }

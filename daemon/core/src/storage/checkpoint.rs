@@ -37,7 +37,7 @@ pub fn read_checkpoint(
 pub(super) fn read_checkpoints(disk: &mut dyn Disk, paths: &[String], limits: Limits) -> Vec<Loaded> {
     let mut builders: Vec<Builder> = paths.iter().map(|_| Builder::default()).collect();
     let snapshots = pipeline::run(disk, &mut builders, paths.len(), |disk, number, pipeline| {
-        read_frames(disk, &paths[number], limits, |step| pipeline.send(number, step))
+        read_frames(disk, &paths[number], limits, |bytes, step| pipeline.send(number, bytes, step))
     });
     let files = builders.into_iter().zip(snapshots).zip(paths);
     files.map(|((builder, snapshot), path)| Ok((snapshot?, builder.finish(path)?))).collect()
@@ -47,7 +47,7 @@ fn read_frames(
     disk: &mut dyn Disk,
     path: &str,
     limits: Limits,
-    send: impl Fn(Step),
+    send: impl Fn(u64, Step),
 ) -> Result<SnapshotId, Error> {
     let size = disk.size(path).map_err(Error::reading(path))?;
     let mut offset = 0;
@@ -57,9 +57,10 @@ fn read_frames(
         return Err(Error::damaged(path, "it has no header"));
     };
     let id = FrozenId { index: snapshot.index, digest: snapshot.digest };
-    send(Step::Begin(Collected::new(&Shape { group, slots, limits }, id)));
+    send(0, Step::Begin(Collected::new(&Shape { group, slots, limits }, id)));
     while offset < size {
         let mut pieces = Vec::new();
+        let start = offset;
         let end = size.min(offset + BATCH_BYTES);
         while offset < end {
             let CheckpointFrame::Piece { part, more, bytes } =
@@ -69,7 +70,7 @@ fn read_frames(
             };
             pieces.push(Piece { digest: PieceDigest::of(&part, &bytes), part, more, bytes, end: offset });
         }
-        send(Step::Pieces(pieces));
+        send(offset - start, Step::Pieces(pieces));
     }
     Ok(snapshot)
 }

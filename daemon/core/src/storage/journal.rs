@@ -73,6 +73,8 @@ pub enum Exit {
     /// The cluster knows a later boot of this node. Open the state directory again, so that peers can check whether it
     /// is current.
     Superseded,
+    /// A replica needs the state that it has freed to make room for a snapshot. Open the state directory again.
+    Reload,
     /// The state directory is a copy. It cannot be opened again until an operator claims, forks or discards it.
     Copy(Evidence),
     /// An [undecided](crate::node::Node::undecided) node has decided. Record that, and open the state directory.
@@ -247,6 +249,10 @@ impl Journal {
     /// Logs the removal of a replica. If a forced recovery has `overruled` the replica, its state is saved in
     /// quarantine, since it may hold the only copy of acknowledged writes.
     pub(crate) fn handle_removed(&mut self, now: Instant, group: &mut Group, overruled: bool) {
+        if overruled && group.is_evicted() {
+            // Only the disk has the state to save. The replica is overruled again once it has been read from there.
+            return self.reload();
+        }
         self.cancel_checkpoint(group);
         let has_data =
             group.store().is_some_and(|store| !store.is_empty() || group.broadcast().unapplied_bytes() > 0);
@@ -254,6 +260,32 @@ impl Journal {
             warn!(self.log, "this replica may hold writes that its group has lost; saving it in quarantine"; "group" => group.id().0);
             self.checkpointer.export(stream, group.began(), group.take_state(now));
         }
+    }
+
+    /// Whether a replica may free its state: the disk can rebuild it from the replica's own files, and no checkpoint needs it
+    /// now.
+    pub(crate) fn may_evict(&self, group: &Group) -> bool {
+        group.broadcast().is_backed()
+            && !self.recorder.is_baseless(group.id())
+            && !self.checkpointer.is_writing(group.id())
+            && !self.space.is_log_full()
+    }
+
+    /// Whether the log is full, and cannot be trimmed before an evicted replica has a state again.
+    pub(crate) const fn is_pinned(&self) -> bool {
+        self.checkpointer.is_pinned() && self.space.is_log_full()
+    }
+
+    /// Stops the node, so that it reads its replicas again. To its peers, this is a crash.
+    pub(crate) fn reload(&mut self) {
+        if !self.is_closed {
+            self.close(Exit::Reload);
+        }
+    }
+
+    /// The size of the removed replicas that wait to be saved in quarantine.
+    pub(crate) fn export_bytes(&self) -> u64 {
+        self.checkpointer.export_bytes()
     }
 
     /// Logs the removal of a replica that could not be read at startup.
@@ -431,7 +463,9 @@ impl Journal {
     pub(crate) fn state(&self) -> DiskState {
         match self.space.state() {
             _ if self.longest_wait() >= STALL && !self.is_blocked() => DiskState::Stalled,
-            DiskState::Healthy if self.checkpointer.is_failing() && self.space.is_log_full() => {
+            DiskState::Healthy
+                if self.checkpointer.is_failing() && self.space.is_log_full() || self.is_pinned() =>
+            {
                 DiskState::Stalled
             }
             state => state,
@@ -656,6 +690,9 @@ impl Journal {
             }
             DiskState::Full => {
                 warn!(self.log, "the state directory's disk is full; refusing all writes. Free up space on that file system, or enlarge it"; "free_bytes" => free, "needed_bytes" => needed)
+            }
+            DiskState::Stalled if self.is_pinned() => {
+                warn!(self.log, "the log is full until a replica has caught up; handing over leadership")
             }
             DiskState::Stalled => {
                 warn!(self.log, "writing to the state directory has stalled; handing over leadership. Check its disk";

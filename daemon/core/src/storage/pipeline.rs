@@ -13,6 +13,8 @@ use super::disk::Disk;
 
 /// The items that may wait for their consumers, for each thread.
 const QUEUED_PER_THREAD: usize = 8;
+/// The bytes that may wait, however large the items are.
+const QUEUED_BYTES_MAX: u64 = 16 << 20;
 
 pub(super) trait Consumer: Send {
     type Item: Send;
@@ -28,8 +30,8 @@ pub(super) struct Pipeline<'a, C: Consumer> {
 struct State<'a, C: Consumer> {
     /// `None` while a thread runs that consumer.
     consumers: Vec<Option<&'a mut C>>,
-    /// Items with the numbers of their consumers, oldest first.
-    queue: VecDeque<(usize, C::Item)>,
+    /// Items with the numbers of their consumers and their sizes, oldest first.
+    queue: VecDeque<(usize, u64, C::Item)>,
     /// The numbers of the producers that have not started.
     unstarted: Range<usize>,
     /// The number of running producers.
@@ -85,12 +87,20 @@ impl<'a, C: Consumer> Pipeline<'a, C> {
         Self { state: Mutex::new(state), changed: Condvar::new() }
     }
 
-    /// Queues an item, and returns when the queue has room for another.
-    pub(super) fn send(&self, consumer: usize, item: C::Item) {
+    /// Queues an item of this size, and returns when the queue has room for another.
+    pub(super) fn send(&self, consumer: usize, bytes: u64, item: C::Item) {
         let mut state = self.lock();
-        state.queue.push_back((consumer, item));
+        state.queue.push_back((consumer, bytes, item));
         self.changed.notify_all();
-        while state.queue.len() >= QUEUED_PER_THREAD * state.threads {
+        while state.is_full() {
+            state = self.consume_or_wait(state);
+        }
+    }
+
+    /// Returns when all items that were sent have been consumed.
+    pub(super) fn drain(&self) {
+        let mut state = self.lock();
+        while !state.queue.is_empty() || state.consumers.iter().any(Option::is_none) {
             state = self.consume_or_wait(state);
         }
     }
@@ -117,7 +127,8 @@ impl<'a, C: Consumer> Pipeline<'a, C> {
 
     /// Consumes one item or, if none is runnable, waits for another thread to make progress.
     fn consume_or_wait<'g>(&'g self, mut state: Guard<'g, 'a, C>) -> Guard<'g, 'a, C> {
-        let Some((number, item)) = state.runnable().and_then(|position| state.queue.remove(position)) else {
+        let Some((number, _, item)) = state.runnable().and_then(|position| state.queue.remove(position))
+        else {
             return self.changed.wait(state).unwrap_or_else(PoisonError::into_inner);
         };
         let consumer = state.consumers[number].take().expect("a runnable item has an idle consumer");
@@ -135,9 +146,14 @@ impl<'a, C: Consumer> Pipeline<'a, C> {
 }
 
 impl<C: Consumer> State<'_, C> {
+    fn is_full(&self) -> bool {
+        self.queue.len() >= QUEUED_PER_THREAD * self.threads
+            || self.queue.iter().map(|(_, bytes, _)| bytes).sum::<u64>() >= QUEUED_BYTES_MAX
+    }
+
     /// The position of the oldest item whose consumer is idle.
     fn runnable(&self) -> Option<usize> {
-        self.queue.iter().position(|(number, _)| self.consumers[*number].is_some())
+        self.queue.iter().position(|(number, ..)| self.consumers[*number].is_some())
     }
 }
 
@@ -160,9 +176,11 @@ mod tests {
             let pipeline = Pipeline::new(&mut consumers, producers);
             let produce = |number| {
                 for item in 0..1000 {
-                    pipeline.send(2 * number + item % 2, item / 2);
-                    assert!(pipeline.lock().queue.len() < QUEUED_PER_THREAD);
+                    pipeline.send(2 * number + item % 2, number as u64 * QUEUED_BYTES_MAX / 2, item / 2);
+                    assert!(pipeline.lock().queue.len() < if number == 0 { QUEUED_PER_THREAD } else { 2 });
                 }
+                pipeline.drain();
+                assert!(pipeline.lock().queue.is_empty());
             };
             pipeline.work(produce);
             drop(pipeline);

@@ -2,6 +2,9 @@
 //!
 //! A first pass over the log finds the base of each live stream. Then the checkpoints are loaded, and a second pass replays
 //! the streams. Each step runs in a [`pipeline`], and uses several threads even for a single replica.
+//!
+//! Checkpoints are of different times, so together they can be larger than the node's state ever was. If they might not fit in
+//! memory, each is loaded only when the second pass reaches its base.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,9 +17,9 @@ use haystack_wire::message::view::ViewStart;
 use haystack_wire::storage::{Manifest, Origin, Record};
 
 use super::catalog::{Catalog, Metadata};
-use super::checkpoint::{Loaded, read_checkpoints};
+use super::checkpoint::{Loaded, read_checkpoint, read_checkpoints};
 use super::disk::{Disk, Error};
-use super::pipeline::{self, Consumer};
+use super::pipeline::{self, Consumer, Pipeline};
 use super::scan::{Log, Tail};
 use super::{layout, manifest};
 use crate::broadcast::StoredLog;
@@ -32,6 +35,8 @@ const BACKLOG_BYTES: u64 = 8 << 20;
 const PARTS_MAX: usize = 4;
 /// The most bytes of a buffer that holds the entries of several records.
 const BUFFER_BYTES: usize = 32 << 10;
+/// A state of short records takes about this many times the size of its checkpoint in memory.
+const EXPANSION: u64 = 2;
 
 /// What a data directory holds.
 #[derive(Debug)]
@@ -116,9 +121,11 @@ pub(super) fn replay(
     catalog.last_number =
         manifest.extents.iter().map(|extent| extent.file).fold(catalog.last_number, u64::max);
 
-    let (mut families, numbers) = families(disk, dir, &catalog, config);
+    let sizes = catalog.files().into_iter().filter_map(|file| disk.size(&layout::checkpoint(dir, file)).ok());
+    let loads_late = sizes.sum::<u64>().saturating_mul(EXPANSION) > config.memory.attainable();
+    let (mut families, numbers) = families(disk, dir, &catalog, config, loads_late);
     let scans = pipeline::run(disk, &mut families, 1, |disk, _, pipeline| {
-        distribute(disk, log, &catalog, &numbers, config, |family, records| pipeline.send(family, records))
+        distribute(disk, log, &catalog, &numbers, config, loads_late, pipeline)
     });
     let mut streams = BTreeMap::new();
     for mut family in families {
@@ -159,7 +166,7 @@ fn read_catalog(disk: &mut dyn Disk, log: Log<'_>, catalog: &mut Catalog) -> Res
     let parts = pipeline::map(disk, count, |disk, number| {
         let part = number * extents / count..(number + 1) * extents / count;
         let mut records = Vec::new();
-        let tail = log.scan_part(disk, part, &mut |batch, record| {
+        let tail = log.scan_part(disk, part, &mut |_, batch, record| {
             if !matches!(record, Record::Append { .. } | Record::Ballots { .. } | Record::View { .. }) {
                 records.push((batch, record));
             }
@@ -169,7 +176,7 @@ fn read_catalog(disk: &mut dyn Disk, log: Log<'_>, catalog: &mut Catalog) -> Res
     let parts: Vec<_> = match parts.into_iter().collect() {
         // Only a scan from the start can tell which records precede the first unreadable batch.
         Err(Error::Damaged { .. }) => {
-            return log.scan(disk, &mut |batch, record| catalog.apply(batch, record));
+            return log.scan(disk, &mut |_, batch, record| catalog.apply(batch, record));
         }
         parts => parts?,
     };
@@ -181,12 +188,14 @@ fn read_catalog(disk: &mut dyn Disk, log: Log<'_>, catalog: &mut Catalog) -> Res
     Ok(end)
 }
 
-/// Divides the live streams into families, and loads their checkpoints. Also returns the number of each stream's family.
+/// Divides the live streams into families, and loads their checkpoints unless that happens late. Also returns the number of
+/// each stream's family.
 fn families<'a>(
     disk: &mut dyn Disk,
     dir: &'a str,
     catalog: &'a Catalog,
     config: &'a Config,
+    loads_late: bool,
 ) -> (Vec<Family<'a>>, BTreeMap<u64, usize>) {
     let mut families = Vec::new();
     let mut numbers = BTreeMap::new();
@@ -200,7 +209,9 @@ fn families<'a>(
         }
         numbers.insert(stream, number);
         families[number].bases.insert(base.number);
-        if let Origin::Checkpoint { file } = base.origin {
+        if let Origin::Checkpoint { file } = base.origin
+            && !loads_late
+        {
             checkpointed.push((number, file));
             paths.push(layout::checkpoint(dir, file));
         }
@@ -220,13 +231,14 @@ fn distribute(
     catalog: &Catalog,
     families: &BTreeMap<u64, usize>,
     config: &Config,
-    send: impl Fn(usize, Vec<Record>),
+    loads_late: bool,
+    pipeline: &Pipeline<'_, Family<'_>>,
 ) -> Result<Tail, Error> {
     let limit = BATCH_BYTES.min(BACKLOG_BYTES.min(config.memory_limit / 8) / families.len().max(1) as u64);
     let mut batches: Vec<Batch> = families.iter().map(|_| Batch::default()).collect();
     // The family of each stream whose base has been read. Earlier records are obsolete.
     let mut begun: BTreeMap<u64, usize> = BTreeMap::new();
-    let result = log.scan(disk, &mut |_, record| {
+    let result = log.scan(disk, &mut |disk, _, record| {
         let family = match &record {
             Record::Begin { stream, base, .. }
                 if catalog.bases.get(stream).is_some_and(|live| live.number == *base) =>
@@ -240,17 +252,21 @@ fn distribute(
             _ => None,
         };
         let Some(&family) = family else { return };
+        if loads_late && let Record::Begin { origin: Origin::Checkpoint { file }, .. } = record {
+            // Earlier entries may delete the records whose place this state has taken.
+            batches.iter_mut().enumerate().for_each(|(family, batch)| batch.send(family, pipeline));
+            pipeline.drain();
+            let loaded = read_checkpoint(disk, &layout::checkpoint(log.dir, file), config.store_limits());
+            pipeline.send(family, 0, Input::Checkpoint(file, Box::new(loaded)));
+        }
         let batch = &mut batches[family];
         batch.push(record);
         if batch.bytes >= limit {
-            batch.bytes = 0;
-            send(family, std::mem::take(&mut batch.records));
+            batch.send(family, pipeline);
         }
     });
     // The records before any damage are replayed too, so that an operator can salvage them.
-    for (family, batch) in batches.into_iter().enumerate().filter(|(_, batch)| batch.bytes > 0) {
-        send(family, batch.records);
-    }
+    batches.iter_mut().enumerate().for_each(|(family, batch)| batch.send(family, pipeline));
     result
 }
 
@@ -278,6 +294,19 @@ impl Batch {
         self.bytes += size_of::<Record>() as u64;
         self.records.push(record);
     }
+
+    fn send(&mut self, family: usize, pipeline: &Pipeline<'_, Family<'_>>) {
+        if let bytes @ 1.. = std::mem::take(&mut self.bytes) {
+            pipeline.send(family, bytes, Input::Records(std::mem::take(&mut self.records)));
+        }
+    }
+}
+
+/// What the second pass sends to a family.
+enum Input {
+    Records(Vec<Record>),
+    /// A checkpoint that was loaded late, with its file number.
+    Checkpoint(u64, Box<Loaded>),
 }
 
 /// Replicas that must be rebuilt together, because a group created by a split gets its state from its parent.
@@ -299,13 +328,17 @@ struct Family<'a> {
 }
 
 impl Consumer for Family<'_> {
-    type Item = Vec<Record>;
+    type Item = Input;
 
-    fn consume(&mut self, records: Vec<Record>) {
-        if self.error.is_none() {
-            self.error = records.into_iter().try_for_each(|record| self.take(record)).err();
-            for stream in Vec::from_iter(self.streams.keys().copied()) {
-                self.apply(stream);
+    fn consume(&mut self, input: Input) {
+        match input {
+            _ if self.error.is_some() => {}
+            Input::Checkpoint(file, loaded) => drop(self.checkpoints.insert(file, *loaded)),
+            Input::Records(records) => {
+                self.error = records.into_iter().try_for_each(|record| self.take(record)).err();
+                for stream in Vec::from_iter(self.streams.keys().copied()) {
+                    self.apply(stream);
+                }
             }
         }
     }

@@ -38,9 +38,9 @@ pub(super) struct Log<'a> {
     pub(super) mutations: Mutations,
 }
 
-/// A callback that gets each log record and the number of its transaction's first batch. A record's entries share the buffer
-/// of their whole transaction.
-pub(super) type Visitor<'a> = dyn FnMut(u64, Record) + 'a;
+/// A callback that gets the disk, each log record and the number of its transaction's first batch. A record's entries share
+/// the buffer of their whole transaction.
+pub(super) type Visitor<'a> = dyn FnMut(&mut dyn Disk, u64, Record) + 'a;
 
 impl Log<'_> {
     /// Visits the records of all whole transactions, in order, up to the first batch that cannot be read.
@@ -101,9 +101,10 @@ impl Log<'_> {
                 if let Some((first, payloads)) = transaction.take_if(|_| batch.header.ends) {
                     let records =
                         if let [only] = &payloads[..] { only.clone() } else { payloads.concat().into() };
+                    drop(payloads);
                     let mut reader = Reader::shared(&records);
                     while reader.remaining() > 0 {
-                        visit(first, decode(&mut reader, &path)?);
+                        visit(disk, first, decode(&mut reader, &path)?);
                     }
                 }
                 tail.advance(batch);

@@ -129,6 +129,12 @@ impl EventLoop {
             Exit::Revoked(reason) => {
                 warn!(self.parts.log, "this node has given up its id; reopening the state directory"; "reason" => advice::cause(reason));
             }
+            Exit::Reload => {
+                warn!(
+                    self.parts.log,
+                    "a replica that was catching up needs its old data again; reopening the state directory"
+                );
+            }
             Exit::Superseded => {
                 warn!(
                     self.parts.log,

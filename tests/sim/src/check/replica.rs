@@ -42,6 +42,7 @@ const ROW_CHECK_PERIOD: u64 = 64;
 struct Fingerprint {
     view: ViewId,
     votes: bool,
+    is_evicted: bool,
     ballots: (Ballot, Ballot),
     positions: (LogIndex, LogIndex, LogIndex),
     role: Role,
@@ -53,6 +54,7 @@ impl Fingerprint {
         Self {
             view: group.view(),
             votes: group.votes(),
+            is_evicted: group.is_evicted(),
             ballots: (broadcast.promised(), broadcast.accepted_round()),
             positions: (broadcast.len(), broadcast.decided(), broadcast.applied()),
             role: broadcast.role(),
@@ -224,7 +226,11 @@ impl Seen {
         if let Some(tally) = references.views(id) {
             tally.check(who, group)?;
         }
-        if applied != self.applied || self.entered {
+        if group.is_evicted() {
+            ensure!(!group.leads(), Apply, "{who} leads group {id} without its state");
+            // The snapshot may be older than the state that was freed.
+            self.applied = LogIndex::ZERO;
+        } else if applied != self.applied || self.entered {
             ensure!(
                 applied >= self.applied,
                 Apply,

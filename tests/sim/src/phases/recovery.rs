@@ -69,7 +69,8 @@ fn lost_groups(world: &World) -> Vec<Lost> {
             let left = contents(best, &key).into_iter().chain(pending_values(world, number)).collect();
             (key, left)
         });
-        let left = left.collect();
+        // An evicted replica gets its state back only from its disk, so its contents are not known here.
+        let left = if best.is_evicted() && survivor.is_durable() { Vec::new() } else { left.collect() };
         Some(Lost { group: part.group, history: best.history(), survivor, left })
     });
     lost.chain(lost_directory(world)).collect()

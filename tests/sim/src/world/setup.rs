@@ -6,6 +6,7 @@ use haystack_client::core::Client;
 use haystack_core::config::Config;
 use haystack_core::mutation::Mutations;
 use haystack_kit::Dice;
+use haystack_memory::Budget;
 use haystack_wire::Instant;
 use haystack_wire::ids::NetworkId;
 use haystack_wire::keys::{KeyRing, Rights, new_cluster_key};
@@ -84,12 +85,22 @@ pub(crate) fn daemon_config(world: &World, host: usize) -> Config {
     if let Some(limit) = world.scenario.memory_limit {
         config.memory_limit = limit << (host % 3);
     }
+    if world.scenario.memory_ceiling.is_none() && (world.scenario.crowded_hosts >> (host % 64)) & 1 == 1 {
+        config.memory = crowded_budget();
+    }
     if world.scenario.first_release.contains(&host) {
         config.feature_level = LEVEL_MIN;
     }
     config.observe = true;
     config.mutations = world.setup.mutations;
     config
+}
+
+/// A budget that has room for logs and messages, but too little to spare for a second copy of even the smallest replica.
+fn crowded_budget() -> Budget {
+    let budget = Budget::new(4 << 30);
+    budget.observe(5 << 29);
+    budget
 }
 
 pub(crate) fn client_config(world: &World, contacts: Vec<SocketAddr>) -> haystack_client::core::Config {

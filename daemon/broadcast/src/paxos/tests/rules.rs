@@ -289,6 +289,20 @@ fn rule_4_new_promise_drops_staged_entries_but_keeps_snapshot() {
 }
 
 #[test]
+fn replica_whose_log_holds_the_snapshot_keeps_its_state_and_fetches_nothing() {
+    let log = [1, 2, 3, 4];
+    let two = ballot(2, 2);
+    let mut solo = Solo::follower(3, &log[..3]);
+    solo.hear(2, prepare(two));
+    let (id, message) = sync_on_snapshot(two, &log, 3);
+    solo.hear(2, message.clone());
+    assert!(!solo.core.evict(solo.now, id));
+    assert_eq!(solo.core.decided(), at(3));
+    solo.hear(2, message);
+    assert_eq!((solo.core.accepted_round(), solo.core.len()), (two, at(4)));
+}
+
+#[test]
 fn rule_4_sync_below_decided_index_is_rejected() {
     let log = [1, 2, 3, 4];
     let two = ballot(2, 2);
@@ -297,7 +311,7 @@ fn rule_4_sync_below_decided_index_is_rejected() {
     assert_eq!(solo.core.decided(), at(3));
     solo.hear(2, prepare(two));
     assert!(solo.hear(2, sync(two, &log, 1, 1, 4)).is_empty());
-    assert!(solo.hear(2, sync_on_snapshot(two, &log, 3).1).is_empty(), "a stale snapshot is ignored");
+    assert!(solo.hear(2, sync_on_snapshot(two, &log, 2).1).is_empty(), "a stale snapshot is ignored");
     assert_eq!(solo.core.counters().drop_sync_below_decided, 2);
     solo.hear(2, sync(two, &log, 3, 3, 4));
     assert_eq!(solo.core.accepted_round(), two);

@@ -21,6 +21,10 @@ use crate::store::Remains;
 /// Maximum number of parts that are requested, or received but not yet restored. Together they take up to 8 MiB, the
 /// size of a socket's receive buffer, or 32 MiB in an urgent transfer.
 pub(super) const IN_FLIGHT_MAX: usize = 64;
+/// The number of parts that may be in flight however little memory is free.
+const IN_FLIGHT_MIN: usize = 4;
+/// The memory that a part in flight is charged: the size of a piece in an urgent transfer.
+const PART_BYTES: u64 = 512 << 10;
 /// Maximum outstanding requests per source.
 const WINDOW_MAX: usize = 32;
 /// After this many bytes, a source that answers within [`LATE`] keeps a window of at least [`LONG_WINDOW_MIN`]. A busy
@@ -90,6 +94,7 @@ pub(super) struct Fetch {
     waiting: VecDeque<Part>,
     asked: BTreeMap<u64, Asked>,
     next_mark: u64,
+    in_flight_limit: usize,
     /// Received pieces waiting to be restored. The flag is true if more pieces of the same part follow.
     arrived: VecDeque<(Part, Bytes, bool)>,
     /// When the last piece arrived.
@@ -118,6 +123,7 @@ impl Fetch {
             waiting: VecDeque::from([Part::Contents]),
             asked: BTreeMap::new(),
             next_mark: 0,
+            in_flight_limit: IN_FLIGHT_MAX,
             arrived: VecDeque::new(),
             heard: now,
             look: now + LATE,
@@ -150,9 +156,32 @@ impl Fetch {
         self.asked.len() + self.arrived.len()
     }
 
+    /// The memory that the parts in flight may take.
+    pub(super) fn in_flight_bytes(&self) -> u64 {
+        self.in_flight() as u64 * PART_BYTES
+    }
+
+    /// Limits the parts in flight to about `bytes`.
+    pub(super) fn limit_in_flight(&mut self, bytes: u64) {
+        self.in_flight_limit =
+            (bytes / PART_BYTES).clamp(IN_FLIGHT_MIN as u64, IN_FLIGHT_MAX as u64) as usize;
+    }
+
+    /// The memory of the state that is restored so far.
+    pub(super) fn restored_bytes(&self) -> u64 {
+        self.collected.bytes()
+    }
+
+    /// Notes that pieces wait here for memory, which does not count as silence of the sources.
+    pub(super) fn note_waiting(&mut self, now: Instant) {
+        if self.has_arrived() {
+            self.heard = now;
+        }
+    }
+
     /// Sends requests until the windows are full.
     pub(super) fn ask(&mut self, now: Instant, sink: &mut Sink) {
-        while !self.waiting.is_empty() && self.in_flight() < IN_FLIGHT_MAX {
+        while !self.waiting.is_empty() && self.in_flight() < self.in_flight_limit {
             let Some(peer) = self.idlest(now) else { break };
             let Some(part) = self.waiting.pop_front() else { break };
             self.next_mark += 1;

@@ -225,7 +225,22 @@ pub(super) fn replica_reports(worker: &Worker, peers: Liveness<'_>) -> Vec<Repli
         sessions: group.store().map_or(0, Store::sessions),
         stuck: group.is_stuck(|node| peers.responds(node)),
     };
-    worker.groups().map(report).collect()
+    let adjust = |group: &Group| match report(group) {
+        report if !group.is_evicted() => report,
+        // A durable replica can read its state from disk again.
+        report if worker.journal().is_some() => {
+            ReplicaReport { applied: LogIndex::ZERO, bytes: group.expected_bytes(), ..report }
+        }
+        // Forced recovery ranks the survivors by their logs, and must prefer any that has its state.
+        report => ReplicaReport {
+            accepted: Ballot::default(),
+            len: LogIndex::ZERO,
+            decided: LogIndex::ZERO,
+            applied: LogIndex::ZERO,
+            ..report
+        },
+    };
+    worker.groups().map(adjust).collect()
 }
 
 /// Builds the cluster status from the peers' reports. The counters are added later.

@@ -60,7 +60,13 @@ pub(super) fn must_drop(
     matches!(message, BroadcastMessage::Accept { entries, .. } | BroadcastMessage::Sync { entries, .. } if !entries.is_empty())
         && (journal.queued_bytes() > queue_max && group.store().is_some()
             || is_backlogged(journal, group)
-                && (journal.is_queue_full() || !completes_election(group, message)))
+                && (journal.is_queue_full()
+                    || !completes_election(group, message) && !unpins_log(journal, group)))
+}
+
+/// Whether the replica must take its snapshot although the log is full, because only that lets the log be trimmed.
+fn unpins_log(journal: &Journal, group: &Group) -> bool {
+    group.is_evicted() && journal.state() != DiskState::Full
 }
 
 /// Whether this is a new leader's short `Sync` that a follower must accept despite a full disk. The leader serves no

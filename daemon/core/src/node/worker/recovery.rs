@@ -46,6 +46,15 @@ impl Worker {
             return Err("the local replica has halted on a command of a newer release: upgrade this daemon"
                 .to_owned());
         }
+        // Groups that the map lacks are recovered along with their parents.
+        let lacks_state =
+            |own: &Group| own.is_evicted() && (own.id() == id || map.partition(own.id()).is_none());
+        if let Some(journal) = self.journal.as_mut().filter(|_| self.groups.values().any(lacks_state)) {
+            journal.reload();
+            return Err("the local replica was catching up, and is being read from disk again; retry once this daemon is back"
+                .to_owned());
+        }
+        let is_evicted = self.group(id).is_some_and(Group::is_evicted);
         let votes = self.voter(id).is_some();
         let quarantined = self.quarantined(&map, id);
         if map.record(self.me).is_none() && id != GroupId::DIRECTORY && !votes && quarantined.is_none() {
@@ -54,7 +63,10 @@ impl Worker {
         warn!(self.log, "recovering a group that lost its majority, as requested by an administrator"; "group" => id.0);
         let source = if votes {
             self.recover_replica(now, &map, old, responds);
-            "from its local replica"
+            match is_evicted {
+                true => "EMPTY, because its replica had been freed to make room for a snapshot",
+                false => "from its local replica",
+            }
         } else if let Some(partition) = quarantined {
             self.recover_quarantined(now, &map, partition, old);
             "from the replica in its quarantine"

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use haystack_memory::{Budget, Share, Use};
 use haystack_wire::Instant;
 use haystack_wire::group_map::GroupMap;
 use haystack_wire::ids::{GroupId, NodeId};
@@ -33,17 +34,37 @@ const FULL_PAUSE: Duration = Duration::from_millis(1);
 /// The rate limiter accumulates unused bandwidth for at most this long.
 const BURST: Duration = Duration::from_millis(20);
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct SnapshotScheduler {
     deadline: Option<Instant>,
     /// The group served last, for round robin.
     last: GroupId,
     garbage: Vec<Remains>,
+    /// Covers the states of retired replicas.
+    share: Share,
     limiter: RateLimiter,
     last_client_traffic: Option<Instant>,
 }
 
 impl SnapshotScheduler {
+    pub(super) fn new(memory: &Budget) -> Self {
+        Self {
+            deadline: None,
+            last: GroupId::default(),
+            garbage: Vec::new(),
+            share: memory.share(Use::Records),
+            limiter: RateLimiter::default(),
+            last_client_traffic: None,
+        }
+    }
+
+    /// Charges the states of retired replicas to the budget, and returns their size. `exports` is the size of those that
+    /// must first be written to quarantine.
+    pub(super) fn charge(&mut self, exports: u64) -> u64 {
+        self.share.set(exports + self.garbage.iter().map(Remains::bytes).sum::<u64>());
+        self.share.bytes()
+    }
+
     pub(super) const fn note_client_traffic(&mut self, now: Instant) {
         self.last_client_traffic = Some(now);
     }
@@ -169,7 +190,7 @@ mod tests {
     #[test]
     fn snapshot_work_pauses_while_clients_are_active() {
         let start = Instant::from_nanos(1_000_000_000);
-        let mut scheduler = SnapshotScheduler::default();
+        let mut scheduler = SnapshotScheduler::new(&Budget::default());
         assert!(scheduler.next_step(start) < start + BUSY_PAUSE);
         scheduler.note_client_traffic(start);
         assert_eq!(scheduler.next_step(start), start + BUSY_PAUSE);

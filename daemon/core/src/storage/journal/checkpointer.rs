@@ -79,6 +79,8 @@ pub(super) struct Checkpointer {
     is_awaited: bool,
     /// The bytes that the overlay should stay below, if that is less than its limit.
     overlay_target: u64,
+    /// Whether a checkpoint is due for an evicted replica.
+    is_pinned: bool,
     mutations: Mutations,
 }
 
@@ -104,6 +106,7 @@ impl Checkpointer {
             piece: config.storage.piece,
             is_awaited: false,
             overlay_target: u64::MAX,
+            is_pinned: false,
             mutations: config.mutations,
         }
     }
@@ -245,6 +248,14 @@ impl Checkpointer {
         self.running.is_some()
     }
 
+    pub(super) fn is_writing(&self, id: GroupId) -> bool {
+        matches!(&self.running, Some(Running { source: Source::Replica { group, .. }, .. }) if *group == id)
+    }
+
+    pub(super) const fn is_pinned(&self) -> bool {
+        self.is_pinned
+    }
+
     pub(super) const fn is_failing(&self) -> bool {
         self.failing_since.is_some()
     }
@@ -296,6 +307,7 @@ impl Checkpointer {
         space: &Space,
     ) -> Option<Running> {
         recorder.unpin_metadata(self.horizon);
+        self.is_pinned = false;
         let running = |source, path, view, snapshot| Running {
             source,
             path,
@@ -340,16 +352,22 @@ impl Checkpointer {
 
     /// The next changed replica whose checkpoint would free old segments. Unchanged replicas found during the search
     /// get a new base that reuses their checkpoint file.
-    fn next_changed(&self, groups: &mut Groups, recorder: &mut Recorder) -> Option<GroupId> {
+    fn next_changed(&mut self, groups: &mut Groups, recorder: &mut Recorder) -> Option<GroupId> {
         let mut from = GroupId::DIRECTORY;
         loop {
             let (id, base) = recorder.next_pinning(from, self.horizon)?;
             from = id;
             let group = groups.get_mut(&id)?;
-            if group.position() != base.snapshot || base.pin < self.refresh_horizon {
+            let is_evicted = group.is_evicted() && !mutated!(self, EvictedCheckpointed);
+            if group.position() == base.snapshot && (base.pin >= self.refresh_horizon || is_evicted) {
+                recorder.rebase(group, base.origin);
+            } else if is_evicted {
+                // Its old checkpoint and the log since then are the only copy of its state here, so both must stay.
+                self.is_pinned = true;
+                from = GroupId(id.0.checked_add(1)?);
+            } else {
                 return Some(id);
             }
-            recorder.rebase(group, base.origin);
         }
     }
 }

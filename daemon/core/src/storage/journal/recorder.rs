@@ -287,6 +287,10 @@ impl Recorder {
             .filter(|group| self.replicas.get(group).is_some_and(|replica| replica.is_detached))
     }
 
+    pub(super) fn is_baseless(&self, group: GroupId) -> bool {
+        self.baseless.contains(&group)
+    }
+
     pub(super) const fn catalog(&self) -> &Catalog {
         &self.catalog
     }

@@ -63,9 +63,9 @@ impl Space {
         for (group, checkpointed) in groups {
             // A checkpoint writes the unapplied entries to the log again. Allow for them in the log budget, or each
             // checkpoint could trigger the next.
-            total += group.stored_bytes() + 4 * group.broadcast().unapplied_bytes();
-            growth += group.stored_bytes().saturating_sub(checkpointed);
-            replaced = replaced.max(group.stored_bytes().min(checkpointed));
+            total += group.expected_bytes() + 4 * group.broadcast().unapplied_bytes();
+            growth += group.expected_bytes().saturating_sub(checkpointed);
+            replaced = replaced.max(group.expected_bytes().min(checkpointed));
         }
         self.state_bytes = total;
         self.reserve = growth + replaced;

@@ -2,6 +2,7 @@
 //!
 //! These tests set the ceiling by a flag and measure resident memory, so they need no cgroup.
 
+mod catching_up;
 mod churn;
 mod full;
 mod replication;

@@ -163,7 +163,7 @@ impl Budget {
             let others = group.holders().filter(|node| *node != self.me && group.votes());
             for node in others.chain([self.me]) {
                 let (stored, reserved) = shared.entry(node).or_default();
-                *stored += group.stored_bytes();
+                *stored += group.expected_bytes();
                 *reserved += group.reserved_bytes();
             }
         }

@@ -169,7 +169,7 @@ impl MemoryLimiter {
         for (node, link) in peers {
             let unshared = groups.values().filter(|group| !group.replicas().contains(node));
             let sizes =
-                unshared.map(|group| PartitionSize { group: group.id(), bytes: group.stored_bytes() });
+                unshared.map(|group| PartitionSize { group: group.id(), bytes: group.expected_bytes() });
             let report = MemoryReport::new(self.limit, withheld, sizes);
             let last = previous.remove(link);
             let is_current = last.as_ref().is_some_and(|last| {

@@ -1,0 +1,101 @@
+//! Frees a replica's old state if the snapshot that replaces it does not fit beside it
+//! (docs/internals/memory.md#catching-up-moves-and-splits).
+
+use std::time::Duration;
+
+use haystack_memory::{Budget, Use};
+use haystack_wire::Instant;
+
+use super::clock::Clock;
+use super::machine::Shape;
+use super::{Group, Sink};
+
+/// A second copy must leave one part in this many of the ceiling to commands, up to [`SPARE_MAX`].
+const SPARE_DIVISOR: u64 = 4;
+const SPARE_MAX: u64 = 1 << 30;
+/// A copy is postponed once records leave less than one part in this many of the ceiling.
+const REST_DIVISOR: u64 = 8;
+/// An evicted replica that has fetched nothing for this long is stranded.
+const STRANDED_AFTER: Duration = Duration::from_secs(30);
+
+/// What a replica remembers of the state that it has freed.
+#[derive(Debug)]
+pub(super) struct Evicted {
+    pub(super) digest: u128,
+    bytes: u64,
+    /// When a snapshot was last being fetched.
+    active_at: Instant,
+}
+
+impl Group {
+    /// Whether the replica has freed its state, and waits for a snapshot. Its store is empty meanwhile.
+    pub const fn is_evicted(&self) -> bool {
+        self.replica.broadcast.is_evicted()
+    }
+
+    /// Whether the replica is evicted, and has not been offered a snapshot for a long time.
+    pub(crate) fn is_stranded(&self, now: Instant) -> bool {
+        self.evicted.as_ref().is_some_and(|evicted| now >= evicted.active_at + STRANDED_AFTER)
+    }
+
+    /// Like [`Self::stored_bytes`], but an evicted replica keeps its size, since it will need that room again.
+    pub(crate) fn expected_bytes(&self) -> u64 {
+        self.evicted.as_ref().map_or_else(|| self.stored_bytes(), |evicted| evicted.bytes)
+    }
+
+    /// Whether [`Self::make_room`] has anything to review.
+    pub(crate) const fn needs_room(&self) -> bool {
+        self.is_evicted() || self.transfer.holds_memory()
+    }
+
+    /// Charges the replica's copies to the budget, and decides whether its fetch may continue. This must precede each
+    /// [`Self::take_piece`]. `is_freeing` says whether the node is about to free other states. Returns whether the replica
+    /// has just been evicted.
+    pub(crate) fn make_room(
+        &mut self,
+        now: Instant,
+        memory: &Budget,
+        may_evict: bool,
+        is_freeing: bool,
+        sink: &mut Sink,
+    ) -> bool {
+        if !self.is_evicted() {
+            self.transfer.drop_obsolete(now, &mut self.replica.broadcast);
+        }
+        // The size of a snapshot is known only at its end. Until it has grown larger, the old state is the estimate.
+        let expected =
+            if self.transfer.is_fetching() || self.is_evicted() { self.expected_bytes() } else { 0 };
+        let ceiling = memory.ceiling();
+        let is_crowded = !self.transfer.fits(memory, expected, (ceiling / SPARE_DIVISOR).min(SPARE_MAX));
+        // A piece proves that the source is there, so a mere offer costs no state.
+        let evicts = is_crowded
+            && may_evict
+            && self.stored_bytes() > 0
+            && self.transfer.arriving().is_some_and(|snapshot| self.replica.broadcast.evict(now, snapshot));
+        self.pump(now, sink);
+        if evicts {
+            self.free_state(now);
+        }
+        if let Some(evicted) = self.evicted.as_mut().filter(|_| self.transfer.is_fetching()) {
+            evicted.active_at = now;
+        }
+        let awaits_eviction = is_crowded && self.stored_bytes() > 0;
+        // The allocator can give the new copy only pages that are free already.
+        let awaits_freeing = is_crowded && (is_freeing || self.transfer.is_freeing());
+        let is_exhausted =
+            memory.is_near_ceiling() || memory.held(Use::Records) > ceiling - ceiling / REST_DIVISOR;
+        // The directory is small, and repairs depend on it.
+        let must_wait = self.store().is_some() && (awaits_eviction || awaits_freeing || is_exhausted);
+        self.transfer.reserve(now, memory, if awaits_eviction { 0 } else { expected }, must_wait);
+        evicts
+    }
+
+    /// Replaces the store with an empty one. That keeps the slots, so the node still knows which groups it is the parent of.
+    fn free_state(&mut self, now: Instant) {
+        let digest = self.replica.machine.digest();
+        self.evicted = Some(Box::new(Evicted { digest, bytes: self.stored_bytes(), active_at: now }));
+        let empty = Shape { slots: self.slots(), ..self.shape }.machine();
+        self.transfer.replace(&mut self.replica.machine, empty);
+        self.clock = Clock::new(now, self.store());
+    }
+}

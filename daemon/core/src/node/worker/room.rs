@@ -1,0 +1,39 @@
+//! Finds memory for the snapshots that the replicas fetch (docs/internals/memory.md#catching-up-moves-and-splits).
+
+use haystack_wire::Instant;
+use slog::info;
+
+use super::Worker;
+use crate::group::Group;
+use crate::storage::Journal;
+
+impl Worker {
+    /// Charges all states that are being fetched or freed to the budget, and evicts replicas whose snapshots do not fit.
+    pub(super) fn make_room(&mut self, now: Instant) {
+        let is_freeing = self.snapshots.charge(self.journal.as_deref().map_or(0, Journal::export_bytes)) > 0;
+        let mut has_evicted = false;
+        for (id, group) in self.groups.iter_mut().filter(|(_, group)| group.needs_room()) {
+            let may_evict = self.journal.as_ref().is_none_or(|journal| journal.may_evict(group));
+            if group.make_room(now, &self.config.memory, may_evict, is_freeing, &mut self.outputs) {
+                info!(self.log, "freeing an outdated replica's memory to make room for a snapshot";
+                    "group" => id.0, "bytes" => group.expected_bytes());
+                has_evicted = true;
+            }
+            self.dirty.insert(*id);
+        }
+        if has_evicted {
+            self.assign_budgets();
+        }
+    }
+
+    /// Reads the disk again if an evicted replica gets no snapshot, and waiting does harm: its leader is of a release that
+    /// offers only entries, or it keeps the log of all replicas from being trimmed.
+    pub(super) fn reload_stranded(&mut self, now: Instant) {
+        let Some(journal) = &mut self.journal else { return };
+        let is_stuck =
+            |group: &Group| group.is_stranded(now) && (group.leader().is_some() || journal.is_pinned());
+        if self.groups.values().any(is_stuck) {
+            journal.reload();
+        }
+    }
+}
