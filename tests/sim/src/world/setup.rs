@@ -79,7 +79,7 @@ pub(crate) fn daemon_config(world: &World, host: usize) -> Config {
         config.slice_work = parts.slice_work;
     }
     config.links = world.scenario.links;
-    config.memory = world.scenario.memory_ceiling.map(haystack_memory::Budget::new).unwrap_or_default();
+    config.memory = world.scenario.memory_ceiling.map(Budget::new).unwrap_or_default();
     config.read_lease = world.scenario.lease;
     config.session_ttl = world.scenario.session_ttl;
     if let Some(limit) = world.scenario.memory_limit {
