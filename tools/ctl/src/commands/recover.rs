@@ -30,10 +30,20 @@ struct Lost<'a> {
 }
 
 impl Lost<'_> {
+    /// Whether no surviving replica has the group's data.
+    fn is_empty(&self) -> bool {
+        self.left.first().is_none_or(|(_, report)| has_freed_its_data(report))
+    }
+
     /// Whether the node's entry in `left` describes quarantined files rather than a running replica.
     fn is_quarantined(&self, node: NodeId) -> bool {
         self.left.iter().any(|(holder, _)| *holder == node) && !reports(self.group, node)
     }
+}
+
+/// Whether a replica in memory mode has freed its data to make room for a snapshot. It then reports its former size, but no log.
+const fn has_freed_its_data(report: &ReplicaReport) -> bool {
+    report.len.0 == 0 && report.keys == 0 && report.bytes > 0
 }
 
 /// Whether a node has reported a running replica of the group.
@@ -106,12 +116,12 @@ pub(crate) fn recover(asked: &Recover, context: &Context) -> Result<Exit, Failur
     connection.set_timeout(context.timeout);
     let mut told: Vec<Attempt> =
         in_order(&lost).map(|lost| recover_group(&view, &mut connection, lost)).collect();
-    if lost.iter().any(|lost| lost.left.is_empty()) {
+    if lost.iter().any(Lost::is_empty) {
         // Fetch the status again: a replica from before a split may just have recovered some of these slots.
         let view = seen(&mut connection)?;
         connection.set_timeout(context.timeout);
         let still = self::lost(&view, asked.group, &quarantine);
-        let empty = still.iter().filter(|lost| lost.left.is_empty());
+        let empty = still.iter().filter(|lost| lost.is_empty());
         told.extend(empty.map(|lost| match asked.accept_empty || lost.group.group == GroupId::DIRECTORY {
             true => recover_group(&view, &mut connection, lost),
             false => spare(&view, lost),
@@ -152,10 +162,15 @@ fn judge<'a>(view: &View, group: &'a GroupStatus, quarantine: &Quarantine) -> Op
         return None;
     }
     left.extend(quarantine.replicas_of(group.group).filter(|(node, _)| !reports(group, *node)));
-    // Sort the most complete replica first: by newest history and view, then by highest accepted ballot, then by
-    // longest log.
+    // Sort the most complete replica first: by newest history, by having its data, and then by newest view, highest accepted
+    // ballot and longest log.
     left.sort_by_key(|(node, report)| {
-        (Reverse((report.history, report.view, report.accepted, report.len)), !reports(group, *node), *node)
+        let has_data = !has_freed_its_data(report);
+        (
+            Reverse((report.history, has_data, report.view, report.accepted, report.len)),
+            !reports(group, *node),
+            *node,
+        )
     });
     // The choice must be deterministic, so that two operators pick the same node. Skip nodes that are not admitted, as
     // they may still be rejected.
@@ -180,7 +195,7 @@ fn judge<'a>(view: &View, group: &'a GroupStatus, quarantine: &Quarantine) -> Op
 /// The groups with a surviving replica, in recovery order: the directory, then the partitions from newest to oldest. A
 /// partition created by a split is thus recovered before its parent.
 fn in_order<'a, 'b>(lost: &'b [Lost<'a>]) -> impl Iterator<Item = &'b Lost<'a>> {
-    let mut lost: Vec<&Lost<'_>> = lost.iter().filter(|lost| !lost.left.is_empty()).collect();
+    let mut lost: Vec<&Lost<'_>> = lost.iter().filter(|lost| !lost.is_empty()).collect();
     lost.sort_by_key(|lost| (lost.group.group != GroupId::DIRECTORY, Reverse(lost.group.group)));
     lost.into_iter()
 }
@@ -225,7 +240,7 @@ fn outcome(answer: Result<AdminReply, Error>) -> (Exit, String) {
 /// Skips a partition without a reachable replica, because a node that is merely slow may have all its data.
 fn spare(view: &View, lost: &Lost<'_>) -> Attempt {
     let message = format!(
-        "has no replica, nor does any other reachable node; nothing was done. Only {} may still have the data: \
+        "has no data, nor does any other reachable node; nothing was done. Only {} may still have the data: \
          wait if they can return. If they are permanently lost, add --accept-empty",
         silent(view, lost.group).join(", ")
     );
@@ -297,7 +312,7 @@ fn explain(view: &View, lost: &[Lost<'_>], asked: Option<GroupId>) {
          the `source` column then continues alone from its replica. Data held only by other replicas is \
          permanently lost, and may include acknowledged writes"
     ));
-    let empty = lost.iter().filter(|lost| lost.left.is_empty() && lost.group.group != GroupId::DIRECTORY);
+    let empty = lost.iter().filter(|lost| lost.is_empty() && lost.group.group != GroupId::DIRECTORY);
     let empty: Vec<String> = empty.map(|lost| lost.group.group.to_string()).collect();
     if !empty.is_empty() {
         let empty = empty.join(", ");
@@ -331,7 +346,7 @@ fn table(view: &View, lost: &[Lost<'_>]) -> String {
             if is_directory { "directory".to_owned() } else { lost.group.group.to_string() },
             silent(view, lost.group).join(", "),
             if left.is_empty() { "none".to_owned() } else { left.join(", ") },
-            if left.is_empty() && !is_directory { format!("{survivor}, EMPTY") } else { survivor },
+            if lost.is_empty() && !is_directory { format!("{survivor}, EMPTY") } else { survivor },
             if is_directory { "-".to_owned() } else { number(|report| report.keys) },
             number(|report| report.len.0),
             number(|report| report.decided.0),

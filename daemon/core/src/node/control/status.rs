@@ -231,12 +231,13 @@ pub(super) fn replica_reports(worker: &Worker, peers: Liveness<'_>) -> Vec<Repli
         report if worker.journal().is_some() => {
             ReplicaReport { applied: LogIndex::ZERO, bytes: group.expected_bytes(), ..report }
         }
-        // Forced recovery ranks the survivors by their logs, and must prefer any that has its state.
+        // Forced recovery must prefer any survivor that has its state. A size without a log tells it that this one has none.
         report => ReplicaReport {
             accepted: Ballot::default(),
             len: LogIndex::ZERO,
             decided: LogIndex::ZERO,
             applied: LogIndex::ZERO,
+            bytes: group.expected_bytes(),
             ..report
         },
     };

@@ -1,6 +1,6 @@
 //! `recover`, with and without `--apply`.
 
-use haystack_wire::ids::HistoryId;
+use haystack_wire::ids::{HistoryId, LogIndex};
 
 use super::*;
 
@@ -77,6 +77,21 @@ fn a_refusal_for_one_partition_does_not_stop_the_others() {
         "{said}"
     );
     assert_eq!(recovered(&daemon), [0, 2]);
+}
+
+#[test]
+fn a_survivor_that_has_freed_its_data_counts_as_empty() {
+    let daemon = lost();
+    daemon.script(|cluster| {
+        let report = cluster.status.groups[2].replicas[0].report.as_mut().unwrap();
+        report.len = LogIndex::ZERO;
+        report.keys = 0;
+    });
+    let (status, _, said) = ctl(&daemon, "recover 2 --apply --accept-data-loss");
+    assert!(status == 3 && said.contains("--accept-empty"), "{status}: {said}");
+    assert!(recovered(&daemon).is_empty());
+    assert_eq!(ctl(&daemon, "recover 2 --apply --accept-data-loss --accept-empty").0, 0);
+    assert_eq!(recovered(&daemon), [2]);
 }
 
 #[test]
