@@ -166,7 +166,7 @@ impl Group {
         Self {
             replica: Replica::new(config, me, began, shape.machine(), now, rng),
             clock: Clock::new(now, None),
-            requests: Requests::new(now, config.session_ttl),
+            requests: Requests::new(now, config.session_ttl, config.memory.ceiling()),
             resolver: Resolver::default(),
             large: LargeCommits::default(),
             reconfiguration: Reconfiguration::new(now),

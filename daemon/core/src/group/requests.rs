@@ -36,6 +36,8 @@ use crate::store::{Admission, Admitted, Limits};
 const STAGING_OVERDRAFTS: u64 = 8;
 /// The bytes by which parts and their locks may exceed the memory limit. Enough to delete a million keys.
 const STAGING_BYTES_MAX: u64 = 256 << 20;
+/// Nor may they exceed it by more than one part in this many of the daemon's ceiling.
+const STAGING_DIVISOR: u64 = 4;
 
 /// Bytes by which a partition may grow. Negative if a node is over its limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -109,10 +111,12 @@ pub(super) struct Requests {
     headroom: Option<Headroom>,
     /// The partition's size when this leader first met the current shortage of disk space.
     size_at_shortage: Option<u64>,
+    /// The bytes by which large commits may exceed the memory limit.
+    staging_max: u64,
 }
 
 impl Requests {
-    pub(super) fn new(now: Instant, session_ttl: Duration) -> Self {
+    pub(super) fn new(now: Instant, session_ttl: Duration, ceiling: u64) -> Self {
         let (reads, blocked, watchers) = Default::default();
         Self {
             proposals: Proposals::new(now, session_ttl),
@@ -125,6 +129,7 @@ impl Requests {
             subscribes: VecDeque::new(),
             headroom: None,
             size_at_shortage: None,
+            staging_max: STAGING_BYTES_MAX.min(ceiling / STAGING_DIVISOR),
         }
     }
 
@@ -492,9 +497,9 @@ impl Requests {
         // A large commit stages what it adds before it frees what it removes. Only a node's ceiling leaves no room for that.
         if LargeCall::is_stage(command) && !is_ceiling_close {
             if LargeCall::is_draining(command) {
-                allowance = overdraft.saturating_mul(STAGING_OVERDRAFTS).min(STAGING_BYTES_MAX);
+                allowance = overdraft.saturating_mul(STAGING_OVERDRAFTS).min(self.staging_max);
             }
-            overdraft = STAGING_BYTES_MAX;
+            overdraft = self.staging_max;
         }
         if is_disk_short {
             let grown = size.saturating_sub(*self.size_at_shortage.get_or_insert(size));
