@@ -208,7 +208,7 @@ impl Wal {
     }
 
     pub(super) fn unsynced_bytes(&self) -> u64 {
-        self.unsynced.as_ref().map_or(0, |(.., batch)| batch.payload.len() as u64)
+        self.unsynced.as_ref().map_or(0, |(.., batch)| batch.header.len as u64)
     }
 
     /// The bytes left in the current segment.
