@@ -103,6 +103,7 @@ impl EventLoop {
         let dir = self.parts.persisted.dir().to_owned();
         let decision = if let Exit::Decided(decision) = exit { Some(decision) } else { None };
         let is_running = self.phase == Phase::Running;
+        let is_reload = matches!(exit, Exit::Reload);
         match exit {
             Exit::Copy(evidence @ Evidence::Outdated(_))
                 if self.parts.once.rejoin_if_outdated && is_running =>
@@ -145,10 +146,13 @@ impl EventLoop {
         }
         let now = self.parts.clock.now();
         self.rejoins.retain(|at| now.saturating_since(*at) < REJOIN_WINDOW);
-        if self.rejoins.len() == REJOINS_MAX {
-            return Err(Failure::Rejoins { dir, count: REJOINS_MAX, within: REJOIN_WINDOW });
+        // A reload keeps the node's identity, and needs a new eviction each time, so it shows no fault.
+        if !is_reload {
+            if self.rejoins.len() == REJOINS_MAX {
+                return Err(Failure::Rejoins { dir, count: REJOINS_MAX, within: REJOIN_WINDOW });
+            }
+            self.rejoins.push(now);
         }
-        self.rejoins.push(now);
         self.ready = false;
         self.log_writes = LogWrites::default();
         self.is_writing_in_loop = false;
