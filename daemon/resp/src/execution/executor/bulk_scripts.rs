@@ -25,9 +25,11 @@ impl Executor {
                 job.size_allowance(memory);
             }
         }
+        // A job that yields its memory may start again at once, and would yield again until the other waiters get to run.
+        let newest = self.last_id;
         loop {
             self.calls.retain(|id| self.jobs.contains_key(id));
-            let at = self.calls.iter().position(|id| !self.lane.paused.contains_key(id))?;
+            let at = self.calls.iter().position(|id| *id <= newest && !self.lane.paused.contains_key(id))?;
             let id = self.calls[at];
             let job = self.jobs.get_mut(&id)?;
             let Some(allowance) = job.allowance else {
