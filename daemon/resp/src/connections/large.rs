@@ -77,10 +77,14 @@ impl Connection {
             self.session.drop_transaction(failure);
             return true;
         }
+        // A pipelined `EXEC` must not run unguarded.
+        let name = self.input.parser.outline().and_then(|outline| outline.name);
+        let is_watch = name.is_some_and(|name| name.eq_ignore_ascii_case(b"watch"));
+        let form = if is_watch { Form::Watch } else { Form::Single };
         self.skip_large();
         self.session.exec = None;
         self.start_timeout(shared);
-        self.fail(shared, &Form::Single, &failure);
+        self.fail(shared, &form, &failure);
         true
     }
 
