@@ -37,7 +37,8 @@ impl Connection {
             Box::new(Intake { reservation: reservations.open(), granted: 0, is_waiting: false })
         });
         let demand = queued + self.input.parser.demand();
-        if demand > intake.granted {
+        // An aborted transaction lowers the demand, which must end a wait.
+        if demand > intake.granted || intake.is_waiting {
             let outline = self.input.parser.outline();
             let written =
                 outline.as_ref().filter(|it| it.name.and_then(|it| Command::named(it)).is_some_and(is_write));
