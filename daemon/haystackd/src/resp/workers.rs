@@ -85,7 +85,10 @@ impl Workers {
             Ok(Some(frame)) => {
                 if gateway.is_bulk_lane() {
                     // The job's reservation is about to shrink, and the decoded report takes the place of the process.
-                    worker.process.end(gateway.limits());
+                    worker.loan = self.allowances.keep(worker.process.allowance());
+                    if worker.loan.is_none() {
+                        worker.process.end(gateway.limits());
+                    }
                 }
                 match haystack_script::decode_report(&frame) {
                     Ok(Report::Ended(outcomes)) if !worker.is_suspended => Ok(outcomes),
@@ -104,7 +107,7 @@ impl Workers {
         let was_new = worker.idle_since.replace(now).is_none();
         worker.batch = None;
         let had_loan = worker.loan.is_some();
-        if outcomes.is_err() || gateway.is_bulk_lane() {
+        if outcomes.is_err() || gateway.is_bulk_lane() && !had_loan {
             self.slots[at] = None;
         }
         let Some((id, _)) = batch else { return };
@@ -125,7 +128,7 @@ impl Workers {
         gateway: &Gateway,
     ) -> Result<Outcomes, LimitError> {
         if gateway.is_bulk_lane() {
-            return Err(allowance.exceeded());
+            return if was_new { Err(allowance.exceeded()) } else { Ok(Outcomes::new()) };
         }
         let lend = |needed| self.allowances.lend(needed, gateway.limits().escalates);
         let larger = lend(allowance.next());
@@ -198,7 +201,10 @@ impl Workers {
     ) -> Result<(), LimitError> {
         let limits = gateway.limits();
         let standing = batch.allowance().unwrap_or(self.allowances.standing());
-        let held = self.slots[at].as_ref().map_or(standing, |worker| worker.process.allowance());
+        // In the bulk lane, the job's reservation replaces an idle worker's loan, so it must cover that process.
+        self.slots[at].take_if(|worker| limits.is_bulk && worker.process.allowance() > standing);
+        let held =
+            self.slots[at].as_ref().map_or(standing, |worker| worker.process.allowance().max(standing));
         let mut loan = self.loan.take().filter(|loan| loan.allowance > held);
         let mut allowance = loan.as_ref().map_or(held, |loan| loan.allowance);
         let admits = |len| {
@@ -217,7 +223,7 @@ impl Workers {
         let worker =
             worker.map_err(|error| Limit::Internal.abort(format!("cannot start an interpreter: {error}")))?;
         let worker = self.slots[at].insert(worker);
-        worker.loan = loan.or(worker.loan.take());
+        worker.loan = loan.or(worker.loan.take()).filter(|_| !limits.is_bulk);
         worker.batch = Some((id, now + STALL_MAX.max(limits.script_time * STALL_FACTOR)));
         worker.process.allow(allowance);
         worker.process.request(frame);

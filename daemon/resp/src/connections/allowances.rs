@@ -48,6 +48,15 @@ impl Allowances {
         waiting > 0 || self.pool.memory.deficit() > 0
     }
 
+    /// A loan that covers an idle interpreter of the bulk lane, which has no standing allowance, if memory is plentiful.
+    pub fn keep(&self, allowance: Allowance) -> Option<Loan> {
+        if allowance.0 > self.pool.memory.available(Use::Commands) as usize / 4 || self.are_recalled() {
+            return None;
+        }
+        let mut share = self.pool.memory.share(Use::Commands);
+        share.try_set(allowance.0 as u64).then_some(Loan { allowance, _share: share })
+    }
+
     /// A loan that raises an allowance to at least `needed`, if that takes no waiting. It is generous, since a script that
     /// exceeds it must start over. Without a bulk lane to which the script could move, it may take all free memory.
     pub fn lend(&self, needed: Allowance, has_bulk_lane: bool) -> Option<Loan> {
