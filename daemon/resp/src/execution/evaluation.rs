@@ -113,7 +113,7 @@ impl Evaluation {
         true
     }
 
-    fn end_step(&mut self, unit: &Unit, reply: Reply) {
+    fn end_step(&mut self, unit: &Unit, mut reply: Reply) {
         let has_written =
             std::mem::replace(&mut self.writes_before, self.view.writes()) != self.view.writes();
         if has_written && (unit.is_pipeline || self.writers.last() != Some(&self.results.len())) {
@@ -121,8 +121,8 @@ impl Evaluation {
         }
         self.publishers.resize(self.view.outbox.publications.len(), self.results.len());
         self.reply_bytes += reply.size();
-        if self.limits.is_bulk {
-            self.view.meter.hold(reply.footprint());
+        if self.limits.is_bulk && !self.view.meter.keeps_reply(reply.footprint()) {
+            reply = Reply::Nil;
         }
         let error = match reply {
             _ if self.view.is_exhausted() || self.reply_bytes > self.limits.result_bytes => {

@@ -64,8 +64,9 @@ impl Source {
     }
 
     fn members(&self, view: &mut View) -> Result<Vec<Scored>, Reply> {
-        view.allocate(self.len as usize * costs::COMPARED_ELEMENT)?;
-        Ok(self.open(view)?.all()?.iter().map(|row| self.decode(row)).collect())
+        let rows = self.open(view)?.all()?;
+        view.allocate(rows.len() * costs::COMPARED_ELEMENT)?;
+        Ok(rows.iter().map(|row| self.decode(row)).collect())
     }
 
     /// The weighted scores of the members with these subkeys.

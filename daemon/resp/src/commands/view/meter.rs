@@ -23,6 +23,8 @@ pub(crate) struct Meter {
     limit: usize,
     lender: Option<Arc<dyn Lender>>,
     is_short: bool,
+    /// The memory of the replies that were dropped for lack of it.
+    dropped: usize,
 }
 
 impl Default for Meter {
@@ -33,7 +35,7 @@ impl Default for Meter {
 
 impl Meter {
     pub(crate) const fn new(limit: usize) -> Self {
-        Self { used: 0, scratch: 0, limit, lender: None, is_short: false }
+        Self { used: 0, scratch: 0, limit, lender: None, is_short: false, dropped: 0 }
     }
 
     /// Sets the bytes that are reserved already, and the source of more.
@@ -46,8 +48,30 @@ impl Meter {
         self.used
     }
 
-    pub(crate) const fn limit(&self) -> usize {
-        self.limit
+    /// The bytes that the evaluation has got, or would need in order to get further.
+    pub(crate) const fn demand(&self) -> usize {
+        let total = self.used + self.dropped + STEP_BYTES;
+        if self.dropped > 0 && total > self.limit { total } else { self.limit }
+    }
+
+    /// Whether the evaluation has left out work or replies for lack of memory.
+    pub(crate) const fn is_void(&self) -> bool {
+        self.is_short || self.dropped > 0
+    }
+
+    /// Counts a reply, and returns whether it may be kept. If not, the evaluation goes on, and so learns all that it needs.
+    pub(crate) fn keeps_reply(&mut self, bytes: usize) -> bool {
+        if !self.is_void() {
+            let limit = self.limit;
+            if self.has_room(bytes) {
+                return self.hold(bytes);
+            }
+            // No command has noticed this shortage.
+            self.limit = limit;
+            self.is_short = false;
+        }
+        self.dropped += bytes;
+        false
     }
 
     /// Whether memory was denied. Some command has then left out a part of its work, so the evaluation is void.

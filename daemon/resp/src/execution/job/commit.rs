@@ -18,7 +18,7 @@ use crate::protocol::limit::Limit;
 impl Job {
     /// Ends a pass. Unless it has missed data, commits its writes, or validates its reads if it has no writes.
     pub(super) fn conclude(&mut self, cx: &mut Context<'_>) -> Result<Progress, Failure> {
-        if self.is_bulk() && self.evaluation.view.meter.is_short() {
+        if self.is_bulk() && self.evaluation.view.meter.is_void() {
             return self.restart_with_more();
         }
         if !self.evaluation.view.misses.is_empty() {

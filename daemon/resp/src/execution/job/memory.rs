@@ -110,7 +110,7 @@ impl Job {
         let reserved = self.memory.peak.saturating_sub(input_bytes).max(meter.used() + STEP_BYTES);
         meter.fund(reserved, Arc::new(Credit { reservation, input_bytes }));
         let has_ended = evaluate(self);
-        self.memory.peak = self.memory.peak.max(input_bytes + self.evaluation.view.meter.limit());
+        self.memory.peak = self.memory.peak.max(input_bytes + self.evaluation.view.meter.demand());
         has_ended
     }
 
