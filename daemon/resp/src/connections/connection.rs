@@ -34,7 +34,7 @@ const OUTPUT_PAUSE_BYTES: usize = 1 << 20;
 /// Input that is read ahead while commands run. Beyond it, TCP slows the client down.
 const READ_AHEAD_BYTES: usize = 256 << 10;
 /// The same for a pipeline whose [end must be found](Trace::reads_on). Linux buffers up to 10 MiB per connection.
-pub(super) const READ_ON_BYTES: usize = 12 << 20;
+const READ_ON_BYTES: usize = 12 << 20;
 /// This much output is sent at once, without waiting for the rest of its pipeline.
 const FLUSH_BYTES: usize = 4096;
 /// Connections with less than this are never evicted, since that would free nothing.

@@ -10,7 +10,7 @@ use haystack_wire::Instant;
 
 use super::arrival::PIECE_BYTES_MIN;
 use super::awaited::Awaited;
-use super::connection::{Connection, READ_ON_BYTES};
+use super::connection::Connection;
 use super::overdue::{Entry, Head, Key, LongHead};
 use super::shared::Shared;
 use super::trace::{Resend, Stage, Trace};
@@ -210,6 +210,5 @@ impl Connection {
 
 /// Reading on must not cause any connection to be evicted.
 const fn has_spare_memory(shared: &Shared) -> bool {
-    shared.stats.buffered_bytes + shared.others.buffered_bytes + (READ_ON_BYTES as u64)
-        < shared.memory.capacity as u64 / 4
+    shared.stats.buffered_bytes + shared.others.buffered_bytes < shared.memory.capacity as u64 / 4
 }
