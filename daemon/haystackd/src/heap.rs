@@ -16,6 +16,9 @@ use haystack_wire::Instant;
 
 /// How often a thread looks at the budget while it is awake, or while large commands run.
 const CHECK_PERIOD: Duration = Duration::from_millis(20);
+/// How often a sleeping thread looks while its heap holds many records. Another thread may free them at any time, to make
+/// room for a snapshot.
+const RECORDS_PERIOD: Duration = Duration::from_millis(100);
 /// How long a sleeping thread keeps looking after the memory of large commands has changed.
 const WATCH: Duration = Duration::from_secs(5);
 /// How often a thread releases memory without a cause.
@@ -71,7 +74,9 @@ pub(crate) struct Janitor {
     returned: u64,
     /// The memory of large commands at the last check.
     commands: u64,
+    /// The size of the heap at the last release.
     pages: u32,
+    bytes: u64,
     to_trim: Range<usize>,
 }
 
@@ -88,6 +93,7 @@ impl Janitor {
             watch_until: now,
             commands: 0,
             pages: 0,
+            bytes: 0,
             to_trim: 0..TRIMS_MIN,
         }
     }
@@ -120,6 +126,8 @@ impl Janitor {
         self.check_at = now + if is_moving { STEP_PAUSE } else { CHECK_PERIOD };
         if is_moving || is_delayed || self.has_pass || now < self.watch_until {
             self.check_at
+        } else if self.has_records && self.bytes >= much {
+            now + RECORDS_PERIOD
         } else {
             self.sweep_at.max(self.check_at)
         }
@@ -158,6 +166,7 @@ impl Janitor {
             }
             pages = haystack_allocator::pages();
             self.pages = pages.len() as u32;
+            self.bytes = pages.iter().map(|page| page.used as u64).sum();
         }
         self.release_from = now + RELEASE_PAUSE * self.pages;
         if is_sweep {

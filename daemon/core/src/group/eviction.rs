@@ -43,6 +43,11 @@ impl Group {
         self.evicted.as_ref().map_or_else(|| self.stored_bytes(), |evicted| evicted.bytes)
     }
 
+    /// The bytes of the replica's earlier states that are not freed yet.
+    pub(crate) fn discarded_bytes(&self) -> u64 {
+        self.transfer.discarded_bytes()
+    }
+
     /// Whether [`Self::make_room`] has anything to review.
     pub(crate) const fn needs_room(&self) -> bool {
         self.is_evicted() || self.transfer.holds_memory()

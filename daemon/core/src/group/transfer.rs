@@ -64,6 +64,10 @@ impl Transfer {
         !self.remains.is_empty()
     }
 
+    pub(super) fn discarded_bytes(&self) -> u64 {
+        self.remains.iter().map(Remains::bytes).sum()
+    }
+
     pub(super) const fn holds_memory(&self) -> bool {
         self.is_fetching() || self.ready.is_some() || self.is_freeing() || self.share.bytes() > 0
     }
@@ -77,8 +81,8 @@ impl Transfer {
     fn bytes(&self, expected: u64) -> u64 {
         let restored = self.fetch.as_deref().map_or(0, Fetch::restored_bytes);
         let ready = self.ready.as_ref().and_then(|(_, machine)| machine.store()).map_or(0, Store::bytes);
-        let remains: u64 = self.remains.iter().map(Remains::bytes).sum();
-        expected.max(restored + ready + remains) + self.fetch.as_deref().map_or(0, Fetch::in_flight_bytes)
+        expected.max(restored + ready + self.discarded_bytes())
+            + self.fetch.as_deref().map_or(0, Fetch::in_flight_bytes)
     }
 
     /// Whether a snapshot of `expected` bytes leaves `spare` bytes of the budget free.

@@ -1,5 +1,7 @@
 //! Finds memory for the snapshots that the replicas fetch (docs/internals/memory.md#catching-up-moves-and-splits).
 
+use std::time::Duration;
+
 use haystack_wire::Instant;
 use slog::info;
 
@@ -7,10 +9,20 @@ use super::Worker;
 use crate::group::Group;
 use crate::storage::Journal;
 
+/// Freed records stay resident until the thread that allocated them returns their pages. That takes up to this long, and
+/// matters for more than one part in [`RELEASE_DIVISOR`] of the ceiling.
+const RELEASE_TIME: Duration = Duration::from_millis(250);
+const RELEASE_DIVISOR: u64 = 256;
+
 impl Worker {
     /// Charges all states that are being fetched or freed to the budget, and evicts replicas whose snapshots do not fit.
     pub(super) fn make_room(&mut self, now: Instant) {
-        let is_freeing = self.snapshots.charge(self.journal.as_deref().map_or(0, Journal::export_bytes)) > 0;
+        let retired = self.snapshots.charge(self.journal.as_deref().map_or(0, Journal::export_bytes));
+        let discarded = retired + self.groups.values().map(Group::discarded_bytes).sum::<u64>();
+        if discarded > self.config.memory.ceiling() / RELEASE_DIVISOR {
+            self.snapshots.released_at = now + RELEASE_TIME;
+        }
+        let is_freeing = retired > 0 || now < self.snapshots.released_at;
         let mut has_evicted = false;
         for (id, group) in self.groups.iter_mut().filter(|(_, group)| group.needs_room()) {
             let may_evict = self.journal.as_ref().is_none_or(|journal| journal.may_evict(group));

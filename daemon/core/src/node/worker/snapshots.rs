@@ -42,6 +42,8 @@ pub(super) struct SnapshotScheduler {
     garbage: Vec<Remains>,
     /// Covers the states of retired replicas.
     share: Share,
+    /// When the memory of the freed states has returned to the kernel.
+    pub(super) released_at: Instant,
     limiter: RateLimiter,
     last_client_traffic: Option<Instant>,
 }
@@ -53,6 +55,7 @@ impl SnapshotScheduler {
             last: GroupId::default(),
             garbage: Vec::new(),
             share: memory.share(Use::Records),
+            released_at: Instant::ZERO,
             limiter: RateLimiter::default(),
             last_client_traffic: None,
         }

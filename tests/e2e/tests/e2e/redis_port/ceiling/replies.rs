@@ -12,7 +12,7 @@ const CEILING_MIB: u64 = 256;
 const N: u64 = 40_000;
 const LONG_BYTES: u64 = 16 << 20;
 /// Returns the number of strings and numbers in a command's reply, or the reply if it is a number.
-const COUNT_SCRIPT: &str = "local function count(reply) if type(reply) ~= 'table' then return 1 end \
+const COUNT_SCRIPT: &str = "local function count(reply) if type(reply) ~= 'table' or reply.ok then return 1 end \
     local sum = 0 for _, item in ipairs(reply) do sum = sum + count(item) end return sum end \
     local reply for _ = 1, ARGV[1] do reply = redis.call(unpack(ARGV, 2)) end \
     return type(reply) == 'number' and reply or count(reply)";
@@ -195,7 +195,7 @@ fn each_large_command_in_a_transaction_is_answered_or_refused_below_the_ceiling(
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
+#[ignore = "depends on deadlines, which long scripts miss on a busy host"]
 fn each_large_command_in_a_script_is_answered_or_refused_below_the_ceiling() {
     check_cases(true, |client, words| client.call(&[&["EVAL", COUNT_SCRIPT, "0", "2"], words].concat()));
 }
