@@ -120,7 +120,7 @@ fn evicted_replica_catches_up_although_another_group_fills_the_log() -> Check {
         metrics.gauges.iter().any(|of| of.counter.name == "disk_stalled" && of.counter.count == 1)
     };
     // Each change of a setting is an entry of the directory.
-    for change in 0..200 {
+    for change in 1..200 {
         if !is_stalled(&sim.world) {
             set_snapshot_rate(&mut sim, SLOW_RATE / 6 + change)?;
         }
