@@ -37,6 +37,8 @@ const PARTS_MAX: usize = 4;
 const BUFFER_BYTES: usize = 32 << 10;
 /// A state of short records takes about this many times the size of its checkpoint in memory.
 const EXPANSION: u64 = 2;
+/// The free memory that allows one more thread. Each holds a segment, a transaction, and what it has freed.
+const THREAD_BYTES: u64 = 128 << 20;
 
 /// What a data directory holds.
 #[derive(Debug)]
@@ -110,6 +112,7 @@ pub(super) fn replay(
         }
         other => other,
     };
+    disk.limit_threads(config.memory.attainable() / THREAD_BYTES);
     let tail = tolerate(read_catalog(disk, log, &mut catalog))?;
     if catalog.metadata.peers.mode.level > config.feature_level {
         return Err(Error::Newer { path: dir.to_owned() });
@@ -123,6 +126,10 @@ pub(super) fn replay(
 
     let sizes = catalog.files().into_iter().filter_map(|file| disk.size(&layout::checkpoint(dir, file)).ok());
     let loads_late = sizes.sum::<u64>().saturating_mul(EXPANSION) > config.memory.attainable();
+    if loads_late {
+        // Each thread has a heap of its own. If one overwrites the records of another, their memory is not reused.
+        disk.limit_threads(1);
+    }
     let (mut families, numbers) = families(disk, dir, &catalog, config, loads_late);
     let scans = pipeline::run(disk, &mut families, 1, |disk, _, pipeline| {
         distribute(disk, log, &catalog, &numbers, config, loads_late, pipeline)

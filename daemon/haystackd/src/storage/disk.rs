@@ -50,6 +50,8 @@ pub(crate) struct FileDisk {
     bytes_read: Arc<AtomicU64>,
     /// False once the file system has refused a direct write.
     may_write_direct: bool,
+    /// The most threads that read at once.
+    threads_max: usize,
 }
 
 impl FileDisk {
@@ -60,6 +62,7 @@ impl FileDisk {
             reading: None,
             bytes_read: Arc::default(),
             may_write_direct: true,
+            threads_max: THREADS_MAX,
         }
     }
 
@@ -198,8 +201,12 @@ impl Disk for FileDisk {
         Ok(stats.f_bavail.saturating_mul(stats.f_frsize))
     }
 
+    fn limit_threads(&mut self, count: u64) {
+        self.threads_max = count.clamp(1, THREADS_MAX as u64) as usize;
+    }
+
     fn on_each_thread(&mut self, task: &(dyn Fn(&mut dyn Disk) + Sync)) {
-        let count = thread::available_parallelism().map_or(1, |cores| cores.get().min(THREADS_MAX));
+        let count = thread::available_parallelism().map_or(1, |cores| cores.get().min(self.threads_max));
         let run = || task(&mut Self { bytes_read: self.bytes_read(), ..Self::new(&self.root) });
         thread::scope(|scope| {
             // If the system refuses a thread, the remaining threads do its share.
