@@ -48,7 +48,7 @@ pub(crate) fn problems(view: &View) -> impl Iterator<Item = String> {
     let near = view.nodes.iter().filter_map(|node| {
         let resident = describe_footprint(footprint(view, node).filter(|it| it.is_near_ceiling)?);
         Some(format!(
-            "{}: memory is near the ceiling ({resident} resident); its partitions refuse writes that add data: {CEILING_REMEDY}",
+            "{}: memory is near the ceiling ({resident} resident), which leaves no room for more data; its partitions refuse writes that add data: {CEILING_REMEDY}",
             who(node)
         ))
     });

@@ -48,7 +48,10 @@ impl Check<'_> {
         if ceiling < CEILING_MIN {
             self.wrong(
                 "memory_ceiling",
-                format!("{shown} is too small: the minimum is {}", Size(CEILING_MIN)),
+                format!(
+                    "{shown} is too small: the minimum is {}, and a bare number is bytes",
+                    Size(CEILING_MIN)
+                ),
             );
         } else if ceiling > available {
             let most = Size(available / MIB * MIB);

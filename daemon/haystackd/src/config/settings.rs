@@ -116,7 +116,7 @@ settings! {
     #[serde(deserialize_with = "values::de_boolean")]
     rejoin_if_outdated: Option<bool>,
     /// Memory for the keys, values and sessions of all partitions on this node; beyond it, writes that add data are
-    /// refused. `auto` is about half of the daemon's memory [default: the same, but at most 4GiB]
+    /// refused. `auto` is about half of the daemon's memory [default: as `auto`, but at most 4GiB]
     #[structopt(long, value_name = "SIZE")]
     memory_limit: Option<MemoryLimit>,
     /// Memory for the whole daemon, with its buffers, logs and scripts [default: the RAM or cgroup limit, but at most

@@ -26,7 +26,7 @@ pub(crate) const RETRY_PERIOD: Duration = Duration::from_millis(5);
 /// The failure of a command whose wait has [ended](Wait::Ends).
 pub(crate) fn no_memory() -> Failure {
     Failure::timeout(
-        "this daemon's memory is in use by other large commands; repeat it, split it, or give the daemon more memory",
+        "this daemon has too little free memory at the moment; repeat it, split it, or give the daemon more memory",
     )
 }
 

@@ -202,8 +202,10 @@ fn config(asked: &Init, index: u16) -> Result<String, Failure> {
          listen = \"{listen}\"\n\n\
          {advertise}key_file = \"{CLUSTER_KEY}\"\n\n\
          {partitions}{storage}\n\
-         # Store data in about half of the daemon's memory. Set a size if other programs need memory on this host.\n\
+         # Store data in about half of the daemon's memory, which is all of the host's by default.\n\
          memory_limit = \"auto\"\n\n\
+         # If other programs need memory on this host, cap the whole daemon.\n\
+         # memory_ceiling = \"2GiB\"\n\n\
          # On the Redis port, requeue a popped job that may not have reached its worker. Jobs may then run twice.\n\
          resp_redeliver = \"unread\"\n\n\
          # Status page, metrics, /readyz for restarts, /servingz for load balancers. Loopback hides them from other hosts.\n\

@@ -95,7 +95,8 @@ impl MemoryLimiter {
         {
             self.next_write_warning = now + WARNING_PERIOD;
             warn!(self.log, "write refused: it would exceed a replica's memory limit"; "group" => group.id().0,
-                "replica" => name(map, node), "used_bytes" => usage.used, "limit_bytes" => usage.limit, "remedy" => REMEDY);
+                "replica" => name(map, node), "used_bytes" => usage.used, "limit_bytes" => usage.limit,
+                "remedy" => "delete keys, add nodes, or raise memory_limit or memory_ceiling; `haystackctl status` says which");
         }
     }
 
