@@ -49,6 +49,7 @@ pub(crate) fn start(budget: Budget) -> io::Result<()> {
     Ok(())
 }
 
+#[expect(clippy::disallowed_methods, reason = "the kernel signals no change of resident memory")]
 fn run(own: &Statm, budget: &Budget) {
     let processor_time = || Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default();
     loop {
@@ -83,6 +84,7 @@ pub(crate) fn note_work() {
 ///
 /// `ProtectProc=invisible` in the systemd unit hides a process while its core dumps are disabled: until its `exec` is
 /// complete, and again from its first request on. A file that is opened in between stays readable.
+#[expect(clippy::disallowed_methods, reason = "no event marks the end of an exec")]
 pub(crate) fn watch(interpreter: u32) {
     for _ in 0..OPEN_ATTEMPTS {
         match File::open(format!("/proc/{interpreter}/statm")) {

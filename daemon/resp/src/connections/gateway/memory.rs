@@ -206,7 +206,7 @@ mod tests {
                 if let Some(piece) = pieces.next_if(|_| gateway.wants_input(id)) {
                     gateway.handle_input(id, piece);
                 }
-                now = now + Duration::from_millis(10);
+                now += Duration::from_millis(10);
                 gateway.run(now, 0);
                 assert!(now < Instant::ZERO + Duration::from_secs(10), "no reply after {replies:?}");
             }

@@ -80,7 +80,7 @@ fn commands_that_fit_alone_finish_within_the_budget_beside_a_stream_of_others() 
         commands.push(Command::new(&reservations, 0, ROOM));
         let oldest = commands[8].reservation.number;
         while commands.iter().any(|it| it.reservation.number <= oldest) {
-            now = now + RETRY_PERIOD;
+            now += RETRY_PERIOD;
             let at = rng.below(commands.len() as u64) as usize;
             if commands[at].step(now, seed) {
                 commands[at] = draw(&mut rng);
