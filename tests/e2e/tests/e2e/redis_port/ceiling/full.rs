@@ -8,7 +8,7 @@ use super::super::{Store, TAGS};
 use super::MIB;
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
+#[ignore = "depends on deadlines, and keeps a core busy"]
 fn a_follower_whose_limit_exceeds_its_memory_refuses_growth_and_recovers() {
     let metrics = ports::address();
     let store = Store::launch(2, &["--partitions=1"], |cluster| {
@@ -39,7 +39,7 @@ fn a_follower_whose_limit_exceeds_its_memory_refuses_growth_and_recovers() {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
+#[ignore = "depends on deadlines, and keeps a core busy"]
 fn a_full_store_accepts_overwrites_across_partitions_with_notifications_and_of_long_values() {
     let (_cluster, connect) = start(4, &["--memory-limit=16MiB"]);
     let redis = &mut connect();
@@ -69,7 +69,7 @@ fn a_full_store_accepts_overwrites_across_partitions_with_notifications_and_of_l
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
+#[ignore = "depends on deadlines, and keeps a core busy"]
 fn entries_that_are_never_acknowledged_leave_room_for_other_consumers() {
     let (_cluster, connect) = start(4, &["--memory-limit=16MiB", "--resp-redeliver=true"]);
     let redis = &mut connect();
