@@ -54,12 +54,15 @@ impl Broadcast {
         self.tails
     }
 
-    /// Changes how much of the applied log is kept. Lower limits take effect at once, also in an idle group.
-    pub fn set_tails(&mut self, tails: Tails) {
-        let before = std::mem::replace(&mut self.tails, tails);
-        if tails.busy < before.busy || tails.lagging < before.lagging || tails.transfer < before.transfer {
-            self.compact(tails.busy);
-        }
+    /// Changes how much of the applied log is kept, from the next applied entry on.
+    pub const fn set_tails(&mut self, tails: Tails) {
+        self.tails = tails;
+    }
+
+    /// Enforces the tails at once. Between two leaders, nobody knows which entries the peers need, so this is only for a
+    /// lack of memory.
+    pub fn cut_tail(&mut self) {
+        self.compact(self.tails.busy);
     }
 
     /// Whether the log is kept for a copy, and therefore bounded by [`Tails::transfer`].

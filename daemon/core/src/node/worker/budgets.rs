@@ -60,6 +60,9 @@ impl Worker {
                 value_limit,
                 self.mode.level >= LEVEL_PROGRESS,
             );
+            if holding.tail > if is_stalled { transfer } else { tail } {
+                group.broadcast_mut().cut_tail();
+            }
         }
         if let Some(journal) = &mut self.journal {
             journal.set_overlay_target(allowances.checkpoint);
