@@ -16,7 +16,7 @@ use haystack_wire::message::broadcast::Entries;
 use haystack_wire::message::view::ViewStart;
 use haystack_wire::storage::{Manifest, Origin, Record};
 
-use super::catalog::{Catalog, Metadata};
+use super::catalog::{Base, Catalog, Metadata};
 use super::checkpoint::{Loaded, read_checkpoint, read_checkpoints};
 use super::disk::{Disk, Error};
 use super::pipeline::{self, Consumer, Pipeline};
@@ -125,7 +125,10 @@ pub(super) fn replay(
         manifest.extents.iter().map(|extent| extent.file).fold(catalog.last_number, u64::max);
 
     let sizes = catalog.files().into_iter().filter_map(|file| disk.size(&layout::checkpoint(dir, file)).ok());
-    let loads_late = sizes.sum::<u64>().saturating_mul(EXPANSION) > config.memory.attainable();
+    // The log may rebuild records that a later checkpoint holds too, for a parent whose split must be repeated.
+    let log_bytes = manifest.extents.len() as u64 * manifest.segment_bytes;
+    let loads_late =
+        sizes.sum::<u64>().saturating_mul(EXPANSION).saturating_add(log_bytes) > config.memory.attainable();
     if loads_late {
         // Each thread has a heap of its own. If one overwrites the records of another, their memory is not reused.
         disk.limit_threads(1);
@@ -384,6 +387,9 @@ impl<'a> Family<'a> {
                     Err(error) => return Err(error),
                 };
                 self.streams.insert(stream, image);
+                if let Origin::Split { parent } = origin {
+                    self.drop_if_spent(parent);
+                }
             }
             Record::Append { stream, first, chain, decided, entries } => {
                 let Some(Ok(image)) = self.streams.get_mut(&stream) else { return Ok(()) };
@@ -408,6 +414,18 @@ impl<'a> Family<'a> {
             _ => {}
         }
         Ok(())
+    }
+
+    /// Frees a stream that was replayed only for its splits, once all groups that start from those have their states.
+    fn drop_if_spent(&mut self, stream: u64) {
+        let Catalog { current, overruled, bases, .. } = self.catalog;
+        let is_live = current.values().chain(overruled).any(|live| *live == stream);
+        let waits = |base: &Base| {
+            base.origin == Origin::Split { parent: stream } && self.bases.contains(&base.number)
+        };
+        if !is_live && !bases.values().any(waits) {
+            self.streams.remove(&stream);
+        }
     }
 
     fn load(&mut self, origin: Origin, view: &ViewStart, snapshot: SnapshotId) -> Result<Machine, Error> {
@@ -443,7 +461,11 @@ impl<'a> Family<'a> {
         // replicas can catch up without a snapshot.
         let tail = self.config.limits.tail_min.max(self.config.retention(self.catalog.bases.len()) / 4);
         image.apply(tail, |group, half| {
-            if self.catalog.bases.values().any(|base| base.origin == Origin::Split { parent: stream }) {
+            // A group that has a checkpoint of its own does not start from its half.
+            let starts_here = |base: &Base| {
+                base.origin == Origin::Split { parent: stream } && base.snapshot.index == half.applied()
+            };
+            if self.catalog.bases.values().any(starts_here) {
                 self.halves.insert((stream, group), half);
             }
         });

@@ -4,6 +4,8 @@ use super::super::raw::encode;
 use super::{MIB, NAMES, Store, in_containers};
 
 const CEILING_MIB: u64 = 256;
+/// The allocator rounds these values up, so two copies alone would take 245 MiB.
+const PEAK_MIB: u64 = CEILING_MIB / 8 * 7;
 const VALUE_BYTES: usize = 4200;
 /// These keys fill 90 % of the default `memory_limit`.
 const KEYS: usize = 112 * MIB as usize * 9 / 10 / (VALUE_BYTES + 50);
@@ -38,14 +40,13 @@ fn a_returning_node_catches_up_and_splits_without_a_second_copy() {
     await_redundancy(&store);
     store.cluster.order(&["split", "1", "--wait", "--timeout", "60"]);
     await_redundancy(&store);
-    // Two copies alone would take 200 MiB.
     let peak = store.peak_mib(2);
-    assert!(peak < 200, "the returning node took {peak} MiB");
+    assert!(peak < PEAK_MIB, "the returning node took {peak} MiB");
 
     store.cluster.kill(NAMES[2]);
     store.cluster.start(NAMES[2]);
     await_redundancy(&store);
     let peak = store.peak_mib(2);
-    assert!(peak < 200, "the start took {peak} MiB");
+    assert!(peak < PEAK_MIB, "the start took {peak} MiB");
     assert_eq!(store.raw(2).call(&["GET", "job:3"]).body, "b".repeat(VALUE_BYTES));
 }
