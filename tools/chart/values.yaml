@@ -38,7 +38,7 @@ restore:
 # Further keys of the daemon's config, such as `log_level: debug`.
 config: {}
 
-# The daemon stores data in about half of its memory limit, but in at most 4GiB unless `config` has `memory_limit: auto`.
+# The daemon stores data in about half of its memory limit, but in at most 4GiB unless `config` has `memory_ceiling: auto`.
 # Kubernetes makes the memory request equal to the limit.
 resources:
   requests: {cpu: 250m}

@@ -249,7 +249,7 @@ pub(crate) struct Dev {
     pub(crate) key_file: Option<PathBuf>,
     /// Memory limit of each node [default: as for `run`, with this host's memory divided among the nodes]
     #[structopt(long, value_name = "SIZE")]
-    pub(crate) memory_limit: Option<crate::config::MemoryLimit>,
+    pub(crate) memory_limit: Option<crate::config::Size>,
     /// Maximum size of a value, as for `run`
     #[structopt(long, value_name = "SIZE")]
     pub(crate) value_limit: Option<crate::config::Size>,
@@ -350,7 +350,7 @@ mod tests {
         let Cli::Run(run) = Cli::from_iter_safe(line.split(' ')).unwrap() else { panic!("not run") };
         assert_eq!(run.settings.listen.as_deref(), Some("127.0.0.1:1"));
         assert_eq!(run.settings.founders, ["a", "b"]);
-        assert_eq!(run.settings.memory_limit, "2MiB".parse().ok());
+        assert_eq!(run.settings.memory_limit, Some(crate::config::Size(2 << 20)));
         assert!(!run.child_of_dev);
     }
 

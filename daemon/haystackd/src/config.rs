@@ -39,7 +39,7 @@ pub(crate) use names::{Addresses, Names};
 use places::Places;
 use settings::KEYS;
 pub(crate) use settings::Settings;
-pub(crate) use values::{MemoryLimit, Partitions, Redelivery, Size};
+pub(crate) use values::{Ceiling, Partitions, Redelivery, Size};
 
 /// The default TCP port for metrics.
 pub(crate) const METRICS_PORT: u16 = 9742;

@@ -6,7 +6,7 @@ const MIB: u64 = 1 << 20;
 /// Memory needed regardless of the data: the program, buffers, and the log tails of 64 partitions.
 const BASE_BYTES: u64 = 32 * MIB;
 
-/// The value of `memory_limit = "auto"`: about half of the daemon's `ceiling`. The other half is for allocator overhead,
+/// The `memory_limit` that follows from a ceiling: about half of it. The other half is for allocator overhead,
 /// logs, commands, and repairs that exceed the limit.
 pub fn auto_limit(ceiling: u64) -> u64 {
     (ceiling.saturating_sub(BASE_BYTES) / 2 / MIB * MIB).max(MIB)

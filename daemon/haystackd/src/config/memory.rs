@@ -5,12 +5,12 @@ use haystack_input::memory::{auto_limit, ceiling_for};
 use haystack_memory::Budget;
 
 use super::resolve::Check;
-use super::{MemoryLimit, Settings, Size};
+use super::{Ceiling, Settings, Size};
 
 const MIB: u64 = 1 << 20;
 /// The minimum `memory_limit`.
 const LIMIT_MIN: u64 = MIB;
-/// The largest limit of a config without `memory_limit`, whose host may run other services.
+/// The largest limit of a config without either setting, whose host may run other services.
 const DEFAULT_LIMIT_MAX: u64 = 4 << 30;
 /// The minimum `memory_ceiling`: the program, the guarantees and a little data.
 pub(crate) const CEILING_MIN: u64 = 64 * MIB;
@@ -18,13 +18,9 @@ pub(crate) const CEILING_MIN: u64 = 64 * MIB;
 const DEFAULT_CEILING_MIN: u64 = 1 << 30;
 const SHARED_CEILING_MIN: u64 = 256 * MIB;
 
-/// The `memory_limit` of a daemon that has this much memory.
-pub(crate) fn limit(setting: Option<MemoryLimit>, memory: u64) -> u64 {
-    match setting {
-        Some(MemoryLimit::Bytes(Size(bytes))) => bytes,
-        Some(MemoryLimit::Auto) => auto_limit(memory),
-        None => auto_limit(memory).min(DEFAULT_LIMIT_MAX),
-    }
+/// The `memory_limit` of a daemon that has this much memory, if its config says nothing about memory.
+pub(crate) fn default_limit(memory: u64) -> u64 {
+    auto_limit(memory).min(DEFAULT_LIMIT_MAX)
 }
 
 /// The default ceiling of each of the `daemons` that share the `available` bytes. A small `limit` suggests that other
@@ -38,8 +34,12 @@ impl Check<'_> {
     /// Sets the `memory_limit` and the budget of one of the host's `daemons`.
     pub(super) fn memory(&mut self, settings: &Settings, daemons: u64, node: &mut Config) {
         let available = (self.host.memory)();
-        let ceiling = settings.memory_ceiling.map(|Size(bytes)| bytes);
-        let limit = limit(settings.memory_limit, ceiling.unwrap_or(available / daemons));
+        let (ceiling, derived_limit) = match settings.memory_ceiling {
+            Some(Ceiling::Bytes(Size(bytes))) => (Some(bytes), auto_limit(bytes)),
+            Some(Ceiling::Auto) => (None, auto_limit(available / daemons)),
+            None => (None, default_limit(available / daemons)),
+        };
+        let limit = settings.memory_limit.map_or(derived_limit, |Size(bytes)| bytes);
         self.range("memory_limit", limit, LIMIT_MIN, u64::MAX, |n| Size(n).to_string());
         node.memory_limit = limit;
         node.memory = Budget::new(ceiling.unwrap_or_else(|| default_ceiling(available, daemons, limit)));

@@ -7,7 +7,7 @@ use haystack_input::units;
 use serde::Deserialize;
 use structopt::StructOpt;
 
-use super::values::{self, MemoryLimit, Partitions, Redelivery, Size};
+use super::values::{self, Ceiling, Partitions, Redelivery, Size};
 
 /// Generates [`Settings`] and [`KEYS`]. Each type is an `Option` or a `Vec`, which is empty if the key is not set.
 macro_rules! settings {
@@ -116,13 +116,13 @@ settings! {
     #[serde(deserialize_with = "values::de_boolean")]
     rejoin_if_outdated: Option<bool>,
     /// Memory for the keys, values and sessions of all partitions on this node; beyond it, writes that add data are
-    /// refused. `auto` is about half of the daemon's memory [default: as `auto`, but at most 4GiB]
+    /// refused [default: about half of the daemon's memory; at most 4GiB unless `memory_ceiling` is set]
     #[structopt(long, value_name = "SIZE")]
-    memory_limit: Option<MemoryLimit>,
-    /// Memory for the whole daemon, with its buffers, logs and scripts [default: the RAM or cgroup limit, but at most
-    /// twice `memory_limit` plus 32MiB, or 1GiB if that is more]
+    memory_limit: Option<Size>,
+    /// Memory for the whole daemon, with its buffers, logs and scripts. `auto` is the RAM or cgroup limit, but at most
+    /// twice `memory_limit` plus 32MiB, or 1GiB if that is more [default: as `auto`]
     #[structopt(long, value_name = "SIZE")]
-    memory_ceiling: Option<Size>,
+    memory_ceiling: Option<Ceiling>,
     /// Maximum value size, up to 64MiB [default: 16MiB]
     #[structopt(long, value_name = "SIZE")]
     value_limit: Option<Size>,

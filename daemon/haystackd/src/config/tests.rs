@@ -419,13 +419,13 @@ fn out_of_range_replica_counts_durations_and_zone_name_lengths_are_refused() {
 fn the_memory_limit_and_the_ceiling_follow_from_each_other_and_the_host() {
     for (lines, expected) in [
         ("", [4096, 8224]),
-        ("memory_limit = 'auto'", [8176, 16_384]),
+        ("memory_ceiling = 'auto'", [8176, 16_384]),
+        ("memory_ceiling = 'auto'\nmemory_limit = '496MiB'", [496, 1024]),
         ("memory_limit = '16MiB'", [16, 1024]),
         ("memory_limit = '20GiB'", [20_480, 16_384]),
         ("memory_ceiling = '256MiB'", [112, 256]),
-        ("memory_ceiling = '12GiB'", [4096, 12_288]),
-        ("memory_ceiling = '12GiB'\nmemory_limit = 'auto'", [6128, 12_288]),
-        ("instance = '1/4'\nmemory_limit = 'auto'", [2032, 4096]),
+        ("memory_ceiling = '12GiB'", [6128, 12_288]),
+        ("instance = '1/4'\nmemory_ceiling = 'auto'", [2032, 4096]),
         ("instance = '1/32'", [240, 512]),
         ("instance = '1/4'\nmemory_limit = '6GiB'", [6144, 12_320]),
     ] {

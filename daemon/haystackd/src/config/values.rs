@@ -33,22 +33,22 @@ impl<'de> Deserialize<'de> for Size {
     }
 }
 
-/// The setting `memory_limit`.
+/// The setting `memory_ceiling`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum MemoryLimit {
-    /// About half of the daemon's memory, however much that is.
+pub(crate) enum Ceiling {
+    /// The default ceiling. Unlike an absent setting, it lets the default `memory_limit` exceed 4 GiB.
     Auto,
     Bytes(Size),
 }
 
-impl FromStr for MemoryLimit {
+impl FromStr for Ceiling {
     type Err = String;
     fn from_str(text: &str) -> Result<Self, String> {
         if text.eq_ignore_ascii_case("auto") { Ok(Self::Auto) } else { text.parse().map(Self::Bytes) }
     }
 }
 
-impl fmt::Display for MemoryLimit {
+impl fmt::Display for Ceiling {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Auto => f.write_str("auto"),
@@ -57,7 +57,7 @@ impl fmt::Display for MemoryLimit {
     }
 }
 
-impl<'de> Deserialize<'de> for MemoryLimit {
+impl<'de> Deserialize<'de> for Ceiling {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         scalar(deserializer, str::parse)
     }

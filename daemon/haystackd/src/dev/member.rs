@@ -11,7 +11,7 @@ use mio::{Interest, Registry, Token};
 use super::layout::{Home, Layout};
 use crate::cli::Dev;
 use crate::config::host::available_memory;
-use crate::config::{MemoryLimit, Settings, Size, memory};
+use crate::config::{Ceiling, Settings, Size, memory};
 use crate::outlook::Replicas;
 use crate::report::{Report, signal_name};
 
@@ -62,7 +62,7 @@ pub(super) fn settings(
     let all = layout.addrs();
     let available = available_memory();
     let daemons = all.len().max(1) as u64;
-    let limit = memory::limit(options.memory_limit, available / daemons);
+    let limit = options.memory_limit.map_or(memory::default_limit(available / daemons), |Size(bytes)| bytes);
     let ceiling = memory::default_ceiling(available, daemons, limit);
     Settings {
         name: Some(name.to_owned()),
@@ -70,9 +70,9 @@ pub(super) fn settings(
         founders: all.iter().map(SocketAddr::to_string).collect(),
         partitions: Some(layout.partitions),
         replicas: Some(layout.replicas),
-        memory_limit: Some(MemoryLimit::Bytes(Size(limit))),
+        memory_limit: Some(Size(limit)),
         // The whole memory is the daemon's own default, and need not be valid as a setting.
-        memory_ceiling: (ceiling < available).then_some(Size(ceiling)),
+        memory_ceiling: (ceiling < available).then_some(Ceiling::Bytes(Size(ceiling))),
         value_limit: options.value_limit,
         resp_users: options.resp_users.clone(),
         key_file: options.key_file.clone(),

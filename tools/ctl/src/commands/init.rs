@@ -86,7 +86,7 @@ fn summary(asked: &Init, files: &Files) -> (String, Value) {
     if let Some(limit) = limit {
         let daemon = if asked.instances.is_some() { "each daemon" } else { "the daemon" };
         text += &format!(
-            "\nOn this host, {daemon} stores up to {}, about half of its memory (memory_limit = \"auto\").",
+            "\nOn this host, {daemon} stores up to {}, about half of its memory. `memory_ceiling` caps the whole daemon.",
             format_size(limit)
         );
     }
@@ -202,10 +202,8 @@ fn config(asked: &Init, index: u16) -> Result<String, Failure> {
          listen = \"{listen}\"\n\n\
          {advertise}key_file = \"{CLUSTER_KEY}\"\n\n\
          {partitions}{storage}\n\
-         # Store data in about half of the daemon's memory, which is all of the host's by default.\n\
-         memory_limit = \"auto\"\n\n\
-         # If other programs need memory on this host, cap the whole daemon.\n\
-         # memory_ceiling = \"2GiB\"\n\n\
+         # Memory for the whole daemon, of which about half holds data. Set a size if other programs need memory here.\n\
+         memory_ceiling = \"auto\"\n\n\
          # On the Redis port, requeue a popped job that may not have reached its worker. Jobs may then run twice.\n\
          resp_redeliver = \"unread\"\n\n\
          # Status page, metrics, /readyz for restarts, /servingz for load balancers. Loopback hides them from other hosts.\n\
