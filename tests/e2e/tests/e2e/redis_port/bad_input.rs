@@ -167,7 +167,7 @@ fn restrict_scripts(cluster: &mut Cluster) {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
+#[ignore = "depends on deadlines, within which a script must use up its processor time"]
 fn a_script_that_exceeds_a_limit_has_no_effect() {
     let time = "ran for more than 200 ms";
     let memory = "MiB of memory";
@@ -207,7 +207,7 @@ fn a_script_that_exceeds_a_limit_has_no_effect() {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
+#[ignore = "depends on deadlines, within which a script must use up its processor time"]
 fn looping_script_in_a_pipeline_fails_alone() {
     survives(restrict_scripts, |store| {
         let mut redis = store.raw(0);

@@ -101,7 +101,7 @@ fn rights_apply_to_every_discovered_and_listed_key() {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
+#[ignore = "depends on deadlines, within which a script must use up its processor time"]
 fn wrong_guesses_have_no_effect() {
     on_both_layouts(&["--resp-script-timeout", "200ms"], |store| {
         let mut redis = store.raw(0);
