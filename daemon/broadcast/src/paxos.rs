@@ -63,6 +63,7 @@ mod types;
 
 use std::collections::VecDeque;
 
+use bytes::Bytes;
 use haystack_instrument::mutation::{Mutations, mutated};
 use haystack_wire::Instant;
 use haystack_wire::cache::{prefetch, prefetch_front};
@@ -298,6 +299,12 @@ impl Broadcast {
     /// The entry at `index`, if the log still holds it. Everything in `applied..decided` is there.
     pub fn entry(&self, index: LogIndex) -> Option<Entry<&[u8]>> {
         self.log.entry(index)
+    }
+
+    /// Shares the `body` of the entry at `index`, if it is long and has a buffer to itself.
+    #[inline]
+    pub fn long_body(&self, index: LogIndex, body: &[u8]) -> Option<Bytes> {
+        if (body.len() as u64) < log::ALONE_BYTES { None } else { self.log.unshared_body(index) }
     }
 
     /// Bytes of the entries that the log still holds, as [`Limits`] count them.

@@ -33,6 +33,8 @@ pub struct Rows {
     pub(super) digest: Digest,
     pub(super) overlays: Overlays,
     pub(super) stats: StoreStats,
+    /// The entry being applied, if it is long and has a buffer to itself.
+    pub(super) long_entry: Option<Bytes>,
 }
 
 impl Rows {
@@ -49,6 +51,7 @@ impl Rows {
             digest: Digest::new(group, first, last),
             overlays: Overlays::default(),
             stats: StoreStats::default(),
+            long_entry: None,
         }
     }
 
@@ -160,9 +163,21 @@ impl Rows {
         let large = if value.len() > COPIED_MAX {
             self.long_record(table, key, value)
         } else {
-            remembering(key, value, self.current_version())
+            self.remembering(key, value, self.current_version())
         };
         self.replace(table, key, Some(Contents::Shared(&large)))
+    }
+
+    /// Prepares a value from [`REMEMBERED_MIN`] to [`COPIED_MAX`] bytes for storing.
+    #[inline(never)]
+    fn remembering(&self, key: &[u8], value: &[u8], version: Version) -> Large {
+        let is_most_of = |entry: &&Bytes| {
+            entry.as_ptr_range().contains(&value.as_ptr())
+                && entry.len() - value.len() <= entry.len() / SHARED_DIVISOR
+        };
+        let entry = self.long_entry.as_ref().filter(is_most_of);
+        let value = entry.map_or_else(|| Bytes::copy_from_slice(value), |entry| entry.slice_ref(value));
+        Large::with_term(key, KeyHash::new(key).term(&value, version), value, version)
     }
 
     /// Prepares a value beyond [`COPIED_MAX`] for storing.
@@ -206,7 +221,7 @@ impl Rows {
         let key = write.key();
         let long = match *write {
             BorrowedChange::Put { value, .. } if value.len() >= REMEMBERED_MIN => {
-                Some(remembering(key, value, version))
+                Some(self.remembering(key, value, version))
             }
             _ => None,
         };
@@ -233,10 +248,8 @@ impl Rows {
 /// A value of this length remembers its term in the digest. Its removal would otherwise read it all from memory again.
 const REMEMBERED_MIN: usize = 16 << 10;
 
-#[inline(never)]
-fn remembering(key: &[u8], value: &[u8], version: Version) -> Large {
-    Large::copied(key, value, version, |value| KeyHash::new(key).term(value, version))
-}
+/// A value keeps its entry's buffer only if all but one part in this many of the entry is that value.
+const SHARED_DIVISOR: usize = 64;
 
 /// Whether the stored record satisfies a CAS condition.
 pub(super) fn is_as_expected(expect: BorrowedExpect<'_>, found: Option<&Record<'_>>) -> bool {

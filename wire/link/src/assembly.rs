@@ -14,6 +14,9 @@ const STEP_BYTES: usize = 64 << 10;
 /// bytes received, so that a tiny fragment cannot claim much memory.
 const PREALLOCATION_FACTOR: usize = 16;
 
+/// A preallocated buffer exceeds the previous message by one part in this many.
+const SLACK_DIVISOR: usize = 64;
+
 /// A partially received message.
 ///
 /// In-order fragments extend the buffer and its CRC. Out-of-order fragments are stored separately.
@@ -39,7 +42,7 @@ pub(super) struct Contradiction;
 impl Assembly {
     /// Starts reassembling a message. `len` is the length of the previous message, and guides preallocation.
     pub(super) fn after(len: usize) -> Self {
-        Self { likely: len + len / 8, ..Self::default() }
+        Self { likely: len + len / SLACK_DIVISOR, ..Self::default() }
     }
 
     /// Stops checking the CRC. A session may change its association in the middle of a message, so one fragment without
@@ -129,11 +132,11 @@ impl Assembly {
         self.end.is_some_and(|(total, _)| self.head.len() == total)
     }
 
-    /// Returns the reassembled message.
+    /// Returns the reassembled message. If it `is_kept` for long, its buffer has almost no unused capacity.
     ///
     /// # Errors
     /// If the message is incomplete or its CRC does not match.
-    pub(super) fn finish(self) -> Result<Bytes, Contradiction> {
+    pub(super) fn finish(self, is_kept: bool) -> Result<Bytes, Contradiction> {
         let (total, crc) = self.end.ok_or(Contradiction)?;
         let mut head = self.head;
         // PL3: each fragment was authenticated on its own. The sender's CRC of the whole message also catches a mistake
@@ -141,8 +144,12 @@ impl Assembly {
         if head.len() != total || !self.skips_crc && self.crc.finalize() != crc {
             return Err(Contradiction);
         }
-        if head.capacity() - total > total / 4 {
-            // The length estimate was too high. Free the excess, since the message may be kept for long.
+        let unused = head.capacity() - total;
+        if is_kept && unused > 2 * total / SLACK_DIVISOR {
+            // Shrinking would not do: the allocator leaves a block as it is if half of it stays in use.
+            return Ok(Bytes::copy_from_slice(&head));
+        }
+        if unused > total / 4 {
             head.shrink_to_fit();
         }
         Ok(Bytes::from(head))
@@ -199,7 +206,7 @@ mod tests {
                 assert_eq!(assembly.buffered(), new);
                 assert_eq!(assembly.is_complete(), new == total);
             }
-            assert_eq!(assembly.finish().unwrap(), message);
+            assert_eq!(assembly.finish(false).unwrap(), message);
         }
     }
 
@@ -219,7 +226,18 @@ mod tests {
             assembly.head.capacity()
         };
         assert_eq!(insert(0, 1), PREALLOCATION_FACTOR, "a byte does not take much");
-        assert_eq!([insert(1, 9_999), insert(10_000, 90_000)], [112_500; 2]);
+        assert_eq!([insert(1, 9_999), insert(10_000, 90_000)], [101_562; 2]);
+    }
+
+    #[test]
+    fn a_message_that_is_kept_is_copied_only_if_its_buffer_is_too_long() {
+        for (len, is_copied) in [(100_000, false), (99_000, false), (90_000, true)] {
+            let mut assembly = Assembly::after(100_000);
+            assembly.skip_crc();
+            assembly.insert(Part::Last { offset: 0, crc: 0 }, &vec![7; len]).unwrap();
+            let buffer = assembly.head.as_ptr();
+            assert_eq!(assembly.finish(true).unwrap().as_ptr() != buffer, is_copied, "{len}");
+        }
     }
 
     #[test]
@@ -234,7 +252,7 @@ mod tests {
         counted +=
             assembly.insert(Part::Last { offset: 0, crc: crc32fast::hash(&[7; 3000]) }, &[7; 3000]).unwrap();
         assert_eq!(counted, 3000);
-        assert_eq!(assembly.finish().unwrap(), &[7; 3000][..]);
+        assert_eq!(assembly.finish(false).unwrap(), &[7; 3000][..]);
     }
 
     #[test]
@@ -246,7 +264,7 @@ mod tests {
         assert_eq!(assembly.insert(Part::Last { offset: 5, crc: 1 }, &[0; 10]), Err(Contradiction));
         assembly.insert(Part::Piece { offset: 0 }, &[0; 10]).unwrap();
         assert!(assembly.is_complete());
-        assert_eq!(assembly.finish(), Err(Contradiction), "the CRC is wrong");
+        assert_eq!(assembly.finish(false), Err(Contradiction), "the CRC is wrong");
         let mut assembly = Assembly::default();
         assembly.insert(Part::Piece { offset: 15 }, &[0; 6]).unwrap();
         assert_eq!(assembly.insert(Part::Last { offset: 10, crc: 1 }, &[0; 10]), Err(Contradiction));
@@ -265,7 +283,7 @@ mod tests {
             }
             assert_eq!(assembly.insert(Part::Last { offset: 5, crc: 0 }, &[7; 10]), Err(Contradiction));
             assembly.insert(Part::Piece { offset: 0 }, &[7; 10]).unwrap();
-            assert_eq!(assembly.finish().unwrap(), &[7; 20][..]);
+            assert_eq!(assembly.finish(false).unwrap(), &[7; 20][..]);
         }
     }
 

@@ -49,6 +49,8 @@ enum Early {
 pub(super) struct RecvClass {
     limits: ClassLimits,
     ordered: bool,
+    /// Whether logs and records keep the buffers of long messages.
+    is_kept: bool,
     /// The lowest undelivered sequence number.
     next: u64,
     /// Sequences above `next` that were already delivered (unordered classes only).
@@ -80,6 +82,7 @@ impl RecvClass {
         Self {
             limits,
             ordered: matches!(class, Class::Broadcast | Class::Bulk),
+            is_kept: class == Class::Broadcast,
             next: 0,
             delivered: RangeSet::default(),
             early: BTreeMap::new(),
@@ -263,7 +266,7 @@ impl RecvClass {
             Some(Early::Whole(message)) => message,
             Some(Early::Pieces(assembly)) => {
                 self.preallocated -= assembly.preallocated();
-                let message = assembly.finish().map_err(|_| Violation::Corrupt)?;
+                let message = assembly.finish(self.is_kept).map_err(|_| Violation::Corrupt)?;
                 self.usual = message.len() as u32;
                 message
             }

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
+use bytes::Bytes;
 use haystack_wire::cache::prefetch;
 use haystack_wire::ids::LogIndex;
 use haystack_wire::message::broadcast::{Entries, Entry, EntryKind};
@@ -109,6 +110,12 @@ impl Log {
     pub(super) fn entry(&self, index: LogIndex) -> Option<Entry<&[u8]>> {
         let record = self.record(index)?;
         Some(Entry { kind: record.kind, body: &self.pages.get(record.place)[usize::from(record.head)..] })
+    }
+
+    /// The body of the entry at `index`, if no other entry is in its page.
+    pub(super) fn unshared_body(&self, index: LogIndex) -> Option<Bytes> {
+        let record = self.record(index)?;
+        Some(self.pages.whole(record.place)?.slice(usize::from(record.head)..))
     }
 
     /// Chain of the entries below `index`, for `start <= index <= len`.
@@ -288,7 +295,6 @@ impl Log {
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
     use haystack_wire::codec::{decode_whole, encode_whole};
     use haystack_wire::rng::Rng;
 

@@ -127,6 +127,14 @@ impl Pages {
         &self.pages[self.before(place)].bytes()[place.range()]
     }
 
+    /// The page of `place`, if it can be shared and holds nothing else.
+    pub(super) fn whole(&self, place: Place) -> Option<&Bytes> {
+        match &self.pages[self.before(place)] {
+            Page::Whole(page) if place.range().len() == page.len() => Some(page),
+            _ => None,
+        }
+    }
+
     /// Everything from the start of `first` to the end of `last`.
     pub(super) fn span(&self, first: Place, last: Place) -> Bytes {
         let from = self.before(first);

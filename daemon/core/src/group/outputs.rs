@@ -157,7 +157,10 @@ impl Group {
             };
             match (entry.kind, &mut self.replica.machine) {
                 (EntryKind::Command, Machine::Data(store)) => {
-                    let outcome = store.apply(index, entry.body);
+                    let outcome = match self.replica.broadcast.long_body(index, entry.body) {
+                        Some(body) => store.apply_long(index, &body),
+                        None => store.apply(index, entry.body),
+                    };
                     if store.stats().rows_changed >= rows_end {
                         pause_at = index + 1;
                     }

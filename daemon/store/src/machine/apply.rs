@@ -46,6 +46,15 @@ impl Store {
         outcome
     }
 
+    /// Like [`Self::apply`], but a value that fills nearly all of `body` keeps its buffer instead of being copied. That buffer
+    /// should therefore hold little else.
+    pub fn apply_long(&mut self, index: LogIndex, body: &Bytes) -> Outcome {
+        self.keys.rows.long_entry = Some(body.clone());
+        let outcome = self.apply(index, body);
+        self.keys.rows.long_entry = None;
+        outcome
+    }
+
     /// Applies a stamped entry or a session command. Returns `None` if it cannot be decoded.
     fn apply_other(&mut self, index: LogIndex, body: &[u8]) -> Option<Outcome> {
         if let Some((time, body)) = unstamp(body) {

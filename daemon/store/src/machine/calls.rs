@@ -31,10 +31,13 @@ impl Store {
         if LargeCall::matches(body) {
             return self.apply_large(time, body);
         }
-        // One copy of the entry spares the rows of an edit two allocations each.
-        let shared =
-            (self.keys.has_collections() && Call::is_execute(body) && body.len() > SHARED_FROM_BYTES)
-                .then(|| Bytes::copy_from_slice(body));
+        let shared = match &self.keys.rows.long_entry {
+            _ if !Call::is_execute(body) => None,
+            Some(entry) => Some(entry.slice_ref(body)),
+            // One copy of the entry spares the rows of an edit two allocations each.
+            None => (self.keys.has_collections() && body.len() > SHARED_FROM_BYTES)
+                .then(|| Bytes::copy_from_slice(body)),
+        };
         let mut reader = shared.as_ref().map_or_else(|| Reader::new(body), Reader::shared);
         let call = Call::decode(&mut reader).ok().filter(|_| reader.remaining() == 0)?;
         // The clock advances only after decoding: a replica that halts at this entry must be left unchanged.

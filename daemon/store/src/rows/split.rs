@@ -101,6 +101,7 @@ impl Rows {
             digest: Digest::new(new, at, self.last).with(moved),
             overlays: Overlays::default(),
             stats: StoreStats::default(),
+            long_entry: None,
         };
         self.last = last;
         self.removals.shrink_to(self.slots());

@@ -69,3 +69,20 @@ fn incremental_digest_matches_recomputation_with_long_values() {
         assert_eq!(half.digest(), from_scratch(half));
     }
 }
+
+#[test]
+fn a_value_keeps_the_buffer_of_its_entry_only_if_it_fills_it() {
+    let value = "v".repeat(100_000);
+    for (key, is_shared) in [(key(true, 0), true), (bytes(&format!("{{{}}}", "k".repeat(4000))), false)] {
+        let mut copying = Store::new(GROUP, Slot(0), Slot(16383), Limits::default());
+        let mut sharing = Store::new(GROUP, Slot(0), Slot(16383), Limits::default());
+        let entries = [body(&Command::OpenSession), body(&write(0, 1, 1, put(&key, &value)))];
+        for (index, entry) in (0..).map(LogIndex).zip(&entries) {
+            assert_eq!(sharing.apply_long(index, entry), copying.apply(index, entry));
+        }
+        assert_eq!(sharing.digest(), copying.digest());
+        let stored = sharing.keys.rows.records().get(&key).unwrap().value;
+        assert!(stored == value.as_bytes());
+        assert_eq!(entries[1].as_ptr_range().contains(&stored.as_ptr()), is_shared);
+    }
+}

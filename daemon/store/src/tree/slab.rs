@@ -60,15 +60,9 @@ impl Large {
         Self::with_hash(key, value, Hash::Value((value.len() as u64).to_le_bytes()))
     }
 
-    /// A record with a copy of a value of at most [`COPIED_MAX`] bytes, whose term in the digest it remembers.
-    pub(crate) fn copied(
-        key: &[u8],
-        value: &[u8],
-        version: Version,
-        term: impl FnOnce(&[u8]) -> Term,
-    ) -> Self {
-        let value = Bytes::copy_from_slice(value);
-        Self { key: Bytes::copy_from_slice(key), hash: Hash::Term(term(&value)), value, version }
+    /// A record with a value of at most [`COPIED_MAX`] bytes, which remembers its `term` in the digest.
+    pub(crate) fn with_term(key: &[u8], term: Term, value: Bytes, version: Version) -> Self {
+        Self { key: Bytes::copy_from_slice(key), hash: Hash::Term(term), value, version }
     }
 
     /// The remembered term in the digest, if the record is stored with this version.
