@@ -1,6 +1,7 @@
 //! The bytes of a message that waits to be sent or acknowledged.
 
 use core::ops::Range;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use haystack_base::codec::Encode;
@@ -14,7 +15,8 @@ pub(super) enum Body {
     /// An owned buffer. More messages may be batched into it until transmission starts.
     Own(Vec<u8>),
     /// A long message, whose long strings go straight from their own buffers into the datagrams.
-    Long(Box<Rope>),
+    /// Unlike a `Box`, an `Arc` drops its contents out of line, which keeps the drop of a short message cheap.
+    Long(Arc<Rope>),
 }
 
 impl Body {
@@ -25,7 +27,7 @@ impl Body {
         let mut rope = Rope::from(Vec::with_capacity(len));
         message.encode_shared(&mut rope);
         rope.own().shrink_to_fit();
-        Self::Long(Box::new(rope))
+        Self::Long(Arc::new(rope))
     }
 
     #[inline(always)]

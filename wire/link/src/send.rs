@@ -182,6 +182,7 @@ impl SendClass {
     }
 
     /// Queues a message that passed [`Self::admits`].
+    #[inline(always)]
     pub(super) fn push_body(&mut self, bytes: Body) {
         self.buffered += bytes.len();
         // The position in the queue is the sequence, so the order of sequences is the order of sending (FIFO), and a

@@ -42,6 +42,8 @@ const DATAGRAM_ROOM: usize = DATAGRAM_MAX_BYTES - 16;
 const MESSAGE_ROOM: usize = 8 << 10;
 /// Small messages share allocations of this size. A message queued for a slow peer pins its chunk, so chunks are small.
 const CHUNK_BYTES: usize = 1 << 10;
+/// The usual length of an urgent message. The chunk grows for a longer one.
+const URGENT_BYTES: usize = 64;
 /// Election messages are also sent as unreliable datagrams, ahead of the reliable queue, once that queue has this many
 /// unacknowledged bytes.
 const BYPASS_BYTES: usize = 16 << 10;
@@ -410,7 +412,8 @@ impl Transport {
 
     /// Sends a message that reads wait for, reliably and at the highest priority.
     pub(super) fn send_urgent(&mut self, now: Instant, to: NodeId, message: &PeerMessage) {
-        let bytes = self.encode(message);
+        // Such messages are short, and computing the length would cost as much as encoding them.
+        let bytes = self.encode_sized(message, URGENT_BYTES);
         let copies = self.faults.copies(to, || bytes.clone());
         for bytes in std::iter::repeat_n(bytes, copies) {
             let _ = self.reliable(now, to, Class::Membership, bytes);
