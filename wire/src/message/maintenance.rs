@@ -21,7 +21,7 @@ pub const LEVEL_LIMITS: u32 = 4;
 /// The level that adds the view messages `Prepared`, `Retain` and `Saving`.
 pub const LEVEL_PROGRESS: u32 = 4;
 /// The highest feature level that this release supports.
-pub const LEVEL_MAX: u32 = 5;
+pub const LEVEL_MAX: u32 = 6;
 
 /// Admin requests added after the first release. They are a separate type because adding variants to `AdminRequest`
 /// would break the client's public API.
