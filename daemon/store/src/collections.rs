@@ -6,11 +6,13 @@
 mod edit;
 mod fetch;
 mod garbage;
+mod hidden;
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use haystack_wire::message::rows::{Head, Index, Row};
+use haystack_wire::message::data::{Action, Op};
+use haystack_wire::message::rows::{Base, Head, Index, Row};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::deadlines::Deadlines;
@@ -18,6 +20,7 @@ use crate::layout::{Collection, CollectionId, RowKey};
 use crate::rows::Rows;
 use crate::tables::Table;
 use crate::tree::{Lookup, Record};
+use hidden::Visible;
 
 pub use fetch::{FETCH_BYTES_MAX, FetchBudget};
 
@@ -47,14 +50,49 @@ impl<'a> Collections<'a> {
 
     /// The summary of the key's collection. `None` if the key is absent, has expired or holds a string.
     pub fn head(self, key: &[u8]) -> Option<Head> {
-        self.get(key).filter(|_| !Deadlines(self.0).is_expired(key)).map(|collection| collection.head)
+        let collection = self.get(key).filter(|_| !Deadlines(self.0).is_expired(key))?;
+        Some(self.visible(&collection).head(collection.head))
+    }
+
+    fn visible(self, collection: &Collection) -> Visible<'a> {
+        Visible::of(self.0.table(Table::Rows), collection)
+    }
+
+    /// The key's collection, if it has hidden rows. The cut's part is stored for as long as it has.
+    #[inline]
+    pub(super) fn hiding(self, key: &[u8]) -> Option<Collection> {
+        if self.0.table(Table::Parts).len() == 0 {
+            return None;
+        }
+        self.get(key).filter(|collection| collection.hidden.is_some())
+    }
+
+    /// Whether the key's collection has hidden rows. It cannot be locked or frozen until they are freed.
+    #[inline]
+    pub fn is_hiding(self, key: &[u8]) -> bool {
+        self.hiding(key).is_some()
+    }
+
+    /// Whether an operation must wait until hidden rows are freed. Their cut would remove what it writes, or would not
+    /// find them under their new key.
+    #[inline]
+    pub(super) fn awaits_cut(self, Op { key, action }: &Op) -> bool {
+        let Action::Edit(edit) = action else { return false };
+        match &edit.base {
+            Base::Empty => false,
+            Base::Own => self.hiding(key).is_some_and(|it| self.visible(&it).is_touched_by(edit)),
+            Base::Moved(source) => self.is_hiding(source),
+        }
     }
 
     /// All rows in one index of the key's collection, in order.
     pub fn rows_of(self, key: &[u8], index: Index) -> impl Iterator<Item = Row> {
         self.get(key).into_iter().flat_map(move |collection| {
             let prefix = collection.id.row_key(index, &[]);
-            self.0.table(Table::Rows).iter_from(&prefix).map_while(move |row| {
+            let visible = self.visible(&collection);
+            let rows =
+                self.0.table(Table::Rows).iter_from(&prefix).filter(move |row| !visible.hides(row.key));
+            rows.map_while(move |row| {
                 Some(Row {
                     subkey: Bytes::copy_from_slice(row.key.strip_prefix(&prefix[..])?),
                     value: row.share(),
@@ -77,7 +115,11 @@ impl<'a> Collections<'a> {
         let mut ids = Vec::new();
         let mut owned = 0;
         for row in self.0.table(Table::Heads).iter(None) {
-            let Collection { id, head } = Collection::decode(&row).ok_or("a head cannot be decoded")?;
+            let Collection { id, head, hidden } =
+                Collection::decode(&row).ok_or("a head cannot be decoded")?;
+            if hidden.is_some() && (!self.is_hiding(row.key) || self.0.row(Table::Locks, row.key).is_some()) {
+                return Err("a collection with hidden rows is locked, or no part will free them");
+            }
             if self.0.records().get(row.key).is_none_or(|record| !record.value.is_empty()) {
                 return Err("a head has no empty record");
             }

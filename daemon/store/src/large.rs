@@ -18,7 +18,7 @@ use haystack_wire::message::data::TransactionId;
 use haystack_wire::message::large::{CommitRecord, FIRST_PLAIN_PART, LARGE_SEQ, Part, Phase};
 use haystack_wire::slot::slot_of;
 
-use crate::layout::holder;
+use crate::layout::{Collection, holder, is_large};
 use crate::rows::Rows;
 use crate::tables::Table;
 use crate::tree::Record;
@@ -91,6 +91,13 @@ pub(super) struct Staged {
     pub(super) part: Part,
 }
 
+impl Staged {
+    fn of(row: Record<'_>) -> Self {
+        let part = decode_whole(&row.share(), "part").unwrap_or(Part { number: 0, pieces: Vec::new() });
+        Self { row_key: row.key.to_vec(), index: row.version.index, bytes: row.value.len(), part }
+    }
+}
+
 /// Reads the records and the parts.
 #[derive(Clone, Copy, Debug)]
 pub struct LargeCommits<'a>(pub(super) &'a Rows);
@@ -145,11 +152,15 @@ impl<'a> LargeCommits<'a> {
         holder(&self.0.row(Table::Locks, key)?).filter(|id| id.seq == LARGE_SEQ)
     }
 
-    /// The keys that large commits have locked. This visits all locks, so only tests use it.
-    pub fn locks(self) -> BTreeMap<Bytes, TransactionId> {
-        let locks = self.0.table(Table::Locks).iter(None);
+    /// The keys that large commits have locked, and without a holder those that have hidden rows. This visits all locks
+    /// and heads, so only tests use it.
+    pub fn locks(self) -> BTreeMap<Bytes, Option<TransactionId>> {
+        let heads = self.0.table(Table::Heads).iter(None).take_while(|_| !self.is_empty());
+        let hiding = heads.filter(|row| Collection::decode(row).is_some_and(|it| it.hidden.is_some()));
+        let locks = self.0.table(Table::Locks).iter(None).filter(|row| is_large(row.value));
         locks
-            .filter_map(|row| Some((row.share_key(), holder(&row).filter(|id| id.seq == LARGE_SEQ)?)))
+            .map(|row| (row.share_key(), holder(&row)))
+            .chain(hiding.map(|row| (row.share_key(), None)))
             .collect()
     }
 
@@ -192,8 +203,11 @@ impl<'a> LargeCommits<'a> {
 
     /// The commit's part with the lowest number.
     pub(super) fn next_part(self, id: TransactionId) -> Option<Staged> {
-        let row = self.first_row(id)?;
-        let part = decode_whole(&row.share(), "part").unwrap_or(Part { number: 0, pieces: Vec::new() });
-        Some(Staged { row_key: row.key.to_vec(), index: row.version.index, bytes: row.value.len(), part })
+        self.first_row(id).map(Staged::of)
+    }
+
+    /// The commit's part after that one.
+    pub(super) fn second_part(self, id: TransactionId) -> Option<Staged> {
+        self.0.table(Table::Parts).range(&prefix(PART, id), None).nth(1).map(Staged::of)
     }
 }

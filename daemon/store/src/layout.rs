@@ -3,7 +3,7 @@
 use haystack_wire::codec::{Decode as _, Encode as _, Reader, put_varint, varint_len};
 use haystack_wire::ids::Slot;
 use haystack_wire::message::data::TransactionId;
-use haystack_wire::message::large::LARGE_SEQ;
+use haystack_wire::message::large::{Cut, LARGE_SEQ};
 use haystack_wire::message::rows::{Head, Index};
 use haystack_wire::slot::slot_of;
 use smallvec::SmallVec;
@@ -56,24 +56,31 @@ impl CollectionId {
     }
 }
 
-/// A row of `Table::Heads`. Its value is the number of the ID as a varint, and then the encoded head.
+/// A row of `Table::Heads`. Its value is the number of the ID as a varint, the encoded head, and any hidden cut.
 #[derive(Clone, Debug)]
 pub(super) struct Collection {
     pub(super) id: CollectionId,
+    /// The summary of all stored rows, including the hidden ones.
     pub(super) head: Head,
+    /// The cut that readers already see, and whose rows a large commit is still freeing.
+    pub(super) hidden: Option<Box<Cut>>,
 }
 
 impl Collection {
     pub(super) fn decode(row: &Record<'_>) -> Option<Self> {
         let mut reader = Reader::new(row.value);
         let id = CollectionId { slot: slot_of(row.key), number: reader.varint("collection").ok()? };
-        Some(Self { id, head: Head::decode(&mut reader).ok()? })
+        let head = Head::decode(&mut reader).ok()?;
+        let hidden =
+            if reader.remaining() > 0 { Some(Box::new(Cut::decode(&mut reader).ok()?)) } else { None };
+        Some(Self { id, head, hidden })
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
         let mut value = Vec::with_capacity(varint_len(self.id.number) + self.head.encoded_len());
         put_varint(&mut value, self.id.number);
         self.head.encode(&mut value);
+        self.hidden.iter().for_each(|cut| cut.encode(&mut value));
         value
     }
 

@@ -12,6 +12,8 @@ use crate::ids::{LogIndex, SessionId, Slot, Version};
 
 /// The feature level that adds large commits, and values above [`VALUE_LIMIT`].
 pub const LEVEL_LARGE: u32 = 5;
+/// The feature level that adds [`LargeCall::HidingSlice`].
+pub const LEVEL_HIDDEN_CUTS: u32 = 6;
 /// The longest value that any configuration allows.
 pub const LARGE_VALUE_LIMIT: usize = 64 << 20;
 /// The most bytes in a row's value: a hash's longest field and value, and their framing.
@@ -260,6 +262,17 @@ pub enum LargeCall {
         /// The commit.
         id: TransactionId,
     },
+    /// Like [`Self::Slice`], but a long cut of a stream may hide its rows and unlock the key. Later slices free them.
+    HidingSlice {
+        /// The commit.
+        id: TransactionId,
+        /// The share. The partition must own its first slot.
+        share: Share,
+        /// The size of the slice.
+        work: u32,
+        /// Repeated in the reply.
+        serial: u32,
+    },
 }
 
 impl LargeCall {
@@ -269,6 +282,15 @@ impl LargeCall {
     /// Whether the bytes of a command are a large call, judged by their tag.
     pub const fn matches(command: &[u8]) -> bool {
         matches!(command, [Self::TAG, ..])
+    }
+
+    /// The feature level that the bytes of a command need as a large call, or 0 if they are none.
+    pub const fn level(command: &[u8]) -> u32 {
+        match command {
+            [Self::TAG, 9, ..] => LEVEL_HIDDEN_CUTS,
+            [Self::TAG, ..] => LEVEL_LARGE,
+            _ => 0,
+        }
     }
 
     /// Whether the bytes of a command are a [`Self::Stage`].
@@ -304,7 +326,8 @@ pub enum LargeReply {
     Staged(Share),
     /// A key is not in the expected state, so the commit must be aborted.
     Conflict,
-    /// Nothing was stored, because a key is locked: by this large commit, or else by an ordinary transaction.
+    /// Nothing was stored, because a key is locked: by this large commit, or else by an ordinary transaction. A key with
+    /// hidden rows counts as the latter.
     Locked(Option<TransactionId>),
     /// The commit was decided at this position, and is not applied everywhere yet.
     Applying {
@@ -337,6 +360,7 @@ tagged!(LargeCall {
     6 => Report { id: Plain, slots: Plain },
     7 => Slice { id: Plain, share: Plain, work: Amount, serial: Amount },
     8 => Forget { id: Plain },
+    9 => HidingSlice { id: Plain, share: Plain, work: Amount, serial: Amount },
 });
 tagged!(LargeReply {
     1 => Opened(id: Plain),

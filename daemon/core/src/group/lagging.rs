@@ -2,6 +2,8 @@
 
 use haystack_wire::Instant;
 use haystack_wire::ids::NodeId;
+use haystack_wire::message::large::LEVEL_HIDDEN_CUTS;
+use haystack_wire::message::maintenance::LEVEL_PROGRESS;
 use haystack_wire::message::view::ViewMessage;
 
 use super::{Group, Machine, Sink};
@@ -9,19 +11,13 @@ use crate::broadcast::{Lag, Tails};
 use crate::store::Limits;
 
 impl Group {
-    /// Sets the memory budgets for lagging peers, the longest value, and whether the feature level allows progress
-    /// messages.
-    pub(crate) fn set_budgets(
-        &mut self,
-        tails: Tails,
-        overlay: u64,
-        value_limit: usize,
-        shares_progress: bool,
-    ) {
+    /// Sets the memory budgets for lagging peers, the longest value, and what the feature level allows.
+    pub(crate) fn set_budgets(&mut self, tails: Tails, overlay: u64, value_limit: usize, level: u32) {
         if let Machine::Data(store) = &mut self.replica.machine {
-            store.set_limits(Limits { overlay, value: value_limit, ..*store.limits() });
+            let hides_cuts = level >= LEVEL_HIDDEN_CUTS;
+            store.set_limits(Limits { overlay, value: value_limit, hides_cuts, ..*store.limits() });
             self.replica.broadcast.set_tails(tails);
-            self.replica.shares_progress = shares_progress;
+            self.replica.shares_progress = level >= LEVEL_PROGRESS;
         }
     }
 

@@ -19,6 +19,7 @@ use super::replica::Replica;
 use super::requests::Requests;
 use super::{Handled, Out, ReplyTo};
 use crate::mutation::mutated;
+use crate::store::{Limits, Store};
 
 /// How often a leader checks its timers, and repeats unanswered slices.
 const PERIOD: Duration = Duration::from_millis(250);
@@ -93,7 +94,10 @@ impl LargeCommits {
         let must_wait = !mutated!(cx.replica, BackupDuringCommit)
             && match &request.step {
                 Step::Probe | Step::Hold => store.large_commits().has_committed(),
-                Step::Freeze { key } => return store.large_commits().holder_of(key).is_some(),
+                Step::Freeze { key } => {
+                    return store.large_commits().holder_of(key).is_some()
+                        || store.collections().is_hiding(key);
+                }
                 _ => return false,
             };
         // A hold keeps decisions back by itself.
@@ -247,7 +251,13 @@ impl LargeCommits {
     }
 
     fn send_slices(&mut self, cx: &mut Context<'_>) {
-        let work = cx.replica.store().map_or(0, |store| store.limits().slice_work);
+        let Some(&Limits { slice_work: work, hides_cuts, .. }) = cx.replica.store().map(Store::limits) else {
+            return;
+        };
+        let slice = |id, share, serial| match hides_cuts {
+            true => LargeCall::HidingSlice { id, share, work, serial },
+            false => LargeCall::Slice { id, share, work, serial },
+        };
         let is_in_flight = |task: &&Task| matches!(task.state, State::Sent(at) if cx.now < at + PERIOD);
         let mut in_flight = self.tasks.iter().filter(is_in_flight).count();
         for Task { id, share, serial, state } in &mut self.tasks {
@@ -260,7 +270,7 @@ impl LargeCommits {
                 _ => continue,
             };
             in_flight += usize::from(*state == State::Sent(cx.now));
-            send(cx, share.slots.first, &LargeCall::Slice { id: *id, share: *share, work, serial: *serial });
+            send(cx, share.slots.first, &slice(*id, *share, *serial));
         }
         // Aborted commits of an unavailable partition would use up the home's records. Forgetting them is safe, since parts
         // without a record count as aborted, and the partition reports them when it returns.

@@ -285,6 +285,7 @@ impl Turns {
             return;
         }
         self.expire(cx, applied);
+        self.end_spent_turns(cx);
         self.review_reservations(cx, applied);
         self.resume_commands(cx);
         self.grant_turns(cx, blocked, applied);
@@ -310,6 +311,18 @@ impl Turns {
                 store.stats_mut().turns_timed_out += 1;
                 self.ended.insert(cx.now, id);
             }
+        }
+    }
+
+    /// Ends the renewable turns on keys with hidden rows. The holder that has cut them would keep its turn until they are
+    /// freed, and any other holder cannot commit before then. Each may take its turn again.
+    fn end_spent_turns(&mut self, cx: &mut Context<'_>) {
+        let Some(collections) = cx.replica.store().map(Store::collections) else { return };
+        let is_spent = |place: &&Place| {
+            place.renewable_until.is_some() && place.writer.keys.iter().any(|key| collections.is_hiding(key))
+        };
+        for id in Vec::from_iter(self.places.values().filter(is_spent).map(|place| place.writer.id)) {
+            self.remove(cx, id);
         }
     }
 

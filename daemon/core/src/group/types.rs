@@ -145,8 +145,8 @@ pub enum Out {
         digest: u128,
         /// The entry's body.
         body: Bytes,
-        /// The keys that large commits hold after the entry.
-        large_locks: BTreeMap<Bytes, TransactionId>,
+        /// The keys that large commits have locked after the entry, or that have hidden rows and no holder.
+        large_locks: BTreeMap<Bytes, Option<TransactionId>>,
     },
 }
 

@@ -116,8 +116,8 @@ pub enum Event {
         digest: u128,
         /// The entry's body.
         body: Bytes,
-        /// The keys that large commits hold after the entry.
-        large_locks: BTreeMap<Bytes, TransactionId>,
+        /// The keys that large commits have locked after the entry, or that have hidden rows and no holder.
+        large_locks: BTreeMap<Bytes, Option<TransactionId>>,
     },
     /// A durable node has sent a message about a group; only with `Config::observe`.
     Sent(PeerMessage),

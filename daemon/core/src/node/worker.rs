@@ -47,7 +47,7 @@ use haystack_wire::message::data::{Call, Kind, LEVEL_3_OPERATIONS_MAX, LEVEL_DAT
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::election::{GroupHeartbeat, LeaderCheck};
 use haystack_wire::message::forward::{ForwardRequest, LEVEL_FORWARDING};
-use haystack_wire::message::large::{LEVEL_LARGE, LargeCall};
+use haystack_wire::message::large::LargeCall;
 use haystack_wire::message::maintenance::{ClusterMode, LEVEL_BACKUP, LEVEL_DATA, LEVEL_LIMITS};
 use haystack_wire::message::memory::{Footprint, MemoryReport, MemoryUsage};
 use haystack_wire::message::rows::LEVEL_COLLECTIONS;
@@ -248,7 +248,7 @@ impl Worker {
     /// level yet.
     fn level_allows(&self, id: GroupId, command: &Bytes) -> bool {
         if self.mode.level < LEVEL_FORWARDING && Envelope::has_receipts(command)
-            || self.mode.level < LEVEL_LARGE && LargeCall::matches(command)
+            || self.mode.level < LargeCall::level(command)
         {
             return !self.groups.get(&id).is_some_and(Group::leads);
         }

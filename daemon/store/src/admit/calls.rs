@@ -85,7 +85,9 @@ impl Admitter<'_> {
                 if let Some(key) = self.keys.locks().first_conflict(id, &keys) {
                     return Ok(Admitted::Wait(key.clone()));
                 }
-                if self.keys.locks().count() - self.keys.locker.large() + keys.len() as u64 > LOCKS_MAX {
+                if self.keys.locks().count() - self.keys.locker.large() + keys.len() as u64 > LOCKS_MAX
+                    || self.keys.is_any_hiding(&keys)
+                {
                     return Err(Refusal::Overloaded);
                 }
                 // This is the participant's only chance to refuse for memory, since it must accept the `Finish`.
@@ -157,7 +159,10 @@ impl Admitter<'_> {
             pending.note_claims(transaction);
             let local = transaction.ops().filter(|op| !remotes.contains_key(&op.key));
             rows = local.map(|op| op.action.edited_rows() as u32).sum();
-            if rows > SMALL_EDIT_ROWS_MAX && pending.rows >= PENDING_ROWS_MAX {
+            // A wait for hidden rows takes no place in the leader's queue, where it would hold up the other writers.
+            if rows > SMALL_EDIT_ROWS_MAX && pending.rows >= PENDING_ROWS_MAX
+                || transaction.ops().any(|op| self.keys.collections().awaits_cut(op))
+            {
                 return Err(Refusal::Overloaded);
             }
         }

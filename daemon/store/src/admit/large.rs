@@ -88,7 +88,7 @@ impl Admitter<'_> {
                 commits.record(id).is_none() && check_room(2 * RECORDS_MAX).is_ok()
             }
             // A closed commit must be applied or discarded, so no limit refuses its slices.
-            LargeCall::Slice { id, share, .. } => {
+            LargeCall::Slice { id, share, .. } | LargeCall::HidingSlice { id, share, .. } => {
                 rows.owned(share.slots.first).and(check_form(id, [share.slots].into_iter())).map(|()| true)?
             }
             // Only the home's leader knows when all parts are applied. Without the record, the rest would count as
@@ -162,6 +162,9 @@ impl Admitter<'_> {
             Some(key) if let Some(holder) = self.keys.large_commits().holder_of(key) => Some(holder),
             // An ordinary transaction ends soon or is recovered, so its lock is worth waiting for.
             Some(key) => return Ok(Admitted::Wait(key.clone())),
+            None if self.keys.meets_hidden(parts) => {
+                return Ok(Admitted::Answer(LargeReply::Locked(None).into()));
+            }
             None if is_too_large => return Err(Refusal::Full),
             None => self.check_staging(id, admission.growth, pending)?,
         };

@@ -85,7 +85,7 @@ impl Backup {
         after: Option<&[u8]>,
         buffer: &mut PageBuffer,
     ) -> RowPage {
-        let Collection { id, head } = collection;
+        let Collection { id, head, .. } = collection;
         let kind = head.kind;
         let is_unfrozen = mutated!(self, BackupRowsUnfrozen);
         let after = after.map(|subkey| stored_subkey(kind, subkey));

@@ -58,6 +58,7 @@ impl Editor {
         Collection {
             id: CollectionId { slot: slot_of(key), number },
             head: Head { kind, metadata: Bytes::new(), names: 0, order: 0, bytes: 0 },
+            hidden: None,
         }
     }
 

@@ -5,10 +5,8 @@ use haystack_wire::codec::Encode as _;
 use haystack_wire::message::data::{Observed, Wanted};
 use haystack_wire::message::rows::{End, Excerpt, Found, Index, Row, RowState, Select, Selection, Type};
 
-use super::{Collections, PREFETCHED_ROWS};
+use super::{Collections, PREFETCHED_ROWS, Visible};
 use crate::layout::Collection;
-use crate::records::Records;
-use crate::tables::Table;
 use crate::tree::Record;
 
 /// The most bytes of rows in one answer, unless its first row is larger.
@@ -73,7 +71,7 @@ struct Span {
 
 /// An excerpt that is being filled.
 struct Reading<'a> {
-    rows: &'a Records,
+    rows: Visible<'a>,
     key: u32,
     collection: Collection,
     /// For each index, the rank of its first row among the rows of all collections.
@@ -167,10 +165,11 @@ impl Reading<'_> {
         if count == 0 || budget.is_exceeded {
             return;
         }
-        let rows = self.rows;
         let start = self.start(index);
+        let rows = &self.rows;
+        let surcharge = rows.surcharge(index);
         let ascending = |first: u64, count: u64| rows.iter_at(start + first).take(count as usize);
-        let fits = |row: &Record<'_>| budget.charge(row.size());
+        let fits = |row: &Record<'_>| budget.charge(row.size() + surcharge);
         let (first, records) = match from {
             End::Front => (skip, ascending(skip, count).take_while(fits).collect()),
             End::Back => {
@@ -214,12 +213,13 @@ impl Collections<'_> {
         selections: &[Selection],
         budget: &mut FetchBudget,
     ) -> Vec<Excerpt> {
-        let rows = self.0.table(Table::Rows);
         let mut readings = Vec::new();
         for (key, (wanted, observed)) in (0..).zip(keys.iter().zip(observed)) {
             if matches!(observed, Observed::Present(item) if item.value.is_empty())
-                && let Some(collection) = self.get(&wanted.key)
+                && let Some(mut collection) = self.get(&wanted.key)
             {
+                let rows = self.visible(&collection);
+                collection.head = rows.head(collection.head);
                 budget.first_limit =
                     budget.first_limit.saturating_sub(FRAMING_BYTES + collection.head.encoded_len());
                 readings.push(Reading { rows, key, collection, starts: [None; 2], found: Vec::new() });

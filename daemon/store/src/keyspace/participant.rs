@@ -15,6 +15,11 @@ use super::Keyspace;
 use crate::layout::LockRow;
 
 impl Keyspace {
+    /// Whether a key has hidden rows. A participant must apply any update, even one that their cut would remove.
+    pub(crate) fn is_any_hiding(&self, keys: &[Wanted]) -> bool {
+        keys.iter().any(|wanted| self.collections().is_hiding(&wanted.key))
+    }
+
     pub(crate) fn prepare(
         &mut self,
         id: TransactionId,
@@ -28,7 +33,7 @@ impl Keyspace {
         }
         // All keys or none: a refusal must leave no lock behind. Applying cannot wait, so the leader or the client
         // tries again.
-        if self.locks().first_conflict(id, keys).is_some() {
+        if self.locks().first_conflict(id, keys).is_some() || self.is_any_hiding(keys) {
             return Outcome::Refused(Refusal::Overloaded);
         }
         self.prefetch_keys(keys.iter().map(|wanted| &wanted.key));

@@ -26,6 +26,8 @@ struct Slice<'a> {
     keys: &'a mut Keyspace,
     id: TransactionId,
     below: LogIndex,
+    /// Whether a cut of a stream may hide its rows.
+    hides: bool,
     /// The work that is left.
     budget: usize,
     touched_bytes: usize,
@@ -35,12 +37,13 @@ struct Slice<'a> {
 impl Keyspace {
     /// Applies the commit's next parts if they were staged below the index `below`, and discards them otherwise. Returns
     /// whether that completed a write in the commit's home slot.
-    pub(crate) fn slice(&mut self, id: TransactionId, mut below: LogIndex, work: u32) -> bool {
+    pub(crate) fn slice(&mut self, id: TransactionId, mut below: LogIndex, work: u32, hides: bool) -> bool {
         if below > LogIndex::ZERO && mutated!(self.rows.limits, LatePartApplied) {
             below = self.rows.applied;
         }
         let budget = work.clamp(1, SLICE_WORK_MAX) as usize;
-        let mut slice = Slice { keys: self, id, below, budget, touched_bytes: 0, has_written_home: false };
+        let mut slice =
+            Slice { keys: self, id, below, hides, budget, touched_bytes: 0, has_written_home: false };
         while slice.budget > 0
             && let Some(staged) = slice.keys.large_commits().next_part(id)
         {
@@ -62,6 +65,10 @@ impl Slice<'_> {
     fn run(&mut self, staged: &Staged) {
         let pieces = &staged.part.pieces[..];
         let is_done = match pieces {
+            // Readers have seen this cut, so it must end even if a forced recovery has lost the decision.
+            [Piece { key, step: Step::Cut(_), .. }] if let Some(it) = self.keys.collections().hiding(key) => {
+                self.free_hidden(key, it)
+            }
             // The decision does not cover this part: the commit was aborted, or this is a delayed copy of a part that
             // has been applied.
             _ if staged.index >= self.below => {
@@ -71,7 +78,13 @@ impl Slice<'_> {
             [piece @ Piece { step: Step::Fragment { target, len, .. }, .. }] => {
                 return self.join(piece, target, *len as usize);
             }
-            [Piece { key, step: Step::Cut(cut), .. }] => self.cut(key, cut),
+            [Piece { key, step: Step::Cut(cut), .. }] => {
+                let is_done = self.collection(key).is_none_or(|collection| self.cut(key, collection, cut));
+                if !is_done && self.hides {
+                    self.hide(key, cut);
+                }
+                is_done
+            }
             [Piece { key, step: Step::Move(source), .. }] => self.take_rows(key, source),
             _ => self.apply_pieces(pieces),
         };
@@ -239,8 +252,7 @@ impl Slice<'_> {
     }
 
     /// Returns whether the range is empty now. Removing its first rows is all the progress that needs recording.
-    fn cut(&mut self, key: &[u8], Cut { index, first, last }: &Cut) -> bool {
-        let Some(collection) = self.collection(key) else { return true };
+    fn cut(&mut self, key: &[u8], collection: Collection, Cut { index, first, last }: &Cut) -> bool {
         let kind = collection.head.kind;
         let work = 1 + usize::from(kind == Type::SortedSet || *index == Index::Names);
         let from = collection.id.row_key(*index, first);
@@ -253,6 +265,36 @@ impl Slice<'_> {
             collection,
             removed.map(|(index, subkey)| RowState { index, subkey, value: None }).collect(),
         );
+        is_done
+    }
+
+    /// Hides the rest of a stream's cut and unlocks the key, if only the key's last edit follows. That edit changes no row
+    /// of the cut, so their order does not matter. Its own part skips it later, since the key is no longer held.
+    fn hide(&mut self, key: &[u8], cut: &Cut) {
+        if let Some(collection) = self.collection(key)
+            && let Some(next) = self.keys.large_commits().second_part(self.id)
+            && let [piece @ Piece { step: Step::Change(change), is_last: true, .. }, ..] =
+                &next.part.pieces[..]
+            && let Change::Edit(edit) = change
+            && next.index < self.below
+            && piece.key == key
+            && let Some(hiding) = collection.hiding(self.keys.rows.table(Table::Rows), cut, edit)
+        {
+            self.keys.rows.set_row(Table::Heads, key, Some(&hiding.encode()));
+            self.finish(piece, change);
+        }
+    }
+
+    /// Returns whether no hidden rows are left. Freeing them changes nothing that readers see, so the version stays.
+    fn free_hidden(&mut self, key: &[u8], mut collection: Collection) -> bool {
+        let is_done = collection.hidden.take().is_none_or(|cut| self.cut(key, collection, &cut));
+        if let Some(collection) = self.keys.collections().get(key).filter(|_| is_done) {
+            self.keys.rows.set_row(
+                Table::Heads,
+                key,
+                Some(&Collection { hidden: None, ..collection }.encode()),
+            );
+        }
         is_done
     }
 

@@ -34,6 +34,11 @@ impl Keyspace {
         keys.find(|key| self.locks().is_locked(key) && self.locks().lock_of(id, key).is_none())
     }
 
+    /// Whether a key of the parts cannot be locked yet, because it has hidden rows.
+    pub(crate) fn meets_hidden(&self, parts: &[Part]) -> bool {
+        locking(parts).any(|piece| self.collections().is_hiding(&piece.key))
+    }
+
     fn is_as_expected(&self, Piece { key, expected, .. }: &Piece) -> bool {
         let version = || self.item(key, false, self.rows.clock).map(|item| item.version);
         match *expected {
@@ -57,6 +62,9 @@ impl Keyspace {
         // All checks precede the first change, so that a part is stored together with all its locks or not at all.
         if let Some(key) = self.foreign_lock(id, parts) {
             return LargeReply::Locked(self.large_commits().holder_of(key)).into();
+        }
+        if self.meets_hidden(parts) {
+            return LargeReply::Locked(None).into();
         }
         // A key that the commit has locked was tested then, and no one else can have changed it.
         let has_failed = |piece: &Piece| !self.is_as_expected(piece) && !self.locks().is_locked(&piece.key);

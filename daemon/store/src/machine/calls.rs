@@ -142,7 +142,9 @@ impl Store {
         };
         // A locked key may already have been changed by a commit whose `Finish` has not arrived. The refusal caches
         // nothing, so the same number can be tried again.
-        if local_keys(transaction, remotes).any(|key| self.keys.locks().blocks_writes(key)) {
+        if local_keys(transaction, remotes).any(|key| self.keys.locks().blocks_writes(key))
+            || transaction.ops().any(|op| self.keys.collections().awaits_cut(op))
+        {
             return Outcome::Refused(Refusal::Overloaded);
         }
         let decision = if receipts.is_empty() {

@@ -37,7 +37,7 @@ impl Store {
                 return self.decide(*id, (*session, *seq), *ack_below, shares);
             }
             LargeCall::Stage { id, parts, .. } => return self.keys.stage(*id, parts),
-            LargeCall::Slice { share, .. } => share.slots.first,
+            LargeCall::Slice { share, .. } | LargeCall::HidingSlice { share, .. } => share.slots.first,
             LargeCall::Open { home, .. } => *home,
             LargeCall::Renew { id }
             | LargeCall::Abort { id }
@@ -57,8 +57,9 @@ impl Store {
                 set_record(&mut self.keys.rows, id, Some(&undecided(Phase::Open, slots)));
                 return LargeReply::Opened(id).into();
             }
-            LargeCall::Slice { id, share, work, serial } => {
-                if self.keys.slice(id, share.below, work) {
+            LargeCall::Slice { id, share, work, serial }
+            | LargeCall::HidingSlice { id, share, work, serial } => {
+                if self.keys.slice(id, share.below, work, matches!(call, LargeCall::HidingSlice { .. })) {
                     self.update_reply(id);
                 }
                 let has_more = self.keys.large_commits().has_parts(id);

@@ -368,7 +368,7 @@ impl Model {
         if is_foreign {
             return wrong_group;
         }
-        if wants.keys().into_iter().any(|key| self.locks.contains_key(key)) {
+        if wants.keys().into_iter().any(|key| self.locks.contains_key(key)) || self.moves_hidden_rows(wants) {
             self.rare.blocked += 1;
             return Outcome::Refused(Refusal::Overloaded);
         }

@@ -23,7 +23,7 @@ pub(crate) struct Applied {
     pub(crate) chain: u64,
     pub(crate) digest: u128,
     pub(crate) body: Bytes,
-    pub(crate) large_locks: BTreeMap<Bytes, TransactionId>,
+    pub(crate) large_locks: BTreeMap<Bytes, Option<TransactionId>>,
 }
 
 /// The log's hash chain and the state's digest after one entry.

@@ -54,12 +54,7 @@ impl Worker {
                 transfer: most.transfer.min(transfer),
             };
             group.broadcast_mut().set_disk(sync_time, retention);
-            group.set_budgets(
-                tails,
-                overlay.min(most.transfer),
-                value_limit,
-                self.mode.level >= LEVEL_PROGRESS,
-            );
+            group.set_budgets(tails, overlay.min(most.transfer), value_limit, self.mode.level);
             if holding.tail > if is_stalled { transfer } else { tail } {
                 group.broadcast_mut().cut_tail();
             }

@@ -33,7 +33,10 @@ impl Model {
                 self.numbered(index, session, seq, Some(ack_below), execute);
             }
             Call::Prepare { id, keys, .. } => {
-                let is_free = |key| self.locks.get(key).is_none_or(|(holder, _)| *holder == id);
+                let is_free = |key| {
+                    self.locks.get(key).is_none_or(|(holder, _)| *holder == id)
+                        && !self.large.hiding.contains(key)
+                };
                 if keys.iter().all(|wanted| is_own(&wanted.key) && is_free(&wanted.key)) {
                     let lock = (id, self.version(index));
                     keys.into_iter().for_each(|wanted| _ = self.locks.entry(wanted.key).or_insert(lock));

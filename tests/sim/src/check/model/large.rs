@@ -9,7 +9,7 @@ use bytes::Bytes;
 use haystack_wire::codec::encode_whole;
 use haystack_wire::ids::{LogIndex, SessionId, Slot};
 use haystack_wire::message::client::Outcome;
-use haystack_wire::message::data::{Change, Decision, EventKind, TransactionId, Verdict};
+use haystack_wire::message::data::{Action, Change, Decision, EventKind, TransactionId, Verdict};
 use haystack_wire::message::large::{Expected, LARGE_SEQ, LargeCall, Piece, Step, Target};
 use haystack_wire::message::rows::{Base, RowState};
 use haystack_wire::slot::slot_of;
@@ -29,6 +29,8 @@ pub(crate) struct State {
     pub(crate) decided: Option<TransactionId>,
     /// The changes to the keys that decided commits still hold.
     pub(crate) outcomes: BTreeMap<Bytes, Change>,
+    /// The streams whose cuts have yet to free their rows. They can be neither locked nor moved.
+    pub(crate) hiding: BTreeSet<Bytes>,
 }
 
 impl State {
@@ -36,6 +38,7 @@ impl State {
         Self {
             open: self.open.extract_if(.., |id| id.home >= at).collect(),
             outcomes: self.outcomes.extract_if(.., |key, _| slot_of(key) >= at).collect(),
+            hiding: self.hiding.extract_if(.., |key| slot_of(key) >= at).collect(),
             ..Self::default()
         }
     }
@@ -71,9 +74,15 @@ impl Model {
     }
 
     /// Takes and releases the locks of large commits as the store did in the entry at `index`.
-    pub(crate) fn follow_large_locks(&mut self, index: u64, held: &BTreeMap<Bytes, TransactionId>) -> Check {
-        let is_released =
-            |key: &Bytes, (id, _): &mut (TransactionId, _)| id.seq == LARGE_SEQ && held.get(key) != Some(id);
+    pub(crate) fn follow_large_locks(
+        &mut self,
+        index: u64,
+        held: &BTreeMap<Bytes, Option<TransactionId>>,
+    ) -> Check {
+        self.large.hiding = held.iter().filter(|(_, id)| id.is_none()).map(|(key, _)| key.clone()).collect();
+        let is_released = |key: &Bytes, (id, _): &mut (TransactionId, _)| {
+            id.seq == LARGE_SEQ && held.get(key) != Some(&Some(*id))
+        };
         let released: Vec<Bytes> = self.locks.extract_if(.., is_released).map(|(key, _)| key).collect();
         if !released.is_empty() {
             let changes: Vec<_> =
@@ -82,11 +91,19 @@ impl Model {
             self.expire(index);
         }
         let version = self.version(index);
-        for (key, id) in held {
+        for (key, id) in held.iter().filter_map(|(key, id)| Some((key, id.as_ref()?))) {
             let (holder, _) = *self.locks.entry(key.clone()).or_insert((*id, version));
             ensure!(holder == *id, Atomic, "{id:?} has taken the lock of {holder:?} on {key:?} at {version}");
         }
         Ok(())
+    }
+
+    pub(super) fn moves_hidden_rows(&self, wants: SessionOp<'_>) -> bool {
+        let SessionOp::Execute(transaction, ..) = wants else { return false };
+        transaction.ops().any(|op| {
+            matches!(&op.action, Action::Edit(edit)
+                if matches!(&edit.base, Base::Moved(source) if self.large.hiding.contains(source)))
+        })
     }
 
     fn is_as_expected(&self, key: &Bytes, expected: Expected) -> bool {

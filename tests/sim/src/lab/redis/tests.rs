@@ -1,5 +1,6 @@
 //! Scenarios for Redis gateways that have no mutation.
 
+mod cuts;
 mod guesses;
 mod levels;
 mod mailboxes;

@@ -34,6 +34,10 @@ fn calls_match_golden_bytes_and_are_invalid_calls_to_older_releases() {
             format!("07 {ID_HEX} {SHARE_HEX} 02 03"),
         ),
         (LargeCall::Forget { id: ID }, format!("08 {ID_HEX}")),
+        (
+            LargeCall::HidingSlice { id: ID, share: SHARE, work: 2, serial: 3 },
+            format!("09 {ID_HEX} {SHARE_HEX} 02 03"),
+        ),
     ];
     for (call, hex) in calls {
         let (bytes, is_stage) = (call.to_command(), matches!(call, LargeCall::Stage { .. }));

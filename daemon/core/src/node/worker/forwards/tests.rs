@@ -1,10 +1,11 @@
 //! The checks and limits of a worker that leads one partition and has an executor.
 
 use haystack_wire::ids::LogIndex;
+use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::data::{
     Action, Call, Change, Date, Expiry, LEVEL_DATES, Transaction, TransactionId, UNCOMMITTED, Update,
 };
-use haystack_wire::message::large::{LEVEL_LARGE, LargeCall};
+use haystack_wire::message::large::{LARGE_SEQ, LEVEL_HIDDEN_CUTS, LEVEL_LARGE, LargeCall, Share};
 use haystack_wire::message::turn::{CommitOptions, Envelope};
 use haystack_wire::slot::slot_of;
 
@@ -73,6 +74,19 @@ fn large_commits_need_level_5() {
         worker.mode.level = level;
         let expected = (level < LEVEL_LARGE).then_some(Outcome::Refused(Refusal::Malformed));
         assert_eq!(send(&mut worker, now, Rights::ALL, &open), expected);
+    }
+}
+
+#[test]
+fn a_slice_that_hides_rows_needs_level_6() {
+    let id = TransactionId { session: SESSION, seq: LARGE_SEQ, home: slot_of(b"k") };
+    let share = Share { slots: SlotRange { first: id.home, last: id.home }, below: LogIndex::ZERO };
+    let slice = LargeCall::HidingSlice { id, share, work: 1, serial: 0 }.to_command();
+    let (mut worker, now) = start();
+    for level in [LEVEL_HIDDEN_CUTS - 1, LEVEL_HIDDEN_CUTS] {
+        worker.mode.level = level;
+        let expected = (level < LEVEL_HIDDEN_CUTS).then_some(Outcome::Refused(Refusal::Malformed));
+        assert_eq!(send(&mut worker, now, Rights::ALL, &slice), expected);
     }
 }
 

@@ -1,5 +1,7 @@
 //! Large commits: staging, deciding, slices and admission.
 
+mod hidden;
+
 use haystack_wire::layout::names;
 use haystack_wire::layout::sorted_set::{Scored, sortable};
 use haystack_wire::message::admin::SlotRange;

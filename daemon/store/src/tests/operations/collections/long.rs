@@ -214,7 +214,7 @@ fn a_value_is_joined_over_several_slices_despite_late_copies_snapshots_and_split
     (0..9).for_each(|number| stage(&mut log, number));
     let below = LogIndex(log.next);
     let staged = log.store.bytes();
-    let slice = |log: &mut Log| log.slice(1).slice(commit, below, SLICE_WORK_MAX);
+    let slice = |log: &mut Log| log.slice(1).slice(commit, below, SLICE_WORK_MAX, false);
     slice(&mut log);
     assert!(log.store.locks().is_locked(&A) && log.store.is_empty() && log.store.bytes() <= staged);
     stage(&mut log, 0);
