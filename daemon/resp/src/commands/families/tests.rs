@@ -1,5 +1,6 @@
 //! The commands on partial views. The end-to-end tests compare their options and errors with Redis.
 
+mod costs;
 mod groups;
 mod memory;
 mod model;

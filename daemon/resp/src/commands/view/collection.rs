@@ -23,6 +23,9 @@ const SEARCHED_ROWS_PER_WORK: u64 = 3;
 /// Reading this many short rows as one range takes less memory and time than reading one row by its name.
 const RANGE_ROWS_PER_NAME: u64 = 2;
 const SHORT_ROW_BYTES: u64 = 128;
+/// A range is read instead of single rows if at least this many are needed, and at least one in this many of the range.
+const DENSE_ROWS_MIN: u64 = 256;
+const DENSE_SHARE: u64 = 3;
 
 /// A key that holds a collection of one type, or nothing. The first write creates the collection.
 pub(crate) struct Collection<'a> {
@@ -135,6 +138,25 @@ impl Collection<'_> {
             result = Err(self.interrupt([(Select::Row { index, subkey }, 0)]));
         }
         result
+    }
+
+    /// Prepares lookups of `count` rows of [`Index::Names`] among these subkeys. If those are a large share of many rows,
+    /// it interrupts the command until all are read as one range.
+    pub(crate) fn require_dense(&mut self, subkeys: Range<Bytes>, count: u64) -> Result<(), Reply> {
+        let index = Index::Names;
+        let Some(Draft { stored, .. }) =
+            self.draft().filter(|it| it.cuts.is_empty() && count >= DENSE_ROWS_MIN)
+        else {
+            return Ok(());
+        };
+        let bounds = [subkeys.start, subkeys.end];
+        let [Some(skip), Some(end)] = bounds.each_ref().map(|subkey| stored.index(index).rank(subkey)) else {
+            return Err(self.interrupt(bounds.map(|subkey| (Select::Rank { index, subkey }, 0))));
+        };
+        let rows = end.saturating_sub(skip);
+        let rest = stored.rest_of(&Select::Range { index, from: End::Front, skip, count: rows });
+        let rest = rest.filter(|_| rows <= DENSE_SHARE * count);
+        rest.map_or(Ok(()), |rest| Err(self.interrupt([(rest, 0)])))
     }
 
     /// The value of a row that probably exists. Unlike [`Self::get`], it fails instead of guessing.

@@ -6,7 +6,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use haystack_wire::layout::stream::Id;
-use haystack_wire::layout::stream::groups::{Consumer, Group, NAME_BYTES_MAX, Pending, Prefix};
+use haystack_wire::layout::stream::groups::{Consumer, Group, NAME_BYTES_MAX, Pending, Prefix, id_of};
 use haystack_wire::message::rows::{Index, Row, Select};
 
 use super::ids;
@@ -145,6 +145,13 @@ pub(super) fn consumers(stream: &mut Collection<'_>, group: &Group) -> Result<Ve
 
 pub(super) fn pending(stream: &mut Collection<'_>, group: &Group, id: Id) -> Result<Option<Pending>, Reply> {
     Ok(row(stream, Prefix::pending(&group.name).id(id))?.as_ref().map(Pending::from_row))
+}
+
+/// Prepares the lookups of the pending entries to which these ascending rows of a consumer refer.
+pub(super) fn require_owned(stream: &mut Collection<'_>, group: &Group, owned: &[Row]) -> Result<(), Reply> {
+    let [first, .., last] = owned else { return Ok(()) };
+    let subkeys = between(&Prefix::pending(&group.name), id_of(&first.subkey), id_of(&last.subkey));
+    stream.require_dense(subkeys, owned.len() as u64)
 }
 
 /// Writes a pending entry, which was `old` before.

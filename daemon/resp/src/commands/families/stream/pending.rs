@@ -78,6 +78,9 @@ impl<'a> Filter<'a> {
         let mut found = Vec::new();
         while start < end && (found.len() as u64) < self.count {
             let rows = stream.range(Index::Names, start..end.min(start.saturating_add(step)))?;
+            if self.consumer.is_some() {
+                group::require_owned(stream, group, &rows)?;
+            }
             let entry = |row: &Row| match self.consumer {
                 Some(_) => group::pending(stream, group, groups::id_of(&row.subkey)),
                 None => Ok(Some(Pending::from_row(row))),

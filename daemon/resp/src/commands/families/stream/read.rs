@@ -255,6 +255,7 @@ fn redeliver(
     let subkeys = group::between(&Prefix::owned(&group.name, &member.new.name), first, ids::LAST);
     let owned = group::rows(stream, subkeys, count.min(page.room))?;
     stream.check_edited(owned.len() as u64)?;
+    group::require_owned(stream, group, &owned)?;
     let mut read = |id: Id, page: &mut Page| {
         let pending = group::pending(stream, group, id);
         let entry = page.find(stream, id);

@@ -65,33 +65,6 @@ fn batches_with_short_answers_and_cuts_match_single_commands() {
 }
 
 #[test]
-fn commands_touch_few_rows_however_many_entries_are_pending() {
-    let server = delivered(10_000);
-    for command in [
-        "xreadgroup group G0 C2 count 2 streams x >",
-        "xreadgroup group G0 C1 count 2 streams x 0-15000",
-        "xack x G0 0-5000 0-15000",
-        "xclaim x G0 C0 0 0-15000",
-        "xautoclaim x G0 C0 0 0-15000 count 2",
-        "xautoclaim x G0 C0 1000 0-15000 count 1",
-        "xpending x G0",
-        "xpending x G0 0-15000 + 2",
-        "xpending x G0 - + 2 C1",
-        "xinfo groups x",
-        "xinfo consumers x G0",
-        "xinfo stream x full count 1",
-        "xtrim x maxlen 0",
-        "xgroup setid x G0 0",
-        "xgroup delconsumer x G0 C1",
-        "xgroup destroy x G0",
-    ] {
-        let (replies, cost) = server.clone().run(&[command.to_owned()]);
-        assert!(!matches!(replies[0], Reply::Error(_) | Reply::Refused(_)), "{command}: {replies:?}");
-        assert!(cost.read < 60 && cost.written < 10, "{command}: {cost:?}");
-    }
-}
-
-#[test]
 fn lag_is_the_number_of_undelivered_entries_unless_a_deletion_hides_it() {
     let mut server = delivered(1);
     for (command, read, lag) in [

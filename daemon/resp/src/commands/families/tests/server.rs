@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use haystack_wire::codec::Encode as _;
 use haystack_wire::database::Database;
 use haystack_wire::layout::companion;
 use haystack_wire::message::data::Action;
@@ -27,8 +28,8 @@ pub(super) struct Rows {
 }
 
 impl Rows {
-    /// Answers at most `limit` selections, with at most `limit` rows each. Also returns the number of rows and ranks.
-    fn fetch(&self, need: &Need, limit: usize) -> (Stored, usize) {
+    /// Answers at most `limit` selections, with at most `limit` rows each.
+    fn fetch(&self, need: &Need, limit: usize, cost: &mut Cost) -> Stored {
         let mut found = Vec::new();
         for (select, ahead) in need.selects.iter().take(limit) {
             let search = |rows: &[Row], subkey| rows.binary_search_by(|row| row.subkey.cmp(subkey));
@@ -72,12 +73,16 @@ impl Rows {
                 Select::Preview | Select::Dates => continue,
             });
         }
-        let facts =
-            found.iter().map(|it| if let Found::Rows { rows, .. } = it { rows.len() } else { 1 }).sum();
+        cost.selections += found.len();
+        for fact in &found {
+            cost.read += if let Found::Rows { rows, .. } = fact { rows.len() } else { 1 };
+            cost.bytes +=
+                if let Found::Mismatches { count, .. } = fact { *count as usize } else { fact.encoded_len() };
+        }
         let [names, order] = self.indexes.each_ref().map(|rows| rows.len() as u64);
         let bytes = self.indexes.iter().map(|rows| row_bytes(rows)).sum();
         let head = Head { kind: self.kind, metadata: self.metadata.clone(), names, order, bytes };
-        (Excerpt { key: 0, head, found }.into(), facts)
+        Excerpt { key: 0, head, found }.into()
     }
 }
 
@@ -89,11 +94,18 @@ pub(super) struct Cost {
     pub(super) read: usize,
     /// The keys and rows that were written.
     pub(super) written: usize,
+    /// The selections that were answered.
+    pub(super) selections: usize,
+    /// The bytes that were read and written. A row that the leader has only compared counts as one.
+    pub(super) bytes: usize,
 }
 
 #[derive(Clone, Default)]
 pub(super) struct Server {
     pub(super) keys: BTreeMap<Bytes, Rows>,
+    strings: BTreeMap<Bytes, Bytes>,
+    /// If set, changes are counted but not applied.
+    pub(super) is_dry: bool,
     /// If set, reads are cut short at this size, and the first pass knows no keys.
     pub(super) answer_limit: Option<usize>,
     pub(super) limits: Limits,
@@ -101,15 +113,16 @@ pub(super) struct Server {
     pub(super) meter: Meter,
     /// The number of cuts so far.
     pub(super) cuts: usize,
+    pub(super) unix_ms: u64,
     seed: u64,
 }
 
-fn parse(command: &str) -> Result<Op, Reply> {
+fn parse(command: &str, unix_ms: u64) -> Result<Op, Reply> {
     let words: Vec<Bytes> = command.split(' ').map(|word| word.to_owned().into()).collect();
     let command = Command::of(&words)?;
     let Kind::Data(definition) = command.kind else { panic!("{} uses no keys", command.name) };
     let context = Context {
-        unix_ms: 0,
+        unix_ms,
         value_limit: 1 << 20,
         database: Database::default(),
         has_collections: true,
@@ -127,7 +140,7 @@ impl Server {
     }
 
     pub(super) fn run(&mut self, commands: &[String]) -> (Vec<Reply>, Cost) {
-        let ops: Vec<_> = commands.iter().map(|command| parse(command)).collect();
+        let ops: Vec<_> = commands.iter().map(|command| parse(command, self.unix_ms)).collect();
         let mut known = BTreeMap::new();
         let mut needs = Needs::new();
         let mut cost = Cost::default();
@@ -137,6 +150,10 @@ impl Server {
             }
         }
         self.read(&needs, &mut known, &mut cost);
+        let mut valued = BTreeSet::new();
+        for op in ops.iter().flatten() {
+            op.for_each_key(|key, needs_value| valued.extend(needs_value.then(|| key.clone())));
+        }
         loop {
             cost.passes += 1;
             assert!(cost.passes < 5000, "no progress: {commands:?}");
@@ -146,6 +163,11 @@ impl Server {
                 let entry =
                     stored.as_ref().map(|stored| Entry { kind: Some(stored.kind), ..Entry::default() });
                 view.load_read(key, entry, stored.as_ref(), true);
+            }
+            for (key, value) in &self.strings {
+                let value = if valued.contains(key) { value.clone() } else { Bytes::new() };
+                cost.bytes += value.len();
+                view.load_read(key, Some(Entry { value, ..Entry::default() }), None, valued.contains(key));
             }
             let execute = |(op, seed): (&Result<Op, Reply>, u64)| {
                 view.seed = seed;
@@ -158,9 +180,11 @@ impl Server {
             if view.meter.is_short() {
                 return (vec![Limit::DataSize.error("short")], cost);
             }
+            valued
+                .extend(view.misses.needs.iter().filter(|(_, need)| need.value).map(|(key, _)| key.clone()));
             if self.read(&view.misses.needs, &mut known, &mut cost) && !view.misses.has_interrupted {
                 self.seed += ops.len() as u64;
-                cost.written = self.commit(&view);
+                self.commit(&view, &mut cost);
                 return (replies, cost);
             }
         }
@@ -172,8 +196,7 @@ impl Server {
         for (key, need) in needs {
             let old = known.entry(key.clone()).or_default();
             let Some(rows) = self.keys.get(key) else { continue };
-            let (new, facts) = rows.fetch(need, self.answer_limit.unwrap_or(usize::MAX));
-            cost.read += facts;
+            let new = rows.fetch(need, self.answer_limit.unwrap_or(usize::MAX), cost);
             are_absent &= old.is_some() && need.selects.keys().all(|select| new.lacks(select));
             match old {
                 Some(old) => Arc::make_mut(old).merge(new),
@@ -183,15 +206,23 @@ impl Server {
         are_absent
     }
 
-    /// Applies a view's changes, and returns the number of keys and rows written.
-    fn commit(&mut self, view: &View) -> usize {
+    /// Counts and applies a view's changes.
+    fn commit(&mut self, view: &View, cost: &mut Cost) {
         assert!(!view.is_exhausted());
-        let ops = view.changes(|key| self.keys.contains_key(key));
+        let ops = view.changes(|key| self.keys.contains_key(key) || self.strings.contains_key(key));
+        cost.written = ops.iter().map(|op| 1 + op.action.edited_rows()).sum();
+        cost.bytes += ops.iter().map(|op| op.encoded_len()).sum::<usize>();
+        if self.is_dry {
+            return;
+        }
         let mut before: BTreeMap<_, _> =
             ops.iter().filter_map(|op| self.keys.remove_entry(&op.key)).collect();
-        let mut written = ops.len();
         let mut cuts = view.cuts();
         for op in ops {
+            self.strings.remove(&op.key);
+            if let Action::Put { value, .. } = &op.action {
+                self.strings.insert(op.key.clone(), value.clone());
+            }
             let Action::Edit(edit) = op.action else { continue };
             let mut indexes = match &edit.base {
                 Base::Empty => Default::default(),
@@ -205,7 +236,6 @@ impl Server {
                 rows[Index::Names as usize].retain(|row| !lost.contains(&row.subkey));
                 self.cuts += 1;
             }
-            written += edit.rows.len();
             for RowState { index, subkey, value } in edit.rows {
                 let rows = &mut indexes[index as usize];
                 let replaced = rows
@@ -215,6 +245,5 @@ impl Server {
             }
             self.keys.insert(op.key, Rows { kind: edit.kind, metadata: edit.metadata, indexes });
         }
-        written
     }
 }
