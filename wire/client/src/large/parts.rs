@@ -226,14 +226,16 @@ impl Parts {
     }
 
     /// Only the first piece has the edit's base, and only the last its expiry.
-    fn add_edit(&mut self, entry: &Entry, mut edit: Edit, cuts: Vec<Cut>) {
-        if !cuts.is_empty() {
-            self.add_rows(entry, &mut edit, Vec::new());
-            cuts.into_iter().for_each(|cut| self.push(entry, Step::Cut(cut), false));
-        }
+    fn add_edit(&mut self, entry: &Entry, mut edit: Edit, mut cuts: Vec<Cut>) {
         let mut rows = Vec::new();
         let mut bytes = 0;
         for row in std::mem::take(&mut edit.rows) {
+            // A removal outside a cut may precede it. The replicas can hide a cut's rows only if few others follow.
+            let commutes = matches!(&cuts[..], [Cut { index, first, last }]
+                if row.value.is_none() && !(row.index == *index && (first..=last).contains(&&row.subkey)));
+            if !commutes {
+                self.add_cuts(entry, &mut edit, &mut rows, &mut cuts);
+            }
             let len = row.encoded_len();
             let long = row.value.clone().filter(|it| it.len() > self.limit.bytes);
             if long.is_some()
@@ -255,7 +257,16 @@ impl Parts {
                 bytes += len;
             }
         }
+        self.add_cuts(entry, &mut edit, &mut rows, &mut cuts);
         self.push(entry, Step::Change(Change::Edit(Box::new(Edit { rows, ..edit }))), true);
+    }
+
+    /// Adds the rows so far and then the cuts, unless those have been added.
+    fn add_cuts(&mut self, entry: &Entry, edit: &mut Edit, rows: &mut Vec<RowState>, cuts: &mut Vec<Cut>) {
+        if !cuts.is_empty() {
+            self.add_rows(entry, edit, std::mem::take(rows));
+            cuts.drain(..).for_each(|cut| self.push(entry, Step::Cut(cut), false));
+        }
     }
 
     fn add_rows(&mut self, entry: &Entry, edit: &mut Edit, rows: Vec<RowState>) {
@@ -311,6 +322,24 @@ mod tests {
             (Base::Own, 1, Expiry::After(5), true),
         ];
         assert_eq!((edits, fragments), (expected.into(), vec![64, 64, 22]));
+    }
+
+    #[test]
+    fn only_the_leading_removals_outside_a_cut_precede_it() {
+        for (first, sets, expected) in [(9, 9, "3 3 cut 0"), (4, 9, "3 1 cut 2"), (9, 1, "1 cut 3 2")] {
+            let mut op = edit("k", Base::Own, &[1; 6]);
+            let Action::Edit(edit) = &mut op.action else { unreachable!() };
+            edit.rows.iter_mut().filter(|row| row.subkey[0] != sets).for_each(|row| row.value = None);
+            let cut = Cut { index: Index::Order, first: vec![first].into(), last: vec![9].into() };
+            let cuts = [(op.key.clone(), vec![cut])].into();
+            let transaction = Transaction { then: vec![op], ..Transaction::default() };
+            let parts = plan(LargeCommit { transaction, cuts, ..LargeCommit::default() }, TINY).unwrap().0;
+            let steps = parts.into_iter().flat_map(|it| it.part.pieces).map(|piece| match piece.step {
+                Step::Change(Change::Edit(edit)) => edit.rows.len().to_string(),
+                _ => "cut".to_owned(),
+            });
+            assert_eq!(Vec::from_iter(steps).join(" "), expected);
+        }
     }
 
     #[test]
