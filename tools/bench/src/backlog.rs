@@ -1,5 +1,7 @@
 //! Measures large requests, and what they cost the clients of other keys.
 
+mod costs;
+
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 use std::path::PathBuf;
@@ -31,7 +33,13 @@ const PROBE_PERIOD: Duration = Duration::from_millis(5);
 const LEADERS_PATIENCE: Duration = Duration::from_secs(5);
 
 type Workload = fn(&Options, &AtomicBool, &mut Samples) -> Result<(), String>;
-const WORKLOADS: [(&str, Workload); 3] = [("drain", drain), ("values", values), ("limits", limits)];
+const WORKLOADS: [(&str, Workload); 5] = [
+    ("drain", drain),
+    ("values", values),
+    ("limits", limits),
+    ("strings", costs::strings),
+    ("streams", costs::streams),
+];
 
 #[derive(StructOpt)]
 pub(crate) struct Options {
@@ -41,6 +49,9 @@ pub(crate) struct Options {
     /// Numbers of BullMQ jobs to drain
     #[structopt(long, default_value = "10000,100000", use_delimiter = true)]
     jobs: Vec<NonZeroU32>,
+    /// Number of pending entries in the stream of `streams`
+    #[structopt(long, default_value = "1000000")]
+    entries: NonZeroU32,
     /// Seconds for which the clients of `values` and `limits` send requests
     #[structopt(long, default_value = "10", parse(try_from_str = seconds))]
     duration: Duration,

@@ -60,7 +60,7 @@ enum Command {
     Redis(redis_port::Options),
     /// Compare the Redis port with Valkey or Redis in three zones, with a set round trip and sync time; needs root
     Zones(zones::Options),
-    /// Measure BullMQ's drain, large values and requests at the limits, and their cost to other clients; needs Valkey or Redis
+    /// Measure BullMQ's drain, large values, long streams and requests at the limits, and their cost to other clients; needs Valkey or Redis
     Backlog(backlog::Options),
     /// Compare resident memory with Valkey or Redis, which must be installed
     Memory(memory::Options),
