@@ -18,6 +18,7 @@ pub mod large;
 pub mod maintenance;
 pub mod membership;
 pub mod memory;
+pub mod patch;
 pub mod plan;
 pub mod rows;
 pub mod snapshot;

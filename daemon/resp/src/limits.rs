@@ -114,6 +114,8 @@ pub struct Limits {
     pub allows_cuts: bool,
     /// Whether a unit may move a collection to another slot without reading it.
     pub allows_moves: bool,
+    /// Whether a unit reads and writes only parts of long strings. A large commit cannot hold such writes.
+    pub allows_patches: bool,
     /// Whether a unit that exceeds these limits moves to the bulk lane instead of being refused.
     pub escalates: bool,
     /// Whether these are the limits of the bulk lane.
@@ -138,6 +140,7 @@ impl Limits {
         passes: 1000,
         allows_cuts: false,
         allows_moves: false,
+        allows_patches: false,
         escalates: false,
         is_bulk: false,
     };
@@ -173,6 +176,7 @@ impl Limits {
             passes: 1000,
             allows_cuts: true,
             allows_moves: true,
+            allows_patches: false,
             escalates: false,
             is_bulk: true,
         }

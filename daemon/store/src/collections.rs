@@ -7,6 +7,7 @@ mod edit;
 mod fetch;
 mod garbage;
 mod hidden;
+mod strings;
 
 use std::collections::BTreeSet;
 
@@ -23,6 +24,7 @@ use crate::tree::{Lookup, Record};
 use hidden::Visible;
 
 pub use fetch::{FETCH_BYTES_MAX, FetchBudget};
+pub use strings::LongStrings;
 
 /// Rows that are prefetched together. Their memory must fit the first-level cache.
 const PREFETCHED_ROWS: usize = 32;

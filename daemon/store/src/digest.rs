@@ -6,12 +6,12 @@
 //!
 //! Each kind of element has its own tag, and strings are hashed first, so distinct elements never hash the same bytes.
 //! For speed, a record hashes only its value, seeded by its key and version. A value that exceeds a log entry is
-//! represented by its stored hash. The digest detects bugs, not attacks: log writers are trusted.
+//! represented by its stored hash, and a patched one by its [`BlockSum`]. The digest detects bugs, not attacks: log writers are trusted.
 
 use haystack_wire::ids::{GroupId, SessionId, Slot, Version};
 use haystack_wire::message::client::{Effect, Versioned};
 use twox_hash::XxHash3_128;
-use xxhash_rust::xxh3::{xxh3_128, xxh3_128_with_seed};
+use xxhash_rust::xxh3::{xxh3_64_with_seed, xxh3_128, xxh3_128_with_seed};
 
 use crate::replies::{Answer, CachedReply};
 
@@ -52,6 +52,34 @@ const fn words(hash: u128) -> [u64; 2] {
 /// What one record adds to the digest. It is kept as bytes, which need no alignment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Term([u8; 16]);
+
+/// The size of the blocks of a [`BlockSum`]. It affects the digest, so changing it needs a new feature level.
+pub(super) const BLOCK_BYTES: usize = 128;
+
+/// The sum of the hashes of a value's blocks, each seeded with its number. A patch hashes only the blocks that it changes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct BlockSum(pub(super) [u8; 8]);
+
+impl BlockSum {
+    pub(super) fn of(value: &[u8]) -> Self {
+        let mut sum = Self([0; 8]);
+        (0..value.len().div_ceil(BLOCK_BYTES)).for_each(|block| sum.add(value, block));
+        sum
+    }
+
+    /// A block beyond the value's end counts as 0.
+    fn hash(value: &[u8], block: usize) -> u64 {
+        value.chunks(BLOCK_BYTES).nth(block).map_or(0, |bytes| xxh3_64_with_seed(bytes, block as u64))
+    }
+
+    pub(super) fn add(&mut self, value: &[u8], block: usize) {
+        self.0 = u64::from_le_bytes(self.0).wrapping_add(Self::hash(value, block)).to_le_bytes();
+    }
+
+    pub(super) fn remove(&mut self, value: &[u8], block: usize) {
+        self.0 = u64::from_le_bytes(self.0).wrapping_sub(Self::hash(value, block)).to_le_bytes();
+    }
+}
 
 /// A key's hash, computed once per write for both the old and the new record.
 #[derive(Clone, Copy, Debug)]

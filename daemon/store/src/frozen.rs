@@ -20,7 +20,7 @@
 //! adds the decision or a forwarded command's wrapped reply, each as length and bytes.
 //!
 //! Records in key order: length of the key, version (group, index), length of the value, key, value. The rows of
-//! a table look the same.
+//! a table look the same. The length of a patched value, here and in its first piece, has the bit [`PATCHED`].
 //!
 //! A piece ends between two replies or two records. A value beyond [`COPIED_MAX`] has pieces of its own ([`Part::Long`]): the
 //! first begins with the version and the length of the value, and the others hold only its bytes.
@@ -49,6 +49,8 @@ pub(super) const FORMAT_TABLES: u8 = 3;
 pub(super) const FORMAT_COLLECTIONS: u8 = 4;
 /// The format byte of a state that needs feature level 5.
 pub(super) const FORMAT_LARGE: u8 = 5;
+/// Marks the length of a value that the digest covers by its blocks. Such a value needs feature level 6.
+pub(super) const PATCHED: usize = 1 << 29;
 /// Maximum bytes per chunk, about a millisecond of work. A single larger element may exceed it.
 pub const CHUNK_LIMIT: usize = 1024 * 1024;
 /// Maximum records and sessions scanned per chunk: a few milliseconds of work.
@@ -338,7 +340,7 @@ impl Frozen {
         if offset == 0 {
             let mut first = Vec::new();
             record.version.encode(&mut first);
-            put_varint(&mut first, record.value.len() as u64);
+            put_varint(&mut first, marked_len(&record));
             first.extend_from_slice(&bytes);
             bytes = first.into();
         }
@@ -460,10 +462,14 @@ fn write_answer(answer: &Answer, out: &mut Vec<u8>) {
     }
 }
 
+fn marked_len(record: &Record<'_>) -> u64 {
+    (record.value.len() | record.block_sum().map_or(0, |_| PATCHED)) as u64
+}
+
 fn write_record(record: &Record<'_>, out: &mut Vec<u8>) {
     put_varint(out, record.key.len() as u64);
     record.version.encode(out);
-    put_varint(out, record.value.len() as u64);
+    put_varint(out, marked_len(record));
     out.extend_from_slice(record.key);
     out.extend_from_slice(record.value);
 }

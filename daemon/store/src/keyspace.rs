@@ -14,6 +14,7 @@ use haystack_instrument::mutation::mutated;
 use haystack_wire::ids::{GroupId, LogIndex, Slot, Version};
 use haystack_wire::message::client::VALUE_LIMIT;
 use haystack_wire::message::data::{Change, Expiry, Feed, TransactionId};
+use haystack_wire::message::patch::Patch;
 
 use crate::collections::{Collections, Editor};
 use crate::deadlines::{Deadlines, set_expiry};
@@ -143,13 +144,15 @@ impl Keyspace {
         match change {
             Change::Put { value, expiry } => {
                 self.set_record(key, Some(value));
-                set_expiry(&mut self.rows, key, *expiry);
-                let happened =
-                    if value.len() > VALUE_LIMIT { Happened::Long(value) } else { Happened::Put(value) };
-                self.recorder.record(&mut self.rows, key, happened);
+                self.end_put(key, value, *expiry);
             }
             Change::Expire(_)
                 if mutated!(self.rows.limits, RenewalIgnored) || self.rows.records().get(key).is_none() => {}
+            Change::Edit(edit) if let Some(patch) = Patch::of(edit) => {
+                if let Some(value) = self.rows.patch(key, &patch) {
+                    self.end_put(key, &value, patch.expiry);
+                }
+            }
             Change::Edit(edit) => {
                 self.editor.note_edit(key);
                 self.editor.edit(&mut self.rows, key, edit);
@@ -170,6 +173,14 @@ impl Keyspace {
                 }
             }
         }
+    }
+
+    /// Sets the expiry of a string that has just been written, and records its value for the watchers.
+    #[inline]
+    fn end_put(&mut self, key: &[u8], value: &Bytes, expiry: Expiry) {
+        set_expiry(&mut self.rows, key, expiry);
+        let happened = if value.len() > VALUE_LIMIT { Happened::Long(value) } else { Happened::Put(value) };
+        self.recorder.record(&mut self.rows, key, happened);
     }
 
     /// Adds an entry to a feed, if the feed is watched.

@@ -110,7 +110,7 @@ mod tests;
 pub use activity::Activity;
 pub use admit::{Admitted, Admitter};
 pub use backups::Backups;
-pub use collections::{Collections, Editor, FETCH_BYTES_MAX, FetchBudget, edit_hash};
+pub use collections::{Collections, Editor, FETCH_BYTES_MAX, FetchBudget, LongStrings, edit_hash};
 pub use defrag::Defrag;
 pub use frozen::{CHUNK_LIMIT, Chunk, FrozenId};
 pub use keyspace::{Keyspace, Listing, Obstacle, Page};

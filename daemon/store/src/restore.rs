@@ -13,7 +13,7 @@ use haystack_wire::message::large::LARGE_VALUE_LIMIT;
 use haystack_wire::message::snapshot::Part;
 use thiserror::Error;
 
-use crate::digest::{Digest, KeyHash};
+use crate::digest::{BlockSum, Digest, KeyHash};
 use crate::frozen::{ENCODED_OVERHEAD, FORMAT, FORMAT_COLLECTIONS, FORMAT_LARGE, FORMAT_TABLES, FrozenId};
 use crate::limits::{Limits, RECORD_OVERHEAD};
 use crate::locks::Locker;
@@ -26,9 +26,9 @@ use crate::rows::Rows;
 use crate::sessions::Session;
 use crate::subscriptions::Subscriptions;
 use crate::tables::Table;
-use crate::tree::{self, COPIED_MAX, Change, Contents};
+use crate::tree::{self, COPIED_MAX, Change, Contents, Large};
 use loader::Loader;
-use long::LongValues;
+use long::{LongValues, decode_len};
 
 /// Why a snapshot was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
@@ -277,8 +277,9 @@ impl Restore {
         let records = core::iter::from_fn(|| {
             (reader.remaining() > 0).then(|| read_record(reader, &self.store.keys.rows, table))
         });
-        let copies =
-            records.map(|record| record.map(|(key, version, value)| (key, version, Contents::Copy(value))));
+        let copies = records.map(|record| {
+            record.map(|(key, version, value, is_patched)| (key, version, Contents::Copy(value), is_patched))
+        });
         loader.push(copies, from, until, left)
     }
 
@@ -299,16 +300,20 @@ impl Restore {
         }
         // An empty piece checks that the range exists.
         loader.push(core::iter::empty(), key, until, true)?;
-        let Some((version, value)) =
+        let Some((version, value, is_patched)) =
             self.long.push((number, until.cloned()), key, offset as usize, value_limit, reader)?
         else {
             return Ok(());
         };
         check_record(rows, table, key, version)?;
-        let large = rows.long_record(table, key, &value);
+        let large = if is_patched {
+            Large::patched(key, &value, BlockSum::of(&value))
+        } else {
+            rows.long_record(table, key, &value)
+        };
         let contents = Contents::Shared(&large);
         rows.digest.add_record(KeyHash::new(key), contents.fingerprint(), version);
-        loader.push([Ok((&key[..], version, contents))].into_iter(), key, until, left)
+        loader.push([Ok((&key[..], version, contents, false))].into_iter(), key, until, left)
     }
 
     fn take_rows(&mut self, reader: &mut Reader<'_>, number: u32) -> Result<(), RestoreError> {
@@ -316,7 +321,7 @@ impl Restore {
         while reader.remaining() > 0 {
             let left = &mut self.rows[table as usize];
             *left = left.checked_sub(1).ok_or(RestoreError::Malformed("too many rows"))?;
-            let (key, version, value) = read_record(reader, &self.store.keys.rows, Some(table))?;
+            let (key, version, value, _) = read_record(reader, &self.store.keys.rows, Some(table))?;
             let store = &mut self.store;
             let is_duplicate = store.keys.rows.trees.tables[table as usize].update(
                 key,
@@ -422,14 +427,17 @@ fn size_limits(table: Option<Table>) -> (usize, usize) {
     table.map_or((KEY_LIMIT, LARGE_VALUE_LIMIT), Table::size_limits)
 }
 
+/// A key, a version, a value, and whether the value is a patched one.
+type Decoded<'a> = (&'a [u8], Version, &'a [u8], bool);
+
 /// Decodes and validates the key, version and value of a record, or of a row of `table`.
 fn read_record<'a>(
     reader: &mut Reader<'a>,
     rows: &Rows,
     table: Option<Table>,
-) -> Result<(&'a [u8], Version, &'a [u8]), RestoreError> {
-    let (key, version, value) = decode_record(reader, table)?;
-    check_record(rows, table, key, version).map(|()| (key, version, value))
+) -> Result<Decoded<'a>, RestoreError> {
+    let record @ (key, version, ..) = decode_record(reader, table)?;
+    check_record(rows, table, key, version).map(|()| record)
 }
 
 #[inline]
@@ -445,15 +453,12 @@ fn check_record(rows: &Rows, table: Option<Table>, key: &[u8], version: Version)
 
 /// Decodes a key, a version and a value, within the size limits of the records or of `table`.
 #[inline]
-fn decode_record<'a>(
-    reader: &mut Reader<'a>,
-    table: Option<Table>,
-) -> Result<(&'a [u8], Version, &'a [u8]), DecodeError> {
+fn decode_record<'a>(reader: &mut Reader<'a>, table: Option<Table>) -> Result<Decoded<'a>, DecodeError> {
     let (key_limit, value_limit) = size_limits(table);
     let key_len = reader.size(key_limit, "key")?;
     let version = Version::decode(reader)?;
-    let value_len = reader.size(value_limit.min(COPIED_MAX), "value")?;
-    Ok((reader.take(key_len, "key")?, version, reader.take(value_len, "value")?))
+    let (value_len, is_patched) = decode_len(reader, value_limit.min(COPIED_MAX))?;
+    Ok((reader.take(key_len, "key")?, version, reader.take(value_len, "value")?, is_patched))
 }
 
 /// The digest of the user's records, or of a table's range, in one piece of a snapshot.
@@ -471,8 +476,9 @@ impl PieceDigest {
             None
         };
         if table.is_some() || matches!(part, Part::Records { .. }) {
-            while let Ok((key, version, value)) = decode_record(&mut reader, table) {
-                digest.add_record(KeyHash::new(key), value, version);
+            while let Ok((key, version, value, is_patched)) = decode_record(&mut reader, table) {
+                let sum = is_patched.then(|| BlockSum::of(value));
+                digest.add_record(KeyHash::new(key), sum.as_ref().map_or(value, |sum| &sum.0), version);
             }
         }
         Self(digest)

@@ -1,5 +1,6 @@
 //! The raw rows of a partition. Every change goes through [`Rows`], which keeps the digest and the frozen states in step.
 
+mod patch;
 mod split;
 
 use bytes::Bytes;
@@ -160,7 +161,12 @@ impl Rows {
 
     #[cold]
     fn set_long(&mut self, table: Option<Table>, key: &[u8], value: &Bytes) -> Option<(Version, usize)> {
-        let large = if value.len() > COPIED_MAX {
+        // A touch puts the record's own buffer again, which no other write can do. The value then stays a patched one.
+        let touched = table.is_none().then(|| self.records().get(key)).flatten();
+        let touched = touched.filter(|old| core::ptr::eq(old.value, &**value));
+        let large = if let Some(sum) = touched.and_then(|old| old.block_sum()) {
+            Large::patched(key, value, sum)
+        } else if value.len() > COPIED_MAX {
             self.long_record(table, key, value)
         } else {
             self.remembering(key, value, self.current_version())
@@ -246,6 +252,7 @@ impl Rows {
 }
 
 /// A value of this length remembers its term in the digest. Its removal would otherwise read it all from memory again.
+/// A touch keeps only such a value patched, so changing this needs a new feature level.
 const REMEMBERED_MIN: usize = 16 << 10;
 
 /// A value keeps its entry's buffer only if all but one part in this many of the entry is that value.

@@ -33,7 +33,7 @@ use hints::Hints;
 use inner::Inner;
 use leaf::Leaf;
 
-use crate::digest::Term;
+use crate::digest::{BlockSum, Term};
 
 pub(super) use build::{Remains, Run};
 pub(super) use heap::Heap;
@@ -43,6 +43,11 @@ pub(super) use slab::Large;
 
 /// The longest value that a log entry can set. A longer one is never copied whole, and is hashed only once.
 pub(super) const COPIED_MAX: usize = ROW_BYTES_MAX;
+
+/// A patch leaves a shorter value as a put would. Longer ones lie out of line, where they can keep their [`BlockSum`]. This
+/// affects the digest, so changing it needs a new feature level.
+pub(super) const PATCHED_MIN: usize = 4096;
+const _: () = assert!(PATCHED_MIN > packed::CELL_MAX);
 
 /// A record borrowed from the tree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,6 +73,12 @@ impl<'a> Record<'a> {
     #[inline]
     pub(super) fn term(&self) -> Option<Term> {
         self.large?.term(self.version)
+    }
+
+    /// The hash of a value that was last changed by a patch.
+    #[inline]
+    pub(super) fn block_sum(&self) -> Option<BlockSum> {
+        self.large?.block_sum()
     }
 
     /// The value as owned bytes: shared for an out-of-line record, otherwise copied.
@@ -124,7 +135,7 @@ impl<'v> Contents<'v> {
         }
     }
 
-    /// The bytes that stand for the value in the digest: the value itself or, beyond [`COPIED_MAX`], its hash.
+    /// The bytes that stand for the value in the digest: the value itself or, beyond [`COPIED_MAX`] or after a patch, its hash.
     #[inline]
     pub(super) fn fingerprint(self) -> &'v [u8] {
         match self {
@@ -427,7 +438,7 @@ fn equal_range<T, H: Ord>(heads: &[T], value: impl Fn(&T) -> H, head: &H) -> Ran
 }
 
 /// The bytes that the daemon's allocator hands out for a request of `bytes`. It has four size classes for each doubling.
-fn size_class(bytes: usize) -> usize {
+pub(super) fn size_class(bytes: usize) -> usize {
     bytes.next_multiple_of((bytes.next_power_of_two() / 8).max(16))
 }
 

@@ -12,6 +12,7 @@ use haystack_wire::message::data::{
     self, Action, Call, Locked, PATIENCE_MAX_MS, Remote, Transaction, TransactionId, Wanted,
 };
 use haystack_wire::message::directory::PartitionMap;
+use haystack_wire::message::patch::Patch;
 use haystack_wire::message::rows::Base;
 use haystack_wire::message::turn::{CommitOptions, Guard};
 use haystack_wire::slot::slot_of;
@@ -106,6 +107,7 @@ fn growth(data::Op { key, action }: &data::Op, is_overwrite: bool) -> usize {
     match action {
         Action::Put { value, .. } => key.len() + value.len(),
         Action::Increment(_) => key.len() + NUMBER_BYTES,
+        Action::Edit(edit) if let Some(patch) = Patch::of(edit) => patch.growth,
         Action::Edit(_) if is_overwrite => 0,
         Action::Edit(edit) => {
             // Removals are not counted, so that consumers can drain a full partition.

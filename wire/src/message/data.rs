@@ -12,6 +12,7 @@ use bytes::Bytes;
 use super::census::Census;
 use super::directory::SlotRange;
 use super::forward::Receipt;
+use super::patch::Patch;
 use super::rows::{Excerpt, Type};
 use crate::ids::{GroupId, HistoryId, LogIndex, SessionId, Slot, Version};
 use crate::slot::slot_of;
@@ -305,6 +306,20 @@ impl Call {
                     || remote.iter().flat_map(|remote| &remote.locked.item).any(|item| item.date.is_some())
             }
             Self::Finish { updates, .. } => updates.iter().any(|update| is_dated(update.change.expiry())),
+            _ => false,
+        }
+    }
+
+    /// Whether the call has a [`Patch`], which a replica below [`LEVEL_PATCHES`](super::patch::LEVEL_PATCHES) could not
+    /// decode.
+    pub fn has_patch(&self) -> bool {
+        match self {
+            Self::Execute { transaction, .. } | Self::ExecuteFor { transaction, .. } => {
+                transaction.ops().any(|op| matches!(&op.action, Action::Edit(edit) if Patch::is(edit)))
+            }
+            Self::Finish { updates, .. } => {
+                updates.iter().any(|update| matches!(&update.change, Change::Edit(edit) if Patch::is(edit)))
+            }
             _ => false,
         }
     }

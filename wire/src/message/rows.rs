@@ -8,6 +8,7 @@ use super::MESSAGE_LIMIT;
 use super::expiry::Expiry;
 use super::format::{Amount, Blob, Format, Many, Maybe, Plain, record, tagged};
 use super::limits::{KEY_LIMIT, VALUE_LIMIT};
+use super::patch::Metadata;
 use crate::codec::{Decode, DecodeError, Encode, Reader};
 
 /// The feature level of collections, databases and pub/sub.
@@ -28,7 +29,6 @@ pub const SEARCHED_BYTES_MAX: usize = 64 << 10;
 const SEARCHED: Blob = Blob(SEARCHED_BYTES_MAX);
 const SUBKEY: Blob = Blob(SUBKEY_BYTES_MAX);
 const VALUE: Blob = Blob(ROW_BYTES_MAX);
-const METADATA: Blob = Blob(METADATA_BYTES_MAX);
 /// A list that is limited only by the message size.
 const PAGE: Many<Plain> = Many::of(MESSAGE_LIMIT / 2, 2, Plain);
 
@@ -153,7 +153,8 @@ pub enum Base {
     Moved(Bytes),
 }
 
-/// Makes a key a collection, and changes its rows. The key gets a new version and an empty value.
+/// Makes a key a collection, and changes its rows. The key gets a new version and an empty value. An edit may also
+/// stand for a patch of a string (`message::patch`).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Edit {
     /// The collection's type.
@@ -324,13 +325,13 @@ tagged!(Found {
     4 => Mismatches { value: SEARCHED, first: Amount, count: Amount },
 });
 
-record!(Head { kind: Plain, metadata: METADATA, names: Amount, order: Amount, bytes: Amount });
+record!(Head { kind: Plain, metadata: Metadata, names: Amount, order: Amount, bytes: Amount });
 record!(Row { subkey: SUBKEY, value: VALUE });
 record!(RowState { index: Plain, subkey: SUBKEY, value: Maybe(VALUE) });
 record!(Edit {
     kind: Plain,
     base: Plain,
-    metadata: METADATA,
+    metadata: Metadata,
     expiry: Plain,
     rows: Many::of(EDITED_ROWS_MAX, 3, Plain)
 });

@@ -272,7 +272,7 @@ mutations! {
         /// A partition splits although it has a staged move.
         SplitDuringMove,
     }
-    /// Mutations of the storage of collections.
+    /// Mutations of the storage of collections and long strings.
     ROWS {
         /// The tree's inner nodes still count a row that an edit has removed.
         StaleSubtreeCount,
@@ -282,6 +282,8 @@ mutations! {
         SplitIgnoresRowSlot,
         /// A backup reads the current rows of a collection instead of the frozen ones.
         BackupRowsUnfrozen,
+        /// A patch leaves its string's version as it was.
+        PatchKeepsVersion,
     }
     /// Mutations of the Redis gateway, which only the simulator can enable.
     GATEWAY {

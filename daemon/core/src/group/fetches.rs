@@ -11,7 +11,7 @@ use haystack_wire::message::rows::{ROW_BYTES_MAX, Select, Selection};
 
 use super::reads::Read;
 use super::types::WAIT_MAX;
-use crate::store::{FETCH_BYTES_MAX, FetchBudget, Store};
+use crate::store::{FETCH_BYTES_MAX, FetchBudget, LongStrings, Store};
 
 /// The budget is renewed at the end of a loop iteration, but at most this often.
 const PERIOD: Duration = Duration::from_millis(1);
@@ -43,10 +43,11 @@ impl Fetches {
         store: &Store,
         at: LogIndex,
         wanted: &[Wanted],
-        keys: Vec<Observed>,
+        mut keys: Vec<Observed>,
         selections: &[Selection],
         downloads: bool,
     ) -> Option<Response> {
+        let strings = LongStrings::take(&mut keys, selections);
         let used: usize = keys.iter().map(Observed::encoded_len).sum();
         let is_busy = self.spent >= PERIOD_BYTES;
         // Trying a long range would only waste the budget of the small reads.
@@ -62,7 +63,11 @@ impl Fetches {
         };
         let left = if downloads { usize::MAX } else { TRANSACTION_BYTES_MAX.saturating_sub(used) };
         let mut budget = FetchBudget::new(room.min(left));
-        let excerpts = store.collections().excerpts(wanted, &keys, selections, &mut budget);
+        let mut excerpts = Vec::new();
+        if store.keys().has_collections() {
+            excerpts = store.collections().excerpts(wanted, &keys, selections, &mut budget);
+        }
+        excerpts.extend(strings.excerpts(selections, &mut budget));
         // The client must download such a row. An answer without it would make the client ask again forever.
         if !is_busy && budget.spent == 0 && budget.refused > ROW_BYTES_MAX {
             return Some(Response::TooLarge);

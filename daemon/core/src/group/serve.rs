@@ -9,6 +9,7 @@ use haystack_wire::message::client::{Outcome, Pair, Refusal, Versioned};
 use haystack_wire::message::data::{
     Item, Listed, Observed, Response, TRANSACTION_BYTES_MAX, TypedEntry, Wanted,
 };
+use haystack_wire::message::patch::Parts;
 use haystack_wire::message::rows::Selection;
 
 use super::fetches::Fetches;
@@ -89,11 +90,15 @@ pub(super) fn evaluate(
                 keys.iter().map(|wanted| store.keys().item(&wanted.key, wanted.needs_value, time)).collect();
             bounded(Response::Items { at, items })
         }
-        Target::Fetch(keys, selections) if store.keys().has_collections() => bounded(
-            fetches
-                .answer(store, at, keys, observe(store, keys, selections, time)?, selections, downloads)
-                .ok_or(Unserved::Busy)?,
-        ),
+        Target::Fetch(keys, selections)
+            if store.keys().has_collections() || selections.iter().any(Parts::are_selected_by) =>
+        {
+            bounded(
+                fetches
+                    .answer(store, at, keys, observe(store, keys, selections, time)?, selections, downloads)
+                    .ok_or(Unserved::Busy)?,
+            )
+        }
         Target::Fetch(keys, selections) => {
             bounded(Response::Observed { at, keys: observe(store, keys, selections, time)? })
         }

@@ -50,6 +50,7 @@ use haystack_wire::message::forward::{ForwardRequest, LEVEL_FORWARDING};
 use haystack_wire::message::large::LargeCall;
 use haystack_wire::message::maintenance::{ClusterMode, LEVEL_BACKUP, LEVEL_DATA, LEVEL_LIMITS};
 use haystack_wire::message::memory::{Footprint, MemoryReport, MemoryUsage};
+use haystack_wire::message::patch::LEVEL_PATCHES;
 use haystack_wire::message::rows::LEVEL_COLLECTIONS;
 use haystack_wire::message::turn::{Envelope, TurnRequest};
 use haystack_wire::message::view::ViewStart;
@@ -176,9 +177,9 @@ impl Worker {
                 return self.refuse(to, request, Refusal::Malformed);
             }
             // The client has learned of the level before this leader, and repeats its call.
-            if self.mode.level < LEVEL_DATES
+            if self.mode.level < LEVEL_PATCHES
                 && self.groups.get(&request.group).is_some_and(Group::leads)
-                && has_date(command)
+                && is_ahead_of(self.mode.level, command)
             {
                 return self.refuse(to, request, Refusal::Overloaded);
             }
@@ -622,9 +623,13 @@ fn exceeds_level(command: &Bytes, level: u32) -> bool {
     level < LEVEL_LIMITS && decode_whole::<Call>(&call, "call").is_ok_and(|call| call.exceeds_level_3())
 }
 
-fn has_date(command: &Bytes) -> bool {
+/// Whether a call has a date or a patch that this feature level does not allow.
+fn is_ahead_of(level: u32, command: &Bytes) -> bool {
     let call = Envelope::open(command).map_or_else(|| command.clone(), |envelope| envelope.call);
-    Kind::of(&call) == Kind::Call && decode_whole::<Call>(&call, "call").is_ok_and(|call| call.has_date())
+    Kind::of(&call) == Kind::Call
+        && decode_whole::<Call>(&call, "call").is_ok_and(|call| {
+            level < LEVEL_DATES && call.has_date() || level < LEVEL_PATCHES && call.has_patch()
+        })
 }
 
 /// The number of keys that an encoded query or turn request lists.

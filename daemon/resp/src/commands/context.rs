@@ -29,6 +29,8 @@ pub(crate) struct Context {
     pub(crate) has_large_values: bool,
     /// Whether it allows deadlines to keep their dates.
     pub(crate) has_dates: bool,
+    /// Whether it allows reading and writing parts of strings.
+    pub(crate) has_patches: bool,
     /// Whether the caller may write, which lets a read update a cache in its key.
     pub(crate) may_write: bool,
     /// Whether the client uses the cluster port, which has only database 0.

@@ -65,6 +65,8 @@ pub(crate) enum Prefetch {
     Head,
     /// The value of a string.
     Value,
+    /// The value of a short string. Of a long one, the length and the bytes that this function derives from the words.
+    Parts(fn(&[Bytes], &mut Need)),
     /// The value of the first key only.
     Source,
     /// The rows of the fields or members that follow the key, at this distance from each other.
@@ -79,6 +81,9 @@ pub(crate) enum Prefetch {
     Rows(fn(&[Bytes], &mut Need)),
 }
 
+/// Only the length of a long string.
+pub(super) const LENGTH: Prefetch = Prefetch::Parts(|_, _| {});
+
 #[derive(Debug)]
 pub(crate) struct Definition {
     pub(crate) name: &'static str,
@@ -90,6 +95,8 @@ pub(crate) struct Definition {
     pub(crate) keys: Keys,
     pub(crate) prefetch: Prefetch,
     pub(crate) form: Form,
+    /// The native form of a read, for feature levels at which it must get the whole string anyway.
+    pub(super) whole: Option<Parse>,
     pub(super) needs_level_4: bool,
     /// Whether a read of a single key may store its result there, if the caller may write.
     pub(super) is_caching: bool,
@@ -137,6 +144,7 @@ impl Definition {
             keys,
             prefetch,
             form,
+            whole: None,
             needs_level_4: true,
             is_caching: false,
             event: None,
@@ -145,6 +153,10 @@ impl Definition {
 
     pub(super) const fn at_level_3(self) -> Self {
         Self { needs_level_4: false, ..self }
+    }
+
+    pub(super) const fn or_whole(self, parse: Parse) -> Self {
+        Self { whole: Some(parse), ..self }.at_level_3()
     }
 
     pub(super) const fn caching(self) -> Self {
@@ -282,7 +294,9 @@ impl Request {
             unreachable!("only a function has a request")
         };
         // Any word may become an element. A command on strings checks the length of its result instead.
-        if *access != Access::Read && !matches!(prefetch, Prefetch::Value | Prefetch::Source) {
+        if *access != Access::Read
+            && !matches!(prefetch, Prefetch::Value | Prefetch::Parts(_) | Prefetch::Source)
+        {
             self.words.iter().try_for_each(|word| self.context.check_value(word.len()))?;
         }
         if self.words.len() > FEW_WORDS_MAX && view.limits.is_bulk && !view.is_journaled() {
@@ -349,6 +363,8 @@ impl Request {
             Prefetch::Preview => need.select(Select::Preview, 1),
             Prefetch::Rows(_) if self.internal.is_some() => {}
             Prefetch::Rows(select) => select(&self.words, need),
+            Prefetch::Parts(select) if need.allows_parts => select(&self.words, need),
+            Prefetch::Parts(_) => {}
         }
     }
 }

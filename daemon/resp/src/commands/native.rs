@@ -3,6 +3,7 @@
 //! The replicas can evaluate that transaction, so contention never makes it fail. A job or a script evaluates the same
 //! description on its view. Both ways yield what the keys held, from which [`Native::reply`] makes the reply.
 
+use std::ops::Range;
 use std::slice;
 use std::sync::Arc;
 
@@ -219,6 +220,11 @@ impl Native {
         self.gets_value() || matches!(self.change, Change::Expire(_) | Change::Increment(_))
     }
 
+    /// Whether it needs a value only to write it again.
+    pub(super) const fn allows_parts(&self) -> bool {
+        matches!(self.change, Change::Expire(_)) && !self.gets_value()
+    }
+
     fn has_wrong_type(&self, entry: Option<&Entry>) -> bool {
         entry.is_some_and(|entry| entry.kind.is_some())
             && self.gets_value()
@@ -339,7 +345,8 @@ impl Native {
             }
             (Output::Length, entry) => Reply::count(entry.map_or(0, |entry| entry.value.len())),
             (Output::Substring(offsets), entry) => {
-                Reply::Bulk(substring(&entry.unwrap_or_default().value, **offsets))
+                let value = entry.unwrap_or_default().value;
+                Reply::Bulk(value.slice(substring(value.len(), **offsets)))
             }
             (Output::Type, entry) => Reply::Status(
                 entry.map_or("none", |entry| entry.kind.map_or("string", |kind| kind.name())).into(),
@@ -367,13 +374,10 @@ fn sum(value: Option<Bytes>, by: i64) -> Result<i64, Reply> {
     old.checked_add(by).ok_or(Reply::error("ERR increment or decrement would overflow"))
 }
 
-fn substring(value: &Bytes, [start, end]: [i64; 2]) -> Bytes {
-    let len = value.len() as i64;
+/// The bytes of [`Output::Substring`] in a string of this length.
+pub(super) fn substring(len: usize, [start, end]: [i64; 2]) -> Range<usize> {
+    let len = len as i64;
     let [first, last] = [start, end].map(|at| if at < 0 { (len + at).max(0) } else { at });
     let last = last.min(len - 1);
-    if first > last || start < 0 && end < start {
-        Bytes::new()
-    } else {
-        value.slice(first as usize..=last as usize)
-    }
+    if first > last || start < 0 && end < start { 0..0 } else { first as usize..last as usize + 1 }
 }

@@ -52,6 +52,9 @@ impl Op {
         let arguments = Arguments { name: definition.name, words, context };
         match definition.form {
             Form::Native(parse) => parse(&arguments).map(Self::Native),
+            Form::Function(_) if let Some(parse) = definition.whole.filter(|_| !context.has_patches) => {
+                parse(&arguments).map(Self::Native)
+            }
             Form::Function(_) => Ok(Self::Family(Arc::new(Request::new(definition, words, context)))),
             Form::Publish(kind) => {
                 let message =
@@ -85,12 +88,21 @@ impl Op {
                         key,
                         matches!(
                             (request.definition.prefetch, at),
-                            (Prefetch::Value, _) | (Prefetch::Source, 0)
+                            (Prefetch::Value | Prefetch::Parts(_), _) | (Prefetch::Source, 0)
                         ),
                     );
                 }
             }
             Self::List(_) | Self::Flush(_) | Self::Publish { .. } => {}
+        }
+    }
+
+    /// Whether the command needs values, but only the length and some bytes of a long one.
+    pub(crate) fn allows_parts(&self) -> bool {
+        match self {
+            Self::Native(native) => native.allows_parts(),
+            Self::Family(request) => matches!(request.definition.prefetch, Prefetch::Parts(_)),
+            Self::List(_) | Self::Flush(_) | Self::Publish { .. } => false,
         }
     }
 

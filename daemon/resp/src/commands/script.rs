@@ -453,6 +453,7 @@ mod tests {
             has_collections: true,
             has_large_values: true,
             has_dates: true,
+            has_patches: true,
             may_write: true,
             is_cluster: false,
         };

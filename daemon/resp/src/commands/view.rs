@@ -14,6 +14,7 @@ mod outbox;
 mod pending;
 mod removal;
 mod sample;
+mod sparse;
 mod stored;
 mod strings;
 mod supply;
@@ -40,6 +41,7 @@ pub(crate) use needs::{Misses, Need, Needs};
 pub(crate) use outbox::Outbox;
 use pending::{Pending, RowChange};
 use removal::Removal;
+pub(crate) use sparse::Sparse;
 pub(crate) use stored::Stored;
 pub use supply::Supply;
 
@@ -48,8 +50,10 @@ const BYTES_PER_WORK: u64 = 256;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Entry {
-    /// The key's value. It is empty for a collection, and if no command needs it.
+    /// The key's value. It is empty for a collection, and if no command needs all of it.
     pub(crate) value: Bytes,
+    /// Stands for the value of a long string of which only parts were read.
+    pub(crate) sparse: Option<Arc<Sparse>>,
     /// The type of the collection, or `None` for a string.
     pub(crate) kind: Option<Type>,
     pub(crate) ttl_ms: Option<u64>,
@@ -62,7 +66,7 @@ pub(crate) struct Entry {
 impl From<Item> for Entry {
     fn from(item: Item) -> Self {
         let token = (item.version != UNCOMMITTED).then_some(item.version.index.0);
-        Self { value: item.value, kind: None, ttl_ms: item.ttl_ms, date: item.date, token }
+        Self { value: item.value, sparse: None, kind: None, ttl_ms: item.ttl_ms, date: item.date, token }
     }
 }
 
@@ -156,7 +160,7 @@ impl Draft {
 struct Cell {
     entry: Option<Entry>,
     draft: Option<Box<Draft>>,
-    /// Whether the key holds a string whose value was not read.
+    /// Whether the key holds a string whose whole value was not read.
     lacks_value: bool,
     /// Whether the key was not read, and is only guessed to have been absent.
     is_guess: bool,
@@ -170,7 +174,8 @@ impl Cell {
     fn read(key: &Bytes, entry: Option<Entry>, stored: Option<&Arc<Stored>>, has_value: bool) -> Self {
         let draft =
             stored.map(|stored| Draft::new(Some(key.clone()), Arc::clone(stored), stored.metadata.clone()));
-        let lacks_value = !has_value && entry.is_some() && draft.is_none();
+        let lacks_value =
+            entry.as_ref().is_some_and(|entry| !has_value || entry.sparse.is_some()) && draft.is_none();
         Self { is_stored: entry.is_some(), entry, draft, lacks_value, ..Self::default() }
     }
 
@@ -183,8 +188,13 @@ impl Cell {
         Self::guess()
     }
 
+    fn is_sparse(&self) -> bool {
+        self.entry.as_ref().is_some_and(|entry| entry.sparse.is_some())
+    }
+
     fn bytes(&self) -> usize {
-        self.entry.as_ref().map_or(0, |entry| entry.value.len())
+        let value_bytes = |entry: &Entry| entry.sparse.as_ref().map_or(entry.value.len(), |it| it.read_bytes);
+        self.entry.as_ref().map_or(0, value_bytes)
             + self.draft.as_ref().map_or(0, |draft| draft.stored.read_bytes)
     }
 
@@ -192,6 +202,7 @@ impl Cell {
     fn fill(&mut self, value: Bytes, draft: Option<Box<Draft>>) {
         let entry = self.entry.get_or_insert_default();
         entry.value = value;
+        entry.sparse = None;
         entry.kind = draft.as_ref().map(|draft| draft.stored.kind);
         self.draft = draft;
         self.lacks_value = false;
@@ -310,9 +321,12 @@ impl View {
         let cell = self.cells.get_or_insert(key, || Cell::counted_guess(key, &mut self.meter));
         let is_lacking = cell.lacks_value && needs_value;
         if cell.is_guess {
-            self.misses.guess(key).value |= needs_value;
+            let need = self.misses.guess(key);
+            if needs_value {
+                need.read_value(false);
+            }
         } else if is_lacking {
-            self.misses.of(key).value = true;
+            self.misses.of(key).read_value(false);
         }
         if is_lacking { Err(self.interrupt()) } else { Ok(()) }
     }
@@ -387,7 +401,7 @@ impl View {
         if self.is_exhausted() { Err(self.exhausted()) } else { Ok(()) }
     }
 
-    /// Changes the expiry of a key that exists. A string's value must have been read, since it is written again.
+    /// Changes the expiry of a key that exists. A string's value or parts must have been read, since it is written again.
     pub(crate) fn expire(&mut self, key: &Bytes, expiry: Expiry) {
         self.apply(key, Write::Expire(expiry));
     }
@@ -468,7 +482,7 @@ impl View {
                 cell.expire(expiry);
             }
             (Write::Patch(offset, bytes), _) => {
-                self.written_bytes += cell.patch(offset, &bytes, &mut self.meter)
+                self.written_bytes += cell.patch(offset, bytes, &mut self.meter)
             }
             (Write::Expire(expiry), _) => cell.expire(expiry),
             (Write::Delete, _) => drop(cell.take()),
@@ -568,11 +582,12 @@ impl View {
         for (key, cell) in self.cells.iter().filter(|(_, cell)| cell.is_written) {
             let mut push = |action| ops.push(Op { key: key.clone(), action });
             match &cell.entry {
-                Some(Entry { value, ttl_ms, date, .. }) => {
+                Some(Entry { value, sparse, ttl_ms, date, .. }) => {
                     let expiry =
                         if cell.has_new_deadline { Expiry::of(*ttl_ms, *date) } else { Expiry::Keep };
                     push(match &cell.draft {
                         Some(draft) => Action::Edit(Box::new(draft.edit(key, expiry, rows(draft)))),
+                        None if let Some(sparse) = sparse => Action::Edit(sparse.patch(expiry).into_edit()),
                         None => Action::Put { value: value.clone(), expiry },
                     });
                 }

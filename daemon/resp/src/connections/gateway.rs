@@ -19,6 +19,7 @@ use haystack_wire::ids::{Epoch, NodeId};
 use haystack_wire::message::data::LEVEL_DATES;
 use haystack_wire::message::forward::{Forwarded, LEVEL_FORWARDING};
 use haystack_wire::message::large::LEVEL_LARGE;
+use haystack_wire::message::patch::LEVEL_PATCHES;
 use haystack_wire::message::rows::LEVEL_COLLECTIONS;
 use haystack_wire::rng::Rng;
 use haystack_wire::time::earliest;
@@ -244,6 +245,7 @@ impl Gateway {
         self.shared.backend.has_collections = level >= LEVEL_COLLECTIONS;
         self.shared.backend.forwards = level >= LEVEL_FORWARDING;
         self.shared.backend.has_dates = level >= LEVEL_DATES;
+        self.shared.backend.limits.allows_patches = level >= LEVEL_PATCHES;
     }
 
     /// Sets the node of this daemon.

@@ -146,6 +146,7 @@ impl Shared {
             has_collections: self.backend.has_collections,
             has_large_values: self.node_level >= LEVEL_LARGE,
             has_dates: self.backend.has_dates,
+            has_patches: self.backend.limits.allows_patches,
             may_write: false,
             is_cluster: false,
         }

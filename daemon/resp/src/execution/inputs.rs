@@ -10,7 +10,7 @@ use haystack_wire::message::data::{Action, Condition, Op, Test};
 use haystack_wire::message::rows::{Base, Index, RowState, Select, Type};
 
 use super::snapshot::Seen;
-use super::unit::Unit;
+use super::unit::{Step, Unit};
 use crate::commands::view::{Listings, Meter, Misses, Need, Needs, Outbox, View};
 use crate::limits::Limits;
 
@@ -53,16 +53,28 @@ impl Inputs {
         let mut discovered = BTreeSet::new();
         for unit in units {
             for (key, need) in &unit.hot_keys {
-                needs.entry(key.clone()).or_default().merge(need.clone());
+                // The unit may have found the key in another lane.
+                let mut need = need.clone();
+                need.allows_parts &= limits.allows_patches;
+                needs.entry(key.clone()).or_default().merge(need);
                 discovered.insert(key.clone());
             }
             for watch in &unit.watches {
                 needs.entry(watch.key.clone()).or_default();
             }
             for step in &unit.steps {
+                let allows_parts = limits.allows_patches
+                    && match step {
+                        Step::Op(op) => op.allows_parts(),
+                        // A script that needs all of a long string misses it.
+                        Step::Script(call) => !call.only_loads,
+                        Step::Reply(_) => false,
+                    };
                 step.for_each_key(|key, needs_value| {
                     let need = needs.entry(key.clone()).or_default();
-                    need.value |= needs_value;
+                    if needs_value {
+                        need.read_value(allows_parts);
+                    }
                     step.prefetch(need, limits.is_bulk);
                 });
             }
@@ -129,7 +141,8 @@ impl Inputs {
                 continue;
             };
             let need = self.needs.entry(key.clone()).or_default();
-            need.value |= missed.value;
+            let had_value = need.value;
+            need.merge_value(missed);
             need.selects.extend(missed.selects.get(&Select::Preview).map(|ahead| (Select::Preview, *ahead)));
             if old.version() != new.version() {
                 changed = Some(key.clone());
@@ -137,7 +150,17 @@ impl Inputs {
                 is_confirmed &= missed.selects.keys().all(|select| more.lacks(select));
                 Arc::make_mut(stored).merge(Arc::unwrap_or_clone(more));
             } else if missed.value {
-                old.item = new.item;
+                // The pass may have guessed bytes of the string.
+                is_confirmed = false;
+                match (&mut old.sparse, &new.sparse) {
+                    (Some(sparse), Some(more)) => Arc::make_mut(sparse).merge(more),
+                    // The whole value was read before, and some command may need it.
+                    (None, Some(_)) if had_value => {}
+                    _ => {
+                        old.item = new.item;
+                        old.sparse = new.sparse;
+                    }
+                }
             }
         }
         self.add_keys(&misses.needs, added);

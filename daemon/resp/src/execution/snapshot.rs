@@ -15,12 +15,13 @@ use haystack_wire::Instant;
 use haystack_wire::codec::Encode as _;
 use haystack_wire::ids::{LogIndex, Slot, Version};
 use haystack_wire::message::data::{Item, Observed, Query, Response, Wanted};
+use haystack_wire::message::patch::Parts;
 use haystack_wire::message::rows::{Excerpt, SELECTIONS_MAX, Selection};
 use haystack_wire::message::turn::{HOLD_MAX_MS, HOLD_RENEWABLE, TurnRequest};
 use haystack_wire::slot::slot_of;
 
 use super::backend::{Backend, Deadline, Failure, Owner, Reader};
-use crate::commands::view::{Entry, Needs, Stored};
+use crate::commands::view::{Entry, Needs, Sparse, Stored};
 use pages::Pages;
 
 /// How long leaders reserve keys for a job's first turn. The time for its requests is added.
@@ -35,6 +36,8 @@ const SELECTION_BYTES_MAX: usize = 512 << 10;
 pub(super) struct Seen {
     pub(super) item: Option<Item>,
     pub(super) collection: Option<Arc<Stored>>,
+    /// Stands for the value of a long string, if the read allowed that.
+    pub(super) sparse: Option<Arc<Sparse>>,
     at: LogIndex,
     /// No log entry at or after this index had set the key when it was read.
     unset_from: LogIndex,
@@ -52,7 +55,12 @@ impl Seen {
             || !needs_type
             || item.as_ref().is_none_or(|item| !item.value.is_empty() && date.is_none());
         let item = item.map(|item| Item { date: date.filter(|_| is_same), ..item });
-        is_known.then(|| Self { item, collection: self.collection.clone().filter(|_| is_same), ..*self })
+        is_known.then(|| Self {
+            item,
+            collection: self.collection.clone().filter(|_| is_same),
+            sparse: None,
+            ..*self
+        })
     }
 
     pub(super) fn version(&self) -> Option<Version> {
@@ -65,7 +73,11 @@ impl Seen {
     }
 
     pub(super) fn into_entry(self) -> Option<Entry> {
-        self.item.map(|item| Entry { kind: self.collection.map(|stored| stored.kind), ..item.into() })
+        self.item.map(|item| Entry {
+            kind: self.collection.map(|stored| stored.kind),
+            sparse: self.sparse,
+            ..item.into()
+        })
     }
 
     pub(super) fn is_unchanged_since(&self, earlier: &Self) -> bool {
@@ -78,6 +90,7 @@ impl Seen {
 
     pub(super) fn bytes(&self) -> usize {
         self.item.as_ref().map_or(0, |item| item.value.len())
+            + self.sparse.as_ref().map_or(0, |sparse| sparse.read_bytes)
             + self.collection.as_ref().map_or(0, |stored| stored.read_bytes)
     }
 }
@@ -166,11 +179,12 @@ impl From<&Needs> for Wants {
     fn from(needs: &Needs) -> Self {
         let keys = needs.iter().map(|(key, need)| Wanted { key: key.clone(), needs_value: need.value });
         let selections = (0..).zip(needs.values()).flat_map(|(key, need)| {
-            need.selects.iter().map(move |(select, ahead)| Selection {
+            let parts = need.allows_parts.then(|| Parts::selection(key));
+            parts.into_iter().chain(need.selects.iter().map(move |(select, ahead)| Selection {
                 key,
                 select: select.clone(),
                 ahead: *ahead,
-            })
+            }))
         });
         Self(keys.collect(), selections.collect(), Vec::new())
     }
@@ -339,12 +353,16 @@ impl Round {
                 Observed::Present(item) => (item.version.index + 1, Some(item)),
                 Observed::Absent { unset_from } => (unset_from, None),
             };
-            self.seen[*position] = Seen { item, collection: None, at, unset_from };
+            self.seen[*position] = Seen { item, collection: None, sparse: None, at, unset_from };
             self.bytes += self.seen[*position].bytes();
         }
         for excerpt in excerpts {
             let position = positions.get(excerpt.key as usize).ok_or_else(Failure::unexpected)?;
-            self.bytes += self.seen[*position].collection.insert(Arc::new(excerpt.into())).read_bytes;
+            let seen = &mut self.seen[*position];
+            self.bytes += match Parts::of(&excerpt) {
+                Some(parts) => seen.sparse.insert(Arc::new(parts.into())).read_bytes,
+                None => seen.collection.insert(Arc::new(excerpt.into())).read_bytes,
+            };
         }
         if let Some(pages) = &mut self.pages {
             pages.handle_answer(self.bytes - bytes_before);

@@ -6,12 +6,13 @@ use bytes::Bytes;
 use haystack_wire::codec::{Encode as _, decode_whole};
 use haystack_wire::database::CLAIMS_PREFIX;
 use haystack_wire::ids::SessionId;
-use haystack_wire::message::client::Refusal;
+use haystack_wire::message::client::{Refusal, VALUE_LIMIT};
 use haystack_wire::message::data::{
     Action, Call, Change, Expiry, KEYS_MAX, OPERATIONS_MAX, Op, Remote, Response, TRANSACTION_BYTES_MAX,
     Test, Transaction, Verdict, Wanted, parse_number,
 };
 use haystack_wire::message::forward::{RECEIPT_BYTES_MAX, Receipt};
+use haystack_wire::message::patch::Patch;
 use haystack_wire::message::rows::EDITED_ROWS_MAX;
 use haystack_wire::slot::slot_of;
 
@@ -184,6 +185,12 @@ impl Admitter<'_> {
             self.check_sizes(key, value)?;
             let len = value.map_or(0, <[u8]>::len) as u64;
             longest = longest.max(len);
+            if let Action::Edit(edit) = action
+                && let Some(patch) = Patch::of(edit)
+            {
+                // The cached reply of a later read may hold the patched value.
+                longest = longest.max(patch.len.min(VALUE_LIMIT) as u64);
+            }
             let stored = matches!(action, Action::Get | Action::GetNonEmpty | Action::Touch(_))
                 .then(|| self.keys.rows.records().get(key));
             let stored = cached_len(stored.flatten());
@@ -299,7 +306,8 @@ impl Admitter<'_> {
     /// counters count as 0, so a full partition can still renew locks and expire keys.
     fn growth_of(&self, key: &[u8], action: &Action, is_net: bool) -> u64 {
         if let Action::Edit(edit) = action {
-            let (added, removed) = if is_net { self.balance_of(key, edit) } else { (added_by(key, edit), 0) };
+            let (added, removed) =
+                if is_net || Patch::is(edit) { self.balance_of(key, edit) } else { (added_by(key, edit), 0) };
             return added.saturating_sub(removed);
         }
         let Some(value) = written_value(action) else { return 0 };

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use haystack_wire::message::client::{Refusal, VALUE_LIMIT};
-use haystack_wire::message::data::{Action, Op, Transaction};
+use haystack_wire::message::data::{Action, Op, TRANSACTION_BYTES_MAX, Transaction};
+use haystack_wire::message::patch::Patch;
 use haystack_wire::message::rows::{Base, EDITED_ROWS_MAX, Edit, ROW_BYTES_MAX, RowState};
 use haystack_wire::slot::slot_of;
 
@@ -49,6 +50,18 @@ fn is_well_formed(ops: &[Op]) -> bool {
     })
 }
 
+/// Whether each patch has the form that [`Patch::into_edit`] gives it, and is the only operation on its key. A read would
+/// have to copy the string.
+fn are_patches_well_formed(ops: &[Op]) -> bool {
+    let mut patched = BTreeSet::new();
+    for (key, edit) in edits(ops).filter(|(_, edit)| Patch::is(edit)) {
+        if Patch::of(edit).is_none_or(|patch| *patch.into_edit() != *edit) || !patched.insert(key) {
+            return false;
+        }
+    }
+    patched.is_empty() || ops.iter().filter(|op| patched.contains(&op.key)).count() == patched.len()
+}
+
 /// The keys whose rows the transaction moves to other keys. Replacing such a key frees nothing.
 pub(super) fn move_sources(transaction: &Transaction) -> BTreeSet<&Bytes> {
     let all = edits(&transaction.then).chain(edits(&transaction.otherwise));
@@ -85,14 +98,32 @@ impl Admitter<'_> {
         let limit = ROW_BYTES_MAX - 2 * VALUE_LIMIT.saturating_sub(self.limits().value);
         for ops in [&transaction.then, &transaction.otherwise] {
             let mut rows = edits(ops).flat_map(|(_, edit)| &edit.rows);
-            if rows.clone().count() > EDITED_ROWS_MAX || !is_well_formed(ops) {
+            if rows.clone().count() > EDITED_ROWS_MAX || !is_well_formed(ops) || !are_patches_well_formed(ops)
+            {
                 return Err(Refusal::Malformed);
             }
             if rows.any(|row| row.value.as_ref().is_some_and(|value| value.len() > limit)) {
                 return Err(Refusal::TooLarge { limit: limit as u64 });
             }
+            // Padding takes time, although it takes no room in the entry.
+            let mut padded = 0;
+            for (key, patch) in edits(ops).filter_map(|(key, edit)| Some((key, Patch::of(edit)?))) {
+                let growth = self.growth_by(key, &patch);
+                padded += growth;
+                if growth > 0 && patch.len > self.limits().value {
+                    return Err(Refusal::TooLarge { limit: self.limits().value as u64 });
+                } else if padded > TRANSACTION_BYTES_MAX as u64 {
+                    return Err(Refusal::TooLarge { limit: TRANSACTION_BYTES_MAX as u64 });
+                }
+            }
         }
         Ok(())
+    }
+
+    /// The bytes that a patch adds to its string. For a key that is not stored here, only the patch itself can tell.
+    fn growth_by(&self, key: &[u8], patch: &Patch) -> u64 {
+        let stored = self.keys.rows.records().get(key);
+        stored.map_or(patch.growth, |stored| patch.len.saturating_sub(stored.value.len())) as u64
     }
 
     /// The memory that deleting a key frees, on the scale of [`added_by`].
@@ -105,6 +136,9 @@ impl Admitter<'_> {
 
     /// The memory that an edit adds to its key and removes from it, in the applied state.
     pub(super) fn balance_of(&self, key: &[u8], edit: &Edit) -> (u64, u64) {
+        if let Some(patch) = Patch::of(edit) {
+            return (self.growth_by(key, &patch), 0);
+        }
         let added = added_by(key, edit);
         match (&edit.base, self.keys.collections().get(key).filter(|old| old.head.kind == edit.kind)) {
             (Base::Own, Some(old)) => {

@@ -48,7 +48,7 @@ impl FetchBudget {
     }
 
     /// Charges a row if it fits. No further row fits after one that did not.
-    fn charge(&mut self, bytes: usize) -> bool {
+    pub(super) fn charge(&mut self, bytes: usize) -> bool {
         let spent = self.spent + (bytes + FRAMING_BYTES).max(ROW_BYTES_MIN);
         self.is_exceeded |= spent > if self.spent == 0 { self.first_limit } else { self.limit };
         if !self.is_exceeded {

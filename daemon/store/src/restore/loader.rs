@@ -7,7 +7,8 @@ use bytes::Bytes;
 use haystack_wire::ids::{GroupId, Version};
 
 use super::RestoreError;
-use crate::tree::{Contents, Heap, Remains, Run, Shape, Tree};
+use crate::digest::BlockSum;
+use crate::tree::{Contents, Heap, Large, Remains, Run, Shape, Tree};
 
 #[derive(Debug)]
 pub(super) struct Loader {
@@ -48,10 +49,11 @@ impl Loader {
         self.runs.values().map(Run::len).sum()
     }
 
-    /// Adds a piece of a range. `left` says whether more of the range follows.
+    /// Adds a piece of a range. `left` says whether more of the range follows. Each record tells whether it is a copy
+    /// of a patched value.
     pub(super) fn push<'a>(
         &mut self,
-        records: impl Iterator<Item = Result<(&'a [u8], Version, Contents<'a>), RestoreError>>,
+        records: impl Iterator<Item = Result<(&'a [u8], Version, Contents<'a>, bool), RestoreError>>,
         from: &Bytes,
         until: Option<&Bytes>,
         left: bool,
@@ -65,7 +67,12 @@ impl Loader {
             self.runs.range_mut::<Bytes, _>(..=from).next_back().expect("a range starts at the empty key");
         let before = run.len();
         for record in records {
-            let (key, version, value) = record?;
+            let (key, version, mut value, is_patched) = record?;
+            let patched;
+            if let (Contents::Copy(bytes), true) = (value, is_patched) {
+                patched = Large::patched(key, &Bytes::copy_from_slice(bytes), BlockSum::of(bytes));
+                value = Contents::Shared(&patched);
+            }
             if until.is_some_and(|until| key >= &**until)
                 || run.push(&mut self.heap, key, version, value).is_err()
             {

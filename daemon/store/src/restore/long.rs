@@ -3,17 +3,29 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use haystack_wire::codec::{Decode as _, Reader};
+use haystack_wire::codec::{Decode as _, DecodeError, Reader};
 use haystack_wire::ids::Version;
 
 use super::RestoreError;
-use crate::tree::COPIED_MAX;
+use crate::frozen::PATCHED;
+use crate::tree::{COPIED_MAX, PATCHED_MIN};
+
+/// Decodes the length of a value of at most `limit` bytes, and whether the value is a patched one.
+#[inline]
+pub(super) fn decode_len(reader: &mut Reader<'_>, limit: usize) -> Result<(usize, bool), DecodeError> {
+    match reader.size(PATCHED + limit, "value")? {
+        len if len <= limit => Ok((len, false)),
+        marked if marked >= PATCHED + PATCHED_MIN => Ok((marked - PATCHED, true)),
+        _ => Err(DecodeError::TooLong("value")),
+    }
+}
 
 #[derive(Debug)]
 struct Incomplete {
     key: Bytes,
     version: Version,
     len: usize,
+    is_patched: bool,
     bytes: Vec<u8>,
 }
 
@@ -25,7 +37,8 @@ type Range = (Option<u32>, Option<Bytes>);
 pub(super) struct LongValues(BTreeMap<Range, Incomplete>);
 
 impl LongValues {
-    /// Adds the piece at `offset` of a value of at most `limit` bytes. Returns the value once it is complete.
+    /// Adds the piece at `offset` of a value of at most `limit` bytes. Returns the value once it is complete, and
+    /// whether it is a patched one.
     pub(super) fn push(
         &mut self,
         range: Range,
@@ -33,13 +46,13 @@ impl LongValues {
         offset: usize,
         limit: usize,
         reader: &mut Reader<'_>,
-    ) -> Result<Option<(Version, Bytes)>, RestoreError> {
+    ) -> Result<Option<(Version, Bytes, bool)>, RestoreError> {
         let mut value = match self.0.remove(&range) {
             Some(value) => value,
             None => {
                 let version = Version::decode(reader)?;
-                let len = reader.size(limit, "value")?;
-                Incomplete { key: key.clone(), version, len, bytes: Vec::with_capacity(len) }
+                let (len, is_patched) = decode_len(reader, limit)?;
+                Incomplete { key: key.clone(), version, len, is_patched, bytes: Vec::with_capacity(len) }
             }
         };
         let piece = reader.rest();
@@ -49,7 +62,7 @@ impl LongValues {
         }
         value.bytes.extend_from_slice(piece);
         if value.bytes.len() == value.len {
-            return Ok(Some((value.version, value.bytes.into())));
+            return Ok(Some((value.version, value.bytes.into(), value.is_patched)));
         }
         self.0.insert(range, value);
         Ok(None)

@@ -11,7 +11,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::cells::Cells;
 use super::{COPIED_MAX, Contents, Record, packed};
 use crate::defrag::Defrag;
-use crate::digest::Term;
+use crate::digest::{BlockSum, Term};
 
 /// A slab shrinks when it has more holes than a few spare ones plus one in `CELLS_PER_HOLE` of its cells.
 const CELLS_PER_HOLE: u32 = 64;
@@ -43,16 +43,29 @@ enum Hash {
     Value([u8; 8]),
     /// The term in the digest of a shorter value, which is valid only with the record's version.
     Term(Term),
+    /// The value was last changed by a patch. Unlike the other variants, this is a part of the replicated state.
+    Patched(BlockSum),
 }
 
 impl Large {
     /// A record that shares a value beyond [`COPIED_MAX`], for [`Contents::Shared`]. If `known` has the same buffer, its hash is reused.
     pub(crate) fn new(key: &[u8], value: &Bytes, known: Option<Record<'_>>) -> Self {
         let hash = match known.and_then(|known| known.large) {
-            Some(known) if core::ptr::eq(&*known.value, &**value) => known.hash,
+            Some(known @ Self { hash: Hash::Value(_), .. }) if core::ptr::eq(&*known.value, &**value) => {
+                known.hash
+            }
             _ => Hash::Value(xxh3_64(value).to_le_bytes()),
         };
         Self::with_hash(key, value, hash)
+    }
+
+    /// A record with a patched value of at least [`PATCHED_MIN`](super::PATCHED_MIN) bytes.
+    pub(crate) fn patched(key: &[u8], value: &Bytes, sum: BlockSum) -> Self {
+        Self::with_hash(key, value, Hash::Patched(sum))
+    }
+
+    pub(super) const fn block_sum(&self) -> Option<BlockSum> {
+        if let Hash::Patched(sum) = self.hash { Some(sum) } else { None }
     }
 
     /// Like [`Self::new`], but the value's length stands for its hash.
@@ -81,7 +94,7 @@ impl Large {
 
     #[inline]
     pub(super) fn fingerprint(&self) -> &[u8] {
-        if let Hash::Value(hash) = &self.hash { hash } else { &self.value }
+        if let Hash::Value(hash) | Hash::Patched(BlockSum(hash)) = &self.hash { hash } else { &self.value }
     }
 }
 

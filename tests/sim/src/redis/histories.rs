@@ -6,4 +6,5 @@ pub(super) mod messages;
 pub(super) mod models;
 pub(super) mod plain;
 pub(super) mod queues;
+mod strings;
 pub(super) mod wakeups;

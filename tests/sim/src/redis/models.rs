@@ -1,4 +1,4 @@
-//! Random commands on large shared collections, whose replies must equal those of a plain model.
+//! Random commands on large shared collections and strings, whose replies must equal those of a plain model.
 //!
 //! Every writing unit also appends its ID to a journal. The final journal therefore tells which units took effect, and
 //! in which order the model must run them.

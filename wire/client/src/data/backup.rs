@@ -16,6 +16,7 @@ use haystack_wire::message::backup::{
 use haystack_wire::message::client::Refusal;
 use haystack_wire::message::data::{Change, Listed, TransactionId, Update};
 use haystack_wire::message::directory::PartitionMap;
+use haystack_wire::message::patch::Patch;
 use haystack_wire::slot::slot_of;
 use thiserror::Error;
 
@@ -411,7 +412,9 @@ impl Backup {
             let part = self.parts.iter().position(|part| contains(part.slots, slot_of(&lock.key)))?;
             let listed = Listed { key: lock.key.clone(), item };
             match change {
-                Some(Change::Edit(edit)) => self.request_rows(part, Collection::edited(listed, edit), None),
+                Some(Change::Edit(edit)) if !Patch::is(edit) => {
+                    self.request_rows(part, Collection::edited(listed, edit), None)
+                }
                 Some(Change::Put { .. }) => strings.push(listed),
                 _ if listed.item.value.is_empty() => self.request_rows(part, Collection::new(listed), None),
                 _ => strings.push(listed),

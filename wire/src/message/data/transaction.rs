@@ -8,6 +8,7 @@ use bytes::Bytes;
 use super::{Expiry, Feed, Item, KEYS_MAX, UNCOMMITTED};
 use crate::ids::{Slot, Version};
 use crate::message::command::{Expect, Write};
+use crate::message::patch::Patch;
 use crate::message::rows::{Base, Edit};
 use crate::slot::slot_of;
 
@@ -257,6 +258,19 @@ impl Change {
                 version: UNCOMMITTED,
                 ttl_ms: expiry.ttl_ms(before),
                 date: None,
+            }),
+            Self::Edit(edit) if let Some(patch) = Patch::of(edit) => item.map(|item| {
+                if item.value.is_empty() {
+                    return item;
+                }
+                let mut value = Vec::from(item.value);
+                patch.apply(&mut value);
+                Item {
+                    value: value.into(),
+                    version: UNCOMMITTED,
+                    ttl_ms: patch.expiry.ttl_ms(before),
+                    date: None,
+                }
             }),
             Self::Edit(edit) => Some(Item {
                 value: Bytes::new(),

@@ -6,25 +6,26 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use haystack_wire::message::data::{Expiry, parse_number};
+use haystack_wire::message::rows::End;
 
 use crate::commands::context::integer;
 use crate::commands::event_classes::STRING;
 use crate::commands::family::Access::{Read, ReadWrite};
-use crate::commands::family::Prefetch::Value;
+use crate::commands::family::Prefetch::{Parts, Value};
 use crate::commands::family::{Definition, Keys, Request, command};
-use crate::commands::view::View;
+use crate::commands::view::{Need, View};
 use crate::protocol::reply::{Reply, SYNTAX};
 use crate::protocol::words::lowercase;
 use field::{Field, Overflow};
 
 pub(super) static COMMANDS: &[Definition] = &[
-    command("bitcount", -2, Read, Value, bitcount),
-    command("bitfield", -2, ReadWrite, Value, bitfield).notifies(STRING, "setbit"),
-    command("bitfield_ro", -2, Read, Value, bitfield),
+    command("bitcount", -2, Read, Parts(|words, need| select_range(&words[2..], need)), bitcount),
+    command("bitfield", -2, ReadWrite, Parts(select_fields), bitfield).notifies(STRING, "setbit"),
+    command("bitfield_ro", -2, Read, Parts(select_fields), bitfield),
     command("bitop", -4, ReadWrite, Value, bitop).with_keys(Keys::Between(2, -1)).notifies(STRING, "set"),
-    command("bitpos", -3, Read, Value, bitpos),
-    command("getbit", 3, Read, Value, getbit),
-    command("setbit", 4, ReadWrite, Value, setbit).notifies(STRING, "setbit"),
+    command("bitpos", -3, Read, Parts(|words, need| select_range(&words[3..], need)), bitpos),
+    command("getbit", 3, Read, Parts(select_bit), getbit),
+    command("setbit", 4, ReadWrite, Parts(select_bit), setbit).notifies(STRING, "setbit"),
 ];
 
 /// What a subcommand of `BITFIELD` does to its field.
@@ -34,18 +35,43 @@ enum Change {
     Increment(i64, Overflow),
 }
 
+fn select_bit(words: &[Bytes], need: &mut Need) {
+    if let Ok(field) = Field::parse_bit(&words[2]) {
+        need.select_bytes(End::Front, field.bytes());
+    }
+}
+
+fn select_fields(words: &[Bytes], need: &mut Need) {
+    for (field, _) in parse_steps(&words[2..]).unwrap_or_default() {
+        need.select_bytes(End::Front, field.bytes());
+    }
+}
+
+/// Selects the bytes of the range that these words give: a start, an end and a unit.
+fn select_range(words: &[Bytes], need: &mut Need) {
+    let offset = |at: usize, default| words.get(at).map_or(Some(default), |word| parse_number(word));
+    match (offset(0, 0), offset(1, -1), parse_unit(words.get(2))) {
+        (Some(0), Some(-1), _) => need.read_value(false),
+        (Some(first), Some(last), Ok(8)) => need.select_between(first, last),
+        (Some(first), Some(last), _) => need.select_between(first >> 3, last >> 3),
+        _ => {}
+    }
+}
+
 /// Pads the request's string with zeros, so that it has at least `len` bytes.
 fn grow(request: &Request, view: &mut View, len: usize) -> Result<(), Reply> {
-    if view.string(&request.keys[0])?.map_or(0, |value| value.len()) < len {
+    if view.string_len(&request.keys[0])?.unwrap_or(0) < len {
         request.context.check_value(len)?;
-        view.patch(&request.keys[0], len, Bytes::new());
+        view.patch(&request.keys[0], len, Bytes::new())?;
     }
     Ok(())
 }
 
 /// Runs one subcommand of `BITFIELD`. As in Redis, setting a field to its current value is not a write.
 fn update(view: &mut View, key: &Bytes, field: Field, change: Option<Change>) -> Result<Reply, Reply> {
-    let window = field.window(&view.string(key)?.unwrap_or_default());
+    view.string_len(key)?;
+    // A script that tests a Bloom filter may stop at its first zero. Guessing ones lets it go on to all its bits.
+    let window = Field::window(&view.substring(key, field.bytes(), u8::MAX)?);
     let old = field.get(window);
     let new = match change {
         None => Some(old),
@@ -54,7 +80,7 @@ fn update(view: &mut View, key: &Bytes, field: Field, change: Option<Change>) ->
     };
     let Some(new) = new else { return Ok(Reply::Nil) };
     if new != old {
-        view.patch(key, field.bytes().start, field.set(window, new));
+        view.patch(key, field.bytes().start, field.set(window, new))?;
     }
     Ok(Reply::Integer(if matches!(change, Some(Change::Set(..))) { old } else { new }))
 }
@@ -72,8 +98,8 @@ fn setbit(request: &Request, view: &mut View) -> Result<Reply, Reply> {
     update(view, &request.keys[0], field, Some(Change::Set(bit, Overflow::Wrap)))
 }
 
-fn bitfield(request: &Request, view: &mut View) -> Result<Reply, Reply> {
-    let mut words = &request.words[2..];
+/// Parses the subcommands of `BITFIELD`.
+fn parse_steps(mut words: &[Bytes]) -> Result<Vec<(Field, Option<Change>)>, Reply> {
     let mut overflow = Overflow::Wrap;
     let mut steps = Vec::new();
     while let [name, arguments @ ..] = words {
@@ -94,6 +120,11 @@ fn bitfield(request: &Request, view: &mut View) -> Result<Reply, Reply> {
             _ => return Err(SYNTAX),
         };
     }
+    Ok(steps)
+}
+
+fn bitfield(request: &Request, view: &mut View) -> Result<Reply, Reply> {
+    let steps = parse_steps(&request.words[2..])?;
     let written_end = steps.iter().filter_map(|(field, change)| change.and(Some(field.bytes().end))).max();
     if written_end.is_some() && request.definition.access == Read {
         return Err(Reply::error("ERR BITFIELD_RO only supports the GET subcommand"));
@@ -112,12 +143,18 @@ fn parse_unit(word: Option<&Bytes>) -> Result<usize, Reply> {
     }
 }
 
-/// The bits of a value from one unit to another. Both offsets are inclusive, and count from the end if negative.
-fn bit_range(value: &[u8], start: i64, end: i64, unit: usize) -> Range<usize> {
-    let len = (value.len() * 8 / unit) as i64;
+/// The bits of a string of `len` bytes from one unit to another. Both offsets are inclusive, and count from the end if negative.
+fn bit_range(len: usize, start: i64, end: i64, unit: usize) -> Range<usize> {
+    let len = (len * 8 / unit) as i64;
     let [first, last] = [start, end].map(|at| if at < 0 { (len + at).max(0) } else { at });
     let last = last.min(len - 1);
     if first > last { 0..0 } else { first as usize * unit..(last as usize + 1) * unit }
+}
+
+/// The bytes that hold a range of bits, and the positions of those bits within them.
+fn read_bits(view: &mut View, key: &Bytes, bits: &Range<usize>) -> Result<(Bytes, Range<usize>), Reply> {
+    let bytes = view.substring(key, bits.start / 8..bits.end.div_ceil(8), 0)?;
+    Ok((bytes, bits.start % 8..bits.start % 8 + bits.len()))
 }
 
 /// Divides a range of bits into the bits before its whole bytes, those bytes, and the bits after them.
@@ -132,7 +169,7 @@ fn is_set(value: &[u8], bit: usize) -> bool {
 }
 
 fn bitcount(request: &Request, view: &mut View) -> Result<Reply, Reply> {
-    let Some(value) = view.string(&request.keys[0])? else { return Ok(Reply::Integer(0)) };
+    let Some(len) = view.string_len(&request.keys[0])? else { return Ok(Reply::Integer(0)) };
     let (start, end) = match request.words.len() {
         2 => (0, -1),
         4 | 5 => (request.integer(2)?, request.integer(3)?),
@@ -141,7 +178,9 @@ fn bitcount(request: &Request, view: &mut View) -> Result<Reply, Reply> {
     if start < 0 && end < start {
         return Ok(Reply::Integer(0));
     }
-    let [head, bytes, tail] = split_range(&bit_range(&value, start, end, parse_unit(request.words.get(4))?));
+    let range = bit_range(len, start, end, parse_unit(request.words.get(4))?);
+    let (value, bits) = read_bits(view, &request.keys[0], &range)?;
+    let [head, bytes, tail] = split_range(&bits);
     view.spend(0, bytes.len() as u64)?;
     let (words, rest) = value[bytes].as_chunks();
     let whole = words
@@ -158,7 +197,7 @@ fn bitpos(request: &Request, view: &mut View) -> Result<Reply, Reply> {
         bit @ (0 | 1) => bit == 1,
         _ => return Err(Reply::error("ERR The bit argument must be 1 or 0.")),
     };
-    let Some(value) = view.string(&request.keys[0])? else {
+    let Some(len) = view.string_len(&request.keys[0])? else {
         return Ok(Reply::Integer(-i64::from(wants_set)));
     };
     if request.words.len() > 6 {
@@ -168,7 +207,8 @@ fn bitpos(request: &Request, view: &mut View) -> Result<Reply, Reply> {
     let start = offset(3)?;
     let unit = parse_unit(request.words.get(5))?;
     let end = offset(4)?;
-    let bits = bit_range(&value, start.unwrap_or(0), end.unwrap_or(-1), unit);
+    let range = bit_range(len, start.unwrap_or(0), end.unwrap_or(-1), unit);
+    let (value, bits) = read_bits(view, &request.keys[0], &range)?;
     let [head, bytes, _] = split_range(&bits);
     view.spend(0, bytes.len() as u64)?;
     let unwanted = [if wants_set { 0 } else { u8::MAX }; 8];
@@ -177,7 +217,7 @@ fn bitpos(request: &Request, view: &mut View) -> Result<Reply, Reply> {
         head.clone().chain(head.end + skipped..bits.end).find(|bit| is_set(&value, *bit) == wants_set);
     // Unless the range has an explicit end, the string counts as padded with zeros.
     let padding = (!wants_set && end.is_none() && !bits.is_empty()).then_some(bits.end);
-    Ok(found.or(padding).map_or(Reply::Integer(-1), Reply::count))
+    Ok(found.or(padding).map_or(Reply::Integer(-1), |bit| Reply::count(range.start - bits.start + bit)))
 }
 
 fn bitop(request: &Request, view: &mut View) -> Result<Reply, Reply> {

@@ -51,7 +51,7 @@ fn update(
         Vec::from_iter(changed.map(|(at, (_, new))| (at, Bytes::copy_from_slice(new))))
     });
     match changes {
-        Some(changes) => changes.into_iter().for_each(|(at, block)| view.patch(key, at, block)),
+        Some(changes) => changes.into_iter().try_for_each(|(at, block)| view.patch(key, at, block))?,
         None => view.put(key, new.into(), Expiry::Keep)?,
     }
     view.spend(0, 0).map(|()| true)

@@ -10,7 +10,7 @@ use crate::commands::context::integer;
 use crate::commands::event_classes::{GENERIC, NEW};
 use crate::commands::family::Access::{Read, ReadWrite, Write};
 use crate::commands::family::Prefetch::{Source, Value};
-use crate::commands::family::{Arguments, Definition, Keys, Request, command, native};
+use crate::commands::family::{Arguments, Definition, Keys, LENGTH, Request, command, native};
 use crate::commands::native::{Change, Native, Output};
 use crate::commands::view::{Entry, View};
 use crate::protocol::limit::Limit;
@@ -28,9 +28,9 @@ pub(super) static COMMANDS: &[Definition] = &[
     command("copy", -3, ReadWrite, Source, copy).with_keys(Keys::Between(1, 2)).at_level_3(),
     native("del", -2, Write, |args| Ok(count(args, &Change::Delete))).with_keys(Keys::ALL),
     native("exists", -2, Read, |args| Ok(count(args, &Change::None))).with_keys(Keys::ALL),
-    command("memory", -2, Read, Value, memory).with_keys(Keys::Found(after_subcommand)),
+    command("memory", -2, Read, LENGTH, memory).with_keys(Keys::Found(after_subcommand)),
     command("move", 3, ReadWrite, Value, move_key),
-    command("object", -2, Read, Value, object).with_keys(Keys::Found(after_subcommand)),
+    command("object", -2, Read, LENGTH, object).with_keys(Keys::Found(after_subcommand)),
     command("rename", 3, ReadWrite, Source, |request, view| rename(request, view, true).map(|_| OK))
         .with_keys(Keys::Between(1, 2))
         .at_level_3(),
@@ -123,10 +123,10 @@ fn memory(request: &Request, view: &mut View) -> Result<Reply, Reply> {
         }
     }
     let key = request.key(2);
-    let Some(Entry { value, kind, ttl_ms, .. }) = view.get(&key).cloned() else { return Ok(Reply::Nil) };
+    let Some(entry @ Entry { kind, ttl_ms, .. }) = view.get(&key).cloned() else { return Ok(Reply::Nil) };
     let record = |value_bytes: usize| RECORD_BYTES + (key.len() + value_bytes) as u64;
     // A deadline is stored twice: by key and by time.
-    let mut bytes = record(value.len()) + ttl_ms.map_or(0, |_| 2 * record(size_of::<u64>()));
+    let mut bytes = record(entry.string_len()) + ttl_ms.map_or(0, |_| 2 * record(size_of::<u64>()));
     if let Some(kind) = kind {
         let collection = view.collection(key.clone(), kind)?;
         let rows = collection.len() * if kind == Type::SortedSet { 2 } else { 1 };
@@ -139,7 +139,7 @@ fn memory(request: &Request, view: &mut View) -> Result<Reply, Reply> {
 fn encoding(entry: &Entry) -> &'static str {
     match entry.kind {
         None if parse_number(&entry.value).is_some() => "int",
-        None if entry.value.len() <= EMBEDDED_BYTES_MAX => "embstr",
+        None if entry.string_len() <= EMBEDDED_BYTES_MAX => "embstr",
         None => "raw",
         Some(Type::Hash | Type::Set) => "hashtable",
         Some(Type::List) => "quicklist",

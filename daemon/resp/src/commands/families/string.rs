@@ -1,31 +1,31 @@
 //! Strings and counters.
 
-use bytes::{Bytes, BytesMut};
-use haystack_wire::message::data::Expiry;
+use bytes::Bytes;
+use haystack_wire::message::data::{Expiry, parse_number};
 
 use super::expiry::{Time, TtlOption, persist};
 use crate::commands::context::integer;
 use crate::commands::event_classes::STRING;
 use crate::commands::family::Access::{Read, ReadWrite, Write};
-use crate::commands::family::Prefetch::Value;
-use crate::commands::family::{Arguments, Definition, Keys, Request, command, native};
+use crate::commands::family::Prefetch::{Parts, Value};
+use crate::commands::family::{Arguments, Definition, Keys, LENGTH, Request, command, native};
 use crate::commands::float::Float;
-use crate::commands::native::{Change, Native, Output, When};
-use crate::commands::view::View;
+use crate::commands::native::{Change, Native, Output, When, substring};
+use crate::commands::view::{Need, View};
 use crate::protocol::reply::{Reply, SYNTAX, wrong_arity};
 use crate::protocol::words::lowercase;
 
 const NEVER: Option<Expiry> = Some(Expiry::Never);
 
 pub(super) static COMMANDS: &[Definition] = &[
-    command("append", 3, Write, Value, append).notifies(STRING, "append").at_level_3(),
+    command("append", 3, Write, LENGTH, append).notifies(STRING, "append").at_level_3(),
     native("decr", 2, Write, |args| Ok(increment(args, -1))),
     native("decrby", 3, Write, decrby),
     native("delifeq", 3, Write, delifeq),
     native("get", 2, Read, |args| Ok(args.read(Output::Value))),
     native("getdel", 2, ReadWrite, |args| Ok(args.change(Change::Delete, Output::Value))),
     native("getex", -2, ReadWrite, getex),
-    native("getrange", 4, Read, getrange),
+    command("getrange", 4, Read, Parts(select_range), getrange).or_whole(native_getrange),
     native("getset", 3, ReadWrite, |args| put(args, 2, NEVER, Output::Value)),
     native("haystack.token", 3, Read, |args| Ok(args.read(Output::Token(args.words[2].clone().into())))),
     native("incr", 2, Write, |args| Ok(increment(args, 1))),
@@ -39,9 +39,9 @@ pub(super) static COMMANDS: &[Definition] = &[
     native("set", -3, Write, set),
     native("setex", 4, Write, |args| setex(args, Time::Seconds)),
     native("setnx", 3, Write, |args| Ok(put(args, 2, NEVER, Output::OneOrZero)?.when(When::Absent))),
-    command("setrange", 4, Write, Value, setrange).notifies(STRING, "setrange").at_level_3(),
-    native("strlen", 2, Read, |args| Ok(args.read(Output::Length))),
-    native("substr", 4, Read, getrange),
+    command("setrange", 4, Write, LENGTH, setrange).notifies(STRING, "setrange").at_level_3(),
+    command("strlen", 2, Read, LENGTH, strlen).or_whole(|args| Ok(args.read(Output::Length))),
+    command("substr", 4, Read, Parts(select_range), getrange).or_whole(native_getrange),
 ];
 
 /// Stores the word at this position. Without an expiry, the deadline has passed.
@@ -104,7 +104,23 @@ fn getex(args: &Arguments<'_>) -> Result<Native, Reply> {
     })
 }
 
-fn getrange(args: &Arguments<'_>) -> Result<Native, Reply> {
+fn strlen(request: &Request, view: &mut View) -> Result<Reply, Reply> {
+    Ok(Reply::count(view.string_len(&request.keys[0])?.unwrap_or(0)))
+}
+
+fn select_range(words: &[Bytes], need: &mut Need) {
+    if let (Some(first), Some(last)) = (parse_number(&words[2]), parse_number(&words[3])) {
+        need.select_between(first, last);
+    }
+}
+
+fn getrange(request: &Request, view: &mut View) -> Result<Reply, Reply> {
+    let offsets = [request.integer(2)?, request.integer(3)?];
+    let len = view.string_len(&request.keys[0])?.unwrap_or(0);
+    view.substring(&request.keys[0], substring(len, offsets), 0).map(Reply::Bulk)
+}
+
+fn native_getrange(args: &Arguments<'_>) -> Result<Native, Reply> {
     Ok(args.read(Output::Substring([integer(&args.words[2])?, integer(&args.words[3])?].into())))
 }
 
@@ -137,19 +153,13 @@ fn setrange(request: &Request, view: &mut View) -> Result<Reply, Reply> {
 }
 
 /// Overwrites part of a value or appends to it, and replies with the new length.
-fn splice(request: &Request, view: &mut View, offset: Option<usize>, part: &[u8]) -> Result<Reply, Reply> {
-    let old = view.string(&request.keys[0])?.unwrap_or_default();
-    if offset.is_some() && part.is_empty() || view.is_exhausted() {
-        return Ok(Reply::count(old.len()));
+fn splice(request: &Request, view: &mut View, offset: Option<usize>, part: &Bytes) -> Result<Reply, Reply> {
+    let len = view.string_len(&request.keys[0])?.unwrap_or(0);
+    if offset.is_some() && part.is_empty() {
+        return Ok(Reply::count(len));
     }
-    let start = offset.unwrap_or(old.len());
+    let start = offset.unwrap_or(len);
     let end = start.saturating_add(part.len());
     request.context.check_value(end)?;
-    let len = end.max(old.len());
-    view.check_room(len)?;
-    let mut new = BytesMut::zeroed(len);
-    new[..old.len()].copy_from_slice(&old);
-    new[start..end].copy_from_slice(part);
-    drop(old);
-    view.put(&request.keys[0], new.freeze(), Expiry::Keep).map(|()| Reply::count(len))
+    view.patch(&request.keys[0], start, part.clone()).map(|()| Reply::count(end.max(len)))
 }

@@ -29,7 +29,9 @@ pub(crate) struct Quota {
 fn attempt(op: &Op, view: &mut View) -> Reply {
     let mut ready = Ok(());
     op.for_each_key(|key, needs_value| {
-        if let Err(error) = view.require(key, needs_value) {
+        let required =
+            if op.allows_parts() { view.require_parts(key) } else { view.require(key, needs_value) };
+        if let Err(error) = required {
             ready = Err(error);
         }
     });

@@ -1,9 +1,10 @@
 //! The keys and rows that a job must read.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use bytes::Bytes;
-use haystack_wire::message::rows::Select;
+use haystack_wire::message::rows::{End, Index, Select};
 use serde::{Deserialize, Serialize};
 
 use super::Listing;
@@ -12,12 +13,16 @@ use super::Listing;
 const POP_ROWS_MAX: u64 = 16;
 /// The approximate memory of one miss, including its copy in the round that reads it.
 const MISS_BYTES: usize = 128;
+/// The most bytes that a command reads as a part of a string, or adds to it. That many fit one answer.
+pub(super) const PART_BYTES_MAX: usize = 1 << 20;
 
 /// The parts of one key to read. Its version, expiry and type are always read.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Need {
-    /// Whether to read the value, if the key holds a string.
+    /// Whether to read the value, if the key holds a string. Only [`Self::read_value`] may set it.
     pub(crate) value: bool,
+    /// Whether the length and the selected ranges are enough of a long value.
+    pub(crate) allows_parts: bool,
     /// For a miss, whether the whole key was guessed to be absent.
     pub(super) is_guess: bool,
     /// The rows to read if the key holds a collection, each with the number of rows to read ahead.
@@ -27,6 +32,39 @@ pub(crate) struct Need {
 pub(crate) type Needs = BTreeMap<Bytes, Need>;
 
 impl Need {
+    /// Adds a use of the value. One use that needs all of it outweighs the others.
+    pub(crate) const fn read_value(&mut self, allows_parts: bool) {
+        self.allows_parts = allows_parts && (self.allows_parts || !self.value);
+        self.value = true;
+    }
+
+    /// Adds another need's use of the value.
+    pub(crate) const fn merge_value(&mut self, other: &Self) {
+        if other.value {
+            self.read_value(other.allows_parts);
+        }
+    }
+
+    /// Adds the bytes of a long string at these distances from one of its ends.
+    pub(crate) fn select_bytes(&mut self, from: End, bytes: Range<usize>) {
+        if self.allows_parts && (1..=PART_BYTES_MAX).contains(&bytes.len()) {
+            let skip = bytes.start as u64;
+            let count = bytes.len() as u64;
+            self.select(Select::Range { index: Index::Order, from, skip, count }, 0);
+        }
+    }
+
+    /// Adds the bytes of a long string between two inclusive offsets, which count from the end if negative. Offsets of
+    /// different signs leave the range unknown until the length is read.
+    pub(crate) fn select_between(&mut self, first: i64, last: i64) {
+        let bytes = |near: i64, far: i64| near as usize..far as usize + 1;
+        match (first, last) {
+            (0.., 0..) => self.select_bytes(End::Front, bytes(first, last)),
+            (..0, ..0) => self.select_bytes(End::Back, bytes(!last, !first)),
+            _ => {}
+        }
+    }
+
     /// Adds a read. A repeated one reads further ahead, since commands that ask for the same rows are probably pops.
     pub(crate) fn select(&mut self, select: Select, ahead: u32) {
         self.select_rest(select, 0, ahead);
@@ -58,7 +96,7 @@ impl Need {
     }
 
     pub(crate) fn merge(&mut self, other: Self) {
-        self.value |= other.value;
+        self.merge_value(&other);
         self.is_guess |= other.is_guess;
         other.selects.into_iter().for_each(|(select, ahead)| self.select(select, ahead));
     }

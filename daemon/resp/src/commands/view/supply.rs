@@ -36,7 +36,8 @@ impl Cell {
         }
         // A cut has renumbered the rows, so a read would not match them.
         let is_stored = |draft: &Draft| draft.origin.as_ref() == Some(key) && draft.cuts.is_empty();
-        self.lacks_value || self.draft.as_deref().is_some_and(is_stored)
+        // The misses of a long string are read between passes, since one read then serves all of them.
+        self.lacks_value && !self.is_sparse() || self.draft.as_deref().is_some_and(is_stored)
     }
 }
 
@@ -77,6 +78,7 @@ impl View {
                 draft.implied_names = OnceLock::new();
             } else if let (Some(entry), Some(read)) = (&mut cell.entry, new.entry) {
                 entry.value = read.value;
+                entry.sparse = read.sparse;
                 cell.lacks_value = new.lacks_value;
             }
         }

@@ -3,6 +3,7 @@
 mod backups;
 mod large;
 mod long;
+mod patches;
 mod random;
 
 use std::ops::Range;

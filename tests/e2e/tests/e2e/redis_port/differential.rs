@@ -5,6 +5,7 @@
 
 mod collections;
 mod counters;
+mod long_strings;
 mod pubsub;
 mod watches;
 

@@ -9,6 +9,7 @@ use haystack_wire::message::data::{
     Verdict,
 };
 use haystack_wire::message::forward::{Number, Receipt, reply_in, wrap_reply};
+use haystack_wire::message::patch::Patch;
 use haystack_wire::slot::slot_of;
 
 use super::transaction::evaluate;
@@ -165,6 +166,16 @@ impl Model {
                 self.collections.remove(key);
                 self.record(index, key, EventKind::Put(value.clone()));
                 *expiry
+            }
+            Change::Edit(edit) if let Some(patch) = Patch::of(edit) => {
+                let Some(old) = self.get(key, index + 1).filter(|old| !old.value.is_empty()) else { return };
+                let mut value = old.value.to_vec();
+                value.resize(value.len().max(patch.len), 0);
+                for (offset, bytes) in patch.runs {
+                    value.splice(offset..offset + bytes.len(), bytes);
+                }
+                self.record(index, key, EventKind::Put(value.into()));
+                patch.expiry
             }
             Change::Edit(_) | Change::Touch(_) => {
                 self.record(index, key, EventKind::Put(Bytes::new()));

@@ -5,6 +5,7 @@ use std::ops::Range;
 
 use haystack_resp::Reply;
 
+use super::strings;
 use crate::check::Violation;
 use crate::redis::replies::unexpected;
 
@@ -12,11 +13,17 @@ use crate::redis::replies::unexpected;
 const NIL: i64 = -2;
 const ERROR: i64 = -3;
 
-/// A member, field or stream ID, and its score or value. The second number is 0 in lists and sets.
+/// A member, field or stream ID, and its score or value. The second number is 0 in lists, sets and strings,
+/// whose elements are their bytes.
 type Element = (i64, i64);
 
 /// The numbers in a command's reply, sorted if their order is unspecified.
 pub(in crate::redis) fn summarize(line: &str, reply: &Reply) -> Result<Vec<i64>, Violation> {
+    match (line.split(' ').next(), reply) {
+        (Some("GET" | "GETRANGE"), Reply::Bulk(bytes)) => return Ok(strings::summary(bytes)),
+        (Some("GET"), Reply::Nil) => return Ok(Vec::new()),
+        _ => {}
+    }
     let mut numbers = Vec::new();
     flatten(reply, &mut numbers).ok_or_else(|| unexpected(reply))?;
     match line.split(' ').next() {
@@ -68,6 +75,12 @@ impl Plain {
             "LPOS" | "ZRANK" => vec![position(&elements, numbers[0]).map_or(NIL, |at| at as i64)],
             "RENAME" | "COPY" | "RPOPLPUSH" | "SMOVE" | "SINTER" => {
                 two_keys(name, &mut elements, self.0.entry(words[2].to_owned()).or_default(), &numbers)
+            }
+            _ if words[1].contains("string") => {
+                let mut value = elements.iter().map(|element| element.0 as u8).collect();
+                let reply = strings::run(name, &mut value, &numbers);
+                elements = value.into_iter().map(|byte| (byte.into(), 0)).collect();
+                reply
             }
             _ if name.starts_with(['L', 'R']) => list(name, &mut elements, &numbers),
             _ if name.starts_with('Z') => sorted_set(name, &mut elements, &numbers),

@@ -1,6 +1,7 @@
 //! Draws commands from templates, in which lowercase words are placeholders.
 
 use haystack_kit::Dice;
+use haystack_wire::message::patch::WHOLE_BYTES_MAX;
 
 /// The most elements that one command adds. It exceeds both the rows that a first read returns and those of a tree's leaf.
 pub(super) const BULK_MAX: u64 = 200;
@@ -14,7 +15,7 @@ struct Family {
     writes: &'static [&'static str],
 }
 
-const FAMILIES: [Family; 5] = [
+const FAMILIES: [Family; 6] = [
     Family {
         name: "list",
         reads: &["LRANGE key 0 -1", "LRANGE key ranks", "LINDEX key rank", "LLEN key", "LPOS key member"],
@@ -72,6 +73,24 @@ const FAMILIES: [Family; 5] = [
         reads: &["XRANGE key - +", "XREVRANGE key + - COUNT count", "XLEN key"],
         writes: &["XADD key 0-* 0 member", "XADD key 0-* 0 member", "XTRIM key MAXLEN count"],
     },
+    Family {
+        name: "string",
+        reads: &[
+            "GET key",
+            "STRLEN key",
+            "GETBIT key bit",
+            "GETRANGE key bytes",
+            "GETRANGE key tail",
+            "BITCOUNT key bytes",
+        ],
+        writes: &[
+            "SETBIT key bit 1",
+            "SETBIT key bit 0",
+            "SETRANGE key byte member",
+            "APPEND key member",
+            "BITFIELD key INCRBY u13 bit count",
+        ],
+    },
 ];
 
 /// Commands that replace whole collections. No command reads the scratch key, since the model has no clock.
@@ -94,7 +113,7 @@ fn members(dice: &mut Dice, per_element: u64) -> String {
 }
 
 pub(super) fn draw(dice: &mut Dice, prefix: &str, may_write: bool) -> String {
-    let family = &FAMILIES[dice.weighted(&[4, 2, 2, 4, 1]).unwrap_or(0)];
+    let family = &FAMILIES[dice.weighted(&[4, 2, 2, 4, 1, 3]).unwrap_or(0)];
     let templates = match dice.below(20) {
         0 if may_write => &REPLACEMENTS,
         1..14 if may_write => family.writes,
@@ -106,7 +125,13 @@ pub(super) fn draw(dice: &mut Dice, prefix: &str, may_write: bool) -> String {
         let rank = dice.below(500) as i64 - 250;
         let score = member(dice);
         let count = dice.magnitude(1, 30);
+        // The offsets lie close together, around the length from which a string is used in parts.
+        let byte = WHOLE_BYTES_MAX as u64 - 10 + score % 40;
         match word {
+            "byte" => byte.to_string(),
+            "bit" => (8 * byte + count % 8).to_string(),
+            "bytes" => format!("{byte} {}", byte + count),
+            "tail" => format!("-{count} -1"),
             "key" => format!("{prefix}{}{key}", family.name),
             "other" => format!("{prefix}{}{}", family.name, 1 - key),
             "scratch" => format!("{prefix}scratch"),

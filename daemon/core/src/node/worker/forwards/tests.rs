@@ -6,6 +6,7 @@ use haystack_wire::message::data::{
     Action, Call, Change, Date, Expiry, LEVEL_DATES, Transaction, TransactionId, UNCOMMITTED, Update,
 };
 use haystack_wire::message::large::{LARGE_SEQ, LEVEL_HIDDEN_CUTS, LEVEL_LARGE, LargeCall, Share};
+use haystack_wire::message::patch::{LEVEL_PATCHES, Patch};
 use haystack_wire::message::turn::{CommitOptions, Envelope};
 use haystack_wire::slot::slot_of;
 
@@ -92,14 +93,23 @@ fn a_slice_that_hides_rows_needs_level_6() {
 
 #[test]
 fn a_call_with_a_date_is_put_off_until_level_5() {
-    let change = Change::Expire(Expiry::of(Some(1000), Date::new(7)));
+    assert_put_off(Change::Expire(Expiry::of(Some(1000), Date::new(7))), LEVEL_DATES);
+}
+
+#[test]
+fn a_call_with_a_patch_is_put_off_until_level_6() {
+    let patch = Patch { len: 1, growth: 0, expiry: Expiry::Keep, runs: Vec::new() };
+    assert_put_off(Change::Edit(patch.into_edit()), LEVEL_PATCHES);
+}
+
+fn assert_put_off(change: Change, needed: u32) {
     let updates = vec![Update { key: "k".into(), lock: UNCOMMITTED, change }];
     let id = TransactionId { session: SESSION, seq: 1, home: slot_of(b"k") };
     let call = haystack_wire::codec::encode_whole(&Call::Finish { id, updates, unchanged: Vec::new() });
     let (mut worker, now) = start();
-    for level in [LEVEL_DATES - 1, LEVEL_DATES] {
+    for level in [needed - 1, needed] {
         worker.mode.level = level;
-        let expected = (level < LEVEL_DATES).then_some(Outcome::Refused(Refusal::Overloaded));
+        let expected = (level < needed).then_some(Outcome::Refused(Refusal::Overloaded));
         assert_eq!(send(&mut worker, now, Rights::ALL, &call), expected);
     }
 }

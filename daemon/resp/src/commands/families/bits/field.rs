@@ -67,10 +67,9 @@ impl Field {
         first..first + (self.offset % 8 + self.width).div_ceil(8) as usize
     }
 
-    /// The 16 bytes of a value from the field's first byte on, padded with zeros.
-    pub(super) fn window(self, value: &[u8]) -> i128 {
-        let first = self.bytes().start;
-        i128::from_be_bytes(std::array::from_fn(|at| value.get(first + at).copied().unwrap_or(0)))
+    /// Those of a field's [bytes](Self::bytes) that its string has, padded with zeros.
+    pub(super) fn window(bytes: &[u8]) -> i128 {
+        i128::from_be_bytes(std::array::from_fn(|at| bytes.get(at).copied().unwrap_or(0)))
     }
 
     /// The number of bits after the field in its window.

@@ -17,6 +17,8 @@ const FLAT: &str = "\
     expire h 9; expire h 9 nx; expireat l 9; pexpire s 9; pexpireat z 9; persist x; ttl v; pttl v; expiretime v; pexpiretime v;
     set v 1; set v 1 xx; setex v 9 1; psetex v 9 1; setnx v 1; mset v 1 h 1; msetnx v 1; mget n h;
     incr n; incrby n 2; incrbyfloat n 2; decr n; decrby n 2;
+    append v 1; setrange v 1 1; getrange v 1 1; substr v 1 1; strlen v; setbit v 1 0; getbit v 1; bitfield v incrby u8 0 1;
+    bitfield_ro v get u8 0; bitcount v 1 9; bitpos v 0 1 9; expire v 9 nx; memory usage v; object encoding v;
     pfadd p new; pfcount p; pfmerge new p; pfdebug encoding p;
     hdel h #; hexists h #; hget h #; hincrby h # 1; hincrbyfloat h # 1; hlen h; hmget h 1 #; hmset h # 1; hset h new 1;
     hsetnx h # 1; hstrlen h #; hrandfield h; hrandfield h 5 withvalues; hrandfield h -5; hscan h 0; hscan h 99999 match none;
@@ -51,9 +53,7 @@ const LINEAR: &str = "\
 
 /// The commands that are linear only here. docs/reference/redis-types.md#costs lists them.
 const LINEAR_HERE: &str = "\
-    rename h new; move h 1; rename v new; expire v 9 nx; memory usage v; object encoding v;
-    append v 1; setrange v 1 1; getrange v 1 1; substr v 1 1; strlen v; setbit v 1 0; getbit v 1; bitfield v incrby u8 0 1;
-    bitfield_ro v get u8 0";
+    rename h new; move h 1; rename v new";
 
 const KEYLESS: &str = "pfselftest; publish; spublish";
 
@@ -85,7 +85,7 @@ fn sized(len: usize) -> Server {
 /// The passes, rows and bytes of a command in the lane that runs it. No replica could move rows to another partition.
 fn cost(server: &mut Server, len: usize, template: &str) -> [usize; 4] {
     let command = [template.replace('#', &(len / 2).to_string()).replace("$$", &(len - 1).to_string())];
-    for limits in [Limits::SMALL, Limits { allows_moves: false, ..BULK }] {
+    for limits in [Limits { allows_patches: true, ..Limits::SMALL }, Limits { allows_moves: false, ..BULK }] {
         server.limits = limits;
         match server.run(&command) {
             (replies, _) if matches!(replies[0], Reply::Refused(_)) => {}

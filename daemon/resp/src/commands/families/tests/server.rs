@@ -9,6 +9,7 @@ use haystack_wire::database::Database;
 use haystack_wire::layout::companion;
 use haystack_wire::message::data::Action;
 use haystack_wire::message::large::Cut;
+use haystack_wire::message::patch::Parts;
 use haystack_wire::message::rows::{Base, End, Excerpt, Found, Head, Index, Row, RowState, Select, Type};
 
 use crate::commands::context::Context;
@@ -86,6 +87,21 @@ impl Rows {
     }
 }
 
+/// Reads a string, or only its selected bytes if that is allowed.
+fn fetch_string(value: &Bytes, need: &Need, cost: &mut Cost) -> Entry {
+    if !need.allows_parts {
+        cost.bytes += value.len();
+        return Entry { value: value.clone(), ..Entry::default() };
+    }
+    let run = |select: &Select| {
+        let Select::Range { from: End::Front, skip, count, .. } = *select else { return None };
+        cost.bytes += count as usize;
+        Some((skip as usize, value.slice(skip as usize..(skip + count) as usize)))
+    };
+    let parts = Parts { len: value.len(), runs: need.selects.keys().filter_map(run).collect() };
+    Entry { sparse: Some(Arc::new(parts.into())), ..Entry::default() }
+}
+
 /// What the last batch cost.
 #[derive(Debug, Default)]
 pub(super) struct Cost {
@@ -128,6 +144,7 @@ fn parse(command: &str, unix_ms: u64) -> Result<Op, Reply> {
         has_collections: true,
         has_large_values: true,
         has_dates: true,
+        has_patches: true,
         may_write: true,
         is_cluster: false,
     };
@@ -150,9 +167,14 @@ impl Server {
             }
         }
         self.read(&needs, &mut known, &mut cost);
-        let mut valued = BTreeSet::new();
+        let mut valued = Needs::new();
         for op in ops.iter().flatten() {
-            op.for_each_key(|key, needs_value| valued.extend(needs_value.then(|| key.clone())));
+            op.for_each_key(|key, needs_value| {
+                if needs_value {
+                    let allows_parts = self.limits.allows_patches && op.allows_parts();
+                    valued.entry(key.clone()).or_default().read_value(allows_parts);
+                }
+            });
         }
         loop {
             cost.passes += 1;
@@ -165,9 +187,8 @@ impl Server {
                 view.load_read(key, entry, stored.as_ref(), true);
             }
             for (key, value) in &self.strings {
-                let value = if valued.contains(key) { value.clone() } else { Bytes::new() };
-                cost.bytes += value.len();
-                view.load_read(key, Some(Entry { value, ..Entry::default() }), None, valued.contains(key));
+                let entry = valued.get(key).map(|need| fetch_string(value, need, &mut cost));
+                view.load_read(key, Some(entry.unwrap_or_default()), None, valued.contains_key(key));
             }
             let execute = |(op, seed): (&Result<Op, Reply>, u64)| {
                 view.seed = seed;
@@ -180,9 +201,12 @@ impl Server {
             if view.meter.is_short() {
                 return (vec![Limit::DataSize.error("short")], cost);
             }
-            valued
-                .extend(view.misses.needs.iter().filter(|(_, need)| need.value).map(|(key, _)| key.clone()));
-            if self.read(&view.misses.needs, &mut known, &mut cost) && !view.misses.has_interrupted {
+            let mut is_void = view.misses.has_interrupted;
+            for (key, need) in view.misses.needs.iter().filter(|(_, need)| need.value) {
+                is_void |= self.strings.contains_key(key);
+                valued.entry(key.clone()).or_default().merge(need.clone());
+            }
+            if self.read(&view.misses.needs, &mut known, &mut cost) && !is_void {
                 self.seed += ops.len() as u64;
                 self.commit(&view, &mut cost);
                 return (replies, cost);

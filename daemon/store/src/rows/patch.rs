@@ -1,0 +1,61 @@
+//! Changes parts of a string in place (docs/internals/records.md#long-strings).
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use haystack_instrument::mutation::mutated;
+use haystack_wire::message::patch::Patch;
+
+use super::Rows;
+use crate::digest::{BLOCK_BYTES, BlockSum};
+use crate::tree::{Change, Contents, Large, PATCHED_MIN, size_class};
+
+/// A buffer with the value's bytes and room for `len`. It is the value's own unless that is shared or too small.
+fn writable(value: Bytes, len: usize) -> Vec<u8> {
+    let copy = |bytes: &[u8]| {
+        // The allocator rounds up to this size anyway. The sizes grow geometrically, so appends copy each byte a few times.
+        let mut buffer = Vec::with_capacity(size_class(len));
+        buffer.extend_from_slice(bytes);
+        buffer
+    };
+    match value.try_into_mut() {
+        Ok(own) if own.capacity() >= len => own.into(),
+        Ok(own) => copy(&own),
+        Err(shared) => copy(&shared),
+    }
+}
+
+impl Rows {
+    /// Applies a patch to a user's record, and returns the new value. `None` if the key is absent or its value is empty.
+    pub(crate) fn patch(&mut self, key: &[u8], patch: &Patch) -> Option<Bytes> {
+        let old = self.records().get(key).filter(|old| !old.value.is_empty())?;
+        let value = old.share();
+        let old_version = old.version;
+        let mut sum = old.block_sum().unwrap_or_else(|| BlockSum::of(&value));
+        // This drops the record's reference to the buffer, after the frozen states have taken theirs. They and all readers
+        // thus keep the old bytes, because a shared buffer is copied.
+        self.replace(None, key, Some(Contents::Copy(&[])));
+        let len = patch.len.max(value.len());
+        let written = patch.runs.iter().map(|(offset, bytes)| *offset..offset + bytes.len());
+        let blocks: BTreeSet<usize> = written
+            .chain(core::iter::once(value.len()..len))
+            .flat_map(|bytes| bytes.start / BLOCK_BYTES..bytes.end.div_ceil(BLOCK_BYTES))
+            .collect();
+        let mut value = writable(value, len);
+        blocks.iter().for_each(|block| sum.remove(&value, *block));
+        patch.apply(&mut value);
+        blocks.iter().for_each(|block| sum.add(&value, *block));
+        let value = Bytes::from(value);
+        if len < PATCHED_MIN {
+            self.set(None, key, Some(&value));
+        } else {
+            let large = Large::patched(key, &value, sum);
+            self.replace(None, key, Some(Contents::Shared(&large)));
+            if mutated!(self.limits, PatchKeepsVersion) {
+                let change = Change::Put(old_version, Contents::Shared(&large));
+                self.trees.records.update(key, &mut self.digest, |_, _| (change, ()));
+            }
+        }
+        Some(value)
+    }
+}

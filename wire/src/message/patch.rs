@@ -1,0 +1,208 @@
+//! Reads and writes parts of long strings (docs/internals/records.md#long-strings).
+//!
+//! The client's API allows no new variant of [`Action`](super::data::Action) or [`Found`]. A [`Patch`] therefore travels as
+//! an [`Edit`], and [`Parts`] as an [`Excerpt`], with metadata that no collection can have.
+
+use bytes::{BufMut, Bytes};
+
+use super::expiry::Expiry;
+use super::format::{Amount, Blob, Format};
+use super::large::LARGE_VALUE_LIMIT;
+use super::rows::{
+    Base, Edit, Excerpt, Found, Head, Index, METADATA_BYTES_MAX, Row, RowState, Select, Selection, Type,
+};
+use crate::codec::{DecodeError, Reader};
+
+/// The feature level of [`Patch`].
+pub const LEVEL_PATCHES: u32 = 6;
+/// A string of up to this length is always returned whole.
+pub const WHOLE_BYTES_MAX: usize = 16 << 10;
+
+/// In memory, a string's metadata starts with these bytes, and so is longer than a collection's.
+const PREFIX: [u8; METADATA_BYTES_MAX] = [u8::MAX; METADATA_BYTES_MAX];
+/// On the wire, it starts with these: a length that exceeds every message, so earlier releases refuse it.
+const MARK: [u8; 4] = [0xbf, 0xff, 0xff, 0xff];
+
+/// Bytes of a string, with the offset of the first.
+pub type Run = (usize, Bytes);
+
+fn metadata_of(lengths: [u32; 2]) -> Bytes {
+    [&PREFIX[..], lengths.map(u32::to_be_bytes).as_flattened()].concat().into()
+}
+
+/// The length and the growth in a string's metadata.
+#[inline]
+fn lengths_in(metadata: &[u8]) -> Option<[u32; 2]> {
+    let ([len, growth], []) = metadata.strip_prefix(&PREFIX)?.as_chunks() else { return None };
+    Some([*len, *growth].map(u32::from_be_bytes))
+}
+
+/// The format of the metadata of a collection or a string.
+pub(super) struct Metadata;
+
+impl Format<Bytes> for Metadata {
+    fn len(&self, value: &Bytes) -> usize {
+        match lengths_in(value) {
+            Some([len, growth]) => MARK.len() + Amount.len(&len) + Amount.len(&growth),
+            None => Blob(METADATA_BYTES_MAX).len(value),
+        }
+    }
+    fn put<B: BufMut>(&self, value: &Bytes, out: &mut B) {
+        let Some(lengths) = lengths_in(value) else { return Blob(METADATA_BYTES_MAX).put(value, out) };
+        out.put_slice(&MARK);
+        lengths.iter().for_each(|length| Amount.put(length, out));
+    }
+    fn get(&self, reader: &mut Reader<'_>, field: &'static str) -> Result<Bytes, DecodeError> {
+        if !reader.rest().starts_with(&MARK) {
+            return Blob(METADATA_BYTES_MAX).get(reader, field);
+        }
+        reader.take(MARK.len(), field)?;
+        let len = reader.size(LARGE_VALUE_LIMIT, field)?;
+        let growth = reader.size(len, field)?;
+        Ok(metadata_of([len as u32, growth as u32]))
+    }
+}
+
+/// Overwrites and extends a string, which gets a new version. It must be the only operation on its key in the transaction.
+/// It has no effect on a key that is absent, empty or a collection.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Patch {
+    /// A shorter string is first padded with zeros to this length.
+    pub len: usize,
+    /// The bytes that this adds, for a participant's memory limit.
+    pub growth: usize,
+    /// When the key expires.
+    pub expiry: Expiry,
+    /// The bytes to write, in this order. Each run ends at or before `len`.
+    pub runs: Vec<Run>,
+}
+
+impl Patch {
+    /// Whether an edit stands for a patch.
+    #[inline]
+    pub fn is(edit: &Edit) -> bool {
+        lengths_in(&edit.metadata).is_some()
+    }
+
+    /// The patch for which an edit stands, if any. Rows that are no valid runs are ignored.
+    #[inline]
+    pub fn of(edit: &Edit) -> Option<Self> {
+        let [len, growth] = lengths_in(&edit.metadata)?.map(|length| length as usize);
+        let run = |row: &RowState| {
+            let offset = u32::from_be_bytes(row.subkey[..].try_into().ok()?) as usize;
+            row.value.clone().filter(|bytes| offset + bytes.len() <= len).map(|bytes| (offset, bytes))
+        };
+        Some(Self { len, growth, expiry: edit.expiry, runs: edit.rows.iter().filter_map(run).collect() })
+    }
+
+    /// The edit that stands for this patch.
+    pub fn into_edit(self) -> Box<Edit> {
+        let row = |(offset, bytes): Run| RowState {
+            index: Index::Order,
+            subkey: Bytes::copy_from_slice(&(offset as u32).to_be_bytes()),
+            value: Some(bytes),
+        };
+        Box::new(Edit {
+            kind: Type::List,
+            base: Base::Own,
+            metadata: metadata_of([self.len as u32, self.growth as u32]),
+            expiry: self.expiry,
+            rows: self.runs.into_iter().map(row).collect(),
+        })
+    }
+
+    /// Applies the patch to the bytes of a string.
+    pub fn apply(&self, value: &mut Vec<u8>) {
+        value.resize(self.len.max(value.len()), 0);
+        for (offset, bytes) in &self.runs {
+            value[*offset..][..bytes.len()].copy_from_slice(bytes);
+        }
+    }
+}
+
+/// What a read returns in place of a long string's value.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Parts {
+    /// The string's length.
+    pub len: usize,
+    /// The bytes that the key's [`Select::Range`] selections name, as far as the answer has room.
+    pub runs: Vec<Run>,
+}
+
+impl Parts {
+    /// The selection that asks for parts, if the key at this position holds a string beyond [`WHOLE_BYTES_MAX`]. Leaders
+    /// of feature level 5 ignore it.
+    pub const fn selection(key: u32) -> Selection {
+        Selection { key, select: Select::Dates, ahead: 1 }
+    }
+
+    /// Whether a selection asks for parts.
+    pub const fn are_selected_by(selection: &Selection) -> bool {
+        matches!(selection, Selection { select: Select::Dates, ahead: 1, .. })
+    }
+
+    /// The parts for which an excerpt stands, if any.
+    pub fn of(excerpt: &Excerpt) -> Option<Self> {
+        let [len, _] = lengths_in(&excerpt.head.metadata)?;
+        let run = |found: &Found| {
+            let Found::Rows { first, rows, .. } = found else { return None };
+            Some((*first as usize, rows.first()?.value.clone()))
+        };
+        Some(Self { len: len as usize, runs: excerpt.found.iter().filter_map(run).collect() })
+    }
+
+    /// The excerpt that stands for these parts of the key at this position.
+    pub fn into_excerpt(self, key: u32) -> Excerpt {
+        let metadata = metadata_of([self.len as u32, 0]);
+        let found = |(offset, value): Run| Found::Rows {
+            index: Index::Order,
+            first: offset as u64,
+            rows: vec![Row { subkey: Bytes::new(), value }],
+        };
+        let head = Head { kind: Type::List, metadata, names: 0, order: 0, bytes: 0 };
+        Excerpt { key, head, found: self.runs.into_iter().map(found).collect() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::codec::{decode_whole, encode_whole};
+
+    fn patch() -> Patch {
+        Patch { len: 6, growth: 3, expiry: Expiry::Keep, runs: vec![(1, "xy".into()), (5, "z".into())] }
+    }
+
+    #[test]
+    fn a_patch_pads_and_overwrites_but_never_shortens() {
+        for (old, new) in [("abc", "axy\0\0z"), ("abcdefgh", "axydezgh")] {
+            let mut value = Vec::from(old);
+            patch().apply(&mut value);
+            assert_eq!(value, new.as_bytes());
+        }
+    }
+
+    #[test]
+    fn patches_and_parts_keep_their_encodings() {
+        let bytes = encode_whole(&*patch().into_edit());
+        let golden =
+            b"\x02\x02\xbf\xff\xff\xff\x06\x03\x01\x02\x02\x04\0\0\0\x01\x01\x02xy\x02\x04\0\0\0\x05\x01\x01z";
+        assert_eq!(bytes, &golden[..]);
+        assert_eq!(Patch::of(&decode_whole(&bytes, "edit").unwrap()), Some(patch()));
+
+        let parts = Parts { len: 9, runs: vec![(7, "x".into())] };
+        let bytes = encode_whole(&parts.clone().into_excerpt(3));
+        assert_eq!(bytes, &b"\x03\x02\xbf\xff\xff\xff\x09\0\0\0\0\x01\x03\x02\x07\x01\0\x01x"[..]);
+        assert_eq!(Parts::of(&decode_whole(&bytes, "excerpt").unwrap()), Some(parts));
+    }
+
+    #[test]
+    fn no_collection_is_a_patch_and_no_patch_exceeds_its_length() {
+        let mut edit = patch().into_edit();
+        edit.metadata.truncate(METADATA_BYTES_MAX);
+        assert!(!Patch::is(&decode_whole(&encode_whole(&*edit), "edit").unwrap()));
+        assert_eq!(Patch::of(&Patch { len: 5, ..patch() }.into_edit()).unwrap().runs, [(1, "xy".into())]);
+        let long = Patch { len: LARGE_VALUE_LIMIT + 1, ..patch() }.into_edit();
+        assert!(decode_whole::<Edit>(&encode_whole(&*long), "edit").is_err());
+    }
+}
