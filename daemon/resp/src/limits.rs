@@ -81,7 +81,18 @@ pub const BULK_INTERPRETERS_MAX: usize = 8;
 /// The default CPU time limit of a script in the bulk lane.
 pub const SCRIPT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What one command, transaction or script may do in a lane (docs/internals/bulk-lane.md).
+/// The role of a gateway (docs/internals/bulk-lane.md).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Lane {
+    /// There is no bulk lane, so a unit that exceeds the limits is refused.
+    Only,
+    /// A unit that exceeds the limits moves to the bulk lane.
+    Ordinary,
+    /// The gateway runs the units that are too large for the others.
+    Bulk,
+}
+
+/// What one command, transaction or script may do in a lane.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Limits {
     /// The most keys that a unit names or writes.
@@ -116,10 +127,8 @@ pub struct Limits {
     pub allows_moves: bool,
     /// Whether a unit reads and writes only parts of long strings. A large commit cannot hold such writes.
     pub allows_patches: bool,
-    /// Whether a unit that exceeds these limits moves to the bulk lane instead of being refused.
-    pub escalates: bool,
-    /// Whether these are the limits of the bulk lane.
-    pub is_bulk: bool,
+    /// The lane that has these limits.
+    pub lane: Lane,
 }
 
 impl Limits {
@@ -141,8 +150,7 @@ impl Limits {
         allows_cuts: false,
         allows_moves: false,
         allows_patches: false,
-        escalates: false,
-        is_bulk: false,
+        lane: Lane::Only,
     };
 
     /// The limits of the ordinary lane. They keep a unit from occupying a gateway or a leader for more than about 20 ms.
@@ -152,7 +160,7 @@ impl Limits {
         read_rows: 32_768,
         edited_rows: 8192,
         result_bytes: 4 << 20,
-        escalates: true,
+        lane: Lane::Ordinary,
         ..Self::ONE_ENTRY
     };
 
@@ -177,9 +185,18 @@ impl Limits {
             allows_cuts: true,
             allows_moves: true,
             allows_patches: false,
-            escalates: false,
-            is_bulk: true,
+            lane: Lane::Bulk,
         }
+    }
+
+    /// Whether a unit that exceeds these limits moves to the bulk lane instead of being refused.
+    pub const fn escalates(&self) -> bool {
+        matches!(self.lane, Lane::Ordinary)
+    }
+
+    /// Whether these are the limits of the bulk lane.
+    pub const fn is_bulk(&self) -> bool {
+        matches!(self.lane, Lane::Bulk)
     }
 }
 

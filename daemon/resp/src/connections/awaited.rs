@@ -74,7 +74,7 @@ impl Work {
     pub(super) fn may_write(&self) -> bool {
         match self {
             // The commands of a large request are not parsed yet.
-            Self::Unit(unit, _) => unit.cargo.is_some() || unit.writes(),
+            Self::Unit(unit, _) => unit.cargo().is_some() || unit.writes(),
             Self::Walk(walk) => walk.writes(),
             Self::Reply(_) | Self::Resolve(_) | Self::Map(_) => false,
         }

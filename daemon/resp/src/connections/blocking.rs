@@ -24,7 +24,7 @@ use crate::commands::family::Access;
 use crate::execution::backend::{Failure, Owner};
 use crate::execution::report;
 use crate::execution::returns::Popped;
-use crate::execution::unit::Step;
+use crate::execution::unit::{Kind, Method, Step};
 use crate::execution::waiters::LINGER_TIME;
 use crate::limits::BLOCKED_KEY_BYTES;
 use crate::protocol::limit::Limit;
@@ -162,10 +162,15 @@ impl Connection {
         };
         let lingers = std::mem::take(&mut blocked.lingers) && attempt.reserved.is_empty();
         let mut unit = self.unit(vec![Step::Op(attempt.into_op())]);
-        unit.lingers_until = earliest([Some(now + LINGER_TIME), blocked.timeout_at]).filter(|_| lingers);
+        let lingers_until = earliest([Some(now + LINGER_TIME), blocked.timeout_at]).filter(|_| lingers);
+        unit.kind = lingers_until.map_or(Kind::Atomic(Vec::new()), Kind::Lingering);
         // The readers of a stream wake together, and share jobs only if they queue.
-        unit.must_queue = is_woken;
-        unit.is_solo = !shared.config.batches;
+        if is_woken {
+            unit.method = Method::QueuedJob;
+        }
+        if !shared.config.batches {
+            unit.batch_max = 1;
+        }
         let work = Work::Unit(unit, Form::Single);
         if let Some(doubt) = self.doubts.obstacle(shared, &work).cloned() {
             blocked.fence = Some(doubt.id);

@@ -22,7 +22,7 @@ use crate::commands::op::Op;
 use crate::commands::table::{Alone, Command, Kind, Local};
 use crate::execution::keyspace::Keyspace;
 use crate::execution::scan::{Goal, Walk};
-use crate::execution::unit::{Cargo, Step, Unit};
+use crate::execution::unit::{self, Step, Unit};
 use crate::limits::RESULT_BYTES_MAX;
 use crate::protocol::limit::Limit;
 use crate::protocol::parser::Parsed;
@@ -237,7 +237,7 @@ impl Connection {
                 vec![(command, words)],
                 vec![self.session.context(shared)],
             );
-            unit.cargo = Some(Box::new(Cargo { steps: Some(steps), ..Cargo::default() }));
+            unit.load().steps = Some(steps);
         } else {
             unit.steps.push(self.session.step(shared, command, &words)?);
         }
@@ -334,7 +334,7 @@ impl Connection {
             Kind::Watch => {
                 let keys = words[1..].iter().map(|name| self.session.database.key(name));
                 let mut unit = self.unit(vec![Step::Op(Op::Native(Native::read_each(keys, Output::Count)))]);
-                unit.is_watch = true;
+                unit.kind = unit::Kind::Watch;
                 Ok(Work::Unit(unit, Form::Watch))
             }
             Kind::Alone(Alone::Script) => self.script(shared, words),
@@ -442,10 +442,10 @@ impl Connection {
         }
         self.running_bytes += reply_bytes;
         let mut unit = self.unit(steps);
-        unit.watches = watches.keys.into_values().collect();
+        unit.kind = unit::Kind::Atomic(watches.keys.into_values().collect());
         if defers {
             let steps = deferred::defer(Arc::clone(self.session.user()?), queued, contexts);
-            unit.cargo = Some(Box::new(Cargo { steps: Some(steps), ..Cargo::default() }));
+            unit.load().steps = Some(steps);
         } else {
             self.running.keep(1, queued.into_iter().map(|(_, words)| words));
         }

@@ -40,7 +40,7 @@ impl Doubts {
         let group = |key: &Bytes| shared.backend.partition(key);
         self.writes.iter().find(|doubt| match work {
             // The keys of deferred commands are not known yet.
-            Work::Unit(unit, _) if unit.cargo.is_some() => true,
+            Work::Unit(unit, _) if unit.cargo().is_some() => true,
             Work::Unit(unit, _) => {
                 let home = group(&doubt.ticket.key);
                 let mut is_shared = false;

@@ -39,7 +39,7 @@ use super::users::{User, Users};
 use crate::commands::script::{Batch, BatchId, Demand, Outcomes, Supply};
 use crate::execution::backend::{Backend, ConnectionId, Owner, Reader};
 use crate::execution::contact::Contact;
-use crate::execution::executor::Executor;
+use crate::execution::executor::{Counts, Executor};
 use crate::execution::pubsub::PubSub;
 use crate::execution::returns::Returns;
 use crate::id_map::IdMap;
@@ -184,16 +184,17 @@ impl Gateway {
     /// The gateway's counters and gauges.
     pub fn stats(&self) -> Stats {
         let users = self.shared.config.users.as_ref().map_or(0, |users| users.count() as u64);
-        let Executor { conflicts, forwarded, scripts_aborted, bytes: job_bytes, .. } = self.shared.executor;
+        let Counts { conflicts, forwarded, escalated, scripts_aborted, lookups } =
+            self.shared.executor.counts;
         Stats {
             conflicts,
             forwarded,
             scripts_aborted,
-            job_bytes: if self.is_bulk_lane() { 0 } else { job_bytes },
-            bulk_units: self.shared.executor.escalations.count,
+            job_bytes: if self.is_bulk_lane() { 0 } else { self.shared.executor.jobs.bytes },
+            bulk_units: escalated,
             extensions: self.shared.executor.activity.extensions,
             users,
-            lookups: self.shared.executor.lookups(),
+            lookups,
             requeued: self.shared.blocked.returns.requeued,
             messages_published: self.shared.backend.audience.published,
             ..self.shared.stats
@@ -210,7 +211,7 @@ impl Gateway {
         if self.shared.pool.gateways > 1 {
             self.publish_stats();
             self.shared.others = self.shared.pool.stats_without(self.shared.index);
-            self.shared.executor.bytes_elsewhere = self.shared.others.job_bytes;
+            self.shared.executor.jobs.bytes_elsewhere = self.shared.others.job_bytes;
         }
     }
 
@@ -260,7 +261,7 @@ impl Gateway {
 
     /// The handle of a forwarded unit and its answer, which the driver passes to the node.
     pub fn poll_report(&mut self) -> Option<(u64, Option<Bytes>)> {
-        self.shared.executor.poll_report()
+        self.shared.executor.guests.reports.pop_front()
     }
 
     fn next_map_request(&self) -> Option<Instant> {
@@ -562,7 +563,7 @@ impl Gateway {
     fn deliver(&mut self, now: Instant) {
         loop {
             let Shared { backend, executor, key_counter, blocked, pubsub, .. } = &mut self.shared;
-            if let Some((id, done)) = executor.poll_done() {
+            if let Some((id, done)) = executor.done.pop_front() {
                 if Returns::owns(id) {
                     blocked.returns.handle_done(now, id, done);
                 } else {
@@ -585,6 +586,9 @@ impl Gateway {
                     }
                     Some((Owner::Part(Reader::Job(id), part), outcome)) => {
                         executor.handle_job(now, backend, (id, part), outcome)
+                    }
+                    Some((Owner::Part(Reader::Probe(owner, id), part), outcome)) => {
+                        executor.handle_probe(now, backend, (owner, id, part), outcome)
                     }
                     Some((Owner::PubSub(request), outcome)) => {
                         pubsub.handle_answer(now, backend, request, outcome)
@@ -625,7 +629,7 @@ impl Gateway {
             connection.finish_commands(&mut self.shared);
             self.connections.swap_remove(&id);
             self.shared.pool.close_connection(id);
-            self.shared.executor.escalations.desert(id, None);
+            self.shared.executor.escalations.deserters.remove(&id);
             self.shared.stats.connections = self.connections.len() as u64;
         } else if connection.needs_turn(&self.shared) && !std::mem::replace(&mut connection.is_runnable, true)
         {

@@ -233,7 +233,9 @@ fn keyspace(session: &Session, shared: &Shared) -> String {
 
 impl Shared {
     fn daemon_stats(&self) -> Stats {
-        self.pool.stats_without(self.index).plus(&Stats { lookups: self.executor.lookups(), ..self.stats })
+        self.pool
+            .stats_without(self.index)
+            .plus(&Stats { lookups: self.executor.counts.lookups, ..self.stats })
     }
 
     /// The counters of the Stats section, since the daemon started.

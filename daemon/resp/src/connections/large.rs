@@ -14,7 +14,7 @@ use crate::commands::table::{Command, Kind};
 use crate::execution::backend::Failure;
 use crate::execution::executor::{Desertion, WRITTEN_WORD_BYTES};
 use crate::execution::reservations::{Wait, no_memory};
-use crate::execution::unit::{Cargo, Unit};
+use crate::execution::unit::Unit;
 use crate::limits::SHARED_BYTES_MIN;
 use crate::protocol::reply::Reply;
 
@@ -135,7 +135,7 @@ impl Connection {
     #[cold]
     pub(super) fn load(&mut self, unit: &mut Unit, form: &Form) {
         if let Some(intake) = self.intake.take_if(|_| !matches!(form, Form::Lookup(_))) {
-            let cargo: &mut Cargo = unit.cargo.get_or_insert_default();
+            let cargo = unit.load();
             cargo.reservation = Some(intake.reservation);
             cargo.request_bytes = intake.granted;
             self.running_bytes = 0;
@@ -151,7 +151,7 @@ impl Connection {
 
     /// Sends a reply that may be large, although the bulk lane has not encoded it.
     pub(super) fn reply_of_any_size(&mut self, shared: &mut Shared, reply: Reply) {
-        if reply.size() < SHARED_BYTES_MIN || !shared.backend.limits.escalates {
+        if reply.size() < SHARED_BYTES_MIN || !shared.backend.limits.escalates() {
             return self.reply(&reply);
         }
         let mut chunks = reply.into_chunks(self.session.protocol);
@@ -182,14 +182,15 @@ impl Connection {
             self.arrival.patience_end()
         };
         let at = (self.has_closed() || self.is_abandoned()).then_some(left_at).or(shared.stop_at);
-        let is_running = matches!(self.awaited, Some(Awaited::Unit(_))) && shared.backend.limits.escalates;
+        let is_running = matches!(self.awaited, Some(Awaited::Unit(_))) && shared.backend.limits.escalates();
         let may_read = self.session.library.is_unnamed
             && !self.is_abandoned()
             && !self.arrival.has_timed_out
             && shared.stop_at.is_none();
-        shared
-            .executor
-            .escalations
-            .desert(self.id, at.filter(|_| is_running).map(|at| Desertion { at, may_read }));
+        let deserters = &mut shared.executor.escalations.deserters;
+        match at.filter(|_| is_running) {
+            Some(at) => deserters.insert(self.id, Desertion { at, may_read }),
+            None => deserters.remove(&self.id),
+        };
     }
 }

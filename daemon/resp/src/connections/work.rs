@@ -15,7 +15,7 @@ use crate::commands::view::Listing;
 use crate::execution::backend::{Failure, Owner};
 use crate::execution::pubsub::Setting;
 use crate::execution::scan::Walk;
-use crate::execution::unit::{Done, Step};
+use crate::execution::unit::{Done, Kind, Step};
 use crate::protocol::reply::{OK, Reply};
 
 /// Commands up to this size run however much memory the others hold.
@@ -78,7 +78,7 @@ impl Connection {
             health: &backend.health,
             merges_writes: backend.has_collections,
             is_idle: backend.in_flight() < IDLE_REQUESTS + executor.waiters.queries_in_flight(),
-            shares_reads: executor.shares_reads(*now),
+            shares_reads: executor.reads.is_sharing(*now),
         };
         let map = backend.client.map().filter(|_| config.batches);
         let steps: Vec<Step> = self.run.next_unit(map, budget).cloned().collect();
@@ -89,7 +89,9 @@ impl Connection {
         self.running_bytes = self.run.bytes();
         let count = steps.len();
         let mut unit = self.unit(steps);
-        unit.is_pipeline = count > 1;
+        if count > 1 {
+            unit.kind = Kind::Pipeline;
+        }
         if backend.mutation.is("PipelineReordered") {
             unit.steps.reverse();
         }
@@ -127,7 +129,9 @@ impl Connection {
             Work::Reply(reply) => return self.reply(&reply),
             Work::Walk(walk) => return self.walk(shared, walk),
             Work::Unit(mut unit, form) => {
-                unit.is_solo = !shared.config.batches;
+                if !shared.config.batches {
+                    unit.batch_max = 1;
+                }
                 if !self.doubts.is_empty() {
                     unit.doubted = self.doubts.keys();
                 }
@@ -187,7 +191,7 @@ impl Connection {
         let prefixes = user.prefixes.clone();
         let listing = Listing { words, database: self.session.database, prefixes };
         let mut unit = self.unit(vec![Step::Op(Op::List(Box::new(listing)))]);
-        unit.cargo = Some(Box::default());
+        unit.load();
         self.running_bytes = 0;
         self.start(shared, Work::Unit(unit, Form::Single));
     }
@@ -213,7 +217,7 @@ impl Connection {
                     }
                     Err(Failure::Refused(error))
                         if error.is_of_lane()
-                            && shared.backend.limits.escalates
+                            && shared.backend.limits.escalates()
                             && self.session.port == Port::Standalone
                             && let Some(pattern) = walk.listed_pattern() =>
                     {

@@ -112,6 +112,8 @@ pub(crate) enum Reader {
     Job(u64),
     /// The ID of a batch of pipelined reads.
     Batch(u64),
+    /// An owner whose unit waits for its partitions, and the number of that wait.
+    Probe(ConnectionId, u64),
 }
 
 #[derive(Clone, Debug)]
@@ -241,7 +243,7 @@ pub(super) fn too_much_data(limits: &Limits) -> LimitError {
         limits.commit_bytes,
         limits.edited_rows,
         limits.result_bytes,
-        if limits.is_bulk { "" } else { ", but no more strings per partition than it may write" },
+        if limits.is_bulk() { "" } else { ", but no more strings per partition than it may write" },
     ))
 }
 
@@ -419,7 +421,7 @@ impl Backend {
 
     /// The time limits of a request that starts now. A unit of the bulk lane has a timeout for each stall.
     fn deadline(&self, now: Instant, of_unit: Deadline) -> Deadline {
-        if self.limits.is_bulk { (now + self.timeout).into() } else { of_unit }
+        if self.limits.is_bulk() { (now + self.timeout).into() } else { of_unit }
     }
 
     /// If one of the absent keys may have been set since its read, the answer is [`Answer::NeverApplies`].

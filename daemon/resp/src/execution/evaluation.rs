@@ -78,7 +78,7 @@ impl Evaluation {
             if self.end.is_some_and(|end| end <= self.position()) && self.stop_early(units) {
                 break;
             }
-            let is_independent = self.replies.is_empty() || unit.is_pipeline;
+            let is_independent = self.replies.is_empty() || unit.is_pipeline();
             // A search can take many passes, each of which would evaluate the later commands in vain.
             if self.view.misses.searches >= if is_independent { 1 } else { SEARCHES_MAX } {
                 break;
@@ -89,7 +89,7 @@ impl Evaluation {
             let has_changed = |Watch { key, seen }: &Watch| {
                 self.view.is_written(key) || !inputs.seen[key].is_unchanged_since(seen)
             };
-            if self.replies.is_empty() && unit.watches.iter().any(has_changed) {
+            if self.replies.is_empty() && unit.watches().iter().any(has_changed) {
                 self.results.push(Ok(Done::Aborted));
                 continue;
             }
@@ -116,12 +116,12 @@ impl Evaluation {
     fn end_step(&mut self, unit: &Unit, mut reply: Reply) {
         let has_written =
             std::mem::replace(&mut self.writes_before, self.view.writes()) != self.view.writes();
-        if has_written && (unit.is_pipeline || self.writers.last() != Some(&self.results.len())) {
+        if has_written && (unit.is_pipeline() || self.writers.last() != Some(&self.results.len())) {
             self.writers.push(self.results.len());
         }
         self.publishers.resize(self.view.outbox.publications.len(), self.results.len());
         self.reply_bytes += reply.size();
-        if self.limits.is_bulk && !self.view.meter.keeps_reply(reply.footprint()) {
+        if self.limits.is_bulk() && !self.view.meter.keeps_reply(reply.footprint()) {
             reply = Reply::Nil;
         }
         let error = match reply {
@@ -129,19 +129,21 @@ impl Evaluation {
                 too_much_data(&self.limits)
             }
             // The command will run in the bulk lane, and the later ones of its pipeline must not overtake it.
-            Reply::Refused(error) if unit.is_pipeline && self.limits.escalates && error.is_of_lane() => error,
-            Reply::Refused(error) if has_written || !unit.is_pipeline && unit.steps.len() > 1 => {
+            Reply::Refused(error) if unit.is_pipeline() && self.limits.escalates() && error.is_of_lane() => {
+                error
+            }
+            Reply::Refused(error) if has_written || !unit.is_pipeline() && unit.steps.len() > 1 => {
                 error.of_whole_unit()
             }
             // A lone step that has written nothing leaves nothing to undo, so the pass continues.
-            Reply::Refused(error) if !unit.is_pipeline => return self.results.push(Err(error)),
+            Reply::Refused(error) if !unit.is_pipeline() => return self.results.push(Err(error)),
             reply => return self.replies.push(reply),
         };
         self.refuse(unit, error);
     }
 
     fn refuse(&mut self, unit: &Unit, error: LimitError) {
-        let step = if unit.is_pipeline { self.replies.len() } else { 0 };
+        let step = if unit.is_pipeline() { self.replies.len() } else { 0 };
         self.refusal = Some(((self.results.len(), step), error));
     }
 
@@ -155,13 +157,13 @@ impl Evaluation {
         let is_covered = start.1 > 0 && !units[start.0].steps[start.1].may_miss();
         // Only a command that runs by itself can move to the bulk lane.
         if is_covered
-            || start == (0, 0) && units[0].is_pipeline && self.limits.escalates && error.is_of_lane()
+            || start == (0, 0) && units[0].is_pipeline() && self.limits.escalates() && error.is_of_lane()
         {
             return Err(error);
         }
         *self = Self { end: Some(start), ..Self::new(inputs, self.seed) };
         if start == (0, 0) {
-            self.results.push(if units[0].is_pipeline {
+            self.results.push(if units[0].is_pipeline() {
                 Ok(Done::Replies(vec![error.into()]))
             } else {
                 Err(error)
@@ -176,7 +178,7 @@ impl Evaluation {
 
     /// Ends the evaluation before the next step, unless that would cut a transaction in two. Returns whether it did.
     pub(super) fn stop_early(&mut self, units: &[Unit]) -> bool {
-        if !self.replies.is_empty() && !units[self.results.len()].is_pipeline {
+        if !self.replies.is_empty() && !units[self.results.len()].is_pipeline() {
             return false;
         }
         self.end = Some(self.position());
@@ -190,7 +192,7 @@ impl Evaluation {
     pub(super) fn scripts<'a>(&self, units: &'a [Unit]) -> impl Iterator<Item = (&'a Call, u64)> {
         let (first, done) = self.position();
         let indexes =
-            (first..units.len()).take_while(move |at| *at == first || units[*at].watches.is_empty());
+            (first..units.len()).take_while(move |at| *at == first || units[*at].watches().is_empty());
         let positions = indexes.flat_map(move |at| {
             (if at == first { done } else { 0 }..units[at].steps.len()).map(move |step| (at, step))
         });

@@ -52,14 +52,14 @@ impl Inputs {
         let mut needs = Needs::new();
         let mut discovered = BTreeSet::new();
         for unit in units {
-            for (key, need) in &unit.hot_keys {
+            for (key, need) in &unit.rivalry.hot_keys {
                 // The unit may have found the key in another lane.
                 let mut need = need.clone();
                 need.allows_parts &= limits.allows_patches;
                 needs.entry(key.clone()).or_default().merge(need);
                 discovered.insert(key.clone());
             }
-            for watch in &unit.watches {
+            for watch in unit.watches() {
                 needs.entry(watch.key.clone()).or_default();
             }
             for step in &unit.steps {
@@ -75,7 +75,7 @@ impl Inputs {
                     if needs_value {
                         need.read_value(allows_parts);
                     }
-                    step.prefetch(need, limits.is_bulk);
+                    step.prefetch(need, limits.is_bulk());
                 });
             }
         }
@@ -116,7 +116,7 @@ impl Inputs {
 
     pub(super) fn view(&self) -> View {
         let mut view = View::new(self.limits);
-        if self.limits.escalates {
+        if self.limits.escalates() {
             view.meter = Meter::new(ORDINARY_BYTES_MAX);
         }
         view.fates = self.may_have_claims.then(Default::default);

@@ -16,8 +16,6 @@ mod passes;
 mod postponed;
 mod read_ahead;
 mod receipts;
-#[cfg(test)]
-mod tests;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -29,13 +27,12 @@ use haystack_wire::ids::{GroupId, Slot};
 use haystack_wire::message::data::Transaction;
 use haystack_wire::slot::slot_of;
 
-use super::backend::{Backend, ConnectionId, Deadline, Failure, Reader};
+use super::backend::{Backend, Deadline, Failure, Reader};
 use super::evaluation::Evaluation;
 use super::inputs::Inputs;
 use super::lister::Lister;
 use super::snapshot::{Mode, Round, Seen, Wants, release_turn};
-use super::span::Span;
-use super::unit::{Done, Unit, Watch};
+use super::unit::{Done, Kind, Method, Route, Unit, Watch};
 use crate::cache::Cache;
 use crate::commands::script::Allowance;
 use crate::commands::view::{Needs, Supply};
@@ -100,6 +97,8 @@ pub(super) enum Progress {
     Waits,
     /// The job waits for the scripts of [`Job::add_scripts`].
     Calls,
+    /// The job has had no effect. Its only unit must also queue for these keys, and then shares jobs with their other users.
+    Requeues(Needs),
     /// The job has finished. Units without a result had no effect, and must run again.
     Done,
 }
@@ -107,8 +106,6 @@ pub(super) enum Progress {
 #[derive(Debug, Default)]
 enum Phase {
     Reading(Round),
-    /// A validation failed and a turn cannot help, so the job reads all keys in a locking transaction.
-    Locking,
     #[default]
     Evaluating,
     /// The job reads what a suspended script has demanded.
@@ -131,8 +128,7 @@ enum Phase {
 #[derive(Debug, Default)]
 pub(super) struct Job {
     id: u64,
-    pub(super) started: Instant,
-    units: Vec<Unit>,
+    pub(super) units: Vec<Unit>,
     inputs: Inputs,
     deadline: Deadline,
     phase: Phase,
@@ -155,7 +151,7 @@ pub(super) struct Job {
     /// Whether the job finds claims itself, instead of having its commit refused for them.
     searches_claims: bool,
     read_bytes: usize,
-    evaluation: Evaluation,
+    pub(super) evaluation: Evaluation,
     evaluation_start: Instant,
     supplement_start: Instant,
     last_answer: Instant,
@@ -182,13 +178,13 @@ pub(super) struct Job {
 impl Job {
     pub(super) fn new(id: u64, now: Instant, units: Vec<Unit>, limits: Limits) -> Self {
         let end = units.iter().map(|unit| unit.deadline).min().unwrap_or(now);
-        let job = Self { id, started: now, inputs: Inputs::new(&units, limits), units, ..Self::default() };
+        let job = Self { id, inputs: Inputs::new(&units, limits), units, ..Self::default() };
         Self { deadline: Deadline::new(now, end, job.is_merged()), ..job }
     }
 
     /// Whether the job holds independent commands.
     fn is_merged(&self) -> bool {
-        self.units.len() > 1 || self.units[0].is_pipeline
+        self.units.len() > 1 || self.units[0].is_pipeline()
     }
 
     /// An upper bound on the memory of the job's reads, writes and replies.
@@ -197,25 +193,15 @@ impl Job {
         self.read_bytes + listing + self.evaluation.bytes()
     }
 
-    pub(super) fn owners(&self) -> impl Iterator<Item = ConnectionId> {
-        self.units.iter().map(|unit| unit.owner)
-    }
-
-    pub(super) fn units(&self) -> &[Unit] {
-        &self.units
-    }
-
-    pub(super) fn first_unit(&self) -> &Unit {
-        &self.units[0]
+    /// Whether the job has its keys to itself within this gateway, or is too large to queue. Only then may it take turns.
+    fn may_take_turn(&self) -> bool {
+        self.units[0].rivalry.is_queued || self.is_bulk()
     }
 
     pub(super) fn spans_partitions(&self, backend: &Backend) -> bool {
-        let Some(map) = backend.client.map().filter(|map| map.partitions.len() > 1) else { return false };
-        let mut span = Span::default();
-        self.inputs.needs.keys().any(|key| {
-            span.add(map, key);
-            span.switches > 0
-        })
+        let mut groups = self.inputs.needs.keys().map(|key| backend.partition(key));
+        backend.client.map().is_some_and(|map| map.partitions.len() > 1)
+            && groups.next().is_some_and(|first| groups.any(|group| group != first))
     }
 
     /// The highest slot among the keys that the job has read.
@@ -238,7 +224,7 @@ impl Job {
     pub(super) fn has_outgrown_lane(&self, now: Instant) -> bool {
         // The bulk lane reads nothing on demand, so a script that follows a chain of keys would need a pass for each.
         let follows_chain = 2 * self.supplies as usize > self.inputs.needs.len();
-        self.inputs.limits.escalates
+        self.inputs.limits.escalates()
             && self.effort.is_long(now)
             && !follows_chain
             && !self.is_merged()
@@ -263,19 +249,26 @@ impl Job {
         !matches!(self.phase, Phase::Committing)
     }
 
-    /// Releases the job's turn, and returns its units and their last evaluation.
-    pub(super) fn end(mut self, cx: &mut Context<'_>) -> (Vec<Unit>, Evaluation) {
+    /// Releases the job's turn before it ends.
+    pub(super) fn stop(&mut self, cx: &mut Context<'_>) {
         self.release(cx);
-        (self.units, self.evaluation)
+        if self.is_bulk() && self.is_reading() {
+            // No reservation would cover the answers.
+            cx.backend.cancel_reads(cx.now, Reader::Job(self.id));
+        }
     }
 
     /// Releases the turn if a read of discovered keys is stalled. The read may be waiting for the lock of a transaction
     /// that waits for this turn.
-    pub(super) fn yield_if_stalled(&mut self, cx: &mut Context<'_>) {
+    pub(super) fn tend_turn(&mut self, cx: &mut Context<'_>) {
+        if self.is_bulk() {
+            return self.tend_renewable_turn(cx);
+        }
         let patience = STALLED_READ_TIME + cx.backend.client.answer_time().smoothed() * 4;
         if matches!(self.phase, Phase::Supplementing(_) | Phase::Listing(_) | Phase::Searching(_))
             && self.supplement_start + patience <= cx.now
             && self.has_turn()
+            && !cx.backend.mutation.is("TurnKeptWhileStalled")
         {
             self.yield_turn(cx);
         }
@@ -310,7 +303,7 @@ impl Job {
     pub(super) fn start(&mut self, cx: &mut Context<'_>) -> Result<Progress, Failure> {
         if self.units.len() > 1 {
             // The mark must not expire while the keys are busy, since new units would then bypass their queues.
-            self.units[0].hot_keys.iter().for_each(|(key, _)| cx.mark_contended(key));
+            self.units[0].rivalry.hot_keys.iter().for_each(|(key, _)| cx.mark_contended(key));
         }
         let may_write = self.units.iter().any(Unit::writes);
         check_key_count(self.inputs.needs.len(), self.inputs.limits.keys)?;
@@ -319,14 +312,14 @@ impl Job {
         }
         match self.inputs.needs.len() {
             0 => self.begin_evaluation(cx, Vec::new(), true),
-            _ if self.is_bulk() && self.units[0].is_contested => Ok(self.take_turn(cx)),
-            _ if (self.units[0].is_queued || self.is_bulk())
+            _ if self.is_bulk() && self.units[0].rivalry.is_contested => Ok(self.take_turn(cx)),
+            _ if self.may_take_turn()
                 && self.inputs.needs.keys().any(|key| is_contended(cx.contended, cx.now, key)) =>
             {
                 Ok(self.take_turn(cx))
             }
             // A stale read could precede the `WATCH`, and a leader before version 0.3.0 cannot guard absent keys.
-            _ if may_write && self.units.iter().all(|unit| unit.watches.is_empty()) => {
+            _ if may_write && self.units.iter().all(|unit| unit.watches().is_empty()) => {
                 Ok(self.read(cx, Mode::Peek))
             }
             _ => Ok(self.read(cx, Mode::Confirmed)),
@@ -355,13 +348,8 @@ impl Job {
 
     /// Whether the job's only unit may still start over in the queues of undeclared keys.
     fn may_requeue(&self) -> bool {
-        self.turns == 0 && matches!(&self.units[..], [unit] if unit.is_queued && unit.hot_keys.is_empty())
-    }
-
-    /// Ends the job without effect. Its unit then shares jobs and turns with the other users of these keys.
-    fn requeue(&mut self, hot_keys: Needs) -> Progress {
-        self.units[0].found_hot_keys = hot_keys.into_iter().collect();
-        self.abandon()
+        self.turns == 0
+            && matches!(&self.units[..], [unit] if unit.rivalry.is_queued && unit.rivalry.hot_keys.is_empty())
     }
 
     /// Ends the job without effect. Its units run again.
@@ -376,9 +364,10 @@ impl Job {
             return self.take_renewable_turn(cx);
         }
         // Sharing a commit with the other writers is far cheaper than taking turns across partitions.
-        if self.units.iter().all(|unit| unit.is_queued && !unit.stays && !unit.is_contested)
-            && self.spans_partitions(cx.backend)
-        {
+        let may_move = |unit: &Unit| {
+            unit.rivalry.is_queued && !unit.rivalry.is_contested && matches!(unit.route, Route::Open { .. })
+        };
+        if self.units.iter().all(may_move) && self.spans_partitions(cx.backend) {
             // Units that stay after all must take a turn at once if they have no time to lose another commit.
             let Unit { submitted, deadline, .. } = self.units[0];
             if cx.now > submitted + deadline.saturating_since(submitted) / SLOW_CONFLICT_SHARE
@@ -386,14 +375,14 @@ impl Job {
             {
                 self.inputs.needs.keys().for_each(|key| cx.mark_contended(key));
             }
-            self.units.iter_mut().for_each(|unit| unit.is_contested = true);
+            self.units.iter_mut().for_each(|unit| unit.rivalry.is_contested = true);
             return self.abandon();
         }
         self.release(cx);
         let first_missed = std::mem::take(&mut self.first_missed);
         if !first_missed.is_empty() && self.may_requeue() {
             first_missed.keys().for_each(|key| cx.mark_contended(key));
-            return self.requeue(first_missed);
+            return Progress::Requeues(first_missed);
         }
         // Discovered keys often derive from the changed key, such as the next ID from a counter. The current holder of
         // the counter's turn needs them then, and reserving them here would make that holder fail.
@@ -431,7 +420,7 @@ impl Job {
                 let handled = round.handle_answer(cx.now, cx.backend, part, outcome);
                 handled.and_then(|()| self.on_supplemented(cx, round)).or_else(|failure| match &failure {
                     // The bulk lane can afford to read the keys that wrong guesses have added.
-                    Failure::Refused(error) if self.inputs.limits.escalates && error.is_of_lane() => {
+                    Failure::Refused(error) if self.inputs.limits.escalates() && error.is_of_lane() => {
                         Err(failure)
                     }
                     _ => self.retry_without_guesses(failure),
@@ -449,7 +438,7 @@ impl Job {
             Phase::Probing(mut round, transaction) => {
                 round.handle_answer(cx.now, cx.backend, part, outcome)?;
                 if round.is_complete() {
-                    return Ok(self.submit(cx, Phase::Committing, transaction));
+                    return Ok(self.submit(cx, transaction));
                 }
                 self.phase = Phase::Probing(round, transaction);
                 Ok(Progress::Waits)
@@ -459,7 +448,6 @@ impl Job {
                 self.release(cx);
                 self.search_claims(cx)
             }
-            Phase::Locking => self.on_locked_read(cx, outcome?),
             Phase::Committing | Phase::Evaluating | Phase::Supplied(_) => self.on_committed(cx, outcome),
         }
     }
@@ -483,7 +471,7 @@ impl Job {
         } else if !round.is_complete() {
             self.phase = Phase::Reading(round);
             Ok(Progress::Waits)
-        } else if self.units[0].is_watch {
+        } else if matches!(self.units[0].kind, Kind::Watch) {
             let watch = |(key, mut seen): (&Bytes, Seen)| {
                 seen.collection = None;
                 Watch { key: Bytes::copy_from_slice(key), seen }
@@ -501,16 +489,19 @@ impl Job {
 
     /// Starts over after a key has changed between two reads.
     fn on_changed(&mut self, cx: &mut Context<'_>) -> Result<Progress, Failure> {
-        if self.units[0].is_queued || self.is_bulk() {
+        if self.may_take_turn() && !cx.backend.has_collections && self.units[0].is_native_read() {
+            // Without turns, only locks keep the writers out.
+            self.units[0].method = Method::Locking;
+            Ok(self.abandon())
+        } else if self.may_take_turn() {
             Ok(self.take_turn(cx))
-        } else if self.units[0].is_pipeline {
+        } else if self.units[0].is_pipeline() {
             // Independent reads need no common snapshot, so they must not delay writers to get one.
             Err(Failure::Unmergeable)
         } else {
             // Run the read again through the gateway's queues, where it shares a turn with the other users of its keys.
-            self.units[0].must_queue = true;
-            self.evaluation.results.clear();
-            Ok(Progress::Done)
+            self.units[0].method = Method::QueuedJob;
+            Ok(self.abandon())
         }
     }
 }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::backend::ConnectionId;
 use super::report::{Decline, Terms};
-use super::unit::{Step, Unit};
+use super::unit::{Kind, Method, Step, Unit};
 use crate::cache::Cache;
 use crate::commands::blocking::Attempt;
 use crate::commands::claims::Settle;
@@ -36,16 +36,22 @@ enum SentStep<'a> {
 
 #[derive(Serialize, Deserialize)]
 struct Parcel<'a> {
-    terms: Terms,
+    terms: Cow<'a, Terms>,
     steps: Vec<SentStep<'a>>,
-    is_pipeline: bool,
-    is_solo: bool,
-    may_stray: bool,
-    linger_ms: Option<u8>,
+    kind: SentKind,
+    batch_max: u16,
+}
+
+#[derive(Serialize, Deserialize)]
+enum SentKind {
+    Atomic,
+    Pipeline,
+    /// The milliseconds for which the attempt may linger.
+    Lingering(u8),
 }
 
 /// Encodes a unit, unless it is too large or has a step that only its origin can run.
-pub(super) fn pack(now: Instant, unit: &Unit, terms: Terms, with_sources: bool) -> Option<Bytes> {
+pub(super) fn pack(now: Instant, unit: &Unit, terms: &Terms, with_sources: bool) -> Option<Bytes> {
     let steps = unit.steps.iter().map(|step| match step {
         Step::Op(op @ Op::Family(request)) => match (request.step(), request.step()) {
             (Some(attempt), _) => SentStep::Attempt(Cow::Borrowed(attempt)),
@@ -59,16 +65,15 @@ pub(super) fn pack(now: Instant, unit: &Unit, terms: Terms, with_sources: bool) 
         }
         Step::Reply(_) => SentStep::Answered,
     });
-    let linger_ms =
-        unit.lingers_until.map(|at| at.saturating_since(now).as_millis().try_into().unwrap_or(u8::MAX));
-    let parcel = Parcel {
-        terms,
-        steps: steps.collect(),
-        is_pipeline: unit.is_pipeline,
-        is_solo: unit.is_solo,
-        may_stray: unit.may_stray,
-        linger_ms,
+    let kind = match unit.kind {
+        Kind::Atomic(_) | Kind::Watch => SentKind::Atomic,
+        Kind::Pipeline => SentKind::Pipeline,
+        Kind::Lingering(at) => {
+            SentKind::Lingering(at.saturating_since(now).as_millis().try_into().unwrap_or(u8::MAX))
+        }
     };
+    let parcel =
+        Parcel { terms: Cow::Borrowed(terms), steps: steps.collect(), kind, batch_max: unit.batch_max };
     let mut bytes = Vec::with_capacity(256);
     bytes.extend_from_slice(RELEASE.as_bytes());
     postcard::to_extend(&parcel, bytes).ok().filter(|bytes| bytes.len() <= PARCEL_BYTES_MAX).map(Bytes::from)
@@ -81,8 +86,7 @@ pub(super) fn unpack(
     sources: &mut Cache<Hash, Bytes>,
 ) -> Result<(Unit, Terms), Decline> {
     let parcel = payload.strip_prefix(RELEASE.as_bytes()).and_then(|bytes| postcard::from_bytes(bytes).ok());
-    let Parcel { terms, steps, is_pipeline, is_solo, may_stray, linger_ms } =
-        parcel.ok_or(Decline::Incompatible)?;
+    let Parcel { terms, steps, kind, batch_max } = parcel.ok_or(Decline::Incompatible)?;
     let step = |step| {
         Ok(match step {
             SentStep::Op(op) => Step::Op(op.into_owned()),
@@ -99,14 +103,14 @@ pub(super) fn unpack(
         })
     };
     let after = |ms: u16| now + Duration::from_millis(ms.into());
-    let mut unit =
-        Unit::new(owner, steps.into_iter().map(step).collect::<Result<_, _>>()?, after(terms.timeout_ms));
-    unit.is_pipeline = is_pipeline;
-    unit.lingers_until = linger_ms.map(|ms| after(ms.into()));
-    unit.is_solo = is_solo;
-    unit.may_stray = may_stray;
+    let kind = match kind {
+        SentKind::Atomic => Kind::Atomic(Vec::new()),
+        SentKind::Pipeline => Kind::Pipeline,
+        SentKind::Lingering(ms) => Kind::Lingering(after(ms.into())),
+    };
+    let steps = steps.into_iter().map(step).collect::<Result<_, _>>()?;
     // Only a job's commit carries receipts.
-    unit.must_read = true;
-    unit.stays = true;
-    if unit.writes() { Ok((unit, terms)) } else { Err(Decline::Other) }
+    let unit =
+        Unit { kind, method: Method::Job, batch_max, ..Unit::new(owner, steps, after(terms.timeout_ms)) };
+    if unit.writes() { Ok((unit, terms.into_owned())) } else { Err(Decline::Other) }
 }

@@ -8,7 +8,8 @@ use haystack_client_core::data::Request;
 use haystack_wire::Instant;
 use haystack_wire::message::data::{AwaitedKey, Query};
 
-use super::backend::{Backend, Owner};
+use super::backend::{Backend, ConnectionId, Owner};
+use super::states::{State, States};
 use super::unit::Unit;
 use crate::IdMap;
 
@@ -16,16 +17,15 @@ use crate::IdMap;
 const WAIT_MS: u32 = 500;
 const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// When a unit was submitted, and its order among those of one instant.
-type Place = (Instant, u64);
+/// When a unit was submitted, its order among those of one instant, and its owner.
+type Place = (Instant, u64, ConnectionId);
 
 #[derive(Debug, Default)]
 pub(super) struct Parking {
-    units: BTreeMap<Place, Unit>,
     /// A key has a line exactly while it has a query.
     lines: BTreeMap<Bytes, BTreeSet<Place>>,
     queries: IdMap<u64, Bytes>,
-    timers: BTreeSet<(Instant, Place)>,
+    timers: BTreeSet<(Instant, ConnectionId)>,
     last_id: u64,
 }
 
@@ -35,13 +35,13 @@ fn awaited(unit: &Unit) -> &[Bytes] {
 
 impl Parking {
     pub(super) fn is_empty(&self) -> bool {
-        self.units.is_empty()
+        self.lines.is_empty()
     }
 
     /// Holds an attempt until [`Unit::lingers_until`].
-    pub(super) fn park(&mut self, now: Instant, backend: &mut Backend, mut unit: Unit) {
+    pub(super) fn park(&mut self, now: Instant, backend: &mut Backend, states: &mut States, unit: Unit) {
         self.last_id += 1;
-        let place = (unit.submitted, self.last_id);
+        let place = (unit.submitted, self.last_id, unit.owner);
         for key in awaited(&unit) {
             if !self.lines.contains_key(key) {
                 let key = Bytes::copy_from_slice(key);
@@ -55,38 +55,44 @@ impl Parking {
             self.lines.entry(key.clone()).or_default().insert(place);
         }
         if !backend.mutation.is("ParkedPopKept") {
-            self.timers.insert((*unit.lingers_until.get_or_insert(now), place));
+            self.timers.extend(unit.lingers_until().zip(Some(unit.owner)));
         }
-        self.units.insert(place, unit);
+        states.set(unit.owner, State::Parked(unit, place.1));
     }
 
-    fn remove(&mut self, place: Place) -> Option<Unit> {
-        let unit = self.units.remove(&place)?;
-        for key in awaited(&unit) {
-            self.lines.get_mut(key).map(|line| line.remove(&place));
+    /// Takes an owner's unit if it is parked.
+    pub(super) fn remove(&mut self, states: &mut States, owner: ConnectionId) -> Option<Unit> {
+        let Some(State::Parked(unit, order)) = states.all.get(&owner) else { return None };
+        for key in awaited(unit) {
+            self.lines.get_mut(key).map(|line| line.remove(&(unit.submitted, *order, owner)));
         }
-        unit.lingers_until.map(|at| self.timers.remove(&(at, place)));
-        Some(unit)
+        unit.lingers_until().map(|at| self.timers.remove(&(at, owner)));
+        states.take_waiting(owner)
     }
 
     /// Takes the first attempt that waits for this key, if it `fits` the push's job.
-    pub(super) fn take(&mut self, key: &Bytes, fits: impl FnOnce(&Unit) -> bool) -> Option<Unit> {
-        let place = *self.lines.get(key)?.first()?;
-        if fits(&self.units[&place]) { self.remove(place) } else { None }
+    pub(super) fn take(
+        &mut self,
+        states: &mut States,
+        key: &Bytes,
+        fits: impl FnOnce(&Unit) -> bool,
+    ) -> Option<Unit> {
+        let (.., owner) = *self.lines.get(key)?.first()?;
+        if fits(states.all.get(&owner)?.unit()?) { self.remove(states, owner) } else { None }
     }
 
     /// Takes the attempts whose query has ended. Their key may have elements that no job here has pushed.
-    pub(super) fn handle_answer(&mut self, query: u64) -> Vec<Unit> {
+    pub(super) fn handle_answer(&mut self, states: &mut States, query: u64) -> Vec<Unit> {
         let line = self.queries.swap_remove(&query).and_then(|key| self.lines.remove(&key));
-        line.into_iter().flatten().filter_map(|place| self.remove(place)).collect()
+        line.into_iter().flatten().filter_map(|(.., owner)| self.remove(states, owner)).collect()
     }
 
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
         self.timers.first().map(|(at, _)| *at)
     }
 
-    pub(super) fn take_overdue(&mut self, now: Instant) -> Option<Unit> {
-        let (_, place) = *self.timers.first().filter(|(at, _)| *at <= now)?;
-        self.remove(place)
+    pub(super) fn take_overdue(&mut self, states: &mut States, now: Instant) -> Option<Unit> {
+        let (_, owner) = *self.timers.first().filter(|(at, _)| *at <= now)?;
+        self.remove(states, owner)
     }
 }

@@ -3,21 +3,18 @@
 //! A pipeline within one partition is one linearizable read. A pipeline across partitions reads them all at once, and
 //! then again to prove that its values existed together, which preserves the order of its commands. Such pipelines of
 //! many connections share their requests.
-//!
-//! A lone read comes here only if its native transaction has found an empty value, which every collection has.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use bytes::Bytes;
 use haystack_client_core::data::Answer;
 use haystack_wire::Instant;
-use haystack_wire::message::data::{Item, OpResult, UNCOMMITTED, Wanted};
+use haystack_wire::message::data::Wanted;
 
 use super::backend::{Backend, Deadline, Failure, Reader};
 use super::lookups::Lookups;
 use super::snapshot::{Mode, Round};
-use super::unit::{Done, Step, Unit};
+use super::unit::{Done, Unit};
 
 /// While this many shared batches run, further pipelines wait and form a larger batch.
 const SHARED_BATCHES_MAX: usize = 2;
@@ -38,16 +35,11 @@ struct Batch {
     validation: Option<Round>,
 }
 
-/// How a pipeline has left [`Reads`].
-#[derive(Debug)]
-pub(super) enum Ended {
-    Finished(Result<Done, Failure>),
-    /// The pipeline shared a batch that failed, and must run again by itself.
-    Separated,
-}
+/// Pipelines with their results. One without a result has shared a batch that failed, and must run again by itself.
+type Ended = Vec<(Unit, Option<Result<Done, Failure>>)>;
 
 #[derive(Debug, Default)]
-pub(super) struct Reads {
+pub(crate) struct Reads {
     waiting: Vec<Unit>,
     waiting_keys: usize,
     batches: BTreeMap<u64, Box<Batch>>,
@@ -56,8 +48,6 @@ pub(super) struct Reads {
     separate_until: Instant,
     /// The memory of the values that unfinished batches have read.
     pub(super) bytes: usize,
-    pub(super) lookups: Lookups,
-    ended: VecDeque<(Unit, Ended)>,
 }
 
 fn wanted(units: &[Unit], with_values: bool) -> Vec<Wanted> {
@@ -72,18 +62,16 @@ fn wanted(units: &[Unit], with_values: bool) -> Vec<Wanted> {
 
 impl Reads {
     /// Whether pipelines across partitions may share a batch.
-    pub(super) fn is_sharing(&self, now: Instant) -> bool {
+    pub(crate) fn is_sharing(&self, now: Instant) -> bool {
         self.separate_until <= now
     }
 
-    /// Starts a unit whose keys lie in one partition.
-    pub(super) fn start_alone(&mut self, now: Instant, backend: &mut Backend, unit: Unit) {
-        let deadline = Deadline::new(now, unit.deadline, unit.is_pipeline);
-        self.start(now, backend, vec![unit], deadline, false);
-    }
-
-    /// Adds a pipeline across partitions to the next shared batch.
-    pub(super) fn share(&mut self, now: Instant, backend: &mut Backend, unit: Unit) {
+    /// Starts a pipeline within one partition, and adds any other to the next shared batch.
+    pub(super) fn add(&mut self, now: Instant, backend: &mut Backend, unit: Unit) {
+        if !backend.client.map().is_some_and(|map| unit.spans_partitions(map)) {
+            let deadline = Deadline::new(now, unit.deadline, true);
+            return self.start(now, backend, vec![unit], deadline, false);
+        }
         self.waiting_keys += unit.steps.len();
         self.waiting.push(unit);
         if self.waiting_keys >= BATCH_KEYS_MAX {
@@ -128,8 +116,9 @@ impl Reads {
         backend: &mut Backend,
         (id, part): (u64, usize),
         outcome: Result<Answer, Failure>,
-    ) {
-        let Some(batch) = self.batches.get_mut(&id) else { return };
+        lookups: &mut Lookups,
+    ) -> Ended {
+        let Some(batch) = self.batches.get_mut(&id) else { return Ended::new() };
         let others = self.bytes - batch.values.bytes;
         let round = batch.validation.as_mut().unwrap_or(&mut batch.values);
         let handled = round.handle_answer(now, backend, part, outcome).map(|()| round.is_complete());
@@ -142,14 +131,15 @@ impl Reads {
             Ok(_) if batch.values.bytes > backend.limits.result_bytes => {
                 self.fail(now, id, &Failure::too_large(&backend.limits))
             }
-            Ok(false) => {}
+            Ok(false) => Ended::new(),
             Ok(true) if needs_validation => {
                 let owner = Reader::Batch(id);
                 let keys = wanted(&batch.units, false);
                 batch.validation =
                     Some(Round::start(now, backend, owner, Mode::Confirmed, keys, batch.deadline));
+                Ended::new()
             }
-            Ok(true) => self.finish(id),
+            Ok(true) => self.finish(id, lookups),
         }
     }
 
@@ -160,68 +150,43 @@ impl Reads {
         Some(*batch)
     }
 
-    fn fail(&mut self, now: Instant, id: u64, failure: &Failure) {
-        let Some(Batch { units, is_shared, .. }) = self.remove(id) else { return };
+    fn fail(&mut self, now: Instant, id: u64, failure: &Failure) -> Ended {
+        let Some(Batch { mut units, is_shared, .. }) = self.remove(id) else { return Ended::new() };
         if is_shared {
             self.separate_until = now + SEPARATE_TIME;
             self.waiting_keys = 0;
-            self.ended
-                .extend(units.into_iter().chain(self.waiting.drain(..)).map(|unit| (unit, Ended::Separated)));
-        } else {
-            for unit in units {
-                // Leaders refuse these reads below feature level 3, which proves that an empty value was a string.
-                let empty = OpResult::Got(Some(Item {
-                    value: Bytes::new(),
-                    version: UNCOMMITTED,
-                    ttl_ms: None,
-                    date: None,
-                }));
-                let is_string = !unit.is_pipeline && failure.is_level_too_low();
-                let done = if is_string { Ok(unit.replies(true, &[empty])) } else { Err(failure.clone()) };
-                self.ended.push_back((unit, Ended::Finished(done)));
-            }
+            units.append(&mut self.waiting);
         }
+        units.into_iter().map(|unit| (unit, (!is_shared).then(|| Err(failure.clone())))).collect()
     }
 
-    fn finish(&mut self, id: u64) {
-        let Some(Batch { units, values, validation, .. }) = self.remove(id) else { return };
+    fn finish(&mut self, id: u64, counted: &mut Lookups) -> Ended {
+        let Some(Batch { units, values, validation, .. }) = self.remove(id) else { return Ended::new() };
         let mut values = values.seen.into_iter();
         let mut later = validation.iter().flat_map(|round| &round.seen);
-        for unit in units {
+        let answer = |unit: Unit| {
             let mut replies = Vec::with_capacity(unit.steps.len());
             let mut has_changed = false;
-            let mut lookups = self.lookups;
-            for step in &unit.steps {
-                if let Some(read) = step.as_read() {
-                    replies.push(read.reply(true, |_, _| {
-                        let seen = values.next()?;
-                        has_changed |= later.next().is_some_and(|later| !later.is_unchanged_since(&seen));
-                        lookups.note(seen.item.is_some());
-                        seen.into_entry()
-                    }));
-                } else if let Step::Reply(reply) = step {
-                    replies.push(reply.clone());
-                }
+            let mut lookups = *counted;
+            for read in unit.steps.iter().filter_map(|step| step.as_read()) {
+                replies.push(read.reply(true, |_, _| {
+                    let seen = values.next()?;
+                    has_changed |= later.next().is_some_and(|later| !later.is_unchanged_since(&seen));
+                    lookups.note(seen.item.is_some());
+                    seen.into_entry()
+                }));
             }
             if !has_changed {
-                self.lookups = lookups;
+                *counted = lookups;
             }
             // Independent reads need no common snapshot, so they run in smaller parts instead of delaying writers.
-            let done = if has_changed { Err(Failure::Unmergeable) } else { Ok(Done::Replies(replies)) };
-            self.ended.push_back((unit, Ended::Finished(done)));
-        }
+            (unit, Some(if has_changed { Err(Failure::Unmergeable) } else { Ok(Done::Replies(replies)) }))
+        };
+        units.into_iter().map(answer).collect()
     }
 
     /// The units that are reading.
     pub(super) fn units(&self) -> impl Iterator<Item = &Unit> {
         self.batches.values().flat_map(|batch| &batch.units)
-    }
-
-    pub(super) fn is_empty(&self) -> bool {
-        self.batches.is_empty()
-    }
-
-    pub(super) fn poll_ended(&mut self) -> Option<(Unit, Ended)> {
-        self.ended.pop_front()
     }
 }

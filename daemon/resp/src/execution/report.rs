@@ -12,12 +12,14 @@ use crate::protocol::limit::LimitError;
 use crate::protocol::reply::Reply;
 
 /// How the origin wants a unit to be run.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Terms {
     /// A key of the partition that has numbered the unit, and must decide its commit.
     pub(super) anchor: Bytes,
     pub(super) timeout_ms: u16,
     pub(super) redelivers: bool,
+    /// Whether the unit's scripts may use undeclared keys outside the anchor's partition.
+    pub(super) may_stray: bool,
     /// Whether the origin has blocked clients that the unit's writes may wake.
     pub(super) wants_lengths: bool,
 }

@@ -5,11 +5,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use haystack_wire::Instant;
 use haystack_wire::database::Database;
-use haystack_wire::ids::GroupId;
+use haystack_wire::ids::{GroupId, Slot};
+use haystack_wire::slot::slot_of;
 
 use super::backend::Backend;
 use super::report::Decline;
-use super::unit::Unit;
+use super::unit::{Route, Unit};
 use crate::IdMap;
 use crate::cache::Cache;
 use crate::commands::pubsub::mailbox;
@@ -45,13 +46,30 @@ impl Routes {
         unit.calls().any(|call| self.scripts.get(&call.hash).is_some_and(|it| now < it.0 && it.1 == reason))
     }
 
+    /// Gives an open unit its anchor, or decides that it stays here.
+    pub(super) fn choose(
+        &mut self,
+        now: Instant,
+        backend: &Backend,
+        unit: &mut Unit,
+        is_busy: impl Fn(&Bytes) -> bool,
+    ) {
+        if matches!(unit.route, Route::Open { .. }) && self.must_stay(now, backend, unit) {
+            unit.route = Route::Here;
+        }
+        if let Route::Open { declines, .. } = unit.route {
+            unit.route =
+                Route::Open { anchor: self.anchor(now, backend, unit, is_busy).map(Box::new), declines };
+        }
+    }
+
     /// Whether a unit depends on the state of its connection or gateway, or has nothing to gain elsewhere.
-    pub(super) fn must_stay(&self, now: Instant, backend: &Backend, unit: &Unit) -> bool {
+    fn must_stay(&self, now: Instant, backend: &Backend, unit: &Unit) -> bool {
         !backend.forwards
             || !unit.writes()
             || unit.key_uses() == 0 && backend.client.map().is_none_or(|map| map.partitions.len() > 1)
             || backend.mutation.is("UnitNotForwarded")
-            || !unit.watches.is_empty() && !backend.mutation.is("WatchForwarded")
+            || !unit.watches().is_empty() && !backend.mutation.is("WatchForwarded")
             || unit.attempt().is_some_and(|it| it.may_claim_several() || it.progress.read().is_cancelled)
             || !unit.doubted.is_empty()
             || unit.calls().any(|call| call.only_loads)
@@ -68,7 +86,7 @@ impl Routes {
         unit: &Unit,
         is_busy: impl Fn(&Bytes) -> bool,
     ) -> Option<Bytes> {
-        let map = backend.client.map().filter(|_| !unit.stays)?;
+        let map = backend.client.map().filter(|_| matches!(unit.route, Route::Open { .. }))?;
         let anchor = if map.partitions.len() == 1 {
             last_key().clone()
         } else {
@@ -85,7 +103,11 @@ impl Routes {
             });
             if !strays && !unit.spans_partitions(map) {
                 anchors.pop().map_or_else(|| home.clone(), |(_, anchor)| anchor)
-            } else if anchors.is_empty() && newly_busy.is_empty() && !unit.is_contested && !is_scattered {
+            } else if anchors.is_empty()
+                && newly_busy.is_empty()
+                && !unit.rivalry.is_contested
+                && !is_scattered
+            {
                 // Some reads are remote wherever the unit runs, so it moves only to share a commit. A scattered
                 // script moves at once: a gateway that keeps winning never notices its rivals, which would each need a
                 // turn in all its partitions.
@@ -112,9 +134,9 @@ impl Routes {
         self.busy.insert(Bytes::copy_from_slice(key), value, key.len() + anchor.len());
     }
 
-    /// Keeps the [busy keys](Unit::busy_keys) of a finished unit at its anchor.
+    /// Keeps the [busy keys](super::unit::Rivalry::busy_keys) of a finished unit at its anchor.
     pub(super) fn renew(&mut self, now: Instant, unit: &Unit, mut busy_keys: u64) {
-        let Some(anchor) = unit.anchor.as_deref().filter(|_| busy_keys != 0) else { return };
+        let Some(anchor) = unit.anchor().filter(|_| busy_keys != 0) else { return };
         unit.for_each_key(|key, _| {
             if busy_keys & 1 == 1 {
                 // A late report must not undo a move to the last partition.
@@ -126,6 +148,15 @@ impl Routes {
             }
             busy_keys >>= 1;
         });
+    }
+
+    /// Learns from a unit whose job here has spanned partitions, up to this slot.
+    pub(super) fn handle_span(&mut self, now: Instant, backend: &Backend, unit: &Unit, last_slot: Slot) {
+        self.renew(now, unit, unit.rivalry.busy_keys);
+        let home = unit.home_key().and_then(|key| backend.client.map()?.partition_of(slot_of(key)));
+        if home.is_some_and(|home| home.slots().last < last_slot) {
+            self.expect(now, unit, Decline::Spans);
+        }
     }
 
     pub(super) fn expect(&mut self, now: Instant, unit: &Unit, reason: Decline) {

@@ -44,25 +44,6 @@ pub(super) struct Seen {
 }
 
 impl Seen {
-    /// Updates the item from a later transactional read. Such a read does not report removals, so `unset_from` is kept.
-    ///
-    /// Nor does it tell types or dates. With `needs_type`, returns `None` if the key may have become or changed a collection,
-    /// or if it had a date and has changed.
-    pub(super) fn refreshed(&self, item: Option<Item>, needs_type: bool) -> Option<Self> {
-        let is_same = item.as_ref().map(|item| item.version) == self.version();
-        let date = self.item.as_ref().and_then(|item| item.date);
-        let is_known = is_same
-            || !needs_type
-            || item.as_ref().is_none_or(|item| !item.value.is_empty() && date.is_none());
-        let item = item.map(|item| Item { date: date.filter(|_| is_same), ..item });
-        is_known.then(|| Self {
-            item,
-            collection: self.collection.clone().filter(|_| is_same),
-            sparse: None,
-            ..*self
-        })
-    }
-
     pub(super) fn version(&self) -> Option<Version> {
         self.item.as_ref().map(|item| item.version)
     }
@@ -141,7 +122,7 @@ pub(super) fn release_turn<'a>(
 /// One round of reads.
 #[derive(Debug)]
 pub(super) struct Round {
-    reader: Reader,
+    pub(super) reader: Reader,
     mode: Mode,
     deadline: Deadline,
     keys: Vec<Wanted>,
@@ -203,7 +184,7 @@ impl Round {
         let seen = vec![Seen::default(); keys.len()];
         let unsent = BTreeMap::new();
         let parts = Vec::new();
-        let pages = backend.limits.is_bulk.then(Box::default);
+        let pages = backend.limits.is_bulk().then(Box::default);
         let mut round = Self {
             reader,
             mode,
@@ -278,7 +259,7 @@ impl Round {
         (part, mut selections): (Vec<usize>, Vec<Selection>),
     ) {
         // The bulk lane is not told the feature level, but exists only at one that has dates.
-        if backend.has_dates || backend.limits.is_bulk {
+        if backend.has_dates || backend.limits.is_bulk() {
             selections.push(Selection::DATES);
         }
         let keys = part.iter().map(|at| self.keys[*at].clone()).collect();

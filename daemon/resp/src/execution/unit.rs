@@ -50,15 +50,12 @@ pub(crate) struct Watch {
     pub(super) seen: Seen,
 }
 
-/// Keys, and what to read of them. Nearly every unit has none, and an empty slice is cheaper to move and drop than a map.
-type HotKeys = Box<[(Bytes, Need)]>;
-
 /// The most units in one job.
 pub(super) const BATCH_UNITS_MAX: u16 = 256;
 
 /// What the executor keeps for a unit that another gateway has forwarded.
 #[derive(Debug)]
-pub(super) struct Remote {
+pub(crate) struct Remote {
     pub(super) handle: u64,
     pub(super) number: Number,
     pub(super) terms: Terms,
@@ -93,55 +90,79 @@ pub(crate) struct Cargo {
     pub(crate) sizing: Sizing,
 }
 
+/// What a unit's steps mean together.
 #[derive(Debug)]
-pub(crate) struct Unit {
-    pub(crate) owner: ConnectionId,
-    pub(crate) steps: Vec<Step>,
-    pub(crate) watches: Vec<Watch>,
-    /// When the executor got the unit.
-    pub(super) submitted: Instant,
-    pub(crate) deadline: Instant,
-    /// Whether this unit is a `WATCH`, which returns [`Done::Watches`].
-    pub(crate) is_watch: bool,
-    /// Whether the unit failed as a native transaction, and must run as an optimistic job.
-    pub(super) must_read: bool,
-    /// Whether the steps are independent commands, which are merged only to save round trips.
-    pub(crate) is_pipeline: bool,
-    /// Whether the unit must not share a job with other units.
-    pub(crate) is_solo: bool,
-    /// Whether the unit is a read that writers have invalidated, so that it must queue like a write.
-    pub(crate) must_queue: bool,
+pub(crate) enum Kind {
+    /// One command, script or transaction, with the keys that the transaction watches.
+    Atomic(Vec<Watch>),
+    /// Independent commands, which are merged only to save round trips.
+    Pipeline,
+    /// A `WATCH`, which returns [`Done::Watches`].
+    Watch,
+    /// A blocking pop's attempt, which may stay parked for a push until this time.
+    Lingering(Instant),
+}
+
+/// Where a unit runs.
+#[derive(Debug)]
+pub(crate) enum Route {
+    /// Here or on another daemon, as [`Routes`](super::routes::Routes) chooses for each try.
+    Open {
+        /// A key of the partition whose leader should run the unit.
+        anchor: Option<Box<Bytes>>,
+        /// How often an executor has returned the unit.
+        declines: u8,
+    },
+    Here,
+    /// Here, for another gateway.
+    Guest(Box<Remote>),
+    Bulk(Box<Cargo>),
+}
+
+/// How a unit runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Method {
+    /// As one native transaction if it [can](Unit::is_direct), and otherwise in a job.
+    Any,
+    Job,
+    /// In a job that queues for its keys even if it only reads, and so shares their turns.
+    QueuedJob,
+    /// As a native transaction although it only reads several keys, which it then locks.
+    Locking,
+}
+
+/// What a unit knows of the other users of its keys.
+#[derive(Debug, Default)]
+pub(super) struct Rivalry {
     /// Whether the unit is in the queues of its keys.
     pub(super) is_queued: bool,
-    /// Contended keys that the unit uses without declaring them. It queues for them as for its declared keys.
-    pub(super) hot_keys: HotKeys,
-    /// The future `hot_keys`, until the unit has left its current queues.
-    pub(super) found_hot_keys: HotKeys,
-    /// A failure that wrong guesses may have caused. The unit's scripts then run without guesses.
-    pub(super) guessed_failure: Option<Box<Failure>>,
-    /// A key of each of the connection's writes of unknown outcome. A script must not overtake such a write.
-    pub(crate) doubted: Box<[Bytes]>,
-    /// The most units in this unit's job. It shrinks whenever a shared job fails.
-    pub(super) batch_max: u16,
-    /// A key of the partition whose leader should run the unit.
-    pub(super) anchor: Option<Box<Bytes>>,
-    /// Whether the unit must not be forwarded.
-    pub(super) stays: bool,
-    /// Whether an executor may let the unit's scripts use undeclared keys outside the anchor's partition.
-    pub(super) may_stray: bool,
-    /// How often an executor has returned the unit.
-    pub(super) declines: u8,
     /// Whether the unit spans partitions, and has met other writers.
     pub(super) is_contested: bool,
     /// For each of the unit's first 64 uses of keys, whether other units were queued for that key.
     pub(super) busy_keys: u64,
-    pub(super) remote: Option<Box<Remote>>,
-    /// For a blocking pop's attempt, until when it may stay parked for a push.
-    pub(crate) lingers_until: Option<Instant>,
-    /// Present if the unit belongs in the bulk lane.
-    pub(crate) cargo: Option<Box<Cargo>>,
+    /// Contended keys that the unit uses without declaring them. It queues for them as for its declared keys.
+    pub(super) hot_keys: Box<[(Bytes, Need)]>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Unit {
+    pub(crate) owner: ConnectionId,
+    pub(crate) steps: Vec<Step>,
+    pub(crate) kind: Kind,
+    pub(crate) route: Route,
+    pub(crate) method: Method,
+    pub(super) rivalry: Rivalry,
+    /// When the executor got the unit.
+    pub(super) submitted: Instant,
+    pub(crate) deadline: Instant,
     /// How often the unit has got a new deadline, because it was waiting for bulk work.
     pub(super) extensions: u16,
+    /// The most units in this unit's job. It shrinks whenever a shared job fails.
+    pub(crate) batch_max: u16,
+    /// A failure that wrong guesses may have caused. The unit's scripts then run without guesses.
+    pub(super) guessed_failure: Option<Box<Failure>>,
+    /// A key of each of the connection's writes of unknown outcome. A script must not overtake such a write.
+    pub(crate) doubted: Box<[Bytes]>,
 }
 
 #[derive(Debug)]
@@ -224,38 +245,72 @@ impl Unit {
         Self {
             owner,
             steps,
-            watches: Vec::new(),
+            kind: Kind::Atomic(Vec::new()),
+            route: Route::Open { anchor: None, declines: 0 },
+            method: Method::Any,
+            rivalry: Rivalry::default(),
             submitted: deadline,
             deadline,
-            is_watch: false,
-            must_read: false,
-            is_pipeline: false,
-            is_solo: false,
-            must_queue: false,
-            is_queued: false,
-            hot_keys: Box::default(),
-            found_hot_keys: Box::default(),
+            extensions: 0,
+            batch_max: BATCH_UNITS_MAX,
             guessed_failure: None,
             doubted: Box::default(),
-            batch_max: BATCH_UNITS_MAX,
-            anchor: None,
-            stays: false,
-            may_stray: false,
-            declines: 0,
-            is_contested: false,
-            busy_keys: 0,
-            remote: None,
-            lingers_until: None,
-            cargo: None,
-            extensions: 0,
+        }
+    }
+
+    pub(super) fn for_job(self) -> Self {
+        Self { method: Method::Job, ..self }
+    }
+
+    pub(super) fn watches(&self) -> &[Watch] {
+        if let Kind::Atomic(watches) = &self.kind { watches } else { &[] }
+    }
+
+    pub(super) const fn is_pipeline(&self) -> bool {
+        matches!(self.kind, Kind::Pipeline)
+    }
+
+    pub(super) const fn lingers_until(&self) -> Option<Instant> {
+        if let Kind::Lingering(until) = self.kind { Some(until) } else { None }
+    }
+
+    pub(super) fn anchor(&self) -> Option<&Bytes> {
+        if let Route::Open { anchor, .. } = &self.route { anchor.as_deref() } else { None }
+    }
+
+    pub(super) const fn remote(&self) -> Option<&Remote> {
+        if let Route::Guest(remote) = &self.route { Some(remote) } else { None }
+    }
+
+    pub(crate) const fn cargo(&self) -> Option<&Cargo> {
+        if let Route::Bulk(cargo) = &self.route { Some(cargo) } else { None }
+    }
+
+    /// Routes the unit to the bulk lane, and returns its cargo.
+    pub(crate) fn load(&mut self) -> &mut Cargo {
+        if self.cargo().is_none() {
+            self.route = Route::Bulk(Box::default());
+        }
+        let Route::Bulk(cargo) = &mut self.route else { unreachable!("the route was just set") };
+        cargo
+    }
+
+    /// Makes a write run in a job if a native transaction would not do.
+    pub(super) fn review_method(&mut self, backend: &Backend) {
+        // Keyspace notifications depend on what the keys held, and must be known before the commit. Below feature level
+        // 4, only a job's write can tell a collection from an empty string.
+        if self.method == Method::Any
+            && (backend.audience.classes().covers_commands() || !backend.has_collections && self.gets_value())
+        {
+            self.method = Method::Job;
         }
     }
 
     /// Calls `visit` with each use of a key, and whether that use needs the key's value.
     pub(crate) fn for_each_key<'a>(&'a self, mut visit: impl FnMut(&'a Bytes, bool)) {
-        self.watches.iter().for_each(|watch| visit(&watch.key, false));
+        self.watches().iter().for_each(|watch| visit(&watch.key, false));
         self.steps.iter().for_each(|step| step.for_each_key(&mut visit));
-        self.hot_keys.iter().for_each(|(key, need)| visit(key, need.value));
+        self.rivalry.hot_keys.iter().for_each(|(key, need)| visit(key, need.value));
         if let Some(mailbox) = self.shared_mailbox() {
             visit(mailbox, false);
         }
@@ -263,9 +318,9 @@ impl Unit {
 
     /// See [`Step::for_each_place`].
     pub(crate) fn for_each_place<'a>(&'a self, mut visit: impl FnMut(&'a Bytes)) {
-        self.watches.iter().for_each(|watch| visit(&watch.key));
+        self.watches().iter().for_each(|watch| visit(&watch.key));
         self.steps.iter().for_each(|step| step.for_each_place(&mut visit));
-        self.hot_keys.iter().for_each(|(key, _)| visit(key));
+        self.rivalry.hot_keys.iter().for_each(|(key, _)| visit(key));
     }
 
     /// If the unit only publishes one short message, its mailbox. Such units queue for the mailbox as if it were a key, and
@@ -273,7 +328,7 @@ impl Unit {
     pub(super) fn shared_mailbox(&self) -> Option<&'static Bytes> {
         let [step @ Step::Op(Op::Publish { message, .. })] = &self.steps[..] else { return None };
         step.mailbox()
-            .filter(|_| message.payload.len() <= SHARED_MESSAGE_BYTES_MAX && self.watches.is_empty())
+            .filter(|_| message.payload.len() <= SHARED_MESSAGE_BYTES_MAX && self.watches().is_empty())
     }
 
     /// The messages of a unit that runs as a native transaction.
@@ -308,6 +363,15 @@ impl Unit {
         lost
     }
 
+    /// A key whose partition is probably unreachable.
+    pub(super) fn doubtful_key(&self, backend: &Backend) -> Option<&Bytes> {
+        match &backend.health {
+            _ if !backend.has_collections => None,
+            health if health.is_out_of_touch => self.home_key(),
+            health => health.has_lost().then(|| self.lost_key(backend))?,
+        }
+    }
+
     pub(super) fn key_uses(&self) -> usize {
         let mut uses = 0;
         self.for_each_place(|_| uses += 1);
@@ -316,13 +380,13 @@ impl Unit {
 
     /// The reservation and the cargo of a unit in the bulk lane.
     pub(super) fn reservation(&self) -> Option<(&Reservation, &Cargo)> {
-        let cargo = self.cargo.as_deref()?;
+        let cargo = self.cargo()?;
         Some((cargo.reservation.as_deref()?, cargo))
     }
 
     /// The memory of the unit's request and steps in the bulk lane.
     pub(super) fn parsed_bytes(&self) -> usize {
-        let request_bytes = self.cargo.as_ref().map_or(0, |cargo| cargo.request_bytes);
+        let request_bytes = self.cargo().map_or(0, |cargo| cargo.request_bytes);
         request_bytes + self.steps.len() * STEP_BYTES + self.key_uses() * KEY_USE_BYTES
     }
 
@@ -363,11 +427,6 @@ impl Unit {
         would_store
     }
 
-    /// The number of commands and transactions, to each of which a client may react separately.
-    pub(super) const fn independent_commands(&self) -> usize {
-        if self.is_pipeline { self.steps.len() } else { 1 }
-    }
-
     pub(super) fn calls(&self) -> impl Iterator<Item = &Call> {
         self.steps.iter().filter_map(|step| if let Step::Script(call) = step { Some(&**call) } else { None })
     }
@@ -378,7 +437,8 @@ impl Unit {
 
     /// Whether the unit's latest evaluation has found nothing to pop, and it may wait for a push.
     pub(super) fn must_park(&self) -> bool {
-        self.lingers_until.is_some() && self.attempt().is_some_and(|it| it.progress.read().findings.is_empty)
+        self.lingers_until().is_some()
+            && self.attempt().is_some_and(|it| it.progress.read().findings.is_empty)
     }
 
     /// Calls `visit` with each key to which the unit's commands add elements, and about how many.
@@ -404,10 +464,16 @@ impl Unit {
             [Step::Op(op)] => op.plan() != Plan::Optimistic,
             steps => steps.iter().all(Step::is_unconditional),
         };
-        fits && !self.must_read
-            && !self.is_watch
-            && self.watches.is_empty()
-            && (self.writes() || self.key_uses() == 1)
+        self.method == Method::Locking
+            || fits
+                && self.method == Method::Any
+                && !matches!(self.kind, Kind::Watch)
+                && self.watches().is_empty()
+                && (self.writes() || self.key_uses() == 1)
+    }
+
+    pub(super) fn is_native_read(&self) -> bool {
+        !self.writes() && self.watches().is_empty() && self.steps.iter().all(Step::is_unconditional)
     }
 
     /// The unit as a native transaction, with the post of its messages.
@@ -425,12 +491,17 @@ impl Unit {
 
     /// Whether the unit is a read whose native result may have come from a collection, which has an empty value.
     pub(super) fn may_have_read_collection(&self, results: &[OpResult]) -> bool {
-        matches!(results, [OpResult::Got(Some(item))] if item.value.is_empty())
-            && !self.writes()
-            && self.gets_value()
+        let is_empty =
+            |result: &OpResult| matches!(result, OpResult::Got(Some(item)) if item.value.is_empty());
+        results.iter().any(is_empty) && !self.writes() && self.gets_value()
     }
 
-    pub(super) fn gets_value(&self) -> bool {
+    /// Whether the unit is such a read, and runs in a job to learn the type.
+    pub(super) fn has_read_empty_value(&self) -> bool {
+        self.method == Method::Job && !self.writes() && self.gets_value() && self.key_uses() == 1
+    }
+
+    fn gets_value(&self) -> bool {
         self.ops().any(|op| matches!(op, Op::Native(native) if native.gets_value()))
     }
 

@@ -80,7 +80,7 @@ impl Guest {
 impl Gateway {
     /// Whether this gateway is its pool's bulk lane. It has no connections, and ignores the feature level.
     pub const fn is_bulk_lane(&self) -> bool {
-        self.shared.executor.lane.is_running
+        self.shared.backend.limits.is_bulk()
     }
 
     /// The limits of the units that this gateway runs.
@@ -101,10 +101,9 @@ impl Gateway {
         shared.backend.limits = bulk.large;
         shared.backend.timeout = shared.config.timeout.max(TIMEOUT);
         let executor = &mut shared.executor;
-        executor.lane.is_running = true;
-        executor.lane.answer_bytes = answer_bytes;
+        executor.bulk.answer_bytes = answer_bytes;
         executor.activity.is_enabled = true;
-        executor.bytes_max = None;
+        executor.jobs.bytes_max = None;
         // A row may hold two long values.
         shared.backend.client.set_download_limit(2 * answer_bytes + ROW_BYTES_MAX);
     }
@@ -137,7 +136,7 @@ impl Gateway {
                 let connection = self.connections.get(&unit.owner);
                 encoding = connection.and_then(|it| it.encoding());
                 // A lookup for a large request must not wait for that request's memory.
-                let cargo = unit.cargo.get_or_insert_default();
+                let cargo = unit.load();
                 let held = connection.and_then(|it| it.intake.as_ref()).map(|it| Arc::clone(&it.reservation));
                 cargo.reservation = cargo.reservation.take().or(held);
             }
@@ -158,7 +157,7 @@ impl Gateway {
         match transfer {
             Transfer::Run(mut unit) => {
                 let origin = (sender, unit.owner);
-                let cargo = unit.cargo.get_or_insert_default();
+                let cargo = unit.load();
                 let reservation =
                     Arc::clone(cargo.reservation.get_or_insert_with(|| self.shared.pool.reservations.open()));
                 self.guests

@@ -34,7 +34,7 @@ impl Gateway {
     /// The memory that changes with each command. The native client encodes a running command once more.
     const fn busy_bytes(&self) -> usize {
         let Shared { stats, executor, .. } = &self.shared;
-        (stats.buffered_bytes + 2 * stats.running_bytes) as usize + executor.bytes
+        (stats.buffered_bytes + 2 * stats.running_bytes) as usize + executor.jobs.bytes
     }
 
     #[inline]
@@ -97,12 +97,12 @@ impl Gateway {
     pub(super) fn apply_capacity(&mut self) {
         let Shared { memory, config, backend, executor, requests, .. } = &mut self.shared;
         let mut job_bytes = JOB_BYTES_MAX.min(memory.capacity / 2);
-        if let Some(bulk) = config.bulk.filter(|_| backend.limits.escalates) {
+        if let Some(bulk) = config.bulk.filter(|_| backend.limits.escalates()) {
             job_bytes = job_bytes.min(bulk.memory_bytes / JOBS_DIVISOR);
             let request_bytes = if memory.is_tight() { TIGHT_REQUEST_BYTES } else { usize::MAX };
             requests.small_bytes = bulk.requests.small_bytes.min(request_bytes);
         }
-        executor.bytes_max = Some(job_bytes);
+        executor.jobs.bytes_max = Some(job_bytes);
     }
 
     /// Adjusts the share, and closes the connections with the largest buffers while the budget does not allow it.

@@ -15,7 +15,7 @@ impl Gateway {
     pub fn has_undelivered(&self) -> bool {
         !self.connections.is_empty()
             || !self.guests.is_empty()
-            || self.shared.executor.has_remote_units()
+            || self.shared.executor.guests.count > 0
             || !self.shared.blocked.returns.is_idle()
     }
 

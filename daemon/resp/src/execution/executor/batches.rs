@@ -27,19 +27,16 @@ struct Batch {
 impl Batch {
     /// Adds a unit if it fits, which the first always does.
     fn add(&mut self, now: Instant, backend: &Backend, unit: &Unit) -> bool {
-        let anchor = unit.remote.as_ref().and_then(|remote| backend.partition(&remote.terms.anchor));
-        let own_max = if unit.is_solo || backend.client.map().is_none() || !backend.has_collections {
-            1
-        } else {
-            unit.batch_max
-        };
+        let anchor = unit.remote().and_then(|remote| backend.partition(&remote.terms.anchor));
+        let own_max =
+            if backend.client.map().is_none() || !backend.has_collections { 1 } else { unit.batch_max };
         let units_max = self.units_max.unwrap_or(own_max).min(own_max);
         let deadline = self.deadline.unwrap_or(unit.deadline);
         let joint = Self {
             units: self.units + 1,
             units_max: Some(units_max),
             key_uses: self.key_uses + unit.key_uses(),
-            has_watches: self.has_watches || !unit.watches.is_empty(),
+            has_watches: self.has_watches || !unit.watches().is_empty(),
             anchor: self.anchor.or(anchor),
             deadline: Some(deadline),
         };
@@ -66,7 +63,7 @@ impl Executor {
     /// The next waiting units whose keys are free. All their partitions have answered before they queued.
     pub(super) fn next_batch(&mut self, now: Instant, backend: &Backend) -> Option<Vec<Unit>> {
         let mut batch = Batch::default();
-        self.queues.next_batch(|unit| batch.add(now, backend, unit))
+        self.queues.next_batch(&mut self.states, |unit| batch.add(now, backend, unit))
     }
 
     /// Puts parked pops directly behind the pushes that will serve them. They need no place in the queues: the push
@@ -80,9 +77,9 @@ impl Executor {
         let mut pops = Vec::new();
         for unit in units {
             unit.for_each_push(|key, count| {
-                pops.extend(
-                    (0..count).map_while(|_| self.parking.take(key, |pop| batch.add(now, backend, pop))),
-                )
+                pops.extend((0..count).map_while(|_| {
+                    self.parking.take(&mut self.states, key, |pop| batch.add(now, backend, pop))
+                }))
             });
             all.push(unit);
             all.append(&mut pops);

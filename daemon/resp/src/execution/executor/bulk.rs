@@ -12,9 +12,10 @@ use haystack_wire::message::data::{Action, Expiry, Op, Transaction};
 use super::Executor;
 use crate::commands::view::costs;
 use crate::execution::backend::{Backend, ConnectionId, Failure, Owner, too_much_data};
-use crate::execution::job::{Context, check_key_count, removed_keys};
+use crate::execution::job::{check_key_count, removed_keys};
 use crate::execution::reservations::{RETRY_PERIOD, Wait, no_memory};
-use crate::execution::unit::{Step, Unit};
+use crate::execution::states::State;
+use crate::execution::unit::{Kind, Rivalry, Step, Unit};
 
 /// The longest time for which a unit tries to commit, however many conflicts it has.
 const UNIT_TIME_MAX: Duration = Duration::from_secs(600);
@@ -27,26 +28,13 @@ pub(crate) const WRITTEN_WORD_BYTES: usize = costs::WRITTEN_ROW / 2;
 type Answers = Vec<(usize, Result<Answer, Failure>)>;
 
 #[derive(Debug, Default)]
-pub(crate) struct Lane {
-    /// Whether this executor is the bulk lane's.
-    pub(crate) is_running: bool,
+pub(crate) struct Bulk {
     /// The most that one read may return.
     pub(crate) answer_bytes: usize,
-    /// The units that wait for memory before they start, each with the bytes that it needs.
-    waiting: Vec<(Unit, usize)>,
     /// The jobs that wait for more memory, each with the answers that have arrived meanwhile.
     pub(super) paused: BTreeMap<u64, Answers>,
-    retry_at: Instant,
-}
-
-impl Lane {
-    pub(super) fn take_waiting(&mut self, owner: ConnectionId) -> Option<Unit> {
-        self.waiting.extract_if(.., |(unit, _)| unit.owner == owner).next().map(|(unit, _)| unit)
-    }
-
-    pub(super) fn poll_timeout(&self) -> Option<Instant> {
-        (!self.waiting.is_empty() || !self.paused.is_empty()).then_some(self.retry_at)
-    }
+    /// When the units and jobs that wait for memory ask for it again.
+    pub(super) retry_at: Option<Instant>,
 }
 
 /// The unit's transaction, if it only overwrites keys and posts messages. It then needs no read, and cannot conflict.
@@ -87,37 +75,36 @@ impl Executor {
     pub(crate) fn accept(&mut self, now: Instant, old: Unit) -> ConnectionId {
         let owner = self.next_owner();
         let unit = Unit {
-            watches: old.watches,
+            kind: if old.lingers_until().is_some() { Kind::Atomic(Vec::new()) } else { old.kind },
+            route: old.route,
             submitted: now,
-            is_watch: old.is_watch,
             doubted: old.doubted,
-            stays: true,
-            is_contested: old.busy_keys != 0,
-            cargo: old.cargo,
+            rivalry: Rivalry { is_contested: old.rivalry.busy_keys != 0, ..Rivalry::default() },
             ..Unit::new(owner, old.steps, now + UNIT_TIME_MAX)
         };
         // Parsing about doubles the memory of short words.
         let bytes = unit.reservation().map_or(0, |(it, cargo)| (2 * cargo.request_bytes).min(it.limit() / 2));
-        self.lane.waiting.push((unit, bytes));
-        self.lane.retry_at = now;
+        self.states.set(owner, State::Reserving(unit, bytes));
+        self.bulk.retry_at = Some(now);
         owner
     }
 
     /// Starts the units, and continues the jobs, whose memory is available. Ends the waits that must end.
     pub(super) fn retry_reservations(&mut self, now: Instant, backend: &mut Backend) {
-        if self.lane.poll_timeout().is_none_or(|at| now < at) {
+        if self.bulk.retry_at.take_if(|at| *at <= now).is_none() {
             return;
         }
-        self.lane.retry_at = now + RETRY_PERIOD;
-        for id in self.lane.paused.keys().copied().collect::<Vec<_>>() {
-            let answers = self.lane.paused.remove(&id).unwrap_or_default();
+        for id in self.bulk.paused.keys().copied().collect::<Vec<_>>() {
+            let answers = self.bulk.paused.remove(&id).unwrap_or_default();
             self.reserve_for_job(now, backend, id);
             answers
                 .into_iter()
                 .for_each(|(part, outcome)| self.handle_job(now, backend, (id, part), outcome));
         }
-        for (unit, bytes) in std::mem::take(&mut self.lane.waiting) {
-            if let Some(unit) = self.reserve_for_unit(now, unit, bytes) {
+        for owner in self.states.owners(|state| matches!(state, State::Reserving(..))) {
+            if let Some(State::Reserving(unit, bytes)) = self.states.take(owner)
+                && let Some(unit) = self.reserve_for_unit(now, unit, bytes)
+            {
                 self.admit_bulk(now, backend, unit);
             }
         }
@@ -142,25 +129,26 @@ impl Executor {
                 return None;
             }
         }
-        self.lane.waiting.push((unit, bytes));
+        self.states.set(unit.owner, State::Reserving(unit, bytes));
+        self.bulk.retry_at.get_or_insert(now + RETRY_PERIOD);
         None
     }
 
     pub(super) fn admit_bulk(&mut self, now: Instant, backend: &mut Backend, mut unit: Unit) {
-        if let Some(deferred) = unit.cargo.as_mut().and_then(|cargo| cargo.steps.take()) {
+        if let Some(deferred) = unit.load().steps.take() {
             match deferred.0(std::mem::take(&mut unit.steps)) {
                 Ok(steps) => unit.steps = steps,
                 Err(error) => return self.finish(&unit, Err(error.into())),
             }
         }
-        unit.must_read |= backend.audience.classes().covers_commands();
+        unit.review_method(backend);
         let mut bytes = 0;
         if let Some((reservation, cargo)) = unit.reservation() {
             if unit.calls().next().is_some() {
                 // The interpreter needs the memory that the unit would reserve ahead.
                 reservation.expect(0);
             }
-            let answer_bytes = if unit.is_direct() && unit.writes() { 0 } else { self.lane.answer_bytes };
+            let answer_bytes = if unit.is_direct() && unit.writes() { 0 } else { self.bulk.answer_bytes };
             // The maps of a job with too many keys could exhaust the memory before the job notices.
             bytes = unit.parsed_bytes()
                 + unit.key_uses().min(backend.limits.keys) * WRITTEN_KEY_BYTES
@@ -173,21 +161,21 @@ impl Executor {
                 unit.reservation().inspect(|(it, _)| it.commit(bytes));
                 let request = Request::Large(Box::new(LargeCommit { transaction, ..LargeCommit::default() }));
                 backend.submit(now, Owner::Direct(unit.owner), request, unit.deadline);
-                self.direct.insert(unit.owner, unit);
+                self.states.set(unit.owner, State::Direct(unit));
             }
             Ok(None) => self.start_job(now, backend, vec![unit]),
             Err(failure) => self.finish(&unit, Err(failure)),
         }
     }
 
-    /// Reserves the memory for a job's next step. If that must wait, the job is paused, or starts again later.
+    /// Reserves the memory for a job's next step, if its unit has a reservation. If that must wait, the job is paused, or starts again later.
     pub(super) fn reserve_for_job(&mut self, now: Instant, backend: &mut Backend, id: u64) {
-        let Some(job) = self.jobs.get_mut(&id) else { return };
-        let Some((reservation, cargo)) = job.first_unit().reservation() else { return };
+        let Some((job, mut cx)) = self.jobs.enter(now, backend, id) else { return };
+        let Some((reservation, cargo)) = job.units[0].reservation() else { return };
         if !job.may_abandon() {
             return reservation.commit(job.final_bytes());
         }
-        let answer_bytes = if job.is_reading() { self.lane.answer_bytes } else { 0 };
+        let answer_bytes = if job.is_reading() { self.bulk.answer_bytes } else { 0 };
         let bytes = job.footprint(answer_bytes);
         reservation.keep(cargo.request_bytes);
         let failure = match reservation.check(bytes) {
@@ -199,8 +187,9 @@ impl Executor {
                     if !job.is_reading() || job.footprint(answer_bytes / 2) <= reservation.bytes() =>
                 {
                     // The unit that will free memory may be waiting for this job's keys.
-                    job.yield_turn(&mut Context { now, backend, contended: &mut self.contended });
-                    self.lane.paused.entry(id).or_default();
+                    job.yield_turn(&mut cx);
+                    self.bulk.retry_at.get_or_insert(now + RETRY_PERIOD);
+                    self.bulk.paused.entry(id).or_default();
                     return;
                 }
                 Wait::Continues | Wait::Yields => {
@@ -210,7 +199,7 @@ impl Executor {
             },
         };
         // Bulk work that makes progress must not extend a wait for memory.
-        self.cancelled.insert(job.first_unit().owner);
+        self.states.cancelled.insert(job.units[0].owner);
         self.end_job(now, backend, id, Some(failure));
     }
 }

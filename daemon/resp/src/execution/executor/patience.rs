@@ -17,6 +17,7 @@ use haystack_wire::slot::slot_of;
 
 use super::Executor;
 use crate::execution::backend::{Backend, Failure, Owner};
+use crate::execution::states::State;
 use crate::execution::unit::Unit;
 
 /// A unit is late after its time divided by this.
@@ -42,8 +43,8 @@ pub(crate) struct Activity {
 fn is_late(now: Instant, backend: &Backend, unit: &Unit) -> bool {
     // A blocking command tries again by itself.
     unit.submitted + unit.deadline.saturating_since(unit.submitted).min(backend.timeout) / LATE_SHARE <= now
-        && unit.remote.is_none()
-        && (backend.limits.is_bulk || unit.attempt().is_none())
+        && unit.remote().is_none()
+        && (backend.limits.is_bulk() || unit.attempt().is_none())
 }
 
 /// Adds the partitions for which a unit may be waiting, with their first slots. A script may use any.
@@ -52,7 +53,7 @@ fn add_partitions(backend: &Backend, unit: &Unit, partitions: &mut BTreeMap<Grou
     if partitions.len() == map.partitions.len() {
         return;
     }
-    if backend.limits.is_bulk || unit.calls().next().is_some() {
+    if backend.limits.is_bulk() || unit.calls().next().is_some() {
         partitions.extend(map.partitions.iter().map(|it| (it.group, it.first)));
     } else {
         unit.for_each_place(|key| {
@@ -77,7 +78,7 @@ impl Activity {
         if self.answers.is_empty()
             || !is_late(now, backend, unit)
             || backend.timeout * u32::from(unit.extensions) >= WAIT_MAX
-            || backend.limits.is_bulk && unit.deadline <= now
+            || backend.limits.is_bulk() && unit.deadline <= now
         {
             return false;
         }
@@ -102,10 +103,9 @@ impl Executor {
             return;
         }
         self.activity.answers.retain(|_, (until, _)| now < *until);
-        let running = self.jobs.values().flat_map(|job| job.units()).chain(self.reads.units());
-        let waiting = self.queues.waiting().chain(self.probing.values().map(|(unit, ..)| unit));
+        let running = self.jobs.running.values().flat_map(|job| &job.units).chain(self.reads.units());
         let mut partitions = BTreeMap::new();
-        for unit in running.chain(waiting).chain(self.direct.values()).chain(self.sent.values()) {
+        for unit in running.chain(self.states.all.values().filter_map(State::unit)) {
             if is_late(now, backend, unit) {
                 add_partitions(backend, unit, &mut partitions);
             }

@@ -1,15 +1,29 @@
 //! Takes the units that other gateways have forwarded, and reports on them (docs/internals/forwarding.md).
 
+use std::collections::VecDeque;
+
 use bytes::Bytes;
 use haystack_wire::Instant;
 use haystack_wire::message::forward::Forwarded;
 
 use super::Executor;
+use crate::cache::Cache;
+use crate::commands::script::Hash;
 use crate::execution::backend::{Backend, Failure};
 use crate::execution::parcel::unpack;
 use crate::execution::report::{Decline, Report};
-use crate::execution::unit::{Remote, Unit};
+use crate::execution::unit::{Remote, Route, Unit};
 use crate::protocol::limit::Limit;
+
+#[derive(Debug, Default)]
+pub(crate) struct Guests {
+    /// The number of units that run here for other gateways.
+    pub(crate) count: usize,
+    /// The scripts that those have sent.
+    pub(super) sources: Cache<Hash, Bytes>,
+    /// The handles of ended units, and their reports.
+    pub(crate) reports: VecDeque<(u64, Option<Bytes>)>,
+}
 
 impl Executor {
     pub(crate) fn handle_forwarded(
@@ -19,7 +33,7 @@ impl Executor {
         Forwarded { handle, number, payload, .. }: Forwarded,
     ) {
         let unpacked =
-            unpack(now, self.next_owner(), &payload, &mut self.sources).and_then(|(unit, terms)| {
+            unpack(now, self.next_owner(), &payload, &mut self.guests.sources).and_then(|(unit, terms)| {
                 if backend.forwards && terms.redelivers == backend.redelivers {
                     Ok((unit, terms))
                 } else {
@@ -28,14 +42,16 @@ impl Executor {
             });
         match unpacked {
             Ok((unit, terms)) => {
-                self.remote_units += 1;
+                self.guests.count += 1;
                 let remote = Remote { handle, number, terms, report: None, decline: None };
-                self.submit(now, backend, Unit { remote: Some(Box::new(remote)), ..unit });
+                self.submit(now, backend, Unit { route: Route::Guest(Box::new(remote)), ..unit });
             }
-            Err(reason) => self.reports.push_back((handle, Some(Report::Declined(reason).encode()))),
+            Err(reason) => self.guests.reports.push_back((handle, Some(Report::Declined(reason).encode()))),
         }
     }
+}
 
+impl Guests {
     /// Reports the end of a remote unit. Whatever this says without a receipt is final, because no other executor has
     /// the unit, and this one has no commit for it in flight.
     pub(super) fn report(&mut self, remote: &Remote, failure: Option<Failure>) {
@@ -55,15 +71,7 @@ impl Executor {
             }
             (_, Some(_)) => declined(Decline::Other),
         };
-        self.remote_units -= 1;
+        self.count -= 1;
         self.reports.push_back((remote.handle, report));
-    }
-
-    pub(crate) fn poll_report(&mut self) -> Option<(u64, Option<Bytes>)> {
-        self.reports.pop_front()
-    }
-
-    pub(crate) const fn has_remote_units(&self) -> bool {
-        self.remote_units > 0
     }
 }

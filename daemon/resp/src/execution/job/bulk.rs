@@ -51,7 +51,7 @@ pub(super) fn fits_entry(ops: &[Op], limits: &Limits) -> bool {
 
 impl Job {
     pub(super) const fn is_bulk(&self) -> bool {
-        self.inputs.limits.is_bulk
+        self.inputs.limits.is_bulk()
     }
 
     pub(super) fn prepare_bulk(&mut self) {
@@ -59,8 +59,7 @@ impl Job {
         self.searches_claims = true;
         self.estimate_memory();
         // The ordinary lane has run the script without guesses, so another timeout needs no second run to be final.
-        self.is_suspect =
-            self.units[0].cargo.as_ref().is_some_and(|it| it.exceeded == Some(Limit::ScriptTime));
+        self.is_suspect = self.units[0].cargo().is_some_and(|it| it.exceeded == Some(Limit::ScriptTime));
     }
 
     /// Reads again, with a turn on all known keys. An earlier turn is kept, so that no writer gets in between.
@@ -91,7 +90,7 @@ impl Job {
     }
 
     /// Renews the turn when that is due, or gives it up if it may be part of a deadlock.
-    pub(in crate::execution) fn tend_turn(&mut self, cx: &mut Context<'_>) {
+    pub(super) fn tend_renewable_turn(&mut self, cx: &mut Context<'_>) {
         let Some(turn) = self.turn.filter(|_| !self.renewals.keys.is_empty()) else { return };
         if !self.is_reading() {
             self.renewals.silent_since = None;

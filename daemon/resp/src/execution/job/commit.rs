@@ -2,16 +2,15 @@
 
 use bytes::Bytes;
 use haystack_client_core::data::{Absences, Answer, Request};
-use haystack_wire::message::data::{Action, Op, OpResult, Transaction, Verdict, Wanted};
+use haystack_wire::message::data::{Op, Transaction, Verdict, Wanted};
 use haystack_wire::message::turn::CommitOptions;
 
 use super::bulk::fits_entry;
 use super::{Context, Job, Phase, Progress};
 use crate::commands::pubsub::{add_post, database_of_mailbox};
-use crate::commands::view::Need;
 use crate::execution::backend::{Failure, Owner, Reader, Rider};
 use crate::execution::snapshot::{Mode, Round, Seen};
-use crate::execution::unit::{Done, Step};
+use crate::execution::unit::Done;
 use crate::limits::DELIVERED_ENTRIES_WHEN_FULL;
 use crate::protocol::limit::Limit;
 
@@ -30,7 +29,7 @@ impl Job {
         self.refusal = self.evaluation.results.first().and_then(|result| result.as_ref().err().cloned());
         // The bulk lane reads the keys again, so this refusal needs no validation.
         if let Some(error) = &self.refusal
-            && self.inputs.limits.escalates
+            && self.inputs.limits.escalates()
             && error.is_of_lane()
             && !self.is_merged()
         {
@@ -109,9 +108,9 @@ impl Job {
             && let Some(compact) = self.compact(&transaction)
         {
             self.is_compact = true;
-            Ok(self.submit(cx, Phase::Committing, compact))
+            Ok(self.submit(cx, compact))
         } else {
-            Ok(self.submit(cx, Phase::Committing, transaction))
+            Ok(self.submit(cx, transaction))
         }
     }
 
@@ -150,7 +149,7 @@ impl Job {
             self.phase = Phase::Probing(self.round(cx, Mode::Confirmed, keys), transaction);
             return Ok(Progress::Waits);
         }
-        Ok(self.submit(cx, Phase::Committing, transaction))
+        Ok(self.submit(cx, transaction))
     }
 
     /// The absent keys that the evaluated transactions watch. They have no version that a condition could test.
@@ -158,17 +157,12 @@ impl Job {
         let evaluated = self.units.iter().zip(&self.evaluation.results);
         evaluated
             .filter(|(_, done)| !matches!(done, Ok(Done::Aborted)))
-            .flat_map(|(unit, _)| &unit.watches)
+            .flat_map(|(unit, _)| unit.watches())
             .filter_map(|watch| self.inputs.seen[&watch.key].absent_at().map(|at| (watch.key.clone(), at)))
             .collect()
     }
 
-    pub(super) fn submit(
-        &mut self,
-        cx: &mut Context<'_>,
-        phase: Phase,
-        mut transaction: Transaction,
-    ) -> Progress {
+    pub(super) fn submit(&mut self, cx: &mut Context<'_>, mut transaction: Transaction) -> Progress {
         if self.is_bulk() && self.needs_large_commit(&transaction) {
             return self.submit_large(cx, transaction);
         }
@@ -181,11 +175,7 @@ impl Job {
                     .then
                     .iter()
                     .any(|op| self.inputs.is_drained_by(op) || self.inputs.is_of_groups(op)),
-            unclaimed: if matches!(phase, Phase::Committing) {
-                self.assumed_unclaimed()
-            } else {
-                Default::default()
-            },
+            unclaimed: self.assumed_unclaimed(),
             ..CommitOptions::default()
         };
         let is_unguarded = self.is_unguarded || cx.backend.mutation.is("WatchUnguarded");
@@ -193,19 +183,17 @@ impl Job {
         // Remote units share no job with a `WATCH`, so no commit needs both riders.
         let rider = if !absences.is_empty() {
             Rider::Absences(absences)
-        } else if matches!(phase, Phase::Committing) {
+        } else {
             match self.receipts(cx, &mut transaction) {
                 None => return self.abandon(),
                 Some(receipts) if receipts.is_empty() && !cx.backend.forwards => Rider::None,
                 Some(receipts) => Rider::Receipts(receipts),
             }
-        } else {
-            Rider::None
         };
         let owner = Owner::Part(Reader::Job(self.id), 0);
         let is_overwrite = self.found_store_full && self.inputs.only_overwrites(&transaction.then);
         cx.backend.commit(cx.now, owner, transaction, (options, is_overwrite), rider, self.deadline);
-        self.phase = phase;
+        self.phase = Phase::Committing;
         Progress::Waits
     }
 
@@ -285,57 +273,15 @@ impl Job {
             Ok(Progress::Waits)
         } else if !self.note_changes(cx, &round) {
             Ok(Progress::Done)
-        } else if self.is_bulk()
+        } else if (self.is_bulk() || self.has_turn() && self.absences().is_empty())
             && self.inputs.seen.values().map(Seen::version).eq(round.seen.iter().map(Seen::version))
         {
-            // Among many absent keys, some always share a bucket with a deleted one. A commit tests them under locks.
-            Ok(self.submit_large(
-                cx,
-                Transaction { conditions: self.inputs.conditions(), ..Transaction::default() },
-            ))
-        } else if self.units[0].is_queued && (self.has_turn() || !cx.backend.has_collections)
-            // A locking read would not tell whether a watched key was set and deleted again.
-            && self.absences().is_empty()
-        {
-            // Even during a turn, keys expire and an absent key appears changed if it shares a bucket with a deleted one.
-            let read = |(key, need): (&Bytes, &Need)| Op {
-                key: key.clone(),
-                action: if need.value { Action::Get } else { Action::Inspect },
-            };
-            let reads =
-                Transaction { then: self.inputs.needs.iter().map(read).collect(), ..Transaction::default() };
-            Ok(self.submit(cx, Phase::Locking, reads))
+            // An absent key appears changed if it shares a bucket with a deleted one, even during a turn. A commit tests
+            // it under a lock, but cannot tell whether a watched key was set and deleted again.
+            let test = Transaction { conditions: self.inputs.conditions(), ..Transaction::default() };
+            Ok(if self.is_bulk() { self.submit_large(cx, test) } else { self.submit(cx, test) })
         } else {
             self.on_changed(cx)
         }
-    }
-
-    pub(super) fn on_locked_read(
-        &mut self,
-        cx: &mut Context<'_>,
-        answer: Answer,
-    ) -> Result<Progress, Failure> {
-        let results = match answer {
-            Answer::Executed { verdict: Verdict::Then(results), .. }
-                if results.len() == self.inputs.needs.len() =>
-            {
-                results
-            }
-            // A locking read is limited to one transaction's worth of values, but two lock-free rounds may still succeed.
-            _ => return Ok(self.take_turn(cx)),
-        };
-        // An unconditional command depends on a key's type only if it needs the value.
-        let has_typed_steps = !self.units.iter().flat_map(|unit| &unit.steps).all(Step::is_unconditional);
-        let refreshed = |((old, need), result): ((&Seen, &Need), _)| {
-            old.refreshed(
-                if let OpResult::Got(item) = result { item } else { None },
-                has_typed_steps || need.value,
-            )
-        };
-        let seen: Option<Vec<Seen>> =
-            self.inputs.seen.values().zip(self.inputs.needs.values()).zip(results).map(refreshed).collect();
-        let Some(seen) = seen else { return Ok(self.take_turn(cx)) };
-        self.read_bytes = seen.iter().map(Seen::bytes).sum();
-        self.begin_evaluation(cx, seen, true)
     }
 }

@@ -33,7 +33,7 @@ impl Job {
         let unit = &self.units[0];
         if fits_level_3(commit)
             || self.is_merged()
-            || !unit.watches.is_empty()
+            || !unit.watches().is_empty()
             || !unit.steps.iter().all(Step::is_unconditional)
             || self.inputs.seen.values().any(|seen| seen.collection.is_some())
         {

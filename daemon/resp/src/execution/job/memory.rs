@@ -84,14 +84,13 @@ impl Job {
         let limit = self.units[0].reservation().map_or(memory.attainable() as usize, |(it, _)| it.limit());
         let attainable = limit.saturating_sub(self.step_bytes());
         let data_bytes = self.memory.request_bytes + self.read_bytes;
-        let sizing = &mut self.units[0].cargo.get_or_insert_default().sizing;
+        let sizing = &mut self.units[0].load().sizing;
         self.allowance = Some(sizing.next(memory, data_bytes, attainable));
     }
 
     /// Notes that the interpreter has ended. Returns whether its scripts should run again with a larger allowance.
     pub(in crate::execution) fn end_allowance(&mut self, is_exceeded: bool) -> bool {
-        self.allowance = None;
-        is_exceeded && self.units[0].cargo.as_mut().is_some_and(|cargo| cargo.sizing.raise())
+        self.allowance.take().is_some() && is_exceeded && self.units[0].load().sizing.raise()
     }
 
     /// The memory that an evaluated job needs until its reply is encoded.
@@ -105,7 +104,7 @@ impl Job {
             return evaluate(self);
         }
         let input_bytes = self.input_bytes();
-        let reservation = self.units[0].cargo.as_ref().and_then(|cargo| cargo.reservation.clone());
+        let reservation = self.units[0].cargo().and_then(|cargo| cargo.reservation.clone());
         let meter = &mut self.evaluation.view.meter;
         let reserved = self.memory.peak.saturating_sub(input_bytes).max(meter.used() + STEP_BYTES);
         meter.fund(reserved, Arc::new(Credit { reservation, input_bytes }));
@@ -131,7 +130,7 @@ impl Job {
             // Doubling keeps the repeated work below the useful work.
             reservation.expect(2 * bytes);
         }
-        self.units[0].cargo.iter_mut().for_each(|cargo| cargo.needed_bytes = bytes);
+        self.units[0].load().needed_bytes = bytes;
         self.abandon()
     }
 

@@ -15,7 +15,7 @@ use crate::execution::evaluation::Evaluation;
 use crate::execution::inputs::Supplement;
 use crate::execution::lister::Lister;
 use crate::execution::snapshot::{Mode, Round, Seen};
-use crate::execution::unit::{Step, Unit};
+use crate::execution::unit::Unit;
 use crate::protocol::limit::{Limit, LimitError};
 
 /// A job whose scripts have taken this long commits its finished commands, so that it does not outlast its turn.
@@ -194,13 +194,12 @@ impl Job {
     /// Runs a script again in a new job if it has exceeded a limit, since guesses make it read keys that it may not need.
     pub(super) fn retry_without_guesses(&mut self, failure: Failure) -> Result<Progress, Failure> {
         match (&mut self.units[..], &failure) {
-            ([unit @ Unit { guessed_failure: None, is_pipeline: false, .. }], Failure::Refused(_))
-                if unit.steps.iter().any(|step| matches!(step, Step::Script(_))) =>
+            ([unit @ Unit { guessed_failure: None, .. }], Failure::Refused(_))
+                if !unit.is_pipeline() && unit.calls().next().is_some() =>
             {
                 unit.guessed_failure = Some(Box::new(failure));
-                unit.is_solo = true;
-                self.evaluation.results.clear();
-                Ok(Progress::Done)
+                unit.batch_max = 1;
+                Ok(self.abandon())
             }
             _ => Err(failure),
         }
@@ -236,14 +235,14 @@ impl Job {
             let hot = new_keys().filter(|key| is_contended(cx.contended, cx.now, key));
             let hot: Needs = hot.map(|key| (key.clone(), missed[key].clone())).collect();
             if !hot.is_empty() {
-                return Ok(self.requeue(hot));
+                return Ok(Progress::Requeues(hot));
             }
         }
         // More rows of the same versions belong to the same snapshot, whenever they are read.
         self.is_atomic &= new_keys().next().is_none();
         read_rows_ahead(missed, self.passes, 0);
         self.inputs.earlier_bytes = self.inputs.bytes();
-        if self.inputs.limits.is_bulk {
+        if self.inputs.limits.is_bulk() {
             self.inputs.widen(missed);
         }
         if self.inputs.needs.is_empty() && missed.len() <= HOT_KEYS_MAX {
@@ -295,7 +294,7 @@ impl Job {
                 // But a delivery needs no more than it can return, so there is one whenever the bytes have doubled.
                 let delivered_bytes = self.inputs.limits.delivered_bytes;
                 let doublings = |bytes: usize| (bytes as u64 / delivered_bytes).checked_ilog2();
-                if self.inputs.limits.is_bulk
+                if self.inputs.limits.is_bulk()
                     && doublings(self.inputs.earlier_bytes) == doublings(self.read_bytes)
                     && let needs = self.inputs.unanswered(&misses.needs)
                     && !needs.is_empty()

@@ -9,7 +9,7 @@ use haystack_wire::message::rows::Type;
 use super::{Context, Job, Progress};
 use crate::execution::parcel::PARCEL_BYTES_MAX;
 use crate::execution::report::{Decline, Report, Results};
-use crate::execution::unit::{Done, Remote};
+use crate::execution::unit::{Done, Remote, Route};
 
 /// The bytes of all reports in one commit.
 const REPORTS_BYTES_MAX: usize = 1 << 20;
@@ -19,7 +19,7 @@ const LENGTHS_MAX: usize = 16;
 impl Job {
     /// Writes the reports for the finished evaluation. Returns false if a unit must be declined instead.
     pub(super) fn write_reports(&mut self, cx: &Context<'_>) -> bool {
-        if self.units.iter().all(|unit| unit.remote.is_none()) {
+        if self.units.iter().all(|unit| unit.remote().is_none()) {
             return true;
         }
         let spans = self.spans_partitions(cx.backend);
@@ -33,14 +33,14 @@ impl Job {
             queues.take(LENGTHS_MAX).map(|(key, kind, len)| (key.clone(), kind, len)).collect();
         // A script can use the keys that the job's other scripts have declared, without missing them.
         let declared = self.units.iter().flat_map(|unit| unit.calls()).flat_map(|call| &call.keys);
-        let anchor =
-            self.units.iter().find_map(|unit| cx.backend.partition(&unit.remote.as_ref()?.terms.anchor));
+        let anchor = self.units.iter().find_map(|unit| cx.backend.partition(&unit.remote()?.terms.anchor));
         let reachable = self.inputs.discovered.iter().chain(declared).take_while(|_| spans);
         let outside: BTreeSet<_> =
             reachable.filter(|key| cx.backend.partition(key) != anchor).cloned().collect();
         for (at, unit) in self.units.iter_mut().enumerate() {
-            let Some(mut remote) = unit.remote.take() else { continue };
-            remote.report = None;
+            let Some(remote) = unit.remote() else { continue };
+            let mut written = None;
+            let mut decline = remote.decline;
             // An attempt that will be parked has done nothing, and keeps its number for a later commit.
             if let Some(Ok(Done::Replies(replies))) = evaluation.results.get(at).filter(|_| !unit.must_park())
             {
@@ -56,25 +56,28 @@ impl Job {
                     } else {
                         Vec::new()
                     },
-                    busy_keys: if spans { unit.busy_keys } else { 0 },
+                    busy_keys: if spans { unit.rivalry.busy_keys } else { 0 },
                 })
                 .encode();
                 bytes += report.len();
                 if evaluation.publishers.contains(&at) {
-                    remote.decline = Some(Decline::Publishes);
-                } else if !unit.may_stray
+                    decline = Some(Decline::Publishes);
+                } else if !remote.terms.may_stray
                     && unit.calls().next().is_some()
                     && !outside.is_empty()
                     && !outside.is_subset(&unit.calls().flat_map(|call| call.keys.iter().cloned()).collect())
                 {
                     // If the origin has given up, it lets the connection's next commands run in those partitions.
-                    remote.decline = Some(Decline::Spans);
+                    decline = Some(Decline::Spans);
                 } else if report.len() > PARCEL_BYTES_MAX || bytes > REPORTS_BYTES_MAX {
-                    remote.decline = Some(Decline::Other);
+                    decline = Some(Decline::Other);
                 }
-                remote.report = Some(report);
+                written = Some(report);
             }
-            unit.remote = Some(remote);
+            if let Route::Guest(remote) = &mut unit.route {
+                remote.report = written;
+                remote.decline = decline;
+            }
         }
         self.reported().all(|remote| remote.decline.is_none())
     }
@@ -82,7 +85,9 @@ impl Job {
     fn reported(&mut self) -> impl Iterator<Item = &mut Remote> {
         self.units
             .iter_mut()
-            .filter_map(|unit| unit.remote.as_deref_mut())
+            .filter_map(
+                |unit| if let Route::Guest(remote) = &mut unit.route { Some(&mut **remote) } else { None },
+            )
             .filter(|remote| remote.report.is_some())
     }
 

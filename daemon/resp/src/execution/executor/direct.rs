@@ -1,0 +1,111 @@
+//! Runs the units that need no job: native transactions, and pipelines of reads.
+
+use std::collections::BTreeSet;
+
+use haystack_client_core::data::Answer;
+use haystack_wire::Instant;
+use haystack_wire::codec::Encode as _;
+use haystack_wire::message::data::{Action, Verdict};
+use haystack_wire::message::turn::CommitOptions;
+
+use super::Executor;
+use crate::execution::backend::{Backend, ConnectionId, Deadline, Failure, Owner, Rider};
+use crate::execution::job::{check_key_count, removed_keys};
+use crate::execution::states::State;
+use crate::execution::unit::Unit;
+
+/// Larger replies to writes are acknowledged at once, so that commands such as `GETDEL` free memory without delay.
+const IDLE_REPLY_BYTES_MAX: usize = 8 << 10;
+
+impl Executor {
+    pub(super) fn start_direct(&mut self, now: Instant, backend: &mut Backend, mut unit: Unit) {
+        let mut transaction = match unit.transaction(backend) {
+            Ok(transaction) => transaction,
+            Err(error) => return self.fail(now, backend, unit, error.into()),
+        };
+        if transaction.then.len() > backend.limits.keys {
+            let keys: BTreeSet<_> = transaction.keys().map(|(key, _)| key).collect();
+            if let Err(failure) = check_key_count(keys.len(), backend.limits.keys) {
+                return self.fail(now, backend, unit, failure);
+            }
+        }
+        if unit.writes() {
+            // A string command must fail on a collection before anything is written. A job then finds out the type.
+            let ops = transaction.then.iter_mut().chain(&mut transaction.otherwise);
+            ops.filter(|op| matches!(op.action, Action::Get)).for_each(|op| op.action = Action::GetNonEmpty);
+        }
+        let is_merged = unit.is_pipeline() && unit.ops().filter(|op| op.writes()).count() > 1;
+        let unclaimed =
+            if backend.may_have_claims() { removed_keys(&transaction) } else { Default::default() };
+        let options = CommitOptions { is_merged, unclaimed, ..CommitOptions::default() };
+        let deadline = Deadline::new(now, unit.deadline, unit.is_pipeline());
+        backend.commit(now, Owner::Direct(unit.owner), transaction, (options, false), Rider::None, deadline);
+        self.states.set(unit.owner, State::Direct(unit));
+    }
+
+    pub(crate) fn handle_direct(
+        &mut self,
+        now: Instant,
+        backend: &mut Backend,
+        owner: ConnectionId,
+        outcome: Result<Answer, Failure>,
+    ) {
+        let Some(State::Direct(mut unit)) = self.states.take(owner) else { return };
+        // News of a subscriber on another daemon may have arrived during the commit.
+        unit.count_receivers(&mut backend.audience);
+        if matches!(&outcome, Ok(Answer::Executed { verdict, .. }) if unit.writes() && verdict.encoded_len() > IDLE_REPLY_BYTES_MAX)
+            && let Some(key) = unit.home_key()
+        {
+            backend.acknowledge(now, key.clone());
+        }
+        match outcome {
+            Ok(Answer::Executed { verdict: Verdict::Then(results), .. })
+                if !unit.may_have_read_collection(&results) =>
+            {
+                self.counts.lookups.note_results(&results);
+                self.finish(&unit, Ok(unit.replies(true, &results)))
+            }
+            Ok(Answer::Executed { verdict: Verdict::Otherwise(results), .. }) => {
+                self.finish(&unit, Ok(unit.replies(false, &results)))
+            }
+            // Only a job learns the type of an empty value. A failed increment has discarded the whole transaction, but in
+            // Redis the other commands take effect. One that was too large may fit a job's commit, which has no old values.
+            Ok(Answer::Executed { .. }) | Err(Failure::Claimed) => self.retry(now, backend, unit.for_job()),
+            // The leader may learn of feature level 4 after this gateway. A job on strings does not need that level.
+            Err(it) if backend.has_collections && it.is_level_too_low() => {
+                self.retry(now, backend, unit.for_job())
+            }
+            Ok(_) => self.finish(&unit, Err(Failure::Uncertain(None))),
+            Err(failure) => self.fail(now, backend, unit, failure),
+        }
+        self.resume(now, backend);
+    }
+
+    /// Starts the next shared batch of pipelined reads, if one is due.
+    pub(crate) fn flush(&mut self, now: Instant, backend: &mut Backend) {
+        if self.reads.has_batch() {
+            self.reads.start_shared(now, backend);
+        }
+    }
+
+    pub(crate) fn handle_reads(
+        &mut self,
+        now: Instant,
+        backend: &mut Backend,
+        request: (u64, usize),
+        outcome: Result<Answer, Failure>,
+    ) {
+        let before = self.reads.bytes;
+        let outcome = self.jobs.check_room(backend, before).and(outcome);
+        let ended = self.reads.handle_answer(now, backend, request, outcome, &mut self.counts.lookups);
+        self.jobs.bytes = self.jobs.bytes - before + self.reads.bytes;
+        for (unit, result) in ended {
+            self.states.take(unit.owner);
+            match result {
+                Some(Ok(done)) => self.finish(&unit, Ok(done)),
+                Some(Err(failure)) => self.fail(now, backend, unit, failure),
+                None => self.retry(now, backend, unit),
+            }
+        }
+    }
+}

@@ -1,0 +1,247 @@
+//! Starts and advances jobs, and gives each unit of an ended job its fate.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use haystack_client_core::data::Answer;
+use haystack_wire::Instant;
+use haystack_wire::message::data::{Item, OpResult, UNCOMMITTED};
+
+use super::Executor;
+use crate::IdMap;
+use crate::cache::Cache;
+use crate::execution::backend::{Backend, Failure, Owner, Reader};
+use crate::execution::evaluation::Evaluation;
+use crate::execution::job::{Context, Job, Progress, too_slow};
+use crate::execution::states::State;
+use crate::execution::unit::Unit;
+use crate::protocol::limit::Limit;
+
+/// After a shared job has failed, its units run in batches that are this many times smaller.
+const BATCH_DIVISOR: usize = 4;
+/// If the jobs hold too much memory, those with more than this move to the bulk lane, where they wait for memory.
+const LIGHT_JOB_BYTES_MAX: usize = 16 << 10;
+
+#[derive(Debug, Default)]
+pub(crate) struct Jobs {
+    pub(super) running: BTreeMap<u64, Box<Job>>,
+    /// See [`Context::contended`].
+    pub(super) contended: Cache<Bytes, Instant>,
+    /// For each decided job that still has locks, the keys that it holds in the queues.
+    unlocking: IdMap<u64, Vec<Bytes>>,
+    /// The memory of all jobs' reads, writes and replies, and of pipelined reads.
+    pub(crate) bytes: usize,
+    /// The same figure for the daemon's other gateways.
+    pub(crate) bytes_elsewhere: usize,
+    /// The limit on both together.
+    pub(crate) bytes_max: Option<usize>,
+}
+
+impl Jobs {
+    /// Fails if work that holds so many bytes must stop to free memory. A refusal makes it continue in the bulk lane.
+    pub(super) fn check_room(&self, backend: &Backend, bytes: usize) -> Result<(), Failure> {
+        match self.bytes_max.filter(|max| self.bytes + self.bytes_elsewhere > *max) {
+            Some(_) if !backend.limits.escalates() => Err(Failure::busy()),
+            Some(_) if bytes > LIGHT_JOB_BYTES_MAX => Err(Failure::too_large(&backend.limits)),
+            _ => Ok(()),
+        }
+    }
+
+    /// A running job, with what it needs to take a step.
+    pub(super) fn enter<'a>(
+        &'a mut self,
+        now: Instant,
+        backend: &'a mut Backend,
+        id: u64,
+    ) -> Option<(&'a mut Job, Context<'a>)> {
+        Some((self.running.get_mut(&id)?, Context { now, backend, contended: &mut self.contended }))
+    }
+}
+
+impl Executor {
+    pub(super) fn start_job(&mut self, now: Instant, backend: &mut Backend, units: Vec<Unit>) {
+        let id = self.next_id();
+        let units = self.with_parked(now, backend, units);
+        units.iter().for_each(|unit| self.states.set(unit.owner, State::InJob(id)));
+        self.jobs.running.insert(id, Box::new(Job::new(id, now, units, backend.limits)));
+        self.advance(now, backend, id, Job::start);
+    }
+
+    pub(super) fn cancel_job(&mut self, now: Instant, backend: &mut Backend, id: u64) {
+        match self.jobs.running.get(&id) {
+            Some(job) if job.may_abandon() => self.end_job(now, backend, id, Some(Failure::cancelled())),
+            Some(job) if job.units.len() == 1 => backend.give_up(now, Owner::Part(Reader::Job(id), 0)),
+            _ => {}
+        }
+    }
+
+    pub(crate) fn handle_job(
+        &mut self,
+        now: Instant,
+        backend: &mut Backend,
+        (id, part): (u64, usize),
+        outcome: Result<Answer, Failure>,
+    ) {
+        if let Some(answers) = self.bulk.paused.get_mut(&id) {
+            return answers.push((part, outcome));
+        }
+        self.advance(now, backend, id, |job, cx| job.handle_answer(cx, part, outcome));
+        self.resume(now, backend);
+    }
+
+    /// Ends a job at its commit point. Its first unit's keys stay busy until they are unlocked, since the next job would
+    /// only wait for that. Meanwhile the answered clients return, and join that job instead of the one after it.
+    pub(crate) fn handle_decided(
+        &mut self,
+        now: Instant,
+        backend: &mut Backend,
+        id: u64,
+        outcome: Result<Answer, Failure>,
+    ) {
+        let mut keys = Vec::new();
+        if let Some(unit) =
+            self.jobs.running.get(&id).map(|job| &job.units[0]).filter(|it| it.rivalry.is_queued)
+        {
+            unit.for_each_key(|key, _| keys.push(key.clone()));
+        }
+        keys.iter().for_each(|key| self.queues.hold(key));
+        self.jobs.unlocking.insert(id, keys);
+        self.handle_job(now, backend, (id, 0), outcome);
+    }
+
+    pub(crate) fn handle_unlocked(&mut self, now: Instant, backend: &mut Backend, id: u64) {
+        self.jobs.unlocking.swap_remove(&id).iter().flatten().for_each(|key| self.queues.release(key));
+        self.resume(now, backend);
+    }
+
+    /// Lets a job take a step, unless the jobs hold too much memory already.
+    pub(super) fn advance(
+        &mut self,
+        now: Instant,
+        backend: &mut Backend,
+        id: u64,
+        step: impl FnOnce(&mut Job, &mut Context<'_>) -> Result<Progress, Failure>,
+    ) {
+        let Some(job) = self.jobs.running.get(&id) else { return };
+        let before = job.bytes();
+        let room = if job.may_abandon() { self.jobs.check_room(backend, before) } else { Ok(()) };
+        let Some((job, mut cx)) = self.jobs.enter(now, backend, id) else { return };
+        let progress = room.and_then(|()| step(job, &mut cx));
+        self.counts.conflicts += std::mem::take(&mut job.conflicts);
+        let is_cancelled =
+            job.may_abandon() && job.units.iter().any(|unit| self.states.cancelled.contains(&unit.owner));
+        let has_outgrown_lane = job.has_outgrown_lane(now);
+        // Other gateways wait for a job that has a turn, so its scripts run first.
+        let is_urgent = job.has_turn();
+        self.jobs.bytes = job.bytes() + self.jobs.bytes - before;
+        match progress {
+            Ok(Progress::Done) => self.end_job(now, backend, id, None),
+            Err(failure) => self.end_job(now, backend, id, Some(failure)),
+            Ok(_) if is_cancelled => self.end_job(now, backend, id, Some(Failure::cancelled())),
+            Ok(Progress::Requeues(hot_keys)) => {
+                let Some(mut job) = self.take_job(now, backend, id) else { return };
+                let mut unit = job.units.remove(0);
+                self.queues.leave(&mut unit);
+                unit.rivalry.hot_keys = hot_keys.into_iter().collect();
+                self.enqueue(now, backend, unit)
+            }
+            Ok(_) if has_outgrown_lane => self.end_job(now, backend, id, Some(too_slow(backend.timeout))),
+            Ok(Progress::Waits) => self.reserve_for_job(now, backend, id),
+            Ok(Progress::Calls) => {
+                self.scripts.add(id, is_urgent && !backend.limits.is_bulk());
+                self.reserve_for_job(now, backend, id)
+            }
+        }
+    }
+
+    /// Tends the jobs' turns, and ends the waits that have no timeout of their own.
+    pub(super) fn sweep_jobs(&mut self, now: Instant, backend: &mut Backend) {
+        for id in self.jobs.running.keys().copied().collect::<Vec<_>>() {
+            let Some((job, mut cx)) = self.jobs.enter(now, backend, id) else { continue };
+            job.tend_turn(&mut cx);
+            if job.is_overdue(now) {
+                self.end_job(
+                    now,
+                    backend,
+                    id,
+                    Some(Failure::timeout("it waited too long for scripts to finish")),
+                );
+            } else if job.has_stragglers(now, cx.backend) {
+                self.advance(now, backend, id, Job::skip_stragglers);
+            }
+        }
+        self.scripts.waiting.retain(|id| self.jobs.running.contains_key(id));
+    }
+
+    fn take_job(&mut self, now: Instant, backend: &mut Backend, id: u64) -> Option<Box<Job>> {
+        let (job, mut cx) = self.jobs.enter(now, backend, id)?;
+        job.stop(&mut cx);
+        let job = self.jobs.running.remove(&id)?;
+        self.jobs.bytes -= job.bytes();
+        self.bulk.paused.remove(&id);
+        job.units.iter().for_each(|unit| drop(self.states.take(unit.owner)));
+        Some(job)
+    }
+
+    pub(super) fn end_job(&mut self, now: Instant, backend: &mut Backend, id: u64, failure: Option<Failure>) {
+        let Some(job) = self.take_job(now, backend, id) else { return };
+        let failure = failure.map(|failure| job.explain(now, failure));
+        let last_slot = job.spans_partitions(backend).then(|| job.last_slot()).flatten();
+        let Job { units, evaluation: Evaluation { results, writers, view, lookups, .. }, .. } = *job;
+        if failure.is_none() {
+            let own = lookups.into_iter().zip(&units).filter(|(_, unit)| unit.remote().is_none());
+            self.counts.lookups = own.fold(self.counts.lookups, |sum, (lookups, _)| sum.plus(lookups));
+            let own = writers.iter().map(|at| &units[*at]).filter(|unit| unit.remote().is_none());
+            self.waiters.handle_commit(
+                now,
+                units[0].deadline,
+                view.written_collections(),
+                own.map(|it| it.owner),
+            );
+        }
+        let is_shared = units.len() > 1;
+        let mut results = results.into_iter();
+        // Running each unit alone would deepen an overload. It is needed only to isolate those that cannot succeed.
+        let stays_shared = match &failure {
+            Some(Failure::Unavailable(_)) => !backend.health.has_recent_failure(now),
+            Some(Failure::Refused(error)) => matches!(error.limit, Limit::DataSize | Limit::Keys),
+            _ => false,
+        };
+        let batch_max = if stays_shared { units.len().div_ceil(BATCH_DIVISOR) as u16 } else { 1 };
+        for (at, mut unit) in units.into_iter().enumerate() {
+            if let Some(slot) = last_slot.filter(|_| unit.remote().is_none()) {
+                self.routes.handle_span(now, backend, &unit, slot);
+            }
+            let has_receipt = unit.remote().is_some_and(|remote| remote.report.is_some());
+            match (&failure, results.next()) {
+                (None, Some(Ok(_))) if unit.must_park() => {
+                    self.queues.leave(&mut unit);
+                    self.parking.park(now, backend, &mut self.states, unit)
+                }
+                (Some(Failure::Uncertain(_)), _)
+                    if has_receipt && backend.mutation.is("UncertainUnitDeclined") =>
+                {
+                    self.finish(&unit, Err(Failure::Split))
+                }
+                (None, Some(Ok(done))) => self.finish(&unit, Ok(done)),
+                (None, Some(Err(error))) => self.fail(now, backend, unit, error.into()),
+                (None, None) => self.retry(now, backend, unit),
+                // Only units that wrote get the ticket. A failed SET NX or aborted EXEC would mistake the job's commit
+                // for its own success.
+                (Some(failure @ Failure::Uncertain(_)), _) if has_receipt || writers.contains(&at) => {
+                    self.finish(&unit, Err(failure.clone()))
+                }
+                // One unit must neither fail the others nor shorten their timeouts.
+                (Some(_), _) if is_shared => self.retry(now, backend, Unit { batch_max, ..unit }),
+                // Leaders refuse a job's read below feature level 3, which proves that an empty value was a string.
+                (Some(failure), _) if failure.is_level_too_low() && unit.has_read_empty_value() => {
+                    let empty = Item { value: Bytes::new(), version: UNCOMMITTED, ttl_ms: None, date: None };
+                    self.finish(&unit, Ok(unit.replies(true, &[OpResult::Got(Some(empty))])))
+                }
+                // A client may need a script to release a lock in a full store, so `SCRIPT LOAD` must work there.
+                (Some(Failure::Refused(_)), _) if unit.make_loads_local() => self.retry(now, backend, unit),
+                (Some(failure), _) => self.fail(now, backend, unit, failure.clone()),
+            }
+        }
+    }
+}

@@ -1,0 +1,225 @@
+//! Decides where and how a unit runs, and takes it there.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use haystack_client_core::data::Answer;
+use haystack_wire::Instant;
+use haystack_wire::message::data::Wanted;
+
+use super::Executor;
+use crate::execution::backend::{Backend, ConnectionId, Deadline, Failure, Reader};
+use crate::execution::job::is_contended;
+use crate::execution::snapshot::{Mode, Round};
+use crate::execution::states::{Probed, State};
+use crate::execution::unit::{Kind, Method, Route, Unit};
+
+/// How much longer than usual a unit waits for its anchor to answer, before it runs here instead.
+const ANCHOR_PATIENCE: Duration = Duration::from_millis(200);
+
+/// Why a unit is being routed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Stage {
+    New,
+    Again,
+    /// Its partitions have just answered.
+    Probed,
+}
+
+#[derive(Debug)]
+enum Next {
+    Reserve,
+    Escalate,
+    Read,
+    Defer,
+    Probe(Probed, Vec<Bytes>),
+    Forward,
+    Queue,
+    Start,
+}
+
+impl Executor {
+    /// Moves a unit that has had no effect, and is in no queue, to its next state.
+    #[inline]
+    pub(super) fn route(&mut self, now: Instant, backend: &mut Backend, mut unit: Unit, stage: Stage) {
+        match self.decide(now, backend, &mut unit, stage) {
+            Next::Reserve => self.admit_bulk(now, backend, unit),
+            Next::Escalate => self.escalate(backend, unit),
+            Next::Read => {
+                self.states.set(unit.owner, State::Reading);
+                self.reads.add(now, backend, unit)
+            }
+            Next::Defer => {
+                self.pushes.push(unit.owner);
+                self.states.set(unit.owner, State::Deferred(unit))
+            }
+            Next::Probe(probed, keys) => self.probe(now, backend, unit, probed, keys),
+            Next::Forward => self.forward(now, backend, unit, false),
+            Next::Queue => self.enqueue(now, backend, unit),
+            Next::Start => self.start(now, backend, unit),
+        }
+    }
+
+    #[inline]
+    fn decide(&mut self, now: Instant, backend: &Backend, unit: &mut Unit, stage: Stage) -> Next {
+        if matches!(unit.route, Route::Bulk(_)) {
+            return if backend.limits.is_bulk() { Next::Reserve } else { Next::Escalate };
+        }
+        let spans = backend.client.map().is_some_and(|map| unit.spans_partitions(map));
+        if unit.writes() {
+            unit.review_method(backend);
+            if stage == Stage::New && self.waiters.has_lines() && self.wakes_ahead(unit) {
+                return Next::Defer;
+            }
+        } else if unit.is_pipeline()
+            && unit.steps.iter().all(|step| step.as_read().is_some())
+            && (!spans || self.reads.is_sharing(now))
+        {
+            return Next::Read;
+        } else if unit.method != Method::QueuedJob && !(spans && self.is_contended_read(now, unit)) {
+            return Next::Start;
+        }
+        // A write that is never sent has a known outcome, so its client can repeat it on another daemon. And one that
+        // involves an unavailable partition must hold no key of the others, in the queues or as a lock.
+        let silent = |unit: &Unit| {
+            let mut silent = BTreeMap::new();
+            if spans && stage != Stage::Probed && !backend.mutation.is("PartitionsNotProbed") {
+                unit.for_each_place(|key| silent.extend(backend.silent_partition(now, key).zip(Some(key))));
+            }
+            silent.into_values().cloned().collect::<Vec<_>>()
+        };
+        if let Some(key) = unit.doubtful_key(backend).filter(|_| stage != Stage::Probed) {
+            return Next::Probe(Probed::Keys, [silent(unit), vec![key.clone()]].concat());
+        }
+        if !spans && unit.is_direct() && backend.has_collections && unit.shared_mailbox().is_none() {
+            // The partition's leader orders this write fairly with the turns of jobs, so it need not queue here.
+            return Next::Start;
+        }
+        let is_busy = |key: &Bytes| self.queues.is_busy(key) || is_contended(&self.jobs.contended, now, key);
+        self.routes.choose(now, backend, unit, is_busy);
+        if let Some((key, group)) = unit.anchor().and_then(|key| Some((key, backend.partition(key)?)))
+            && !backend.leads(group)
+        {
+            let is_own = !spans && unit.home_key().is_none_or(|key| backend.partition(key) == Some(group));
+            // A lost anchor would leave the outcome on the other partitions unknown.
+            let is_safe = is_own || !backend.health.is_silent(now, group);
+            return if is_safe { Next::Forward } else { Next::Probe(Probed::Anchor, vec![key.clone()]) };
+        }
+        let silent = silent(unit);
+        if silent.is_empty() { Next::Queue } else { Next::Probe(Probed::Keys, silent) }
+    }
+
+    fn wakes_ahead(&mut self, unit: &Unit) -> bool {
+        let mut wakes = false;
+        unit.for_each_push(|key, count| wakes |= self.waiters.expect(key, count));
+        wakes
+    }
+
+    /// Whether writers would keep invalidating a read of several partitions.
+    fn is_contended_read(&self, now: Instant, unit: &Unit) -> bool {
+        let mut is_found = false;
+        unit.for_each_key(|key, _| is_found |= is_contended(&self.jobs.contended, now, key));
+        is_found && !matches!(unit.kind, Kind::Watch | Kind::Pipeline)
+    }
+
+    /// Starts the pushes for which clients were woken. Those clients' attempts have been submitted.
+    pub(crate) fn admit_pushes(&mut self, now: Instant, backend: &mut Backend) {
+        for owner in std::mem::take(&mut self.pushes) {
+            if matches!(self.states.all.get(&owner), Some(State::Deferred(_)))
+                && let Some(unit) = self.states.take_waiting(owner)
+            {
+                self.route(now, backend, unit, Stage::Again);
+            }
+        }
+        self.resume(now, backend);
+    }
+
+    fn probe(&mut self, now: Instant, backend: &mut Backend, unit: Unit, probed: Probed, keys: Vec<Bytes>) {
+        let patience = ANCHOR_PATIENCE + backend.client.answer_time().smoothed() * 4;
+        let deadline = match probed {
+            Probed::Anchor => unit.deadline.min(now + patience).into(),
+            Probed::Keys => Deadline::new(now, unit.deadline, unit.is_pipeline()),
+        };
+        let keys: Vec<_> = keys.into_iter().map(|key| Wanted { key, needs_value: false }).collect();
+        let reader = Reader::Probe(unit.owner, self.next_id());
+        let round = Round::start(now, backend, reader, Mode::Confirmed, keys, deadline);
+        self.states.set(unit.owner, State::Probing(unit, probed, Box::new(round)));
+    }
+
+    pub(crate) fn handle_probe(
+        &mut self,
+        now: Instant,
+        backend: &mut Backend,
+        (owner, id, part): (ConnectionId, u64, usize),
+        outcome: Result<Answer, Failure>,
+    ) {
+        let Some(State::Probing(_, probed, round)) = self.states.all.get_mut(&owner) else { return };
+        if round.reader != Reader::Probe(owner, id) {
+            return;
+        }
+        let probed = *probed;
+        let result = round.handle_answer(now, backend, part, outcome);
+        if result.is_ok() && !round.is_complete() {
+            return;
+        }
+        let Some(unit) = self.states.take_waiting(owner) else { return };
+        match (probed, result) {
+            (Probed::Keys, Ok(())) => self.route(now, backend, unit, Stage::Probed),
+            (Probed::Keys, Err(failure)) => self.fail(now, backend, unit, failure),
+            (Probed::Anchor, Ok(())) => self.route(now, backend, unit, Stage::Again),
+            (Probed::Anchor, Err(_)) => {
+                self.route(now, backend, Unit { route: Route::Here, ..unit }, Stage::Again)
+            }
+        }
+        self.resume(now, backend);
+    }
+
+    pub(super) fn enqueue(&mut self, now: Instant, backend: &mut Backend, mut unit: Unit) {
+        if unit.deadline <= now {
+            // The first command of a pipeline that has timed out must not wait for another sweep.
+            self.fail(now, backend, unit, Failure::timeout("its keys were busy or unavailable for too long"));
+        } else if unit.lingers_until().is_some() && unit.attempt().is_some_and(|attempt| attempt.has_waited) {
+            // The client has found its keys empty, and the parking's query notices if that has changed.
+            self.parking.park(now, backend, &mut self.states, unit);
+        } else if self.queues.enter(&mut unit) {
+            self.start(now, backend, unit);
+        } else {
+            self.states.set(unit.owner, State::Queued(unit));
+        }
+    }
+
+    /// Runs the parked pops whose query has ended.
+    pub(crate) fn handle_parking(&mut self, now: Instant, backend: &mut Backend, query: u64) {
+        for unit in self.parking.handle_answer(&mut self.states, query) {
+            self.unpark(unit);
+        }
+        self.resume(now, backend);
+    }
+
+    /// Queues a parked pop without starting it, so that all those of one key share a job.
+    pub(super) fn unpark(&mut self, mut unit: Unit) {
+        unit.kind = Kind::Atomic(Vec::new());
+        self.queues.enter(&mut unit);
+        self.queues.put_back(&mut self.states, unit);
+    }
+
+    /// Starts the waiting units whose keys have become free.
+    pub(super) fn resume(&mut self, now: Instant, backend: &mut Backend) {
+        while let Some(units) = self.next_batch(now, backend) {
+            match <[Unit; 1]>::try_from(units) {
+                Ok([unit]) => self.start(now, backend, unit),
+                Err(units) => self.start_job(now, backend, units),
+            }
+        }
+    }
+
+    #[inline]
+    fn start(&mut self, now: Instant, backend: &mut Backend, unit: Unit) {
+        if unit.is_direct() {
+            self.start_direct(now, backend, unit)
+        } else {
+            self.start_job(now, backend, vec![unit])
+        }
+    }
+}

@@ -1,0 +1,220 @@
+//! Gives the jobs' scripts to interpreters, and bounds the time for which suspended scripts occupy those
+//! (docs/internals/scripts.md#reads-on-demand).
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use haystack_memory::Budget;
+use haystack_wire::Instant;
+
+use super::Executor;
+use crate::commands::script::{Batch, BatchId, Demand, Outcomes, Supply};
+use crate::execution::backend::Backend;
+use crate::execution::job::Progress;
+use crate::protocol::limit::{Limit, LimitError};
+
+/// A batch may make demands for this long after its first one.
+const DEMANDING_TIME: Duration = Duration::from_millis(20);
+/// A local read that takes longer is waiting for a lock or a leader.
+const READ_TIME_MAX: Duration = Duration::from_millis(20);
+/// After such a read, no script is suspended for this long, since many may need the same key.
+const PAUSE: Duration = Duration::from_millis(200);
+/// Only the first jobs of a batch make demands. A crowd of jobs is served faster by reading their misses in parallel.
+const DEMANDING_JOBS_MAX: usize = 4;
+
+/// A batch that an interpreter has taken.
+#[derive(Debug, Default)]
+struct Running {
+    /// Its jobs, and their numbers of scripts.
+    parts: Vec<(u64, usize)>,
+    first_demand: Option<Instant>,
+    /// While the batch is suspended, the job that reads for it, and the deadline of that read.
+    reading: Option<(u64, Instant)>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Scripts {
+    /// The jobs whose scripts no interpreter has taken.
+    pub(super) waiting: VecDeque<u64>,
+    running: BTreeMap<u64, Running>,
+    demands_paused_until: Instant,
+}
+
+impl Scripts {
+    pub(super) fn add(&mut self, job: u64, is_urgent: bool) {
+        if is_urgent { self.waiting.push_front(job) } else { self.waiting.push_back(job) }
+    }
+
+    pub(super) fn poll_timeout(&self) -> Option<Instant> {
+        self.running.values().filter_map(|batch| Some(batch.reading?.1)).min()
+    }
+}
+
+impl Executor {
+    /// The next scripts to run.
+    pub(crate) fn poll_scripts(
+        &mut self,
+        now: Instant,
+        backend: &mut Backend,
+        memory: &Budget,
+        unix_ms: u64,
+    ) -> Option<(BatchId, Batch)> {
+        self.scripts.waiting.front()?;
+        let (batch, parts) = if backend.limits.is_bulk() {
+            self.next_bulk_scripts(now, backend, memory, unix_ms)?
+        } else {
+            self.next_scripts(now, unix_ms)
+        };
+        let id = (!parts.is_empty()).then(|| self.next_id())?;
+        self.scripts.running.insert(id, Running { parts, ..Running::default() });
+        Some((BatchId(id), batch))
+    }
+
+    fn next_scripts(&mut self, now: Instant, unix_ms: u64) -> (Batch, Vec<(u64, usize)>) {
+        let mut batch = Batch::default();
+        let mut parts = Vec::new();
+        while batch.has_room()
+            && let Some(id) = self.scripts.waiting.pop_front()
+        {
+            let Some(job) = self.jobs.running.get_mut(&id) else { continue };
+            if job.is_suspect && !parts.is_empty() {
+                self.scripts.waiting.push_front(id);
+            } else {
+                let may_demand = self.scripts.demands_paused_until <= now && parts.len() < DEMANDING_JOBS_MAX;
+                parts.push((id, job.add_scripts(&mut batch, now, unix_ms, may_demand)));
+            }
+            if job.is_suspect {
+                break;
+            }
+        }
+        (batch, parts)
+    }
+
+    /// Each job has an interpreter to itself, and makes no demands: guesses find many keys faster.
+    ///
+    /// A job reserves its allowance only here, when an interpreter is free, so a queue of slow scripts holds no memory
+    /// (docs/internals/memory.md#scripts).
+    fn next_bulk_scripts(
+        &mut self,
+        now: Instant,
+        backend: &mut Backend,
+        memory: &Budget,
+        unix_ms: u64,
+    ) -> Option<(Batch, Vec<(u64, usize)>)> {
+        // What a job can get shows only as others free their memory, since unused reservations hide uncovered bytes.
+        for id in self.bulk.paused.keys() {
+            if let Some(job) = self.jobs.running.get_mut(id).filter(|job| job.allowance.is_some()) {
+                job.size_allowance(memory);
+            }
+        }
+        // A job that yields its memory may start again at once, and would yield again until the other waiters get to run.
+        let newest = self.last_id;
+        loop {
+            let waiting = &mut self.scripts.waiting;
+            waiting.retain(|id| self.jobs.running.contains_key(id));
+            let at = waiting.iter().position(|id| *id <= newest && !self.bulk.paused.contains_key(id))?;
+            let id = waiting[at];
+            let job = self.jobs.running.get_mut(&id)?;
+            if let Some(allowance) = job.allowance {
+                let mut batch = Batch::within(allowance);
+                let count = job.add_scripts(&mut batch, now, unix_ms, false);
+                waiting.remove(at);
+                return Some((batch, vec![(id, count)]));
+            }
+            job.size_allowance(memory);
+            self.reserve_for_job(now, backend, id);
+        }
+    }
+
+    pub(crate) fn awaits_scripts(&self, BatchId(batch): BatchId) -> bool {
+        let mut parts = self.scripts.running.get(&batch).into_iter().flat_map(|it| &it.parts);
+        parts.any(|(job, _)| self.jobs.running.contains_key(job))
+    }
+
+    pub(crate) fn handle_scripts(
+        &mut self,
+        now: Instant,
+        backend: &mut Backend,
+        BatchId(id): BatchId,
+        outcomes: Result<Outcomes, LimitError>,
+    ) {
+        // The interpreter may have died while it was suspended.
+        self.take_supply(now, backend, id);
+        let Some(Running { parts, .. }) = self.scripts.running.remove(&id) else { return };
+        let is_exceeded = outcomes.as_ref().is_err_and(|reason| reason.limit == Limit::ScriptMemory);
+        let gets_more =
+            self.jobs.running.get_mut(&parts[0].0).is_some_and(|job| job.end_allowance(is_exceeded));
+        if outcomes.is_err() {
+            // Jobs that kept their allowances while they wait for larger ones would wait for each other.
+            self.reserve_for_job(now, backend, parts[0].0);
+        }
+        let (outcomes, is_suspect) = match outcomes {
+            Ok(outcomes) => (outcomes, false),
+            Err(_) if gets_more => (Vec::new(), false),
+            Err(reason) if matches!(parts[..], [(_, 1)]) => (vec![Err(reason)], false),
+            // Any of the scripts may have ended the interpreter, so each runs again alone.
+            Err(_) => (Vec::new(), true),
+        };
+        let mut outcomes = outcomes.into_iter();
+        let mut unstarted = Vec::new();
+        for (id, count) in parts {
+            let own: Vec<_> = outcomes.by_ref().take(count).collect();
+            let is_final = self.jobs.running.get(&id).is_some_and(|job| job.is_suspect);
+            let is_aborted = |outcome: &Result<_, LimitError>| {
+                outcome.as_ref().is_err_and(|error| !backend.limits.escalates() || !error.is_of_lane())
+            };
+            self.counts.scripts_aborted += u64::from(is_final && own.iter().any(is_aborted));
+            if !own.is_empty() {
+                self.advance(now, backend, id, |job, cx| job.handle_scripts(cx, own));
+            } else if let Some(job) = self.jobs.running.get_mut(&id) {
+                job.is_suspect |= is_suspect;
+                unstarted.push(id);
+            }
+        }
+        unstarted.into_iter().rev().for_each(|id| self.scripts.add(id, true));
+        self.resume(now, backend);
+    }
+
+    pub(crate) fn handle_demand(
+        &mut self,
+        now: Instant,
+        backend: &mut Backend,
+        BatchId(batch): BatchId,
+        demand: Demand,
+    ) {
+        if let Some(batch) = self.scripts.running.get_mut(&batch).filter(|batch| batch.reading.is_none())
+            && batch.parts.iter().any(|(job, scripts)| *job == demand.job && demand.script < *scripts)
+            && now < *batch.first_demand.get_or_insert(now) + DEMANDING_TIME
+        {
+            batch.reading = Some((demand.job, now + READ_TIME_MAX));
+            self.advance(now, backend, demand.job, |job, cx| {
+                job.handle_demand(cx, demand);
+                Ok(Progress::Waits)
+            });
+            self.resume(now, backend);
+        }
+    }
+
+    pub(crate) fn poll_supply(
+        &mut self,
+        now: Instant,
+        backend: &mut Backend,
+        BatchId(batch): BatchId,
+    ) -> Option<Supply> {
+        if let Some((job, deadline)) = self.scripts.running.get(&batch).and_then(|batch| batch.reading)
+            && self.jobs.running.get(&job).is_some_and(|job| job.is_supplying())
+        {
+            if now < deadline {
+                return None;
+            }
+            self.scripts.demands_paused_until = now + PAUSE;
+        }
+        Some(self.take_supply(now, backend, batch))
+    }
+
+    fn take_supply(&mut self, now: Instant, backend: &mut Backend, batch: u64) -> Supply {
+        let reading = self.scripts.running.get_mut(&batch).and_then(|batch| batch.reading.take());
+        let job = reading.and_then(|(job, _)| self.jobs.running.get_mut(&job));
+        job.map(|job| job.take_supply(now, backend)).unwrap_or_default()
+    }
+}

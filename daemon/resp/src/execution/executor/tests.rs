@@ -1,0 +1,142 @@
+//! Takes units through each state of an executor, whose cluster is the test.
+
+use bytes::Bytes;
+use haystack_client_core::data::Answer;
+use haystack_client_core::{Client, Config};
+use haystack_wire::message::data::{Item, Observed, OpResult, Response, UNCOMMITTED, Verdict};
+use haystack_wire::rng::Rng;
+
+use super::*;
+use crate::commands::blocking::{Attempt, Blocking, KeyState};
+use crate::commands::context::Context;
+use crate::commands::op::Op;
+use crate::commands::table::{self, Command};
+use crate::execution::report::{Decline, Report};
+use crate::execution::unit::{Kind, Step};
+use crate::limits::{Limits, TIMEOUT};
+
+const NOW: Instant = Instant::ZERO;
+const OWNER: ConnectionId = ConnectionId(1);
+
+fn op(line: &'static str) -> Op {
+    let words: Vec<Bytes> = line.split(' ').map(Bytes::from).collect();
+    let table::Kind::Data(definition) = Command::of(&words).unwrap().kind else {
+        panic!("no command on data")
+    };
+    Op::parse(definition, &words, Context { has_collections: true, value_limit: 99, ..Context::default() })
+        .unwrap()
+}
+
+fn unit(lines: &'static str) -> Unit {
+    let steps: Vec<_> = lines.split("; ").map(op).map(Step::Op).collect();
+    let kind = if steps.len() > 1 { Kind::Pipeline } else { Kind::Atomic(Vec::new()) };
+    Unit { kind, ..Unit::new(OWNER, steps, NOW + TIMEOUT) }
+}
+
+fn absent(count: usize) -> Result<Answer, Failure> {
+    let keys = vec![Observed::Absent { unset_from: Default::default() }; count];
+    Ok(Answer::Response(Response::Observed { at: Default::default(), keys }))
+}
+
+fn executed(results: Vec<OpResult>) -> Result<Answer, Failure> {
+    Ok(Answer::Executed { at: UNCOMMITTED, verdict: Verdict::Then(results) })
+}
+
+fn start(limits: Limits) -> (Executor, Backend) {
+    let mut rng = Rng::from_u64(1);
+    let client = Client::new(Config::new(vec![([127, 0, 0, 1], 7400).into()]), NOW, rng.fork()).unwrap();
+    let mut backend = Backend::new(client, rng, Default::default(), Default::default());
+    backend.limits = limits;
+    (Executor::default(), backend)
+}
+
+/// Checks the name of the owner's state, or of its result.
+#[track_caller]
+fn expect(executor: &Executor, name: &str) {
+    let done = executor.done.iter().rfind(|(owner, _)| *owner == OWNER);
+    let found = executor
+        .states
+        .all
+        .get(&OWNER)
+        .map_or_else(|| format!("{:?}", done.unwrap().1), |it| format!("{it:?}"));
+    assert!(found.starts_with(name), "{found}");
+}
+
+#[test]
+fn a_direct_read_of_an_empty_value_continues_in_a_job() {
+    let (executor, backend) = &mut start(Limits::SMALL);
+    executor.submit(NOW, backend, unit("GET k"));
+    expect(executor, "Direct");
+    let empty = Item { value: Bytes::new(), version: UNCOMMITTED, ttl_ms: None, date: None };
+    executor.handle_direct(NOW, backend, OWNER, executed(vec![OpResult::Got(Some(empty))]));
+    expect(executor, "InJob");
+    executor.handle_job(NOW, backend, (1, 0), Err(Failure::level_error().into()));
+    expect(executor, "Ok(Replies([Bulk(b\"\")]))");
+    executor.submit(NOW, backend, unit("GET a; GET b"));
+    expect(executor, "Reading");
+    executor.handle_reads(NOW, backend, (1, 0), absent(2));
+    expect(executor, "Ok(Replies([Nil, Nil]))");
+}
+
+#[test]
+fn a_write_probes_queues_runs_in_a_job_and_escalates() {
+    let (executor, backend) = &mut start(Limits::SMALL);
+    executor.submit(NOW, backend, Unit { owner: ConnectionId(2), ..unit("HSET k a 1") });
+    backend.health.is_out_of_touch = true;
+    executor.submit(NOW, backend, unit("HSET k b 1"));
+    expect(executor, "Probing");
+    executor.handle_probe(NOW, backend, (OWNER, 2, 0), absent(1));
+    expect(executor, "Queued");
+    executor.cancel(NOW, backend, ConnectionId(2));
+    expect(executor, "InJob");
+    executor.handle_job(NOW, backend, (3, 0), Err(Failure::too_large(&backend.limits)));
+    expect(executor, "Escalated");
+
+    let (lane, lane_backend) = &mut start(Limits::large(TIMEOUT, 1 << 20));
+    let Some(Transfer::Run(unit)) = executor.escalations.outbox.pop_front() else { panic!("no transfer") };
+    let owner = lane.accept(NOW, *unit);
+    assert!(matches!(lane.states.all[&owner], State::Reserving(..)));
+    lane.handle_timeout(NOW, lane_backend);
+    lane.handle_job(NOW, lane_backend, (2, 0), absent(1));
+    lane.handle_job(NOW, lane_backend, (2, 0), executed(Vec::new()));
+    let Some(Transfer::Done(_, done)) = lane.escalations.outbox.pop_front() else { panic!("no result") };
+    executor.handle_bulk_result(OWNER, done);
+    expect(executor, "Ok(Replies([Integer(1)]))");
+}
+
+#[test]
+fn a_declined_unit_runs_here_and_an_overdue_one_does_not_queue() {
+    let (executor, backend) = &mut start(Limits::SMALL);
+    executor.forward(NOW, backend, unit("HSET k a 1"), false);
+    expect(executor, "Forwarded");
+    executor.handle_report(
+        NOW,
+        backend,
+        OWNER,
+        Ok(Answer::Forwarded(Report::Declined(Decline::Other).encode())),
+    );
+    expect(executor, "InJob");
+    executor.submit(NOW, backend, Unit { owner: ConnectionId(2), deadline: NOW, ..unit("HSET k b 1") });
+    assert!(matches!(executor.done.pop_front(), Some((ConnectionId(2), Err(Failure::Unavailable(_))))));
+}
+
+#[test]
+fn a_push_waits_until_the_pop_that_it_wakes_is_parked() {
+    let (executor, backend) = &mut start(Limits::SMALL);
+    let Op::Family(request) = op("BLPOP q 0") else { panic!("no family") };
+    let command = Blocking::of(&request).unwrap();
+    let push = ConnectionId(2);
+    let place = executor.waiters.arrive(OWNER);
+    executor.waiters.sleep(place, &command, &[KeyState { len: 0, token: None }]);
+    executor.submit(NOW, backend, Unit { owner: push, ..unit("RPUSH q 1") });
+    assert!(matches!(executor.states.all[&push], State::Deferred(_)));
+    let (reserved, claim_keys, progress) = Default::default();
+    let attempt = Attempt { command, has_waited: true, reserved, claim_keys, first_claim: 0, progress };
+    let pop = Unit::new(OWNER, vec![Step::Op(attempt.into_op())], NOW + TIMEOUT);
+    executor.submit(NOW, backend, Unit { kind: Kind::Lingering(NOW + TIMEOUT), ..pop });
+    expect(executor, "Parked");
+    executor.admit_pushes(NOW, backend);
+    assert!(matches!(executor.states.all[&push], State::InJob(1)));
+    executor.handle_parking(NOW, backend, 2);
+    expect(executor, "Queued");
+}
