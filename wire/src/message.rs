@@ -4,6 +4,7 @@ pub mod admin;
 pub mod backup;
 pub mod broadcast;
 pub mod census;
+pub mod chain;
 pub mod client;
 pub mod copies;
 pub mod data;

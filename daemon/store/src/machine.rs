@@ -2,6 +2,7 @@
 
 mod apply;
 mod calls;
+mod chain;
 mod large;
 mod receipts;
 mod snapshots;

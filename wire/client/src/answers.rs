@@ -137,6 +137,7 @@ impl Answered<'_> {
                 Some(data::Answer::Executed { at: *at, verdict: verdict_of(effect) })
             }
             (Some(&Data::Resolve(Ticket { session, .. })), Outcome::Executed { at, decision }) => {
+                op.executed_at = at.index;
                 answer_in(decision).or_else(|| {
                     resolved_verdict(session, decision, self.groups)
                         .map(|verdict| data::Answer::Executed { at: *at, verdict })
@@ -205,7 +206,8 @@ impl Answered<'_> {
     fn on_forward(&mut self, now: Instant, outcome: &Outcome, retry: Duration) -> Step {
         let op = &mut *self.entry.op;
         match outcome {
-            Outcome::Executed { decision, .. } => {
+            Outcome::Executed { at, decision } => {
+                op.executed_at = at.index;
                 answer_in(decision).map_or(Step::Malformed, Step::DataAnswer)
             }
             Outcome::NeverApplies => Step::DataAnswer(data::Answer::NeverApplies),

@@ -8,6 +8,7 @@ use haystack_wire::arena::detached;
 use haystack_wire::codec::{Decode as _, Encode as _, Reader, encode_whole};
 use haystack_wire::ids::{SessionId, Slot};
 use haystack_wire::message::admin::SlotRange;
+use haystack_wire::message::chain::{PREDECESSORS_MAX, Predecessor};
 use haystack_wire::message::client::Command;
 use haystack_wire::message::data::{
     Decision, EventKind, Failure, KEYS_MAX, Query, Response, TRANSACTION_BYTES_MAX, Transaction, UNCOMMITTED,
@@ -71,6 +72,10 @@ pub(super) fn distinct_keys(transaction: &Transaction) -> Vec<Wanted> {
     keys.into_iter().map(|(key, needs_value)| Wanted { key: key.clone(), needs_value }).collect()
 }
 
+pub(super) fn rider_bytes(receipts: &[Receipt], after: &[Predecessor]) -> usize {
+    receipts.iter().map(Receipt::encoded_len).chain(after.iter().map(Predecessor::encoded_len)).sum()
+}
+
 impl Request {
     /// The bytes of keys and values that count towards the limit.
     #[doc(hidden)]
@@ -80,7 +85,11 @@ impl Request {
             | Self::Commit(transaction, _)
             | Self::Guarded(transaction, ..) => transaction.encoded_len(),
             Self::CommitFor(transaction, _, receipts) => {
-                transaction.encoded_len() + receipts.iter().map(Receipt::encoded_len).sum::<usize>()
+                transaction.encoded_len() + rider_bytes(receipts, &[])
+            }
+            Self::CommitWith(transaction, _, riders) => {
+                transaction.encoded_len()
+                    + rider_bytes(riders.receipts.as_deref().unwrap_or_default(), &riders.after)
             }
             Self::Forward { key, payload } => key.len() + payload.len(),
             Self::Resolve(ticket) => ticket.key.len(),
@@ -116,6 +125,26 @@ const fn check_size(bytes: usize, limit: usize) -> Result<(), Invalid> {
     if bytes > limit { Err(Invalid::TooLarge { bytes, limit }) } else { Ok(()) }
 }
 
+fn check_riders(
+    transaction: &Transaction,
+    receipts: &[Receipt],
+    after: &[Predecessor],
+    limits: &Limits,
+) -> Result<(), Invalid> {
+    if receipts.len() > RECEIPTS_MAX {
+        return Err(Invalid::TooManyReceipts { count: receipts.len(), limit: RECEIPTS_MAX });
+    }
+    if after.len() > PREDECESSORS_MAX {
+        return Err(Invalid::TooManyPredecessors { count: after.len(), limit: PREDECESSORS_MAX });
+    }
+    data::check(transaction, limits)?;
+    check_size(receipts.iter().map(|receipt| receipt.reply.len()).sum(), RECEIPT_BYTES_MAX)?;
+    check_size(
+        transaction.encoded_len() + rider_bytes(receipts, after),
+        TRANSACTION_BYTES_MAX - EXECUTE_OVERHEAD,
+    )
+}
+
 pub(super) fn check(request: &Request, limits: &Limits) -> Result<(), Invalid> {
     // Many long keys can make a query too large for a daemon to decode.
     if matches!(request, Request::Query(_) | Request::Turn(_)) && request.bytes() > TRANSACTION_BYTES_MAX {
@@ -125,13 +154,9 @@ pub(super) fn check(request: &Request, limits: &Limits) -> Result<(), Invalid> {
         Request::Transaction(transaction)
         | Request::Commit(transaction, _)
         | Request::Guarded(transaction, ..) => data::check(transaction, limits),
-        Request::CommitFor(_, _, receipts) if receipts.len() > RECEIPTS_MAX => {
-            Err(Invalid::TooManyReceipts { count: receipts.len(), limit: RECEIPTS_MAX })
-        }
-        Request::CommitFor(transaction, _, receipts) => {
-            data::check(transaction, limits)?;
-            check_size(receipts.iter().map(|receipt| receipt.reply.len()).sum(), RECEIPT_BYTES_MAX)?;
-            check_size(request.bytes(), TRANSACTION_BYTES_MAX - EXECUTE_OVERHEAD)
+        Request::CommitFor(transaction, _, receipts) => check_riders(transaction, receipts, &[], limits),
+        Request::CommitWith(transaction, _, riders) => {
+            check_riders(transaction, riders.receipts.as_deref().unwrap_or_default(), &riders.after, limits)
         }
         Request::Forward { key, payload } => {
             data::check_key(key, limits)?;

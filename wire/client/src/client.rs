@@ -12,7 +12,7 @@ use std::net::SocketAddr;
 use haystack_wire::Instant;
 use haystack_wire::codec::Encode as _;
 use haystack_wire::frame::Class;
-use haystack_wire::ids::{Boot, GroupId, LinkEnd, NodeId};
+use haystack_wire::ids::{Boot, GroupId, LinkEnd, NodeId, SessionId};
 use haystack_wire::keys::KeyRing;
 use haystack_wire::link::{Endpoint, EndpointConfig, LinkStats, Transmit};
 use haystack_wire::message::admin::AdminRequest;
@@ -34,6 +34,7 @@ use crate::download::Downloads;
 use crate::error::{Error, Usage};
 use crate::finish::Finishes;
 use crate::groups::{CLOSE_TIMEOUT, Groups};
+use crate::key::Key;
 use crate::large::PartSize;
 use crate::ledger::Ledger;
 use crate::operation::{AdminTarget, Completion, Inspected, OpId, Operation};
@@ -313,6 +314,11 @@ impl Client {
     ) -> Result<OpId, Error> {
         let request = Control::Inspect(node, Box::new(question));
         self.admit(now, Op::new(Work::Admin { target: via, request }, deadline, GroupId::DIRECTORY))
+    }
+
+    /// The session and the sequence number of a pending transaction's first try, once it has them.
+    pub fn number(&self, id: OpId) -> Option<(SessionId, u64)> {
+        self.ops.get(Key::of_id(id))?.session
     }
 
     /// Moves an operation's deadline to `now`. A transaction across partitions keeps its deadline.

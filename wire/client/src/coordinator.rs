@@ -18,6 +18,7 @@ use haystack_wire::Instant;
 use haystack_wire::codec::{Encode as _, encode_whole};
 use haystack_wire::ids::{GroupId, SessionId, Slot, Version};
 use haystack_wire::message::admin::SlotRange;
+use haystack_wire::message::chain::Predecessor;
 use haystack_wire::message::client::Refusal;
 use haystack_wire::message::data::{
     Call, Failure, Observed, OpResult, Query, Response, TRANSACTION_BYTES_MAX, Test, Transaction, Verdict,
@@ -28,7 +29,7 @@ use haystack_wire::message::forward::Receipt;
 use haystack_wire::message::turn::{CommitOptions, Envelope, TurnRequest};
 use haystack_wire::slot::slot_of;
 
-use crate::calls::{TOO_LARGE, distinct_keys, fence, guard, span, work_time};
+use crate::calls::{TOO_LARGE, distinct_keys, fence, guard, rider_bytes, span, work_time};
 use crate::data::{Absences, Answer};
 use crate::error::Error;
 use crate::operation::OpId;
@@ -42,8 +43,9 @@ pub(super) struct Coordinator {
     pub(super) absences: Absences,
     /// Whether the caller knows that no edit grows its collection.
     pub(super) is_overwrite: bool,
-    /// `None` unless the request is a `CommitFor`.
+    /// `None` unless the request is a `CommitFor`, or like one.
     receipts: Option<Vec<Receipt>>,
+    after: Vec<Predecessor>,
     /// The encoded length of the transaction and its receipts.
     pub(super) bytes: usize,
     /// The slot range that spans all of the transaction's keys.
@@ -105,6 +107,7 @@ impl Coordinator {
             absences,
             is_overwrite: false,
             receipts: None,
+            after: Vec::new(),
             bytes,
             slots,
             local: slots,
@@ -117,9 +120,18 @@ impl Coordinator {
         }
     }
 
-    pub(super) fn with_receipts(self, receipts: Vec<Receipt>) -> Self {
-        let bytes = self.bytes + receipts.iter().map(Receipt::encoded_len).sum::<usize>();
-        Self { bytes, receipts: Some(receipts), ..self }
+    pub(super) fn with(self, receipts: Option<Vec<Receipt>>, after: Vec<Predecessor>) -> Self {
+        Self {
+            bytes: self.bytes + rider_bytes(receipts.as_deref().unwrap_or_default(), &after),
+            receipts,
+            after,
+            ..self
+        }
+    }
+
+    /// Whether only an `ExecuteFor` can carry the transaction.
+    fn has_riders(&self) -> bool {
+        !self.receipts().is_empty() || !self.after.is_empty()
     }
 
     /// The verdict of a transaction without keys, which is never sent.
@@ -168,6 +180,7 @@ impl Coordinator {
         is_too_large
             && !self.is_reading()
             && self.receipts.is_none()
+            && self.after.is_empty()
             && self.absences.is_empty()
             && self.options == CommitOptions::default()
     }
@@ -199,11 +212,19 @@ impl Coordinator {
         let guard = guard(&self.absences, self.local, self.transaction.conditions.iter().map(|it| &it.key));
         // Move the transaction into the command and back, because cloning it would slow down increments.
         let transaction = core::mem::take(&mut self.transaction);
-        let call = match self.receipts() {
-            [] => Call::Execute { session, seq, ack_below, transaction, remote },
-            receipts => {
-                Call::ExecuteFor { receipts: receipts.to_vec(), session, seq, ack_below, transaction, remote }
+        let call = if self.has_riders() {
+            let after = self.after.clone();
+            Call::ExecuteFor {
+                after,
+                receipts: self.receipts().to_vec(),
+                session,
+                seq,
+                ack_below,
+                transaction,
+                remote,
             }
+        } else {
+            Call::Execute { session, seq, ack_below, transaction, remote }
         };
         let bytes = Envelope::encode_guarded(guard.as_ref(), self.options, &call);
         if let Call::Execute { transaction, .. } | Call::ExecuteFor { transaction, .. } = call {
@@ -216,7 +237,7 @@ impl Coordinator {
     pub(super) fn fit(&mut self, fits: bool, may_be_appended: bool) -> Fit {
         match self.phase {
             // One read of one partition is atomic, so it needs neither locks nor a sequence number.
-            Phase::New if fits && self.transaction.is_read_only() && self.receipts().is_empty() => {
+            Phase::New if fits && self.transaction.is_read_only() && !self.has_riders() => {
                 self.phase = Phase::Reading(distinct_keys(&self.transaction));
                 Fit::Send
             }

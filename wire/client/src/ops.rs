@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use haystack_wire::Instant;
-use haystack_wire::ids::{ClusterId, GroupId, HistoryId, SessionId};
+use haystack_wire::ids::{ClusterId, GroupId, HistoryId, LogIndex, SessionId};
 use haystack_wire::link::LinkId;
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::client::Refusal;
@@ -118,6 +118,8 @@ pub(super) struct Op {
     /// The latest back-off, which the next refusal doubles. Zero before the first refusal.
     pub(super) backoff: Duration,
     pub(super) refusal: Option<Refusal>,
+    /// For a forwarded or a resolved command, the position of the entry that has answered it. Zero without one.
+    pub(super) executed_at: LogIndex,
     /// The size of the operation's keys and values, which counts towards the client's byte limit.
     pub(super) bytes: usize,
 }
@@ -147,6 +149,7 @@ impl Op {
             wrapping: Wrapping::Plain,
             first_wrapped: 0,
             link: None,
+            executed_at: LogIndex(0),
             retry: Duration::ZERO,
             backoff: Duration::ZERO,
             refusal: None,

@@ -152,7 +152,7 @@ impl Oversized {
             let outcome = outcome.and_then(plain_answer);
             ledger.complete(operation::Completion { op, outcome, attempts: 1, group, session }, bytes);
         } else {
-            ledger.complete_data(Completion { op, outcome, group, session }, bytes);
+            ledger.complete_data(Completion { op, outcome, group, session, receipt: None }, bytes);
         }
         None
     }

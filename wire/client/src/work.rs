@@ -15,7 +15,7 @@ use haystack_wire::slot::slot_of;
 
 use crate::calls::{keys_of, span, work_time};
 use crate::coordinator::Coordinator;
-use crate::data::{Absences, Request};
+use crate::data::{Absences, Request, Riders};
 use crate::error::{Error, Ticket};
 use crate::forward::Forward;
 use crate::large::{LargeStep, PartSize, Run};
@@ -176,7 +176,11 @@ impl Data {
                 Self::Transaction(Coordinator::new(transaction, options, absences))
             }
             Request::CommitFor(transaction, options, receipts) => {
-                Self::Transaction(commit(transaction, options).with_receipts(receipts))
+                Self::Transaction(commit(transaction, options).with(Some(receipts), Vec::new()))
+            }
+            Request::CommitWith(transaction, options, riders) => {
+                let Riders { absences, receipts, after } = *riders;
+                Self::Transaction(Coordinator::new(transaction, options, absences).with(receipts, after))
             }
             Request::Forward { key, payload } => {
                 Self::Forward(Forward { key, payload, is_inquiring: false, is_resent })

@@ -10,6 +10,7 @@ mod transaction;
 use bytes::Bytes;
 
 use super::census::Census;
+use super::chain::Predecessor;
 use super::directory::SlotRange;
 use super::forward::Receipt;
 use super::patch::Patch;
@@ -281,6 +282,8 @@ pub enum Call {
     /// Like [`Self::Execute`], on behalf of forwarded commands. If a receipt's number cannot be used, nothing changes,
     /// and the verdict is `Otherwise` with the positions of all such receipts. It needs feature level 5.
     ExecuteFor {
+        /// Unless all of these have succeeded, the transaction's conditions count as failed. Any need feature level 6.
+        after: Vec<Predecessor>,
         /// The replies to cache if the verdict is `Then`.
         receipts: Vec<Receipt>,
         /// See [`Self::Execute`].

@@ -198,6 +198,11 @@ impl Envelope {
         Call::is_execute_for(command) || Self::open(command).is_some_and(|it| Call::is_execute_for(&it.call))
     }
 
+    /// Like [`Self::has_receipts`], for a call that has predecessors.
+    pub fn is_chained(command: &Bytes) -> bool {
+        Call::is_chained(command) || Self::open(command).is_some_and(|it| Call::is_chained(&it.call))
+    }
+
     /// Decodes the bytes of a command, if they are an envelope around a `Prepare` or an `Execute`.
     #[inline]
     pub fn open(command: &Bytes) -> Option<Self> {

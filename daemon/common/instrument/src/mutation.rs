@@ -218,6 +218,10 @@ mutations! {
         ReceiptOfForeignSlot,
         /// An origin sends a payload again although an earlier attempt is unanswered.
         PayloadResent,
+        /// A chained commit applies although its predecessor has not.
+        ChainPredecessorUnchecked,
+        /// A full store admits a chained commit, because its conditions fail until its predecessors are applied.
+        ChainExceedsLimit,
     }
     /// Mutations of automatic splits.
     SPLITS {
@@ -355,6 +359,22 @@ mutations! {
         ParkedPopKept,
         /// Every unit runs at its origin.
         UnitNotForwarded,
+        /// A job waits for the outcome of the previous commit on its keys.
+        ChainUnused,
+        /// A chained commit does not test that its keys still have their predecessors' versions.
+        ChainVersionUnchecked,
+        /// A commit's writes are laid over a read that has them already.
+        ChainMixesVersions,
+        /// A job that writes nothing answers before its predecessors are decided.
+        ChainAnswersEarly,
+        /// A job lists keys before its predecessors are decided.
+        ChainListsEarly,
+        /// A job keeps waiting for a predecessor that has failed.
+        ChainOutlivesFailure,
+        /// A job runs again as soon as its predecessor's outcome is unknown, although its own commit may apply.
+        ChainRepeatsUnresolved,
+        /// An origin does not learn the position of the messages that its forwarded unit has posted.
+        ForwardedPostUnacknowledged,
     }
 }
 

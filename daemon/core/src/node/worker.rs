@@ -42,6 +42,7 @@ use haystack_wire::link::LinkId;
 use haystack_wire::message::PeerMessage;
 use haystack_wire::message::backup::BackupRequest;
 use haystack_wire::message::broadcast::BroadcastMessage;
+use haystack_wire::message::chain::LEVEL_CHAINS;
 use haystack_wire::message::client::{Outcome, Refusal, Reply, Request, RequestBody};
 use haystack_wire::message::data::{Call, Kind, LEVEL_3_OPERATIONS_MAX, LEVEL_DATES, Pattern, Query};
 use haystack_wire::message::directory::PartitionMap;
@@ -249,6 +250,7 @@ impl Worker {
     /// level yet.
     fn level_allows(&self, id: GroupId, command: &Bytes) -> bool {
         if self.mode.level < LEVEL_FORWARDING && Envelope::has_receipts(command)
+            || self.mode.level < LEVEL_CHAINS && Envelope::is_chained(command)
             || self.mode.level < LargeCall::level(command)
         {
             return !self.groups.get(&id).is_some_and(Group::leads);

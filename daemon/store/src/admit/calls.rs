@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use haystack_instrument::mutation::mutated;
 use haystack_wire::codec::{Encode as _, decode_whole};
 use haystack_wire::database::CLAIMS_PREFIX;
 use haystack_wire::ids::SessionId;
@@ -65,18 +66,20 @@ impl Admitter<'_> {
             Call::Execute { session, seq, ack_below, transaction, remote } => {
                 return self.admit_execute((session, seq), ack_below, &transaction, &remote, &[], pending);
             }
-            Call::ExecuteFor { receipts, session, seq, ack_below, transaction, remote } => {
+            Call::ExecuteFor { after, receipts, session, seq, ack_below, transaction, remote } => {
                 if reply_lens(&receipts).sum::<u64>() > RECEIPT_BYTES_MAX as u64 {
                     return Err(Refusal::TooLarge { limit: RECEIPT_BYTES_MAX as u64 });
                 }
-                return self.admit_execute(
-                    (session, seq),
-                    ack_below,
-                    &transaction,
-                    &remote,
-                    &receipts,
-                    pending,
-                );
+                let admitted =
+                    self.admit_execute((session, seq), ack_below, &transaction, &remote, &receipts, pending)?;
+                // Beyond the memory limit, admission relies on a trial evaluation, which the predecessors would falsify.
+                if !after.is_empty()
+                    && matches!(&admitted, Admitted::Append(it) if !self.fits(it.growth, 0, pending))
+                    && !mutated!(self.keys.rows.limits, ChainExceedsLimit)
+                {
+                    return Err(Refusal::Forbidden);
+                }
+                return Ok(admitted);
             }
             Call::Prepare { id, growth, keys, .. } => {
                 keys.iter().try_for_each(|wanted| self.check_sizes(&wanted.key, None))?;

@@ -46,7 +46,8 @@ impl Store {
             Call::Execute { session, seq, ack_below, transaction, remote } => {
                 self.execute(session, seq, ack_below, &transaction, &remotes(&remote), &[])
             }
-            Call::ExecuteFor { receipts, session, seq, ack_below, transaction, remote } => {
+            Call::ExecuteFor { after, receipts, session, seq, ack_below, mut transaction, remote } => {
+                after.iter().for_each(|predecessor| self.follow(predecessor, &mut transaction));
                 self.execute(session, seq, ack_below, &transaction, &remotes(&remote), &receipts)
             }
             Call::Prepare { id, patience_ms, growth, keys } => {

@@ -244,7 +244,7 @@ fn restore_refuses_unsuitable_files_and_targets_without_blocking_clients() {
     assert_fails(&small.ctl(&["restore", &dump]), 2, &[&dump, "`haystackctl load`"]);
     assert_fails(&small.ctl(&["load", &file, "--format", "dump"]), 2, &[&file, "`haystackctl restore`"]);
     assert!(contents(&small).is_empty());
-    assert_eq!(small.ask(&["upgrade", "finalize"])["level"], 5);
+    assert_eq!(small.ask(&["upgrade", "finalize"])["level"], haystack_wire::message::maintenance::LEVEL_MAX);
 
     let mut failing = cluster.ctl_command(&["backup", &file, "--timeout", "0.2"]);
     cluster.signal("n1", "STOP");

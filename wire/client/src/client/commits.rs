@@ -103,7 +103,9 @@ impl Client {
             _ => {}
         }
         let is_unknown = matches!(outcome, Err(Error::Unknown(_)));
-        let completion = Completion { op: key.id(), outcome, group: op.group, session: op.session };
+        let receipt =
+            Some(op.executed_at).filter(|index| index.0 > 0 && matches!(outcome, Ok(Answer::Forwarded(_))));
+        let completion = Completion { op: key.id(), outcome, group: op.group, session: op.session, receipt };
         self.oversized.hand_back(completion, op.bytes, &mut self.ledger);
         self.settle(now, op.session, is_unknown);
     }
@@ -201,7 +203,11 @@ impl Client {
             self.oversized.start(now, id, transaction, (false, bytes), outcome, deadline);
             self.drive_job(now, id);
         } else {
-            self.oversized.hand_back(Completion { op: id, outcome, group, session }, bytes, &mut self.ledger);
+            self.oversized.hand_back(
+                Completion { op: id, outcome, group, session, receipt: None },
+                bytes,
+                &mut self.ledger,
+            );
         }
         self.settle(now, session, is_unknown);
     }

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use haystack_wire::codec::Encode as _;
 use haystack_wire::ids::{GroupId, LogIndex, SessionId, Version};
 use haystack_wire::message::backup::{BackupReply, BackupRequest};
+use haystack_wire::message::chain::Predecessor;
 use haystack_wire::message::client::VALUE_LIMIT;
 use haystack_wire::message::data::{
     Action, Expiry, KEYS_MAX, OPERATIONS_MAX, Query, Response, TRANSACTION_BYTES_MAX, TTL_MAX_MS, Test,
@@ -66,6 +67,8 @@ pub enum Request {
     /// positions as `Number` results. Receipts need feature level 5 and all rights. If a key of another partition is busy,
     /// the answer may be [`Answer::NeverApplies`].
     CommitFor(Transaction, CommitOptions, Vec<Receipt>),
+    /// Like [`Self::Guarded`] and [`Self::CommitFor`] together, and after predecessors.
+    CommitWith(Transaction, CommitOptions, Box<Riders>),
     /// Commits any amount of data at most once, in one partition or across several. It needs feature level 5. Answered by
     /// [`Answer::Executed`] without results: `Then`, or `Otherwise` if a condition has failed. Its position is the version
     /// of the last write to the commit's highest slot.
@@ -73,6 +76,20 @@ pub enum Request {
     /// The time until the deadline limits each stall, not the whole commit. It fails with [`Usage::NoPartition`] if it
     /// moves a collection between partitions.
     Large(Box<LargeCommit>),
+}
+
+/// What a commit carries besides its transaction.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Riders {
+    /// See [`Request::Guarded`].
+    pub absences: Absences,
+    /// See [`Request::CommitFor`]. Without a list, the client waits for the busy keys of other partitions.
+    pub receipts: Option<Vec<Receipt>>,
+    /// Transactions of this client, by their [numbers](crate::Client::number), that must have succeeded in the same
+    /// partition. Otherwise the verdict is `Otherwise`. They need feature level 6 and all rights, and a full partition
+    /// refuses them as `Forbidden`.
+    pub after: Vec<Predecessor>,
 }
 
 /// A transaction that need not fit one log entry (docs/internals/large-commits.md).
@@ -142,6 +159,8 @@ pub struct Completion {
     /// The session and sequence number of a transaction's last try, if assigned. Tests use them to check that no
     /// transaction is applied twice.
     pub session: Option<(SessionId, u64)>,
+    /// The log position of a forwarded command's receipt, if the answer has come from there.
+    pub receipt: Option<LogIndex>,
 }
 
 /// Why a transaction or a lock cannot be submitted.
@@ -183,6 +202,14 @@ pub enum Invalid {
         /// The number of receipts.
         count: usize,
         /// The maximum number of receipts.
+        limit: usize,
+    },
+    /// A commit has too many predecessors.
+    #[error("the commit has {count} predecessors; the maximum is {limit}: wait for some of them")]
+    TooManyPredecessors {
+        /// The number of predecessors.
+        count: usize,
+        /// The maximum number of predecessors.
         limit: usize,
     },
     /// A transaction or query has too many distinct keys.

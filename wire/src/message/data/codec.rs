@@ -9,6 +9,7 @@ use super::{
 };
 use crate::codec::{Decode, DecodeError, Encode, Reader, decode_whole, put_varint};
 use crate::ids::SessionId;
+use crate::message::chain::{self, Predecessors};
 use crate::message::format::{
     Amount, Blob, Boxed, Counter, Fixed, Flag, Format, Many, Maybe, Plain, Shared, record, tagged,
 };
@@ -144,8 +145,14 @@ impl Call {
 
     /// The receipts of an encoded [`Call::ExecuteFor`], without decoding the rest of the call.
     pub fn receipts(encoded: &Bytes) -> Option<Vec<Receipt>> {
-        Self::is_execute_for(encoded)
-            .then(|| RECEIPTS.get(&mut Reader::shared(&encoded.slice(1..)), "receipts").ok())?
+        let fields = Self::is_execute_for(encoded).then(|| encoded.slice(1..))?;
+        let mut reader = Reader::shared(&fields);
+        Predecessors.get(&mut reader, "after").and_then(|_| RECEIPTS.get(&mut reader, "receipts")).ok()
+    }
+
+    /// Whether these are the bytes of a [`Call::ExecuteFor`] that has predecessors.
+    pub fn is_chained(encoded: &[u8]) -> bool {
+        matches!(encoded, [24, chain::MARK, ..])
     }
 
     /// Whether these are the bytes of a [`Call::Subscribe`].
@@ -203,6 +210,7 @@ tagged!(Call {
     22 => EndSession { session: Plain, below: Plain },
     23 => TrimHistory,
     24 => ExecuteFor {
+        after: Predecessors,
         receipts: RECEIPTS, session: Plain, seq: Counter, ack_below: Counter, transaction: Plain, remote: PER_KEY,
     },
 });

@@ -21,7 +21,15 @@ fn receipt(session: u64, seq: u64, ack_below: u64) -> Receipt {
 fn commit(seq: u64, action: Action, receipts: &[Receipt]) -> Call {
     let receipts = receipts.to_vec();
     let transaction = Transaction::single(key(true, 0), action);
-    Call::ExecuteFor { receipts, session: id(0), seq, ack_below: 1, transaction, remote: Vec::new() }
+    Call::ExecuteFor {
+        after: Vec::new(),
+        receipts,
+        session: id(0),
+        seq,
+        ack_below: 1,
+        transaction,
+        remote: Vec::new(),
+    }
 }
 
 impl Log {

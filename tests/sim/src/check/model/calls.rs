@@ -3,10 +3,11 @@
 use bytes::Bytes;
 use haystack_wire::codec::{decode_whole, encode_whole};
 use haystack_wire::ids::{LogIndex, SessionId, Version};
+use haystack_wire::message::chain::{Predecessor, placeholder};
 use haystack_wire::message::client::Outcome;
 use haystack_wire::message::data::{
-    Call, Change, Decision, EventKind, Expiry, Item, OpResult, Remote, Transaction, TransactionId, Update,
-    Verdict,
+    Call, Change, Condition, Decision, EventKind, Expiry, Item, OpResult, Remote, Test, Transaction,
+    TransactionId, Update, Verdict,
 };
 use haystack_wire::message::forward::{Number, Receipt, reply_in, wrap_reply};
 use haystack_wire::message::patch::Patch;
@@ -29,7 +30,8 @@ impl Model {
                     SessionOp::Execute(&transaction, &remote, &[]),
                 );
             }
-            Call::ExecuteFor { receipts, session, seq, ack_below, transaction, remote } => {
+            Call::ExecuteFor { after, receipts, session, seq, ack_below, transaction, remote } => {
+                let transaction = self.chained(&after, transaction);
                 let execute = SessionOp::Execute(&transaction, &remote, &receipts);
                 self.numbered(index, session, seq, Some(ack_below), execute);
             }
@@ -62,6 +64,30 @@ impl Model {
             }
             Call::Recover { .. } | Call::Subscribe { .. } | Call::Tick { .. } | Call::TrimHistory => {}
         }
+    }
+
+    /// What a transaction amounts to after these predecessors.
+    fn chained(&self, after: &[Predecessor], mut transaction: Transaction) -> Transaction {
+        let version = |it: &Predecessor| match self.sessions.get(&it.session)?.replies.get(&it.seq)? {
+            (_, Outcome::Executed { at, decision }) if Decision::is_then(decision) => {
+                Some((placeholder(it.label), *at))
+            }
+            _ => None,
+        };
+        let Some(versions) = after.iter().map(version).collect::<Option<Vec<_>>>() else {
+            let key = transaction.home().map(|(key, _)| key.clone()).unwrap_or_default();
+            let contradiction =
+                [Test::Absent, Test::Present].map(|test| Condition { key: key.clone(), test });
+            transaction.conditions.extend(contradiction);
+            return transaction;
+        };
+        for condition in &mut transaction.conditions {
+            if let Some((_, at)) = versions.iter().find(|(named, _)| condition.test == Test::Version(*named))
+            {
+                condition.test = Test::Version(*at);
+            }
+        }
+        transaction
     }
 
     /// The log indexes of a session's cached transaction decisions that contain updates.

@@ -24,6 +24,7 @@ fn receipts_match_golden_bytes() {
     let number = Number { session: SESSION, seq: 7, ack_below: 6, slot: Slot(0x102) };
     let (receipts, transaction) = (vec![Receipt { number, reply: text("r") }], Transaction::default());
     let call = Call::ExecuteFor {
+        after: Vec::new(),
         receipts: receipts.clone(),
         session: SESSION,
         seq: 9,
@@ -39,6 +40,22 @@ fn receipts_match_golden_bytes() {
         )));
     }
     check(&[(call, "18 01 05 40c8 07 06 0102 01 'r' 05 40c8 09 08 00 00 00 00")]);
+}
+
+#[test]
+fn predecessors_match_golden_bytes() {
+    let call = Call::ExecuteFor {
+        after: vec![crate::message::chain::Predecessor { label: 3, session: SESSION, seq: 8 }],
+        receipts: Vec::new(),
+        session: SESSION,
+        seq: 9,
+        ack_below: 8,
+        transaction: Transaction::default(),
+        remote: Vec::new(),
+    };
+    assert!(Envelope::is_chained(&encode_whole(&call)));
+    assert_eq!(Call::receipts(&encode_whole(&call)), Some(Vec::new()));
+    check(&[(call, "18 ff 01 03 05 40c8 08 00 05 40c8 09 08 00 00 00 00")]);
 }
 
 #[test]

@@ -46,6 +46,7 @@ fn send(worker: &mut Worker, now: Instant, rights: Rights, command: &Bytes) -> O
 fn forwards_and_receipts_need_all_rights_and_level_5() {
     let transaction = Transaction::single("k".into(), Action::Delete);
     let call = Call::ExecuteFor {
+        after: Vec::new(),
         receipts: Vec::new(),
         session: SESSION,
         seq: 1,
