@@ -26,6 +26,10 @@ impl<K: Clone + Ord, V> Cache<K, V> {
         self.entries.get(key)
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
     /// Adds or replaces an entry. A replaced one keeps its age and its charge.
     pub(crate) fn insert(&mut self, key: K, value: V, bytes: usize) {
         if self.entries.insert(key.clone(), value).is_none() {

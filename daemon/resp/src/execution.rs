@@ -3,6 +3,7 @@
 pub(crate) mod audience;
 pub(crate) mod backend;
 pub(crate) mod census;
+mod chain;
 mod claim_pages;
 pub(crate) mod contact;
 pub(crate) mod cursors;

@@ -13,7 +13,8 @@ use haystack_wire::message::data::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::event_classes::{Event, GENERIC, STRING};
+use super::event_classes::{Event, EventClasses, GENERIC, NEW, STRING};
+use super::pubsub::is_notified;
 use super::view::{Entry, View};
 use crate::protocol::reply::{NOT_AN_INTEGER, OK, Reply, WRONG_TYPE};
 
@@ -193,6 +194,26 @@ impl Native {
         if let Some(more) = &self.more {
             more.iter().for_each(|(key, change)| visit(key, change));
         }
+    }
+
+    /// Calls `visit` with each notification that the command causes if it takes effect. Returns false if they depend on
+    /// what its keys hold.
+    pub(crate) fn for_each_event(
+        &self,
+        classes: EventClasses,
+        mut visit: impl FnMut(&Bytes, &'static str),
+    ) -> bool {
+        let mut is_known = true;
+        self.for_each_change(|key, change| {
+            is_known &= match change {
+                Change::None => true,
+                Change::Put(..) | Change::Increment(_) => !classes.has(NEW),
+                Change::Expire(_) | Change::Delete => !classes.has(GENERIC),
+            };
+            let events = change.events().iter().filter(|(class, _)| classes.has(*class) && is_notified(key));
+            events.for_each(|(_, name)| visit(key, name));
+        });
+        is_known
     }
 
     pub(super) const fn writes(&self) -> bool {

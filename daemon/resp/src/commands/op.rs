@@ -23,14 +23,13 @@ pub(crate) enum Op {
     /// A function on a view. It checks its arguments when it runs.
     Family(Arc<Request>),
     /// `PUBLISH` or `SPUBLISH`. If it runs as a native transaction, the executor fills in `receivers`.
-    // Skipped variants must come last, since only deserialization leaves them out of its numbering.
-    #[serde(skip)]
     Publish {
         database: Database,
         message: Message,
         receivers: u64,
     },
     /// `KEYS`, `SCAN` or `DBSIZE` in a transaction or a script.
+    // Skipped variants must come last, since only deserialization leaves them out of its numbering.
     #[serde(skip)]
     List(Box<Listing>),
     /// `FLUSHDB` or `FLUSHALL` in a transaction or a script, with a listing for each database.

@@ -182,13 +182,28 @@ pub(crate) fn messages_of(post: &Bytes) -> impl Iterator<Item = Message> {
     std::iter::from_fn(move || Publication::decode(&mut reader)).flat_map(Publication::into_messages)
 }
 
+/// The database whose mailbox gets the publications of a transaction with these keys, if there are any.
+pub(crate) fn posting_database<'a>(
+    publications: &[(Database, Publication)],
+    mut keys: impl Iterator<Item = &'a Bytes>,
+) -> Option<Database> {
+    let &(database, _) = publications.first()?;
+    // The mailbox must lie in the partition that decides the transaction, which is the one with the highest slot.
+    let slot = slot_of(mailbox(database));
+    let stays_in_database = database == Database::default()
+        || publications.iter().all(|(other, _)| *other == database) && keys.all(|key| slot_of(key) == slot);
+    Some(if stays_in_database { database } else { Database::default() })
+}
+
 /// Makes a transaction post these publications if its conditions hold. Each comes with its publisher's database.
 pub(crate) fn add_post(
     transaction: &mut Transaction,
     publications: &[(Database, Publication)],
     limit_bytes: usize,
 ) -> Result<(), LimitError> {
-    let Some(&(database, _)) = publications.first() else { return Ok(()) };
+    let Some(database) = posting_database(publications, transaction.keys().map(|(key, _)| key)) else {
+        return Ok(());
+    };
     let mut payload = Vec::new();
     publications.iter().for_each(|(_, publication)| publication.encode(&mut payload));
     if payload.len() > limit_bytes {
@@ -198,13 +213,8 @@ pub(crate) fn add_post(
             payload.len()
         )));
     }
-    // The mailbox must lie in the partition that decides the transaction, which is the one with the highest slot.
-    let slot = slot_of(mailbox(database));
-    let stays_in_database = database == Database::default()
-        || publications.iter().all(|(other, _)| *other == database)
-            && transaction.keys().all(|(key, _)| slot_of(key) == slot);
     transaction.then.push(Op {
-        key: mailbox(if stays_in_database { database } else { Database::default() }).clone(),
+        key: mailbox(database).clone(),
         action: Action::Post { feed: Feed::Messages, payload: payload.into() },
     });
     Ok(())

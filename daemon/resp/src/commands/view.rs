@@ -11,6 +11,7 @@ mod listings;
 mod meter;
 mod needs;
 mod outbox;
+mod overlay;
 mod pending;
 mod removal;
 mod sample;
@@ -65,7 +66,7 @@ pub(crate) struct Entry {
 
 impl From<Item> for Entry {
     fn from(item: Item) -> Self {
-        let token = (item.version != UNCOMMITTED).then_some(item.version.index.0);
+        let token = (item.version.group != UNCOMMITTED.group).then_some(item.version.index.0);
         Self { value: item.value, sparse: None, kind: None, ttl_ms: item.ttl_ms, date: item.date, token }
     }
 }

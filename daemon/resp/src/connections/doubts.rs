@@ -51,7 +51,7 @@ impl Doubts {
                 }
                 // No message may overtake an uncertain one, whichever mailbox it uses.
                 let notifies = shared.backend.audience.classes().covers_commands();
-                is_shared |= database_of_mailbox(&doubt.ticket.key).is_some()
+                is_shared |= doubt.keys().any(|key| database_of_mailbox(key).is_some())
                     && unit.steps.iter().any(|step| step.mailbox().is_some() || notifies && step.writes());
                 is_shared || self.blocks_scripts && unit.steps.iter().any(Step::may_miss)
             }

@@ -16,6 +16,7 @@ use bytes::Bytes;
 use haystack_client_core::{self as core, Client, Error, Limits, OPERATIONS_LIMIT};
 use haystack_wire::Instant;
 use haystack_wire::ids::{Epoch, NodeId};
+use haystack_wire::message::chain::LEVEL_CHAINS;
 use haystack_wire::message::data::LEVEL_DATES;
 use haystack_wire::message::forward::{Forwarded, LEVEL_FORWARDING};
 use haystack_wire::message::large::LEVEL_LARGE;
@@ -245,6 +246,7 @@ impl Gateway {
         self.shared.node_level = level;
         self.shared.backend.has_collections = level >= LEVEL_COLLECTIONS;
         self.shared.backend.forwards = level >= LEVEL_FORWARDING;
+        self.shared.backend.has_chains = level >= LEVEL_CHAINS;
         self.shared.backend.has_dates = level >= LEVEL_DATES;
         self.shared.backend.limits.allows_patches = level >= LEVEL_PATCHES;
     }

@@ -1,6 +1,6 @@
 //! What a gateway's publishers know about subscribers, and what they tell them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering};
 
@@ -9,10 +9,11 @@ use haystack_wire::database::Database;
 use haystack_wire::ids::{ClusterId, HistoryId, LogIndex};
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::slot::slot_of;
+use serde::{Deserialize, Serialize};
 
 use super::topics::Topics;
 use crate::commands::event_classes::EventClasses;
-use crate::commands::pubsub::{Topic, TopicKind, database_of_mailbox, messages_of};
+use crate::commands::pubsub::{Publication, Topic, TopicKind, database_of_mailbox, mailbox, messages_of};
 use crate::locked::Locked;
 
 /// The work on patterns that the replies of `PUBLISH` and `PUBSUB` may cause in one loop iteration.
@@ -28,6 +29,21 @@ pub(crate) struct Position {
     pub(crate) index: LogIndex,
 }
 
+/// What a forwarded unit has published.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Posted {
+    /// The database of the mailbox.
+    database: Database,
+    buckets: BTreeSet<u16>,
+}
+
+impl Posted {
+    pub(super) fn new<'a>(database: Database, publications: impl Iterator<Item = &'a Publication>) -> Self {
+        let messages = publications.cloned().flat_map(Publication::into_messages);
+        Self { database, buckets: messages.map(|message| bucket_of(Some(&message.channel))).collect() }
+    }
+}
+
 /// The state of pub/sub that the gateways of one daemon share.
 #[derive(Debug, Default)]
 pub(crate) struct Local {
@@ -36,6 +52,8 @@ pub(crate) struct Local {
     pub(crate) subscriptions: Topics<u64>,
     /// The total [weight](Topic::weight) of the subscriptions.
     pub(crate) weight: usize,
+    /// The number of gateways with changed subscriptions of which the other daemons may not know yet.
+    pub(crate) unannounced: usize,
     /// How often `CONFIG SET` has changed the event classes through this daemon.
     pub(crate) setting_changes: u64,
     /// The latest post that was acknowledged, for each bucket of channels and each mailbox.
@@ -55,6 +73,8 @@ pub(crate) struct Audience {
     pub(crate) shared: SharedAudience,
     /// The subscriptions on other daemons, as far as this gateway has learned of them.
     pub(crate) remote: Topics<u64>,
+    /// Whether `remote` is complete.
+    pub(crate) knows_remote: bool,
     /// Whether a command has needed `remote` in this loop iteration.
     pub(crate) is_remote_used: bool,
     /// What is left of [`MATCH_BUDGET`].
@@ -94,30 +114,48 @@ impl Audience {
     }
 
     /// Records that a post was committed at `index`, before its publishers are answered.
-    pub(super) fn acknowledge(
+    pub(super) fn acknowledge_post(
         &mut self,
         map: &PartitionMap,
         (mailbox, post): &(Bytes, Bytes),
         index: LogIndex,
     ) {
-        let Some((database, partition)) =
-            database_of_mailbox(mailbox).zip(map.partition_of(slot_of(mailbox)))
-        else {
-            return;
-        };
+        if let Some(database) = database_of_mailbox(mailbox) {
+            let messages = messages_of(post).inspect(|_| self.published += 1);
+            let buckets = messages.map(|message| bucket_of(Some(&message.channel)));
+            self.shared.local.write().acknowledge(map, database, buckets, index);
+        }
+    }
+
+    /// The same for a post that another daemon has committed.
+    pub(super) fn acknowledge(
+        &self,
+        map: &PartitionMap,
+        Posted { database, buckets }: Posted,
+        index: LogIndex,
+    ) {
+        self.shared.local.write().acknowledge(map, database, buckets.into_iter(), index);
+    }
+}
+
+impl Local {
+    fn acknowledge(
+        &mut self,
+        map: &PartitionMap,
+        database: Database,
+        buckets: impl Iterator<Item = u16>,
+        index: LogIndex,
+    ) {
+        let Some(partition) = map.partition_of(slot_of(mailbox(database))) else { return };
         let new = Position { lineage: (map.cluster, partition.history), index };
-        let mut local = self.shared.local.write();
-        let buckets = messages_of(post).map(|message| bucket_of(Some(&message.channel)));
-        for bucket in buckets.inspect(|_| self.published += 1).chain([BUCKETS]) {
-            let latest = local.acknowledged.entry((bucket, database)).or_insert(new);
+        for bucket in buckets.chain([BUCKETS]) {
+            let latest = self.acknowledged.entry((bucket, database)).or_insert(new);
             if latest.lineage != new.lineage || latest.index < index {
                 *latest = new;
             }
         }
     }
-}
 
-impl Local {
     /// For each mailbox, a position at or after the last acknowledged message on a topic, or on any topic.
     pub(crate) fn acknowledged(&self, topic: Option<&Topic>) -> impl Iterator<Item = (Database, Position)> {
         let bucket = bucket_of(topic);

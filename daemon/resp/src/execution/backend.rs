@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use haystack_client_core::data::{Absences, Answer, Request};
+use haystack_client_core::data::{Answer, Request, Riders};
 use haystack_client_core::{
     self as core, Client, Error, FEATURE_LEVEL_TOO_LOW, OpId, Operation, Ticket, Usage,
 };
@@ -17,7 +17,6 @@ use haystack_wire::message::client::{Refusal, Versioned};
 use haystack_wire::message::data::{
     Action, Expiry, Feed, Item, Op, OpResult, Transaction, UNCOMMITTED, Verdict,
 };
-use haystack_wire::message::forward::Receipt;
 use haystack_wire::message::turn::{CommitOptions, TurnRequest};
 use haystack_wire::rng::Rng;
 use haystack_wire::slot::slot_of;
@@ -26,7 +25,7 @@ use super::audience::Audience;
 use super::cursors::Cursors;
 use super::health::Health;
 use super::large_edits::{LARGE_ROWS_MIN, LargeEdits};
-use super::report::Report;
+use super::report::{Report, with_position};
 use crate::cache::Cache;
 use crate::id_map::IdMap;
 use crate::limits::{Limits, TIMEOUT};
@@ -139,14 +138,6 @@ pub(crate) enum Failure {
     Resent,
 }
 
-/// What a commit carries besides its transaction.
-pub(super) enum Rider {
-    None,
-    /// The watched keys that must have stayed absent.
-    Absences(Absences),
-    Receipts(Vec<Receipt>),
-}
-
 /// A write of unknown outcome.
 #[derive(Clone, Debug)]
 pub(crate) struct Doubt {
@@ -218,6 +209,8 @@ pub(crate) struct Backend {
     pub(crate) forwards: bool,
     /// Whether the feature level allows deadlines to keep their dates.
     pub(crate) has_dates: bool,
+    /// Whether the feature level allows a commit to have predecessors.
+    pub(crate) has_chains: bool,
     /// The node of this daemon.
     pub(crate) node: Option<NodeId>,
     /// Whether the cluster's feature level allows collections. Until then, leaders may lack turns and merged commits.
@@ -230,7 +223,7 @@ pub(crate) struct Backend {
     flights: IdMap<OpId, Flight>,
     large_edits: LargeEdits<Owner, (Request, bool, Deadline)>,
     ended: VecDeque<(Owner, Result<Answer, Failure>)>,
-    /// The results of commits with messages. They come last, so that their counts reflect the roster pages that arrived with them.
+    /// The results of direct commits with messages. They come last, so that their counts reflect the roster pages that arrived with them.
     posted: VecDeque<(Owner, Result<Answer, Failure>)>,
     doubts: Locked<Doubts>,
     pub(super) cursors: Locked<Cursors>,
@@ -382,6 +375,7 @@ impl Backend {
             health: Health::default(),
             forwards: false,
             has_dates: false,
+            has_chains: false,
             node: None,
             has_collections: true,
             redelivers: false,
@@ -424,27 +418,27 @@ impl Backend {
         if self.limits.is_bulk() { (now + self.timeout).into() } else { of_unit }
     }
 
-    /// If one of the absent keys may have been set since its read, the answer is [`Answer::NeverApplies`].
+    /// If one of the absent keys may have been set since its read, the answer is [`Answer::NeverApplies`]. Returns the
+    /// client's operation if it has started at once.
     pub(super) fn commit(
         &mut self,
         now: Instant,
         owner: Owner,
         transaction: Transaction,
         (mut options, is_overwrite): (CommitOptions, bool),
-        rider: Rider,
+        riders: Option<Box<Riders>>,
         deadline: Deadline,
-    ) {
+    ) -> Option<OpId> {
         let deadline = self.deadline(now, deadline);
         options.is_merged &= !self.mutation.is("MergeIgnoresWatchers");
         let rows: usize = transaction.then.iter().map(|op| op.action.edited_rows()).sum();
         let is_large = rows >= LARGE_ROWS_MIN && now < deadline.attempt;
         let home = self.client.map().filter(|_| is_large).and_then(|map| map.group_of(transaction.home()?.1));
         let is_plain = options == CommitOptions::default();
-        let request = match rider {
-            Rider::Absences(absences) => Request::Guarded(transaction, options, absences),
-            Rider::Receipts(receipts) => Request::CommitFor(transaction, options, receipts),
-            Rider::None if is_plain => Request::Transaction(transaction),
-            Rider::None => Request::Commit(transaction, options),
+        let request = match riders {
+            Some(riders) => Request::CommitWith(transaction, options, riders),
+            None if is_plain => Request::Transaction(transaction),
+            None => Request::Commit(transaction, options),
         };
         if !is_large {
             return self.submit_as(now, owner, request, is_overwrite, deadline);
@@ -453,6 +447,7 @@ impl Backend {
         let until = deadline.attempt - deadline.attempt.saturating_since(now) / 3;
         self.large_edits.push(owner, home, rows, until, (request, is_overwrite, deadline));
         self.start_large_edits(now);
+        None
     }
 
     /// Sends the large commits for which there is room, and fails those that have waited too long.
@@ -462,7 +457,7 @@ impl Backend {
         {
             match ready {
                 Some((request, is_overwrite, deadline)) => {
-                    self.submit_as(now, owner, request, is_overwrite, deadline)
+                    self.submit_as(now, owner, request, is_overwrite, deadline);
                 }
                 None => self
                     .ended
@@ -493,24 +488,24 @@ impl Backend {
         mut request: Request,
         is_overwrite: bool,
         deadline: Deadline,
-    ) {
+    ) -> Option<OpId> {
         let Deadline { attempt, outcome: deadline } = self.deadline(now, deadline);
         if attempt <= now {
-            return self
-                .ended
+            self.ended
                 .push_back((owner, Err(Failure::timeout("its keys were busy or unavailable for too long"))));
+            return None;
         }
         let (purpose, until) = match &request {
             Request::Transaction(transaction)
             | Request::Commit(transaction, _)
-            | Request::Guarded(transaction, ..)
-            | Request::CommitFor(transaction, ..)
+            | Request::CommitWith(transaction, ..)
                 if !transaction.is_read_only() =>
             {
-                let checks_claims = matches!(&request, Request::Commit(_, options) | Request::Guarded(_, options, _)
-                    | Request::CommitFor(_, options, _) if !options.unclaimed.is_empty());
-                let purpose =
-                    Purpose::Write { is_guarded: matches!(request, Request::Guarded(..)), checks_claims };
+                let checks_claims = matches!(&request, Request::Commit(_, options) | Request::CommitWith(_, options, _)
+                    if !options.unclaimed.is_empty());
+                let is_guarded =
+                    matches!(&request, Request::CommitWith(.., riders) if !riders.absences.is_empty());
+                let purpose = Purpose::Write { is_guarded, checks_claims };
                 (purpose, attempt.min(deadline - deadline.saturating_since(now) / RESOLVE_SHARE))
             }
             Request::Large(_) => (Purpose::Write { is_guarded: false, checks_claims: false }, attempt),
@@ -532,8 +527,7 @@ impl Backend {
         let post = match &request {
             Request::Transaction(transaction)
             | Request::Commit(transaction, _)
-            | Request::Guarded(transaction, ..)
-            | Request::CommitFor(transaction, ..) => transaction.post(),
+            | Request::CommitWith(transaction, ..) => transaction.post(),
             Request::Large(commit) => commit.transaction.post(),
             _ => None,
         };
@@ -545,10 +539,14 @@ impl Backend {
             None => self.client.submit_data_as(now, request, is_overwrite, until),
         };
         match submitted {
-            Ok(op) => self.track(op, Flight { owner, purpose, post, deadline }),
+            Ok(op) => {
+                self.track(op, Flight { owner, purpose, post, deadline });
+                Some(op)
+            }
             Err(error) => {
                 self.large_edits.finish(owner);
                 self.ended.push_back((owner, Err(Failure::definite(error))));
+                None
             }
         }
     }
@@ -640,7 +638,15 @@ impl Backend {
                     (completion.op, completion.group, completion.outcome.and_then(from_plain))
                 }
                 None => match self.client.poll_data_completion() {
-                    Some(completion) => (completion.op, completion.group, completion.outcome),
+                    Some(completion) => {
+                        let outcome = match (completion.outcome, completion.receipt) {
+                            (Ok(Answer::Forwarded(report)), Some(index)) => {
+                                Ok(Answer::Forwarded(with_position(&report, index)))
+                            }
+                            (outcome, _) => outcome,
+                        };
+                        (completion.op, completion.group, outcome)
+                    }
                     None => return self.poll_decided(now).or_else(|| self.posted.pop_front()),
                 },
             };
@@ -695,7 +701,7 @@ impl Backend {
         if let (Some(post), Ok(Answer::Executed { at, verdict: Verdict::Then(_) })) = (&post, &outcome)
             && let Some(map) = self.client.map()
         {
-            self.audience.acknowledge(map, post, at.index);
+            self.audience.acknowledge_post(map, post, at.index);
         }
         let outcome = match (purpose, outcome) {
             // A leader that is too old to check finds the request malformed. Any other cause recurs without the check.
@@ -741,7 +747,11 @@ impl Backend {
             }
             (_, outcome) => outcome.map_err(Failure::definite),
         };
-        let queue = if post.is_some() { &mut self.posted } else { &mut self.ended };
+        let queue = if post.is_some() && matches!(owner, Owner::Direct(_)) {
+            &mut self.posted
+        } else {
+            &mut self.ended
+        };
         queue.push_back((owner, outcome));
     }
 

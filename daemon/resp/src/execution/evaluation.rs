@@ -86,8 +86,8 @@ impl Evaluation {
             if self.view.misses.is_empty() && is_independent {
                 self.before_misses = self.position();
             }
-            let has_changed = |Watch { key, seen }: &Watch| {
-                self.view.is_written(key) || !inputs.seen[key].is_unchanged_since(seen)
+            let has_changed = |Watch { key, version, at }: &Watch| {
+                self.view.is_written(key) || !inputs.seen[key].is_still(*version, *at)
             };
             if self.replies.is_empty() && unit.watches().iter().any(has_changed) {
                 self.results.push(Ok(Done::Aborted));

@@ -11,6 +11,7 @@ mod commit;
 mod compact;
 mod demands;
 mod effort;
+mod following;
 mod memory;
 mod passes;
 mod postponed;
@@ -28,6 +29,7 @@ use haystack_wire::message::data::Transaction;
 use haystack_wire::slot::slot_of;
 
 use super::backend::{Backend, Deadline, Failure, Reader};
+use super::chain::Chain;
 use super::evaluation::Evaluation;
 use super::inputs::Inputs;
 use super::lister::Lister;
@@ -42,6 +44,7 @@ use bulk::Renewals;
 use claims::ClaimSearch;
 pub(super) use claims::removed_keys;
 use effort::Effort;
+use following::Link;
 use memory::Memory;
 
 /// After a conflict on a key, jobs that use it take a turn at once for this long.
@@ -63,6 +66,7 @@ pub(super) struct Context<'a> {
     pub(super) backend: &'a mut Backend,
     /// The keys that caused conflicts, each with the time until which it counts as contended.
     pub(super) contended: &'a mut Cache<Bytes, Instant>,
+    pub(super) chain: &'a mut Chain,
 }
 
 impl Context<'_> {
@@ -122,6 +126,8 @@ enum Phase {
     Validating(Round),
     /// The job checks that the partition of its mailbox is available, before this commit locks keys elsewhere.
     Probing(Round, Transaction),
+    /// The job waits for its predecessors, and then repeats its pass.
+    Following,
     Committing,
 }
 
@@ -137,6 +143,7 @@ pub(super) struct Job {
     /// The number of turns taken so far. Each is held longer than the one before.
     turns: u32,
     renewals: Renewals,
+    link: Link,
     memory: Memory,
     /// In the bulk lane, the memory that the job's reservation must cover for its interpreter.
     pub(super) allowance: Option<Allowance>,
@@ -190,7 +197,7 @@ impl Job {
     /// An upper bound on the memory of the job's reads, writes and replies.
     pub(super) const fn bytes(&self) -> usize {
         let listing = if let Phase::Listing(lister) = &self.phase { lister.bytes() } else { 0 };
-        self.read_bytes + listing + self.evaluation.bytes()
+        self.read_bytes + listing + self.evaluation.bytes() + self.link.lent_bytes
     }
 
     /// Whether the job has its keys to itself within this gateway, or is too large to queue. Only then may it take turns.
@@ -213,10 +220,10 @@ impl Job {
         self.turn.is_some()
     }
 
-    /// Whether the job has waited too long for an interpreter. In the other phases, its requests time out. In the
-    /// bulk lane they do not, so this bounds the whole job.
+    /// Whether the job has waited too long for an interpreter or a predecessor. In the other phases, its requests time
+    /// out. In the bulk lane they do not, so this bounds the whole job.
     pub(super) fn is_overdue(&self, now: Instant) -> bool {
-        (matches!(self.phase, Phase::Evaluating) || self.is_bulk() && self.may_abandon())
+        (matches!(self.phase, Phase::Evaluating | Phase::Following) || self.is_bulk() && self.may_abandon())
             && self.deadline.attempt <= now
     }
 
@@ -252,6 +259,7 @@ impl Job {
     /// Releases the job's turn before it ends.
     pub(super) fn stop(&mut self, cx: &mut Context<'_>) {
         self.release(cx);
+        self.unlink(cx, None);
         if self.is_bulk() && self.is_reading() {
             // No reservation would cover the answers.
             cx.backend.cancel_reads(cx.now, Reader::Job(self.id));
@@ -318,8 +326,11 @@ impl Job {
             {
                 Ok(self.take_turn(cx))
             }
-            // A stale read could precede the `WATCH`, and a leader before version 0.3.0 cannot guard absent keys.
-            _ if may_write && self.units.iter().all(|unit| unit.watches().is_empty()) => {
+            // The commit or a validation exposes a stale read. But a leader before version 0.3.0 cannot guard the absent
+            // keys of a `WATCH`.
+            _ if may_write
+                && (cx.backend.forwards || self.units.iter().all(|it| it.watches().is_empty())) =>
+            {
                 Ok(self.read(cx, Mode::Peek))
             }
             _ => Ok(self.read(cx, Mode::Confirmed)),
@@ -327,6 +338,8 @@ impl Job {
     }
 
     fn round(&self, cx: &mut Context<'_>, mode: Mode, wants: impl Into<Wants>) -> Round {
+        let mut wants = wants.into();
+        self.widen(cx, &mut wants);
         Round::start(cx.now, cx.backend, Reader::Job(self.id), mode, wants, self.deadline)
     }
 
@@ -334,6 +347,7 @@ impl Job {
         let mode = if cx.backend.has_collections { mode } else { Mode::Confirmed };
         self.turn =
             if let Mode::Turn { turn, .. } | Mode::Renewable { turn } = mode { Some(turn) } else { None };
+        self.link = Link::default();
         let mut wants = Wants::from(&self.inputs.needs);
         if self.has_turn() && self.is_bulk() {
             wants.reserve_only(|key| {
@@ -404,6 +418,11 @@ impl Job {
         outcome: Result<Answer, Failure>,
     ) -> Result<Progress, Failure> {
         self.last_answer = cx.now;
+        if !self.may_abandon()
+            && let Some(progress) = self.end_link(cx, &outcome)
+        {
+            return progress;
+        }
         if self.is_bulk() {
             self.note_bulk_answer(cx, part, &outcome);
         }
@@ -438,7 +457,7 @@ impl Job {
             Phase::Probing(mut round, transaction) => {
                 round.handle_answer(cx.now, cx.backend, part, outcome)?;
                 if round.is_complete() {
-                    return Ok(self.submit(cx, transaction));
+                    return self.submit(cx, transaction);
                 }
                 self.phase = Phase::Probing(round, transaction);
                 Ok(Progress::Waits)
@@ -448,7 +467,9 @@ impl Job {
                 self.release(cx);
                 self.search_claims(cx)
             }
-            Phase::Committing | Phase::Evaluating | Phase::Supplied(_) => self.on_committed(cx, outcome),
+            Phase::Committing | Phase::Evaluating | Phase::Supplied(_) | Phase::Following => {
+                self.on_committed(cx, outcome)
+            }
         }
     }
 
@@ -472,9 +493,10 @@ impl Job {
             self.phase = Phase::Reading(round);
             Ok(Progress::Waits)
         } else if matches!(self.units[0].kind, Kind::Watch) {
-            let watch = |(key, mut seen): (&Bytes, Seen)| {
-                seen.collection = None;
-                Watch { key: Bytes::copy_from_slice(key), seen }
+            let watch = |(key, seen): (&Bytes, Seen)| Watch {
+                key: Bytes::copy_from_slice(key),
+                version: seen.version(),
+                at: seen.at,
             };
             self.evaluation
                 .results
@@ -483,7 +505,11 @@ impl Job {
         } else {
             self.note_changes(cx, &round);
             let is_atomic = round.is_atomic();
-            self.begin_evaluation(cx, round.into_seen(), is_atomic)
+            let mut seen = round.into_seen();
+            let needs = std::mem::take(&mut self.inputs.needs);
+            let is_ahead = self.follow(cx, needs.keys().zip(&mut seen));
+            self.inputs.needs = needs;
+            self.begin_evaluation(cx, seen, is_atomic && !is_ahead)
         }
     }
 

@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use haystack_wire::Instant;
+use haystack_wire::ids::{GroupId, LogIndex, Version};
 use serde::{Deserialize, Serialize};
 
 use super::backend::ConnectionId;
 use super::report::{Decline, Terms};
-use super::unit::{Kind, Method, Step, Unit};
+use super::unit::{Kind, Method, Step, Unit, Watch};
 use crate::cache::Cache;
 use crate::commands::blocking::Attempt;
 use crate::commands::claims::Settle;
@@ -42,9 +43,13 @@ struct Parcel<'a> {
     batch_max: u16,
 }
 
+/// A [`Watch`], with its version as a group and an index.
+#[derive(Serialize, Deserialize)]
+struct SentWatch(Bytes, Option<(u32, u64)>, u64);
+
 #[derive(Serialize, Deserialize)]
 enum SentKind {
-    Atomic,
+    Atomic(Vec<SentWatch>),
     Pipeline,
     /// The milliseconds for which the attempt may linger.
     Lingering(u8),
@@ -66,7 +71,12 @@ pub(super) fn pack(now: Instant, unit: &Unit, terms: &Terms, with_sources: bool)
         Step::Reply(_) => SentStep::Answered,
     });
     let kind = match unit.kind {
-        Kind::Atomic(_) | Kind::Watch => SentKind::Atomic,
+        Kind::Atomic(_) | Kind::Watch => {
+            let sent = |Watch { key, version, at }: &Watch| {
+                SentWatch(key.clone(), version.map(|it| (it.group.0, it.index.0)), at.0)
+            };
+            SentKind::Atomic(unit.watches().iter().map(sent).collect())
+        }
         Kind::Pipeline => SentKind::Pipeline,
         Kind::Lingering(at) => {
             SentKind::Lingering(at.saturating_since(now).as_millis().try_into().unwrap_or(u8::MAX))
@@ -104,7 +114,15 @@ pub(super) fn unpack(
     };
     let after = |ms: u16| now + Duration::from_millis(ms.into());
     let kind = match kind {
-        SentKind::Atomic => Kind::Atomic(Vec::new()),
+        SentKind::Atomic(watches) => {
+            let watch = |SentWatch(key, version, at)| Watch {
+                key,
+                version: version
+                    .map(|(group, index)| Version { group: GroupId(group), index: LogIndex(index) }),
+                at: LogIndex(at),
+            };
+            Kind::Atomic(watches.into_iter().map(watch).collect())
+        }
         SentKind::Pipeline => Kind::Pipeline,
         SentKind::Lingering(ms) => Kind::Lingering(after(ms.into())),
     };

@@ -72,6 +72,8 @@ pub(crate) struct PubSub {
     held: VecDeque<(ConnectionId, u64, Instant)>,
     /// The subscriptions of closed connections that remain to be removed.
     departed: VecDeque<(ConnectionId, BTreeSet<Topic>)>,
+    /// Whether this gateway counts in [`Local::unannounced`](super::audience::Local::unannounced).
+    is_unannounced: bool,
     /// Whether the current subscribers may miss a message, and must be disconnected.
     pub(crate) has_gap: bool,
 }
@@ -91,6 +93,7 @@ impl PubSub {
             waiters: Vec::new(),
             held: VecDeque::new(),
             departed: VecDeque::new(),
+            is_unannounced: false,
             has_gap: false,
         }
     }
@@ -214,6 +217,7 @@ impl PubSub {
             true
         });
         self.roster.note_change(topic);
+        local.unannounced += usize::from(!std::mem::replace(&mut self.is_unannounced, true));
     }
 
     /// Returns whether a new subscriber's output should wait for [`Self::poll_held`], so that the other daemons count the
@@ -241,6 +245,7 @@ impl PubSub {
             !subscribers.is_empty()
         });
         self.roster.note_change(topic);
+        local.unannounced += usize::from(!std::mem::replace(&mut self.is_unannounced, true));
     }
 
     /// Removes the subscriptions of a closed connection: a few at once, and any others over the next loop iterations.
@@ -324,6 +329,11 @@ impl PubSub {
         self.setting.run(now, backend);
         if std::mem::take(&mut backend.audience.is_remote_used) {
             self.use_roster(now, backend);
+        }
+        backend.audience.knows_remote = self.roster.complete_at.is_some_and(|at| at <= now);
+        if self.is_unannounced && (self.roster.has_announced_all() || !self.is_active()) {
+            self.is_unannounced = false;
+            backend.audience.local().write().unannounced -= 1;
         }
         if !self.is_active() {
             return;

@@ -1,6 +1,6 @@
 //! The order in which this gateway's units may use their keys.
 //!
-//! A unit joins the queues of all its keys at once, and stays in them until it ends. All queues therefore agree on the
+//! A unit joins the queues of all its keys at once, and stays in them until it ends or its commit joins the chain. All queues therefore agree on the
 //! order of any two units, so no unit starves and none deadlock.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -47,6 +47,19 @@ impl Queues {
     pub(super) fn put_back(&mut self, states: &mut States, unit: Unit) {
         self.candidates.insert(unit.owner);
         states.set(unit.owner, State::Queued(unit));
+    }
+
+    /// Puts the units of a running job in front of all others again. Every queue still has them in the same order.
+    pub(super) fn rejoin(&mut self, units: &mut [Unit]) {
+        for unit in units.iter_mut().rev() {
+            unit.for_each_key(|key, _| {
+                let queue = self.keys.entry(Bytes::copy_from_slice(key)).or_default();
+                if queue.front() != Some(&unit.owner) {
+                    queue.push_front(unit.owner);
+                }
+            });
+            unit.rivalry.is_queued = true;
+        }
     }
 
     /// Removes a unit that has ended from the queues of its keys.

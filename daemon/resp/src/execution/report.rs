@@ -3,11 +3,14 @@
 //! A report is logged, but only the gateway that sent the unit ever reads it, so the format may change.
 
 use bytes::Bytes;
+use haystack_wire::ids::LogIndex;
 use haystack_wire::message::rows::Type;
 use serde::{Deserialize, Serialize};
 
+use super::audience::Posted;
 use super::lookups::Lookups;
 use crate::commands::blocking::Findings;
+use crate::commands::event_classes::EventClasses;
 use crate::protocol::limit::LimitError;
 use crate::protocol::reply::Reply;
 
@@ -20,26 +23,38 @@ pub(super) struct Terms {
     pub(super) redelivers: bool,
     /// Whether the unit's scripts may use undeclared keys outside the anchor's partition.
     pub(super) may_stray: bool,
+    /// Whether the origin keeps its connection's later messages behind this unit, should its outcome be unknown.
+    pub(super) may_publish: bool,
+    /// Whether the roster has all subscriptions of the origin's daemon.
+    pub(super) has_announced: bool,
+    pub(super) classes: EventClasses,
     /// Whether the origin has blocked clients that the unit's writes may wake.
     pub(super) wants_lengths: bool,
 }
 
 /// Why a unit has returned to its origin without effect.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) enum Decline {
     /// The executor has another release or other settings.
     Incompatible,
     NeedsSource,
     /// The commit has a key beyond the partition that numbered the unit, or a script has strayed unexpectedly.
     Spans,
-    /// The unit publishes. Its origin must count the receivers, and order the message with its own subscriptions.
+    /// The unit publishes, and its origin has not expected that.
     Publishes,
+    /// A script publishes, and the executor may not know all subscribers of its origin.
+    Counts,
     Other,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Results {
-    pub(super) replies: Vec<Reply>,
+    /// `None` if a watched key has changed.
+    pub(super) replies: Option<Vec<Reply>>,
+    pub(super) posted: Option<Posted>,
+    /// The log position of the commit, if the report was sent [with it](with_position).
+    #[serde(skip)]
+    pub(super) position: Option<LogIndex>,
     pub(super) findings: Option<Findings>,
     pub(super) has_written: bool,
     pub(super) lookups: Lookups,
@@ -69,11 +84,19 @@ impl Report {
 
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
         if bytes.is_empty() {
-            Some(Self::Declined(Decline::Incompatible))
-        } else {
-            postcard::from_bytes(bytes).ok()
+            return Some(Self::Declined(Decline::Incompatible));
         }
+        let (mut report, rest) = postcard::take_from_bytes(bytes).ok()?;
+        if let Self::Done(results) = &mut report {
+            results.position = rest.first_chunk().map(|index| LogIndex(u64::from_le_bytes(*index)));
+        }
+        Some(report)
     }
+}
+
+/// Adds the log position of its commit to an encoded report, which that commit has stored without it.
+pub(super) fn with_position(report: &[u8], index: LogIndex) -> Bytes {
+    [report, &index.0.to_le_bytes()].concat().into()
 }
 
 /// The findings in the logged report on a blocking command's attempt.

@@ -13,22 +13,43 @@ use super::report::Decline;
 use super::unit::{Route, Unit};
 use crate::IdMap;
 use crate::cache::Cache;
+use crate::commands::op::Op;
 use crate::commands::pubsub::mailbox;
 use crate::commands::script::Hash;
 
 /// How long a busy key keeps its anchor, and how long a partition without an executor gets no units.
 const ROUTE_TIME: Duration = Duration::from_secs(1);
-/// How long a script is expected to behave like a call that was declined.
-const SCRIPT_TIME: Duration = Duration::from_secs(10);
+/// How long a unit is expected to behave like a similar one that was declined.
+const HABIT_TIME: Duration = Duration::from_secs(10);
 /// A script whose declared keys change partition this often is expected to use undeclared keys in any partition. One
 /// more partition adds little to its commit, while a declined attempt would cost it a turn in each of the others.
 const SCATTERED_SWITCHES: usize = 4;
+
+/// What similar units have in common.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Actor {
+    Script(Hash),
+    /// The commands that run as functions, with one bit for each name.
+    Commands(u128),
+}
+
+fn actors(unit: &Unit) -> impl Iterator<Item = Actor> {
+    let bit = |op: &Op| match op {
+        Op::Family(request) => 1 << (slot_of(request.definition.name.as_bytes()).0 % 128),
+        _ => 0,
+    };
+    let commands = std::iter::once_with(move || unit.ops().fold(0, |bits, op| bits | bit(op)));
+    unit.calls()
+        .map(|call| Actor::Script(call.hash))
+        .chain(commands.filter(|bits| *bits != 0).map(Actor::Commands))
+}
 
 #[derive(Debug, Default)]
 pub(super) struct Routes {
     /// The anchors of the keys for which units across partitions have recently queued.
     busy: Cache<Bytes, (Instant, Bytes)>,
-    scripts: Cache<Hash, (Instant, Decline)>,
+    /// Until when an actor is expected to be declined for a reason.
+    habits: Cache<(Actor, Decline), Instant>,
     avoided: IdMap<GroupId, Instant>,
 }
 
@@ -37,13 +58,32 @@ fn last_key() -> &'static Bytes {
     mailbox(Database::default())
 }
 
+/// Whether a unit depends on the state of its connection or gateway, or has nothing to gain elsewhere.
+fn must_stay(backend: &Backend, unit: &Unit) -> bool {
+    !backend.forwards
+        || !unit.writes()
+        || unit.key_uses() == 0 && backend.client.map().is_none_or(|map| map.partitions.len() > 1)
+        || backend.mutation.is("UnitNotForwarded")
+        || unit.attempt().is_some_and(|it| it.may_claim_several() || it.progress.read().is_cancelled)
+        || !unit.doubted.is_empty()
+        || unit.calls().any(|call| call.only_loads)
+        || unit.shared_mailbox().is_some()
+}
+
 impl Routes {
     pub(super) fn trim_caches(&mut self, bytes: usize) -> usize {
-        self.busy.trim(bytes) + self.scripts.trim(bytes)
+        self.busy.trim(bytes) + self.habits.trim(bytes)
     }
 
     pub(super) fn expects(&self, now: Instant, unit: &Unit, reason: Decline) -> bool {
-        unit.calls().any(|call| self.scripts.get(&call.hash).is_some_and(|it| now < it.0 && it.1 == reason))
+        !self.habits.is_empty()
+            && actors(unit).any(|actor| self.habits.get(&(actor, reason)).is_some_and(|until| now < *until))
+    }
+
+    /// Whether a unit will probably publish or notify.
+    pub(super) fn expects_post(&self, now: Instant, backend: &Backend, unit: &Unit) -> bool {
+        unit.publications(backend.audience.classes()).is_none_or(|all| !all.is_empty())
+            || self.expects(now, unit, Decline::Publishes)
     }
 
     /// Gives an open unit its anchor, or decides that it stays here.
@@ -54,28 +94,15 @@ impl Routes {
         unit: &mut Unit,
         is_busy: impl Fn(&Bytes) -> bool,
     ) {
-        if matches!(unit.route, Route::Open { .. }) && self.must_stay(now, backend, unit) {
+        let would_miscount =
+            self.expects(now, unit, Decline::Counts) && backend.audience.local().read().unannounced > 0;
+        if matches!(unit.route, Route::Open { .. }) && (must_stay(backend, unit) || would_miscount) {
             unit.route = Route::Here;
         }
         if let Route::Open { declines, .. } = unit.route {
             unit.route =
                 Route::Open { anchor: self.anchor(now, backend, unit, is_busy).map(Box::new), declines };
         }
-    }
-
-    /// Whether a unit depends on the state of its connection or gateway, or has nothing to gain elsewhere.
-    fn must_stay(&self, now: Instant, backend: &Backend, unit: &Unit) -> bool {
-        !backend.forwards
-            || !unit.writes()
-            || unit.key_uses() == 0 && backend.client.map().is_none_or(|map| map.partitions.len() > 1)
-            || backend.mutation.is("UnitNotForwarded")
-            || !unit.watches().is_empty() && !backend.mutation.is("WatchForwarded")
-            || unit.attempt().is_some_and(|it| it.may_claim_several() || it.progress.read().is_cancelled)
-            || !unit.doubted.is_empty()
-            || unit.calls().any(|call| call.only_loads)
-            || unit.steps.iter().any(|step| step.mailbox().is_some())
-            || backend.audience.classes().covers_commands()
-            || self.expects(now, unit, Decline::Publishes)
     }
 
     /// A key of the partition whose leader should run this unit, or `None` if it should run here.
@@ -92,8 +119,10 @@ impl Routes {
         } else {
             let is_scattered =
                 unit.calls().next().is_some() && unit.partition_switches(map) >= SCATTERED_SWITCHES;
-            let strays = is_scattered || self.expects(now, unit, Decline::Spans);
             let own = unit.home_key()?;
+            let posts_elsewhere = self.expects_post(now, backend, unit)
+                && backend.partition(mailbox(Database::split(own).0)) != backend.partition(own);
+            let strays = is_scattered || posts_elsewhere || self.expects(now, unit, Decline::Spans);
             let home = if strays { last_key() } else { own };
             let mut anchors = Vec::new();
             let mut newly_busy = Vec::new();
@@ -160,10 +189,10 @@ impl Routes {
     }
 
     pub(super) fn expect(&mut self, now: Instant, unit: &Unit, reason: Decline) {
-        for call in unit.calls() {
-            if self.scripts.get(&call.hash).is_none_or(|it| it.0 <= now || it.1 != Decline::Publishes) {
-                self.scripts.insert(call.hash, (now + SCRIPT_TIME, reason), 0);
-            }
+        // The other reasons concern only scripts.
+        for actor in actors(unit).filter(|it| reason == Decline::Publishes || matches!(it, Actor::Script(_)))
+        {
+            self.habits.insert((actor, reason), now + HABIT_TIME, 0);
         }
     }
 

@@ -14,6 +14,7 @@ use haystack_client_core::data::{Answer, Request};
 use haystack_wire::Instant;
 use haystack_wire::codec::Encode as _;
 use haystack_wire::ids::{LogIndex, Slot, Version};
+use haystack_wire::message::chain::placeholder;
 use haystack_wire::message::data::{Item, Observed, Query, Response, Wanted};
 use haystack_wire::message::patch::Parts;
 use haystack_wire::message::rows::{Excerpt, SELECTIONS_MAX, Selection};
@@ -21,7 +22,7 @@ use haystack_wire::message::turn::{HOLD_MAX_MS, HOLD_RENEWABLE, TurnRequest};
 use haystack_wire::slot::slot_of;
 
 use super::backend::{Backend, Deadline, Failure, Owner, Reader};
-use crate::commands::view::{Entry, Needs, Sparse, Stored};
+use crate::commands::view::{Entry, Needs, Sparse, Stored, View};
 use pages::Pages;
 
 /// How long leaders reserve keys for a job's first turn. The time for its requests is added.
@@ -38,7 +39,9 @@ pub(super) struct Seen {
     pub(super) collection: Option<Arc<Stored>>,
     /// Stands for the value of a long string, if the read allowed that.
     pub(super) sparse: Option<Arc<Sparse>>,
-    at: LogIndex,
+    /// The job whose commit, which is still in flight, gives the key this state.
+    pub(super) writer: Option<u64>,
+    pub(super) at: LogIndex,
     /// No log entry at or after this index had set the key when it was read.
     unset_from: LogIndex,
 }
@@ -62,10 +65,33 @@ impl Seen {
     }
 
     pub(super) fn is_unchanged_since(&self, earlier: &Self) -> bool {
-        match (&self.item, &earlier.item) {
-            (Some(now), Some(before)) => now.version == before.version,
-            (None, None) => self.unset_from <= earlier.at,
-            _ => false,
+        self.is_still(earlier.version(), earlier.at)
+    }
+
+    /// Whether the key is unchanged since a read at this position, which found this version.
+    pub(super) fn is_still(&self, version: Option<Version>, at: LogIndex) -> bool {
+        self.version() == version && (version.is_some() || self.unset_from <= at)
+    }
+
+    /// Moves on to the state that the commit of a job's view gives the key.
+    pub(super) fn lay_over(&mut self, job: u64, view: &View, key: &Bytes) {
+        let stored = self.collection.take().map(Arc::unwrap_or_clone);
+        self.sparse = None;
+        if let Some((entry, stored)) = view.lay_over(key, self.item.take().map(Entry::from), stored) {
+            let Entry { value, ttl_ms, date, .. } = entry;
+            self.item = Some(Item { value, version: placeholder(job), ttl_ms, date });
+            self.collection = stored.map(Arc::new);
+            self.unset_from = LogIndex(u64::MAX);
+        }
+        self.writer = Some(job);
+    }
+
+    /// Learns that a job's commit has been applied with this version.
+    pub(super) fn settle(&mut self, job: u64, version: Version) {
+        if self.writer.take_if(|writer| *writer == job).is_some()
+            && let Some(item) = &mut self.item
+        {
+            item.version = version;
         }
     }
 
@@ -145,6 +171,10 @@ pub(super) struct Round {
 pub(super) struct Wants(Vec<Wanted>, Vec<Selection>, Vec<bool>);
 
 impl Wants {
+    pub(super) fn for_each_selection(&mut self, mut visit: impl FnMut(&Bytes, &mut Selection)) {
+        self.1.iter_mut().for_each(|selection| visit(&self.0[selection.key as usize].key, selection));
+    }
+
     pub(super) fn reserve_only(&mut self, is_needed: impl Fn(&Bytes) -> bool) {
         self.2 = self.0.iter().map(|wanted| !is_needed(&wanted.key)).collect();
     }
@@ -334,7 +364,8 @@ impl Round {
                 Observed::Present(item) => (item.version.index + 1, Some(item)),
                 Observed::Absent { unset_from } => (unset_from, None),
             };
-            self.seen[*position] = Seen { item, collection: None, sparse: None, at, unset_from };
+            self.seen[*position] =
+                Seen { item, collection: None, sparse: None, writer: None, at, unset_from };
             self.bytes += self.seen[*position].bytes();
         }
         for excerpt in excerpts {

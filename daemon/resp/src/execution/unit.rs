@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use haystack_wire::Instant;
 use haystack_wire::database::Database;
+use haystack_wire::ids::{LogIndex, Version};
 use haystack_wire::message::data::{OpResult, Transaction};
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::forward::Number;
@@ -17,12 +18,12 @@ use super::backend::{Backend, ConnectionId, Failure};
 use super::report::{Decline, Terms};
 use super::reservations::Reservation;
 use super::sizing::Sizing;
-use super::snapshot::Seen;
 use super::span::Span;
 use crate::commands::blocking::Attempt;
+use crate::commands::event_classes::EventClasses;
 use crate::commands::native::{Native, Plan};
 use crate::commands::op::Op;
-use crate::commands::pubsub::{Publication, add_post, mailbox};
+use crate::commands::pubsub::{Publication, add_post, mailbox, posting_database};
 use crate::commands::script::Call;
 use crate::commands::view::Need;
 use crate::protocol::limit::{Limit, LimitError};
@@ -47,7 +48,9 @@ pub(crate) enum Step {
 #[derive(Clone, Debug)]
 pub(crate) struct Watch {
     pub(crate) key: Bytes,
-    pub(super) seen: Seen,
+    pub(super) version: Option<Version>,
+    /// The position of the read in its partition's log.
+    pub(super) at: LogIndex,
 }
 
 /// The most units in one job.
@@ -297,10 +300,11 @@ impl Unit {
 
     /// Makes a write run in a job if a native transaction would not do.
     pub(super) fn review_method(&mut self, backend: &Backend) {
-        // Keyspace notifications depend on what the keys held, and must be known before the commit. Below feature level
-        // 4, only a job's write can tell a collection from an empty string.
+        // Below feature level 4, only a job's write can tell a collection from an empty string.
+        let classes = backend.audience.classes();
         if self.method == Method::Any
-            && (backend.audience.classes().covers_commands() || !backend.has_collections && self.gets_value())
+            && (classes.covers_commands() && !self.can_post_directly(backend, classes)
+                || !backend.has_collections && self.gets_value())
         {
             self.method = Method::Job;
         }
@@ -331,16 +335,44 @@ impl Unit {
             .filter(|_| message.payload.len() <= SHARED_MESSAGE_BYTES_MAX && self.watches().is_empty())
     }
 
-    /// The messages of a unit that runs as a native transaction.
-    fn publications(&self) -> Vec<(Database, Publication)> {
-        let publication = |op: &Op| match op {
-            Op::Publish { database, message, .. } => Some((*database, Publication::Message(message.clone()))),
-            _ => None,
-        };
-        self.ops().filter_map(publication).collect()
+    /// Whether the unit's notifications, if it has any, are known in advance and go to the partition of its keys. Across
+    /// partitions, a job is faster, since its units share their locks.
+    fn can_post_directly(&self, backend: &Backend, classes: EventClasses) -> bool {
+        let Some(publications) = self.publications(classes) else { return false };
+        if publications.iter().all(|(_, it)| matches!(it, Publication::Message(_))) {
+            return true;
+        }
+        let mut keys = Vec::new();
+        self.for_each_key(|key, _| keys.push(key));
+        posting_database(&publications, keys.iter().copied()).is_some_and(|database| {
+            let group = backend.partition(mailbox(database));
+            publications.iter().all(|(it, _)| *it == database)
+                && keys.iter().all(|key| backend.partition(key) == group)
+        })
     }
 
-    /// Counts the receivers of those messages for which none are known yet.
+    /// The messages, and the notifications of the native commands, unless those depend on what the keys hold.
+    pub(super) fn publications(&self, classes: EventClasses) -> Option<Vec<(Database, Publication)>> {
+        let mut all = Vec::new();
+        for op in self.ops() {
+            match op {
+                Op::Publish { database, message, .. } => {
+                    all.push((*database, Publication::Message(message.clone())))
+                }
+                Op::Native(native) if classes.covers_commands() => {
+                    let add = |key: &Bytes, name: &'static str| {
+                        let event = Publication::Event { key: key.clone(), name: name.into(), classes };
+                        all.push((Database::split(key).0, event));
+                    };
+                    native.for_each_event(classes, add).then_some(())?;
+                }
+                _ => {}
+            }
+        }
+        Some(all)
+    }
+
+    /// Counts the receivers of the messages for which none are known yet.
     pub(super) fn count_receivers(&mut self, audience: &mut Audience) {
         for step in &mut self.steps {
             if let Step::Op(Op::Publish { message, receivers: receivers @ 0, .. }) = step {
@@ -482,9 +514,13 @@ impl Unit {
         let mut transaction =
             Transaction { then: Vec::with_capacity(self.steps.len()), ..Transaction::default() };
         self.ops().for_each(|op| op.add_to(&mut transaction));
-        if self.ops().any(|op| op.channel().is_some()) {
+        let classes = backend.audience.classes();
+        if classes.covers_commands() || self.ops().any(|op| op.channel().is_some()) {
             self.count_receivers(&mut backend.audience);
-            add_post(&mut transaction, &self.publications(), backend.limits.message_bytes)?;
+            // If the classes have changed since the unit was routed, it counts as having run before that.
+            let publications =
+                self.publications(classes).or_else(|| self.publications(EventClasses::default()));
+            add_post(&mut transaction, &publications.unwrap_or_default(), backend.limits.message_bytes)?;
         }
         Ok(transaction)
     }

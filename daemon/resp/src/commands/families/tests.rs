@@ -37,6 +37,7 @@ fn random_batches_on_partial_views_match_a_plain_model() {
     for seed in 0..120 {
         let mut rng = Rng::from_u64(seed);
         let mut server = Server::default();
+        server.checks_overlays = true;
         let mut model = Model::default();
         for _ in 0..60 {
             server.answer_limit = [None, Some(1), Some(3), Some(100)][rng.below(4) as usize];

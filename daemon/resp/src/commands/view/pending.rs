@@ -87,6 +87,40 @@ impl Pending {
         self.changes.len()
     }
 
+    /// Upper bounds on the numbers of added and of removed rows.
+    pub(super) fn churn(&self) -> [u64; 2] {
+        [self.growth, -self.growth]
+            .map(|growth| (self.changes.len() as u64).saturating_add_signed(growth) / 2)
+    }
+
+    /// Makes what is known of the stored rows describe the rows after the changes. Ranks stay exact, because every added
+    /// and removed subkey is known, even where its own rank is not. Returns the bytes of the added rows, and the
+    /// number of removed ones.
+    pub(super) fn apply_to(&self, stored: &mut StoredIndex) -> (usize, u64) {
+        let (added, removed): (Vec<_>, Vec<_>) = self
+            .changes
+            .iter()
+            .filter(|(_, change)| change.existed != change.value.is_some())
+            .partition(|(_, change)| change.value.is_some());
+        let below =
+            |all: &[(&Bytes, &RowChange)], subkey: &Bytes| all.partition_point(|(it, _)| *it < subkey) as u64;
+        let renumber =
+            |subkey: &Bytes, rank: u64| rank.saturating_sub(below(&removed, subkey)) + below(&added, subkey);
+        let placed = added.iter().filter_map(|(subkey, change)| {
+            let rank = match change.beyond {
+                Some(End::Front) => below(&added, subkey),
+                Some(End::Back) => stored.len.saturating_sub(removed.len() as u64) + below(&added, subkey),
+                None => renumber(subkey, stored.rank(subkey)?),
+            };
+            Some((rank, Row { subkey: (*subkey).clone(), value: change.value.clone()? }))
+        });
+        let placed = placed.collect();
+        stored.rewrite(self.len(stored), placed, renumber, |subkey| self.get(subkey));
+        let bytes =
+            added.iter().map(|(subkey, change)| subkey.len() + change.value.as_ref().map_or(0, Bytes::len));
+        (bytes.sum(), removed.len() as u64)
+    }
+
     /// Adapts the changes to stored rows from which those that `is_cut` selects have been removed.
     pub(super) fn rebase(&mut self, is_cut: impl Fn(&Bytes) -> bool) {
         *self = Self { changes: std::mem::take(&mut self.changes), ..Self::default() };

@@ -168,6 +168,15 @@ impl Stored {
         Self { metadata, total_bytes: total_bytes as u64, indexes, ..*self }
     }
 
+    /// Changes one index. `apply` returns the added bytes and the removed rows, which are taken to be of average size.
+    pub(super) fn change(&mut self, index: Index, apply: impl FnOnce(&mut StoredIndex) -> (usize, u64)) {
+        let rows: u64 = self.indexes.iter().map(|it| it.len).sum();
+        let (bytes, removed) = apply(&mut self.indexes[index as usize]);
+        self.total_bytes =
+            self.total_bytes.saturating_sub(self.total_bytes / rows.max(1) * removed) + bytes as u64;
+        self.read_bytes += bytes;
+    }
+
     /// The element of a list that has `skip` others between itself and an end, if it was read.
     pub(crate) fn list_element(&self, end: End, skip: u64) -> Option<&Bytes> {
         let order = Some(self.index(Index::Order)).filter(|_| self.kind == Type::List)?;
@@ -220,6 +229,30 @@ fn sort(rows: &mut Vec<(u64, Row)>) {
 }
 
 impl StoredIndex {
+    /// Moves the facts to another version with `len` rows. `changed` gives the new state of a subkey, if it has one.
+    pub(super) fn rewrite<'a>(
+        &mut self,
+        len: u64,
+        mut added: Vec<(u64, Row)>,
+        renumber: impl Fn(&Bytes, u64) -> u64,
+        changed: impl Fn(&Bytes) -> Option<Option<&'a Bytes>>,
+    ) {
+        self.len = len;
+        self.rows.retain_mut(|(rank, row)| {
+            *rank = renumber(&row.subkey, *rank);
+            changed(&row.subkey).is_none_or(|new| new.inspect(|new| row.value.clone_from(new)).is_some())
+        });
+        self.rows.append(&mut added);
+        sort(&mut self.rows);
+        self.ranks.iter_mut().for_each(|(subkey, rank)| *rank = renumber(subkey, *rank));
+        for (subkey, value) in &mut self.values {
+            if let Some(new) = changed(subkey) {
+                *value = new.cloned();
+            }
+        }
+        self.mismatches.clear();
+    }
+
     fn without_range(&self, removal: &Removal) -> Self {
         let rows = self.rows.iter().filter(|(rank, _)| !removal.ranks.contains(rank));
         let value = |(subkey, value): (&Bytes, &Option<Bytes>)| {

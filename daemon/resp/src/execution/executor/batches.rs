@@ -18,7 +18,6 @@ struct Batch {
     units: u16,
     units_max: Option<u16>,
     key_uses: usize,
-    has_watches: bool,
     /// The partition that has numbered the remote units. Only one can decide a commit.
     anchor: Option<GroupId>,
     deadline: Option<Instant>,
@@ -36,7 +35,6 @@ impl Batch {
             units: self.units + 1,
             units_max: Some(units_max),
             key_uses: self.key_uses + unit.key_uses(),
-            has_watches: self.has_watches || !unit.watches().is_empty(),
             anchor: self.anchor.or(anchor),
             deadline: Some(deadline),
         };
@@ -50,8 +48,7 @@ impl Batch {
             || joint.units <= units_max
                 && joint.key_uses <= BATCH_KEYS_MAX
                 && is_in_time
-                && (anchor.is_none() || anchor == joint.anchor)
-                && !(joint.has_watches && joint.anchor.is_some());
+                && (anchor.is_none() || anchor == joint.anchor);
         if fits {
             *self = joint;
         }

@@ -9,7 +9,7 @@ use haystack_wire::message::data::{Action, Verdict};
 use haystack_wire::message::turn::CommitOptions;
 
 use super::Executor;
-use crate::execution::backend::{Backend, ConnectionId, Deadline, Failure, Owner, Rider};
+use crate::execution::backend::{Backend, ConnectionId, Deadline, Failure, Owner};
 use crate::execution::job::{check_key_count, removed_keys};
 use crate::execution::states::State;
 use crate::execution::unit::Unit;
@@ -39,7 +39,7 @@ impl Executor {
             if backend.may_have_claims() { removed_keys(&transaction) } else { Default::default() };
         let options = CommitOptions { is_merged, unclaimed, ..CommitOptions::default() };
         let deadline = Deadline::new(now, unit.deadline, unit.is_pipeline());
-        backend.commit(now, Owner::Direct(unit.owner), transaction, (options, false), Rider::None, deadline);
+        backend.commit(now, Owner::Direct(unit.owner), transaction, (options, false), None, deadline);
         self.states.set(unit.owner, State::Direct(unit));
     }
 

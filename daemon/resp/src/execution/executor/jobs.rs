@@ -1,6 +1,6 @@
 //! Starts and advances jobs, and gives each unit of an ended job its fate.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use haystack_client_core::data::Answer;
@@ -11,6 +11,7 @@ use super::Executor;
 use crate::IdMap;
 use crate::cache::Cache;
 use crate::execution::backend::{Backend, Failure, Owner, Reader};
+use crate::execution::chain::Chain;
 use crate::execution::evaluation::Evaluation;
 use crate::execution::job::{Context, Job, Progress, too_slow};
 use crate::execution::states::State;
@@ -27,6 +28,11 @@ pub(crate) struct Jobs {
     pub(super) running: BTreeMap<u64, Box<Job>>,
     /// See [`Context::contended`].
     pub(super) contended: Cache<Bytes, Instant>,
+    pub(super) chain: Chain,
+    /// The jobs whose commits are in the chain, and whose units have left the queues.
+    followed: BTreeSet<u64>,
+    /// The jobs whose commits are in the chain, and which keep their places because it is full.
+    unfollowed: BTreeSet<u64>,
     /// For each decided job that still has locks, the keys that it holds in the queues.
     unlocking: IdMap<u64, Vec<Bytes>>,
     /// The memory of all jobs' reads, writes and replies, and of pipelined reads.
@@ -54,7 +60,10 @@ impl Jobs {
         backend: &'a mut Backend,
         id: u64,
     ) -> Option<(&'a mut Job, Context<'a>)> {
-        Some((self.running.get_mut(&id)?, Context { now, backend, contended: &mut self.contended }))
+        Some((
+            self.running.get_mut(&id)?,
+            Context { now, backend, contended: &mut self.contended, chain: &mut self.chain },
+        ))
     }
 }
 
@@ -146,12 +155,41 @@ impl Executor {
                 self.enqueue(now, backend, unit)
             }
             Ok(_) if has_outgrown_lane => self.end_job(now, backend, id, Some(too_slow(backend.timeout))),
-            Ok(Progress::Waits) => self.reserve_for_job(now, backend, id),
+            Ok(Progress::Waits) => {
+                self.update_places(id);
+                self.reserve_for_job(now, backend, id)
+            }
             Ok(Progress::Calls) => {
+                self.update_places(id);
                 self.scripts.add(id, is_urgent && !backend.limits.is_bulk());
                 self.reserve_for_job(now, backend, id)
             }
         }
+    }
+
+    /// Lets the next job on a job's keys start while its commit is in the chain, and keeps it back if that has failed.
+    fn update_places(&mut self, id: u64) {
+        let Jobs { running, chain, followed, unfollowed, .. } = &mut self.jobs;
+        let Some(job) = running.get_mut(&id) else { return };
+        match chain.has_room_after(id) {
+            None if followed.remove(&id) => self.queues.rejoin(&mut job.units),
+            Some(true) if followed.insert(id) => {
+                job.units.iter_mut().for_each(|unit| self.queues.leave(unit))
+            }
+            Some(false) if !followed.contains(&id) => drop(unfollowed.insert(id)),
+            _ => {}
+        }
+    }
+
+    /// Tells jobs how their predecessors have ended.
+    pub(super) fn spread_news(&mut self, now: Instant, backend: &mut Backend) {
+        if self.jobs.chain.news.is_empty() {
+            return;
+        }
+        while let Some(news) = self.jobs.chain.news.pop_front() {
+            self.advance(now, backend, news.job, |job, cx| job.handle_news(cx, news));
+        }
+        std::mem::take(&mut self.jobs.unfollowed).into_iter().for_each(|id| self.update_places(id));
     }
 
     /// Tends the jobs' turns, and ends the waits that have no timeout of their own.
@@ -164,7 +202,7 @@ impl Executor {
                     now,
                     backend,
                     id,
-                    Some(Failure::timeout("it waited too long for scripts to finish")),
+                    Some(Failure::timeout("it waited too long for scripts or earlier writes to finish")),
                 );
             } else if job.has_stragglers(now, cx.backend) {
                 self.advance(now, backend, id, Job::skip_stragglers);
@@ -178,6 +216,8 @@ impl Executor {
         job.stop(&mut cx);
         let job = self.jobs.running.remove(&id)?;
         self.jobs.bytes -= job.bytes();
+        self.jobs.followed.remove(&id);
+        self.jobs.unfollowed.remove(&id);
         self.bulk.paused.remove(&id);
         job.units.iter().for_each(|unit| drop(self.states.take(unit.owner)));
         Some(job)

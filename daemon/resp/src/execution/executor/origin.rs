@@ -3,14 +3,18 @@
 use bytes::Bytes;
 use haystack_client_core::data::{Answer, Request};
 use haystack_wire::Instant;
+use haystack_wire::database::Database;
 
 use super::Executor;
 use super::routing::Stage;
+use crate::commands::op::Op;
+use crate::commands::pubsub::{database_of_mailbox, mailbox};
 use crate::execution::backend::{Backend, ConnectionId, Doubt, Failure, Owner, Reach};
 use crate::execution::parcel::pack;
 use crate::execution::report::{Decline, Report, Results, Terms};
 use crate::execution::states::State;
 use crate::execution::unit::{Done, Route, Step, Unit};
+use crate::protocol::reply::Reply;
 
 /// A unit's timeout divided by this is kept for its report's way back, and for fencing it if none comes.
 const RETURN_SHARE: u32 = 8;
@@ -48,6 +52,9 @@ impl Executor {
             timeout_ms: (timeout - timeout / RETURN_SHARE).as_millis().try_into().unwrap_or(u16::MAX),
             redelivers: backend.redelivers,
             may_stray,
+            may_publish: database_of_mailbox(&key).is_some() || self.routes.expects_post(now, backend, &unit),
+            has_announced: unit.calls().next().is_none() || backend.audience.local().read().unannounced == 0,
+            classes: backend.audience.classes(),
             wants_lengths: self.waiters.has_lines(),
         };
         let Some(payload) = pack(now, &unit, &terms, with_sources) else {
@@ -77,6 +84,9 @@ impl Executor {
             Err(Failure::Uncertain(Some(doubt))) if !backend.mutation.is("ForwardOvertaken") => {
                 let mut reach = Reach { may_stray: terms.may_stray, ..Reach::default() };
                 unit.for_each_place(|key| reach.keys.extend([Bytes::copy_from_slice(key)]));
+                if terms.may_publish && database_of_mailbox(&terms.anchor).is_none() {
+                    reach.keys.insert(mailbox(Database::split(&terms.anchor).0).clone());
+                }
                 Err(Failure::Uncertain(Some(Doubt { reach: Some(reach.into()), ..doubt })))
             }
             Err(failure) => Err(failure),
@@ -93,12 +103,23 @@ impl Executor {
     }
 
     fn on_results(&mut self, now: Instant, backend: &mut Backend, unit: &Unit, results: Results) {
-        let Results { mut replies, findings, has_written, lookups, lengths, busy_keys } = results;
+        let Results { mut replies, posted, position, findings, has_written, lookups, lengths, busy_keys } =
+            results;
         self.counts.lookups = self.counts.lookups.plus(lookups);
-        for (step, reply) in unit.steps.iter().zip(&mut replies) {
-            if let Step::Reply(known) = step {
-                reply.clone_from(known);
+        for (step, reply) in unit.steps.iter().zip(replies.iter_mut().flatten()) {
+            match (step, &*reply) {
+                (Step::Reply(known), _) => reply.clone_from(known),
+                // Only this daemon knows all its own subscribers.
+                (Step::Op(Op::Publish { message, .. }), Reply::Integer(_)) => {
+                    *reply = Reply::count(backend.audience.receivers(&message.channel))
+                }
+                _ => {}
             }
+        }
+        if let Some(((posted, index), map)) = posted.zip(position).zip(backend.client.map())
+            && !backend.mutation.is("ForwardedPostUnacknowledged")
+        {
+            backend.audience.acknowledge(map, posted, index);
         }
         if let Some((attempt, findings)) = unit.attempt().zip(findings) {
             attempt.progress.write().findings = findings;
@@ -109,7 +130,7 @@ impl Executor {
         let lengths = lengths.iter().map(|(key, kind, len)| (key, *kind, *len));
         self.waiters.handle_commit(now, unit.deadline, lengths, [unit.owner].into_iter());
         self.routes.renew(now, unit, busy_keys);
-        self.finish(unit, Ok(Done::Replies(replies)));
+        self.finish(unit, Ok(replies.map_or(Done::Aborted, Done::Replies)));
     }
 
     /// Continues with a unit that has had no effect, and whose number no executor holds any more.
@@ -126,13 +147,13 @@ impl Executor {
             Decline::Incompatible => {
                 self.routes.avoid(now, unit.anchor().and_then(|key| backend.partition(key)))
             }
-            Decline::Spans | Decline::Publishes => self.routes.expect(now, &unit, reason),
+            Decline::Spans | Decline::Publishes | Decline::Counts => self.routes.expect(now, &unit, reason),
             Decline::NeedsSource | Decline::Other => {}
         }
-        if !may_leave || reason != Decline::Spans {
+        if !may_leave || !matches!(reason, Decline::Spans | Decline::Publishes) {
             unit.route = Route::Here;
         }
-        unit.rivalry.is_contested = true;
+        unit.rivalry.is_contested |= reason != Decline::Publishes;
         self.retry(now, backend, unit);
     }
 }

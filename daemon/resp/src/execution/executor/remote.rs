@@ -12,7 +12,7 @@ use crate::commands::script::Hash;
 use crate::execution::backend::{Backend, Failure};
 use crate::execution::parcel::unpack;
 use crate::execution::report::{Decline, Report};
-use crate::execution::unit::{Remote, Route, Unit};
+use crate::execution::unit::{Kind, Remote, Route, Unit};
 use crate::protocol::limit::Limit;
 
 #[derive(Debug, Default)]
@@ -34,14 +34,20 @@ impl Executor {
     ) {
         let unpacked =
             unpack(now, self.next_owner(), &payload, &mut self.guests.sources).and_then(|(unit, terms)| {
-                if backend.forwards && terms.redelivers == backend.redelivers {
-                    Ok((unit, terms))
-                } else {
+                if !backend.forwards || terms.redelivers != backend.redelivers {
                     Err(Decline::Incompatible)
+                } else if terms.classes != backend.audience.classes() {
+                    // One of the daemons has not read the new setting yet.
+                    Err(Decline::Other)
+                } else {
+                    Ok((unit, terms))
                 }
             });
         match unpacked {
-            Ok((unit, terms)) => {
+            Ok((mut unit, terms)) => {
+                if let Kind::Atomic(watches) = &mut unit.kind {
+                    watches.retain(|_| !backend.mutation.is("WatchForwarded"));
+                }
                 self.guests.count += 1;
                 let remote = Remote { handle, number, terms, report: None, decline: None };
                 self.submit(now, backend, Unit { route: Route::Guest(Box::new(remote)), ..unit });

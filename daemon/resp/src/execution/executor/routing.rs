@@ -96,7 +96,11 @@ impl Executor {
             // The partition's leader orders this write fairly with the turns of jobs, so it need not queue here.
             return Next::Start;
         }
-        let is_busy = |key: &Bytes| self.queues.is_busy(key) || is_contended(&self.jobs.contended, now, key);
+        let is_busy = |key: &Bytes| {
+            self.queues.is_busy(key)
+                || self.jobs.chain.writes(key)
+                || is_contended(&self.jobs.contended, now, key)
+        };
         self.routes.choose(now, backend, unit, is_busy);
         if let Some((key, group)) = unit.anchor().and_then(|key| Some((key, backend.partition(key)?)))
             && !backend.leads(group)
@@ -206,6 +210,7 @@ impl Executor {
 
     /// Starts the waiting units whose keys have become free.
     pub(super) fn resume(&mut self, now: Instant, backend: &mut Backend) {
+        self.spread_news(now, backend);
         while let Some(units) = self.next_batch(now, backend) {
             match <[Unit; 1]>::try_from(units) {
                 Ok([unit]) => self.start(now, backend, unit),

@@ -1,16 +1,16 @@
 //! Ends a job: commits its writes and messages, or validates its reads.
 
 use bytes::Bytes;
-use haystack_client_core::data::{Absences, Answer, Request};
-use haystack_wire::message::data::{Op, Transaction, Verdict, Wanted};
+use haystack_client_core::data::{Absences, Answer, Request, Riders};
+use haystack_wire::message::data::{Op, Test, Transaction, UNCOMMITTED, Verdict, Wanted};
 use haystack_wire::message::turn::CommitOptions;
 
 use super::bulk::fits_entry;
 use super::{Context, Job, Phase, Progress};
 use crate::commands::pubsub::{add_post, database_of_mailbox};
-use crate::execution::backend::{Failure, Owner, Reader, Rider};
+use crate::execution::backend::{Failure, Owner, Reader};
 use crate::execution::snapshot::{Mode, Round, Seen};
-use crate::execution::unit::Done;
+use crate::execution::unit::{Done, Unit};
 use crate::limits::DELIVERED_ENTRIES_WHEN_FULL;
 use crate::protocol::limit::Limit;
 
@@ -19,6 +19,9 @@ impl Job {
     pub(super) fn conclude(&mut self, cx: &mut Context<'_>) -> Result<Progress, Failure> {
         if self.is_bulk() && self.evaluation.view.meter.is_void() {
             return self.restart_with_more();
+        }
+        if self.needs_decided_predecessors(cx) {
+            return self.await_predecessors(cx);
         }
         if !self.evaluation.view.misses.is_empty() {
             return self.supplement(cx);
@@ -83,10 +86,15 @@ impl Job {
         }
         let seen = &self.inputs.seen;
         let publishes = !self.evaluation.view.outbox.publications.is_empty();
-        if then.is_empty() && !publishes && self.is_atomic {
+        let answers_early = self.has_predecessors() && cx.backend.mutation.is("ChainAnswersEarly");
+        // A parked pop answers nobody, and runs again if its keys are not empty after all.
+        let is_silent =
+            self.units.iter().all(Unit::must_park) && self.evaluation.results.len() == self.units.len();
+        if then.is_empty() && !publishes && (self.is_atomic || is_silent || answers_early) {
             return Ok(Progress::Done);
         }
-        if then.is_empty() && !publishes {
+        // Behind predecessors, a commit of the conditions alone validates the reads, and lets the next job start.
+        if then.is_empty() && !publishes && !self.has_predecessors() {
             let keys: Vec<_> =
                 seen.keys().map(|key| Wanted { key: key.clone(), needs_value: false }).collect();
             self.phase = Phase::Validating(self.round(cx, Mode::Confirmed, keys));
@@ -100,6 +108,8 @@ impl Job {
             conditions.clear();
         } else if cx.backend.mutation.is("DiscoveredKeyUnchecked") {
             conditions.retain(|condition| !self.inputs.discovered.contains(&condition.key));
+        } else if cx.backend.mutation.is("ChainVersionUnchecked") {
+            conditions.retain(|it| !matches!(it.test, Test::Version(at) if at.group == UNCOMMITTED.group));
         }
         let transaction = Transaction { conditions, then, otherwise: Vec::new() };
         if publishes {
@@ -108,9 +118,9 @@ impl Job {
             && let Some(compact) = self.compact(&transaction)
         {
             self.is_compact = true;
-            Ok(self.submit(cx, compact))
+            self.submit(cx, compact)
         } else {
-            Ok(self.submit(cx, transaction))
+            self.submit(cx, transaction)
         }
     }
 
@@ -145,11 +155,14 @@ impl Job {
             && let Some(home) = cx.backend.silent_partition(cx.now, mailbox)
             && self.inputs.needs.keys().any(|key| group(key) != Some(home))
         {
+            if self.has_predecessors() {
+                return self.await_predecessors(cx);
+            }
             let keys = vec![Wanted { key: mailbox.clone(), needs_value: false }];
             self.phase = Phase::Probing(self.round(cx, Mode::Confirmed, keys), transaction);
             return Ok(Progress::Waits);
         }
-        Ok(self.submit(cx, transaction))
+        self.submit(cx, transaction)
     }
 
     /// The absent keys that the evaluated transactions watch. They have no version that a condition could test.
@@ -162,10 +175,18 @@ impl Job {
             .collect()
     }
 
-    pub(super) fn submit(&mut self, cx: &mut Context<'_>, mut transaction: Transaction) -> Progress {
+    pub(super) fn submit(
+        &mut self,
+        cx: &mut Context<'_>,
+        mut transaction: Transaction,
+    ) -> Result<Progress, Failure> {
         if self.is_bulk() && self.needs_large_commit(&transaction) {
-            return self.submit_large(cx, transaction);
+            return Ok(self.submit_large(cx, transaction));
         }
+        let is_chainable = self.is_chainable(cx, &transaction);
+        let Some(after) = self.name_predecessors(cx, is_chainable) else {
+            return self.await_predecessors(cx);
+        };
         let options = CommitOptions {
             turn: self.turn,
             is_merged: self.evaluation.writers.len() > 1,
@@ -179,22 +200,21 @@ impl Job {
             ..CommitOptions::default()
         };
         let is_unguarded = self.is_unguarded || cx.backend.mutation.is("WatchUnguarded");
-        let absences = if is_unguarded { Absences::new() } else { self.absences() };
-        // Remote units share no job with a `WATCH`, so no commit needs both riders.
-        let rider = if !absences.is_empty() {
-            Rider::Absences(absences)
-        } else {
-            match self.receipts(cx, &mut transaction) {
-                None => return self.abandon(),
-                Some(receipts) if receipts.is_empty() && !cx.backend.forwards => Rider::None,
-                Some(receipts) => Rider::Receipts(receipts),
-            }
-        };
+        let Some(receipts) = self.receipts(cx, &mut transaction) else { return Ok(self.abandon()) };
+        let mut riders = Riders::default();
+        riders.after = after;
+        riders.absences = if is_unguarded { Absences::new() } else { self.absences() };
+        // With a list of receipts, the commit does not wait for other partitions' keys, and the job takes a turn instead.
+        let may_yield = cx.backend.forwards && riders.absences.is_empty();
+        riders.receipts = (may_yield || !receipts.is_empty()).then_some(receipts);
         let owner = Owner::Part(Reader::Job(self.id), 0);
         let is_overwrite = self.found_store_full && self.inputs.only_overwrites(&transaction.then);
-        cx.backend.commit(cx.now, owner, transaction, (options, is_overwrite), rider, self.deadline);
+        let riders = (riders != Riders::default()).then(|| Box::new(riders));
+        let op =
+            cx.backend.commit(cx.now, owner, transaction, (options, is_overwrite), riders, self.deadline);
         self.phase = Phase::Committing;
-        Progress::Waits
+        self.lead(cx, op.filter(|_| is_chainable));
+        Ok(Progress::Waits)
     }
 
     pub(super) fn on_committed(
@@ -250,7 +270,7 @@ impl Job {
                     self.on_fenced(&fenced)
                 })
             }
-            Answer::Executed { verdict, .. } => {
+            Answer::Executed { at, verdict } => {
                 // The commit has ended the turn in every partition, unless it was a large one.
                 self.turn = self.turn.filter(|_| self.is_bulk());
                 let is_compact = std::mem::take(&mut self.is_compact);
@@ -258,6 +278,7 @@ impl Job {
                     if is_compact {
                         self.take_compact_results(&results);
                     }
+                    self.position_reports(at.index);
                     return Ok(Progress::Done);
                 }
                 self.conflicts += 1;
@@ -279,7 +300,7 @@ impl Job {
             // An absent key appears changed if it shares a bucket with a deleted one, even during a turn. A commit tests
             // it under a lock, but cannot tell whether a watched key was set and deleted again.
             let test = Transaction { conditions: self.inputs.conditions(), ..Transaction::default() };
-            Ok(if self.is_bulk() { self.submit_large(cx, test) } else { self.submit(cx, test) })
+            if self.is_bulk() { Ok(self.submit_large(cx, test)) } else { self.submit(cx, test) }
         } else {
             self.on_changed(cx)
         }

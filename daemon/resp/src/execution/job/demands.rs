@@ -76,6 +76,9 @@ impl Job {
         {
             return cx.backend.cancel_reads(cx.now, Reader::Job(self.id));
         }
+        if round.is_complete() {
+            self.follow(cx, needs.keys().zip(&mut round.seen));
+        }
         let is_usable = |(key, new): (&Bytes, &Seen)| {
             new.bytes() <= KEY_BYTES_MAX
                 && (self.inputs.seen.get(key).is_none_or(|old| old.version() == new.version())

@@ -276,9 +276,14 @@ impl Job {
     }
 
     /// Continues with the state that was read for each missed key.
-    pub(super) fn add_missed(&mut self, cx: &mut Context<'_>, read: Vec<Seen>) -> Result<Progress, Failure> {
+    pub(super) fn add_missed(
+        &mut self,
+        cx: &mut Context<'_>,
+        mut read: Vec<Seen>,
+    ) -> Result<Progress, Failure> {
         self.effort.end(cx.now);
         let misses = std::mem::take(&mut self.evaluation.view.misses);
+        self.follow(cx, misses.needs.keys().zip(&mut read));
         self.stalled.retain(|group| misses.needs.keys().all(|key| cx.backend.partition(key) != Some(*group)));
         if misses.has_interrupted {
             // The view shares the rows read so far, which would have to be copied before more are added.

@@ -2,13 +2,16 @@
 
 use std::collections::BTreeSet;
 
+use haystack_wire::ids::LogIndex;
 use haystack_wire::message::data::{Action, Op, OpResult, Transaction};
 use haystack_wire::message::forward::Receipt;
 use haystack_wire::message::rows::Type;
 
 use super::{Context, Job, Progress};
+use crate::commands::pubsub::{Publication, posting_database};
+use crate::execution::audience::Posted;
 use crate::execution::parcel::PARCEL_BYTES_MAX;
-use crate::execution::report::{Decline, Report, Results};
+use crate::execution::report::{Decline, Report, Results, with_position};
 use crate::execution::unit::{Done, Remote, Route};
 
 /// The bytes of all reports in one commit.
@@ -37,17 +40,27 @@ impl Job {
         let reachable = self.inputs.discovered.iter().chain(declared).take_while(|_| spans);
         let outside: BTreeSet<_> =
             reachable.filter(|key| cx.backend.partition(key) != anchor).cloned().collect();
+        let publications = &evaluation.view.outbox.publications;
+        let posts_to = posting_database(publications, self.inputs.needs.keys());
         for (at, unit) in self.units.iter_mut().enumerate() {
             let Some(remote) = unit.remote() else { continue };
             let mut written = None;
             let mut decline = remote.decline;
             // An attempt that will be parked has done nothing, and keeps its number for a later commit.
-            if let Some(Ok(Done::Replies(replies))) = evaluation.results.get(at).filter(|_| !unit.must_park())
-            {
+            if let Some(Ok(done)) = evaluation.results.get(at).filter(|_| !unit.must_park()) {
+                let [first, end] =
+                    [at, at + 1].map(|it| evaluation.publishers.partition_point(|unit| *unit < it));
+                let own = || publications[first..end].iter().map(|(_, publication)| publication);
                 let has_written = evaluation.writers.binary_search(&at).is_ok();
                 let findings = unit.attempt().map(|attempt| attempt.progress.read().findings.clone());
                 let report = Report::Done(Results {
-                    replies: if findings.is_some() { Vec::new() } else { replies.clone() },
+                    replies: match done {
+                        Done::Replies(replies) if findings.is_none() => Some(replies.clone()),
+                        Done::Aborted => None,
+                        _ => Some(Vec::new()),
+                    },
+                    posted: posts_to.filter(|_| first < end).map(|database| Posted::new(database, own())),
+                    position: None,
                     findings,
                     has_written,
                     lookups: evaluation.lookups.get(at).copied().unwrap_or_default(),
@@ -60,8 +73,13 @@ impl Job {
                 })
                 .encode();
                 bytes += report.len();
-                if evaluation.publishers.contains(&at) {
+                if first < end && !remote.terms.may_publish {
                     decline = Some(Decline::Publishes);
+                } else if !(remote.terms.has_announced && cx.backend.audience.knows_remote)
+                    && unit.calls().next().is_some()
+                    && own().any(|it| matches!(it, Publication::Message(_)))
+                {
+                    decline = Some(Decline::Counts);
                 } else if !remote.terms.may_stray
                     && unit.calls().next().is_some()
                     && !outside.is_empty()
@@ -91,13 +109,23 @@ impl Job {
             .filter(|remote| remote.report.is_some())
     }
 
+    /// Tells the origins where the applied commit has posted its messages.
+    pub(super) fn position_reports(&mut self, index: LogIndex) {
+        if !self.evaluation.publishers.is_empty() {
+            self.reported()
+                .for_each(|it| it.report = it.report.as_ref().map(|report| with_position(report, index)));
+        }
+    }
+
     /// The receipts for a commit, which this makes their partition decide. Returns `None` if that partition cannot.
     pub(super) fn receipts(
         &mut self,
         cx: &Context<'_>,
         transaction: &mut Transaction,
     ) -> Option<Vec<Receipt>> {
-        let Some(anchor) = self.reported().next().map(|remote| remote.terms.anchor.clone()) else {
+        // A commit that changes nothing may apply any number of times.
+        let first = self.reported().next().filter(|_| !transaction.then.is_empty());
+        let Some(anchor) = first.map(|remote| remote.terms.anchor.clone()) else {
             return Some(Vec::new());
         };
         let is_home = |transaction: &Transaction| {

@@ -181,6 +181,10 @@ impl Roster {
         self.echoed >= sequence
     }
 
+    pub(super) fn has_announced_all(&self) -> bool {
+        self.changed.is_empty() && self.has_echoed(self.own.sequence)
+    }
+
     fn announcement_due(&self) -> Option<Instant> {
         let is_able = self.in_flight.is_none() && self.follower.is_running() && !self.follower.is_starting();
         let paced = Instant::ZERO + self.paced_until.saturating_since(Instant::ZERO + PACE * BURST);

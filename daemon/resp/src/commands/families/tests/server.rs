@@ -11,6 +11,7 @@ use haystack_wire::message::data::Action;
 use haystack_wire::message::large::Cut;
 use haystack_wire::message::patch::Parts;
 use haystack_wire::message::rows::{Base, End, Excerpt, Found, Head, Index, Row, RowState, Select, Type};
+use haystack_wire::rng::Rng;
 
 use crate::commands::context::Context;
 use crate::commands::op::Op;
@@ -122,6 +123,8 @@ pub(super) struct Server {
     strings: BTreeMap<Bytes, Bytes>,
     /// If set, changes are counted but not applied.
     pub(super) is_dry: bool,
+    /// Whether to check after each batch that a successor in a chain would have seen its writes.
+    pub(super) checks_overlays: bool,
     /// If set, reads are cut short at this size, and the first pass knows no keys.
     pub(super) answer_limit: Option<usize>,
     pub(super) limits: Limits,
@@ -208,7 +211,9 @@ impl Server {
             }
             if self.read(&view.misses.needs, &mut known, &mut cost) && !is_void {
                 self.seed += ops.len() as u64;
+                let before = (self.checks_overlays && view.can_be_laid_over()).then(|| self.keys.clone());
                 self.commit(&view, &mut cost);
+                before.inspect(|before| self.check_overlay(&view, before));
                 return (replies, cost);
             }
         }
@@ -228,6 +233,36 @@ impl Server {
             }
         }
         are_absent
+    }
+
+    /// Lays a committed view over random reads of the state before it, and compares the results with the state after it.
+    fn check_overlay(&self, view: &View, before: &BTreeMap<Bytes, Rows>) {
+        let mut rng = Rng::from_u64(self.seed);
+        for key in view.written_keys() {
+            let Some(after) = self.keys.get(key) else { continue };
+            let old = before.get(key);
+            let mut need = Need::default();
+            let mut subkeys = Vec::new();
+            for index in Index::ALL {
+                let rows = old.map_or(&[][..], |old| &old.indexes[index as usize]);
+                for row in rows.iter().chain(&after.indexes[index as usize]) {
+                    let subkey = row.subkey.clone();
+                    subkeys.push(subkey.clone());
+                    let (skip, count) = (rng.below(rows.len() as u64 + 1), rng.below(4));
+                    match rng.below(12) {
+                        0 => need.select(Select::Row { index, subkey }, 0),
+                        1 => need.select(Select::Rank { index, subkey }, 0),
+                        2 => need.select(Select::Range { index, from: End::Front, skip, count }, 0),
+                        _ => {}
+                    }
+                }
+            }
+            let read = old.map(|rows| rows.fetch(&need, usize::MAX, &mut Cost::default()));
+            let stored = view.lay_over(key, None, read).unwrap().1.unwrap();
+            for index in Index::ALL {
+                stored.assert_agrees(index, &after.indexes[index as usize], &subkeys);
+            }
+        }
     }
 
     /// Counts and applies a view's changes.

@@ -1,0 +1,140 @@
+//! The commits in flight on which later jobs may build (docs/internals/chains.md).
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use bytes::Bytes;
+use haystack_client_core::{Client, OpId};
+use haystack_wire::ids::{SessionId, Version};
+use haystack_wire::message::chain::{Predecessor, placeholder};
+use haystack_wire::message::rows::{Index, Select, Selection};
+
+use super::snapshot::Seen;
+use crate::IdMap;
+use crate::commands::view::View;
+
+/// The most commits in flight on one key. Further units wait, and so share a commit.
+const CHAIN_LENGTH_MAX: usize = 6;
+
+#[derive(Debug)]
+struct Commit {
+    op: OpId,
+    number: Option<(SessionId, u64)>,
+    /// The job's writes.
+    view: View,
+    successors: BTreeSet<u64>,
+}
+
+/// Tells a job how one of its predecessors has ended.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct News {
+    pub(super) job: u64,
+    pub(super) predecessor: u64,
+    /// The version of the predecessor's writes, or `None` unless they are known to be applied.
+    pub(super) version: Option<Version>,
+}
+
+/// A commit is named by the ID of its job.
+#[derive(Debug, Default)]
+pub(super) struct Chain {
+    commits: IdMap<u64, Commit>,
+    /// For each key, the commits that write it, oldest first. Each has the version of the key that it has read.
+    writers: BTreeMap<Bytes, Vec<(u64, Option<Version>)>>,
+    pub(super) news: VecDeque<News>,
+}
+
+impl Chain {
+    pub(super) fn add(
+        &mut self,
+        client: &Client,
+        (job, op): (u64, OpId),
+        view: View,
+        read: impl Fn(&Bytes) -> Option<Version>,
+    ) {
+        for key in view.written_keys() {
+            // The entry may outlive the request that has the key.
+            self.writers.entry(Bytes::copy_from_slice(key)).or_default().push((job, read(key)));
+        }
+        self.commits.insert(job, Commit { op, number: client.number(op), view, successors: BTreeSet::new() });
+    }
+
+    /// Ends a commit, and returns its view. See [`News::version`].
+    pub(super) fn remove(&mut self, job: u64, version: Option<Version>) -> Option<View> {
+        let Commit { view, successors, .. } = self.commits.swap_remove(&job)?;
+        for key in view.written_keys() {
+            let Some(writers) = self.writers.get_mut(key) else { continue };
+            writers.retain(|(writer, _)| *writer != job);
+            // After a failure the placeholders stay. No read has them, so nothing more builds on those commits.
+            for (_, read) in writers.iter_mut().filter(|(_, read)| *read == Some(placeholder(job))) {
+                *read = version.or(*read);
+            }
+            if writers.is_empty() {
+                self.writers.remove(key);
+            }
+        }
+        self.news.extend(successors.into_iter().map(|it| News { job: it, predecessor: job, version }));
+        Some(view)
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.writers.is_empty()
+    }
+
+    pub(super) fn writes(&self, key: &Bytes) -> bool {
+        self.writers.contains_key(key)
+    }
+
+    /// Whether the keys of a job's commit have room for another, if it is in the chain.
+    pub(super) fn has_room_after(&self, job: u64) -> Option<bool> {
+        let has_room = |key| self.writers.get(key).is_none_or(|all| all.len() < CHAIN_LENGTH_MAX);
+        self.commits.get(&job).map(|commit| commit.view.written_keys().all(has_room))
+    }
+
+    /// How a successor's commit refers to a job's commit, once that has a number.
+    pub(super) fn name(&self, client: &Client, job: u64) -> Option<Predecessor> {
+        let commit = self.commits.get(&job)?;
+        commit.number.or_else(|| client.number(commit.op)).map(|number| Predecessor::new(job, number))
+    }
+
+    /// Extends a read by the stored rows that the commits may move into it.
+    pub(super) fn widen(&self, key: &Bytes, Selection { select, ahead, .. }: &mut Selection) {
+        let Some(writers) = self.writers.get(key) else { return };
+        let churn = |index| {
+            let all = writers.iter().map(|(job, _)| self.commits[job].view.churn(key, index));
+            all.fold([0; 2], |[added, removed], it| [added + it[0], removed + it[1]])
+        };
+        match select {
+            // One more row on each side shows where the added rows belong.
+            Select::Range { index, skip, count, .. } => {
+                let [added, removed] = churn(*index);
+                let earlier = (added + 1).min(*skip);
+                *skip -= earlier;
+                *count = count.saturating_add(earlier + removed + 1);
+            }
+            Select::Rank { index, .. } => *ahead = ahead.saturating_add(churn(*index)[1] as u32),
+            Select::Preview => *ahead = ahead.saturating_add(churn(Index::Order)[1] as u32),
+            Select::Row { .. } | Select::Search { .. } | Select::Dates => {}
+        }
+    }
+
+    /// Turns a read into the state that its key has after the commits. Returns the last of them, of which `reader`
+    /// becomes a successor.
+    ///
+    /// A commit is laid only over the version that it has read itself. If it succeeds, the key had that version, so the
+    /// result is exactly what it has stored.
+    pub(super) fn lay_over(
+        &mut self,
+        reader: u64,
+        key: &Bytes,
+        seen: &mut Seen,
+        mixes_versions: bool,
+    ) -> Option<u64> {
+        for (job, read) in self.writers.get(key)? {
+            if *read == seen.version() || mixes_versions {
+                seen.lay_over(*job, &self.commits[job].view, key);
+            }
+        }
+        let writer = seen.writer?;
+        self.commits.get_mut(&writer)?.successors.insert(reader);
+        Some(writer)
+    }
+}

@@ -1,0 +1,205 @@
+//! Lets a job build on commits in flight, and lets later jobs build on its own (docs/internals/chains.md).
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use haystack_client_core::OpId;
+use haystack_client_core::data::Answer;
+use haystack_wire::ids::Version;
+use haystack_wire::message::chain::{PREDECESSORS_MAX, Predecessor};
+use haystack_wire::message::data::{Transaction, UNCOMMITTED, Verdict};
+
+use super::{Context, Job, Phase, Progress};
+use crate::execution::backend::Failure;
+use crate::execution::chain::News;
+use crate::execution::snapshot::{Seen, Wants};
+use crate::execution::unit::Unit;
+
+/// A job that still misses data after this many passes waits for its predecessors, whose writes may be what hides it.
+const PASSES_AHEAD_MAX: u32 = 4;
+
+/// A job's place in the chain, during one attempt.
+#[derive(Debug, Default)]
+pub(super) struct Link {
+    /// The jobs whose undecided writes this one has read.
+    predecessors: BTreeSet<u64>,
+    /// Whether the view may have such writes, even if they are decided by now.
+    has_placeholders: bool,
+    commit: Dependence,
+    /// The memory of the view, while the chain has it.
+    pub(super) lent_bytes: usize,
+}
+
+/// What a job's commit in flight depends on.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Dependence {
+    #[default]
+    None,
+    Predecessors,
+    /// A predecessor that has failed, or whose outcome is unknown.
+    Orphaned,
+}
+
+impl Job {
+    /// Whether the job reads the chain's writes. A turn waits for those instead, and a listing would not show them.
+    fn may_follow(&self, cx: &Context<'_>) -> bool {
+        !cx.chain.is_empty()
+            && self.units[0].rivalry.is_queued
+            && !self.has_turn()
+            && self.inputs.listings.is_empty()
+            && self.units.iter().any(Unit::writes)
+    }
+
+    pub(super) fn widen(&self, cx: &Context<'_>, wants: &mut Wants) {
+        if self.may_follow(cx) {
+            wants.for_each_selection(|key, selection| cx.chain.widen(key, selection));
+        }
+    }
+
+    /// Lays the chain's writes over a read. Returns whether it had any.
+    pub(super) fn follow<'a>(
+        &mut self,
+        cx: &mut Context<'_>,
+        read: impl Iterator<Item = (&'a Bytes, &'a mut Seen)>,
+    ) -> bool {
+        if !self.may_follow(cx) {
+            return false;
+        }
+        // Over an earlier read, a write that precedes a `WATCH` would seem to follow it.
+        let watched_at = self.units.iter().flat_map(Unit::watches).map(|watch| watch.at).max();
+        let mixes_versions = cx.backend.mutation.is("ChainMixesVersions");
+        let mut has_writes = false;
+        for (key, seen) in read.filter(|(_, seen)| Some(seen.at) >= watched_at) {
+            if let Some(writer) = cx.chain.lay_over(self.id, key, seen, mixes_versions) {
+                self.link.predecessors.insert(writer);
+                has_writes = true;
+            }
+        }
+        self.link.has_placeholders |= has_writes;
+        self.is_atomic &= !has_writes;
+        has_writes
+    }
+
+    pub(super) fn has_predecessors(&self) -> bool {
+        !self.link.predecessors.is_empty()
+    }
+
+    /// Whether the finished pass needs something that exists only once the predecessors are applied: their versions as
+    /// fencing tokens, their keys in a listing, or their claims.
+    pub(super) fn needs_decided_predecessors(&self, cx: &Context<'_>) -> bool {
+        let view = &self.evaluation.view;
+        let lists = !view.misses.listings.is_empty() && !cx.backend.mutation.is("ChainListsEarly");
+        let is_stuck = !view.misses.is_empty() && self.passes >= PASSES_AHEAD_MAX;
+        self.link.has_placeholders && view.lacks_token
+            || self.has_predecessors() && (lists || is_stuck || self.fated_keys().next().is_some())
+    }
+
+    /// Repeats the pass once all predecessors have succeeded.
+    pub(super) fn await_predecessors(&mut self, cx: &mut Context<'_>) -> Result<Progress, Failure> {
+        if self.has_predecessors() {
+            self.phase = Phase::Following;
+            return Ok(Progress::Waits);
+        }
+        self.phase = Phase::Evaluating;
+        self.link.has_placeholders = false;
+        self.evaluation.repeat(&self.inputs, false);
+        self.evaluate(cx)
+    }
+
+    pub(in crate::execution) fn handle_news(
+        &mut self,
+        cx: &mut Context<'_>,
+        News { predecessor, version, .. }: News,
+    ) -> Result<Progress, Failure> {
+        if version.is_none() && cx.backend.mutation.is("ChainOutlivesFailure")
+            || !self.link.predecessors.remove(&predecessor)
+        {
+            return Ok(Progress::Waits);
+        }
+        let Some(version) = version else {
+            if self.may_abandon() || cx.backend.mutation.is("ChainRepeatsUnresolved") {
+                return Ok(self.abandon());
+            }
+            // A predecessor of unknown outcome may have applied, and then so may this commit.
+            self.link.commit = Dependence::Orphaned;
+            return Ok(Progress::Waits);
+        };
+        self.inputs.seen.values_mut().for_each(|seen| seen.settle(predecessor, version));
+        if matches!(self.phase, Phase::Following) { self.await_predecessors(cx) } else { Ok(Progress::Waits) }
+    }
+
+    /// Whether all keys of a commit lie in one partition that this daemon leads. Only its log orders two commits, and
+    /// only a local read is cheap enough to be worth repeating for each.
+    pub(super) fn is_chainable(&self, cx: &Context<'_>, transaction: &Transaction) -> bool {
+        let Some(map) = cx.backend.client.map().filter(|_| cx.backend.has_chains) else { return false };
+        if let [only] = &map.partitions[..] {
+            return cx.backend.leads(only.group);
+        }
+        let anchors = self.units.iter().filter_map(|unit| Some(&unit.remote()?.terms.anchor));
+        let mut groups =
+            transaction.keys().map(|(key, _)| key).chain(anchors).map(|key| cx.backend.partition(key));
+        groups
+            .next()
+            .flatten()
+            .is_some_and(|first| cx.backend.leads(first) && groups.all(|it| it == Some(first)))
+    }
+
+    /// The predecessors of a commit, or `None` if it must wait for them.
+    pub(super) fn name_predecessors(&self, cx: &Context<'_>, is_chainable: bool) -> Option<Vec<Predecessor>> {
+        let fits = is_chainable && self.link.predecessors.len() <= PREDECESSORS_MAX;
+        let name = |job: &u64| cx.chain.name(&cx.backend.client, *job).filter(|_| fits);
+        self.link.predecessors.iter().map(name).collect()
+    }
+
+    /// Notes that a commit was sent, and adds it to the chain if it is [chainable](Self::is_chainable).
+    pub(super) fn lead(&mut self, cx: &mut Context<'_>, op: Option<OpId>) {
+        self.link.commit = if self.has_predecessors() { Dependence::Predecessors } else { Dependence::None };
+        // A unit that goes on after the commit keeps its place in the queues.
+        let is_last =
+            self.evaluation.results.len() == self.units.len() && !self.units.iter().any(Unit::must_park);
+        if let Some(op) = op
+            && is_last
+            && self.units[0].rivalry.is_queued
+            && !self.has_turn()
+            && !self.searches_claims
+            && self.evaluation.view.can_be_laid_over()
+            && !cx.backend.mutation.is("ChainUnused")
+        {
+            let before = self.evaluation.bytes();
+            let view = std::mem::take(&mut self.evaluation.view);
+            self.link.lent_bytes = before - self.evaluation.bytes();
+            cx.chain.add(&cx.backend.client, (self.id, op), view, |key| self.inputs.seen[key].version());
+        }
+    }
+
+    /// Takes the job's commit out of the chain. See [`News::version`].
+    pub(super) fn unlink(&mut self, cx: &mut Context<'_>, version: Option<Version>) {
+        if let Some(view) = cx.chain.remove(self.id, version) {
+            self.evaluation.view = view;
+            self.link.lent_bytes = 0;
+        }
+    }
+
+    /// Tells the successors how the commit has ended. Returns the job's progress if its predecessors may be why the
+    /// commit has had no effect.
+    pub(super) fn end_link(
+        &mut self,
+        cx: &mut Context<'_>,
+        outcome: &Result<Answer, Failure>,
+    ) -> Option<Result<Progress, Failure>> {
+        let version = match outcome {
+            Ok(Answer::Executed { at, verdict: Verdict::Then(_) }) => Some(*at),
+            _ => None,
+        };
+        self.unlink(cx, version.filter(|at| *at != UNCOMMITTED));
+        let is_refused =
+            matches!(outcome, Ok(Answer::NeverApplies) | Err(Failure::Refused(_) | Failure::Claimed));
+        let has_failed = is_refused || matches!(outcome, Ok(Answer::Executed { .. })) && version.is_none();
+        match std::mem::take(&mut self.link.commit) {
+            Dependence::Orphaned if has_failed => Some(Ok(self.abandon())),
+            // A leader judges a commit by the applied state, which lacked the predecessors' writes.
+            Dependence::Predecessors if is_refused => Some(self.await_predecessors(cx)),
+            _ => None,
+        }
+    }
+}
