@@ -12,7 +12,7 @@ use haystack_core::mutation::{Mutation, Mutations};
 use crate::check::{Check, Violation};
 use crate::lab::operations::{self, backups, large_commits};
 use crate::lab::redis::{
-    batching, blocking, executors, progress, pubsub, resends, scripts, watches, withdrawal, zones,
+    batching, blocking, chains, executors, progress, pubsub, resends, scripts, watches, withdrawal, zones,
 };
 use crate::lab::{copies, durable, eviction, forwarding, large, placement, splits};
 
@@ -116,6 +116,7 @@ impl Schedule {
         TurnNotTaken => over_seeds(progress::a_contended_bank),
         TurnNotTaken => over_seeds(progress::a_hot_key),
         GuessCommitted => in_both_modes(progress::collections_in_a_healthy_cluster),
+        PatchKeepsVersion => in_both_modes(progress::collections_in_a_healthy_cluster),
         DeliveryNotPending => with_seed_0(progress::collections_in_a_healthy_cluster),
         AcknowledgedEntryKept => with_seed_0(progress::collections_in_a_healthy_cluster),
         SupplyOmitsWrites => over_seeds(scripts::reads_on_demand),
@@ -141,6 +142,16 @@ impl Schedule {
         PopRepeated => in_both_modes(executors::a_forwarded_pop_that_is_forgotten),
         WatchForwarded => with_seed_0(executors::a_watch_far_from_the_leader),
         ParkedPopKept => with_seed_0(executors::a_parked_pop_without_a_push),
+        ForwardedPostUnacknowledged => in_both_modes(pubsub::an_unsubscription_behind_a_forwarded_message),
+        ChainVersionUnchecked => in_both_modes(chains::a_write_inside_a_chain),
+        ChainListsEarly => in_both_modes(chains::listings_behind_late_commits),
+        ChainOutlivesFailure => in_both_modes(chains::listings_behind_a_failed_chain),
+        ChainMixesVersions => in_both_modes(chains::late_verdicts_in_a_chain),
+        ChainRepeatsUnresolved => in_both_modes(chains::unknown_outcomes_in_a_chain),
+        ChainAnswersEarly => in_both_modes(chains::a_leader_change_in_a_chain),
+        ChainPredecessorUnchecked => in_both_modes(chains::a_split_in_a_chain),
+        ChainExceedsLimit => in_both_modes(chains::a_chain_into_a_full_store),
+        ChainUnused => once(zones::round_trips_in_three_zones),
         UnitNotForwarded => once(zones::round_trips_in_three_zones),
         UnitNotForwarded => once(zones::handoffs_in_three_zones),
         UnitNotForwarded => once(zones::a_crowded_queue_in_three_zones),

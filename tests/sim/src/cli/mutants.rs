@@ -35,7 +35,10 @@ const fn out_of_reach(mutation: Mutation) -> Option<&'static str> {
         Mutation::SupplyOmitsWrites | Mutation::SupplyMixesVersions | Mutation::SupplyUnvalidated => {
             Some("no workload has undeclared reads in EVAL_RO, or after a write in MULTI")
         }
-        Mutation::ParkedPopKept | Mutation::UnitNotForwarded => Some("random faults may delay any command"),
+        Mutation::ParkedPopKept
+        | Mutation::UnitNotForwarded
+        | Mutation::ChainUnused
+        | Mutation::ChainOutlivesFailure => Some("random faults may delay any command"),
         Mutation::TurnNotTaken
         | Mutation::PartitionsNotProbed
         | Mutation::RetryLosesPlace

@@ -2,6 +2,7 @@
 
 pub(crate) mod batching;
 pub(crate) mod blocking;
+pub(crate) mod chains;
 pub(crate) mod executors;
 pub(crate) mod progress;
 pub(crate) mod pubsub;

@@ -121,7 +121,7 @@ pub(crate) fn a_fenced_unit_in_a_shared_commit(seed: u64, mutations: Mutations) 
     counter.finish()
 }
 
-/// A watched key changes before an `EXEC` that would otherwise be forwarded.
+/// A watched key changes before an `EXEC` that is forwarded.
 pub(crate) fn a_watch_far_from_the_leader(seed: u64, mutations: Mutations) -> Check {
     let Counter { mut sim, leader, .. } = Counter::new(seed, mutations)?;
     connect(&mut sim, leader + ORIGIN, |mut io| async move {

@@ -1,6 +1,6 @@
 //! Subscribers must get exactly the committed messages, whatever happens to the partitions that carry them.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
@@ -8,6 +8,7 @@ use bytes::Bytes;
 use haystack_core::mutation::Mutations;
 use haystack_resp::Reply;
 
+use super::progress::succeed;
 use super::{GATEWAYS, connect, scenario};
 use crate::check::{Check, ensure};
 use crate::cluster::Cluster;
@@ -20,7 +21,7 @@ use crate::scenario::{MILLIS, SECONDS};
 
 /// After the split, the mailboxes of these databases lie in different partitions.
 const DATABASES: [u8; 2] = [0, 2];
-const PUBLISH_COUNT: &str = "return redis.call('publish', KEYS[1], redis.call('incr', KEYS[1]))";
+pub(super) const PUBLISH_COUNT: &str = "return redis.call('publish', KEYS[1], redis.call('incr', KEYS[1]))";
 
 /// For each channel, the numbers that may arrive, in order, each with whether it must.
 type Expected = Rc<RefCell<BTreeMap<Bytes, Vec<(i64, bool)>>>>;
@@ -75,6 +76,49 @@ pub(crate) fn messages_through_failovers_and_splits(seed: u64, mutations: Mutati
     await_gateways(sim, "reads")?;
     sim.pass(5 * SECONDS)?;
     subscribers.take().iter().try_for_each(|io| check_messages(&io.take_messages(), &expected))
+}
+
+/// A script that another daemon runs has published a message. It must arrive before its subscription ends.
+pub(crate) fn an_unsubscription_behind_a_forwarded_message(seed: u64, mutations: Mutations) -> Check {
+    let sim = &mut lab::start(seed, scenario(seed, 1, mutations), mutations)?;
+    super::zones::separate(sim, 20 * MILLIS);
+    let origin = sim.world.leading_host() + 1;
+    // Further messages keep the origin's polls on their way, so that a report can overtake a message.
+    connect(sim, origin + 1, |mut io| async move {
+        while io.think().await {
+            succeed(&mut io, vec![command("PUBLISH noise 1")]).await?;
+        }
+        Ok(())
+    });
+    for round in 1..=8 {
+        let steps = Rc::new(Cell::new(0));
+        let (of_subscriber, of_publisher) = (Rc::clone(&steps), Rc::clone(&steps));
+        connect(sim, origin, move |mut io| async move {
+            io.subscribe("count").await?;
+            of_subscriber.set(1);
+            while of_subscriber.get() < 2 {
+                io.sleep(MILLIS).await;
+            }
+            io.ask(vec![command("PUNSUBSCRIBE count")]).await?;
+            ensure!(
+                io.take_messages().len() == 1,
+                Watch,
+                "message {round} did not arrive before PUNSUBSCRIBE ended"
+            );
+            of_subscriber.set(3);
+            Ok(())
+        });
+        sim.await_state("the subscription is confirmed", |_| steps.get() == 1)?;
+        sim.pass(300 * MILLIS + round * 3 * MILLIS)?;
+        connect(sim, origin, move |mut io| async move {
+            let receivers = number(&io.ask(vec![script("EVAL", PUBLISH_COUNT, "1 count")]).await?)?;
+            ensure!(receivers == 1, Messages, "the script counted {receivers} receivers instead of 1");
+            of_publisher.set(2);
+            Ok(())
+        });
+        sim.await_state("the subscription ends", |_| steps.get() == 3)?;
+    }
+    Ok(())
 }
 
 /// Starts one publisher with a channel of its own, and for each database a script that contends for a counter.

@@ -11,6 +11,7 @@ use haystack_kit::LinkFault;
 use haystack_resp::Reply;
 
 use super::progress::succeed;
+use super::pubsub::PUBLISH_COUNT;
 use super::{GATEWAYS, connect, scenario};
 use crate::check::{Check, Violation, ensure};
 use crate::cluster::Cluster;
@@ -33,6 +34,17 @@ const WARM_UP: usize = 4;
 /// Builds a client's commands from a unique number.
 type Workload = fn(usize) -> Vec<Command>;
 
+/// Puts each daemon and its gateway into a zone of their own.
+pub(super) fn separate(sim: &mut Cluster, round_trip: u64) {
+    let hosts: Vec<_> =
+        sim.world.daemons().enumerate().chain(sim.world.gateway_hosts().enumerate()).collect();
+    for (zone, from) in &hosts {
+        for (_, to) in hosts.iter().filter(|(other, _)| other != zone) {
+            sim.world.net.inject(*from, *to, LinkFault::Slow(round_trip / 2));
+        }
+    }
+}
+
 struct Zones {
     sim: Cluster,
     round_trip: u64,
@@ -53,13 +65,7 @@ impl Zones {
         scenario.storage.iter_mut().for_each(|storage| storage.limits = Default::default());
         scenario.redis.iter_mut().for_each(|it| it.timeout = haystack_resp::Config::default().timeout);
         let mut sim = lab::start(0, scenario, mutations)?;
-        let hosts: Vec<_> =
-            sim.world.daemons().enumerate().chain(sim.world.gateway_hosts().enumerate()).collect();
-        for (zone, from) in &hosts {
-            for (_, to) in hosts.iter().filter(|(other, _)| other != zone) {
-                sim.world.net.inject(*from, *to, LinkFault::Slow(round_trip / 2));
-            }
-        }
+        separate(&mut sim, round_trip);
         sim.pass(SECONDS)?;
         Ok(Self { sim, round_trip, latencies: Rc::default() })
     }
@@ -106,16 +112,24 @@ fn enqueue(job: usize) -> Vec<Command> {
     ])
 }
 
+/// Like JuiceFS, watches a key of its own, and then also changes a counter that all clients share.
+fn watching(number: usize) -> Vec<Command> {
+    let watch = command(&format!("WATCH inode{number}"));
+    [vec![watch], transaction([format!("SET inode{number} 1"), "INCR used".to_owned()])].concat()
+}
+
 /// Limits the mean round trips of a lone client, over all three zones, and of 24 clients on the same keys.
 ///
 /// A commit takes one round trip in the leader's zone and two elsewhere, so no mean can be below 1.67 for a lone client.
 pub(crate) fn round_trips_in_three_zones(mutations: Mutations) -> Check {
     let across: Workload = |_| transaction(["a", "b"].map(|key| format!("HINCRBY {key} n 1")));
-    let limits: [(&str, u32, Workload, f64, f64); 6] = [
+    let limits: [(&str, u32, Workload, f64, f64); 8] = [
         ("GET", 1, |_| vec![command("GET k")], 1.75, 2.1),
         ("SET", 1, |n| vec![command(&format!("SET k {n}"))], 1.75, 1.75),
-        ("HSET", 1, |n| vec![command(&format!("HSET h f {n}"))], 1.75, 2.1),
-        ("MULTI", 1, enqueue, 1.75, 2.1),
+        ("HSET", 1, |n| vec![command(&format!("HSET h f {n}"))], 1.75, 1.85),
+        ("MULTI", 1, enqueue, 1.75, 1.85),
+        ("WATCH and MULTI", 1, watching, 3.5, 4.4),
+        ("a script that publishes", 1, |_| vec![script("EVAL", PUBLISH_COUNT, "1 id")], 2.0, 2.2),
         ("a script", 1, |_| vec![script("EVAL", DEPENDENT_READS, "1 id")], 2.0, 2.6),
         ("MULTI across partitions", 2, across, 7.6, 12.5),
     ];
