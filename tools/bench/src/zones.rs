@@ -31,7 +31,8 @@ const BACKLOG_MIN: u64 = 20;
 #[derive(StructOpt)]
 pub(crate) struct Options {
     /// Systems to measure; ratios refer to the first. Each is `valkey`, or a number of partitions or `auto` on three
-    /// daemons. Append `x6` for six daemons, or `x3+3` for three that become six under the load
+    /// daemons. Append `x6` for six daemons, or `x3+3` for three that become six under the load. Append
+    /// `:CLASSES` for keyspace notifications, `:CLASSES+` to subscribe to them too, and `@DIR` for other binaries
     #[structopt(long, default_value = "valkey,auto,6x6", use_delimiter = true)]
     systems: Vec<Layout>,
     /// Workloads to measure [default: all]

@@ -1,6 +1,7 @@
 //! The servers in the zones: daemons with the configuration that `haystackctl init` writes, or Valkey.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::io::Write as _;
+use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -29,20 +30,27 @@ pub(super) struct Layout {
     partitions: Option<Partitions>,
     founders: u16,
     pub(super) grows: bool,
+    /// The classes of keyspace notifications, and whether a client subscribes to them.
+    events: Option<(String, bool)>,
+    binaries: Option<PathBuf>,
 }
 
 impl FromStr for Layout {
     type Err = &'static str;
 
     fn from_str(name: &str) -> Result<Self, Self::Err> {
-        let (partitions, founders, grows) = match name.split_once('x').unwrap_or((name, "3")) {
+        let (rest, binaries) =
+            name.split_once('@').map_or((name, None), |(rest, dir)| (rest, Some(dir.into())));
+        let (size, events) = rest.split_once(':').map_or((rest, None), |(size, events)| (size, Some(events)));
+        let events = events.map(|it| (it.trim_end_matches('+').to_owned(), it.ends_with('+')));
+        let (partitions, founders, grows) = match size.split_once('x').unwrap_or((size, "3")) {
             (partitions, "3") => (partitions, HOSTS, false),
             (partitions, "6") => (partitions, 2 * HOSTS, false),
             (partitions, "3+3") => (partitions, HOSTS, true),
             _ => return Err("expected 3, 6 or 3+3 daemons after the `x`"),
         };
-        let partitions = (name != "valkey").then(|| partitions.parse()).transpose()?;
-        Ok(Self { name: name.to_owned(), partitions, founders, grows })
+        let partitions = (size != "valkey").then(|| partitions.parse()).transpose()?;
+        Ok(Self { name: name.to_owned(), partitions, founders, grows, events, binaries })
     }
 }
 
@@ -64,7 +72,7 @@ impl<'a> System<'a> {
                 let valkey = Other::Replicated.start_in(Hosts::Zones, Path::new(SCRATCH), port, durable)?;
                 system.valkeys.push(valkey.ok_or("neither valkey-server nor redis-server is on the PATH")?);
             }
-            return Ok(system);
+            return system.enable_events().map(|()| system);
         }
         system.start_daemons(0..layout.founders, options)?;
         system.ask("wait --ready", options)?;
@@ -75,7 +83,25 @@ impl<'a> System<'a> {
         };
         process::until(PATIENCE, || (0..HOSTS).try_for_each(push).is_ok());
         (0..HOSTS).try_for_each(push)?;
-        Ok(system)
+        system.enable_events().map(|()| system)
+    }
+
+    fn enable_events(&self) -> Fallible<()> {
+        let Some((classes, has_subscriber)) = &self.layout.events else { return Ok(()) };
+        for zone in 0..HOSTS {
+            let mut set = redis::cmd("CONFIG");
+            set.arg("SET")
+                .arg("notify-keyspace-events")
+                .arg(classes)
+                .exec(&mut self.connect(zone, Workload::Set)?)?;
+        }
+        if *has_subscriber {
+            let mut subscriber = TcpStream::connect(self.address(Workload::Set))?;
+            subscriber.write_all(b"PSUBSCRIBE __key*\r\n")?;
+            // The thread ends when the server does.
+            std::thread::spawn(move || std::io::copy(&mut subscriber, &mut std::io::sink()));
+        }
+        Ok(())
     }
 
     /// Starts a second daemon in each zone, without waiting for it to join.
@@ -100,7 +126,7 @@ impl<'a> System<'a> {
         init.extend((numbers.start > 0).then_some(" --join"));
         init.extend(options.in_memory.then_some(" --in-memory"));
         init.extend((0..self.layout.founders).map(|founder| format!(" {}", self.listen(founder))));
-        ctl(&init, options)?;
+        self.ctl(&init, options)?;
         for number in numbers {
             let listen = self.listen(number);
             let zone = number % HOSTS;
@@ -113,7 +139,7 @@ impl<'a> System<'a> {
             flags.extend(self.layout.partitions.map(|partitions| format!(" --partitions {partitions}")));
             let state_dir = Path::new(&dir).join(number.to_string());
             let mut command = hosts::place(zone, listen).command(
-                &program("haystackd", options)?,
+                &self.program("haystackd", options)?,
                 &format!("n{number}"),
                 &state_dir,
             );
@@ -127,7 +153,25 @@ impl<'a> System<'a> {
         let address = self.listen(0);
         let dir = self.dir(0);
         let timeout = PATIENCE.as_secs();
-        ctl(&format!("--connect {address} --key-file {dir}/admin.key --timeout {timeout} {command}"), options)
+        self.ctl(
+            &format!("--connect {address} --key-file {dir}/admin.key --timeout {timeout} {command}"),
+            options,
+        )
+    }
+
+    fn program(&self, name: &str, options: &Options) -> Result<PathBuf, String> {
+        process::program_in(self.layout.binaries.as_deref().or(options.binaries.as_deref()), name)
+    }
+
+    fn ctl(&self, arguments: &str, options: &Options) -> Fallible<std::process::Output> {
+        let output =
+            Command::new(self.program("haystackctl", options)?).args(arguments.split(' ')).output()?;
+        if !output.status.success() {
+            return Err(
+                format!("haystackctl {arguments}: {}{}", text(&output.stdout), text(&output.stderr)).into()
+            );
+        }
+        Ok(output)
     }
 
     /// Valkey's version, or how the cluster is divided now.
@@ -173,18 +217,4 @@ impl Drop for System<'_> {
         // After SIGTERM, a daemon would wait for as long as its groups need it for a majority.
         self.daemons.iter_mut().for_each(|daemon| drop(daemon.0.kill()));
     }
-}
-
-fn program(name: &str, options: &Options) -> Result<PathBuf, String> {
-    process::program_in(options.binaries.as_deref(), name)
-}
-
-fn ctl(arguments: &str, options: &Options) -> Fallible<std::process::Output> {
-    let output = Command::new(program("haystackctl", options)?).args(arguments.split(' ')).output()?;
-    if !output.status.success() {
-        return Err(
-            format!("haystackctl {arguments}: {}{}", text(&output.stdout), text(&output.stderr)).into()
-        );
-    }
-    Ok(output)
 }

@@ -26,6 +26,7 @@ const ID_LINE: usize = 7;
 pub(super) enum Workload {
     Get,
     Set,
+    Incr,
     Hset,
     Zadd,
     Zpopmin,
@@ -35,6 +36,8 @@ pub(super) enum Workload {
     /// The same, with a stream for each client.
     OwnGroup,
     Multi,
+    /// WATCH of a key of the client's own, then a transaction on that key and a shared counter.
+    Watch,
     Limit,
     Chain,
     Brpop,
@@ -43,9 +46,10 @@ pub(super) enum Workload {
 }
 
 /// Every workload, with its name on the command line.
-pub(super) const WORKLOADS: [(&str, Workload); 14] = [
+pub(super) const WORKLOADS: [(&str, Workload); 16] = [
     ("get", Workload::Get),
     ("set", Workload::Set),
+    ("incr", Workload::Incr),
     ("hset", Workload::Hset),
     ("zadd", Workload::Zadd),
     ("zpopmin", Workload::Zpopmin),
@@ -53,6 +57,7 @@ pub(super) const WORKLOADS: [(&str, Workload); 14] = [
     ("group", Workload::Group),
     ("own-group", Workload::OwnGroup),
     ("rq-multi", Workload::Multi),
+    ("watch", Workload::Watch),
     ("rate-limit", Workload::Limit),
     ("dependent-reads", Workload::Chain),
     ("brpop", Workload::Brpop),
@@ -67,6 +72,7 @@ impl Workload {
         match self {
             Self::Get => "GET string".to_owned(),
             Self::Set => format!("SET string {value}"),
+            Self::Incr => "INCR counter".to_owned(),
             Self::Hset => format!("HSET hash {unique} {value}"),
             Self::Zadd => format!("ZADD zset {unique} {unique}"),
             Self::Zpopmin => "ZPOPMIN due".to_owned(),
@@ -76,6 +82,7 @@ impl Workload {
                 "MULTI\nSADD rq:queues rq:queue:default\nHSET rq:job:{unique} status queued\n\
                  HSET rq:job:{unique} origin default data {value}\nRPUSH rq:queue:default {unique}\nEXEC"
             ),
+            Self::Watch => format!("WATCH inode:{client}"),
             Self::Limit => format!("EVALSHA {} 1 limit", SCRIPTS[0].get_hash()),
             Self::Chain => format!("EVALSHA {} 1 tasks", SCRIPTS[1].get_hash()),
             Self::Brpop => format!("LPUSH {queue} @{client}@{value}"),
@@ -88,6 +95,12 @@ impl Workload {
 
     /// The command with which an operation continues after the successful `reply`, if any.
     pub(super) fn follow_up(self, client: usize, reply: &str) -> Fallible<Option<String>> {
+        if self == Self::Watch && reply.contains("*-1") {
+            return Err("EXEC was aborted, although no other client writes its key".into());
+        }
+        if self == Self::Watch && !reply.contains("QUEUED") {
+            return Ok(Some(format!("MULTI\nSET inode:{client} {}\nINCR used\nEXEC", "v".repeat(VALUE))));
+        }
         if !matches!(self, Self::Group | Self::OwnGroup) || reply.starts_with(":1\r") {
             return Ok(None);
         }
