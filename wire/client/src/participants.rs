@@ -107,7 +107,14 @@ fn growth(data::Op { key, action }: &data::Op, is_overwrite: bool) -> usize {
     match action {
         Action::Put { value, .. } => key.len() + value.len(),
         Action::Increment(_) => key.len() + NUMBER_BYTES,
-        Action::Edit(edit) if let Some(patch) = Patch::of(edit) => patch.growth,
+        // A full participant would take the added bytes alone for a replacement of the string.
+        Action::Edit(edit) if let Some(patch) = Patch::of(edit) => {
+            if patch.growth > 0 {
+                key.len() + patch.len
+            } else {
+                0
+            }
+        }
         Action::Edit(_) if is_overwrite => 0,
         Action::Edit(edit) => {
             // Removals are not counted, so that consumers can drain a full partition.

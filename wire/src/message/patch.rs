@@ -17,6 +17,8 @@ use crate::codec::{DecodeError, Reader};
 pub const LEVEL_PATCHES: u32 = 6;
 /// A string of up to this length is always returned whole.
 pub const WHOLE_BYTES_MAX: usize = 16 << 10;
+/// The most bytes in the strings that one transaction patches, if there are several. A replica may have to copy or hash them all.
+pub const PATCHED_BYTES_MAX: usize = 32 << 20;
 
 /// In memory, a string's metadata starts with these bytes, and so is longer than a collection's.
 const PREFIX: [u8; METADATA_BYTES_MAX] = [u8::MAX; METADATA_BYTES_MAX];
@@ -64,12 +66,12 @@ impl Format<Bytes> for Metadata {
 }
 
 /// Overwrites and extends a string, which gets a new version. It must be the only operation on its key in the transaction.
-/// It has no effect on a key that is absent, empty or a collection.
+/// It has no effect on a key that is absent or a collection, or on a string that it does not [fit](Self::fits).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Patch {
     /// A shorter string is first padded with zeros to this length.
     pub len: usize,
-    /// The bytes that this adds, for a participant's memory limit.
+    /// The most bytes that this adds. Leaders admit the patch on this figure.
     pub growth: usize,
     /// When the key expires.
     pub expiry: Expiry,
@@ -109,6 +111,11 @@ impl Patch {
             expiry: self.expiry,
             rows: self.runs.into_iter().map(row).collect(),
         })
+    }
+
+    /// Whether a string of this length is not empty, and would gain no more than the patch's growth.
+    pub const fn fits(&self, len: usize) -> bool {
+        len > 0 && self.len <= len + self.growth
     }
 
     /// Applies the patch to the bytes of a string.

@@ -107,8 +107,12 @@ impl Admitter<'_> {
                     .iter()
                     .map(|update| if let Change::Edit(edit) = &update.change { edit.rows.len() } else { 0 })
                     .sum();
-                // No home partition decides on this many rows.
-                if rows > EDITED_ROWS_MAX {
+                let padded = updates.iter().filter_map(|update| match &update.change {
+                    Change::Edit(edit) => Some(Patch::of(edit)?.growth),
+                    _ => None,
+                });
+                // No home partition decides on this many rows, or on this much padding.
+                if rows > EDITED_ROWS_MAX || padded.sum::<usize>() > TRANSACTION_BYTES_MAX {
                     return Err(Refusal::Malformed);
                 }
                 bytes.len() as u64

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use haystack_wire::message::client::{Refusal, VALUE_LIMIT};
 use haystack_wire::message::data::{Action, Op, TRANSACTION_BYTES_MAX, Transaction};
-use haystack_wire::message::patch::Patch;
+use haystack_wire::message::patch::{PATCHED_BYTES_MAX, Patch};
 use haystack_wire::message::rows::{Base, EDITED_ROWS_MAX, Edit, ROW_BYTES_MAX, RowState};
 use haystack_wire::slot::slot_of;
 
@@ -105,25 +105,32 @@ impl Admitter<'_> {
             if rows.any(|row| row.value.as_ref().is_some_and(|value| value.len() > limit)) {
                 return Err(Refusal::TooLarge { limit: limit as u64 });
             }
-            // Padding takes time, although it takes no room in the entry.
-            let mut padded = 0;
-            for (key, patch) in edits(ops).filter_map(|(key, edit)| Some((key, Patch::of(edit)?))) {
-                let growth = self.growth_by(key, &patch);
-                padded += growth;
-                if growth > 0 && patch.len > self.limits().value {
-                    return Err(Refusal::TooLarge { limit: self.limits().value as u64 });
-                } else if padded > TRANSACTION_BYTES_MAX as u64 {
-                    return Err(Refusal::TooLarge { limit: TRANSACTION_BYTES_MAX as u64 });
-                }
-            }
+            self.check_patches(edits(ops))?;
         }
         Ok(())
     }
 
-    /// The bytes that a patch adds to its string. For a key that is not stored here, only the patch itself can tell.
-    fn growth_by(&self, key: &[u8], patch: &Patch) -> u64 {
-        let stored = self.keys.rows.records().get(key);
-        stored.map_or(patch.growth, |stored| patch.len.saturating_sub(stored.value.len())) as u64
+    /// Refuses patches that would pad, copy or hash too many bytes. These take time and memory, but no room in the entry.
+    fn check_patches<'a>(&self, edits: impl Iterator<Item = (&'a Bytes, &'a Edit)>) -> Result<(), Refusal> {
+        let mut padded = 0;
+        let mut patched = 0;
+        for (earlier, (key, patch)) in
+            edits.filter_map(|(key, edit)| Some((key, Patch::of(edit)?))).enumerate()
+        {
+            padded += patch.growth;
+            patched += self.keys.rows.records().get(key).map_or(patch.len, |stored| stored.value.len());
+            let limit = if patch.growth > 0 && patch.len > self.limits().value {
+                self.limits().value
+            } else if padded > TRANSACTION_BYTES_MAX {
+                TRANSACTION_BYTES_MAX
+            } else if earlier > 0 && patched > PATCHED_BYTES_MAX {
+                PATCHED_BYTES_MAX
+            } else {
+                continue;
+            };
+            return Err(Refusal::TooLarge { limit: limit as u64 });
+        }
+        Ok(())
     }
 
     /// The memory that deleting a key frees, on the scale of [`added_by`].
@@ -137,7 +144,7 @@ impl Admitter<'_> {
     /// The memory that an edit adds to its key and removes from it, in the applied state.
     pub(super) fn balance_of(&self, key: &[u8], edit: &Edit) -> (u64, u64) {
         if let Some(patch) = Patch::of(edit) {
-            return (self.growth_by(key, &patch), 0);
+            return (patch.growth as u64, 0);
         }
         let added = added_by(key, edit);
         match (&edit.base, self.keys.collections().get(key).filter(|old| old.head.kind == edit.kind)) {

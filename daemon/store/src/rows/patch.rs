@@ -26,9 +26,9 @@ fn writable(value: Bytes, len: usize) -> Vec<u8> {
 }
 
 impl Rows {
-    /// Applies a patch to a user's record, and returns the new value. `None` if the key is absent or its value is empty.
+    /// Applies a patch to a user's record, and returns the new value. `None` if it has no effect.
     pub(crate) fn patch(&mut self, key: &[u8], patch: &Patch) -> Option<Bytes> {
-        let old = self.records().get(key).filter(|old| !old.value.is_empty())?;
+        let old = self.records().get(key).filter(|old| patch.fits(old.value.len()))?;
         let value = old.share();
         let old_version = old.version;
         let mut sum = old.block_sum().unwrap_or_else(|| BlockSum::of(&value));

@@ -260,7 +260,7 @@ impl Change {
                 date: None,
             }),
             Self::Edit(edit) if let Some(patch) = Patch::of(edit) => item.map(|item| {
-                if item.value.is_empty() {
+                if !patch.fits(item.value.len()) {
                     return item;
                 }
                 let mut value = Vec::from(item.value);

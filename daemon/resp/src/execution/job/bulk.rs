@@ -11,6 +11,7 @@ use haystack_wire::ids::GroupId;
 use haystack_wire::message::client::VALUE_LIMIT;
 use haystack_wire::message::data::{Action, Op, Response, Transaction, Wanted};
 use haystack_wire::message::large::STAGED_BYTES_MAX;
+use haystack_wire::message::patch::{PATCHED_BYTES_MAX, Patch};
 use haystack_wire::message::rows::{Found, ROW_BYTES_MAX};
 use haystack_wire::message::turn::{HOLD_RENEWABLE, TurnRequest};
 
@@ -38,15 +39,19 @@ pub(super) struct Renewals {
 /// Whether one log entry may carry these writes. The native client checks their total size.
 pub(super) fn fits_entry(ops: &[Op], limits: &Limits) -> bool {
     let mut rows = 0;
+    let mut patched = Vec::new();
     let is_short = |op: &Op| match &op.action {
         Action::Put { value, .. } => value.len() <= VALUE_LIMIT,
         Action::Edit(edit) => {
             rows += edit.rows.len() as u64;
+            patched.extend(Patch::of(edit).map(|patch| patch.len));
             edit.rows.iter().flat_map(|row| &row.value).all(|value| value.len() <= ROW_BYTES_MAX)
         }
         _ => true,
     };
-    ops.iter().all(is_short) && rows <= limits.edited_rows
+    ops.iter().all(is_short)
+        && rows <= limits.edited_rows
+        && (patched.len() < 2 || patched.iter().sum::<usize>() <= PATCHED_BYTES_MAX)
 }
 
 impl Job {

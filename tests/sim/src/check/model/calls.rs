@@ -195,6 +195,9 @@ impl Model {
             }
             Change::Edit(edit) if let Some(patch) = Patch::of(edit) => {
                 let Some(old) = self.get(key, index + 1).filter(|old| !old.value.is_empty()) else { return };
+                if old.value.len() + patch.growth < patch.len {
+                    return;
+                }
                 let mut value = old.value.to_vec();
                 value.resize(value.len().max(patch.len), 0);
                 for (offset, bytes) in patch.runs {

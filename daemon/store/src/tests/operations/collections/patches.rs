@@ -1,6 +1,6 @@
 //! Patches of strings, and reads of their parts.
 
-use haystack_wire::message::patch::{Parts, Patch, WHOLE_BYTES_MAX};
+use haystack_wire::message::patch::{PATCHED_BYTES_MAX, Parts, Patch, WHOLE_BYTES_MAX};
 
 use super::*;
 use crate::tree::{COPIED_MAX, PATCHED_MIN};
@@ -134,8 +134,23 @@ fn admission_refuses_malformed_and_oversized_patches_and_growth_of_a_full_store(
     }
     log.store.set_limits(Limits { memory: 0, overdraft: 1 << 20, ..Limits::default() });
     assert_eq!(log.refusal_of(all([overwrite]), Vec::new()), None);
-    let unannounced = action(Patch { growth: 0, ..patch_at(39_999, 40_000) });
-    assert_eq!(log.refusal_of(all([(A, unannounced)]), Vec::new()), Some(Refusal::Full));
+    assert_eq!(log.refusal_of(all([(A, action(patch_at(39_999, 40_000)))]), Vec::new()), Some(Refusal::Full));
+}
+
+#[test]
+fn a_patch_adds_no_more_than_it_announces() {
+    let mut log = with_string(40_000);
+    log.run(1, &A, action(Patch { growth: 1, ..patch_at(40_000, 40_000) }));
+    assert_eq!(value(&log.store), vec![7; 40_000]);
+}
+
+#[test]
+fn one_transaction_patches_a_limited_amount_of_strings() {
+    let mut log = with_string(PATCHED_BYTES_MAX);
+    let [first, second] = [A, B].map(|key| (key, action(patch_at(0, 5))));
+    assert_eq!(log.refusal_of(all([first.clone()]), Vec::new()), None);
+    let refusal = Refusal::TooLarge { limit: PATCHED_BYTES_MAX as u64 };
+    assert_eq!(log.refusal_of(all([first, second]), Vec::new()), Some(refusal));
 }
 
 #[test]
