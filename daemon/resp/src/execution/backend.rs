@@ -499,7 +499,8 @@ impl Backend {
             Request::Transaction(transaction)
             | Request::Commit(transaction, _)
             | Request::CommitWith(transaction, ..)
-                if !transaction.is_read_only() =>
+                // With predecessors, even a read has a number, which must be fenced after a timeout.
+                if !transaction.is_read_only() || matches!(&request, Request::CommitWith(.., it) if !it.after.is_empty()) =>
             {
                 let checks_claims = matches!(&request, Request::Commit(_, options) | Request::CommitWith(_, options, _)
                     if !options.unclaimed.is_empty());

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use haystack_client_core::{Client, OpId};
 use haystack_wire::ids::{SessionId, Version};
 use haystack_wire::message::chain::{Predecessor, placeholder};
+use haystack_wire::message::data::UNCOMMITTED;
 use haystack_wire::message::rows::{Index, Select, Selection};
 
 use super::snapshot::Seen;
@@ -13,7 +14,7 @@ use crate::IdMap;
 use crate::commands::view::View;
 
 /// The most commits in flight on one key. Further units wait, and so share a commit.
-const CHAIN_LENGTH_MAX: usize = 6;
+const CHAIN_LENGTH_MAX: usize = 4;
 
 #[derive(Debug)]
 struct Commit {
@@ -63,9 +64,9 @@ impl Chain {
         for key in view.written_keys() {
             let Some(writers) = self.writers.get_mut(key) else { continue };
             writers.retain(|(writer, _)| *writer != job);
-            // After a failure the placeholders stay. No read has them, so nothing more builds on those commits.
+            // After a failure, no read has the version of the successors, so nothing more builds on them.
             for (_, read) in writers.iter_mut().filter(|(_, read)| *read == Some(placeholder(job))) {
-                *read = version.or(*read);
+                *read = version.or(Some(UNCOMMITTED));
             }
             if writers.is_empty() {
                 self.writers.remove(key);

@@ -172,6 +172,19 @@ impl Evaluation {
         Ok(true)
     }
 
+    /// Removes a finished unit, unless it has written or failed. Returns whether it did.
+    pub(super) fn forget(&mut self, unit: usize) -> bool {
+        if self.writers.contains(&unit) || self.results[unit].is_err() {
+            return false;
+        }
+        drop(self.results.remove(unit));
+        if unit < self.lookups.len() {
+            self.lookups.remove(unit);
+        }
+        self.writers.iter_mut().chain(&mut self.publishers).filter(|at| **at > unit).for_each(|at| *at -= 1);
+        true
+    }
+
     fn end_unit(&mut self) {
         self.results.push(Ok(Done::Replies(std::mem::take(&mut self.replies))));
     }

@@ -66,7 +66,7 @@ pub(super) struct Results {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Report {
-    Done(Results),
+    Done(Box<Results>),
     Refused(LimitError),
     Unavailable(String),
     Unmergeable,

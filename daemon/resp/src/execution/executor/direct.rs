@@ -12,7 +12,7 @@ use super::Executor;
 use crate::execution::backend::{Backend, ConnectionId, Deadline, Failure, Owner};
 use crate::execution::job::{check_key_count, removed_keys};
 use crate::execution::states::State;
-use crate::execution::unit::Unit;
+use crate::execution::unit::{Method, Unit};
 
 /// Larger replies to writes are acknowledged at once, so that commands such as `GETDEL` free memory without delay.
 const IDLE_REPLY_BYTES_MAX: usize = 8 << 10;
@@ -59,8 +59,10 @@ impl Executor {
             backend.acknowledge(now, key.clone());
         }
         match outcome {
+            // Before a locking read, a job has found no collection. Another job would only be invalidated again.
             Ok(Answer::Executed { verdict: Verdict::Then(results), .. })
-                if !unit.may_have_read_collection(&results) =>
+                if !unit.may_have_read_collection(&results)
+                    || unit.method == Method::Locking && !backend.has_collections =>
             {
                 self.counts.lookups.note_results(&results);
                 self.finish(&unit, Ok(unit.replies(true, &results)))

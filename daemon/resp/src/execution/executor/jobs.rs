@@ -156,11 +156,11 @@ impl Executor {
             }
             Ok(_) if has_outgrown_lane => self.end_job(now, backend, id, Some(too_slow(backend.timeout))),
             Ok(Progress::Waits) => {
-                self.update_places(id);
+                self.update_places(now, backend, id);
                 self.reserve_for_job(now, backend, id)
             }
             Ok(Progress::Calls) => {
-                self.update_places(id);
+                self.update_places(now, backend, id);
                 self.scripts.add(id, is_urgent && !backend.limits.is_bulk());
                 self.reserve_for_job(now, backend, id)
             }
@@ -168,13 +168,21 @@ impl Executor {
     }
 
     /// Lets the next job on a job's keys start while its commit is in the chain, and keeps it back if that has failed.
-    fn update_places(&mut self, id: u64) {
+    fn update_places(&mut self, now: Instant, backend: &mut Backend, id: u64) {
         let Jobs { running, chain, followed, unfollowed, .. } = &mut self.jobs;
         let Some(job) = running.get_mut(&id) else { return };
         match chain.has_room_after(id) {
             None if followed.remove(&id) => self.queues.rejoin(&mut job.units),
             Some(true) if followed.insert(id) => {
-                job.units.iter_mut().for_each(|unit| self.queues.leave(unit))
+                job.units.iter_mut().for_each(|unit| self.queues.leave(unit));
+                for unit in job.take_parked() {
+                    self.states.take(unit.owner);
+                    if self.states.cancelled.contains(&unit.owner) {
+                        self.finish(&unit, Err(Failure::cancelled()));
+                    } else {
+                        self.parking.park(now, backend, &mut self.states, unit);
+                    }
+                }
             }
             Some(false) if !followed.contains(&id) => drop(unfollowed.insert(id)),
             _ => {}
@@ -189,7 +197,9 @@ impl Executor {
         while let Some(news) = self.jobs.chain.news.pop_front() {
             self.advance(now, backend, news.job, |job, cx| job.handle_news(cx, news));
         }
-        std::mem::take(&mut self.jobs.unfollowed).into_iter().for_each(|id| self.update_places(id));
+        std::mem::take(&mut self.jobs.unfollowed)
+            .into_iter()
+            .for_each(|id| self.update_places(now, backend, id));
     }
 
     /// Tends the jobs' turns, and ends the waits that have no timeout of their own.

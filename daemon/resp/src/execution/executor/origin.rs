@@ -92,7 +92,7 @@ impl Executor {
             Err(failure) => Err(failure),
         };
         match report {
-            Ok(Report::Done(results)) => self.on_results(now, backend, &unit, results),
+            Ok(Report::Done(results)) => self.on_results(now, backend, &unit, *results),
             Ok(Report::Declined(reason)) => self.on_declined(now, backend, unit, reason),
             Ok(Report::Refused(error)) => self.fail(now, backend, unit, error.into()),
             Ok(Report::Unavailable(reason)) => self.fail(now, backend, unit, Failure::Unavailable(reason)),

@@ -65,6 +65,10 @@ impl Job {
     /// Finds the claims, and then commits. The queues were read earlier, so a pop or return that the search misses
     /// changes a version that the commit tests.
     pub(super) fn search_claims(&mut self, cx: &mut Context<'_>) -> Result<Progress, Failure> {
+        // Unlike the leader's check of a commit, a search does not see pending entries.
+        if self.has_predecessors() {
+            return self.await_predecessors(cx);
+        }
         // If nothing is found, the job must still check that no element has returned since its read. A turn has
         // kept returns out, and checking again after it could go on forever.
         self.is_atomic &= self.turns > 0;

@@ -70,7 +70,9 @@ impl Job {
         let mixes_versions = cx.backend.mutation.is("ChainMixesVersions");
         let mut has_writes = false;
         for (key, seen) in read.filter(|(_, seen)| Some(seen.at) >= watched_at) {
+            let bytes = seen.bytes();
             if let Some(writer) = cx.chain.lay_over(self.id, key, seen, mixes_versions) {
+                self.read_bytes += seen.bytes().saturating_sub(bytes);
                 self.link.predecessors.insert(writer);
                 has_writes = true;
             }
@@ -85,13 +87,12 @@ impl Job {
     }
 
     /// Whether the finished pass needs something that exists only once the predecessors are applied: their versions as
-    /// fencing tokens, their keys in a listing, or their claims.
+    /// fencing tokens, or their keys in a listing.
     pub(super) fn needs_decided_predecessors(&self, cx: &Context<'_>) -> bool {
         let view = &self.evaluation.view;
         let lists = !view.misses.listings.is_empty() && !cx.backend.mutation.is("ChainListsEarly");
         let is_stuck = !view.misses.is_empty() && self.passes >= PASSES_AHEAD_MAX;
-        self.link.has_placeholders && view.lacks_token
-            || self.has_predecessors() && (lists || is_stuck || self.fated_keys().next().is_some())
+        self.link.has_placeholders && view.lacks_token || self.has_predecessors() && (lists || is_stuck)
     }
 
     /// Repeats the pass once all predecessors have succeeded.
@@ -155,8 +156,7 @@ impl Job {
     pub(super) fn lead(&mut self, cx: &mut Context<'_>, op: Option<OpId>) {
         self.link.commit = if self.has_predecessors() { Dependence::Predecessors } else { Dependence::None };
         // A unit that goes on after the commit keeps its place in the queues.
-        let is_last =
-            self.evaluation.results.len() == self.units.len() && !self.units.iter().any(Unit::must_park);
+        let is_last = self.evaluation.results.len() == self.units.len();
         if let Some(op) = op
             && is_last
             && self.units[0].rivalry.is_queued
@@ -172,6 +172,18 @@ impl Job {
         }
     }
 
+    /// Takes the pops that have found nothing. They have no part in the commit, and the next job may have a push for them.
+    pub(in crate::execution) fn take_parked(&mut self) -> Vec<Unit> {
+        let mut parked = Vec::new();
+        for at in (0..self.units.len()).rev() {
+            if self.units[at].must_park() && self.units.len() > 1 && self.evaluation.forget(at) {
+                parked.push(self.units.remove(at));
+            }
+        }
+        parked.reverse();
+        parked
+    }
+
     /// Takes the job's commit out of the chain. See [`News::version`].
     pub(super) fn unlink(&mut self, cx: &mut Context<'_>, version: Option<Version>) {
         if let Some(view) = cx.chain.remove(self.id, version) {
@@ -180,8 +192,8 @@ impl Job {
         }
     }
 
-    /// Tells the successors how the commit has ended. Returns the job's progress if its predecessors may be why the
-    /// commit has had no effect.
+    /// Tells the successors how the commit has ended. Returns the job's progress if the outcome needs
+    /// no further handling, because it is due to the predecessors or the commit has had only conditions.
     pub(super) fn end_link(
         &mut self,
         cx: &mut Context<'_>,
@@ -199,6 +211,11 @@ impl Job {
             Dependence::Orphaned if has_failed => Some(Ok(self.abandon())),
             // A leader judges a commit by the applied state, which lacked the predecessors' writes.
             Dependence::Predecessors if is_refused => Some(self.await_predecessors(cx)),
+            Dependence::Predecessors | Dependence::Orphaned
+                if matches!(outcome, Err(Failure::Uncertain(_))) && self.evaluation.writers.is_empty() =>
+            {
+                Some(Err(Failure::timeout("its partition did not answer in time")))
+            }
             _ => None,
         }
     }

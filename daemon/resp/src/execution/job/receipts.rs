@@ -53,7 +53,7 @@ impl Job {
                 let own = || publications[first..end].iter().map(|(_, publication)| publication);
                 let has_written = evaluation.writers.binary_search(&at).is_ok();
                 let findings = unit.attempt().map(|attempt| attempt.progress.read().findings.clone());
-                let report = Report::Done(Results {
+                let report = Report::Done(Box::new(Results {
                     replies: match done {
                         Done::Replies(replies) if findings.is_none() => Some(replies.clone()),
                         Done::Aborted => None,
@@ -70,7 +70,7 @@ impl Job {
                         Vec::new()
                     },
                     busy_keys: if spans { unit.rivalry.busy_keys } else { 0 },
-                })
+                }))
                 .encode();
                 bytes += report.len();
                 if first < end && !remote.terms.may_publish {

@@ -146,7 +146,7 @@ fn a_patch_adds_no_more_than_it_announces() {
 
 #[test]
 fn one_transaction_patches_a_limited_amount_of_strings() {
-    let mut log = with_string(PATCHED_BYTES_MAX);
+    let log = with_string(PATCHED_BYTES_MAX);
     let [first, second] = [A, B].map(|key| (key, action(patch_at(0, 5))));
     assert_eq!(log.refusal_of(all([first.clone()]), Vec::new()), None);
     let refusal = Refusal::TooLarge { limit: PATCHED_BYTES_MAX as u64 };
