@@ -31,6 +31,7 @@ mod command;
 mod detached;
 mod expiry;
 mod limits;
+mod metadata;
 
 use core::net::SocketAddr;
 

@@ -5,6 +5,7 @@ use bytes::{BufMut as _, Bytes};
 use super::data::{Change, Expiry, Feed, TransactionId};
 use super::directory::SlotRange;
 use super::format::{Amount, Blob, Counter, Flag, Many, Maybe, Plain, record, tagged};
+pub use super::limits::LARGE_VALUE_LIMIT;
 use super::limits::{KEY_LIMIT, VALUE_LIMIT};
 use super::rows::{Index, SUBKEY_BYTES_MAX};
 use crate::codec::{Encode as _, decode_whole};
@@ -14,8 +15,6 @@ use crate::ids::{LogIndex, SessionId, Slot, Version};
 pub const LEVEL_LARGE: u32 = 5;
 /// The feature level that adds [`LargeCall::HidingSlice`].
 pub const LEVEL_HIDDEN_CUTS: u32 = 6;
-/// The longest value that any configuration allows.
-pub const LARGE_VALUE_LIMIT: usize = 64 << 20;
 /// The most bytes in a row's value: a hash's longest field and value, and their framing.
 pub const LARGE_ROW_LIMIT: usize = 2 * LARGE_VALUE_LIMIT + 64;
 /// The most pieces in one [`LargeCall::Stage`], where each row of an edit counts as one more.

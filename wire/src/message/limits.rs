@@ -13,3 +13,7 @@ pub const COMMAND_LIMIT: usize = 4 * 1024 * 1024 - 64 * 1024;
 pub const TRANSACTION_BYTES_MAX: usize = 3584 * 1024;
 /// Maximum bytes of a human-readable message; longer ones are truncated.
 pub const TEXT_LIMIT: usize = 4096;
+/// The longest value that any configuration allows.
+pub const LARGE_VALUE_LIMIT: usize = 64 << 20;
+/// The most bytes in a collection's metadata.
+pub const METADATA_BYTES_MAX: usize = 128;

@@ -3,15 +3,11 @@
 //! The client's API allows no new variant of [`Action`](super::data::Action) or [`Found`]. A [`Patch`] therefore travels as
 //! an [`Edit`], and [`Parts`] as an [`Excerpt`], with metadata that no collection can have.
 
-use bytes::{BufMut, Bytes};
+use bytes::Bytes;
 
 use super::expiry::Expiry;
-use super::format::{Amount, Blob, Format};
-use super::large::LARGE_VALUE_LIMIT;
-use super::rows::{
-    Base, Edit, Excerpt, Found, Head, Index, METADATA_BYTES_MAX, Row, RowState, Select, Selection, Type,
-};
-use crate::codec::{DecodeError, Reader};
+use super::metadata::{lengths_in, metadata_of};
+use super::rows::{Base, Edit, Excerpt, Found, Head, Index, Row, RowState, Select, Selection, Type};
 
 /// The feature level of [`Patch`].
 pub const LEVEL_PATCHES: u32 = 6;
@@ -20,50 +16,8 @@ pub const WHOLE_BYTES_MAX: usize = 16 << 10;
 /// The most bytes in the strings that one transaction patches, if there are several. A replica may have to copy or hash them all.
 pub const PATCHED_BYTES_MAX: usize = 32 << 20;
 
-/// In memory, a string's metadata starts with these bytes, and so is longer than a collection's.
-const PREFIX: [u8; METADATA_BYTES_MAX] = [u8::MAX; METADATA_BYTES_MAX];
-/// On the wire, it starts with these: a length that exceeds every message, so earlier releases refuse it.
-const MARK: [u8; 4] = [0xbf, 0xff, 0xff, 0xff];
-
 /// Bytes of a string, with the offset of the first.
 pub type Run = (usize, Bytes);
-
-fn metadata_of(lengths: [u32; 2]) -> Bytes {
-    [&PREFIX[..], lengths.map(u32::to_be_bytes).as_flattened()].concat().into()
-}
-
-/// The length and the growth in a string's metadata.
-#[inline]
-fn lengths_in(metadata: &[u8]) -> Option<[u32; 2]> {
-    let ([len, growth], []) = metadata.strip_prefix(&PREFIX)?.as_chunks() else { return None };
-    Some([*len, *growth].map(u32::from_be_bytes))
-}
-
-/// The format of the metadata of a collection or a string.
-pub(super) struct Metadata;
-
-impl Format<Bytes> for Metadata {
-    fn len(&self, value: &Bytes) -> usize {
-        match lengths_in(value) {
-            Some([len, growth]) => MARK.len() + Amount.len(&len) + Amount.len(&growth),
-            None => Blob(METADATA_BYTES_MAX).len(value),
-        }
-    }
-    fn put<B: BufMut>(&self, value: &Bytes, out: &mut B) {
-        let Some(lengths) = lengths_in(value) else { return Blob(METADATA_BYTES_MAX).put(value, out) };
-        out.put_slice(&MARK);
-        lengths.iter().for_each(|length| Amount.put(length, out));
-    }
-    fn get(&self, reader: &mut Reader<'_>, field: &'static str) -> Result<Bytes, DecodeError> {
-        if !reader.rest().starts_with(&MARK) {
-            return Blob(METADATA_BYTES_MAX).get(reader, field);
-        }
-        reader.take(MARK.len(), field)?;
-        let len = reader.size(LARGE_VALUE_LIMIT, field)?;
-        let growth = reader.size(len, field)?;
-        Ok(metadata_of([len as u32, growth as u32]))
-    }
-}
 
 /// Overwrites and extends a string, which gets a new version. It must be the only operation on its key in the transaction.
 /// It has no effect on a key that is absent or a collection, or on a string that it does not [fit](Self::fits).
@@ -175,6 +129,7 @@ impl Parts {
 mod tests {
     use super::*;
     use crate::codec::{decode_whole, encode_whole};
+    use crate::message::limits::{LARGE_VALUE_LIMIT, METADATA_BYTES_MAX};
 
     fn patch() -> Patch {
         Patch { len: 6, growth: 3, expiry: Expiry::Keep, runs: vec![(1, "xy".into()), (5, "z".into())] }

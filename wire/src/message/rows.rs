@@ -7,8 +7,9 @@ use bytes::{BufMut, Bytes};
 use super::MESSAGE_LIMIT;
 use super::expiry::Expiry;
 use super::format::{Amount, Blob, Format, Many, Maybe, Plain, record, tagged};
+pub use super::limits::METADATA_BYTES_MAX;
 use super::limits::{KEY_LIMIT, VALUE_LIMIT};
-use super::patch::Metadata;
+use super::metadata::Metadata;
 use crate::codec::{Decode, DecodeError, Encode, Reader};
 
 /// The feature level of collections, databases and pub/sub.
@@ -17,8 +18,6 @@ pub const LEVEL_COLLECTIONS: u32 = 4;
 pub const SUBKEY_BYTES_MAX: usize = 2048;
 /// The most bytes in a row's value: a hash's longest field and value, and their framing.
 pub const ROW_BYTES_MAX: usize = 2 * VALUE_LIMIT + 64;
-/// The most bytes in a collection's metadata.
-pub const METADATA_BYTES_MAX: usize = 128;
 /// The most rows that one transaction may change.
 pub const EDITED_ROWS_MAX: usize = 65_536;
 /// The most selections in one read.

@@ -1,7 +1,7 @@
 //! The order in which this gateway's units may use their keys.
 //!
-//! A unit joins the queues of all its keys at once, and stays in them until it ends or its commit joins the chain. All queues therefore agree on the
-//! order of any two units, so no unit starves and none deadlock.
+//! A unit joins the queues of all its keys at once, and stays in them until it ends or its commit joins the chain.
+//! All queues therefore agree on the order of any two units, so no unit starves and none deadlock.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

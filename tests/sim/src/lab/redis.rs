@@ -17,6 +17,7 @@ pub(crate) mod zones;
 use std::time::Duration;
 
 use haystack_core::mutation::Mutations;
+use haystack_kit::LinkFault;
 
 use super::operations;
 use crate::check::Check;
@@ -53,4 +54,15 @@ fn connect<F: Future<Output = Check> + 'static>(
     sim.world.schedule_turn(at);
     let Process::Gateway(driver) = &mut sim.world.hosts[at].process else { unreachable!("the gateway runs") };
     driver.connect(task);
+}
+
+/// Puts each daemon and its gateway into a zone of their own.
+fn separate(sim: &mut Cluster, round_trip: u64) {
+    let hosts: Vec<_> =
+        sim.world.daemons().enumerate().chain(sim.world.gateway_hosts().enumerate()).collect();
+    for (zone, from) in &hosts {
+        for (_, to) in hosts.iter().filter(|(other, _)| other != zone) {
+            sim.world.net.inject(*from, *to, LinkFault::Slow(round_trip / 2));
+        }
+    }
 }

@@ -245,8 +245,8 @@ enum UpgradeCommand {
     /// Raise the feature level to the highest that all nodes support. Older releases cannot join afterwards. Level 2
     /// enables `restore`; level 3 enables expiry, counters, transactions, prefixes, watches and locks; level 4 enables
     /// point-in-time backups, automatic splits, larger transactions, longer times to live, and Redis's databases, data
-    /// types and pub/sub; level 5 lets Redis commands run on their partition's leader; level 6 speeds up writes to hot keys, long strings and
-    /// streams that are being trimmed
+    /// types and pub/sub; level 5 lets Redis commands run on their partition's leader; level 6 speeds up writes to hot
+    /// keys, long strings and streams that are being trimmed
     Finalize(Plain),
 }
 

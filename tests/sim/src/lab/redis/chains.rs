@@ -11,8 +11,7 @@ use haystack_kit::LinkFault;
 use haystack_resp::Reply;
 
 use super::progress::succeed;
-use super::zones::separate;
-use super::{GATEWAYS, connect, scenario};
+use super::{GATEWAYS, connect, scenario, separate};
 use crate::check::{Check, Violation, ensure};
 use crate::cluster::Cluster;
 use crate::lab::{self, keep_links, split};
@@ -187,7 +186,8 @@ fn write_from_outside(mut chain: Chain) -> Check {
 /// The executor gets its leader's answers out of order, so a read may show a commit that it believes to be in flight.
 pub(crate) fn late_verdicts_in_a_chain(seed: u64, mutations: Mutations) -> Check {
     let mut chain = Chain::new(seed, LONG_CHAINS, true, mutations)?;
-    let (leader, executor) = (chain.sim.world.leading_host(), chain.executor());
+    let leader = chain.sim.world.leading_host();
+    let executor = chain.executor();
     chain.sim.world.net.inject(leader, executor, LinkFault::Lossy(100_000));
     chain.sim.pass(2 * SECONDS)?;
     chain.finish()
@@ -196,7 +196,8 @@ pub(crate) fn late_verdicts_in_a_chain(seed: u64, mutations: Mutations) -> Check
 /// Commits reach the leader late, so a listing may overtake them.
 pub(crate) fn listings_behind_late_commits(seed: u64, mutations: Mutations) -> Check {
     let mut chain = Chain::new(seed, LISTINGS, true, mutations)?;
-    let (leader, executor) = (chain.sim.world.leading_host(), chain.executor());
+    let leader = chain.sim.world.leading_host();
+    let executor = chain.executor();
     chain.sim.world.net.inject(executor, leader, LinkFault::Lossy(200_000));
     chain.sim.pass(3 * SECONDS)?;
     chain.finish()

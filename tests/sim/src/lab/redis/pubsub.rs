@@ -9,7 +9,7 @@ use haystack_core::mutation::Mutations;
 use haystack_resp::Reply;
 
 use super::progress::succeed;
-use super::{GATEWAYS, connect, scenario};
+use super::{GATEWAYS, connect, scenario, separate};
 use crate::check::{Check, ensure};
 use crate::cluster::Cluster;
 use crate::lab::{self, keep_links, split};
@@ -81,7 +81,7 @@ pub(crate) fn messages_through_failovers_and_splits(seed: u64, mutations: Mutati
 /// A script that another daemon runs has published a message. It must arrive before its subscription ends.
 pub(crate) fn an_unsubscription_behind_a_forwarded_message(seed: u64, mutations: Mutations) -> Check {
     let sim = &mut lab::start(seed, scenario(seed, 1, mutations), mutations)?;
-    super::zones::separate(sim, 20 * MILLIS);
+    separate(sim, 20 * MILLIS);
     let origin = sim.world.leading_host() + 1;
     // Further messages keep the origin's polls on their way, so that a report can overtake a message.
     connect(sim, origin + 1, |mut io| async move {
@@ -92,7 +92,8 @@ pub(crate) fn an_unsubscription_behind_a_forwarded_message(seed: u64, mutations:
     });
     for round in 1..=8 {
         let steps = Rc::new(Cell::new(0));
-        let (of_subscriber, of_publisher) = (Rc::clone(&steps), Rc::clone(&steps));
+        let of_subscriber = Rc::clone(&steps);
+        let of_publisher = Rc::clone(&steps);
         connect(sim, origin, move |mut io| async move {
             io.subscribe("count").await?;
             of_subscriber.set(1);

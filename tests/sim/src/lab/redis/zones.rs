@@ -7,12 +7,11 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use haystack_core::mutation::Mutations;
-use haystack_kit::LinkFault;
 use haystack_resp::Reply;
 
 use super::progress::succeed;
 use super::pubsub::PUBLISH_COUNT;
-use super::{GATEWAYS, connect, scenario};
+use super::{GATEWAYS, connect, scenario, separate};
 use crate::check::{Check, Violation, ensure};
 use crate::cluster::Cluster;
 use crate::lab;
@@ -33,17 +32,6 @@ const WARM_UP: usize = 4;
 
 /// Builds a client's commands from a unique number.
 type Workload = fn(usize) -> Vec<Command>;
-
-/// Puts each daemon and its gateway into a zone of their own.
-pub(super) fn separate(sim: &mut Cluster, round_trip: u64) {
-    let hosts: Vec<_> =
-        sim.world.daemons().enumerate().chain(sim.world.gateway_hosts().enumerate()).collect();
-    for (zone, from) in &hosts {
-        for (_, to) in hosts.iter().filter(|(other, _)| other != zone) {
-            sim.world.net.inject(*from, *to, LinkFault::Slow(round_trip / 2));
-        }
-    }
-}
 
 struct Zones {
     sim: Cluster,

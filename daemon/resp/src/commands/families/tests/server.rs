@@ -248,7 +248,8 @@ impl Server {
                 for row in rows.iter().chain(&after.indexes[index as usize]) {
                     let subkey = row.subkey.clone();
                     subkeys.push(subkey.clone());
-                    let (skip, count) = (rng.below(rows.len() as u64 + 1), rng.below(4));
+                    let skip = rng.below(rows.len() as u64 + 1);
+                    let count = rng.below(4);
                     match rng.below(12) {
                         0 => need.select(Select::Row { index, subkey }, 0),
                         1 => need.select(Select::Rank { index, subkey }, 0),
