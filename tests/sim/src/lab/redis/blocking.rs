@@ -151,9 +151,11 @@ pub(crate) fn pops_of_unknown_outcome(seed: u64, mutations: Mutations) -> Check 
     }
     let gateway = queues.sim.world.gateway_hosts().start + CONSUMERS;
     queues.sim.world.daemons().for_each(|daemon| queues.sim.world.net.cut(daemon, gateway));
-    queues.expect(5, &["1"])?;
+    // The first commit may still be in flight too.
+    queues.sim.pass(5 * SECONDS)?;
+    ensure!(queues.received.borrow().len() <= 1, Live, "the shared commit was answered");
     queues.sim.heal(|_| true);
-    queues.expect(10, &["2", "3", "4"])?;
+    queues.expect(10, &["1", "2", "3", "4"])?;
     queues.send(PRODUCERS, &["BLPOP a 1"])?;
     queues.expect(0, &["5"])
 }
