@@ -113,7 +113,12 @@ pub(crate) fn a_fenced_unit_in_a_shared_commit(seed: u64, mutations: Mutations) 
     let mut counter = Counter::new(seed, mutations)?;
     let executor = counter.host(EXECUTOR);
     set_paused(&mut counter.sim, executor, true);
-    (0..2).for_each(|_| counter.increment(ORIGIN));
+    // The first writes nothing, so the shared commit has no predecessor whose failure would hide its own.
+    connect(&mut counter.sim, counter.leader + ORIGIN, |mut io| async move {
+        io.ask(vec![command("HDEL h absent")]).await.map(drop)
+    });
+    counter.sim.pass(10 * MILLIS)?;
+    counter.increment(ORIGIN);
     await_gateways(&mut counter.sim, "the stalled increments")?;
     counter.increment(OTHER_ORIGIN);
     counter.sim.pass(20 * MILLIS)?;
