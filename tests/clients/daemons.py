@@ -131,6 +131,9 @@ class Cluster:
             for node in range(len(self.founders)):
                 self.start(node)
             run(*self.ctl, "--timeout", PATIENCE, "wait", "--ready")
+            # A daemon refuses Redis connections until it has learned that the cluster is ready.
+            if not self.settings.keys() & {"metrics", "resp"}:
+                until(lambda: all(self.probe("/servingz", node) == 200 for node in range(len(self.founders))))
         except BaseException:
             self.__exit__()
             raise

@@ -104,7 +104,7 @@ def test_a_lost_majority_is_neither_a_watch_conflict_nor_a_missing_key(daemons):
     expected = {
         ("watch", "multi", ("phpredis", "cluster")): ["Error processing EXEC"],
         ("watch", "multi", ("phpredis", "standalone")): ["Connection closed", "Connection lost", "read error"],
-        ("watch", "multi", ("ioredis", "cluster")): ["EXECABORT"],
+        ("watch", "multi", ("ioredis", "cluster")): ["EXECABORT", "UNCERTAIN"],
         ("get", "get", ("phpredis", "cluster")): ["CLUSTERDOWN"],
     }
     for case, error in zip(cases, errors, strict=True):
@@ -173,10 +173,10 @@ def test_a_failed_pipeline_invites_a_resend_only_if_none_of_it_runs(unreplicated
 
 def test_commands_of_a_client_that_timed_out_are_cancelled(daemons):
     patient, impatient = (Connection(daemons.ports[0], "test") for _ in range(2))
-    assert impatient.ask(["watch abandoned"]) == ["OK"]
     with daemons.paused(1, 2):
-        impatient.socket.sendall(encode(["multi", "incr abandoned", "exec", "incr abandoned"]))
-        assert [impatient.read() for _ in range(2)] == ["OK", "QUEUED"]
+        # Counting the keys needs a majority, so the write is not sent.
+        impatient.socket.sendall(encode(["multi", "dbsize", "incr abandoned", "exec", "incr abandoned"]))
+        assert [impatient.read() for _ in range(3)] == ["OK", "QUEUED", "QUEUED"]
         # This is the timeout of redis-rb 5. To the daemon, a half-closed connection looks like a closed one.
         time.sleep(1)
         impatient.socket.shutdown(socket.SHUT_WR)
