@@ -42,7 +42,8 @@ pub trait Disk {
     /// Calls `task` once on each thread that is available for reading, and at least once. Returns when all calls have
     /// returned. `task` must not write to the disk.
     fn on_each_thread(&mut self, task: &(dyn Fn(&mut dyn Disk) + Sync));
-    /// Makes [`Self::on_each_thread`] use at most this many threads. A disk with a single thread has nothing to do.
+    /// Makes [`Self::on_each_thread`] use at most this many threads, also on the disks that it passes to its task. A disk with
+    /// a single thread has nothing to do.
     fn limit_threads(&mut self, _count: u64) {}
 }
 

@@ -207,7 +207,8 @@ impl Disk for FileDisk {
 
     fn on_each_thread(&mut self, task: &(dyn Fn(&mut dyn Disk) + Sync)) {
         let count = thread::available_parallelism().map_or(1, |cores| cores.get().min(self.threads_max));
-        let run = || task(&mut Self { bytes_read: self.bytes_read(), ..Self::new(&self.root) });
+        let (root, threads_max) = (&self.root, self.threads_max);
+        let run = || task(&mut Self { bytes_read: self.bytes_read(), threads_max, ..Self::new(root) });
         thread::scope(|scope| {
             // If the system refuses a thread, the remaining threads do its share.
             let spawn = |_| thread::Builder::new().name("replay".to_owned()).spawn_scoped(scope, run).ok();
@@ -285,6 +286,14 @@ mod tests {
         let disk = &mut FileDisk::new(dir.path());
         disk.create("file").and_then(|()| disk.write_pages("file", 1, &[4, 5, 6])).unwrap();
         assert_eq!(fs::read(dir.path().join("file")).unwrap(), [0, 4, 5, 6]);
+    }
+
+    #[test]
+    fn the_limit_of_threads_also_applies_within_a_task() {
+        let disk = &mut FileDisk::new(Path::new("unused"));
+        disk.limit_threads(1);
+        let caller = thread::current().id();
+        disk.on_each_thread(&|disk| disk.on_each_thread(&|_| assert_eq!(thread::current().id(), caller)));
     }
 
     #[test]
