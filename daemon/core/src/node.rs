@@ -337,6 +337,12 @@ impl Node {
         self.worker.journal().is_some_and(Journal::can_seal)
     }
 
+    /// Whether a client's request has left work that must not wait for the next timer: a log write, a forwarded command or a
+    /// question for the Redis port. A driver may skip steps 2 and 3 and the events for a client's datagrams otherwise.
+    pub fn needs_driver(&self) -> bool {
+        self.has_log_write() || self.worker.has_forwarded() || !self.inspector.for_redis_port.is_empty()
+    }
+
     /// Whether all log records have been written. It is safe to stop the process even if they have not.
     pub fn is_flushed(&self) -> bool {
         self.worker.journal().is_none_or(Journal::is_flushed)

@@ -38,6 +38,7 @@ use crate::footprint;
 use crate::heap::Janitor;
 use crate::identity_file::{IdentityFile, Writer};
 use crate::inflow::{BATCH, Inflow};
+use crate::local::{Channel, Lendable, NODE};
 use crate::logging::QUEUE_BYTES;
 use crate::metrics::{self, Questions, Snapshot};
 use crate::report::{Reporter, Watchdog};
@@ -114,13 +115,13 @@ pub(crate) enum End {
 
 /// The parts that the loop drives.
 pub(crate) struct Parts {
-    pub(crate) node: Node,
+    pub(crate) node: Lendable<Node>,
     /// The node's configuration with current keys and addresses, used when it rejoins.
     pub(crate) config: Config,
     /// The clock that the node was started with.
     pub(crate) clock: Clock,
     /// The bound socket.
-    pub(crate) socket: Socket,
+    pub(crate) socket: Lendable<Socket>,
     pub(crate) busy_poll: BusyPoll,
     /// The stop and reload signals. Their handlers are installed before the node starts.
     pub(crate) signals: Signals,
@@ -161,6 +162,8 @@ pub(crate) struct EventLoop {
     stop_signal_at: Option<Instant>,
     end: End,
     inflow: Inflow,
+    /// The channel to the Redis threads, if there are any.
+    channel: Option<Arc<Channel>>,
     /// Whether output remains because the send budget ran out.
     unsent: bool,
     /// Whether every partition has a leader, according to the node's latest readiness event.
@@ -181,6 +184,8 @@ pub(crate) struct EventLoop {
     counters: Counters,
     /// How long iterations took.
     took: Durations,
+    /// How long the Redis threads have worked in the loop's place.
+    visits_took: Duration,
     /// The sum of `took` at which the loop next asks for a measurement of memory.
     measure_at: Duration,
     /// How long the loop has had work but no processor between iterations, as under a CPU quota.
@@ -205,7 +210,7 @@ impl EventLoop {
         let poll = Poll::new().map_err(Failure::system("create an event poller"))?;
         let registry = poll.registry();
         registry
-            .register(&mut parts.socket, SOCKET, Interest::READABLE)
+            .register(&mut *parts.socket, SOCKET, Interest::READABLE)
             .and_then(|()| registry.register(&mut parts.signals, SIGNALS, Interest::READABLE))
             .map_err(Failure::system("watch the socket and the signals"))?;
         let mut parent = None;
@@ -225,7 +230,8 @@ impl EventLoop {
             started.map_err(|source| Failure::Metrics { addr, source })
         };
         let questions = parts.metrics.take().map(metrics).transpose()?;
-        parts.redis.iter_mut().for_each(|redis| redis.connect(Arc::clone(&waker)));
+        let channel = parts.redis.as_ref().map(RedisPort::channel);
+        channel.iter().for_each(|channel| channel.connect(NODE, Arc::clone(&waker)));
         let writer = start_writer(&parts, &waker)?;
         let lanes = start_lanes(&parts, &waker)?;
         Ok(Self {
@@ -238,6 +244,7 @@ impl EventLoop {
             stop_signal_at: None,
             end: End::Stopped,
             inflow: Inflow::new(),
+            channel,
             unsent: false,
             ready: false,
             outflow: Outflow::default(),
@@ -250,6 +257,7 @@ impl EventLoop {
             rejoins: Vec::new(),
             counters: Counters::default(),
             took: Durations::default(),
+            visits_took: Duration::ZERO,
             measure_at: Duration::ZERO,
             starved: Duration::ZERO,
             questions,
@@ -282,7 +290,7 @@ impl EventLoop {
         has_work: bool,
         janitor: &mut Janitor,
     ) -> Result<Option<(Job, Placement)>, Failure> {
-        self.janitor_at = janitor.run(self.now, Some(&mut self.parts.node));
+        self.janitor_at = janitor.run(self.now, Some(&mut *self.parts.node));
         let next = self.parts.node.poll_wakeup(self.now);
         if next.is_some_and(|(_, why)| why == Wakeup::Snapshots) {
             // Snapshot work keeps the loop from sleeping, so yield to other daemons and clients that share this core.
@@ -344,16 +352,22 @@ impl EventLoop {
                 std::thread::yield_now();
             }
         }
-        self.poll_events(timeout.map(|timeout| timeout - patience))
+        let left = timeout.map(|timeout| timeout - patience);
+        let (Some(channel), Some(timeout)) = (&self.channel, timeout.filter(|it| *it > patience)) else {
+            return self.poll_events(left);
+        };
+        let Parts { node, socket, clock, .. } = &mut self.parts;
+        let sleep = || poll_events(&mut self.poll, &mut self.events, left);
+        let (result, visits) = channel.lend_during((node, socket), *clock, self.now + timeout, sleep);
+        self.inflow.arrivals.received += visits.received;
+        self.visits_took += visits.took;
+        self.note(self.now, &visits.departure);
+        result
     }
 
     /// Polls for events for up to `timeout`.
     fn poll_events(&mut self, timeout: Option<Duration>) -> Result<(), Failure> {
-        match self.poll.poll(&mut self.events, timeout) {
-            // An interrupted poll leaves `events` empty.
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => Ok(()),
-            other => other.map_err(Failure::system("wait for events")),
-        }
+        poll_events(&mut self.poll, &mut self.events, timeout)
     }
 
     /// Handles input and timers, submits disk writes, and sends output.
@@ -376,7 +390,12 @@ impl EventLoop {
         self.starved += begun.saturating_since(due.unwrap_or(begun).max(self.now) + TIMER_PRECISION);
         self.counters.late += u64::from(late);
         let Parts { node, socket, clock, .. } = &mut self.parts;
-        let now = self.inflow.receive(socket, &|| clock.now(), begun, late, node)?;
+        let mut now = self.inflow.receive(socket, &|| clock.now(), begun, late, &mut **node)?;
+        if let Some(channel) = &self.channel {
+            let (received, arrival) = channel.deliver(node, *clock);
+            self.inflow.arrivals.received += received;
+            now = arrival;
+        }
         if signalled {
             self.on_signals(now);
         }
@@ -385,7 +404,7 @@ impl EventLoop {
         }
         if self.parts.node.poll_timeout().is_some_and(|(at, _)| at <= now) {
             self.note_memory();
-            self.parts.node.note_busy_time(self.took.sum + self.starved);
+            self.parts.node.note_busy_time(self.took.sum + self.visits_took + self.starved);
             self.parts.node.note_wall_clock(now, unix_millis());
             self.parts.node.handle_timeout(now);
         }
@@ -494,7 +513,7 @@ impl EventLoop {
         let Parts { node, socket, clock, .. } = &mut self.parts;
         let mut now = clock.now();
         let mut count = 0;
-        let departure = self.outflow.send(socket, SEND_BATCHES * BATCH, |out| {
+        let write = |out: &mut Vec<u8>| {
             if count == BATCH {
                 now = clock.now();
                 count = 0;
@@ -503,7 +522,14 @@ impl EventLoop {
             let datagram = node.append_transmit(now, out);
             self.unsent = datagram.is_some();
             datagram.map(|datagram| datagram.to)
-        });
+        };
+        let departure = if let Some(channel) = &self.channel {
+            let (departure, to_wake) = channel.send(NODE, (&mut self.outflow, socket), SEND_BATCHES * BATCH, write);
+            to_wake.into_iter().for_each(|inbox| channel.wake(inbox));
+            departure
+        } else {
+            self.outflow.send(socket, SEND_BATCHES * BATCH, write)
+        };
         self.note(now, &departure);
     }
 
@@ -519,6 +545,14 @@ impl EventLoop {
             warn!(self.parts.log, "cannot send datagrams"; "to" => %to, "error" => %error,
                 "hint" => send_error_hint(error), "failed_total" => self.counters.send_failed);
         }
+    }
+}
+
+fn poll_events(poll: &mut Poll, events: &mut Events, timeout: Option<Duration>) -> Result<(), Failure> {
+    match poll.poll(events, timeout) {
+        // An interrupted poll leaves `events` empty.
+        Err(error) if error.kind() == io::ErrorKind::Interrupted => Ok(()),
+        other => other.map_err(Failure::system("wait for events")),
     }
 }
 

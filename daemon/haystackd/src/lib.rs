@@ -30,6 +30,7 @@ pub mod fuzz;
 mod heap;
 mod identity_file;
 mod inflow;
+mod local;
 mod logging;
 mod metrics;
 mod outlook;

@@ -1,7 +1,7 @@
 //! The Redis port: threads that each drive a gateway (docs/internals/redis.md).
 //!
-//! Each thread is an ordinary client of the cluster, with its own UDP socket. No Redis client can therefore delay the
-//! node's heartbeats, and the node handles its peers first.
+//! Each thread is an ordinary client of the cluster, with its own UDP socket. It reaches its own node through the
+//! [local channel](crate::local).
 
 mod inspections;
 mod listener;
@@ -17,7 +17,7 @@ mod threads;
 mod workers;
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, UdpSocket};
 use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::{Duration, SystemTime};
@@ -40,13 +40,14 @@ use crate::clock::{Clock, unix_millis};
 use crate::config::Redelivery;
 use crate::config::resp::Resp;
 use crate::error::Failure;
+use crate::local::Channel;
 use crate::random;
 use inspections::Inspections;
 use listener::Listener;
 use node_stats::Sampler;
 use peers::Observer;
 use server::Server;
-use threads::{Mailbox, Order, Reports, Threads};
+use threads::{Mailbox, Order, Threads};
 
 /// File descriptors that connections must leave for the log, the metrics port and everything else.
 const RESERVED_FILES: u64 = 512;
@@ -77,7 +78,6 @@ pub(crate) struct RedisPort {
     epoch: Epoch,
     level: u32,
     node: Option<NodeId>,
-    reports: Option<mpsc::Receiver<Reports>>,
     /// Counts the replacements of the node, in the bits of a handle that no node reaches.
     generation: u64,
     inspections: Inspections,
@@ -116,6 +116,17 @@ fn connection_limit(threads: usize, log: &Logger) -> usize {
             "connections" => connections, "wanted_files" => wanted);
     }
     connections
+}
+
+/// The channel between the node, which is bound to `udp`, and the threads with these sockets. A thread first dials `own`, and
+/// later also the advertised address, which is not one of this host's behind NAT.
+fn open_channel(own: SocketAddr, udp: SocketAddr, advertise: SocketAddr, sockets: &[Socket]) -> io::Result<Channel> {
+    let is_local = udp.ip().is_unspecified()
+        && (udp.is_ipv6() || advertise.is_ipv4())
+        && UdpSocket::bind((advertise.ip(), 0)).is_ok();
+    let ips = [own.ip()].into_iter().chain(is_local.then_some(advertise.ip())).collect();
+    let addresses = sockets.iter().map(Socket::local_addr).collect::<io::Result<Vec<_>>>()?;
+    Ok(Channel::new(ips, [own].iter().chain(&addresses).map(SocketAddr::port)))
 }
 
 impl Listeners {
@@ -161,15 +172,17 @@ impl Listeners {
         let pool = Pool::new(config.threads)
             .with_memory(node.memory.clone())
             .with_random_ids(u64::from_le_bytes(random::bytes()?));
-        let mut threads = Threads::default();
+        let bind = |_| Socket::bind(SocketAddr::new(udp.ip(), 0));
+        let udp_sockets = (0..=pool.bulk_lane()).map(bind).collect::<io::Result<Vec<_>>>().map_err(failure())?;
+        let channel = open_channel(own, udp, node.advertise, &udp_sockets).map_err(failure())?;
+        let mut threads = Threads::new(Arc::new(channel));
         let mut servers = Vec::new();
-        for index in 0..=pool.bulk_lane() {
+        for (index, socket) in udp_sockets.into_iter().enumerate() {
             let rng = Rng::from_seed(random::bytes()?);
             let gateway =
                 Gateway::in_pool(pool.clone(), index, settings.clone(), client.clone(), clock.now(), rng);
             let mut gateway = gateway.map_err(io::Error::other).map_err(failure())?;
             gateway.set_level(LEVEL_MIN);
-            let socket = Socket::bind(SocketAddr::new(udp.ip(), 0)).map_err(failure())?;
             let listeners = std::mem::take(&mut sockets);
             let (server, waker) =
                 Server::new(gateway, clock, socket, listeners, &config, log.clone()).map_err(failure())?;
@@ -209,7 +222,6 @@ impl Listeners {
             epoch: Epoch(0),
             level: LEVEL_MIN,
             node: None,
-            reports: None,
             generation: 0,
             inspections: Inspections::default(),
             is_stopping: false,
@@ -244,10 +256,8 @@ impl RedisPort {
         self.threads.broadcast(&Order::Reload { keys, users, tls });
     }
 
-    /// Lets the threads wake the event loop with their answers to forwarded units.
-    pub(crate) fn connect(&mut self, waker: Arc<mio::Waker>) {
-        let (sender, receiver) = mpsc::channel();
-        self.reports = self.threads.reports.set((sender, waker)).is_ok().then_some(receiver);
+    pub(crate) fn channel(&self) -> Arc<Channel> {
+        Arc::clone(&self.threads.channel)
     }
 
     /// Notes that the node was replaced. Its handles start over, so late answers for the old node must not match them.
@@ -255,9 +265,10 @@ impl RedisPort {
         self.inspections = Inspections::default();
         self.node = None;
         self.generation = self.generation.wrapping_add(1 << 48);
+        self.threads.channel.set_generation(self.generation);
     }
 
-    /// Passes forwarded units from the node to the threads, and their answers back.
+    /// Passes forwarded units and questions from the node to the threads.
     pub(crate) fn exchange(&mut self, now: Instant, node: &mut Node, is_woken: bool) {
         if self.node.replace(node.id()) != self.node {
             node.set_executor(!self.is_stopping);
@@ -272,12 +283,6 @@ impl RedisPort {
             );
         }
         self.inspections.exchange(now, node, &self.threads, is_woken);
-        if let Some(reports) = self.reports.as_ref().filter(|_| is_woken) {
-            reports
-                .try_iter()
-                .flatten()
-                .for_each(|(handle, report)| node.answer_forwarded(now, handle ^ self.generation, report));
-        }
     }
 
     /// Tells the Redis threads if the node has a new partition map, feature level, peers or statistics.

@@ -18,6 +18,7 @@ use crate::error::{Failure, Problem};
 use crate::event_loop::{CAUGHT, End, EventLoop, Parts};
 use crate::identity_file::{IdentityFile, interruptible};
 use crate::logging::{self, Format};
+use crate::local::Lendable;
 use crate::metrics::Access;
 use crate::random;
 use crate::report::Reporter;
@@ -153,10 +154,10 @@ fn serve(
     let busy_poll = if has_cores { resolved.busy_poll } else { Duration::ZERO };
     let names = resolved.names;
     let parts = Parts {
-        node,
+        node: Lendable::new(node),
         config: resolved.node,
         clock,
-        socket,
+        socket: Lendable::new(socket),
         busy_poll: BusyPoll::new(busy_poll),
         signals,
         persisted,

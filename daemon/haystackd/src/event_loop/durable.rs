@@ -10,6 +10,7 @@ use slog::{info, warn};
 use super::log_writes::{LogWrites, Placement};
 use super::{EventLoop, Parts, Phase, start_lanes, start_writer};
 use crate::error::Failure;
+use crate::local::Lendable;
 use crate::resp::RedisPort;
 use crate::storage::Lanes;
 use crate::{advice, random, storage};
@@ -23,7 +24,7 @@ const REJOIN_WINDOW: Duration = Duration::from_secs(600);
 
 impl EventLoop {
     /// Whether the daemon stores its data, even if it has not opened the state directory yet.
-    pub(super) const fn is_durable(&self) -> bool {
+    pub(super) fn is_durable(&self) -> bool {
         self.lanes.is_some() || self.parts.node.is_undecided()
     }
 
@@ -177,7 +178,7 @@ impl EventLoop {
             return Ok(None);
         };
         self.now = self.parts.clock.now();
-        self.parts.node = start.into_node(config, self.now, Rng::from_seed(random::bytes()?), log);
+        self.parts.node = Lendable::new(start.into_node(config, self.now, Rng::from_seed(random::bytes()?), log));
         reporter.identity(self.parts.config.advertise, self.parts.node.id());
         self.parts.redis.iter_mut().for_each(RedisPort::handle_new_node);
         self.writer = start_writer(&self.parts, &self.waker)?;

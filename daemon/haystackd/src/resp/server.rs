@@ -27,6 +27,7 @@ use crate::config::Redelivery;
 use crate::config::resp::Resp;
 use crate::footprint::{self, process_bytes};
 use crate::heap::Janitor;
+use crate::local::NODE;
 
 /// The first reserved poll token. Connections use their IDs as tokens, which stay far below it.
 const WORKERS: usize = usize::MAX - WORKERS_MAX;
@@ -59,6 +60,10 @@ pub(super) struct Server {
     intake: Intake,
     outflow: Outflow,
     has_unsent: bool,
+    /// Whether a visit to the node has left datagrams for this thread.
+    has_local_input: bool,
+    /// Whether visits apply writes, which a partition in memory mode does at once if it has one replica.
+    stores_records: bool,
     is_stopping: bool,
     /// Only the first thread has listeners, until the daemon stops.
     listeners: Vec<Listener>,
@@ -115,6 +120,8 @@ impl Server {
             intake: Intake::default(),
             outflow: Outflow::default(),
             has_unsent: true,
+            has_local_input: false,
+            stores_records: false,
             is_stopping: false,
             listeners,
             accept_at: None,
@@ -177,13 +184,16 @@ impl Server {
                 mailbox.hand_over_unit(handover);
             }
             self.gateway.publish_stats();
+            if self.stores_records {
+                janitor = janitor.with_records();
+            }
             janitor_at = janitor.run(now, None);
         }
         let now = self.clock.now();
         self.gateway.client().close_sessions(now, now + Duration::from_secs(1));
-        self.transmit();
+        self.transmit(&mailbox);
         self.gateway.client().close(self.clock.now());
-        self.transmit();
+        self.transmit(&mailbox);
         Ok(())
     }
 
@@ -218,12 +228,13 @@ impl Server {
         }
     }
 
+    fn is_busy(&self) -> bool {
+        self.has_unsent || self.intake.is_waiting() || !self.readable.is_empty() || !self.handshaking.is_empty()
+    }
+
     fn timeout(&self, janitor_at: Instant) -> Option<Duration> {
         let now = self.clock.now();
-        let has_work = self.has_unsent
-            || self.intake.is_waiting()
-            || !self.readable.is_empty()
-            || !self.handshaking.is_empty();
+        let has_work = self.has_local_input || self.is_busy();
         let others = [
             self.next_accept(),
             self.workers.poll_timeout(),
@@ -300,14 +311,8 @@ impl Server {
         self.schedule_read(id);
     }
 
-    fn report(&mut self, mailbox: &Mailbox) {
-        if let Some(first) = self.gateway.poll_report() {
-            mailbox.report(std::iter::successors(Some(first), |_| self.gateway.poll_report()).collect());
-        }
-    }
-
     fn step(&mut self, now: Instant, mailbox: &Mailbox) {
-        self.receive(now);
+        self.receive(now, mailbox);
         for _ in 0..self.readable.len().min(READS_BUDGET) {
             self.readable.pop_front().into_iter().for_each(|id| self.read(id));
         }
@@ -319,6 +324,7 @@ impl Server {
             self.measure_at = now + MEASURE_PERIOD;
             let [bytes, peak] = ["VmRSS:", "VmHWM:"].map(|field| process_bytes(field).unwrap_or(0));
             self.gateway.set_resident_bytes(bytes, peak);
+            self.stores_records |= self.gateway.has_sole_volatile_replica() && !self.gateway.is_bulk_lane();
         }
         self.gateway.run(now, clock::unix_millis());
         // This precedes the closes, since clients reconnect at once.
@@ -335,8 +341,7 @@ impl Server {
             self.refusals.limit(&self.log, now, refused);
         }
         self.workers.run(now, &mut self.gateway);
-        self.transmit();
-        self.report(mailbox);
+        self.transmit(mailbox);
         while let Some(id) = self.gateway.poll_ready() {
             self.flush(id);
             self.schedule_read(id);
@@ -354,7 +359,12 @@ impl Server {
         (self.redelivery != Redelivery::Off && !self.streams.is_empty()).then_some(self.liveness.check_at)
     }
 
-    fn receive(&mut self, now: Instant) {
+    fn receive(&mut self, now: Instant, mailbox: &Mailbox) {
+        let (channel, inbox) = mailbox.channel();
+        self.has_local_input = false;
+        for (from, mut datagram) in channel.receive(inbox) {
+            self.gateway.client().handle_datagram(now, from, &mut datagram);
+        }
         for _ in 0..DATAGRAMS_BUDGET {
             // Ignore a receive error: it refers to an earlier lost datagram, which the link retransmits.
             if self.intake.fill(&self.socket).is_ok() {
@@ -364,13 +374,26 @@ impl Server {
         }
     }
 
-    fn transmit(&mut self) {
+    /// Sends the client's datagrams, and the answers to forwarded units.
+    fn transmit(&mut self, mailbox: &Mailbox) {
+        let (channel, inbox) = mailbox.channel();
         let now = self.clock.now();
-        self.outflow.send(&self.socket, DATAGRAMS_BUDGET, |out| {
+        let (_, to_wake) = channel.send(inbox, (&mut self.outflow, &self.socket), DATAGRAMS_BUDGET, |out| {
             let datagram = self.gateway.client().append_transmit(now, out);
             self.has_unsent = datagram.is_some();
             datagram.map(|datagram| datagram.to)
         });
+        match self.gateway.poll_report() {
+            Some(first) => channel.answer(std::iter::successors(Some(first), |_| self.gateway.poll_report())),
+            None if to_wake.is_empty() => return,
+            None => {}
+        }
+        // A thread with other work gains more from the loop's core than from saving its wake-up.
+        if self.is_busy() || self.gateway.is_bulk_lane() {
+            channel.wake(NODE);
+        } else {
+            self.has_local_input |= channel.visit(inbox, &mut self.outflow);
+        }
     }
 
     fn accept(&mut self, now: Instant, mailbox: &mut Mailbox) {

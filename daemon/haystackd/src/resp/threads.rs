@@ -1,9 +1,8 @@
 //! Messages to the Redis threads, including the connections that the first thread deals out.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, OnceLock, mpsc};
+use std::sync::{Arc, mpsc};
 
-use bytes::Bytes;
 use haystack_core::node::{Asker, Inspection};
 use haystack_resp::{Handover, Interrupt, Port, Users};
 use haystack_wire::ids::{Epoch, NodeId};
@@ -15,6 +14,7 @@ use mio::net::TcpStream;
 use rustls::ServerConfig;
 
 use super::peers::Peers;
+use crate::local::{Channel, NODE};
 
 /// Accepting pauses while this many connections wait for their threads, since each holds a file descriptor.
 const IN_TRANSIT_MAX: usize = 64;
@@ -50,20 +50,15 @@ pub(super) enum Message {
     Inspection(Box<Inspection>, mpsc::Sender<(Asker, Findings)>),
 }
 
-/// The answers to forwarded units, by handle. The node bounds how many it has handed out.
-pub(super) type Reports = Vec<(u64, Option<Bytes>)>;
-
 /// The queues of all Redis threads. The last one is the bulk lane's.
-#[derive(Default)]
 pub(super) struct Threads {
-    queues: Vec<(mpsc::Sender<Message>, Waker)>,
+    queues: Vec<mpsc::Sender<Message>>,
     in_transit: AtomicUsize,
     /// Whether the first thread accepts connections.
     is_serving: AtomicBool,
     /// The number of threads that have ended.
     ended: AtomicUsize,
-    /// The way back to the node, once its event loop exists.
-    pub(super) reports: OnceLock<(mpsc::Sender<Reports>, Arc<Waker>)>,
+    pub(super) channel: Arc<Channel>,
 }
 
 /// One thread's end of its queue, and its access to the other threads.
@@ -76,11 +71,22 @@ pub(super) struct Mailbox {
     passwords: mpsc::SyncSender<()>,
 }
 
+/// The inbox of a thread in the local channel.
+const fn inbox_of(index: usize) -> usize {
+    NODE + 1 + index
+}
+
 impl Threads {
+    pub(super) fn new(channel: Arc<Channel>) -> Self {
+        let (in_transit, is_serving, ended) = Default::default();
+        Self { queues: Vec::new(), in_transit, is_serving, ended, channel }
+    }
+
     /// Adds the queue of a thread.
     pub(super) fn add(&mut self, waker: Waker) -> mpsc::Receiver<Message> {
         let (sender, inbox) = mpsc::channel();
-        self.queues.push((sender, waker));
+        self.channel.connect(inbox_of(self.queues.len()), Arc::new(waker));
+        self.queues.push(sender);
         inbox
     }
 
@@ -118,10 +124,8 @@ impl Threads {
 
     /// Returns the message if the thread has ended.
     fn send(&self, index: usize, message: Message) -> Option<Message> {
-        let (sender, waker) = &self.queues[index];
-        let unsent = sender.send(message).err().map(|error| error.0);
-        // Waking fails only if the thread has ended.
-        let _ = waker.wake();
+        let unsent = self.queues[index].send(message).err().map(|error| error.0);
+        self.channel.wake(inbox_of(index));
         unsent
     }
 }
@@ -165,11 +169,9 @@ impl Mailbox {
         self.threads.send(handover.gateway, Message::Handover(handover));
     }
 
-    pub(super) fn report(&self, reports: Reports) {
-        if let Some((sender, waker)) = self.threads.reports.get() {
-            // These fail only if the event loop has ended. The origins then fence their units.
-            let _ = (sender.send(reports), waker.wake());
-        }
+    /// The local channel, and this thread's inbox in it.
+    pub(super) fn channel(&self) -> (&Channel, usize) {
+        (&self.threads.channel, inbox_of(self.index))
     }
 
     pub(super) fn set_serving(&self, is_serving: bool) {
@@ -178,7 +180,7 @@ impl Mailbox {
     }
 
     pub(super) fn wake_node(&self) {
-        self.report(Reports::new());
+        self.threads.channel.wake(NODE);
     }
 
     pub(super) fn is_congested(&self) -> bool {

@@ -256,6 +256,12 @@ impl Gateway {
         self.shared.backend.node = Some(node);
     }
 
+    /// Whether this daemon is in memory mode, and a partition has a single replica.
+    pub fn has_sole_volatile_replica(&self) -> bool {
+        let mut partitions = self.shared.backend.client.map().into_iter().flat_map(|map| &map.partitions);
+        !self.shared.config.is_durable && partitions.any(|partition| partition.replicas.len() == 1)
+    }
+
     /// Runs a unit that another gateway has forwarded to this daemon's node.
     pub fn handle_forwarded(&mut self, now: Instant, forwarded: Forwarded) {
         self.shared.executor.handle_forwarded(now, &mut self.shared.backend, forwarded);

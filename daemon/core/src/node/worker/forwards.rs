@@ -166,6 +166,10 @@ impl Worker {
         self.forwards.has_executor = has_executor;
     }
 
+    pub(in crate::node) fn has_forwarded(&self) -> bool {
+        self.forwards.held.last_key_value().is_some_and(|(handle, _)| *handle >= self.forwards.taken_below)
+    }
+
     #[inline]
     pub(in crate::node) fn poll_forwarded(&mut self) -> Option<Forwarded> {
         let Forwards { held, taken_below, next_handle, .. } = &mut self.forwards;
