@@ -47,7 +47,7 @@ use broadcast::BroadcastMessage;
 use client::{Reply, Request};
 use copies::{Inventory, Reference};
 use directory::{DirectoryMessage, PartitionMap};
-use election::{GroupHeartbeat, LEADER_CHECK_MIN, LEADER_CHECKS_LIMIT, LeaderCheck};
+use election::{GroupHeartbeat, LEADER_CHECK_MIN, LEADER_CHECKS_LIMIT, LeaderCheck, ReadVote};
 use format::{Addr, Amount, Blob, Boxed, Fixed, Flag, Many, Mark, Maybe, Plain, record, tagged};
 use gateways::GatewayReport;
 use inspection::{Findings, Question, RedisLoad};
@@ -132,6 +132,15 @@ pub enum PeerMessage {
     Forward {
         /// Identifies the client to the forwarder. Echoed in the reply.
         token: ForwardToken,
+        /// The request.
+        request: Request,
+    },
+    /// Like [`Self::Forward`], from a voter of the request's group to its leader. Class 2.
+    VotedForward {
+        /// Identifies the client to the forwarder. Echoed in the reply.
+        token: ForwardToken,
+        /// The sender's vote, which serves only this request.
+        vote: ReadVote,
         /// The request.
         request: Request,
     },
@@ -351,6 +360,8 @@ pub enum ServerMessage {
         /// The answer.
         findings: Box<Findings>,
     },
+    /// Whether a read gains from passing through a voter on its way to the leader. It precedes each [`Self::Map`].
+    TakesVotes(bool),
 }
 
 tagged!(PeerMessage {
@@ -395,6 +406,7 @@ tagged!(PeerMessage {
     33 => Inspected { token: Plain, id: Mark, findings: Boxed },
     34 => RedisLoad(load: Plain),
     35 => Footprint(footprint: Plain),
+    36 => VotedForward { token: Plain, vote: Plain, request: Plain },
 });
 
 tagged!(ClientMessage {
@@ -412,6 +424,7 @@ tagged!(ServerMessage {
     2 => Map { id: Mark, map: Maybe(Plain) },
     3 => Admin { id: Mark, reply: Plain },
     4 => Inspected { id: Mark, findings: Boxed },
+    5 => TakesVotes(takes_votes: Flag),
 });
 
 /// Encodes a borrowed reply as [`ServerMessage::Reply`].

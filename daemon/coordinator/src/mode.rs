@@ -1,8 +1,9 @@
-//! The coordinator's checks before it raises the feature level, changes a split setting, or begins or ends a restore.
+//! The coordinator's checks before it raises the feature level, changes a setting, or begins or ends a restore.
 
 use haystack_wire::history::{LEVEL_TIMED, RESTORABLE_MAX, covering, first_of, is_timed};
 use haystack_wire::ids::NodeId;
 use haystack_wire::message::directory::{NodeState, PartitionMap};
+use haystack_wire::message::election::{LEASE_MAX, LEASE_MIN, LEVEL_READS};
 use haystack_wire::message::maintenance::{ClusterMode, LEVEL_RESTORE, Maintenance, Restore};
 use haystack_wire::message::splitting::{LEVEL_SPLITTING, PARTITION_SIZE_MIN, SplitSetting};
 
@@ -75,24 +76,38 @@ pub fn next_mode(
     }
 }
 
-/// The mode after a change of a split setting, and a description of the result.
+/// The lowest feature level at which a setting can be changed.
+pub const fn level_of(setting: SplitSetting) -> u32 {
+    if matches!(setting, SplitSetting::ReadLease(_)) { LEVEL_READS } else { LEVEL_SPLITTING }
+}
+
+/// The mode after a change of a setting, and a description of the result.
 ///
 /// # Errors
 /// Why the change is refused, and the remedy.
 pub fn mode_with_setting(mode: ClusterMode, setting: SplitSetting) -> Result<(ClusterMode, String), String> {
-    if mode.level < LEVEL_SPLITTING {
+    if mode.level < level_of(setting) {
         return Err(format!(
-            "automatic splits need feature level {LEVEL_SPLITTING}, and the cluster is at {}: run `haystackctl upgrade finalize`",
+            "this setting needs feature level {}, and the cluster is at {}: run `haystackctl upgrade finalize`",
+            level_of(setting),
             mode.level
         ));
     }
-    let splitting = mode.splitting.with(setting);
-    if splitting.partition_size.is_some_and(|size| size < PARTITION_SIZE_MIN) {
-        return Err(format!("partition_size must be at least {PARTITION_SIZE_MIN} bytes"));
-    }
-    let done = match splitting.auto_split {
-        true => "partitions are split automatically",
-        false => "partitions are split only on request while auto_split is off",
+    let mode = mode.with(setting);
+    let done = match setting {
+        SplitSetting::PartitionSize(Some(..PARTITION_SIZE_MIN)) => {
+            return Err(format!("partition_size must be at least {PARTITION_SIZE_MIN} bytes"));
+        }
+        SplitSetting::ReadLease(None) => "each daemon follows its own config file",
+        SplitSetting::ReadLease(Some(0)) => "reads consult a majority",
+        SplitSetting::ReadLease(Some(LEASE_MIN..=LEASE_MAX)) => {
+            "leaders serve reads alone, and rely on the rates of the hosts' clocks"
+        }
+        SplitSetting::ReadLease(_) => {
+            return Err(format!("read_lease must be 0 or {LEASE_MIN} to {LEASE_MAX} milliseconds"));
+        }
+        _ if mode.splitting.auto_split => "partitions are split automatically",
+        _ => "partitions are split only on request while auto_split is off",
     };
-    Ok((ClusterMode { splitting, ..mode }, done.to_owned()))
+    Ok((mode, done.to_owned()))
 }

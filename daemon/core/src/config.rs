@@ -10,7 +10,7 @@ use haystack_wire::message::client::{DEFAULT_VALUE_LIMIT, value_limit_below_leve
 use haystack_wire::message::directory::{
     AUTO_PARTITIONS, FOUNDERS_LIMIT, GROUPS_LIMIT, NAME_LIMIT, NodeInfo, REPLICAS_LIMIT,
 };
-use haystack_wire::message::election::LEASE_MAX;
+use haystack_wire::message::election::{LEASE_MAX, LEASE_MIN};
 use haystack_wire::message::large::{LARGE_VALUE_LIMIT, LEVEL_LARGE};
 use haystack_wire::message::maintenance::LEVEL_MAX;
 use thiserror::Error;
@@ -20,9 +20,6 @@ use crate::mutation::Mutations;
 use crate::store;
 
 pub use haystack_coordinator::{Busy, SplitLimits};
-
-/// The shortest allowed read lease in milliseconds. A lease must outlast its renewal interval of 100 ms.
-pub const LEASE_MIN: u16 = 200;
 
 /// Default of [`Config::bootstrap_delay`]: five rounds of SWIM's announcements, or two handshake attempts at their longest
 /// interval.

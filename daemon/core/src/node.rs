@@ -27,7 +27,7 @@ use bytes::Bytes;
 use haystack_wire::codec::{DecodeError, decode_whole};
 use haystack_wire::ids::{Ballot, Boot, ClusterId, GroupId, LinkEnd, NodeId, Slot};
 use haystack_wire::keys::{KeyRing, Rights, Role};
-use haystack_wire::link::{Endpoint, LinkId, Transmit};
+use haystack_wire::link::{Endpoint, Features, LinkId, Transmit};
 use haystack_wire::message::admin::Status;
 use haystack_wire::message::client::{Refusal, Reply, Request, RequestBody};
 use haystack_wire::message::directory::{Partition, PartitionMap, Standing};
@@ -573,6 +573,10 @@ impl Node {
                 _ if is_batch => return Err(DecodeError::Invalid("batch")),
                 _ if !self.router.admits_query(&mut self.transport, link, rights, message) => {}
                 ClientMessage::MapRequest { id, held } => {
+                    if self.endpoint().has_feature(link, Features::READ_VOTES) {
+                        self.transport
+                            .reply_to_client(link, &ServerMessage::TakesVotes(self.worker.takes_votes()));
+                    }
                     self.control.handle_map_request(&mut self.transport, link, *id, *held);
                 }
                 ClientMessage::Maintain { id, request } => {
@@ -747,8 +751,13 @@ impl Node {
             PeerMessage::Forward { token, request } => {
                 self.on_request(now, Requester::Peer(link, token), Rights::ALL, &request);
             }
+            PeerMessage::VotedForward { token, vote, request } => {
+                let requester = Requester::Peer(link, token);
+                self.on_request(now, requester, Rights::ALL, &request);
+                self.worker.handle_vote(from, vote, requester.reply_to(now), &request);
+            }
             PeerMessage::Forwarded { token, reply } => {
-                self.router.handle_forwarded(now, &mut self.transport, self.control.cluster(), token, reply);
+                self.router.handle_forwarded(&mut self.transport, self.control.cluster(), token, reply);
                 self.drain_responses(now);
             }
             PeerMessage::Inspect { token, id, is_admin, question } => {

@@ -57,6 +57,8 @@ counters! {
     requests,
     /// Requests forwarded to a leader.
     forwarded,
+    /// Forwarded reads that their forwarder's vote has confirmed.
+    reads_voted,
     /// Bytes of partition maps and map deltas sent to peers that pulled them.
     map_bytes_sent,
     /// Writes refused because they would exceed the memory limit of a replica's node.

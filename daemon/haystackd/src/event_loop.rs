@@ -524,7 +524,8 @@ impl EventLoop {
             datagram.map(|datagram| datagram.to)
         };
         let departure = if let Some(channel) = &self.channel {
-            let (departure, to_wake) = channel.send(NODE, (&mut self.outflow, socket), SEND_BATCHES * BATCH, write);
+            let (departure, to_wake) =
+                channel.send(NODE, (&mut self.outflow, socket), SEND_BATCHES * BATCH, write);
             to_wake.into_iter().for_each(|inbox| channel.wake(inbox));
             departure
         } else {

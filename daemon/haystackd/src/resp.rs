@@ -120,7 +120,12 @@ fn connection_limit(threads: usize, log: &Logger) -> usize {
 
 /// The channel between the node, which is bound to `udp`, and the threads with these sockets. A thread first dials `own`, and
 /// later also the advertised address, which is not one of this host's behind NAT.
-fn open_channel(own: SocketAddr, udp: SocketAddr, advertise: SocketAddr, sockets: &[Socket]) -> io::Result<Channel> {
+fn open_channel(
+    own: SocketAddr,
+    udp: SocketAddr,
+    advertise: SocketAddr,
+    sockets: &[Socket],
+) -> io::Result<Channel> {
     let is_local = udp.ip().is_unspecified()
         && (udp.is_ipv6() || advertise.is_ipv4())
         && UdpSocket::bind((advertise.ip(), 0)).is_ok();
@@ -173,7 +178,8 @@ impl Listeners {
             .with_memory(node.memory.clone())
             .with_random_ids(u64::from_le_bytes(random::bytes()?));
         let bind = |_| Socket::bind(SocketAddr::new(udp.ip(), 0));
-        let udp_sockets = (0..=pool.bulk_lane()).map(bind).collect::<io::Result<Vec<_>>>().map_err(failure())?;
+        let udp_sockets =
+            (0..=pool.bulk_lane()).map(bind).collect::<io::Result<Vec<_>>>().map_err(failure())?;
         let channel = open_channel(own, udp, node.advertise, &udp_sockets).map_err(failure())?;
         let mut threads = Threads::new(Arc::new(channel));
         let mut servers = Vec::new();

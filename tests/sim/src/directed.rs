@@ -6,6 +6,7 @@ mod broadcast;
 mod consensus;
 mod leases;
 mod script;
+mod votes;
 
 use haystack_core::mutation::{Mutation, Mutations};
 
@@ -49,6 +50,10 @@ impl Schedule {
         ReadNonceReused => once(consensus::a_read_behind_an_old_answer),
         LaterRoundsConfirmed => once(consensus::a_read_round_behind_an_old_answer),
         CheckIgnoresBallot => once(consensus::a_leader_check_after_an_election),
+        VoteIgnoresBallot => once(votes::a_vote_after_an_election),
+        VoteOfMinority => once(votes::a_vote_among_five),
+        VoteServesOthers => once(votes::a_vote_that_comes_late),
+        VoteBeforeFloor => once(votes::a_vote_for_an_unsettled_leader),
         LateSyncTruncates => once(consensus::a_sync_that_comes_again),
         AckWithoutBallot => once(consensus::an_acknowledgement_of_an_earlier_term),
         BallotReused => once(broadcast::a_ballot_led_twice),
@@ -58,6 +63,7 @@ impl Schedule {
         LeaseWithoutDrift => once(leases::a_lease_by_a_slow_clock),
         LeaseGivenBackKept => once(leases::a_lease_given_back),
         LeaseCheckedEarly => once(leases::a_read_after_standing_still),
+        LeaseLengthened => once(leases::a_lease_that_is_lengthened),
         RepairIgnoresHost => over_seeds(placement::a_host_that_fails_whole),
         NoHysteresis => with_seed_0(placement::sizes_that_fluctuate),
         WitnessIgnored => over_seeds(durable::a_disk_that_is_rolled_back),

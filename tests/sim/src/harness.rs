@@ -40,6 +40,11 @@ pub(crate) fn config(limits: Limits, read_lease: Duration, mutations: Mutations)
     Config { limits, read_lease, mutations, observe: true, ..Config::new("n", addr, vec![addr]) }
 }
 
+/// The sender of a request. Bits 40 and up of the request ID identify the client.
+const fn origin(request: &Request) -> ReplyTo {
+    ReplyTo { handle: [request.id >> 40, 0], forwarded: false, downloads: false, received: Instant::ZERO }
+}
+
 /// The hosts' event loop. An implementation supplies the clocks, the network and the clients.
 pub(crate) trait Harness {
     /// Snapshot bytes that a host sends per iteration.
@@ -104,19 +109,19 @@ pub(crate) trait Harness {
         self.iterate(to, |host, now, sink| host.handle_message(now, id(from), message, sink))
     }
 
-    /// Submits a request to the replica on host `at`, with `now` as the arrival time. Bits 40 and up of the request ID
-    /// identify the client.
+    /// Forwards a request to `leader` if the replica on host `at` has a vote for it.
+    fn forward_with_vote(&mut self, at: usize, leader: NodeId, request: &Request) {
+        if let Some(vote) = self.host(at).0.group.as_ref().and_then(|group| group.vote_for(leader)) {
+            self.send(at, leader, Message::Voted(vote, request.clone()));
+        }
+    }
+
+    /// Submits a request to the replica on host `at`, with `now` as the arrival time.
     fn submit(&mut self, at: usize, now: Instant, request: &Request) -> Result<Handled, Violation> {
-        let origin = ReplyTo {
-            handle: [request.id >> 40, 0],
-            forwarded: false,
-            downloads: false,
-            received: Instant::ZERO,
-        };
         let mut handled = Handled::NotLeader(None);
         self.iterate(at, |host, _, sink| {
             if let Some(group) = &mut host.group {
-                handled = group.on_request(now, origin, Rights::ALL, request, sink);
+                handled = group.on_request(now, origin(request), Rights::ALL, request, sink);
             }
         })?;
         Ok(handled)

@@ -18,12 +18,12 @@ mod storm;
 use std::time::Duration;
 
 use haystack_core::broadcast::Limits;
-use haystack_core::config::{Busy, LEASE_MIN, SplitLimits};
+use haystack_core::config::{Busy, SplitLimits};
 use haystack_core::faults::FaultRates;
 use haystack_kit::{Bursts, Dice, Faults, Ppm};
 use haystack_wire::frame::Class;
 use haystack_wire::link;
-use haystack_wire::message::election::LEASE_MAX;
+use haystack_wire::message::election::{LEASE_MAX, LEASE_MIN};
 
 use admins::Habits;
 use faults::Fault;

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use structopt::StructOpt;
 
-use crate::hosts::{self, Hosts};
+use crate::hosts::{self, HOSTS, Hosts};
 use crate::report::machine;
 use crate::samples::{Samples, Unit};
 use crate::turns;
@@ -31,14 +31,14 @@ const BACKLOG_MIN: u64 = 20;
 #[derive(StructOpt)]
 pub(crate) struct Options {
     /// Systems to measure; ratios refer to the first. Each is `valkey`, or a number of partitions or `auto` on three
-    /// daemons. Append `x6` for six daemons, or `x3+3` for three that become six under the load. Append
-    /// `:CLASSES` for keyspace notifications, `:CLASSES+` to subscribe to them too, and `@DIR` for other binaries
+    /// daemons. Append `x1` or `x6` for one or six, or `x3+3` for three that become six under the load. Append
+    /// `-leases` for read leases, `:CLASSES` for keyspace notifications, `:CLASSES+` to subscribe to them too, and `@DIR` for other binaries
     #[structopt(long, default_value = "valkey,auto,6x6", use_delimiter = true)]
     systems: Vec<Layout>,
     /// Workloads to measure [default: all]
     #[structopt(long, use_delimiter = true, possible_values = &WORKLOADS.map(|(name, _)| name))]
     workloads: Vec<String>,
-    /// Clients in all zones together; `pipeline` always has one
+    /// Clients in all zones together; `pipeline`, `near-get` and `far-get` always have one
     #[structopt(long, default_value = "48")]
     clients: NonZeroU16,
     /// Numbers of blocked workers with which to measure `brpop` [default: as many as clients]
@@ -88,6 +88,7 @@ pub(crate) fn run(options: &Options) -> Fallible<()> {
     let mut bench = Bench { options, bullmq: BullMq::default(), backlogs: BTreeMap::new(), errors: 0 };
     let mut rates = Samples::new("Operations per second");
     let mut costs = Samples::new("Servers' processor time per job");
+    let mut latencies = Samples::new("Latency of one client");
     let mut systems = Vec::new();
     for (layout, index) in options.systems.iter().zip(0..) {
         let mut system = System::start(layout, index, options)?;
@@ -118,13 +119,19 @@ pub(crate) fn run(options: &Options) -> Fallible<()> {
                     None => baseline = Some(outcome.rate),
                 }
                 rates.add(&row.title, format!("{name}: errors"), Unit::Total, outcome.errors as f64);
+                if row.has_one_client() {
+                    latencies.add(&row.title, name, Unit::Micros, 1e6 / outcome.rate);
+                }
                 if row.workers > 0 {
                     costs.add(&row.title, name, Unit::Micros, outcome.cost.as_secs_f64() * 1e6);
                 }
             }
         }
     }
-    println!("{}; {clients} clients, round trip {round_trip:?}, sync {sync:?}\n{rates}{costs}", machine());
+    println!(
+        "{}; {clients} clients, round trip {round_trip:?}, sync {sync:?}\n{rates}{latencies}{costs}",
+        machine()
+    );
     for system in &systems {
         println!("{}: {}", system.layout.name, system.describe(options)?);
     }
@@ -136,6 +143,12 @@ struct Row {
     workload: Workload,
     /// The number of connections that wait for jobs.
     workers: u16,
+}
+
+impl Row {
+    const fn has_one_client(&self) -> bool {
+        matches!(self.workload, Workload::Pipeline | Workload::NearGet | Workload::FarGet)
+    }
 }
 
 fn rows(options: &Options) -> Vec<Row> {
@@ -186,8 +199,16 @@ impl Bench<'_> {
     ) -> Fallible<()> {
         let &Row { workload, workers, .. } = row;
         let duration = self.options.duration;
-        let clients = if workload == Workload::Pipeline { 1 } else { self.options.clients.get() };
+        let clients = if row.has_one_client() { 1 } else { self.options.clients.get() };
         let load = Load { system, workload, clients, workers, first_zone: run, duration };
+        if matches!(workload, Workload::NearGet | Workload::FarGet) {
+            workload.prepare(|zone| system.connect(zone, workload), clients, 0)?;
+            let rate = |first_zone| Load { first_zone, ..load }.run(outcome).map(|()| outcome.rate);
+            let rates = (0..HOSTS).map(rate).collect::<Fallible<Vec<f64>>>()?;
+            let choose = if workload == Workload::NearGet { f64::max } else { f64::min };
+            outcome.rate = rates.into_iter().reduce(choose).unwrap_or_default();
+            return Ok(());
+        }
         let least = BACKLOG_MIN * u64::from(clients);
         let backlog = self.backlogs.entry((system.layout.name.clone(), workload)).or_insert(least);
         loop {

@@ -270,7 +270,7 @@ impl Client {
         self.admit(now, Op::new(Work::Admin { target, request }, deadline, GroupId::DIRECTORY))
     }
 
-    /// Begins a change of the setting for automatic splits, which is answered with [`Answer::Admin`](crate::Answer::Admin).
+    /// Begins a change of a setting for automatic splits or read leases, which is answered with [`Answer::Admin`](crate::Answer::Admin).
     ///
     /// # Errors
     /// [`Error::Busy`] as in [`submit`](Self::submit).

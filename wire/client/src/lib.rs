@@ -57,6 +57,7 @@ mod servers;
 mod stats;
 mod step;
 mod transactions;
+mod voters;
 mod wheel;
 mod window;
 mod work;

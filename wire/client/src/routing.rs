@@ -22,6 +22,7 @@ use crate::ops::{Bound, Entry, Op, Ops, State, Wrapping};
 use crate::retry::Retries;
 use crate::servers::{Route, Servers, Suitability};
 use crate::stats::Stats;
+use crate::voters::{SILENCE_PAUSE, Voters};
 use crate::work::{Control, Data, Work};
 
 /// The partition that an operation is for.
@@ -92,6 +93,7 @@ pub(super) struct Router {
     generation: u64,
     /// Whether the client is inside a call that submits an operation.
     pub(super) is_submitting: bool,
+    pub(super) voters: Voters,
 }
 
 impl Router {
@@ -179,12 +181,19 @@ impl Router {
     ) -> Option<LinkId> {
         let turns = op.turns as usize;
         let is_stale = matches!(op.work, Work::User(Operation::Get { stale: true, .. }));
-        if turns == 0
+        // After a detour without an answer, the leader has not had its turn yet.
+        let has_failed_detour =
+            op.silences > 0 && self.voters.suspend(op.group, op.link, now + SILENCE_PAUSE);
+        if (turns == 0 || has_failed_detour)
             && !is_stale
             && let Some(link) = leader.and_then(|leader| servers.endpoint.link_to(leader))
             && servers.suitability(link) == Suitability::Good
         {
-            return Some(link);
+            let may_detour = op.attempts == 0 && op.work.needs_confirmation();
+            return may_detour
+                .then(|| self.voters.detour(now, op.group, link, servers))
+                .flatten()
+                .or(Some(link));
         }
         if let Some(leader) = leader {
             servers.dial(now, leader);

@@ -48,6 +48,10 @@ pub(super) struct Server {
     /// The send time of an attempt that timed out. Cleared by the daemon's next message.
     suspect: Option<Instant>,
     asking: Asking,
+    /// When [`Servers::refresh`] may ask again.
+    refresh_at: Instant,
+    /// Whether reads gain from this daemon's votes. `None` if its release has none.
+    pub(super) takes_votes: Option<bool>,
     /// Operations that wait for space in the link's send window.
     pub(super) blocked: VecDeque<Key>,
 }
@@ -185,6 +189,27 @@ impl Servers {
         self.endpoint.remote(link).map_or(Duration::ZERO, |remote| remote.srtt)
     }
 
+    /// The shortest round trip so far, if any was measured.
+    pub(super) fn distance(&self, link: LinkId) -> Option<Duration> {
+        self.endpoint.remote(link).map(|remote| remote.min_rtt).filter(|rtt| !rtt.is_zero())
+    }
+
+    /// Renews a daemon's [distance](Self::distance) and whether it takes votes, at most once per `period`.
+    pub(super) fn refresh(&mut self, now: Instant, link: LinkId, period: Duration) {
+        if let Some(server) =
+            self.all.get_mut(&link).filter(|it| it.takes_votes.is_some() && it.refresh_at <= now)
+        {
+            server.refresh_at = now + period;
+            self.ask(now, link);
+        }
+    }
+
+    pub(super) fn note_takes_votes(&mut self, link: LinkId, takes_votes: bool) {
+        if let Some(server) = self.all.get_mut(&link) {
+            server.takes_votes = Some(takes_votes);
+        }
+    }
+
     /// How suitable the daemon on `link` is for requests.
     pub(super) fn suitability(&self, link: LinkId) -> Suitability {
         let Some(server) = self.all.get(&link) else { return Suitability::No };
@@ -234,6 +259,8 @@ impl Servers {
             left: false,
             suspect: None,
             asking: Asking::No,
+            refresh_at: now,
+            takes_votes: None,
             blocked: VecDeque::new(),
         };
         self.all.insert(link, server);

@@ -104,6 +104,20 @@ impl Work {
         self.data()?.wait()
     }
 
+    /// Whether the request is a read for which the leader must prove that it still leads.
+    pub(super) const fn needs_confirmation(&self) -> bool {
+        match (self, self.data()) {
+            (Self::User(operation), _) => {
+                matches!(operation, Operation::Get { stale: false, .. } | Operation::Scan { .. })
+            }
+            (_, Some(Data::Transaction(coordinator))) => coordinator.is_reading(),
+            (_, Some(Data::Query(query))) => {
+                !matches!(query, Query::Watch { .. } | Query::ChangesTyped { .. } | Query::Wait { .. })
+            }
+            (_, data) => matches!(data, Some(Data::Turn(TurnRequest::Fetch { is_peek: false, .. }))),
+        }
+    }
+
     /// Whether the request needs a session and a sequence number before it is sent.
     pub(super) const fn needs_session(&self) -> bool {
         matches!(self, Self::User(Operation::Write(_)))

@@ -45,12 +45,17 @@ impl Endpoint {
         self.accept_batched(link, Class::Client, Features::BATCHES, message)
     }
 
-    /// Like [`Self::send_batched`], but sends to a peer on [`Class::Broadcast`]. Batching preserves the FIFO order.
+    /// Like [`Self::send_batched`], but sends to a peer. Batching preserves the FIFO order.
     ///
     /// # Errors
     /// If the message is refused. Nothing is queued.
-    pub fn send_batched_to_peer(&mut self, link: LinkId, message: &impl Encode) -> Result<(), SendError> {
-        self.accept_batched(link, Class::Broadcast, Features::PEER_BATCHES, message)
+    pub fn send_batched_to_peer(
+        &mut self,
+        link: LinkId,
+        class: Class,
+        message: &impl Encode,
+    ) -> Result<(), SendError> {
+        self.accept_batched(link, class, Features::PEER_BATCHES, message)
     }
 
     fn accept_batched(

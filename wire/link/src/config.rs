@@ -77,6 +77,8 @@ impl Features {
     pub const FOOTPRINTS: Self = Self(32);
     /// Omits the CRC of fragmented messages on sealed associations, whose tags already cover every byte.
     pub const NO_MESSAGE_CRC: Self = Self(64);
+    /// Accepts a peer's `VotedForward`, or a daemon's `TakesVotes`.
+    pub const READ_VOTES: Self = Self(128);
     /// All features that this release supports.
     pub const ALL: Self = Self(
         Self::BATCHES.0
@@ -85,7 +87,8 @@ impl Features {
             | Self::PEER_BATCHES.0
             | Self::LEADER_CHECKS.0
             | Self::FOOTPRINTS.0
-            | Self::NO_MESSAGE_CRC.0,
+            | Self::NO_MESSAGE_CRC.0
+            | Self::READ_VOTES.0,
     );
 
     /// The intersection with the features that the remote advertised.

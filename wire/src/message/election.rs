@@ -60,6 +60,26 @@ impl LeaderCheck {
     }
 }
 
+/// The feature level from which every daemon accepts a [`ReadVote`], and the lease can be a cluster setting.
+pub const LEVEL_READS: u32 = 6;
+
+/// The most replicas of which one voter and the leader are a majority.
+pub const VOTE_REPLICAS_MAX: usize = 3;
+
+/// A voter's confirmation that it was promised to the receiver's ballot after a forwarded request had reached it
+/// (docs/internals/consensus.md#votes).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ReadVote {
+    /// The voter's view.
+    pub view: ViewId,
+    /// The number of the ballot.
+    pub n: u64,
+}
+
+record!(ReadVote { view: Plain, n: Counter });
+
+/// Minimum duration of a leader lease, in milliseconds: two heartbeat rounds, each of which renews it.
+pub const LEASE_MIN: u16 = 200;
 /// Maximum duration of a leader lease, in milliseconds.
 pub const LEASE_MAX: u16 = 1_000;
 

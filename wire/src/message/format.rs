@@ -110,6 +110,18 @@ impl Format<u64> for Amount {
     }
 }
 
+impl Format<u16> for Amount {
+    fn len(&self, value: &u16) -> usize {
+        varint_len(u64::from(*value))
+    }
+    fn put<B: BufMut>(&self, value: &u16, out: &mut B) {
+        put_varint(out, u64::from(*value));
+    }
+    fn get(&self, reader: &mut Reader<'_>, field: &'static str) -> Result<u16, DecodeError> {
+        u16::try_from(reader.varint(field)?).map_err(|_| DecodeError::TooLong(field))
+    }
+}
+
 impl Format<u32> for Amount {
     fn len(&self, value: &u32) -> usize {
         varint_len(u64::from(*value))

@@ -3,8 +3,9 @@
 use bytes::BufMut;
 
 use super::admin::Status;
+use super::election::LEASE_MAX;
 use super::format::{Amount, Counter, Fixed, Flag, Format, Maybe, Plain, record, tagged};
-use super::splitting::SplitSettings;
+use super::splitting::{SplitSetting, SplitSettings};
 use crate::codec::{Decode, DecodeError, Encode, Reader};
 use crate::ids::{Boot, ClusterId, Epoch, GroupId, HistoryId, NodeId};
 
@@ -70,11 +71,41 @@ pub struct ClusterMode {
     pub restore: Option<Restore>,
     /// The settings for automatic splits. They keep their defaults below feature level 4.
     pub splitting: SplitSettings,
+    /// See [`SplitSetting::ReadLease`]. It is `None` below feature level 6.
+    pub read_lease_ms: Option<u16>,
+}
+
+impl ClusterMode {
+    const READ_LEASE_COUNTER: &str = "settings.read_lease_ms";
+
+    /// The mode after a change.
+    #[must_use]
+    pub const fn with(mut self, change: SplitSetting) -> Self {
+        match change {
+            SplitSetting::AutoSplit(is_on) => self.splitting.auto_split = is_on,
+            SplitSetting::PartitionSize(bytes) => self.splitting.partition_size = bytes,
+            SplitSetting::ReadLease(millis) => self.read_lease_ms = millis,
+        }
+        self
+    }
+
+    /// Converts the settings to entries for [`Status::counters`].
+    pub fn settings_to_counters(self) -> impl Iterator<Item = (String, u64)> {
+        let lease = self.read_lease_ms.map(|millis| (Self::READ_LEASE_COUNTER.to_owned(), millis.into()));
+        self.splitting.to_counters().into_iter().chain(lease)
+    }
+
+    /// A mode with the settings in a status, or `None` if the daemon's release has none of them.
+    pub fn settings_from_status(status: &Status) -> Option<Self> {
+        let lease = status.counters.iter().find(|(name, _)| name == Self::READ_LEASE_COUNTER);
+        let read_lease_ms = lease.and_then(|(_, millis)| u16::try_from(*millis).ok());
+        Some(Self { splitting: SplitSettings::from_status(status)?, read_lease_ms, ..Self::default() })
+    }
 }
 
 impl Default for ClusterMode {
     fn default() -> Self {
-        Self { level: LEVEL_MIN, restore: None, splitting: SplitSettings::default() }
+        Self { level: LEVEL_MIN, restore: None, splitting: SplitSettings::default(), read_lease_ms: None }
     }
 }
 
@@ -223,18 +254,24 @@ record!(Profile {
     witnessed: Maybe(Plain)
 });
 
-/// The level is followed by a byte whose bits 0 and 1 announce the restore and the split settings. Default settings are
-/// omitted, which gives the encoding of version 0.1.0.
+/// The level is followed by a byte whose bits 0 to 2 announce the restore, the split settings and the lease. Default
+/// settings are omitted, which gives the encoding of version 0.1.0.
 impl Encode for ClusterMode {
     fn encode<B: BufMut>(&self, out: &mut B) {
         let has_splitting = self.splitting != SplitSettings::default();
         Amount.put(&self.level, out);
-        out.put_u8(u8::from(self.restore.is_some()) | u8::from(has_splitting) << 1);
+        let has_lease = self.read_lease_ms.is_some();
+        out.put_u8(
+            u8::from(self.restore.is_some()) | u8::from(has_splitting) << 1 | u8::from(has_lease) << 2,
+        );
         if let Some(restore) = &self.restore {
             restore.encode(out);
         }
         if has_splitting {
             self.splitting.encode(out);
+        }
+        if let Some(millis) = &self.read_lease_ms {
+            Amount.put(millis, out);
         }
     }
 }
@@ -245,9 +282,11 @@ impl Decode for ClusterMode {
         let parts = reader.u8("ClusterMode")?;
         let restore = (parts & 1 != 0).then(|| Restore::decode(reader)).transpose()?;
         let splitting = (parts & 2 != 0).then(|| SplitSettings::decode(reader)).transpose()?;
-        if parts > 3 || splitting == Some(SplitSettings::default()) {
+        let read_lease_ms =
+            (parts & 4 != 0).then(|| Amount.get(reader, "ClusterMode.read_lease_ms")).transpose()?;
+        if parts > 7 || splitting == Some(SplitSettings::default()) || read_lease_ms > Some(LEASE_MAX) {
             return Err(DecodeError::Invalid("ClusterMode"));
         }
-        Ok(Self { level, restore, splitting: splitting.unwrap_or_default() })
+        Ok(Self { level, restore, splitting: splitting.unwrap_or_default(), read_lease_ms })
     }
 }

@@ -24,7 +24,7 @@ pub struct SplitSettings {
     pub partition_size: Option<u64>,
 }
 
-/// A change to one of the [`SplitSettings`].
+/// A change to one of the [`SplitSettings`], or to another setting that the partition map has no room for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum SplitSetting {
@@ -32,19 +32,12 @@ pub enum SplitSetting {
     AutoSplit(bool),
     /// Sets [`SplitSettings::partition_size`].
     PartitionSize(Option<u64>),
+    /// Sets the milliseconds of all read leases; 0 disables them. With `None`, each daemon follows its own configuration.
+    ReadLease(Option<u16>),
 }
 
 impl SplitSettings {
     const COUNTERS: [&str; 2] = ["settings.auto_split", "settings.partition_size"];
-
-    /// The settings after a change.
-    #[must_use]
-    pub const fn with(self, change: SplitSetting) -> Self {
-        match change {
-            SplitSetting::AutoSplit(auto_split) => Self { auto_split, ..self },
-            SplitSetting::PartitionSize(partition_size) => Self { partition_size, ..self },
-        }
-    }
 
     /// Converts the settings to entries for [`Status::counters`].
     pub fn to_counters(self) -> [(String, u64); 2] {
@@ -176,7 +169,7 @@ impl Oversized {
 const SAMPLE: Many<Plain> = Many::of(SAMPLE_LEN, 2, Plain);
 
 record!(SplitSettings { auto_split: Flag, partition_size: Maybe(Amount) });
-tagged!(SplitSetting { 1 => AutoSplit(is_on: Flag), 2 => PartitionSize(bytes: Maybe(Amount)) });
+tagged!(SplitSetting { 1 => AutoSplit(is_on: Flag), 2 => PartitionSize(bytes: Maybe(Amount)), 3 => ReadLease(millis: Maybe(Amount)) });
 record!(LoadReport {
     memory_limit: Amount,
     processor_percent: Amount,

@@ -34,6 +34,17 @@ impl Election {
         !self.config.lease.is_zero()
     }
 
+    /// Changes the length of the leases that this replica requests. Zero disables them.
+    pub fn set_lease(&mut self, length: Duration) {
+        // A grant does not state its length, so those for earlier requests must not count with the new one.
+        if std::mem::replace(&mut self.config.lease, length) != length
+            && !mutated!(self.config, LeaseLengthened)
+        {
+            self.lease.asked.clear();
+            self.peers.iter_mut().for_each(|peer| peer.lease_start = None);
+        }
+    }
+
     /// Whether this leader holds leases from a majority, so that reads need no round. No new leader can be elected
     /// meanwhile, since it would need a promise from a member of that majority. `now` must be sampled after the reads
     /// arrived.
@@ -111,10 +122,11 @@ impl Election {
 
     /// Releases the leases of `ballot` and notifies all peers except `to`, which gets HandOver.
     pub(super) fn release_leases(&mut self, ballot: Ballot, to: NodeId) {
+        // Even without leases, since they may be turned on before this ballot ends.
+        self.lease.released = ballot;
         if self.config.lease == Duration::ZERO {
             return;
         }
-        self.lease.released = ballot;
         for peer in self.peers.iter().filter(|peer| peer.node != to) {
             let body = HeartbeatBody::ReleaseLease { ballot };
             self.outputs.push_back(Output::Send { to: peer.node, body, urgent: true });

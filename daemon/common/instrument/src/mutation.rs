@@ -71,6 +71,14 @@ mutations! {
         CheckIgnoresBallot,
         /// Reads: a new leader answers before it knows what its predecessors have decided.
         ReadBeforeFloor,
+        /// Votes: a forwarded read counts as confirmed although its voter has promised a newer ballot.
+        VoteIgnoresBallot,
+        /// Votes: a voter and the leader count as a majority of five.
+        VoteOfMinority,
+        /// Votes: a vote confirms all waiting reads, and not only its own.
+        VoteServesOthers,
+        /// Votes: a new leader serves a confirmed read before it knows what its predecessors have decided.
+        VoteBeforeFloor,
         /// Sessions: an operation that is in the log twice takes effect twice.
         DuplicateApplied,
         /// Outcomes: a deposed leader reports its appended writes as definitely failed.
@@ -92,6 +100,8 @@ mutations! {
         ViewKeepsTail,
         /// A learner's acknowledgement counts towards a majority.
         LearnerCounts,
+        /// A learner's vote confirms a read.
+        LearnerVotes,
     }
     /// Mutations of replica placement.
     PLACEMENT {
@@ -112,6 +122,8 @@ mutations! {
         LeaseGivenBackKept,
         /// The lease is checked against a time from before the read arrived.
         LeaseCheckedEarly,
+        /// When the setting changes, the leader counts the grants that it has with the new length.
+        LeaseLengthened,
     }
     /// Mutations of durable mode and feature levels.
     DURABILITY {

@@ -1,5 +1,7 @@
 //! Passes requests, messages and timeouts to the components that handle them.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use haystack_wire::Instant;
 use haystack_wire::codec::decode_whole;
@@ -9,7 +11,7 @@ use haystack_wire::message::backup::{BackupRequest, Loss};
 use haystack_wire::message::broadcast::{BroadcastMessage, Entry, EntryKind};
 use haystack_wire::message::client::{Outcome, Refusal, Request, RequestBody};
 use haystack_wire::message::data::{Kind, Response};
-use haystack_wire::message::election::{GroupHeartbeat, HeartbeatBody, LeaderCheck};
+use haystack_wire::message::election::{GroupHeartbeat, HeartbeatBody, LeaderCheck, ReadVote};
 use haystack_wire::message::large::LargeCall;
 use haystack_wire::message::turn::TurnRequest;
 use haystack_wire::message::{PeerMessage, SnapshotId};
@@ -266,6 +268,21 @@ impl Group {
     /// Whether this replica confirms a check from `leader`.
     pub fn confirms(&self, leader: NodeId, check: &LeaderCheck) -> bool {
         self.replica.confirms(leader, check)
+    }
+
+    /// The vote with which this replica forwards a request to `leader`. It must be taken after the request has arrived.
+    pub fn vote_for(&self, leader: NodeId) -> Option<ReadVote> {
+        self.replica.vote_for(leader)
+    }
+
+    /// Handles the vote that came with the request that was just submitted. Returns whether it has confirmed a read.
+    pub fn on_vote(&mut self, voter: NodeId, vote: ReadVote, reply_to: ReplyTo, id: u64) -> bool {
+        self.replica.is_confirmed_by(voter, vote) && self.requests.confirm_read(&self.replica, reply_to, id)
+    }
+
+    /// Changes the length of the leases that this replica requests as a leader. Zero disables them.
+    pub fn set_lease(&mut self, length: Duration) {
+        self.replica.set_lease(length);
     }
 
     /// Whether reads still wait for confirmations of `check`. Those that arrive after a majority's can be dropped.

@@ -4,6 +4,8 @@
 //! this leader's ballot, no newer leader can have decided anything before the round began. Many reads share a round. A
 //! leader with a lease skips the round, and serves pending reads at the end of the loop iteration.
 //!
+//! A forwarded read needs no round if its forwarder's vote and the leader are a majority.
+//!
 //! Rounds overlap if the majority is far away, so that a read need not wait for the end of the previous round.
 
 use std::collections::VecDeque;
@@ -136,11 +138,13 @@ struct Round {
 pub(super) struct Reads {
     /// Reads that arrived after the latest round began, and need the next one.
     waiting: VecDeque<Read>,
+    /// Reads that a vote has confirmed.
+    voted: VecDeque<Read>,
     /// The rounds in flight, oldest first.
     rounds: VecDeque<Round>,
     /// An empty queue, kept for its allocation.
     spare: VecDeque<Read>,
-    /// The number of reads in `waiting` and `rounds` together.
+    /// The number of reads in all queues together.
     count: usize,
     /// Bytes charged for those reads.
     bytes: usize,
@@ -179,6 +183,27 @@ impl Reads {
     /// Whether reads wait for a round that has not begun.
     pub(super) fn has_waiting(&self) -> bool {
         !self.waiting.is_empty()
+    }
+
+    /// Confirms the latest read, if that is this request. Other reads may have begun after its vote was taken, and
+    /// `serves_others` is the mutation that confirms them too.
+    pub(super) fn confirm_latest(&mut self, reply_to: ReplyTo, id: u64, serves_others: bool) -> bool {
+        let read = self.waiting.pop_back_if(|read| read.id == id && read.reply_to.handle == reply_to.handle);
+        let Some(read) = read else { return false };
+        self.voted.push_back(read);
+        if serves_others {
+            self.voted.append(&mut self.waiting);
+        }
+        true
+    }
+
+    pub(super) fn has_voted(&self) -> bool {
+        !self.voted.is_empty()
+    }
+
+    pub(super) fn take_voted(&mut self, at: LogIndex) -> Asked {
+        let reads = core::mem::take(&mut self.voted);
+        self.taken(Asked { at, reads })
     }
 
     /// Whether the round with this nonce is in flight.
@@ -240,7 +265,7 @@ impl Reads {
         self.count = 0;
         self.bytes = 0;
         let asked = core::mem::take(&mut self.rounds).into_iter().flat_map(|round| round.asked.reads);
-        asked.chain(core::mem::take(&mut self.waiting))
+        asked.chain(core::mem::take(&mut self.waiting)).chain(core::mem::take(&mut self.voted))
     }
 }
 

@@ -10,7 +10,9 @@ use haystack_wire::ids::{Ballot, Epoch, GroupId, HistoryId, LogIndex, NodeId, Vi
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::broadcast::{BroadcastMessage, EntryKind};
 use haystack_wire::message::client::{Outcome, Refusal, Reply, RouteHint};
-use haystack_wire::message::election::{GroupHeartbeat, HeartbeatBody, LeaderCheck};
+use haystack_wire::message::election::{
+    GroupHeartbeat, HeartbeatBody, LeaderCheck, ReadVote, VOTE_REPLICAS_MAX,
+};
 use haystack_wire::message::view::{Division, StopSign, ViewMessage, ViewStart};
 use haystack_wire::rng::Rng;
 
@@ -382,6 +384,35 @@ impl Replica {
             (promised.node, promised.n) == (leader, check.n) || mutated!(self, CheckIgnoresBallot);
         // A learner is in no majority, and a promise in another view says nothing about this one.
         check.view == self.view() && self.votes() && !self.halted && is_promised
+    }
+
+    /// This replica's confirmation of `leader`, for a request that has arrived already.
+    pub(super) fn vote_for(&self, leader: NodeId) -> Option<ReadVote> {
+        let vote = ReadVote { view: self.view(), n: self.broadcast.promised().n };
+        let is_mutated = mutated!(self, VoteIgnoresBallot) || mutated!(self, LearnerVotes) && !self.votes();
+        (self.casts(leader, vote) || is_mutated).then_some(vote)
+    }
+
+    fn casts(&self, leader: NodeId, ReadVote { view, n }: ReadVote) -> bool {
+        self.confirms(leader, &LeaderCheck { group: self.id(), view, n, nonce: 0 })
+    }
+
+    /// Whether `voter` and this leader are a majority that was promised to its ballot after the vote's read began. A newer
+    /// leader that had finished a write by then would have had a promise from one of the two.
+    pub(super) fn is_confirmed_by(&self, voter: NodeId, vote: ReadVote) -> bool {
+        let is_voter = voter != self.me && (self.replicas().contains(&voter) || mutated!(self, LearnerVotes));
+        let is_majority = self.replicas().len() <= VOTE_REPLICAS_MAX || mutated!(self, VoteOfMinority);
+        self.leads()
+            && is_voter
+            && is_majority
+            && (self.casts(self.me, vote) || mutated!(self, VoteIgnoresBallot))
+    }
+
+    pub(super) fn set_lease(&mut self, length: Duration) {
+        if self.store().is_some() {
+            self.election_config.lease = length;
+            self.election.iter_mut().for_each(|election| election.set_lease(length));
+        }
     }
 
     pub(super) fn handle_confirmation(&mut self, from: NodeId, check: &LeaderCheck) {

@@ -565,21 +565,33 @@ impl Requests {
         }
     }
 
-    /// Serves pending reads under the lease, or starts a round to confirm them. `now` must be later than their arrival.
-    /// Returns whether it started a round.
+    /// Spares a request's read its round, and returns whether it has one. A change of ballot or view refuses the read.
+    pub(super) fn confirm_read(&mut self, replica: &Replica, reply_to: ReplyTo, id: u64) -> bool {
+        self.reads.confirm_latest(reply_to, id, mutated!(replica, VoteServesOthers))
+    }
+
+    /// Serves pending reads by their votes or under the lease, or starts a round to confirm them. `now` must be later than
+    /// their arrival. Returns whether it started a round.
     #[inline]
     pub(super) fn start_read_round(&mut self, cx: &mut Context<'_>) -> bool {
-        let Some(floor) = cx.replica.broadcast.read_floor().filter(|_| self.reads.has_waiting()) else {
+        let has_reads = self.reads.has_waiting() || self.reads.has_voted();
+        let Some(floor) = cx.replica.broadcast.read_floor().filter(|_| has_reads) else {
             return false;
         };
         // Until the inherited entries are decided, the state may lack writes that an earlier leader acknowledged.
-        let settled = mutated!(cx.replica, ReadBeforeFloor) || cx.replica.broadcast.decided() >= floor;
+        let settled = cx.replica.broadcast.decided() >= floor
+            || mutated!(cx.replica, ReadBeforeFloor)
+            || mutated!(cx.replica, VoteBeforeFloor) && !self.reads.has_waiting();
         // Once the stop-sign is decided, the next view may accept writes without any promise in this one changing. A
-        // round or a lease would then confirm a stale state.
+        // vote, a round or a lease would then confirm a stale state.
         if !settled || cx.replica.is_over() {
             return false;
         }
-        if cx.replica.has_lease(cx.now) {
+        if self.reads.has_voted() {
+            let asked = self.reads.take_voted(cx.replica.broadcast.decided());
+            self.serve(cx, asked);
+        }
+        if self.reads.has_waiting() && cx.replica.has_lease(cx.now) {
             let asked = self.reads.take_waiting(cx.replica.broadcast.decided());
             self.serve(cx, asked);
             return false;
@@ -603,7 +615,7 @@ impl Requests {
         }
     }
 
-    /// Serves reads for which a read round or a lease has proved that this replica was still the leader after they
+    /// Serves reads for which a vote, a round or a lease has proved that this replica was still the leader after they
     /// arrived.
     fn serve(&mut self, cx: &mut Context<'_>, mut asked: Asked) {
         assert!(

@@ -11,7 +11,7 @@ use haystack_wire::codec::decode_whole;
 use haystack_wire::frame::Class;
 use haystack_wire::ids::{GroupId, NodeId};
 use haystack_wire::keys::Rights;
-use haystack_wire::link::LinkId;
+use haystack_wire::link::{Features, LinkId};
 use haystack_wire::message::admin::{AdminReply, AdminRequest};
 use haystack_wire::message::client::{Outcome, Refusal, Reply, Request, RouteHint};
 use haystack_wire::message::data::Response;
@@ -236,7 +236,6 @@ impl Router {
         if let Err(refusal) = sent {
             let hint = Some(RouteHint { epoch: cluster.epoch(), group, leader });
             self.send_reply(
-                cx.now,
                 cx.transport,
                 from,
                 Reply { id: request.id, hint, outcome: Outcome::Refused(refusal) },
@@ -273,8 +272,12 @@ impl Router {
             Requester::Client(link) => ForwardToken(link.0),
             Requester::Peer(link, token) => self.relays.open(link, token),
         };
-        let message = PeerMessage::Forward { token, request: request.clone() };
-        if !cx.transport.try_send(cx.now, link, Class::Client, &message) {
+        let takes_votes = cx.transport.endpoint().has_feature(link, Features::READ_VOTES);
+        let message = match cx.worker.vote_for(request.group, to).filter(|_| takes_votes) {
+            Some(vote) => PeerMessage::VotedForward { token, vote, request: request.clone() },
+            None => PeerMessage::Forward { token, request: request.clone() },
+        };
+        if !cx.transport.try_relay(link, &message) {
             // The full link did not accept the request, so it certainly had no effect and can be refused.
             return Err(Refusal::Overloaded);
         }
@@ -285,7 +288,6 @@ impl Router {
     /// Passes on the reply to a request that this node forwarded.
     pub(super) fn handle_forwarded(
         &mut self,
-        now: Instant,
         transport: &mut Transport,
         cluster: &Cluster,
         token: ForwardToken,
@@ -301,9 +303,9 @@ impl Router {
             };
         }
         if relay::is_first_hop(token) {
-            self.send_reply(now, transport, Requester::Client(LinkId(token.0)), reply);
+            self.send_reply(transport, Requester::Client(LinkId(token.0)), reply);
         } else if let Some((link, token)) = self.relays.close(token) {
-            self.send_reply(now, transport, Requester::Peer(link, token), reply);
+            self.send_reply(transport, Requester::Peer(link, token), reply);
         }
     }
 
@@ -316,7 +318,7 @@ impl Router {
         reply: Reply,
     ) {
         self.latencies.record(now, to, &reply.outcome);
-        self.send_reply(now, transport, Requester::of(to), reply);
+        self.send_reply(transport, Requester::of(to), reply);
     }
 
     /// The fast path of [`Self::handle_reply`], which avoids moving the reply. Does nothing and returns false unless
@@ -337,7 +339,7 @@ impl Router {
         true
     }
 
-    fn send_reply(&mut self, now: Instant, transport: &mut Transport, to: Requester, reply: Reply) {
+    fn send_reply(&mut self, transport: &mut Transport, to: Requester, reply: Reply) {
         match to {
             // Refusals are dropped, because the calling group retries on a timer.
             Requester::Client(LOCAL) => {
@@ -356,7 +358,8 @@ impl Router {
                 self.stats.drop_reply += 1;
             }
             Requester::Peer(link, token) => {
-                transport.reply_to_peer(now, link, &PeerMessage::Forwarded { token, reply })
+                let is_sent = transport.try_relay(link, &PeerMessage::Forwarded { token, reply });
+                self.stats.drop_reply += u64::from(!is_sent);
             }
         }
     }

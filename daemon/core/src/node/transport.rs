@@ -328,7 +328,7 @@ impl Transport {
         self.encoded.clear();
         message.encode(&mut self.encoded);
         self.send_each(now, to, group, message, |endpoint, link, encoded| {
-            endpoint.send_batched_to_peer(link, &Encoded(encoded))
+            endpoint.send_batched_to_peer(link, Class::Broadcast, &Encoded(encoded))
         });
     }
 
@@ -434,6 +434,14 @@ impl Transport {
         }
         let bytes = self.encode_sized(message, len);
         self.endpoint.send(now, link, class, bytes).is_ok()
+    }
+
+    /// Like [`Self::try_send`], for a client's request or reply. Those of one loop iteration share a batch.
+    pub(super) fn try_relay(&mut self, link: LinkId, message: &PeerMessage) -> bool {
+        if message.encoded_len() >= SHARED_MIN {
+            return self.endpoint.send_long(link, Class::Client, message).is_ok();
+        }
+        self.endpoint.send_batched_to_peer(link, Class::Client, message).is_ok()
     }
 
     /// Like [`Self::try_send`], for periodic messages that must not pile up for a silent peer.

@@ -46,7 +46,7 @@ use haystack_wire::message::chain::LEVEL_CHAINS;
 use haystack_wire::message::client::{Outcome, Refusal, Reply, Request, RequestBody};
 use haystack_wire::message::data::{Call, Kind, LEVEL_3_OPERATIONS_MAX, LEVEL_DATES, Pattern, Query};
 use haystack_wire::message::directory::PartitionMap;
-use haystack_wire::message::election::{GroupHeartbeat, LeaderCheck};
+use haystack_wire::message::election::{GroupHeartbeat, LEVEL_READS, LeaderCheck, ReadVote};
 use haystack_wire::message::forward::{ForwardRequest, LEVEL_FORWARDING};
 use haystack_wire::message::large::LargeCall;
 use haystack_wire::message::maintenance::{ClusterMode, LEVEL_BACKUP, LEVEL_DATA, LEVEL_LIMITS};
@@ -86,7 +86,10 @@ type Responds<'a> = &'a dyn Fn(NodeId) -> bool;
 
 #[derive(Debug)]
 pub(super) struct Worker {
+    /// Its `read_lease` follows the cluster's setting.
     config: Config,
+    /// The lease that applies while the cluster has no such setting.
+    configured_lease: Duration,
     me: NodeId,
     log: Logger,
     rng: Rng,
@@ -135,6 +138,7 @@ impl Worker {
             shares,
             faults: Injector::new(rng.fork()),
             snapshots: SnapshotScheduler::new(&config.memory),
+            configured_lease: config.read_lease,
             config,
             me,
             log,
@@ -330,6 +334,23 @@ impl Worker {
         !self.is_muted() && self.group(check.group).is_some_and(|group| group.confirms(leader, check))
     }
 
+    /// The vote with which the local replica forwards a request to `leader`.
+    pub(super) fn vote_for(&self, group: GroupId, leader: NodeId) -> Option<ReadVote> {
+        self.group(group).filter(|_| !self.is_muted())?.vote_for(leader)
+    }
+
+    /// Whether clients should send their reads through a voter near them. With leases, the leader alone is faster.
+    pub(super) const fn takes_votes(&self) -> bool {
+        self.mode.level >= LEVEL_READS && self.config.read_lease.is_zero()
+    }
+
+    /// Handles the vote that came with the request that was just submitted.
+    pub(super) fn handle_vote(&mut self, voter: NodeId, vote: ReadVote, to: ReplyTo, request: &Request) {
+        if let Some(group) = self.groups.get_mut(&request.group) {
+            self.stats.reads_voted += u64::from(group.on_vote(voter, vote, to, request.id));
+        }
+    }
+
     pub(super) fn handle_confirmations(&mut self, now: Instant, from: NodeId, mut checks: Vec<LeaderCheck>) {
         checks.retain(|check| self.group(check.group).is_some_and(|group| group.awaits_confirmation(check)));
         self.prefetch_confirmed(&checks);
@@ -522,6 +543,16 @@ impl Worker {
         self.reload_stranded(now);
         self.expire_quarantine(now);
         self.expire_forwards(now);
+    }
+
+    pub(super) fn set_mode(&mut self, mode: ClusterMode) {
+        if core::mem::replace(&mut self.mode, mode).level != mode.level {
+            self.assign_budgets();
+        }
+        let lease =
+            mode.read_lease_ms.map_or(self.configured_lease, |millis| Duration::from_millis(millis.into()));
+        self.config.read_lease = lease;
+        self.groups.values_mut().for_each(|group| group.set_lease(lease));
     }
 
     pub(super) const fn mode(&self) -> &ClusterMode {

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::time::Duration;
 
-use haystack_core::config::{Config, LEASE_MIN};
+use haystack_core::config::Config;
 use haystack_core::storage::Once;
 use haystack_input::units::format_millis;
 use haystack_wire::ids::{DEFAULT_CLUSTER_NAME, NetworkId};
@@ -13,7 +13,7 @@ use haystack_wire::keys::KeyRing;
 use haystack_wire::message::directory::{
     AUTO_PARTITIONS, FOUNDERS_LIMIT, GROUPS_LIMIT, NAME_LIMIT, REPLICAS_LIMIT,
 };
-use haystack_wire::message::election::LEASE_MAX;
+use haystack_wire::message::election::{LEASE_MAX, LEASE_MIN};
 use haystack_wire::message::large::LARGE_VALUE_LIMIT;
 
 use super::dns::{self, Answers};

@@ -178,7 +178,8 @@ impl EventLoop {
             return Ok(None);
         };
         self.now = self.parts.clock.now();
-        self.parts.node = Lendable::new(start.into_node(config, self.now, Rng::from_seed(random::bytes()?), log));
+        self.parts.node =
+            Lendable::new(start.into_node(config, self.now, Rng::from_seed(random::bytes()?), log));
         reporter.identity(self.parts.config.advertise, self.parts.node.id());
         self.parts.redis.iter_mut().for_each(RedisPort::handle_new_node);
         self.writer = start_writer(&self.parts, &self.waker)?;

@@ -229,7 +229,10 @@ impl Server {
     }
 
     fn is_busy(&self) -> bool {
-        self.has_unsent || self.intake.is_waiting() || !self.readable.is_empty() || !self.handshaking.is_empty()
+        self.has_unsent
+            || self.intake.is_waiting()
+            || !self.readable.is_empty()
+            || !self.handshaking.is_empty()
     }
 
     fn timeout(&self, janitor_at: Instant) -> Option<Duration> {

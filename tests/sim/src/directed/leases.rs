@@ -1,5 +1,6 @@
 //! Lease schedules: in each, a new leader writes and then the isolated old leader receives a read.
 
+use haystack_core::broadcast::Limits;
 use haystack_core::mutation::Mutations;
 
 use super::consensus::{hold_if, is_heartbeat_reply, lose_if};
@@ -7,7 +8,7 @@ use super::script::Script;
 use crate::check::{Check, ensure};
 
 /// Elects replica 1 and completes a write there, unnoticed by replica 0.
-fn write_at_new_leader(script: &mut Script) -> Check {
+pub(super) fn write_at_new_leader(script: &mut Script) -> Check {
     script.elect(1)?;
     script.write(1, 1)?;
     ensure!(script.is_answered(), Live, "the write was not decided despite a connected majority");
@@ -68,5 +69,21 @@ pub(super) fn a_read_after_standing_still(mutations: Mutations) -> Check {
     script.link_only(&[1, 2]);
     write_at_new_leader(&mut script)?;
     script.read_with_clock(0, before_pause)?;
+    script.end()
+}
+
+/// A leader whose setting is raised must not rely on its short leases for longer.
+pub(super) fn a_lease_that_is_lengthened(mutations: Mutations) -> Check {
+    let mut script = Script::new(3, Limits::default(), mutations)?;
+    script.set_lease(0, 200)?;
+    script.write(0, 1)?;
+    script.run(1_200)?;
+    script.link_only(&[1, 2]);
+    script.read(0)?;
+    ensure!(script.is_answered(), Live, "the leader has obtained no lease");
+    script.set_lease(0, 1_000)?;
+    script.name_successor(1)?;
+    write_at_new_leader(&mut script)?;
+    script.read(0)?;
     script.end()
 }

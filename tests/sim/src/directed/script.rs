@@ -236,6 +236,21 @@ impl Script {
         self.read_with_clock(at, self.clock(at))
     }
 
+    /// Submits a read to `voter`, which forwards it with its vote to the replica that it should take for the `leader`.
+    pub(super) fn read_through(&mut self, voter: usize, leader: usize) -> Check {
+        self.moment += 1;
+        self.calls.push(Call { start: self.moment, end: None, action: Action::Get, answer: Answer::Unknown });
+        let body = RequestBody::Get { key: Bytes::from_static(KEY), stale: false };
+        let request = Request { id: self.calls.len() as u64, group: GROUP, history: HistoryId(0), body };
+        self.forward_with_vote(voter, id(leader), &request);
+        self.settle()
+    }
+
+    /// Changes the length of the leases that `replica` requests.
+    pub(super) fn set_lease(&mut self, replica: usize, millis: u64) -> Check {
+        self.act(replica, |group, _, _| group.set_lease(Duration::from_millis(millis)))
+    }
+
     /// Submits a read to a replica whose clock shows `now`. Passing an earlier time simulates a replica that was paused
     /// just after checking its clock.
     pub(super) fn read_with_clock(&mut self, at: usize, now: Instant) -> Check {

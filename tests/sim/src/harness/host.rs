@@ -7,13 +7,15 @@ use haystack_core::group::{Group, Heard, Out, Sink};
 use haystack_core::store;
 use haystack_wire::Instant;
 use haystack_wire::ids::{Ballot, NodeId};
+use haystack_wire::keys::Rights;
 use haystack_wire::message::PeerMessage;
+use haystack_wire::message::client::Request;
 use haystack_wire::message::directory::PartitionMap;
-use haystack_wire::message::election::{GroupHeartbeat, HeartbeatBody, LeaderCheck};
+use haystack_wire::message::election::{GroupHeartbeat, HeartbeatBody, LeaderCheck, ReadVote};
 use haystack_wire::message::view::{ViewMessage, ViewStart};
 use haystack_wire::rng::Rng;
 
-use super::GROUP;
+use super::{GROUP, origin};
 use crate::check::replica::Watch;
 
 /// A message between hosts.
@@ -24,6 +26,8 @@ pub(crate) enum Message {
     Heartbeat(GroupHeartbeat),
     Check(LeaderCheck),
     Confirmation(LeaderCheck),
+    /// A forwarded request, with its sender's vote.
+    Voted(ReadVote, Request),
     View(ViewMessage),
 }
 
@@ -92,7 +96,11 @@ impl Host {
             (Message::Heartbeat(heartbeat), _) => self.on_heartbeat(now, from, &heartbeat, sink),
             (Message::View(message), _) => self.on_view(now, from, message, sink),
             (Message::Confirmation(check), Some(group)) => group.on_confirmation(now, from, &check, sink),
-            (Message::Broadcast(_) | Message::Bulk(_) | Message::Check(_) | Message::Confirmation(_), _) => {}
+            (Message::Voted(vote, request), Some(group)) => {
+                group.on_request(now, origin(&request), Rights::ALL, &request, sink);
+                group.on_vote(from, vote, origin(&request), request.id);
+            }
+            _ => {}
         }
     }
 

@@ -203,6 +203,7 @@ fn client_message(message: ClientMessage) -> String {
 fn server_message(message: ServerMessage) -> String {
     match message {
         ServerMessage::Reply(reply) => format!("Reply {}", reply.id),
+        ServerMessage::TakesVotes(takes_votes) => format!("TakesVotes {takes_votes}"),
         ServerMessage::Map { .. } => "Map".to_owned(),
         ServerMessage::Admin { .. } => "Admin".to_owned(),
         ServerMessage::Inspected { .. } => "Inspected".to_owned(),

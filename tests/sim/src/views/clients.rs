@@ -99,6 +99,10 @@ impl Client {
         self.operation.is_none()
     }
 
+    pub(super) const fn is_reading(&self) -> bool {
+        matches!(self.operation, Some(Operation::Read { .. }))
+    }
+
     pub(super) const fn op_id(&self) -> u64 {
         self.op_id
     }

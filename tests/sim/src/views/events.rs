@@ -10,7 +10,7 @@ use haystack_kit::{Dice, Network, Queue};
 use haystack_wire::Instant;
 use haystack_wire::codec::decode_whole;
 use haystack_wire::ids::{ClusterId, Epoch, HistoryId, LogIndex, NodeId, ViewId};
-use haystack_wire::message::client::{Reply, Request};
+use haystack_wire::message::client::{Reply, Request, RequestBody};
 use haystack_wire::message::directory::{GroupView, Partition, PartitionMap};
 use haystack_wire::message::plan::{PlanId, Settings};
 use haystack_wire::message::view::{GroupReport, StopSign, ViewMessage};
@@ -374,6 +374,9 @@ impl ViewSim {
 
     fn on_request(&mut self, to: usize, request: &Request) -> Check {
         if let Handled::NotLeader(Some(leader)) = self.submit(to, self.clock(to), request)? {
+            if matches!(request.body, RequestBody::Get { .. }) {
+                self.forward_with_vote(to, leader, request);
+            }
             let client = &mut self.clients[(request.id >> 40) as usize];
             client.at = index(leader);
             client.hinted = true;
@@ -412,8 +415,8 @@ impl ViewSim {
         let now = self.queue.now();
         if state.is_idle() {
             state.begin(self.floor);
-            if self.dice.below(8) == 0 {
-                // Sometimes forget the leader, so that replicas of old views get requests too.
+            if self.dice.below(if state.is_reading() { 2 } else { 8 }) == 0 {
+                // Sometimes forget the leader, so that replicas of old views get requests too, and reads get votes.
                 state.at = self.dice.pick(&live).unwrap_or(0);
             }
         } else if !std::mem::take(&mut state.hinted) {

@@ -12,7 +12,6 @@ use rustix::time::{ClockId, clock_gettime};
 use super::Fallible;
 use super::systems::System;
 use super::workloads::Workload;
-use crate::hosts;
 
 /// The time that the last operations get after the end of a measurement.
 const PATIENCE: Duration = Duration::from_secs(15);
@@ -73,7 +72,7 @@ impl Load<'_> {
         let mut unique = Duration::try_from(clock_gettime(ClockId::Monotonic))?.as_micros() as u64;
         // A server may not have noticed yet that the previous queue's workers are gone.
         let queue = format!("queue:{unique}");
-        let wait = if self.system.is_valkey() && self.workload != Workload::Get { "\nWAIT 1 0" } else { "" };
+        let wait = if self.system.is_valkey() && !self.workload.is_read() { "\nWAIT 1 0" } else { "" };
         let from = Instant::now() + self.duration / 4;
         let until = from + self.duration;
         let mut running = clients;
@@ -127,7 +126,7 @@ impl Load<'_> {
     }
 
     fn connect(&self, index: usize, poll: &Poll) -> Fallible<Client> {
-        hosts::enter(self.first_zone.wrapping_add(index as u16))?;
+        self.system.enter(self.first_zone.wrapping_add(index as u16))?;
         let stream = std::net::TcpStream::connect(self.system.address(self.workload))?;
         stream.set_nodelay(true).and_then(|()| stream.set_nonblocking(true))?;
         let mut stream = TcpStream::from_std(stream);

@@ -30,6 +30,7 @@ pub(super) struct Layout {
     partitions: Option<Partitions>,
     founders: u16,
     pub(super) grows: bool,
+    has_leases: bool,
     /// The classes of keyspace notifications, and whether a client subscribes to them.
     events: Option<(String, bool)>,
     binaries: Option<PathBuf>,
@@ -43,14 +44,16 @@ impl FromStr for Layout {
             name.split_once('@').map_or((name, None), |(rest, dir)| (rest, Some(dir.into())));
         let (size, events) = rest.split_once(':').map_or((rest, None), |(size, events)| (size, Some(events)));
         let events = events.map(|it| (it.trim_end_matches('+').to_owned(), it.ends_with('+')));
+        let (size, has_leases) = size.strip_suffix("-leases").map_or((size, false), |size| (size, true));
         let (partitions, founders, grows) = match size.split_once('x').unwrap_or((size, "3")) {
+            (partitions, "1") => (partitions, 1, false),
             (partitions, "3") => (partitions, HOSTS, false),
             (partitions, "6") => (partitions, 2 * HOSTS, false),
             (partitions, "3+3") => (partitions, HOSTS, true),
-            _ => return Err("expected 3, 6 or 3+3 daemons after the `x`"),
+            _ => return Err("expected 1, 3, 6 or 3+3 daemons after the `x`"),
         };
         let partitions = (size != "valkey").then(|| partitions.parse()).transpose()?;
-        Ok(Self { name: name.to_owned(), partitions, founders, grows, events, binaries })
+        Ok(Self { name: name.to_owned(), partitions, founders, grows, has_leases, events, binaries })
     }
 }
 
@@ -76,13 +79,18 @@ impl<'a> System<'a> {
         }
         system.start_daemons(0..layout.founders, options)?;
         system.ask("wait --ready", options)?;
-        system.ask("rolling-check --wait", options)?;
+        if layout.founders > 1 {
+            system.ask("rolling-check --wait", options)?;
+        }
         // A new cluster enables collections shortly after it is ready.
         let push = |zone| -> Fallible<()> {
             Ok(redis::cmd("LPUSH").arg("ready").arg(1).exec(&mut system.connect(zone, Workload::Set)?)?)
         };
         process::until(PATIENCE, || (0..HOSTS).try_for_each(push).is_ok());
         (0..HOSTS).try_for_each(push)?;
+        if layout.has_leases {
+            system.ask("config set read_lease on", options)?;
+        }
         system.enable_events().map(|()| system)
     }
 
@@ -198,8 +206,13 @@ impl<'a> System<'a> {
         }
     }
 
+    /// Moves this thread into a zone. All clients of a single daemon are in its zone.
+    pub(super) fn enter(&self, zone: u16) -> Fallible<()> {
+        Ok(hosts::enter(zone % self.layout.founders)?)
+    }
+
     pub(super) fn connect(&self, zone: u16, workload: Workload) -> Fallible<redis::Connection> {
-        hosts::enter(zone)?;
+        self.enter(zone)?;
         let connection =
             redis::Client::open(format!("redis://{}", self.address(workload)))?.get_connection()?;
         connection.set_read_timeout(Some(PATIENCE))?;

@@ -25,6 +25,9 @@ const ID_LINE: usize = 7;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Workload {
     Get,
+    /// GET from one client, in the zone in which it is fastest, or slowest.
+    NearGet,
+    FarGet,
     Set,
     Incr,
     Hset,
@@ -46,8 +49,10 @@ pub(super) enum Workload {
 }
 
 /// Every workload, with its name on the command line.
-pub(super) const WORKLOADS: [(&str, Workload); 16] = [
+pub(super) const WORKLOADS: [(&str, Workload); 18] = [
     ("get", Workload::Get),
+    ("near-get", Workload::NearGet),
+    ("far-get", Workload::FarGet),
     ("set", Workload::Set),
     ("incr", Workload::Incr),
     ("hset", Workload::Hset),
@@ -66,11 +71,15 @@ pub(super) const WORKLOADS: [(&str, Workload); 16] = [
 ];
 
 impl Workload {
+    pub(super) const fn is_read(self) -> bool {
+        matches!(self, Self::Get | Self::NearGet | Self::FarGet)
+    }
+
     /// One operation, with a command on each line. A job for a blocked worker goes to `queue`, and names its client.
     pub(super) fn commands(self, client: usize, unique: u64, queue: &str) -> String {
         let value = "v".repeat(VALUE);
         match self {
-            Self::Get => "GET string".to_owned(),
+            Self::Get | Self::NearGet | Self::FarGet => "GET string".to_owned(),
             Self::Set => format!("SET string {value}"),
             Self::Incr => "INCR counter".to_owned(),
             Self::Hset => format!("HSET hash {unique} {value}"),
@@ -133,7 +142,9 @@ impl Workload {
         }
         let connection = &mut connect(0)?;
         match self {
-            Self::Get => cmd("SET").arg("string").arg("v".repeat(VALUE)).exec(connection)?,
+            Self::Get | Self::NearGet | Self::FarGet => {
+                cmd("SET").arg("string").arg("v".repeat(VALUE)).exec(connection)?
+            }
             Self::Zpopmin => {
                 while self.backlog(connection)? < Some(backlog) {
                     let prefix = getrandom::u32()?;

@@ -1,15 +1,16 @@
 //! `config get` and `config set`: the cluster-wide settings.
 
-mod splitting;
+mod mode;
 
 use std::time::Duration;
 
-use haystack_client::{AdminTarget, Connection};
+use haystack_client::Connection;
 use haystack_input::near::did_you_mean;
 use haystack_input::units;
+use haystack_status::View;
 use haystack_wire::message::directory::REPLICAS_LIMIT;
+use haystack_wire::message::maintenance::ClusterMode;
 use haystack_wire::message::plan::{Order, PLANS_LIMIT, Settings};
-use haystack_wire::message::splitting::SplitSettings;
 use serde_json::{Value, json};
 
 use super::ask::{self, Accepted};
@@ -36,30 +37,31 @@ pub(crate) fn config(asked: &Config, context: &Context) -> Result<Exit, Failure>
         ConfigCommand::Get(asked) => {
             let key = asked.key.as_deref().map(known).transpose()?;
             let mut connection = context.open_for_status()?;
-            let (settings, splits, _) = newest(&mut connection, context)?;
+            let (settings, mode, _) = newest(&mut connection, context)?;
             if context.json {
-                output::json(&shape(&settings, splits))?;
-            } else if let Some(key) = key.filter(|key| splitting::KEYS.contains(key)) {
-                output::line(&splitting::text(splits.unwrap_or_default(), key))?;
+                output::json(&shape(&settings, mode))?;
+            } else if let Some(key) = key.filter(|key| mode::KEYS.contains(key)) {
+                output::line(&mode::text(mode.unwrap_or_default(), key))?;
             } else {
                 output::line(&text(&settings, key))?;
-                if let (None, Some(splits)) = (key, splits) {
-                    for key in splitting::KEYS {
-                        output::line(&format!("{key} = {}", splitting::text(splits, key)))?;
+                if let (None, Some(mode)) = (key, mode) {
+                    for key in mode::KEYS {
+                        output::line(&format!("{key} = {}", mode::text(mode, key)))?;
                     }
                 }
             }
         }
-        ConfigCommand::Set(asked) if splitting::KEYS.contains(&asked.key.as_str()) => {
-            let change = splitting::parse(&asked.key, &asked.value)?;
+        ConfigCommand::Set(asked) if mode::KEYS.contains(&asked.key.as_str()) => {
+            let change = mode::parse(&asked.key, &asked.value)?;
             let mut connection = context.open_for_status()?;
-            let (settings, before, admin_target) = newest(&mut connection, context)?;
-            let splits = before.ok_or_else(splitting::unsupported)?.with(change);
-            let next = ask::set_splitting(&mut connection, admin_target, change)
+            let (settings, before, view) = newest(&mut connection, context)?;
+            mode::check_support(&view, change)?;
+            let mode = before.unwrap_or_default().with(change);
+            let next = ask::set_splitting(&mut connection, view.admin_target(), change)
                 .map_err(|denial| denial.failure_of_order(context))?;
-            say(&format!("{} is {}: {next}", asked.key, splitting::text(splits, &asked.key)));
+            say(&format!("{} is {}: {next}", asked.key, mode::text(mode, &asked.key)));
             if context.json {
-                output::json(&shape(&settings, Some(splits)))?;
+                output::json(&shape(&settings, Some(mode)))?;
             }
         }
         ConfigCommand::Set(asked) => {
@@ -67,36 +69,36 @@ pub(crate) fn config(asked: &Config, context: &Context) -> Result<Exit, Failure>
             // Validate the value before contacting the cluster.
             with(Settings::default(), key, &asked.value)?;
             let mut connection = context.open_for_status()?;
-            let (before, splits, admin_target) = newest(&mut connection, context)?;
+            let (before, mode, view) = newest(&mut connection, context)?;
             let settings = with(before, key, &asked.value)?;
             if settings == before {
                 say(&format!("{key} is already {}", text(&settings, Some(key))));
             } else {
-                let taken = ask::order(&mut connection, admin_target, Order::Set(settings), false);
+                let taken = ask::order(&mut connection, view.admin_target(), Order::Set(settings), false);
                 if let Accepted::Done(next) = taken.map_err(|denial| denial.failure_of_order(context))? {
                     say(&format!("{key} is {}: {next}", text(&settings, Some(key))));
                 }
             }
             if context.json {
-                output::json(&shape(&settings, splits))?;
+                output::json(&shape(&settings, mode))?;
             }
         }
     }
     Ok(Exit::Done)
 }
 
-/// Returns the coordinator's current settings, and the daemon through which to change them. The split settings are
+/// Returns the coordinator's current settings, and the view of the daemon through which to change them. Those of the mode are
 /// `None` if the release of that daemon or of the coordinator lacks them.
 fn newest(
     connection: &mut Connection,
     context: &Context,
-) -> Result<(Settings, Option<SplitSettings>, AdminTarget), Failure> {
+) -> Result<(Settings, Option<ClusterMode>, View), Failure> {
     let view = look(connection, context.timeout).map_err(|error| context.failure(&error, false))?;
     view.founded()?;
     connection.set_timeout(context.timeout);
     let settings =
         ask::settings(connection, view.admin_target()).map_err(|denial| denial.failure(context))?;
-    Ok((settings, splitting::newest(connection, &view), view.admin_target()))
+    Ok((settings, mode::newest(connection, &view), view))
 }
 
 /// Validates the name of a setting.
@@ -113,7 +115,7 @@ fn known(key: &str) -> Result<&'static str, Failure> {
              `haystackctl config set auto_split yes`",
         ));
     }
-    let keys = [&KEYS[..], &splitting::KEYS].concat();
+    let keys = [&KEYS[..], &mode::KEYS].concat();
     keys.iter().copied().find(|known| *known == key).ok_or_else(|| {
         let near = did_you_mean(key, keys.iter().copied());
         Failure::usage(format!("unknown setting `{key}`{near}\nThe settings are {}", keys.join(", ")))
@@ -180,7 +182,7 @@ fn text(settings: &Settings, key: Option<&str>) -> String {
 }
 
 /// The settings as JSON (docs/reference/json.md).
-fn shape(settings: &Settings, splits: Option<SplitSettings>) -> Value {
+fn shape(settings: &Settings, mode: Option<ClusterMode>) -> Value {
     let mut shape = json!({
         "min_replicas_for_writes": settings.min_replicas_for_writes,
         "repair_after_ms": settings.repair_after_ms,
@@ -188,9 +190,10 @@ fn shape(settings: &Settings, splits: Option<SplitSettings>) -> Value {
         "snapshot_rate": settings.snapshot_rate,
         "pause_repairs": settings.pause_repairs,
     });
-    if let Some(splits) = splits {
-        shape["auto_split"] = splits.auto_split.into();
-        shape["partition_size"] = splits.partition_size.into();
+    if let Some(mode) = mode {
+        shape["auto_split"] = mode.splitting.auto_split.into();
+        shape["partition_size"] = mode.splitting.partition_size.into();
+        shape["read_lease_ms"] = mode.read_lease_ms.into();
     }
     shape
 }
@@ -266,10 +269,11 @@ mod tests {
     #[test]
     fn settings_json_has_the_documented_shape() {
         assert_eq!(
-            shape(&Settings::default(), Some(SplitSettings::default())),
+            shape(&Settings::default(), Some(ClusterMode::default())),
             json!({
                 "min_replicas_for_writes": 1, "repair_after_ms": null, "max_concurrent_repairs": 8,
-                "snapshot_rate": 0, "pause_repairs": false, "auto_split": false, "partition_size": null
+                "snapshot_rate": 0, "pause_repairs": false, "auto_split": false, "partition_size": null,
+                "read_lease_ms": null
             })
         );
     }

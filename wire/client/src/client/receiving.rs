@@ -21,6 +21,7 @@ use crate::refusals::on_refused;
 use crate::routing::ended;
 use crate::servers::News;
 use crate::step::Step;
+use crate::voters::{LARGE_REPLY_BYTES, LARGE_REPLY_PAUSE};
 use crate::work::Data;
 
 impl Client {
@@ -102,6 +103,7 @@ impl Client {
                     self.servers.review_requests();
                     self.update_selection(now);
                 }
+                ServerMessage::TakesVotes(takes_votes) => self.servers.note_takes_votes(link, *takes_votes),
                 ServerMessage::Admin { id, reply } => match Key::of_request_id(*id).0 {
                     key if self.ops.get(key).is_some_and(|op| op.work.is_admin()) => {
                         self.complete(now, key, Ok(Answer::Admin(Box::new(reply.clone()))));
@@ -168,6 +170,9 @@ impl Client {
         let (key, attempt) = Key::of_request_id(reply.id);
         if let Some(hint) = reply.hint {
             self.servers.note_epoch(now, link, hint.epoch);
+            if reply.outcome.payload() >= LARGE_REPLY_BYTES {
+                self.router.voters.suspend(hint.group, Some(link), now + LARGE_REPLY_PAUSE);
+            }
             // Ignore hints about groups that are not in the map, which would only add unused entries.
             if let (Some(leader), Some(map)) = (hint.leader, self.map())
                 && map.partition(hint.group).is_some()

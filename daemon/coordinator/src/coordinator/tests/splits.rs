@@ -62,7 +62,7 @@ impl Model {
         }
         model.apply(&DirectoryCommand::found(
             bootstrap_map(&list),
-            ClusterMode { level: LEVEL_MAX, restore: None, splitting },
+            ClusterMode { level: LEVEL_MAX, splitting, ..ClusterMode::default() },
         ));
         model.grow_to(3);
         model

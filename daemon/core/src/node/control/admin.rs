@@ -10,13 +10,13 @@ use haystack_wire::ids::LogIndex;
 use haystack_wire::link::LinkId;
 use haystack_wire::message::admin::AdminReply;
 use haystack_wire::message::maintenance::LEVEL_RESTORE;
-use haystack_wire::message::splitting::LEVEL_SPLITTING;
 use haystack_wire::message::{PeerMessage, ServerMessage};
 
 use super::Context;
 use super::cluster::Cluster;
 use super::coordinator::{CoordinatorRole, Decision, Request};
 use crate::directory::machine::{DirectoryCommand, Effect, Rejection};
+use crate::directory::mode::level_of;
 
 /// The maximum number of pending admin requests, counted separately for proposed and forwarded ones.
 const PENDING_MAX: usize = 64;
@@ -162,7 +162,8 @@ impl AdminRequests {
             .and_then(|ballot| cx.transport.link_to(ballot.node))
             .ok_or_else(|| no_coordinator(cx, cluster))?;
         self.last_mark += 1;
-        let level = if matches!(request, Request::SetSplitting(_)) { LEVEL_SPLITTING } else { LEVEL_RESTORE };
+        let level =
+            if let Request::SetSplitting(setting) = request { level_of(setting) } else { LEVEL_RESTORE };
         let message = match request {
             Request::Admin(request) => PeerMessage::Order { mark: self.last_mark, request: request.clone() },
             Request::Maintain(..) | Request::SetSplitting(_)

@@ -18,7 +18,7 @@ use haystack_wire::storage::{Retired, Tombstone};
 use super::quarantine::Quarantine;
 use super::{Responds, Worker};
 use crate::broadcast::Shortage;
-use crate::group::{Group, Headroom, Out};
+use crate::group::{Group, Headroom, Image, Machine, Out};
 use crate::mutation::mutated;
 use crate::storage::{Completion, Job, Journal, Stored};
 use crate::store::Store;
@@ -83,6 +83,16 @@ fn is_backlogged(journal: &Journal, group: &Group) -> bool {
     group.store().is_some_and(|store| journal.is_backlogged() || Store::is_checkpoint_overrun(store))
 }
 
+/// Whether the stored replicas show that the cluster has no other node, to which this one could have granted a lease. A node
+/// gets a vote only by a plan, which the directory appends after it has decided that node's admission.
+fn is_alone(images: &[Image], me: NodeId) -> bool {
+    let lists_no_other = |image: &Image| {
+        matches!(&image.machine, Machine::Directory { machine, .. }
+            if machine.map().is_some_and(|map| map.nodes.iter().all(|record| record.info.node == me)))
+    };
+    images.iter().all(|image| image.view.replicas == [me]) && images.iter().any(lists_no_other)
+}
+
 impl Worker {
     /// Restores the replicas read from the state directory. Must run before any input, which could otherwise create an
     /// empty replica in place of a stored one.
@@ -98,7 +108,7 @@ impl Worker {
         }
         self.journal = Some(Box::new(journal));
         self.durability.resumed = !images.is_empty();
-        if self.durability.resumed && !mutated!(self.config, NoLeaseWait) {
+        if self.durability.resumed && !is_alone(&images, self.me) && !mutated!(self.config, NoLeaseWait) {
             self.durability.still_until = now + Duration::from_millis(LEASE_MAX.into());
         }
         for view in lost {

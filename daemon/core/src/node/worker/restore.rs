@@ -3,7 +3,6 @@
 use haystack_wire::Instant;
 use haystack_wire::ids::{GroupId, HistoryId, NodeId};
 use haystack_wire::message::client::Refusal;
-use haystack_wire::message::maintenance::ClusterMode;
 use haystack_wire::message::view::ViewStart;
 
 use super::Worker;
@@ -11,12 +10,6 @@ use crate::group::Group;
 use crate::store::Store;
 
 impl Worker {
-    pub(in crate::node) fn set_mode(&mut self, mode: ClusterMode) {
-        if core::mem::replace(&mut self.mode, mode).level != mode.level {
-            self.assign_budgets();
-        }
-    }
-
     /// Why this client's requests must be refused, if they must. During a restore, only the restoring client is served.
     /// A restoring client is refused unless its own restore is in progress.
     pub(in crate::node) fn restore_refusal(&self, client: NodeId) -> Option<Refusal> {

@@ -108,11 +108,12 @@ fn watching(number: usize) -> Vec<Command> {
 
 /// Limits the mean round trips of a lone client, over all three zones, and of 24 clients on the same keys.
 ///
-/// A commit takes one round trip in the leader's zone and two elsewhere, so no mean can be below 1.67 for a lone client.
+/// A commit takes one round trip in the leader's zone and two elsewhere, so no mean of writes can be below 1.67.
 pub(crate) fn round_trips_in_three_zones(mutations: Mutations) -> Check {
     let across: Workload = |_| transaction(["a", "b"].map(|key| format!("HINCRBY {key} n 1")));
-    let limits: [(&str, u32, Workload, f64, f64); 8] = [
-        ("GET", 1, |_| vec![command("GET k")], 1.75, 2.1),
+    let limits: [(&str, u32, Workload, f64, f64); 9] = [
+        ("GET", 1, |_| vec![command("GET k")], 1.05, 1.1),
+        ("HGETALL", 1, |_| vec![command("HGETALL h")], 1.05, 1.1),
         ("SET", 1, |n| vec![command(&format!("SET k {n}"))], 1.75, 1.75),
         ("HSET", 1, |n| vec![command(&format!("HSET h f {n}"))], 1.75, 1.85),
         ("MULTI", 1, enqueue, 1.75, 1.85),

@@ -11,6 +11,7 @@ pub(super) const RESTORING: ClusterMode = ClusterMode {
     level: 2,
     restore: Some(Restore { backup: NONCE, history: HistoryId(3), client: B }),
     splitting: SplitSettings { auto_split: false, partition_size: None },
+    read_lease_ms: None,
 };
 
 fn requests() -> Vec<(Maintenance, &'static str)> {

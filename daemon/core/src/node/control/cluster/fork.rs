@@ -59,7 +59,7 @@ impl Cluster {
             // Members that agreed on `auto` or on a fork support this level, even if their profiles have not arrived.
             level = level.max(LEVEL_SPLITTING);
         }
-        let mode = ClusterMode { level, restore: None, splitting };
+        let mode = ClusterMode { level, splitting, ..ClusterMode::default() };
         let map = match self.inventories.is_empty() {
             true => Some(bootstrap_map(list)),
             false => self.fork_waits_for().is_none().then(|| fork::first_map(list, &self.inventories)),
