@@ -24,6 +24,7 @@ pub mod plan;
 pub mod rows;
 pub mod snapshot;
 pub mod splitting;
+pub mod tracking;
 pub mod turn;
 pub mod view;
 

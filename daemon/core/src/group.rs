@@ -33,6 +33,7 @@ mod serve;
 mod splitter;
 #[cfg(test)]
 mod tests;
+mod trackers;
 mod transfer;
 mod turns;
 mod types;

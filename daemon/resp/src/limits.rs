@@ -59,6 +59,8 @@ pub const SCRIPT_STEPS_MAX: usize = 64;
 pub const CHANNEL_BYTES_MAX: usize = 8 << 10;
 /// The bytes that the subscriptions of one daemon may count for. One connection may use half of that.
 pub const SUBSCRIPTION_BYTES_MAX: usize = 128 << 20;
+/// The memory for the keys that a daemon's clients cache.
+pub(crate) const TRACKING_BYTES_MAX: usize = 256 << 20;
 /// A subscriber is disconnected instead of having more unread bytes than this.
 pub const SUBSCRIBER_BYTES_MAX: usize = 32 << 20;
 /// The most keys or elements that a unit of the bulk lane names or changes.

@@ -68,7 +68,7 @@ impl Store {
         &self.keys.rows
     }
 
-    /// Prepares splits, which does not change the replicated state.
+    /// Prepares splits and reads the journal, which does not change the replicated state.
     pub const fn rows_mut(&mut self) -> &mut Rows {
         &mut self.keys.rows
     }

@@ -10,6 +10,7 @@ use haystack_wire::message::client::{BorrowedChange, BorrowedExpect, Effect, Out
 use haystack_wire::slot::{SLOTS, slot_of};
 
 use crate::digest::{Digest, KeyHash};
+use crate::journal::Journal;
 use crate::limits::{Limits, RECORD_OVERHEAD};
 use crate::overlays::Overlays;
 use crate::records::Records;
@@ -36,6 +37,8 @@ pub struct Rows {
     pub(super) stats: StoreStats,
     /// The entry being applied, if it is long and has a buffer to itself.
     pub(super) long_entry: Option<Bytes>,
+    /// While this is set, it gets every change to a user's record or deadline.
+    pub journal: Option<Box<Journal>>,
 }
 
 impl Rows {
@@ -53,6 +56,7 @@ impl Rows {
             overlays: Overlays::default(),
             stats: StoreStats::default(),
             long_entry: None,
+            journal: None,
         }
     }
 
@@ -202,14 +206,11 @@ impl Rows {
         key: &[u8],
         value: Option<Contents<'_>>,
     ) -> Option<(Version, usize)> {
-        let mut change = Changing {
-            table,
-            key: KeyHash::new(key),
-            version: self.current_version(),
-            overlays: &mut self.overlays,
-        };
+        let version = self.current_version();
+        let mut change = Changing { table, key: KeyHash::new(key), version, overlays: &mut self.overlays };
         let rows = table.map_or(&mut self.trees.records, |table| &mut self.trees.tables[table as usize]);
-        rows.update(key, &mut self.digest, |old, digest| match value {
+        let is_put = value.is_some();
+        let old = rows.update(key, &mut self.digest, |old, digest| match value {
             Some(value) => (change.put(old, value, digest), old.map(|old| (old.version, old.value.len()))),
             None => {
                 if let (None, Some(old)) = (table, &old) {
@@ -218,7 +219,14 @@ impl Rows {
                 change.leave(old, digest);
                 (Change::Remove, old.map(|old| (old.version, old.value.len())))
             }
-        })
+        });
+        if let Some(journal) = &mut self.journal
+            && matches!(table, None | Some(Table::Deadlines))
+            && (is_put || old.is_some())
+        {
+            journal.note(key, version.index);
+        }
+        old
     }
 
     /// Applies a PUT, CAS or DELETE with one lookup. Also returns whether the key held a collection that must be retired.
@@ -245,6 +253,11 @@ impl Rows {
         self.stats.writes += 1;
         if let Effect::Deleted { previous: Some(previous) } = effect {
             self.removals.note(key, previous.index);
+        }
+        if let Some(journal) = &mut self.journal
+            && matches!(effect, Effect::Written | Effect::Deleted { previous: Some(_) })
+        {
+            journal.note(key, version.index);
         }
         let retires = was_collection && !matches!(effect, Effect::Mismatch { .. });
         (effect, retires)

@@ -13,7 +13,8 @@ use haystack_core::mutation::{Mutation, Mutations};
 use crate::check::{Check, Violation};
 use crate::lab::operations::{self, backups, large_commits};
 use crate::lab::redis::{
-    batching, blocking, chains, executors, progress, pubsub, resends, scripts, watches, withdrawal, zones,
+    batching, blocking, chains, executors, progress, pubsub, resends, scripts, tracking, watches, withdrawal,
+    zones,
 };
 use crate::lab::{copies, durable, eviction, forwarding, large, placement, splits};
 
@@ -52,6 +53,7 @@ impl Schedule {
         CheckIgnoresBallot => once(consensus::a_leader_check_after_an_election),
         VoteIgnoresBallot => once(votes::a_vote_after_an_election),
         VoteOfMinority => once(votes::a_vote_among_five),
+        LearnerVotes => once(votes::a_vote_of_a_learner),
         VoteServesOthers => once(votes::a_vote_that_comes_late),
         VoteBeforeFloor => once(votes::a_vote_for_an_unsettled_leader),
         LateSyncTruncates => once(consensus::a_sync_that_comes_again),
@@ -134,6 +136,9 @@ impl Schedule {
         PipelinedReadsUnvalidated => over_seeds(batching::pipelined_reads_keep_their_order),
         PublishBeforeCommit => over_seeds(pubsub::messages_through_failovers_and_splits),
         WatchUnguarded => with_seed_0(watches::a_key_that_comes_and_goes_during_exec),
+        TrackedWithoutCheck => with_seed_0(tracking::caches_through_faults),
+        TrackerLossIgnored => with_seed_0(tracking::caches_through_faults),
+        PrefixGapIgnored => with_seed_0(tracking::caches_through_faults),
         PartitionsNotProbed => over_seeds(progress::pipelines_into_a_dead_partition),
         WithdrawalHidesWrite => over_seeds(withdrawal::a_gateway_that_is_cut_off),
         WithdrawalImpatient => over_seeds(withdrawal::gateways_under_loss_and_an_election),

@@ -41,7 +41,7 @@ pub(crate) fn config(limits: Limits, read_lease: Duration, mutations: Mutations)
 }
 
 /// The sender of a request. Bits 40 and up of the request ID identify the client.
-const fn origin(request: &Request) -> ReplyTo {
+pub(crate) const fn origin(request: &Request) -> ReplyTo {
     ReplyTo { handle: [request.id >> 40, 0], forwarded: false, downloads: false, received: Instant::ZERO }
 }
 

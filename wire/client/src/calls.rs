@@ -111,7 +111,7 @@ pub(super) fn keys_of(query: &Query) -> impl Iterator<Item = &Bytes> {
         Query::Watch { pattern, .. } | Query::ChangesTyped { pattern, .. } => {
             (&[][..], Some(pattern.bytes()), None)
         }
-        Query::Wait { .. } => (&[][..], None, None),
+        Query::Wait { .. } | Query::Track { .. } => (&[][..], None, None),
     };
     let awaited = if let Query::Wait { keys, .. } = query { &keys[..] } else { &[] };
     keys.iter()

@@ -111,9 +111,10 @@ impl Work {
                 matches!(operation, Operation::Get { stale: false, .. } | Operation::Scan { .. })
             }
             (_, Some(Data::Transaction(coordinator))) => coordinator.is_reading(),
-            (_, Some(Data::Query(query))) => {
-                !matches!(query, Query::Watch { .. } | Query::ChangesTyped { .. } | Query::Wait { .. })
-            }
+            (_, Some(Data::Query(query))) => !matches!(
+                query,
+                Query::Watch { .. } | Query::ChangesTyped { .. } | Query::Wait { .. } | Query::Track { .. }
+            ),
             (_, data) => matches!(data, Some(Data::Turn(TurnRequest::Fetch { is_peek: false, .. }))),
         }
     }
@@ -222,6 +223,7 @@ impl Data {
                 | Query::ListTyped { slots, .. }
                 | Query::Watch { slots, .. }
                 | Query::ChangesTyped { slots, .. }
+                | Query::Track { slots, .. }
                 | Query::Count { slots },
             ) => Some(*slots),
             Self::Query(Query::Wait { keys, .. }) => span(keys.iter().map(|awaited| slot_of(&awaited.key))),
@@ -236,12 +238,9 @@ impl Data {
 
     /// How long the leader may hold the request, if it is a long poll.
     pub(super) fn wait(&self) -> Option<Duration> {
-        match *self {
-            Self::Query(Query::Watch { wait_ms: ms @ 1.., .. } | Query::Wait { wait_ms: ms @ 1.., .. }) => {
-                Some(Duration::from_millis(ms.min(WATCH_WAIT_MAX_MS).into()))
-            }
-            _ => None,
-        }
+        let Self::Query(query) = self else { return None };
+        let ms = query.wait_ms().filter(|ms| *ms > 0)?;
+        Some(Duration::from_millis(ms.min(WATCH_WAIT_MAX_MS).into()))
     }
 
     /// Whether the leader is expected to answer without waiting for other clients, so that the time until the answer

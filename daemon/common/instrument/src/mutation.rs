@@ -75,6 +75,8 @@ mutations! {
         VoteIgnoresBallot,
         /// Votes: a voter and the leader count as a majority of five.
         VoteOfMinority,
+        /// Votes: a node that is no voter of the leader's view confirms a read.
+        LearnerVotes,
         /// Votes: a vote confirms all waiting reads, and not only its own.
         VoteServesOthers,
         /// Votes: a new leader serves a confirmed read before it knows what its predecessors have decided.
@@ -100,8 +102,6 @@ mutations! {
         ViewKeepsTail,
         /// A learner's acknowledgement counts towards a majority.
         LearnerCounts,
-        /// A learner's vote confirms a read.
-        LearnerVotes,
     }
     /// Mutations of replica placement.
     PLACEMENT {
@@ -331,6 +331,12 @@ mutations! {
         PublishBeforeCommit,
         /// A commit tests only that a watched key is absent, not that it has stayed so.
         WatchUnguarded,
+        /// A leader tracks a key without checking that it is still as its client has read it.
+        TrackedWithoutCheck,
+        /// A gateway lets its clients keep their caches although it has lost a partition's tracker.
+        TrackerLossIgnored,
+        /// A gateway lets the clients of a prefix keep what they have cached while no tracker had that prefix.
+        PrefixGapIgnored,
         /// A job commits a pass that has wrongly guessed data to be absent.
         GuessCommitted,
         /// A commit does not check the versions of the keys that its commands missed at first.

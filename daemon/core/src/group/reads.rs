@@ -55,7 +55,7 @@ pub(super) enum Target {
     Fetch(Vec<Wanted>, Vec<Selection>),
     /// Nothing: a backup only needs to know that this replica still leads.
     Leadership,
-    /// Nothing: a `Wait` has timed out. A deposed leader must not answer it, or the client would keep waiting there.
+    /// Nothing: a `Wait` or a tracker's poll has timed out. A deposed leader must not answer it, or the client would keep waiting there.
     WaitTimeout,
     /// Nothing: the `Take` of this turn waits elsewhere, and only needs the confirmation. This read gets no reply.
     Turn(u64),

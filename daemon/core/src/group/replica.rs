@@ -389,8 +389,7 @@ impl Replica {
     /// This replica's confirmation of `leader`, for a request that has arrived already.
     pub(super) fn vote_for(&self, leader: NodeId) -> Option<ReadVote> {
         let vote = ReadVote { view: self.view(), n: self.broadcast.promised().n };
-        let is_mutated = mutated!(self, VoteIgnoresBallot) || mutated!(self, LearnerVotes) && !self.votes();
-        (self.casts(leader, vote) || is_mutated).then_some(vote)
+        (self.casts(leader, vote) || mutated!(self, VoteIgnoresBallot)).then_some(vote)
     }
 
     fn casts(&self, leader: NodeId, ReadVote { view, n }: ReadVote) -> bool {

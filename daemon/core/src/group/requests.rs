@@ -24,6 +24,7 @@ use super::proposals::{Proposal, Proposals};
 use super::reads::{Asked, ListOptions, Read, Reads, Target};
 use super::replica::Replica;
 use super::resolver::Resolver;
+use super::trackers::Trackers;
 use super::turns::{Attempt, Turns, Work, Writer, resubmit};
 use super::waits::{Wait, Waits};
 use super::watchers::{Watch, Watchers, typed_changes};
@@ -106,13 +107,15 @@ pub(super) struct Requests {
     watchers: Watchers,
     /// `None` unless clients wait for collections.
     waits: Option<Box<Waits>>,
+    /// `None` unless clients cache keys.
+    trackers: Option<Box<Trackers>>,
     /// The indexes of this leader's `Subscribe` entries. Applied entries are dropped when another entry is added.
     subscribes: VecDeque<LogIndex>,
     headroom: Option<Headroom>,
     /// The partition's size when this leader first met the current shortage of disk space.
     size_at_shortage: Option<u64>,
-    /// The bytes by which large commits may exceed the memory limit.
-    staging_max: u64,
+    /// The most memory that the daemon may use.
+    ceiling: u64,
 }
 
 impl Requests {
@@ -125,11 +128,12 @@ impl Requests {
             turns: None,
             guards: None,
             waits: None,
+            trackers: None,
             watchers,
             subscribes: VecDeque::new(),
             headroom: None,
             size_at_shortage: None,
-            staging_max: STAGING_BYTES_MAX.min(ceiling / STAGING_DIVISOR),
+            ceiling,
         }
     }
 
@@ -209,6 +213,17 @@ impl Requests {
                 if let Err(refusal) =
                     self.waits.get_or_insert_default().on_wait(cx, reply_to, id, &keys, wait_ms)
                 {
+                    return cx.refuse(reply_to, id, refusal);
+                }
+            }
+            Ok(Query::Track { slots, step }) => {
+                let Machine::Data(store) = &mut cx.replica.machine else {
+                    return cx.refuse(reply_to, id, Refusal::Malformed);
+                };
+                let trackers = self
+                    .trackers
+                    .get_or_insert_with(|| Box::new(Trackers::start(cx.now, store, self.ceiling)));
+                if let Err(refusal) = trackers.on_request(cx, (reply_to, id), slots, step) {
                     return cx.refuse(reply_to, id, refusal);
                 }
             }
@@ -496,10 +511,11 @@ impl Requests {
             if is_draining { store.admitter().draining_allowance(command, overdraft) } else { 0 };
         // A large commit stages what it adds before it frees what it removes. Only a node's ceiling leaves no room for that.
         if LargeCall::is_stage(command) && !is_ceiling_close {
+            let staging_max = STAGING_BYTES_MAX.min(self.ceiling / STAGING_DIVISOR);
             if LargeCall::is_draining(command) {
-                allowance = overdraft.saturating_mul(STAGING_OVERDRAFTS).min(self.staging_max);
+                allowance = overdraft.saturating_mul(STAGING_OVERDRAFTS).min(staging_max);
             }
-            overdraft = self.staging_max;
+            overdraft = staging_max;
         }
         if is_disk_short {
             let grown = size.saturating_sub(*self.size_at_shortage.get_or_insert(size));
@@ -651,6 +667,13 @@ impl Requests {
     #[inline]
     pub(super) fn wake_watchers(&mut self, cx: &mut Context<'_>) {
         self.watchers.wake_watchers(cx);
+        if let Some(trackers) = &mut self.trackers {
+            trackers.report_changes(cx);
+            if let (true, Machine::Data(store)) = (trackers.is_empty(), &mut cx.replica.machine) {
+                store.rows_mut().journal = None;
+                self.trackers = None;
+            }
+        }
         let Some(waits) = &mut self.waits else { return };
         waits.wake(cx);
         if let (None, Machine::Data(store)) = (waits.poll_timeout(), &mut cx.replica.machine) {
@@ -661,6 +684,11 @@ impl Requests {
 
     #[inline]
     pub(super) fn expire_waits(&mut self, cx: &mut Context<'_>) {
+        if let Some(trackers) = &mut self.trackers {
+            for (reply_to, id) in trackers.take_overdue(cx.now) {
+                self.on_read(cx, reply_to, id, Target::WaitTimeout);
+            }
+        }
         let Some(waits) = &mut self.waits else { return };
         for Wait { reply_to, id, .. } in waits.take_overdue(cx.now) {
             self.on_read(cx, reply_to, id, Target::WaitTimeout);
@@ -668,7 +696,8 @@ impl Requests {
     }
 
     pub(super) fn next_wait_timeout(&self) -> Option<Instant> {
-        self.waits.as_ref()?.poll_timeout()
+        let of_trackers = self.trackers.as_ref().map(|trackers| trackers.poll_timeout());
+        earliest([self.waits.as_ref().and_then(|waits| waits.poll_timeout()), of_trackers])
     }
 
     /// The earliest deadline of a blocked read or a watch.
@@ -707,7 +736,7 @@ impl Requests {
         self.refuse_waiting(replica, &Refusal::NotLeader, sink);
     }
 
-    /// Refuses the reads, the watches and the queued writers, and drops all turns.
+    /// Refuses the reads, the watches and the queued writers, and drops all turns and trackers.
     pub(super) fn refuse_waiting(&mut self, replica: &Replica, why: &Refusal, sink: &mut Sink) {
         // Another leader may replace the unapplied entries.
         self.guards = None;
@@ -722,6 +751,9 @@ impl Requests {
         }
         for wait in self.waits.iter_mut().flat_map(|waits| waits.take_all()) {
             replica.refuse(wait.reply_to, wait.id, why.clone(), sink);
+        }
+        for (reply_to, id) in self.trackers.iter_mut().flat_map(|trackers| trackers.clear()) {
+            replica.refuse(reply_to, id, why.clone(), sink);
         }
         for waiter in self.blocked.take() {
             replica.refuse(waiter.reply_to, waiter.id, why.clone(), sink);

@@ -98,7 +98,11 @@ impl Latencies {
                 }
                 Response::TooLarge | Response::HistoryLost | Response::TooManyWatchers => &mut self.refused,
                 // Watches are long polls, so their latency is not recorded.
-                Response::Changes { .. } | Response::TypedChanges { .. } | Response::Woken(_) => return,
+                Response::Changes { .. }
+                | Response::TypedChanges { .. }
+                | Response::Woken(_)
+                | Response::Tracker(_)
+                | Response::Invalidated { .. } => return,
             },
         };
         kind.note(now.saturating_since(to.received));

@@ -207,7 +207,8 @@ impl Disk for FileDisk {
 
     fn on_each_thread(&mut self, task: &(dyn Fn(&mut dyn Disk) + Sync)) {
         let count = thread::available_parallelism().map_or(1, |cores| cores.get().min(self.threads_max));
-        let (root, threads_max) = (&self.root, self.threads_max);
+        let root = &self.root;
+        let threads_max = self.threads_max;
         let run = || task(&mut Self { bytes_read: self.bytes_read(), threads_max, ..Self::new(root) });
         thread::scope(|scope| {
             // If the system refuses a thread, the remaining threads do its share.

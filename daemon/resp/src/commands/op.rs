@@ -119,6 +119,14 @@ impl Op {
         }
     }
 
+    /// Whether Redis counts the command as read-only. `PFCOUNT` may still store its result.
+    pub(crate) fn is_read_only(&self) -> bool {
+        match self {
+            Self::Family(request) => request.definition.access == Access::Read,
+            op => !op.writes(),
+        }
+    }
+
     /// Whether the command needs read access.
     pub(crate) fn reads(&self) -> bool {
         match self {

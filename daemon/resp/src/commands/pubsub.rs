@@ -16,6 +16,8 @@ use crate::limits::{CHANNEL_BYTES_MAX, PATTERN_BYTES_MAX};
 use crate::protocol::limit::{Limit, LimitError};
 use crate::protocol::reply::{Reply, echoed};
 
+/// The channel on which a RESP2 connection gets redirected invalidations. Any user may subscribe to it.
+pub(crate) const INVALIDATIONS: &str = "__redis__:invalidate";
 /// The mailbox of database 0. It lies in the highest slot, so its partition decides every transaction that uses it.
 const MAIN_MAILBOX: &[u8] = b"{haystack.pubsub.bbei}";
 /// The tag of an encoded [`Publication::Event`]. A message begins with the tag of its [`TopicKind`].
@@ -77,6 +79,15 @@ impl Topic {
             "NOPERM User {user} has no permissions to access the '{}' channel",
             echoed(&self.name)
         )))
+    }
+
+    /// Like [`Self::check`], for a subscriber.
+    pub(crate) fn check_subscriber(&self, user: &str, prefixes: &[Bytes]) -> Result<(), Reply> {
+        if self.kind == TopicKind::Channel && self.name == INVALIDATIONS {
+            Ok(())
+        } else {
+            self.check(user, prefixes)
+        }
     }
 
     /// What a subscription counts towards the limits. A pattern counts for more than its memory, since it also costs time.

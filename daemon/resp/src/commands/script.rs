@@ -7,7 +7,7 @@ mod allowance;
 mod demands;
 mod guesses;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
@@ -170,6 +170,8 @@ pub struct Scope {
     pub(crate) may_write: bool,
     /// Whether the script was called, or has declared itself, as read-only.
     pub is_read_only: bool,
+    /// If the caller tracks its reads, the keys of the read-only commands so far.
+    pub(crate) reads: Option<BTreeSet<Bytes>>,
 }
 
 /// The result of a script that has run to its end, to an error of its own, or to a refused command.
@@ -178,6 +180,8 @@ pub struct Outcome {
     /// The reply, already encoded so that the gateway never decodes nested values from the interpreter.
     pub(crate) reply: Result<Bytes, LimitError>,
     pub(crate) effects: Effects,
+    /// See [`Scope::reads`].
+    pub(crate) reads: BTreeSet<Bytes>,
     /// The view, which stays in the interpreter for the next script of the sequence.
     #[serde(skip)]
     view: View,
@@ -303,6 +307,7 @@ impl Scope {
             may_read: rights.read,
             may_write: rights.write,
             is_read_only: false,
+            reads: None,
         }
     }
 
@@ -397,6 +402,10 @@ impl Scope {
     fn execute(&mut self, op: &Op, words: &[Bytes], supplier: &Supplier) -> Reply {
         let misses_before = self.view.misses.count;
         let reply = self.quota.execute(op, &mut self.view, supplier);
+        if let Some(reads) = self.reads.as_mut().filter(|_| op.is_read_only()) {
+            // The view's limits then bound these keys too. A missed key voids this run anyway.
+            op.for_each_key(|key, _| reads.extend(self.view.has(key).then(|| key.clone())));
+        }
         if self.view.misses.is_empty() {
             self.guesser.observe(self.guessing, words, &reply);
         }
@@ -437,7 +446,12 @@ impl Scope {
         let mut encoded = Vec::with_capacity(reply.size());
         reply.encode(protocol, &mut encoded);
         let reply = self.refusal.map_or(Ok(encoded.into()), Err);
-        Outcome { reply, effects: self.view.take_effects(), view: self.view }
+        Outcome {
+            reply,
+            effects: self.view.take_effects(),
+            reads: self.reads.unwrap_or_default(),
+            view: self.view,
+        }
     }
 }
 

@@ -62,12 +62,23 @@ pub(super) enum Awaited {
     Level(Request),
     /// `INFO`, with these sections, waits for the keys to be counted.
     Census(Vec<Bytes>),
+    /// `CLIENT TRACKING` waits for the partitions to take its prefixes.
+    Prefixes,
+    /// The work waits until the leaders track the keys that it writes.
+    Trackers(Box<Work>),
     /// The command waits for the results of the other daemons.
     Survey(Box<RedisCommand>),
     /// The held request for the Sentinel primary waits for an answer from that daemon.
     Ping(NodeId),
     /// The uncertain write with this ID is being resolved, so that it cannot apply after this work.
     Fence(u64, Box<Work>),
+}
+
+impl Awaited {
+    /// Whether a unit is running, or about to.
+    pub(super) const fn is_work(&self) -> bool {
+        matches!(self, Self::Unit(_) | Self::Fence(..) | Self::Trackers(_))
+    }
 }
 
 impl Work {

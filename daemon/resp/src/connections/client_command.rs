@@ -38,6 +38,8 @@ impl Session {
         profile.subscriptions = [TopicKind::Channel, TopicKind::Pattern, TopicKind::Shard]
             .map(|kind| self.subscriber.count(kind));
         profile.queued = self.multi().map(|multi| multi.queued.len());
+        profile.tracking.clear();
+        profile.tracking.extend(self.tracked.iter().flat_map(|tracked| tracked.flags()));
     }
 
     pub(super) fn client(&mut self, shared: &mut Shared, words: &[Bytes]) -> Result<Reply, Reply> {
@@ -54,6 +56,10 @@ impl Session {
             (b"no-evict" | b"no-touch", [mode]) if matches!(&*lowercase(mode), b"on" | b"off") => {}
             (b"no-evict" | b"no-touch", _) => return Err(SYNTAX),
             (b"reply", [mode]) => return self.set_reply_mode(mode),
+            (b"tracking", [switch, options @ ..]) => return self.set_tracking(shared, switch, options),
+            (b"caching", [answer]) => return self.mark_next_command(answer),
+            (b"getredir", []) => return Ok(self.redirect_id()),
+            (b"trackinginfo", []) => return Ok(self.tracking_info()),
             (b"setname", [name]) => self.name = label(name, "Client names")?,
             (b"setinfo", [field, value]) => match &*lowercase(field) {
                 b"lib-name" => {
@@ -65,7 +71,7 @@ impl Session {
             },
             (
                 name @ (b"id" | b"getname" | b"info" | b"kill" | b"reply" | b"setname" | b"setinfo"
-                | b"unblock"),
+                | b"unblock" | b"tracking" | b"caching" | b"getredir" | b"trackinginfo"),
                 _,
             ) => {
                 return Err(wrong_arity(&format!("client|{}", echoed(name))));
@@ -73,7 +79,8 @@ impl Session {
             _ => {
                 return Err(unknown_subcommand(
                     words,
-                    "GETNAME, ID, INFO, KILL, LIST, NO-EVICT, NO-TOUCH, REPLY, SETINFO, SETNAME or UNBLOCK",
+                    "CACHING, GETNAME, GETREDIR, ID, INFO, KILL, LIST, NO-EVICT, NO-TOUCH, REPLY, SETINFO, SETNAME, \
+                     TRACKING, TRACKINGINFO or UNBLOCK",
                 ));
             }
         }

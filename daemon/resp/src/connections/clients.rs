@@ -9,15 +9,17 @@ use bytes::Bytes;
 use haystack_wire::Instant;
 use haystack_wire::database::Database;
 
+use super::backlog::Backlog;
 use crate::commands::context::integer;
 use crate::commands::table::{COMMANDS, Command};
 use crate::execution::backend::ConnectionId;
+use crate::execution::tracking::Invalidation;
 use crate::locked::Locked;
 use crate::protocol::reply::{Reply, SYNTAX, echoed};
 use crate::protocol::words::lowercase;
 
-/// A request to close or unblock a connection, which may belong to another gateway of the pool.
-#[derive(Clone, Copy, Debug)]
+/// A request to close, unblock or notify a connection, which may belong to another gateway of the pool.
+#[derive(Clone, Debug)]
 pub struct Interrupt {
     /// The index of the gateway that must handle the request.
     pub gateway: usize,
@@ -25,13 +27,15 @@ pub struct Interrupt {
     pub(super) action: Action,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(super) enum Action {
     Kill,
     /// Ends a blocked command with nil.
     TimeOut,
     /// Ends a blocked command with an error.
     Fail,
+    /// Passes on an invalidation, if the connection still has this user.
+    Invalidate(Invalidation, String),
 }
 
 /// The properties of a connection that commands on keys do not change.
@@ -47,9 +51,11 @@ pub(super) struct Profile {
     pub(super) queued: Option<usize>,
     /// The numbers of subscribed channels, patterns and shard channels.
     pub(super) subscriptions: [usize; 3],
+    /// The flags that describe the connection's tracking.
+    pub(super) tracking: String,
 }
 
-/// A connection's entry in `CLIENT LIST`. Only the connection's own gateway writes it.
+/// A connection's entry in `CLIENT LIST`. Only the connection's own gateway writes it, except for the backlog.
 #[derive(Debug)]
 pub(super) struct Client {
     pub(super) id: ConnectionId,
@@ -61,6 +67,7 @@ pub(super) struct Client {
     pub(super) addresses: (SocketAddr, SocketAddr),
     pub(super) profile: Locked<Profile>,
     pub(super) is_blocked: AtomicBool,
+    pub(super) backlog: Backlog,
     opened: Instant,
     /// The index of the latest command, and when it began in nanoseconds.
     command: AtomicUsize,
@@ -83,6 +90,7 @@ impl Client {
             addresses,
             profile,
             is_blocked,
+            backlog: Backlog::default(),
             opened: now,
             command: usize::MAX.into(),
             active_at: now.as_nanos().into(),
@@ -101,10 +109,11 @@ impl Client {
     /// The connection's line in `CLIENT LIST`.
     pub(super) fn line(&self, now: Instant) -> String {
         let is_subscriber = self.is_subscriber();
-        let Profile { name, user, library, database, protocol, queued, subscriptions } =
+        let Profile { name, user, library, database, protocol, queued, subscriptions, tracking } =
             &*self.profile.read();
         let flags = [('P', is_subscriber), ('x', queued.is_some()), ('b', self.is_blocked.load(Relaxed))];
-        let flags: String = flags.into_iter().filter_map(|(flag, is_set)| is_set.then_some(flag)).collect();
+        let flags = flags.into_iter().filter_map(|(flag, is_set)| is_set.then_some(flag));
+        let flags: String = flags.chain(tracking.chars()).collect();
         let [age, idle] = [self.opened, Instant::from_nanos(self.active_at.load(Relaxed))]
             .map(|at| now.saturating_since(at).as_secs());
         let (local, remote) = self.addresses;

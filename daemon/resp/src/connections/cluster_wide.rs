@@ -153,7 +153,11 @@ impl Shared {
         let clients: Vec<_> = self.clients(command, filters).filter(|it| Some(it.number) != spared).collect();
         for client in &clients {
             self.pool.clients.write().remove(&client.id);
-            self.interrupts.push(Interrupt { gateway: client.gateway, id: client.id, action: Action::Kill });
+            self.interrupts.push_back(Interrupt {
+                gateway: client.gateway,
+                id: client.id,
+                action: Action::Kill,
+            });
         }
         clients.len()
     }
@@ -179,7 +183,7 @@ impl Shared {
                 self.interrupts.extend(client.iter().map(|it| Interrupt {
                     gateway: it.gateway,
                     id: it.id,
-                    action: *action,
+                    action: action.clone(),
                 }));
                 client.iter().count()
             }

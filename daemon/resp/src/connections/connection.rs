@@ -20,6 +20,7 @@ use super::session::Session;
 use super::shared::{Port, Shared};
 use super::stats::Stats;
 use super::trace::Trace;
+use super::tracked::TrackedUnit;
 use crate::execution::backend::ConnectionId;
 use crate::limits::CONNECTION_BYTES_MAX;
 use crate::protocol::limit::{Limit, LimitError};
@@ -71,6 +72,7 @@ pub(super) struct Connection {
     pub(super) intake: Option<Box<Intake>>,
     pub(super) run: Run,
     pub(super) awaited: Option<Awaited>,
+    pub(super) tracked_unit: Option<Box<TrackedUnit>>,
     pub(super) deliveries: Deliveries,
     /// When the current command started, and when it must be answered.
     pub(super) started: Instant,
@@ -109,6 +111,7 @@ impl Connection {
             intake: None,
             run: Run::default(),
             awaited: None,
+            tracked_unit: None,
             deliveries: Deliveries::default(),
             started: shared.now,
             deadline: shared.now,

@@ -87,6 +87,12 @@ impl Connection {
             return Ok(());
         }
         if !origin.1 {
+            if self.session.tracked.is_some()
+                && !self.session.is_in_transaction()
+                && command.kind != Kind::Local(Local::Client)
+            {
+                self.session.tracked.iter_mut().for_each(|tracked| tracked.begin_command());
+            }
             self.running.since = shared.now;
             self.running.push(command, Vec::new());
             if self.intake.is_some() {
@@ -141,13 +147,17 @@ impl Connection {
                 self.awaited = Some(Awaited::Survey(Box::new(command)));
                 return Ok(());
             }
-            Kind::Local(local) if self.intake.is_some() => {
-                return self
-                    .session
-                    .local(shared, local, words)
-                    .map(|reply| self.reply_of_any_size(shared, reply));
+            Kind::Local(local) => {
+                let reply = self.session.local(shared, local, words)?;
+                if shared.tracking.is_waiting(self.id) {
+                    self.awaited = Some(Awaited::Prefixes);
+                } else if self.intake.is_some() {
+                    self.reply_of_any_size(shared, reply);
+                } else {
+                    self.reply(&reply);
+                }
+                return Ok(());
             }
-            Kind::Local(local) => self.session.local(shared, local, words)?,
             Kind::Alone(alone @ (Alone::Auth | Alone::Hello)) => {
                 let answer = if alone == Alone::Auth { Session::auth } else { Session::hello };
                 let Some(reply) = answer(&mut self.session, shared, words)? else {
@@ -291,7 +301,9 @@ impl Connection {
             return None;
         }
         let step = self.session.step(shared, command, words).ok()?;
-        as_blocking(&step).is_none().then_some((command, step))
+        let may_join =
+            as_blocking(&step).is_none() && self.session.may_track_together(self.run.get(0)?, &step);
+        may_join.then_some((command, step))
     }
 
     /// The work that fetches the partition map or script sources, if the request needs them first.

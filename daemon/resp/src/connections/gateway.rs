@@ -3,6 +3,7 @@
 mod failover;
 mod fan_out;
 mod inspection;
+mod invalidations;
 mod lanes;
 mod memory;
 mod wakeups;
@@ -125,11 +126,12 @@ impl Gateway {
                 pool.cursors.clone(),
             ),
             executor: Executor::default(),
+            tracking: Default::default(),
             key_counter: Default::default(),
             surveys: Default::default(),
             sampler: Sampler::new(),
             node_level: LEVEL_COLLECTIONS,
-            interrupts: Vec::new(),
+            interrupts: VecDeque::new(),
             reactions: Default::default(),
             pool,
             index,
@@ -198,6 +200,9 @@ impl Gateway {
             lookups,
             requeued: self.shared.blocked.returns.requeued,
             messages_published: self.shared.backend.audience.published,
+            tracking_clients: self.shared.tracking.clients() as u64,
+            tracked_keys: self.shared.tracking.holds() as u64,
+            caches_flushed: self.shared.tracking.flushes,
             ..self.shared.stats
         }
     }
@@ -310,12 +315,15 @@ impl Gateway {
 
     /// A request that the driver must pass to [`handle_interrupt`](Self::handle_interrupt) of the gateway that it names.
     pub fn poll_interrupt(&mut self) -> Option<Interrupt> {
-        self.shared.interrupts.pop()
+        self.shared.interrupts.pop_front()
     }
 
-    /// Closes a connection once its running command is answered, or ends its blocked command.
+    /// Closes a connection once its running command is answered, ends its blocked command, or sends it a message.
     pub fn handle_interrupt(&mut self, interrupt: Interrupt) {
-        self.update(interrupt.id, |connection, _| match interrupt.action {
+        self.update(interrupt.id, |connection, shared| match interrupt.action {
+            Action::Invalidate(invalidation, user) => {
+                connection.handle_redirected(shared, invalidation, &user)
+            }
             Action::Kill => connection.kill(),
             Action::TimeOut => connection.interrupt(Reply::NilArray),
             Action::Fail => {
@@ -496,6 +504,7 @@ impl Gateway {
             backend.next_large_edit(),
             executor.poll_timeout(),
             self.shared.pubsub.poll_timeout(now, backend),
+            self.shared.tracking.poll_timeout(now),
             self.next_wakeup(now),
             self.delayed.front().map(|(at, _)| *at),
             self.shared.reactions.front().map(|(at, _)| *at),
@@ -555,6 +564,9 @@ impl Gateway {
         self.shared.executor.flush(now, &mut self.shared.backend);
         self.deliver(now);
         self.run_pubsub(now);
+        if !self.shared.tracking.is_idle() {
+            self.run_tracking(now);
+        }
         if !self.shared.surveys.is_idle() {
             self.run_surveys(now);
         }
@@ -570,7 +582,7 @@ impl Gateway {
     /// Delivers the results of requests and units to their owners.
     fn deliver(&mut self, now: Instant) {
         loop {
-            let Shared { backend, executor, key_counter, blocked, pubsub, .. } = &mut self.shared;
+            let Shared { backend, executor, key_counter, blocked, pubsub, tracking, .. } = &mut self.shared;
             if let Some((id, done)) = executor.done.pop_front() {
                 if Returns::owns(id) {
                     blocked.returns.handle_done(now, id, done);
@@ -601,6 +613,7 @@ impl Gateway {
                     Some((Owner::PubSub(request), outcome)) => {
                         pubsub.handle_answer(now, backend, request, outcome)
                     }
+                    Some((Owner::Tracker(request), outcome)) => tracking.handle_answer(now, request, outcome),
                     Some((Owner::Inquiry(group), outcome)) => {
                         executor.activity.handle_answer(now, group, &outcome)
                     }
@@ -635,6 +648,7 @@ impl Gateway {
         if connection.is_gone() {
             // A client that has given up on a slow command must not keep it out of the slow log.
             connection.finish_commands(&mut self.shared);
+            connection.session.stop_tracking(&mut self.shared);
             self.connections.swap_remove(&id);
             self.shared.pool.close_connection(id);
             self.shared.executor.escalations.deserters.remove(&id);

@@ -88,6 +88,7 @@ fn clients(_: &Session, shared: &Shared) -> String {
     fields! {
         connected_clients: stats.connections,
         blocked_clients: stats.blocked,
+        tracking_clients: stats.tracking_clients,
         pubsub_clients: stats.subscribers,
         maxclients: shared.config.connections,
     }

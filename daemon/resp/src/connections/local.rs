@@ -15,6 +15,9 @@ use crate::protocol::limit::Limit;
 use crate::protocol::reply::{OK, Protocol, Reply, echoed, unknown_subcommand};
 use crate::protocol::words::lowercase;
 
+/// The version that `HELLO 3` reports. redis-py refuses to cache below it.
+const RESP3_VERSION: &str = "7.4.0";
+
 fn command(words: &[Bytes]) -> Result<Reply, Reply> {
     let all = || Reply::Array(COMMANDS.iter().map(Command::describe).collect());
     let Some(subcommand) = words.get(1) else { return Ok(all()) };
@@ -170,7 +173,10 @@ impl Session {
         name.into_iter().for_each(|name| self.name = name);
         Ok(Some(Reply::fields([
             ("server", Reply::bulk("redis")),
-            ("version", Reply::bulk(REDIS_VERSION)),
+            (
+                "version",
+                Reply::bulk(if self.protocol == Protocol::V3 { RESP3_VERSION } else { REDIS_VERSION }),
+            ),
             ("proto", Reply::Integer(self.protocol_number())),
             ("id", Reply::Integer(self.client.number.cast_signed())),
             ("mode", Reply::bulk(self.mode())),

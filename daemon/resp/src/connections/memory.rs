@@ -4,7 +4,7 @@
 use haystack_memory::{Budget, Share, Use};
 use haystack_wire::Instant;
 
-use crate::limits::{BLOCKED_BYTES_MAX, RETURNED_BYTES_MAX, SUBSCRIPTION_BYTES_MAX};
+use crate::limits::{BLOCKED_BYTES_MAX, RETURNED_BYTES_MAX, SUBSCRIPTION_BYTES_MAX, TRACKING_BYTES_MAX};
 
 /// The share exceeds the memory in use by this much, so that small commands rarely lock the budget.
 const STEP_BYTES: usize = 128 << 10;
@@ -84,6 +84,10 @@ impl Memory {
 
     pub(super) fn subscription_bytes_max(&self) -> usize {
         SUBSCRIPTION_BYTES_MAX.min(self.lasting / 3)
+    }
+
+    pub(super) fn tracking_bytes_max(&self) -> usize {
+        TRACKING_BYTES_MAX.min(self.lasting / 3)
     }
 
     pub(super) fn blocked_bytes_max(&self) -> usize {

@@ -132,7 +132,7 @@ impl Connection {
         let protocol = self.session.protocol;
         if unread > SUBSCRIBER_BYTES_MAX {
             return false;
-        } else if matches!(self.awaited, Some(Awaited::Unit(_) | Awaited::Fence(..))) {
+        } else if self.awaited.as_ref().is_some_and(Awaited::is_work) {
             put_push(&mut self.session.subscriber.deferred, protocol, frame);
         } else if is_shared {
             put_push(self.output.buffer(), protocol, &frame[..1]);
@@ -153,7 +153,7 @@ impl Connection {
 
     #[inline(never)]
     fn update_subscriber(&mut self, shared: &mut Shared) {
-        if self.is_serving() && !matches!(self.awaited, Some(Awaited::Unit(_) | Awaited::Fence(..))) {
+        if self.is_serving() && !self.awaited.as_ref().is_some_and(Awaited::is_work) {
             if self.session.subscriber.is_provisional {
                 self.close(Some(Reply::error(
                     "ERR a transaction that changed subscriptions has failed; connect again",
@@ -175,7 +175,7 @@ impl Connection {
         let Some(user) = &self.session.user else { return };
         let checked = self.session.subscriber.topics().iter().try_for_each(|topic| {
             user.check_right(user.rights.read, "subscribe")
-                .and_then(|()| topic.check(&user.name, &user.prefixes))
+                .and_then(|()| topic.check_subscriber(&user.name, &user.prefixes))
         });
         if let Err(error) = checked {
             self.close(Some(error));

@@ -12,6 +12,7 @@ use super::library::Library;
 use super::sentinel::Listener;
 use super::shared::{Port, Shared};
 use super::subscriber::Subscriber;
+use super::tracked::Tracked;
 use super::users::User;
 use super::verifier::Key;
 use crate::commands::table::Command;
@@ -38,6 +39,7 @@ pub(super) struct Session {
     pub(super) library_info: [String; 2],
     pub(super) library: &'static Library,
     pub(super) subscriber: Subscriber,
+    pub(super) tracked: Option<Box<Tracked>>,
     /// On the Sentinel port, the subscriptions to its events.
     pub(super) listener: Option<Box<Listener>>,
     /// Set while the current command is an `EXEC`.
@@ -113,6 +115,7 @@ impl Session {
             library_info: Default::default(),
             library: Library::named(""),
             subscriber: Subscriber::default(),
+            tracked: None,
             listener: None,
             exec: None,
             failed_exec: None,
@@ -125,6 +128,7 @@ impl Session {
     /// `RESET`.
     pub(super) fn reset(&mut self, shared: &mut Shared) {
         self.unsubscribe_all(shared);
+        self.stop_tracking(shared);
         let old = std::mem::replace(self, Self::new(self.port, Arc::clone(&self.client), shared));
         self.library_info = old.library_info;
         self.library = old.library;

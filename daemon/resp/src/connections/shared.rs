@@ -27,6 +27,7 @@ use crate::execution::contact::Contact;
 use crate::execution::executor::Executor;
 use crate::execution::pubsub::PubSub;
 use crate::execution::survey::Surveys;
+use crate::execution::tracking::Tracking;
 use crate::limits::{self, Bulk, CONNECTIONS_MAX, RequestLimits};
 
 /// The settings of a gateway.
@@ -100,12 +101,13 @@ pub(super) struct Shared {
     pub(super) contact: Contact,
     pub(super) sentinel: Sentinel,
     pub(super) pubsub: PubSub,
+    pub(super) tracking: Tracking,
     pub(super) key_counter: KeyCounter,
     pub(super) surveys: Surveys,
     pub(super) sampler: Sampler,
     /// The feature level as far as the node knows it.
     pub(super) node_level: u32,
-    pub(super) interrupts: Vec<Interrupt>,
+    pub(super) interrupts: VecDeque<Interrupt>,
     /// The connections with a failed `EXEC` that they may have misread, and when their reaction is checked, in that order.
     pub(super) reactions: VecDeque<(Instant, ConnectionId)>,
     pub(super) blocked: BlockedClients,

@@ -42,6 +42,9 @@ pub struct Stats {
     pub(super) subscribers_interrupted: u64,
     pub(super) messages_published: u64,
     pub(super) messages_delivered: u64,
+    pub(super) tracking_clients: u64,
+    pub(super) tracked_keys: u64,
+    pub(super) caches_flushed: u64,
 }
 
 impl Stats {
@@ -74,6 +77,9 @@ impl Stats {
             subscribers_interrupted: self.subscribers_interrupted + other.subscribers_interrupted,
             messages_published: self.messages_published + other.messages_published,
             messages_delivered: self.messages_delivered + other.messages_delivered,
+            tracking_clients: self.tracking_clients + other.tracking_clients,
+            tracked_keys: self.tracked_keys + other.tracked_keys,
+            caches_flushed: self.caches_flushed + other.caches_flushed,
             bulk_units: self.bulk_units + other.bulk_units,
             extensions: self.extensions + other.extensions,
             bulk_bytes: self.bulk_bytes + other.bulk_bytes,
@@ -115,6 +121,11 @@ impl Stats {
                 "Subscribers disconnected because this daemon may have missed messages.",
                 self.subscribers_interrupted,
             ),
+            (
+                "caches_flushed",
+                "Times that a tracking client was told to drop its whole cache.",
+                self.caches_flushed,
+            ),
             ("forwarded", "Commands, transactions and scripts sent to a leader's daemon.", self.forwarded),
             ("bulk_units", "Commands, transactions and scripts sent to the bulk lane.", self.bulk_units),
             (
@@ -134,7 +145,7 @@ impl Stats {
     }
 
     /// The gauges, for export as metrics.
-    pub const fn gauges(&self) -> [Counter; 7] {
+    pub const fn gauges(&self) -> [Counter; 9] {
         [
             Counter { name: "connections", about: "Open Redis connections.", count: self.connections },
             Counter {
@@ -151,6 +162,16 @@ impl Stats {
                 name: "subscribers",
                 about: "Redis connections with subscriptions.",
                 count: self.subscribers,
+            },
+            Counter {
+                name: "tracking_clients",
+                about: "Redis connections with client-side caching.",
+                count: self.tracking_clients,
+            },
+            Counter {
+                name: "tracked_keys",
+                about: "Keys that Redis clients cache, counted once for each connection.",
+                count: self.tracked_keys,
             },
             Counter {
                 name: "bulk_bytes",

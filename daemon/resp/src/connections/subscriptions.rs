@@ -51,9 +51,9 @@ impl Session {
         let user = self.user()?;
         user.check_right(user.rights.read || matches!(verb, PubSub::Unsubscribe(_)), command.name)?;
         let PubSub::Subscribe(kind) = verb else { return Ok(()) };
-        words[1..]
-            .iter()
-            .try_for_each(|name| Topic { kind, name: name.clone() }.check(&user.name, &user.prefixes))
+        words[1..].iter().try_for_each(|name| {
+            Topic { kind, name: name.clone() }.check_subscriber(&user.name, &user.prefixes)
+        })
     }
 
     pub(super) fn check_room(&self, shared: &Shared, topics: &[Topic]) -> Result<(), Reply> {

@@ -124,6 +124,9 @@ impl Connection {
             self.awaited = Some(Awaited::Fence(doubt.id, Box::new(work)));
             return shared.backend.resolve(now, owner, doubt, self.deadline);
         }
+        if self.session.tracked.is_some() && self.waits_for_trackers(shared, &work) {
+            return self.awaited = Some(Awaited::Trackers(Box::new(work)));
+        }
         self.arrival.begin_work(writes);
         self.awaited = Some(match work {
             Work::Reply(reply) => return self.reply(&reply),
@@ -137,6 +140,9 @@ impl Connection {
                 }
                 if self.intake.is_some() {
                     self.load(&mut unit, &form);
+                }
+                if self.session.tracked.is_some() {
+                    self.track_unit(shared, &mut unit, &form);
                 }
                 shared.executor.submit(now, &mut shared.backend, unit);
                 Awaited::Unit(form)
@@ -255,6 +261,14 @@ impl Connection {
         }
     }
 
+    pub(super) fn handle_trackers(&mut self, shared: &mut Shared) {
+        match self.awaited.take_if(|awaited| matches!(awaited, Awaited::Prefixes | Awaited::Trackers(_))) {
+            Some(Awaited::Trackers(work)) => self.begin(shared, *work, ADMITTED),
+            Some(_) => self.reply(&OK),
+            None => {}
+        }
+    }
+
     pub(super) fn handle_census(&mut self, shared: &mut Shared) {
         if let Some(Awaited::Census(wanted)) = self.awaited.take() {
             self.reply(&self.session.info(shared, &wanted));
@@ -280,6 +294,15 @@ impl Connection {
         };
         self.arrival.active_at = shared.now;
         self.arrival.is_writing &= matches!(done, Ok(_) | Err(Failure::Uncertain(_)));
+        let has_succeeded = done.is_ok();
+        self.answer(shared, form, done);
+        if let Some(unit) = self.tracked_unit.take() {
+            self.end_tracked_unit(shared, &unit, has_succeeded);
+        }
+    }
+
+    #[inline]
+    fn answer(&mut self, shared: &mut Shared, form: Form, done: Result<Done, Failure>) {
         match (form, done) {
             (Form::Run(count @ 2..), Err(failure))
                 if !matches!(failure, Failure::Uncertain(_)) && !self.run.is_empty() =>

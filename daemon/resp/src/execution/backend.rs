@@ -11,7 +11,7 @@ use haystack_client_core::{
     self as core, Client, Error, FEATURE_LEVEL_TOO_LOW, OpId, Operation, Ticket, Usage,
 };
 use haystack_wire::Instant;
-use haystack_wire::ids::{GroupId, NodeId};
+use haystack_wire::ids::{GroupId, NodeId, Slot};
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::client::{Refusal, Versioned};
 use haystack_wire::message::data::{
@@ -84,6 +84,7 @@ pub(crate) enum Owner {
     /// One of a reader's requests, by index.
     Part(Reader, usize),
     PubSub(PubSubRequest),
+    Tracker(TrackerRequest),
     /// The ID of a query that waits for the keys of blocked clients.
     Wait(u64),
     /// The question whether bulk work is making progress in this partition.
@@ -94,6 +95,13 @@ pub(crate) enum Owner {
     Sweep(SlotRange),
 }
 
+impl Owner {
+    /// Whether the request is made even while no command runs.
+    const fn is_background(self) -> bool {
+        matches!(self, Self::PubSub(_) | Self::Tracker(_) | Self::Probe(_))
+    }
+}
+
 /// A request that pub/sub makes in the background.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PubSubRequest {
@@ -102,6 +110,15 @@ pub(crate) enum PubSubRequest {
     Announcement,
     /// A read of the event classes, with the number of local changes that preceded it.
     Setting(u64),
+}
+
+/// A request to a partition's tracker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct TrackerRequest {
+    /// The partition's first slot, and the ID of its follower.
+    pub(super) follower: (Slot, u64),
+    /// If the request adds keys or prefixes, its number.
+    pub(super) addition: Option<u64>,
 }
 
 /// Work that reads several partitions at once.
@@ -202,7 +219,7 @@ pub(crate) struct Backend {
     pub(super) rng: Rng,
     pub(crate) mutation: Mutation,
     pub(crate) audience: Audience,
-    /// How many of the flights are probes, or belong to pub/sub's background work.
+    /// How many of the flights are [in the background](Owner::is_background).
     background: usize,
     pub(crate) health: Health,
     /// Whether the feature level allows forwarding.
@@ -275,7 +292,7 @@ impl Failure {
         Self::Unavailable("a daemon sent an unexpected response".to_owned())
     }
 
-    pub(super) fn level_error() -> LimitError {
+    pub(crate) fn level_error() -> LimitError {
         Limit::FeatureLevel.error(format!("ERR {FEATURE_LEVEL_TOO_LOW}"))
     }
 
@@ -356,12 +373,12 @@ fn take_plain(request: &mut Request) -> Option<Operation> {
 /// to live.
 fn from_plain(answer: core::Answer) -> Result<Answer, Error> {
     let item = |Versioned { value, version }| Item { value, version, ttl_ms: None, date: None };
-    let result = match answer {
-        core::Answer::Applied { .. } => OpResult::Done { previous: None },
-        core::Answer::Read { found, .. } => OpResult::Got(found.map(item)),
+    let (at, result) = match answer {
+        core::Answer::Applied { at, .. } => (at, OpResult::Done { previous: None }),
+        core::Answer::Read { found, .. } => (UNCOMMITTED, OpResult::Got(found.map(item))),
         _ => return Err(Error::Protocol("not the answer to a PUT or GET".to_owned())),
     };
-    Ok(Answer::Executed { at: UNCOMMITTED, verdict: Verdict::Then(vec![result]) })
+    Ok(Answer::Executed { at, verdict: Verdict::Then(vec![result]) })
 }
 
 impl Backend {
@@ -518,7 +535,7 @@ impl Backend {
             Request::Turn(TurnRequest::Fetch { is_peek: true, .. }) => (Purpose::Peek, attempt),
             _ if matches!(
                 owner,
-                Owner::Wait(_) | Owner::Parking(_) | Owner::PubSub(_) | Owner::Inquiry(_)
+                Owner::Wait(_) | Owner::Parking(_) | Owner::PubSub(_) | Owner::Tracker(_) | Owner::Inquiry(_)
             ) =>
             {
                 (Purpose::Peek, attempt)
@@ -553,7 +570,7 @@ impl Backend {
     }
 
     fn track(&mut self, op: OpId, flight: Flight) {
-        self.background += usize::from(matches!(flight.owner, Owner::PubSub(_) | Owner::Probe(_)));
+        self.background += usize::from(flight.owner.is_background());
         self.flights.insert(op, flight);
     }
 
@@ -652,7 +669,7 @@ impl Backend {
                 },
             };
             if let Some(flight) = self.flights.swap_remove(&op) {
-                self.background -= usize::from(matches!(flight.owner, Owner::PubSub(_) | Owner::Probe(_)));
+                self.background -= usize::from(flight.owner.is_background());
                 match &outcome {
                     // An executor can answer without a majority.
                     Ok(Answer::Forwarded(_)) => {}

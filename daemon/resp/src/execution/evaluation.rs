@@ -1,5 +1,9 @@
 //! Evaluates a batch of units in order, on one reading of their keys.
 
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+
 use super::backend::too_much_data;
 use super::inputs::Inputs;
 use super::lookups::Lookups;
@@ -38,6 +42,8 @@ pub(super) struct Evaluation {
     reply_bytes: usize,
     /// The lookups of each unit, up to the last that has any.
     pub(super) lookups: Vec<Lookups>,
+    /// The keys of each unit's read-only commands, up to the last unit that [records](Unit::records_reads) any.
+    pub(super) reads: Vec<BTreeSet<Bytes>>,
     /// The view's count of writes when the current step began.
     writes_before: u64,
     /// The refusal that has ended this pass, and where its transaction or command begins.
@@ -102,6 +108,9 @@ impl Evaluation {
                             self.lookups[self.results.len()].note(self.view.get(key).is_some())
                         });
                     }
+                    if unit.records_reads() && op.is_read_only() {
+                        op.for_each_key(|key, _| self.note_read(key.clone()));
+                    }
                     let reply = op.execute(&mut self.view);
                     self.end_step(unit, reply);
                 }
@@ -111,6 +120,11 @@ impl Evaluation {
             }
         }
         true
+    }
+
+    fn note_read(&mut self, key: Bytes) {
+        self.reads.resize(self.results.len() + 1, BTreeSet::new());
+        self.reads[self.results.len()].insert(key);
     }
 
     fn end_step(&mut self, unit: &Unit, mut reply: Reply) {
@@ -181,6 +195,9 @@ impl Evaluation {
         if unit < self.lookups.len() {
             self.lookups.remove(unit);
         }
+        if unit < self.reads.len() {
+            self.reads.remove(unit);
+        }
         self.writers.iter_mut().chain(&mut self.publishers).filter(|at| **at > unit).for_each(|at| *at -= 1);
         true
     }
@@ -221,7 +238,8 @@ impl Evaluation {
     pub(super) fn handle_script(&mut self, units: &[Unit], outcome: Result<Outcome, LimitError>) {
         let Some((call, _)) = self.scripts(units).next() else { return };
         let reply = match outcome {
-            Ok(Outcome { reply, effects, .. }) if call.permits(&effects, &self.view) => {
+            Ok(Outcome { reply, effects, reads, .. }) if call.permits(&effects, &self.view) => {
+                reads.into_iter().for_each(|key| self.note_read(key));
                 self.view.replay(effects);
                 reply.map_or_else(Reply::Refused, Reply::Encoded)
             }

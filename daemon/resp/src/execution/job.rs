@@ -12,6 +12,7 @@ mod compact;
 mod demands;
 mod effort;
 mod following;
+mod footprints;
 mod memory;
 mod passes;
 mod postponed;

@@ -1,5 +1,6 @@
 //! Commands of one connection that take effect together: one command, a transaction, or part of a pipeline.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
@@ -7,7 +8,7 @@ use bytes::Bytes;
 use haystack_wire::Instant;
 use haystack_wire::database::Database;
 use haystack_wire::ids::{LogIndex, Version};
-use haystack_wire::message::data::{OpResult, Transaction};
+use haystack_wire::message::data::{OpResult, Transaction, UNCOMMITTED};
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::forward::Number;
 use haystack_wire::message::rows::Select;
@@ -15,6 +16,7 @@ use haystack_wire::slot::slot_of;
 
 use super::audience::Audience;
 use super::backend::{Backend, ConnectionId, Failure};
+use super::footprint::Footprint;
 use super::report::{Decline, Terms};
 use super::reservations::Reservation;
 use super::sizing::Sizing;
@@ -26,6 +28,7 @@ use crate::commands::op::Op;
 use crate::commands::pubsub::{Publication, add_post, mailbox, posting_database};
 use crate::commands::script::Call;
 use crate::commands::view::Need;
+use crate::locked::Locked;
 use crate::protocol::limit::{Limit, LimitError};
 use crate::protocol::reply::Reply;
 
@@ -166,6 +169,8 @@ pub(crate) struct Unit {
     pub(super) guessed_failure: Option<Box<Failure>>,
     /// A key of each of the connection's writes of unknown outcome. A script must not overtake such a write.
     pub(crate) doubted: Box<[Bytes]>,
+    /// Set by [`Self::leave_footprint`].
+    pub(super) footprint: Option<Locked<Footprint>>,
 }
 
 #[derive(Debug)]
@@ -206,6 +211,15 @@ impl Step {
         match self {
             Self::Op(op) => op.writes(),
             Self::Script(call) => call.scope.writes(),
+            Self::Reply(_) => false,
+        }
+    }
+
+    /// Whether the step is a read-only command, or a script that may call one.
+    pub(crate) fn may_be_cached(&self) -> bool {
+        match self {
+            Self::Op(op) => op.is_read_only(),
+            Self::Script(call) => !call.only_loads,
             Self::Reply(_) => false,
         }
     }
@@ -258,6 +272,33 @@ impl Unit {
             batch_max: BATCH_UNITS_MAX,
             guessed_failure: None,
             doubted: Box::default(),
+            footprint: None,
+        }
+    }
+
+    /// Makes the unit run on this daemon, and record its commit and, if asked to, its reads.
+    pub(crate) fn leave_footprint(&mut self, has_reads: bool) -> Locked<Footprint> {
+        if matches!(self.route, Route::Open { .. }) {
+            self.route = Route::Here;
+        }
+        if has_reads {
+            self.method = Method::Job;
+            for step in &mut self.steps {
+                if let Step::Script(call) = step {
+                    call.scope.reads = Some(BTreeSet::new());
+                }
+            }
+        }
+        self.footprint.insert(Locked::new(Footprint { has_reads, ..Footprint::default() })).clone()
+    }
+
+    pub(super) fn records_reads(&self) -> bool {
+        self.footprint.as_ref().is_some_and(|footprint| footprint.read().has_reads)
+    }
+
+    pub(super) fn record_commit(&self, at: Version) {
+        if let Some(footprint) = self.footprint.as_ref().filter(|_| at != UNCOMMITTED) {
+            footprint.write().commit = Some(at);
         }
     }
 

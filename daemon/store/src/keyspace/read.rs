@@ -6,6 +6,7 @@ use haystack_instrument::mutation::mutated;
 use haystack_wire::ids::{LogIndex, Version};
 use haystack_wire::message::client::{Pair, Versioned};
 use haystack_wire::message::data::{Date, Item, Listed, Observed};
+use haystack_wire::message::tracking::CachedKey;
 
 use super::Keyspace;
 use crate::layout::{holder, remaining_ms};
@@ -75,6 +76,19 @@ impl Keyspace {
         }
         let value = if needs_value { record.share() } else { Bytes::new() };
         Some(Item { value, version: record.version, ttl_ms: self.ttl_ms(deadline, time), date: None })
+    }
+
+    /// If a key is no longer as it was read, the position of its latest change, as far as that is known. The position is
+    /// never before the read.
+    pub fn change_since(&self, cached: &CachedKey) -> Option<LogIndex> {
+        let Some(item) = self.item(&cached.key, false, 0) else {
+            return cached.version.map(|_| self.rows.applied.max(cached.at));
+        };
+        let deadline = self.rows.row(Table::Deadlines, &cached.key).map(|row| row.version.index);
+        let is_current = cached.version == Some(item.version)
+            && cached.expires == deadline.is_some()
+            && deadline.is_none_or(|index| index < cached.at);
+        (!is_current).then(|| item.version.index.max(deadline.unwrap_or_default()).max(cached.at))
     }
 
     /// Like [`Self::item`], but for an absent key returns a position since which it has not been set.

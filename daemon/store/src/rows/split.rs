@@ -102,6 +102,7 @@ impl Rows {
             overlays: Overlays::default(),
             stats: StoreStats::default(),
             long_entry: None,
+            journal: None,
         };
         self.last = last;
         self.removals.shrink_to(self.slots());

@@ -127,6 +127,7 @@ impl GroupState {
             }
             Query::Observe { .. }
             | Query::Wait { .. }
+            | Query::Track { .. }
             | Query::Count { .. }
             | Query::ListTyped { .. }
             | Query::ChangesTyped { .. }

@@ -32,6 +32,9 @@ const fn out_of_reach(mutation: Mutation) -> Option<&'static str> {
         }
         Mutation::BallotReused => Some("an election always picks a ballot above all known ones"),
         Mutation::WatchUnguarded => Some("no workload orders `EXEC` against a key that comes and goes"),
+        Mutation::TrackedWithoutCheck | Mutation::TrackerLossIgnored | Mutation::PrefixGapIgnored => {
+            Some("no workload caches keys")
+        }
         Mutation::SupplyOmitsWrites | Mutation::SupplyMixesVersions | Mutation::SupplyUnvalidated => {
             Some("no workload has undeclared reads in EVAL_RO, or after a write in MULTI")
         }

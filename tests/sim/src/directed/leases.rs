@@ -82,6 +82,9 @@ pub(super) fn a_lease_that_is_lengthened(mutations: Mutations) -> Check {
     script.read(0)?;
     ensure!(script.is_answered(), Live, "the leader has obtained no lease");
     script.set_lease(0, 1_000)?;
+    // The followers' leases end.
+    script.only_awake(&[1, 2]);
+    script.run(210)?;
     script.name_successor(1)?;
     write_at_new_leader(&mut script)?;
     script.read(0)?;

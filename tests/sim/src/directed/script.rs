@@ -11,13 +11,14 @@ use haystack_core::mutation::Mutations;
 use haystack_kit::{Faults, Network};
 use haystack_wire::Instant;
 use haystack_wire::ids::{HistoryId, LogIndex, NodeId, SessionId};
+use haystack_wire::keys::Rights;
 use haystack_wire::message::client::{Command, Outcome, Request, RequestBody, Write};
 use haystack_wire::rng::Rng;
 
 use crate::check::linear::{Action, Answer, Call, Verdict, search};
 use crate::check::references::ReferenceLogs;
 use crate::check::{Check, Violation, ensure};
-use crate::harness::{GROUP, Harness, Host, Message, Packet, SLOTS, config, id, index};
+use crate::harness::{GROUP, Harness, Host, Message, Packet, SLOTS, config, id, index, origin};
 use crate::value;
 
 /// The one key that is written.
@@ -238,12 +239,27 @@ impl Script {
 
     /// Submits a read to `voter`, which forwards it with its vote to the replica that it should take for the `leader`.
     pub(super) fn read_through(&mut self, voter: usize, leader: usize) -> Check {
+        let request = self.begin_read();
+        self.forward_with_vote(voter, id(leader), &request);
+        self.settle()
+    }
+
+    /// Submits a read to `leader` with a vote for its ballot, from a node that is not in the view.
+    pub(super) fn read_through_learner(&mut self, leader: usize) -> Check {
+        let request = self.begin_read();
+        let learner = id(self.hosts.len());
+        let vote = self.group(leader).vote_for(id(leader)).expect("a leader is promised to itself");
+        self.act(leader, |group, now, sink| {
+            group.on_request(now, origin(&request), Rights::ALL, &request, sink);
+            group.on_vote(learner, vote, origin(&request), request.id);
+        })
+    }
+
+    fn begin_read(&mut self) -> Request {
         self.moment += 1;
         self.calls.push(Call { start: self.moment, end: None, action: Action::Get, answer: Answer::Unknown });
         let body = RequestBody::Get { key: Bytes::from_static(KEY), stale: false };
-        let request = Request { id: self.calls.len() as u64, group: GROUP, history: HistoryId(0), body };
-        self.forward_with_vote(voter, id(leader), &request);
-        self.settle()
+        Request { id: self.calls.len() as u64, group: GROUP, history: HistoryId(0), body }
     }
 
     /// Changes the length of the leases that `replica` requests.

@@ -38,6 +38,16 @@ pub(super) fn a_vote_among_five(mutations: Mutations) -> Check {
     script.end()
 }
 
+/// A node outside the view follows a deposed leader without standing in the way of an election.
+pub(super) fn a_vote_of_a_learner(mutations: Mutations) -> Check {
+    let mut script = Script::new(3, Limits::default(), mutations)?;
+    script.write(0, 1)?;
+    script.link_only(&[1, 2]);
+    write_at_new_leader(&mut script)?;
+    script.read_through_learner(0)?;
+    script.end()
+}
+
 /// A delayed vote says nothing about the reads that began after it was taken.
 pub(super) fn a_vote_that_comes_late(mutations: Mutations) -> Check {
     let mut script = Script::new(3, Limits::default(), mutations)?;

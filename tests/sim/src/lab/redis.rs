@@ -10,6 +10,7 @@ pub(crate) mod resends;
 pub(crate) mod scripts;
 #[cfg(test)]
 mod tests;
+pub(crate) mod tracking;
 pub(crate) mod watches;
 pub(crate) mod withdrawal;
 pub(crate) mod zones;

@@ -45,7 +45,8 @@ pub(crate) fn transaction(lines: impl IntoIterator<Item = String>) -> Vec<Comman
         .concat()
 }
 
-/// Decodes one RESP2 reply and advances `bytes` past it. Returns `None` if the reply is incomplete or malformed.
+/// Decodes one reply and advances `bytes` past it. Returns `None` if the reply is incomplete or malformed. The pushes
+/// and maps of RESP3 become arrays.
 pub(super) fn decode(bytes: &mut &[u8]) -> Option<Reply> {
     let end = bytes.windows(2).position(|pair| pair == b"\r\n")?;
     let (kind, text) = std::str::from_utf8(&bytes[..end]).ok()?.split_at_checked(1)?;
@@ -54,15 +55,16 @@ pub(super) fn decode(bytes: &mut &[u8]) -> Option<Reply> {
         ("+", _) => Reply::Status(text.to_owned().into()),
         ("-", _) => Reply::error(text.to_owned()),
         (":", _) => Reply::Integer(text.parse().ok()?),
-        ("$", "-1") => Reply::Nil,
+        ("$", "-1") | ("_", "") => Reply::Nil,
         ("*", "-1") => Reply::NilArray,
         ("$", _) => {
             let (value, rest) = bytes.split_at_checked(text.parse().ok()?)?;
             *bytes = rest.strip_prefix(b"\r\n")?;
             Reply::Bulk(Bytes::copy_from_slice(value))
         }
-        ("*", _) => {
-            Reply::Array((0..text.parse::<usize>().ok()?).map(|_| decode(bytes)).collect::<Option<_>>()?)
+        ("*" | ">" | "%", _) => {
+            let len = text.parse::<usize>().ok()? * if kind == "%" { 2 } else { 1 };
+            Reply::Array((0..len).map(|_| decode(bytes)).collect::<Option<_>>()?)
         }
         _ => return None,
     })
@@ -197,6 +199,11 @@ impl Connection {
     /// The channels and payloads of the messages since the last call.
     pub(crate) fn take_messages(&self) -> Vec<(Bytes, Bytes)> {
         self.socket.borrow_mut().messages.as_mut().map(std::mem::take).unwrap_or_default()
+    }
+
+    /// The [pushes](Socket::pushes) since the last call.
+    pub(crate) fn take_pushes(&self) -> Vec<(Reply, Option<Command>)> {
+        std::mem::take(&mut self.socket.borrow_mut().pushes)
     }
 
     /// Repeats a command while it fails without effect, or gets `OOM`. A full disk refuses even `HAYSTACK.RESOLVE`.

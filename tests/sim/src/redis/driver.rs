@@ -264,7 +264,13 @@ impl Driver {
         let mut socket = link.socket.borrow_mut();
         let mut rest = &link.received[..];
         while !rest.is_empty() {
+            let is_push = rest[0] == b'>';
             let reply = decode(&mut rest);
+            if let Some(push) = reply.as_ref().filter(|_| is_push) {
+                let next = socket.pending.front().map(|(command, _)| command.clone());
+                socket.pushes.push((push.clone(), next));
+                continue;
+            }
             if let (Some(messages), Some(Reply::Array(items))) = (&mut socket.messages, &reply)
                 && let [_, _, Reply::Bulk(channel), Reply::Bulk(payload)] = &items[..]
             {

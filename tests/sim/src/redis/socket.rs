@@ -21,6 +21,8 @@ pub(super) struct Socket {
     pub(super) replies: Vec<Reply>,
     /// Once the connection has subscribed, the channels and payloads of the messages that it has received.
     pub(super) messages: Option<Vec<(Bytes, Bytes)>>,
+    /// The RESP3 pushes, each with the command that was next to be answered when it arrived.
+    pub(super) pushes: Vec<(Reply, Option<Command>)>,
     /// Whether the client has closed the connection, and the gateway has yet to notice.
     pub(super) is_closing: bool,
     /// When the connection was closed, or its gateway died.

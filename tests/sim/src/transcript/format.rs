@@ -171,7 +171,7 @@ fn message(payload: &[u8], between_daemons: bool, names: &Names) -> Vec<Line> {
             let (group, words) = view(&message, names);
             of_group(Topic::Views, group, words)
         }
-        Some(PeerMessage::Forward { request, .. }) => {
+        Some(PeerMessage::Forward { request, .. } | PeerMessage::VotedForward { request, .. }) => {
             one(Topic::Clients, None, format!("Forward {}", request.id))
         }
         Some(PeerMessage::Forwarded { reply, .. }) => {

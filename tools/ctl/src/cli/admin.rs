@@ -206,7 +206,8 @@ pub(crate) struct ConfigGet {
 #[derive(Debug, StructOpt)]
 pub(crate) struct ConfigSet {
     /// Setting name, as `config get` lists them. With auto_split, partitions split above partition_size: by default
-    /// 1GiB, or a quarter of the median memory limit if that is less
+    /// 1GiB, or a quarter of the median memory limit if that is less. With read_lease (`on`, `off`, `default`, or 200ms
+    /// to 1s), leaders serve reads alone, but a leader whose clock stops can return stale data
     #[structopt(value_name = "KEY")]
     pub(crate) key: String,
     /// New value: a number, a duration (`30s`), a size (`10MiB`), `yes` or `no`

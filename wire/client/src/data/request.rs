@@ -113,9 +113,7 @@ impl Request {
     /// How long the leader may hold the request. Its deadline should allow for this on top of the usual timeout.
     pub fn wait(&self) -> Duration {
         match self {
-            Self::Query(Query::Watch { wait_ms, .. } | Query::Wait { wait_ms, .. }) => {
-                Duration::from_millis(u64::from(*wait_ms))
-            }
+            Self::Query(query) => Duration::from_millis(query.wait_ms().unwrap_or(0).into()),
             _ => Duration::ZERO,
         }
     }

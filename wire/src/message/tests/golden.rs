@@ -30,7 +30,9 @@ use crate::message::backup::BackupReply;
 use crate::message::broadcast::{BroadcastMessage, Entries, Entry, EntryKind};
 use crate::message::client::*;
 use crate::message::directory::*;
-use crate::message::election::{GroupHeartbeat, Heartbeat, HeartbeatAck, HeartbeatBody, LeaderCheck};
+use crate::message::election::{
+    GroupHeartbeat, Heartbeat, HeartbeatAck, HeartbeatBody, LeaderCheck, ReadVote,
+};
 use crate::message::gateways::{GatewayReport, PrimaryChoice};
 use crate::message::large::LargeReply;
 use crate::message::memory::{Footprint, MemoryReport, PartitionSize};
@@ -300,6 +302,7 @@ fn servers() -> Vec<(ServerMessage, String)> {
         (reply(None), "01 404d 00 08 01".to_owned()),
         (reply(hint(None)), "01 404d 01 02 05 00 08 01".to_owned()),
         (reply(hint(Some(B))), "01 404d 01 02 05 01 bb*16 08 01".to_owned()),
+        (ServerMessage::TakesVotes(true), "05 01".to_owned()),
         (ServerMessage::Map { id: 77, map: None }, "02 404d 00".to_owned()),
         (ServerMessage::Map { id: 77, map: Some(map()) }, format!("02 404d 01 {MAP}")),
         (admin(AdminReply::Status(Box::new(status()))), format!("03 404d 01 {STATUS}")),
@@ -341,6 +344,14 @@ fn peers() -> Vec<(PeerMessage, String)> {
         ),
         (PeerMessage::SnapshotShare { group, snapshot }, "0f 05 43e8 d1*16 c1*8".to_owned()),
         (PeerMessage::SnapshotGone { group, snapshot }, "10 05 43e8 d1*16 c1*8".to_owned()),
+        (
+            PeerMessage::VotedForward {
+                token,
+                vote: ReadVote { view: ViewId(2), n: 3 },
+                request: request.clone(),
+            },
+            "24 3132333435363738 02 03 404d 05 00 02 03 'key' 00".to_owned(),
+        ),
         (PeerMessage::Forward { token, request }, "06 3132333435363738 404d 05 00 02 03 'key' 00".to_owned()),
         (PeerMessage::Forwarded { token, reply }, "07 3132333435363738 404d 00 06".to_owned()),
         (
@@ -502,5 +513,5 @@ fn server_messages_match_golden_bytes() {
 fn peer_messages_match_golden_bytes() {
     let samples = borrowed([peers(), copies::peers()].concat());
     check(&samples);
-    has_all_kinds(&samples, 0, 35);
+    has_all_kinds(&samples, 0, 36);
 }

@@ -19,6 +19,7 @@ mod fairness;
 mod guards;
 mod large;
 mod options;
+mod trackers;
 mod waits;
 
 const PLAIN: CommitOptions = CommitOptions {

@@ -75,12 +75,13 @@ impl Gateway {
     }
 
     fn update_share(&mut self) {
-        let Shared { memory, blocked, backend, index, .. } = &self.shared;
+        let Shared { memory, blocked, backend, index, tracking, .. } = &self.shared;
         let subscriptions = if *index == 0 { backend.audience.local().read().weight } else { 0 };
         let standing = self.connections.len() * memory.connection_bytes()
             + memory.cache_bytes
             + blocked.bytes
             + blocked.returns.bytes()
+            + tracking.bytes()
             + subscriptions;
         if self.is_bulk_lane() {
             // Reservations cover this lane's jobs.

@@ -79,6 +79,7 @@ impl Executor {
             route: old.route,
             submitted: now,
             doubted: old.doubted,
+            footprint: old.footprint,
             rivalry: Rivalry { is_contested: old.rivalry.busy_keys != 0, ..Rivalry::default() },
             ..Unit::new(owner, old.steps, now + UNIT_TIME_MAX)
         };

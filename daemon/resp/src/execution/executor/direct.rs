@@ -58,6 +58,9 @@ impl Executor {
         {
             backend.acknowledge(now, key.clone());
         }
+        if let Ok(Answer::Executed { at, verdict: Verdict::Then(_) | Verdict::Otherwise(_) }) = outcome {
+            unit.record_commit(at);
+        }
         match outcome {
             // Before a locking read, a job has found no collection. Another job would only be invalidated again.
             Ok(Answer::Executed { verdict: Verdict::Then(results), .. })

@@ -73,6 +73,7 @@ impl Executor {
                 return Next::Defer;
             }
         } else if unit.is_pipeline()
+            && unit.footprint.is_none()
             && unit.steps.iter().all(|step| step.as_read().is_some())
             && (!spans || self.reads.is_sharing(now))
         {

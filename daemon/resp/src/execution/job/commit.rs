@@ -50,6 +50,7 @@ impl Job {
             self.evaluation.repeat(&self.inputs, false);
             return self.evaluate(cx);
         }
+        self.record_reads();
         if !self.write_reports(cx) {
             return Ok(self.abandon());
         }
@@ -279,6 +280,8 @@ impl Job {
                         self.take_compact_results(&results);
                     }
                     self.position_reports(at.index);
+                    // A commit without writes runs as a read, whose position is that of another client's next write.
+                    self.evaluation.writers.iter().for_each(|unit| self.units[*unit].record_commit(at));
                     return Ok(Progress::Done);
                 }
                 self.conflicts += 1;

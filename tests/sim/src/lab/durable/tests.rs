@@ -458,3 +458,13 @@ fn inspect_reads_the_whole_log_when_the_manifest_is_missing() {
         assert_eq!(read(&mut disk), (states, true), "round {round}");
     }
 }
+
+#[test]
+fn the_only_node_of_a_cluster_serves_without_waiting_for_leases() {
+    let mut sim = start(1, scenario(1, 1));
+    sim.world.restart(0);
+    let restarted = sim.world.now();
+    sim.await_state("the node has stopped serving", |world| !is_serving(world)).unwrap();
+    sim.await_state("the node serves", is_serving).unwrap();
+    assert!(sim.world.now() - restarted < SECONDS, "{} ns", sim.world.now() - restarted);
+}

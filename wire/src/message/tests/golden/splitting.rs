@@ -14,7 +14,7 @@ pub(super) fn clients() -> [(ClientMessage, String); 2] {
         .map(|(setting, bytes)| (ClientMessage::SetSplitting { id: 77, setting }, format!("06 404d {bytes}")))
 }
 
-pub(super) fn peers() -> [(PeerMessage, String); 3] {
+pub(super) fn peers() -> [(PeerMessage, String); 4] {
     let slots = SlotRange { first: Slot(1), last: Slot(4) };
     let distribution = Some(Distribution {
         record_bytes: 7,
@@ -28,6 +28,10 @@ pub(super) fn peers() -> [(PeerMessage, String); 3] {
         (
             PeerMessage::Load(Box::new(report)),
             "1a 404d 0a 01 01 05 0001 0004 09 08 01 07 01 0002 01 0001 0004 01 0003",
+        ),
+        (
+            PeerMessage::SetSplitting { mark: 77, setting: SplitSetting::ReadLease(Some(400)) },
+            "1b 404d 03 01 4190",
         ),
         (PeerMessage::SetSplitting { mark: 77, setting: SplitSetting::PartitionSize(None) }, "1b 404d 02 00"),
         (PeerMessage::Oversized(vec![Oversized { group: GROUP, slot: Slot(2) }]), "1c 01 05 0002"),
