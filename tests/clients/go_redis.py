@@ -28,7 +28,7 @@ def encode(commands):
 
 
 class Connection:
-    """A RESP2 connection that returns errors as values, and never resends."""
+    """A connection that returns errors as values, and never resends. A push of RESP3 becomes a tuple."""
 
     def __init__(self, port, library=None):
         self.socket = socket.create_connection((HOST, port), PATIENCE)
@@ -50,12 +50,16 @@ class Connection:
                 return ReplyError(text)
             case ":", number:
                 return int(number)
-            case "$" | "*", "-1":
+            case ("$" | "*", "-1") | ("_", ""):
                 return None
             case "$", length:
                 return self.input.read(int(length) + 2)[:-2].decode()
-            case "*", count:
+            case "*" | "~", count:
                 return [self.read() for _ in range(int(count))]
+            case ">", count:
+                return tuple(self.read() for _ in range(int(count)))
+            case "%", count:
+                return {self.read(): self.read() for _ in range(int(count))}
             case _, text:
                 return text
 
