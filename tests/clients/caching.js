@@ -5,7 +5,7 @@ async function main(library, port) {
   const { createClient } = require(library);
   const client = await createClient({ url: `redis://127.0.0.1:${port}`, RESP: 3, clientSideCache: {} }).connect();
   for await (const key of readline.createInterface({ input: process.stdin })) {
-    console.log(await client.get(key).catch(() => "error"));
+    process.stdout.write(`${await client.get(key).catch(() => "error")}\n`);
   }
   client.destroy();
 }

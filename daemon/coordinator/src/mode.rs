@@ -98,10 +98,12 @@ pub fn mode_with_setting(mode: ClusterMode, setting: SplitSetting) -> Result<(Cl
         SplitSetting::PartitionSize(Some(..PARTITION_SIZE_MIN)) => {
             return Err(format!("partition_size must be at least {PARTITION_SIZE_MIN} bytes"));
         }
-        SplitSetting::ReadLease(None) => "each daemon follows its own config file",
+        SplitSetting::ReadLease(None) => {
+            "each daemon follows its own config file, and has no leases unless that sets read_lease"
+        }
         SplitSetting::ReadLease(Some(0)) => "reads consult a majority",
         SplitSetting::ReadLease(Some(LEASE_MIN..=LEASE_MAX)) => {
-            "leaders serve reads alone, and rely on the rates of the hosts' clocks"
+            "leaders serve reads alone, and one whose clock stops can return stale data"
         }
         SplitSetting::ReadLease(_) => {
             return Err(format!("read_lease must be 0 or {LEASE_MIN} to {LEASE_MAX} milliseconds"));

@@ -175,7 +175,7 @@ pub(crate) enum Command {
     Plans(Plans),
     /// Cancel a plan that is not yet decided
     Abort(Abort),
-    /// Show or change cluster-wide settings
+    /// Show or change cluster-wide settings: repairs, splits, read leases
     Config(Config),
     /// Check whether it is safe to restart the next node; exit 1 if not
     RollingCheck(RollingCheck),

@@ -38,6 +38,7 @@ impl Session {
         profile.subscriptions = [TopicKind::Channel, TopicKind::Pattern, TopicKind::Shard]
             .map(|kind| self.subscriber.count(kind));
         profile.queued = self.multi().map(|multi| multi.queued.len());
+        profile.redirect = self.redirect();
         profile.tracking.clear();
         profile.tracking.extend(self.tracked.iter().flat_map(|tracked| tracked.flags()));
     }

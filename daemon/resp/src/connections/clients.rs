@@ -53,6 +53,8 @@ pub(super) struct Profile {
     pub(super) subscriptions: [usize; 3],
     /// The flags that describe the connection's tracking.
     pub(super) tracking: String,
+    /// With tracking, the ID of the connection that gets the invalidations, or 0 for this one.
+    pub(super) redirect: Option<u64>,
 }
 
 /// A connection's entry in `CLIENT LIST`. Only the connection's own gateway writes it, except for the backlog.
@@ -109,7 +111,7 @@ impl Client {
     /// The connection's line in `CLIENT LIST`.
     pub(super) fn line(&self, now: Instant) -> String {
         let is_subscriber = self.is_subscriber();
-        let Profile { name, user, library, database, protocol, queued, subscriptions, tracking } =
+        let Profile { name, user, library, database, protocol, queued, subscriptions, tracking, redirect } =
             &*self.profile.read();
         let flags = [('P', is_subscriber), ('x', queued.is_some()), ('b', self.is_blocked.load(Relaxed))];
         let flags = flags.into_iter().filter_map(|(flag, is_set)| is_set.then_some(flag));
@@ -121,12 +123,14 @@ impl Client {
         let [sub, psub, ssub] = subscriptions;
         format!(
             "id={} addr={remote} laddr={local} name={name} age={age} idle={idle} flags={} db={} sub={sub} psub={psub} \
-             ssub={ssub} multi={} cmd={} user={user} resp={protocol} lib-name={library} lib-ver={version}\n",
+             ssub={ssub} multi={} cmd={} user={user} redir={} resp={protocol} lib-name={library} \
+             lib-ver={version}\n",
             self.number,
             if flags.is_empty() { "N" } else { &flags },
             database.number(),
             queued.map_or(-1, usize::cast_signed),
             COMMANDS.get(self.command.load(Relaxed)).map_or("NULL", |command| command.name),
+            redirect.map_or(-1, u64::cast_signed),
         )
     }
 }

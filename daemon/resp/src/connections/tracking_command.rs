@@ -199,11 +199,14 @@ impl Session {
         Ok(OK)
     }
 
+    /// See [`Profile::redirect`](super::clients::Profile::redirect).
+    pub(super) fn redirect(&self) -> Option<u64> {
+        self.tracked.as_ref().map(|tracked| tracked.redirect.as_ref().map_or(0, |target| target.number))
+    }
+
     /// `CLIENT GETREDIR`.
     pub(super) fn redirect_id(&self) -> Reply {
-        let id =
-            |tracked: &Tracked| tracked.redirect.as_ref().map_or(0, |target| target.number.cast_signed());
-        Reply::Integer(self.tracked.as_deref().map_or(-1, id))
+        Reply::Integer(self.redirect().map_or(-1, u64::cast_signed))
     }
 
     /// `CLIENT TRACKINGINFO`.

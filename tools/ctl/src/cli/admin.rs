@@ -210,7 +210,7 @@ pub(crate) struct ConfigSet {
     /// to 1s), leaders serve reads alone, but a leader whose clock stops can return stale data
     #[structopt(value_name = "KEY")]
     pub(crate) key: String,
-    /// New value: a number, a duration (`30s`), a size (`10MiB`), `yes` or `no`
+    /// New value: a number, a duration (`30s`), a size (`10MiB`), `yes` or `on`, `no` or `off`, or `default`
     #[structopt(value_name = "VALUE", allow_hyphen_values = true)]
     pub(crate) value: String,
     #[structopt(flatten)]

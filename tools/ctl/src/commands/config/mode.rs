@@ -46,8 +46,9 @@ fn parse_lease(value: &str) -> Result<Option<u16>, String> {
         return Ok(None);
     }
     let millis = match units::boolean(value) {
-        Ok(is_on) => Some(if is_on { LEASE_ON } else { 0 }),
-        Err(_) => units::duration(value, Duration::from_millis(1))
+        // Like any other number, `1` counts as milliseconds.
+        Ok(is_on) if value != "1" => Some(if is_on { LEASE_ON } else { 0 }),
+        _ => units::duration(value, Duration::from_millis(1))
             .ok()
             .and_then(|it| it.as_millis().try_into().ok()),
     };
@@ -104,7 +105,7 @@ mod tests {
             assert_eq!(shown(value).unwrap(), expected);
         }
         assert_eq!(shown("default").unwrap(), "default");
-        for value in ["199ms", "1001", "70s", "soon", ""] {
+        for value in ["1", "199ms", "1001", "70s", "soon", ""] {
             assert!(shown(value).unwrap_err().message.contains("200ms to 1000ms"), "{value}");
         }
     }
