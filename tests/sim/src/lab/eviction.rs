@@ -78,7 +78,7 @@ fn evict(sim: &mut Cluster, at: usize, rate: u64) -> Check {
     set_paused(sim, at, true);
     // The links would otherwise deliver everything that the follower has missed.
     set_loss(&mut sim.world, 150_000);
-    sim.pass(3 * SECONDS)?;
+    sim.pass(2 * SECONDS)?;
     set_loss(&mut sim.world, 0);
     set_paused(sim, at, false);
     sim.await_state("the follower is evicted", |world| is_evicted(world, at))

@@ -63,6 +63,10 @@ fn evicted_voter_gets_a_snapshot_from_a_leader_that_has_the_whole_log() -> Check
     sim.world.restart(other);
     sim.pass(3 * SECONDS)?;
     sim.world.scenario.limits.tail_min = short;
+    // If the restarted node has needed a snapshot, the leader keeps the entries after it for a while.
+    let start = |world: &World| world.replica(leader, GROUP).unwrap().broadcast().compacted();
+    let held = start(&sim.world);
+    sim.await_state("the leader trims its log", |world| start(world) > held)?;
     evict(&mut sim, at, SLOW_RATE)?;
     set_paused(&mut sim, leader, true);
     sim.await_state("the follower has its state", |world| !is_evicted(world, at))?;
