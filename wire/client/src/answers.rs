@@ -127,7 +127,7 @@ impl Answered<'_> {
             (Some(Data::Large(_)), outcome) => return self.on_large_decision(now, outcome),
             (Some(Data::Transaction(_)), outcome) => return self.on_home(outcome),
             (
-                Some(Data::Query(_) | Data::Turn(_) | Data::Release(_) | Data::Part(_)),
+                Some(Data::Query(_) | Data::Turn(_) | Data::Release(_) | Data::Part(_) | Data::Track(_)),
                 Outcome::Response(response),
             ) => Some(data::Answer::Response(take_response(response))),
             (Some(Data::Backup(_)), Outcome::Backup(reply)) => {

@@ -95,7 +95,7 @@ impl Request {
             Self::Resolve(ticket) => ticket.key.len(),
             Self::Query(query) => keys_of(query).map(Bytes::len).sum(),
             Self::Turn(request) => request.keys().map(Bytes::len).sum(),
-            Self::Backup(_) => 0,
+            Self::Backup(_) | Self::Track(_) => 0,
             Self::Large(commit) => commit.transaction.encoded_len(),
         }
     }
@@ -111,7 +111,7 @@ pub(super) fn keys_of(query: &Query) -> impl Iterator<Item = &Bytes> {
         Query::Watch { pattern, .. } | Query::ChangesTyped { pattern, .. } => {
             (&[][..], Some(pattern.bytes()), None)
         }
-        Query::Wait { .. } | Query::Track { .. } => (&[][..], None, None),
+        Query::Wait { .. } => (&[][..], None, None),
     };
     let awaited = if let Query::Wait { keys, .. } = query { &keys[..] } else { &[] };
     keys.iter()
@@ -172,7 +172,7 @@ pub(super) fn check(request: &Request, limits: &Limits) -> Result<(), Invalid> {
             _ => Ok(request.keys().try_for_each(|key| data::check_key(key, limits))?),
         },
         Request::Large(commit) => data::check_items(&commit.transaction, limits),
-        Request::Backup(_) => Ok(()),
+        Request::Backup(_) | Request::Track(_) => Ok(()),
     }
 }
 

@@ -17,7 +17,7 @@ use haystack_wire::keys::KeyRing;
 use haystack_wire::link::{Endpoint, EndpointConfig, LinkStats, Transmit};
 use haystack_wire::message::admin::AdminRequest;
 use haystack_wire::message::client::COMMAND_LIMIT;
-use haystack_wire::message::data::{Expiry, Transaction, UNCOMMITTED};
+use haystack_wire::message::data::{Expiry, Query, Transaction, UNCOMMITTED};
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::inspection::Question;
 use haystack_wire::message::maintenance::Maintenance;
@@ -213,8 +213,9 @@ impl Client {
             return self.submit_oversized(now, core::mem::take(transaction), false, reason, deadline);
         }
         checked.map_err(Invalid::into_error)?;
-        let is_query = matches!(request, Request::Query(_));
-        self.retries.has_watched |= matches!(&request, Request::Query(query) if query.wait_ms().is_some());
+        let is_query = matches!(request, Request::Query(_) | Request::Track(_));
+        self.retries.has_watched |=
+            matches!(request, Request::Query(Query::Watch { .. } | Query::Wait { .. }) | Request::Track(_));
         let data = Data::new(
             request,
             self.oversized.part_size,

@@ -10,6 +10,7 @@ use haystack_wire::message::data::{Call, Change, Query, WATCH_WAIT_MAX_MS};
 use haystack_wire::message::inspection::Question;
 use haystack_wire::message::maintenance::Maintenance;
 use haystack_wire::message::splitting::SplitSetting;
+use haystack_wire::message::tracking::TrackRequest;
 use haystack_wire::message::turn::{CommitOptions, TurnRequest};
 use haystack_wire::slot::slot_of;
 
@@ -111,10 +112,9 @@ impl Work {
                 matches!(operation, Operation::Get { stale: false, .. } | Operation::Scan { .. })
             }
             (_, Some(Data::Transaction(coordinator))) => coordinator.is_reading(),
-            (_, Some(Data::Query(query))) => !matches!(
-                query,
-                Query::Watch { .. } | Query::ChangesTyped { .. } | Query::Wait { .. } | Query::Track { .. }
-            ),
+            (_, Some(Data::Query(query))) => {
+                !matches!(query, Query::Watch { .. } | Query::ChangesTyped { .. } | Query::Wait { .. })
+            }
             (_, data) => matches!(data, Some(Data::Turn(TurnRequest::Fetch { is_peek: false, .. }))),
         }
     }
@@ -163,6 +163,7 @@ pub(super) enum Data {
     /// A `Release` that the client sends for a turn that a transaction's own calls will not end.
     Release(TurnRequest),
     Backup(Box<BackupRequest>),
+    Track(Box<TrackRequest>),
     /// A `Prepare` or `Finish` that the client sends for a transaction.
     Part(Part),
     /// A `Resolve` that the client sends to unlock the keys of a transaction that ended with an unknown outcome.
@@ -204,6 +205,7 @@ impl Data {
             Request::Turn(request) => Self::Turn(request),
             Request::Resolve(ticket) => Self::Resolve(ticket),
             Request::Backup(request) => Self::Backup(request),
+            Request::Track(request) => Self::Track(request),
             Request::Query(query) => Self::Query(query),
         })
     }
@@ -223,12 +225,12 @@ impl Data {
                 | Query::ListTyped { slots, .. }
                 | Query::Watch { slots, .. }
                 | Query::ChangesTyped { slots, .. }
-                | Query::Track { slots, .. }
                 | Query::Count { slots },
             ) => Some(*slots),
             Self::Query(Query::Wait { keys, .. }) => span(keys.iter().map(|awaited| slot_of(&awaited.key))),
             Self::Turn(request) | Self::Release(request) => span(request.keys().map(|key| slot_of(key))),
             Self::Backup(request) => Some(request.slots),
+            Self::Track(request) => Some(request.slots),
             Self::Part(part) => Some(part.slots),
             Self::Large(run) => span([slot_of(run.home_key())].into_iter()),
             Self::LargeStep(step) => Some(step.slots),
@@ -238,9 +240,12 @@ impl Data {
 
     /// How long the leader may hold the request, if it is a long poll.
     pub(super) fn wait(&self) -> Option<Duration> {
-        let Self::Query(query) = self else { return None };
-        let ms = query.wait_ms().filter(|ms| *ms > 0)?;
-        Some(Duration::from_millis(ms.min(WATCH_WAIT_MAX_MS).into()))
+        let ms = match self {
+            Self::Query(Query::Watch { wait_ms, .. } | Query::Wait { wait_ms, .. }) => *wait_ms,
+            Self::Track(request) => request.wait_ms(),
+            _ => 0,
+        };
+        (ms > 0).then(|| Duration::from_millis(ms.min(WATCH_WAIT_MAX_MS).into()))
     }
 
     /// Whether the leader is expected to answer without waiting for other clients, so that the time until the answer
@@ -261,6 +266,7 @@ impl Data {
             | Self::Part(_)
             | Self::Fence(..)
             | Self::Release(_)
+            | Self::Track(_)
             | Self::Backup(_) => true,
         }
     }
@@ -270,9 +276,12 @@ impl Data {
         match self {
             Self::Transaction(coordinator) => coordinator.participants.is_some(),
             Self::Part(_) | Self::Fence(..) | Self::Release(_) | Self::Turn(_) | Self::Large(_) => true,
-            Self::Forward(_) | Self::Resolve(_) | Self::Query(_) | Self::Backup(_) | Self::LargeStep(_) => {
-                false
-            }
+            Self::Forward(_)
+            | Self::Resolve(_)
+            | Self::Query(_)
+            | Self::Track(_)
+            | Self::Backup(_)
+            | Self::LargeStep(_) => false,
         }
     }
 
@@ -303,7 +312,12 @@ impl Data {
             Self::Resolve(ticket) => ticket.key.len(),
             Self::Query(query) => keys_of(query).map(Bytes::len).sum(),
             Self::Turn(request) => request.keys().map(Bytes::len).sum(),
-            Self::Part(_) | Self::Release(_) | Self::Fence(..) | Self::Backup(_) | Self::LargeStep(_) => 0,
+            Self::Part(_)
+            | Self::Release(_)
+            | Self::Fence(..)
+            | Self::Track(_)
+            | Self::Backup(_)
+            | Self::LargeStep(_) => 0,
             Self::Large(run) => run.bytes,
         }
     }

@@ -15,7 +15,6 @@ use super::directory::SlotRange;
 use super::forward::Receipt;
 use super::patch::Patch;
 use super::rows::{Excerpt, Type};
-use super::tracking::{self, ChangedKey};
 use crate::ids::{GroupId, HistoryId, LogIndex, SessionId, Slot, Version};
 use crate::slot::slot_of;
 
@@ -355,18 +354,6 @@ impl Call {
     }
 }
 
-impl Query {
-    /// How long the leader may hold the query, if it is of a kind that waits for changes.
-    pub const fn wait_ms(&self) -> Option<u32> {
-        match self {
-            Self::Watch { wait_ms, .. }
-            | Self::Wait { wait_ms, .. }
-            | Self::Track { step: tracking::Step::Poll { wait_ms, .. }, .. } => Some(*wait_ms),
-            _ => None,
-        }
-    }
-}
-
 /// A read-only request. It requires the read right, but no session.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Query {
@@ -448,13 +435,6 @@ pub enum Query {
         keys: Vec<AwaitedKey>,
         /// How long the leader may hold the request.
         wait_ms: u32,
-    },
-    /// Uses a [tracker](tracking). It needs feature level 6.
-    Track {
-        /// The slots that the client expects the partition to own. A mismatch is refused with `WrongGroup`.
-        slots: SlotRange,
-        /// What to do.
-        step: tracking::Step,
     },
     /// Counts a partition's keys. Answered by [`Response::Count`].
     Count {
@@ -601,15 +581,6 @@ pub enum Response {
     },
     /// The positions of the keys of a [`Query::Wait`] that may have changed. It is empty after a timeout.
     Woken(Vec<u32>),
-    /// The token of a [tracker](tracking).
-    Tracker(u64),
-    /// A tracker's oldest changes that its client has not acknowledged.
-    Invalidated {
-        /// The number of changes up to and including these.
-        next: u64,
-        /// The changes, in the order in which the leader has found them.
-        keys: Vec<ChangedKey>,
-    },
     /// The number of keys. During a mass expiry it includes some that have expired.
     Count(u64),
     /// Like [`Self::Observed`], for keys of which some hold collections.

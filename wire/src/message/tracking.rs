@@ -1,10 +1,12 @@
 //! Tells a Redis gateway of changes to the keys that its clients cache (docs/internals/tracking.md).
 //!
 //! A *tracker* is volatile state of one leader. A request that names an unknown one is answered by
-//! [`Response::HistoryLost`](super::data::Response::HistoryLost), since changes may then have been missed.
+//! [`Response::HistoryLost`](super::data::Response::HistoryLost), since changes may then have been missed. The other
+//! replies reuse existing responses too, because the client library has released their type as exhaustive.
 
 use bytes::Bytes;
 
+use super::admin::SlotRange;
 use super::format::{Amount, Blob, Fixed, Flag, Many, Maybe, Plain, record, tagged};
 use super::limits::KEY_LIMIT;
 use crate::ids::{LogIndex, Version};
@@ -29,16 +31,6 @@ pub struct CachedKey {
     pub expires: bool,
 }
 
-/// A key that has changed.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ChangedKey {
-    /// The stored key.
-    pub key: Bytes,
-    /// The log entry that changed it. If that happened before the key was added, the version has group 0, and a position
-    /// that is at least that of the key's read.
-    pub version: Version,
-}
-
 /// The starts of the names, in any database, of which a tracker reports every change.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Prefixes {
@@ -48,10 +40,31 @@ pub struct Prefixes {
     pub list: Vec<Bytes>,
 }
 
-/// What a [`Query::Track`](super::data::Query::Track) does.
+/// A request to a partition's trackers. It travels like a [`Query`](super::data::Query).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TrackRequest {
+    /// What to do.
+    pub step: Step,
+    /// The slots that the client expects the partition to own. A mismatch is refused with `WrongGroup`.
+    pub slots: SlotRange,
+}
+
+impl TrackRequest {
+    /// Whether a command has the tag of such a request.
+    pub const fn matches(command: &[u8]) -> bool {
+        matches!(command, [60..=62, ..])
+    }
+
+    /// How long the leader may hold the request.
+    pub const fn wait_ms(&self) -> u32 {
+        if let Step::Poll { wait_ms, .. } = self.step { wait_ms } else { 0 }
+    }
+}
+
+/// What a [`TrackRequest`] does.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Creates a tracker. Answered by [`Response::Tracker`](super::data::Response::Tracker).
+    /// Creates a tracker. Answered by a [`Response::Count`](super::data::Response::Count) that holds its token.
     Open {
         /// A random number, from which the leader derives the token.
         nonce: u64,
@@ -67,8 +80,11 @@ pub enum Step {
         /// New prefixes, if they have changed.
         prefixes: Option<Prefixes>,
     },
-    /// Waits for changes. Answered by [`Response::Invalidated`](super::data::Response::Invalidated), or after a timeout
-    /// by an empty [`Response::Woken`](super::data::Response::Woken), which proves that the leader still leads.
+    /// Waits for changes. After a timeout, an empty [`Response::Woken`](super::data::Response::Woken) proves that the leader
+    /// still leads. Otherwise the answer is [`Response::Changes`](super::data::Response::Changes), whose position counts
+    /// the tracker's changes, and whose events are all deletions: the client must drop those keys.
+    ///
+    /// A key that had changed before it was added has a version of group 0, at or after the position of its read.
     Poll {
         /// The tracker.
         token: u64,
@@ -80,13 +96,13 @@ pub enum Step {
 }
 
 const KEY: Blob = Blob(KEY_LIMIT);
-pub(super) const BATCH: Many<Plain> = Many::of(BATCH_KEYS_MAX, 2, Plain);
+const BATCH: Many<Plain> = Many::of(BATCH_KEYS_MAX, 2, Plain);
 
 record!(CachedKey { key: KEY, at: Plain, version: Maybe(Plain), expires: Flag });
-record!(ChangedKey { key: KEY, version: Plain });
+record!(TrackRequest { step: Plain, slots: Plain });
 record!(Prefixes { generation: Amount, list: Many::of(BATCH_KEYS_MAX, 1, KEY) });
 tagged!(Step {
-    1 => Open { nonce: Fixed },
-    2 => Add { token: Fixed, number: Amount, keys: BATCH, prefixes: Maybe(Plain) },
-    3 => Poll { token: Fixed, from: Amount, wait_ms: Amount },
+    60 => Open { nonce: Fixed },
+    61 => Add { token: Fixed, number: Amount, keys: BATCH, prefixes: Maybe(Plain) },
+    62 => Poll { token: Fixed, from: Amount, wait_ms: Amount },
 });

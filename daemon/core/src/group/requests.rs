@@ -12,6 +12,7 @@ use haystack_wire::message::broadcast::{Entry, EntryKind};
 use haystack_wire::message::client::{BorrowedChange, BorrowedWrite, Command, Outcome, Refusal, RequestBody};
 use haystack_wire::message::data::{Call, Kind, Query, Response, unstamp};
 use haystack_wire::message::large::LargeCall;
+use haystack_wire::message::tracking::TrackRequest;
 use haystack_wire::message::turn::{CommitOptions, Envelope, Guard, HOLD_RENEWABLE, TurnRequest};
 use haystack_wire::time::earliest;
 
@@ -188,6 +189,9 @@ impl Requests {
         if TurnRequest::matches(query) {
             return self.on_turn_request(cx, reply_to, id, query);
         }
+        if TrackRequest::matches(query) {
+            return self.on_track_request(cx, reply_to, id, query);
+        }
         match decode_whole(query, "query") {
             Ok(Query::Read { keys }) => {
                 return self.on_read(cx, reply_to, id, Target::Items(keys));
@@ -216,17 +220,6 @@ impl Requests {
                     return cx.refuse(reply_to, id, refusal);
                 }
             }
-            Ok(Query::Track { slots, step }) => {
-                let Machine::Data(store) = &mut cx.replica.machine else {
-                    return cx.refuse(reply_to, id, Refusal::Malformed);
-                };
-                let trackers = self
-                    .trackers
-                    .get_or_insert_with(|| Box::new(Trackers::start(cx.now, store, self.ceiling)));
-                if let Err(refusal) = trackers.on_request(cx, (reply_to, id), slots, step) {
-                    return cx.refuse(reply_to, id, refusal);
-                }
-            }
             Ok(Query::Watch { history, .. } | Query::ChangesTyped { history, .. })
                 if history != cx.replica.history() =>
             {
@@ -248,6 +241,26 @@ impl Requests {
             Err(_) => return cx.refuse(reply_to, id, Refusal::Malformed),
         }
         Handled::Taken
+    }
+
+    fn on_track_request(
+        &mut self,
+        cx: &mut Context<'_>,
+        reply_to: ReplyTo,
+        id: u64,
+        request: &Bytes,
+    ) -> Handled {
+        let (Ok(request), Machine::Data(store)) =
+            (decode_whole(request, "track request"), &mut cx.replica.machine)
+        else {
+            return cx.refuse(reply_to, id, Refusal::Malformed);
+        };
+        let trackers =
+            self.trackers.get_or_insert_with(|| Box::new(Trackers::start(cx.now, store, self.ceiling)));
+        match trackers.on_request(cx, (reply_to, id), request) {
+            Ok(()) => Handled::Taken,
+            Err(refusal) => cx.refuse(reply_to, id, refusal),
+        }
     }
 
     pub(super) fn has_renewable_turn(&self) -> bool {

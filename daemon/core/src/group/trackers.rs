@@ -9,11 +9,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use haystack_wire::Instant;
 use haystack_wire::database::Database;
-use haystack_wire::ids::Version;
+use haystack_wire::ids::{LogIndex, Version};
+use haystack_wire::message::COUNTER_LIMIT;
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::client::Refusal;
-use haystack_wire::message::data::{Response, UNCOMMITTED, WATCH_WAIT_MAX_MS};
-use haystack_wire::message::tracking::{BATCH_BYTES, BATCH_KEYS_MAX, CachedKey, ChangedKey, Prefixes, Step};
+use haystack_wire::message::data::{Event, EventKind, Response, UNCOMMITTED, WATCH_WAIT_MAX_MS};
+use haystack_wire::message::tracking::{
+    BATCH_BYTES, BATCH_KEYS_MAX, CachedKey, Prefixes, Step, TrackRequest,
+};
 use haystack_wire::slot::SLOTS;
 
 use super::context::Context;
@@ -29,7 +32,7 @@ const BYTES_MAX: u64 = 64 << 20;
 /// The memory of a tracker, of a tracked key, and of a change or a prefix without its bytes.
 const TRACKER_BYTES: usize = 512;
 const KEY_BYTES: usize = 56;
-const CHANGE_BYTES: usize = 64;
+const CHANGE_BYTES: usize = 96;
 /// The most trackers of one partition. Each thread of a daemon's Redis port needs one.
 const TRACKERS_MAX: usize = 4096;
 /// How many additions of a tracker are recognized if they come again.
@@ -49,7 +52,7 @@ struct Tracker {
     /// Sorted, and none starts with another.
     prefixes: Prefixes,
     /// The changes that the gateway has not acknowledged, and the number of those that it has.
-    changes: VecDeque<ChangedKey>,
+    changes: VecDeque<Event>,
     acknowledged: u64,
     /// The numbers of the latest additions.
     additions: VecDeque<u64>,
@@ -74,7 +77,11 @@ impl Tracker {
         if !self.is_lost {
             *room -= bytes;
             self.listed_bytes += bytes;
-            self.changes.push_back(ChangedKey { key: Bytes::copy_from_slice(key), version });
+            self.changes.push_back(Event {
+                key: Bytes::copy_from_slice(key),
+                version,
+                kind: EventKind::Deleted,
+            });
         }
     }
 
@@ -117,12 +124,12 @@ impl Tracker {
 
     fn page(&self) -> Response {
         let mut bytes = 0;
-        let has_room = |change: &&ChangedKey| {
+        let has_room = |change: &&Event| {
             bytes += change.key.len();
             bytes - change.key.len() < BATCH_BYTES
         };
-        let keys: Vec<_> = self.changes.iter().take(BATCH_KEYS_MAX).take_while(has_room).cloned().collect();
-        Response::Invalidated { next: self.acknowledged + keys.len() as u64, keys }
+        let events: Vec<_> = self.changes.iter().take(BATCH_KEYS_MAX).take_while(has_room).cloned().collect();
+        Response::Changes { next: LogIndex(self.acknowledged + events.len() as u64), events }
     }
 }
 
@@ -168,8 +175,7 @@ impl Trackers {
         &mut self,
         cx: &mut Context<'_>,
         (reply_to, id): Poll,
-        slots: SlotRange,
-        step: Step,
+        TrackRequest { step, slots }: TrackRequest,
     ) -> Result<(), Refusal> {
         // A key that is added now is compared with the current state, so earlier changes must not be reported for it.
         self.report_changes(cx);
@@ -182,7 +188,7 @@ impl Trackers {
             Step::Add { token, number, .. }
                 if self.by_token.get_mut(&token).is_some_and(|it| it.repeats(number)) =>
             {
-                Some(Response::Tracker(token))
+                Some(Response::Count(token))
             }
             Step::Add { token, keys, prefixes, .. } => Some(self.add(cx, token, &keys, prefixes)),
             Step::Poll { token, from, wait_ms } => self.hold(cx, (reply_to, id), token, from, wait_ms),
@@ -195,7 +201,8 @@ impl Trackers {
     fn open(&mut self, cx: &Context<'_>, nonce: u64) -> Response {
         // A delayed copy of the request must not create a tracker with the same token, here or at a later leader: that
         // one would lack the keys, and its gateway could not tell.
-        let token = edit_hash(format!("{nonce} {} {}", cx.replica.me, cx.now.as_nanos()).as_bytes());
+        let token =
+            edit_hash(format!("{nonce} {} {}", cx.replica.me, cx.now.as_nanos()).as_bytes()) % COUNTER_LIMIT;
         let deadline = cx.now + IDLE_MAX;
         self.review_at = self.review_at.min(deadline);
         self.by_token.entry(token).or_insert_with(|| Tracker {
@@ -209,7 +216,7 @@ impl Trackers {
             poll: None,
             deadline,
         });
-        Response::Tracker(token)
+        Response::Count(token)
     }
 
     fn add(
@@ -235,7 +242,7 @@ impl Trackers {
                 None => tracker.keys += usize::from(self.keys.insert((tracking_hash(&cached.key), token))),
             }
         }
-        Response::Tracker(token)
+        Response::Count(token)
     }
 
     fn hold(

@@ -98,11 +98,7 @@ impl Latencies {
                 }
                 Response::TooLarge | Response::HistoryLost | Response::TooManyWatchers => &mut self.refused,
                 // Watches are long polls, so their latency is not recorded.
-                Response::Changes { .. }
-                | Response::TypedChanges { .. }
-                | Response::Woken(_)
-                | Response::Tracker(_)
-                | Response::Invalidated { .. } => return,
+                Response::Changes { .. } | Response::TypedChanges { .. } | Response::Woken(_) => return,
             },
         };
         kind.note(now.saturating_since(to.received));

@@ -14,7 +14,8 @@ use haystack_wire::Instant;
 use haystack_wire::database::Database;
 use haystack_wire::ids::{LogIndex, Slot, Version};
 use haystack_wire::message::admin::SlotRange;
-use haystack_wire::message::tracking::{CachedKey, ChangedKey};
+use haystack_wire::message::data::Event;
+use haystack_wire::message::tracking::CachedKey;
 use haystack_wire::slot::slot_of;
 use haystack_wire::time::earliest;
 
@@ -75,7 +76,7 @@ struct Client {
 /// What a client must be told after the replies of its running unit.
 #[derive(Debug, Default)]
 struct Postponed {
-    changes: Vec<Arc<[ChangedKey]>>,
+    changes: Vec<Arc<[Event]>>,
     count: usize,
     has_flush: bool,
 }
@@ -97,7 +98,7 @@ pub(crate) struct Tracking {
     /// The clients whose commands wait, with their deadlines.
     waiting: BTreeMap<ConnectionId, (Wait, Instant)>,
     /// Changes that may concern a client. Many clients share a list, so it is sifted only on delivery.
-    changes: VecDeque<(ConnectionId, Arc<[ChangedKey]>)>,
+    changes: VecDeque<(ConnectionId, Arc<[Event]>)>,
     /// The clients that must drop their caches.
     flushed: BTreeSet<ConnectionId>,
     /// How often a client was told to drop its cache.
@@ -360,18 +361,18 @@ impl Tracking {
     }
 
     /// Queues changes for their keys' holders, and for the clients of their prefixes.
-    fn spread(&mut self, changes: Vec<ChangedKey>) {
-        let mut by_prefix: BTreeMap<&Bytes, Vec<ChangedKey>> = BTreeMap::new();
+    fn spread(&mut self, changes: Vec<Event>) {
+        let mut by_prefix: BTreeMap<&Bytes, Vec<Event>> = BTreeMap::new();
         for change in changes {
             for prefix in self.prefixes.of(Database::split(&change.key).1) {
                 by_prefix.entry(prefix).or_default().push(change.clone());
             }
             let holders = self.holds.range(holders_of(&change.key)).map(|((.., id), _)| *id);
-            let shared: Arc<[ChangedKey]> = Arc::new([change]);
+            let shared: Arc<[Event]> = Arc::new([change]);
             self.changes.extend(holders.map(|id| (id, Arc::clone(&shared))));
         }
         for (prefix, changes) in by_prefix {
-            let shared: Arc<[ChangedKey]> = changes.into();
+            let shared: Arc<[Event]> = changes.into();
             self.changes.extend(self.prefixes.clients(prefix).map(|id| (id, Arc::clone(&shared))));
         }
     }
@@ -393,7 +394,7 @@ impl Tracking {
     }
 
     /// The names of the changed keys that are news to a client.
-    fn sift(&mut self, id: ConnectionId, changes: Arc<[ChangedKey]>) -> Vec<Bytes> {
+    fn sift(&mut self, id: ConnectionId, changes: Arc<[Event]>) -> Vec<Bytes> {
         let Some(client) = self.clients.get_mut(&id) else {
             changes.iter().for_each(|change| _ = self.release(id, &change.key));
             return Vec::new();
@@ -415,7 +416,7 @@ impl Tracking {
     }
 
     /// Ends a client's hold on a changed key. Returns the key's name if the client must be told.
-    fn end_hold(&mut self, id: ConnectionId, ChangedKey { key, version }: &ChangedKey) -> Option<Bytes> {
+    fn end_hold(&mut self, id: ConnectionId, Event { key, version, .. }: &Event) -> Option<Bytes> {
         let is_own = self.clients.get(&id)?.commits.contains(version);
         // A read at a later position has seen the change, and has made the leader track the key again.
         let hold =

@@ -127,7 +127,6 @@ impl GroupState {
             }
             Query::Observe { .. }
             | Query::Wait { .. }
-            | Query::Track { .. }
             | Query::Count { .. }
             | Query::ListTyped { .. }
             | Query::ChangesTyped { .. }

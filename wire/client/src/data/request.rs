@@ -16,6 +16,7 @@ use haystack_wire::message::data::{
 };
 use haystack_wire::message::forward::Receipt;
 use haystack_wire::message::large::Cut;
+use haystack_wire::message::tracking::TrackRequest;
 use haystack_wire::message::turn::{CommitOptions, TurnRequest};
 use thiserror::Error;
 
@@ -76,6 +77,9 @@ pub enum Request {
     /// The time until the deadline limits each stall, not the whole commit. It fails with [`Usage::NoPartition`] if it
     /// moves a collection between partitions.
     Large(Box<LargeCommit>),
+    /// For the Redis gateway: uses a tracker, which needs feature level 6. Answered by [`Answer::Response`].
+    #[doc(hidden)]
+    Track(Box<TrackRequest>),
 }
 
 /// What a commit carries besides its transaction.
@@ -113,7 +117,10 @@ impl Request {
     /// How long the leader may hold the request. Its deadline should allow for this on top of the usual timeout.
     pub fn wait(&self) -> Duration {
         match self {
-            Self::Query(query) => Duration::from_millis(query.wait_ms().unwrap_or(0).into()),
+            Self::Query(Query::Watch { wait_ms, .. } | Query::Wait { wait_ms, .. }) => {
+                Duration::from_millis(u64::from(*wait_ms))
+            }
+            Self::Track(request) => Duration::from_millis(request.wait_ms().into()),
             _ => Duration::ZERO,
         }
     }

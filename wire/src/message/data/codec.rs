@@ -15,7 +15,7 @@ use crate::message::format::{
 };
 use crate::message::forward::{RECEIPTS, Receipt};
 use crate::message::limits::{KEY_LIMIT, VALUE_LIMIT};
-use crate::message::{COUNTER_LIMIT, MESSAGE_LIMIT, tracking};
+use crate::message::{COUNTER_LIMIT, MESSAGE_LIMIT};
 use crate::rope::Rope;
 
 const KEY: Blob = Blob(KEY_LIMIT);
@@ -37,6 +37,7 @@ pub enum Kind {
     /// A [`Call`], possibly in an [`Envelope`](crate::message::turn::Envelope).
     Call,
     /// A [`Query`], a [`TurnRequest`](crate::message::turn::TurnRequest), a
+    /// [`TrackRequest`](crate::message::tracking::TrackRequest), a
     /// [`ForwardRequest`](crate::message::forward::ForwardRequest) or a
     /// [`BackupRequest`](crate::message::backup::BackupRequest).
     Query,
@@ -225,7 +226,6 @@ tagged!(Query {
     48 => ListTyped { slots: Plain, prefix: KEY, after: Maybe(KEY), limit: Amount, values: Flag },
     49 => Census { slot: Plain },
     50 => ChangesTyped { slots: Plain, history: Plain, pattern: Plain, from: Plain },
-    60 => Track { slots: Plain, step: Plain },
 });
 
 tagged!(Response {
@@ -246,8 +246,6 @@ tagged!(Response {
     15 => TypedPage { at: Plain, entries: PAGE, more: Flag },
     16 => Census(census: Plain),
     17 => TypedChanges { next: Plain, events: PAGE, types: Many::of(MESSAGE_LIMIT / 4, 1, Maybe(Plain)) },
-    18 => Tracker(token: Fixed),
-    19 => Invalidated { next: Amount, keys: tracking::BATCH },
 });
 
 tagged!(Test {

@@ -8,8 +8,10 @@ use haystack_client_core::data::{Answer, Request};
 use haystack_wire::Instant;
 use haystack_wire::ids::Slot;
 use haystack_wire::message::admin::SlotRange;
-use haystack_wire::message::data::{Query, Response};
-use haystack_wire::message::tracking::{BATCH_BYTES, BATCH_KEYS_MAX, CachedKey, ChangedKey, Prefixes, Step};
+use haystack_wire::message::data::{Event, Response};
+use haystack_wire::message::tracking::{
+    BATCH_BYTES, BATCH_KEYS_MAX, CachedKey, Prefixes, Step, TrackRequest,
+};
 
 use crate::execution::backend::{Backend, Failure, Owner, TrackerRequest};
 
@@ -24,7 +26,7 @@ const ADDITIONS_MAX: usize = 4;
 
 #[derive(Debug)]
 pub(super) enum News {
-    Changed(Vec<ChangedKey>),
+    Changed(Vec<Event>),
     /// Changes in these slots may have been missed, and their keys are no longer tracked.
     Lost(SlotRange),
     /// A partition has begun to report the prefixes of these generations.
@@ -77,8 +79,8 @@ impl Follower {
 
     fn send(&self, now: Instant, backend: &mut Backend, step: Step, addition: Option<u64>) {
         let owner = Owner::Tracker(TrackerRequest { follower: (self.slots.first, self.id), addition });
-        let query = Query::Track { slots: self.slots, step };
-        backend.submit(now, owner, Request::Query(query), now + REQUEST_TIMEOUT);
+        let request = Request::Track(Box::new(TrackRequest { step, slots: self.slots }));
+        backend.submit(now, owner, request, now + REQUEST_TIMEOUT);
     }
 }
 
@@ -259,16 +261,16 @@ impl Followers {
         let generation = request.addition.and_then(|number| follower.additions.remove(&number));
         follower.is_polling &= request.addition.is_some();
         match outcome {
-            Ok(Answer::Response(Response::Tracker(token))) => {
+            Ok(Answer::Response(Response::Count(token))) => {
                 follower.token = Some(token);
                 if let Some(generation) = generation.filter(|new| *new > follower.generation) {
                     let before = std::mem::replace(&mut follower.generation, generation);
                     self.news.push_back(News::Covered(before + 1..=generation));
                 }
             }
-            Ok(Answer::Response(Response::Invalidated { next, keys })) => {
-                follower.received = next;
-                self.news.push_back(News::Changed(keys));
+            Ok(Answer::Response(Response::Changes { next, events })) => {
+                follower.received = next.0;
+                self.news.push_back(News::Changed(events));
             }
             Ok(Answer::Response(Response::Woken(_))) => self.news.push_back(News::Quiet(follower.slots)),
             outcome => {

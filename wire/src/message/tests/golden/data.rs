@@ -5,7 +5,7 @@ use super::*;
 use crate::message::census::{Census, KeyCounts};
 use crate::message::data::*;
 use crate::message::rows::Type;
-use crate::message::tracking::{CachedKey, ChangedKey, Prefixes, Step};
+use crate::message::tracking::{CachedKey, Prefixes, Step, TrackRequest};
 
 /// Encodes as `05 40c8 07 0102`.
 const ID: TransactionId = TransactionId { session: SESSION, seq: 7, home: Slot(0x102) };
@@ -221,23 +221,20 @@ fn calls_and_queries_match_golden_bytes_and_do_not_decode_as_commands() {
 }
 
 #[test]
-fn track_query_and_its_responses_match_golden_bytes() {
-    let track = |step| Query::Track { slots: SlotRange { first: Slot(1), last: Slot(2) }, step };
+fn track_requests_match_golden_bytes() {
+    let track = |step| TrackRequest { step, slots: SlotRange { first: Slot(1), last: Slot(2) } };
     let keys = vec![CachedKey { key: text("k"), at: LogIndex(10), version: Some(VERSION), expires: true }];
     let prefixes = Some(Prefixes { generation: 3, list: vec![text("p")] });
-    check(&[
-        (track(Step::Open { nonce: 7 }), "3c 0001 0002 01 0000000000000007"),
+    let samples = [
+        (track(Step::Open { nonce: 7 }), "3c 0000000000000007 0001 0002"),
         (
             track(Step::Add { token: 7, number: 6, keys, prefixes }),
-            "3c 0001 0002 02 0000000000000007 06 01 01 'k' 0a 01 05 09 01 01 03 01 01 'p'",
+            "3d 0000000000000007 06 01 01 'k' 0a 01 05 09 01 01 03 01 01 'p' 0001 0002",
         ),
-        (track(Step::Poll { token: 7, from: 4, wait_ms: 1000 }), "3c 0001 0002 03 0000000000000007 04 43e8"),
-    ]);
-    let keys = vec![ChangedKey { key: text("k"), version: VERSION }];
-    check(&[
-        (Response::Tracker(7), "12 0000000000000007"),
-        (Response::Invalidated { next: 5, keys }, "13 05 01 01 'k' 05 09"),
-    ]);
+        (track(Step::Poll { token: 7, from: 4, wait_ms: 1000 }), "3e 0000000000000007 04 43e8 0001 0002"),
+    ];
+    assert!(samples.iter().all(|(request, _)| TrackRequest::matches(&encode_whole(request))));
+    check(&samples);
 }
 
 #[test]

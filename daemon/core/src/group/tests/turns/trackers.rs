@@ -1,12 +1,12 @@
-//! The `Track` query.
+//! Trackers.
 
-use haystack_wire::message::tracking::{BATCH_KEYS_MAX, CachedKey, Prefixes, Step};
+use haystack_wire::message::tracking::{BATCH_KEYS_MAX, CachedKey, Prefixes, Step, TrackRequest};
 
 use super::*;
 
 impl Leader {
     fn track(&mut self, step: Step) -> u64 {
-        self.send(&Query::Track { slots: self.store().rows().slots(), step })
+        self.send(&TrackRequest { slots: self.store().rows().slots(), step })
     }
 
     fn response(&self, id: u64) -> Option<&Response> {
@@ -18,7 +18,7 @@ impl Leader {
 
     fn open_tracker(&mut self, nonce: u64) -> u64 {
         let id = self.track(Step::Open { nonce });
-        let Some(&Response::Tracker(token)) = self.response(id) else { panic!("no tracker") };
+        let Some(&Response::Count(token)) = self.response(id) else { panic!("no tracker") };
         token
     }
 
@@ -34,8 +34,8 @@ impl Leader {
     }
 
     fn invalidated(&self, id: u64) -> Vec<&[u8]> {
-        let Some(Response::Invalidated { keys, .. }) = self.response(id) else { panic!("no changes") };
-        keys.iter().map(|change| &change.key[..]).collect()
+        let Some(Response::Changes { events, .. }) = self.response(id) else { panic!("no changes") };
+        events.iter().map(|change| &change.key[..]).collect()
     }
 
     fn set(&mut self, seq: u64, key: &'static str) {
