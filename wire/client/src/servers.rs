@@ -50,6 +50,10 @@ pub(super) struct Server {
     asking: Asking,
     /// When [`Servers::refresh`] may ask again.
     refresh_at: Instant,
+    /// When the next period of [`Servers::distance`] may begin.
+    measure_at: Instant,
+    /// The shortest round trip in each of the latest periods. One period may have only a slow sample.
+    round_trips: [Option<Duration>; 3],
     /// Whether reads gain from this daemon's votes. `None` if its release has none.
     pub(super) takes_votes: Option<bool>,
     /// Operations that wait for space in the link's send window.
@@ -189,9 +193,17 @@ impl Servers {
         self.endpoint.remote(link).map_or(Duration::ZERO, |remote| remote.srtt)
     }
 
-    /// The shortest round trip so far, if any was measured.
-    pub(super) fn distance(&self, link: LinkId) -> Option<Duration> {
-        self.endpoint.remote(link).map(|remote| remote.min_rtt).filter(|rtt| !rtt.is_zero())
+    /// The shortest round trip of the last few periods, if any was measured.
+    pub(super) fn distance(&mut self, now: Instant, link: LinkId, period: Duration) -> Option<Duration> {
+        let server = self.all.get_mut(&link)?;
+        if server.measure_at <= now
+            && let Some(recent) = self.endpoint.take_recent_rtt(link)
+        {
+            server.measure_at = now + period;
+            server.round_trips.rotate_right(1);
+            server.round_trips[0] = Some(recent);
+        }
+        server.round_trips.into_iter().flatten().min()
     }
 
     /// Renews a daemon's [distance](Self::distance) and whether it takes votes, at most once per `period`.
@@ -260,6 +272,8 @@ impl Servers {
             suspect: None,
             asking: Asking::No,
             refresh_at: now,
+            measure_at: now,
+            round_trips: [None; 3],
             takes_votes: None,
             blocked: VecDeque::new(),
         };

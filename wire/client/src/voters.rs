@@ -60,19 +60,21 @@ impl Voters {
 
 #[cold]
 fn nearest(now: Instant, group: GroupId, leader: LinkId, servers: &mut Servers) -> Option<LinkId> {
-    let direct = servers.distance(leader).filter(|direct| *direct > SAVING_MIN)?;
+    let direct = servers.distance(now, leader, REVIEW_PERIOD).filter(|direct| *direct > SAVING_MIN)?;
     let replicas = &servers.map.as_ref()?.partition(group)?.replicas;
     if replicas.len() > VOTE_REPLICAS_MAX {
         return None;
     }
-    let links = Vec::from_iter(replicas.iter().filter_map(|node| servers.endpoint.link_to(*node)));
-    // An idle link has only the samples of its start, and a daemon's settings can change.
+    let mut links = Vec::from_iter(replicas.iter().filter_map(|node| servers.endpoint.link_to(*node)));
+    // An idle link has no recent samples, and a daemon's settings can change.
     links.iter().for_each(|link| servers.refresh(now, *link, REVIEW_PERIOD));
-    let usable = links.into_iter().filter(|link| {
+    links.retain(|link| {
         servers.suitability(*link) == Suitability::Good
             && servers.get(*link).is_some_and(|it| it.takes_votes == Some(true))
     });
-    let (distance, voter) = usable.filter_map(|link| Some((servers.distance(link)?, link))).min()?;
+    let distances =
+        links.into_iter().filter_map(|link| Some((servers.distance(now, link, REVIEW_PERIOD)?, link)));
+    let (distance, voter) = distances.min()?;
     // The replica may be farther from the leader than the leader's nearest voter, so a small difference proves nothing.
     (distance + SAVING_MIN <= direct && 2 * distance <= direct).then_some(voter)
 }

@@ -161,6 +161,12 @@ impl Endpoint {
         self.table.iter().map(|link| link.memory() + link.unacknowledged()).sum()
     }
 
+    /// A link's shortest round trip since the last call, if any was measured. Unlike [`Remote::min_rtt`], it follows a
+    /// path that gets longer.
+    pub fn take_recent_rtt(&mut self, link: LinkId) -> Option<Duration> {
+        self.link_mut(link)?.path.as_deref_mut()?.rtt.take_recent_min()
+    }
+
     /// What is known about the other end.
     pub fn remote(&self, link: LinkId) -> Option<Remote> {
         let link = self.link(link)?;

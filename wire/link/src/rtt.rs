@@ -22,6 +22,8 @@ pub(super) struct Rtt {
     latest: u64,
     /// The lowest RTT seen; `u64::MAX` before the first sample.
     min: u64,
+    /// The same since the last [`Self::take_recent_min`], without the remote's ACK delay.
+    recent_min: u64,
     smoothed: u64,
     variation: u64,
     /// How long the other end holds acknowledgements back.
@@ -34,6 +36,7 @@ impl Default for Rtt {
         Self {
             latest: initial,
             min: u64::MAX,
+            recent_min: u64::MAX,
             smoothed: initial,
             variation: initial / 2,
             ack_hold: nanos(ACK_HOLD),
@@ -50,6 +53,7 @@ impl Rtt {
         let latest = nanos(latest);
         let ack_delay = nanos(ack_delay);
         self.latest = latest;
+        self.recent_min = self.recent_min.min(latest.checked_sub(ack_delay).unwrap_or(latest));
         if self.min == u64::MAX {
             self.min = latest;
             self.smoothed = latest;
@@ -82,6 +86,12 @@ impl Rtt {
     /// The shortest round trip seen.
     pub(super) fn min(&self) -> Option<Duration> {
         (self.min < u64::MAX).then(|| span(self.min))
+    }
+
+    /// The shortest round trip since the last call.
+    pub(super) fn take_recent_min(&mut self) -> Option<Duration> {
+        let min = core::mem::replace(&mut self.recent_min, u64::MAX);
+        (min < u64::MAX).then(|| span(min))
     }
 
     /// The time threshold: a packet sent this long ago is lost if a later packet was acknowledged (RFC 9002, section

@@ -608,9 +608,10 @@ impl Requests {
             return false;
         };
         // Until the inherited entries are decided, the state may lack writes that an earlier leader acknowledged.
+        let votes_early = mutated!(cx.replica, VoteBeforeFloor);
         let settled = cx.replica.broadcast.decided() >= floor
             || mutated!(cx.replica, ReadBeforeFloor)
-            || mutated!(cx.replica, VoteBeforeFloor) && !self.reads.has_waiting();
+            || votes_early && !self.reads.has_waiting();
         // Once the stop-sign is decided, the next view may accept writes without any promise in this one changing. A
         // vote, a round or a lease would then confirm a stale state.
         if !settled || cx.replica.is_over() {

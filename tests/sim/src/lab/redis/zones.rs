@@ -54,7 +54,17 @@ impl Zones {
         scenario.redis.iter_mut().for_each(|it| it.timeout = haystack_resp::Config::default().timeout);
         let mut sim = lab::start(0, scenario, mutations)?;
         separate(&mut sim, round_trip);
-        sim.pass(SECONDS)?;
+        // The links were short when they began, and gateways need a few seconds of reads to notice the change.
+        for gateway in 0..GATEWAYS {
+            connect(&mut sim, gateway, |mut io| async move {
+                for _ in 0..20 {
+                    succeed(&mut io, vec![command("GET k")]).await?;
+                    io.sleep(SECONDS / 4).await;
+                }
+                Ok(())
+            });
+        }
+        await_gateways(&mut sim, "reads that measure the distances")?;
         Ok(Self { sim, round_trip, latencies: Rc::default() })
     }
 
