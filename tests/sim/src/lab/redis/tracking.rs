@@ -18,7 +18,10 @@ use crate::scenario::{MILLIS, SECONDS};
 
 /// Each round has its own keys, and changes each only twice, so that no later change hides a missed one.
 const KEYS: usize = 120;
-const MODES: [&str; 2] = ["CLIENT TRACKING ON", "CLIENT TRACKING ON BCAST PREFIX round"];
+const READS: &str = "CLIENT TRACKING ON";
+const BROADCAST: &str = "CLIENT TRACKING ON BCAST PREFIX round";
+/// The readers, with their gateways. Where only prefixes need a tracker, a lost one is replaced after a pause.
+const READERS: [(usize, &str); 4] = [(0, READS), (1, BROADCAST), (2, READS), (2, BROADCAST)];
 
 #[derive(Clone, Copy, Debug)]
 enum Fault {
@@ -46,7 +49,7 @@ fn round(sim: &mut Cluster, fault: Fault) -> Check {
     let keys: Rc<[String]> = (0..KEYS).map(|number| format!("round{fault:?}{number}")).collect();
     let is_over = Rc::new(Cell::new(false));
     let mut caches = Vec::new();
-    for (gateway, mode) in (0..GATEWAYS).flat_map(|gateway| MODES.map(|mode| (gateway, mode))) {
+    for (gateway, mode) in READERS {
         let cache = Cache::default();
         caches.push((gateway, mode, Rc::clone(&cache)));
         let keys = Rc::clone(&keys);
