@@ -250,7 +250,11 @@ impl Router {
                 found
             }
             AdminTarget::Address(addr) => {
-                let found = servers.attached().rfind(|(_, server)| server.addr == addr).map(|(link, _)| link);
+                // A daemon has one link, however many of the addresses lead to it.
+                let found = servers
+                    .attached()
+                    .rfind(|(link, server)| server.addr == addr || servers.endpoint.answers_at(*link, addr))
+                    .map(|(link, _)| link);
                 if found.is_none() && !servers.addresses.contains(&addr) {
                     servers.move_addresses(now, &[], &[addr]);
                 }
