@@ -39,6 +39,20 @@ impl Config {
     pub(crate) fn members(&self) -> Vec<String> {
         [&self.founders[..], &self.seeds].concat()
     }
+
+    /// The member on `host` that this config is for: the only one there, or else the one with the port of `listen`.
+    pub(crate) fn own_entry(&self, host: &str) -> Option<String> {
+        let split = |text: &str| match text.parse().ok()? {
+            Address::Ip(addr) => Some((addr.ip().to_string(), addr.port())),
+            Address::Name(name, port) => Some((name.to_ascii_lowercase(), port)),
+        };
+        let port = split(&self.listen).map(|(_, port)| port);
+        let on_host = self.members().into_iter().filter_map(|entry| Some((split(&entry)?, entry)));
+        on_host
+            .filter(|((name, _), _)| name == host)
+            .max_by_key(|((_, own), _)| Some(*own) == port)
+            .map(|(_, entry)| entry)
+    }
 }
 
 pub(crate) fn file_name(number: u16) -> String {

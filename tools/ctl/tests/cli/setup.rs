@@ -119,6 +119,25 @@ fn each_host_gets_the_shared_files_and_a_certificate_of_its_own() {
 }
 
 #[test]
+fn a_member_behind_nat_advertises_its_announced_address() {
+    let hosts = Hosts::new();
+    hosts.succeeds(
+        "init --redis 198.51.100.1 198.51.100.2 198.51.100.3 --instances 2 --announce 198.51.100.1 --dir a",
+    );
+    hosts.succeeds("install a/cluster.bundle --announce 198.51.100.2 --dir b");
+    for (path, address) in
+        [("a/instance-1.toml", "198.51.100.1:7400"), ("b/instance-2.toml", "198.51.100.2:7401")]
+    {
+        assert_eq!(hosts.read(path).parse::<toml::Table>().unwrap()["advertise"].as_str(), Some(address));
+    }
+    let (_, _, said) = hosts.run("install a/cluster.bundle --announce 198.51.100.4 --dir c");
+    assert!(
+        said.contains("`advertise`") && !hosts.read("c/instance-1.toml").contains("advertise ="),
+        "{said}"
+    );
+}
+
+#[test]
 fn install_completes_its_own_cluster_and_changes_no_existing_file() {
     let hosts = Hosts::new();
     hosts.succeeds("init --redis 127.0.0.1 --dir a");

@@ -182,7 +182,10 @@ impl Bootstrap {
         if !self.config.is_founder() {
             let outside = match self.config.founders.is_empty() {
                 true => String::new(),
-                false => format!("this node's address, {}, is not among the founders, and ", self.me.addr),
+                false => format!(
+                    "this node's address, {}, is not among the founders (behind NAT, set `advertise` to its entry), and ",
+                    self.me.addr
+                ),
             };
             let key = if self.config.keys.is_empty() {
                 "`key_file` is set if the cluster has a key"

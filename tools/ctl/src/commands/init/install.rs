@@ -90,7 +90,12 @@ pub(super) fn files_of_host(
     let admin = ring.and_then(|ring| ring.client_key(Rights::ALL));
     let admin = admin.ok_or_else(|| invalid(CLUSTER_KEY, "not a cluster key"))?;
     let (name, text) = bundle.configs().next().expect("a bundle has a config");
-    let host = Host::among(&Config::parse(text).map_err(|problem| invalid(name, &problem))?.members());
+    let members = Config::parse(text).map_err(|problem| invalid(name, &problem))?.members();
+    let host = Host::among(&members);
+    // A host that is a member under an address which it does not have is behind NAT.
+    let translated =
+        announce.filter(|_| host.entry.is_none()).and_then(|name| without_ports(&[name.to_owned()]).pop());
+    let translated = translated.filter(|name| without_ports(&members).contains(name));
     let mut address = announce.map_or_else(|| host.address(), |name| Ok(name.to_owned()))?;
     let mut is_explicit = announce.is_some();
 
@@ -112,9 +117,10 @@ pub(super) fn files_of_host(
         &address,
         "Pass --announce with one of its names that leads to this host, or --tls-cert with this host's own certificate",
     )?;
-    if host.entry.is_none() {
+    if host.entry.is_none() && translated.is_none() {
         say(&format!(
-            "this host ({address}) is not an initial member: it will join the cluster once that has started"
+            "this host ({address}) is not an initial member: it will join the cluster once that has started. Behind NAT, \
+             set `advertise` in its config to the address at which the other hosts reach it"
         ));
     }
     // Without the setting, Sentinel announces the node's IP address, and follows it if it changes.
@@ -129,7 +135,13 @@ pub(super) fn files_of_host(
     let shared = [CLUSTER_KEY, USERS, TLS_NAMES, CA_CERT, CA_KEY].into_iter();
     let shared = shared.filter_map(|name| Some((name.to_owned(), bundle.get(name)?.to_owned())));
     let own = [(ADMIN_KEY.to_owned(), admin), (TLS.to_owned(), identity.to_pem())];
-    let configs = bundle.configs().map(|(name, text)| (name.clone(), format!("{text}{setting}")));
+    let advertise = |text: &str| {
+        let address = Config::parse(text).ok()?.own_entry(translated.as_deref()?)?;
+        Some(format!("advertise = \"{address}\" # Where the other hosts reach this one, through NAT.\n"))
+    };
+    let configs = bundle.configs().map(|(name, text)| {
+        (name.clone(), format!("{text}{setting}{}", advertise(text).unwrap_or_default()))
+    });
     Ok(shared.chain(own).chain(configs).collect())
 }
 
