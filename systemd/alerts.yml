@@ -35,11 +35,13 @@ groups:
           summary: "{{ $value }} partitions of {{ $labels.job }} lack replicas"
           runbook: /usr/share/doc/stormy-haystack/operations/alerts.md#haystackunderreplicated
       - alert: HaystackReplicaLagging
-        expr: max by (job, instance) (min_over_time(haystack_group_lag_entries[5m])) > 10000
+        expr: |
+          max by (job, instance) (min_over_time(haystack_group_lag_entries[5m])) > 10000
+          or max by (job, instance) (haystack_attention{concern="lag"}) == 1
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "A replica on {{ $labels.instance }} stays {{ $value }} entries behind"
+          summary: "A replica on {{ $labels.instance }} stays far behind"
           runbook: /usr/share/doc/stormy-haystack/operations/alerts.md#haystackreplicalagging
       - alert: HaystackReplicaHalted
         expr: haystack_node_replicas_halted > 0
@@ -138,6 +140,27 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} drops packets that fail authentication"
           runbook: /usr/share/doc/stormy-haystack/operations/alerts.md#haystackwrongkey
+      - alert: HaystackHostImpaired
+        expr: haystack_attention{concern=~"packet_loss|delay|cut|mtu|pauses|processor|unstable"} == 1
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is impaired: {{ $labels.concern }}"
+          runbook: /usr/share/doc/stormy-haystack/operations/alerts.md#haystackhostimpaired
+      - alert: HaystackClockSkewed
+        expr: haystack_attention{concern=~"clock_ahead|clock_behind"} == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The clock of {{ $labels.instance }} differs from the others"
+          runbook: /usr/share/doc/stormy-haystack/operations/alerts.md#haystackclockskewed
+      - alert: HaystackClientsWouldFail
+        expr: haystack_attention{concern=~"keys|value_limit|redis_port|not_serving|connections|users|tls|sentinel|certificate_(invalid|issuer|name|address)"} == 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Clients can fail on {{ $labels.instance }}: {{ $labels.concern }}"
+          runbook: /usr/share/doc/stormy-haystack/operations/alerts.md#haystackclientswouldfail
       - alert: HaystackReloadFailed
         expr: haystack_config_reload_failed == 1
         for: 1m

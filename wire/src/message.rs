@@ -14,6 +14,7 @@ pub mod election;
 pub(crate) mod format;
 pub mod forward;
 pub mod gateways;
+pub mod health;
 pub mod inspection;
 pub mod large;
 pub mod maintenance;
@@ -51,6 +52,7 @@ use directory::{DirectoryMessage, PartitionMap};
 use election::{GroupHeartbeat, LEADER_CHECK_MIN, LEADER_CHECKS_LIMIT, LeaderCheck, ReadVote};
 use format::{Addr, Amount, Blob, Boxed, Fixed, Flag, Many, Mark, Maybe, Plain, record, tagged};
 use gateways::GatewayReport;
+use health::{Checkup, Probe};
 use inspection::{Findings, Question, RedisLoad};
 use maintenance::{Maintenance, Profile};
 use membership::{Beat, Gossip};
@@ -269,6 +271,10 @@ pub enum PeerMessage {
     RedisLoad(RedisLoad),
     /// The sender's measured memory. Class 2: it precedes [`Self::Report`].
     Footprint(Footprint),
+    /// A measurement of the path. Class 0, fair-loss.
+    Probe(Box<Probe>),
+    /// The sender's health and settings. Class 0, fair-loss.
+    Checkup(Box<Checkup>),
 }
 
 /// An opaque return address for a forwarded request, which lets the forwarder stay stateless.
@@ -408,6 +414,8 @@ tagged!(PeerMessage {
     34 => RedisLoad(load: Plain),
     35 => Footprint(footprint: Plain),
     36 => VotedForward { token: Plain, vote: Plain, request: Plain },
+    37 => Probe(probe: Boxed),
+    38 => Checkup(checkup: Boxed),
 });
 
 tagged!(ClientMessage {

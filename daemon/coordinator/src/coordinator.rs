@@ -7,6 +7,7 @@
 mod backup_wait;
 mod changes;
 mod leaders;
+mod pending;
 mod rebalancer;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -59,6 +60,8 @@ pub struct Coordinator {
     durable_hold_down: Duration,
     /// Whether each node is silent, and when that last changed.
     since: BTreeMap<NodeId, (bool, Instant)>,
+    /// The silent nodes that are not marked down yet, with the rest of their hold-down at the latest review.
+    holding_down: BTreeMap<NodeId, Duration>,
     proposed: BTreeMap<Subject, (DirectoryCommand, Instant)>,
     rebalancer: Rebalancer,
     changes: Changes,
@@ -75,6 +78,7 @@ impl Coordinator {
             hold_down,
             durable_hold_down: hold_down,
             since: BTreeMap::new(),
+            holding_down: BTreeMap::new(),
             proposed: BTreeMap::new(),
             rebalancer: Rebalancer::default(),
             changes: Changes::default(),
@@ -167,7 +171,14 @@ impl Coordinator {
 
     /// The open plans, and the reason why further ones are blocked.
     pub fn plans(&self, now: Instant, directory: &DirectoryMachine) -> Plans {
-        self.changes.plans(now, directory)
+        let mut plans = self.changes.plans(now, directory);
+        if plans.held_up.is_empty() {
+            plans.held_up = directory
+                .map()
+                .and_then(|map| pending::describe(map, &self.holding_down))
+                .unwrap_or_default();
+        }
+        plans
     }
 
     /// Dry run: the plans that a command would open or directly cause.
@@ -212,6 +223,7 @@ impl Coordinator {
         let durable_hold_down =
             map.settings.repair_after_ms.map_or(self.durable_hold_down, Duration::from_millis);
         let retired = retired(map, members);
+        self.holding_down.clear();
         for record in map.nodes.iter().filter(|record| record.state != NodeState::Gone) {
             let node = record.info.node;
             let (health, silence) = members
@@ -219,7 +231,7 @@ impl Coordinator {
                 .map_or((Health::Silent, Duration::ZERO), |member| (member.health, member.silence));
             // A wrong guess about a replacement costs only a copy of the data: a down node keeps its votes until each
             // group has replaced it, and is marked up again when it answers.
-            let patience = if !node.is_durable() || health == Health::Alive {
+            let patience = if !node.is_durable() || health == Health::Alive && silence.is_zero() {
                 hold_down
             } else if replacements(&record.info, members).next().is_some() {
                 hold_down.min(DISPLACED_HOLD_DOWN)
@@ -227,6 +239,13 @@ impl Coordinator {
                 durable_hold_down
             };
             let state = self.state(now, node, record.state, health, (silence, patience));
+            if matches!(record.state, NodeState::Up | NodeState::Suspect)
+                && (health == Health::Silent || !silence.is_zero())
+            {
+                let since = self.since.get(&node).filter(|(is_silent, _)| *is_silent);
+                let lasted = since.map_or(silence, |(_, since)| silence.max(now.saturating_since(*since)));
+                self.holding_down.insert(node, patience.saturating_sub(lasted));
+            }
             let grace = || {
                 if successors(map, &record.info, members).any(|new| new.addr == record.info.addr) {
                     hold_down.min(DISPLACED_HOLD_DOWN)

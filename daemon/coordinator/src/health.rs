@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use haystack_wire::message::directory::NodeInfo;
+use haystack_wire::message::health::Fitness;
 
 /// What membership knows about a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,6 +25,8 @@ pub struct MemberStatus {
     pub info: NodeInfo,
     /// Its health.
     pub health: Health,
+    /// How well it is suited for roles, by its own judgement.
+    pub fitness: Fitness,
     /// How long the node has been silent, if the coordinator's own failure detector suspects it. Zero otherwise.
     pub silence: Duration,
     /// Whether the node has run at the same time as another with its name. If so, it is not that node's replacement.

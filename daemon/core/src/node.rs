@@ -33,6 +33,8 @@ use haystack_wire::message::client::{Refusal, Reply, Request, RequestBody};
 use haystack_wire::message::directory::{Partition, PartitionMap, Standing};
 use haystack_wire::message::download::DownloadRequest;
 use haystack_wire::message::forward::Forwarded;
+use haystack_wire::message::gateways::Failover;
+use haystack_wire::message::health::{Finding, Fitness, Term};
 use haystack_wire::message::inspection::{Findings, RedisLoad};
 use haystack_wire::message::large::LEVEL_LARGE;
 use haystack_wire::message::maintenance::ClusterMode;
@@ -50,6 +52,7 @@ use crate::directory::identity_file::{IdentityRecord, Intent};
 #[cfg(feature = "fault-injection")]
 use crate::faults::{FaultCounters, FaultRates};
 use crate::group::{Group, Handled, Out, ReplyTo};
+use crate::membership::health::Processor;
 use crate::stats::Stats;
 use crate::storage::{Completion, Job, Journal, Opened, Stored};
 use crate::store::Defrag;
@@ -254,6 +257,21 @@ impl Node {
         self.control.cluster().sentinel_primary()
     }
 
+    /// Starts to move the Sentinel clients to another daemon, if this one is their primary.
+    pub fn resign_as_primary(&mut self, now: Instant) -> Failover {
+        self.with_control(now, Control::resign_as_primary)
+    }
+
+    /// Whether the driver must drain the Redis port and refuse its clients, until another daemon is the primary.
+    pub const fn is_resigning(&self) -> bool {
+        self.control.cluster().is_resigning()
+    }
+
+    /// How well this node is suited for roles.
+    pub const fn fitness(&self) -> Fitness {
+        self.control.cluster().checkups().health.fitness()
+    }
+
     /// The linked peers that have served Redis clients and now refuse them, in the order of their IDs.
     pub fn withdrawn_peers(&self) -> impl Iterator<Item = NodeId> {
         self.control.cluster().withdrawn_peers()
@@ -302,9 +320,14 @@ impl Node {
         self.worker.defragment(defrag)
     }
 
-    /// Records how long the driver has worked since it started, not counting its waits for input.
-    pub const fn note_busy_time(&mut self, total: Duration) {
-        self.control.note_busy_time(total);
+    /// Records how much processor time the driver has wanted and used.
+    pub const fn note_processor(&mut self, processor: Processor) {
+        self.control.note_processor(processor);
+    }
+
+    /// Records the driver's settings that must agree with those of the peers, and its own need for attention.
+    pub fn note_driver(&mut self, terms: Vec<Term>, findings: Vec<Finding>) {
+        self.control.note_driver(terms, findings);
     }
 
     /// Records the wall clock, in milliseconds since 1970. It is used to number new [histories](haystack_wire::history)

@@ -1,7 +1,7 @@
 //! The only place that reads a clock.
 
 use std::cell::Cell;
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use haystack_wire::Instant;
 use rustix::time::{ClockId, clock_gettime};
@@ -55,10 +55,11 @@ impl ThreadClock {
     }
 }
 
-/// The wall clock in milliseconds, or 0 if it is set before 1970.
+/// The wall clock in milliseconds, or 0 if it is set before 1970. It is read through the C library, where tests can shift it.
+#[expect(clippy::disallowed_methods, reason = "the driver reads the clock")]
 pub(crate) fn unix_millis() -> u64 {
-    let time = clock_gettime(ClockId::Realtime);
-    u64::try_from(time.tv_sec).map_or(0, |seconds| seconds * 1000 + time.tv_nsec as u64 / 1_000_000)
+    let time = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    time.as_secs() * 1000 + u64::from(time.subsec_millis())
 }
 
 /// Nanoseconds since the machine started.

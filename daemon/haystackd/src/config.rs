@@ -18,7 +18,7 @@ mod sentinel;
 mod settings;
 #[cfg(test)]
 mod tests;
-mod tls;
+pub(crate) mod tls;
 pub(crate) mod values;
 
 use std::collections::BTreeSet;

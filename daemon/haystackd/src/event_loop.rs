@@ -4,6 +4,7 @@
 //! Each iteration reads a bounded amount of input, fires the node's timers, submits its disk writes, and sends its
 //! output. No output waits for a batching timer, and datagrams need no allocation except during a flood.
 
+mod checkup;
 mod durable;
 mod events;
 mod log_writes;
@@ -45,6 +46,7 @@ use crate::report::{Reporter, Watchdog};
 use crate::resolver::Resolver;
 use crate::resp::RedisPort;
 use crate::storage::Lanes;
+use checkup::Checkup;
 use log_writes::{LogWrites, Placement};
 use reload::Reload;
 
@@ -194,6 +196,7 @@ pub(crate) struct EventLoop {
     /// Lets other threads wake the loop.
     waker: Arc<Waker>,
     reload: Reload,
+    checkup: Checkup,
     watchdog: Option<Watchdog>,
     /// When the janitor of the loop's present thread must run.
     janitor_at: Instant,
@@ -263,6 +266,7 @@ impl EventLoop {
             questions,
             waker,
             reload: Reload::default(),
+            checkup: Checkup::default(),
             watchdog: Watchdog::start(now),
             janitor_at: now,
             now,
@@ -404,7 +408,7 @@ impl EventLoop {
         }
         if self.parts.node.poll_timeout().is_some_and(|(at, _)| at <= now) {
             self.note_memory();
-            self.parts.node.note_busy_time(self.took.sum + self.visits_took + self.starved);
+            self.note_health(now);
             self.parts.node.note_wall_clock(now, unix_millis());
             self.parts.node.handle_timeout(now);
         }

@@ -8,11 +8,16 @@ use std::thread::{self, Thread};
 use std::time::Duration;
 
 use haystack_memory::Budget;
-use rustix::time::{ClockId, clock_gettime};
+use haystack_wire::Instant;
+
+use crate::clock::Clock;
+use crate::processor;
 
 /// The time between two measurements of a busy daemon, and of an idle one.
 const BUSY_PERIOD: Duration = Duration::from_millis(10);
 const IDLE_PERIOD: Duration = Duration::from_secs(1);
+/// How often the thread also reads the processor quota.
+const QUOTA_PERIOD: Duration = Duration::from_secs(2);
 /// Processor time that counts as work. A daemon that only exchanges heartbeats takes many periods to use this much.
 pub(crate) const WORK_MIN: Duration = Duration::from_millis(2);
 /// How often to try to open the figures of a new process, a millisecond apart.
@@ -51,12 +56,17 @@ pub(crate) fn start(budget: Budget) -> io::Result<()> {
 
 #[expect(clippy::disallowed_methods, reason = "the kernel signals no change of resident memory")]
 fn run(own: &Statm, budget: &Budget) {
-    let processor_time = || Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default();
+    let clock = Clock::start();
+    let mut quota_at = Instant::ZERO;
     loop {
-        let before = processor_time();
+        if clock.now() >= quota_at {
+            quota_at = clock.now() + QUOTA_PERIOD;
+            processor::review_quota();
+        }
+        let before = processor::used();
         thread::sleep(BUSY_PERIOD);
         let resident = measure(own);
-        let is_idle = resident == budget.resident() && processor_time() < before + WORK_MIN;
+        let is_idle = resident == budget.resident() && processor::used() < before + WORK_MIN;
         budget.observe(resident);
         if is_idle {
             thread::park_timeout(IDLE_PERIOD);

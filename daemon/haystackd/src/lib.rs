@@ -34,6 +34,7 @@ mod local;
 mod logging;
 mod metrics;
 mod outlook;
+mod processor;
 mod random;
 mod report;
 mod resolver;

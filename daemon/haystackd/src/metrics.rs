@@ -65,8 +65,12 @@ impl Snapshot {
     fn refusal(&self) -> Option<String> {
         Some(match &self.redis {
             None => "no Redis port is configured; set `resp`".to_owned(),
-            Some(redis) if redis.is_serving => return None,
+            Some(redis) if redis.is_serving && !self.measures.sheds_clients => return None,
             Some(_) if self.is_stopping => "the daemon is stopping".to_owned(),
+            Some(redis) if redis.is_resigning => "the daemon is resigning as the Sentinel primary".to_owned(),
+            Some(redis) if redis.is_serving => {
+                "this host is impaired, or has repeatedly been, and another one is healthy; see `haystackctl status`".to_owned()
+            }
             Some(_) if self.is_restoring => "a restore is in progress".to_owned(),
             Some(_) if self.measures.standing != Standing::Member => {
                 format!("the daemon is starting: {}", self.measures.waits_for)

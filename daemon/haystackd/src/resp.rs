@@ -13,6 +13,7 @@ mod receipts;
 mod refusals;
 mod server;
 mod stream;
+mod terms;
 mod threads;
 mod workers;
 
@@ -31,6 +32,7 @@ use haystack_wire::Instant;
 use haystack_wire::ids::{Epoch, NodeId};
 use haystack_wire::keys::KeyRing;
 use haystack_wire::message::forward::Forwarded;
+use haystack_wire::message::health::{Concern, Finding, Term};
 use haystack_wire::message::maintenance::LEVEL_MIN;
 use haystack_wire::rng::Rng;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -55,6 +57,8 @@ const RESERVED_FILES: u64 = 512;
 const THREAD_FILES: u64 = 80;
 /// A gateway that withdraws answers its running writes within this time.
 const ANSWER_TIME: Duration = Duration::from_millis(250);
+/// A port that refuses clients for this long, although its node is ready, needs attention.
+const REFUSAL_MAX: Duration = Duration::from_secs(5);
 
 /// The bound ports, before the threads run.
 pub(crate) struct Listeners {
@@ -69,6 +73,11 @@ pub(crate) struct RedisPort {
     /// Disconnected when all threads have ended.
     ended: mpsc::Receiver<()>,
     config: Resp,
+    /// A digest of the users, and the most connections that the port takes.
+    users: u64,
+    connections: usize,
+    /// When the port was last seen to serve, or to have a reason not to.
+    excused_at: Instant,
     observer: Observer,
     logged_primary: Option<NodeId>,
     /// What the node was last told of the port: whether it serves, and whether it may have unanswered writes.
@@ -82,6 +91,8 @@ pub(crate) struct RedisPort {
     generation: u64,
     inspections: Inspections,
     is_stopping: bool,
+    /// Whether the threads were told to drain, because this daemon resigns as the Sentinel primary.
+    is_resigning: bool,
     sampler: Sampler,
     log: Logger,
 }
@@ -90,6 +101,7 @@ pub(crate) struct RedisPort {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Report {
     pub(crate) is_serving: bool,
+    pub(crate) is_resigning: bool,
     pub(crate) stats: Stats,
     pub(crate) refusals: [(Limit, u64); Limit::ALL.len()],
     /// When the certificate expires.
@@ -220,6 +232,9 @@ impl Listeners {
             threads,
             pool,
             ended,
+            users: terms::digest_of(config.users.as_ref()),
+            connections: settings.connections,
+            excused_at: Instant::ZERO,
             config,
             observer: Observer::default(),
             logged_primary: None,
@@ -231,6 +246,7 @@ impl Listeners {
             generation: 0,
             inspections: Inspections::default(),
             is_stopping: false,
+            is_resigning: false,
             sampler: Sampler::default(),
             log: log.clone(),
         })
@@ -241,11 +257,32 @@ impl RedisPort {
     pub(crate) fn report(&self) -> Report {
         let stats = self.pool.stats();
         Report {
-            is_serving: self.threads.is_serving() && !self.is_stopping,
+            is_serving: self.threads.is_serving() && !self.is_stopping && !self.is_resigning,
+            is_resigning: self.is_resigning,
             stats,
             refusals: self.pool.refusals(),
             expiry: self.config.tls.as_ref().and_then(|tls| tls.expiry),
         }
+    }
+
+    /// The settings on which clients depend. There are none if only this host can reach the port.
+    pub(crate) fn terms(&self) -> Vec<Term> {
+        let host = self.observer.host.as_deref();
+        host.map(|host| terms::of_port(&self.config, self.users, self.connections, host)).unwrap_or_default()
+    }
+
+    /// What makes clients fail here, whatever the settings of other daemons.
+    pub(crate) fn findings(&mut self, now: Instant, node: &Node, is_node_ready: bool) -> Vec<Finding> {
+        let could_serve = is_node_ready && self.observer.sees_majority(node) && !self.is_stopping;
+        if self.threads.is_serving() && !self.threads.has_ended() || !could_serve {
+            self.excused_at = now;
+        }
+        let refusal = (now >= self.excused_at + REFUSAL_MAX).then_some(Finding::of(Concern::NotServing));
+        let date = Duration::from_millis(unix_millis());
+        refusal
+            .into_iter()
+            .chain(self.config.tls.as_ref().and_then(|tls| terms::validity(tls, date)))
+            .collect()
     }
 
     /// Applies reloaded keys, users and certificates. Turning off authentication or TLS needs a restart, because the
@@ -256,6 +293,7 @@ impl RedisPort {
             self.config.tls = self.config.tls.take().map(|old| new.tls.unwrap_or(old));
         }
         let users = self.config.users.clone();
+        self.users = terms::digest_of(users.as_ref());
         let tls = self.config.tls.as_ref().map(|tls| Arc::clone(&tls.config));
         users.iter().for_each(|users| info!(self.log, "Redis users loaded"; "users" => users.count()));
         self.config.warnings(&keys, unix_millis()).for_each(|warning| warn!(self.log, "{}", warning));
@@ -280,6 +318,9 @@ impl RedisPort {
             node.set_executor(!self.is_stopping);
             self.threads.broadcast(&Order::Node(node.id()));
             self.offer = (false, false);
+        }
+        if node.is_resigning() || self.is_resigning {
+            self.follow_resignation(node);
         }
         self.offer(now, node);
         if let Some(first) = node.poll_forwarded() {
@@ -321,10 +362,26 @@ impl RedisPort {
         }
     }
 
+    #[cold]
+    fn follow_resignation(&mut self, node: &Node) {
+        // Without a Sentinel port, no client follows the primary, so none is disturbed.
+        let is_resigning = node.is_resigning()
+            && (self.config.sentinel.addr.is_some() || self.observer.has_other_sentinels());
+        if std::mem::replace(&mut self.is_resigning, is_resigning) != is_resigning {
+            if is_resigning {
+                info!(
+                    self.log,
+                    "resigning as the Sentinel primary; closing Redis connections once they are answered"
+                );
+            }
+            self.threads.broadcast(&Order::Resign(is_resigning));
+        }
+    }
+
     /// Tells the node whether Sentinel clients may be sent to this daemon.
     fn offer(&mut self, now: Instant, node: &mut Node) {
-        let is_open = self.threads.is_serving() && self.observer.is_reachable;
-        let may_write = is_open && !self.is_drained();
+        let is_open = self.threads.is_serving() && self.observer.is_reachable();
+        let may_write = is_open && !self.is_drained(node);
         let offer = (is_open && !self.is_stopping, may_write);
         if std::mem::replace(&mut self.offer, offer) != offer {
             let grace =
@@ -333,8 +390,12 @@ impl RedisPort {
         }
     }
 
-    fn is_drained(&self) -> bool {
-        self.is_stopping && self.pool.stats().connections == 0
+    fn is_drained(&self, node: &Node) -> bool {
+        if self.is_stopping {
+            self.pool.stats().connections == 0
+        } else {
+            node.is_resigning() && !(self.is_resigning && self.pool.has_clients())
+        }
     }
 
     /// Whether the node must keep running, to tell its peers when Sentinel clients can safely move to another daemon.

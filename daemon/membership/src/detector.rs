@@ -275,6 +275,11 @@ impl Detector {
         self.outputs.pop_front()
     }
 
+    /// Whether the peer is monitored.
+    pub fn watches(&self, node: NodeId) -> bool {
+        self.peers.contains_key(&node)
+    }
+
     /// Whether the peer is suspected. False for unmonitored peers.
     pub fn suspects(&self, node: NodeId) -> bool {
         self.peers.get(&node).is_some_and(|peer| peer.suspected)
@@ -430,7 +435,7 @@ impl Detector {
 
 /// The first multiple of `heartbeat` more than half an interval after `now`. Election rounds use the same alignment, so
 /// their messages share datagrams with heartbeats.
-fn next_tick(now: Instant, heartbeat: Duration) -> Instant {
+pub(crate) fn next_tick(now: Instant, heartbeat: Duration) -> Instant {
     let step = u64::try_from(heartbeat.as_nanos()).unwrap_or(u64::MAX).max(1);
     let count = now.as_nanos().saturating_add(step / 2) / step;
     Instant::from_nanos(count.saturating_add(1).saturating_mul(step))

@@ -4,7 +4,8 @@
 //!
 //! [`swim::Swim`] spreads the list of members among all nodes by gossip. [`detector::Detector`] notices failures
 //! faster, among the nodes that share a group. [`vetting`] keeps a copied state directory away from the original's
-//! cluster, and [`primary`] chooses the daemon that Sentinel ports name. All are sans-IO state machines.
+//! cluster, and [`primary`] chooses the daemon that Sentinel ports name. [`health`] tells whether a node works clearly
+//! worse than its peers, and [`terms`] whether it would refuse their clients. Nothing here does I/O.
 //!
 //! # Invariants
 //!
@@ -17,6 +18,8 @@
 //! `swim.rs`, then `detector.rs`.
 
 pub mod detector;
+pub mod health;
 pub mod primary;
 pub mod swim;
+pub mod terms;
 pub mod vetting;

@@ -3,12 +3,14 @@
 //! Every daemon serves every key, so a stale or divided choice is safe, and it needs no consensus. Only the coordinator
 //! chooses, so two nodes that cannot hear each other do not keep deposing each other.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use haystack_wire::Instant;
 use haystack_wire::ids::NodeId;
-use haystack_wire::message::gateways::{GatewayReport, PrimaryChoice};
+use haystack_wire::message::gateways::{Failover, GatewayReport, PrimaryChoice};
+use haystack_wire::message::health::Fitness;
 
 /// A daemon that has been silent for this long is not named.
 const SILENT_AFTER: Duration = Duration::from_millis(700);
@@ -18,6 +20,14 @@ const DEFAULT_GRACE: Duration = Duration::from_secs(3);
 const FIRST_PATIENCE: Duration = Duration::from_millis(500);
 /// How much longer a node waits for the coordinator, before it names a substitute.
 const COORDINATOR_PATIENCE: Duration = Duration::from_millis(1200);
+/// How long an impaired primary waits before it resigns. Its leaderships move first, so that its clients can follow them.
+const RESIGNATION_DELAY: Duration = Duration::from_secs(1);
+/// How much longer than its grace period a primary waits for a successor. It then serves again, and keeps its clients
+/// for the pause.
+const RESIGNATION_PATIENCE: Duration = Duration::from_secs(2);
+const RESIGNATION_PAUSE: Duration = Duration::from_secs(60);
+/// How long a former primary still refuses clients, in case their Sentinel has not heard of the successor yet.
+const RESIGNATION_LINGER: Duration = Duration::from_millis(500);
 
 /// One node's view of the choice of the primary.
 #[derive(Debug)]
@@ -31,12 +41,71 @@ pub struct Primary {
     replace_at: Option<Instant>,
     /// The daemon to name. `None` while one is being chosen.
     pub named: Option<NodeId>,
+    /// Whether the Redis port works. It is reported as serving unless this node is resigning.
+    pub is_offered: bool,
+    /// Whether another daemon serves, and is not to be avoided.
+    has_successor: bool,
+    /// When this node resigns, if it is still an impaired primary by then.
+    resign_at: Option<Instant>,
+    resigning_until: Option<Instant>,
 }
 
 impl Primary {
     /// The state of the node `me` before any report.
     pub fn new(me: NodeId) -> Self {
-        Self { me, own: GatewayReport::default(), peers: BTreeMap::new(), replace_at: None, named: None }
+        Self {
+            me,
+            own: GatewayReport::default(),
+            peers: BTreeMap::new(),
+            replace_at: None,
+            named: None,
+            is_offered: false,
+            has_successor: false,
+            resign_at: None,
+            resigning_until: None,
+        }
+    }
+
+    /// Whether another daemon could take this one's clients.
+    pub const fn has_successor(&self) -> bool {
+        self.has_successor
+    }
+
+    /// Whether the Redis port must close its connections and refuse new ones. Most libraries ask for the primary only
+    /// after a close, and some resend running commands when it changes. So the change waits for the port to drain.
+    pub const fn is_resigning(&self) -> bool {
+        self.resigning_until.is_some()
+    }
+
+    /// Gives up being the primary, if another daemon can take over.
+    pub fn resign(&mut self, now: Instant) -> Failover {
+        if self.named != Some(self.me) || !self.is_chosen() || self.is_resigning() {
+            return Failover::InProgress;
+        }
+        if !self.has_successor {
+            return Failover::NoSuccessor;
+        }
+        let grace = Duration::from_millis(self.own.grace_ms.into());
+        self.resigning_until = Some(now + grace + RESIGNATION_PATIENCE);
+        self.resign_at = Some(now + RESIGNATION_PAUSE);
+        Failover::Started
+    }
+
+    fn is_chosen(&self) -> bool {
+        self.own.choice.is_some_and(|choice| choice.node == self.me)
+    }
+
+    fn review_resignation(&mut self, now: Instant, fitness: Fitness) {
+        if !self.is_chosen() {
+            self.resigning_until = self.resigning_until.map(|until| until.min(now + RESIGNATION_LINGER));
+        }
+        self.resigning_until.take_if(|until| *until <= now);
+        if !(self.is_chosen() && fitness.is_avoided() && self.has_successor) {
+            self.resign_at = None;
+        } else if *self.resign_at.get_or_insert(now + RESIGNATION_DELAY) <= now {
+            self.resign(now);
+        }
+        self.own.is_serving = self.is_offered && !self.is_resigning();
     }
 
     /// Whether no daemon is known to have served Redis clients.
@@ -69,9 +138,16 @@ impl Primary {
         now: Instant,
         is_coordinator: bool,
         silence: impl Fn(NodeId) -> Option<Duration>,
+        fitness: impl Fn(NodeId) -> Fitness,
     ) {
-        let silence = |node| if node == self.me { Some(Duration::ZERO) } else { silence(node) };
+        let me = self.me;
+        let silence = |node| if node == me { Some(Duration::ZERO) } else { silence(node) };
         let is_heard = |node| silence(node).is_some_and(|it| it < SILENT_AFTER);
+        self.has_successor = self
+            .peers
+            .iter()
+            .any(|(node, it)| it.is_serving && is_heard(*node) && !fitness(*node).is_avoided());
+        self.review_resignation(now, fitness(me));
         let reports = || self.peers.iter().chain([(&self.me, &self.own)]);
         let candidates = || reports().filter(|(node, it)| it.is_serving && is_heard(**node));
         let chosen = self.own.choice.map(|choice| choice.node);
@@ -95,7 +171,10 @@ impl Primary {
             Some(at) if is_coordinator && at <= now => {
                 // The clients of a substitute should not have to move again.
                 let busiest = candidates()
-                    .max_by_key(|(node, it)| (Some(**node) == self.named, it.operations, it.partitions))
+                    .max_by_key(|(node, it)| {
+                        let is_named = Some(**node) == self.named;
+                        (Reverse(fitness(**node)), is_named, it.operations, it.partitions)
+                    })
                     .map(|(node, _)| *node);
                 if let Some(node) = busiest {
                     let term = self.own.choice.map_or(0, |choice| choice.term + 1);
@@ -104,8 +183,10 @@ impl Primary {
                 }
                 busiest
             }
-            // Nodes that hear each other agree on the lowest ID.
-            Some(at) if at + COORDINATOR_PATIENCE <= now => candidates().map(|(node, _)| *node).min(),
+            // Nodes that hear each other agree on the fittest, and among those on the lowest ID.
+            Some(at) if at + COORDINATOR_PATIENCE <= now => {
+                candidates().map(|(node, _)| *node).min_by_key(|node| (fitness(*node), *node))
+            }
             Some(_) => None,
         };
         self.own.hears_primary = hears_primary;
@@ -124,6 +205,7 @@ mod tests {
         now: Instant,
         heard: [[Instant; 3]; 3],
         coordinator: Option<usize>,
+        fitness: [Fitness; 3],
     }
 
     impl Trio {
@@ -135,10 +217,11 @@ mod tests {
                     operations: at.into(),
                     ..GatewayReport::default()
                 },
+                is_offered: true,
                 ..Primary::new(NodeId([at; 16]))
             });
-            let mut trio =
-                Self { nodes, now: Instant::ZERO, heard: Default::default(), coordinator: Some(0) };
+            let (heard, fitness) = Default::default();
+            let mut trio = Self { nodes, now: Instant::ZERO, heard, coordinator: Some(0), fitness };
             assert_eq!(trio.run(10, |_, _| true), [Some(2); 3]);
             trio
         }
@@ -156,7 +239,8 @@ mod tests {
                     let silence = |node: NodeId| {
                         Some(self.now.saturating_since(self.heard[at][usize::from(node.0[0])]))
                     };
-                    self.nodes[at].review(self.now, self.coordinator == Some(at), silence);
+                    let fitness = |node: NodeId| self.fitness[usize::from(node.0[0])];
+                    self.nodes[at].review(self.now, self.coordinator == Some(at), silence, fitness);
                 }
             }
             self.nodes.each_ref().map(|it| it.named.map(|node| node.0[0]))
@@ -182,7 +266,7 @@ mod tests {
     #[test]
     fn a_primary_that_stops_serving_is_replaced_once_it_has_drained() {
         let mut trio = Trio::settled();
-        trio.nodes[2].own.is_serving = false;
+        trio.nodes[2].is_offered = false;
         assert_eq!(trio.run(20, |_, _| true), [None; 3]);
         trio.nodes[0].handle_report(NodeId([3; 16]), GatewayReport::default());
         assert_eq!(trio.nodes[0].withdrawn().collect::<Vec<_>>(), [NodeId([2; 16])]);
@@ -198,6 +282,39 @@ mod tests {
         assert_eq!(trio.run(45, |_, high| high != 2)[..2], [Some(0); 2]);
         trio.coordinator = Some(1);
         assert_eq!(trio.run(10, |_, high| high != 2)[..2], [Some(0); 2]);
+    }
+
+    #[test]
+    fn an_impaired_primary_drains_before_the_fittest_daemon_replaces_it() {
+        let mut trio = Trio::settled();
+        trio.fitness = [Fitness::Fit, Fitness::Recovering, Fitness::Impaired];
+        assert_eq!(trio.run(20, |_, _| true), [None; 3]);
+        assert!(trio.nodes[2].is_resigning());
+        trio.nodes[2].own.grace_ms = 200;
+        assert_eq!(trio.run(10, |_, _| true), [Some(0); 3]);
+        assert!(!trio.nodes[2].is_resigning() && trio.nodes[2].own.is_serving);
+    }
+
+    #[test]
+    fn a_primary_resigns_only_for_a_healthy_successor() {
+        let mut trio = Trio::settled();
+        trio.fitness = [Fitness::Impaired, Fitness::Unstable, Fitness::Impaired];
+        assert_eq!(trio.run(100, |_, _| true), [Some(2); 3]);
+        assert_eq!(trio.nodes[2].resign(trio.now), Failover::NoSuccessor);
+        trio.fitness = Default::default();
+        trio.run(1, |_, _| true);
+        let answers = [0, 2, 2].map(|at| trio.nodes[at].resign(trio.now));
+        assert_eq!(answers, [Failover::InProgress, Failover::Started, Failover::InProgress]);
+        assert_eq!(trio.run(40, |_, _| true), [Some(1); 3]);
+    }
+
+    #[test]
+    fn without_a_coordinator_a_resigned_primary_serves_again_and_keeps_its_clients() {
+        let mut trio = Trio::settled();
+        trio.coordinator = None;
+        trio.fitness[2] = Fitness::Impaired;
+        trio.run(70, |_, _| true);
+        assert!((0..500).all(|_| trio.run(1, |_, _| true) == [Some(2); 3]));
     }
 
     #[test]

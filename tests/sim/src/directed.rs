@@ -16,7 +16,7 @@ use crate::lab::redis::{
     batching, blocking, chains, executors, progress, pubsub, resends, scripts, tracking, watches, withdrawal,
     zones,
 };
-use crate::lab::{copies, durable, eviction, forwarding, large, placement, splits};
+use crate::lab::{copies, durable, eviction, forwarding, health, large, placement, splits};
 
 /// A schedule with a name.
 #[derive(Clone, Copy, Debug)]
@@ -68,6 +68,14 @@ impl Schedule {
         LeaseLengthened => once(leases::a_lease_that_is_lengthened),
         RepairIgnoresHost => over_seeds(placement::a_host_that_fails_whole),
         NoHysteresis => with_seed_0(placement::sizes_that_fluctuate),
+        SymptomIgnored => in_both_modes(health::a_host_that_loses_packets),
+        SymptomIgnored => in_both_modes(health::a_host_with_delay),
+        SymptomIgnored => in_both_modes(health::a_host_with_a_small_mtu),
+        SymptomIgnored => in_both_modes(health::a_host_with_one_way_cuts),
+        SymptomIgnored => in_both_modes(health::a_host_that_keeps_freezing),
+        SymptomIgnored => in_both_modes(health::a_host_with_a_tenth_of_a_core),
+        PeersNotCompared => with_seed_0(health::hosts_that_are_equally_bad),
+        ProbationSkipped => with_seed_0(health::a_host_that_is_sick_every_other_minute),
         WitnessIgnored => over_seeds(durable::a_disk_that_is_rolled_back),
         CopyUnvetted => over_seeds(copies::a_restore_drill),
         DamageCutAsTorn => over_seeds(durable::a_flip_at_the_end_of_the_log),

@@ -5,6 +5,7 @@ pub(crate) mod durable;
 pub(crate) mod eviction;
 pub(crate) mod failover;
 pub(crate) mod forwarding;
+pub(crate) mod health;
 pub(crate) mod large;
 #[cfg(test)]
 mod memory;

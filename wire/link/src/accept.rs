@@ -134,6 +134,27 @@ impl Endpoint {
         Ok(())
     }
 
+    /// Like [`Self::send_datagram`], in a datagram of its own that has the size which every path must carry. Its arrival
+    /// shows that this path does. It bypasses congestion control, so send it rarely. It replaces one that still waits.
+    ///
+    /// # Errors
+    /// If the link has ended, or the message is over [`DATAGRAM_MAX_BYTES`].
+    pub fn send_padded(&mut self, link: LinkId, message: Bytes) -> Result<(), SendError> {
+        if message.len() > DATAGRAM_MAX_BYTES {
+            return Err(SendError::TooLong);
+        }
+        let found = self.link_mut(link).ok_or(SendError::Gone)?;
+        if found.path.is_some() {
+            if std::mem::replace(&mut found.pads_first, true) {
+                found.datagrams.pop_front();
+            }
+            found.datagrams.push_front(message);
+        }
+        self.stats.fair_loss_out += 1;
+        self.enqueue(link);
+        Ok(())
+    }
+
     /// Free bytes in the send window of a class.
     pub fn capacity(&self, link: LinkId, class: Class) -> usize {
         self.link(link).map_or(0, |link| link.send[class.index()].capacity())

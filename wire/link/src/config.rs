@@ -17,7 +17,7 @@ use crate::seal::PACKETS_PER_KEY_MAX;
 pub const DATAGRAM_MAX_BYTES: usize = 1100;
 
 /// Largest datagram where nothing is known of the path, in bytes (RFC 9000, section 14).
-const MTU_ANY: usize = 1200;
+pub(super) const MTU_ANY: usize = 1200;
 /// Largest loopback datagram, in bytes: four of them fill the 65,487 bytes that one GSO send can carry.
 const MTU_LOOPBACK: usize = 65_487 / 4;
 
@@ -79,6 +79,8 @@ impl Features {
     pub const NO_MESSAGE_CRC: Self = Self(64);
     /// Accepts a peer's `VotedForward`, or a daemon's `TakesVotes`.
     pub const READ_VOTES: Self = Self(128);
+    /// Accepts a peer's `Probe` and `Checkup`.
+    pub const HEALTH: Self = Self(256);
     /// All features that this release supports.
     pub const ALL: Self = Self(
         Self::BATCHES.0
@@ -88,7 +90,8 @@ impl Features {
             | Self::LEADER_CHECKS.0
             | Self::FOOTPRINTS.0
             | Self::NO_MESSAGE_CRC.0
-            | Self::READ_VOTES.0,
+            | Self::READ_VOTES.0
+            | Self::HEALTH.0,
     );
 
     /// The intersection with the features that the remote advertised.

@@ -67,6 +67,7 @@ impl Endpoint {
         // Fair-loss messages may be dropped, and would be stale by the time of the next handshake.
         let dropped = link.datagrams.len() as u64;
         link.datagrams.clear();
+        link.pads_first = false;
         self.stats.fair_loss_dropped += dropped;
         // Late datagrams of this association now match no link, so none can enter a later session.
         self.table.by_id.remove(&base_id(path.agreed.local_id).0);

@@ -83,6 +83,8 @@ pub(super) struct Link {
     /// The sum of [`RecvClass::buffered`] over all classes.
     buffered: usize,
     pub(super) datagrams: VecDeque<Bytes>,
+    /// Whether the first of `datagrams` is to be sent alone, and padded.
+    pub(super) pads_first: bool,
     pub(super) path: Option<Box<Path>>,
     pub(super) last_heard: Instant,
     /// When the link's last association began.
@@ -141,6 +143,7 @@ impl Link {
             recv: Class::ALL.map(|class| RecvClass::new(class, limits.classes[class.index()])),
             buffered: 0,
             datagrams: VecDeque::new(),
+            pads_first: false,
             path: None,
             last_heard: now,
             attached: now,

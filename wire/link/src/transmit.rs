@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 
 use haystack_base::time::{Duration, Instant};
 
+use super::config::MTU_ANY;
 use super::loss::Outgoing;
 use super::path::Path;
 use super::send::{Filled, Run};
@@ -71,6 +72,11 @@ impl Link {
         out: &mut Vec<u8>,
         context: &mut Context<'_>,
     ) -> Option<(SocketAddr, bool)> {
+        if self.pads_first
+            && let Some(addr) = self.put_padded(now, out)
+        {
+            return Some((addr, true));
+        }
         let plan = self.plan(now)?;
         let path = self.path.as_deref_mut()?;
         // Check that the packet ring has room before recording an MTU probe. Otherwise the probe would not be sent, and
@@ -140,6 +146,20 @@ impl Link {
             path.sent.set_app_limited();
         }
         Some((path.agreed.addr, more))
+    }
+
+    #[cold]
+    fn put_padded(&mut self, now: Instant, out: &mut Vec<u8>) -> Option<SocketAddr> {
+        self.pads_first = false;
+        let message = self.datagrams.pop_front()?;
+        let path = self.path.as_deref_mut()?;
+        let frames_end = out.len() + MTU_ANY - path.agreed.tx.trailer();
+        path.put_alone(now, out, |out| {
+            put_datagram(out, &message, Extent::Delimited);
+            pad(out, frames_end);
+        })?;
+        self.bytes_out += MTU_ANY as u64;
+        Some(path.agreed.addr)
     }
 
     #[inline(always)]
@@ -308,11 +328,15 @@ fn put_probe(path: &mut Path, now: Instant, bytes: usize, out: &mut Vec<u8>) -> 
     let frames_end = out.len() + bytes - path.agreed.tx.trailer();
     path.put_alone(now, out, |out| {
         Frame::Ping.encode(out);
-        while out.len() < frames_end {
-            Frame::Pad.encode(out);
-        }
+        pad(out, frames_end);
     })?;
     Some(path.agreed.addr)
+}
+
+fn pad(out: &mut Vec<u8>, end: usize) {
+    while out.len() < end {
+        Frame::Pad.encode(out);
+    }
 }
 
 /// Appends an ACK if new packets have arrived. Returns the highest acknowledged number plus 1, or 0.

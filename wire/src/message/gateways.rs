@@ -32,6 +32,22 @@ pub struct GatewayReport {
     pub hears_primary: bool,
 }
 
+/// The primary's answer to `SENTINEL FAILOVER`, as the count of a [`Share`](super::inspection::Share).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Failover {
+    /// It resigns.
+    Started = 1,
+    /// It is resigning already, or is no longer the primary.
+    InProgress = 2,
+    /// No other daemon serves and is healthy.
+    NoSuccessor = 3,
+}
+
+impl Failover {
+    /// The command with which a gateway asks the primary.
+    pub const WORDS: [&str; 2] = ["sentinel", "failover"];
+}
+
 record!(PrimaryChoice { term: Counter, node: Plain });
 record!(GatewayReport {
     is_serving: Flag,

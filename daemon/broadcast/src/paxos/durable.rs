@@ -154,7 +154,7 @@ impl Broadcast {
     }
 
     /// How much of the current round's log is on disk. Within a round, a log only grows.
-    pub(super) fn synced_len(&self) -> Option<LogIndex> {
+    pub fn synced_len(&self) -> Option<LogIndex> {
         let vote = self.synced()?;
         // A length from an earlier round counts entries that a Sync may have replaced since, while their replacements
         // are not on disk.

@@ -3,7 +3,7 @@
 //! # Contract
 //!
 //! Reads command lines ([`args`]), durations and sizes ([`units`]) and text files ([`text`]), and suggests a correction
-//! for a misspelled word ([`near`]). [`memory`] and [`routes`] find the defaults that depend on the host.
+//! for a misspelled word ([`near`]). [`memory`], [`cgroup`] and [`routes`] find the defaults that depend on the host.
 //!
 //! # Invariants
 //!
@@ -15,6 +15,7 @@
 
 pub mod args;
 pub mod certificate;
+pub mod cgroup;
 pub mod completions;
 pub mod memory;
 pub mod near;

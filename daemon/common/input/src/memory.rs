@@ -1,6 +1,8 @@
 //! The memory that a process may use, and the `memory_limit` that suits it.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
+
+use crate::cgroup::{self, ReadFile};
 
 const MIB: u64 = 1 << 20;
 /// Memory needed regardless of the data: the program, buffers, and the log tails of 64 partitions.
@@ -19,35 +21,11 @@ pub const fn ceiling_for(limit: u64) -> u64 {
 
 /// Bytes that this process may use: the host's `ram` or its cgroup's limit, whichever is less.
 pub fn available(ram: u64) -> u64 {
-    let read = |path: &Path| Some(String::from_utf8_lossy(&std::fs::read(path).ok()?).into_owned());
-    cgroup_limit(&read).map_or(ram, |limit| limit.min(ram))
+    cgroup_limit(&cgroup::read_file).map_or(ram, |limit| limit.min(ram))
 }
 
-type ReadFile<'a> = &'a dyn Fn(&Path) -> Option<String>;
-
-/// The lowest limit of this process's cgroup and its ancestors, under cgroup v1 or v2 (cgroups(7)).
 fn cgroup_limit(read: ReadFile<'_>) -> Option<u64> {
-    let cgroups = read(Path::new("/proc/self/cgroup"))?;
-    let mounts = read(Path::new("/proc/self/mountinfo"))?;
-    mounts.lines().filter_map(|mount| limit_in_mount(read, mount, &cgroups)).min()
-}
-
-/// The lowest limit that is visible through one line of mountinfo (proc(5)).
-fn limit_in_mount(read: ReadFile<'_>, mount: &str, cgroups: &str) -> Option<u64> {
-    let lists = |list: &str, item| list.split(',').any(|listed| listed == item);
-    let (paths, filesystem) = mount.split_once(" - ")?;
-    let controller = match filesystem.split(' ').collect::<Vec<_>>()[..] {
-        ["cgroup2", ..] => "",
-        ["cgroup", _, options] if lists(options, "memory") => "memory",
-        _ => return None,
-    };
-    let mut memberships = cgroups.lines().filter_map(|line| line.split_once(':')?.1.split_once(':'));
-    let (_, cgroup) = memberships.find(|(controllers, _)| lists(controllers, controller))?;
-    let mut paths = paths.split(' ').skip(3).map(unescape);
-    let root = paths.next()?;
-    let mount_point = paths.next()?;
-    let relative = Path::new(cgroup).strip_prefix(root).ok()?;
-    relative.ancestors().filter_map(|dir| limit_in_directory(read, &mount_point.join(dir))).min()
+    cgroup::directories(read, "memory").iter().filter_map(|dir| limit_in_directory(read, dir)).min()
 }
 
 fn limit_in_directory(read: ReadFile<'_>, dir: &Path) -> Option<u64> {
@@ -59,10 +37,6 @@ fn limit_in_directory(read: ReadFile<'_>, dir: &Path) -> Option<u64> {
     let inherited = stat.lines().find_map(|line| line.strip_prefix("hierarchical_memory_limit "));
     // "max" means unlimited, and is skipped because it does not parse.
     files.iter().flatten().map(|text| text.trim()).chain(inherited).filter_map(|text| text.parse().ok()).min()
-}
-
-fn unescape(path: &str) -> PathBuf {
-    path.replace(r"\040", " ").replace(r"\011", "\t").replace(r"\134", r"\").into()
 }
 
 #[cfg(test)]

@@ -110,6 +110,15 @@ mutations! {
         /// Rebalancing acts on every difference between nodes, however small.
         NoHysteresis,
     }
+    /// Mutations of the judgement of health.
+    HEALTH {
+        /// A node never finds itself impaired.
+        SymptomIgnored,
+        /// A node finds itself impaired although its peers are no better.
+        PeersNotCompared,
+        /// A node takes roles again as soon as its symptom has ended.
+        ProbationSkipped,
+    }
     /// Mutations of leases.
     LEASES {
         /// A replica promises another ballot during a lease that it granted.

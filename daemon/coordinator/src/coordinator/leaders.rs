@@ -10,6 +10,7 @@ use std::time::Duration;
 use haystack_wire::Instant;
 use haystack_wire::ids::{GroupId, NodeId, ViewId};
 use haystack_wire::message::directory::{NodeState, PartitionMap};
+use haystack_wire::message::health::Fitness;
 
 use super::{Health, MemberStatus};
 use crate::placement::{balanced_leaders, preferred_leaders};
@@ -24,6 +25,8 @@ const ROUNDS: u32 = 6;
 #[derive(Debug, Default)]
 pub(super) struct LeaderBalancer {
     healthy: Vec<NodeId>,
+    /// The nodes that are impaired or recovering. They keep what they lead, but are given nothing.
+    unfit: BTreeSet<NodeId>,
     views: Vec<ViewId>,
     voters: Vec<BTreeSet<NodeId>>,
     stable_since: Instant,
@@ -63,7 +66,11 @@ impl LeaderBalancer {
         let up = map.nodes.iter().filter(|record| record.state == NodeState::Up);
         let healthy: Vec<NodeId> = up.map(|record| record.info.node).filter(responds).collect();
         let views: Vec<ViewId> = map.partitions.iter().map(|partition| partition.view).collect();
-        if healthy != self.healthy || views != self.views {
+        self.pinned.retain(|_, node| !members.get(node).is_some_and(|member| member.fitness.is_avoided()));
+        let unfit =
+            members.iter().filter(|(_, member)| member.fitness != Fitness::Fit).map(|(node, _)| *node);
+        let has_recovered = !std::mem::replace(&mut self.unfit, unfit.collect()).is_subset(&self.unfit);
+        if healthy != self.healthy || views != self.views || has_recovered {
             let voters: Vec<BTreeSet<NodeId>> =
                 map.partitions.iter().map(|partition| partition.replicas.iter().copied().collect()).collect();
             // A view that only reorders its voters does not end an administrator's choice.
@@ -89,6 +96,7 @@ impl LeaderBalancer {
         self.rounds += 1;
         let intended = if is_by_load { preferred_leaders(map) } else { balanced_leaders(map, &self.healthy) };
         let mut leaders = BTreeMap::from_iter(intended);
+        leaders.retain(|_, leader| !self.unfit.contains(leader));
         leaders.extend(&self.pinned);
         leaders.into_iter().collect()
     }

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 
 use haystack_wire::ids::{HistoryId, Slot, ViewId};
 use haystack_wire::message::admin::SlotRange;
+use haystack_wire::message::health::Fitness;
 use haystack_wire::message::plan::{Purpose, Settings};
 use haystack_wire::message::view::Progress;
 
@@ -27,7 +28,7 @@ struct Fixture {
 }
 
 const fn member(info: NodeInfo, health: Health) -> MemberStatus {
-    MemberStatus { info, health, silence: Duration::ZERO, is_namesake: false }
+    MemberStatus { info, health, fitness: Fitness::Fit, silence: Duration::ZERO, is_namesake: false }
 }
 
 impl Fixture {

@@ -14,12 +14,13 @@ mod shutdown;
 mod status;
 
 use std::net::SocketAddr;
-use std::time::Duration;
 
 use haystack_wire::Instant;
 use haystack_wire::ids::{Epoch, GroupId, NodeId};
 use haystack_wire::link::{Features, LinkId};
 use haystack_wire::message::admin::{AdminReply, AdminRequest, ClusterEvent, ReplicaStatus, Status};
+use haystack_wire::message::gateways::Failover;
+use haystack_wire::message::health::{Finding, Term};
 use haystack_wire::message::inspection::{LEVEL_INSPECTION, RedisLoad};
 use haystack_wire::message::maintenance::Maintenance;
 use haystack_wire::message::splitting::SplitSetting;
@@ -34,6 +35,7 @@ use super::worker::Worker;
 use crate::config::Config;
 use crate::directory::identity_file::Intent;
 use crate::group::{Out, Trouble};
+use crate::membership::health::Processor;
 use admin::{AdminRequests, Caller};
 pub(super) use cluster::Cluster;
 use coordinator::{CoordinatorRole, Request};
@@ -308,8 +310,13 @@ impl Control {
         self.status.redis_load = Some(load);
     }
 
-    pub(super) const fn note_busy_time(&mut self, total: Duration) {
-        self.load_reporter.note_busy_time(total);
+    pub(super) const fn note_processor(&mut self, processor: Processor) {
+        self.load_reporter.note_busy_time(processor.wanted);
+        self.cluster.checkups_mut().health.note_processor(processor);
+    }
+
+    pub(super) fn note_driver(&mut self, terms: Vec<Term>, findings: Vec<Finding>) {
+        self.cluster.checkups_mut().note_driver(terms, findings);
     }
 
     /// Replies to an administrator with a status that lists only this node's quarantined replicas.
@@ -436,6 +443,10 @@ impl Control {
 
     pub(super) fn set_serving(&mut self, cx: &mut Context<'_>, is_serving: bool, grace_ms: u32) {
         self.cluster.set_serving(cx, is_serving, grace_ms);
+    }
+
+    pub(super) fn resign_as_primary(&mut self, cx: &mut Context<'_>) -> Failover {
+        self.cluster.resign_as_primary(cx)
     }
 
     pub(super) fn set_addr(&mut self, cx: &mut Context<'_>, addr: SocketAddr) {

@@ -8,6 +8,7 @@ use haystack_wire::Instant;
 use haystack_wire::ids::{Ballot, GroupId, LogIndex, NodeId, ViewId};
 use haystack_wire::message::admin::{LATENCY_COUNTERS, Status};
 use haystack_wire::message::directory::Standing;
+use haystack_wire::message::health::Finding;
 use haystack_wire::message::maintenance::DiskState;
 use haystack_wire::message::membership::Member;
 use haystack_wire::message::memory::{Footprint, MemoryUsage};
@@ -28,6 +29,10 @@ pub struct Metrics {
     pub standing: Standing,
     /// Why the node is not ready, or what an administrator must resolve. Empty if all is well.
     pub waits_for: String,
+    /// What the node has found about itself.
+    pub findings: Vec<Finding>,
+    /// Whether the node is impaired, and another daemon can take its Redis clients.
+    pub sheds_clients: bool,
     /// All counters, summed over the current replicas. The entries of the `memory` subsystem are gauges in bytes.
     pub counters: Vec<PartCounter>,
     /// The peers that are linked or being dialed.
@@ -117,6 +122,8 @@ impl Source<'_> {
                 (text, Err(reason)) if text.is_empty() => reason.to_string(),
                 (text, _) => text,
             },
+            findings: cluster.checkups().findings_of(now, cluster.me()).collect(),
+            sheds_clients: cluster.sheds_clients(),
             counters: self.counters(),
             peers: self.peers(now),
             replicas: self.worker.groups().map(replica).collect(),

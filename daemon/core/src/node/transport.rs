@@ -458,6 +458,12 @@ impl Transport {
         }
     }
 
+    /// Sends unreliably, in a datagram of the size that every path must carry.
+    pub(super) fn send_padded(&mut self, link: LinkId, message: &PeerMessage) {
+        let bytes = self.encode(message);
+        let _ = self.endpoint.send_padded(link, bytes);
+    }
+
     /// Sends a gossip message as a bare datagram, outside any link.
     pub(super) fn send_gossip(&mut self, to: SocketAddr, versions: Option<Versions>, message: &PeerMessage) {
         let bytes = self.encode(message);
@@ -500,6 +506,15 @@ impl Transport {
 
     pub(super) fn peers(&self) -> impl Iterator<Item = (LinkId, NodeId)> {
         self.peers.iter().map(|(link, (node, _))| (*link, *node))
+    }
+
+    /// The bytes that the current links to peers have sent and received.
+    pub(super) fn peer_bytes(&self) -> u64 {
+        self.peers
+            .keys()
+            .filter_map(|link| self.endpoint.remote(*link))
+            .map(|it| it.bytes_in + it.bytes_out)
+            .sum()
     }
 
     pub(super) fn link_to(&self, node: NodeId) -> Option<LinkId> {

@@ -10,8 +10,10 @@ mod defrag;
 mod dirty;
 mod durability;
 mod forwards;
+mod handover;
 mod histories;
 mod integrity;
+mod lag;
 mod load;
 mod long_writes;
 mod memory;
@@ -48,6 +50,7 @@ use haystack_wire::message::data::{Call, Kind, LEVEL_3_OPERATIONS_MAX, LEVEL_DAT
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::election::{GroupHeartbeat, LEVEL_READS, LeaderCheck, ReadVote};
 use haystack_wire::message::forward::{ForwardRequest, LEVEL_FORWARDING};
+use haystack_wire::message::health::Fitness;
 use haystack_wire::message::large::LargeCall;
 use haystack_wire::message::maintenance::{ClusterMode, LEVEL_BACKUP, LEVEL_DATA, LEVEL_LIMITS};
 use haystack_wire::message::memory::{Footprint, MemoryReport, MemoryUsage};
@@ -71,6 +74,7 @@ use dirty::Dirty;
 use durability::Durability;
 use forwards::Forwards;
 use integrity::Integrity;
+use lag::Lags;
 use load::LoadMeter;
 use long_writes::LongWrites;
 use memory::MemoryLimiter;
@@ -116,6 +120,9 @@ pub(super) struct Worker {
     /// `None` in memory mode.
     journal: Option<Box<Journal>>,
     durability: Durability,
+    /// The verdicts of this node and its peers, set by the control component. Those that are missing are fit.
+    fitness: BTreeMap<NodeId, Fitness>,
+    lags: Lags,
     quarantine: Quarantine,
     integrity: Integrity,
     snapshots: SnapshotScheduler,
@@ -159,6 +166,8 @@ impl Worker {
             wall_clock: None,
             journal: None,
             durability: Durability::default(),
+            fitness: BTreeMap::new(),
+            lags: Lags::default(),
             quarantine: Quarantine::default(),
             integrity: Integrity::default(),
             load: LoadMeter::new(),
@@ -340,8 +349,10 @@ impl Worker {
     }
 
     /// Whether clients should send their reads through a voter near them. With leases, the leader alone is faster.
-    pub(super) const fn takes_votes(&self) -> bool {
-        self.mode.level >= LEVEL_READS && self.config.read_lease.is_zero()
+    pub(super) fn takes_votes(&self) -> bool {
+        self.mode.level >= LEVEL_READS
+            && self.config.read_lease.is_zero()
+            && !self.fitness_of(self.me).is_avoided()
     }
 
     /// Handles the vote that came with the request that was just submitted.
@@ -539,6 +550,8 @@ impl Worker {
         self.check_integrity(now);
         self.review_lags(now);
         self.check_storage(now, responds);
+        self.hand_over_to_healthy(now);
+        self.lags.measure(now, self.groups.values());
         self.make_room(now);
         self.reload_stranded(now);
         self.expire_quarantine(now);

@@ -28,7 +28,7 @@ const TIMEOUT_MAX_MS: u64 = 5000;
 const SCRIPT_TIMEOUT_MAX_MS: u64 = 60_000;
 const THREADS_MAX: u64 = 32;
 /// How long before a certificate expires the daemon warns of it.
-const RENEWAL: Duration = Duration::from_secs(14 * 86_400);
+pub(crate) const RENEWAL: Duration = Duration::from_secs(14 * 86_400);
 
 /// The Redis port's validated settings. At least one address is set.
 #[derive(Clone, Debug)]

@@ -24,6 +24,8 @@ pub(super) use containers::explain_binary;
 pub(crate) struct Tls {
     pub(crate) config: Arc<ServerConfig>,
     pub(crate) expiry: Option<SystemTime>,
+    /// The certificates, beginning with the server's own.
+    pub(crate) chain: Vec<CertificateDer<'static>>,
 }
 
 /// A problem with the certificate file or the key file.
@@ -56,8 +58,8 @@ pub(super) fn server_config(chain_text: &str, key_text: &str) -> Result<Tls, Inv
         .with_safe_default_protocol_versions()
         .expect("ring supports the default versions")
         .with_no_client_auth()
-        .with_cert_resolver(Arc::new(SingleCertAndKey::from(CertifiedKey::new(chain, key))));
-    Ok(Tls { config: Arc::new(config), expiry })
+        .with_cert_resolver(Arc::new(SingleCertAndKey::from(CertifiedKey::new(chain.clone(), key))));
+    Ok(Tls { config: Arc::new(config), expiry, chain })
 }
 
 /// Loads the key if it is supported and belongs to the certificate.

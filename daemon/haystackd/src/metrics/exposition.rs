@@ -7,6 +7,7 @@ use haystack_core::node::{PartCounter, PeerMetrics, ReplicaMetrics};
 use haystack_core::stats::{Counter, Durations};
 use haystack_memory::Use;
 use haystack_wire::message::directory::Standing;
+use haystack_wire::message::health::Concern;
 use haystack_wire::message::memory::Pressure;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeLabelSet, NoLabelSet, prometheus_text};
@@ -92,6 +93,13 @@ impl Collector for Page {
             "Whether the latest reload failed, and left the previous config in force.",
             [(&PLAIN, f64::from(*reload_failed))],
         )?;
+        let concerns: Vec<_> = Concern::ALL.iter().map(|it| (*it, [("concern", it.name())])).collect();
+        let applies = |concern: Concern| measures.findings.iter().any(|finding| finding.concern == concern);
+        page.gauge(
+            "attention",
+            "Whether this node needs attention for a reason. `haystackctl status` has the remedy.",
+            concerns.iter().map(|(concern, labels)| (labels, f64::from(applies(*concern)))),
+        )?;
         let standing = match measures.standing {
             Standing::Founding => "founding",
             Standing::Member => "member",
@@ -171,7 +179,7 @@ impl Collector for Page {
             page.gauge(
                 "resp_serving",
                 "Whether /servingz returns 200.",
-                [(&PLAIN, f64::from(redis.is_serving))],
+                [(&PLAIN, f64::from(self.0.refusal().is_none()))],
             )?;
             redis.stats.counters().try_for_each(|counter| page.counted("resp", &counter))?;
             let refusals = redis.refusals.map(|(limit, count)| ([("limit", limit.name())], count));

@@ -1,10 +1,12 @@
-//! Passes questions for diagnosis to the first Redis thread, since a list of connections would delay the node.
+//! Passes questions for diagnosis to the first Redis thread, since a list of connections would delay the node. The node
+//! itself answers `SENTINEL FAILOVER`.
 
 use std::sync::mpsc;
 
 use haystack_core::node::{Asker, Node};
 use haystack_wire::Instant;
-use haystack_wire::message::inspection::Findings;
+use haystack_wire::message::gateways::Failover;
+use haystack_wire::message::inspection::{Findings, Question, Share};
 
 use super::threads::Threads;
 
@@ -30,7 +32,10 @@ impl Inspections {
     pub(super) fn exchange(&mut self, now: Instant, node: &mut Node, threads: &Threads, is_woken: bool) {
         while let Some(inspection) = node.poll_inspection() {
             let asker = inspection.asker;
-            if self.open == OPEN_MAX {
+            if matches!(&inspection.question, Question::Redis(command) if command.words == Failover::WORDS) {
+                let share = Share { count: node.resign_as_primary(now) as u64, ..Share::default() };
+                node.answer_inspection(now, asker, Findings::Share(share));
+            } else if self.open == OPEN_MAX {
                 continue;
             } else if threads.inspect(inspection, self.sender.clone()) {
                 self.open += 1;

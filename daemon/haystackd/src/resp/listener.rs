@@ -16,7 +16,7 @@ const BACKLOG: i32 = 4096;
 pub(super) struct Listener {
     pub(super) port: Port,
     pub(super) socket: TcpListener,
-    is_open: bool,
+    pub(super) is_open: bool,
 }
 
 fn listen(addr: SocketAddr) -> io::Result<TcpListener> {

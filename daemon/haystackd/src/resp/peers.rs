@@ -31,8 +31,8 @@ pub(super) struct Observer {
     /// Whether `peers` reflects all events so far.
     is_current: bool,
     peers: Peers,
-    /// Whether the other daemons can send their clients to this one.
-    pub(super) is_reachable: bool,
+    /// Where the other daemons send their clients to this one, if they can.
+    pub(super) host: Option<String>,
 }
 
 fn address(member: &Member, tag: &str) -> Option<SocketAddr> {
@@ -95,6 +95,15 @@ impl Observer {
         self.is_current = false;
     }
 
+    pub(super) const fn is_reachable(&self) -> bool {
+        self.host.is_some()
+    }
+
+    /// Whether the nodes that are up have a majority of some partition.
+    pub(super) fn sees_majority(&self, node: &Node) -> bool {
+        node.map().is_some_and(|map| !is_cut_off(map, &self.peers.live))
+    }
+
     pub(super) const fn has_other_sentinels(&self) -> bool {
         !self.peers.daemons.sentinels.is_empty()
     }
@@ -113,7 +122,8 @@ impl Observer {
         self.epoch = epoch;
         self.primary = node.sentinel_primary();
         self.withdrawn = node.withdrawn_peers().collect();
-        self.is_reachable = node.members().next().is_some_and(is_reachable);
+        let own = node.members().next().filter(|it| is_reachable(it));
+        self.host = own.and_then(|it| endpoint(it, RESP_TAG)).map(|it| it.host);
         let peers = self.observe(node);
         (std::mem::replace(&mut self.peers, peers.clone()) != peers).then_some(peers)
     }
@@ -143,8 +153,8 @@ impl Observer {
         let peer =
             |it: &Member| Some(Peer { node: it.node, boot: it.boot, addr: address(it, RESP_CLUSTER_TAG)? });
         // A daemon that serves only its own host keeps its clients.
-        let primary = if self.is_reachable { self.primary } else { Some(node.id()) };
-        let servers = node.members().filter(|it| self.is_reachable && is_reachable(it));
+        let primary = if self.is_reachable() { self.primary } else { Some(node.id()) };
+        let servers = node.members().filter(|it| self.is_reachable() && is_reachable(it));
         // Like a Sentinel, the port lists those that are down too, since some clients require a number of them.
         let sentinels = node.members().filter(|it| is_shared(it, RESP_SENTINEL_TAG));
         let mut sentinels = endpoints(sentinels, RESP_SENTINEL_TAG, &serving);

@@ -71,6 +71,7 @@ pub(super) struct Server {
     accept_at: Option<Instant>,
     /// The state of the listeners, and the state that was last logged.
     service: Service,
+    is_listening_resigned: bool,
     logged: Service,
     tls: Option<Arc<ServerConfig>>,
     sentinel_needs_tls: bool,
@@ -112,6 +113,7 @@ impl Server {
             gateway,
             measure_at: clock.now(),
             service: Service::Isolated,
+            is_listening_resigned: false,
             logged: Service::Pending,
             refusals: Refusals::default(),
             clock,
@@ -205,10 +207,14 @@ impl Server {
     #[cold]
     fn update_service(&mut self, mailbox: &Mailbox) {
         let service = self.gateway.service();
-        let is_plain = self.tls.is_none();
-        let result =
-            self.listeners.iter_mut().try_for_each(|it| it.set_open(service != Service::Isolated, is_plain));
+        let is_resigning = self.gateway.is_resigning();
+        let is_isolated = service == Service::Isolated;
+        let result = self.listeners.iter_mut().try_for_each(|it| {
+            let is_closed = is_isolated || is_resigning && it.port != Port::Sentinel;
+            it.set_open(!is_closed, is_isolated && self.tls.is_none())
+        });
         if result.is_ok() {
+            self.is_listening_resigned = is_resigning;
             self.service = service;
             mailbox.set_serving(service == Service::Serving);
         }
@@ -290,6 +296,7 @@ impl Server {
             Order::Epoch(epoch) => self.gateway.set_epoch(epoch),
             Order::Level(level) => self.gateway.set_level(level),
             Order::Node(node) => self.gateway.set_node(node),
+            Order::Resign(is_resigning) => self.gateway.set_resigning(now, is_resigning),
             Order::Stop => {
                 self.is_stopping = true;
                 self.listeners.clear();
@@ -331,7 +338,9 @@ impl Server {
         }
         self.gateway.run(now, clock::unix_millis());
         // This precedes the closes, since clients reconnect at once.
-        if self.gateway.service() != self.service && !self.listeners.is_empty() {
+        let is_current = self.gateway.service() == self.service
+            && self.gateway.is_resigning() == self.is_listening_resigned;
+        if !is_current && !self.listeners.is_empty() {
             self.update_service(mailbox);
         }
         if self.gateway.poll_has_attempts() {
@@ -408,7 +417,7 @@ impl Server {
                     self.listeners.rotate_left(1);
                     return self.accept_at = Some(now + DEAL_PAUSE);
                 }
-                let Listener { port, socket: listener, .. } = &self.listeners[at];
+                let Listener { port, socket: listener, is_open: true } = &self.listeners[at] else { break };
                 match listener.accept() {
                     Ok((socket, _)) => {
                         if let Some(accepted) = mailbox.deal(Accepted { port: *port, socket, refusals: 0 }) {

@@ -22,13 +22,19 @@ const IN_TRANSIT_MAX: usize = 64;
 /// A command to every Redis thread.
 #[derive(Clone)]
 pub(super) enum Order {
-    Reload { keys: KeyRing, users: Option<Users>, tls: Option<Arc<ServerConfig>> },
+    Reload {
+        keys: KeyRing,
+        users: Option<Users>,
+        tls: Option<Arc<ServerConfig>>,
+    },
     Peers(Peers),
     ExpectService,
     ResumeLogins,
     Epoch(Epoch),
     Level(u32),
     Node(NodeId),
+    /// Begins or ends the draining of all ports but the Sentinel port.
+    Resign(bool),
     Stop,
 }
 
@@ -94,14 +100,22 @@ impl Threads {
         self.is_serving.load(Relaxed)
     }
 
+    pub(super) fn has_ended(&self) -> bool {
+        self.ended.load(Relaxed) > 0
+    }
+
     /// The number of threads that serve connections.
     const fn serving(&self) -> usize {
         self.queues.len() - 1
     }
 
-    /// The bulk lane stops only once no other thread needs it.
+    /// The bulk lane has no connections to drain, and stops only once no other thread needs it.
     pub(super) fn broadcast(&self, order: &Order) {
-        for index in 0..if matches!(order, Order::Stop) { self.serving() } else { self.queues.len() } {
+        for index in 0..if matches!(order, Order::Stop | Order::Resign(_)) {
+            self.serving()
+        } else {
+            self.queues.len()
+        } {
             self.send(index, Message::Order(order.clone()));
         }
     }

@@ -70,6 +70,8 @@ pub(super) enum Awaited {
     Survey(Box<RedisCommand>),
     /// The held request for the Sentinel primary waits for an answer from that daemon.
     Ping(NodeId),
+    /// `SENTINEL FAILOVER` waits for the primary's answer.
+    Failover,
     /// The uncertain write with this ID is being resolved, so that it cannot apply after this work.
     Fence(u64, Box<Work>),
 }

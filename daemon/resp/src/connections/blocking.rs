@@ -411,7 +411,7 @@ impl Connection {
             None if is_withdrawn => self.fail(shared, &Form::Single, &Failure::isolated()),
             // No command has failed: the worker only has to wait elsewhere.
             None if self.is_lone_command() => self.close(None),
-            None => self.fail(shared, &Form::Single, &Failure::timeout("the daemon is stopping")),
+            None => self.fail(shared, &Form::Single, &shared.drain_failure()),
         }
     }
 

@@ -404,7 +404,7 @@ impl Connection {
             }
             if let Some(login) = &self.session.login {
                 if login.is_pending {
-                    if shared.stop_at.is_none() || !self.may_close_unanswered(shared) {
+                    if !shared.drains(self.session.port) || !self.may_close_unanswered(shared) {
                         return false;
                     }
                     self.close(None);
@@ -413,7 +413,7 @@ impl Connection {
                 && self.session.port == Port::Sentinel
                 && shared.sentinel.is_choosing()
             {
-                if !self.has_closed() && shared.stop_at.is_none() {
+                if !self.has_closed() && !shared.drains(Port::Sentinel) {
                     return false;
                 }
                 self.close(None);
@@ -436,7 +436,7 @@ impl Connection {
                 }
             } else {
                 let is_idle = self.input.parser.is_empty() && !self.session.is_in_transaction();
-                if matches!(self.life, Life::Ended) || is_idle && shared.stop_at.is_some() {
+                if matches!(self.life, Life::Ended) || is_idle && shared.drains(self.session.port) {
                     self.close(None);
                 }
                 return false;

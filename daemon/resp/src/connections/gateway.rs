@@ -149,6 +149,7 @@ impl Gateway {
             now,
             unix_ms: 0,
             stop_at: None,
+            is_resigning: false,
         };
         shared.pool.native_ids.write().push(shared.backend.client.id());
         shared.backend.redelivers = shared.config.redelivers;
@@ -365,6 +366,7 @@ impl Gateway {
 
     /// Closes each connection once it has answered all that it has received. After one timeout, commands are refused.
     pub fn stop(&mut self, now: Instant) {
+        self.shared.is_resigning = false;
         self.shared.stop_at.get_or_insert(now + self.shared.config.timeout);
         self.for_each(|_, _| {});
     }

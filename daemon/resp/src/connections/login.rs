@@ -43,11 +43,41 @@ impl Session {
         name: &[u8],
         secret: &[u8],
     ) -> Result<Option<Reply>, Reply> {
-        let earlier = self.login.take();
-        // Applications keep sending the password of their former Sentinels.
-        if self.is_public(shared) {
-            return Ok(Some(OK));
+        if !self.is_public(shared) {
+            return self.log_in(shared, name, secret);
         }
+        // Applications keep sending the password of their former Sentinels.
+        let is_possible = name.len() <= NAME_BYTES_MAX && secret.len() <= PASSWORD_BYTES_MAX;
+        self.listener.get_or_insert_default().offered = is_possible.then(|| [name.to_vec(), secret.to_vec()]);
+        self.user = None;
+        Ok(Some(OK))
+    }
+
+    /// Checks that the client of the Sentinel port is an administrator. Returns no reply if the request must wait.
+    pub(super) fn require_admin(&mut self, shared: &mut Shared) -> Result<Option<Reply>, Reply> {
+        if shared.config.users.is_none() {
+            // Only the Sentinel port may be open to other hosts without users.
+            let is_local = self.client.addresses.1.ip().to_canonical().is_loopback();
+            let refusal =
+                || Reply::error("NOPERM without `resp_users`, SENTINEL FAILOVER works only over loopback");
+            return is_local.then_some(Some(OK)).ok_or_else(refusal);
+        }
+        if self.user.is_none() {
+            let offered = self.listener.as_ref().and_then(|it| it.offered.clone());
+            let refusal = || {
+                Reply::error("NOAUTH SENTINEL FAILOVER needs a user with the right `admin`: send AUTH first")
+            };
+            let [name, secret] = offered.ok_or_else(refusal)?;
+            if self.log_in(shared, &name, &secret)?.is_none() {
+                return Ok(None);
+            }
+        }
+        let user = self.user()?;
+        user.check_right(user.rights.admin, "sentinel|failover").map(|()| Some(OK))
+    }
+
+    fn log_in(&mut self, shared: &mut Shared, name: &[u8], secret: &[u8]) -> Result<Option<Reply>, Reply> {
+        let earlier = self.login.take();
         let user = match &shared.config.users {
             None => (name == b"default").then(|| Arc::clone(&shared.anyone)),
             Some(users) => match users.named(name) {

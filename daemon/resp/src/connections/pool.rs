@@ -105,6 +105,11 @@ impl Pool {
         })
     }
 
+    /// Whether any connection is open, apart from those to the Sentinel port.
+    pub fn has_clients(&self) -> bool {
+        !self.clients.read().is_empty()
+    }
+
     /// The index of the gateway that is the bulk lane, if [`Config::bulk`](crate::Config::bulk) is set.
     pub const fn bulk_lane(&self) -> usize {
         self.gateways

@@ -55,6 +55,8 @@ pub(super) struct Listener {
     pub(super) name: Option<String>,
     /// The daemon that was pinged for the held request, and whether it answered.
     pub(super) pinged: Option<(NodeId, bool)>,
+    /// On a port that needs no user, the name and secret of the latest `AUTH`. Only `SENTINEL FAILOVER` checks them.
+    pub(super) offered: Option<[Vec<u8>; 2]>,
 }
 
 /// A message for subscribers. Its text has the primary's name between two parts.

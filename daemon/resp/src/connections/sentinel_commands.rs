@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use haystack_wire::ids::NodeId;
+use haystack_wire::message::gateways::Failover;
 
 use super::awaited::{Awaited, Request};
 use super::connection::Connection;
@@ -13,18 +14,21 @@ use super::subscriptions::push;
 use super::topology::run_id;
 use crate::commands::pubsub::{Topic, TopicKind};
 use crate::commands::table::{Alone, Command, Kind, Local, PubSub};
+use crate::execution::survey::Total;
 use crate::protocol::parser::Parsed;
 use crate::protocol::reply::{OK, Protocol, Reply, echoed, unknown_subcommand, wrong_arity};
 use crate::protocol::words::lowercase;
 
-const SUBCOMMANDS: &str =
-    "MASTERS and MYID, and with a name CKQUORUM, GET-MASTER-ADDR-BY-NAME, MASTER, REPLICAS and SENTINELS";
+const SUBCOMMANDS: &str = "MASTERS and MYID, and with a name CKQUORUM, FAILOVER, GET-MASTER-ADDR-BY-NAME, MASTER, REPLICAS and SENTINELS";
+const IN_PROGRESS: &str = "INPROG Failover already in progress";
 
-/// What a request must wait for, before it is handled again.
+/// What a request must wait for.
 enum Wait {
     Login,
     Choice,
     Ping(NodeId),
+    /// The answer of this primary, which becomes the reply.
+    Failover(NodeId),
 }
 
 /// The reply to `SENTINEL MASTER`.
@@ -41,9 +45,32 @@ fn confirmed_record(shared: &Shared, pinged: Option<(NodeId, bool)>, name: &str)
     shared.sentinel.primary_record(name, is_connected).ok_or(Wait::Choice)
 }
 
+/// The reply to `SENTINEL FAILOVER`, from the primary's answer.
+pub(super) fn failover_reply(total: Option<&Total>) -> Reply {
+    match total.filter(|it| it.silent == 0).map(|it| it.count) {
+        Some(count) if count == Failover::Started as u64 => OK,
+        Some(count) if count == Failover::InProgress as u64 => Reply::error(IN_PROGRESS),
+        Some(count) if count == Failover::NoSuccessor as u64 => Reply::error(
+            "NOGOODSLAVE No suitable replica to promote: no other daemon is healthy and serves Redis clients",
+        ),
+        Some(_) => {
+            Reply::error("ERR the primary runs an older release; to move its clients, restart that daemon")
+        }
+        None => Reply::error(
+            "ERR the primary has not answered, so it may or may not resign; ask for its address again",
+        ),
+    }
+}
+
 /// Answers `SENTINEL`.
-fn inquire(shared: &Shared, listener: &mut Listener, words: &[Bytes]) -> Result<Reply, Wait> {
+fn inquire(shared: &mut Shared, session: &mut Session, words: &[Bytes]) -> Result<Reply, Wait> {
     let [_, subcommand, arguments @ ..] = words else { return Ok(wrong_arity("sentinel")) };
+    if subcommand.eq_ignore_ascii_case(b"failover")
+        && let Err(refusal) = session.require_admin(shared).transpose().ok_or(Wait::Login)?
+    {
+        return Ok(refusal);
+    }
+    let listener: &mut Listener = session.listener.get_or_insert_default();
     let sentinel = &shared.sentinel;
     let name = arguments.first().map(|name| String::from_utf8_lossy(name));
     let name = name.as_deref().unwrap_or_default();
@@ -73,12 +100,14 @@ fn inquire(shared: &Shared, listener: &mut Listener, words: &[Bytes]) -> Result<
             let usable = 1 + sentinel.daemons.sentinels.iter().filter(|(_, is_up)| *is_up).count();
             Reply::Status(format!("OK {usable} usable Sentinels").into())
         }
-        (b"failover", _) => {
-            Reply::error("ERR the cluster chooses the primary; to move its clients, restart that daemon")
-        }
+        (b"failover", [_]) => match sentinel.primary() {
+            Some(primary) => return Err(Wait::Failover(primary.node)),
+            None => Reply::error(IN_PROGRESS),
+        },
         (b"help", []) => Reply::strings([Bytes::from(SUBCOMMANDS)]),
         (
             name @ (b"ckquorum"
+            | b"failover"
             | b"get-master-addr-by-name"
             | b"master"
             | b"replicas"
@@ -118,11 +147,15 @@ impl Connection {
                     self.close(None);
                 }
             }
+            Err(Wait::Failover(node)) => {
+                shared.surveys.ask(shared.now, self.id, node, &Failover::WORDS);
+                self.awaited = Some(Awaited::Failover);
+            }
             Err(wait) => {
                 self.input.held =
                     Some(Request { parsed: Ok(Parsed::Request(words)), position, is_resumed: true });
                 if let Wait::Ping(node) = wait {
-                    shared.surveys.ping(shared.now, self.id, node);
+                    shared.surveys.ask(shared.now, self.id, node, &["ping"]);
                     self.awaited = Some(Awaited::Ping(node));
                 }
             }
@@ -151,7 +184,7 @@ impl Session {
                 Err(error)
             }
             _ if words[0].eq_ignore_ascii_case(b"sentinel") => {
-                return inquire(shared, self.listener.get_or_insert_default(), words);
+                return inquire(shared, self, words);
             }
             Ok((Kind::Local(Local::Ping), _)) if is_listening && self.protocol == Protocol::V2 => {
                 Ok(Reply::strings(["pong".into(), words.get(1).cloned().unwrap_or_default()]))

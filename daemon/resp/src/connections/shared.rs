@@ -21,7 +21,7 @@ use super::stats::Stats;
 use super::topology::{Peer, Topology};
 use super::users::{User, Users};
 use crate::commands::context::Context;
-use crate::execution::backend::{Backend, ConnectionId};
+use crate::execution::backend::{Backend, ConnectionId, Failure};
 use crate::execution::census::KeyCounter;
 use crate::execution::contact::Contact;
 use crate::execution::executor::Executor;
@@ -135,8 +135,10 @@ pub(super) struct Shared {
     pub(super) started: Instant,
     pub(super) now: Instant,
     pub(super) unix_ms: u64,
-    /// Once the gateway is stopping, the time from which it refuses commands.
+    /// While the gateway is stopping or resigning, the time from which it refuses commands.
     pub(super) stop_at: Option<Instant>,
+    /// Whether the gateway will serve again, and so keeps its Sentinel port.
+    pub(super) is_resigning: bool,
 }
 
 impl Shared {
@@ -171,6 +173,20 @@ impl Shared {
     /// clients' timeouts too.
     pub(super) fn client_timeout(&self) -> Duration {
         self.config.timeout.max(limits::TIMEOUT)
+    }
+
+    /// Whether the connections to a port are closed once they are answered.
+    pub(super) fn drains(&self, port: Port) -> bool {
+        self.stop_at.is_some() && !(self.is_resigning && port == Port::Sentinel)
+    }
+
+    /// The failure of a command that the draining has ended.
+    pub(super) fn drain_failure(&self) -> Failure {
+        Failure::timeout(if self.is_resigning {
+            "the Sentinel primary is changing"
+        } else {
+            "the daemon is stopping"
+        })
     }
 
     /// Whether the gateway refuses all further commands.

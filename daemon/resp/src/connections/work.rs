@@ -54,7 +54,7 @@ impl Connection {
         if shared.contact.withdrawn_at.is_some() {
             return Some(Failure::isolated());
         }
-        shared.has_stopped().then(|| Failure::timeout("the daemon is stopping"))
+        shared.has_stopped().then(|| shared.drain_failure())
     }
 
     const fn is_too_costly(&self, shared: &Shared) -> bool {

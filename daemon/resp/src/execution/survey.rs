@@ -83,9 +83,14 @@ impl Surveys {
         self.enqueue(now, id, command, None);
     }
 
-    /// Lets a connection wait until a daemon has answered, or counts as silent.
-    pub(crate) fn ping(&mut self, now: Instant, id: ConnectionId, node: NodeId) {
-        let command = RedisCommand { words: vec!["ping".into()], owner: None, caller: None, after: None };
+    /// Lets a connection wait until one daemon has answered a command, or counts as silent.
+    pub(crate) fn ask(&mut self, now: Instant, id: ConnectionId, node: NodeId, words: &[&'static str]) {
+        let command = RedisCommand {
+            words: words.iter().map(|word| (*word).into()).collect(),
+            owner: None,
+            caller: None,
+            after: None,
+        };
         self.enqueue(now, id, &command, Some(node));
     }
 

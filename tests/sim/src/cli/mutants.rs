@@ -150,7 +150,7 @@ fn look_for(mutation: Mutation, from: u64, seeds: u64, is_exhaustive: bool) -> R
         {
             None
         }
-        None if Mutation::PLACEMENT.contains(&mutation) => None,
+        None if Mutation::PLACEMENT.contains(&mutation) || Mutation::HEALTH.contains(&mutation) => None,
         None if Mutation::GATEWAY.contains(&mutation) || Mutation::ROWS.contains(&mutation) => {
             let workload = redis_workload_for(mutation);
             let mut args = vec!["--redis", "--from", &from, "--seeds", TARGETED, "--jobs", "1"];

@@ -1,6 +1,7 @@
 //! One event-loop iteration (a turn) of each kind of process.
 
 use std::rc::Rc;
+use std::time::Duration;
 
 use haystack_client::core::Client;
 
@@ -74,6 +75,7 @@ impl Cluster {
         });
         let is_due = daemon.node.poll_timeout().is_some_and(|(due, _)| due <= local);
         if is_due || world.dice.chance(world.scenario.early_wakeups) {
+            daemon.node.note_processor(daemon.processor);
             daemon.node.handle_timeout(local);
             if !is_due {
                 world.coverage.add("fault", "early_wakeups", 1);
@@ -102,6 +104,11 @@ impl Cluster {
         monitor.check_replicas(world, injector, at, &who, daemon)?;
         if daemon.stopped {
             world.queue.push(now, Event::Ends { fault: crate::faults::stopped(at) });
+        }
+        let work = world.scenario.cpu.turn + world.scenario.cpu.datagram * datagrams;
+        daemon.processor.used += Duration::from_nanos(work);
+        if world.hosts[at].slowness > 1 {
+            daemon.processor.wanted += Duration::from_nanos(work * world.hosts[at].slowness);
         }
         Ok((datagrams, daemon.node.poll_wakeup(local).map(|(due, _)| clock.when(due))))
     }

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use haystack_core::directory::identity_file::{Grant, IdentityRecord};
+use haystack_core::membership::health::Processor;
 use haystack_core::node::{Lsn, Node, Record};
 use haystack_core::storage::{Completion, Job};
 use haystack_wire::message::directory::BootstrapProposal;
@@ -33,6 +34,8 @@ pub(crate) struct Daemon {
     pub(crate) stopping: bool,
     /// Whether the daemon has exited.
     pub(crate) stopped: bool,
+    /// The processor time so far. Only the turns on a slowed processor count as wanted.
+    pub(crate) processor: Processor,
 }
 
 impl Daemon {
@@ -49,6 +52,7 @@ impl Daemon {
             granted: Vec::new(),
             stopping: false,
             stopped: false,
+            processor: Processor::default(),
         }
     }
 

@@ -144,3 +144,15 @@ fn unsent_mtu_probe_does_not_raise_the_mtu() {
     let path = sim.hosts[0].endpoint.link(id).unwrap().path.as_deref().unwrap();
     assert_eq!((sim.stats(0).mtu_probes, path.mtu.get()), (0, 1200));
 }
+
+#[test]
+fn a_padded_message_arrives_only_if_the_path_carries_the_least_datagram_size() {
+    for (mtu, arrivals) in [(1200, 1), (1199, 0)] {
+        let mut sim = LinkSim::pair(6, true);
+        sim.network.faults.mtu = mtu;
+        let link = sim.link(0, 1).unwrap();
+        sim.hosts[0].endpoint.send_padded(link, bytes::Bytes::from_static(b"checkup")).unwrap();
+        sim.run(SECOND);
+        assert_eq!(sim.hosts[1].datagrams.len(), arrivals);
+    }
+}

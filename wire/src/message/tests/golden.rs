@@ -34,6 +34,7 @@ use crate::message::election::{
     GroupHeartbeat, Heartbeat, HeartbeatAck, HeartbeatBody, LeaderCheck, ReadVote,
 };
 use crate::message::gateways::{GatewayReport, PrimaryChoice};
+use crate::message::health::{Checkup, Concern, Echo, Finding, Fitness, Probe, Signs, Term, Vitals};
 use crate::message::large::LargeReply;
 use crate::message::memory::{Footprint, MemoryReport, PartitionSize};
 use crate::message::snapshot::Part;
@@ -330,6 +331,13 @@ fn peers() -> Vec<(PeerMessage, String)> {
     let pull = |part| PeerMessage::SnapshotPull { group, snapshot, mark: 77, part, have: 9 };
     let after = Some(SessionId { group, index: LogIndex(9) });
     let records = |until| Part::Records { from: text("hay"), until };
+    const VITALS: &str = "04 01 01 1e 01 02 03 04 05";
+    let signs = Signs { loss_percent: 1, delay_ms: 2, broken_links: 3, paused_ms: 4, denied_permille: 5 };
+    let vitals = Vitals {
+        fitness: Fitness::Impaired,
+        finding: Some(Finding { concern: Concern::Loss, amount: 30 }),
+        signs,
+    };
     let mut peers = vec![
         (PeerMessage::Heartbeats(vec![]), "02 00".to_owned()),
         (PeerMessage::CheckLeader(vec![LEADER_CHECK]), "1d 01 05 02 412c 0102030405060708".to_owned()),
@@ -381,6 +389,31 @@ fn peers() -> Vec<(PeerMessage, String)> {
         (
             PeerMessage::Footprint(Footprint { resident: 9, ceiling: 77, is_near_ceiling: true }),
             "23 09 404d 01".to_owned(),
+        ),
+        (
+            PeerMessage::Probe(Box::new(Probe {
+                sequence: 9,
+                sent_us: 77,
+                unix_ms: Some(8),
+                echo: Some(Echo {
+                    sent_us: 1,
+                    held_us: 2,
+                    loss_percent: 3,
+                    lacks_checkups: true,
+                    usual_us: 4,
+                }),
+                vitals,
+            })),
+            format!("25 09 404d 01 08 01 01 02 03 01 04 {VITALS}"),
+        ),
+        (
+            PeerMessage::Checkup(Box::new(Checkup {
+                sequence: Some(9),
+                vitals,
+                findings: vec![Finding { concern: Concern::Lag, amount: 6 }],
+                terms: vec![Term { concern: Concern::Users, value: 7 }],
+            })),
+            format!("26 01 09 {VITALS} 01 0b 06 01 12 0000000000000007"),
         ),
         (PeerMessage::ReportPull { mark: 77 }, "0a 404d".to_owned()),
         (
@@ -513,5 +546,5 @@ fn server_messages_match_golden_bytes() {
 fn peer_messages_match_golden_bytes() {
     let samples = borrowed([peers(), copies::peers()].concat());
     check(&samples);
-    has_all_kinds(&samples, 0, 36);
+    has_all_kinds(&samples, 0, 38);
 }

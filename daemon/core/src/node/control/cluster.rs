@@ -5,6 +5,7 @@
 
 mod addresses;
 mod bootstrap;
+mod checkups;
 mod conflicts;
 mod events;
 mod fence;
@@ -29,6 +30,7 @@ use haystack_wire::link::LinkId;
 use haystack_wire::message::PeerMessage;
 use haystack_wire::message::admin::ClusterEvent;
 use haystack_wire::message::directory::{NodeState, PartitionMap, Standing};
+use haystack_wire::message::gateways::Failover;
 use haystack_wire::message::membership::{Beacon, Gossip};
 use haystack_wire::rng::Rng;
 use haystack_wire::storage::Revocation;
@@ -49,6 +51,7 @@ use crate::node::types::{Event, Identity};
 use crate::stats::Stats;
 use crate::storage::Exit;
 use addresses::Addresses;
+use checkups::Checkups;
 use conflicts::Conflicts;
 use events::EventLog;
 use fence::Fence;
@@ -93,6 +96,7 @@ pub(in crate::node) struct Cluster {
     names: Names,
     profiles: Profiles,
     gateways: Gateways,
+    checkups: Checkups,
     outdated: Outdated,
     /// The latest known epoch and coordinator.
     beacon: Beacon,
@@ -122,6 +126,7 @@ impl Cluster {
             claim_token: None,
             vetting: Vetting::new(identity.node, Situation::default(), 0, now),
             profiles: Profiles::new(identity.node, config.feature_level),
+            checkups: Checkups::new(identity.node, &config, log.clone()),
             // Keep no copy of the keys here: it would stay in memory after a key rotation.
             config: Config { keys: KeyRing::empty(), ..config },
             local: LinkEnd { node: identity.node, boot: identity.boot },
@@ -173,8 +178,9 @@ impl Cluster {
             self.send_inquiries(cx);
         }
         self.membership.handle_timeout(cx);
+        self.checkups.handle_timeout(cx, &self.membership);
         if self.gateways.is_due(cx.now) {
-            self.gateways.review(cx, &self.membership, &self.profiles);
+            self.review_gateways(cx);
         }
         if self.next_map_check <= cx.now {
             self.drop_superseded(cx);
@@ -204,8 +210,12 @@ impl Cluster {
     }
 
     pub(super) fn poll_timeout(&self) -> Instant {
-        let deadlines =
-            [self.bootstrap.poll_timeout(), self.vetting.poll_timeout(), self.membership.poll_timeout()];
+        let deadlines = [
+            self.bootstrap.poll_timeout(),
+            self.vetting.poll_timeout(),
+            self.membership.poll_timeout(),
+            self.checkups.health.poll_timeout(),
+        ];
         deadlines.into_iter().flatten().fold(self.next_map_check.min(self.next_keepalive), Instant::min)
     }
 
@@ -226,6 +236,7 @@ impl Cluster {
             self.apply_vetting(cx);
         }
         self.membership.handle_link_up(cx.now, node);
+        self.checkups.health.handle_link_up(node);
         cx.worker.schedule_memory_review();
         self.profiles.handle_link_up(cx, link, node);
         self.introduce(cx, link);
@@ -248,6 +259,7 @@ impl Cluster {
         }
         self.profiles.handle_link_down(cx, node);
         self.gateways.primary.forget(node);
+        self.checkups.handle_link_down(node);
         self.bootstrap.on_down(node);
         self.events.emit(Event::Peer { node, addr, up: false });
     }
@@ -267,12 +279,14 @@ impl Cluster {
             }
             PeerMessage::Gateway(report) => {
                 if self.gateways.handle_report(from, report) {
-                    self.gateways.review(cx, &self.membership, &self.profiles);
+                    self.review_gateways(cx);
                 }
             }
             PeerMessage::Inventory(inventory) => self.handle_inventory(cx, from, *inventory),
             PeerMessage::Misaddressed { addr } => self.on_misaddressed(cx.now, from, addr),
             PeerMessage::Beat(beat) => self.membership.handle_beat(cx.now, from, beat),
+            PeerMessage::Probe(probe) => self.checkups.handle_probe(cx, from, &probe),
+            PeerMessage::Checkup(checkup) => self.checkups.handle_checkup(cx.now, from, *checkup),
             PeerMessage::Gossip(gossip) if gossip.from == from => {
                 if let Some(path) = cx.transport.endpoint().remote(link) {
                     self.handle_gossip(cx.now, path.addr, *gossip);
@@ -295,7 +309,26 @@ impl Cluster {
 
     pub(super) fn set_serving(&mut self, cx: &mut Context<'_>, is_serving: bool, grace_ms: u32) {
         self.gateways.set_serving(is_serving, grace_ms);
-        self.gateways.review(cx, &self.membership, &self.profiles);
+        self.review_gateways(cx);
+    }
+
+    pub(super) fn resign_as_primary(&mut self, cx: &mut Context<'_>) -> Failover {
+        let outcome = self.gateways.primary.resign(cx.now);
+        self.review_gateways(cx);
+        outcome
+    }
+
+    fn review_gateways(&mut self, cx: &mut Context<'_>) {
+        self.gateways.review(cx, &self.membership, &self.profiles, |node| self.checkups.fitness_of(node));
+    }
+
+    pub(in crate::node) const fn is_resigning(&self) -> bool {
+        self.gateways.primary.is_resigning()
+    }
+
+    /// Whether load balancers should send Redis clients to other daemons.
+    pub(in crate::node) const fn sheds_clients(&self) -> bool {
+        self.checkups.health.fitness().is_avoided() && self.gateways.primary.has_successor()
     }
 
     pub(in crate::node) const fn sentinel_primary(&self) -> Option<NodeId> {
@@ -349,6 +382,7 @@ impl Cluster {
                 && self.state_of(*node) != Some(NodeState::Gone)
                 && !self.membership.has_ended(*node)
         });
+        self.checkups.health.set_peers(cx.now, addrs.keys().copied());
         let mut watched: BTreeSet<NodeId> = addrs.keys().copied().collect();
         if addrs.len() >= FULL_MESH_MAX {
             watched = &watched & &cx.worker.groups().flat_map(Group::holders).collect();
@@ -438,6 +472,14 @@ impl Cluster {
 
     pub(in crate::node) const fn membership(&self) -> &Membership {
         &self.membership
+    }
+
+    pub(in crate::node) const fn checkups(&self) -> &Checkups {
+        &self.checkups
+    }
+
+    pub(super) const fn checkups_mut(&mut self) -> &mut Checkups {
+        &mut self.checkups
     }
 
     pub(in crate::node) const fn profiles(&self) -> &Profiles {

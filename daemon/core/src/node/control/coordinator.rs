@@ -184,6 +184,15 @@ impl CoordinatorRole {
         let reply = match action_for(order, directory, &health) {
             Err(reason) => AdminReply::Refused(reason),
             Ok(Action::Wait(reason)) => AdminReply::Again(reason),
+            Ok(Action::Lead { .. })
+                if let Order::Lead { node, .. } = order
+                    && cluster.checkups().fitness_of(*node).is_avoided() =>
+            {
+                AdminReply::Refused(format!(
+                    "{} is impaired, or has repeatedly been, and would give the leadership away again: see `haystackctl status`",
+                    cluster.name_of(*node)
+                ))
+            }
             Ok(Action::Decide { command, .. }) if dry => preview(Some(&command)),
             Ok(Action::Lead { .. }) if dry && *order == Order::Rebalance => preview(None),
             // A leader transfer needs no plan, so its dry run lists none.
@@ -258,7 +267,11 @@ fn member_statuses(
         };
         let silence = membership.silence(member.node);
         let is_namesake = cluster.is_namesake(member.node);
-        statuses.insert(member.node, MemberStatus { info: node_info(member), health, silence, is_namesake });
+        let fitness = cluster.checkups().fitness_of(member.node);
+        statuses.insert(
+            member.node,
+            MemberStatus { info: node_info(member), health, fitness, silence, is_namesake },
+        );
     }
     let peers = cluster.liveness(cx.now, cx.transport);
     for record in directory.map().into_iter().flat_map(|map| &map.nodes) {
@@ -273,7 +286,8 @@ fn member_statuses(
         };
         let info = record.info.clone();
         let is_namesake = cluster.is_namesake(node);
-        statuses.insert(node, MemberStatus { info, health, silence: Duration::ZERO, is_namesake });
+        let fitness = cluster.checkups().fitness_of(node);
+        statuses.insert(node, MemberStatus { info, health, fitness, silence: Duration::ZERO, is_namesake });
     }
     statuses
 }

@@ -38,6 +38,8 @@ const REPORT_TIMEOUT: Duration = Duration::from_millis(400);
 const CLIENTS_MAX: usize = 64;
 /// The maximum number of unreachable peers whose time of silence a status reports, so that other counters still fit.
 const SILENCES_MAX: usize = 128;
+/// The same for the findings of all nodes.
+const FINDINGS_MAX: usize = 128;
 
 type Reports = BTreeMap<NodeId, Vec<ReplicaReport>>;
 
@@ -180,6 +182,10 @@ impl StatusCollector {
         status.counters.extend(silences.take(SILENCES_MAX));
         let misaddressed = cluster.misaddressed(cx.now).take(SILENCES_MAX);
         status.counters.extend(misaddressed.map(|node| (misaddressed_counter(node), 1)));
+        // These need no report, which an impaired node may not deliver in time.
+        let reached = status.nodes.iter().filter_map(|row| row.node).filter(|node| liveness.reaches(*node));
+        let findings = |node| cluster.checkups().findings_of(cx.now, node).map(move |it| it.to_counter(node));
+        status.counters.extend(reached.flat_map(findings).take(FINDINGS_MAX));
         // The list of counters may be truncated, so put unhealthy nodes first.
         let condition = |node: &NodeId| Some((*node, cluster.profiles().condition_of(cx.worker, *node)?));
         let (healthy, troubled): (Vec<_>, Vec<_>) =

@@ -55,7 +55,8 @@ fn leave_is_retried_until_the_coordinator_is_reachable() {
     sim.network.cut_both(at, coordinator_at);
     sim.pass(Duration::from_secs(3));
     begin(&mut sim, at);
-    sim.pass(Duration::from_secs(10));
+    // After a longer cut, the coordinator would find itself impaired, and move.
+    sim.pass(Duration::from_secs(5));
     assert_eq!(told(&sim, at), None);
     sim.network.heal();
     assert_eq!(outcome(&mut sim, at), Ok(()));

@@ -264,7 +264,7 @@ impl Worker {
         // over.
         if lacks_quorum
             || is_backlogged(journal, group)
-            || !is_short && self.lacks_space(self.me) && self.healthy_successor(group).is_some()
+            || !is_short && self.lacks_space(self.me) && self.successors(group).next().is_some()
         {
             self.stats.disk_backpressure += 1;
             return Err(if lacks_quorum || is_short && journal.state() == DiskState::Full {
@@ -326,40 +326,12 @@ impl Worker {
         if !self.lacks_space(self.me) {
             self.durability.had_space_at = now;
         }
-        if self.disk_of(self.me) == DiskState::Stalled
-            || now >= self.durability.had_space_at + HAND_OVER_DELAY
-        {
-            self.hand_over_to_healthy(now);
-        }
     }
 
-    fn hand_over_to_healthy(&mut self, now: Instant) {
-        let is_low = self.disk_of(self.me) == DiskState::Low;
-        // Keep leadership if an election could fail: a new leader needs promises from a majority, and a nearly full
-        // disk may have no room to log a promise.
-        let is_risky = |group: &Group| {
-            let Shortage { is_blocked, lacks_quorum } = group.broadcast().shortage();
-            lacks_quorum || (is_blocked || is_low) && self.is_short(group)
-        };
-        let led = self.groups().filter(|group| group.leads() && !is_risky(group));
-        let moves: Vec<(GroupId, NodeId)> =
-            led.filter_map(|group| Some((group.id(), self.healthy_successor(group)?))).collect();
-        for (id, to) in moves {
-            if self.groups.get_mut(&id).is_some_and(|group| group.hand_over_to(now, to, &mut self.outputs)) {
-                self.dirty.insert(id);
-            }
-        }
-    }
-
-    fn healthy_successor(&self, group: &Group) -> Option<NodeId> {
-        let election = group.election()?;
-        let able = |node: &NodeId| {
-            *node != self.me
-                && self.disk_of(*node) == DiskState::Healthy
-                && election.answers(*node)
-                && group.broadcast().accepted_by(*node).is_some()
-        };
-        group.replicas().iter().copied().find(able)
+    /// Whether this node's disk calls for other leaders.
+    pub(super) fn has_unusable_disk(&self, now: Instant) -> bool {
+        self.disk_of(self.me) == DiskState::Stalled
+            || self.lacks_space(self.me) && now >= self.durability.had_space_at + HAND_OVER_DELAY
     }
 }
 

@@ -107,6 +107,7 @@ impl Worker {
             ViewMessage::Report { report, .. } => report.group,
         };
         if matches!(message, ViewMessage::Lead { node, .. } if self.disk_of(node) != DiskState::Healthy
+            || self.fitness_of(node).is_avoided()
             || self.groups.get(&id).is_some_and(|group| self.is_short(group)))
         {
             return;

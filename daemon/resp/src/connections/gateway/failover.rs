@@ -27,6 +27,22 @@ impl Gateway {
         self.shared.contact.expect_answer(now);
     }
 
+    /// Begins or ends a resignation as the Sentinel primary. Meanwhile, all ports but the Sentinel port drain as in
+    /// [`stop`](Self::stop), and the driver must refuse their clients.
+    pub fn set_resigning(&mut self, now: Instant, is_resigning: bool) {
+        let is_stopping = self.shared.stop_at.is_some() && !self.shared.is_resigning;
+        if !is_stopping {
+            self.shared.is_resigning = is_resigning;
+            self.shared.stop_at = is_resigning.then(|| now + self.shared.config.timeout);
+            self.for_each(|_, _| {});
+        }
+    }
+
+    /// Whether the gateway is [resigning](Self::set_resigning).
+    pub const fn is_resigning(&self) -> bool {
+        self.shared.is_resigning
+    }
+
     /// Sets the Redis port that the Sentinel port names, and the ports that it lists. Without a primary, questions for it
     /// wait.
     pub fn set_sentinels(&mut self, primary: Option<Endpoint>, daemons: Daemons) {

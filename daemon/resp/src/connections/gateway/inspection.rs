@@ -5,6 +5,7 @@ use haystack_wire::message::inspection::{Activity, Findings, Question};
 
 use super::Gateway;
 use crate::connections::awaited::{Awaited, Form};
+use crate::connections::sentinel_commands::failover_reply;
 use crate::connections::slow_log::anonymize;
 use crate::execution::backend::Failure;
 
@@ -49,6 +50,8 @@ impl Gateway {
                     let awaited = connection.awaited.take();
                     if let Some(Awaited::Ping(node)) = awaited {
                         connection.handle_ping(shared, node, total.as_ref().is_some_and(|it| it.silent == 0));
+                    } else if let Some(Awaited::Failover) = awaited {
+                        connection.reply(&failover_reply(total.as_ref()));
                     } else if let Some(Awaited::Survey(command)) = awaited {
                         // Otherwise one silent daemon would fill the slow log with the commands that read it.
                         connection.running.since = now;

@@ -8,6 +8,7 @@ use haystack_wire::ids::{GroupId, NodeId};
 use haystack_wire::link::LinkId;
 use haystack_wire::message::PeerMessage;
 use haystack_wire::message::gateways::{GatewayReport, LEVEL_GATEWAYS};
+use haystack_wire::message::health::Fitness;
 use haystack_wire::message::membership::MemberState;
 
 use super::membership::Membership;
@@ -18,13 +19,14 @@ use crate::node::control::Context;
 
 /// The shortest time between two periodic reviews. They share the node's other timers.
 const REVIEW_PAUSE: Duration = Duration::from_millis(50);
-/// How often a peer that this node does not hear gets the report again.
+/// How often the report is repeated to a peer that gets it as a datagram.
 const REPEAT_PAUSE: Duration = Duration::from_millis(200);
 /// A datagram may arrive after a newer report, so all peers get the report again this long after the last datagram.
 const CONFIRMATION_DELAY: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
 pub(super) struct Gateways {
+    me: NodeId,
     pub(super) primary: Primary,
     sent: BTreeMap<LinkId, GatewayReport>,
     next_review: Instant,
@@ -35,6 +37,7 @@ pub(super) struct Gateways {
 impl Gateways {
     pub(super) fn new(me: NodeId) -> Self {
         Self {
+            me,
             primary: Primary::new(me),
             sent: BTreeMap::new(),
             next_review: Instant::ZERO,
@@ -60,15 +63,21 @@ impl Gateways {
 
     /// Changes what this node reports. The next review tells all peers.
     pub(super) const fn set_serving(&mut self, is_serving: bool, grace_ms: u32) {
-        self.primary.own.is_serving = is_serving;
+        self.primary.is_offered = is_serving;
         self.primary.own.grace_ms = grace_ms;
         self.next_repeat = Instant::ZERO;
     }
 
-    pub(super) fn review(&mut self, cx: &mut Context<'_>, membership: &Membership, profiles: &Profiles) {
+    pub(super) fn review(
+        &mut self,
+        cx: &mut Context<'_>,
+        membership: &Membership,
+        profiles: &Profiles,
+        fitness: impl Fn(NodeId) -> Fitness,
+    ) {
         self.next_review = cx.now + REVIEW_PAUSE;
-        let own = &mut self.primary.own;
-        (own.operations, own.partitions) = if own.is_serving { cx.worker.led_traffic() } else { (0, 0) };
+        let Primary { own, is_offered, .. } = &mut self.primary;
+        (own.operations, own.partitions) = if *is_offered { cx.worker.led_traffic() } else { (0, 0) };
         let silence = |node| {
             let Some(member) = membership.members().find(|member| member.node == node) else {
                 return Some(Duration::MAX);
@@ -76,23 +85,36 @@ impl Gateways {
             let is_dead = member.state > MemberState::Suspect;
             cx.transport.silence(cx.now, node, member.addr).or(is_dead.then_some(Duration::MAX))
         };
-        self.primary.review(cx.now, cx.worker.group(GroupId::DIRECTORY).is_some_and(Group::leads), silence);
-        self.send_reports(cx, profiles);
+        self.primary.review(
+            cx.now,
+            cx.worker.group(GroupId::DIRECTORY).is_some_and(Group::leads),
+            silence,
+            &fitness,
+        );
+        self.send_reports(cx, profiles, |node| fitness(node) == Fitness::Impaired);
     }
 
-    fn send_reports(&mut self, cx: &mut Context<'_>, profiles: &Profiles) {
+    fn send_reports(
+        &mut self,
+        cx: &mut Context<'_>,
+        profiles: &Profiles,
+        is_impaired: impl Fn(NodeId) -> bool,
+    ) {
         if self.confirm_at.take_if(|at| *at <= cx.now).is_some() {
             self.sent.clear();
         }
         let report = self.primary.own;
         let message = PeerMessage::Gateway(report);
+        // On an impaired node's links, a reliable message may wait behind entries that never arrive.
+        let is_doubtful =
+            |node| report != GatewayReport::default() && (is_impaired(self.me) || is_impaired(node));
         let lacks_report = |(link, node): &(LinkId, NodeId)| {
-            self.sent.get(link).copied().unwrap_or_default() != report
+            (self.sent.get(link).copied().unwrap_or_default() != report || is_doubtful(*node))
                 && profiles.supported_by(*node) >= LEVEL_GATEWAYS
         };
         let may_repeat = self.next_repeat <= cx.now;
         for (link, node) in cx.transport.peers().filter(lacks_report).collect::<Vec<_>>() {
-            if cx.transport.send_if_heard(cx.now, link, &message) {
+            if !is_doubtful(node) && cx.transport.send_if_heard(cx.now, link, &message) {
                 self.sent.insert(link, report);
             } else if may_repeat {
                 // The peer may still hear this node, and would go on believing its last report. A reliable message

@@ -61,6 +61,10 @@ impl Membership {
         self.detector.set_peers(now, peers.into_iter());
     }
 
+    pub(super) fn watches(&self, node: NodeId) -> bool {
+        self.detector.watches(node)
+    }
+
     pub(super) fn declare_gone(&mut self, now: Instant, node: NodeId) {
         if let Some(swim) = &mut self.swim {
             swim.gone(now, node);

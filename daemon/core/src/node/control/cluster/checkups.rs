@@ -1,0 +1,169 @@
+//! Exchanges probes and checkups with the linked peers, and collects each node's findings (docs/internals/health.md).
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use haystack_wire::Instant;
+use haystack_wire::ids::NodeId;
+use haystack_wire::link::Features;
+use haystack_wire::message::PeerMessage;
+use haystack_wire::message::health::{Checkup, Finding, Fitness, Probe, Term};
+use haystack_wire::message::membership::MemberState;
+use slog::{Logger, info, warn};
+
+use super::membership::Membership;
+use crate::config::Config;
+use crate::membership::health::{Health, Neighbor};
+use crate::membership::terms;
+use crate::node::control::Context;
+
+/// A checkup follows each probe whose sequence number is a multiple of this.
+const PROBES_PER_CHECKUP: u64 = 10;
+/// How long a peer's checkup counts. Several in a row may be lost.
+const CHECKUP_TTL: Duration = Duration::from_secs(10);
+
+#[derive(Debug)]
+pub(in crate::node) struct Checkups {
+    me: NodeId,
+    zone: String,
+    pub(in crate::node) health: Health,
+    /// What the driver reports about its own settings and state.
+    terms: Vec<Term>,
+    driver_findings: Vec<Finding>,
+    /// All findings but that of the vitals, as of the latest checkup.
+    findings: Vec<Finding>,
+    /// The latest checkup of each peer, and its arrival.
+    peers: BTreeMap<NodeId, (Instant, Checkup)>,
+    log: Logger,
+}
+
+impl Checkups {
+    pub(super) fn new(me: NodeId, config: &Config, log: Logger) -> Self {
+        Self {
+            me,
+            zone: config.zone.clone(),
+            health: Health::new(config.mutations),
+            terms: Vec::new(),
+            driver_findings: Vec::new(),
+            findings: Vec::new(),
+            peers: BTreeMap::new(),
+            log,
+        }
+    }
+
+    pub(in crate::node) fn note_driver(&mut self, terms: Vec<Term>, findings: Vec<Finding>) {
+        self.terms = terms;
+        if self.health.poll_timeout().is_none() {
+            // A node without peers has no checkups, and only the driver can find anything.
+            self.findings.clone_from(&findings);
+        }
+        self.driver_findings = findings;
+    }
+
+    pub(super) fn handle_link_down(&mut self, node: NodeId) {
+        self.peers.remove(&node);
+    }
+
+    pub(super) fn handle_probe(&mut self, cx: &Context<'_>, from: NodeId, probe: &Probe) {
+        self.health.handle_probe(cx.now, cx.worker.unix_ms(cx.now), from, probe);
+    }
+
+    pub(super) fn handle_checkup(&mut self, now: Instant, from: NodeId, checkup: Checkup) {
+        self.health.handle_checkup(from, checkup.sequence, checkup.vitals);
+        self.peers.insert(from, (now, checkup));
+    }
+
+    pub(super) fn handle_timeout(&mut self, cx: &mut Context<'_>, membership: &Membership) {
+        let now = cx.now;
+        if self.health.poll_timeout().is_none_or(|at| at > now) {
+            return;
+        }
+        let before = self.health.fitness();
+        let sequence = self.health.handle_tick(now, cx.transport.peer_bytes(), |node| {
+            membership.member(node).map_or_else(Neighbor::default, |it| Neighbor {
+                is_alive: it.state == MemberState::Alive && membership.watches(node),
+                is_remote: it.meta.zone != self.zone,
+            })
+        });
+        self.log_verdict(now, before);
+        cx.worker.set_fitness(self.health.unfit_peers().chain([(self.me, self.health.fitness())]));
+        let has_checkup = sequence.is_multiple_of(PROBES_PER_CHECKUP);
+        if has_checkup {
+            self.examine(cx);
+        }
+        let understands =
+            |(link, _): &(_, NodeId)| cx.transport.endpoint().has_feature(*link, Features::HEALTH);
+        for (link, node) in cx.transport.peers().filter(understands).collect::<Vec<_>>() {
+            // Probes ride on the failure detector's heartbeats, so other peers get none.
+            let is_probed = membership.watches(node);
+            if is_probed {
+                let probe = self.health.probe(now, cx.worker.unix_ms(now), node);
+                cx.transport.send_keepalive(now, node, &PeerMessage::Probe(Box::new(probe)));
+            }
+            if has_checkup {
+                let checkup = PeerMessage::Checkup(Box::new(Checkup {
+                    sequence: is_probed.then_some(sequence),
+                    vitals: self.health.vitals(now),
+                    findings: self.findings.clone(),
+                    terms: self.terms.clone(),
+                }));
+                if is_probed {
+                    cx.transport.send_padded(link, &checkup);
+                } else {
+                    cx.transport.send_keepalive(now, node, &checkup);
+                }
+            }
+        }
+    }
+
+    /// The verdict of this node or of a peer.
+    pub(in crate::node) fn fitness_of(&self, node: NodeId) -> Fitness {
+        if node == self.me { self.health.fitness() } else { self.health.vitals_of(node).fitness }
+    }
+
+    /// What this node or a peer has found about itself.
+    pub(in crate::node) fn findings_of(&self, now: Instant, node: NodeId) -> impl Iterator<Item = Finding> {
+        let (vitals, others) = if node == self.me {
+            (self.health.vitals(now), &self.findings[..])
+        } else {
+            (self.health.vitals_of(node), self.checkup_of(now, node).map_or(&[][..], |it| &it.findings))
+        };
+        vitals.finding.into_iter().chain(others.iter().copied())
+    }
+
+    fn checkup_of(&self, now: Instant, node: NodeId) -> Option<&Checkup> {
+        self.peers.get(&node).filter(|(arrival, _)| now < *arrival + CHECKUP_TTL).map(|(_, checkup)| checkup)
+    }
+
+    /// Renews the findings, and logs those that are new.
+    fn examine(&mut self, cx: &Context<'_>) {
+        let now = cx.now;
+        let heard = self.peers.keys().filter(|node| cx.transport.hears(now, **node));
+        let peers: Vec<&[Term]> =
+            heard.filter_map(|node| Some(&self.checkup_of(now, *node)?.terms[..])).collect();
+        let mut findings = terms::compare(&self.terms, &peers);
+        findings.extend(self.health.clock_finding(now));
+        findings.extend(self.health.loss_finding());
+        findings.extend(cx.worker.lag_finding(now));
+        findings.extend(&self.driver_findings);
+        for new in findings.iter().filter(|new| self.findings.iter().all(|old| old.concern != new.concern)) {
+            warn!(self.log, "this node needs attention; `haystackctl status` has the remedy"; "concern" => new.concern.name());
+        }
+        self.findings = findings;
+    }
+
+    fn log_verdict(&self, now: Instant, before: Fitness) {
+        let vitals = self.health.vitals(now);
+        match (vitals.fitness, vitals.finding) {
+            (fitness, _) if fitness == before => {}
+            (Fitness::Impaired, Some(Finding { concern, amount })) => {
+                warn!(self.log, "this node is impaired, and gives its roles to others; `haystackctl status` has the remedy";
+                    "concern" => concern.name(), "amount" => amount);
+            }
+            (_, Some(Finding { amount, .. })) => {
+                info!(self.log, "this node is no longer impaired"; "leaders_return_in_s" => amount);
+            }
+            (_, None) => info!(self.log, "this node takes roles again"),
+        }
+    }
+}

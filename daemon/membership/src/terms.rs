@@ -1,0 +1,98 @@
+//! Compares the settings on which clients depend with those of the peers (docs/internals/health.md#terms).
+
+use std::collections::BTreeSet;
+
+use haystack_wire::message::health::{Concern, Finding, Term};
+
+/// The ways in which a client that works with the `peers` would fail on this node. A peer that lacks a term, as one
+/// without TLS lacks those of a certificate, is left out of its comparison.
+pub fn compare(own: &[Term], peers: &[&[Term]]) -> Vec<Finding> {
+    let mut findings: Vec<Finding> = Vec::new();
+    for &Term { concern, value } in own {
+        let theirs: Vec<u64> = peers.iter().filter_map(|terms| values(terms, concern).next()).collect();
+        let count = |wanted: u64| theirs.iter().filter(|it| **it == wanted).count();
+        let rivals = theirs.iter().filter(|it| **it != value).map(|it| count(*it)).max().unwrap_or(0);
+        let highest = theirs.iter().copied().max().unwrap_or(0);
+        let (differs, amount) = match concern {
+            _ if findings.iter().any(|finding| finding.concern == concern) => continue,
+            Concern::ValueLimit => (value < highest, value),
+            Concern::Connections => (value < highest / 2, value),
+            Concern::CertificateAddress => (value < highest, 0),
+            // Some clusters serve Redis clients on only a part of their nodes.
+            Concern::RedisPort => (value == 0 && theirs.len() > 1 && count(0) == 0, 0),
+            // Where each daemon has a certificate of its own making, clients trust no common authority.
+            Concern::CertificateIssuer => (rivals > 1 + count(value), 0),
+            Concern::CertificateName => (lacks_shared_name(own, peers), 0),
+            // In a tie, nothing tells which side is right, so both are reported.
+            _ => (rivals > count(value), 0),
+        };
+        findings.extend(differs.then_some(Finding { concern, amount }));
+    }
+    findings
+}
+
+fn values(terms: &[Term], concern: Concern) -> impl Iterator<Item = u64> {
+    terms.iter().filter(move |term| term.concern == concern).map(|term| term.value)
+}
+
+/// A name that different certificates have in common is not one host's own, so clients may use it for any host.
+fn lacks_shared_name(own: &[Term], peers: &[&[Term]]) -> bool {
+    let names = |terms: &[Term]| values(terms, Concern::CertificateName).collect::<BTreeSet<_>>();
+    let certificates: BTreeSet<_> =
+        peers.iter().map(|terms| names(terms)).filter(|it| !it.is_empty()).collect();
+    let is_shared = |name: &u64| certificates.iter().all(|it| it.contains(name));
+    certificates.len() > 1
+        && certificates.first().is_some_and(|first| first.difference(&names(own)).any(is_shared))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The nodes that are reported, if each has the given values of one term.
+    fn reported(concern: Concern, nodes: &[&[u64]]) -> Vec<usize> {
+        let terms: Vec<Vec<Term>> = nodes
+            .iter()
+            .map(|own| own.iter().map(|value| Term { concern, value: *value }).collect())
+            .collect();
+        let is_reported = |at: &usize| {
+            let mut peers: Vec<&[Term]> = terms.iter().map(Vec::as_slice).collect();
+            let findings = compare(peers.remove(*at), &peers);
+            assert!(findings.len() <= 1);
+            !findings.is_empty()
+        };
+        (0..nodes.len()).filter(is_reported).collect()
+    }
+
+    #[test]
+    fn equal_terms_are_never_reported() {
+        for concern in Concern::ALL {
+            for value in [0, 1, 900] {
+                assert_eq!(reported(*concern, &[&[value], &[value], &[value], &[]]), [], "{concern:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn the_minority_is_reported_and_in_a_tie_everyone() {
+        assert_eq!(reported(Concern::Users, &[&[1], &[2], &[1]]), [1]);
+        assert_eq!(reported(Concern::Users, &[&[1], &[2], &[]]), [0, 1]);
+        assert_eq!(reported(Concern::Keys, &[&[1], &[2], &[2], &[1], &[1]]), [1, 2]);
+    }
+
+    #[test]
+    fn only_a_lower_limit_is_reported() {
+        assert_eq!(reported(Concern::ValueLimit, &[&[8], &[9], &[8]]), [0, 2]);
+        assert_eq!(reported(Concern::Connections, &[&[512], &[10_000], &[9_000]]), [0]);
+    }
+
+    #[test]
+    fn deliberate_differences_are_not_reported() {
+        assert_eq!(reported(Concern::RedisPort, &[&[1], &[0], &[0]]), []);
+        assert_eq!(reported(Concern::RedisPort, &[&[1], &[0], &[1]]), [1]);
+        assert_eq!(reported(Concern::CertificateIssuer, &[&[1], &[2], &[3]]), []);
+        assert_eq!(reported(Concern::CertificateIssuer, &[&[1], &[2], &[2]]), [0]);
+        assert_eq!(reported(Concern::CertificateName, &[&[1, 9], &[1, 9], &[2, 9]]), []);
+        assert_eq!(reported(Concern::CertificateName, &[&[1, 9], &[2, 9], &[3, 4]]), [2]);
+    }
+}
