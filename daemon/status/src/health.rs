@@ -13,9 +13,9 @@ use haystack_wire::message::plan::Plans;
 use crate::level::refusal;
 use crate::plans::learners;
 use crate::roster::{Row, rows};
-use crate::storage;
 use crate::text::count;
 use crate::view::{View, counter, founding, group_name, is_fenced, is_restoring, no_cluster, who};
+use crate::{findings, storage};
 
 /// The maximum number of ranges of partition numbers that a message lists. A longer list is abbreviated.
 const RUNS_MAX: usize = 6;
@@ -23,9 +23,9 @@ const RUNS_MAX: usize = 6;
 /// The overall health of a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Health {
-    /// All nodes are up, and every group has a leader and all its replicas.
+    /// All nodes are up and healthy, and every group has a leader and all its replicas.
     Ok,
-    /// All data is served, but with reduced fault tolerance.
+    /// All data is served, but something needs attention.
     Degraded,
     /// Some or all data is not served.
     Unavailable,
@@ -62,6 +62,7 @@ pub fn judge(view: &View) -> Report {
         problems.extend(of_groups(view));
     }
     problems.extend(of_nodes(view).map(|problem| (Health::Degraded, problem)));
+    problems.extend(findings::problems(view).into_iter().map(|problem| (Health::Degraded, problem)));
     problems.extend(strangers(view).map(|problem| (Health::Degraded, problem)));
     problems.extend(to_settle(view).map(|problem| (Health::Degraded, problem)));
     problems.extend(crate::memory::problems(view).map(|problem| (Health::Degraded, problem)));
@@ -215,7 +216,8 @@ fn has_no_reports(view: &View) -> bool {
         && reports.into_iter().all(|replica| replica.report.is_none())
 }
 
-fn of_groups(view: &View) -> Vec<(Health, String)> {
+/// The problems of groups. They are the effects of those of nodes.
+pub(crate) fn of_groups(view: &View) -> Vec<(Health, String)> {
     let mut problems = Vec::new();
     let mut tell = |health, text: &str, is_such: &dyn Fn(&GroupStatus) -> bool| {
         let names = names(view.groups.iter().filter(|group| is_such(group)));
@@ -265,8 +267,12 @@ pub(crate) fn cause(view: &View, row: &Row<'_>) -> Option<String> {
         .map(|conflict| format!("{} {conflict}", who(row.current)));
     let holds_replicas =
         |node| view.groups.iter().flat_map(|group| &group.replicas).any(|held| held.node == node);
-    let is_stopped =
-        |node| storage::can_return(view, node) && holds_replicas(node) && !view.answered(Some(node));
+    let is_stopped = |node| {
+        storage::can_return(view, node)
+            && holds_replicas(node)
+            && !view.answered(Some(node))
+            && !findings::is_cut_off(view, row.current)
+    };
     let advice =
         if row.current.node.is_some_and(is_stopped) { "; its data is on its disk: start it" } else { "" };
     conflict.or_else(|| of_node(view, row.current).map(|problem| problem + advice))
@@ -285,6 +291,9 @@ fn of_node(view: &View, node: &NodeStatus) -> Option<String> {
             None if view.base.standing == Standing::Member && is_forgotten(node) => return None,
             _ if view.answered(node.node) => {
                 format!("{who} is unreachable from {}, but reachable from this client", view.base.name)
+            }
+            _ if findings::is_cut_off(view, node) => {
+                format!("{who} runs, but is unreachable from {}", view.base.name)
             }
             _ => format!("{who} does not answer"),
         };

@@ -61,7 +61,10 @@ pub(crate) fn line(view: &View) -> Option<String> {
     let advice = match raisable(view, levels) {
         Some(level) => format!("; all nodes support {level}: run `haystackctl upgrade finalize`"),
         None if levels.newest > levels.current => {
-            format!("; not all nodes are known to support {}", levels.newest)
+            let lags =
+                |row: &&NodeStatus| view.condition(row.node).is_none_or(|it| it.supported < levels.newest);
+            let names: Vec<&str> = view.members().filter(lags).map(|row| &*row.name).collect();
+            format!("; not all nodes are known to support {}: {}", levels.newest, names.join(", "))
         }
         None => String::new(),
     };

@@ -19,6 +19,7 @@ extern crate self as haystack_status;
 mod changes;
 pub mod events;
 mod facts;
+mod findings;
 #[cfg(test)]
 mod fixtures;
 mod health;
@@ -28,6 +29,7 @@ mod memory;
 mod overview;
 pub mod plans;
 mod redis;
+mod remedies;
 mod roster;
 pub mod show;
 pub mod splits;
@@ -39,6 +41,7 @@ pub mod units;
 mod view;
 
 pub use facts::{Facts, lag};
+pub use findings::restart_risks;
 pub use health::{Health, Report, before_restart, judge, missing, names, names_of};
 pub use hosts::share_host;
 pub use level::Levels;

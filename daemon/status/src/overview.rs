@@ -1,7 +1,6 @@
 //! The data of the status page. It keeps each node's latest status, from which it derives rates and the state of links.
 
 mod links;
-mod remedies;
 #[cfg(test)]
 mod tests;
 mod traffic;
@@ -20,7 +19,7 @@ use crate::roster::{Row, rows};
 use crate::show::{self, Load};
 use crate::splits::Reasons;
 use crate::view::{View, counter, group_name};
-use crate::{events, level, plans, storage};
+use crate::{events, level, plans, remedies, storage};
 use links::{Inbound, Matrix};
 use traffic::Traffic;
 

@@ -9,21 +9,26 @@ use haystack_wire::message::membership::MemberState;
 use serde_json::{Map, Value, json};
 
 use crate::facts::{Deficit, lag};
-use crate::health::{Health, Report, cause, names};
+use crate::health::{Health, Report, cause, names, of_groups};
 use crate::roster::{Row, rows};
 use crate::text::{self, Column};
 use crate::view::{View, is_restoring};
-use crate::{changes, level, memory, redis, splits, storage};
+use crate::{changes, findings, hosts, level, memory, redis, remedies, splits, storage};
 
 /// Up to this many unhealthy groups get a row each. Beyond that, groups with the same problem share a row.
 const UNGROUPED_MAX: usize = 4;
 /// The maximum number of node names in a table cell. Beyond that, only the count is shown.
 const NAMES_MAX: usize = 4;
 
-/// The text of `status`: nodes, unhealthy partitions (or all, with `all_groups`), deficits, and the health as the last
-/// line.
+/// The text of `status`: the verdict with its causes and remedies, then the nodes and the unhealthy groups, or all with
+/// `all_groups`. The last line has the health and the totals, and scripts rely on that.
 pub fn text(view: &View, report: &Report, all_groups: bool) -> String {
-    let mut text = format!("{}\n\n{}\n\n", headline(view), nodes(view));
+    let mut text = format!(
+        "{}\n\n{}\n\n{}\n\n",
+        verdict(view, report).join("\n"),
+        headline(view, all_groups),
+        nodes(view)
+    );
     text.extend(redis::table(view).map(|table| table + "\n\n"));
     let shown: Vec<&GroupStatus> =
         view.groups.iter().filter(|group| all_groups || !is_well(view, group)).collect();
@@ -31,9 +36,9 @@ pub fn text(view: &View, report: &Report, all_groups: bool) -> String {
     if is_grouped {
         text.push_str(&format!("{}\n\n", groups_by_condition(view, &shown)));
     } else if !shown.is_empty() {
-        text.push_str(&format!("{}\n\n", groups(view, &shown)));
+        text.push_str(&format!("{}\n\n", groups(view, &shown, all_groups)));
     }
-    if !view.groups.is_empty() && !is_grouped {
+    if all_groups && !view.groups.is_empty() {
         text.push_str(&format!("{}\n", groups_in_short(view)));
     }
     let facts = storage::line(view).into_iter().chain(level::line(view)).chain(redis::lines(view));
@@ -46,28 +51,45 @@ pub fn text(view: &View, report: &Report, all_groups: bool) -> String {
     if report.health != Health::Ok && !view.silent.is_empty() {
         text.push_str(&format!("no answer from {}\n", view.silent.join(", ")));
     }
-    for warning in warnings(view) {
-        text.push_str(&format!("warning: {warning}\n"));
-    }
-    for problem in &report.problems {
-        text.push_str(&format!("- {problem}\n"));
-    }
     if let Some(deficit) = deficit(view) {
         text.push_str(&format!("{deficit}\n"));
     }
     text + &summary(view, report)
 }
 
+/// The lines that an operator reads first.
+fn verdict(view: &View, report: &Report) -> Vec<String> {
+    let warnings = warnings(view);
+    let meaning = match report.health {
+        Health::Ok if warnings.is_empty() => "nothing needs attention".to_owned(),
+        Health::Ok => format!("all data is served, with {}", text::count(warnings.len() as u64, "warning")),
+        Health::Degraded => "all data is served, but the cluster needs attention".to_owned(),
+        Health::Unavailable => "some or all data is not served".to_owned(),
+    };
+    let mut problems: Vec<&String> = report.problems.iter().collect();
+    let effects = of_groups(view);
+    problems.sort_by_key(|problem| effects.iter().any(|(_, effect)| effect == *problem));
+    let mut lines = vec![format!("{}: {meaning}", report.health.word())];
+    lines.extend(problems.iter().map(|problem| format!("- {problem}")));
+    if report.health != Health::Ok {
+        lines.extend(remedies::of(view, &rows(view), false));
+    }
+    lines.extend(warnings.iter().map(|warning| format!("warning: {warning}")));
+    lines.extend(hosts::line(view));
+    lines
+}
+
 pub(crate) fn warnings(view: &View) -> Vec<String> {
-    memory::warnings(view)
+    findings::warnings(view)
         .into_iter()
+        .chain(memory::warnings(view))
         .chain(storage::warnings(view))
         .chain(splits::warnings(view))
-        .chain(crate::hosts::warning(view))
+        .chain(hosts::warning(view))
         .collect()
 }
 
-fn headline(view: &View) -> String {
+fn headline(view: &View, with_epoch: bool) -> String {
     let base = &view.base;
     let cluster = base.cluster.map_or_else(|| "not bootstrapped".to_owned(), |cluster| cluster.short());
     let coordinator = match view.coordinator() {
@@ -79,10 +101,8 @@ fn headline(view: &View) -> String {
         Some(known) => format!("{} (does not answer)", view.name_of(known.ballot.node)),
     };
     let ready = if view.is_ready() { "ready" } else { "NOT ready" };
-    format!(
-        "cluster {cluster}, epoch {}, coordinator {coordinator}, {ready}, as seen by {}",
-        base.epoch, base.name
-    )
+    let epoch = if with_epoch { format!(", epoch {}", base.epoch) } else { String::new() };
+    format!("cluster {cluster}{epoch}, coordinator {coordinator}, {ready}, as seen by {}", base.name)
 }
 
 /// Each reason for which daemons are waiting, with the names of those daemons.
@@ -214,7 +234,13 @@ fn or(text: &str, instead: &str) -> String {
 
 /// A node's state in the directory, or its phase if it has not been admitted.
 fn state_of(node: &NodeStatus) -> Option<&'static str> {
-    node.state.map(state_word).or_else(|| node.standing.filter(|_| node.up).map(standing_word))
+    node_state(node).or_else(|| node.standing.filter(|_| node.up).map(standing_word))
+}
+
+/// The display name of a node's state. Without a majority, the directory cannot record that a node has failed.
+pub fn node_state(node: &NodeStatus) -> Option<&'static str> {
+    node.state
+        .map(|state| state_word(if state == NodeState::Up && !node.up { NodeState::Suspect } else { state }))
 }
 
 pub(crate) fn is_well(view: &View, group: &GroupStatus) -> bool {
@@ -276,32 +302,27 @@ fn groups_by_condition(view: &View, shown: &[&GroupStatus]) -> String {
     text::table(&columns, rows)
 }
 
-fn groups(view: &View, shown: &[&GroupStatus]) -> String {
-    let columns = [
-        Column::left("partition"),
-        Column::left("leader"),
-        Column::right("view"),
-        Column::right("replicas"),
-        Column::right("lag"),
-        Column::right("decided"),
-        Column::right("keys"),
-        Column::right("bytes"),
-    ];
+/// Renders a table of groups. Views and log positions are shown only `in_detail`.
+fn groups(view: &View, shown: &[&GroupStatus], in_detail: bool) -> String {
+    let mut columns = vec![Column::left("partition"), Column::left("leader")];
+    columns.extend(in_detail.then(|| Column::right("view")));
+    columns.extend(["replicas", "lag"].map(Column::right));
+    columns.extend(in_detail.then(|| Column::right("decided")));
+    columns.extend(["keys", "bytes"].map(Column::right));
     let rows = shown.iter().map(|group| {
         let is_directory = group.group == GroupId::DIRECTORY;
         let facts = view.facts(group);
         let told = |what: fn(&ReplicaReport) -> u64| facts.best.as_ref().map_or(0, what);
         let stored = |number: u64| if is_directory { "-".to_owned() } else { number.to_string() };
-        vec![
+        let mut cells = vec![
             if is_directory { "directory".to_owned() } else { group.group.to_string() },
             group.leader.map_or_else(|| "NONE".to_owned(), |ballot| view.name_of(ballot.node)),
-            group.view.to_string(),
-            format!("{}/{}", facts.reporting, facts.wanted),
-            facts.lag.to_string(),
-            told(|report| report.decided.0).to_string(),
-            stored(told(|report| report.keys)),
-            stored(told(|report| report.bytes)),
-        ]
+        ];
+        cells.extend(in_detail.then(|| group.view.to_string()));
+        cells.extend([format!("{}/{}", facts.reporting, facts.wanted), facts.lag.to_string()]);
+        cells.extend(in_detail.then(|| told(|report| report.decided.0).to_string()));
+        cells.extend([stored(told(|report| report.keys)), stored(told(|report| report.bytes))]);
+        cells
     });
     text::table(&columns, rows)
 }
@@ -350,6 +371,7 @@ pub fn json(view: &View, report: &Report) -> Value {
         "history": base.history.0,
         "epoch": base.epoch.0,
         "degree": base.degree,
+        "tolerated_host_failures": hosts::tolerated_failures(view),
         "storage": storage::json(view),
         "feature_level": level::json(view),
         "restoring": is_restoring(view),
@@ -413,7 +435,7 @@ pub(crate) fn node_json(view: &View, row: &Row<'_>, load: Load) -> Value {
         "zone": node.zone,
         "host": node.host,
         "up": node.up,
-        "state": node.state.map(state_word),
+        "state": node_state(node),
         "member": node.member.map(member_word),
         "standing": node.standing.map(standing_word),
         "replicas": load.replicas,
@@ -427,6 +449,7 @@ pub(crate) fn node_json(view: &View, row: &Row<'_>, load: Load) -> Value {
         "loss_ppm": node.loss_ppm,
         "answered": view.answered(node.node),
         "cause": cause(view, row),
+        "concerns": findings::of(view, node).iter().map(|finding| finding.concern.name()).collect::<Vec<_>>(),
         "other_processes": row.others.iter().map(process).collect::<Vec<_>>(),
     })
 }

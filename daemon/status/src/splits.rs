@@ -8,6 +8,7 @@ use haystack_wire::message::directory::NodeState;
 use haystack_wire::message::plan::{PlanId, Purpose};
 use haystack_wire::message::splitting::{Oversized, SplitReason, SplitSettings};
 
+use crate::health::{Health, judge};
 use crate::units;
 use crate::view::{View, group_name};
 
@@ -62,7 +63,8 @@ pub(crate) fn lines(view: &View) -> Vec<String> {
         let mut replicas = view.partitions().flat_map(|group| &group.replicas);
         row.up && row.state == Some(NodeState::Up) && replicas.all(|replica| Some(replica.node) != row.node)
     };
-    if view.nodes.iter().any(is_unused) {
+    // A split cannot be undone, and cures no problem.
+    if view.nodes.iter().any(is_unused) && judge(view).health == Health::Ok {
         lines.push(
             "some nodes hold no partition. They get one when the data grows, or independent keys keep a leader half busy \
              for a minute. To use them now, run `haystackctl split`, then `rebalance`"
@@ -106,6 +108,8 @@ mod tests {
             .extend(SplitSettings { auto_split: true, partition_size: Some(8 << 20) }.to_counters());
         assert_eq!(lines(&view_of([status.clone()])), ["partitions split automatically above 8.0 MiB"]);
         status.groups.iter_mut().for_each(|group| group.replicas.truncate(2));
+        assert_eq!(lines(&view_of([status.clone()])).len(), 1, "a degraded cluster is not advised to split");
+        status.degree = 2;
         assert!(lines(&view_of([status]))[1].contains("hold no partition"));
     }
 }

@@ -178,7 +178,7 @@ fn leaderless_directory_shows_the_cluster_as_unavailable_and_the_coordinator_as_
     assert_eq!((coordinator.ballot, coordinator.answers), (ballot(1, 1), false));
     let text = text_of(&view);
     assert!(text.contains(", coordinator n1 (does not answer), NOT ready, as seen by n2\n"), "{text}");
-    assert!(words(&text).contains(&vec!["directory", "NONE", "0", "2/3", "0", "10", "-", "-"]), "{text}");
+    assert!(words(&text).contains(&vec!["directory", "NONE", "2/3", "0", "-", "-"]), "{text}");
     assert!(!words(&text).iter().any(|line| line.first() == Some(&"2") && line.contains(&"3/3")), "{text}");
 }
 
@@ -207,9 +207,7 @@ fn a_bootstrapping_cluster_is_unavailable_and_names_the_missing_nodes() {
     let why = "the cluster is not bootstrapped yet: founding: waiting for 127.0.0.3:7400";
     assert_eq!(missing(&view), [why]);
     let text = text_of(&view);
-    assert!(
-        text.starts_with("cluster not bootstrapped, epoch 0, coordinator none, NOT ready, as seen by n1\n")
-    );
+    assert!(text.contains("\ncluster not bootstrapped, coordinator none, NOT ready, as seen by n1\n"));
     assert!(text.contains("\nn1: founding: waiting for 127.0.0.3:7400\n"), "{text}");
     let lines = words(&text);
     assert!(lines.contains(&vec!["?", "127.0.0.3:7400", "?", "NO", "0", "0", "-", "-"]), "{text}");

@@ -211,7 +211,7 @@ pub(crate) struct Plain {
 /// Arguments of `status`.
 #[derive(Debug, StructOpt)]
 pub(crate) struct Status {
-    /// List healthy partitions too
+    /// List healthy partitions too, with their views and the epoch
     #[structopt(long)]
     pub(crate) groups: bool,
     #[structopt(flatten)]

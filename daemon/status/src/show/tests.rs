@@ -19,12 +19,19 @@ fn missing_replicas_are_summarized_above_the_health_line() {
 }
 
 #[test]
-fn the_text_shows_unhealthy_nodes_and_groups_and_ends_with_the_health() {
+fn the_text_begins_with_the_verdict_cause_and_remedy_and_ends_with_the_totals() {
     let view = view_of([without(status_of(1), 3)]);
     let text = text_of(&view);
     let lines = words(&text);
-    let first = "cluster 09090909, epoch 1, coordinator n1, ready, as seen by n1";
-    assert!(text.starts_with(first), "{text}");
+    let first = [
+        "degraded: all data is served",
+        "- n3 (127.0.0.3:7400) does not",
+        "- the directory, ",
+        "On n3, check",
+    ];
+    assert!(text.lines().zip(first).all(|(line, start)| line.starts_with(start)), "{text}");
+    assert!(text.contains("\ncluster 09090909, coordinator n1, ready, as seen by n1\n"), "{text}");
+    assert!(!text.contains("epoch") && !text.contains("view"), "{text}");
     assert!(
         lines.contains(&vec!["n2", "127.0.0.2:7400", "up", "yes", "2", "1", "0.25", "ms", "0.10", "%"]),
         "{text}"
@@ -33,11 +40,8 @@ fn the_text_shows_unhealthy_nodes_and_groups_and_ends_with_the_health() {
         lines.contains(&vec!["n3", "127.0.0.3:7400", "suspect", "NO", "0", "of", "2", "0", "-", "-"]),
         "{text}"
     );
-    assert!(lines.contains(&vec!["2", "n2", "0", "2/3", "0", "10", "5", "50"]), "{text}");
-    assert!(lines.contains(&vec!["directory", "n1", "0", "2/3", "0", "10", "-", "-"]), "{text}");
-    let short =
-        "0 of 3 groups (the directory and the partitions) have a leader and all replicas, view 0, no lag";
-    assert!(text.contains(short), "{text}");
+    assert!(lines.contains(&vec!["2", "n2", "2/3", "0", "5", "50"]), "{text}");
+    assert!(lines.contains(&vec!["directory", "n1", "2/3", "0", "-", "-"]), "{text}");
     assert!(
         text.ends_with("\ndegraded: 2 of 3 nodes up, 2 of 2 partitions have a leader, 10 keys"),
         "{text}"
@@ -74,7 +78,7 @@ fn processes_with_one_node_name_share_a_row_that_shows_the_problem() {
 }
 
 #[test]
-fn healthy_groups_are_summarized_unless_all_are_requested() {
+fn healthy_groups_views_and_the_epoch_are_shown_only_on_request() {
     let mut status = status_of(1);
     status.groups[2].view = ViewId(4);
     let replica = &mut status.groups[2].replicas[2];
@@ -85,22 +89,31 @@ fn healthy_groups_are_summarized_unless_all_are_requested() {
     assert!(!words(&short_text).contains(&row), "{short_text}");
     let short = "3 of 3 groups (the directory and the partitions) have a leader and all replicas, views 0 to 4, largest lag 3 \
                  entries (partition 2)";
-    assert!(short_text.contains(short), "{short_text}");
     let all = text(&view, &judge(&view), true);
+    assert!(all.contains(short) && all.contains(", epoch 1, "), "{all}");
     assert!(words(&all).contains(&row), "{all}");
 }
 
 #[test]
 fn zone_and_host_columns_are_shown_only_if_a_node_sets_them() {
     let text = text_of(&view_of([status_of(1)]));
-    assert!(!text.contains("zone") && !text.contains("host"), "{text}");
+    assert!(!text.contains("zone") && !text.contains("  host "), "{text}");
     let mut status = status_of(1);
     status.nodes[1].zone = "east".to_owned();
     let text = text_of(&view_of([status]));
     let lines = words(&text);
     assert!(lines.iter().any(|line| line.starts_with(&["n2", "127.0.0.2:7400", "east", "up"])), "{text}");
     assert!(lines.iter().any(|line| line.starts_with(&["n1", "127.0.0.1:7400", "-", "up"])), "{text}");
-    assert!(!text.contains("host"), "{text}");
+    assert!(!text.contains("  host "), "{text}");
+}
+
+#[test]
+fn an_unreachable_node_is_never_shown_as_up() {
+    let mut status = without(status_of(1), 3);
+    status.nodes[2].state = Some(NodeState::Up);
+    let view = view_of([status]);
+    assert_eq!(json_of(&view)["nodes"][2]["state"], "suspect");
+    assert!(words(&text_of(&view)).iter().any(|line| line.starts_with(&["n3", "127.0.0.3:7400", "suspect"])));
 }
 
 fn json_of(view: &View) -> Value {
@@ -116,7 +129,7 @@ fn the_status_has_the_documented_shape() {
     let json = json_of(&view);
     let names = |value: &Value| -> Vec<String> { value.as_object().unwrap().keys().cloned().collect() };
     let top = "answers cluster coordinator deficit degree epoch feature_level founders groups health history nodes plans \
-               problems ready restoring seen_by silent storage waits_for warnings";
+               problems ready restoring seen_by silent storage tolerated_host_failures waits_for warnings";
     assert_eq!(names(&json).join(" "), top);
     assert_eq!(
         json["nodes"][1],
@@ -124,7 +137,7 @@ fn the_status_has_the_documented_shape() {
             "id": "02020202020202020202020202020202", "name": "n2", "address": "127.0.0.2:7400", "up": true,
             "standing": "member", "state": "up", "member": "alive", "zone": "", "host": "", "replicas": 2,
             "reported_replicas": 2, "leads": 1, "rtt_us": 250, "loss_ppm": 1000, "answered": false, "redis": null,
-            "cause": null, "other_processes": [], "memory": null, "durable": false, "condition": null
+            "cause": null, "concerns": [], "other_processes": [], "memory": null, "durable": false, "condition": null
         })
     );
     let reports = |number: u8, lag: u64| {

@@ -6,7 +6,7 @@ use haystack_client::{AdminReply, AdminRequest, NodeStatus};
 use serde_json::{Value, json};
 
 use super::each::ask_each;
-use super::status::{View, ask_one, member_word, standing_word, state_word};
+use super::status::{View, ask_one, member_word, node_state, standing_word};
 use crate::clock::Limit;
 use crate::context::Context;
 use crate::failure::{Exit, Failure};
@@ -56,7 +56,7 @@ fn text(view: &View) -> String {
             row.node.map_or_else(|| "?".to_owned(), |node| node.to_string()),
             row.addr.to_string(),
             row.member.map_or("-", member_word).to_owned(),
-            row.state.map(state_word).or(row.standing.map(standing_word)).unwrap_or("-").to_owned(),
+            node_state(row).or(row.standing.map(standing_word)).unwrap_or("-").to_owned(),
             or_dash(&row.zone),
             or_dash(&row.host),
             or_dash(version(view, row).unwrap_or("")),
@@ -83,7 +83,7 @@ fn shape(view: &View) -> Value {
                 "name": row.name,
                 "address": row.addr.to_string(),
                 "member": row.member.map(member_word),
-                "state": row.state.map(state_word),
+                "state": node_state(row),
                 "standing": row.standing.map(standing_word),
                 "zone": row.zone,
                 "host": row.host,

@@ -6,7 +6,7 @@ use super::status::look;
 use super::until::hosts::unknown_host;
 use super::until::{Goal, Seen, Waited, Watch, wait};
 use crate::cli::RollingCheck;
-use crate::context::Context;
+use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
 use crate::output;
 
@@ -32,6 +32,10 @@ pub(crate) fn rolling_check(asked: &RollingCheck, context: &Context) -> Result<E
             Seen::Revoked(why) | Seen::Nothing(why) => Waited::Open(vec![why]),
         }
     };
+    if waited == Waited::Reached {
+        let view = if asked.wait { look(&mut connection, context.timeout).unwrap_or(view) } else { view };
+        haystack_status::restart_risks(&view).iter().for_each(|risk| say(&format!("warning: {risk}")));
+    }
     if context.json {
         output::json(&shape(&waited))?;
     } else if !asked.wait {

@@ -17,7 +17,7 @@ use crate::output;
 use survey::survey;
 
 pub(crate) use haystack_status::show::{
-    coordinator_json, group_json, member_word, standing_word, state_word,
+    coordinator_json, group_json, member_word, node_state, standing_word,
 };
 pub(crate) use haystack_status::{
     Levels, View, before_restart, can_return, counter, group_name, is_restoring, lag, names, who,

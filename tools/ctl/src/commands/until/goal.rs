@@ -5,7 +5,7 @@ use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::directory::NodeState;
 use haystack_wire::message::plan::{PlanStatus, Plans};
 
-use super::super::status::{View, before_restart, group_name, who};
+use super::super::status::{View, before_restart, group_name, names, who};
 use super::hosts::dependent_groups;
 use crate::output::count;
 
@@ -23,7 +23,7 @@ pub(crate) enum Goal {
     Balanced,
     /// The partition that had these slots has split.
     Split(GroupId, Option<SlotRange>),
-    /// No plan is open or blocked.
+    /// No plan is open or blocked, and no replica is missing.
     NoPlans,
     /// The next daemon may be restarted.
     Restart,
@@ -216,5 +216,11 @@ fn calm(view: &View, plans: &Plans) -> (usize, Vec<String>) {
     if steps == 0 && !plans.held_up.is_empty() {
         return (1, vec![HELD_UP.to_owned()]);
     }
-    (steps, what)
+    // The coordinator may not have noticed the failure yet.
+    let short =
+        view.groups.iter().filter(|group| group.replicas.iter().any(|replica| replica.report.is_none()));
+    match names(short).filter(|_| steps == 0) {
+        Some(names) => (1, vec![format!("{names}: a replica is missing, and no repair has started")]),
+        None => (steps, what),
+    }
 }

@@ -243,3 +243,9 @@ fn wait_for_an_unknown_host_does_not_succeed() {
     let goal = Goal::RestartHost(Some("typo".to_owned()));
     assert!(left(&goal, &view_of([status_of(1)]), &Plans::default()).1.contains("no member is on host"));
 }
+
+#[test]
+fn plans_are_not_complete_while_a_replica_is_missing() {
+    let (steps, what) = left(&Goal::NoPlans, &view_of([without(status_of(1), 3)]), &Plans::default());
+    assert!(steps == 1 && what.ends_with("a replica is missing, and no repair has started"), "{what}");
+}

@@ -1,15 +1,17 @@
 //! Remedies for the problems whose messages do not include one.
 
+use haystack_wire::message::admin::NodeStatus;
 use haystack_wire::message::directory::{NodeState, Standing};
 
 use crate::facts::Facts;
+use crate::findings;
 use crate::roster::Row;
 use crate::view::View;
 
 /// The maximum number of node names listed in a remedy.
 const NAMES_MAX: usize = 5;
 
-pub(super) fn of(view: &View, rows: &[Row<'_>], has_cuts: bool) -> Vec<String> {
+pub(crate) fn of(view: &View, rows: &[Row<'_>], has_cuts: bool) -> Vec<String> {
     let mut remedies = Vec::new();
     if view.base.standing != Standing::Member && !view.base.waits_for.is_empty() {
         let action = match view.base.standing {
@@ -21,10 +23,11 @@ pub(super) fn of(view: &View, rows: &[Row<'_>], has_cuts: bool) -> Vec<String> {
         remedies.push(format!("{action} ({}).", view.base.waits_for));
     }
     let nodes = || rows.iter().map(|row| row.current);
-    if has_cuts || nodes().any(|node| !node.up && view.answered(node.node)) {
+    let runs = |node: &NodeStatus| view.answered(node.node) || findings::is_cut_off(view, node);
+    if has_cuts || nodes().any(|node| !node.up && runs(node)) {
         remedies.push("Check the firewalls and routes between the nodes: their UDP ports must be open in both directions.".to_owned());
     }
-    let down = nodes().filter(|node| !node.up && !view.answered(node.node));
+    let down = nodes().filter(|node| !node.up && !runs(node));
     let down = down.filter(|node| node.state.is_some_and(|state| state != NodeState::Gone));
     let mut names: Vec<&str> = down.map(|node| &*node.name).collect();
     if names.len() > NAMES_MAX {
@@ -45,14 +48,14 @@ pub(super) fn of(view: &View, rows: &[Row<'_>], has_cuts: bool) -> Vec<String> {
                     .to_owned(),
             );
         }
-    } else if !has_cuts && any(|_, facts| facts.is_degraded()) {
+    } else if !has_cuts && findings::problems(view).is_empty() && any(|_, facts| facts.is_degraded()) {
         remedies.push(
             "Missing replicas are rebuilt automatically. If that makes no progress, `haystackctl plans` shows why.".to_owned(),
         );
     }
     if any(|is_led, facts| !is_led && facts.has_majority()) {
         remedies.push(
-            "An election normally takes under a second. If it takes longer, check the links below."
+            "An election normally takes under a second. If it takes longer, check the links between the nodes."
                 .to_owned(),
         );
     }
