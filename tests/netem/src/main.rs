@@ -19,6 +19,7 @@ mod kernel;
 mod network;
 mod report;
 mod scenarios;
+mod sentinel;
 mod stage;
 mod suite;
 #[cfg(test)]
@@ -32,7 +33,7 @@ use structopt::StructOpt;
 #[derive(Debug, StructOpt)]
 #[structopt(name = "tests/netem/run")]
 struct Cli {
-    /// Scenarios to run [default: all]
+    /// Scenarios to run [default: all, but of `sick-*` only the first]
     scenarios: Vec<String>,
     /// List the scenarios and exit
     #[structopt(long)]
@@ -40,7 +41,7 @@ struct Cli {
     /// Seed for the random combinations of faults
     #[structopt(long, default_value = "1")]
     seed: u64,
-    /// Run ten seeds, and compare goodput with TCP
+    /// Run every scenario, use ten seeds, and compare goodput with TCP
     #[structopt(long)]
     all: bool,
     /// Succeed without running anything if no kernel with netem is available
@@ -61,7 +62,7 @@ fn main() -> ExitCode {
         cli.scenarios.iter().for_each(|what| suite::run_here(what, cli.seed));
         return ExitCode::SUCCESS;
     }
-    let chosen = match scenarios::choose(&cli.scenarios) {
+    let chosen = match scenarios::choose(&cli.scenarios, cli.all) {
         Ok(chosen) => chosen,
         Err(why) => return fail(&why),
     };

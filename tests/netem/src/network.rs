@@ -136,10 +136,13 @@ impl Network {
 
     /// Makes the switch silently drop packets longer than `bytes`.
     pub(crate) fn limit_packets(&mut self, bytes: u32) {
-        for host in self.hosts.clone() {
-            let mtu = |bytes| Change::new("ip", SWITCH, format!("link set {host} mtu {bytes}"));
-            self.inject(mtu(bytes), mtu(MTU));
-        }
+        self.hosts.clone().iter().for_each(|host| self.limit_packets_of(host, bytes));
+    }
+
+    /// Like [`Self::limit_packets`], for the packets to and from one host.
+    pub(crate) fn limit_packets_of(&mut self, host: &str, bytes: u32) {
+        let mtu = |bytes| Change::new("ip", SWITCH, format!("link set {host} mtu {bytes}"));
+        self.inject(mtu(bytes), mtu(MTU));
         self.apply();
     }
 

@@ -5,6 +5,7 @@ mod drawn;
 mod hosts;
 mod impairments;
 mod operations;
+mod sickness;
 
 use crate::report::Row;
 
@@ -17,12 +18,18 @@ pub(crate) struct Scenario {
     pub(crate) about: &'static str,
     /// Whether the faults depend on the seed.
     pub(crate) draws: bool,
+    /// Whether it runs only by name, or with `--all`.
+    is_long: bool,
     /// Runs the scenario with a seed.
     pub(crate) run: fn(u64) -> Vec<Row>,
 }
 
 const fn scenario(name: &'static str, about: &'static str, run: fn(u64) -> Vec<Row>) -> Scenario {
-    Scenario { name, about, draws: false, run }
+    Scenario { name, about, draws: false, is_long: false, run }
+}
+
+const fn long(name: &'static str, about: &'static str, run: fn(u64) -> Vec<Row>) -> Scenario {
+    Scenario { is_long: true, ..scenario(name, about, run) }
 }
 
 /// All scenarios, in execution order.
@@ -50,17 +57,28 @@ pub(crate) const ALL: &[Scenario] = &[
         "counters, transactions, locks and a watch under loss, reordering, a cut and a kill",
         operations::operations,
     ),
+    scenario("sick-loss", "the Sentinel primary's host loses 30 % of its packets", sickness::loss),
+    long("sick-delay", "that host has 200 ms of delay", sickness::delay),
+    long("sick-mtu", "that host drops large packets", sickness::mtu),
+    long("sick-mute", "one peer does not hear that host", sickness::mute),
+    long("sick-deaf", "that host does not hear one peer", sickness::deaf),
+    long("sick-freezes", "its daemon keeps freezing", sickness::freezes),
+    long("sick-processor", "its daemon gets a tenth of a core", sickness::processor),
     Scenario { draws: true, ..scenario("drawn", "combinations of faults, drawn from --seed", drawn::drawn) },
 ];
 
-/// Looks up scenarios by name. An empty list selects all.
+/// Looks up scenarios by name. An empty list selects all, but the long ones only `with_long`.
 ///
 /// # Errors
 /// If a name is unknown.
-pub(crate) fn choose(names: &[String]) -> Result<Vec<&'static Scenario>, String> {
+pub(crate) fn choose(names: &[String], with_long: bool) -> Result<Vec<&'static Scenario>, String> {
     let of = |name: &String| {
         let found = ALL.iter().find(|scenario| scenario.name == name);
         found.ok_or_else(|| format!("there is no scenario `{name}`; --list shows all"))
     };
-    if names.is_empty() { Ok(ALL.iter().collect()) } else { names.iter().map(of).collect() }
+    if names.is_empty() {
+        Ok(ALL.iter().filter(|it| with_long || !it.is_long).collect())
+    } else {
+        names.iter().map(of).collect()
+    }
 }

@@ -2,6 +2,7 @@
 //! histories.
 
 use std::cell::RefCell;
+use std::ops::Range;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::thread;
@@ -17,6 +18,7 @@ use serde_json::Value;
 
 use crate::network::Network;
 use crate::report::{Row, percentile};
+use crate::sentinel;
 
 /// The number of clients in the default load.
 const CLIENTS: u64 = 4;
@@ -104,6 +106,8 @@ pub(crate) struct Stage {
     pub(crate) cluster: Cluster,
     load: Load,
     faults: Vec<Fault>,
+    /// The share of one period's rate that the load must reach in another.
+    share: Option<(f64, [Range<Duration>; 2])>,
 }
 
 /// Keys spread evenly over the slots, and therefore over the partitions.
@@ -156,19 +160,28 @@ fn clock_of(host: &str) -> Vec<String> {
 impl Stage {
     /// Bootstraps a cluster on `hosts` hosts, and starts the default load.
     pub(crate) fn new(hosts: usize, partitions: u16) -> Self {
-        Self::found(hosts, partitions, &|_| Vec::new(), &steady)
+        Self::found(hosts, partitions, &[], &|_| Vec::new(), &steady)
     }
 
     /// Like [`Stage::new`], with an adjustable wall clock for each daemon.
     pub(crate) fn with_clocks(hosts: usize, partitions: u16) -> Self {
-        Self::found(hosts, partitions, &clock_of, &steady)
+        Self::found(hosts, partitions, &[], &clock_of, &steady)
+    }
+
+    /// Like [`Stage::new`], with Redis and Sentinel ports.
+    pub(crate) fn with_redis(hosts: usize, partitions: u16) -> Self {
+        let port = format!("--resp-sentinel=0.0.0.0:{}", sentinel::PORT);
+        let flags = ["--resp=0.0.0.0:6379", "--insecure-resp-without-tls=yes-i-know", &port];
+        let password =
+            |_: &str| vec!["env".to_owned(), format!("HAYSTACK_RESP_PASSWORD={}", sentinel::PASSWORD)];
+        Self::found(hosts, partitions, &flags, &password, &steady)
     }
 
     /// Like [`Stage::new`], with `clients` clients, two per key.
     pub(crate) fn with_many(hosts: usize, clients: u64) -> Self {
         let keys = |client: u64| vec![format!("key{}", client / 2)];
         let many = |cluster: &Cluster| Load::with_period(clients, &cluster.client(), PAUSE_OF_MANY, keys);
-        Self::found(hosts, KEYS, &|_| Vec::new(), &many)
+        Self::found(hosts, KEYS, &[], &|_| Vec::new(), &many)
     }
 
     /// Creates the hosts, bootstraps a cluster on them and starts `load`. `within` returns an additional command prefix
@@ -176,6 +189,7 @@ impl Stage {
     fn found(
         hosts: usize,
         partitions: u16,
+        flags: &[&str],
         within: &dyn Fn(&str) -> Vec<String>,
         load: &(dyn Fn(&Cluster) -> Load + Sync),
     ) -> Self {
@@ -192,10 +206,25 @@ impl Stage {
         let replicas = format!("--replicas={hosts}");
         let partitions = format!("--partitions={partitions}");
         let metrics = format!("--metrics=0.0.0.0:{METRICS_PORT}");
-        let flags = [replicas.as_str(), &partitions, &metrics];
+        let flags = [&[replicas.as_str(), &partitions, &metrics], flags].concat();
         let cluster = Cluster::found_at((1..=hosts).map(place).collect(), &flags);
         let load = with_low_priority(|| load(&cluster));
-        Self { network, cluster, load, faults: Vec::new() }
+        Self { network, cluster, load, faults: Vec::new(), share: None }
+    }
+
+    /// The time since the load started.
+    pub(crate) fn now(&self) -> Duration {
+        self.load.now()
+    }
+
+    /// Requires the load's rate in the `second` period to be at least a share of that in the `first`.
+    pub(crate) const fn require_share(
+        &mut self,
+        share: f64,
+        first: Range<Duration>,
+        second: Range<Duration>,
+    ) {
+        self.share = Some((share, [first, second]));
     }
 
     /// Injects a fault, heals the network, and waits until the cluster is healthy.
@@ -288,8 +317,25 @@ impl Stage {
     }
 
     /// Stops the load, and checks the clients' histories.
-    pub(crate) fn end(mut self) -> Vec<Row> {
+    pub(crate) fn end(self) -> Vec<Row> {
+        self.end_with(Vec::new())
+    }
+
+    /// Like [`Stage::end`], with the problems that the scenario has found itself.
+    pub(crate) fn end_with(mut self, mut problems: Vec<String>) -> Vec<Row> {
         let seen = self.load.stop();
+        if let Some((share, periods)) = self.share {
+            let ends = seen.answered().into_values().collect::<Vec<_>>().concat();
+            let [first, second] = periods.map(|period| {
+                ends.iter().filter(|end| period.contains(end)).count() as f64
+                    / (period.end - period.start).as_secs_f64()
+            });
+            eprintln!("  the native clients have {:.2} of their rate", second / first);
+            problems.extend(
+                (second < share * first)
+                    .then(|| format!("{second:.0} operations succeed per second, instead of {first:.0}")),
+            );
+        }
         let mut rows: Vec<Row> = self.faults.iter().map(|fault| fault.row(&seen)).collect();
         // Skip histories with many unknown outcomes. Each such operation may take effect at any later time, which makes
         // the linearizability check too slow.
@@ -300,7 +346,7 @@ impl Stage {
         let failures = seen.failures.iter().cloned();
         let broken = unordered.map(|(key, why)| format!("{key} is not linearizable: {why}")).chain(failures);
         if let Some(last) = rows.last_mut() {
-            last.problems.extend(broken);
+            last.problems.extend(broken.chain(problems));
         }
         if rows.iter().any(|row| !row.problems.is_empty()) {
             self.cluster.keep_logs();

@@ -65,7 +65,10 @@ pub(super) fn clock(_: u64) -> Vec<Row> {
         stage.fault(&format!("the leader's clock is set {name} by a day"), Expected::silence(2), |stage| {
             let leader = stage.leader();
             stage.set_clock(&leader, seconds);
-            stage.hold(2.0);
+            stage.cluster.poll_json(&["status"], |status| {
+                status["problems"].to_string().contains("has a clock that is")
+            });
+            stage.set_clock(&leader, 0);
         });
     }
     stage.end()
