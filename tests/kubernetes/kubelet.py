@@ -30,6 +30,8 @@ class Kubelet:
         self.updates_dns, self.records = True, []
         # The pods that share another's node, by name.
         self.hosts = {}
+        # The names of the pods that find no node.
+        self.pending = set()
         background(self.run)
 
     def run(self):
@@ -53,6 +55,8 @@ class Kubelet:
 
     def schedule(self, manifest):
         name = manifest["metadata"]["name"]
+        if name in self.pending:
+            return
         for volume in manifest["spec"]["volumes"]:
             if source := volume.get("persistentVolumeClaim"):
                 claim = self.api.get(f"{CORE}/persistentvolumeclaims/{source['claimName']}")

@@ -4,6 +4,7 @@ Scenarios use only Helm, kubectl and faults: none repairs the cluster.
 """
 
 import contextlib
+import itertools
 import json
 import signal
 import ssl
@@ -43,6 +44,48 @@ def rolling_update(release):
     release.settle(3)
     assert not release.uids() & uids
     assert (release.secret(), release.placement()) == (secret, placement)
+
+
+def update_with_pod_down(release):
+    """The controller deletes pod 2 although pod 0 is down, as during the drain of its node."""
+    take_down(release, 0)
+    uids, held = release.uids(), release.pod(2)
+    release.helm("upgrade", {"config.log_level": "warning"})
+    until("the controller has deleted pod 2", lambda: held.grace)
+    # Every write needs both remaining pods, and these take far longer than a stop.
+    for _ in range(25):
+        release.await_writes()
+        assert release.uids() == uids, "the update has stopped a second pod"
+    release.kubelet.pending.clear()
+    release.settle(3)
+    assert not release.uids() & uids
+    del release.values["config.log_level"]
+    release.helm("upgrade", {}, "--reset-values")
+
+
+def lost_majority(release):
+    """With two of five pods down, the Service keeps the others, which serve the remaining partitions."""
+    release.scale(5)
+    await_spread(release)
+    groups = release.placement()
+    ids = {node["id"]: int(node["name"].split("-")[-1]) for node in release.ask(release.pod(0), "status")["nodes"]}
+    holders = [{ids[node] for node in nodes} for group, nodes in groups.items() if group]
+    lost = next(
+        set(pair)
+        for pair in itertools.combinations(range(1, 5), 2)
+        if 0 < sum(set(pair) <= it for it in holders) < len(holders)
+    )
+    take_down(release, *lost)
+    until("some partitions are unavailable", lambda: release.ask(release.pod(0), "status").get("ready") is False)
+    survivors = [release.pod(ordinal) for ordinal in set(range(5)) - lost]
+    for _ in range(4):
+        probes = [pod.containers["haystackd"].probes["readinessProbe"] for pod in survivors]
+        due = [probe.due for probe in probes]
+        until("the pods were probed again", lambda a=probes, b=due: all(p.due > d for p, d in zip(a, b, strict=True)))
+    assert sorted(release.kubelet.endpoints) == sorted(pod.address for pod in survivors)
+    release.kubelet.pending.clear()
+    release.settle(5)
+    release.scale(3)
 
 
 def scale_with_helm(release):
@@ -287,6 +330,14 @@ def shrink_by_hooks(release, count):
     release.settle(count)
 
 
+def take_down(release, *ordinals):
+    """Deletes pods, whose successors then find no node."""
+    names = {f"{NAME}-{ordinal}" for ordinal in ordinals}
+    release.kubelet.pending |= names
+    run("kubectl", "delete", "pod", "--wait=false", *names)
+    until("the pods have stopped", lambda: not any(map(release.pod, ordinals)))
+
+
 def evict(release, ordinal):
     name = f"{NAME}-{ordinal}"
     request = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": name}}
@@ -322,8 +373,10 @@ def certificate_of(release, pod):
 
 SCENARIOS = [
     rolling_update,
+    update_with_pod_down,
     scale_with_helm,
     eviction,
+    lost_majority,
     shrink_while_stopped,
     shrink_without_hook,
     shrink_without_api_server,

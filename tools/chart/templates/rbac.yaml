@@ -15,6 +15,10 @@ rules:
     resources: [statefulsets/scale]
     resourceNames: [{{ $name }}]
     verbs: [get, patch]
+  - apiGroups: [apps]
+    resources: [statefulsets]
+    resourceNames: [{{ $name }}]
+    verbs: [get]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding

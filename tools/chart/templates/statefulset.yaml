@@ -10,7 +10,8 @@ metadata:
 spec:
   replicas: {{ .Values.replicaCount }}
   serviceName: {{ $name }}-pods
-  # No pod is ready before a majority runs, so OrderedReady would never get past the first.
+  # No pod is ready before a majority runs, so OrderedReady would never get past the first. With Parallel, a
+  # rolling update does not wait for pods with lower ordinals, so the preStop hook does.
   podManagementPolicy: Parallel
   selector:
     matchLabels: {{ toJson $selector }}
@@ -78,6 +79,8 @@ spec:
           command: [/usr/bin/haystackd, run, --config, /config/haystackd.toml]
           env:
             {{- include "haystack.podName" . | nindent 12 }}
+            - name: POD_REVISION
+              valueFrom: {fieldRef: {fieldPath: "metadata.labels['controller-revision-hash']"}}
             - name: NODE_NAME
               valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
             # Empty unless Kubernetes copies this label from the node.
@@ -106,8 +109,9 @@ spec:
             timeoutSeconds: 5
             failureThreshold: 6
             terminationGracePeriodSeconds: 30
+          # With /readyz, one partition without a majority would take all pods out of the Service.
           readinessProbe:
-            httpGet: {path: /readyz, port: metrics}
+            httpGet: {path: /servingz, port: metrics}
             periodSeconds: 2
             timeoutSeconds: 2
             failureThreshold: 2

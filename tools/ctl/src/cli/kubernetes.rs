@@ -39,11 +39,14 @@ pub(crate) enum KubernetesCommand {
         #[structopt(value_name = "FILE", parse(from_os_str))]
         secrets: Vec<PathBuf>,
     },
-    /// Drain this pod if the StatefulSet is shrinking below it, and otherwise exit at once
+    /// Drain this pod if the StatefulSet is shrinking below it, and otherwise wait while a group needs it for a majority
     PreStop {
         /// Replication factor, if there are enough pods
         #[structopt(long, value_name = "N")]
         replicas: u32,
+        /// This pod's label `controller-revision-hash`, which shows whether a rolling update is replacing it
+        #[structopt(long, value_name = "NAME", env = "POD_REVISION")]
+        revision: Option<String>,
     },
 }
 

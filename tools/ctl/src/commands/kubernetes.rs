@@ -5,6 +5,7 @@
 
 mod api;
 mod reload;
+mod restart;
 mod scaling;
 
 use std::path::{Path, PathBuf};
@@ -24,6 +25,7 @@ use crate::failure::{Exit, Failure};
 use crate::signals::stop_after_report;
 use api::Api;
 use reload::Secrets;
+use restart::Restart;
 use scaling::{Scaler, Step, Target};
 
 /// The pause between two rounds. A round of scaling makes all daemons report, as a refresh of the status page does.
@@ -43,7 +45,9 @@ pub(crate) fn kubernetes(asked: &Kubernetes, context: &Context) -> Result<Exit, 
     match &asked.command {
         KubernetesCommand::Init { domain, file } => init(pod, &api, domain, file),
         KubernetesCommand::Sidecar { replicas, secrets } => sidecar(asked, &api, *replicas, secrets),
-        KubernetesCommand::PreStop { replicas } => pre_stop(pod, &api, *replicas, context),
+        KubernetesCommand::PreStop { replicas, revision } => {
+            pre_stop(pod, revision.as_deref(), &api, *replicas, context)
+        }
     }
     .map(|()| Exit::Done)
 }
@@ -92,11 +96,31 @@ fn sidecar(asked: &Kubernetes, api: &Api, replicas: u32, secrets: &[PathBuf]) ->
 }
 
 /// Giving up loses no data: the volume stays, and the sidecar starts the pod again if a group needs it.
-fn pre_stop(pod: &Pod, api: &Api, replicas: u32, context: &Context) -> Result<(), Failure> {
+fn pre_stop(
+    pod: &Pod,
+    revision: Option<&str>,
+    api: &Api,
+    replicas: u32,
+    context: &Context,
+) -> Result<(), Failure> {
     let mut patience = Limit::of(SILENCE_MAX);
     let mut log = Log::default();
+    let mut restart = Restart::default();
     loop {
-        match drain(pod, api, replicas, context, &mut log) {
+        let may_stop = api.count().and_then(|count| {
+            let target = Target { pod, count, replicas };
+            if count == 0 {
+                return Ok(true);
+            }
+            if target.is_surplus(pod.ordinal) {
+                return drain(target, api, context, &mut log);
+            }
+            if let Some(own) = revision.filter(|own| !own.is_empty() && !restart.is_update) {
+                restart.is_update = api.revision()?.is_some_and(|wanted| wanted != own);
+            }
+            Ok(restart.may_stop(&survey(context)?.1, target))
+        });
+        match may_stop {
             Ok(true) => return Ok(()),
             Ok(false) => patience = Limit::of(SILENCE_MAX),
             // The release was uninstalled, along with the StatefulSet and this pod's rights.
@@ -113,12 +137,9 @@ fn pre_stop(pod: &Pod, api: &Api, replicas: u32, context: &Context) -> Result<()
     }
 }
 
-/// One round of the hook. Returns whether the daemon may stop.
-fn drain(pod: &Pod, api: &Api, replicas: u32, context: &Context, log: &mut Log) -> Result<bool, Failure> {
-    let target = Target { pod, count: api.count()?, replicas };
-    if !target.is_surplus(pod.ordinal) {
-        return Ok(true);
-    }
+/// One round of a surplus pod's hook. Returns whether the daemon may stop.
+fn drain(target: Target<'_>, api: &Api, context: &Context, log: &mut Log) -> Result<bool, Failure> {
+    let pod = target.pod;
     let (mut connection, view) = survey(context)?;
     let own = view.members().find(|row| row.up && pod.ordinal_of(&row.name) == Some(pod.ordinal));
     let Some(node) = own.and_then(|row| row.node) else {

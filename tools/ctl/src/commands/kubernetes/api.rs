@@ -1,11 +1,12 @@
-//! The `scale` subresource of this pod's StatefulSet, on the Kubernetes API server.
+//! This pod's StatefulSet, on the Kubernetes API server.
 
 use std::sync::Arc;
 use std::time::Duration;
 use std::{env, fs};
 
 use serde::Deserialize;
-use serde_json::json;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
 use ureq::Agent;
 use ureq::tls::{PemItem, TlsConfig, parse_pem};
 
@@ -61,7 +62,7 @@ impl Api {
         Ok(Self {
             agent: config.timeout_global(Some(REQUEST_TIMEOUT)).build().into(),
             url: format!(
-                "https://{host}:{port}/apis/apps/v1/namespaces/{namespace}/statefulsets/{}/scale",
+                "https://{host}:{port}/apis/apps/v1/namespaces/{namespace}/statefulsets/{}",
                 pod.set
             ),
         })
@@ -69,10 +70,19 @@ impl Api {
 
     /// The desired number of pods.
     pub(super) fn count(&self) -> Result<u32, Failure> {
-        let response = self.agent.get(&self.url).header("Authorization", bearer()?).call();
+        self.get("/scale").map(|scale: Scale| scale.spec.replicas)
+    }
+
+    /// The revision that new pods get, once the controller has recorded one.
+    pub(super) fn revision(&self) -> Result<Option<String>, Failure> {
+        self.get("").map(|set: Value| set["status"]["updateRevision"].as_str().map(str::to_owned))
+    }
+
+    fn get<T: DeserializeOwned>(&self, subresource: &str) -> Result<T, Failure> {
+        let response =
+            self.agent.get(format!("{}{subresource}", self.url)).header("Authorization", bearer()?).call();
         let body = response.and_then(|mut response| response.body_mut().read_to_vec());
-        let scale = serde_json::from_slice::<Scale>(&body.map_err(|error| self.failure(&error))?);
-        scale.map(|scale| scale.spec.replicas).map_err(|error| {
+        serde_json::from_slice(&body.map_err(|error| self.failure(&error))?).map_err(|error| {
             Failure::new(Exit::Unreachable, format!("{}: cannot decode the response: {error}", self.url))
         })
     }
@@ -83,7 +93,7 @@ impl Api {
             { "op": "test", "path": "/spec/replicas", "value": from },
             { "op": "replace", "path": "/spec/replicas", "value": to },
         ]);
-        let request = self.agent.patch(&self.url).query("fieldManager", "haystackctl");
+        let request = self.agent.patch(format!("{}/scale", self.url)).query("fieldManager", "haystackctl");
         let request = request.header("Authorization", bearer()?).content_type("application/json-patch+json");
         request.send(patch.to_string()).map(drop).map_err(|error| self.failure(&error))
     }
