@@ -184,7 +184,12 @@ class Cluster:
             for node in nodes:
                 self.processes[node].send_signal(signal.SIGCONT)
         run(*self.ctl, "--timeout", PATIENCE, "wait", "--ready")
-        until(lambda: all(self.probe("/servingz", node) == 200 for node in range(len(self.ports))))
+        until(lambda: all(map(self.accepts_clients, range(len(self.ports)))))
+
+    def accepts_clients(self, node):
+        """After several stalls, a daemon is impaired: its port is open, but /servingz turns load balancers away."""
+        refusal = self.get("/refusal.txt", node)
+        return not refusal or "impaired" in refusal
 
     def peer_packets(self, node):
         """The nftables expressions for what a node sends to its peers, and what it receives, including its gateway."""

@@ -53,7 +53,9 @@ def test_increments_sum_exactly_through_leader_kills_and_stalls(daemons):
                 lane = rounds[client] % len(lanes)
                 key = f"{'/'.join(client)}/{lanes[lane]}"
                 try:
-                    call(operation, key)
+                    if call(operation, key) is False:
+                        # phpredis reports a discarded transaction like this, as after a WATCH that has failed.
+                        raise ReplyError("EXEC was refused")
                     sums[key] += 1
                     rounds[client] += 1
                 except ReplyError as error:
