@@ -25,12 +25,13 @@ pub(crate) fn tolerated_failures(view: &View) -> Option<usize> {
         }
         // In the worst case, the hosts with the most replicas fail.
         hosts.sort_by_key(|(_, replicas)| std::cmp::Reverse(*replicas));
-        Some(
-            hosts
-                .iter()
-                .map_while(|(_, replicas)| spare.checked_sub(*replicas).map(|left| spare = left))
-                .count(),
-        )
+        let mut tolerated = 0;
+        for (_, replicas) in hosts {
+            let Some(left) = spare.checked_sub(replicas) else { break };
+            spare = left;
+            tolerated += 1;
+        }
+        Some(tolerated)
     };
     view.groups.iter().map(of_group).min().flatten()
 }

@@ -66,10 +66,12 @@ impl LeaderBalancer {
         let up = map.nodes.iter().filter(|record| record.state == NodeState::Up);
         let healthy: Vec<NodeId> = up.map(|record| record.info.node).filter(responds).collect();
         let views: Vec<ViewId> = map.partitions.iter().map(|partition| partition.view).collect();
+        // An impaired node would only hand a pinned leadership over again.
         self.pinned.retain(|_, node| !members.get(node).is_some_and(|member| member.fitness.is_avoided()));
-        let unfit =
-            members.iter().filter(|(_, member)| member.fitness != Fitness::Fit).map(|(node, _)| *node);
-        let has_recovered = !std::mem::replace(&mut self.unfit, unfit.collect()).is_subset(&self.unfit);
+        let unfit = members.iter().filter(|(_, member)| member.fitness != Fitness::Fit);
+        let unfit: BTreeSet<NodeId> = unfit.map(|(node, _)| *node).collect();
+        let has_recovered = !self.unfit.is_subset(&unfit);
+        self.unfit = unfit;
         if healthy != self.healthy || views != self.views || has_recovered {
             let voters: Vec<BTreeSet<NodeId>> =
                 map.partitions.iter().map(|partition| partition.replicas.iter().copied().collect()).collect();

@@ -23,7 +23,7 @@ pub(super) fn describe(map: &PartitionMap, silent: &BTreeMap<NodeId, Duration>) 
             && groups().any(|replicas| replicas.contains(node) && !replicas.contains(&spare))
     });
     let outlook = if map.settings.pause_repairs {
-        "repairs are paused. Start it, or set pause_repairs to false".to_owned()
+        "repairs are paused. Start it, or run `haystackctl config set pause_repairs no`".to_owned()
     } else if has_spare {
         format!(
             "the repair of its replicas starts within {} (`repair_after`). Start it, or run `haystackctl remove {name}` if \

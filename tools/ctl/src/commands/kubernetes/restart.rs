@@ -44,7 +44,7 @@ impl Restart {
                 && current.count() < facts.majority
         };
         let dependents: Vec<_> = view.groups.iter().filter(|group| depends_on_pod(group)).collect();
-        // Whoever deletes a pod while another is down means it, whereas an update can wait.
+        // A deletion while another pod is down is deliberate, so only an update waits for that pod.
         let is_meant = !self.is_update && (0..target.count).any(|ordinal| node_of(ordinal).is_none());
         let is_futile = is_meant || dependents.iter().all(|group| !view.facts(group).has_majority());
         self.futile_rounds = if is_futile { self.futile_rounds + 1 } else { 0 };
