@@ -180,7 +180,7 @@ fn config(asked: &Init, index: u16) -> Result<String, Failure> {
     let metrics = METRICS_PORT + index;
     let instance = asked.instances.map(|count| layout::instance_settings(index, count)).unwrap_or_default();
     let redis = match asked.instances {
-        _ if asked.redis => layout::redis_settings(index),
+        _ if asked.redis => layout::redis_settings(asked, index),
         Some(_) => layout::instance_redis_examples(index),
         None => layout::single_redis_examples(),
     };

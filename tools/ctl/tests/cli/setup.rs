@@ -111,11 +111,28 @@ fn each_host_gets_the_shared_files_and_a_certificate_of_its_own() {
         assert_eq!(first[name], second[name]);
     }
     let config: toml::Table = second["instance-2.toml"].parse().unwrap();
-    assert_eq!([&config["resp"], &config["resp_announce"]], [&"[::]:6380".into(), &"n4.example".into()]);
+    assert_eq!([&config["resp"], &config["resp_announce"]], [&"[::1]:6380".into(), &"n4.example".into()]);
     assert!(!config.contains_key("durable"));
     assert!(
         hosts.accepts("a", "::1") && hosts.accepts("b", "n4.example") && !hosts.accepts("a", "n4.example")
     );
+}
+
+#[test]
+fn a_node_on_loopback_opens_its_redis_ports_only_if_it_has_another_name() {
+    let hosts = Hosts::new();
+    for (dir, arguments, ip) in [
+        ("a", "127.0.0.1", "127.0.0.1"),
+        ("b", "localhost", "127.0.0.1"),
+        ("c", "127.0.0.1 --announce n1.example", "[::]"),
+        ("d", "127.0.0.1 --tls-name redis.example", "[::]"),
+    ] {
+        let (_, said, _) = hosts.run(&format!("init --redis {arguments} --dir {dir}"));
+        let config: toml::Table = hosts.read(&format!("{dir}/haystackd.toml")).parse().unwrap();
+        assert_eq!(config["resp"].as_str(), Some(&*format!("{ip}:6379")));
+        assert_eq!(config["resp_sentinel"].as_str(), Some(&*format!("{ip}:26379")));
+        assert_eq!(said.contains("all addresses"), ip == "[::]", "{said}");
+    }
 }
 
 #[test]

@@ -1,10 +1,14 @@
 //! The addresses and settings that distinguish the daemons of one host.
 
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+
 use haystack_client::DEFAULT_PORT;
 use haystack_wire::address::Address;
 use haystack_wire::message::directory::FOUNDERS_LIMIT;
 
 use super::files::{TLS, USERS};
+use super::host::without_ports;
+use crate::cli::Init;
 use crate::failure::Failure;
 
 /// The TCP ports of a host's first daemon.
@@ -62,20 +66,28 @@ pub(super) fn founders(hosts: &[String], count: u16) -> Result<Vec<String>, Fail
     Ok(hosts.iter().filter_map(|host| host.parse().ok()).flat_map(daemons).collect())
 }
 
+/// The address of the Redis ports, if they are for this host alone. Another name for clients shows that they are not.
+pub(super) fn loopback_of(asked: &Init) -> Option<IpAddr> {
+    let [host] = &without_ports(&asked.hosts)[..] else { return None };
+    let ip = if host == "localhost" { Ipv4Addr::LOCALHOST.into() } else { host.parse::<IpAddr>().ok()? };
+    (ip.is_loopback() && asked.announce.is_none() && asked.tls_name.is_empty()).then_some(ip)
+}
+
 /// The config lines of `--redis`. `index` counts from 0.
-pub(super) fn redis_settings(index: u16) -> String {
+pub(super) fn redis_settings(asked: &Init, index: u16) -> String {
+    let ip = loopback_of(asked).unwrap_or(Ipv6Addr::UNSPECIFIED.into());
     let [resp, cluster, sentinel] =
-        [RESP_PORT, RESP_CLUSTER_PORT, RESP_SENTINEL_PORT].map(|port| port + index);
+        [RESP_PORT, RESP_CLUSTER_PORT, RESP_SENTINEL_PORT].map(|port| SocketAddr::new(ip, port + index));
     format!(
         "\n# Port for Redis clients, which must log in and use TLS.\n\
-         resp = \"[::]:{resp}\"\n\
+         resp = \"{resp}\"\n\
          resp_users = \"{USERS}\"\n\
          resp_tls_cert = \"{TLS}\"\n\
          resp_tls_key = \"{TLS}\"\n\n\
          # Port for Redis Cluster clients.\n\
-         # resp_cluster = \"[::]:{cluster}\"\n\n\
+         # resp_cluster = \"{cluster}\"\n\n\
          # Port for Sentinel clients, which it sends to a working daemon, and the master names that they use.\n\
-         resp_sentinel = \"[::]:{sentinel}\"\n\
+         resp_sentinel = \"{sentinel}\"\n\
          resp_sentinel_names = [\"{MASTER_NAME}\"]\n"
     )
 }

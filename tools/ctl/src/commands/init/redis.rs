@@ -10,7 +10,7 @@ use super::bundle::Bundle;
 use super::files::{self, BUNDLE, CA_CERT, CA_KEY, Files, TLS, TLS_NAMES, USERS};
 use super::host::without_ports;
 use super::install::files_of_host;
-use super::layout::{MASTER_NAME, RESP_PORT, RESP_SENTINEL_PORT};
+use super::layout::{MASTER_NAME, RESP_PORT, RESP_SENTINEL_PORT, loopback_of};
 use super::tls::{Authority, Identity, subject_name};
 use super::{create_cluster_files, report, start_command, summary};
 use crate::cli::Init;
@@ -73,8 +73,10 @@ pub(super) fn init(asked: &Init, mut shared: Files, context: &Context) -> Result
     let ca_cert = bundle.get(CA_CERT).map(|_| path(CA_CERT));
     let (written, mut json) = summary(asked, &files);
     let start = start_command(&asked.dir, asked.instances.is_some());
-    let steps = if hosts.len() == 1 {
-        format!("Then run: {start}")
+    let steps = if loopback_of(asked).is_some() {
+        format!("Only this host can connect to the Redis ports.\nThen run: {start}")
+    } else if hosts.len() == 1 {
+        format!("The Redis ports listen on all addresses of this host.\nThen run: {start}")
     } else {
         format!(
             "Copy the bundle, which holds the cluster's keys, to each other host:\n  scp {} root@HOST:\n\
