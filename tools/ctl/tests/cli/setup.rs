@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 
 use rcgen::{CertificateParams, KeyPair, date_time_ymd};
 use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use serde_json::Value;
 use tempfile::TempDir;
 use webpki::{ALL_VERIFICATION_ALGS, EndEntityCert, KeyUsage, anchor_from_trusted_cert};
@@ -110,6 +110,8 @@ fn each_host_gets_the_shared_files_and_a_certificate_of_its_own() {
     for name in ["cluster.key", "admin.key", "users", "ca.crt"] {
         assert_eq!(first[name], second[name]);
     }
+    let key = PrivateKeyDer::from_pem_slice(second["redis.pem"].as_bytes()).unwrap();
+    assert_eq!(KeyPair::try_from(&key).unwrap().algorithm(), &rcgen::PKCS_ECDSA_P256_SHA256);
     let config: toml::Table = second["instance-2.toml"].parse().unwrap();
     assert_eq!([&config["resp"], &config["resp_announce"]], [&"[::1]:6380".into(), &"n4.example".into()]);
     assert!(!config.contains_key("durable"));

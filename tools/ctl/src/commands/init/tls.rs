@@ -8,7 +8,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
-    KeyPair, KeyUsagePurpose,
+    KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256,
 };
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
@@ -37,7 +37,7 @@ pub(super) struct Authority {
 
 impl Authority {
     pub(super) fn generate() -> Result<Self, Failure> {
-        let key = KeyPair::generate().map_err(cannot_issue)?;
+        let key = generate_key()?;
         let certificate = authority_params(&key).self_signed(&key).map_err(cannot_issue)?;
         Ok(Self {
             certificate: pem("CERTIFICATE", certificate.der()),
@@ -61,7 +61,7 @@ impl Authority {
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         params.use_authority_key_identifier_extension = true;
-        let key = KeyPair::generate().map_err(cannot_issue)?;
+        let key = generate_key()?;
         let issuer = Issuer::new(authority_params(&signer), signer);
         let certificate = params.signed_by(&key, &issuer).map_err(cannot_issue)?;
         let identity = Identity {
@@ -95,6 +95,11 @@ fn authority_params(key: &KeyPair) -> CertificateParams {
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     params
+}
+
+/// After a failover, all clients reconnect at once, and each handshake signs. P-384 would cost four times as much.
+fn generate_key() -> Result<KeyPair, Failure> {
+    KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(cannot_issue)
 }
 
 fn params(name: &str, days: u32) -> CertificateParams {
