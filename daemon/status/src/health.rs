@@ -74,7 +74,7 @@ pub fn judge(view: &View) -> Report {
 }
 
 /// The reasons why the cluster is not ready. It is ready when every group has a leader and its replicas, and every
-/// initial member is up.
+/// initial member is up or was removed.
 pub fn missing(view: &View) -> Vec<String> {
     if let Some(why) = founding(view) {
         return vec![why];
@@ -176,8 +176,9 @@ fn directory_has_removed_node(view: &View) -> bool {
 }
 
 /// The initial members that have not joined or do not answer. Those configured by IP address are matched by address;
-/// those configured by host name are only counted.
+/// those configured by host name are only counted. One that was removed is not missed, once no replica is.
 fn founders(view: &View) -> Vec<String> {
+    let is_whole = view.groups.iter().all(|group| !view.facts(group).is_degraded());
     let is_part = |node: &&NodeStatus| node.up && node.standing == Some(Standing::Member);
     let part = || view.nodes.iter().filter(is_part);
     let mut missing = Vec::new();
@@ -187,13 +188,14 @@ fn founders(view: &View) -> Vec<String> {
             by_name += 1;
             continue;
         };
-        if part().all(|node| node.addr != address) {
+        let is_retired = is_whole && view.members().all(|node| node.addr != address);
+        if !is_retired && part().all(|node| node.addr != address) {
             let at_address = view.nodes.iter().filter(|node| node.addr == address);
             let why = at_address.filter_map(|node| of_node(view, node)).next_back();
             missing.push(why.unwrap_or_else(|| format!("{founder} is not a member")));
         }
     }
-    if part().count() < by_name {
+    if part().count() < if is_whole { by_name.min(view.members().count()) } else { by_name } {
         let rest: Vec<String> = of_nodes(view).filter(|problem| !missing.contains(problem)).collect();
         let left = format!("{} of {} initial members have joined", part().count(), view.base.founders.len());
         missing.extend(if rest.is_empty() { vec![left] } else { rest });

@@ -242,7 +242,17 @@ fn initial_members_are_matched_by_address_or_counted_if_given_by_host_name() {
     assert_eq!(joined(&["127.0.0.1:7400", "127.0.0.2:7400"]), [""; 0], "only initial members are required");
     assert_eq!(joined(&["one", "two:7400", "three"]), dead);
     assert_eq!(joined(&["one", "two:7400"]), [""; 0]);
-    assert_eq!(joined(&["127.0.0.9:1"]), ["127.0.0.9:1 is not a member"]);
+}
+
+#[test]
+fn a_removed_initial_member_is_missed_only_while_a_replica_is() {
+    for founders in [&["127.0.0.7", "127.0.0.8", "127.0.0.9"][..], &["one", "two", "three", "four"]] {
+        let mut status = status_of(1);
+        status.founders = founders.iter().map(|founder| (*founder).to_owned()).collect();
+        assert_eq!(missing(&view_of([status.clone()])), [""; 0]);
+        status.degree = 4;
+        assert!(missing(&view_of([status])).concat().contains("member"));
+    }
 }
 
 #[test]
