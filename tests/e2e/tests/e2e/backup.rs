@@ -253,3 +253,23 @@ fn restore_refuses_unsuitable_files_and_targets_without_blocking_clients() {
     assert_eq!(fs::read(&file).unwrap(), bytes);
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 3, "a temporary file was left");
 }
+
+#[test]
+fn a_backup_without_keys_does_not_replace_one_with_keys() {
+    let cluster = Cluster::found(1, &[]);
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("nightly");
+    let file = path.to_str().unwrap();
+    for _ in 0..2 {
+        cluster.order(&["backup", file]);
+    }
+    cluster.order(&["put", "key", "value"]);
+    cluster.order(&["backup", file]);
+    let good = fs::read(&path).unwrap();
+    cluster.order(&["delete", "key"]);
+    assert_fails(&cluster.ctl(&["backup", file]), 3, &[file, "no keys", "--force"]);
+    assert_eq!(fs::read(&path).unwrap(), good);
+    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
+    cluster.order(&["backup", "--force", file]);
+    assert!(cluster.order(&["backup", "--verify", file]).contains("0 keys"));
+}

@@ -32,7 +32,7 @@ pub(crate) struct Backup {
     /// Fail unless the backup is a point-in-time copy; also with --verify
     #[structopt(long)]
     pub(crate) consistent: bool,
-    /// Replace FILE even if it is not an earlier backup of this cluster
+    /// Replace FILE even if it is not an earlier backup of this cluster, or if it has keys and the cluster has none
     #[structopt(long, conflicts_with = "verify")]
     pub(crate) force: bool,
     #[structopt(flatten)]

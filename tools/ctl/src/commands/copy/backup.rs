@@ -15,7 +15,7 @@ use haystack_client::{ClusterId, Connection, Error, PartitionMap, Refusal, SlotR
 use haystack_status::events::time;
 use serde_json::{Value, json};
 
-use super::archive::{Header, Reader, Summary, Totals, Writer};
+use super::archive::{Header, Item, Reader, Summary, Totals, Writer};
 use super::collections::reader::ReadError;
 use super::walk::{Order, Pages as _, Walk, slots_of};
 use crate::cli::Backup;
@@ -76,6 +76,15 @@ fn take(asked: &Backup, context: &Context) -> Result<(Summary, String), Failure>
     let name = destination.name().to_owned();
     let summary =
         fill(asked, &mut destination, signals, context).map_err(|failure| destination.abandoned(failure))?;
+    if summary.totals.records == 0
+        && !asked.force
+        && destination.temporary().is_some()
+        && holds_keys(&asked.file)
+    {
+        let problem = "the cluster has no keys, and the earlier backup in that file has some. Choose another name, or pass \
+                       --force to replace it";
+        return Err(destination.abandoned(Failure::new(Exit::Refused, problem)));
+    }
     destination.commit()?;
     Ok((summary, name))
 }
@@ -146,6 +155,20 @@ fn spool(
     io::copy(&mut file, out)?;
     out.flush()?;
     Ok(summary)
+}
+
+/// A backup that turns out to be damaged counts too, since part of it may be salvaged.
+fn holds_keys(file: &Path) -> bool {
+    let Some(mut reader) = File::open(file).ok().and_then(|file| Reader::new(file).ok()) else {
+        return false;
+    };
+    loop {
+        match reader.next() {
+            Ok(Item::Records(records)) if records.is_empty() => {}
+            Ok(Item::End(_)) => return false,
+            _ => return true,
+        }
+    }
 }
 
 fn holds_consistent_backup(file: &Path) -> bool {
