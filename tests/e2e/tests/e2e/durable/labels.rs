@@ -70,10 +70,13 @@ fn fork_label_restores_staggered_snapshots_once_and_leaves_a_running_cluster_alo
     };
     storage(&["purge"], &[cluster.state_dir("n2")], 2);
     assert_ne!(quarantined(&cluster), 0);
-    let dir = cluster.state_dir("n2").display().to_string();
-    poll("the end of the fork", || {
-        (outcome(&["storage", "purge", "--accept-data-loss", &dir]).0 == 0).then_some(())
-    });
+    // Each node ends the fork by itself, once it has the map in which all partitions are loaded.
+    for name in NAMES {
+        let dir = cluster.state_dir(name).display().to_string();
+        poll("the end of the fork", || {
+            (outcome(&["storage", "purge", "--accept-data-loss", &dir]).0 == 0).then_some(())
+        });
+    }
     assert_eq!(quarantined(&cluster), 0);
 
     // Neither a repeated command nor a rolling update to a new label takes a node out.
