@@ -23,6 +23,7 @@ pub mod memory;
 pub mod patch;
 pub mod plan;
 pub mod rows;
+pub mod shared;
 pub mod snapshot;
 pub mod splitting;
 pub mod tracking;
@@ -57,6 +58,7 @@ use inspection::{Findings, Question, RedisLoad};
 use maintenance::{Maintenance, Profile};
 use membership::{Beat, Gossip};
 use memory::{Footprint, MemoryReport};
+use shared::{Change, Reading, SharedMessage};
 use snapshot::Part;
 use splitting::{LoadReport, OVERSIZED_MAX, Oversized, SplitSetting};
 use view::ViewMessage;
@@ -275,6 +277,15 @@ pub enum PeerMessage {
     Probe(Box<Probe>),
     /// The sender's health and settings. Class 0, fair-loss.
     Checkup(Box<Checkup>),
+    /// Spreads the shared configuration. Class 1.
+    Shared(Box<SharedMessage>),
+    /// A change of the shared configuration, forwarded to the coordinator and answered by [`Self::Ordered`]. Class 2.
+    Configure {
+        /// The request ID, echoed in the reply.
+        mark: u64,
+        /// The change.
+        change: Box<Change>,
+    },
 }
 
 /// An opaque return address for a forwarded request, which lets the forwarder stay stateless.
@@ -339,6 +350,19 @@ pub enum ClientMessage {
         /// The question.
         question: Box<Question>,
     },
+    /// Changes the shared configuration. Answered by [`ServerMessage::Admin`].
+    Configure {
+        /// The request ID, echoed in the reply.
+        id: u64,
+        /// The change.
+        change: Box<Change>,
+    },
+    /// Asks for the receiver's configuration. Answered by [`ServerMessage::Config`], or refused by
+    /// [`ServerMessage::Admin`].
+    ReadConfig {
+        /// The request ID, echoed in the reply.
+        id: u64,
+    },
 }
 
 /// A message from a daemon to a client. Class 2.
@@ -369,6 +393,13 @@ pub enum ServerMessage {
     },
     /// Whether a read gains from passing through a voter on its way to the leader. It precedes each [`Self::Map`].
     TakesVotes(bool),
+    /// The answer to [`ClientMessage::ReadConfig`].
+    Config {
+        /// The ID of the request being answered.
+        id: u64,
+        /// The configuration.
+        reading: Box<Reading>,
+    },
 }
 
 tagged!(PeerMessage {
@@ -416,6 +447,8 @@ tagged!(PeerMessage {
     36 => VotedForward { token: Plain, vote: Plain, request: Plain },
     37 => Probe(probe: Boxed),
     38 => Checkup(checkup: Boxed),
+    39 => Shared(message: Boxed),
+    40 => Configure { mark: Mark, change: Boxed },
 });
 
 tagged!(ClientMessage {
@@ -426,6 +459,8 @@ tagged!(ClientMessage {
     5 => ReadQuarantine { id: Mark },
     6 => SetSplitting { id: Mark, setting: Plain },
     7 => Inspect { id: Mark, node: Plain, question: Boxed },
+    8 => Configure { id: Mark, change: Boxed },
+    9 => ReadConfig { id: Mark },
 });
 
 tagged!(ServerMessage {
@@ -434,6 +469,7 @@ tagged!(ServerMessage {
     3 => Admin { id: Mark, reply: Plain },
     4 => Inspected { id: Mark, findings: Boxed },
     5 => TakesVotes(takes_votes: Flag),
+    6 => Config { id: Mark, reading: Boxed },
 });
 
 /// Encodes a borrowed reply as [`ServerMessage::Reply`].

@@ -76,7 +76,10 @@ impl Monitor {
                 // Record the view now, because a directory replica on this node may refer to it before `check_replicas`
                 // runs at the end of this iteration.
                 NodeEvent::View(start) => world.record.references.began(who, &start)?,
-                NodeEvent::HandingOver | NodeEvent::Peer { .. } | NodeEvent::Leaves(_) => {}
+                NodeEvent::Configured
+                | NodeEvent::HandingOver
+                | NodeEvent::Peer { .. }
+                | NodeEvent::Leaves(_) => {}
             }
         }
         Ok(())

@@ -20,6 +20,7 @@ use haystack_wire::message::client::{Expect, Versioned};
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::inspection::Question;
 use haystack_wire::message::maintenance::Maintenance;
+use haystack_wire::message::shared::{Change, Reading};
 use haystack_wire::message::splitting::SplitSetting;
 
 use crate::core::{AdminTarget, Answer, Completion, Inspected, OpId, Operation, Stats, data};
@@ -264,6 +265,25 @@ impl Connection {
     /// As [`admin`](Self::admin). A node of version 0.1.0 never responds.
     pub fn set_splitting(&mut self, target: AdminTarget, setting: SplitSetting) -> Result<AdminReply, Error> {
         answer::admin(self.driver().set_splitting(target, setting)?)
+    }
+
+    /// Changes the shared configuration, for `haystackctl`. The request is sent to `target`, once.
+    ///
+    /// # Errors
+    /// As [`admin`](Self::admin). A node whose release has no shared configuration never responds.
+    #[doc(hidden)]
+    pub fn configure(&mut self, target: AdminTarget, change: Change) -> Result<AdminReply, Error> {
+        answer::admin(self.driver().configure(target, change)?)
+    }
+
+    /// Returns a node's configuration or its refusal, for `haystackctl`.
+    ///
+    /// # Errors
+    /// As [`configure`](Self::configure).
+    #[doc(hidden)]
+    pub fn read_config(&mut self, target: AdminTarget) -> Result<Result<Reading, AdminReply>, Error> {
+        let (answer, reading) = self.driver().read_config(target)?;
+        Ok(reading.ok_or(answer::admin(answer)?))
     }
 
     /// Makes a node load its quarantined replicas, which [`AdminRequest::Recover`] can then use for two minutes. The

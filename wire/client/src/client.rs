@@ -21,6 +21,7 @@ use haystack_wire::message::data::{Expiry, Query, Transaction, UNCOMMITTED};
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::inspection::Question;
 use haystack_wire::message::maintenance::Maintenance;
+use haystack_wire::message::shared::{Change, Reading};
 use haystack_wire::message::splitting::SplitSetting;
 use haystack_wire::rng::Rng;
 use haystack_wire::seal::SealError;
@@ -283,6 +284,46 @@ impl Client {
     ) -> Result<OpId, Error> {
         let request = Control::SetSplitting(setting);
         self.admit(now, Op::new(Work::Admin { target, request }, deadline, GroupId::DIRECTORY))
+    }
+
+    /// Begins a change of the shared configuration. It is sent once, and answered with [`Answer::Admin`](crate::Answer::Admin).
+    ///
+    /// # Errors
+    /// [`Error::Busy`] as in [`submit`](Self::submit).
+    #[doc(hidden)]
+    pub fn submit_configure(
+        &mut self,
+        now: Instant,
+        target: AdminTarget,
+        change: Change,
+        deadline: Instant,
+    ) -> Result<OpId, Error> {
+        let request = Control::Configure(Box::new(change));
+        self.admit(now, Op::new(Work::Admin { target, request }, deadline, GroupId::DIRECTORY))
+    }
+
+    /// Begins a request for a daemon's configuration. Once it is answered with `Done`,
+    /// [`take_reading`](Self::take_reading) has the result.
+    ///
+    /// # Errors
+    /// [`Error::Busy`] as in [`submit`](Self::submit).
+    #[doc(hidden)]
+    pub fn submit_read_config(
+        &mut self,
+        now: Instant,
+        target: AdminTarget,
+        deadline: Instant,
+    ) -> Result<OpId, Error> {
+        self.admit(
+            now,
+            Op::new(Work::Admin { target, request: Control::ReadConfig }, deadline, GroupId::DIRECTORY),
+        )
+    }
+
+    /// Returns the latest result of [`submit_read_config`](Self::submit_read_config).
+    #[doc(hidden)]
+    pub fn take_reading(&mut self) -> Option<Reading> {
+        self.ledger.reading.take().map(|reading| *reading)
     }
 
     /// Begins a request for a daemon's quarantine, which is answered with [`Answer::Admin`](crate::Answer::Admin).

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use haystack_wire::message::shared::Reading;
 use haystack_wire::queue::Queue as _;
 
 use crate::config::{Limits, OPERATIONS_LIMIT};
@@ -22,6 +23,8 @@ pub(super) struct Ledger {
     completions: VecDeque<Completion>,
     data_completions: VecDeque<data::Completion>,
     pub(super) inspected: VecDeque<Inspected>,
+    /// The latest configuration that a daemon has sent. An `Answer` cannot hold it, since that type is exhaustive.
+    pub(super) reading: Option<Box<Reading>>,
     /// See [`Client::poll_decided`](crate::Client::poll_decided).
     pub(super) decided: VecDeque<OpId>,
 }

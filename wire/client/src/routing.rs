@@ -309,6 +309,8 @@ fn send(endpoint: &mut Endpoint, now: Instant, link: LinkId, key: Key, op: &mut 
                 Control::Maintain(request) => ClientMessage::Maintain { id, request: *request },
                 Control::ReadQuarantine => ClientMessage::ReadQuarantine { id },
                 Control::SetSplitting(setting) => ClientMessage::SetSplitting { id, setting: *setting },
+                Control::Configure(change) => ClientMessage::Configure { id, change: change.clone() },
+                Control::ReadConfig => ClientMessage::ReadConfig { id },
                 Control::Inspect(node, question) => {
                     ClientMessage::Inspect { id, node: *node, question: question.clone() }
                 }

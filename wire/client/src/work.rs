@@ -9,6 +9,7 @@ use haystack_wire::message::backup::BackupRequest;
 use haystack_wire::message::data::{Call, Change, Query, WATCH_WAIT_MAX_MS};
 use haystack_wire::message::inspection::Question;
 use haystack_wire::message::maintenance::Maintenance;
+use haystack_wire::message::shared;
 use haystack_wire::message::splitting::SplitSetting;
 use haystack_wire::message::tracking::TrackRequest;
 use haystack_wire::message::turn::{CommitOptions, TurnRequest};
@@ -31,6 +32,8 @@ pub(super) enum Control {
     ReadQuarantine,
     SetSplitting(SplitSetting),
     Inspect(NodeId, Box<Question>),
+    Configure(Box<shared::Change>),
+    ReadConfig,
 }
 
 /// The request of a pending operation.
@@ -136,6 +139,7 @@ impl Work {
                 request: Control::Maintain(_)
                     | Control::SetSplitting(_)
                     | Control::Inspect(..)
+                    | Control::Configure(_)
                     | Control::Admin(AdminRequest::AbandonOldData | AdminRequest::Order { dry: false, .. }),
                 ..
             }

@@ -81,6 +81,8 @@ impl Features {
     pub const READ_VOTES: Self = Self(128);
     /// Accepts a peer's `Probe` and `Checkup`.
     pub const HEALTH: Self = Self(256);
+    /// Accepts the messages of the shared configuration.
+    pub const SHARED_CONFIG: Self = Self(512);
     /// All features that this release supports.
     pub const ALL: Self = Self(
         Self::BATCHES.0
@@ -91,7 +93,8 @@ impl Features {
             | Self::FOOTPRINTS.0
             | Self::NO_MESSAGE_CRC.0
             | Self::READ_VOTES.0
-            | Self::HEALTH.0,
+            | Self::HEALTH.0
+            | Self::SHARED_CONFIG.0,
     );
 
     /// The intersection with the features that the remote advertised.

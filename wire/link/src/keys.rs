@@ -29,6 +29,7 @@ pub const KEY_BYTES: usize = 32;
 /// HKDF labels end with a zero byte, so that none is a prefix of another.
 const LABEL_CLIENT: &[u8] = b"haystack 1 client\0";
 const LABEL_ID: &[u8] = b"haystack 1 key id\0";
+const LABEL_NEXT: &[u8] = b"haystack 1 next key\0";
 const LABEL_RESET: &[u8] = b"haystack 1 reset\0";
 
 /// A client's permissions.
@@ -62,6 +63,33 @@ impl Rights {
     /// Whether these rights include every right in `needed`.
     pub const fn covers(self, needed: Self) -> bool {
         needed.bits() & !self.bits() == 0
+    }
+
+    /// Parses a list such as `read,write`.
+    ///
+    /// # Errors
+    /// If the list contains an unknown right.
+    pub fn from_words(text: &str) -> Result<Self, String> {
+        let mut rights = Self::NONE;
+        for right in text.split(',') {
+            match right.to_ascii_lowercase().as_str() {
+                "read" => rights.read = true,
+                "write" => rights.write = true,
+                "admin" => rights.admin = true,
+                _ => {
+                    return Err(format!(
+                        "unknown right {right:?}: list read, write or admin, with commas and no spaces"
+                    ));
+                }
+            }
+        }
+        Ok(rights)
+    }
+
+    /// The rights as [`Self::from_words`] reads them.
+    pub fn to_words(self) -> String {
+        let words = [("read", self.read), ("write", self.write), ("admin", self.admin)];
+        words.into_iter().filter_map(|(word, has)| has.then_some(word)).collect::<Vec<_>>().join(",")
     }
 
     /// Parses rights in key file notation: one or more of `r`, `w`, `a`, in this order.
@@ -264,6 +292,18 @@ impl KeyRing {
     /// The accepted cluster keys, primary first.
     pub fn cluster_keys(&self) -> impl Iterator<Item = KeyId> {
         self.keys.iter().filter(|key| key.role == Role::Peer).map(|key| key.id)
+    }
+
+    /// The line of each cluster key in a key file, primary first.
+    pub fn cluster_lines(&self) -> impl Iterator<Item = String> {
+        self.keys.iter().filter(|key| key.role == Role::Peer).map(|key| new_cluster_key(key.secret.0))
+    }
+
+    /// The line of the cluster key that follows the primary one in a rotation, or `None` without a cluster key. It is
+    /// derived, so that no key has to cross a client's link. `seed` must come from the system's CSPRNG.
+    pub fn next_cluster_key(&self, seed: &[u8; KEY_BYTES]) -> Option<String> {
+        let primary = self.keys.first().filter(|key| key.role == Role::Peer)?;
+        Some(new_cluster_key(primary.secret.derive(&[LABEL_NEXT, seed])))
     }
 
     /// Whether there is no key, and nothing is sealed.

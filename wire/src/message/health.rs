@@ -106,6 +106,16 @@ concerns! {
     25 => CertificateAddress "certificate_address",
     /// Its links lose this percentage of their packets, but its peers are no better.
     26 => SharedLoss "shared_loss",
+    /// Its config file has this many changes that need a restart.
+    27 => RestartPending "restart_pending",
+    /// Its files have changes of this many users, which the shared configuration overrides.
+    28 => IgnoredUsers "ignored_users",
+    /// Its key file has a new key, but also a retired one.
+    29 => IgnoredKeys "ignored_keys",
+    /// Its config sets this `memory_limit`, which the shared configuration overrides.
+    30 => IgnoredMemoryLimit "ignored_memory_limit",
+    /// Its memory holds only this much of the cluster's `memory_limit`.
+    31 => MemoryLimit "memory_limit",
 }
 
 /// The start of a node's ID, as the amount of a finding.

@@ -195,6 +195,8 @@ fn client_message(message: ClientMessage) -> String {
         ClientMessage::Admin { .. } => "Admin".to_owned(),
         ClientMessage::ReadQuarantine { .. } => "ReadQuarantine".to_owned(),
         ClientMessage::Maintain { .. } => "Maintain".to_owned(),
+        ClientMessage::Configure { .. } => "Configure".to_owned(),
+        ClientMessage::ReadConfig { .. } => "ReadConfig".to_owned(),
         ClientMessage::SetSplitting { .. } => "SetSplitting".to_owned(),
         ClientMessage::Inspect { .. } => "Inspect".to_owned(),
     }
@@ -206,6 +208,7 @@ fn server_message(message: ServerMessage) -> String {
         ServerMessage::TakesVotes(takes_votes) => format!("TakesVotes {takes_votes}"),
         ServerMessage::Map { .. } => "Map".to_owned(),
         ServerMessage::Admin { .. } => "Admin".to_owned(),
+        ServerMessage::Config { .. } => "Config".to_owned(),
         ServerMessage::Inspected { .. } => "Inspected".to_owned(),
     }
 }

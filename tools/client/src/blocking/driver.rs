@@ -10,6 +10,7 @@ use haystack_wire::message::admin::AdminRequest;
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::inspection::Question;
 use haystack_wire::message::maintenance::Maintenance;
+use haystack_wire::message::shared::{Change, Reading};
 use haystack_wire::message::splitting::SplitSetting;
 
 use crate::core::{AdminTarget, Answer, Completion, Inspected, OpId, Operation, data};
@@ -123,6 +124,16 @@ impl Driver {
     pub(super) fn set_splitting(&mut self, target: AdminTarget, setting: SplitSetting) -> End {
         let op = self.io.client.submit_set_splitting(self.io.now(), target, setting, self.deadline())?;
         self.finish(op)
+    }
+
+    pub(super) fn configure(&mut self, target: AdminTarget, change: Change) -> End {
+        let op = self.io.client.submit_configure(self.io.now(), target, change, self.deadline())?;
+        self.finish(op)
+    }
+
+    pub(super) fn read_config(&mut self, target: AdminTarget) -> Result<(Answer, Option<Reading>), Error> {
+        let op = self.io.client.submit_read_config(self.io.now(), target, self.deadline())?;
+        Ok((self.finish(op)?, self.io.client.take_reading()))
     }
 
     pub(super) fn read_quarantine(&mut self, target: AdminTarget) -> End {

@@ -44,6 +44,8 @@ impl Script for Store {
             ClientMessage::Maintain { .. }
             | ClientMessage::ReadQuarantine { .. }
             | ClientMessage::SetSplitting { .. }
+            | ClientMessage::Configure { .. }
+            | ClientMessage::ReadConfig { .. }
             | ClientMessage::Inspect { .. } => None,
             ClientMessage::Admin { id, request } => {
                 Some(ServerMessage::Admin { id, reply: AdminReply::Done(format!("{request:?}")) })

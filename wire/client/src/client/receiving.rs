@@ -7,6 +7,7 @@ use haystack_wire::ids::{GroupId, NodeId};
 use haystack_wire::keys::Role;
 use haystack_wire::link::{LinkEvent, LinkId};
 use haystack_wire::message::ServerMessage;
+use haystack_wire::message::admin::AdminReply;
 use haystack_wire::message::client::{Outcome, Reply};
 use haystack_wire::message::data::Response;
 
@@ -107,6 +108,13 @@ impl Client {
                 ServerMessage::Admin { id, reply } => match Key::of_request_id(*id).0 {
                     key if self.ops.get(key).is_some_and(|op| op.work.is_admin()) => {
                         self.complete(now, key, Ok(Answer::Admin(Box::new(reply.clone()))));
+                    }
+                    _ => self.stats.late += 1,
+                },
+                ServerMessage::Config { id, reading } => match Key::of_request_id(*id).0 {
+                    key if self.ops.get(key).is_some_and(|op| op.work.is_admin()) => {
+                        self.ledger.reading = Some(reading.clone());
+                        self.complete(now, key, Ok(Answer::Admin(Box::new(AdminReply::Done(String::new())))));
                     }
                     _ => self.stats.late += 1,
                 },

@@ -254,6 +254,8 @@ impl ClientSim {
                 }
                 ClientMessage::ReadQuarantine { .. }
                 | ClientMessage::SetSplitting { .. }
+                | ClientMessage::Configure { .. }
+                | ClientMessage::ReadConfig { .. }
                 | ClientMessage::Inspect { .. } => {}
                 ClientMessage::Maintain { id, request } => self.echo(index, link, id, &request),
                 ClientMessage::Admin { id, request } => self.echo(index, link, id, &request),

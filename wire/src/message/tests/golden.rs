@@ -14,6 +14,7 @@ mod maintenance;
 mod membership;
 mod plan;
 mod rows;
+mod shared;
 mod splitting;
 mod storage;
 mod turn;
@@ -517,7 +518,12 @@ fn commands_match_golden_bytes() {
 #[test]
 fn requests_match_golden_bytes() {
     check(&requests());
-    has_all_kinds(&[requests(), borrowed(maintenance::clients())].concat(), 0, 7);
+    check(&borrowed(shared::clients()));
+    has_all_kinds(
+        &[requests(), borrowed(maintenance::clients()), borrowed(shared::clients())].concat(),
+        0,
+        9,
+    );
     has_all_kinds(&requests()[..4], 5, 3);
 }
 
@@ -544,7 +550,7 @@ fn server_messages_match_golden_bytes() {
 
 #[test]
 fn peer_messages_match_golden_bytes() {
-    let samples = borrowed([peers(), copies::peers()].concat());
+    let samples = borrowed([peers(), copies::peers(), shared::peers()].concat());
     check(&samples);
-    has_all_kinds(&samples, 0, 38);
+    has_all_kinds(&samples, 0, 40);
 }

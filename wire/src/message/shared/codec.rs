@@ -1,0 +1,99 @@
+//! The encodings of the shared configuration.
+
+use bytes::BufMut;
+
+use super::{
+    Backups, Change, Holding, LocalConfig, RETIRED_KEYS_MAX, Reading, Ring, Rotation, SharedConfig,
+    SharedMessage, USER_NAME_LIMIT, User, UserEntry,
+};
+use crate::codec::{DecodeError, Reader};
+use crate::keys::{KEY_BYTES, KeyId, Rights};
+use crate::message::MESSAGE_LIMIT;
+use crate::message::format::{
+    Amount, Blob, Counter, Fixed, Flag, Format, Many, Maybe, Plain, Text, record, tagged,
+};
+use crate::message::limits::{KEY_LIMIT, TEXT_LIMIT};
+
+/// The most bytes of a password's hash, or of a key file with two keys.
+const SECRET_LIMIT: usize = 256;
+/// Minimum encoded size of a [`User`].
+const USER_MIN: usize = 4;
+/// Lists of users and prefixes are limited only by their bytes.
+const USERS: Many<Plain> = Many::of(MESSAGE_LIMIT, USER_MIN, Plain);
+const KEY_IDS: Many<Raw> = Many::of(2, size_of::<KeyId>(), Raw);
+
+/// The fixed-width encoding of the types of key files.
+struct Raw;
+
+impl Format<KeyId> for Raw {
+    fn len(&self, _: &KeyId) -> usize {
+        size_of::<KeyId>()
+    }
+    fn put<B: BufMut>(&self, value: &KeyId, out: &mut B) {
+        out.put_u32(value.0);
+    }
+    fn get(&self, reader: &mut Reader<'_>, field: &'static str) -> Result<KeyId, DecodeError> {
+        reader.array(field).map(u32::from_be_bytes).map(KeyId)
+    }
+}
+
+impl Format<Rights> for Raw {
+    fn len(&self, _: &Rights) -> usize {
+        1
+    }
+    fn put<B: BufMut>(&self, value: &Rights, out: &mut B) {
+        out.put_u8(value.bits());
+    }
+    fn get(&self, reader: &mut Reader<'_>, field: &'static str) -> Result<Rights, DecodeError> {
+        let bits = reader.u8(field)?;
+        Some(Rights::from_bits(bits))
+            .filter(|rights| rights.bits() == bits)
+            .ok_or(DecodeError::Invalid(field))
+    }
+}
+
+impl Format<[u8; KEY_BYTES]> for Raw {
+    fn len(&self, _: &[u8; KEY_BYTES]) -> usize {
+        KEY_BYTES
+    }
+    fn put<B: BufMut>(&self, value: &[u8; KEY_BYTES], out: &mut B) {
+        out.put_slice(value);
+    }
+    fn get(&self, reader: &mut Reader<'_>, field: &'static str) -> Result<[u8; KEY_BYTES], DecodeError> {
+        reader.array(field)
+    }
+}
+
+record!(SharedConfig {
+    version: Counter,
+    users: USERS,
+    ring: Maybe(Plain),
+    memory_limit: Maybe(Amount),
+    backups: Plain
+});
+record!(User {
+    name: Text(USER_NAME_LIMIT),
+    hashes: Many::of(2, 1, Text(SECRET_LIMIT)),
+    rights: Raw,
+    prefixes: Many::of(MESSAGE_LIMIT, 1, Blob(KEY_LIMIT)),
+});
+record!(UserEntry { user: Plain, replaces: Maybe(Fixed) });
+record!(Ring {
+    text: Text(SECRET_LIMIT),
+    rotation: Maybe(Plain),
+    retired: Many::of(RETIRED_KEYS_MAX, size_of::<KeyId>(), Raw),
+});
+record!(Rotation { seed: Raw, is_promoted: Flag });
+record!(Backups { good_ms: Amount, place: Text(TEXT_LIMIT), overdue_ms: Amount, lease_ms: Amount });
+record!(LocalConfig { users: Maybe(USERS), memory_limit: Maybe(Amount) });
+record!(Reading { shared: Plain, local: Plain, keys: KEY_IDS });
+record!(Holding { cluster: Maybe(Plain), version: Counter, stored: Counter, keys: KEY_IDS });
+tagged!(SharedMessage { 1 => Holding(holding: Plain), 2 => Pull, 3 => Copy(shared: Plain) });
+tagged!(Change {
+    1 => User { name: Text(USER_NAME_LIMIT), expected: Maybe(Plain), new: Maybe(Plain) },
+    2 => MemoryLimit(bytes: Maybe(Amount)),
+    3 => Settings { expected: Plain, new: Plain },
+    4 => Rotate { expected: KEY_IDS, seed: Raw, skips_absent: Flag },
+    5 => Backups { expected: Plain, new: Plain },
+    6 => Confirm,
+});

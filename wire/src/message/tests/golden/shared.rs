@@ -1,0 +1,84 @@
+//! Golden samples of the shared configuration.
+
+use super::*;
+use crate::keys::{KeyId, Rights};
+use crate::message::plan::Settings;
+use crate::message::shared::{
+    Backups, Change, Holding, LocalConfig, Reading, Ring, Rotation, SharedConfig, SharedMessage, User,
+    UserEntry,
+};
+
+const USER: &str = "01 75 02 01 61 01 62 03 01 01 70";
+const CONFIG: &str = "404d 01 01 75 02 01 61 01 62 03 01 01 70 01 00*7 09 01 01 6b 01 05*32 01 01 00000007 01 09 01 01 68 02 03";
+
+fn user() -> User {
+    let hashes = vec!["a".to_owned(), "b".to_owned()];
+    User {
+        name: "u".to_owned(),
+        hashes,
+        rights: Rights::from_bits(3),
+        prefixes: vec![Bytes::from_static(b"p")],
+    }
+}
+
+fn backups() -> Backups {
+    Backups { good_ms: 1, place: "h".to_owned(), overdue_ms: 2, lease_ms: 3 }
+}
+
+fn config() -> SharedConfig {
+    let rotation = Some(Rotation { seed: [5; 32], is_promoted: true });
+    SharedConfig {
+        version: 77,
+        users: vec![UserEntry { user: user(), replaces: Some(9) }],
+        ring: Some(Ring { text: "k".to_owned(), rotation, retired: vec![KeyId(7)] }),
+        memory_limit: Some(9),
+        backups: backups(),
+    }
+}
+
+pub(super) fn peers() -> Vec<(PeerMessage, String)> {
+    let holding = Holding { cluster: None, version: 77, stored: 9, keys: vec![KeyId(7)] };
+    let shared = |message| PeerMessage::Shared(Box::new(message));
+    vec![
+        (shared(SharedMessage::Holding(holding)), "27 01 00 404d 09 01 00000007".to_owned()),
+        (shared(SharedMessage::Pull), "27 02".to_owned()),
+        (shared(SharedMessage::Copy(config())), format!("27 03 {CONFIG}")),
+        (PeerMessage::Configure { mark: 77, change: Box::new(Change::Confirm) }, "28 404d 06".to_owned()),
+    ]
+}
+
+pub(super) fn clients() -> Vec<(ClientMessage, String)> {
+    let configure = ClientMessage::Configure { id: 77, change: Box::new(Change::Confirm) };
+    vec![(configure, "08 404d 06".to_owned()), (ClientMessage::ReadConfig { id: 77 }, "09 404d".to_owned())]
+}
+
+#[test]
+fn changes_and_readings_match_golden_bytes() {
+    let new = Some(UserEntry { user: user(), replaces: None });
+    let settings = Settings::default();
+    let changes = borrowed(vec![
+        (Change::User { name: "u".to_owned(), expected: None, new }, format!("01 01 75 00 01 {USER} 00")),
+        (Change::MemoryLimit(Some(9)), "02 01 09".to_owned()),
+        (
+            Change::Settings { expected: settings, new: settings },
+            "03 01 00 08 00 00 01 00 08 00 00".to_owned(),
+        ),
+        (
+            Change::Rotate { expected: vec![KeyId(7)], seed: [5; 32], skips_absent: true },
+            "04 01 00000007 05*32 01".to_owned(),
+        ),
+        (
+            Change::Backups { expected: Backups::default(), new: backups() },
+            "05 00*4 01 01 68 02 03".to_owned(),
+        ),
+        (Change::Confirm, "06".to_owned()),
+    ]);
+    check(&changes);
+    has_all_kinds(&changes, 0, 6);
+    let local = LocalConfig { users: Some(vec![user()]), memory_limit: None };
+    let reading = Box::new(Reading { shared: config(), local, keys: Vec::new() });
+    check(&borrowed(vec![(
+        ServerMessage::Config { id: 77, reading },
+        format!("06 404d {CONFIG} 01 01 {USER} 00 00"),
+    )]));
+}
