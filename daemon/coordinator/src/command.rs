@@ -1,11 +1,14 @@
 //! Commands of the directory: the bodies of the entries in the log of group 0.
 
+use std::sync::Arc;
+
 use bytes::{BufMut, Bytes, BytesMut};
 use haystack_wire::codec::{Decode, DecodeError, Encode, Reader, put_varint};
 use haystack_wire::ids::{Epoch, GroupId, NodeId, Slot, ViewId};
 use haystack_wire::message::directory::{GROUPS_LIMIT, NodeInfo, NodeState, PartitionMap, REPLICAS_LIMIT};
 use haystack_wire::message::maintenance::{ClusterMode, LEVEL_MAX};
 use haystack_wire::message::plan::{PlanId, Purpose, Settings};
+use haystack_wire::message::shared::SharedConfig;
 use haystack_wire::message::splitting::SplitReason;
 use haystack_wire::message::view::GroupReport;
 
@@ -30,7 +33,7 @@ pub enum DirectoryCommand {
     /// Updates a node's address, name, zone or host.
     Describe(NodeInfo),
     /// A batch of up to [`BATCH_COMMANDS_MAX`] commands that share one map epoch and are accepted or rejected
-    /// individually. It cannot contain another batch, the first map or a mode change.
+    /// individually. It cannot contain another batch, the first map, a mode change or a shared configuration.
     All(Vec<DirectoryCommand>),
     /// Moves all replicas off a node.
     Drain {
@@ -80,6 +83,8 @@ pub enum DirectoryCommand {
     },
     /// Like [`Self::Open`], for a split that the coordinator has chosen. Rejected unless `auto_split` is on.
     AutoSplit(Proposal, SplitReason),
+    /// Replaces the shared configuration. Rejected unless its version is higher.
+    Share(Arc<SharedConfig>),
 }
 
 /// A proposed reconfiguration. It becomes a plan when the directory assigns it an ID.
@@ -215,6 +220,10 @@ impl Encode for DirectoryCommand {
                 epoch.encode(out);
                 mode.encode(out);
             }
+            Self::Share(shared) => {
+                out.put_u8(17);
+                shared.encode(out);
+            }
         }
     }
 }
@@ -233,6 +242,7 @@ impl Decode for DirectoryCommand {
             }
             14 => Ok(Self::FoundAt(PartitionMap::decode(reader)?.into(), known_mode(reader)?)),
             15 => Ok(Self::SetMode { epoch: Epoch::decode(reader)?, mode: known_mode(reader)? }),
+            17 => Ok(Self::Share(SharedConfig::decode(reader)?.into())),
             tag => Self::decode_single(tag, reader),
         }
     }

@@ -35,6 +35,7 @@ pub mod mode;
 pub mod placement;
 pub mod planner;
 pub mod rejection;
+pub mod shared;
 mod splitter;
 pub mod weights;
 

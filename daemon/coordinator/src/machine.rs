@@ -6,6 +6,7 @@
 mod changes;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use haystack_wire::codec::{Decode, DecodeError, Encode, Reader, decode_whole, put_varint};
@@ -13,6 +14,7 @@ use haystack_wire::ids::{Epoch, GroupId, HistoryId, NodeId};
 use haystack_wire::message::directory::{NODES_LIMIT, NodeInfo, NodeRecord, NodeState, PartitionMap};
 use haystack_wire::message::maintenance::ClusterMode;
 use haystack_wire::message::plan::{PLANS_LIMIT, Plan, PlanId};
+use haystack_wire::message::shared::SharedConfig;
 use haystack_wire::message::splitting::SplitReason;
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -65,6 +67,7 @@ pub struct DirectoryMachine {
     /// The highest group ID issued.
     last_group: u32,
     mode: ClusterMode,
+    shared: Arc<SharedConfig>,
 }
 
 /// Whether a command changed the map, and the plan that it opened.
@@ -79,6 +82,11 @@ impl DirectoryMachine {
     /// The feature level, and any restore in progress.
     pub const fn mode(&self) -> ClusterMode {
         self.mode
+    }
+
+    /// The shared configuration.
+    pub const fn shared(&self) -> &Arc<SharedConfig> {
+        &self.shared
     }
 
     /// The open plans, at most one for a group.
@@ -166,6 +174,15 @@ impl DirectoryMachine {
         Ok(())
     }
 
+    fn share(&mut self, shared: Arc<SharedConfig>) -> Result<(), Rejection> {
+        self.founded()?;
+        if shared.version <= self.shared.version {
+            return Err(Rejection::Unchanged);
+        }
+        self.shared = shared;
+        Ok(())
+    }
+
     fn carry_out(&mut self, command: DirectoryCommand, effect: &mut Effect) -> Changed {
         let news = &mut effect.news;
         let map = |done: Result<(), Rejection>| done.map(|()| (true, None));
@@ -174,6 +191,7 @@ impl DirectoryMachine {
                 Err(Rejection::Unreadable)
             }
             DirectoryCommand::SetMode { epoch, mode } => map(self.set_mode(epoch, mode)),
+            DirectoryCommand::Share(shared) => self.share(shared).map(|()| (false, None)),
             DirectoryCommand::Admit(info) => map(self.admit(info)),
             DirectoryCommand::Decide { node, state } => map(self.decide(node, state)),
             DirectoryCommand::Describe(info) => map(self.describe(info)),
@@ -289,9 +307,13 @@ impl DirectoryMachine {
             self.heirs.iter().flat_map(|(old, new)| [old, new]).for_each(|node| node.encode(&mut out));
             put_varint(&mut out, self.last_plan);
             put_varint(&mut out, u64::from(self.last_group));
-            // Omit the default mode, so that version 0.1.0 can read the snapshot.
-            if self.mode != ClusterMode::default() {
+            // Omit the defaults, so that earlier releases can read the snapshot.
+            let has_shared = self.shared.version > 0;
+            if self.mode != ClusterMode::default() || has_shared {
                 self.mode.encode(&mut out);
+            }
+            if has_shared {
+                self.shared.encode(&mut out);
             }
         }
         out.freeze()
@@ -321,8 +343,10 @@ impl DirectoryMachine {
         let last_plan = reader.varint("last plan")?;
         let last_group = reader.size(u32::MAX as usize, "last group")? as u32;
         let mode = if reader.remaining() > 0 { known_mode(&mut reader)? } else { ClusterMode::default() };
+        let shared =
+            if reader.remaining() > 0 { SharedConfig::decode(&mut reader)?.into() } else { Arc::default() };
         reader.finish("directory")?;
-        Ok(Self { map: Some(map), gone, plans, loose, heirs, last_plan, last_group, mode })
+        Ok(Self { map: Some(map), gone, plans, loose, heirs, last_plan, last_group, mode, shared })
     }
 }
 

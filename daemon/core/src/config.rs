@@ -1,6 +1,7 @@
 //! A node's startup configuration.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use haystack_memory::{Budget, Use};
@@ -13,6 +14,7 @@ use haystack_wire::message::directory::{
 use haystack_wire::message::election::{LEASE_MAX, LEASE_MIN};
 use haystack_wire::message::large::{LARGE_VALUE_LIMIT, LEVEL_LARGE};
 use haystack_wire::message::maintenance::LEVEL_MAX;
+use haystack_wire::message::shared::{LocalConfig, SharedConfig};
 use thiserror::Error;
 
 use crate::broadcast::Limits;
@@ -68,8 +70,12 @@ pub struct Config {
     pub advertise: SocketAddr,
     /// Hash of the cluster's name.
     pub network: NetworkId,
-    /// The cluster's encryption keys; empty if traffic is not encrypted.
+    /// The keys of the key file; empty if traffic is not encrypted.
     pub keys: KeyRing,
+    /// The node's stored copy of the shared configuration. It takes precedence over `keys`, `local` and `memory_limit`.
+    pub shared: Arc<SharedConfig>,
+    /// What the host's own files say about the parts of the shared configuration.
+    pub local: LocalConfig,
     /// The addresses of all initial members, which must all have the same list. A node that is not among them only joins.
     pub founders: Vec<SocketAddr>,
     /// The initial members as written in the configuration, for log and error messages.
@@ -188,6 +194,8 @@ impl Config {
             storage: StorageLimits::default(),
             volatile_disk: false,
             memory_limit: 4 << 30,
+            shared: Arc::default(),
+            local: LocalConfig::default(),
             memory: Budget::default(),
             value_limit: DEFAULT_VALUE_LIMIT,
             round: Duration::from_millis(100),
@@ -225,6 +233,11 @@ impl Config {
             mutations: self.mutations,
             ..store::Limits::default()
         }
+    }
+
+    /// The settings without keys and users, for a component that would keep them in memory after they have changed.
+    pub(crate) fn without_secrets(self) -> Self {
+        Self { keys: KeyRing::empty(), shared: Arc::default(), local: LocalConfig::default(), ..self }
     }
 
     /// The bytes of log that each of `groups` replicas may keep for voters that are down. They share

@@ -21,6 +21,7 @@ mod types;
 mod worker;
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -39,6 +40,7 @@ use haystack_wire::message::inspection::{Findings, RedisLoad};
 use haystack_wire::message::large::LEVEL_LARGE;
 use haystack_wire::message::maintenance::ClusterMode;
 use haystack_wire::message::membership::Member;
+use haystack_wire::message::shared::{LocalConfig, SharedConfig};
 use haystack_wire::message::view::ViewMessage;
 use haystack_wire::message::{ClientMessage, PeerMessage, ServerMessage};
 use haystack_wire::rng::Rng;
@@ -168,7 +170,7 @@ impl Node {
             control: Control::new(config.clone(), identity, intent, now, &mut rng, log.clone()),
             router: Router::new(rng.fork()),
             downloads: Downloads::new(local.node, config.memory_limit),
-            worker: Worker::new(Config { keys: KeyRing::empty(), ..config }, local.node, rng, log),
+            worker: Worker::new(config.without_secrets(), local.node, rng, log),
             inspector: Inspector::default(),
             batch: Vec::new(),
             driver_bytes: 0,
@@ -194,6 +196,7 @@ impl Node {
         self.downloads.expire(now);
         if now >= self.next_measurement {
             self.next_measurement = now + MEASUREMENT_PERIOD;
+            self.downloads.set_memory_limit(self.worker.memory_limit());
             self.worker.note_external_memory(self.endpoint().memory() as u64 + self.downloads.memory());
         }
         loop {
@@ -233,12 +236,46 @@ impl Node {
         self.with_control(now, |control, cx| control.set_addr(cx, addr));
     }
 
-    /// Makes the first key primary and accepts all of them: see [`Endpoint::set_keys`].
+    /// Sets the keys of the key file. Unless the shared configuration overrides them, the first becomes primary and all
+    /// are accepted: see [`Endpoint::set_keys`].
     ///
     /// # Errors
     /// If `keys` contains no cluster key, or the node was started without keys. The previous keys then stay in use.
     pub fn set_keys(&mut self, now: Instant, keys: KeyRing) -> Result<(), SealError> {
-        self.transport.set_keys(now, keys)
+        self.with_control(now, |control, cx| control.cluster_mut().set_file_keys(cx, keys))
+    }
+
+    /// Sets what the host's own files say, and the memory limit that applies unless the cluster has one.
+    pub fn set_local(&mut self, now: Instant, local: LocalConfig, memory_limit: u64) {
+        self.with_control(now, |control, cx| control.cluster_mut().set_local(cx, local, memory_limit));
+    }
+
+    /// The newest known version of the shared configuration. After [`Event::Configured`], the driver must put its users into
+    /// effect, store it, and call [`Self::handle_shared_stored`].
+    pub const fn shared(&self) -> &Arc<SharedConfig> {
+        self.control.cluster().shared().config()
+    }
+
+    /// Notifies the node that this version of the shared configuration is on disk. The driver also reports the version that
+    /// the node was started with.
+    pub fn handle_shared_stored(&mut self, now: Instant, version: u64) {
+        self.with_control(now, |control, cx| control.cluster_mut().handle_shared_stored(cx, version));
+    }
+
+    /// Whether the node has fetched the newest shared configuration that it could reach. Until then, it may not know that a
+    /// password was revoked, so the driver must not check any.
+    pub const fn is_informed(&self) -> bool {
+        self.control.cluster().shared().is_informed()
+    }
+
+    /// The keys in effect.
+    pub const fn keys(&self) -> &KeyRing {
+        self.control.cluster().shared().keys()
+    }
+
+    /// The memory limit in effect.
+    pub const fn memory_limit(&self) -> u64 {
+        self.worker.memory_limit()
     }
 
     /// Sets whether this daemon has an executor for forwarded commands; at first it has none. Commands that were already
@@ -610,6 +647,10 @@ impl Node {
                         control.handle_split_setting(cx, link, *id, *setting)
                     });
                 }
+                ClientMessage::Configure { id, change } => {
+                    self.with_control(now, |control, cx| control.handle_configure(cx, link, *id, change));
+                }
+                ClientMessage::ReadConfig { id } => self.on_read_config(link, *id),
                 ClientMessage::ReadQuarantine { id } => {
                     self.with_control(now, |control, cx| control.handle_read_quarantine(cx, link, *id));
                 }
@@ -632,6 +673,12 @@ impl Node {
         if decoded.is_err() {
             self.router.count_undecodable(bytes);
         }
+    }
+
+    #[cold]
+    fn on_read_config(&mut self, link: LinkId, id: u64) {
+        let reading = Box::new(self.control.cluster().shared().reading());
+        self.transport.reply_to_client(link, &ServerMessage::Config { id, reading });
     }
 
     fn on_request(&mut self, now: Instant, from: Requester, rights: Rights, request: &Request) {

@@ -6,7 +6,6 @@ use std::path::PathBuf;
 
 use haystack_input::args::{self, Checked};
 use haystack_input::completions;
-use haystack_resp::parse_rights;
 use haystack_wire::keys::Rights;
 use structopt::StructOpt;
 use structopt::clap::{AppSettings, ArgGroup, ErrorKind, Shell};
@@ -68,7 +67,7 @@ pub(crate) enum User {
         #[structopt(long, value_name = "FILE", default_value = USERS_FILE, parse(from_os_str))]
         file: PathBuf,
         /// Any of read, write and admin, with commas. admin adds SCRIPT FLUSH and, with write, FLUSHDB
-        #[structopt(long, value_name = "RIGHTS", default_value = "read,write", parse(try_from_str = parse_rights))]
+        #[structopt(long, value_name = "RIGHTS", default_value = "read,write", parse(try_from_str = Rights::from_words))]
         rights: Rights,
         /// Allow only the keys that begin with this text; may be repeated [default: all keys]
         #[structopt(long, value_name = "TEXT", number_of_values = 1)]

@@ -57,6 +57,7 @@ pub(crate) struct Resolved {
     pub(crate) names: Names,
     pub(crate) listen: SocketAddr,
     pub(crate) key_file: Option<PathBuf>,
+    pub(crate) ceilings: memory::Ceilings,
     /// The time limit for moving replicas away before a stop. `None` unless `leave_on_stop` is set.
     pub(crate) leave_within: Option<Duration>,
     /// The longest time to poll before sleeping.
@@ -83,8 +84,8 @@ pub(crate) struct Resolved {
 pub(crate) const NOT_ALL_PRESENT: &str =
     "some names do not resolve; this node can join a cluster through the others, but not bootstrap one";
 
-/// The keys that a reload always applies.
-const RELOADED: [&str; 2] = ["seeds", "log_level"];
+/// The keys that a reload applies, except that `memory_ceiling` can only rise.
+const RELOADED: [&str; 4] = ["seeds", "log_level", "memory_limit", "memory_ceiling"];
 
 impl Resolved {
     /// Fails with [`Failure::Unresolved`] if the node has no address yet.
@@ -102,8 +103,6 @@ impl Resolved {
         let is_omitted = |key: &str| match key {
             "resp_users" | "resp_password_file" => new.contains_key(key) && old.contains_key("resp_timeout"),
             "resp_tls_cert" | "resp_tls_key" => new.contains_key(key) && old.contains_key(key),
-            // By default it follows the limit, which is listed then.
-            "memory_ceiling" => old.get("memory_limit") != new.get("memory_limit"),
             _ => RELOADED.contains(&key),
         };
         let differ = |key: &&String| !is_omitted(key) && old.get(*key) != new.get(*key);

@@ -9,6 +9,7 @@ mod durable;
 mod events;
 mod log_writes;
 mod reload;
+mod shared;
 mod standby;
 mod stop;
 mod threads;
@@ -33,6 +34,7 @@ use slog::{Logger, debug, info, warn};
 
 use crate::busy_poll::BusyPoll;
 use crate::clock::{Clock, unix_millis};
+use crate::config::memory::Ceilings;
 use crate::config::{Names, Source};
 use crate::error::Failure;
 use crate::footprint;
@@ -45,6 +47,7 @@ use crate::metrics::{self, Questions, Snapshot};
 use crate::report::{Reporter, Watchdog};
 use crate::resolver::Resolver;
 use crate::resp::RedisPort;
+use crate::shared_file::SharedWriter;
 use crate::storage::Lanes;
 use checkup::Checkup;
 use log_writes::{LogWrites, Placement};
@@ -120,6 +123,8 @@ pub(crate) struct Parts {
     pub(crate) node: Lendable<Node>,
     /// The node's configuration with current keys and addresses, used when it rejoins.
     pub(crate) config: Config,
+    /// The `memory_ceiling` that goes with a `memory_limit`.
+    pub(crate) ceilings: Ceilings,
     /// The clock that the node was started with.
     pub(crate) clock: Clock,
     /// The bound socket.
@@ -174,6 +179,9 @@ pub(crate) struct EventLoop {
     /// When the next send error may be logged.
     next_send_warning: Instant,
     writer: Writer,
+    shared_writer: SharedWriter,
+    /// The IDs of the keys in effect, as last logged.
+    logged_keys: Vec<String>,
     /// `None` in memory mode.
     lanes: Option<Lanes>,
     log_writes: LogWrites,
@@ -237,6 +245,8 @@ impl EventLoop {
         channel.iter().for_each(|channel| channel.connect(NODE, Arc::clone(&waker)));
         let writer = start_writer(&parts, &waker)?;
         let lanes = start_lanes(&parts, &waker)?;
+        let shared_writer = start_shared_writer(&parts, &waker)?;
+        parts.node.handle_shared_stored(now, shared_writer.stored);
         Ok(Self {
             parts,
             poll,
@@ -253,6 +263,8 @@ impl EventLoop {
             outflow: Outflow::default(),
             next_send_warning: now,
             writer,
+            shared_writer,
+            logged_keys: Vec::new(),
             lanes,
             log_writes: LogWrites::default(),
             is_writing_in_loop: false,
@@ -416,6 +428,7 @@ impl EventLoop {
         if woken {
             self.take_names(now);
             self.take_reload(now);
+            self.store_shared(now);
         }
         if let Some(redis) = &mut self.parts.redis {
             redis.exchange(now, &mut self.parts.node, woken);
@@ -566,6 +579,13 @@ fn start_writer(parts: &Parts, waker: &Arc<Waker>) -> Result<Writer, Failure> {
     let waker = Arc::clone(waker);
     Writer::start(move |bytes| persisted.store(bytes), move || drop(waker.wake()), parts.log.clone())
         .map_err(Failure::system("start the identity file thread"))
+}
+
+fn start_shared_writer(parts: &Parts, waker: &Arc<Waker>) -> Result<SharedWriter, Failure> {
+    let waker = Arc::clone(waker);
+    let dir = parts.persisted.dir().to_owned();
+    SharedWriter::start(dir, parts.config.shared.version, move || drop(waker.wake()), parts.log.clone())
+        .map_err(Failure::system("start the thread that stores the shared configuration"))
 }
 
 fn start_lanes(parts: &Parts, waker: &Arc<Waker>) -> Result<Option<Lanes>, Failure> {

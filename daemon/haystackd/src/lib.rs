@@ -40,6 +40,7 @@ mod report;
 mod resolver;
 mod resp;
 mod run;
+mod shared_file;
 mod stopped;
 mod storage;
 mod supervisor;

@@ -34,6 +34,7 @@ use haystack_wire::keys::KeyRing;
 use haystack_wire::message::forward::Forwarded;
 use haystack_wire::message::health::{Concern, Finding, Term};
 use haystack_wire::message::maintenance::LEVEL_MIN;
+use haystack_wire::message::shared::User;
 use haystack_wire::rng::Rng;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use slog::{Logger, crit, info, warn};
@@ -73,7 +74,7 @@ pub(crate) struct RedisPort {
     /// Disconnected when all threads have ended.
     ended: mpsc::Receiver<()>,
     config: Resp,
-    /// A digest of the users, and the most connections that the port takes.
+    /// A digest of the users in effect, and the most connections that the port takes.
     users: u64,
     connections: usize,
     /// When the port was last seen to serve, or to have a reason not to.
@@ -159,6 +160,7 @@ impl Listeners {
     pub(crate) fn start(
         self,
         node: &Config,
+        keys: &KeyRing,
         udp: SocketAddr,
         own: SocketAddr,
         is_durable: bool,
@@ -166,7 +168,7 @@ impl Listeners {
     ) -> Result<RedisPort, Failure> {
         let Self { config, mut sockets } = self;
         let client = haystack_client_core::Config {
-            keys: node.keys.clone(),
+            keys: keys.clone(),
             network: node.network,
             ..haystack_client_core::Config::new(vec![own])
         };
@@ -232,7 +234,7 @@ impl Listeners {
             threads,
             pool,
             ended,
-            users: terms::digest_of(config.users.as_ref()),
+            users: 0,
             connections: settings.connections,
             excused_at: Instant::ZERO,
             config,
@@ -285,19 +287,37 @@ impl RedisPort {
             .collect()
     }
 
-    /// Applies reloaded keys, users and certificates. Turning off authentication or TLS needs a restart, because the
-    /// new config may be safe only for its own listen addresses, and the old ones are still bound.
-    pub(crate) fn reload(&mut self, keys: KeyRing, new: Option<Resp>) {
+    /// Takes reloaded users and certificates, for [`Self::configure`]. Turning off authentication or TLS needs a restart,
+    /// because the new config may be safe only for its own listen addresses, and the old ones are still bound.
+    pub(crate) fn reload(&mut self, keys: &KeyRing, new: Option<Resp>) {
         if let Some(new) = new {
             self.config.users = new.users.or(self.config.users.take());
             self.config.tls = self.config.tls.take().map(|old| new.tls.unwrap_or(old));
         }
-        let users = self.config.users.clone();
-        self.users = terms::digest_of(users.as_ref());
-        let tls = self.config.tls.as_ref().map(|tls| Arc::clone(&tls.config));
-        users.iter().for_each(|users| info!(self.log, "Redis users loaded"; "users" => users.count()));
-        self.config.warnings(&keys, unix_millis()).for_each(|warning| warn!(self.log, "{}", warning));
-        self.threads.broadcast(&Order::Reload { keys, users, tls });
+        self.config
+            .users
+            .iter()
+            .for_each(|users| info!(self.log, "Redis users loaded"; "users" => users.count()));
+        self.config.warnings(keys, unix_millis()).for_each(|warning| warn!(self.log, "{}", warning));
+    }
+
+    /// The users of the host's own files, if the port requires a login.
+    pub(crate) fn file_users(&self) -> Option<Vec<User>> {
+        self.config.users.as_ref().map(Users::to_records)
+    }
+
+    /// Gives the threads the keys, users and certificate that are in effect.
+    pub(crate) fn configure(&mut self, node: &Node) {
+        let file_users = self.file_users();
+        let records = file_users.as_ref().map(|users| node.shared().users_over(users));
+        self.users = terms::digest_of(records.as_deref().unwrap_or_default());
+        self.threads.broadcast(&Order::Configure {
+            keys: node.keys().clone(),
+            users: records.map(Users::from_records),
+            tls: self.config.tls.as_ref().map(|tls| Arc::clone(&tls.config)),
+            memory_limit: node.memory_limit(),
+            is_informed: node.is_informed(),
+        });
     }
 
     pub(crate) fn channel(&self) -> Arc<Channel> {

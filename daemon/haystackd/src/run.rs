@@ -23,7 +23,7 @@ use crate::metrics::Access;
 use crate::random;
 use crate::report::Reporter;
 use crate::resp::Listeners;
-use crate::{footprint, storage, waiting};
+use crate::{footprint, shared_file, storage, waiting};
 use haystack_socket::{SOCKET_BUFFER, Socket, bind_with_fallback};
 
 /// Runs a daemon until it is told to stop.
@@ -118,6 +118,11 @@ fn serve(
     resolved.node.volatile_disk = durable && storage::is_volatile(persisted.dir());
     let persisted = Arc::new(persisted);
     let reporter = Reporter { to_dev: child_of_dev };
+    resolved.node.shared = Arc::new(shared_file::load(persisted.dir(), log)?);
+    if let Some(limit) = resolved.node.shared.memory_limit {
+        // The stored data may need this memory.
+        resolved.node.memory.raise_ceiling(resolved.ceilings.for_limit(limit));
+    }
     let config = resolved.node.clone();
     footprint::start(config.memory.clone())
         .map_err(Failure::system("start the thread that measures memory"))?;
@@ -140,12 +145,13 @@ fn serve(
         .map(|start| start.into_node(config, clock.now(), rng, log.clone()))
     };
     let Some(node) = node else { return Ok(End::Stopped) };
-    log_start(&resolved, &socket, log);
+    log_start(&resolved, node.memory_limit(), &socket, log);
     let udp = socket.local_addr().unwrap_or(resolved.listen);
     let own = if udp.ip().is_unspecified() { (Ipv4Addr::LOCALHOST, udp.port()).into() } else { udp };
-    let access = Access { addr: own, cluster: resolved.cluster.clone(), keys: resolved.node.keys.clone() };
-    let redis =
-        listeners.map(|listeners| listeners.start(&resolved.node, udp, own, durable, log)).transpose()?;
+    let access = Access { addr: own, cluster: resolved.cluster.clone(), keys: node.keys().clone() };
+    let redis = listeners
+        .map(|listeners| listeners.start(&resolved.node, node.keys(), udp, own, durable, log))
+        .transpose()?;
     let process = node.id();
     let shown = resolved.to_string();
     let alone = resolved.node.founders == [resolved.node.advertise] && resolved.node.seeds.is_empty();
@@ -156,6 +162,7 @@ fn serve(
     let parts = Parts {
         node: Lendable::new(node),
         config: resolved.node,
+        ceilings: resolved.ceilings,
         clock,
         socket: Lendable::new(socket),
         busy_poll: BusyPoll::new(busy_poll),
@@ -178,18 +185,18 @@ fn serve(
 }
 
 /// Logs the daemon's settings and any warnings about them.
-fn log_start(resolved: &Resolved, socket: &Socket, log: &Logger) {
+fn log_start(resolved: &Resolved, memory_limit: u64, socket: &Socket, log: &Logger) {
     let node = &resolved.node;
     info!(log, "listening";
         "addr" => %socket.local_addr().unwrap_or(resolved.listen),
         "advertise" => %node.advertise, "founders" => node.founder_names.join(","),
-        "cluster" => &resolved.cluster, "sealed" => !node.keys.is_empty(), "memory_limit_bytes" => node.memory_limit,
+        "cluster" => &resolved.cluster, "sealed" => !node.keys.is_empty(), "memory_limit_bytes" => memory_limit,
         "memory_ceiling_bytes" => node.memory.ceiling(), "durable" => resolved.durable,
         "state_dir" => %resolved.state_dir.display(), "version" => env!("CARGO_PKG_VERSION"));
     let largest = node.memory.safe_limit();
-    if node.memory_limit > largest {
+    if memory_limit > largest {
         warn!(log, "memory_limit does not fit into the daemon's memory; lower it, or writes may be refused before it is reached";
-            "limit_bytes" => node.memory_limit, "available_bytes" => node.memory.ceiling(), "largest_safe_bytes" => largest);
+            "limit_bytes" => memory_limit, "available_bytes" => node.memory.ceiling(), "largest_safe_bytes" => largest);
     }
     if node.founders.len() < node.founder_names.len() {
         warn!(log, "{}", config::NOT_ALL_PRESENT; "key" => "founders");

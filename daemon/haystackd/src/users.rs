@@ -14,8 +14,8 @@ use crate::error::{Failure, Problem, Problems};
 use crate::{random, report};
 
 const HEADER: &str = "# Users of the Redis port: NAME HASH RIGHTS [PREFIX...]\n";
-const RELOAD: &str =
-    "Copy the file to every host, and reload the daemons (`systemctl reload haystackd`, or SIGHUP).";
+const RELOAD: &str = "Copy the file to every host, and reload the daemons (`systemctl reload haystackd`, or SIGHUP). \
+    `haystackctl user` changes a running cluster in one step, and takes precedence over the file.";
 
 fn invalid(problem: String) -> Failure {
     Failure::Config(Problems(vec![Problem { place: "--file".to_owned(), text: problem }]))

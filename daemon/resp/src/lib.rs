@@ -37,7 +37,7 @@ pub use connections::sentinel::{Daemons, Endpoint, is_primary_name};
 pub use connections::shared::{Config, Port};
 pub use connections::stats::Stats;
 pub use connections::topology::Peer;
-pub use connections::users::{User, Users, parse_rights};
+pub use connections::users::{User, Users};
 pub use connections::verifier::{Attempt, Verdict};
 pub use execution::backend::ConnectionId;
 pub use execution::contact::Service;

@@ -42,8 +42,20 @@ pub(crate) fn is_cut_off(view: &View, node: &NodeStatus) -> bool {
 }
 
 const fn is_warning(concern: Concern) -> bool {
-    use Concern::{CertificateExpiring, Recovering, RedisPort, ReloadFailed, SharedLoss, Unstable};
-    matches!(concern, Recovering | Unstable | CertificateExpiring | ReloadFailed | RedisPort | SharedLoss)
+    matches!(
+        concern,
+        Concern::Recovering
+            | Concern::Unstable
+            | Concern::CertificateExpiring
+            | Concern::ReloadFailed
+            | Concern::RedisPort
+            | Concern::SharedLoss
+            | Concern::RestartPending
+            | Concern::IgnoredUsers
+            | Concern::IgnoredKeys
+            | Concern::IgnoredMemoryLimit
+            | Concern::MemoryLimit
+    )
 }
 
 fn lines(view: &View, is_wanted: impl Fn(Concern) -> bool) -> Vec<String> {
@@ -113,6 +125,31 @@ fn describe(view: &View, Finding { concern, amount }: Finding) -> String {
         Concern::ReloadFailed => {
             "could not reload its config, and may fail at its next start. Run `haystackd check-config` there, and reload it".to_owned()
         }
+        Concern::RestartPending => format!(
+            "has {} in its config that only a restart applies; its log names them. Run `haystackctl rolling-check \
+             --wait`, and restart it",
+            count(amount, "change")
+        ),
+        Concern::IgnoredUsers => format!(
+            "ignores what its files say about {}, because `haystackctl user` takes precedence. `haystackctl user list` \
+             there names them: repeat the change with that command, or return to the files with `haystackctl user reset`",
+            count(amount, "user")
+        ),
+        Concern::IgnoredKeys => {
+            "ignores its key file, which has a new key but also one that `haystackctl key rotate` has retired. Start \
+             again from the cluster's current key file"
+                .to_owned()
+        }
+        Concern::IgnoredMemoryLimit => format!(
+            "ignores its own `memory_limit` of {}, because the cluster has one. Delete that setting there and reload it, \
+             or run `haystackctl config set memory_limit default`",
+            about(amount)
+        ),
+        Concern::MemoryLimit => format!(
+            "has memory for only {} of the cluster's `memory_limit`, and may refuse writes beyond that. Lower the limit, \
+             or give it more memory or a higher `memory_ceiling`",
+            about(amount)
+        ),
         Concern::Keys => {
             "accepts other cluster keys than its peers, so the next restart or step of a rotation can cut it off. Give all \
              nodes the same keys in `key_file`, and reload them"
@@ -136,7 +173,7 @@ fn describe(view: &View, Finding { concern, amount }: Finding) -> String {
         ),
         Concern::Users => refuses(
             "has other Redis users, password hashes or rights than its peers",
-            "Give all hosts the same users file or password, and reload them",
+            "Set those users with `haystackctl user`, or give all hosts the same users file or password and reload them",
         ),
         Concern::Tls => refuses(
             "differs from its peers in whether the Redis port uses TLS",

@@ -31,6 +31,7 @@ pub mod plans;
 mod redis;
 mod remedies;
 mod roster;
+mod shared;
 pub mod show;
 pub mod splits;
 mod storage;

@@ -9,7 +9,8 @@ use crate::plans::learners;
 use crate::units;
 use crate::view::{View, group_name, who};
 
-const REMEDY: &str = "delete keys, add nodes, or raise `memory_limit` (a restart is safe only when `haystackctl rolling-check` allows it)";
+const REMEDY: &str =
+    "delete keys, add nodes, or raise `memory_limit` with `haystackctl config set memory_limit SIZE`";
 
 const CEILING_REMEDY: &str =
     "delete keys, add nodes, or give the daemon more memory (`memory_ceiling`, or its container's limit)";

@@ -13,7 +13,7 @@ use crate::health::{Health, Report, cause, names, of_groups};
 use crate::roster::{Row, rows};
 use crate::text::{self, Column};
 use crate::view::{View, is_restoring};
-use crate::{changes, findings, hosts, level, memory, redis, remedies, splits, storage};
+use crate::{changes, findings, hosts, level, memory, redis, remedies, shared, splits, storage};
 
 /// Up to this many unhealthy groups get a row each. Beyond that, groups with the same problem share a row.
 const UNGROUPED_MAX: usize = 4;
@@ -41,7 +41,11 @@ pub fn text(view: &View, report: &Report, all_groups: bool) -> String {
     if all_groups && !view.groups.is_empty() {
         text.push_str(&format!("{}\n", groups_in_short(view)));
     }
-    let facts = storage::line(view).into_iter().chain(level::line(view)).chain(redis::lines(view));
+    let facts = storage::line(view)
+        .into_iter()
+        .chain(level::line(view))
+        .chain(shared::line(view))
+        .chain(redis::lines(view));
     for line in facts.chain(splits::lines(view)).chain(changes::lines(view)) {
         text.push_str(&format!("{line}\n"));
     }
@@ -82,6 +86,7 @@ fn verdict(view: &View, report: &Report) -> Vec<String> {
 pub(crate) fn warnings(view: &View) -> Vec<String> {
     findings::warnings(view)
         .into_iter()
+        .chain(shared::warnings(view))
         .chain(memory::warnings(view))
         .chain(storage::warnings(view))
         .chain(splits::warnings(view))
@@ -374,6 +379,7 @@ pub fn json(view: &View, report: &Report) -> Value {
         "tolerated_host_failures": hosts::tolerated_failures(view),
         "storage": storage::json(view),
         "feature_level": level::json(view),
+        "shared": shared::json(view),
         "restoring": is_restoring(view),
         "coordinator": coordinator_json(view),
         "plans": changes::json(view),

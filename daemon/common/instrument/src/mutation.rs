@@ -197,6 +197,14 @@ mutations! {
         CopyUnvetted,
         /// The feature level is raised although a node does not support it.
         LevelRaisedEarly,
+        /// A step of a key rotation is taken without checking the nodes.
+        RotationUnchecked,
+        /// The coordinator checks a change of the configuration while an earlier one is still being decided.
+        ChangeUnsettled,
+        /// A node serves logins without asking its peers for a newer shared configuration.
+        ServesUninformed,
+        /// A restarted node ignores its stored copy of the shared configuration.
+        SharedForgotten,
     }
     /// Mutations of expiry, transactions, prefixes and watches.
     OPERATIONS {

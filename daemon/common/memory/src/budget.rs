@@ -116,6 +116,12 @@ impl Budget {
         self.ledger().ceiling
     }
 
+    /// Raises the ceiling to `bytes`, if it is lower. It cannot fall, because holders have sized their buffers by it.
+    pub fn raise_ceiling(&self, bytes: u64) {
+        let mut ledger = self.ledger();
+        ledger.ceiling = ledger.ceiling.max(bytes.min(UNLIMITED));
+    }
+
     /// An empty share.
     pub fn share(&self, purpose: Use) -> Share {
         Share { budget: self.clone(), purpose, bytes: 0 }

@@ -23,6 +23,7 @@ use haystack_wire::message::gateways::Failover;
 use haystack_wire::message::health::{Finding, Term};
 use haystack_wire::message::inspection::{LEVEL_INSPECTION, RedisLoad};
 use haystack_wire::message::maintenance::Maintenance;
+use haystack_wire::message::shared::Change;
 use haystack_wire::message::splitting::SplitSetting;
 use haystack_wire::message::view::{GroupReport, ViewMessage};
 use haystack_wire::message::{PeerMessage, ServerMessage};
@@ -181,6 +182,16 @@ impl Control {
                 let request = Request::SetSplitting(setting);
                 self.admin.handle_request(cx, &self.cluster, &mut self.coordinator, caller, request);
             }
+            PeerMessage::Configure { mark, change } => {
+                let caller = Caller::Peer { link, mark };
+                self.admin.handle_request(
+                    cx,
+                    &self.cluster,
+                    &mut self.coordinator,
+                    caller,
+                    Request::Configure(&change),
+                );
+            }
             PeerMessage::Load(report) => self.coordinator.handle_load_report(cx, from, *report),
             PeerMessage::Oversized(partitions) => self.status.note_oversized(&partitions),
             PeerMessage::RedisLoad(load) => self.status.handle_redis_load(from, load),
@@ -306,6 +317,19 @@ impl Control {
         self.settle(cx);
     }
 
+    /// Handles a client's change of the shared configuration, whose rights the router has checked.
+    pub(super) fn handle_configure(&mut self, cx: &mut Context<'_>, link: LinkId, id: u64, change: &Change) {
+        let caller = Caller::Client { link, id };
+        self.admin.handle_request(
+            cx,
+            &self.cluster,
+            &mut self.coordinator,
+            caller,
+            Request::Configure(change),
+        );
+        self.settle(cx);
+    }
+
     pub(super) const fn note_redis_load(&mut self, load: RedisLoad) {
         self.status.redis_load = Some(load);
     }
@@ -315,7 +339,8 @@ impl Control {
         self.cluster.checkups_mut().health.note_processor(processor);
     }
 
-    pub(super) fn note_driver(&mut self, terms: Vec<Term>, findings: Vec<Finding>) {
+    pub(super) fn note_driver(&mut self, terms: Vec<Term>, mut findings: Vec<Finding>) {
+        findings.extend(self.cluster.shared().findings());
         self.cluster.checkups_mut().note_driver(terms, findings);
     }
 
@@ -400,6 +425,7 @@ impl Control {
             }
             Out::Report(report) => self.cluster.send_to_coordinator(cx, report),
             Out::Directory { index, body, effect } => {
+                self.cluster.review_shared(cx);
                 self.admin.handle_applied(cx, index, &body, &effect);
                 self.coordinator.handle_applied(now, &mut self.cluster, effect);
             }
@@ -480,7 +506,6 @@ impl Control {
         &self.cluster
     }
 
-    #[cfg(test)]
     pub(super) const fn cluster_mut(&mut self) -> &mut Cluster {
         &mut self.cluster
     }

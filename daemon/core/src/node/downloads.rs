@@ -53,6 +53,10 @@ impl Downloads {
         Self { me, open, buffers, bytes: 0, bytes_max: memory_limit / MEMORY_DIVISOR }
     }
 
+    pub(super) const fn set_memory_limit(&mut self, memory_limit: u64) {
+        self.bytes_max = memory_limit / MEMORY_DIVISOR;
+    }
+
     /// Converts an outcome for a client that can download. The values share their memory with the store.
     #[cold]
     pub(super) fn offer(&mut self, now: Instant, mut outcome: Outcome, rng: &mut Rng) -> Outcome {

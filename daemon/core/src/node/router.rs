@@ -16,6 +16,7 @@ use haystack_wire::message::admin::{AdminReply, AdminRequest};
 use haystack_wire::message::client::{Outcome, Refusal, Reply, Request, RouteHint};
 use haystack_wire::message::data::Response;
 use haystack_wire::message::download::DownloadReply;
+use haystack_wire::message::shared::Change;
 use haystack_wire::message::{ClientMessage, ForwardToken, PeerMessage, ReplyMessage, ServerMessage};
 use haystack_wire::rng::Rng;
 
@@ -162,11 +163,19 @@ impl Router {
             }
             | ClientMessage::Maintain { id, .. }
             | ClientMessage::SetSplitting { id, .. }
+            | ClientMessage::Configure { id, .. }
+            | ClientMessage::ReadConfig { id }
             | ClientMessage::ReadQuarantine { id } => Some(*id),
             _ => None,
         };
+        // A user's rights must not exceed those of the key that sets it, and the hashes of passwords are data.
+        let needed = match message {
+            ClientMessage::Configure { change, .. } if matches!(**change, Change::User { .. }) => Rights::ALL,
+            ClientMessage::ReadConfig { .. } => Rights { write: false, ..Rights::ALL },
+            _ => Rights { admin: true, ..Rights::NONE },
+        };
         // Exempt an administrator's changes to the cluster from the work budget, because clients do not retry them.
-        if change.is_some() && rights.admin {
+        if change.is_some() && rights.covers(needed) {
             return true;
         }
         if !self.budget.take_query() {
@@ -174,7 +183,11 @@ impl Router {
             return false;
         }
         let Some(id) = change else { return true };
-        let reply = AdminReply::Refused("this key has no right to administer the cluster".to_owned());
+        let reply = AdminReply::Refused(if rights.admin {
+            format!("this needs a key with the rights `{needed}`")
+        } else {
+            "this key has no right to administer the cluster".to_owned()
+        });
         transport.reply_to_client(link, &ServerMessage::Admin { id, reply });
         false
     }

@@ -64,7 +64,7 @@ pub enum Rejected {
     Stopping,
 }
 
-/// A notification for the driver. Correctness does not depend on it.
+/// A notification for the driver. The safety of the data does not depend on it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
     /// The node serves requests. The first `Ready` after startup also means that it is safe to stop another node.
@@ -82,6 +82,9 @@ pub enum Event {
         /// What the node waits for; empty for a member.
         waits_for: String,
     },
+    /// The shared configuration, the keys or the memory limit in effect may have changed, or the node has become
+    /// [informed](super::Node::is_informed).
+    Configured,
     /// The link to a peer has come up or gone down.
     Peer {
         /// The peer's ID.

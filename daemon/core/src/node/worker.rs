@@ -568,6 +568,17 @@ impl Worker {
         self.groups.values_mut().for_each(|group| group.set_lease(lease));
     }
 
+    pub(super) fn set_memory_limit(&mut self, limit: u64) {
+        if core::mem::replace(&mut self.config.memory_limit, limit) != limit {
+            self.limiter.set_limit(&self.config);
+            self.assign_budgets();
+        }
+    }
+
+    pub(super) const fn memory_limit(&self) -> u64 {
+        self.config.memory_limit
+    }
+
     pub(super) const fn mode(&self) -> &ClusterMode {
         &self.mode
     }

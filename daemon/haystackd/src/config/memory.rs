@@ -3,13 +3,12 @@
 use haystack_core::config::Config;
 use haystack_input::memory::{auto_limit, ceiling_for};
 use haystack_memory::Budget;
+use haystack_wire::message::shared::MEMORY_LIMIT_MIN;
 
 use super::resolve::Check;
 use super::{Ceiling, Settings, Size};
 
 const MIB: u64 = 1 << 20;
-/// The minimum `memory_limit`.
-const LIMIT_MIN: u64 = MIB;
 /// The largest limit of a config without either setting, whose host may run other services.
 const DEFAULT_LIMIT_MAX: u64 = 4 << 30;
 /// The minimum `memory_ceiling`: the program, the guarantees and a little data.
@@ -30,9 +29,28 @@ pub(crate) fn default_ceiling(available: u64, daemons: u64, limit: u64) -> u64 {
     available.min(ceiling_for(limit).max(least))
 }
 
+/// The `memory_ceiling` that goes with each `memory_limit` on this host.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Ceilings {
+    configured: Option<u64>,
+    available: u64,
+    daemons: u64,
+}
+
+impl Ceilings {
+    pub(crate) fn for_limit(self, limit: u64) -> u64 {
+        self.configured.unwrap_or_else(|| default_ceiling(self.available, self.daemons, limit))
+    }
+
+    /// Whether the configuration demands a ceiling below `bytes`.
+    pub(crate) fn is_below(self, bytes: u64) -> bool {
+        self.configured.is_some_and(|configured| configured < bytes)
+    }
+}
+
 impl Check<'_> {
     /// Sets the `memory_limit` and the budget of one of the host's `daemons`.
-    pub(super) fn memory(&mut self, settings: &Settings, daemons: u64, node: &mut Config) {
+    pub(super) fn memory(&mut self, settings: &Settings, daemons: u64, node: &mut Config) -> Ceilings {
         let available = (self.host.memory)();
         let (ceiling, derived_limit) = match settings.memory_ceiling {
             Some(Ceiling::Bytes(Size(bytes))) => (Some(bytes), auto_limit(bytes)),
@@ -40,10 +58,12 @@ impl Check<'_> {
             None => (None, default_limit(available / daemons)),
         };
         let limit = settings.memory_limit.map_or(derived_limit, |Size(bytes)| bytes);
-        self.range("memory_limit", limit, LIMIT_MIN, u64::MAX, |n| Size(n).to_string());
+        self.range("memory_limit", limit, MEMORY_LIMIT_MIN, u64::MAX, |n| Size(n).to_string());
         node.memory_limit = limit;
-        node.memory = Budget::new(ceiling.unwrap_or_else(|| default_ceiling(available, daemons, limit)));
-        let Some(ceiling) = ceiling else { return };
+        node.local.memory_limit = settings.memory_limit.map(|Size(bytes)| bytes);
+        let ceilings = Ceilings { configured: ceiling, available, daemons };
+        node.memory = Budget::new(ceilings.for_limit(limit));
+        let Some(ceiling) = ceiling else { return ceilings };
         let shown = Size(ceiling);
         if ceiling < CEILING_MIN {
             self.wrong(
@@ -68,5 +88,6 @@ impl Check<'_> {
             );
             self.wrong("memory_ceiling", text);
         }
+        ceilings
     }
 }

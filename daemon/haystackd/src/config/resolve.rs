@@ -8,6 +8,7 @@ use std::time::Duration;
 use haystack_core::config::Config;
 use haystack_core::storage::Once;
 use haystack_input::units::format_millis;
+use haystack_resp::Users;
 use haystack_wire::ids::{DEFAULT_CLUSTER_NAME, NetworkId};
 use haystack_wire::keys::KeyRing;
 use haystack_wire::message::directory::{
@@ -54,7 +55,7 @@ pub(crate) fn resolve_on(
     let keys = key_file.as_deref().and_then(|path| check.file("key_file", read_keys(path)));
     check.exposure(listen, keys.as_ref(), settings.insecure_listen_without_key.as_deref());
     let instance = settings.instance.as_deref().and_then(|text| check.instance(text));
-    check.memory(&settings, instance.map_or(1, |(_, count)| count), &mut node);
+    let ceilings = check.memory(&settings, instance.map_or(1, |(_, count)| count), &mut node);
     let host_label = settings.host.or_else(|| instance.map(|_| (host.name)())).unwrap_or_default();
     let name = settings
         .name
@@ -108,6 +109,7 @@ pub(crate) fn resolve_on(
     let format = check.parsed("log_format", settings.log_format.as_deref());
     let metrics = check.tcp_address("metrics", settings.metrics.as_deref(), METRICS_PORT);
     resp.iter().for_each(|resp| node.tags.extend(resp.tags()));
+    node.local.users = resp.as_ref().and_then(|resp| resp.users.as_ref()).map(Users::to_records);
     settings.storage_fork.iter().for_each(|label| check.name("storage_fork", label));
     settings.storage_moved.iter().for_each(|token| check.name("storage_moved", token));
     check.end(Resolved {
@@ -116,6 +118,7 @@ pub(crate) fn resolve_on(
         names,
         listen,
         key_file,
+        ceilings,
         leave_within,
         busy_poll,
         metrics,

@@ -36,6 +36,7 @@ impl EventLoop {
                         reporter.waits(&reason.to_string());
                     }
                 }
+                Event::Configured => self.follow_configuration(),
                 Event::AwaitingRepair => self.on_awaiting_repair(),
                 Event::HandingOver => info!(log, "stopping: transferring leadership"),
                 Event::Standing { standing, waits_for } => self.report_phase(standing, &waits_for),

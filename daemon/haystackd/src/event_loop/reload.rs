@@ -5,13 +5,15 @@ use std::sync::mpsc::{self, Receiver};
 use std::thread;
 
 use haystack_wire::Instant;
+use haystack_wire::message::shared::LocalConfig;
 use slog::{error, info, warn};
 
-use super::EventLoop;
+use super::{EventLoop, Parts};
 use crate::config::Resolved;
 use crate::error::Failure;
 use crate::logging;
 use crate::resolver::Resolver;
+use crate::resp::RedisPort;
 
 /// The state of configuration reloading.
 #[derive(Debug, Default)]
@@ -21,6 +23,8 @@ pub(super) struct Reload {
     again: bool,
     /// Whether the latest reload failed, leaving the previous configuration in force.
     pub(super) has_failed: bool,
+    /// How many keys of the latest valid configuration need a restart.
+    pub(super) pending_keys: usize,
 }
 
 impl EventLoop {
@@ -60,6 +64,7 @@ impl EventLoop {
 
     fn end_reload(&mut self, outcome: &Result<Vec<String>, Failure>) {
         self.reload.has_failed = outcome.is_err();
+        self.reload.pending_keys = outcome.as_ref().map_or(self.reload.pending_keys, Vec::len);
         let log = &self.parts.log;
         match outcome {
             Ok(later) if later.is_empty() => info!(log, "config reloaded"),
@@ -83,18 +88,23 @@ impl EventLoop {
         // An initial member that has found its entry keeps it, even if its name does not resolve now.
         new.names.is_routed = started.is_routed && !self.parts.config.is_founder();
         logging::set_levels(&new.levels);
-        self.parts.redis.iter_mut().for_each(|redis| redis.reload(new.node.keys.clone(), new.resp.clone()));
-        let hears: Vec<String> = new.node.keys.cluster_keys().map(|key| key.to_string()).collect();
-        match self.parts.node.set_keys(now, new.node.keys.clone()) {
-            Ok(()) if hears.is_empty() => {}
-            Ok(()) => {
-                self.questions.iter().for_each(|port| port.set_keys(new.node.keys.clone()));
-                self.parts.config.keys = new.node.keys;
-                info!(self.parts.log, "cluster keys loaded"; "speaks" => &hears[0], "hears" => hears.join(" "))
-            }
+        let Parts { node, config, ceilings, redis, .. } = &mut self.parts;
+        match node.set_keys(now, new.node.keys.clone()) {
+            Ok(()) => config.keys = new.node.keys,
             // The node refused the keys: adding the first key to a cluster needs a restart.
             Err(_) => later.push("key_file".to_owned()),
         }
+        if new.ceilings.is_below(config.memory.ceiling()) {
+            later.push("memory_ceiling".to_owned());
+        }
+        *ceilings = new.ceilings;
+        redis.iter_mut().for_each(|redis| redis.reload(&config.keys, new.resp.clone()));
+        config.local =
+            LocalConfig { users: redis.as_ref().and_then(RedisPort::file_users), ..new.node.local };
+        config.memory_limit = new.node.memory_limit;
+        node.set_local(now, config.local.clone(), config.memory_limit);
+        // The new settings must be in effect when the end of the reload is reported.
+        self.follow_configuration();
         self.resolver = Resolver::start(new.names, Arc::clone(&self.waker), now)
             .map_err(Failure::system("start the resolver thread"))?;
         self.set_seeds(now, new.node.founders, new.node.seeds);

@@ -65,6 +65,8 @@ pub(super) struct Server {
     /// Whether visits apply writes, which a partition in memory mode does at once if it has one replica.
     stores_records: bool,
     is_stopping: bool,
+    /// Until the users are known to be current, new connections wait in the listeners' queues.
+    is_informed: bool,
     /// Only the first thread has listeners, until the daemon stops.
     listeners: Vec<Listener>,
     /// When to accept next, if connections may be waiting.
@@ -125,6 +127,7 @@ impl Server {
             has_local_input: false,
             stores_records: false,
             is_stopping: false,
+            is_informed: false,
             listeners,
             accept_at: None,
             tls: config.tls.as_ref().map(|tls| Arc::clone(&tls.config)),
@@ -200,7 +203,7 @@ impl Server {
     }
 
     fn next_accept(&self) -> Option<Instant> {
-        self.accept_at.filter(|_| self.service == Service::Serving)
+        self.accept_at.filter(|_| self.service == Service::Serving && self.is_informed)
     }
 
     /// Makes the listeners follow the gateway. After an error, the next iteration tries again.
@@ -281,11 +284,13 @@ impl Server {
 
     fn handle_order(&mut self, now: Instant, order: Order) {
         match order {
-            Order::Reload { keys, users, tls } => {
+            Order::Configure { keys, users, tls, memory_limit, is_informed } => {
                 // Ignore an error: the node refuses the same keys, and logs the reason.
                 let _ = self.gateway.client().set_keys(now, keys);
                 users.into_iter().for_each(|users| self.gateway.set_users(users));
                 self.tls = tls;
+                self.gateway.set_memory_limit(memory_limit);
+                self.is_informed |= is_informed;
             }
             Order::Peers(peers) => {
                 self.gateway.set_peers(peers.cluster, peers.live);

@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use haystack_input::certificate::Fields;
-use haystack_resp::Users;
 use haystack_wire::message::health::{Concern, Finding, Term};
+use haystack_wire::message::shared::User;
 use rustls::pki_types::ServerName;
 use webpki::EndEntityCert;
 use xxhash_rust::xxh3::xxh3_64;
@@ -19,10 +19,9 @@ const NAMES_MAX: usize = 32;
 const USERS_BITS: u32 = 20;
 
 /// A digest of the names, secrets and rights of all users.
-pub(super) fn digest_of(users: Option<&Users>) -> u64 {
-    let lines: String =
-        users.into_iter().flat_map(Users::iter).map(|(_, user)| format!("{user}\n")).collect();
-    xxh3_64(lines.as_bytes()) >> (u64::BITS - USERS_BITS)
+pub(super) fn digest_of(users: &[&User]) -> u64 {
+    let fingerprints: Vec<u8> = users.iter().flat_map(|user| user.fingerprint().to_be_bytes()).collect();
+    xxh3_64(&fingerprints) >> (u64::BITS - USERS_BITS)
 }
 
 /// The terms of a port that takes this many `connections`, and to which Sentinel sends clients at `host`.

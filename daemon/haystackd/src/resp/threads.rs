@@ -22,10 +22,13 @@ const IN_TRANSIT_MAX: usize = 64;
 /// A command to every Redis thread.
 #[derive(Clone)]
 pub(super) enum Order {
-    Reload {
+    Configure {
         keys: KeyRing,
         users: Option<Users>,
         tls: Option<Arc<ServerConfig>>,
+        memory_limit: u64,
+        /// Whether the node has fetched the newest users that it can reach.
+        is_informed: bool,
     },
     Peers(Peers),
     ExpectService,

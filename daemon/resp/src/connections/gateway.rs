@@ -228,6 +228,11 @@ impl Gateway {
         self.for_each(Connection::renew_user);
     }
 
+    /// Sets the `memory_limit` that `INFO` and `CONFIG GET` report.
+    pub const fn set_memory_limit(&mut self, bytes: u64) {
+        self.shared.config.memory_limit = bytes;
+    }
+
     /// Sets the daemons that cluster clients are sent to, this one first, and all nodes that are up.
     pub fn set_peers(&mut self, peers: Vec<Peer>, live: BTreeSet<NodeId>) {
         self.shared.peers = peers;

@@ -8,11 +8,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use haystack_password::{Credential, PASSWORD_BYTES_MAX};
+use haystack_wire::message::shared::USER_NAME_LIMIT;
 
 use super::session::{Login, Session};
 use super::shared::{Port, Shared};
-use super::users::NAME_BYTES_MAX;
-use super::verifier::Attempt;
+use super::verifier::{Attempt, Key};
 use crate::limits::PASSWORDS_WAITING_MAX;
 use crate::protocol::limit::Limit;
 use crate::protocol::reply::{OK, Reply, SYNTAX};
@@ -47,7 +47,7 @@ impl Session {
             return self.log_in(shared, name, secret);
         }
         // Applications keep sending the password of their former Sentinels.
-        let is_possible = name.len() <= NAME_BYTES_MAX && secret.len() <= PASSWORD_BYTES_MAX;
+        let is_possible = name.len() <= USER_NAME_LIMIT && secret.len() <= PASSWORD_BYTES_MAX;
         self.listener.get_or_insert_default().offered = is_possible.then(|| [name.to_vec(), secret.to_vec()]);
         self.user = None;
         Ok(Some(OK))
@@ -77,24 +77,28 @@ impl Session {
     }
 
     fn log_in(&mut self, shared: &mut Shared, name: &[u8], secret: &[u8]) -> Result<Option<Reply>, Reply> {
-        let earlier = self.login.take();
+        let earlier = self.login.take().map(|login| login.key);
         let user = match &shared.config.users {
             None => (name == b"default").then(|| Arc::clone(&shared.anyone)),
-            Some(users) => match users.named(name) {
-                Some(user) if !user.credential.is_slow() && user.credential.verify(secret) => {
-                    Some(Arc::clone(user))
-                }
-                user => {
-                    // An unknown name and a wrong token wait like a wrong password, or they would show which users exist.
-                    let user = user.filter(|user| user.credential.is_slow());
-                    let credential = user.map(|user| &user.credential).or(users.decoy());
+            Some(users) => {
+                let (slow, fast): (Vec<_>, Vec<_>) =
+                    users.named(name).partition(|user| user.credential.is_slow());
+                let mut found = fast.into_iter().find(|user| user.credential.verify(secret));
+                // An unknown name and a wrong token wait like a wrong password, or they would show which users exist.
+                let decoy = users.decoy().filter(|_| slow.is_empty()).map(|decoy| (decoy, None));
+                for (credential, user) in slow.iter().map(|user| (&user.credential, Some(*user))).chain(decoy)
+                {
+                    if found.is_some() {
+                        break;
+                    }
                     let Some(is_right) = self.verify(shared, earlier, (name, secret), credential)? else {
                         shared.has_attempts = true;
                         return Ok(None);
                     };
-                    user.filter(|_| is_right).cloned()
+                    found = user.filter(|_| is_right);
                 }
-            },
+                found.cloned()
+            }
         };
         if user.is_none() {
             shared.stats.auth_failures += 1;
@@ -112,12 +116,13 @@ impl Session {
     fn verify(
         &mut self,
         shared: &Shared,
-        earlier: Option<Box<Login>>,
+        earlier: Option<Key>,
         (name, password): (&[u8], &[u8]),
-        credential: Option<&Credential>,
+        credential: &Credential,
     ) -> Result<Option<bool>, Reply> {
-        let is_possible = name.len() <= NAME_BYTES_MAX && password.len() <= PASSWORD_BYTES_MAX;
-        let Some(credential) = credential.filter(|_| is_possible) else { return Ok(Some(false)) };
+        if name.len() > USER_NAME_LIMIT || password.len() > PASSWORD_BYTES_MAX {
+            return Ok(Some(false));
+        }
         let attempt = Attempt::new(self.client.addresses.1.ip(), name, credential, password);
         let key = attempt.key;
         let mut verifier = shared.pool.verifier.write();
@@ -125,7 +130,7 @@ impl Session {
             return Ok(Some(is_right));
         }
         // A displaced attempt does not queue again, which bounds the wait.
-        if earlier.is_some_and(|it| it.key == key) || !verifier.submit(attempt) {
+        if earlier == Some(key) || !verifier.submit(attempt) {
             // Before the first login, no other command of the pipeline can write, so the client may resend all of it.
             let code = if self.user.is_none() { "TRYAGAIN" } else { "NOTAPPLIED" };
             return Err(Limit::Connections.error(format!(

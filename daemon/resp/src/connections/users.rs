@@ -7,6 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use haystack_password::Credential;
 use haystack_wire::keys::Rights;
+use haystack_wire::message::shared;
 
 use crate::commands::access::check_key;
 use crate::commands::context::Context;
@@ -15,7 +16,6 @@ use crate::protocol::words;
 
 /// The user of a client that sends no name.
 const DEFAULT_NAME: &str = "default";
-pub(super) const NAME_BYTES_MAX: usize = 64;
 
 /// A line of the users file.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,33 +30,14 @@ pub struct User {
     pub prefixes: Vec<Bytes>,
 }
 
-/// The contents of a users file.
+/// The users of a port.
 #[derive(Clone, Debug, Default)]
 pub struct Users {
     /// Each user with its line number.
     by_name: BTreeMap<String, (usize, Arc<User>)>,
+    /// The users that have a second password, with that password.
+    changing: BTreeMap<String, Arc<User>>,
     decoy: Option<Credential>,
-}
-
-/// Reads a list such as `read,write`.
-///
-/// # Errors
-/// If the list contains an unknown right.
-pub fn parse_rights(text: &str) -> Result<Rights, String> {
-    let mut rights = Rights { read: false, write: false, admin: false };
-    for right in text.split(',') {
-        match right.to_ascii_lowercase().as_str() {
-            "read" => rights.read = true,
-            "write" => rights.write = true,
-            "admin" => rights.admin = true,
-            _ => {
-                return Err(format!(
-                    "unknown right {right:?}: list read, write or admin, with commas and no spaces"
-                ));
-            }
-        }
-    }
-    Ok(rights)
 }
 
 impl User {
@@ -70,12 +51,7 @@ impl User {
         rights: Rights,
         mut prefixes: Vec<Bytes>,
     ) -> Result<Self, String> {
-        let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_.@".contains(c);
-        if !(1..=NAME_BYTES_MAX).contains(&name.len()) || !name.chars().all(is_allowed) {
-            return Err(format!(
-                "invalid user name {name:?}: use 1 to {NAME_BYTES_MAX} letters, digits and -_.@"
-            ));
-        }
+        shared::User::check_name(name)?;
         prefixes.sort();
         prefixes.dedup_by(|longer, shorter| longer.starts_with(shorter));
         if prefixes.is_empty() {
@@ -121,17 +97,14 @@ impl User {
             return Err("the line has a typographic quote: use \"".to_owned());
         }
         let prefixes = prefixes.iter().cloned().map(Bytes::from).collect();
-        Self::new(&name, credential, parse_rights(&rights)?, prefixes)
+        Self::new(&name, credential, Rights::from_words(&rights)?, prefixes)
     }
 
     /// The rights and prefixes, as in the file.
     pub fn grants(&self) -> String {
-        let Rights { read, write, admin } = self.rights;
-        let rights = [("read", read), ("write", write), ("admin", admin)];
-        let rights: Vec<&str> = rights.into_iter().filter_map(|(name, has)| has.then_some(name)).collect();
         let prefixes = self.prefixes.iter().filter(|prefix| !prefix.is_empty());
         // Within quotes, a `#` may follow a space, and a `*` may precede one.
-        prefixes.fold(rights.join(","), |line, prefix| {
+        prefixes.fold(self.rights.to_words(), |line, prefix| {
             format!("{line} {}", words::quote(prefix).replace('#', "\\x23").replace("* ", "\\x2a "))
         })
     }
@@ -180,8 +153,40 @@ impl Users {
                 return Err((number, format!("user {} is already defined in line {first}", user.name)));
             }
         }
-        let slow = users.values().map(|(_, user)| &user.credential).find(|it| it.is_slow());
-        Ok(Self { decoy: slow.map(Credential::decoy), by_name: users })
+        Ok(Self::of(users, BTreeMap::new()))
+    }
+
+    fn of(by_name: BTreeMap<String, (usize, Arc<User>)>, changing: BTreeMap<String, Arc<User>>) -> Self {
+        let all = by_name.values().map(|(_, user)| user).chain(changing.values());
+        let decoy = all.map(|user| &user.credential).find(|it| it.is_slow()).map(Credential::decoy);
+        Self { by_name, changing, decoy }
+    }
+
+    /// The users that these records describe. A hash that cannot be read lets nobody in.
+    pub fn from_records<'a>(records: impl IntoIterator<Item = &'a shared::User>) -> Self {
+        let mut by_name = BTreeMap::new();
+        let mut changing = BTreeMap::new();
+        for record in records {
+            let mut users = record.hashes.iter().filter_map(|hash| {
+                User::new(&record.name, hash.parse().ok()?, record.rights, record.prefixes.clone())
+                    .ok()
+                    .map(Arc::new)
+            });
+            by_name.extend(users.next().map(|user| (record.name.clone(), (0, user))));
+            changing.extend(users.next().map(|user| (record.name.clone(), user)));
+        }
+        Self::of(by_name, changing)
+    }
+
+    /// The users in the form of the shared configuration.
+    pub fn to_records(&self) -> Vec<shared::User> {
+        let record = |(_, user): (usize, &User)| shared::User {
+            name: user.name.clone(),
+            hashes: self.named(user.name.as_bytes()).map(|it| it.credential.to_string()).collect(),
+            rights: user.rights,
+            prefixes: user.prefixes.iter().filter(|prefix| !prefix.is_empty()).cloned().collect(),
+        };
+        self.iter().map(record).collect()
     }
 
     /// Adds the user `default` with all rights, at line 0. The password's hash is never stored, so a fast one is enough.
@@ -218,11 +223,13 @@ impl Users {
 
     /// The current rights of a user who has authenticated earlier, unless its token or password has changed.
     pub(crate) fn renew(&self, user: &User) -> Option<Arc<User>> {
-        self.named(user.name.as_bytes()).filter(|new| new.credential == user.credential).cloned()
+        self.named(user.name.as_bytes()).find(|new| new.credential == user.credential).cloned()
     }
 
-    pub(super) fn named(&self, name: &[u8]) -> Option<&Arc<User>> {
-        self.by_name.get(str::from_utf8(name).ok()?).map(|(_, user)| user)
+    /// The user with this name, once for each of its passwords, the older first.
+    pub(super) fn named(&self, name: &[u8]) -> impl Iterator<Item = &Arc<User>> + use<'_> {
+        let name = str::from_utf8(name).unwrap_or_default();
+        self.by_name.get(name).map(|(_, user)| user).into_iter().chain(self.changing.get(name))
     }
 }
 
@@ -233,9 +240,13 @@ mod tests {
     #[test]
     fn user_line_round_trips() {
         let prefixes = ["a/b", "a/", "x* #\"\u{e9}\n"].map(Bytes::from).to_vec();
-        let user =
-            User::new("web", Credential::of_token(b"secret"), parse_rights("write,read").unwrap(), prefixes)
-                .unwrap();
+        let user = User::new(
+            "web",
+            Credential::of_token(b"secret"),
+            Rights::from_words("write,read").unwrap(),
+            prefixes,
+        )
+        .unwrap();
         let users = Users::parse(&format!("# comment\r\n\r\n  {user} \r\n")).unwrap();
         assert_eq!(users.iter().collect::<Vec<_>>(), [(3, &user)]);
         assert_eq!(user.prefixes.len(), 2);
@@ -248,7 +259,7 @@ mod tests {
     #[test]
     fn default_password_has_all_rights_and_survives_a_reload_unless_it_changes() {
         let load = |password: &str| Users::default().with_default_password(password.as_bytes());
-        let user = Arc::clone(load("secret").unwrap().named(b"default").unwrap());
+        let user = Arc::clone(load("secret").unwrap().named(b"default").next().unwrap());
         assert!(user.credential.verify(b"secret") && !user.credential.is_slow());
         assert_eq!(user.grants(), "read,write,admin");
         assert!(

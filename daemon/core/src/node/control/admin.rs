@@ -10,6 +10,7 @@ use haystack_wire::ids::LogIndex;
 use haystack_wire::link::LinkId;
 use haystack_wire::message::admin::AdminReply;
 use haystack_wire::message::maintenance::LEVEL_RESTORE;
+use haystack_wire::message::shared::LEVEL_SHARED;
 use haystack_wire::message::{PeerMessage, ServerMessage};
 
 use super::Context;
@@ -162,11 +163,14 @@ impl AdminRequests {
             .and_then(|ballot| cx.transport.link_to(ballot.node))
             .ok_or_else(|| no_coordinator(cx, cluster))?;
         self.last_mark += 1;
-        let level =
-            if let Request::SetSplitting(setting) = request { level_of(setting) } else { LEVEL_RESTORE };
+        let level = match request {
+            Request::SetSplitting(setting) => level_of(setting),
+            Request::Configure(_) => LEVEL_SHARED,
+            Request::Admin(_) | Request::Maintain(..) => LEVEL_RESTORE,
+        };
         let message = match request {
             Request::Admin(request) => PeerMessage::Order { mark: self.last_mark, request: request.clone() },
-            Request::Maintain(..) | Request::SetSplitting(_)
+            Request::Maintain(..) | Request::SetSplitting(_) | Request::Configure(_)
                 if let Some(old) =
                     coordinator.filter(|ballot| cluster.profiles().supported_by(ballot.node) < level) =>
             {
@@ -176,6 +180,9 @@ impl AdminRequests {
                 )));
             }
             Request::SetSplitting(setting) => PeerMessage::SetSplitting { mark: self.last_mark, setting },
+            Request::Configure(change) => {
+                PeerMessage::Configure { mark: self.last_mark, change: Box::new(change.clone()) }
+            }
             Request::Maintain(client, request) => {
                 PeerMessage::Maintain { mark: self.last_mark, client, request }
             }

@@ -16,6 +16,7 @@ mod membership;
 mod names;
 mod profiles;
 mod releases;
+mod shared;
 mod vetting;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,7 +26,6 @@ use std::time::Duration;
 
 use haystack_wire::Instant;
 use haystack_wire::ids::{Ballot, ClusterId, Epoch, GroupId, HistoryId, LinkEnd, NodeId};
-use haystack_wire::keys::KeyRing;
 use haystack_wire::link::LinkId;
 use haystack_wire::message::PeerMessage;
 use haystack_wire::message::admin::ClusterEvent;
@@ -61,6 +61,7 @@ pub(in crate::node) use membership::{Liveness, node_info};
 use names::Names;
 use profiles::Profiles;
 use releases::Outdated;
+use shared::SharedCopy;
 
 /// Interval between keepalives to peers that the failure detector does not watch. A peer counts as silent only after
 /// three such intervals.
@@ -95,6 +96,7 @@ pub(in crate::node) struct Cluster {
     fence: Fence,
     names: Names,
     profiles: Profiles,
+    shared: SharedCopy,
     gateways: Gateways,
     checkups: Checkups,
     outdated: Outdated,
@@ -127,8 +129,8 @@ impl Cluster {
             vetting: Vetting::new(identity.node, Situation::default(), 0, now),
             profiles: Profiles::new(identity.node, config.feature_level),
             checkups: Checkups::new(identity.node, &config, log.clone()),
-            // Keep no copy of the keys here: it would stay in memory after a key rotation.
-            config: Config { keys: KeyRing::empty(), ..config },
+            shared: SharedCopy::new(identity.node, &config),
+            config: config.without_secrets(),
             local: LinkEnd { node: identity.node, boot: identity.boot },
             log,
             rng: rng.fork(),
@@ -153,6 +155,8 @@ impl Cluster {
     }
 
     pub(super) fn start(&mut self, cx: &mut Context<'_>) {
+        // The stored keys must be in effect before the first peer is dialed.
+        self.apply_shared(cx);
         if let Some(journal) = cx.worker.journal_mut()
             && journal.metadata().map.as_ref().is_some_and(|map| Some(map.cluster) != self.id())
         {
@@ -201,6 +205,7 @@ impl Cluster {
             self.advance_fork(cx);
             self.advance_fence(cx);
             self.profiles.handle_tick(cx, self.map.as_deref());
+            self.review_shared(cx);
             if let (Some(journal), Some(boot)) =
                 (cx.worker.journal_mut(), self.membership.swim().and_then(|swim| swim.later_boot()))
             {
@@ -240,6 +245,8 @@ impl Cluster {
         cx.worker.schedule_memory_review();
         self.profiles.handle_link_up(cx, link, node);
         self.introduce(cx, link);
+        self.shared.handle_link_up(cx, link, node);
+        self.review_shared(cx);
         self.events.emit(Event::Peer { node, addr, up: true });
     }
 
@@ -260,6 +267,7 @@ impl Cluster {
         self.profiles.handle_link_down(cx, node);
         self.gateways.primary.forget(node);
         self.checkups.handle_link_down(node);
+        self.shared.handle_link_down(node);
         self.bootstrap.on_down(node);
         self.events.emit(Event::Peer { node, addr, up: false });
     }
@@ -282,6 +290,7 @@ impl Cluster {
                     self.review_gateways(cx);
                 }
             }
+            PeerMessage::Shared(message) => self.handle_shared(cx, from, *message),
             PeerMessage::Inventory(inventory) => self.handle_inventory(cx, from, *inventory),
             PeerMessage::Misaddressed { addr } => self.on_misaddressed(cx.now, from, addr),
             PeerMessage::Beat(beat) => self.membership.handle_beat(cx.now, from, beat),
@@ -484,6 +493,10 @@ impl Cluster {
 
     pub(in crate::node) const fn profiles(&self) -> &Profiles {
         &self.profiles
+    }
+
+    pub(in crate::node) const fn shared(&self) -> &SharedCopy {
+        &self.shared
     }
 
     pub(in crate::node) const fn bootstrap(&self) -> &Bootstrap {

@@ -1,6 +1,7 @@
 //! Runs the [`Coordinator`] while this node leads the directory.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use haystack_wire::Instant;
@@ -10,6 +11,7 @@ use haystack_wire::message::directory::NodeState;
 use haystack_wire::message::maintenance::{ClusterMode, LEVEL_MAX, Maintenance};
 use haystack_wire::message::membership::MemberState;
 use haystack_wire::message::plan::{Order, Plans};
+use haystack_wire::message::shared::{Change, LEVEL_SHARED};
 use haystack_wire::message::splitting::{LoadReport, Oversized, SplitReason, SplitSetting};
 use haystack_wire::message::view::{GroupReport, ViewMessage};
 
@@ -21,6 +23,7 @@ use crate::directory::health::{Health, MemberStatus};
 use crate::directory::machine::{DirectoryCommand, DirectoryMachine, Effect, News};
 use crate::directory::mode::{mode_with_setting, next_mode};
 use crate::directory::placement::preferred_leaders;
+use crate::directory::shared::{Holder, Situation, command_for};
 use crate::directory::{Coordinator, removed_members};
 use crate::mutation::mutated;
 
@@ -34,6 +37,7 @@ pub(super) enum Request<'a> {
     /// A maintenance request, with the ID of the client that sent it.
     Maintain(NodeId, Maintenance),
     SetSplitting(SplitSetting),
+    Configure(&'a Change),
 }
 
 /// How the coordinator handles an admin request.
@@ -79,7 +83,15 @@ impl CoordinatorRole {
         self.next_review = cx.worker.group(GroupId::DIRECTORY).map(|_| cx.now + REVIEW_PERIOD);
         let Some((_, directory)) = cx.worker.as_coordinator() else { return self.coordinator.resign() };
         let members = member_statuses(cx, cluster, directory);
-        let commands = DirectoryCommand::together(self.coordinator.judge(cx.now, directory, &members));
+        let mut commands = DirectoryCommand::together(self.coordinator.judge(cx.now, directory, &members));
+        // A recovered, forked or new directory takes over the version that the nodes have kept.
+        let kept = cluster.shared().config();
+        if kept.version > directory.shared().version
+            && directory.mode().level >= LEVEL_SHARED
+            && is_settled(cx)
+        {
+            commands.push(DirectoryCommand::Share(Arc::clone(kept)));
+        }
         let leaders = self.coordinator.poll_leaders(cx.now, directory, &members);
         let removed = removed_members(directory, &members, cluster.latest_history());
         for (to, message) in self.coordinator.messages(directory) {
@@ -169,6 +181,7 @@ impl CoordinatorRole {
             Request::SetSplitting(setting) => {
                 return decide_mode(directory, mode_with_setting(directory.mode(), setting));
             }
+            Request::Configure(change) => return Some(decide_shared(cx, cluster, directory, change)),
             Request::Admin(AdminRequest::Order { order, dry }) => (order, *dry),
             Request::Admin(AdminRequest::Settings) => {
                 return Some(Decision::Reply(AdminReply::Settings(directory.map()?.settings)));
@@ -232,6 +245,41 @@ fn decide_mode(
     })
 }
 
+fn decide_shared(
+    cx: &Context<'_>,
+    cluster: &Cluster,
+    directory: &DirectoryMachine,
+    change: &Change,
+) -> Decision {
+    let peers = cluster.liveness(cx.now, cx.transport);
+    let records = directory.map().into_iter().flat_map(|map| &map.nodes);
+    let admitted = records.filter(|record| record.state != NodeState::Gone).map(|record| record.info.node);
+    let joining = cluster.membership().members().filter(|member| member.state == MemberState::Alive);
+    let nodes: BTreeSet<NodeId> = admitted.chain(joining.map(|member| member.node)).collect();
+    let holder = |node| Holder {
+        name: cluster.name_of(node),
+        holding: cluster.shared().holding_of(node).filter(|_| peers.responds(node)),
+    };
+    let situation = Situation {
+        directory,
+        is_settled: is_settled(cx),
+        newest: std::cmp::max_by_key(cluster.shared().config(), directory.shared(), |it| it.version),
+        keys: cluster.shared().keys(),
+        nodes: nodes.into_iter().map(holder).collect(),
+        unix_ms: cx.worker.unix_ms(cx.now),
+        mutations: cluster.config().mutations,
+    };
+    match command_for(change, &situation) {
+        Ok(command) => Decision::Propose { command, done: "the change is in effect".to_owned() },
+        Err(reply) => Decision::Reply(reply),
+    }
+}
+
+/// Whether the local replica of the directory has applied its whole log.
+fn is_settled(cx: &Context<'_>) -> bool {
+    cx.worker.group(GroupId::DIRECTORY).is_some_and(|own| own.broadcast().applied() == own.broadcast().len())
+}
+
 fn request_leaders(cx: &mut Context<'_>, cluster: &Cluster, leaders: Vec<(GroupId, NodeId)>) {
     for (group, node) in leaders {
         let replicas = cluster.map().and_then(|map| map.replicas_of(group)).unwrap_or_default();
@@ -249,9 +297,7 @@ fn member_statuses(
     let versions = cluster.config().links.versions;
     // An unapplied entry may raise the feature level before a new node's admission is applied. So while any entry is
     // unapplied, require the highest level that this node supports.
-    let is_settled =
-        cx.worker.group(GroupId::DIRECTORY).is_some_and(|own| own.broadcast().unapplied_bytes() == 0);
-    let level = if is_settled { directory.mode().level } else { cluster.config().feature_level };
+    let level = if is_settled(cx) { directory.mode().level } else { cluster.config().feature_level };
     let mut statuses = BTreeMap::new();
     for member in membership.members() {
         let is_compatible = member.versions.0 <= versions.max

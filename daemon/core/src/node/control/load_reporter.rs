@@ -69,7 +69,7 @@ impl LoadReporter {
         }
         self.is_due = false;
         let report = LoadReport {
-            memory_limit: cluster.config().memory_limit,
+            memory_limit: cx.worker.memory_limit(),
             processor_percent: self.processor_percent,
             has_backup: now < self.backup_until,
             partitions: cx.worker.partition_reports(),

@@ -169,6 +169,7 @@ impl StatusCollector {
         status.counters.push(("limits.value_bytes".to_owned(), value_limit as u64));
         status.counters.extend(cx.worker.unix_ms(cx.now).map(|time| (CLOCK_COUNTER.to_owned(), time)));
         status.counters.extend(cx.worker.mode().settings_to_counters());
+        status.counters.extend(cluster.shared().config().summary().to_counters());
         status.counters.extend(self.oversized.drain(..).map(Oversized::to_counter));
         status.counters.extend(cluster.split_counters());
         let restore = cx.worker.mode().restore;

@@ -57,6 +57,7 @@ impl Cluster {
         self.events.publish(cx.now, ClusterEvent::Map { epoch: map.epoch });
         self.update_links(cx);
         self.update_beacon(cx);
+        self.review_shared(cx);
         if let Some(previous) = previous.filter(|_| cx.worker.as_coordinator().is_some()) {
             push_splits(cx, &previous, &map);
         }

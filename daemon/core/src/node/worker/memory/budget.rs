@@ -73,6 +73,10 @@ impl Budget {
         Self { me, limit, withheld: 0, peers: BTreeMap::new(), accounts: BTreeMap::new(), mode: Mode::Stale }
     }
 
+    pub(super) const fn set_limit(&mut self, limit: u64) {
+        self.limit = limit;
+    }
+
     pub(super) const fn withhold(&mut self, bytes: u64) {
         self.withheld = bytes;
         self.invalidate();

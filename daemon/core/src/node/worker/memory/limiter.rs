@@ -50,13 +50,22 @@ impl MemoryLimiter {
             log,
             budget: Budget::new(me, limit),
             guard: CeilingGuard::new(config.memory.clone()),
-            step: limit.min(config.memory.ceiling()) / STEPS,
+            step: step_of(config),
             sent: BTreeMap::new(),
             drift: 0,
             logged: Pressure::Normal,
             next_write_warning: Instant::ZERO,
             next_copy_warning: Instant::ZERO,
         }
+    }
+
+    /// Follows a change of the limit. The next review tells every peer.
+    pub(in crate::node) fn set_limit(&mut self, config: &Config) {
+        self.limit = config.memory_limit;
+        self.step = step_of(config);
+        self.budget.set_limit(self.limit);
+        self.sent.clear();
+        self.invalidate();
     }
 
     /// This node's usage.
@@ -199,6 +208,10 @@ impl MemoryLimiter {
             }
         }
     }
+}
+
+fn step_of(config: &Config) -> u64 {
+    config.memory_limit.min(config.memory.ceiling()) / STEPS
 }
 
 /// The sum of the differences between two reports, partition by partition.

@@ -1,0 +1,202 @@
+//! The coordinator's checks of a change of the shared configuration (docs/internals/shared-config.md).
+
+use std::sync::Arc;
+
+use haystack_instrument::mutated;
+use haystack_instrument::mutation::Mutations;
+use haystack_wire::codec::Encode as _;
+use haystack_wire::keys::{KEY_BYTES, KeyId, KeyRing};
+use haystack_wire::message::admin::AdminReply;
+use haystack_wire::message::shared::{
+    Change, Holding, LEVEL_SHARED, MEMORY_LIMIT_MIN, RETIRED_KEYS_MAX, Ring, Rotation, SHARED_BYTES_MAX,
+    SharedConfig, User, UserEntry,
+};
+
+use crate::machine::{DirectoryCommand, DirectoryMachine};
+
+/// What the coordinator knows when it checks a change.
+#[derive(Debug)]
+pub struct Situation<'a> {
+    /// The directory.
+    pub directory: &'a DirectoryMachine,
+    /// Whether the directory has applied its whole log. Only then does a new entry follow exactly the checked state.
+    pub is_settled: bool,
+    /// The newest version that this node knows. After a forced recovery, it can be newer than the directory's.
+    pub newest: &'a SharedConfig,
+    /// The keys in effect on this node.
+    pub keys: &'a KeyRing,
+    /// Every node of the cluster, including this one.
+    pub nodes: Vec<Holder<'a>>,
+    /// The wall clock, in milliseconds since 1970.
+    pub unix_ms: Option<u64>,
+    /// The rules that a test breaks.
+    pub mutations: Mutations,
+}
+
+/// A node, and what it has reported.
+#[derive(Debug)]
+pub struct Holder<'a> {
+    /// Its name.
+    pub name: String,
+    /// `None` if it does not answer.
+    pub holding: Option<&'a Holding>,
+}
+
+/// The command that makes a change.
+///
+/// # Errors
+/// The reply, if no command is needed or allowed.
+pub fn command_for(change: &Change, situation: &Situation<'_>) -> Result<DirectoryCommand, AdminReply> {
+    let Situation { directory, newest, .. } = *situation;
+    if !situation.is_settled && !mutated!(situation, ChangeUnsettled) {
+        return Err(AdminReply::Again("another change is being decided".to_owned()));
+    }
+    if let Change::Settings { expected, new } = change {
+        expect(directory.map().map(|map| &map.settings), Some(expected))?;
+        return Ok(DirectoryCommand::Set(*new));
+    }
+    if directory.mode().level < LEVEL_SHARED {
+        return Err(AdminReply::Refused(format!(
+            "this needs feature level {LEVEL_SHARED}, and the cluster is at {}: run `haystackctl upgrade finalize`",
+            directory.mode().level
+        )));
+    }
+    // A forced recovery can lose versions that an absent node still has. Counting by the clock keeps later ones higher.
+    let version = (newest.version + 1).max(situation.unix_ms.unwrap_or(0));
+    let mut next = SharedConfig { version, ..newest.clone() };
+    match change {
+        Change::User { name, expected, new } => {
+            expect(newest.entry(name), expected.as_ref())?;
+            set_user(&mut next.users, name, new.as_ref()).map_err(AdminReply::Refused)?;
+        }
+        Change::MemoryLimit(Some(..MEMORY_LIMIT_MIN)) => {
+            return Err(AdminReply::Refused(format!(
+                "memory_limit must be at least {MEMORY_LIMIT_MIN} bytes"
+            )));
+        }
+        Change::MemoryLimit(limit) => next.memory_limit = *limit,
+        Change::Rotate { expected, seed, skips_absent } => {
+            expect(&situation.keys.cluster_keys().collect::<Vec<_>>(), expected)?;
+            let ring = next_ring(newest.ring.as_ref(), situation.keys, seed).map_err(AdminReply::Refused)?;
+            if !mutated!(situation, RotationUnchecked) {
+                check_nodes(situation, &ring, *skips_absent)?;
+            }
+            next.ring = Some(ring);
+        }
+        Change::Backups { expected, new } => {
+            expect(&newest.backups, expected)?;
+            next.backups = new.clone();
+        }
+        Change::Confirm => {
+            await_stored(situation)?;
+            return Err(AdminReply::Done(names(situation, |holding| holding.is_none())));
+        }
+        _ => return Err(AdminReply::Refused("the coordinator does not support this change".to_owned())),
+    }
+    // Only a user can make it grow without a bound. Nothing else is refused, so that a revocation always works.
+    let is_revocation =
+        matches!(change, Change::User { new, .. } if new.as_ref().is_none_or(|it| it.user.hashes.is_empty()));
+    let limit = if is_revocation { 2 * SHARED_BYTES_MAX } else { SHARED_BYTES_MAX };
+    if matches!(change, Change::User { .. }) && next.encoded_len() > limit.max(newest.encoded_len()) {
+        return Err(AdminReply::Refused(format!(
+            "the cluster's users would exceed {SHARED_BYTES_MAX} bytes: remove some, and forget removed ones with \
+             `haystackctl user reset`"
+        )));
+    }
+    Ok(DirectoryCommand::Share(Arc::new(next)))
+}
+
+/// The caller has built its change on `expected`. If that is outdated, it must read again, or it would undo another change.
+fn expect<T: PartialEq>(actual: T, expected: T) -> Result<(), AdminReply> {
+    if actual == expected { Ok(()) } else { Err(AdminReply::Again("another change came first".to_owned())) }
+}
+
+fn set_user(users: &mut Vec<UserEntry>, name: &str, new: Option<&UserEntry>) -> Result<(), String> {
+    User::check_name(name)?;
+    if new.is_some_and(|entry| entry.user.name != name) {
+        return Err("the change names two different users".to_owned());
+    }
+    users.retain(|entry| entry.user.name != name);
+    users.extend(new.cloned());
+    users.sort_by(|a, b| a.user.name.cmp(&b.user.name));
+    Ok(())
+}
+
+/// The ring after the next step of a rotation. `keys` are in effect, and come from the key file if that is newer.
+fn next_ring(shared: Option<&Ring>, keys: &KeyRing, seed: &[u8; KEY_BYTES]) -> Result<Ring, String> {
+    let shared_keys: Vec<KeyId> =
+        shared.and_then(Ring::keys).iter().flat_map(KeyRing::cluster_keys).collect();
+    let rotation =
+        shared.and_then(|ring| ring.rotation).filter(|_| keys.cluster_keys().eq(shared_keys.clone()));
+    let lines: Vec<String> = keys.cluster_lines().collect();
+    let (text, rotation) = match (&lines[..], rotation, keys.next_cluster_key(seed)) {
+        ([old], _, Some(new)) => (format!("{old}{new}"), Some(Rotation { seed: *seed, is_promoted: false })),
+        ([old, new], Some(Rotation { seed, is_promoted: false }), _) => {
+            (format!("{new}{old}"), Some(Rotation { seed, is_promoted: true }))
+        }
+        ([new, _], Some(_), _) => (new.clone(), None),
+        ([], ..) => {
+            return Err(
+                "the cluster has no key: set `key_file` on all nodes, and restart them together".to_owned()
+            );
+        }
+        _ => {
+            return Err(
+                "the key files have two keys: first complete that rotation with `haystackctl key remove`"
+                    .to_owned(),
+            );
+        }
+    };
+    let mut ring =
+        Ring { text, rotation, retired: shared.map(|ring| ring.retired.clone()).unwrap_or_default() };
+    let kept: Vec<KeyId> = ring.keys().iter().flat_map(KeyRing::cluster_keys).collect();
+    ring.retired.extend(shared_keys.into_iter().filter(|key| !kept.contains(key)));
+    while ring.retired.len() > RETIRED_KEYS_MAX {
+        // The first key stays, since it is the one that old files are most likely to have.
+        ring.retired.remove(1);
+    }
+    Ok(ring)
+}
+
+/// Checks that every node can keep its links while the nodes move to `ring`, each at its own time.
+///
+/// Two nodes can talk if each accepts the other's primary key. So every node must already accept the new primary key, and
+/// the new ring must have every node's primary key. This must also hold after a restart, so the previous step must be on disk.
+fn check_nodes(situation: &Situation<'_>, ring: &Ring, skips_absent: bool) -> Result<(), AdminReply> {
+    let absent = names(situation, |holding| holding.is_none());
+    if !absent.is_empty() && !skips_absent {
+        return Err(AdminReply::Refused(format!(
+            "no answer from {absent}, which this step could cut off. Start or remove each such node, and repeat the \
+             command. With --skip-absent, it cannot return until it has the new key file"
+        )));
+    }
+    await_stored(situation)?;
+    let next: Vec<KeyId> = ring.keys().iter().flat_map(KeyRing::cluster_keys).collect();
+    let has_primary_of =
+        |keys: &[KeyId], other: &[KeyId]| other.first().is_some_and(|key| keys.contains(key));
+    let fits = |keys: &[KeyId]| has_primary_of(keys, &next) && has_primary_of(&next, keys);
+    match names(situation, |holding| holding.is_some_and(|it| !fits(&it.keys))) {
+        others if others.is_empty() => Ok(()),
+        others => Err(AdminReply::Refused(format!(
+            "the key file of {others} has other keys, so this step would cut it off: give it the `key_file` of the other \
+             nodes, and reload it"
+        ))),
+    }
+}
+
+fn await_stored(situation: &Situation<'_>) -> Result<(), AdminReply> {
+    let versions = situation.nodes.iter().filter_map(|node| Some(node.holding?.version));
+    let newest = versions.fold(situation.newest.version, u64::max);
+    match names(situation, |holding| holding.is_some_and(|it| it.stored < newest)) {
+        late if late.is_empty() => Ok(()),
+        late => Err(AdminReply::Again(format!("the latest change is not yet on the disk of {late}"))),
+    }
+}
+
+fn names(situation: &Situation<'_>, is_meant: impl Fn(Option<&Holding>) -> bool) -> String {
+    let meant = situation.nodes.iter().filter(|node| is_meant(node.holding));
+    let mut names: Vec<&str> = meant.map(|node| node.name.as_str()).collect();
+    names.sort_unstable();
+    names.dedup();
+    names.join(", ")
+}

@@ -1,0 +1,270 @@
+//! This node's copy of the shared configuration (docs/internals/shared-config.md).
+//!
+//! Replicas of the directory read new versions from their log. All linked nodes tell each other which version they hold,
+//! and pull a newer one. A version therefore spreads without the directory's majority, and no node goes back to an older one.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use haystack_wire::Instant;
+use haystack_wire::frame::Class;
+use haystack_wire::ids::{ClusterId, GroupId, NodeId};
+use haystack_wire::keys::KeyRing;
+use haystack_wire::link::{Features, LinkId};
+use haystack_wire::message::PeerMessage;
+use haystack_wire::message::directory::PartitionMap;
+use haystack_wire::message::health::{Concern, Finding};
+use haystack_wire::message::shared::{Holding, LocalConfig, Reading, SharedConfig, SharedMessage};
+use haystack_wire::seal::SealError;
+
+use super::Cluster;
+use crate::config::Config;
+use crate::group::{Group, Machine};
+use crate::mutation::mutated;
+use crate::node::control::Context;
+use crate::node::types::Event;
+
+/// How long a node with a map waits to hear from a majority of the directory, before it serves with the newest version that
+/// it could reach.
+const PATIENCE: Duration = Duration::from_secs(3);
+/// After this time without an answer, the node asks the next peer that has a newer version.
+const PULL_TIMEOUT: Duration = Duration::from_secs(1);
+
+#[derive(Debug)]
+struct Peer {
+    link: LinkId,
+    /// False if the peer's release has no shared configuration.
+    understands: bool,
+    sent: Option<Holding>,
+    received: Option<Holding>,
+}
+
+#[derive(Debug)]
+pub(in crate::node) struct SharedCopy {
+    me: NodeId,
+    shared: Arc<SharedConfig>,
+    local: LocalConfig,
+    /// The keys and the limit that apply unless the shared configuration sets them.
+    file_keys: KeyRing,
+    own_limit: u64,
+    /// The keys in effect.
+    keys: KeyRing,
+    findings: Vec<Finding>,
+    holding: Holding,
+    peers: BTreeMap<NodeId, Peer>,
+    /// The peer that was last asked for its copy, and when another may be asked.
+    pulled: Option<(NodeId, Instant)>,
+    first_map_at: Option<Instant>,
+    is_informed: bool,
+}
+
+impl SharedCopy {
+    pub(super) fn new(me: NodeId, config: &Config) -> Self {
+        let shared =
+            if mutated!(config, SharedForgotten) { Arc::default() } else { Arc::clone(&config.shared) };
+        Self {
+            me,
+            holding: Holding { cluster: None, version: shared.version, stored: 0, keys: Vec::new() },
+            shared,
+            local: config.local.clone(),
+            file_keys: config.keys.clone(),
+            own_limit: config.memory_limit,
+            keys: config.keys.clone(),
+            findings: Vec::new(),
+            peers: BTreeMap::new(),
+            pulled: None,
+            first_map_at: None,
+            is_informed: mutated!(config, ServesUninformed),
+        }
+    }
+
+    pub(in crate::node) const fn config(&self) -> &Arc<SharedConfig> {
+        &self.shared
+    }
+
+    pub(in crate::node) const fn keys(&self) -> &KeyRing {
+        &self.keys
+    }
+
+    pub(in crate::node) const fn is_informed(&self) -> bool {
+        self.is_informed
+    }
+
+    /// The edits of the host's files that are not in effect, and the settings that the host cannot follow.
+    pub(in crate::node) fn findings(&self) -> &[Finding] {
+        &self.findings
+    }
+
+    /// What this node or a linked peer holds.
+    pub(in crate::node) fn holding_of(&self, node: NodeId) -> Option<&Holding> {
+        if node == self.me { Some(&self.holding) } else { self.peers.get(&node)?.received.as_ref() }
+    }
+
+    /// The configuration without the keys, which would make an administrator's client key as strong as the cluster key.
+    pub(in crate::node) fn reading(&self) -> Reading {
+        let mut shared = SharedConfig::clone(&self.shared);
+        shared.ring.iter_mut().for_each(|ring| ring.text.clear());
+        Reading { shared, local: self.local.clone(), keys: self.holding.keys.clone() }
+    }
+
+    pub(super) fn handle_link_up(&mut self, cx: &Context<'_>, link: LinkId, node: NodeId) {
+        let understands = cx.transport.endpoint().has_feature(link, Features::SHARED_CONFIG);
+        self.peers.insert(node, Peer { link, understands, sent: None, received: None });
+    }
+
+    pub(super) fn handle_link_down(&mut self, node: NodeId) {
+        self.peers.remove(&node);
+    }
+
+    /// Puts the shared configuration and the host's own into effect.
+    fn apply(&mut self, cx: &mut Context<'_>) {
+        let keys = self.shared.keys_over(&self.file_keys);
+        if keys.cluster_keys().ne(self.keys.cluster_keys())
+            && cx.transport.set_keys(cx.now, keys.clone()).is_ok()
+        {
+            self.keys = keys;
+        }
+        self.holding.version = self.shared.version;
+        self.holding.keys = self.keys.cluster_keys().collect();
+        let limit = self.shared.memory_limit.unwrap_or(self.own_limit);
+        cx.worker.set_memory_limit(limit);
+        let users =
+            self.local.users.iter().flatten().filter(|user| self.shared.ignores_user(user)).count() as u64;
+        let findings = [
+            (Concern::IgnoredUsers, Some(users).filter(|count| *count > 0)),
+            (Concern::IgnoredKeys, self.shared.ignores_keys(&self.file_keys).then_some(0)),
+            (Concern::IgnoredMemoryLimit, self.local.memory_limit.filter(|own| *own != limit)),
+        ];
+        self.findings = findings
+            .into_iter()
+            .filter_map(|(concern, amount)| Some(Finding { concern, amount: amount? }))
+            .collect();
+    }
+
+    /// The version that a peer of this cluster holds.
+    fn version_of(&self, peer: &Peer) -> Option<u64> {
+        let holding = peer.received.as_ref()?;
+        (holding.cluster.is_some() && holding.cluster == self.holding.cluster).then_some(holding.version)
+    }
+
+    /// Tells the peers what this node holds, and asks one for a newer version. Returns whether there is such a version.
+    fn exchange(&mut self, cx: &mut Context<'_>, cluster: Option<ClusterId>) -> bool {
+        self.holding.cluster = cluster;
+        for (node, peer) in self.peers.iter_mut().filter(|(_, peer)| peer.understands) {
+            let is_news = peer
+                .sent
+                .as_ref()
+                .is_none_or(|sent| *sent != self.holding && cx.transport.hears(cx.now, *node));
+            if is_news && send(cx, peer.link, SharedMessage::Holding(self.holding.clone())) {
+                peer.sent = Some(self.holding.clone());
+            }
+        }
+        let is_newer = |(node, peer): &(&NodeId, &Peer)| {
+            self.version_of(peer) > Some(self.shared.version) && cx.transport.hears(cx.now, **node)
+        };
+        // The peers take turns, in case one cannot answer.
+        let asked = self.pulled.map(|(node, _)| node);
+        let source = self.peers.iter().filter(is_newer).min_by_key(|(node, _)| Some(**node) <= asked);
+        let Some((&node, &Peer { link, .. })) = source else { return false };
+        if self.pulled.is_none_or(|(_, until)| until <= cx.now) && send(cx, link, SharedMessage::Pull) {
+            self.pulled = Some((node, cx.now + PULL_TIMEOUT));
+        }
+        true
+    }
+
+    /// Whether the node has asked enough peers. A decided version is on a majority of the directory, which every other
+    /// majority overlaps.
+    fn has_asked_around(&mut self, cx: &Context<'_>, map: &PartitionMap) -> bool {
+        let has_answered = |peer: &Peer| !peer.understands || self.version_of(peer).is_some();
+        let replicas = &map.directory.replicas;
+        let answers = replicas
+            .iter()
+            .filter(|node| **node == self.me || self.peers.get(node).is_some_and(has_answered));
+        2 * answers.count() > replicas.len() || cx.now >= *self.first_map_at.get_or_insert(cx.now) + PATIENCE
+    }
+}
+
+fn send(cx: &mut Context<'_>, link: LinkId, message: SharedMessage) -> bool {
+    cx.transport.try_send(cx.now, link, Class::Broadcast, &PeerMessage::Shared(Box::new(message)))
+}
+
+impl Cluster {
+    /// Puts the configuration into effect, and tells the driver.
+    pub(super) fn apply_shared(&mut self, cx: &mut Context<'_>) {
+        self.shared.apply(cx);
+        self.events.emit(Event::Configured);
+    }
+
+    fn adopt_shared(&mut self, cx: &mut Context<'_>, shared: Arc<SharedConfig>) {
+        if shared.version > self.shared.shared.version {
+            self.shared.shared = shared;
+            self.apply_shared(cx);
+        }
+    }
+
+    /// Follows the local replica of the directory and the peers.
+    pub(in crate::node) fn review_shared(&mut self, cx: &mut Context<'_>) {
+        if let Some(Machine::Directory { machine, .. }) =
+            cx.worker.group(GroupId::DIRECTORY).map(Group::machine)
+        {
+            let decided = Arc::clone(machine.shared());
+            self.adopt_shared(cx, decided);
+        }
+        let is_behind = self.shared.exchange(cx, self.id());
+        if !self.shared.is_informed
+            && self.map.as_ref().is_some_and(|map| self.shared.has_asked_around(cx, map))
+            && !is_behind
+        {
+            self.shared.is_informed = true;
+            self.events.emit(Event::Configured);
+        }
+    }
+
+    pub(super) fn handle_shared(&mut self, cx: &mut Context<'_>, from: NodeId, message: SharedMessage) {
+        let copy = &mut self.shared;
+        let Some(peer) = copy.peers.get(&from) else { return };
+        let link = peer.link;
+        let is_member = copy.version_of(peer).is_some();
+        match message {
+            SharedMessage::Holding(holding) => {
+                copy.peers.entry(from).and_modify(|peer| peer.received = Some(holding));
+            }
+            SharedMessage::Pull if is_member => {
+                send(cx, link, SharedMessage::Copy(SharedConfig::clone(&copy.shared)));
+            }
+            SharedMessage::Copy(shared) if is_member => {
+                copy.pulled = None;
+                self.adopt_shared(cx, Arc::new(shared));
+            }
+            SharedMessage::Pull | SharedMessage::Copy(_) => {}
+        }
+        self.review_shared(cx);
+    }
+
+    pub(in crate::node) fn handle_shared_stored(&mut self, cx: &mut Context<'_>, version: u64) {
+        self.shared.holding.stored = version;
+        self.review_shared(cx);
+    }
+
+    pub(in crate::node) fn set_file_keys(
+        &mut self,
+        cx: &mut Context<'_>,
+        keys: KeyRing,
+    ) -> Result<(), SealError> {
+        // Encryption is on or off for the life of the process.
+        if keys.is_cluster() != self.shared.file_keys.is_cluster() || keys.is_cluster() == keys.is_empty() {
+            return Err(SealError::UnknownKey);
+        }
+        self.shared.file_keys = keys;
+        self.apply_shared(cx);
+        self.review_shared(cx);
+        Ok(())
+    }
+
+    pub(in crate::node) fn set_local(&mut self, cx: &mut Context<'_>, local: LocalConfig, memory_limit: u64) {
+        self.shared.local = local;
+        self.shared.own_limit = memory_limit;
+        self.apply_shared(cx);
+    }
+}
