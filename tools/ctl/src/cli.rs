@@ -3,6 +3,7 @@
 mod admin;
 mod backup;
 mod data;
+mod groups;
 mod init;
 mod key;
 mod kubernetes;
@@ -11,6 +12,7 @@ mod lock;
 mod migrate;
 mod restore;
 mod txn;
+mod user;
 mod verify;
 mod watch;
 
@@ -39,14 +41,16 @@ pub(crate) use admin::{
 };
 pub(crate) use backup::Backup;
 pub(crate) use data::{Cas, Db, Delete, Dump, Expire, Get, Incr, List, OneKey, Put, ttl_ms};
+use groups::COMMANDS;
 pub(crate) use init::{Bundle, Certificate, Init, Install, OwnCertificate};
-pub(crate) use key::{KeyChange, KeyClient, KeyCommand};
+pub(crate) use key::{KeyChange, KeyClient, KeyCommand, KeyRotate};
 pub(crate) use kubernetes::{Kubernetes, KubernetesCommand, Pod};
 pub(crate) use load::{Format, Load};
 pub(crate) use lock::Lock;
 pub(crate) use migrate::{Migration, Redis};
 pub(crate) use restore::Restore;
 pub(crate) use txn::Txn;
+pub(crate) use user::{User, UserCommand};
 pub(crate) use verify::Verify;
 pub(crate) use watch::Watch;
 
@@ -175,7 +179,7 @@ pub(crate) enum Command {
     Plans(Plans),
     /// Cancel a plan that is not yet decided
     Abort(Abort),
-    /// Show or change cluster-wide settings: repairs, splits, read leases
+    /// Show or change cluster-wide settings: memory, repairs, splits, read leases
     Config(Config),
     /// Check whether it is safe to restart the next node; exit 1 if not
     RollingCheck(RollingCheck),
@@ -193,6 +197,8 @@ pub(crate) enum Command {
     Certificate(Certificate),
     /// Create and rotate encryption keys
     Key(Key),
+    /// Manage the users of the Redis port on all nodes
+    User(User),
     /// Bootstrap a new, empty cluster after the data of all nodes was lost
     Found(Found),
     /// Run a step in the life of a pod of the Helm chart
@@ -350,10 +356,21 @@ pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Asked, F
             Ok(Asked::Command(Box::new(command), options))
         }
         Err(error) => match error.kind {
-            ErrorKind::HelpDisplayed => Ok(Asked::Text(error.message)),
+            ErrorKind::HelpDisplayed => Ok(Asked::Text(groups::regroup(&error.message))),
             // In this case clap's message is the entire help text.
             ErrorKind::MissingArgumentOrSubcommand => {
-                Err(Failure::usage(format!("missing command\n\n{}", error.message)))
+                Err(Failure::usage(format!("missing command\n\n{}", groups::regroup(&error.message))))
+            }
+            // The usual error would repeat the argument, which may be a password.
+            ErrorKind::UnknownArgument
+                if ["user add", "user passwd"]
+                    .iter()
+                    .any(|it| error.message.contains(&format!("haystackctl {it} "))) =>
+            {
+                Err(Failure::usage(
+                    "unexpected argument. A password cannot be an argument, because other users can see those: use \
+                     `--password-file FILE`, or `--password-file -` to type it. --help lists the options",
+                ))
             }
             ErrorKind::UnknownArgument if let Some(problem) = misplaced(&args, &error) => {
                 Err(Failure::usage(problem))
@@ -391,9 +408,9 @@ fn near_miss(error: &Error) -> String {
     let known: &[&str] = if word.starts_with('-') { &FLAGS } else { subcommands(said) };
     let meant = match (word.as_str(), did_you_mean(word, known.iter().copied())) {
         (flag, _) if FLAGS.contains(&flag) => ". It is an option of another command".to_owned(),
-        ("del", _) if known == COMMANDS => ". Did you mean `delete`?".to_owned(),
-        ("decr", _) if known == COMMANDS => ". Did you mean `incr KEY -1`?".to_owned(),
-        ("keys", _) if known == COMMANDS => ". Did you mean `list`?".to_owned(),
+        ("del", _) if known == *COMMANDS => ". Did you mean `delete`?".to_owned(),
+        ("decr", _) if known == *COMMANDS => ". Did you mean `incr KEY -1`?".to_owned(),
+        ("keys", _) if known == *COMMANDS => ". Did you mean `list`?".to_owned(),
         ("partitions", _) if known == ["replicas"] => {
             ". Did you mean `config set auto_split yes`?".to_owned()
         }
@@ -413,7 +430,8 @@ fn subcommands(message: &str) -> &'static [&'static str] {
     let usage = message.lines().find_map(|line| line.trim().strip_prefix("haystackctl "));
     match usage.and_then(|usage| usage.split(' ').next()) {
         Some("config") => &["get", "set"],
-        Some("key") => &["new", "client", "add", "use", "remove"],
+        Some("key") => &["new", "client", "rotate", "add", "use", "remove"],
+        Some("user") => &["add", "passwd", "revoke", "rights", "remove", "reset", "list"],
         Some("kubernetes") => &["init", "sidecar", "pre-stop"],
         Some("upgrade") => &["finalize"],
         Some("set") => &["replicas"],
@@ -473,59 +491,6 @@ const FLAGS: [&str; 48] = [
     "--tls-name",
 ];
 
-/// The names of the commands.
-const COMMANDS: [&str; 49] = [
-    "get",
-    "put",
-    "delete",
-    "cas",
-    "incr",
-    "ttl",
-    "expire",
-    "persist",
-    "txn",
-    "list",
-    "watch",
-    "lock",
-    "status",
-    "top",
-    "members",
-    "partitions",
-    "coordinator",
-    "where",
-    "events",
-    "wait",
-    "verify",
-    "load",
-    "import",
-    "export",
-    "dump",
-    "backup",
-    "restore",
-    "drain",
-    "keep",
-    "remove",
-    "replace",
-    "rebalance",
-    "set",
-    "split",
-    "transfer-leader",
-    "plans",
-    "abort",
-    "config",
-    "rolling-check",
-    "upgrade",
-    "recover",
-    "init",
-    "install",
-    "bundle",
-    "certificate",
-    "key",
-    "found",
-    "kubernetes",
-    "completions",
-];
-
 impl Command {
     /// Whether the command runs without contacting a daemon.
     pub(crate) const fn is_local(&self) -> bool {
@@ -535,7 +500,14 @@ impl Command {
                 | Self::Install(_)
                 | Self::Bundle(_)
                 | Self::Certificate(_)
-                | Self::Key(_)
+                | Self::Key(Key {
+                    command: KeyCommand::New(_)
+                        | KeyCommand::Client(_)
+                        | KeyCommand::Add(_)
+                        | KeyCommand::Use(_)
+                        | KeyCommand::Remove(_),
+                    ..
+                })
                 | Self::Completions(_)
                 | Self::Backup(Backup { verify: true, .. })
         )
@@ -604,6 +576,7 @@ impl Command {
             | Self::Found(Found { options, .. }) => options.clone(),
             Self::Completions(_) => Options::default(),
             Self::Upgrade(upgrade) => upgrade.all_options(),
+            Self::User(user) => user.all_options(),
             Self::Set(set) => set.all_options(),
             Self::Config(config) => config.all_options(),
             Self::Key(Key { options, command }) => command.options().clone().over(options.clone()),

@@ -21,11 +21,13 @@ mod plans;
 mod prefix;
 mod recover;
 mod rolling;
+mod shared;
 mod status;
 mod top;
 mod txn;
 mod until;
 mod upgrade;
+mod user;
 mod verify;
 mod watch;
 mod write;
@@ -93,6 +95,7 @@ pub(crate) fn run(command: &Command, context: &Context) -> Result<Exit, Failure>
         Command::Bundle(asked) => init::bundle(asked, context),
         Command::Certificate(asked) => init::certificate(asked, context),
         Command::Key(asked) => key::key(&asked.command, context),
+        Command::User(asked) => user::user(&asked.command, context),
         Command::Found(asked) => found::found(asked, context),
         Command::Kubernetes(asked) => kubernetes::kubernetes(asked, context),
         Command::Completions(asked) => output::write(asked.script().as_bytes()).map(|()| Exit::Done),

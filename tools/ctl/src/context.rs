@@ -60,6 +60,16 @@ impl Context {
         })
     }
 
+    /// The file from which the key was read.
+    pub(crate) fn key_file(&self) -> Option<&Path> {
+        self.key_file.as_deref()
+    }
+
+    /// The same options with other keys.
+    pub(crate) fn with_keys(&self, keys: KeyRing) -> Self {
+        Self { keys, ..self.clone() }
+    }
+
     /// The flags with which a suggested command reaches the same cluster.
     pub(crate) fn cluster_flags(&self) -> String {
         let mut flags = format!("--connect {}", shell_word(&self.addresses.join(",")));

@@ -205,7 +205,8 @@ pub(crate) struct ConfigGet {
 /// Arguments of `config set`.
 #[derive(Debug, StructOpt)]
 pub(crate) struct ConfigSet {
-    /// Setting name, as `config get` lists them. With auto_split, partitions split above partition_size: by default
+    /// Setting name, as `config get` lists them. memory_limit replaces that of every node's config file, without a
+    /// restart. With auto_split, partitions split above partition_size: by default
     /// 1GiB, or a quarter of the median memory limit if that is less. With read_lease (`on`, `off`, `default`, or 200ms
     /// to 1s), leaders serve reads alone, but a leader whose clock stops can return stale data
     #[structopt(value_name = "KEY")]
@@ -246,8 +247,9 @@ enum UpgradeCommand {
     /// Raise the feature level to the highest that all nodes support. Older releases cannot join afterwards. Level 2
     /// enables `restore`; level 3 enables expiry, counters, transactions, prefixes, watches and locks; level 4 enables
     /// point-in-time backups, automatic splits, larger transactions, longer times to live, and Redis's databases, data
-    /// types and pub/sub; level 5 lets Redis commands run on their partition's leader; level 6 speeds up writes to hot
-    /// keys, long strings and streams that are being trimmed
+    /// types and pub/sub; level 5 lets Redis commands run on their partition's leader; level 6 enables `user`, `key
+    /// rotate`, a cluster-wide memory_limit and scheduled backups, and speeds up writes to hot keys, long strings and streams
+    /// that are being trimmed
     Finalize(Plain),
 }
 

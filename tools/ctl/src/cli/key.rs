@@ -14,11 +14,13 @@ pub(crate) enum KeyCommand {
     New(Plain),
     /// Derive a client key from the cluster key
     Client(KeyClient),
-    /// Accept a new cluster key on this host (rotation step 1 of 3)
+    /// Replace the cluster key on all nodes while they serve, or complete an unfinished rotation
+    Rotate(KeyRotate),
+    /// Accept a new key in one key file (step 1 of 3 of a rotation by hand)
     Add(KeyChange),
-    /// Make a key primary (rotation step 2 of 3). Every node must already accept it
+    /// Make a key primary in one key file (step 2 of 3). Every node must already accept it
     Use(KeyChange),
-    /// Stop accepting a key (rotation step 3 of 3). No node or client may still use it
+    /// Remove a key from one key file (step 3 of 3). No node or client may still use it
     Remove(KeyChange),
 }
 
@@ -26,7 +28,9 @@ impl KeyCommand {
     /// The options given after the subcommand.
     pub(super) const fn options(&self) -> &Options {
         match self {
-            Self::New(Plain { options }) | Self::Client(KeyClient { options, .. }) => options,
+            Self::New(Plain { options })
+            | Self::Client(KeyClient { options, .. })
+            | Self::Rotate(KeyRotate { options, .. }) => options,
             Self::Add(change) | Self::Use(change) | Self::Remove(change) => &change.options,
         }
     }
@@ -41,6 +45,22 @@ pub(crate) struct KeyClient {
     /// Any combination of `r` (read), `w` (write) and `a` (administer). `w` also reveals values, through `cas` and `incr`
     #[structopt(long, value_name = "RIGHTS", parse(try_from_str = rights))]
     pub(crate) rights: Rights,
+    #[structopt(flatten)]
+    options: Options,
+}
+
+/// Arguments of `key rotate`.
+#[derive(Debug, StructOpt)]
+pub(crate) struct KeyRotate {
+    /// Stop while the old key still works, so that native clients can get new keys. Repeat the command without this flag
+    #[structopt(long)]
+    pub(crate) keep_old: bool,
+    /// Go on without the nodes that do not answer. They cannot return until you give them the new key file
+    #[structopt(long)]
+    pub(crate) skip_absent: bool,
+    /// Do not ask for confirmation that the keys of native clients will stop working
+    #[structopt(long)]
+    pub(crate) yes: bool,
     #[structopt(flatten)]
     options: Options,
 }

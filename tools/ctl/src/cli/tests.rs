@@ -184,13 +184,16 @@ fn every_suggested_command_and_flag_exists() {
     };
     let tool = help("haystackctl --help");
     let mut all = tool.clone() + &help("haystackctl key client --help") + &help("haystackctl key add --help");
-    for command in COMMANDS {
+    for command in COMMANDS.iter() {
         assert!(tool.contains(&format!("\n    {command} ")), "{command}: {tool}");
         all += &help(&format!("haystackctl {command} --help"));
     }
-    let listed = tool.split("SUBCOMMANDS:").nth(1).and_then(|rest| rest.split("\n\n").next()).unwrap();
+    let Err(plain) = Cli::from_iter_safe(["haystackctl", "--help"]) else { panic!("no help") };
+    let listed =
+        plain.message.split("SUBCOMMANDS:").nth(1).and_then(|rest| rest.split("\n\n").next()).unwrap();
     // The extra line is the `help` subcommand, which clap adds.
     assert_eq!(listed.trim().lines().count(), COMMANDS.len() + 1, "{listed}");
+    assert!(tool.contains("\n\n  Set up hosts:\n    init ") && tool.contains("\n\nEXIT STATUS"), "{tool}");
     for flag in FLAGS {
         assert!(all.contains(flag), "{flag}: {all}");
     }

@@ -140,9 +140,13 @@ fn ask(
     ask_with(connection, |connection| connection.admin(target, request.clone()))
 }
 
-fn ask_with(
+/// Repeats `send` while the reply says that nothing was done and that a retry may succeed.
+///
+/// # Errors
+/// If the request was refused, or its outcome is unknown.
+pub(crate) fn ask_with(
     connection: &mut Connection,
-    send: impl Fn(&mut Connection) -> Result<AdminReply, Error>,
+    mut send: impl FnMut(&mut Connection) -> Result<AdminReply, Error>,
 ) -> Result<AdminReply, Denial> {
     let timeout = connection.timeout();
     let reply = retry_until_elected(timeout, |left| {

@@ -1,5 +1,6 @@
 //! `config get` and `config set`: the cluster-wide settings.
 
+mod memory;
 mod mode;
 
 use std::time::Duration;
@@ -11,9 +12,11 @@ use haystack_status::View;
 use haystack_wire::message::directory::REPLICAS_LIMIT;
 use haystack_wire::message::maintenance::ClusterMode;
 use haystack_wire::message::plan::{Order, PLANS_LIMIT, Settings};
+use haystack_wire::message::shared::{Change, Summary};
 use serde_json::{Value, json};
 
 use super::ask::{self, Accepted};
+use super::shared::{self, Editor};
 use super::status::look;
 use crate::cli::{Config, ConfigCommand};
 use crate::context::{Context, say};
@@ -37,9 +40,12 @@ pub(crate) fn config(asked: &Config, context: &Context) -> Result<Exit, Failure>
         ConfigCommand::Get(asked) => {
             let key = asked.key.as_deref().map(known).transpose()?;
             let mut connection = context.open_for_status()?;
-            let (settings, mode, _) = newest(&mut connection, context)?;
+            let (settings, mode, view) = newest(&mut connection, context)?;
+            let summary = Summary::from_status(&view.base);
             if context.json {
-                output::json(&shape(&settings, mode))?;
+                output::json(&shape(&settings, mode, summary))?;
+            } else if key == Some(memory::KEY) {
+                output::line(&memory::text(summary.and_then(|it| it.memory_limit)))?;
             } else if let Some(key) = key.filter(|key| mode::KEYS.contains(key)) {
                 output::line(&mode::text(mode.unwrap_or_default(), key))?;
             } else {
@@ -49,6 +55,22 @@ pub(crate) fn config(asked: &Config, context: &Context) -> Result<Exit, Failure>
                         output::line(&format!("{key} = {}", mode::text(mode, key)))?;
                     }
                 }
+                if let (None, Some(summary)) = (key, summary) {
+                    output::line(&format!("{} = {}", memory::KEY, memory::text(summary.memory_limit)))?;
+                }
+            }
+        }
+        ConfigCommand::Set(asked) if asked.key == memory::KEY => {
+            let memory_limit = memory::parse(&asked.value)?;
+            let mut connection = context.open_for_status()?;
+            let (settings, mode, view) = newest(&mut connection, context)?;
+            let mut editor = Editor::over(connection, &view, context)?;
+            editor.change_with(|_, _, _| Ok(Some(Change::MemoryLimit(memory_limit))))?;
+            editor.confirm();
+            memory::report(&view, memory_limit);
+            if context.json {
+                let summary = Summary::from_status(&view.base).map(|it| Summary { memory_limit, ..it });
+                output::json(&shape(&settings, mode, summary))?;
             }
         }
         ConfigCommand::Set(asked) if mode::KEYS.contains(&asked.key.as_str()) => {
@@ -61,7 +83,7 @@ pub(crate) fn config(asked: &Config, context: &Context) -> Result<Exit, Failure>
                 .map_err(|denial| denial.failure_of_order(context))?;
             say(&format!("{} is {}: {next}", asked.key, mode::text(mode, &asked.key)));
             if context.json {
-                output::json(&shape(&settings, Some(mode)))?;
+                output::json(&shape(&settings, Some(mode), Summary::from_status(&view.base)))?;
             }
         }
         ConfigCommand::Set(asked) => {
@@ -70,17 +92,26 @@ pub(crate) fn config(asked: &Config, context: &Context) -> Result<Exit, Failure>
             with(Settings::default(), key, &asked.value)?;
             let mut connection = context.open_for_status()?;
             let (before, mode, view) = newest(&mut connection, context)?;
-            let settings = with(before, key, &asked.value)?;
+            let mut settings = with(before, key, &asked.value)?;
             if settings == before {
                 say(&format!("{key} is already {}", text(&settings, Some(key))));
+            } else if shared::is_supported(&view) {
+                Editor::over(connection, &view, context)?.change_with(|connection, target, _| {
+                    let expected =
+                        ask::settings(connection, target).map_err(|denial| denial.failure(context))?;
+                    settings = with(expected, key, &asked.value)?;
+                    Ok(Some(Change::Settings { expected, new: settings }))
+                })?;
+                say(&format!("{key} is {}: the settings are in effect", text(&settings, Some(key))));
             } else {
+                // An earlier feature level can only replace all settings, whatever they are by then.
                 let taken = ask::order(&mut connection, view.admin_target(), Order::Set(settings), false);
                 if let Accepted::Done(next) = taken.map_err(|denial| denial.failure_of_order(context))? {
                     say(&format!("{key} is {}: {next}", text(&settings, Some(key))));
                 }
             }
             if context.json {
-                output::json(&shape(&settings, mode))?;
+                output::json(&shape(&settings, mode, Summary::from_status(&view.base)))?;
             }
         }
     }
@@ -115,7 +146,7 @@ fn known(key: &str) -> Result<&'static str, Failure> {
              `haystackctl config set auto_split yes`",
         ));
     }
-    let keys = [&KEYS[..], &mode::KEYS].concat();
+    let keys = [&KEYS[..], &mode::KEYS, &[memory::KEY]].concat();
     keys.iter().copied().find(|known| *known == key).ok_or_else(|| {
         let near = did_you_mean(key, keys.iter().copied());
         Failure::usage(format!("unknown setting `{key}`{near}\nThe settings are {}", keys.join(", ")))
@@ -182,7 +213,7 @@ fn text(settings: &Settings, key: Option<&str>) -> String {
 }
 
 /// The settings as JSON (docs/reference/json.md).
-fn shape(settings: &Settings, mode: Option<ClusterMode>) -> Value {
+fn shape(settings: &Settings, mode: Option<ClusterMode>, summary: Option<Summary>) -> Value {
     let mut shape = json!({
         "min_replicas_for_writes": settings.min_replicas_for_writes,
         "repair_after_ms": settings.repair_after_ms,
@@ -194,6 +225,9 @@ fn shape(settings: &Settings, mode: Option<ClusterMode>) -> Value {
         shape["auto_split"] = mode.splitting.auto_split.into();
         shape["partition_size"] = mode.splitting.partition_size.into();
         shape["read_lease_ms"] = mode.read_lease_ms.into();
+    }
+    if let Some(summary) = summary {
+        shape[memory::KEY] = summary.memory_limit.into();
     }
     shape
 }
@@ -269,11 +303,11 @@ mod tests {
     #[test]
     fn settings_json_has_the_documented_shape() {
         assert_eq!(
-            shape(&Settings::default(), Some(ClusterMode::default())),
+            shape(&Settings::default(), Some(ClusterMode::default()), Some(Summary::default())),
             json!({
                 "min_replicas_for_writes": 1, "repair_after_ms": null, "max_concurrent_repairs": 8,
                 "snapshot_rate": 0, "pause_repairs": false, "auto_split": false, "partition_size": null,
-                "read_lease_ms": null
+                "read_lease_ms": null, "memory_limit": null
             })
         );
     }

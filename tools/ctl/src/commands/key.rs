@@ -1,6 +1,8 @@
-//! `key`: creates and rotates keys locally, without contacting a daemon.
+//! `key`: creates and rotates keys.
 
+mod file;
 mod ring;
+mod rotate;
 
 use std::io::IsTerminal as _;
 
@@ -13,7 +15,7 @@ use crate::failure::{Exit, Failure};
 use crate::output;
 use ring::Step;
 
-/// Makes a key, or changes a key file.
+/// Makes a key, rotates the cluster's, or changes a key file.
 ///
 /// # Errors
 /// If the cluster key is invalid, or the system's random source fails.
@@ -21,6 +23,7 @@ pub(crate) fn key(command: &KeyCommand, context: &Context) -> Result<Exit, Failu
     let text = match command {
         KeyCommand::New(_) => new_cluster_key(random()?),
         KeyCommand::Client(asked) => client_key(asked)?,
+        KeyCommand::Rotate(asked) => return rotate::rotate(asked, random()?, context),
         KeyCommand::Add(asked) => return ring::change(Step::Add, asked, context),
         KeyCommand::Use(asked) => return ring::change(Step::Use, asked, context),
         KeyCommand::Remove(asked) => return ring::change(Step::Remove, asked, context),

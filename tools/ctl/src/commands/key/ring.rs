@@ -1,14 +1,11 @@
 //! `key add`, `key use` and `key remove`: the steps of a key rotation in a daemon's key file. Each is idempotent.
 
-use std::fs::{self, File};
-use std::io::{self, Write as _};
-use std::os::unix::fs::{MetadataExt as _, fchown};
 use std::path::Path;
 
 use haystack_wire::keys::{KeyId, KeyRing};
 use serde_json::json;
-use tempfile::NamedTempFile;
 
+use super::file::replace;
 use crate::cli::KeyChange;
 use crate::context::{Context, read_key_file, say};
 use crate::failure::{Exit, Failure};
@@ -92,18 +89,4 @@ pub(super) fn change(step: Step, asked: &KeyChange, context: &Context) -> Result
 fn keys(lines: &[&str]) -> Vec<(usize, KeyId)> {
     let id = |line| KeyRing::from_file_text(line).ok()?.cluster_keys().next();
     lines.iter().enumerate().filter_map(|(at, line)| Some((at, id(line)?))).collect()
-}
-
-/// Replaces a file's contents atomically. Keeps its owner, group and mode, so that the daemon can still read it.
-fn replace(file: &Path, text: &str) -> io::Result<()> {
-    let file = fs::canonicalize(file)?;
-    let old = fs::metadata(&file)?;
-    let directory = file.parent().unwrap_or(&file);
-    let mut new = NamedTempFile::new_in(directory)?;
-    fchown(&new, Some(old.uid()), Some(old.gid()))?;
-    new.as_file().set_permissions(old.permissions())?;
-    new.write_all(text.as_bytes())?;
-    new.as_file().sync_all()?;
-    new.persist(&file)?;
-    File::open(directory)?.sync_all()
 }

@@ -1,0 +1,124 @@
+//! Reads and changes the cluster's shared configuration (docs/internals/shared-config.md).
+
+use haystack_client::{AdminReply, AdminTarget, Connection};
+use haystack_status::{Levels, View};
+use haystack_wire::message::shared::{Change, LEVEL_SHARED, Reading};
+
+use super::ask::{Denial, ask_with};
+use super::status::look;
+use crate::context::{Context, say};
+use crate::failure::{Exit, Failure};
+
+/// A connection to a cluster that has a shared configuration.
+pub(crate) struct Editor {
+    connection: Connection,
+    target: AdminTarget,
+    context: Context,
+}
+
+/// Whether the cluster's feature level has the shared configuration.
+pub(crate) fn is_supported(view: &View) -> bool {
+    Levels::current(&view.base).is_some_and(|level| level >= LEVEL_SHARED)
+}
+
+impl Editor {
+    /// Connects.
+    ///
+    /// # Errors
+    /// If no daemon answers, or the cluster's feature level is too low.
+    pub(crate) fn open(context: &Context) -> Result<Self, Failure> {
+        let mut connection = context.open_for_status()?;
+        let view = look(&mut connection, context.timeout).map_err(|error| context.failure(&error, false))?;
+        view.founded()?;
+        Self::over(connection, &view, context)
+    }
+
+    /// Like [`open`](Self::open), with the connection that has fetched `view`.
+    ///
+    /// # Errors
+    /// If the cluster's feature level is too low.
+    pub(crate) fn over(mut connection: Connection, view: &View, context: &Context) -> Result<Self, Failure> {
+        if !is_supported(view) {
+            return Err(Failure::new(
+                Exit::Refused,
+                format!(
+                    "refused: this needs feature level {LEVEL_SHARED}: upgrade all nodes, and run `haystackctl upgrade finalize`"
+                ),
+            ));
+        }
+        connection.set_timeout(context.timeout);
+        Ok(Self { connection, target: view.admin_target(), context: context.clone() })
+    }
+
+    /// The configuration of the connected daemon. This works without a coordinator.
+    ///
+    /// # Errors
+    /// If the daemon does not answer, or the key lacks the rights `r` and `a`.
+    pub(crate) fn read(&mut self) -> Result<Reading, Failure> {
+        read(&mut self.connection, self.target, &self.context)
+    }
+
+    /// Makes the change that `plan` derives from the present configuration, and returns whether there was one. If another
+    /// change comes first, it reads and plans again.
+    ///
+    /// # Errors
+    /// If `plan` fails, the change is refused, or its outcome is unknown.
+    pub(crate) fn change(
+        &mut self,
+        mut plan: impl FnMut(&Reading) -> Result<Option<Change>, Failure>,
+    ) -> Result<bool, Failure> {
+        self.change_with(|connection, target, context| plan(&read(connection, target, context)?))
+    }
+
+    /// Like [`change`](Self::change), for a `plan` that fetches what it needs.
+    ///
+    /// # Errors
+    /// As [`change`](Self::change).
+    pub(crate) fn change_with(
+        &mut self,
+        mut plan: impl FnMut(&mut Connection, AdminTarget, &Context) -> Result<Option<Change>, Failure>,
+    ) -> Result<bool, Failure> {
+        let Self { connection, target, context } = self;
+        let mut planned = Ok(false);
+        let reply = ask_with(connection, |connection| {
+            let change = plan(connection, *target, context);
+            planned = change.as_ref().map(Option::is_some).map_err(Failure::clone);
+            match change {
+                Ok(Some(change)) => connection.configure(*target, change),
+                Ok(None) | Err(_) => Ok(AdminReply::Done(String::new())),
+            }
+        });
+        reply.map_err(|denial| denial.failure_of_order(context))?;
+        planned
+    }
+
+    /// Waits until the latest change is in effect on every node that answers, and warns of the others.
+    pub(crate) fn confirm(&mut self) {
+        let target = self.target;
+        match ask_with(&mut self.connection, |connection| connection.configure(target, Change::Confirm)) {
+            Ok(AdminReply::Done(absent)) if !absent.is_empty() => {
+                say(&format!(
+                    "warning: no answer from {absent}. A node gets the change when it reaches the cluster again"
+                ));
+            }
+            Ok(_) => {}
+            Err(denial) => {
+                let cause = match denial {
+                    Denial::Refused(why) | Denial::Unknown(why) => {
+                        why.split(';').next().unwrap_or_default().to_owned()
+                    }
+                    Denial::Error(error) => error.to_string(),
+                };
+                say(&format!("warning: the change is made, but may not have reached every node: {cause}"));
+            }
+        }
+    }
+}
+
+fn read(connection: &mut Connection, target: AdminTarget, context: &Context) -> Result<Reading, Failure> {
+    match connection.read_config(target).map_err(|error| context.failure(&error, false))? {
+        Ok(reading) => Ok(reading),
+        Err(AdminReply::Refused(why)) => Err(Denial::Refused(why).failure(context)),
+        Err(other) => Err(Denial::Refused(format!("{other:?}")).failure(context)),
+    }
+}

@@ -1,0 +1,232 @@
+//! `user`: the users of the Redis port, for all nodes at once.
+
+use std::path::Path;
+
+use bytes::Bytes;
+use haystack_password::Credential;
+use haystack_wire::message::shared::{Change, Reading, User, UserEntry};
+use serde_json::{Value, json};
+
+use super::key::random;
+use super::shared::Editor;
+use crate::cli::UserCommand;
+use crate::context::{Context, confirm, say};
+use crate::failure::{Exit, Failure};
+use crate::output::{self, Column};
+
+/// Lists or changes users.
+///
+/// # Errors
+/// If the change does not suit the user, is refused, or has an unknown outcome.
+pub(crate) fn user(command: &UserCommand, context: &Context) -> Result<Exit, Failure> {
+    let edit = |name, token, edit: &dyn Fn(Option<&User>) -> Edited| apply(context, name, token, edit);
+    match command {
+        UserCommand::Add(asked) => {
+            let name = &asked.user.name;
+            let (hash, token) = new_secret(asked.password_file.as_deref())?;
+            edit(name, token, &|old| match old {
+                Some(_) => Err(format!(
+                    "user {name} exists already; `haystackctl user passwd {name}` gives it a new password"
+                )),
+                None => {
+                    let prefixes = prefixes(&asked.prefix);
+                    let user = User {
+                        name: name.clone(),
+                        hashes: vec![hash.clone()],
+                        rights: asked.rights,
+                        prefixes,
+                    };
+                    let done = format!("added {name} ({})", grants(&user));
+                    Ok((Some(user), done))
+                }
+            })
+        }
+        UserCommand::Passwd(asked) => {
+            let name = &asked.user.name;
+            let (hash, token) = new_secret(asked.password_file.as_deref())?;
+            edit(name, token, &|old| with_password(existing(name, old)?, &hash, asked.revoke_old))
+        }
+        UserCommand::Revoke(asked) => {
+            edit(&asked.user.name, None, &|old| without_password(existing(&asked.user.name, old)?, asked.new))
+        }
+        UserCommand::Rights(asked) => edit(&asked.user.name, None, &|old| {
+            let mut user = existing(&asked.user.name, old)?;
+            user.rights = asked.rights.unwrap_or(user.rights);
+            if asked.all_keys || !asked.prefix.is_empty() {
+                user.prefixes = prefixes(&asked.prefix);
+            }
+            let done = format!("{} now has {}", user.name, grants(&user));
+            Ok((Some(user), done))
+        }),
+        UserCommand::Remove(asked) => edit(&asked.name, None, &|old| {
+            let user = User { hashes: Vec::new(), prefixes: Vec::new(), ..existing(&asked.name, old)? };
+            Ok((Some(user), format!("removed {}", asked.name)))
+        }),
+        UserCommand::Reset(asked) => {
+            let name = &asked.user.name;
+            if !asked.yes {
+                confirm(&format!(
+                    "{name} will be as each host's files define it, even if they have a password that was revoked"
+                ))?;
+            }
+            edit(name, None, &|_| Ok((None, format!("each host's files define {name} again"))))
+        }
+        UserCommand::List(_) => list(&Editor::open(context)?.read()?, context),
+    }
+}
+
+/// The user's new entry in the shared configuration and a description of the change, or why there is none.
+type Edited = Result<(Option<User>, String), String>;
+
+/// Replaces the user that is in effect, and prints its new `token`.
+fn apply(
+    context: &Context,
+    name: &str,
+    token: Option<String>,
+    edit: &dyn Fn(Option<&User>) -> Edited,
+) -> Result<Exit, Failure> {
+    let mut editor = Editor::open(context)?;
+    let mut description = String::new();
+    let mut has_logins = true;
+    let changed = editor.change(|reading| {
+        has_logins = reading.local.users.is_some();
+        let local = local_users(reading);
+        let old = reading.shared.users_over(local).into_iter().find(|user| user.name == name);
+        let (user, done) =
+            edit(old).map_err(|problem| Failure::new(Exit::Refused, format!("refused: {problem}")))?;
+        description = done;
+        let replaces = local.iter().find(|user| user.name == name).map(User::fingerprint);
+        let new = user.map(|user| UserEntry { user, replaces });
+        Ok(Some(Change::User { name: name.to_owned(), expected: reading.shared.entry(name).cloned(), new }))
+    });
+    if let Err(mut failure) = changed {
+        if let Some(token) = token.filter(|_| failure.exit == Exit::Unknown) {
+            failure.message += "\n`haystackctl user list` shows whether it was. If so, the token on standard output is valid";
+            output::line(&if context.json {
+                json!({ "name": name, "token": token }).to_string()
+            } else {
+                token
+            })?;
+        }
+        return Err(failure);
+    }
+    editor.confirm();
+    say(&description);
+    if !has_logins {
+        say(
+            "warning: this daemon has no Redis port that asks for a password. Users apply only where `resp_users` or a \
+             password is set",
+        );
+    }
+    if context.json {
+        output::json(&json!({ "name": name, "token": token }))?;
+    } else if let Some(token) = token {
+        say("this token is its password, and is shown only once:");
+        output::line(&token)?;
+    }
+    Ok(Exit::Done)
+}
+
+fn existing(name: &str, user: Option<&User>) -> Result<User, String> {
+    user.cloned().ok_or_else(|| format!("there is no user {name}: see `haystackctl user list`"))
+}
+
+fn with_password(mut user: User, hash: &str, revokes_old: bool) -> Edited {
+    let name = user.name.clone();
+    let done = if revokes_old {
+        user.hashes.clear();
+        format!("{name} has a new password, and the earlier ones are revoked")
+    } else if user.hashes.len() > 1 {
+        return Err(format!(
+            "{name} has two passwords already. First run `haystackctl user revoke {name}` for the older one, or add --new \
+             to that for the newer one"
+        ));
+    } else {
+        format!(
+            "{name} has a new password, and the old one still works. Once the applications have the new one, run \
+             `haystackctl user revoke {name}`"
+        )
+    };
+    user.hashes.push(hash.to_owned());
+    Ok((Some(user), done))
+}
+
+fn without_password(mut user: User, is_newer: bool) -> Edited {
+    let name = user.name.clone();
+    if user.hashes.len() < 2 {
+        return Err(format!(
+            "{name} has only one password. `haystackctl user passwd {name}` adds a new one, and `haystackctl user remove \
+             {name}` removes the user"
+        ));
+    }
+    user.hashes.remove(is_newer.into());
+    Ok((Some(user), format!("the {} password of {name} is revoked", if is_newer { "new" } else { "old" })))
+}
+
+/// The hash of the password in this file, or else a new token with its hash.
+fn new_secret(password_file: Option<&Path>) -> Result<(String, Option<String>), Failure> {
+    let random = random()?;
+    let Some(file) = password_file else {
+        let token = haystack_password::token(random);
+        return Ok((Credential::of_token(token.as_bytes()).to_string(), Some(token)));
+    };
+    let password = haystack_password::read_file(file)
+        .map_err(|problem| Failure::usage(problem).prefixed("--password-file"))?;
+    let salt = *random.first_chunk().expect("a salt is shorter than a token");
+    Ok((Credential::of_password(password.as_bytes(), salt).to_string(), None))
+}
+
+fn prefixes(texts: &[String]) -> Vec<Bytes> {
+    texts.iter().cloned().map(Bytes::from).collect()
+}
+
+fn local_users(reading: &Reading) -> &[User] {
+    reading.local.users.as_deref().unwrap_or_default()
+}
+
+fn keys_of(user: &User) -> String {
+    let quoted: Vec<String> = user.prefixes.iter().map(|prefix| output::quoted(prefix)).collect();
+    if quoted.is_empty() { "all keys".to_owned() } else { quoted.join(" ") }
+}
+
+fn grants(user: &User) -> String {
+    format!("{} on {}", user.rights.to_words(), keys_of(user))
+}
+
+fn list(reading: &Reading, context: &Context) -> Result<Exit, Failure> {
+    let shared = &reading.shared;
+    let local = local_users(reading);
+    let removed = shared.users.iter().map(|entry| &entry.user).filter(|user| user.hashes.is_empty());
+    let users: Vec<&User> = shared.users_over(local).into_iter().chain(removed).collect();
+    let source = |user: &User| if shared.entry(&user.name).is_some() { "cluster" } else { "file" };
+    let is_ignored = |user: &User| local.iter().any(|own| own.name == user.name && shared.ignores_user(own));
+    if context.json {
+        let shape = |user: &&User| {
+            let prefixes: Vec<_> =
+                user.prefixes.iter().map(|prefix| String::from_utf8_lossy(prefix)).collect();
+            json!({
+                "name": user.name, "rights": user.rights.to_words(), "prefixes": prefixes,
+                "passwords": user.hashes.len(), "source": source(user), "ignores_file": is_ignored(user),
+            })
+        };
+        return output::json(&json!({ "users": users.iter().map(shape).collect::<Vec<Value>>() }))
+            .map(|()| Exit::Done);
+    }
+    let row = |user: &&User| {
+        let note = if is_ignored(user) { "; the edit of this host's file is ignored" } else { "" };
+        let [rights, keys] = if user.hashes.is_empty() {
+            ["removed", "-"].map(str::to_owned)
+        } else {
+            [user.rights.to_words(), keys_of(user)]
+        };
+        vec![
+            user.name.clone(),
+            rights,
+            keys,
+            user.hashes.len().to_string(),
+            format!("{}{note}", source(user)),
+        ]
+    };
+    let columns = ["NAME", "RIGHTS", "KEYS", "PASSWORDS", "SOURCE"].map(Column::left);
+    output::line(&output::table(&columns, users.iter().map(row))).map(|()| Exit::Done)
+}
