@@ -29,6 +29,23 @@ persistence:
   # The default is the cluster's default class.
   storageClass: ""
 
+backup:
+  # Your PersistentVolumeClaim for the backups, which turns on the CronJob. It outlives the release.
+  existingClaim: ""
+  # The time between backups, from 1h to 30d, or `never`, and the time of day in UTC at which one is due.
+  every: 1d
+  at: "03:00"
+  keep: 7
+  # A program that copies each backup elsewhere, such as [rclone, copy, "{path}", "remote:haystack/{name}"].
+  copy: []
+  # An image with both that program and /usr/bin/haystackctl. The default is the daemons' image.
+  image: ""
+  # Variables for that program, such as [{secretRef: {name: rclone}}].
+  envFrom: []
+  resources:
+    requests: {cpu: 100m, memory: 64Mi}
+    limits: {memory: 512Mi}
+
 restore:
   # Any short name. It selects a new set of volumes, and must stay in the values afterwards.
   name: ""

@@ -46,6 +46,18 @@ resources:
     storage: {{ .Values.persistence.size | quote }}
 {{- end }}
 
+{{/* The settings that the daemons' pods and the backup's have in common. */}}
+{{- define "haystack.placement" -}}
+securityContext:
+  {{- $security := dict "runAsNonRoot" true "fsGroupChangePolicy" "OnRootMismatch" "seccompProfile" (dict "type" "RuntimeDefault") }}
+  {{- mergeOverwrite $security .Values.podSecurityContext | toYaml | nindent 2 }}
+{{- range $key := list "imagePullSecrets" "nodeSelector" "tolerations" "priorityClassName" }}
+{{- with get $.Values $key }}
+{{ $key }}: {{ toJson . }}
+{{- end }}
+{{- end }}
+{{- end }}
+
 {{- define "haystack.container" -}}
 image: {{ printf "%s:%s" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion) | quote }}
 imagePullPolicy: {{ .Values.image.pullPolicy }}
