@@ -175,6 +175,13 @@ groups:
         annotations:
           summary: "The Redis certificate of {{ $labels.instance }} expires within 14 days"
           runbook: /usr/share/doc/stormy-haystack/operations/alerts.md#haystackcertificateexpiring
+      - alert: HaystackBackupOverdue
+        expr: (max by (job) (haystack_backup_overdue_seconds) > 0) < time()
+        for: 20m
+        labels: {severity: warning}
+        annotations:
+          summary: "The scheduled backup of {{ $labels.job }} has failed or is overdue"
+          runbook: /usr/share/doc/stormy-haystack/operations/alerts.md#haystackbackupoverdue
       - alert: HaystackRedisRequestsRefused
         expr: increase(haystack_resp_refused_total{limit!="subcommand"}[15m]) > 0
         labels: {severity: warning}

@@ -220,6 +220,16 @@ tests:
         exp_samples: [{labels: '{alertname="HaystackCertificateExpiring",job="faulty"}', value: 1}]
   - interval: 1m
     input_series:
+      - {series: 'haystack_backup_overdue_seconds{job="healthy",instance="a"}', values: '90000x60'}
+      - {series: 'haystack_backup_overdue_seconds{job="healthy",instance="b"}', values: '60x60'}
+      - {series: 'haystack_backup_overdue_seconds{job="unscheduled",instance="a"}', values: '0x60'}
+      - {series: 'haystack_backup_overdue_seconds{job="faulty",instance="a"}', values: '60x60'}
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{labels: '{alertname="HaystackBackupOverdue",job="faulty"}', value: 1}]
+  - interval: 1m
+    input_series:
       - {series: 'haystack_resp_refused_total{job="healthy",instance="a",limit="value_size"}', values: '3x60'}
       - {series: 'haystack_resp_refused_total{job="healthy",instance="a",limit="subcommand"}', values: '0+5x60'}
       - {series: 'haystack_resp_refused_total{job="faulty",instance="a",limit="value_size"}', values: '0x24 1x35'}

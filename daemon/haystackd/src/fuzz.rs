@@ -22,7 +22,7 @@ fn host() -> Host {
         source_for: |_| Some([10, 0, 0, 1].into()),
         memory: || 16 << 30,
         name: || "thishost".to_owned(),
-        belongs: |_| false,
+        members: |_| None,
     }
 }
 

@@ -5,6 +5,7 @@ mod writer;
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read as _, Write as _};
+use std::net::SocketAddr;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -123,9 +124,9 @@ pub(crate) fn peek(state_dir: &Path) -> Option<IdentityRecord> {
     IdentityRecord::decode(&read(&state_dir.join(IDENTITY)).ok()??).ok()
 }
 
-/// Whether the identity file records cluster membership. False if it is unreadable.
-pub(crate) fn belongs(state_dir: &Path) -> bool {
-    peek(state_dir).is_some_and(|persisted| persisted.grant.cluster().is_some())
+/// The members in the identity file. `None` if it is unreadable, or records no cluster.
+pub(crate) fn members(state_dir: &Path) -> Option<Vec<SocketAddr>> {
+    peek(state_dir).filter(|persisted| persisted.grant.cluster().is_some()).map(|persisted| persisted.members)
 }
 
 fn read(path: &Path) -> io::Result<Option<Vec<u8>>> {

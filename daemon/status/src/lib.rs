@@ -16,6 +16,7 @@
 #[cfg(test)]
 extern crate self as haystack_status;
 
+mod backup;
 mod changes;
 pub mod events;
 mod facts;

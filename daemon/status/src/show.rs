@@ -13,7 +13,7 @@ use crate::health::{Health, Report, cause, names, of_groups};
 use crate::roster::{Row, rows};
 use crate::text::{self, Column};
 use crate::view::{View, is_restoring};
-use crate::{changes, findings, hosts, level, memory, redis, remedies, shared, splits, storage};
+use crate::{backup, changes, findings, hosts, level, memory, redis, remedies, shared, splits, storage};
 
 /// Up to this many unhealthy groups get a row each. Beyond that, groups with the same problem share a row.
 const UNGROUPED_MAX: usize = 4;
@@ -46,7 +46,7 @@ pub fn text(view: &View, report: &Report, all_groups: bool) -> String {
         .chain(level::line(view))
         .chain(shared::line(view))
         .chain(redis::lines(view));
-    for line in facts.chain(splits::lines(view)).chain(changes::lines(view)) {
+    for line in facts.chain(backup::line(view)).chain(splits::lines(view)).chain(changes::lines(view)) {
         text.push_str(&format!("{line}\n"));
     }
     for (names, waits_for) in waits(view) {
@@ -87,6 +87,7 @@ pub(crate) fn warnings(view: &View) -> Vec<String> {
     findings::warnings(view)
         .into_iter()
         .chain(shared::warnings(view))
+        .chain(backup::warning(view))
         .chain(memory::warnings(view))
         .chain(storage::warnings(view))
         .chain(splits::warnings(view))
@@ -380,6 +381,7 @@ pub fn json(view: &View, report: &Report) -> Value {
         "storage": storage::json(view),
         "feature_level": level::json(view),
         "shared": shared::json(view),
+        "backup": backup::json(view),
         "restoring": is_restoring(view),
         "coordinator": coordinator_json(view),
         "plans": changes::json(view),

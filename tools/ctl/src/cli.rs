@@ -93,6 +93,12 @@ pub(crate) struct Options {
     /// Print JSON to standard output
     #[structopt(long)]
     pub(crate) json: bool,
+    /// The config directory that has supplied the addresses.
+    #[structopt(skip)]
+    pub(crate) config_dir: Option<PathBuf>,
+    /// The state directories of the daemons whose config has supplied the key file.
+    #[structopt(skip)]
+    pub(crate) state_dirs: Vec<PathBuf>,
 }
 
 /// A list of addresses with commas between them.
@@ -133,6 +139,8 @@ pub(crate) enum Command {
     Top(Top),
     /// List the members known to one node
     Members(Plain),
+    /// Print the current addresses for applications
+    Addresses(Plain),
     /// List partitions with their slots, leaders and replicas
     Partitions(Partitions),
     /// Show the coordinator; exit 5 if it is unreachable
@@ -193,6 +201,8 @@ pub(crate) enum Command {
     Install(Install),
     /// Write the bundle again, with this host's current config, keys and users
     Bundle(Bundle),
+    /// Update this host's certificate, key files and bundle, as the package's timer does
+    Refresh(Bundle),
     /// Renew or replace this host's certificate for the Redis port
     Certificate(Certificate),
     /// Create and rotate encryption keys
@@ -440,7 +450,7 @@ fn subcommands(message: &str) -> &'static [&'static str] {
 }
 
 /// The flags that can be suggested for a mistyped one.
-const FLAGS: [&str; 48] = [
+const FLAGS: [&str; 49] = [
     "--connect",
     "--key-file",
     "--cluster",
@@ -489,16 +499,18 @@ const FLAGS: [&str; 48] = [
     "--tls-cert",
     "--tls-key",
     "--tls-name",
+    "--scheduled",
 ];
 
 impl Command {
-    /// Whether the command runs without contacting a daemon.
+    /// Whether the command needs neither addresses nor a key.
     pub(crate) const fn is_local(&self) -> bool {
         matches!(
             self,
             Self::Init(_)
                 | Self::Install(_)
                 | Self::Bundle(_)
+                | Self::Refresh(_)
                 | Self::Certificate(_)
                 | Self::Key(Key {
                     command: KeyCommand::New(_)
@@ -537,6 +549,7 @@ impl Command {
             | Self::Status(Status { options, .. })
             | Self::Top(Top { options, .. })
             | Self::Members(Plain { options })
+            | Self::Addresses(Plain { options })
             | Self::Coordinator(Plain { options })
             | Self::Partitions(Partitions { options, .. })
             | Self::Where(Where { options, .. })
@@ -572,6 +585,7 @@ impl Command {
             | Self::Kubernetes(Kubernetes { options, .. })
             | Self::Install(Install { options, .. })
             | Self::Bundle(Bundle { options, .. })
+            | Self::Refresh(Bundle { options, .. })
             | Self::Certificate(Certificate { options, .. })
             | Self::Found(Found { options, .. }) => options.clone(),
             Self::Completions(_) => Options::default(),
@@ -606,6 +620,7 @@ impl Options {
             cluster: self.cluster.or(outer.cluster),
             timeout: self.timeout.or(outer.timeout),
             json: self.json || outer.json,
+            ..Self::default()
         }
     }
 }

@@ -1,5 +1,6 @@
 //! The commands.
 
+mod addresses;
 mod ask;
 mod config;
 mod coordinator;
@@ -64,6 +65,7 @@ pub(crate) fn run(command: &Command, context: &Context) -> Result<Exit, Failure>
         Command::Status(asked) => status::status(asked, context),
         Command::Top(asked) => top::top(asked, context),
         Command::Members(_) => members::members(context),
+        Command::Addresses(_) => addresses::addresses(context),
         Command::Partitions(asked) => partitions::partitions(asked, context),
         Command::Coordinator(_) => coordinator::coordinator(context),
         Command::Where(asked) => locate::locate(asked, context),
@@ -93,6 +95,7 @@ pub(crate) fn run(command: &Command, context: &Context) -> Result<Exit, Failure>
         Command::Init(asked) => init::init(asked, context),
         Command::Install(asked) => init::install(asked, context),
         Command::Bundle(asked) => init::bundle(asked, context),
+        Command::Refresh(asked) => init::refresh(asked, context),
         Command::Certificate(asked) => init::certificate(asked, context),
         Command::Key(asked) => key::key(&asked.command, context),
         Command::User(asked) => user::user(&asked.command, context),

@@ -13,6 +13,7 @@ use haystack_client::{
 use crate::cli::{Addresses, Options};
 use crate::failure::{Exit, Failure, RequestDetails};
 use crate::output::{quoted, shell_word};
+use crate::state_dir;
 
 /// The daemons of `haystackd dev`.
 const DEV_CLUSTER: [&str; 3] = ["127.0.0.1:7400", "127.0.0.1:7401", "127.0.0.1:7402"];
@@ -34,6 +35,8 @@ pub(crate) struct Context {
     pub(crate) limit: Option<Duration>,
     /// Whether standard output is to be JSON.
     pub(crate) json: bool,
+    /// The config directory that has supplied the addresses.
+    pub(crate) config_dir: Option<PathBuf>,
     keys: KeyRing,
     key_file: Option<PathBuf>,
     send_errors: SendErrors,
@@ -46,6 +49,8 @@ impl Context {
     /// A usage failure if the key file is unreadable or invalid.
     pub(crate) fn new(options: Options) -> Result<Self, Failure> {
         let keys = options.key_file.as_deref().map_or(Ok(KeyRing::empty()), read_keys)?;
+        // The key file follows a rotation only a moment later.
+        let keys = state_dir::keys_in_effect(&options.state_dirs, &keys);
         let Addresses(addresses) =
             options.connect.unwrap_or_else(|| Addresses(DEV_CLUSTER.map(str::to_owned).to_vec()));
         Ok(Self {
@@ -54,6 +59,7 @@ impl Context {
             timeout: options.timeout.unwrap_or(DEFAULT_TIMEOUT),
             limit: options.timeout,
             json: options.json,
+            config_dir: options.config_dir,
             keys,
             key_file: options.key_file,
             send_errors: SendErrors::default(),

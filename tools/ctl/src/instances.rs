@@ -5,10 +5,12 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use haystack_wire::address::Address;
+use haystack_wire::keys::KeyRing;
 use serde::Deserialize;
 
 use crate::cli::{Addresses, Options};
 use crate::context::say;
+use crate::state_dir;
 
 /// The directory that the systemd units read.
 pub(crate) const CONFIG_DIR: &str = "/etc/haystack";
@@ -16,6 +18,22 @@ pub(crate) const CONFIG_DIR: &str = "/etc/haystack";
 pub(crate) const CONFIG: &str = "haystackd.toml";
 /// The names for the certificates. Only hosts that `init --redis` or `install` has set up have this file.
 pub(crate) const TLS_NAMES: &str = "redis.names";
+pub(crate) const CLUSTER_KEY: &str = "cluster.key";
+pub(crate) const BUNDLE: &str = "cluster.bundle";
+/// The addresses of the current members.
+pub(crate) const MEMBERS: &str = "members";
+/// The settings of the scheduled backups, as `init` writes them.
+pub(crate) const BACKUP_TEMPLATE: &str = include_str!("../../../systemd/backup.conf");
+/// The name under which Sentinel clients look for the cluster by default.
+pub(crate) const MASTER_NAME: &str = "mymaster";
+const DEFAULT_STATE_DIR: &str = "/var/lib/haystack";
+
+/// The contents of [`MEMBERS`].
+#[derive(Deserialize)]
+struct Members {
+    configured: Vec<String>,
+    current: Vec<String>,
+}
 
 /// The keys of a daemon's config that matter to this tool.
 #[derive(Default, Deserialize)]
@@ -27,10 +45,16 @@ pub(crate) struct Config {
     seeds: Vec<String>,
     cluster: Option<String>,
     key_file: Option<PathBuf>,
+    state_dir: Option<PathBuf>,
     pub(crate) resp_announce: Option<String>,
+    pub(crate) resp_tls_cert: Option<String>,
+    resp_sentinel_names: Vec<String>,
 }
 
 impl Config {
+    /// The keys that name members.
+    pub(crate) const MEMBER_KEYS: [&str; 2] = ["founders", "seeds"];
+
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         toml::from_str(text).map_err(|error| error.message().to_owned())
     }
@@ -40,18 +64,44 @@ impl Config {
         [&self.founders[..], &self.seeds].concat()
     }
 
+    /// The members that `refresh` has last seen from the host with this config in `dir`. They are void once the config
+    /// names others, as on a copy of the host that is to form a cluster of its own.
+    pub(crate) fn current_members(&self, dir: &Path) -> Option<Vec<String>> {
+        let Members { configured, current } =
+            toml::from_str(&fs::read_to_string(dir.join(MEMBERS)).ok()?).ok()?;
+        (configured == self.members() && !current.is_empty()).then_some(current)
+    }
+
+    pub(crate) fn master_name(&self) -> &str {
+        self.resp_sentinel_names.first().map_or(MASTER_NAME, String::as_str)
+    }
+
+    /// The port of `listen`, if no member has it.
+    pub(crate) fn missing_port(&self) -> Option<u16> {
+        let (_, port) = split(&self.listen)?;
+        self.members()
+            .iter()
+            .filter_map(|member| split(member))
+            .all(|(_, other)| other != port)
+            .then_some(port)
+    }
+
     /// The member on `host` that this config is for: the only one there, or else the one with the port of `listen`.
     pub(crate) fn own_entry(&self, host: &str) -> Option<String> {
-        let split = |text: &str| match text.parse().ok()? {
-            Address::Ip(addr) => Some((addr.ip().to_string(), addr.port())),
-            Address::Name(name, port) => Some((name.to_ascii_lowercase(), port)),
-        };
         let port = split(&self.listen).map(|(_, port)| port);
         let on_host = self.members().into_iter().filter_map(|entry| Some((split(&entry)?, entry)));
         on_host
             .filter(|((name, _), _)| name == host)
             .max_by_key(|((_, own), _)| Some(*own) == port)
             .map(|(_, entry)| entry)
+    }
+}
+
+/// The host and the port of an address.
+fn split(text: &str) -> Option<(String, u16)> {
+    match text.parse().ok()? {
+        Address::Ip(addr) => Some((addr.ip().to_string(), addr.port())),
+        Address::Name(name, port) => Some((name.to_ascii_lowercase(), port)),
     }
 }
 
@@ -75,20 +125,14 @@ pub(crate) fn files_in(dir: &Path) -> Vec<String> {
     names
 }
 
-/// Unless `options` has addresses, fills in the addresses, key file and cluster name of the daemons in `dir`.
-///
-/// A single daemon counts only if it was set up from a bundle. On other hosts, commands without addresses have always
-/// gone to `haystackd dev`, and must not reach a production cluster instead.
+/// The configs of the instances in `dir`, or else that of its single daemon, and the last problem with a file.
 ///
 /// An unreadable file is skipped, because it may be an operator's own config that only has the name of an instance's.
-pub(crate) fn complete(mut options: Options, dir: &Path) -> Options {
-    if options.connect.is_some() {
-        return options;
-    }
+fn read_configs(dir: &Path) -> (Vec<Config>, Option<String>) {
     let mut configs = Vec::new();
     let mut problem = None;
     let mut names = files_in(dir);
-    let is_single = names.is_empty() && dir.join(TLS_NAMES).exists();
+    let is_single = names.is_empty();
     names.extend(is_single.then(|| CONFIG.to_owned()));
     for path in names.into_iter().map(|name| dir.join(name)) {
         let text = haystack_input::text::read_file(&path).map_err(|error| error.to_string());
@@ -100,6 +144,40 @@ pub(crate) fn complete(mut options: Options, dir: &Path) -> Options {
             }
         }
     }
+    (configs, problem)
+}
+
+/// The readable configs of the daemons in `dir`.
+pub(crate) fn configs(dir: &Path) -> Vec<Config> {
+    read_configs(dir).0
+}
+
+/// The state directories of the daemons in `dir`.
+pub(crate) fn state_dirs(dir: &Path) -> Vec<PathBuf> {
+    let of = |config: Config| dir.join(config.state_dir.unwrap_or_else(|| DEFAULT_STATE_DIR.into()));
+    configs(dir).into_iter().map(of).collect()
+}
+
+/// The text for the [`CLUSTER_KEY`] in `dir`, if `key rotate` has replaced its keys.
+pub(crate) fn rotated_keys(dir: &Path) -> Option<String> {
+    let text = haystack_input::text::read_file(&dir.join(CLUSTER_KEY)).ok()?;
+    let local = KeyRing::from_file_text(&text).ok()?;
+    let keys = state_dir::keys_in_effect(&state_dirs(dir), &local);
+    keys.cluster_keys().ne(local.cluster_keys()).then(|| keys.cluster_lines().collect())
+}
+
+/// Like [`of_host`], but a single daemon counts only if it was set up from a bundle. On other hosts, commands without
+/// addresses have always gone to `haystackd dev`, and must not reach a production cluster instead.
+pub(crate) fn complete(options: Options, dir: &Path) -> Options {
+    if files_in(dir).is_empty() && !dir.join(TLS_NAMES).exists() { options } else { of_host(options, dir) }
+}
+
+/// Unless `options` has addresses, fills in the addresses, key file and cluster name of the daemons in `dir`.
+pub(crate) fn of_host(mut options: Options, dir: &Path) -> Options {
+    if options.connect.is_some() {
+        return options;
+    }
+    let (configs, problem) = read_configs(dir);
     let Some(first) = configs.first() else {
         problem.inspect(|problem| say(&format!("warning: {problem}")));
         return options;
@@ -112,13 +190,17 @@ pub(crate) fn complete(mut options: Options, dir: &Path) -> Options {
     });
     // The other hosts answer while this host's daemons are stopped.
     let mut addresses: Vec<String> = local.collect();
-    for peer in first.members() {
+    for peer in first.current_members(dir).unwrap_or_else(|| first.members()) {
         if !addresses.contains(&peer) {
             addresses.push(peer);
         }
     }
     options.connect = Some(Addresses(addresses));
     options.cluster = options.cluster.or_else(|| first.cluster.clone());
+    options.config_dir = Some(dir.to_owned());
+    if options.key_file.is_none() {
+        options.state_dirs = state_dirs(dir);
+    }
     options.key_file = options.key_file.or_else(|| first.key_file.as_ref().map(|file| dir.join(file)));
     options
 }
@@ -152,5 +234,10 @@ mod tests {
         fs::write(dir.path().join(TLS_NAMES), "").unwrap();
         assert_eq!(found().connect.unwrap().0, ["127.0.0.1:7400", "n1"]);
         assert_eq!(found().key_file, Some(dir.path().join("k")));
+
+        fs::write(dir.path().join(MEMBERS), "configured = ['n1']\ncurrent = ['n4']").unwrap();
+        assert_eq!(found().connect.unwrap().0, ["127.0.0.1:7400", "n4"]);
+        fs::write(dir.path().join(CONFIG), "listen = '[::]'\nfounders = ['copy']").unwrap();
+        assert_eq!(found().connect.unwrap().0, ["127.0.0.1:7400", "copy"]);
     }
 }

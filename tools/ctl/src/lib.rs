@@ -26,10 +26,11 @@ mod meter;
 mod output;
 mod platform;
 mod signals;
+mod state_dir;
 
 use std::process::ExitCode;
 
-use cli::Asked;
+use cli::{Asked, Command};
 use context::{Context, say};
 use failure::{Exit, Failure};
 use haystack_status::units;
@@ -50,8 +51,12 @@ pub fn main() -> ExitCode {
             let options = if command.is_local() {
                 Ok(options)
             } else {
-                cli::Options::of_environment()
-                    .map(|outer| instances::complete(options.over(outer), instances::CONFIG_DIR.as_ref()))
+                cli::Options::of_environment().map(|outer| match &*command {
+                    Command::Backup(asked) if asked.scheduled => {
+                        instances::of_host(options.over(outer), asked.config_dir())
+                    }
+                    _ => instances::complete(options.over(outer), instances::CONFIG_DIR.as_ref()),
+                })
             };
             let context = options.and_then(Context::new);
             (context.and_then(|context| commands::run(&command, &context)), json)

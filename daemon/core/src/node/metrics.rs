@@ -185,6 +185,7 @@ impl Source<'_> {
         let watchers = self.worker.groups().map(Group::watchers).sum::<usize>() as u64;
         let stores =
             |count: fn(&Store) -> u64| self.worker.groups().filter_map(Group::store).map(count).sum();
+        let backups = &self.control.cluster().shared().config().backups;
         let mut gauges = vec![
             gauge(
                 "store",
@@ -223,6 +224,18 @@ impl Source<'_> {
                 "fenced",
                 "1 while this node refuses clients because an older cluster has the same name.",
                 self.control.cluster().is_fenced().into(),
+            ),
+            gauge(
+                "backup",
+                "last_good_seconds",
+                "When the last good scheduled backup began, in Unix time, or 0.",
+                backups.good_ms / 1000,
+            ),
+            gauge(
+                "backup",
+                "overdue_seconds",
+                "From when the scheduled backup is overdue, in Unix time, or 0 without a schedule.",
+                backups.overdue_ms.div_ceil(1000),
             ),
             gauge("cluster", "restoring", "1 while a restore is unfinished.", mode.restore.is_some().into()),
             gauge(

@@ -19,15 +19,16 @@ use crate::error::Problem;
 const DNS_BOOTSTRAP_DELAY: Duration = Duration::from_secs(8);
 
 impl Check<'_> {
-    /// Fills in the addresses of `node`, and returns the settings to resolve again later. `belongs` tells whether the
-    /// node is in a cluster already.
+    /// Fills in the addresses of `node`, and returns the settings to resolve again later. `members` are those that
+    /// the node remembers, if it is in a cluster already.
     pub(super) fn addresses(
         &mut self,
         settings: &Settings,
         listen: SocketAddr,
-        belongs: bool,
+        members: Option<&[SocketAddr]>,
         node: &mut Config,
     ) -> Names {
+        let belongs = members.is_some();
         let found = self.founders(&settings.founders, &settings.seeds, listen);
         let seeds = self.seeds(&settings.seeds, listen);
         let peers = [&found[..], &seeds.concat()].concat();
@@ -42,7 +43,9 @@ impl Check<'_> {
                 [own] => Some(own),
                 [] => {
                     is_routed = true;
-                    self.routed(settings, listen, &peers)
+                    // The configured hosts may all have been replaced, and their names deleted.
+                    let targets = if peers.is_empty() { members.unwrap_or_default() } else { &peers };
+                    self.routed(settings, listen, targets)
                 }
                 _ => {
                     let text = "missing, and several founders have addresses of this host: set it to this daemon's \

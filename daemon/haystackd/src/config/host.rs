@@ -20,8 +20,8 @@ pub(crate) struct Host {
     pub(crate) memory: fn() -> u64,
     /// The host's name.
     pub(crate) name: fn() -> String,
-    /// Whether the daemon with this state directory belongs to a cluster already.
-    pub(crate) belongs: fn(&Path) -> bool,
+    /// The members that the daemon with this state directory remembers, if it belongs to a cluster already.
+    pub(crate) members: fn(&Path) -> Option<Vec<SocketAddr>>,
 }
 
 /// Bytes that this process may use: the host's RAM or its cgroup's limit, whichever is less.
@@ -40,7 +40,7 @@ impl Host {
             source_for,
             memory: available_memory,
             name: || rustix::system::uname().nodename().to_string_lossy().into_owned(),
-            belongs: identity_file::belongs,
+            members: identity_file::members,
         }
     }
 

@@ -50,7 +50,7 @@ pub(crate) fn resolve_on(
     let state_dir =
         settings.state_dir.as_ref().map_or("/var/lib/haystack".into(), |dir| check.path("state_dir", dir));
     let mut node = Config::new("", listen, Vec::new());
-    let names = check.addresses(&settings, listen, (host.belongs)(&state_dir), &mut node);
+    let names = check.addresses(&settings, listen, (host.members)(&state_dir).as_deref(), &mut node);
     let key_file = settings.key_file.as_ref().map(|file| check.path("key_file", file));
     let keys = key_file.as_deref().and_then(|path| check.file("key_file", read_keys(path)));
     check.exposure(listen, keys.as_ref(), settings.insecure_listen_without_key.as_deref());

@@ -32,7 +32,7 @@ fn host() -> Host {
         source_for: |peer| Some(if peer.ip().is_loopback() { [127, 0, 0, 1] } else { [10, 0, 0, 2] }.into()),
         memory: || 16 << 30,
         name: || "thishost".to_owned(),
-        belongs: |state_dir| state_dir.ends_with("member"),
+        members: |state_dir| state_dir.ends_with("member").then(Vec::new),
     }
 }
 

@@ -1,6 +1,6 @@
 //! Arguments of `backup`.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use structopt::StructOpt;
 
@@ -20,21 +20,33 @@ EXPIRY:
     A backup stores the remaining time to live. After `restore`, a key or a held lock returns with that time";
 
 /// Arguments of `backup`.
-#[derive(Debug, StructOpt)]
+#[derive(Clone, Debug, StructOpt)]
 #[structopt(after_help = HELP)]
 pub(crate) struct Backup {
-    /// Backup file, or `-` for standard output (with --verify, standard input)
+    /// Backup file, or `-` for standard output (with --verify, standard input). With --scheduled, the settings file
     #[structopt(value_name = "FILE", parse(from_os_str))]
     pub(crate) file: PathBuf,
     /// Check an existing backup instead; needs no cluster
     #[structopt(long)]
     pub(crate) verify: bool,
+    /// Take the cluster's dated backup if it is due and no other host does, as the timer and the CronJob do. FILE is
+    /// /etc/haystack/backup.conf, and the backup includes all files in its directory
+    #[structopt(long, conflicts_with = "verify")]
+    pub(crate) scheduled: bool,
     /// Fail unless the backup is a point-in-time copy; also with --verify
     #[structopt(long)]
     pub(crate) consistent: bool,
-    /// Replace FILE even if it is not an earlier backup of this cluster, or if it has keys and the cluster has none
+    /// Replace FILE even if it is not an earlier backup of this cluster, or if it has keys and the cluster has none. With
+    /// --scheduled, take a backup even if none is due
     #[structopt(long, conflicts_with = "verify")]
     pub(crate) force: bool,
     #[structopt(flatten)]
     pub(super) options: Options,
+}
+
+impl Backup {
+    /// With `--scheduled`, the directory of the settings file.
+    pub(crate) fn config_dir(&self) -> &Path {
+        self.file.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."))
+    }
 }

@@ -34,6 +34,16 @@ pub(crate) struct Init {
     /// With --redis: name or IP address at which applications reach this host [default: its entry among the hosts]
     #[structopt(long, value_name = "NAME", parse(try_from_str = client_facing))]
     pub(crate) announce: Option<String>,
+    /// With --redis: take the CA, users, keys and settings from this scheduled backup of a lost cluster, so that its
+    /// applications can connect. Then `restore` the same directory
+    #[structopt(
+        long,
+        value_name = "BACKUP",
+        requires = "redis",
+        conflicts_with_all = &["password-file", "in-memory", "instances"],
+        parse(from_os_str)
+    )]
+    pub(crate) from: Option<PathBuf>,
     /// Create the config for a node that joins an existing cluster; requires that cluster's `cluster.key`
     #[structopt(long)]
     pub(crate) join: bool,
@@ -73,7 +83,7 @@ pub(crate) struct Install {
     pub(super) options: Options,
 }
 
-/// Arguments of `bundle`.
+/// Arguments of `bundle` and `refresh`.
 #[derive(Debug, StructOpt)]
 pub(crate) struct Bundle {
     /// Config directory

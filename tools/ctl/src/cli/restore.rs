@@ -18,7 +18,7 @@ DATABASES:
 #[derive(Debug, StructOpt)]
 #[structopt(after_help = HELP)]
 pub(crate) struct Restore {
-    /// Backup file, or `-` for standard input
+    /// Backup file, the directory of a scheduled backup, or `-` for standard input
     #[structopt(value_name = "FILE", parse(from_os_str))]
     pub(crate) file: PathBuf,
     /// Restore only the missing keys that start with PREFIX, while the cluster keeps serving. Atomic per key

@@ -1,4 +1,4 @@
-//! `init` and the other commands that write a host's config directory, without contacting a daemon.
+//! `init` and the other commands that write a host's config directory.
 
 mod bundle;
 mod files;
@@ -6,6 +6,9 @@ mod host;
 mod install;
 mod layout;
 mod redis;
+mod refresh;
+mod statements;
+mod successor;
 mod tls;
 
 use std::collections::BTreeSet;
@@ -24,13 +27,13 @@ use super::key::random;
 use crate::cli::Init;
 use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
-use crate::instances::{self, CONFIG_DIR};
+use crate::instances::{self, BACKUP_TEMPLATE, CONFIG_DIR};
 use crate::{output, platform};
-pub(crate) use bundle::bundle;
-use files::{ADMIN_KEY, CLUSTER_KEY, CONFIG, Files};
+use files::{ADMIN_KEY, BACKUP, CLUSTER_KEY, CONFIG, Files};
 use host::own_address;
 pub(crate) use install::{certificate, install};
 use layout::{METRICS_PORT, RESP_PORT, RESP_SENTINEL_PORT, shared_port};
+pub(crate) use refresh::{bundle, refresh};
 
 /// Writes the config and key files. Writes nothing if any of them already exists, except that the package's unmodified
 /// default config may be replaced.
@@ -49,6 +52,9 @@ pub(crate) fn init(asked: &Init, context: &Context) -> Result<Exit, Failure> {
     if let Some(name) = files::configs_in(&asked.dir).first() {
         return Err(files::in_the_way(&asked.dir, name));
     }
+    if let Some(backup) = &asked.from {
+        return redis::init(asked, successor::files(asked, backup)?, context);
+    }
     let mut files = Files::new();
     if !asked.join {
         let cluster = new_cluster_key(random()?);
@@ -63,6 +69,9 @@ pub(crate) fn init(asked: &Init, context: &Context) -> Result<Exit, Failure> {
         .map_or_else(|| vec![CONFIG.to_owned()], |count| (1..=count).map(instances::file_name).collect());
     for (index, name) in (0..).zip(config_names) {
         files.push((name, config(asked, index)?));
+    }
+    if !files::is_taken(&asked.dir, BACKUP) || asked.redis {
+        files.push((BACKUP.to_owned(), BACKUP_TEMPLATE.to_owned()));
     }
     if !asked.join && asked.instances > Some(1) && asked.hosts.len() < 3 {
         say("warning: with fewer than three hosts, one host holds a majority of a partition's replicas");
@@ -81,13 +90,19 @@ pub(crate) fn init(asked: &Init, context: &Context) -> Result<Exit, Failure> {
 /// The written files, and the size of the store that their config gives on this host, as text and as JSON.
 fn summary(asked: &Init, files: &Files) -> (String, Value) {
     let (mut text, mut json) = files::written(&asked.dir, files::names(files));
-    let share = platform::memory().map(|bytes| bytes / u64::from(asked.instances.unwrap_or(1)));
+    let instances = files::names(files).filter(|name| instances::is_file_name(name)).count() as u64;
+    let share = platform::memory().map(|bytes| bytes / instances.max(1));
     let limit = share.map(auto_limit);
     if let Some(limit) = limit {
-        let daemon = if asked.instances.is_some() { "each daemon" } else { "the daemon" };
+        let daemon = if instances > 0 { "each daemon" } else { "the daemon" };
         text += &format!(
             "\nOn this host, {daemon} stores up to {}, about half of its memory. `memory_ceiling` caps the whole daemon.",
             format_size(limit)
+        );
+    }
+    if asked.from.is_none() {
+        text += &format!(
+            "\nThe service takes a backup every night. To copy it elsewhere, set `copy` in {BACKUP}."
         );
     }
     json["memory_limit_bytes"] = limit.into();
@@ -98,7 +113,11 @@ fn summary(asked: &Init, files: &Files) -> (String, Value) {
 fn create_cluster_files(dir: &Path, files: &Files) -> Result<(), Failure> {
     match files::names(files).find(|name| files::is_taken(dir, name)) {
         Some(name) => Err(files::in_the_way(dir, name)),
-        None => files::create(dir, files),
+        None => {
+            // It would be that of an earlier cluster.
+            drop(std::fs::remove_file(dir.join(instances::MEMBERS)));
+            files::create(dir, files)
+        }
     }
 }
 
@@ -160,14 +179,14 @@ fn config(asked: &Init, index: u16) -> Result<String, Failure> {
         Some(count) if !asked.join => layout::founders(&asked.hosts, count)?,
         _ => asked.hosts.clone(),
     };
-    let list: Vec<String> = members.iter().map(|member| format!("\"{member}\"")).collect();
     let port = shared_port(&asked.hosts).filter(|_| !asked.join).unwrap_or(DEFAULT_PORT) + index;
     let shows_port = port != DEFAULT_PORT || asked.instances.is_some();
-    let (what, key) = if asked.join {
-        ("Members of the existing cluster to join.", "seeds")
+    let (comment, key) = if asked.join {
+        (statements::SEEDS_COMMENT, "seeds")
     } else {
-        ("Initial members that bootstrap the cluster. The list must be identical on all of them.", "founders")
+        (statements::FOUNDERS_COMMENT, "founders")
     };
+    let members = statements::list(key, &members);
     let advertise = if asked.join {
         let own = own_address(&asked.hosts[0])?;
         let own = if shows_port { SocketAddr::new(own, port).to_string() } else { own.to_string() };
@@ -196,8 +215,8 @@ fn config(asked: &Init, index: u16) -> Result<String, Failure> {
     };
     Ok(format!(
         "# Configuration of haystackd. The manual page haystackd(8) explains all keys.\n\n\
-         # {what}\n\
-         {key} = [{}]\n\n\
+         {comment}\n\
+         {members}\n\
          # Listen on all addresses of this host.\n\
          listen = \"{listen}\"\n\n\
          {advertise}key_file = \"{CLUSTER_KEY}\"\n\n\
@@ -207,8 +226,7 @@ fn config(asked: &Init, index: u16) -> Result<String, Failure> {
          # On the Redis port, requeue a popped job that may not have reached its worker. Jobs may then run twice.\n\
          resp_redeliver = \"unread\"\n\n\
          # Status page, metrics, /readyz for restarts, /servingz for load balancers. Loopback hides them from other hosts.\n\
-         metrics = \"127.0.0.1:{metrics}\"\n{instance}{redis}",
-        list.join(", ")
+         metrics = \"127.0.0.1:{metrics}\"\n{instance}{redis}"
     ))
 }
 

@@ -7,6 +7,7 @@ use haystack_wire::message::directory::NodeState;
 use haystack_wire::message::plan::Order;
 use serde_json::json;
 
+use super::addresses::warn_of_departure;
 use super::ask::{self, Accepted, Denial};
 use super::node::{find_node, find_replaced_node, find_silent_node};
 use super::status;
@@ -179,7 +180,16 @@ impl<'a> Admin<'a> {
         // Trust the status only if the coordinator is reachable. Otherwise it may be out of date.
         let is_in_effect =
             self.is_in_effect(&order) && self.view.coordinator().is_some_and(|known| known.answers);
+        let leaving = match order {
+            Order::Drain { node } | Order::Remove { node, .. } | Order::Replace { old: node, .. } => {
+                Some(node)
+            }
+            _ => None,
+        };
         let taken = ask::order(&mut self.connection, self.view.admin_target(), order, how.plan);
+        if let Some(node) = leaving.filter(|_| taken.is_ok()) {
+            warn_of_departure(&self.view, node, context);
+        }
         let next = match taken {
             Ok(Accepted::Done(next)) => next,
             // Repeating a request that is already in effect succeeds, so that a wait can be resumed.

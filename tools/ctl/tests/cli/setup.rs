@@ -101,7 +101,7 @@ fn each_host_gets_the_shared_files_and_a_certificate_of_its_own() {
     for (name, text) in &first {
         let mode = fs::metadata(hosts.0.path().join("a").join(name)).unwrap().permissions().mode() & 0o777;
         let expected = match name.as_str() {
-            "admin.key" | "ca.key" | "cluster.bundle" => 0o600,
+            "admin.key" | "backup.conf" | "ca.key" | "cluster.bundle" => 0o600,
             "cluster.key" | "redis.pem" | "users" => 0o640,
             _ => 0o644,
         };

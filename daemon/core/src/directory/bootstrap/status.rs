@@ -194,7 +194,8 @@ impl Bootstrap {
             };
             return format!(
                 "joining: {outside}no cluster member answers at {} yet. Check that one is running and reachable, that `cluster` \
-                 matches its configuration, and that {key}",
+                 matches its configuration, and that {key}. If those hosts have been replaced, put a current member in \
+                 `seeds`, or install a current bundle",
                 [&self.config.founder_names[..], &self.config.seed_names].concat().join(", ")
             );
         }

@@ -68,3 +68,17 @@ fn initial_member_whose_address_comes_up_late_moves_to_it_and_stays() {
     assert_eq!(names.look_up_on(&complete).advertise, "10.0.0.1:7400".parse().ok());
     assert_eq!(names.look_up_on(&host()).advertise, None);
 }
+
+#[test]
+fn a_member_finds_its_address_even_if_no_configured_name_resolves() {
+    let member = Host { members: |_| Some(vec![SocketAddr::from(([10, 0, 0, 5], 7400))]), ..host() };
+    for key in ["founders", "seeds"] {
+        let text = format!("listen = '[::]'\ninsecure_listen_without_key = 'yes-i-know'\n{key} = ['gone']");
+        let on = |host: &Host| {
+            let (settings, places) = parse(Path::new("h.toml"), &text).map_err(Failure::Config)?;
+            resolve_on(host, settings, places)
+        };
+        assert_eq!(on(&member).unwrap().node.advertise.to_string(), "10.0.0.2:7400");
+        assert!(on(&host()).is_err());
+    }
+}

@@ -2,6 +2,8 @@
 
 mod consistent;
 mod destination;
+pub(crate) mod folder;
+mod scheduled;
 mod signals;
 pub(super) mod source;
 
@@ -38,8 +40,12 @@ const NOT_CONSISTENT: &str =
 /// # Errors
 /// If the backup is incomplete or invalid.
 pub(crate) fn backup(asked: &Backup, context: &Context) -> Result<Exit, Failure> {
+    if asked.scheduled {
+        return scheduled::run(asked, context);
+    }
     let start = now();
-    let (summary, name) = if asked.verify { verify(asked) } else { take(asked, context) }?;
+    let (summary, name) =
+        if asked.verify { verify(asked) } else { take(asked, &*Signals::install()?, context) }?;
     let contents = describe(summary.totals);
     let kind = if summary.is_consistent { CONSISTENT } else { NOT_CONSISTENT };
     say(&if asked.verify {
@@ -67,8 +73,7 @@ fn verify(asked: &Backup) -> Result<(Summary, String), Failure> {
 }
 
 /// Takes a backup, and returns its summary and the name of its destination.
-fn take(asked: &Backup, context: &Context) -> Result<(Summary, String), Failure> {
-    let signals = &Signals::install()?;
+fn take(asked: &Backup, signals: &Signals, context: &Context) -> Result<(Summary, String), Failure> {
     let mut destination = Destination::create(&asked.file, context.json)?;
     if let Some(temporary) = destination.temporary() {
         signals.set_temporary(temporary.path());

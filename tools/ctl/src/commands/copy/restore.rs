@@ -22,9 +22,10 @@ mod queues;
 mod selection;
 mod splits;
 mod target;
+mod users;
 
 use super::backup::source::Source;
-use super::backup::{describe, shape};
+use super::backup::{describe, folder, shape};
 use super::collections::claims::{JOBS_RETURN, holds_claims};
 use crate::cli::Restore;
 use crate::clock::now;
@@ -51,6 +52,7 @@ pub(crate) fn restore(asked: &Restore, context: &Context) -> Result<Exit, Failur
     if asked.prefix.is_some() {
         return prefix::restore(asked, source, &selection, start, context);
     }
+    let saved = asked.file.is_dir().then(|| folder::shared(&asked.file)).transpose().map_err(not_begun)?;
     let mut sizes = Sizes::new();
     let mut has_claims = false;
     let summary = source.verify(|record| {
@@ -74,6 +76,9 @@ pub(crate) fn restore(asked: &Restore, context: &Context) -> Result<Exit, Failur
 
     let mut target = Target::connect(context).map_err(not_begun)?;
     let (resumed, splits) = target.check(&sizes, true).map_err(not_begun)?;
+    if let Some(saved) = saved.filter(|_| !resumed) {
+        users::restore(&saved, context).map_err(not_begun)?;
+    }
     let floor = target.choose_floor(asked, &summary.header).map_err(not_begun)?;
     if let Some(splits) = splits {
         target.split(&sizes, splits).and_then(|()| target.check(&sizes, false)).map_err(not_begun)?;

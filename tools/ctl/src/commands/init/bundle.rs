@@ -1,4 +1,4 @@
-//! The bundle: one file with everything that a cluster's hosts have in common, and the command that refreshes it.
+//! The bundle: one file with everything that a cluster's hosts have in common.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -6,13 +6,12 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::files::{self, BUNDLE, CA_CERT, CA_KEY, CLUSTER_KEY, CONFIG, TLS, TLS_NAMES, USERS};
-use super::report;
+use super::files::{self, BACKUP, BUNDLE, CA_CERT, CA_KEY, CLUSTER_KEY, CONFIG, TLS, TLS_NAMES, USERS};
+use super::host::without_ports;
+use super::statements;
 use super::tls::Authority;
-use crate::cli;
-use crate::context::{Context, say};
-use crate::failure::{Exit, Failure};
-use crate::instances;
+use crate::failure::Failure;
+use crate::instances::{self, Config};
 
 const VERSION: u32 = 1;
 const ABOUT: &str =
@@ -32,6 +31,11 @@ struct Stored {
     files: BTreeMap<String, String>,
     #[serde(default)]
     checksum: String,
+    /// The files that earlier releases would reject in `files`. They ignore this field.
+    #[serde(default)]
+    extra_files: BTreeMap<String, String>,
+    #[serde(default)]
+    extra_checksum: String,
 }
 
 impl Bundle {
@@ -40,8 +44,8 @@ impl Bundle {
         let bundle = Self(files.into_iter().collect());
         let tls: &[&str] = if bundle.get(TLS).is_some() { &[TLS] } else { &[CA_CERT, CA_KEY] };
         let needed = [&[CLUSTER_KEY, USERS, TLS_NAMES], tls].concat();
-        if let Some(name) = bundle.0.keys().find(|name| !is_config(name) && !needed.contains(&name.as_str()))
-        {
+        let is_known = |name: &str| is_config(name) || name == BACKUP || needed.contains(&name);
+        if let Some(name) = bundle.0.keys().find(|name| !is_known(name)) {
             return Err(Failure::usage(format!("unexpected file {name:?}")));
         }
         let config = bundle.configs().next().is_none().then_some(CONFIG);
@@ -59,27 +63,76 @@ impl Bundle {
         if stored.version != VERSION {
             return Err(Failure::usage("a newer release wrote this bundle: upgrade this host's package"));
         }
-        if stored.checksum != checksum(&stored.files) {
+        let has_extra = !stored.extra_files.is_empty() || !stored.extra_checksum.is_empty();
+        if stored.checksum != checksum(&stored.files)
+            || has_extra && stored.extra_checksum != checksum(&stored.extra_files)
+        {
             return Err(Failure::usage(format!(
                 "the bundle is damaged or was edited. {remedy}. To change it, edit that host's files and run \
                  `haystackctl bundle`"
             )));
         }
-        Self::new(stored.files)
+        Self::new(
+            stored.files.into_iter().chain(stored.extra_files.into_iter().filter(|(name, _)| name == BACKUP)),
+        )
+    }
+
+    /// The bundle with the current files of the host in `dir`, and a note for each config that had settings of its own.
+    pub(super) fn of_host(dir: &Path) -> Result<(Self, Vec<String>), Failure> {
+        let configs = installed_configs(dir)?;
+        let read = |name: &str| Ok::<_, Failure>((name.to_owned(), files::read(&dir.join(name))?));
+        let key = instances::rotated_keys(dir)
+            .map_or_else(|| read(CLUSTER_KEY), |text| Ok((CLUSTER_KEY.to_owned(), text)));
+        let mut all = vec![key?, read(USERS)?, read(TLS_NAMES)?];
+        all.extend(files::is_taken(dir, BACKUP).then(|| read(BACKUP)).transpose()?);
+        // New hosts get the kind of certificate that this one serves, since the applications trust that.
+        let served = read(TLS)?;
+        match authority_in(dir)?.filter(|authority| authority.has_issued(&served.1)) {
+            Some(Authority { certificate, key }) => {
+                all.extend([(CA_CERT.to_owned(), certificate), (CA_KEY.to_owned(), key)]);
+            }
+            None => all.push(served),
+        }
+        let mut notes = Vec::new();
+        for name in configs {
+            let (name, text) = read(&name)?;
+            let config =
+                Config::parse(&text).map_err(|problem| Failure::usage(format!("{name}: {problem}")))?;
+            let (mut text, omitted) = statements::without(&text, &HOST_SETTINGS);
+            // Without `founders`, new hosts can only join, even if they have the addresses of the first ones. A
+            // cluster's only host has nobody to join.
+            if let Some(members) =
+                config.current_members(dir).filter(|members| without_ports(members).len() > 1)
+            {
+                text = statements::with_members(&text, "seeds", &members);
+            }
+            if !omitted.is_empty() {
+                notes.push(format!("the bundle's {name} omits this host's own {}", omitted.join(", ")));
+            }
+            all.push((name, text));
+        }
+        Ok((Self::new(all)?, notes))
     }
 
     pub(super) fn to_text(&self) -> String {
+        let (extra_files, files) = self.0.clone().into_iter().partition(|(name, _)| name == BACKUP);
         let stored = Stored {
             about: ABOUT.to_owned(),
             version: VERSION,
-            files: self.0.clone(),
-            checksum: checksum(&self.0),
+            checksum: checksum(&files),
+            files,
+            extra_checksum: checksum(&extra_files),
+            extra_files,
         };
         serde_json::to_string_pretty(&stored).expect("strings and a number are valid JSON") + "\n"
     }
 
     pub(super) fn get(&self, name: &str) -> Option<&str> {
         self.0.get(name).map(String::as_str)
+    }
+
+    pub(super) fn files(&self) -> impl Iterator<Item = (&String, &String)> {
+        self.0.iter()
     }
 
     pub(super) fn configs(&self) -> impl Iterator<Item = (&String, &String)> {
@@ -119,56 +172,6 @@ pub(super) fn authority_in(dir: &Path) -> Result<Option<Authority>, Failure> {
     files::is_taken(dir, CA_KEY)
         .then(|| Ok(Authority { certificate: read(CA_CERT)?, key: read(CA_KEY)? }))
         .transpose()
-}
-
-/// `bundle`: writes the bundle again from this host's current files.
-///
-/// # Errors
-/// If a file is missing or unreadable, or the bundle cannot be written.
-pub(crate) fn bundle(asked: &cli::Bundle, context: &Context) -> Result<Exit, Failure> {
-    let dir = &asked.dir;
-    let configs = installed_configs(dir)?;
-    let read = |name: &str| Ok((name.to_owned(), files::read(&dir.join(name))?));
-    let mut all =
-        [CLUSTER_KEY, USERS, TLS_NAMES].map(read).into_iter().collect::<Result<Vec<_>, Failure>>()?;
-    // New hosts get the kind of certificate that this one serves, since the applications trust that.
-    let served = read(TLS)?;
-    match authority_in(dir)?.filter(|authority| authority.has_issued(&served.1)) {
-        Some(Authority { certificate, key }) => {
-            all.extend([(CA_CERT.to_owned(), certificate), (CA_KEY.to_owned(), key)]);
-        }
-        None => all.push(served),
-    }
-    for name in configs {
-        let (name, text) = read(&name)?;
-        let (text, omitted) = without_host_settings(&text);
-        instances::Config::parse(&text).map_err(|problem| Failure::usage(format!("{name}: {problem}")))?;
-        if !omitted.is_empty() {
-            say(&format!("the bundle's {name} omits this host's own {}", omitted.join(", ")));
-        }
-        all.push((name, text));
-    }
-    files::replace(dir, BUNDLE, &Bundle::new(all)?.to_text())?;
-    let (text, json) = files::written(dir, [BUNDLE]);
-    report(
-        context,
-        &format!("{text}\nCopy it to the new host, and run there: haystackctl install {BUNDLE}"),
-        &json,
-    )
-}
-
-/// A config without the lines of [`HOST_SETTINGS`], and the keys that it had.
-fn without_host_settings(config: &str) -> (String, Vec<&str>) {
-    let mut text = String::new();
-    let mut omitted = Vec::new();
-    for line in config.lines() {
-        let key = line.split_once('=').map(|(key, _)| key.trim().trim_matches(['"', '\'']));
-        match key.filter(|key| HOST_SETTINGS.contains(key)) {
-            Some(key) => omitted.push(key),
-            None => text.extend([line, "\n"]),
-        }
-    }
-    (text, omitted)
 }
 
 #[cfg(test)]

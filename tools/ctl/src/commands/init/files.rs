@@ -9,11 +9,12 @@ use serde_json::{Value, json};
 
 use crate::failure::Failure;
 use crate::instances::{self, CONFIG_DIR};
-pub(super) use crate::instances::{CONFIG, TLS_NAMES};
+pub(super) use crate::instances::{BUNDLE, CLUSTER_KEY, CONFIG, TLS_NAMES};
+use crate::state_dir;
 
-pub(super) const CLUSTER_KEY: &str = "cluster.key";
 pub(super) const ADMIN_KEY: &str = "admin.key";
-pub(super) const BUNDLE: &str = "cluster.bundle";
+/// The settings of the scheduled backups, which run only on hosts that have this file.
+pub(super) const BACKUP: &str = "backup.conf";
 pub(super) const USERS: &str = "users";
 pub(super) const CA_CERT: &str = "ca.crt";
 pub(super) const CA_KEY: &str = "ca.key";
@@ -29,7 +30,7 @@ pub(super) type Files = Vec<(String, String)>;
 /// The package's directory gives new files the daemon's group, so 0640 means root and the daemon.
 fn mode(name: &str) -> u32 {
     match name {
-        ADMIN_KEY | BUNDLE | CA_KEY => 0o600,
+        ADMIN_KEY | BACKUP | BUNDLE | CA_KEY => 0o600,
         CLUSTER_KEY | USERS | TLS => 0o640,
         _ => 0o644,
     }
@@ -78,7 +79,7 @@ fn former_cluster(parent: &Path) -> Option<String> {
         ("haystack", "haystack", "haystackd"),
         ("haystack@instance-1", "haystack@instance-*", "haystackd.target"),
     ];
-    let (_, all, unit) = units.into_iter().find(|(first, ..)| parent.join(first).join("life").exists())?;
+    let (_, all, unit) = units.into_iter().find(|(first, ..)| state_dir::is_used(&parent.join(first)))?;
     Some(format!("systemctl stop {unit} && rm -r {}", parent.join(all).display()))
 }
 
@@ -103,8 +104,15 @@ pub(super) fn create(dir: &Path, files: &Files) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Writes a file that may exist. It keeps its owner and group, so that the daemon can still read it.
+/// Keeps other commands from changing the files in `dir`, for as long as the result lives.
+pub(super) fn lock(dir: &Path) -> Result<File, Failure> {
+    File::open(dir).and_then(|file| file.lock().map(|()| file)).map_err(|error| cannot("lock", dir, &error))
+}
+
+/// Writes a file that may exist, under the [`lock`]. It keeps its owner and group, so that the daemon can still read it.
 pub(super) fn replace(dir: &Path, name: &str, text: &str) -> Result<(), Failure> {
+    // What a crash has left must not stop the renewals for good.
+    drop(fs::remove_file(dir.join(name).with_extension("next")));
     write(dir, name, text, fs::metadata(dir.join(name)).ok().map(|old| (old.uid(), old.gid())))
 }
 

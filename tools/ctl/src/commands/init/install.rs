@@ -8,7 +8,9 @@ use std::path::Path;
 use haystack_wire::keys::{KeyRing, Rights};
 
 use super::bundle::{Bundle, authority_in, installed_configs};
-use super::files::{self, ADMIN_KEY, CA_CERT, CA_KEY, CLUSTER_KEY, CONFIG, Files, TLS, TLS_NAMES, USERS};
+use super::files::{
+    self, ADMIN_KEY, BACKUP, CA_CERT, CA_KEY, CLUSTER_KEY, CONFIG, Files, TLS, TLS_NAMES, USERS,
+};
 use super::host::{Host, without_ports};
 use super::tls::{Authority, Identity, subject_name};
 use super::{report, start_command, unit};
@@ -46,7 +48,9 @@ pub(crate) fn install(asked: &Install, context: &Context) -> Result<Exit, Failur
     }
     for (name, text) in &wanted {
         match existing(name)? {
-            Some(own) if own != *text && !is_member => return Err(files::in_the_way(dir, name)),
+            Some(own) if own != *text && !is_member && name != BACKUP => {
+                return Err(files::in_the_way(dir, name));
+            }
             // Each issued certificate is different.
             Some(own) if own != *text && (name != TLS || is_supplied || bundle.get(TLS).is_some()) => {
                 say(&format!(
@@ -120,7 +124,10 @@ pub(super) fn files_of_host(
     if host.entry.is_none() && translated.is_none() {
         say(&format!(
             "this host ({address}) is not an initial member: it will join the cluster once that has started. Behind NAT, \
-             set `advertise` in its config to the address at which the other hosts reach it"
+             set `advertise` in its config to the address at which the other hosts reach it. If none of {} is still a \
+             member, or the key was rotated since, this bundle is outdated: delete the files written here, and install a \
+             new one from `haystackctl bundle`",
+            without_ports(&members).join(", ")
         ));
     }
     // Without the setting, Sentinel announces the node's IP address, and follows it if it changes.
@@ -132,7 +139,7 @@ pub(super) fn files_of_host(
         String::new()
     };
 
-    let shared = [CLUSTER_KEY, USERS, TLS_NAMES, CA_CERT, CA_KEY].into_iter();
+    let shared = [CLUSTER_KEY, USERS, TLS_NAMES, CA_CERT, CA_KEY, BACKUP].into_iter();
     let shared = shared.filter_map(|name| Some((name.to_owned(), bundle.get(name)?.to_owned())));
     let own = [(ADMIN_KEY.to_owned(), admin), (TLS.to_owned(), identity.to_pem())];
     let advertise = |text: &str| {
@@ -167,9 +174,10 @@ fn issue(authority: &Authority, listed: &str, host: &Host, address: &str) -> Res
 pub(crate) fn certificate(asked: &Certificate, context: &Context) -> Result<Exit, Failure> {
     let dir = &asked.dir;
     let name = installed_configs(dir)?.swap_remove(0);
+    let _lock = files::lock(dir)?;
     let config = Config::parse(&files::read(&dir.join(&name))?)
         .map_err(|problem| Failure::usage(format!("{}: {problem}", dir.join(&name).display())))?;
-    let host = Host::among(&config.members());
+    let host = Host::among(&[config.members(), config.current_members(dir).unwrap_or_default()].concat());
     let announced = without_ports(config.resp_announce.as_slice()).pop();
     let address = announced.map_or_else(|| host.address(), Ok)?;
     let mut listed = files::read(&dir.join(TLS_NAMES))?;

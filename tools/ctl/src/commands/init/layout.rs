@@ -10,15 +10,13 @@ use super::files::{TLS, USERS};
 use super::host::without_ports;
 use crate::cli::Init;
 use crate::failure::Failure;
+use crate::instances::MASTER_NAME;
 
 /// The TCP ports of a host's first daemon.
 pub(super) const METRICS_PORT: u16 = 9742;
 pub(super) const RESP_PORT: u16 = 6379;
 const RESP_CLUSTER_PORT: u16 = 7379;
 pub(super) const RESP_SENTINEL_PORT: u16 = 26379;
-
-/// The name under which Sentinel clients look for the cluster.
-pub(super) const MASTER_NAME: &str = "mymaster";
 
 /// The hosts' common port, or `None` if their ports differ.
 pub(super) fn shared_port(hosts: &[String]) -> Option<u16> {

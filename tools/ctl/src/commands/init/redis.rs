@@ -1,5 +1,6 @@
 //! `init --redis`: makes a new cluster's bundle, installs it on this host, and tells applications how to connect.
 
+use std::collections::BTreeMap;
 use std::net::{Ipv6Addr, ToSocketAddrs as _};
 use std::path::Path;
 
@@ -7,51 +8,64 @@ use haystack_password::Credential;
 use serde_json::json;
 
 use super::bundle::Bundle;
-use super::files::{self, BUNDLE, CA_CERT, CA_KEY, Files, TLS, TLS_NAMES, USERS};
+use super::files::{self, BACKUP, BUNDLE, CA_CERT, CA_KEY, CONFIG, Files, TLS, TLS_NAMES, USERS};
 use super::host::without_ports;
 use super::install::files_of_host;
-use super::layout::{MASTER_NAME, RESP_PORT, RESP_SENTINEL_PORT, loopback_of};
+use super::layout::{RESP_PORT, RESP_SENTINEL_PORT, loopback_of};
 use super::tls::{Authority, Identity, subject_name};
 use super::{create_cluster_files, report, start_command, summary};
 use crate::cli::Init;
 use crate::commands::key::random;
 use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
+use crate::instances::Config;
 use crate::output::shell_word;
 
 /// What the URL shows in place of a chosen password, which may also be in use elsewhere.
 const PLACEHOLDER: &str = "PASSWORD";
 
-/// Completes the cluster key and the configs in `shared` with a user and TLS.
-pub(super) fn init(asked: &Init, mut shared: Files, context: &Context) -> Result<Exit, Failure> {
+/// Completes the cluster key and the configs in `shared` with a user and TLS, unless it has those of a lost cluster.
+pub(super) fn init(asked: &Init, shared: Files, context: &Context) -> Result<Exit, Failure> {
+    let mut shared: BTreeMap<String, String> = shared.into_iter().collect();
     files::check_no_former_cluster(&asked.dir, "")?;
     let hosts = without_ports(&asked.hosts);
     let names: Vec<&str> = asked.tls_name.iter().chain(&hosts).map(String::as_str).collect();
     if let Some(name) = names.iter().find(|name| subject_name(name).is_none()) {
         return Err(Failure::usage(format!("a certificate cannot name `{name}`: use the host's IP address")));
     }
-    match Identity::supplied(&asked.certificate)? {
+    let inherited = || shared.get(TLS).map(|text| Identity::parse(text, text)).transpose();
+    match Identity::supplied(&asked.certificate)?.map_or_else(inherited, |supplied| Ok(Some(supplied)))? {
         Some(identity) => {
             let remedy = "List the hosts by names that it has, get a certificate that has all of them, or omit --tls-cert";
             names.iter().try_for_each(|name| identity.require(name, remedy))?;
-            shared.push((TLS.to_owned(), identity.to_pem()));
+            shared.retain(|name, _| name != CA_CERT && name != CA_KEY);
+            shared.insert(TLS.to_owned(), identity.to_pem());
         }
+        None if shared.contains_key(CA_KEY) => {}
         None => {
             let Authority { certificate, key } = Authority::generate()?;
             shared.extend([(CA_CERT.to_owned(), certificate), (CA_KEY.to_owned(), key)]);
         }
     }
-    let (credential, token) = credential(asked.password_file.as_deref())?;
-    let users =
-        format!("# Users of the Redis port; see `haystackd user`.\ndefault {credential} read,write,admin\n");
-    let listed = format!(
-        "# Every host's certificate has these names; see `haystackctl certificate`.\n{}\n",
-        names.join("\n")
-    );
-    shared.extend([(USERS.to_owned(), users), (TLS_NAMES.to_owned(), listed)]);
+    let mut token = None;
+    if !shared.contains_key(USERS) {
+        let credential;
+        (credential, token) = new_credential(asked.password_file.as_deref())?;
+        let header = "# Users of the Redis port; see `haystackd user`.";
+        shared.insert(USERS.to_owned(), format!("{header}\ndefault {credential} read,write,admin\n"));
+    }
+    let header = "# Every host's certificate has these names; see `haystackctl certificate`.";
+    let listed = shared.entry(TLS_NAMES.to_owned()).or_insert_with(|| header.to_owned());
+    *listed = format!("{}\n{}\n", listed.trim_end(), names.join("\n"));
+    // Settings that were prepared for this host become the cluster's.
+    let has_backup_settings = files::is_taken(&asked.dir, BACKUP);
+    if has_backup_settings {
+        shared.insert(BACKUP.to_owned(), files::read(&asked.dir.join(BACKUP))?);
+    }
 
     let bundle = Bundle::new(shared)?;
     let mut files = files_of_host(&bundle, asked.announce.as_deref(), None)?;
+    files.retain(|(name, _)| name != BACKUP || !has_backup_settings);
     files.insert(0, (BUNDLE.to_owned(), bundle.to_text()));
     create_cluster_files(&asked.dir, &files)?;
 
@@ -72,7 +86,9 @@ pub(super) fn init(asked: &Init, mut shared: Files, context: &Context) -> Result
     let sentinels: Vec<String> = hosts.iter().map(|host| endpoint(host, RESP_SENTINEL_PORT)).collect();
     let ca_cert = bundle.get(CA_CERT).map(|_| path(CA_CERT));
     let (written, mut json) = summary(asked, &files);
-    let start = start_command(&asked.dir, asked.instances.is_some());
+    let start = start_command(&asked.dir, bundle.get(CONFIG).is_none());
+    let config = bundle.configs().find_map(|(_, text)| Config::parse(text).ok()).unwrap_or_default();
+    let master_name = config.master_name();
     let steps = if loopback_of(asked).is_some() {
         format!("Only this host can connect to the Redis ports.\nThen run: {start}")
     } else if hosts.len() == 1 {
@@ -84,13 +100,17 @@ pub(super) fn init(asked: &Init, mut shared: Files, context: &Context) -> Result
             shell_word(&path(BUNDLE))
         )
     };
-    let password = match token {
-        Some(_) => "Save the URL now: its password is not stored.".to_owned(),
-        None => format!("Replace {PLACEHOLDER} with yours, percent-encoded (`@` is %40)."),
+    let password = match (token, &asked.from) {
+        (Some(_), _) => "Save the URL now: its password is not stored.".to_owned(),
+        (None, Some(backup)) => format!(
+            "The passwords and the CA are those of the lost cluster. Before applications connect, run: haystackctl restore {}",
+            shell_word(&backup.to_string_lossy())
+        ),
+        (None, None) => format!("Replace {PLACEHOLDER} with yours, percent-encoded (`@` is %40)."),
     };
     let text = format!(
         "{written}\n{steps}\n\nFor applications:\n  URL             {url}\n  CA certificate  {}\n  \
-         Sentinels       {}\n  Master name     {MASTER_NAME}\n{password}\nTry it with: redis-cli -u URL --cacert {}\n\
+         Sentinels       {}\n  Master name     {master_name}\n{password}\nTry it with: redis-cli -u URL --cacert {}\n\
          Every host serves all keys. To fail over, give clients the Sentinels and the master name, with the same password and TLS.",
         ca_cert.as_deref().unwrap_or("that of your certificate's issuer"),
         sentinels.join(","),
@@ -99,12 +119,12 @@ pub(super) fn init(asked: &Init, mut shared: Files, context: &Context) -> Result
     json["url"] = json!(url);
     json["ca_cert"] = json!(ca_cert);
     json["sentinels"] = json!(sentinels);
-    json["master_name"] = json!(MASTER_NAME);
+    json["master_name"] = json!(master_name);
     report(context, &text, &json)
 }
 
 /// The stored form of the chosen password or of a new token, and that token, which needs no escaping in a URL.
-fn credential(file: Option<&Path>) -> Result<(Credential, Option<String>), Failure> {
+fn new_credential(file: Option<&Path>) -> Result<(Credential, Option<String>), Failure> {
     let random = random()?;
     let Some(file) = file else {
         let token = haystack_password::token(random);

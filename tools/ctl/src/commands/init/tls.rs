@@ -1,11 +1,15 @@
 //! Certificates for the Redis port: issued by the cluster's own authority, or supplied by the operator and checked.
 
 use std::io::ErrorKind;
+use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use haystack_input::certificate::Fields;
+use pkcs8::der::asn1::AnyRef;
+use pkcs8::der::{Decode as _, Tagged as _};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
     KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256,
@@ -23,11 +27,12 @@ use crate::clock;
 use crate::failure::Failure;
 
 const DAY: Duration = Duration::from_secs(86_400);
-/// Expiry stops all applications at once, and a host can issue itself a new certificate anyway, so a short lifetime would
-/// add risk and protect little.
-const CERTIFICATE_DAYS: u32 = 3653;
+/// Apple's clients reject a server certificate that lasts longer than 825 days.
+const CERTIFICATE_DAYS: u32 = 730;
+/// A certificate is renewed once it has this long left. Expiry stops all applications at once, so the margin is wide.
+const RENEWAL_DAYS: u32 = 365;
 /// Replacing the authority means changing every application.
-const AUTHORITY_DAYS: u32 = 10 * CERTIFICATE_DAYS;
+const AUTHORITY_DAYS: u32 = 36_530;
 
 /// The cluster's certificate authority, as PEM.
 pub(super) struct Authority {
@@ -71,6 +76,18 @@ impl Authority {
         if self.has_issued(&identity.to_pem()) { Ok(identity) } else { Err(foreign()) }
     }
 
+    /// A successor with the same names, if this authority has issued the `served` certificate and it is due at `now`.
+    pub(super) fn renew(&self, served: &str, now: Duration) -> Result<Option<Identity>, Failure> {
+        // A clock from before the authority is wrong, and would issue a certificate that has expired.
+        let is_plausible = validity(&self.certificate).is_some_and(|[first, _]| first <= now);
+        if !is_plausible || !self.has_issued(served) || !is_due(served, now) {
+            return Ok(None);
+        }
+        let unreadable =
+            || Failure::usage("cannot read the certificate's names: run `haystackctl certificate`");
+        self.issue(names(served).ok_or_else(unreadable)?).map(Some)
+    }
+
     /// Whether the first certificate in this PEM text names this authority as its issuer.
     pub(super) fn has_issued(&self, text: &str) -> bool {
         let compare = || {
@@ -85,6 +102,40 @@ impl Authority {
         };
         compare() == Some(true)
     }
+}
+
+/// The first and last time of the first certificate in a PEM text, since 1970.
+fn validity(text: &str) -> Option<[Duration; 2]> {
+    let [first, last] = Fields::of(&CertificateDer::from_pem_slice(text.as_bytes()).ok()?)?.validity;
+    Some([first?, last?])
+}
+
+/// Whether a certificate expires soon, is not valid yet, or has the longer lifetime of an earlier release.
+fn is_due(text: &str, now: Duration) -> bool {
+    validity(text).is_none_or(|[first, last]| {
+        now < first || last < now + RENEWAL_DAYS * DAY || last > first + (CERTIFICATE_DAYS + 1) * DAY
+    })
+}
+
+/// The host names and IP addresses of the first certificate in a PEM text (RFC 5280, section 4.2.1.6).
+fn names(text: &str) -> Option<Vec<String>> {
+    const SUBJECT_ALT_NAME: [u8; 3] = [0x55, 0x1d, 0x11];
+    const DNS_NAME: u32 = 2;
+    let der = CertificateDer::from_pem_slice(text.as_bytes()).ok()?;
+    let fields: Vec<AnyRef<'_>> = Fields::of(&der)?.body.decode_as().ok()?;
+    let extensions = Vec::<Vec<AnyRef<'_>>>::from_der(fields.last()?.value()).ok()?;
+    let extension =
+        extensions.iter().find(|parts| parts.first().is_some_and(|id| id.value() == SUBJECT_ALT_NAME))?;
+    let name = |name: &AnyRef<'_>| match name.value() {
+        bytes if name.tag().number().value() == DNS_NAME => String::from_utf8(bytes.to_vec()).ok(),
+        bytes => {
+            let ip = <[u8; 4]>::try_from(bytes)
+                .map(IpAddr::from)
+                .or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from));
+            ip.ok().map(|ip| ip.to_string())
+        }
+    };
+    Vec::<AnyRef<'_>>::from_der(extension.last()?.value()).ok()?.iter().map(name).collect()
 }
 
 /// The name follows from the key, so that an application can trust several clusters, and issuing needs only the key.
@@ -239,4 +290,32 @@ fn bare(name: &str) -> &str {
 fn pem(label: &str, der: &[u8]) -> String {
     let lines: String = der.chunks(48).map(|line| STANDARD.encode(line) + "\n").collect();
     format!("-----BEGIN {label}-----\n{lines}-----END {label}-----\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_certificate_is_renewed_after_a_year_with_the_same_names() {
+        let authority = Authority::generate().unwrap();
+        let listed = ["n1.example", "abcd", "10.0.0.1", "::1"].map(str::to_owned).to_vec();
+        let served = authority.issue(listed.clone()).unwrap().to_pem();
+        let [first, last] = validity(&served).unwrap();
+        assert!(last - first <= 825 * DAY);
+        let renewed =
+            |authority: &Authority, now| authority.renew(&served, now).unwrap().map(|it| it.to_pem());
+        assert_eq!(renewed(&authority, first + 365 * DAY), None);
+        for now in [first + 367 * DAY, last + DAY] {
+            assert_eq!(names(&renewed(&authority, now).unwrap()), Some(listed.clone()));
+        }
+        assert_eq!(renewed(&authority, Duration::ZERO), None);
+        assert_eq!(renewed(&Authority::generate().unwrap(), last), None);
+    }
+
+    #[test]
+    fn a_ten_year_certificate_is_due_at_once() {
+        let certificate = params("node", 3653).self_signed(&generate_key().unwrap()).unwrap();
+        assert!(is_due(&pem("CERTIFICATE", certificate.der()), Duration::from_millis(clock::unix_ms())));
+    }
 }

@@ -22,7 +22,7 @@ const MESSAGE_WAIT: Duration = Duration::from_millis(50);
 
 #[derive(Default)]
 pub(super) struct Signals {
-    received: OnceLock<i32>,
+    stop: OnceLock<Failure>,
     temporary: OnceLock<PathBuf>,
 }
 
@@ -35,8 +35,8 @@ impl Signals {
         let signals = Arc::new(Self::default());
         let shared = Arc::clone(&signals);
         let wait = move || {
-            let Some(signal) = incoming.forever().next() else { return };
-            shared.received.get_or_init(|| signal);
+            let Some(_) = incoming.forever().next() else { return };
+            shared.abort(Failure::new(Exit::No, "interrupted"));
             pause(GRACE);
             // Ignore errors: the backup may have just removed or renamed the file itself.
             drop(shared.temporary.get().map(fs::remove_file));
@@ -53,8 +53,13 @@ impl Signals {
         self.temporary.get_or_init(|| path.to_owned());
     }
 
-    /// Fails once a signal has arrived.
+    /// Makes the backup end with this failure.
+    pub(super) fn abort(&self, failure: Failure) {
+        self.stop.get_or_init(|| failure);
+    }
+
+    /// Fails once a signal has arrived, or the backup was aborted.
     pub(super) fn check(&self) -> Result<(), Failure> {
-        self.received.get().map_or(Ok(()), |_| Err(Failure::new(Exit::No, "interrupted")))
+        self.stop.get().cloned().map_or(Ok(()), Err)
     }
 }

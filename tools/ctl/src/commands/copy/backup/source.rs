@@ -6,6 +6,7 @@ use std::os::fd::AsFd as _;
 use std::path::Path;
 
 use super::describe;
+use super::folder::DATA;
 use crate::commands::copy::archive::{Defect, Header, Item, Reader, Summary, Totals};
 use crate::commands::copy::lines::Record;
 use crate::failure::Failure;
@@ -17,7 +18,7 @@ pub(crate) struct Source {
 }
 
 impl Source {
-    /// Opens a file, or standard input for `-`.
+    /// Opens a file, the data of a scheduled backup, or standard input for `-`.
     pub(crate) fn open(path: &Path) -> Result<Self, Failure> {
         let (name, file) = if path.as_os_str() == "-" {
             if io::stdin().is_terminal() {
@@ -25,6 +26,7 @@ impl Source {
             }
             ("standard input".to_owned(), io::stdin().as_fd().try_clone_to_owned().map(File::from))
         } else {
+            let path = if path.is_dir() { path.join(DATA) } else { path.to_owned() };
             (path.display().to_string(), File::open(path))
         };
         match file {

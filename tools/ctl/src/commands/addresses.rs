@@ -1,0 +1,125 @@
+//! `addresses`: where applications reach the current members.
+
+use std::net::{SocketAddr, ToSocketAddrs as _};
+
+use haystack_client::{DEFAULT_PORT, NodeId, NodeStatus};
+use haystack_wire::address::Address;
+use haystack_wire::message::directory::NodeState;
+use haystack_wire::message::membership::{RESP_SENTINEL_TAG, RESP_TAG, port_counter};
+use serde_json::json;
+
+use super::status::{self, View, counter};
+use crate::context::{Context, say};
+use crate::failure::{Exit, Failure};
+use crate::instances::{self, Config};
+use crate::output;
+
+/// The host names in a config, with their addresses. Operators know their hosts by these, and so may certificates.
+pub(super) struct Names(Vec<(SocketAddr, String)>);
+
+impl Names {
+    pub(super) fn resolve(members: &[String]) -> Self {
+        let mut names = Vec::new();
+        for member in members {
+            let Ok(Address::Name(name, port)) = member.parse() else { continue };
+            let addrs = (name.as_str(), port).to_socket_addrs().into_iter().flatten();
+            names.extend(addrs.map(|addr| (addr, name.clone())));
+        }
+        Self(names)
+    }
+
+    /// `HOST:PORT` for another port of the node at `addr`.
+    pub(super) fn endpoint(&self, addr: SocketAddr, port: u16) -> String {
+        let name = self.0.iter().find(|(known, _)| *known == addr);
+        name.map_or_else(
+            || SocketAddr::new(addr.ip(), port).to_string(),
+            |(_, name)| format!("{name}:{port}"),
+        )
+    }
+}
+
+/// The addresses of the members that run and are not leaving.
+struct Endpoints {
+    redis: Vec<String>,
+    sentinels: Vec<String>,
+    native: Vec<String>,
+}
+
+impl Endpoints {
+    fn of(view: &View, names: &Names, without: Option<NodeId>) -> Self {
+        let stays =
+            |row: &&NodeStatus| row.up && row.state != Some(NodeState::Draining) && row.node != without;
+        let mut rows: Vec<&NodeStatus> = view.members().filter(stays).collect();
+        rows.sort_by_key(|row| row.addr);
+        let of_tag = |tag| {
+            let endpoint = |row: &&NodeStatus| {
+                let name = port_counter(tag, row.node?);
+                let port = view.answers.iter().find_map(|(_, status)| counter(status, &name))?;
+                Some(names.endpoint(row.addr, port.try_into().ok()?))
+            };
+            rows.iter().filter_map(endpoint).collect()
+        };
+        let native = rows.iter().map(|row| names.endpoint(row.addr, row.addr.port())).collect();
+        Self { redis: of_tag(RESP_TAG), sentinels: of_tag(RESP_SENTINEL_TAG), native }
+    }
+}
+
+/// This host's config, if the command has found the cluster through it.
+fn own_config(context: &Context) -> Option<Config> {
+    instances::configs(context.config_dir.as_deref()?).into_iter().next()
+}
+
+fn names(config: Option<&Config>) -> Names {
+    Names::resolve(&config.map(Config::members).unwrap_or_default())
+}
+
+/// Prints the addresses.
+///
+/// # Errors
+/// If no daemon answers, or the cluster is not bootstrapped.
+pub(crate) fn addresses(context: &Context) -> Result<Exit, Failure> {
+    let view = status::ask(context)?;
+    view.founded()?;
+    let config = own_config(context);
+    let Endpoints { redis, sentinels, native } = Endpoints::of(&view, &names(config.as_ref()), None);
+    // A status tells neither whether a port uses TLS, nor the master names.
+    let url = config.as_ref().zip(redis.first()).map(|(config, first)| {
+        format!("{}://{first}", if config.resp_tls_cert.is_some() { "rediss" } else { "redis" })
+    });
+    let master_name = config.as_ref().filter(|_| !sentinels.is_empty()).map(Config::master_name);
+    if context.json {
+        let shape = json!({
+            "url": url, "redis": redis, "sentinels": sentinels, "master_name": master_name, "native": native
+        });
+        return output::json(&shape).map(|()| Exit::Done);
+    }
+    let lines = [
+        ("URL", url.unwrap_or_default()),
+        ("Redis ports", redis.join(",")),
+        ("Sentinels", sentinels.join(",")),
+        ("Master name", master_name.unwrap_or_default().to_owned()),
+        ("Native clients", native.join(",")),
+    ];
+    let mut lines = lines.iter().filter(|(_, value)| !value.is_empty());
+    lines.try_for_each(|(title, value)| output::line(&format!("{title:<16}{value}"))).map(|()| Exit::Done)
+}
+
+/// Warns that applications must stop using a node that leaves, unless another has taken over its address.
+pub(super) fn warn_of_departure(view: &View, node: NodeId, context: &Context) {
+    let Some(addr) = view.row(node).map(|row| row.addr) else { return };
+    if view.members().any(|row| row.up && row.addr == addr && row.node != Some(node)) {
+        return;
+    }
+    let names = names(own_config(context).as_ref());
+    let Endpoints { redis, sentinels, native } = Endpoints::of(view, &names, Some(node));
+    let lists = [("Sentinels", sentinels), ("Redis ports", redis), ("nodes", native)];
+    let Some((kind, rest)) = lists.into_iter().find(|(_, list)| !list.is_empty()) else { return };
+    let endpoint = names.endpoint(addr, addr.port());
+    say(&format!(
+        "warning: applications can no longer connect to {} once {} has left. The remaining {kind} are {}; \
+         `haystackctl addresses` prints all addresses",
+        endpoint.strip_suffix(&format!(":{DEFAULT_PORT}")).unwrap_or(&endpoint),
+        view.name_of(node),
+        rest.join(",")
+    ));
+}

@@ -1,0 +1,99 @@
+//! `init --redis --from`: sets up a cluster that takes the place of a lost one, from one of its scheduled backups.
+
+use std::path::Path;
+
+use haystack_wire::keys::{KeyRing, Rights};
+use haystack_wire::message::shared::{SharedConfig, User};
+
+use super::bundle::Bundle;
+use super::files::{CLUSTER_KEY, Files, USERS};
+use super::{layout, statements};
+use crate::cli::Init;
+use crate::commands::copy::backup::folder::{self, CONFIG_COPY};
+use crate::failure::Failure;
+use crate::instances::{CONFIG, Config};
+
+/// The lost cluster's files, with the new hosts as initial members.
+pub(super) fn files(asked: &Init, backup: &Path) -> Result<Files, Failure> {
+    let shared = folder::shared(backup)?;
+    let (old, _) = Bundle::of_host(&backup.join(CONFIG_COPY))?;
+    let instances = old.configs().filter(|(name, _)| *name != CONFIG).count() as u16;
+    let founders =
+        if instances == 0 { asked.hosts.clone() } else { layout::founders(&asked.hosts, instances)? };
+    let mut files = Files::new();
+    for (name, text) in old.files() {
+        let text = match name.as_str() {
+            CLUSTER_KEY => primary_key(text),
+            USERS => users_in_effect(text, &shared),
+            _ if old.configs().any(|(config, _)| config == name) => config(name, text, &founders)?,
+            _ => text.clone(),
+        };
+        files.push((name.clone(), text));
+    }
+    Ok(files)
+}
+
+fn config(name: &str, old: &str, founders: &[String]) -> Result<String, Failure> {
+    let text = statements::with_members(old, "founders", founders);
+    match Config::parse(&text).map_err(Failure::usage)?.missing_port() {
+        None => Ok(text),
+        Some(port) => Err(Failure::usage(format!(
+            "the backup's {name} listens on port {port}: list the hosts with the ports of the lost cluster, or edit `listen` \
+             in that file"
+        ))),
+    }
+}
+
+/// A backup may be from the middle of a key rotation, which the new cluster could not complete.
+fn primary_key(text: &str) -> String {
+    let primary = KeyRing::from_file_text(text).ok().and_then(|ring| ring.cluster_lines().next());
+    primary.unwrap_or_else(|| text.to_owned())
+}
+
+/// The users file with the changes that `haystackctl user` had made, so that no daemon ever accepts a revoked password.
+fn users_in_effect(file: &str, shared: &SharedConfig) -> String {
+    let is_replaced = |line: &&str| {
+        line.split_whitespace()
+            .next()
+            .is_some_and(|name| shared.entry(name.trim_matches(['"', '\''])).is_some())
+    };
+    let kept = file.lines().filter(|line| !is_replaced(line)).map(str::to_owned);
+    kept.chain(shared.users.iter().filter_map(|entry| line(&entry.user))).map(|line| line + "\n").collect()
+}
+
+/// A line holds one password. If a user has two, `restore` adds the older one.
+fn line(user: &User) -> Option<String> {
+    let Rights { read, write, admin } = user.rights;
+    let rights = [("read", read), ("write", write), ("admin", admin)];
+    let rights: Vec<&str> = rights.into_iter().filter_map(|(name, has)| has.then_some(name)).collect();
+    let escape = |byte: &u8| match *byte {
+        byte if byte.is_ascii_alphanumeric() || b"-_.:/".contains(&byte) => char::from(byte).to_string(),
+        byte => format!("\\x{byte:02x}"),
+    };
+    let quote = |prefix: &bytes::Bytes| format!(" \"{}\"", prefix.iter().map(escape).collect::<String>());
+    let prefixes: String = user.prefixes.iter().filter(|prefix| !prefix.is_empty()).map(quote).collect();
+    Some(format!("{} {} {}{prefixes}", user.name, user.hashes.last()?, rights.join(",")))
+}
+
+#[cfg(test)]
+mod tests {
+    use haystack_wire::message::shared::UserEntry;
+
+    use super::*;
+
+    #[test]
+    fn changed_and_removed_users_do_not_return() {
+        let entry = |name: &str, hashes: &[&str]| {
+            let hashes = hashes.iter().map(|hash| (*hash).to_owned()).collect();
+            let user =
+                User { name: name.to_owned(), hashes, rights: Rights::ALL, prefixes: vec!["a #".into()] };
+            UserEntry { user, replaces: None }
+        };
+        let users = vec![entry("changed", &["H2", "H3"]), entry("removed", &[])];
+        let file = "# Users.\n changed H1 read\n\"removed\" H1 read\nkept H1 read\n";
+        assert_eq!(
+            users_in_effect(file, &SharedConfig { users, ..SharedConfig::default() }),
+            "# Users.\nkept H1 read\nchanged H3 read,write,admin \"a\\x20\\x23\"\n"
+        );
+    }
+}

@@ -1,0 +1,61 @@
+//! Reads the state directories of this host's daemons.
+//!
+//! This tool often runs as root, and the unprivileged daemon controls those directories. So no link in them is followed,
+//! and no read can block or grow without a bound.
+
+use std::fs::{self, File};
+use std::io::Read as _;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use haystack_wire::keys::KeyRing;
+use haystack_wire::message::shared::{SHARED_BYTES_MAX, SHARED_FILE, SharedConfig};
+use rustix::fs::{Mode, OFlags};
+
+/// Revocations and keys can take a configuration beyond the limit for new users.
+const FILE_BYTES_MAX: u64 = 4 * SHARED_BYTES_MAX as u64;
+/// The daemon replaces its identity file when it learns of a new member.
+const IDENTITY_FILE: &str = "life";
+
+/// The shared configuration in `dir`, if it has an intact one that this user may read.
+pub(crate) fn shared(dir: &Path) -> Option<SharedConfig> {
+    let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    let file = File::from(rustix::fs::open(dir.join(SHARED_FILE), flags, Mode::empty()).ok()?);
+    file.metadata().ok().filter(fs::Metadata::is_file)?;
+    let mut bytes = Vec::new();
+    file.take(FILE_BYTES_MAX).read_to_end(&mut bytes).ok()?;
+    SharedConfig::from_file(&bytes).ok()
+}
+
+/// The keys that the daemons with these state directories use, if their key file has the `local` ones.
+pub(crate) fn keys_in_effect(dirs: &[PathBuf], local: &KeyRing) -> KeyRing {
+    let newest = dirs.iter().filter_map(|dir| shared(dir)).max_by_key(|shared| shared.version);
+    newest.filter(|_| local.is_cluster()).map_or_else(|| local.clone(), |shared| shared.keys_over(local))
+}
+
+/// Whether a daemon has run in `dir`.
+pub(crate) fn is_used(dir: &Path) -> bool {
+    dir.join(IDENTITY_FILE).symlink_metadata().is_ok()
+}
+
+/// A value that differs once a daemon has replaced its shared configuration or its identity file.
+pub(crate) fn stamp(dirs: &[PathBuf]) -> impl PartialEq + use<> {
+    let paths = dirs.iter().flat_map(|dir| [SHARED_FILE, IDENTITY_FILE].map(|name| dir.join(name)));
+    let of = |path| fs::symlink_metadata(path).ok().map(|it| (it.ino(), it.ctime(), it.ctime_nsec()));
+    paths.map(of).collect::<Vec<_>>()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_regular_file_is_read() {
+        let dirs = [(); 3].map(|()| tempfile::tempdir().unwrap());
+        let [regular, linked, piped] = dirs.each_ref().map(|dir| dir.path().join(SHARED_FILE));
+        fs::write(&regular, SharedConfig::default().to_file()).unwrap();
+        std::os::unix::fs::symlink(&regular, linked).unwrap();
+        assert!(std::process::Command::new("mkfifo").arg(piped).status().unwrap().success());
+        assert_eq!(dirs.each_ref().map(|dir| shared(dir.path()).is_some()), [true, false, false]);
+    }
+}
