@@ -69,6 +69,8 @@ pub enum Property {
     Queue,
     /// Subscribers see only committed messages, once and without gaps.
     Messages,
+    /// No revoked secret returns, no change of the configuration is lost, and no rotation cuts off a node.
+    Secrets,
     /// After healing the cluster makes progress.
     Live,
     /// Commands on healthy partitions succeed under bounded contention. Unlike `Live`, this counts in mutation runs.
@@ -105,6 +107,7 @@ impl fmt::Display for Property {
             Self::Configuration => "CFG",
             Self::Membership => "MEMBER",
             Self::Host => "HOST",
+            Self::Secrets => "SECRETS",
             Self::Durable => "DISK",
             Self::Expiry => "TTL",
             Self::Counter => "COUNT",

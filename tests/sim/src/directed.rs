@@ -16,7 +16,7 @@ use crate::lab::redis::{
     batching, blocking, chains, executors, progress, pubsub, resends, scripts, tracking, watches, withdrawal,
     zones,
 };
-use crate::lab::{copies, durable, eviction, forwarding, health, large, placement, splits};
+use crate::lab::{copies, durable, eviction, forwarding, health, large, placement, shared, splits};
 
 /// A schedule with a name.
 #[derive(Clone, Copy, Debug)]
@@ -86,6 +86,10 @@ impl Schedule {
         OwnCopyUnsynced => over_seeds(durable::a_view_that_waits_for_its_leader),
         NoLeaseWait => over_seeds(durable::a_lease_across_a_restart),
         LevelRaisedEarly => over_seeds(durable::a_level_that_waits_for_all),
+        RotationUnchecked => over_seeds(shared::secrets_that_change_through_faults),
+        SharedForgotten => over_seeds(shared::a_restart_without_peers),
+        ServesUninformed => over_seeds(shared::a_node_that_missed_a_revocation),
+        ChangeUnsettled => in_both_modes(shared::changes_at_the_same_time),
         CopyUnpaced => in_both_modes(large::a_repair_under_saturating_writes),
         TailUnscaled => in_both_modes(large::a_failover_with_a_lagging_follower),
         SplitAtOnce => over_seeds(large::a_split_with_a_straggler),

@@ -12,6 +12,7 @@ mod memory;
 pub(crate) mod operations;
 pub(crate) mod placement;
 pub(crate) mod redis;
+pub(crate) mod shared;
 pub(crate) mod splits;
 pub(crate) mod wipe;
 

@@ -9,6 +9,7 @@ use crate::check::{Check, ensure};
 use crate::disk::Files;
 use crate::faults::Injector;
 use crate::monitor::media::replay_medium;
+use crate::scenario::MILLIS;
 use crate::world::daemon::Daemon;
 use crate::world::host::Process;
 use crate::world::{Event, World};
@@ -39,6 +40,19 @@ pub(super) fn drive_disk(
         injector.aim_at_job(world, at, lane, takes);
     }
     Ok(())
+}
+
+/// Writes a daemon's copy of the shared configuration. A write ends in a later turn, and is lost if the daemon dies first.
+pub(super) fn store_shared(world: &mut World, at: usize, daemon: &mut Daemon) {
+    let now = world.now();
+    if let Some((shared, _)) = daemon.storing.take_if(|(_, end)| *end <= now) {
+        daemon.node.handle_shared_stored(world.hosts[at].clock.at(now), shared.version);
+        world.disks[at].shared = shared;
+    }
+    if daemon.storing.is_none() && daemon.node.shared().version > world.disks[at].shared.version {
+        let takes = world.dice.magnitude(MILLIS, 300 * MILLIS);
+        daemon.storing = Some((daemon.node.shared().clone(), now + takes));
+    }
 }
 
 /// Runs a lane's pending job against the simulated disk.

@@ -54,6 +54,9 @@ pub(super) fn start_process(sim: &mut Cluster, host: usize) -> Check {
             let identity = sim.world.disks[host].begin(&config.name, &mut sim.world.dice);
             Node::new(config, identity, clock.at(now), rng, sim.world.setup.log.clone())
         };
+        if let version @ 1.. = sim.world.disks[host].shared.version {
+            node.handle_shared_stored(clock.at(now), version);
+        }
         node.set_fault_rates(sim.injector.buggify(&sim.world));
         Process::Daemon(Box::new(Daemon::new(node, later)))
     } else if sim.world.administrators().contains(&host) {

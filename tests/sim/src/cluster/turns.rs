@@ -6,7 +6,7 @@ use std::time::Duration;
 use haystack_client::core::Client;
 
 use super::Cluster;
-use super::disks::{begin_identity_write, drive_disk};
+use super::disks::{begin_identity_write, drive_disk, store_shared};
 use crate::actor::Actor;
 use crate::admin::Administrator;
 use crate::check::{Check, Violation};
@@ -87,6 +87,7 @@ impl Cluster {
             let lsn = daemon.write(record);
             begin_identity_write(world, at, lsn);
         }
+        store_shared(world, at, daemon);
         let is_durable = daemon.node.id().is_durable();
         if is_durable {
             drive_disk(world, injector, at, daemon)?;

@@ -79,6 +79,7 @@ impl Injector {
     pub(crate) fn wipe(&mut self, world: &mut World, at: usize) {
         world.roster.dead.extend(world.disks[at].ledger.take().map(|ledger| ledger.node));
         world.disks[at].files = Disk::new(self.dice.fork());
+        world.disks[at].shared = Default::default();
         world.roster.wiped = true;
     }
 

@@ -1,6 +1,7 @@
 //! A daemon's process.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use haystack_core::directory::identity_file::{Grant, IdentityRecord};
@@ -8,6 +9,7 @@ use haystack_core::membership::health::Processor;
 use haystack_core::node::{Lsn, Node, Record};
 use haystack_core::storage::{Completion, Job};
 use haystack_wire::message::directory::BootstrapProposal;
+use haystack_wire::message::shared::SharedConfig;
 
 use crate::check::maps::MapWatch;
 use crate::check::replica::Watch;
@@ -20,6 +22,8 @@ pub(crate) struct Daemon {
     pub(crate) maps: MapWatch,
     /// Pending writes of the identity file, oldest first.
     pub(crate) writing: VecDeque<(Lsn, Vec<u8>)>,
+    /// The copy of the shared configuration that is being written, and when that ends.
+    pub(crate) storing: Option<(Arc<SharedConfig>, u64)>,
     /// The disk job in progress on each lane.
     pub(crate) jobs: [Option<Job>; 2],
     /// Finished disk jobs that have yet to be delivered to the node.
@@ -46,6 +50,7 @@ impl Daemon {
             watch: Watch::default(),
             maps: MapWatch::default(),
             writing: VecDeque::new(),
+            storing: None,
             jobs: [None, None],
             completions: Vec::new(),
             reports: Vec::new(),

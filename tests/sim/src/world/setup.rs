@@ -66,6 +66,7 @@ pub(crate) fn daemon_config(world: &World, host: usize) -> Config {
     config.storage = world.scenario.storage().limits;
     config.network = NetworkId::of_cluster("sim");
     config.keys = world.setup.cluster_keys.clone();
+    config.shared = world.disks[host].shared.clone();
     config.partitions = shape.partitions;
     if let Some(splits) = world.scenario.splits {
         config.partitions = AUTO_PARTITIONS;

@@ -1,12 +1,14 @@
 //! A host's state directory.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use haystack_core::directory::identity_file::IdentityRecord;
 use haystack_core::node::{Identity, Lsn};
 use haystack_core::storage::{DATA, IDENTITY};
 use haystack_kit::{Dice, Disk};
 use haystack_wire::ids::{Boot, ClusterId, NodeId};
+use haystack_wire::message::shared::SharedConfig;
 
 use crate::check::medium::Ledger;
 
@@ -18,11 +20,13 @@ pub(crate) struct StateDir {
     pub(crate) is_durable: bool,
     /// The durable node that ran here last, with the promises and acknowledgements that it has sent.
     pub(crate) ledger: Option<Ledger>,
+    /// The stored copy of the shared configuration.
+    pub(crate) shared: Arc<SharedConfig>,
 }
 
 impl StateDir {
-    pub(crate) const fn new(dice: Dice) -> Self {
-        Self { files: Disk::new(dice), is_durable: false, ledger: None }
+    pub(crate) fn new(dice: Dice) -> Self {
+        Self { files: Disk::new(dice), is_durable: false, ledger: None, shared: Arc::default() }
     }
 
     /// The paths of the files in the data directory.
