@@ -46,6 +46,7 @@ pub(crate) struct Config {
     cluster: Option<String>,
     key_file: Option<PathBuf>,
     state_dir: Option<PathBuf>,
+    durable: Option<toml::Value>,
     pub(crate) resp_announce: Option<String>,
     pub(crate) resp_tls_cert: Option<String>,
     resp_sentinel_names: Vec<String>,
@@ -57,6 +58,13 @@ impl Config {
 
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         toml::from_str(text).map_err(|error| error.message().to_owned())
+    }
+
+    pub(crate) fn is_durable(&self) -> bool {
+        let is_on = |value: &toml::Value| {
+            haystack_input::units::boolean(value.to_string().trim_matches(['"', '\''])) == Ok(true)
+        };
+        self.durable.as_ref().is_some_and(is_on)
     }
 
     /// The addresses of the members that it names.

@@ -228,10 +228,13 @@ impl SharedConfig {
     /// The keys in effect on a host whose key file has the `local` ones.
     ///
     /// A file with a key that no rotation has seen is newer than the shared keys: the operator rotates by hand, or has
-    /// given a node the key that it missed. It applies unless it would bring back a retired key.
+    /// given a node the key that it missed. So is a file that has completed an unfinished rotation. Such a file applies
+    /// unless it would bring back a retired key.
     pub fn keys_over(&self, local: &KeyRing) -> KeyRing {
         let is_retired = |key| self.ring.as_ref().is_some_and(|ring| ring.retired.contains(&key));
-        let is_newer = self.lacks_key_of(local) && !local.cluster_keys().any(is_retired);
+        let added = self.ring.as_ref().and_then(Ring::added_key);
+        let has_completed = added.is_some_and(|key| local.cluster_keys().eq([key]));
+        let is_newer = (self.lacks_key_of(local) || has_completed) && !local.cluster_keys().any(is_retired);
         match self.ring.as_ref().and_then(Ring::keys) {
             Some(shared) if !local.is_empty() && !is_newer => shared,
             _ => local.clone(),
@@ -295,6 +298,11 @@ impl Ring {
     /// `None` if the text is not that of cluster keys.
     pub fn keys(&self) -> Option<KeyRing> {
         KeyRing::from_file_text(&self.text).ok().filter(KeyRing::is_cluster)
+    }
+
+    /// The new key of the rotation in progress.
+    fn added_key(&self) -> Option<KeyId> {
+        self.keys()?.cluster_keys().nth((!self.rotation?.is_promoted).into())
     }
 }
 

@@ -168,10 +168,14 @@ impl Router {
             | ClientMessage::ReadQuarantine { id } => Some(*id),
             _ => None,
         };
-        // A user's rights must not exceed those of the key that sets it, and the hashes of passwords are data.
+        // Users, the hashes of their passwords and the cluster key each lead to all rights.
         let needed = match message {
-            ClientMessage::Configure { change, .. } if matches!(**change, Change::User { .. }) => Rights::ALL,
-            ClientMessage::ReadConfig { .. } => Rights { write: false, ..Rights::ALL },
+            ClientMessage::Configure { change, .. }
+                if matches!(**change, Change::User { .. } | Change::Rotate { .. }) =>
+            {
+                Rights::ALL
+            }
+            ClientMessage::ReadConfig { .. } => Rights::ALL,
             _ => Rights { admin: true, ..Rights::NONE },
         };
         // Exempt an administrator's changes to the cluster from the work budget, because clients do not retry them.

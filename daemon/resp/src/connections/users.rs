@@ -189,7 +189,7 @@ impl Users {
         self.iter().map(record).collect()
     }
 
-    /// Adds the user `default` with all rights, at line 0. The password's hash is never stored, so a fast one is enough.
+    /// Adds the user `default` with all rights, at line 0. The hash is a fast one, since the password's own file is in the clear.
     ///
     /// # Errors
     /// If the password is empty, or the file already has that user.

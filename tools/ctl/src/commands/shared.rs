@@ -53,7 +53,7 @@ impl Editor {
     /// The configuration of the connected daemon. This works without a coordinator.
     ///
     /// # Errors
-    /// If the daemon does not answer, or the key lacks the rights `r` and `a`.
+    /// If the daemon does not answer, or the key lacks a right.
     pub(crate) fn read(&mut self) -> Result<Reading, Failure> {
         read(&mut self.connection, self.target, &self.context)
     }

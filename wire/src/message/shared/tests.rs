@@ -61,6 +61,19 @@ fn a_key_file_applies_only_if_it_has_a_new_key_and_no_retired_one() {
 }
 
 #[test]
+fn a_key_file_with_only_the_new_key_completes_a_rotation_on_its_host() {
+    for (keys, is_promoted) in [([1, 2], false), ([2, 1], true)] {
+        let rotation = Some(Rotation { seed: [0; KEY_BYTES], is_promoted });
+        let shared = SharedConfig {
+            ring: Some(Ring { text: text(&keys), rotation, retired: Vec::new() }),
+            ..example()
+        };
+        assert!(shared.keys_over(&ring(&[2])).cluster_keys().eq(ring(&[2]).cluster_keys()));
+        assert!(shared.keys_over(&ring(&[1])).cluster_keys().eq(ring(&keys).cluster_keys()));
+    }
+}
+
+#[test]
 fn any_damage_to_the_file_is_detected() {
     let file = example().to_file();
     assert_eq!(SharedConfig::from_file(&file), Ok(example()));

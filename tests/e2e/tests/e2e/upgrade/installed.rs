@@ -1,5 +1,7 @@
 //! The files that `haystackctl init --redis` of the fourth release writes, and its golden bundle and backups.
 
+mod shared;
+
 use std::fs;
 use std::io::Read as _;
 

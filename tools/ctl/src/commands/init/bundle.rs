@@ -99,12 +99,23 @@ impl Bundle {
             let config =
                 Config::parse(&text).map_err(|problem| Failure::usage(format!("{name}: {problem}")))?;
             let (mut text, omitted) = statements::without(&text, &HOST_SETTINGS);
-            // Without `founders`, new hosts can only join, even if they have the addresses of the first ones. A
-            // cluster's only host has nobody to join.
-            if let Some(members) =
-                config.current_members(dir).filter(|members| without_ports(members).len() > 1)
-            {
-                text = statements::with_members(&text, "seeds", &members);
+            // A cluster that has only its initial host has nobody to join.
+            let configured = without_ports(&config.members());
+            let has_others = |members: &Vec<String>| match &without_ports(members)[..] {
+                [only] => !configured.contains(only),
+                _ => true,
+            };
+            match config.current_members(dir).filter(has_others) {
+                // Without `founders`, new hosts can only join, even if they have the addresses of the first ones.
+                Some(members) if config.is_durable() => {
+                    text = statements::with_members(&text, "seeds", &members)
+                }
+                // A cluster in memory mode bootstraps again after each total outage.
+                Some(members) => {
+                    let seeds = statements::list("seeds", &members);
+                    text = statements::without(&text, &["seeds"]).0 + &seeds;
+                }
+                None => {}
             }
             if !omitted.is_empty() {
                 notes.push(format!("the bundle's {name} omits this host's own {}", omitted.join(", ")));

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use haystack_wire::keys::{KeyRing, Rights};
+use haystack_wire::keys::{KeyRing, Role};
 use haystack_wire::message::directory::{FOUNDERS_LIMIT, Standing};
 
 use super::bundle::{Bundle, authority_in, installed_configs};
@@ -102,7 +102,10 @@ fn keys(dir: &Path, written: &mut Vec<&'static str>) -> Result<(), Failure> {
     }
     // `key rotate` rewrites the cluster key of its own host, so the admin key is checked in any case.
     let text = rotated.or_else(|| files::read(&dir.join(CLUSTER_KEY)).ok());
-    let admin = text.and_then(|text| KeyRing::from_file_text(&text).ok()?.client_key(Rights::ALL));
+    // The operator may have stored a key with fewer rights there.
+    let old = files::read(&dir.join(ADMIN_KEY)).ok().and_then(|old| KeyRing::from_file_text(&old).ok());
+    let Some(Role::Client(rights)) = old.map(|old| old.client_role()) else { return Ok(()) };
+    let admin = text.and_then(|text| KeyRing::from_file_text(&text).ok()?.client_key(rights));
     admin.filter(|_| is_regular(ADMIN_KEY)).map_or(Ok(()), |text| update(dir, ADMIN_KEY, &text, written))
 }
 

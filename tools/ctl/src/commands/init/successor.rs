@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use haystack_wire::keys::{KeyRing, Rights};
+use haystack_wire::keys::KeyRing;
 use haystack_wire::message::shared::{SharedConfig, User};
 
 use super::bundle::Bundle;
@@ -63,20 +63,18 @@ fn users_in_effect(file: &str, shared: &SharedConfig) -> String {
 
 /// A line holds one password. If a user has two, `restore` adds the older one.
 fn line(user: &User) -> Option<String> {
-    let Rights { read, write, admin } = user.rights;
-    let rights = [("read", read), ("write", write), ("admin", admin)];
-    let rights: Vec<&str> = rights.into_iter().filter_map(|(name, has)| has.then_some(name)).collect();
     let escape = |byte: &u8| match *byte {
         byte if byte.is_ascii_alphanumeric() || b"-_.:/".contains(&byte) => char::from(byte).to_string(),
         byte => format!("\\x{byte:02x}"),
     };
     let quote = |prefix: &bytes::Bytes| format!(" \"{}\"", prefix.iter().map(escape).collect::<String>());
     let prefixes: String = user.prefixes.iter().filter(|prefix| !prefix.is_empty()).map(quote).collect();
-    Some(format!("{} {} {}{prefixes}", user.name, user.hashes.last()?, rights.join(",")))
+    Some(format!("{} {} {}{prefixes}", user.name, user.hashes.last()?, user.rights.to_words()))
 }
 
 #[cfg(test)]
 mod tests {
+    use haystack_wire::keys::Rights;
     use haystack_wire::message::shared::UserEntry;
 
     use super::*;

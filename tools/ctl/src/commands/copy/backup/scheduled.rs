@@ -74,8 +74,6 @@ pub(super) fn run(asked: &Backup, context: &Context) -> Result<Exit, Failure> {
     let recorded = update(&mut editor, |state| Some(lease.release(state, good.clone(), period, unix_ms())));
     let (path, summary) = taken?;
     recorded.map_err(|failure| failure.prefixed(&format!("{} is good, but not recorded", path.display())))?;
-    retention::prune(&path, summary.header.cluster, settings.keep)
-        .map_err(|error| unwritable(&settings.dir, &error).prefixed("cannot delete old backups"))?;
     report(context, &format!("backed up {} to {}", describe(summary.totals), path.display()), Some(&path))
 }
 
@@ -131,6 +129,9 @@ impl Run<'_> {
         let cluster =
             view.base.cluster.ok_or_else(|| Failure::new(Exit::Unreachable, "there is no cluster yet"))?;
         let (path, summary) = self.uncopied(cluster).map_or_else(|| self.take(&view, cluster), Ok)?;
+        // This does not wait for the copy, or a broken one would let the backups fill the disk.
+        retention::prune(&path, cluster, self.settings.keep)
+            .map_err(|error| unwritable(&self.settings.dir, &error).prefixed("cannot delete old backups"))?;
         self.copy(&path)?;
         Ok((path, summary))
     }

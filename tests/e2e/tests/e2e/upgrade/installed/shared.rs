@@ -1,0 +1,119 @@
+//! The shared configuration, on a cluster whose files the fourth release has written.
+
+use std::process::Output;
+
+use super::*;
+
+#[test]
+#[ignore = "needs the last release: run tests/upgrade"]
+fn a_cluster_of_the_fourth_release_keeps_its_files_and_is_then_run_from_one_place() {
+    let temporary = tempfile::tempdir().unwrap();
+    let dir = temporary.path();
+    let old_ctl = &FOURTH.binary("haystackctl");
+    let old = &FOURTH.binary("haystackd");
+    write_files(old_ctl, dir, "init --redis --dir n1 --password-file - 127.0.0.1");
+    let token = write_files(old, dir, "user add reader --file n1/users --rights read --prefix public/");
+    write_files(old_ctl, dir, "bundle --dir n1");
+    write_files(old_ctl, dir, "install n1/cluster.bundle --dir n2");
+    write_files(old_ctl, dir, "install n1/cluster.bundle --dir n3");
+    let mut cluster = cluster(old.clone(), 3, &dir.join("n1"), &[]);
+    let hosts = NODES.map(|name| Host::new(&mut cluster, name, &dir.join(name), &dir.join("n1/ca.crt")));
+    cluster.start_all();
+    let addresses = cluster.addresses().join(",");
+    let run_with = |key: &str, line: &str| -> Output {
+        let mut command = Command::new(binary("haystackctl"));
+        command.args(["--connect", &addresses, "--key-file", key]).args(line.split(' ')).current_dir(dir);
+        feed(&mut command, b"battery-staple")
+    };
+    let ctl = |line: &str| {
+        let output = run_with("n1/cluster.key", line);
+        assert!(output.status.success(), "{line}: {}", text(&output.stderr));
+        text(&output.stdout).trim().to_owned()
+    };
+    let refuses = |key, line: &str, reason: &str| {
+        let output = run_with(key, line);
+        assert!(!output.status.success() && text(&output.stderr).contains(reason), "{line}: {output:?}");
+    };
+    let until_status = |wanted: &str| {
+        poll(wanted, || text(&run_with("n1/cluster.key", "status").stdout).contains(wanted).then_some(()))
+    };
+    assert_eq!(query(&mut hosts[0].login(), "SET kept value"), Ok(()));
+
+    cluster.use_haystackd(binary("haystackd"));
+    for (name, host) in NODES.iter().zip(&hosts) {
+        refuses("n1/cluster.key", "user add web", "upgrade finalize");
+        ctl("rolling-check --wait --timeout 120");
+        cluster.stop(name);
+        cluster.start(name);
+        host.check_access(token.trim());
+    }
+    ctl("rolling-check --wait --timeout 120");
+    ctl("upgrade finalize");
+
+    // Concurrent changes all take effect.
+    let changes = [
+        "config set pause_repairs yes",
+        "config set max_concurrent_repairs 3",
+        "config set repair_after 7min",
+    ];
+    let users = ["user add a", "user add b", "user add c", "config set memory_limit 100MiB"];
+    thread::scope(|scope| {
+        for line in changes.into_iter().chain(users) {
+            scope.spawn(move || ctl(line));
+        }
+    });
+    let settings = ctl("config get");
+    for line in ["pause_repairs = yes", "repairs = 3", "repair_after = 7min", "memory_limit = 100MiB"] {
+        assert!(settings.contains(line), "{settings}");
+    }
+    assert_eq!(ctl("user list").lines().count(), 6);
+    let info: String = query(&mut hosts[2].login(), "INFO memory").unwrap();
+    assert!(info.contains("maxmemory:104857600"), "{info}");
+    fs::write(dir.join("limited.key"), ctl("key client --from n1/cluster.key --rights ra")).unwrap();
+    refuses("limited.key", "user list", "`rwa`");
+
+    // Two chosen passwords work side by side, and a node that was away learns of the revocation before it serves.
+    ctl("user passwd default --password-file -");
+    hosts
+        .iter()
+        .for_each(|host| drop((host.login(), host.connect(&host.resp, "default:battery-staple").unwrap())));
+    cluster.stop("n3");
+    ctl("user revoke default");
+    ctl("user remove reader");
+    refuses("n1/cluster.key", "key rotate --yes", "no answer from n3");
+    cluster.start("n3");
+    let check_logins = |host: &Host| {
+        for revoked in [format!("default:{PASSWORD}"), format!("reader:{}", token.trim())] {
+            poll("a refusal", || {
+                let error = host.connect(&host.resp, &revoked).err().expect("a revoked password works");
+                (error.kind() == redis::ErrorKind::AuthenticationFailed).then_some(())
+            });
+        }
+        poll("the old data", || {
+            let mut redis = host.connect(&host.resp, "default:battery-staple").ok()?;
+            (query::<String>(&mut redis, "GET kept").ok()? == "value").then_some(())
+        });
+    };
+    hosts.iter().rev().for_each(check_logins);
+
+    // A rotation is resumed on a host that has only the old key. The daemons' own key files stay as they were.
+    ctl("rolling-check --wait --timeout 120");
+    assert!(run_with("n2/cluster.key", "key rotate --keep-old").status.success());
+    until_status("2 of 3 steps");
+    ctl("key rotate --yes");
+    refuses("n1/admin.key", "get kept --timeout 1s", "");
+    cluster.kill_all();
+    NODES.iter().for_each(|name| cluster.start(name));
+    hosts.iter().for_each(check_logins);
+
+    // An edit of a file has no effect on a user that the cluster sets, and status says so.
+    write_files(&binary("haystackd"), dir, "user passwd default --file n2/users");
+    let config = fs::read_to_string(dir.join("n2/haystackd.toml")).unwrap();
+    fs::write(dir.join("n2/haystackd.toml"), config + "resp_threads = 2\n").unwrap();
+    cluster.signal("n2", "HUP");
+    until_status("ignores what its files say about 1 user");
+    until_status("1 change in its config that only a restart applies");
+    check_logins(&hosts[1]);
+    ctl("user reset default --yes");
+    hosts.iter().for_each(|host| drop(host.login()));
+}
