@@ -87,6 +87,10 @@ fn store_until_done(state_dir: &Path, bytes: &[u8], log: &Logger) {
             warn!(log, "cannot store the shared configuration; retrying until the state directory can be written";
                 "error" => %error);
         }
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "this thread has nothing else to do, and no event says that a disk works again"
+        )]
         thread::sleep(RETRY_PAUSE);
     }
 }

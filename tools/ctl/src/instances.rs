@@ -61,10 +61,10 @@ impl Config {
     }
 
     pub(crate) fn is_durable(&self) -> bool {
-        let is_on = |value: &toml::Value| {
-            haystack_input::units::boolean(value.to_string().trim_matches(['"', '\''])) == Ok(true)
-        };
-        self.durable.as_ref().is_some_and(is_on)
+        match &self.durable {
+            Some(toml::Value::String(text)) => haystack_input::units::boolean(text) == Ok(true),
+            value => matches!(value, Some(toml::Value::Boolean(true) | toml::Value::Integer(1))),
+        }
     }
 
     /// The addresses of the members that it names.

@@ -65,7 +65,7 @@ fn reload_lists_changed_keys_that_need_a_restart() {
     let shown = load_text(text).unwrap().to_string();
     let later = |more: &str| load_text(&format!("{text}{more}")).unwrap().keys_needing_restart(&shown);
     assert!(later("seeds = [\"127.0.0.1:7401\"]\nlog_level = \"debug\"").is_empty());
-    assert_eq!(later("zone = \"z\"\nmemory_limit = \"1GiB\""), ["memory_limit", "zone"]);
+    assert_eq!(later("zone = \"z\"\nmemory_limit = \"1GiB\""), ["zone"]);
     let shown = load_text(&format!("{text}zone = \"a # 1\"")).unwrap().to_string();
     assert_eq!(load_text(&format!("{text}zone = \"a # 2\"")).unwrap().keys_needing_restart(&shown), ["zone"]);
 }

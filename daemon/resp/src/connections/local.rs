@@ -71,7 +71,7 @@ impl Session {
             }
             Local::Acl => match (&*lowercase(&words[1]), &self.user) {
                 (b"whoami", Some(user)) => Ok(Reply::bulk(user.name.clone())),
-                _ => Err(unknown_subcommand(words, "WHOAMI; manage users with `haystackd user`")),
+                _ => Err(unknown_subcommand(words, "WHOAMI; manage users with `haystackctl user`")),
             },
             Local::Client => self.client(shared, words),
             Local::Cluster if self.port == Port::Standalone => {

@@ -49,7 +49,7 @@ fn unchangeable(name: &[u8]) -> Reply {
     } else if name == b"notify-keyspace-events" {
         "ERR set notify-keyspace-events in a CONFIG SET of its own, outside MULTI"
     } else {
-        "ERR CONFIG SET cannot change settings here; edit the daemon's config file or variables"
+        "ERR CONFIG SET cannot change settings here; edit the daemon's config file or variables, or see `haystackctl config`"
     })
 }
 

@@ -207,7 +207,7 @@ fn every_haystackctl_command_in_the_operations_docs_parses() {
     assert!(lines.len() > 20);
     for line in lines {
         // Ignore shell redirections and pipes.
-        asked(line.split(['>', '|']).next().unwrap().trim_end());
+        asked(line.split(['>', '|', '&']).next().unwrap().trim_end());
     }
 }
 

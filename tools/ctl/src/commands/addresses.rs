@@ -82,6 +82,9 @@ pub(crate) fn addresses(context: &Context) -> Result<Exit, Failure> {
     view.founded()?;
     let config = own_config(context);
     let Endpoints { redis, sentinels, native } = Endpoints::of(&view, &names(config.as_ref()), None);
+    for row in view.members().filter(|row| !row.up) {
+        say(&format!("warning: {} does not answer, so its addresses are missing", row.name));
+    }
     // A status tells neither whether a port uses TLS, nor the master names.
     let url = config.as_ref().zip(redis.first()).map(|(config, first)| {
         format!("{}://{first}", if config.resp_tls_cert.is_some() { "rediss" } else { "redis" })

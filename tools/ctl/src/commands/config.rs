@@ -16,7 +16,7 @@ use haystack_wire::message::shared::{Change, Summary};
 use serde_json::{Value, json};
 
 use super::ask::{self, Accepted};
-use super::shared::{self, Editor};
+use super::shared::{self, CATCHES_UP, Editor};
 use super::status::look;
 use crate::cli::{Config, ConfigCommand};
 use crate::context::{Context, say};
@@ -64,10 +64,11 @@ pub(crate) fn config(asked: &Config, context: &Context) -> Result<Exit, Failure>
             let memory_limit = memory::parse(&asked.value)?;
             let mut connection = context.open_for_status()?;
             let (settings, mode, view) = newest(&mut connection, context)?;
+            memory::check(&view, memory_limit)?;
             let mut editor = Editor::over(connection, &view, context)?;
             editor.change_with(|_, _, _| Ok(Some(Change::MemoryLimit(memory_limit))))?;
-            editor.confirm();
-            memory::report(&view, memory_limit);
+            editor.confirm(CATCHES_UP);
+            memory::report(memory_limit);
             if context.json {
                 let summary = Summary::from_status(&view.base).map(|it| Summary { memory_limit, ..it });
                 output::json(&shape(&settings, mode, summary))?;

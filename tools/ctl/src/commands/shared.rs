@@ -9,6 +9,9 @@ use super::status::look;
 use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
 
+/// What happens to a node that has missed an ordinary change.
+pub(crate) const CATCHES_UP: &str = "A node gets the change when it reaches the cluster again";
+
 /// A connection to a cluster that has a shared configuration.
 pub(crate) struct Editor {
     connection: Connection,
@@ -93,13 +96,11 @@ impl Editor {
     }
 
     /// Waits until the latest change is in effect on every node that answers, and warns of the others.
-    pub(crate) fn confirm(&mut self) {
+    pub(crate) fn confirm(&mut self, consequence: &str) {
         let target = self.target;
         match ask_with(&mut self.connection, |connection| connection.configure(target, Change::Confirm)) {
             Ok(AdminReply::Done(absent)) if !absent.is_empty() => {
-                say(&format!(
-                    "warning: no answer from {absent}. A node gets the change when it reaches the cluster again"
-                ));
+                say(&format!("warning: no answer from {absent}. {consequence}"));
             }
             Ok(_) => {}
             Err(denial) => {

@@ -8,7 +8,7 @@ use haystack_wire::message::shared::{Change, Reading, User, UserEntry};
 use serde_json::{Value, json};
 
 use super::key::random;
-use super::shared::Editor;
+use super::shared::{CATCHES_UP, Editor};
 use crate::cli::UserCommand;
 use crate::context::{Context, confirm, say};
 use crate::failure::{Exit, Failure};
@@ -23,7 +23,7 @@ pub(crate) fn user(command: &UserCommand, context: &Context) -> Result<Exit, Fai
     match command {
         UserCommand::Add(asked) => {
             let name = &asked.user.name;
-            let (hash, token) = new_secret(asked.password_file.as_deref())?;
+            let Secret { hash, token, .. } = new_secret(asked.password_file.as_deref())?;
             edit(name, token, &|old| match old {
                 Some(_) => Err(format!(
                     "user {name} exists already; `haystackctl user passwd {name}` gives it a new password"
@@ -43,8 +43,19 @@ pub(crate) fn user(command: &UserCommand, context: &Context) -> Result<Exit, Fai
         }
         UserCommand::Passwd(asked) => {
             let name = &asked.user.name;
-            let (hash, token) = new_secret(asked.password_file.as_deref())?;
-            edit(name, token, &|old| with_password(existing(name, old)?, &hash, asked.revoke_old))
+            let Secret { clear, hash, token } = new_secret(asked.password_file.as_deref())?;
+            edit(name, token, &|old| {
+                let user = existing(name, old)?;
+                if user
+                    .hashes
+                    .iter()
+                    .filter_map(|it| it.parse().ok())
+                    .any(|it: Credential| it.verify(clear.as_bytes()))
+                {
+                    return Err(format!("{name} has this password already: choose another"));
+                }
+                with_password(user, &hash, asked.revoke_old)
+            })
         }
         UserCommand::Revoke(asked) => {
             edit(&asked.user.name, None, &|old| without_password(existing(&asked.user.name, old)?, asked.new))
@@ -69,7 +80,14 @@ pub(crate) fn user(command: &UserCommand, context: &Context) -> Result<Exit, Fai
                     "{name} will be as each host's files define it, even if they have a password that was revoked"
                 ))?;
             }
-            edit(name, None, &|_| Ok((None, format!("each host's files define {name} again"))))
+            edit(name, None, &|_| {
+                Ok((
+                    None,
+                    format!(
+                        "{name} is now as each host's files define it, and does not exist where they do not"
+                    ),
+                ))
+            })
         }
         UserCommand::List(_) => list(&Editor::open(context)?.read()?, context),
     }
@@ -94,6 +112,12 @@ fn apply(
         let old = reading.shared.users_over(local).into_iter().find(|user| user.name == name);
         let (user, done) =
             edit(old).map_err(|problem| Failure::new(Exit::Refused, format!("refused: {problem}")))?;
+        if user.is_none() && reading.shared.entry(name).is_none() {
+            return Err(Failure::new(
+                Exit::Refused,
+                format!("refused: nothing is set for {name}: see `haystackctl user list`"),
+            ));
+        }
         description = done;
         let replaces = local.iter().find(|user| user.name == name).map(User::fingerprint);
         let new = user.map(|user| UserEntry { user, replaces });
@@ -110,7 +134,7 @@ fn apply(
         }
         return Err(failure);
     }
-    editor.confirm();
+    editor.confirm(CATCHES_UP);
     say(&description);
     if !has_logins {
         say(
@@ -163,17 +187,29 @@ fn without_password(mut user: User, is_newer: bool) -> Edited {
     Ok((Some(user), format!("the {} password of {name} is revoked", if is_newer { "new" } else { "old" })))
 }
 
-/// The hash of the password in this file, or else a new token with its hash.
-fn new_secret(password_file: Option<&Path>) -> Result<(String, Option<String>), Failure> {
+struct Secret {
+    clear: String,
+    hash: String,
+    /// The same as `clear`, unless the operator has chosen it.
+    token: Option<String>,
+}
+
+/// The password in this file, or else a new token.
+fn new_secret(password_file: Option<&Path>) -> Result<Secret, Failure> {
     let random = random()?;
     let Some(file) = password_file else {
         let token = haystack_password::token(random);
-        return Ok((Credential::of_token(token.as_bytes()).to_string(), Some(token)));
+        let hash = Credential::of_token(token.as_bytes()).to_string();
+        return Ok(Secret { clear: token.clone(), hash, token: Some(token) });
     };
     let password = haystack_password::read_file(file)
         .map_err(|problem| Failure::usage(problem).prefixed("--password-file"))?;
     let salt = *random.first_chunk().expect("a salt is shorter than a token");
-    Ok((Credential::of_password(password.as_bytes(), salt).to_string(), None))
+    Ok(Secret {
+        hash: Credential::of_password(password.as_bytes(), salt).to_string(),
+        clear: password,
+        token: None,
+    })
 }
 
 fn prefixes(texts: &[String]) -> Vec<Bytes> {

@@ -78,7 +78,11 @@ fn every_admin_command_sends_its_request_and_prints_the_reply() {
         let (status, out, said) = ctl(&daemon, line);
         let what = if line.starts_with("config") { "pause_repairs is yes: " } else { "" };
         let expected = format!("haystackctl: {what}it is taken\n");
-        assert_eq!((status, &*out, &said), (0, "", &expected), "{line}");
+        let (warnings, said): (Vec<_>, Vec<_>) =
+            said.split_inclusive('\n').partition(|it| it.contains("no longer connect to 127.0.0.3"));
+        assert_eq!((status, &*out, said.concat()), (0, "", expected), "{line}");
+        let leaves = ["drain", "remove", "replace"].iter().any(|verb| line.starts_with(verb));
+        assert_eq!(warnings.len(), usize::from(leaves), "{line}");
         assert_eq!(daemon.script(|cluster| cluster.orders.clone()), [order], "{line}");
     }
 }

@@ -190,7 +190,7 @@ fn sighup_reloads_the_config() {
     write("memory_limit = \"1GiB\"\nzone = \"z\"");
     daemon.signal(Signal::HUP);
     let line = daemon.logs_until("some changes require a restart");
-    assert!(line.last().unwrap().contains("memory_limit, zone"), "{line:?}");
+    assert!(line.last().unwrap().contains("keys: zone"), "{line:?}");
     write("log_level = \"warning\"");
     daemon.signal(Signal::HUP);
     daemon.signal(Signal::TERM);

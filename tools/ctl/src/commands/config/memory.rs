@@ -6,7 +6,7 @@ use haystack_wire::message::memory::MemoryUsage;
 use haystack_wire::message::shared::MEMORY_LIMIT_MIN;
 
 use crate::context::say;
-use crate::failure::Failure;
+use crate::failure::{Exit, Failure};
 
 pub(super) const KEY: &str = "memory_limit";
 /// More than any host has. A larger value is a mistake, and could overflow sums.
@@ -30,20 +30,33 @@ pub(super) fn text(limit: Option<u64>) -> String {
     limit.map_or_else(|| "default".to_owned(), units::format_size)
 }
 
-/// Says what the new limit means for the nodes of `view`.
-pub(super) fn report(view: &View, limit: Option<u64>) {
-    let Some(limit) = limit else {
-        return say(&format!("{KEY} is default: each node follows its own config file"));
-    };
-    say(&format!(
-        "{KEY} is {} on every node. `haystackctl status` warns if a host has too little memory for it",
-        text(Some(limit))
-    ));
+/// Refuses a limit that a node exceeds already. It would stop writes, and cause automatic splits, which cannot be undone.
+pub(super) fn check(view: &View, limit: Option<u64>) -> Result<(), Failure> {
     for node in &view.nodes {
         let usage = node.node.and_then(|id| MemoryUsage::from_status(&view.base, id));
-        if let Some(MemoryUsage { used, .. }) = usage.filter(|usage| usage.used >= limit) {
+        // Raising the limit is always allowed.
+        let is_too_low =
+            |usage: &MemoryUsage| limit.is_some_and(|limit| limit <= usage.used && limit < usage.limit);
+        if let Some(MemoryUsage { used, .. }) = usage.filter(is_too_low) {
             let used = crate::units::about(used);
-            say(&format!("warning: {} already stores {used}, so it refuses writes that add data", node.name));
+            let text = format!(
+                "refused: {} already stores {used}: choose a higher limit, or delete keys first",
+                node.name
+            );
+            return Err(Failure::new(Exit::Refused, text));
         }
     }
+    Ok(())
+}
+
+pub(super) fn report(limit: Option<u64>) {
+    say(&match limit {
+        None => format!("{KEY} is default: each node follows its own config file"),
+        Some(_) => {
+            format!(
+                "{KEY} is {} on every node. `haystackctl status` warns if a host has too little memory for it",
+                text(limit)
+            )
+        }
+    });
 }

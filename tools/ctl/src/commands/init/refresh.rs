@@ -37,6 +37,11 @@ type Step = fn(&Path, &mut Vec<&'static str>) -> Result<(), Failure>;
 pub(crate) fn refresh(asked: &cli::Bundle, context: &Context) -> Result<Exit, Failure> {
     let dir = &asked.dir;
     let state_dirs = instances::state_dirs(dir);
+    if !state_dirs.iter().any(|state_dir| state_dir::is_used(state_dir)) {
+        say(
+            "warning: no daemon has used the config's `state_dir`, so the cluster's current keys and members are unknown",
+        );
+    }
     let mut written = Vec::new();
     let mut failures = Vec::new();
     // systemd does not report changes that happen while this runs.

@@ -60,7 +60,7 @@ pub(super) fn rotate(asked: &KeyRotate, seed: [u8; 32], context: &Context) -> Re
         let change = Change::Rotate { expected: reading.keys.clone(), seed, skips_absent: asked.skip_absent };
         let is_taken = editor.change(|newer| Ok((newer.keys == reading.keys).then(|| change.clone())));
         if is_taken.map_err(|failure| unfinished(failure, rotation.is_some()))? {
-            editor.confirm();
+            editor.confirm("Before such a node returns, copy the new key file to it");
             say(&format!("step {} of 3: {step}", rotation.map_or(1, |it| 2 + u8::from(it.is_promoted))));
         }
     }
@@ -120,6 +120,9 @@ fn report(keys: &[KeyId], file: &Path, context: &Context) -> Result<Exit, Failur
             "earlier client keys and copies of the bundle no longer work. Native clients need a key from {issue}"
         )
     });
+    say(
+        "the package's hosts update cluster.key, admin.key and the bundle by themselves. Elsewhere, run `haystackctl refresh`",
+    );
     let hears: Vec<String> = keys.iter().map(KeyId::to_string).collect();
     if context.json {
         output::json(&json!({ "changed": true, "speaks": hears[0], "hears": hears }))?;

@@ -7,7 +7,7 @@ use haystack_wire::Instant;
 use haystack_wire::ids::NodeId;
 use haystack_wire::link::Features;
 use haystack_wire::message::PeerMessage;
-use haystack_wire::message::health::{Checkup, Finding, Fitness, Probe, Term};
+use haystack_wire::message::health::{Checkup, Concern, Finding, Fitness, Probe, Term};
 use haystack_wire::message::membership::MemberState;
 use slog::{Logger, info, warn};
 
@@ -22,6 +22,9 @@ const PROBES_PER_CHECKUP: u64 = 10;
 /// How long a peer's checkup counts. Several in a row may be lost.
 const CHECKUP_TTL: Duration = Duration::from_secs(10);
 
+/// After a change of the shared configuration, the peers' terms may be outdated for this long.
+const CHANGE_GRACE: Duration = Duration::from_secs(3);
+
 #[derive(Debug)]
 pub(in crate::node) struct Checkups {
     me: NodeId,
@@ -34,6 +37,8 @@ pub(in crate::node) struct Checkups {
     findings: Vec<Finding>,
     /// The latest checkup of each peer, and its arrival.
     peers: BTreeMap<NodeId, (Instant, Checkup)>,
+    /// Until when differences in users and keys are expected.
+    changing_until: Instant,
     log: Logger,
 }
 
@@ -47,6 +52,7 @@ impl Checkups {
             driver_findings: Vec::new(),
             findings: Vec::new(),
             peers: BTreeMap::new(),
+            changing_until: Instant::ZERO,
             log,
         }
     }
@@ -58,6 +64,10 @@ impl Checkups {
             self.findings.clone_from(&findings);
         }
         self.driver_findings = findings;
+    }
+
+    pub(super) fn note_shared_change(&mut self, now: Instant) {
+        self.changing_until = now + CHANGE_GRACE;
     }
 
     pub(super) fn handle_link_down(&mut self, node: NodeId) {
@@ -142,6 +152,9 @@ impl Checkups {
         let peers: Vec<&[Term]> =
             heard.filter_map(|node| Some(&self.checkup_of(now, *node)?.terms[..])).collect();
         let mut findings = terms::compare(&self.terms, &peers);
+        if now < self.changing_until {
+            findings.retain(|finding| !matches!(finding.concern, Concern::Users | Concern::Keys));
+        }
         findings.extend(self.health.clock_finding(now));
         findings.extend(self.health.loss_finding());
         findings.extend(cx.worker.lag_finding(now));

@@ -199,6 +199,7 @@ impl Cluster {
     fn adopt_shared(&mut self, cx: &mut Context<'_>, shared: Arc<SharedConfig>) {
         if shared.version > self.shared.shared.version {
             self.shared.shared = shared;
+            self.checkups.note_shared_change(cx.now);
             self.apply_shared(cx);
         }
     }
