@@ -54,7 +54,10 @@ impl Settings {
         if text.parse::<toml::Table>().is_ok_and(|table| table.get("copy").is_some_and(|it| !it.is_array())) {
             return Err(copy_form.to_owned());
         }
-        let settings: Self = toml::from_str(text).map_err(|error| error.message().to_owned())?;
+        let settings: Self = toml::from_str(text).map_err(|error| {
+            let before = &text.as_bytes()[..error.span().map_or(0, |span| span.start)];
+            format!("line {}: {}", before.split(|byte| *byte == b'\n').count(), error.message())
+        })?;
         let problem = if settings.every != "never" && settings.length_ms().is_none() {
             "`every` must be from 1h to 30d, or \"never\""
         } else if settings.offset_ms().is_none() {
@@ -129,6 +132,14 @@ mod tests {
         ] {
             let problem = Settings::parse(text).err().unwrap();
             assert!(problem.contains(&format!("`{key}`")) && !problem.contains("secret"), "{problem}");
+        }
+    }
+
+    #[test]
+    fn a_malformed_line_is_named_by_its_number() {
+        for line in ["at = 03:00", "keep = 'seven'", "copy = ['upload', secret]", "keep"] {
+            let problem = Settings::parse(&format!("every = '1d'\n\n{line}\n")).err().unwrap();
+            assert!(problem.starts_with("line 3: ") && !problem.contains("secret"), "{problem}");
         }
     }
 }
