@@ -19,7 +19,7 @@ CORE = f"/api/v1/namespaces/{NAMESPACE}"
 # Only a test that is about to fail waits this long.
 WAIT_MAX = 240
 CONTROLLERS = (
-    "statefulset,serviceaccount,disruption,garbagecollector,endpointslice,root-ca-cert-publisher,pvc-protection"
+    "statefulset,job,serviceaccount,disruption,garbagecollector,endpointslice,root-ca-cert-publisher,pvc-protection"
 )
 
 # What the background threads found wrong. Every wait fails once there is an entry.

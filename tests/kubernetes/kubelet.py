@@ -91,6 +91,7 @@ class Pod:
     def __init__(self, kubelet, manifest):
         self.kubelet, self.api, self.manifest, self.spec = kubelet, kubelet.api, manifest, manifest["spec"]
         self.name, self.uid = manifest["metadata"]["name"], manifest["metadata"]["uid"]
+        self.is_job = self.spec["restartPolicy"] == "Never"
         self.address, self.directory = next(kubelet.addresses), self.api.scratch / self.uid
         self.hosts, self.log = self.directory / "hosts", self.api.logs / f"{self.name}.log"
         self.volumes, self.projected, self.containers = {}, {}, {}
@@ -107,7 +108,10 @@ class Pod:
         self.report(False)
         self.update_files()
         try:
-            self.run_containers()
+            if self.is_job:
+                self.run_job()
+            else:
+                self.run_containers()
         except Exception:
             if not self.killed.is_set():
                 raise
@@ -123,13 +127,23 @@ class Pod:
         options = {"gracePeriodSeconds": 0, "preconditions": {"uid": self.uid}}
         self.api.call("DELETE", f"{CORE}/pods/{self.name}", options, tolerate=[404, 409])
 
+    def completes(self, spec):
+        """Runs a container that must succeed. Returns false if the pod is deleted first."""
+        process = Container(self, spec).process
+        while process.poll() is None:
+            if not self.keeps_running():
+                return False
+        assert process.returncode == 0, f"{self.name}/{spec['name']} exited with {process.returncode}"
+        return True
+
+    def run_job(self):
+        (spec,) = self.spec["containers"]
+        if self.completes(spec):
+            self.api.call("PATCH", f"{CORE}/pods/{self.name}/status", {"status": {"phase": "Succeeded"}})
+
     def run_containers(self):
-        for spec in self.spec["initContainers"]:
-            process = Container(self, spec).process
-            while process.poll() is None:
-                if not self.keeps_running():
-                    return
-            assert process.returncode == 0, f"{self.name}/{spec['name']} exited with {process.returncode}"
+        if not all(map(self.completes, self.spec["initContainers"])):
+            return
         self.containers = {spec["name"]: Container(self, spec) for spec in self.spec["containers"]}
         while self.keeps_running():
             self.report(all([container.is_ready() for container in self.containers.values()]))
@@ -153,7 +167,7 @@ class Pod:
             send_to_child(self.sandbox, signal.SIGKILL)
 
     def create_sandbox(self):
-        assert self.spec["shareProcessNamespace"] and not self.spec["enableServiceLinks"]
+        assert (self.is_job or self.spec["shareProcessNamespace"]) and not self.spec["enableServiceLinks"]
         command = ["unshare", "--net", "--uts", "--pid", "--fork", "sleep", "infinity"]
         sandbox = subprocess.Popen(command, stderr=subprocess.DEVNULL)
         pause = until("the sandbox runs", lambda: child_of(sandbox))
@@ -163,7 +177,7 @@ class Pod:
         run("ip", "link", "set", link, "mtu", 1400)
         setup = f"link set lo up\nlink set eth0 up\naddress add {self.address}/16 dev eth0\n"
         run(*self.enter, "ip", "-batch", "-", input=setup)
-        run(*self.enter, "hostname", self.spec["hostname"])
+        run(*self.enter, "hostname", self.spec.get("hostname", self.name))
         self.sandbox = sandbox
 
     def report(self, ready):
@@ -192,7 +206,7 @@ class Pod:
 
     def update_files(self):
         # The kubelet lists the pod's own name, so that one never depends on DNS.
-        own = f"{self.spec['hostname']}.{self.spec['subdomain']}.{DOMAIN}"
+        own = self.name if self.is_job else f"{self.spec['hostname']}.{self.spec['subdomain']}.{DOMAIN}"
         records = [(own, self.address), *(record for record in self.kubelet.records if record[0] != own)]
         # A bind-mounted file cannot be replaced, and must never look empty.
         with open(os.open(self.hosts, os.O_WRONLY | os.O_CREAT, 0o644), "w") as hosts:
@@ -204,7 +218,7 @@ class Pod:
             if source := volume.get("secret"):
                 self.project(volume["name"], self.secret_files(source), source["defaultMode"])
             elif is_new and (source := volume.get("projected")):
-                files = dict(file for part in source["sources"] for file in self.account_files(part))
+                files = dict(file for part in source["sources"] for file in self.source_files(part))
                 self.project(volume["name"], files, source["defaultMode"])
 
     def create_volume(self, volume):
@@ -222,7 +236,11 @@ class Pod:
         data = self.api.get(f"{CORE}/secrets/{source['secretName']}")["data"]
         return {item["path"]: base64.b64decode(data[item["key"]]) for item in source["items"]}
 
-    def account_files(self, part):
+    def source_files(self, part):
+        """The files of one source of a projected volume."""
+        if source := part.get("secret"):
+            data = self.api.get(f"{CORE}/secrets/{source['name']}")["data"]
+            return [(name, base64.b64decode(content)) for name, content in data.items()]
         if token := part.get("serviceAccountToken"):
             request = {"spec": {"boundObjectRef": {"apiVersion": "v1", "kind": "Pod", "name": self.name}}}
             path = f"{CORE}/serviceaccounts/{self.spec['serviceAccountName']}/token"

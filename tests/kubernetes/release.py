@@ -51,10 +51,10 @@ class Release:
         connection.call("AUTH", self.secret()["password"])
         return connection
 
-    def ask(self, pod, command):
+    def ask(self, pod, *command):
         """The output of haystackctl in a pod, or an empty object."""
         container = pod.containers["haystackd"]
-        words = container.command(["haystackctl", "--json", command])
+        words = container.command(["haystackctl", "--json", *command])
         return json.loads(subprocess.run(words, env=container.environment, capture_output=True).stdout or "{}")
 
     def check_cluster_id(self, pod):

@@ -14,7 +14,7 @@ import time
 from pathlib import Path
 
 from container import send_to_child
-from control_plane import CORE, PORT, ControlPlane, run, until
+from control_plane import CORE, NAMESPACE, PORT, ControlPlane, run, until
 from kubelet import DOMAIN
 from release import CHART, NAME, Release
 from writer import Redis
@@ -225,6 +225,35 @@ def reinstall(release):
     assert (release.secret(), release.placement()) == (secret, placement)
 
 
+def scheduled_backup(release):
+    """The CronJob's volume is all that remains of the release. Applications return with their old passwords."""
+    spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "2Gi"}}}
+    release.api.call("POST", f"{CORE}/persistentvolumeclaims", {"metadata": {"name": "backups"}, "spec": spec})
+    release.helm("upgrade", {"backup.existingClaim": "backups"})
+    release.settle(3)
+    secret, saved = release.secret(), len(release.writer.acknowledged)
+    password = release.ask(release.pod(0), "user", "add", "worker")["token"]
+    run_backup_job(release, "due")
+    run_backup_job(release, "not-due")
+    assert release.ask(release.pod(0), "status")["backup"]["age_s"] is not None
+
+    release.writer.is_paused = True
+    release.uninstall()
+    run("kubectl", "delete", f"secret/{NAME}", *(f"persistentvolumeclaim/data-{NAME}-{n}" for n in range(3)))
+    del release.writer.acknowledged[saved:]
+    release.cluster_ids.clear()
+    volume = release.kubelet.volumes.mount("backups", 0)
+    (backup,) = volume.glob("*-keys")
+    apply("secret", "generic", "saved", *(f"--from-file={backup}/config/{name}" for name in secret))
+    run("umount", volume)
+    release.helm("install", {"auth.existingSecret": "saved"})
+    until("the new cluster is healthy", lambda: release.healthy_status(3))
+    run_backup_job(release, "restore", args=["restore", f"/backups/{backup.name}"])
+    release.writer.is_paused = False
+    assert release.secret() == secret
+    assert Redis(release.pod(2).address).call("AUTH", "worker", password) == "OK"
+
+
 def restore(release):
     """The restored release also has the user's own secret, and TLS."""
     saved = len(release.writer.acknowledged)
@@ -352,6 +381,18 @@ def lose_volume(release, ordinal):
     until("the pod is replaced", lambda: pod.uid not in release.uids())
 
 
+def run_backup_job(release, name, **changes):
+    """Runs a job from the CronJob, with `changes` to its container. The CronJob's schedule is not tested."""
+    job = json.loads(
+        run("kubectl", "create", "job", name, f"--from=cronjob/{NAME}-backup", "--dry-run=client", "-ojson")
+    )
+    job["spec"]["template"]["spec"]["containers"][0].update(changes)
+    run("kubectl", "create", "--filename=-", input=json.dumps(job))
+    path = f"/apis/batch/v1/namespaces/{NAMESPACE}/jobs/{name}"
+    until(f"job {name} has succeeded", lambda: release.api.get(path)["status"].get("succeeded"))
+    until("its pod has stopped", lambda: not any(pod.is_job for pod in release.kubelet.pods.values()))
+
+
 def apply(*description):
     manifest = run("kubectl", "create", *description, "--dry-run=client", "--output=json")
     run("kubectl", "apply", "--filename=-", input=manifest)
@@ -387,6 +428,7 @@ SCENARIOS = [
     new_password,
     new_key,
     reinstall,
+    scheduled_backup,
     restore,
     start_with_one_pod,
     rendered_manifests,

@@ -41,6 +41,8 @@ class Redis:
 class Writer:
     def __init__(self, endpoints, connect):
         self.endpoints, self.connect, self.acknowledged = endpoints, connect, []
+        # While this is true, the writer opens no connection.
+        self.is_paused = False
         background(self.run)
 
     def run(self):
@@ -48,7 +50,7 @@ class Writer:
         for number in itertools.count():
             time.sleep(PAUSE)
             try:
-                if not connection and (endpoints := self.endpoints()):
+                if not connection and not self.is_paused and (endpoints := self.endpoints()):
                     connection = self.connect(random.choice(endpoints))
                 if connection and connection.call("SET", f"key-{number}", str(number)) == "OK":
                     self.acknowledged.append(number)
