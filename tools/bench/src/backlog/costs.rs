@@ -32,7 +32,7 @@ const STREAM_COMMANDS: [&str; 19] = [
     "XLEN x",
     "XRANGE x - +",
     "XINFO STREAM x FULL",
-    "XINFO STREAM x FULL COUNT 0",
+    "XINFO STREAM x FULL COUNT 100000",
     "XPENDING x g",
     "XPENDING x g - + HALF",
     "XPENDING x g IDLE 3600000 - + 10 a",
