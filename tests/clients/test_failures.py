@@ -106,6 +106,8 @@ def test_a_lost_majority_is_neither_a_watch_conflict_nor_a_missing_key(daemons):
     expected = {
         ("watch", "multi", ("phpredis", "cluster")): ["Error processing EXEC"],
         ("watch", "multi", ("phpredis", "standalone")): ["Connection closed", "Connection lost", "read error"],
+        # redis-rb 4 writes each command separately. If no two arrive together, the daemon must treat it as phpredis.
+        ("watch", "multi", ("redis-rb", "standalone")): ["TRYAGAIN", "UNCERTAIN", "Connection lost"],
         ("watch", "multi", ("ioredis", "cluster")): ["EXECABORT", "UNCERTAIN"],
         ("get", "get", ("phpredis", "cluster")): ["CLUSTERDOWN"],
     }
