@@ -59,7 +59,10 @@ pub(in crate::redis) struct History {
 impl Pop {
     /// Whether the pop may have taken a job that its client never saw.
     fn may_have_taken(&self, job: &Job) -> bool {
-        let abandoned = self.socket.borrow().closed.map(|closed| closed + self.grace);
+        // Only its gateway withdraws a forwarded pop. If that has died, a stalled executor still runs the pop when it resumes.
+        let is_withdrawn = self.gateway.strong_count() > 0;
+        let abandoned =
+            self.socket.borrow().closed.filter(|_| is_withdrawn).map(|closed| closed + self.grace);
         self.call.outcome == WriteOutcome::Unknown
             && self.source == QUEUES[job.queue].1
             && self.answered.or(abandoned).is_none_or(|end| job.push.start <= end)
@@ -175,5 +178,32 @@ impl History {
             ensure!(overtaker.is_none(), Queue, "{overtaker:?} overtook job {id}: {job:?}");
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_dead_gateways_pop_may_run_long_after_its_connection_has_closed() {
+        let gateway = Rc::new(());
+        let socket = Rc::new(RefCell::new(Socket::default()));
+        socket.borrow_mut().closed = Some(10);
+        let pop = Pop {
+            source: Source::Moves,
+            call: Call::new(0),
+            count: 1,
+            answered: None,
+            grace: 5,
+            is_confirmed: false,
+            socket,
+            gateway: Rc::downgrade(&gateway),
+        };
+        let pushed_at = |start| Job { queue: 3, push: Call::new(start), pops: Vec::new() };
+        assert!(pop.may_have_taken(&pushed_at(15)));
+        assert!(!pop.may_have_taken(&pushed_at(16)));
+        drop(gateway);
+        assert!(pop.may_have_taken(&pushed_at(16)));
     }
 }
