@@ -59,10 +59,10 @@ pub(in crate::redis) struct History {
 impl Pop {
     /// Whether the pop may have taken a job that its client never saw.
     fn may_have_taken(&self, job: &Job) -> bool {
-        // Only its gateway withdraws a forwarded pop. If that has died, a stalled executor still runs the pop when it resumes.
-        let is_withdrawn = self.gateway.strong_count() > 0;
+        // Only its gateway cancels a forwarded pop. If that has died, a stalled executor still runs the pop when it resumes.
+        let is_gateway_alive = self.gateway.strong_count() > 0;
         let abandoned =
-            self.socket.borrow().closed.filter(|_| is_withdrawn).map(|closed| closed + self.grace);
+            self.socket.borrow().closed.filter(|_| is_gateway_alive).map(|closed| closed + self.grace);
         self.call.outcome == WriteOutcome::Unknown
             && self.source == QUEUES[job.queue].1
             && self.answered.or(abandoned).is_none_or(|end| job.push.start <= end)
