@@ -97,3 +97,8 @@ impl<R: Read> Read for Utf16Reader<R> {
         self.decoded.read(buffer)
     }
 }
+
+/// The number of the line that holds the byte at `offset`, counted from 1.
+pub fn line_of(text: &str, offset: usize) -> usize {
+    text.as_bytes().iter().take(offset).filter(|&&byte| byte == b'\n').count() + 1
+}

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use haystack_input::near::near_match;
+use haystack_input::text::line_of;
 use serde::Deserialize as _;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
@@ -145,11 +146,6 @@ fn unknown_key(name: &str) -> String {
         Some(near) => format!("unknown key `{name}`: did you mean `{near}`?"),
         None => format!("unknown key `{name}`. The keys are {}", KEYS.join(", ")),
     }
-}
-
-/// The line, from 1, that holds the byte at `offset`.
-fn line_of(text: &str, offset: usize) -> usize {
-    text.as_bytes().iter().take(offset).filter(|&&byte| byte == b'\n').count() + 1
 }
 
 /// Joins the lines of the parser's message into one.

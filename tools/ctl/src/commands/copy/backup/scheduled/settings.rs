@@ -55,8 +55,8 @@ impl Settings {
             return Err(copy_form.to_owned());
         }
         let settings: Self = toml::from_str(text).map_err(|error| {
-            let before = &text.as_bytes()[..error.span().map_or(0, |span| span.start)];
-            format!("line {}: {}", before.split(|byte| *byte == b'\n').count(), error.message())
+            let line = haystack_input::text::line_of(text, error.span().map_or(0, |span| span.start));
+            format!("line {line}: {}", error.message())
         })?;
         let problem = if settings.every != "never" && settings.length_ms().is_none() {
             "`every` must be from 1h to 30d, or \"never\""
