@@ -431,6 +431,15 @@ pub fn is_whole(status: &Value) -> bool {
     missing.into_iter().all(none) && status["plans"]["open"] == 0
 }
 
+/// Whether the output of `partitions` shows each partition led by its preferred replica.
+///
+/// A ready cluster may still move leaders: a node that bootstraps slowly loses its first elections, and gets those
+/// partitions back seconds later. A test that compares leaders over time must wait for this first.
+pub fn has_preferred_leaders(partitions: &Value) -> bool {
+    let groups = partitions["groups"].as_array().unwrap().iter();
+    groups.filter(|group| group["group"] != 0).all(|group| group["leader"]["name"] == group["replicas"][0])
+}
+
 /// The pause between polls with `haystackctl`, which would otherwise take a whole core from the other tests.
 const CTL_POLL_INTERVAL: Duration = Duration::from_millis(50);
 

@@ -33,7 +33,7 @@ use std::process::{Command, Output, Stdio};
 use rustix::process::Signal;
 
 pub use binaries::{binary, locate, prebuilt, root};
-pub use cluster::{Cluster, Place, is_whole};
+pub use cluster::{Cluster, Place, has_preferred_leaders, is_whole};
 pub use dev::Dev;
 pub use process::poll;
 

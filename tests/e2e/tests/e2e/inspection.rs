@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader};
 use std::process::{Child, ChildStdout, Stdio};
 
-use haystack_e2e::{Cluster, Dev, ctl_command, json, poll, signal, text};
+use haystack_e2e::{Cluster, Dev, ctl_command, has_preferred_leaders, json, poll, signal, text};
 use serde_json::Value;
 
 /// The JSON output of a command that is sent to one daemon.
@@ -22,6 +22,9 @@ fn all_daemons_report_the_same_members_coordinator_and_key_location() {
     let names: BTreeSet<&str> = dev.daemons.keys().map(String::as_str).collect();
     let coordinator = seen(&dev, "n1", &["coordinator"])["coordinator"].take();
     assert_eq!(coordinator["answers"], true, "{coordinator}");
+    poll("the preferred leaders", || {
+        has_preferred_leaders(&json(&dev.ctl(&["partitions", "--json"]))).then_some(())
+    });
     let place = seen(&dev, "n1", &["where", "greeting"]);
     for daemon in &names {
         let members = poll("gossip to reach the daemon", || {

@@ -1,7 +1,8 @@
 //! Bad input gets a clear error, and causes neither a leader change nor a crash.
 
-use haystack_e2e::{Cluster, poll};
+use haystack_e2e::{Cluster, has_preferred_leaders, poll};
 use rustix::process::{Resource, getrlimit};
+use serde_json::Value;
 
 use super::Store;
 use super::raw::{Raw, encode};
@@ -10,8 +11,7 @@ use super::raw::{Raw, encode};
 /// peak memory stayed below 512 MiB.
 fn survives(prepare: impl FnOnce(&mut Cluster), abuse: impl FnOnce(&Store)) {
     let store = Store::start_with(3, &[], prepare);
-    let leaders = || {
-        let partitions = store.cluster.ask(&["partitions"]);
+    let leaders = |partitions: Value| {
         partitions["groups"]
             .as_array()
             .unwrap()
@@ -19,12 +19,12 @@ fn survives(prepare: impl FnOnce(&mut Cluster), abuse: impl FnOnce(&Store)) {
             .map(|group| group["leader"].to_string())
             .collect::<Vec<_>>()
     };
-    let before = leaders();
+    let before = leaders(store.cluster.poll_json(&["partitions"], has_preferred_leaders));
     let mut bystander = store.raw(0);
     assert_eq!(bystander.ask(&["INCR", "bystander"]), ":1");
     abuse(&store);
     assert_eq!(bystander.ask(&["INCR", "bystander"]), ":2");
-    assert_eq!(leaders(), before);
+    assert_eq!(leaders(store.cluster.ask(&["partitions"])), before);
     for daemon in 0..3 {
         poll("room for a connection", || {
             (store.raw(daemon).ask(&["GET", "bystander"]) == "$1 2").then_some(())
