@@ -16,12 +16,14 @@ run() {
   await "$1"
 }
 
-# Exits if any job has failed, after repeating the end of its output.
+# Exits if any job has failed, after repeating the end of its output and its panics.
 conclude() {
   local job
   for job in "${failed[@]}"; do
     step "the last lines of $job"
-    tail --lines=40 "$scratch/$job"
+    tail --lines=20 "$scratch/$job"
+    # Cargo goes on to other test programs, so a failed Rust test is rarely among the last lines.
+    grep --text --after-context=6 --max-count=4 "^thread .* panicked at" "$scratch/$job" | cut --characters=-400 || true
   done
   [ ${#failed[@]} -eq 0 ] || { echo "FAILED after $SECONDS s: ${failed[*]}" >&2 && exit 1; }
   echo "all checks passed in $SECONDS s"
