@@ -71,7 +71,7 @@ fn malformed_requests_get_one_error_and_end_their_connection() {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
+#[ignore = "depends on deadlines, within which a leader must send its heartbeats"]
 fn oversized_requests_and_line_breaks_get_one_error_and_keep_their_connection() {
     let mib = "x".repeat(1 << 20);
     let huge = "x".repeat(137 << 20);
@@ -113,7 +113,7 @@ fn oversized_requests_and_line_breaks_get_one_error_and_keep_their_connection() 
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
+#[ignore = "depends on deadlines, within which a leader must send its heartbeats"]
 fn a_client_that_never_reads_is_disconnected() {
     survives(
         |_| {},
@@ -143,7 +143,7 @@ fn fill(store: &Store, limit: usize) {
 }
 
 #[test]
-#[ignore = "needs a hard limit of 11,000 open files"]
+#[ignore = "depends on deadlines, and needs a hard limit of 11,000 open files"]
 fn new_connection_is_refused_while_ten_thousand_are_open() {
     let limit = getrlimit(Resource::Nofile);
     assert!(limit.maximum.is_none_or(|files| files >= 11_000), "this test needs `ulimit -Hn` of 11000");
@@ -255,7 +255,7 @@ fn script_can_decode_and_encode_json_of_the_largest_value_size() {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
+#[ignore = "depends on deadlines, within which a leader must send its heartbeats"]
 fn script_cannot_access_the_host_or_affect_later_scripts() {
     let refused = [
         ("local function f() return 1 + f() end f()", "stack"),
