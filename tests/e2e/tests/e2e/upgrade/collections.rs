@@ -42,7 +42,11 @@ fn connect(port: SocketAddr) -> Raw {
 }
 
 fn single_node(haystackd: PathBuf) -> (Cluster, SocketAddr) {
-    let mut cluster = Cluster::unstarted(1, &["--partitions=1", "--durable=true"]);
+    single_node_with(haystackd, "--durable=true")
+}
+
+fn single_node_with(haystackd: PathBuf, storage: &str) -> (Cluster, SocketAddr) {
+    let mut cluster = Cluster::unstarted(1, &["--partitions=1", storage]);
     cluster.use_haystackd(haystackd);
     let port = add_port(&mut cluster, "n1");
     cluster.start("n1");
@@ -137,8 +141,9 @@ fn each_haystackctl_works_across_this_and_the_fourth_release() {
 
 fn check_rolling_upgrade_and_rollback(from: &Release) {
     let cluster = upgrade_under_load(from, |cluster, old, new| {
-        // A node that is never restarted gets the same writes, and gives the expected contents.
-        let (_reference, port) = single_node(from.binary("haystackd"));
+        // A node that is never restarted gets the same writes, and gives the expected contents. It has no peer
+        // to cover for a stalled disk, so it uses none.
+        let (_reference, port) = single_node_with(from.binary("haystackd"), "--durable=false");
         let mut reference = connect(port);
         let ports = NODES.map(|name| add_port(cluster, name));
         let before = &from.binary("haystackd");
