@@ -21,7 +21,7 @@ conclude() {
   local job
   for job in "${failed[@]}"; do
     step "the last lines of $job"
-    tail --lines=20 "$scratch/$job"
+    tail --lines=40 "$scratch/$job"
     # Cargo goes on to other test programs, so a failed Rust test is rarely among the last lines.
     grep --text --after-context=6 --max-count=4 "^thread .* panicked at" "$scratch/$job" | cut --characters=-400 || true
   done

@@ -174,7 +174,7 @@ fn loops_that_fail_on_nil_discover_many_keys_per_pass() {
 }
 
 #[test]
-#[ignore = "depends on deadlines, within which a script must outwait those of eleven other clients"]
+#[ignore = "depends on deadlines, because twelve clients queue for one key"]
 fn concurrent_scripts_on_an_undeclared_key_all_succeed_and_lose_no_update() {
     on_both_layouts(&[], |store| {
         let write = "local id = (call('get', 'last') or 0) + 1 call('set', 'last', id) call('del', id - 1) return call('incr', id)";
@@ -227,7 +227,7 @@ fn listings_in_a_transaction_reflect_its_earlier_writes() {
 }
 
 #[test]
-#[ignore = "depends on deadlines, within which a script must outwait those of eleven other clients"]
+#[ignore = "depends on deadlines, because twelve clients queue for one key"]
 fn listing_is_exact_if_all_writers_change_a_declared_key() {
     on_both_layouts(&[], |store| {
         let script = "local n = redis.call('incr', KEYS[1]) redis.call('set', 'seat:' .. n, 1) return #redis.call('keys', 'seat:*') - n";

@@ -141,8 +141,8 @@ fn each_haystackctl_works_across_this_and_the_fourth_release() {
 
 fn check_rolling_upgrade_and_rollback(from: &Release) {
     let cluster = upgrade_under_load(from, |cluster, old, new| {
-        // A node that is never restarted gets the same writes, and gives the expected contents. It has no peer
-        // to cover for a stalled disk, so it uses none.
+        // A node that is never restarted gets the same writes, and gives the expected contents. It is not under
+        // test, and runs in memory because a disk stall would fail the writes of a single node.
         let (_reference, port) = single_node_with(from.binary("haystackd"), "--durable=false");
         let mut reference = connect(port);
         let ports = NODES.map(|name| add_port(cluster, name));
