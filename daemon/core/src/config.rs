@@ -133,6 +133,8 @@ pub struct Config {
     pub session_ttl: Duration,
     /// Bounds of the links.
     pub links: haystack_wire::link::Limits,
+    /// Whether the node judges its own health. Tests turn this off where a busy host would look like a sick one.
+    pub may_be_impaired: bool,
     /// Whether every applied entry is reported as an event, for checkers.
     pub observe: bool,
     /// Deliberate bugs that tests must detect. Always empty in the daemon.
@@ -205,6 +207,7 @@ impl Config {
             slice_work: store::Limits::default().slice_work,
             session_ttl: Duration::from_secs(15 * 60),
             links: haystack_wire::link::Limits::default(),
+            may_be_impaired: true,
             observe: false,
             mutations: Mutations::none(),
         }

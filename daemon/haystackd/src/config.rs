@@ -16,6 +16,8 @@ pub(crate) mod resp;
 mod secret;
 mod sentinel;
 mod settings;
+#[cfg(debug_assertions)]
+mod test_timing;
 #[cfg(test)]
 mod tests;
 pub(crate) mod tls;
@@ -222,7 +224,10 @@ impl Source {
     /// [`Failure::Config`] with all problems, unless all of them are transient.
     pub(crate) fn load(&self) -> Result<Resolved, Failure> {
         let written = self.file.as_deref().map(file::read).transpose().map_err(Failure::Config)?;
-        self.resolve_on(&Host::this(), written.unwrap_or_default())
+        let resolved = self.resolve_on(&Host::this(), written.unwrap_or_default())?;
+        #[cfg(debug_assertions)]
+        let resolved = test_timing::adjust(resolved)?;
+        Ok(resolved)
     }
 
     fn resolve_on(

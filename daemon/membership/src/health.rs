@@ -70,6 +70,7 @@ pub struct Health {
     host: Host,
     worst: Worst,
     verdict: Verdict,
+    may_be_impaired: bool,
     /// The loss at the latest tick, unless the node had a symptom.
     shared_loss_percent: u32,
     sequence: u64,
@@ -88,13 +89,14 @@ struct Links {
 }
 
 impl Health {
-    /// A fit node without peers.
-    pub fn new(mutations: Mutations) -> Self {
+    /// A fit node without peers. Unless it `may_be_impaired`, it stays fit, and only measures.
+    pub fn new(may_be_impaired: bool, mutations: Mutations) -> Self {
         Self {
             peers: BTreeMap::new(),
             host: Host::default(),
             worst: Worst::default(),
             verdict: Verdict::new(mutations),
+            may_be_impaired,
             shared_loss_percent: 0,
             sequence: 0,
             next_tick: None,
@@ -172,7 +174,9 @@ impl Health {
         self.host.note_delay(signs.delay_ms >= DELAY_MS / 2);
         self.worst.add(now, signs);
         let symptom = self.symptom(now, signs, &links);
-        self.verdict.observe(now, symptom, self.has_weaker_processor(now));
+        if self.may_be_impaired {
+            self.verdict.observe(now, symptom, self.has_weaker_processor(now));
+        }
         self.shared_loss_percent = if symptom.is_some() { 0 } else { signs.loss_percent };
         self.sequence += 1;
         self.sequence

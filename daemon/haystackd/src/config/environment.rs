@@ -13,7 +13,7 @@ use super::{KEYS, Settings};
 use crate::error::Problem;
 
 /// The variables that both programs read for other purposes.
-const OTHER_USES: [&str; 3] = ["connect", "dumpable", "mutation"];
+const OTHER_USES: [&str; 4] = ["connect", "dumpable", "mutation", "test_timing"];
 
 /// The `HAYSTACK_*` variables.
 #[derive(Clone, Default)]

@@ -16,7 +16,7 @@ const fn id(at: usize) -> NodeId {
 impl Trio {
     fn new() -> Self {
         let nodes = [0, 1, 2].map(|at| {
-            let mut health = Health::new(Mutations::none());
+            let mut health = Health::new(true, Mutations::none());
             health.set_peers(Instant::ZERO, (0..3).filter(|other| *other != at).map(id));
             health
         });

@@ -47,7 +47,7 @@ impl Checkups {
         Self {
             me,
             zone: config.zone.clone(),
-            health: Health::new(config.mutations),
+            health: Health::new(config.may_be_impaired, config.mutations),
             terms: Vec::new(),
             driver_findings: Vec::new(),
             findings: Vec::new(),
