@@ -16,15 +16,10 @@ pub fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").canonicalize().unwrap()
 }
 
-/// The directory of release binaries that `HAYSTACK_BINARIES` names. A relative path starts at the checkout.
+/// The directory of optimized programs that `HAYSTACK_BINARIES` names. A relative path starts at the checkout.
 pub fn prebuilt() -> Option<PathBuf> {
     let dir = PathBuf::from(env::var_os(PREBUILT).filter(|dir| !dir.is_empty())?);
     Some(if dir.is_absolute() { dir } else { root().join(dir) })
-}
-
-/// Whether a program is a debug build: one that is not [`prebuilt`], while this process is a debug build itself.
-pub(crate) fn is_unoptimized(program: &Path) -> bool {
-    cfg!(debug_assertions) && program.parent() != prebuilt().as_deref()
 }
 
 /// The path of a program, or of `examples/NAME`, whether it exists or not.

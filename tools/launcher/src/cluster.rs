@@ -14,9 +14,9 @@ use haystack_wire::keys::{Rights, new_cluster_key};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::binaries::{is_unoptimized, locate};
+use crate::binaries::locate;
 use crate::process::{self, PATIENCE, poll};
-use crate::{binary, ctl_command, json, ports, prebuilt, signal, text};
+use crate::{Timing, binary, ctl_command, json, ports, prebuilt, signal, text};
 
 /// What `haystackctl init` writes, apart from addresses and files.
 const INIT_SETTINGS: [(&str, &str); 3] =
@@ -34,6 +34,7 @@ pub struct Cluster {
     founders: Vec<String>,
     /// The `haystackd` executable that future starts use.
     haystackd: PathBuf,
+    timing: Timing,
     daemons: BTreeMap<String, Daemon>,
 }
 
@@ -82,7 +83,7 @@ struct Daemon {
 impl Cluster {
     /// Bootstraps a cluster of `n1`, `n2`, ..., and waits until it is ready.
     pub fn found(count: usize, flags: &[&str]) -> Self {
-        Self::found_with(binary("haystackd"), Self::reserve_places(count), flags, None)
+        Self::unstarted(count, flags).started()
     }
 
     /// Like [`Cluster::found`], with durable daemons, which keep their data when [`Cluster::start`] restarts them.
@@ -92,7 +93,7 @@ impl Cluster {
 
     /// Like [`Cluster::found`], with a cluster key and the given daemon program.
     pub fn bootstrap_keyed(haystackd: PathBuf, count: usize, flags: &[&str]) -> Self {
-        Self::found_with(haystackd, Self::reserve_places(count), flags, Some(new_cluster_key([7; 32])))
+        Self::on_loopback(haystackd, count, flags, Some(new_cluster_key([7; 32]))).started()
     }
 
     /// Replaces the daemon program, as a package upgrade does. Running daemons are not affected.
@@ -100,19 +101,20 @@ impl Cluster {
         self.haystackd = haystackd;
     }
 
-    fn reserve_places(count: usize) -> Vec<Place> {
-        (0..count).map(|_| Place::here()).collect()
+    /// Sets the timing of every later start of a daemon.
+    pub const fn set_timing(&mut self, timing: Timing) {
+        self.timing = timing;
     }
 
     /// Bootstraps an encrypted cluster with one daemon at each of `places`.
     pub fn found_at(places: Vec<Place>, flags: &[&str]) -> Self {
-        Self::found_with(binary("haystackd"), places, flags, Some(new_cluster_key([7; 32])))
+        Self::new(&temp_dir(), binary("haystackd"), places, flags, Some(new_cluster_key([7; 32]))).started()
     }
 
     /// Prepares `count` initial members without starting them, so that each can be given its own flags before
     /// [`Cluster::start_all`].
     pub fn unstarted(count: usize, flags: &[&str]) -> Self {
-        Self::new(&temp_dir(), binary("haystackd"), Self::reserve_places(count), flags, None)
+        Self::on_loopback(binary("haystackd"), count, flags, None)
     }
 
     /// Like [`Cluster::unstarted`], for tests of the Redis port. With [`prebuilt`] daemons, the cluster has a key and
@@ -124,14 +126,20 @@ impl Cluster {
         let is_free = |(name, _): &(&str, &str)| !flags.iter().any(|flag| flag.starts_with(name));
         let added = INIT_SETTINGS.into_iter().filter(is_free).flat_map(|(name, value)| [name, value]);
         let flags: Vec<&str> = flags.iter().copied().chain(added).collect();
-        let key = new_cluster_key([7; 32]);
-        Self::new(&temp_dir(), binary("haystackd"), Self::reserve_places(count), &flags, Some(key))
+        Self::on_loopback(binary("haystackd"), count, &flags, Some(new_cluster_key([7; 32])))
     }
 
-    fn found_with(haystackd: PathBuf, places: Vec<Place>, flags: &[&str], key: Option<String>) -> Self {
+    /// Prepares `count` tolerant initial members on reserved loopback ports.
+    pub fn on_loopback(haystackd: PathBuf, count: usize, flags: &[&str], key: Option<String>) -> Self {
+        let places = (0..count).map(|_| Place::here()).collect();
         let mut cluster = Self::new(&temp_dir(), haystackd, places, flags, key);
-        cluster.start_all();
+        cluster.set_timing(Timing::Tolerant);
         cluster
+    }
+
+    fn started(mut self) -> Self {
+        self.start_all();
+        self
     }
 
     /// Prepares initial members at `places` without starting them. Their files go into a new directory under `parent`.
@@ -151,7 +159,9 @@ impl Cluster {
             file.write_all(key.as_bytes()).unwrap();
             flags.push(format!("--key-file={}", path.display()));
         }
-        let mut cluster = Self { dir: Some(dir), key, flags, founders, haystackd, daemons: BTreeMap::new() };
+        let timing = Timing::Default;
+        let daemons = BTreeMap::new();
+        let mut cluster = Self { dir: Some(dir), key, flags, founders, haystackd, timing, daemons };
         for (place, number) in places.into_iter().zip(1..) {
             cluster.daemons.insert(format!("n{number}"), Daemon { place, flags: Vec::new(), process: None });
         }
@@ -179,24 +189,26 @@ impl Cluster {
 
     /// Starts a stopped daemon with its previous state directory and address.
     pub fn start(&mut self, name: &str) {
+        self.spawn(name, false);
+    }
+
+    /// Starts a stopped daemon. `is_new` says that the cluster has never run.
+    fn spawn(&mut self, name: &str, is_new: bool) {
         let dir = self.dir.as_ref().unwrap().path();
         let daemon = self.daemons.get_mut(name).unwrap();
         let is_founder = self.founders.contains(&daemon.place.addr);
         let log = File::options().append(true).create(true).open(dir.join(format!("{name}.log"))).unwrap();
+        let mut command = daemon.place.command(&self.haystackd, name, &dir.join(name));
+        command.args([if is_founder { "--founders" } else { "--seeds" }, &self.founders.join(",")]);
+        command.args(&self.flags).args(&daemon.flags).stderr(log);
         let has_flag = |name| self.flags.iter().chain(&daemon.flags).any(|flag| flag.starts_with(name));
-        // Unoptimized daemons that share a few cores miss the default deadline of Redis commands.
-        let needs_time = has_flag("--resp") && !has_flag("--resp-timeout") && is_unoptimized(&self.haystackd);
-        let process = daemon
-            .place
-            .command(&self.haystackd, name, &dir.join(name))
-            .args([if is_founder { "--founders" } else { "--seeds" }, &self.founders.join(",")])
-            .args(&self.flags)
-            .args(&daemon.flags)
-            .args(needs_time.then_some("--resp-timeout=5s"))
-            .stderr(log)
-            .spawn()
-            .unwrap();
-        daemon.process = Some(process);
+        if self.haystackd == locate("haystackd") {
+            self.timing.apply(&mut command, is_new);
+        } else if self.timing == Timing::Tolerant && has_flag("--resp") && !has_flag("--resp-timeout") {
+            // Earlier releases can only be given the longest timeout that users may set.
+            command.arg("--resp-timeout=5s");
+        }
+        daemon.process = Some(command.spawn().unwrap());
     }
 
     /// Adds flags to every later start of a daemon.
@@ -267,11 +279,13 @@ impl Cluster {
 
     /// Starts all stopped daemons, and waits until the cluster is ready.
     pub fn start_all(&mut self) {
+        let is_new =
+            self.running().is_empty() && !self.daemons.keys().any(|name| self.state_dir(name).exists());
         let stopped = self.daemons.iter().filter(|(_, daemon)| daemon.process.is_none());
         for name in stopped.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
-            self.start(&name);
+            self.spawn(&name, is_new);
         }
-        self.order(&["wait", "--ready", "--timeout", "60"]);
+        self.order(&["wait", "--ready", "--timeout", &PATIENCE.as_secs().to_string()]);
         // A Redis port learns a moment later that the partitions answer, and refuses clients until then.
         if self.haystackd == locate("haystackd") {
             for name in self.running() {
@@ -320,7 +334,10 @@ impl Cluster {
 
     /// Client options with the cluster key and the addresses of the running daemons.
     pub fn client(&self) -> Options {
-        let options = Options::new(self.addresses());
+        let mut options = Options::new(self.addresses());
+        if self.timing == Timing::Tolerant {
+            options = options.timeout(PATIENCE);
+        }
         match &self.key {
             Some(key) => options.keys(KeyRing::from_file_text(key).unwrap()),
             None => options,
@@ -394,9 +411,12 @@ impl Cluster {
         self.ask(&[args, &["--connect", &self.daemons[name].place.addr]].concat())
     }
 
-    /// Runs `haystackctl`, asserts success, and returns its standard output and error.
+    /// Runs `haystackctl`, asserts success, and returns its standard output and error. In a tolerant cluster, its
+    /// default timeout is [`PATIENCE`].
     pub fn order(&self, args: &[&str]) -> String {
-        let output = self.ctl(args);
+        let patience = format!("--timeout={}", PATIENCE.as_secs());
+        let defaults: &[&str] = if self.timing == Timing::Tolerant { &[&patience] } else { &[] };
+        let output = self.ctl(&[defaults, args].concat());
         let said = text(&output.stdout) + &text(&output.stderr);
         assert!(output.status.success(), "haystackctl {}: {}\n{said}", args.join(" "), output.status);
         said

@@ -4,12 +4,13 @@
 //!
 //! A [`Cluster`] starts, signals and restarts daemons on reserved ports, and runs `haystackctl` against them. It needs
 //! no privileges, except for namespaces and cgroups, and no other program than `/bin/sh`. Helpers panic if an operation
-//! fails or a wait takes more than a minute.
+//! fails or a wait takes more than two minutes.
 //!
 //! # Invariants
 //!
 //! - No daemon outlives the process that started it, even if that process is killed ([`process::command`]).
 //! - Under `cargo test`, the programs match the source, unless `HAYSTACK_BINARIES` names others ([`binary`]).
+//! - [`Cluster::new`] and [`Cluster::found_at`] keep the default deadlines. Other clusters have a tolerant [`Timing`].
 //! - No two processes reserve the same port ([`ports`]).
 //!
 //! # Where to start
@@ -23,9 +24,11 @@ mod cluster;
 mod dev;
 pub mod metrics;
 pub mod netns;
+mod pauses;
 pub mod ports;
 pub mod process;
 pub mod requests;
+mod timing;
 
 use std::io::Write;
 use std::process::{Command, Output, Stdio};
@@ -36,6 +39,7 @@ pub use binaries::{binary, locate, prebuilt, root};
 pub use cluster::{Cluster, Place, has_preferred_leaders, is_whole};
 pub use dev::Dev;
 pub use process::poll;
+pub use timing::Timing;
 
 /// Builds a `haystackctl` command that connects to the addresses in `connect`.
 pub fn ctl_command(connect: &str, args: &[&str]) -> Command {

@@ -9,16 +9,26 @@ use std::sync::LazyLock;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
 
-use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process, setrlimit};
+use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit};
 
 use crate::binaries::{PREBUILT, binary};
+use crate::pauses;
+use crate::timing::{self, Timing};
 
 /// The timeout of every wait, long enough for a busy host.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const PATIENCE: Duration = Duration::from_secs(120);
 
-/// Variables that would change what a daemon logs, or whom it notifies.
-const WITHHELD: [&str; 6] =
-    ["JOURNAL_STREAM", "NOTIFY_SOCKET", "REDIS_PASSWORD", "WATCHDOG_PID", "WATCHDOG_USEC", PREBUILT];
+/// Variables that would change what a daemon logs, whom it notifies, or how long it waits.
+const WITHHELD: [&str; 8] = [
+    "HAYSTACK_PAUSES",
+    "JOURNAL_STREAM",
+    "NOTIFY_SOCKET",
+    "REDIS_PASSWORD",
+    "WATCHDOG_PID",
+    "WATCHDOG_USEC",
+    PREBUILT,
+    timing::VARIABLE,
+];
 
 /// A shell that kills its own process group once its input closes, which happens when this process ends in any way.
 static WATCHDOG: LazyLock<Child> = LazyLock::new(|| {
@@ -32,6 +42,7 @@ static WATCHDOG: LazyLock<Child> = LazyLock::new(|| {
 pub fn command(program: impl AsRef<OsStr>) -> Command {
     // All tests of a binary share one process, and each child costs it several descriptors.
     raise_open_file_limit();
+    pauses::start();
     let mut command = Command::new(program);
     command.process_group(WATCHDOG.id() as i32).stdin(Stdio::null());
     for name in WITHHELD {
@@ -70,10 +81,14 @@ pub struct Process {
     pub err: Lines,
 }
 
-/// Builds a `haystackd` command with piped output.
+/// Builds a `haystackd` command with piped output. Its daemons are [tolerant](Timing::Tolerant), and must be the first
+/// at their addresses.
 pub fn haystackd(args: &[&str]) -> Command {
     let mut command = command(binary("haystackd"));
     command.args(args).stdout(Stdio::piped()).stderr(Stdio::piped());
+    if matches!(args, ["run" | "dev", ..]) {
+        Timing::Tolerant.apply(&mut command, true);
+    }
     command
 }
 
@@ -184,7 +199,7 @@ impl Lines {
 
 /// Sends a signal to a process that the test started. After SIGSTOP, waits until it has stopped.
 pub fn kill(pid: u32, signal: Signal) {
-    kill_process(Pid::from_raw(pid as i32).unwrap(), signal).unwrap();
+    pauses::send(pid, signal);
     if signal == Signal::STOP {
         // One thread takes the signal and then stops the others, which can answer requests until then.
         poll("a process to stop", || (!has_live_thread(pid)).then_some(()));

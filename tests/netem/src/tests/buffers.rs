@@ -20,11 +20,12 @@ fn concurrently(run: impl Fn(usize) + Sync) {
 }
 
 #[test]
-#[ignore = "depends on deadlines: needs release binaries, an idle host, user namespaces and iproute2"]
+#[ignore = "tests the default deadlines; needs user namespaces and iproute2"]
 fn fifty_connections_write_100_kb_values_without_an_error() {
     isolated(|| {
         run("ip", &["link", "set", "lo", "up"], "");
         let mut cluster = Cluster::unstarted(3, &["--partitions=4"]);
+        cluster.set_timing(haystack_e2e::Timing::Default);
         let port = ports::address();
         cluster.add_flags("n1", &["--resp", &port]);
         cluster.start_all();
