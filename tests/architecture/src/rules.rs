@@ -356,3 +356,19 @@ fn each_statement_assigns_one_value() {
     }
     report(&breaches);
 }
+
+/// Each of these tests runs alone, and a busy host can fail it.
+#[test]
+fn few_tests_depend_on_the_default_deadlines() {
+    const TESTS_MAX: usize = 12;
+    let mut found = Vec::new();
+    for path in members().iter().flat_map(|dir| sources(&root().join(dir))) {
+        let is_marked = |line: &str| line.starts_with("#[ignore = \"tests the default deadlines");
+        let lines = code(&path).into_iter().filter(|(_, line)| is_marked(line.trim()));
+        found.extend(lines.map(|(number, _)| format!("{}:{number}", path.display())));
+    }
+    assert!(
+        (1..=TESTS_MAX).contains(&found.len()),
+        "at most {TESTS_MAX} tests may need the default deadlines; test behavior in virtual time instead: {found:#?}"
+    );
+}

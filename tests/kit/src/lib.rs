@@ -6,7 +6,8 @@
 //! | [`Network`] | messages in flight, [`Faults`], cuts | must control the order of calls within a loop iteration |
 //! | [`Queue`], [`Network::route`] | clock, arrival times | merge arrivals with their own events |
 //!
-//! [`Disk`] is a file system that simulates power failures, lack of space and silent corruption.
+//! [`Disk`] is a file system that simulates power failures, lack of space and silent corruption. [`redis`] is the
+//! client of the Redis port's tests.
 //!
 //! A run depends only on the seed of its [`Dice`]. A time given as `u64` counts nanoseconds. The kit depends on no
 //! other crate, so every crate's unit tests can use it.
@@ -16,6 +17,7 @@ mod disk;
 mod faults;
 mod network;
 mod queue;
+pub mod redis;
 mod sim;
 
 pub use dice::{Dice, Ppm};

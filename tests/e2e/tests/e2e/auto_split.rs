@@ -25,7 +25,6 @@ fn await_reason(cluster: &Cluster, reason: &str) {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn cluster_that_opts_in_splits_by_size_after_a_restart_and_explains_what_it_does() {
     let mut cluster = Cluster::durable(3, &["--partitions", "1"]);
     assert_eq!(cluster.ask(&["config", "get"])["auto_split"], false);
@@ -49,7 +48,6 @@ fn cluster_that_opts_in_splits_by_size_after_a_restart_and_explains_what_it_does
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn neither_founders_nor_new_nodes_cause_a_split() {
     let mut cluster = Cluster::found(5, AUTO);
     cluster.join("n6");
@@ -59,7 +57,6 @@ fn neither_founders_nor_new_nodes_cause_a_split() {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn new_nodes_take_the_neighbours_of_a_hash_tag_that_fills_its_nodes() {
     let mut cluster = Cluster::found(3, &[AUTO, &["--memory-limit", "4MiB"]].concat());
     let value = "v".repeat(100_000);
@@ -74,7 +71,6 @@ fn new_nodes_take_the_neighbours_of_a_hash_tag_that_fills_its_nodes() {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn burst_of_watches_beyond_the_limit_of_one_partition_succeeds() {
     let cluster = Cluster::found(1, &[AUTO, &["--replicas", "1"]].concat());
     tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap().block_on(async {

@@ -131,7 +131,6 @@ fn a_backup_under_load_restores_into_five_nodes_with_every_acknowledged_write() 
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn an_unfinished_restore_blocks_clients_survives_crashes_and_resumes() {
     let dir = tempfile::tempdir().unwrap();
     let file = path(&dir, "full");
@@ -181,7 +180,6 @@ fn an_unfinished_restore_blocks_clients_survives_crashes_and_resumes() {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn a_restore_resumes_after_a_new_history_was_lost_with_its_only_replica() {
     let dir = tempfile::tempdir().unwrap();
     let file = path(&dir, "backup");
@@ -212,7 +210,6 @@ fn a_restore_resumes_after_a_new_history_was_lost_with_its_only_replica() {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn restore_refuses_unsuitable_files_and_targets_without_blocking_clients() {
     let dir = tempfile::tempdir().unwrap();
     let file = path(&dir, "backup");

@@ -10,7 +10,6 @@ fn words(line: &str) -> Vec<&str> {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn argument_that_looks_like_a_flag_is_rejected_unless_it_follows_a_double_dash() {
     let dev = Dev::start(&["--nodes", "1"]);
     for value in ["-hunter2", "-h", "--help", "--help=x", "-V", "-Very", "-5", "--json=no"] {

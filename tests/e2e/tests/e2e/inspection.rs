@@ -70,7 +70,6 @@ fn next(lines: &mut BufReader<ChildStdout>) -> Value {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn events_follow_fails_over_to_another_daemon_and_exits_on_sigint() {
     // `haystackd dev` is unsuitable here because it restarts killed daemons.
     let mut cluster = Cluster::found(3, &["--partitions=8"]);

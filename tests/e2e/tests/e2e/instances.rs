@@ -86,7 +86,6 @@ fn stop_together(cluster: &mut Cluster, names: [&str; 2]) {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn hosts_in_memory_mode_restart_one_after_another_without_losing_a_key() {
     let mut cluster = three_hosts_in_memory_mode();
     (0..20).for_each(|key| drop(cluster.order(&["put", &format!("k{key}"), "v"])));
@@ -99,7 +98,6 @@ fn hosts_in_memory_mode_restart_one_after_another_without_losing_a_key() {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn stopping_host_does_not_wait_for_a_repair_that_host_separation_forbids() {
     let mut cluster = three_hosts_in_memory_mode();
     HOSTS[2].1.into_iter().for_each(|name| cluster.kill(name));

@@ -113,7 +113,6 @@ fn replicas(dev: &Dev) -> BTreeSet<usize> {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn forced_recovery_restores_service_after_three_of_five_are_killed() {
     let dev = five();
     let mut client = connection(&dev);
@@ -134,7 +133,6 @@ fn forced_recovery_restores_service_after_three_of_five_are_killed() {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn paused_majority_rejoins_without_undoing_a_forced_recovery() {
     let dev = five();
     let mut client = connection(&dev);

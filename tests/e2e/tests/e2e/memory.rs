@@ -52,7 +52,6 @@ fn fill_and_recover(cluster: &Cluster, when_full: impl Fn()) {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn status_and_logs_report_memory_filled_by_one_hash_tag() {
     let cluster = Cluster::found(3, &["--memory-limit", "16MiB"]);
     fill_and_recover(&cluster, || await_log(&cluster, "n3", "memory is full"));
@@ -60,7 +59,6 @@ fn status_and_logs_report_memory_filled_by_one_hash_tag() {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn load_succeeds_within_the_memory_limit_and_beyond_it_fails_naming_the_limit() {
     let cluster = Cluster::found(3, &["--memory-limit", "16MiB"]);
     let load = |keys: std::ops::Range<u32>| {
@@ -75,7 +73,6 @@ fn load_succeeds_within_the_memory_limit_and_beyond_it_fails_naming_the_limit() 
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn metrics_report_when_a_node_reaches_its_memory_limit() {
     let addr = ports::address();
     let cluster = Cluster::found(1, &["--memory-limit", "16MiB", "--replicas", "1", "--metrics", &addr]);
@@ -96,7 +93,6 @@ fn a_limit_beyond_the_hosts_memory_is_logged() {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn nodes_of_unequal_memory_fill_evenly() {
     let mut cluster = Cluster::unstarted(5, &["--partitions", "32"]);
     for (number, limit) in (1..).zip(["16MiB", "16MiB", "32MiB", "32MiB", "32MiB"]) {

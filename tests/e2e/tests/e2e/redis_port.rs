@@ -1,7 +1,7 @@
-//! The Redis port of real daemons: against a real Redis server, with a stock client, through faults and with bad input.
+//! What the Redis port needs real processes for: sockets, threads, signals, interpreters, memory, stock clients and
+//! `haystackctl`. Its other behavior is tested in virtual time, in `tests/sim/src/lab/redis/tests/port`.
 
 mod availability;
-mod backlogs;
 mod bad_input;
 mod batching;
 mod blocking;
@@ -10,11 +10,8 @@ mod ceiling;
 mod claims;
 mod contention;
 mod databases;
-mod dates;
 mod diagnosis;
 mod differential;
-mod forwarding;
-mod groups;
 mod library;
 mod limits;
 mod monitoring;
@@ -24,14 +21,13 @@ mod pubsub;
 pub(crate) mod raw;
 mod redis_rs_cluster;
 mod soak;
-mod streams_and_bits;
 mod threads;
 mod types;
 mod undeclared;
 
 use std::net::SocketAddr;
 
-use haystack_e2e::{Cluster, poll, ports};
+use haystack_e2e::{Cluster, Timing, poll, ports};
 use raw::Raw;
 
 const NAMES: [&str; 3] = ["n1", "n2", "n3"];
@@ -53,6 +49,11 @@ impl Store {
         Self::start_with(3, flags, |_| {})
     }
 
+    /// Like [`Self::start`], for the tests of the default deadlines.
+    fn with_default_deadlines(count: usize, flags: &[&str]) -> Self {
+        Self::start_with(count, flags, |cluster| cluster.set_timing(Timing::Default))
+    }
+
     fn start_with(count: usize, flags: &[&str], prepare: impl FnOnce(&mut Cluster)) -> Self {
         Self::launch(count, &[&["--partitions", "4"], flags].concat(), prepare)
     }
@@ -70,7 +71,7 @@ impl Store {
     }
 
     fn raw(&self, daemon: usize) -> Raw {
-        Raw::connect(self.ports[daemon])
+        raw::open(self.ports[daemon])
     }
 
     /// A connection of redis-rs, with its default options.

@@ -36,7 +36,6 @@ fn survives(records: usize, restarts: impl FnOnce(&mut Cluster)) {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn ten_restarts_gated_only_by_readyz_lose_nothing() {
     survives(100_000, |cluster| {
         let probes = NAMES.map(|_| ports::address());
@@ -63,7 +62,6 @@ fn ten_restarts_gated_only_by_readyz_lose_nothing() {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn kills_gated_by_wait_ready_lose_nothing() {
     survives(10_000, |cluster| {
         for name in NAMES {
@@ -75,7 +73,6 @@ fn kills_gated_by_wait_ready_lose_nothing() {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn sigterm_during_a_pending_repair_delays_the_stop_until_the_repair_ends() {
     survives(10_000, |cluster| {
         // The long `repair_after` keeps the repair pending until n1 restarts, which proves that its old process has

@@ -4,7 +4,7 @@
 use haystack_e2e::{Cluster, is_whole, poll, ports, text};
 use serde_json::Value;
 
-use crate::redis_port::raw::Raw;
+use crate::redis_port::raw::{self, Raw};
 
 const JOINERS: [&str; 2] = ["n2", "n3"];
 const ABANDON: [&str; 3] = ["found", "--abandon-old-data", "--yes"];
@@ -56,7 +56,6 @@ fn signal_joiners(cluster: &Cluster, signal: &str) {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn a_wiped_founder_rejoins_after_a_stop_and_after_a_kill() {
     let mut cluster = cluster();
     cluster.order(&["config", "set", "repair_after", "3s"]);
@@ -69,7 +68,6 @@ fn a_wiped_founder_rejoins_after_a_stop_and_after_a_kill() {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn commands_tell_a_wiped_node_from_its_successor_while_repairs_are_paused() {
     let mut cluster = cluster();
     cluster.order(&["config", "set", "repair_after", "3s"]);
@@ -115,7 +113,6 @@ fn founder_without_data_waits_for_paused_members_or_seeds_instead_of_bootstrappi
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn restarted_joiners_block_the_bootstrap_until_the_data_is_abandoned() {
     let mut cluster = cluster();
     cluster.running().iter().for_each(|name| cluster.kill(name));
@@ -129,7 +126,6 @@ fn restarted_joiners_block_the_bootstrap_until_the_data_is_abandoned() {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn a_second_cluster_is_reported_by_daemons_and_commands() {
     let mut cluster = cluster();
     cluster.stop("n1");
@@ -183,20 +179,19 @@ fn second_durable_cluster() -> (Cluster, Raw) {
     cluster.add_flags("n1", &["--resp", &port]);
     start_wiped(&mut cluster);
     cluster.order(&["wait", "--ready", "--connect", &cluster.address("n1"), "--timeout", "60"]);
-    let mut redis = Raw::connect(port.parse().unwrap());
+    let mut redis = raw::open(port.parse().unwrap());
     poll("the second cluster to serve", || (redis.pipeline("GET lock") == "$-1").then_some(()));
     (cluster, redis)
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn an_empty_second_cluster_joins_the_first() {
     let (cluster, redis) = second_durable_cluster();
     let port = redis.0.get_ref().peer_addr().unwrap();
     signal_joiners(&cluster, "CONT");
     // The daemon may withdraw while it belongs to neither cluster.
     poll("the first cluster's data", || {
-        let mut redis = Raw::connect(port);
+        let mut redis = raw::open(port);
         redis.send(b"GET lock\r\n");
         redis.next().filter(|reply| reply.to_string() == "$5 first")
     });
@@ -204,7 +199,6 @@ fn an_empty_second_cluster_joins_the_first() {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn a_second_cluster_with_data_stays_fenced_across_restarts_and_can_be_saved() {
     let (mut cluster, mut redis) = second_durable_cluster();
     let founder = cluster.address("n1");
@@ -239,7 +233,6 @@ fn a_second_cluster_with_data_stays_fenced_across_restarts_and_can_be_saved() {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn a_returning_node_of_a_lost_cluster_does_not_fence_the_restored_one() {
     let mut cluster = cluster();
     let dir = tempfile::tempdir().unwrap();

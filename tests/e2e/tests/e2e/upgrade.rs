@@ -1,6 +1,6 @@
 //! Compatibility with the earlier releases. `tests/upgrade` builds them and runs these tests.
 //!
-//! Without `--all`, it selects the tests of the last release by their names, which must contain `fourth_release` or the like.
+//! Without `--all`, it selects the tests of the last release by their names, which must contain `fifth_release` or the like.
 
 mod collections;
 mod durable;
@@ -19,6 +19,7 @@ use haystack_e2e::load::{Load, PERIOD};
 use haystack_e2e::{Cluster, binary, feed, is_whole, json, linear, poll, text};
 use haystack_wire::layout::stream::groups::LEVEL_GROUPS;
 use haystack_wire::message::maintenance::{LEVEL_DATA, LEVEL_MAX, LEVEL_MIN};
+use haystack_wire::message::patch::LEVEL_PATCHES;
 use haystack_wire::message::rows::LEVEL_COLLECTIONS;
 use serde_json::Value;
 
@@ -38,6 +39,7 @@ const FIRST: Release = Release { line: 1, level: LEVEL_MIN, flags: FLAGS };
 const SECOND: Release = Release { line: 2, level: LEVEL_DATA, flags: &["--partitions=4", "--durable=true"] };
 const THIRD: Release = Release { line: 3, level: LEVEL_COLLECTIONS, flags: SECOND.flags };
 const FOURTH: Release = Release { line: 4, level: LEVEL_GROUPS, flags: SECOND.flags };
+const FIFTH: Release = Release { line: 5, level: LEVEL_PATCHES, flags: SECOND.flags };
 
 impl Release {
     fn binary(&self, name: &str) -> PathBuf {

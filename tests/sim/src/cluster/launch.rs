@@ -231,13 +231,15 @@ fn open_copy(world: &mut World, at: usize, config: Config, rng: Rng) -> Option<N
 
 fn new_gateway(world: &mut World, host: usize, settings: Gateways, mut rng: Rng) -> Driver {
     let client = client_config(world, world.daemons().map(|at| world.hosts[at].home).collect());
+    let defaults = haystack_resp::Config::default();
     let config = haystack_resp::Config {
         timeout: settings.timeout,
         batches: settings.batches,
         withdraws: settings.withdraws,
         redelivers: settings.redelivers,
         bulk: Some(settings.bulk.unwrap_or_else(default_bulk)),
-        ..Default::default()
+        value_limit: settings.value_limit.unwrap_or(defaults.value_limit),
+        ..defaults
     };
     let local = world.hosts[host].clock.at(world.now());
     let pool = Pool::new(1).with_memory(settings.memory_ceiling.map(Budget::new).unwrap_or_default());

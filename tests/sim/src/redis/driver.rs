@@ -62,7 +62,7 @@ impl Drop for Link {
 pub(crate) struct Driver {
     pub(crate) gateway: Gateway,
     pub(crate) bulk: BulkLane,
-    pool: Pool,
+    pub(crate) pool: Pool,
     pub(crate) settings: Gateways,
     pub(crate) inbox: Inbox,
     dice: Dice,

@@ -80,6 +80,8 @@ pub(crate) struct Gateways {
     pub(crate) bulk: Option<Bulk>,
     /// If set, the gateway and its bulk lane share a budget with this ceiling.
     pub(crate) memory_ceiling: Option<u64>,
+    /// If set, this replaces the gateways' default limit on values.
+    pub(crate) value_limit: Option<usize>,
     /// If set, gateways are told this feature level instead of the cluster's.
     pub(crate) assumed_level: Option<u32>,
 }

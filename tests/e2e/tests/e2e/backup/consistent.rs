@@ -134,19 +134,16 @@ fn back_up_transfers(has_faults: bool) {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn backups_keep_transfers_atomic_without_faults() {
     back_up_transfers(false);
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn backups_keep_transfers_atomic_under_kills_and_splits() {
     back_up_transfers(true);
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn backup_at_the_memory_limit_is_consistent_unless_the_client_key_is_read_only() {
     let cluster =
         Cluster::bootstrap_keyed(binary("haystackd"), 1, &["--partitions=4", "--memory-limit=1MiB"]);

@@ -69,7 +69,6 @@ pub(super) fn drafts(cluster: &Cluster) -> usize {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn every_type_survives_a_dump_both_kinds_of_backup_and_a_salvage() {
     let mut source = Cluster::bootstrap_keyed(binary("haystackd"), 1, &["--partitions=4", "--durable=true"]);
     let claims =
@@ -125,7 +124,6 @@ fn every_type_survives_a_dump_both_kinds_of_backup_and_a_salvage() {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn a_busy_queue_is_read_whole_and_a_moving_job_is_backed_up_once() {
     let (source, mut redis) = with_redis_port(&[]);
     let target = cluster();
@@ -158,7 +156,6 @@ fn a_busy_queue_is_read_whole_and_a_moving_job_is_backed_up_once() {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn an_incomplete_collection_changes_nothing_and_leaves_no_draft() {
     let cluster = Cluster::found(1, &["--memory-limit=1MiB"]);
     ok(&cluster, "put k old");

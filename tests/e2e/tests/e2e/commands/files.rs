@@ -24,7 +24,6 @@ fn assert_records(json_lines: &str) {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn dumps_and_salvaged_records_keep_the_time_to_live() {
     let mut cluster = Cluster::durable(1, &["--partitions=4"]);
     run(&cluster, "load -", records(), 0);
@@ -44,7 +43,6 @@ fn dumps_and_salvaged_records_keep_the_time_to_live() {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn a_restore_keeps_the_time_to_live_and_completes_although_keys_expire_meanwhile() {
     let source = &cluster();
     run(source, "load -", records(), 0);

@@ -85,7 +85,6 @@ fn locked_command_can_read_the_terminal_and_receives_ctrl_c_once() {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn lock_is_renewed_and_losing_it_stops_the_command_and_its_descendants() {
     let cluster = &cluster();
     let holder = spawn(&mut lock(cluster, "job --ttl 6s", STUBBORN));
@@ -106,7 +105,6 @@ fn lock_is_renewed_and_losing_it_stops_the_command_and_its_descendants() {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn command_of_a_suspended_lock_holder_is_killed_before_the_next_holder_runs() {
     let cluster = &cluster();
     let holder = spawn(&mut lock(cluster, "job --ttl 9s", "echo $$; exec sleep 600"));
@@ -138,7 +136,6 @@ fn the_command_does_not_outlive_a_killed_haystackctl_or_supervisor() {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn lock_and_watch_report_an_outage_once_and_a_failed_release_warns() {
     let cluster = &cluster();
     ok(cluster, "put job holder --ttl 1h");

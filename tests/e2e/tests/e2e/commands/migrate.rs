@@ -348,7 +348,6 @@ fn errors_name_their_remedy_and_never_the_password() {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn a_file_and_the_clusters_own_port_are_refused_as_sources() {
     let (own, mut redis) = with_redis_port(&[]);
     call::<()>(&mut redis, "SET k v");

@@ -89,7 +89,6 @@ fn prefix_restore_keeps_expiry_and_overwrites_only_on_request() {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn a_prefix_restore_loses_no_concurrent_write_and_survives_the_death_of_a_node() {
     const KEYS: u64 = 10_000;
     let mut cluster = Cluster::found(3, &["--partitions=3"]);
@@ -114,7 +113,6 @@ fn a_prefix_restore_loses_no_concurrent_write_and_survives_the_death_of_a_node()
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn a_prefix_restore_that_meets_a_limit_reports_exact_counts_and_can_be_repeated() {
     let source = &cluster();
     fill(source, 3000, &"v".repeat(1000));
@@ -176,7 +174,6 @@ fn a_prefix_restore_needs_only_the_right_to_write() {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn restore_counts_expired_keys_and_drops_them_only_with_drop_expired() {
     let source = &cluster();
     for line in ["put app/expired v --ttl 1h", "put app/live v --ttl 3h", "put app/plain v"] {
@@ -206,7 +203,6 @@ fn restore_counts_expired_keys_and_drops_them_only_with_drop_expired() {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn resuming_with_drop_expired_removes_the_keys_that_the_first_run_revived() {
     let source = &cluster();
     let login = |n| format!("{{\"key\":\"app/{n:04}\",\"value\":\"{n:0982}\",\"ttl_ms\":3600000}}\n");

@@ -30,7 +30,6 @@ fn force_recovery(cluster: &mut Cluster) {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn tokens_rise_through_repeated_restores_older_backups_and_forced_recoveries() {
     let last = &mut 0;
     let source = cluster();
@@ -53,7 +52,6 @@ fn tokens_rise_through_repeated_restores_older_backups_and_forced_recoveries() {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn restore_refuses_a_backup_dated_in_the_future_unless_tokens_above_is_given() {
     let target = &cluster();
     let file = redated(&backup(target), 24);

@@ -132,7 +132,6 @@ fn clean_stop_transfers_leadership_and_the_restarted_daemon_has_no_vote() {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn leave_on_stop_drains_unless_too_few_nodes_remain() {
     let dir = tempfile::tempdir().unwrap();
     let addrs = [(); 4].map(|()| ports::address());

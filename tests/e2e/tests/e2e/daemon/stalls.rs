@@ -120,7 +120,6 @@ fn a_slow_replay_extends_the_start_timeout_and_can_be_stopped() {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn a_stalled_disk_does_not_stall_the_event_loop() {
     let dir = tempfile::tempdir().unwrap();
     let addrs = [(); 2].map(|()| ports::address());

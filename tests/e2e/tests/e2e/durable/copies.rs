@@ -28,7 +28,6 @@ fn spare_hosts() -> Cluster {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn a_copy_of_a_running_cluster_is_refused_until_it_is_forked() {
     let production = Cluster::durable(3, FLAGS);
     let mut drill = spare_hosts();
@@ -66,7 +65,6 @@ fn a_copy_of_a_running_cluster_is_refused_until_it_is_forked() {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn a_cluster_restarts_at_new_addresses_without_intervention() {
     let mut old = Cluster::durable(3, FLAGS);
     let mut new = spare_hosts();
@@ -82,7 +80,6 @@ fn a_cluster_restarts_at_new_addresses_without_intervention() {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn recover_uses_quarantined_data_after_rollback_to_snapshots_taken_at_different_times() {
     let mut cluster = Cluster::durable(5, &["--partitions", "16"]);
     cluster.order(&["config", "set", "auto_split", "yes"]);
@@ -120,7 +117,6 @@ fn recover_uses_quarantined_data_after_rollback_to_snapshots_taken_at_different_
 /// A copy on a fresh file system can get the original manifest's inode number by chance. The test imitates that by
 /// claiming the copy and then restoring the original `stamp` file.
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn a_copy_that_keeps_the_inode_number_is_refused() {
     let mut cluster = Cluster::durable(1, FLAGS);
     cluster.stop("n1");
@@ -149,7 +145,6 @@ fn mounted_or_symlinked_data_directory_is_refused_with_advice_on_where_to_mount(
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn forking_a_minority_warns_and_replicates_to_the_empty_nodes() {
     let production = Cluster::durable(3, FLAGS);
     let mut drill = spare_hosts();

@@ -40,7 +40,6 @@ fn damage(cluster: &mut Cluster, name: &str, path: &Path, how: fn(&Path)) -> Str
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn node_with_a_damaged_log_is_rebuilt_from_its_peers_under_a_new_id() {
     let mut cluster = Cluster::durable(3, FLAGS);
     let mut records = load(&cluster, "initial", 500);
@@ -64,7 +63,6 @@ fn node_with_a_damaged_log_is_rebuilt_from_its_peers_under_a_new_id() {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn damaged_checkpoints_and_a_lost_identity_file_heal_under_the_same_id() {
     let mut cluster = Cluster::durable(3, &["--partitions", "1"]);
     let records = load(&cluster, "a", 20_000);
@@ -91,7 +89,6 @@ fn damaged_checkpoints_and_a_lost_identity_file_heal_under_the_same_id() {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn long_values_pass_through_snapshots_checkpoints_and_salvage() {
     let mut cluster = Cluster::durable(3, &["--partitions", "1"]);
     let mut records = load(&cluster, "b", 10);
@@ -117,7 +114,6 @@ fn long_values_pass_through_snapshots_checkpoints_and_salvage() {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn a_copied_state_directory_is_refused_until_storage_claim() {
     let mut cluster = Cluster::durable(3, FLAGS);
     let records = load(&cluster, "a", 100);
@@ -150,7 +146,6 @@ fn a_copied_state_directory_is_refused_until_storage_claim() {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn starting_on_another_nodes_state_directory_logs_the_stored_name() {
     let mut cluster = Cluster::durable(3, FLAGS);
     let from = cluster.state_dir("n2");
@@ -180,7 +175,6 @@ fn starting_on_another_nodes_state_directory_logs_the_stored_name() {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn node_with_a_rolled_back_state_directory_rejoins_under_a_new_id() {
     let mut cluster = Cluster::durable(3, FLAGS);
     let mut records = load(&cluster, "before", 100);
@@ -203,7 +197,6 @@ fn node_with_a_rolled_back_state_directory_rejoins_under_a_new_id() {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn a_single_node_refuses_newer_and_damaged_files_and_keeps_them() {
     let mut cluster = Cluster::durable(1, FLAGS);
     let records = load(&cluster, "a", 100);
@@ -259,7 +252,6 @@ fn a_single_node_refuses_an_unreadable_log_and_keeps_it() {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn salvage_takes_the_newest_records_of_several_nodes() {
     let mut cluster = Cluster::durable(3, FLAGS);
     let mut records = load(&cluster, "early", 200);
@@ -282,7 +274,6 @@ fn salvage_takes_the_newest_records_of_several_nodes() {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn writes_that_a_forced_recovery_discarded_can_be_salvaged_from_quarantine() {
     let mut cluster = Cluster::durable(3, &["--partitions", "1"]);
     // A recovery needs the partition map, which is stored a moment after the bootstrap.
@@ -310,7 +301,6 @@ fn writes_that_a_forced_recovery_discarded_can_be_salvaged_from_quarantine() {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn storage_discard_drops_a_damaged_sole_replica() {
     let mut cluster = Cluster::durable(1, &["--partitions", "2"]);
     let records = load(&cluster, "a", 100);

@@ -36,7 +36,6 @@ fn restore(cluster: &Cluster, name: &str, source: &Path) {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn fork_label_restores_staggered_snapshots_once_and_leaves_a_running_cluster_alone() {
     let mut cluster = Cluster::unstarted(3, &[&["--durable=true"], FLAGS].concat());
     configure(&mut cluster, &["--storage-fork=install"]);
@@ -104,7 +103,6 @@ fn fork_label_restores_staggered_snapshots_once_and_leaves_a_running_cluster_alo
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn fork_label_waits_while_founders_leaves_out_nodes_with_data() {
     let mut cluster = Cluster::durable(1, FLAGS);
     ["n2", "n3"].iter().for_each(|name| cluster.join_with(name, &[]));
@@ -132,7 +130,6 @@ fn moved_flag(line: &str) -> String {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn moved_token_accepts_one_copy_of_one_state() {
     let mut cluster = Cluster::durable(1, FLAGS);
     let id = node_id(&cluster, "n1");
@@ -158,7 +155,6 @@ fn moved_token_accepts_one_copy_of_one_state() {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn moved_token_ends_the_hold_on_files_restored_in_place() {
     let mut cluster = Cluster::durable(3, FLAGS);
     let records = load(&cluster, "a", 10);
@@ -178,7 +174,6 @@ fn moved_token_ends_the_hold_on_files_restored_in_place() {
 
 /// The claim hides the copying from the node's local checks, which imitates a block-level snapshot.
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn outdated_snapshot_at_a_new_address_rejoins_only_if_configured_to() {
     let mut cluster = Cluster::durable(3, FLAGS);
     let mut records = load(&cluster, "a", 10);

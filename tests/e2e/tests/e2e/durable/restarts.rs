@@ -44,7 +44,6 @@ fn all_nodes_die_under_load_and_return_with_every_acknowledged_write() {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn removed_node_that_starts_again_rejoins_under_a_new_id() {
     let mut cluster = Cluster::durable(4, FLAGS);
     let records = load(&cluster, "a", 100);
@@ -60,7 +59,6 @@ fn removed_node_that_starts_again_rejoins_under_a_new_id() {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn memory_mode_refuses_stored_data_until_it_is_moved_away() {
     let mut cluster = Cluster::found(3, FLAGS);
     let records = load(&cluster, "a", 100);
@@ -80,7 +78,6 @@ fn memory_mode_refuses_stored_data_until_it_is_moved_away() {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn dev_keeps_its_data_and_its_layout_between_runs() {
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path().to_str().unwrap();

@@ -7,7 +7,6 @@ use haystack_e2e::{Cluster, is_whole};
 use super::{FLAGS, assert_holds, load, node_id};
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn single_node_is_healthy_until_it_has_had_peers() {
     let mut cluster = Cluster::durable(1, FLAGS);
     let records = load(&cluster, "a", 10);
@@ -28,7 +27,6 @@ fn single_node_is_healthy_until_it_has_had_peers() {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn single_node_keeps_its_data_and_health_under_a_new_name_and_address() {
     let mut old = Cluster::durable(1, FLAGS);
     let mut new = Cluster::unstarted(1, &["--durable=true"]);

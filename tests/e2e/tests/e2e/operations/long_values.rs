@@ -122,7 +122,6 @@ fn concurrent_large_transactions_are_serializable() {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn a_transaction_takes_more_keys_than_a_log_entry() {
     let node = Node::start();
     let client = node.connect();

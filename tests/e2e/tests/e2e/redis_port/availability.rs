@@ -45,12 +45,12 @@ fn work(mut redis: Connection, client: u64, start: Instant, rounds: &AtomicU64, 
 }
 
 #[test]
-#[ignore = "depends on deadlines: needs release binaries and an idle host"]
+#[ignore = "tests the default deadlines"]
 #[expect(clippy::disallowed_methods, reason = "histories are ordered by real time")]
 fn twenty_leader_kills_surface_no_error_and_repeat_no_increment() {
     // Use five replicas, so that two daemons can be killed before each wait for rejoining, which dominates the run
     // time.
-    let mut store = Store::start_with(5, &[], |_| {});
+    let mut store = Store::with_default_deadlines(5, &[]);
     let start = Instant::now();
     let shared = Arc::new((<[AtomicU64; 8]>::default(), AtomicBool::new(false)));
     let clients = [0, 1, 2, 3, 4, 5, 6, 7].map(|client| {
@@ -94,9 +94,9 @@ fn twenty_leader_kills_surface_no_error_and_repeat_no_increment() {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
+#[ignore = "tests the default deadlines"]
 fn an_uncertain_write_is_answered_before_its_daemon_withdraws_and_can_be_resolved() {
-    let store = Store::start(&["--repair-after", "10min", "--resp-threads", "2"]);
+    let store = Store::with_default_deadlines(3, &["--repair-after", "10min", "--resp-threads", "2"]);
     let signal = |signal| NAMES[1..].iter().for_each(|name| store.cluster.signal(name, signal));
     let mut applied = 0;
     // Retry until a write is uncertain. If the daemon has already noticed that its peers are paused, it never sends the
@@ -125,7 +125,6 @@ fn an_uncertain_write_is_answered_before_its_daemon_withdraws_and_can_be_resolve
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn a_stopping_daemon_answers_every_command_that_it_applies() {
     let mut store = Store::start(&["--resp-threads", "3"]);
     let keys: Vec<String> = (0..12).map(|client| format!("count{client}")).collect();

@@ -6,8 +6,7 @@ use haystack_e2e::poll;
 use serde_json::Value;
 
 use super::Store;
-use super::blocking::{ask, send};
-use super::raw::Raw;
+use super::raw::{Raw, ask, send};
 
 const UNREAD: &[&str] = &["--resp-redeliver", "unread"];
 
@@ -42,7 +41,6 @@ fn settle<T>(store: &Store, workers: T) {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn a_close_consumes_a_job_only_if_its_reply_was_read() {
     let store = Store::start(UNREAD);
     let mut observer = store.raw(1);
@@ -62,45 +60,11 @@ fn a_close_consumes_a_job_only_if_its_reply_was_read() {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
-fn the_jobs_of_a_removed_queue_do_not_return() {
+fn the_jobs_of_a_queue_that_haystackctl_has_deleted_do_not_return() {
     let store = Store::start(UNREAD);
     let mut admin = store.raw(1);
-    let always = [
-        "DEL q",
-        "UNLINK a b c d q",
-        "MULTI;DEL q;EXEC",
-        "WATCH q absent;MULTI;DEL q;INCR n;EXEC",
-        "MULTI;DEL q;SADD a x;SADD b x;EXEC",
-        "EVAL \"redis.call('del', KEYS[1])\" 1 q",
-        "EVAL \"redis.call('unlink', 'q') redis.call('incr', 'n')\" 0",
-        "SET q text;GETDEL q",
-        "SET q text PX 1",
-        "RPUSH other x;RENAME other q;LPOP q",
-        "SORT nothing STORE q",
-        "FLUSHDB",
-        "FLUSHALL",
-        "MULTI;FLUSHDB;INCR n;EXEC",
-        "EVAL \"redis.call('flushall')\" 0",
-    ];
-    let if_present = ["RENAME q other", "RENAME q {q}2", "MOVE q 5", "PEXPIRE q 1", "EXPIRE q 0"];
-    let cases =
-        always.iter().chain(&if_present).map(|it| ("1 2", it)).chain(always.iter().map(|it| ("1", it)));
-    for (database, (jobs, removal)) in cases.flat_map(|case| [(0, case), (3, case)]) {
-        ask(&mut admin, &format!("FLUSHALL;SELECT {database};RPUSH q {jobs}"));
-        let worker = hold(&store, database, "BLPOP q 0");
-        assert!(!ask(&mut admin, removal).starts_with('-'), "{removal}");
-        poll(removal, || (ask(&mut admin, "EXISTS q") == ":0").then_some(()));
-        assert_eq!(ask(&mut admin, "RPUSH q new"), ":1");
-        settle(&store, worker);
-        assert_eq!(
-            ask(&mut admin, "LRANGE q 0 -1"),
-            "*1 $3 new",
-            "{removal} of {jobs} in database {database}"
-        );
-    }
     for removal in ["delete z --db 3", "delete --prefix z --db 3"] {
-        assert_eq!(ask(&mut admin, "ZADD z 1 a 2 b"), ":2");
+        assert_eq!(ask(&mut admin, "SELECT 3;ZADD z 1 a 2 b"), ":2");
         let worker = hold(&store, 3, "BZPOPMIN z 0");
         ctl(&store, removal);
         settle(&store, worker);
@@ -109,41 +73,6 @@ fn the_jobs_of_a_removed_queue_do_not_return() {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
-fn other_writes_leave_a_job_protected() {
-    let store = Store::start(UNREAD);
-    let mut admin = store.raw(1);
-    for writes in [
-        "LPOP q",
-        "EVAL \"redis.call('lpop', 'q') redis.call('del', '{q}2')\" 0",
-        "SET q text NX PX 1",
-        "WATCH q;RPUSH q 3;MULTI;DEL q;EXEC",
-        "COPY q copy;DEL copy",
-        "SELECT 1;DEL q;FLUSHDB;SELECT 0",
-    ] {
-        assert_eq!(ask(&mut admin, "DEL q;RPUSH q 1 2"), ":2");
-        let worker = hold(&store, 0, "BLPOP q 0");
-        ask(&mut admin, writes);
-        settle(&store, worker);
-        assert_eq!(ask(&mut admin, "LINDEX q 0"), "$1 1", "{writes}");
-    }
-    assert_eq!(ask(&mut admin, "DEL q;RPUSH q 1"), ":1");
-    let worker = hold(&store, 0, "BLPOP q 0");
-    let refused = "redis.call('del', 'q') redis.call('setrange', 'k', 100000000, 'x')";
-    assert!(admin.ask(&["EVAL", refused, "0"]).starts_with('-'));
-    settle(&store, worker);
-    assert_eq!(ask(&mut admin, "LLEN q"), ":1");
-
-    assert_eq!(ask(&mut admin, "SELECT 1;RPUSH q 1 2;EXPIRE q 1000"), ":1");
-    let worker = hold(&store, 1, "BLPOP q 0");
-    assert!(claims(&store)[0]["ttl_ms"].is_u64());
-    assert_eq!(ask(&mut admin, "PERSIST q;LPOP q;SELECT 0;FLUSHDB;SELECT 1"), "+OK");
-    settle(&store, worker);
-    assert_eq!(ask(&mut admin, "TTL q"), ":-1");
-}
-
-#[test]
-#[ignore = "slow with unoptimized daemons"]
 fn restored_and_loaded_claims_return_although_their_daemon_still_uses_the_queue() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::start(UNREAD);
@@ -172,7 +101,6 @@ fn restored_and_loaded_claims_return_although_their_daemon_still_uses_the_queue(
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn a_restore_skips_the_claims_of_kept_queues() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::start(UNREAD);

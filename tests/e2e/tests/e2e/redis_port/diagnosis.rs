@@ -6,8 +6,7 @@ use haystack_wire::keys::Rights;
 use serde_json::{Value, json};
 
 use super::Store;
-use super::databases::start_with_users;
-use super::raw::{Frame, Raw, encode};
+use super::raw::Raw;
 
 /// Takes several milliseconds on any processor.
 const SLOW_SCRIPT: &str = "for n = 1, 3e6 do end return redis.call('incr', KEYS[1])";
@@ -21,15 +20,6 @@ fn connect_all(store: &Store) -> [Raw; 3] {
     let mut clients = [0, 1, 2].map(|daemon| store.raw(daemon));
     poll("all connections", || clients.iter_mut().all(|redis| count_clients(redis, "") == 3).then_some(()));
     clients
-}
-
-/// The commands in the slow log, oldest first, without those that manage the log or list clients.
-fn logged(redis: &mut Raw) -> Vec<String> {
-    let words = |entry: &Frame| Vec::from_iter(entry.items[3].items.iter().map(|word| &*word.body)).join(" ");
-    let commands = Vec::from_iter(redis.call(&["SLOWLOG", "GET", "-1"]).items.iter().rev().map(words));
-    let is_own =
-        |it: &String| ["SLOWLOG", "CONFIG SET slowlog", "CLIENT"].iter().any(|name| it.starts_with(name));
-    commands.into_iter().filter(|it| !is_own(it)).collect()
 }
 
 #[test]
@@ -58,78 +48,6 @@ fn slow_log_of_any_daemon_has_the_script_of_a_pipeline() {
 }
 
 #[test]
-fn slow_log_omits_passwords_blocked_time_and_other_users() {
-    let (_store, [mut root, mut web]) = start_with_users();
-    root.pipeline(
-        "CONFIG SET slowlog-log-slower-than -1; SLOWLOG RESET; CONFIG SET slowlog-log-slower-than 0",
-    );
-    root.pipeline("AUTH root secret; HELLO 2 AUTH root secret; CONFIG SET requirepass secret");
-    root.pipeline(&format!("MULTI; SET a {}; EXEC", "v".repeat(130)));
-    assert_eq!(web.pipeline("BLPOP web/queue 1"), "*-1");
-    let set = format!("SET a {}... (2 more bytes)", "v".repeat(128));
-    let of_root = ["CONFIG SET requirepass (redacted)", "MULTI", &set];
-    assert_eq!(logged(&mut root), [&of_root[..], &["BLPOP web/queue 1"]].concat());
-    let micros = &web.call(&["SLOWLOG", "GET", "1"]).items[0].items[2].line[1..];
-    assert!(micros.parse::<u64>().unwrap() < 1_000_000, "{micros}");
-    assert_eq!(logged(&mut web), ["BLPOP web/queue 1"]);
-    assert_eq!(web.pipeline("SLOWLOG RESET"), "+OK");
-    assert_eq!(logged(&mut root), of_root);
-}
-
-#[test]
-#[ignore = "slow with unoptimized daemons"]
-fn slow_log_and_command_statistics_omit_the_time_of_clients() {
-    let store = Store::start(&[]);
-    let mut admin = store.raw(0);
-    let setup =
-        "XGROUP CREATE events g 0 MKSTREAM; SETRANGE long 2000000 x; CONFIG SET slowlog-log-slower-than 0";
-    assert_eq!(admin.pipeline(setup), "+OK; :2000001; +OK");
-    let mut workers = ["BRPOP jobs 0", "XREADGROUP GROUP g c BLOCK 0 STREAMS events >"].map(|wait| {
-        let mut worker = store.raw(0);
-        worker.send(format!("{wait}\r\n").as_bytes());
-        worker
-    });
-    poll("the workers", || admin.pipeline("INFO clients").contains("blocked_clients:2").then_some(()));
-    let large = encode(&["SETNX", "large", &"v".repeat(4 << 20)]);
-    let (start, rest) = large.split_at(large.len() / 2);
-    // Each client sends the first bytes, pauses, and then sends the others and reads this many replies.
-    let cases: [(&str, &[u8], &[u8], usize); 7] = [
-        ("lpush", b"LPUSH jobs a\r\n", b"", 1),
-        ("xadd", b"XADD events * f v\r\n", b"", 1),
-        ("incr", b"CLIENT REPLY SKIP\r\nINCR muted\r\n", b"", 0),
-        ("decr", &[b"DECR before-large\r\n", start].concat(), rest, 2),
-        ("sadd", b"MULTI\r\nSADD queued a\r\n", b"EXEC\r\n", 3),
-        ("hset", b"HSET unfinished ", b"f v\r\n", 1),
-        ("strlen", &[b"GET long\r\n".repeat(8), b"PING\r\nSTRLEN long\r\n".into()].concat(), b"", 10),
-    ];
-    let mut clients = cases.map(|(_, first, ..)| {
-        let mut client = store.raw(0);
-        client.send(first);
-        client
-    });
-    workers.iter_mut().for_each(|worker| assert!(worker.next().is_some()));
-    poll("the writes", || (admin.pipeline("EXISTS muted before-large") == ":2").then_some(()));
-    let pause_us = 3_000_000;
-    assert_eq!(admin.pipeline(&format!("BLPOP nothing {}", pause_us / 1_000_000)), "*-1");
-    for (client, (.., last, replies)) in clients.iter_mut().zip(cases) {
-        client.send(&[last, b"PING\r\n"].concat());
-        assert_eq!((0..=replies).map(|_| client.next().unwrap().line).last().unwrap(), "+PONG");
-    }
-    for entry in admin.call(&["SLOWLOG", "GET", "-1"]).items {
-        assert!(entry.items[2].line[1..].parse::<u64>().unwrap() < pause_us, "{entry}");
-    }
-    let statistics = admin.pipeline("INFO commandstats");
-    for command in cases.map(|(command, ..)| command).into_iter().chain(["setnx", "blpop", "brpop"]) {
-        let (_, figures) = statistics.split_once(&format!("cmdstat_{command}:calls=1,usec=")).expect(command);
-        assert!(
-            figures.split(',').next().unwrap().parse::<u64>().unwrap() < pause_us,
-            "{command}: {figures}"
-        );
-    }
-}
-
-#[test]
-#[ignore = "slow with unoptimized daemons"]
 fn client_commands_reach_other_daemons_and_skip_a_frozen_one() {
     let store = Store::start(&[]);
     let [mut admin, mut worker, mut other] = connect_all(&store);
@@ -160,7 +78,6 @@ fn client_commands_reach_other_daemons_and_skip_a_frozen_one() {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn top_and_status_show_the_load_of_redis_and_native_clients() {
     let mut store = Store::start(&[]);
     let [_, mut worker, _] = connect_all(&store);
@@ -205,7 +122,6 @@ fn top_and_status_show_the_load_of_redis_and_native_clients() {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn top_finds_the_largest_keys_among_those_loaded_from_disk() {
     let mut store = Store::start(&["--durable=true"]);
     let mut redis = store.raw(0);
@@ -242,24 +158,4 @@ fn top_shows_keys_to_readers_and_clients_to_administrators() {
         assert_eq!(shown.contains("secret"), code == 0, "{letters}: {shown}");
         assert_eq!(json(&output)["busiest_clients"].is_array(), shows_clients, "{letters}: {shown}");
     }
-}
-
-#[test]
-fn slow_log_is_empty_for_a_user_who_may_not_read() {
-    let dir = tempfile::tempdir().unwrap();
-    let file = dir.path().join("users").display().to_string();
-    let add = |name, rights| {
-        let token =
-            haystack_e2e::process::outcome(&["user", "add", name, "--rights", rights, "--file", &file]).1;
-        format!("AUTH {name} {}", token.trim())
-    };
-    let [root, writer] = [add("root", "read,write,admin"), add("writer", "write")];
-    let store = Store::start(&["--resp-users", &file]);
-    let [mut admin, mut redis] = [store.raw(0), store.raw(0)];
-    assert_eq!(admin.pipeline(&format!("{root}; CONFIG SET slowlog-log-slower-than 0")), "+OK; +OK");
-    assert_eq!(
-        redis.pipeline(&format!("{writer}; SET k secret; SLOWLOG GET; SLOWLOG LEN")),
-        "+OK; +OK; *0; :0"
-    );
-    assert!(admin.pipeline("SLOWLOG GET").contains("secret"));
 }

@@ -15,7 +15,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use haystack_wire::rng::Rng;
 
-use super::raw::{Frame, Raw, encode, escaped};
+use super::raw::{self, Frame, Raw, encode, escaped};
 use super::{Store, reserve_address};
 
 type Words = Vec<Vec<u8>>;
@@ -119,7 +119,7 @@ impl Pair {
 
     /// Begins again with new connections and no keys.
     fn reset(&mut self, protocol: &str) {
-        let connect = |daemon| [self.store.raw(daemon), Raw::connect(self.server.1)];
+        let connect = |daemon| [self.store.raw(daemon), raw::open(self.server.1)];
         self.connections = (0..2).map(connect).collect();
         for connection in self.connections.iter_mut().flatten() {
             assert!(connection.ask(&["hello", protocol]).contains(&format!("proto :{protocol}")));
@@ -164,13 +164,13 @@ impl Pair {
     }
 
     fn compare_keys(&self, pattern: &[u8]) -> Result<(), String> {
-        let [ours, theirs] = [self.store.raw(2), Raw::connect(self.server.1)].map(|mut connection| {
+        let [ours, theirs] = [self.store.raw(2), raw::open(self.server.1)].map(|mut connection| {
             let mut listed = connection.call(&[b"keys", pattern]).items;
             listed.sort();
             let scanned =
-                Raw::scan(|at| connection.call(&[b"scan", at.as_bytes(), b"match", pattern, b"count", b"2"]));
+                raw::scan(|at| connection.call(&[b"scan", at.as_bytes(), b"match", pattern, b"count", b"2"]));
             // Scan all keys before DBSIZE: Redis counts an expired key until something reads it.
-            let all = Raw::scan(|at| connection.call(&["scan", at, "type", "string"]));
+            let all = raw::scan(|at| connection.call(&["scan", at, "type", "string"]));
             let listed: Vec<String> = listed.into_iter().map(|key| key.body).collect();
             format!("{listed:?} {scanned:?} {all:?} {}", connection.ask(&["dbsize"]))
         });
@@ -286,7 +286,7 @@ impl Generator {
 fn random_commands_get_the_replies_of_a_real_server() {
     let mut pair = Pair::start();
     let mut differences = Vec::new();
-    let is_valkey = Raw::connect(pair.server.1).ask(&["delifeq", "a", "b"]) == ":0";
+    let is_valkey = raw::open(pair.server.1).ask(&["delifeq", "a", "b"]) == ":0";
     let data = if is_valkey { format!("{DATA},{VALKEY_DATA}") } else { DATA.to_owned() };
     for seed in seeds(36) {
         pair.reset(if seed % 2 == 0 { "2" } else { "3" });

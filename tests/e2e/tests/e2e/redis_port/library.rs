@@ -1,10 +1,9 @@
-//! Ordinary use of the Redis port through redis-rs, and the port's features that Redis lacks.
+//! Ordinary use of the Redis port through redis-rs, and together with `haystackctl`.
 
 use haystack_e2e::text;
-use redis::{Commands, ExistenceCheck, Script, SetExpiry, SetOptions};
+use redis::{Commands, Script};
 
 use super::Store;
-use super::raw::Raw;
 
 #[test]
 fn redis_rs_works_over_resp2_and_resp3() {
@@ -50,44 +49,4 @@ fn redis_port_and_haystackctl_see_the_same_keys() {
     assert_eq!(redis.ask(&["MGET", "count", "greeting"]), "*2 $2 42 $5 hello");
     assert_eq!(redis.ask(&["RENAME", "greeting", "renamed"]), "+OK");
     assert_eq!(ctl(&["get", "renamed"]).trim(), "hello");
-}
-
-#[test]
-#[ignore = "slow with unoptimized daemons"]
-fn each_holder_of_a_lock_gets_a_higher_token() {
-    let store = Store::start(&[]);
-    let take = SetOptions::default().conditional_set(ExistenceCheck::NX).with_expiration(SetExpiry::EX(1000));
-    let mut highest = None;
-    for owner in 0..6 {
-        let mut redis = store.connect(owner % 3);
-        assert_eq!(redis.set_options("lock", owner, take.clone()), Ok(true));
-        assert_eq!(redis.set_options("lock", "rival", take.clone()), Ok(false));
-        let mut token =
-            |owner| redis::cmd("HAYSTACK.TOKEN").arg("lock").arg(owner).query(&mut redis).unwrap();
-        let own: Option<u64> = token(owner);
-        let other = token(owner + 1);
-        assert!(own > highest && other.is_none(), "{own:?} after {highest:?}; {other:?}");
-        highest = own;
-        assert_eq!(redis::cmd("DELIFEQ").arg("lock").arg(owner).query(&mut redis), Ok(1));
-        store.lead("lock", super::NAMES[owner % 3]);
-    }
-}
-
-#[test]
-#[ignore = "slow with unoptimized daemons"]
-fn scan_cursor_stays_valid_across_daemons_and_partition_splits() {
-    let store = Store::start(&[]);
-    let keys: Vec<String> = (0..2000).map(|number| format!("key{number:04}")).collect();
-    let () = store.connect(0).mset(&keys.iter().map(|key| (key, 1)).collect::<Vec<_>>()).unwrap();
-    let mut daemons = [0, 1, 2].map(|daemon| store.raw(daemon));
-    let mut pages = 0;
-    let found = Raw::scan(|cursor| {
-        pages += 1;
-        // Split the partition that is being scanned, and later one that the scan has not reached yet.
-        if let Some((_, partition)) = [(3, "1"), (15, "4")].iter().find(|(page, _)| *page == pages) {
-            store.cluster.order(&["split", partition, "--wait", "--timeout", "60"]);
-        }
-        daemons[pages % 3].call(&["SCAN", cursor, "COUNT", "50"])
-    });
-    assert!(found == keys && (30..100).contains(&pages), "{} keys in {pages} pages", found.len());
 }

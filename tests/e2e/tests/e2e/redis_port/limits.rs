@@ -130,7 +130,7 @@ impl Trial {
 }
 
 #[test]
-#[ignore = "depends on deadlines, within which a script must use up its processor time"]
+#[ignore = "slow with unoptimized daemons"]
 fn no_limit_leaves_a_partial_effect_at_any_position_of_a_transaction_or_script() {
     let mut trial = Trial::start(&[]);
     let mut subscriber = trial.store.raw(1);
@@ -169,52 +169,4 @@ fn no_limit_leaves_a_partial_effect_at_any_position_of_a_transaction_or_script()
     trial.store.cluster.until_logged("n1", "script_time");
     let lines = trial.store.cluster.log("n1").matches("value_size").count();
     assert!((1..trial.refusals("value_size") as usize / 2).contains(&lines), "{lines} log lines");
-}
-
-#[test]
-fn a_refused_script_fails_alone_in_its_pipeline_and_errors_of_redis_keep_earlier_writes() {
-    let mut trial = Trial::start(&[]);
-    let [refused, mistyped] = ["setbit {a}k 100000000 1", "lpush {a} 1"]
-        .map(|command| eval(&format!("redis.call('incrby', '{{a}}', 10) {}", lua("call", command))));
-    let incr = words("incr {a}");
-    let commands = [&refused, &incr, &refused, &refused, &incr, &mistyped, &incr].map(Clone::clone);
-    let replies = pipeline(&mut trial.redis, &commands);
-    let codes: Vec<_> = replies.iter().filter_map(|reply| reply.line.split(' ').next()).collect();
-    assert_eq!(codes, ["-ERR", ":1", "-ERR", "-ERR", ":2", "-WRONGTYPE", ":13"]);
-    assert_eq!(trial.refusals("value_size"), 3.0);
-}
-
-#[test]
-#[ignore = "slow with unoptimized daemons"]
-fn a_script_may_probe_for_a_newer_command_but_has_no_effect_if_it_needs_one() {
-    let mut trial = Trial::start(&[]);
-    for command in ["hexpire session 60 fields 1 token", "json.set k . 1"] {
-        let script = trial.script(1, &lua("call", command), CATCHERS[0]);
-        let commands = trial.multi(1, script.clone());
-        trial.assert_refused("unsupported", &[script]);
-        trial.assert_refused("unsupported", &commands);
-        let probe = eval(&format!("return {}.err and 7", lua("pcall", command)));
-        assert_eq!(pipeline(&mut trial.redis, &[probe])[0].line, ":7");
-    }
-}
-
-#[test]
-fn a_transaction_does_not_run_unguarded_after_a_refused_watch() {
-    let replies =
-        pipeline(&mut Trial::start(&[]).redis, &["watch k x*70000", "multi", "incr k", "exec"].map(words));
-    assert_eq!(replies[3].line, "*-1");
-}
-
-#[test]
-fn a_request_beyond_the_limits_is_refused_before_it_has_arrived() {
-    let trial = Trial::start(&[]);
-    for (start, limit) in
-        [("*3000000\r\n", "arguments"), ("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$200000000\r\n", "bytes")]
-    {
-        let mut redis = trial.store.raw(0);
-        redis.send(start.as_bytes());
-        let reply = redis.next().unwrap().line;
-        assert!(reply.starts_with("-ERR the request is too large") && reply.contains(limit), "{reply}");
-    }
-    assert_eq!(trial.refusals("request_size"), 2.0);
 }

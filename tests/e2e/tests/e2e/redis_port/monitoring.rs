@@ -3,7 +3,6 @@
 use haystack_e2e::poll;
 
 use super::Store;
-use super::databases::start_with_users;
 use super::raw::Raw;
 
 fn start() -> (Store, [Raw; 2]) {
@@ -25,7 +24,6 @@ fn field<'a>(info: &'a str, name: &str) -> &'a str {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn info_counts_commands_lookups_errors_and_keys() {
     let (_store, [mut worker, mut observer]) = start();
     for commands in [
@@ -66,22 +64,6 @@ fn info_counts_commands_lookups_errors_and_keys() {
 }
 
 #[test]
-fn info_answers_with_the_last_counts_while_no_partition_has_a_majority() {
-    let (mut store, [mut redis, _]) = start();
-    assert_eq!(redis.pipeline("MSET a 1 b 2 c 3"), "+OK");
-    fresh_info(&mut redis);
-    ["n2", "n3"].iter().for_each(|name| store.cluster.kill(name));
-    poll("all counts to be stale", || {
-        let info = redis.pipeline("INFO");
-        assert_eq!(
-            [field(&info, "db0"), field(&info, "maxmemory_policy")],
-            ["keys=3,expires=0,avg_ttl=0", "noeviction"]
-        );
-        (field(&info, "haystack_keyspace_stale_slots") == "16384").then_some(())
-    });
-}
-
-#[test]
 fn client_list_and_kill_reach_the_connections_of_other_threads() {
     let (_store, [mut worker, mut observer]) = start();
     let id = worker.pipeline("CLIENT ID").replace(':', "");
@@ -98,22 +80,6 @@ fn client_list_and_kill_reach_the_connections_of_other_threads() {
 }
 
 #[test]
-fn user_with_prefixes_learns_nothing_of_other_users() {
-    let (_store, [mut root, mut web]) = start_with_users();
-    assert_eq!(root.pipeline("SET secret 1"), "+OK");
-    let full = fresh_info(&mut root);
-    let restricted = web.pipeline("INFO all");
-    for name in ["db0", "cmdstat_set", "keyspace_hits", "used_memory_dataset", "total_net_input_bytes"] {
-        assert!(field(&full, name) != "absent" && field(&restricted, name) == "absent", "{name}");
-    }
-    assert_eq!(field(&restricted, "maxmemory_policy"), "noeviction");
-    assert!(!web.pipeline("CLIENT LIST").contains("user=root"));
-    assert_eq!(web.pipeline("CLIENT KILL USER root"), ":0");
-    assert!(root.pipeline("CLIENT LIST").contains("user=web"));
-}
-
-#[test]
-#[ignore = "slow with unoptimized daemons"]
 fn memory_usage_agrees_with_the_memory_that_the_replicas_count() {
     let (_store, [mut redis, _]) = start();
     let pairs: String = (0..2000).map(|n| format!(" {n} member-{n}")).collect();

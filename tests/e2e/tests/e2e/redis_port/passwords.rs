@@ -6,7 +6,7 @@ use haystack_e2e::process::haystackd;
 use haystack_e2e::{feed, metrics, ports, text};
 use tempfile::TempDir;
 
-use super::raw::Raw;
+use super::raw::{self, Raw};
 use super::{Store, reserve_address};
 
 fn users_file() -> (TempDir, String) {
@@ -22,7 +22,6 @@ fn user(file: &str, words: &str, input: &str) -> (i32, String, String) {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn password_costs_one_hash_for_all_threads_and_ports_and_can_be_replaced() {
     let (_dir, file) = users_file();
     let (code, out, error) = user(&file, "add web --prefix web/ --password-file -", "hunter2\r\n");
@@ -41,7 +40,7 @@ fn password_costs_one_hash_for_all_threads_and_ports_and_can_be_replaced() {
         || metrics::value(&metrics::get(&http, "/metrics").1, "haystack_resp_password_hashes_total", "");
 
     let addresses = [store.ports[0], store.ports[0], cluster_port, sentinel_port].repeat(50);
-    let mut clients: Vec<Raw> = addresses.into_iter().map(Raw::connect).collect();
+    let mut clients: Vec<Raw> = addresses.into_iter().map(raw::open).collect();
     assert!(clients.iter_mut().all(|redis| redis.send(b"AUTH web hunter2\r\nPING\r\n")));
     for redis in &mut clients {
         assert_eq!([(); 2].map(|()| redis.next().unwrap().line), ["+OK", "+PONG"]);

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::thread;
 
-use haystack_e2e::poll;
+use haystack_e2e::{Timing, poll};
 use redis::cluster::{ClusterClient, cluster_pipe};
 use redis::cluster_async::ClusterConnection;
 use redis::{AsyncCommands, Commands, Pipeline, RedisResult, Script, Value};
@@ -17,9 +17,10 @@ use super::{NAMES, Store, TAGS, reserve_address};
 type Job<T> = Box<dyn FnOnce() -> T + Send>;
 
 /// Only the first daemon has a cluster port, so that the clients stay with it.
-fn start(flags: &[&str]) -> (Store, SocketAddr) {
+fn start(timing: Timing, flags: &[&str]) -> (Store, SocketAddr) {
     let port = reserve_address();
     let prepare = |cluster: &mut haystack_e2e::Cluster| {
+        cluster.set_timing(timing);
         cluster.add_flags("n1", &["--resp-cluster", &port.to_string()]);
     };
     (Store::start_with(3, &[flags, &["--repair-after", "10min"]].concat(), prepare), port)
@@ -74,7 +75,7 @@ fn stored_list(store: &Store, key: &str) -> Vec<String> {
 
 #[test]
 fn the_asynchronous_client_works_over_resp2_and_resp3() {
-    let (store, port) = start(&[]);
+    let (store, port) = start(Timing::Tolerant, &[]);
     for protocol in ["resp2", "resp3"] {
         let Async { runtime, mut redis } = Async::connect(&client(port, protocol));
         let keys = TAGS.map(|tag| format!("{tag}{protocol}"));
@@ -94,10 +95,10 @@ fn the_asynchronous_client_works_over_resp2_and_resp3() {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
+#[ignore = "tests the default deadlines"]
 fn a_pipeline_applies_nothing_twice_through_a_stall_of_the_other_daemons() {
     // With this timeout, the stall ends before the daemon withdraws, so a resend would succeed.
-    let (store, port) = start(&["--resp-timeout", "1s"]);
+    let (store, port) = start(Timing::Default, &["--resp-timeout", "1s"]);
     let client = client(port, "resp2");
     let mut cases = Vec::new();
     let mut jobs: Vec<Job<RedisResult<()>>> = Vec::new();
@@ -148,9 +149,9 @@ fn transactions(store: &Store, port: SocketAddr, key: &str) -> Vec<Job<bool>> {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
+#[ignore = "tests the default deadlines"]
 fn a_failed_transaction_does_not_look_like_a_commit() {
-    let (store, port) = start(&["--memory-limit", "16MiB"]);
+    let (store, port) = start(Timing::Default, &["--memory-limit", "16MiB"]);
     let key = format!("{}orders", TAGS[0]);
     let commits = through_stall(&store, transactions(&store, port, &key));
     let stored = stored_list(&store, &key);

@@ -14,9 +14,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use haystack_e2e::cgroup::Cgroup;
-use haystack_e2e::process::PATIENCE;
 use haystack_e2e::requests::{Client, Request, Tally};
-use haystack_e2e::{Cluster, poll};
+use haystack_e2e::{Cluster, Timing, poll};
 use haystack_wire::rng::Rng;
 
 use super::reserve_address;
@@ -27,6 +26,7 @@ const MIB: u64 = 1 << 20;
 /// Three of these hold the data at any time, and the fourth is the target of the next move.
 const NAMES: [&str; 4] = ["n1", "n2", "n3", "n4"];
 const FILL_PERCENT: u64 = 90;
+const RELEASE_TIME: Duration = Duration::from_secs(60);
 const PROBE_PERIOD: Duration = Duration::from_millis(20);
 
 fn setting(name: &str, default: u64) -> u64 {
@@ -124,7 +124,7 @@ fn await_release(run: &Run, cluster: &Cluster) {
         if pairs.iter().all(|(used, resident)| *resident <= used * 14 / 10 + 48) {
             return eprintln!("{report}");
         }
-        assert!(begin.elapsed() < PATIENCE, "{report}");
+        assert!(begin.elapsed() < RELEASE_TIME, "{report}");
         pause(Duration::from_millis(500));
     }
 }
@@ -137,6 +137,7 @@ fn start(container: u64) -> (Run, Cluster) {
     };
     let hosts: Vec<Host> = (0..).take(NAMES.len()).map(host).collect();
     let mut cluster = Cluster::for_redis(NAMES.len(), &[]);
+    cluster.set_timing(Timing::Default);
     for (name, host) in NAMES.iter().zip(&hosts) {
         cluster.add_flags(name, &["--resp", &host.addr.to_string()]);
         cluster.wrap(name, &host.cgroup.wrapper().iter().map(String::as_str).collect::<Vec<_>>());
@@ -146,7 +147,7 @@ fn start(container: u64) -> (Run, Cluster) {
 }
 
 #[test]
-#[ignore = "depends on deadlines, and needs the right to create cgroups"]
+#[ignore = "tests the default deadlines; needs the right to create cgroups"]
 #[expect(clippy::disallowed_methods, reason = "a soak lasts for a set time")]
 fn the_kernel_kills_no_daemon_of_a_nearly_full_store() {
     let container = setting("HAYSTACK_SOAK_MIB", 256) * MIB;

@@ -57,7 +57,6 @@ fn cursor_of_a_deleted_key_continues_on_another_thread_without_repeating_keys() 
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn scripts_on_different_threads_lose_no_update_of_one_key() {
     let store = start(&[], |_| {});
     let script = "return redis.call('set', KEYS[1], (redis.call('get', KEYS[1]) or 0) + 1)";
@@ -104,7 +103,6 @@ fn connection_limit_and_user_reload_cover_all_threads() {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn buffer_limit_applies_to_all_threads_together() {
     let store = start(&["--memory-ceiling=256MiB"], |_| {});
     // The unread pipelines take 300 MB, of which each thread holds a third.

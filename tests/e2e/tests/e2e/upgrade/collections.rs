@@ -1,5 +1,5 @@
-//! Compatibility with the third release, which has collections, databases and redelivery, and with the fourth, which
-//! adds the data of [`groups`].
+//! Compatibility with the third release, which has collections, databases and redelivery, and with the later ones,
+//! which add the data of [`groups`].
 
 use std::fs;
 use std::net::SocketAddr;
@@ -8,7 +8,7 @@ use haystack_e2e::ports;
 
 use super::durable::{HOUR_MS, NODES, backup, check_operations, read_backup, token};
 use super::*;
-use crate::redis_port::raw::Raw;
+use crate::redis_port::raw::{self, Raw};
 
 const DATABASES: [u8; 2] = [0, 15];
 /// For each type: its name, the command that adds element `#` to key `@`, and the command that reads the key.
@@ -35,7 +35,7 @@ fn add_port(cluster: &mut Cluster, name: &str) -> SocketAddr {
 /// Waits until the daemon serves. Before that, 0.2.0 answers `TRYAGAIN`, and later releases close the connection.
 fn connect(port: SocketAddr) -> Raw {
     poll("the Redis port to serve", || {
-        let mut redis = Raw::connect(port);
+        let mut redis = raw::open(port);
         redis.send(b"DBSIZE\r\n");
         redis.next()?.line.starts_with(':').then_some(redis)
     })
@@ -64,6 +64,9 @@ pub(super) fn run(redis: &mut Raw, command: &str) -> String {
 fn extend(from: &Release, redis: &mut Raw, element: usize) {
     if from.level >= LEVEL_GROUPS {
         groups::extend(redis, element);
+    }
+    if from.level >= LEVEL_PATCHES {
+        groups::patch(redis, element);
     }
     for db in DATABASES {
         run(redis, &format!("SELECT {db}"));
@@ -134,9 +137,15 @@ fn each_haystackctl_works_with_the_daemons_of_the_other_release() {
 }
 
 #[test]
-#[ignore = "needs the last release: run tests/upgrade"]
+#[ignore = "needs earlier releases: run tests/upgrade --all"]
 fn each_haystackctl_works_across_this_and_the_fourth_release() {
     check_each_haystackctl(&FOURTH);
+}
+
+#[test]
+#[ignore = "needs the last release: run tests/upgrade"]
+fn each_haystackctl_works_across_this_and_the_fifth_release() {
+    check_each_haystackctl(&FIFTH);
 }
 
 fn check_rolling_upgrade_and_rollback(from: &Release) {
@@ -187,9 +196,15 @@ fn a_rolling_upgrade_and_rollback_under_load_keep_collections_and_claims() {
 }
 
 #[test]
-#[ignore = "needs the last release: run tests/upgrade"]
+#[ignore = "needs earlier releases: run tests/upgrade --all"]
 fn a_rolling_upgrade_and_rollback_under_load_keep_all_data_of_the_fourth_release() {
     check_rolling_upgrade_and_rollback(&FOURTH);
+}
+
+#[test]
+#[ignore = "needs the last release: run tests/upgrade"]
+fn a_rolling_upgrade_and_rollback_under_load_keep_all_data_of_the_fifth_release() {
+    check_rolling_upgrade_and_rollback(&FIFTH);
 }
 
 /// Writes data with the daemon of one release. The daemon of the other must read it whole from the state directory, and
@@ -315,15 +330,27 @@ fn new_state_directories_backups_and_dumps_open_whole_after_a_rollback() {
 }
 
 #[test]
-#[ignore = "needs the last release: run tests/upgrade"]
+#[ignore = "needs earlier releases: run tests/upgrade --all"]
 fn state_directories_backups_and_dumps_of_the_fourth_release_open_whole() {
     check_stored_data(&FOURTH, |name| FOURTH.binary(name), binary);
 }
 
 #[test]
 #[ignore = "needs the last release: run tests/upgrade"]
+fn state_directories_backups_and_dumps_of_the_fifth_release_open_whole() {
+    check_stored_data(&FIFTH, |name| FIFTH.binary(name), binary);
+}
+
+#[test]
+#[ignore = "needs earlier releases: run tests/upgrade --all"]
 fn state_directories_backups_and_dumps_open_whole_after_a_rollback_to_the_fourth_release() {
     check_stored_data(&FOURTH, binary, |name| FOURTH.binary(name));
+}
+
+#[test]
+#[ignore = "needs the last release: run tests/upgrade"]
+fn state_directories_backups_and_dumps_open_whole_after_a_rollback_to_the_fifth_release() {
+    check_stored_data(&FIFTH, binary, |name| FIFTH.binary(name));
 }
 
 #[test]

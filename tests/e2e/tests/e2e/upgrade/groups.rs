@@ -1,4 +1,4 @@
-//! The data of feature level 5: consumer groups, long values and expiry dates.
+//! The data of feature levels 5 and 6: consumer groups, long values, expiry dates and patches.
 
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -33,6 +33,13 @@ pub(super) fn extend(redis: &mut Raw, element: usize) {
     }
     let value: String = (element..).map(|number| format!("{number:099},")).take(LONG_LEN / 100).collect();
     assert_eq!(redis.ask(&["SET", long, &value]), "+OK");
+}
+
+/// Changes parts of the long value of [`extend`], which the log then holds as patches.
+pub(super) fn patch(redis: &mut Raw, element: usize) {
+    let [_, long, ..] = KEYS;
+    run(redis, &format!("SETRANGE {long} {} patched", 1000 * element));
+    run(redis, &format!("SETBIT {long} {} 1", 8 * (LONG_LEN - element) + 1));
 }
 
 /// Reads the keys of [`extend`], without the times that depend on when they are read.

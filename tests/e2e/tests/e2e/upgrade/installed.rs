@@ -1,4 +1,4 @@
-//! The files that `haystackctl init --redis` of the fourth release writes, and its golden bundle and backups.
+//! The files that `haystackctl init --redis` of the fourth and later releases writes, and their golden bundle and backups.
 
 mod shared;
 
@@ -6,7 +6,7 @@ use std::fs;
 use std::io::Read as _;
 
 use flate2::read::GzDecoder;
-use haystack_e2e::{Place, ports};
+use haystack_e2e::ports;
 use redis::{Client, RedisResult, TlsCertificates};
 
 use super::durable::{NODES, read_backup};
@@ -75,8 +75,7 @@ fn query<T: redis::FromRedisValue>(redis: &mut redis::Connection, command: &str)
 /// Prepares `count` daemons with the cluster key in `dir`.
 fn cluster(haystackd: PathBuf, count: usize, dir: &Path, flags: &[&str]) -> Cluster {
     let key = fs::read_to_string(dir.join("cluster.key")).unwrap();
-    let places = (0..count).map(|_| Place::here()).collect();
-    Cluster::new(&std::env::temp_dir(), haystackd, places, flags, Some(key))
+    Cluster::on_loopback(haystackd, count, flags, Some(key))
 }
 
 /// The files that record which `storage_fork` labels a node has applied.
@@ -86,13 +85,11 @@ fn labels(cluster: &Cluster, name: &str) -> Vec<String> {
     names.filter(|name| name.starts_with("label-")).collect()
 }
 
-#[test]
-#[ignore = "needs the last release: run tests/upgrade"]
-fn keys_users_certificates_and_labels_of_the_fourth_release_survive_an_upgrade_and_a_rollback() {
+fn check_files_through_upgrade_and_rollback(from: &Release) {
     let temporary = tempfile::tempdir().unwrap();
     let dir = temporary.path();
-    let old_ctl = &FOURTH.binary("haystackctl");
-    let old = &FOURTH.binary("haystackd");
+    let old_ctl = &from.binary("haystackctl");
+    let old = &from.binary("haystackd");
     let new_ctl = &binary("haystackctl");
     let new = &binary("haystackd");
     write_files(old_ctl, dir, "init --redis --dir n1 --password-file - 127.0.0.1");
@@ -136,6 +133,18 @@ fn keys_users_certificates_and_labels_of_the_fourth_release_survive_an_upgrade_a
         assert_eq!(labels(&cluster, NODES[node]), applied);
     }
     assert_eq!(cluster.ask(&["status"])["cluster"], id);
+}
+
+#[test]
+#[ignore = "needs earlier releases: run tests/upgrade --all"]
+fn keys_users_certificates_and_labels_of_the_fourth_release_survive_an_upgrade_and_a_rollback() {
+    check_files_through_upgrade_and_rollback(&FOURTH);
+}
+
+#[test]
+#[ignore = "needs the last release: run tests/upgrade"]
+fn keys_users_certificates_and_labels_of_the_fifth_release_survive_an_upgrade_and_a_rollback() {
+    check_files_through_upgrade_and_rollback(&FIFTH);
 }
 
 /// The fourth release wrote these files, so never regenerate them. The keys in the bundle protect nothing.

@@ -7,7 +7,7 @@ use haystack_e2e::ports;
 use haystack_e2e::process::Process;
 
 use super::*;
-use crate::redis_port::raw::Raw;
+use crate::redis_port::raw::{self, Raw};
 
 /// An ordinary key below feature level 4.
 const RESERVED: &str = "{haystack.db01.fa}old";
@@ -20,7 +20,7 @@ fn upgrade(cluster: &mut Cluster, ctl: &Ctl, name: &str) -> Raw {
     cluster.use_haystackd(binary("haystackd"));
     cluster.add_flags(name, &["--resp", &port.to_string(), "--resp-threads=2"]);
     cluster.start(name);
-    Raw::connect(port)
+    raw::open(port)
 }
 
 fn check_new_commands_are_refused(redis: &mut Raw) {
@@ -105,7 +105,7 @@ fn string_commands_work_throughout_an_upgrade_from_the_second_release() {
         assert!(replies.ends_with("*3 $0 :1 $0"), "{replies}");
         assert_eq!(redis.pipeline("DBSIZE; CONFIG GET databases"), ":3; *2 $9 databases $1 1");
         assert_eq!(
-            Raw::scan(|at| redis.call(&["SCAN", at, "TYPE", "string"])),
+            raw::scan(|at| redis.call(&["SCAN", at, "TYPE", "string"])),
             ["empty", "{haystack.app}old", RESERVED]
         );
         assert_eq!(redis.ask(&["EVAL", "return redis.call('get', KEYS[1])", "1", RESERVED]), "$1 v");

@@ -4,6 +4,7 @@ mod cuts;
 mod guesses;
 mod levels;
 mod mailboxes;
+mod port;
 mod waiters;
 
 use std::cell::RefCell;

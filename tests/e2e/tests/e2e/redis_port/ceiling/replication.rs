@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::thread;
 
-use super::super::raw::Raw;
+use super::super::raw;
 use super::Store;
 
 const CEILING_MIB: u64 = 256;
@@ -15,7 +15,7 @@ const KEYS: usize = 70;
 /// Writes every key `rounds` times, beside a client whose small commands must all succeed.
 fn overwrite(port: SocketAddr, rounds: usize) {
     let write = |writer: usize| {
-        let mut client = Raw::connect(port);
+        let mut client = raw::open(port);
         let value = "v".repeat(VALUE);
         for key in (0..KEYS).cycle().take(rounds * KEYS) {
             assert_eq!(client.ask(&["SET", &format!("{writer}:{key}"), &value]), "+OK");
@@ -23,7 +23,7 @@ fn overwrite(port: SocketAddr, rounds: usize) {
     };
     thread::scope(|scope| {
         let writers: Vec<_> = (0..WRITERS).map(|writer| scope.spawn(move || write(writer))).collect();
-        let mut client = Raw::connect(port);
+        let mut client = raw::open(port);
         while !writers.iter().all(|writer| writer.is_finished()) {
             assert_eq!(client.ask(&["SET", "small", "v"]), "+OK");
         }
@@ -31,7 +31,7 @@ fn overwrite(port: SocketAddr, rounds: usize) {
 }
 
 #[test]
-#[ignore = "depends on deadlines, and keeps a core busy"]
+#[ignore = "slow with unoptimized daemons"]
 fn tails_of_many_partitions_for_a_lost_follower_stay_below_the_ceiling() {
     let ceiling = format!("{CEILING_MIB}MiB");
     let flags = ["--partitions", "64", "--durable", "false", "--memory-ceiling", &ceiling];

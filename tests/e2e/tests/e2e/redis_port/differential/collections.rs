@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use haystack_wire::rng::Rng;
 
-use super::super::raw::{Frame, Raw, encode};
+use super::super::raw::{self, Frame, encode};
 use super::{DATA, Generator, JUNK, Pair, WRAPPERS, Words, lines, seeds};
 
 const TEMPLATES: &str = include_str!("templates.txt");
@@ -106,7 +106,7 @@ fn normalize(command: &Words, frame: &mut Frame) {
 
 fn start() -> Pair {
     let mut pair = Pair::start();
-    let is_old = Raw::connect(pair.server.1).ask(&["info", "server"]).contains("redis_version:7.0");
+    let is_old = raw::open(pair.server.1).ask(&["info", "server"]).contains("redis_version:7.0");
     pair.normalize = if is_old { normalize_before_7_2 } else { normalize };
     pair
 }

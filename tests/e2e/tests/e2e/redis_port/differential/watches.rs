@@ -2,7 +2,8 @@
 
 use haystack_e2e::poll;
 
-use super::{Pair, Raw};
+use super::super::raw::{self, Raw};
+use super::Pair;
 
 /// Commands that precede `WATCH k`, commands that follow it, and whether those abort `EXEC`.
 const CASES: &[(&str, &str, bool)] = &[
@@ -73,7 +74,7 @@ fn watch_notices_changes_that_are_undone() {
     let pair = Pair::start();
     let [first, second, _] = pair.store.ports;
     for (name, own, other) in [("reference", pair.server.1, pair.server.1), ("cluster", first, second)] {
-        let [watcher, writer, consumer] = &mut [own, other, other].map(Raw::connect);
+        let [watcher, writer, consumer] = &mut [own, other, other].map(raw::open);
         for (before, commands, expected) in CASES {
             for form in forms(commands) {
                 let has_aborted = aborts(watcher, before, || form.iter().for_each(|it| run(writer, it)));

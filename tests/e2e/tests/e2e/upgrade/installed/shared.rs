@@ -1,16 +1,28 @@
-//! The shared configuration, on a cluster whose files the fourth release has written.
+//! The shared configuration, on a cluster whose files an earlier release has written.
 
 use std::process::Output;
+
+use haystack_wire::message::shared::LEVEL_SHARED;
 
 use super::*;
 
 #[test]
-#[ignore = "needs the last release: run tests/upgrade"]
+#[ignore = "needs earlier releases: run tests/upgrade --all"]
 fn a_cluster_of_the_fourth_release_keeps_its_files_and_is_then_run_from_one_place() {
+    check_shared_configuration(&FOURTH);
+}
+
+#[test]
+#[ignore = "needs the last release: run tests/upgrade"]
+fn a_cluster_of_the_fifth_release_keeps_its_files_and_is_then_run_from_one_place() {
+    check_shared_configuration(&FIFTH);
+}
+
+fn check_shared_configuration(from: &Release) {
     let temporary = tempfile::tempdir().unwrap();
     let dir = temporary.path();
-    let old_ctl = &FOURTH.binary("haystackctl");
-    let old = &FOURTH.binary("haystackd");
+    let old_ctl = &from.binary("haystackctl");
+    let old = &from.binary("haystackd");
     write_files(old_ctl, dir, "init --redis --dir n1 --password-file - 127.0.0.1");
     let token = write_files(old, dir, "user add reader --file n1/users --rights read --prefix public/");
     write_files(old_ctl, dir, "bundle --dir n1");
@@ -41,7 +53,9 @@ fn a_cluster_of_the_fourth_release_keeps_its_files_and_is_then_run_from_one_plac
 
     cluster.use_haystackd(binary("haystackd"));
     for (name, host) in NODES.iter().zip(&hosts) {
-        refuses("n1/cluster.key", "user add web", "upgrade finalize");
+        if from.level < LEVEL_SHARED {
+            refuses("n1/cluster.key", "user add web", "upgrade finalize");
+        }
         ctl("rolling-check --wait --timeout 120");
         cluster.stop(name);
         cluster.start(name);

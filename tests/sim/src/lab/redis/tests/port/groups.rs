@@ -2,14 +2,15 @@
 
 use std::collections::BTreeSet;
 
-use super::Store;
-use super::blocking::{ask, block, read, send};
+use super::blocking::block;
+use super::*;
+use crate::scenario::MILLIS;
 
 const WAIT: &str = "XREADGROUP GROUP g # COUNT 1 BLOCK 0 STREAMS s >";
 
 #[test]
 fn each_entry_goes_to_one_blocked_consumer_of_every_group() {
-    let store = Store::start(&[]);
+    let store = Store::start();
     for (mut writer, first) in [(store.raw(0), 1), (store.raw(1), 11)] {
         ask(&mut writer, "XGROUP CREATE s g $ MKSTREAM;XGROUP CREATE s other $");
         let mut consumers = ["a", "b", "c", "d"].map(|name| block(&store, &WAIT.replace('#', name)));
@@ -30,9 +31,8 @@ fn each_entry_goes_to_one_blocked_consumer_of_every_group() {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn blocked_consumers_learn_of_any_change_to_their_group() {
-    let store = Store::start(&[]);
+    let store = Store::start();
     for mut writer in [store.raw(0), store.raw(1)] {
         for (writes, expected) in [
             ("XGROUP SETID s g 0", "*1 *2 $1 s *1 "),
@@ -54,9 +54,8 @@ fn blocked_consumers_learn_of_any_change_to_their_group() {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn a_deletion_that_races_with_a_new_consumer_ends_its_wait() {
-    let store = Store::start(&[]);
+    let store = Store::start();
     let mut consumer = store.raw(0);
     let mut writer = store.raw(1);
     for _ in 0..30 {
@@ -69,24 +68,25 @@ fn a_deletion_that_races_with_a_new_consumer_ends_its_wait() {
 
 #[test]
 fn a_delivery_records_its_own_time_and_a_wait_writes_nothing() {
-    let store = Store::start(&[]);
+    let store = Store::start();
     let mut redis = store.raw(1);
     ask(&mut redis, "XGROUP CREATE s g $ MKSTREAM");
     let mut consumers = ["a", "b"].map(|name| block(&store, &WAIT.replace('#', name)));
+    store.until("both consumers", || run(&mut redis, "XINFO CONSUMERS s g").items.len() == 2);
     let token = ask(&mut redis, "HAYSTACK.TOKEN s");
-    assert_eq!(ask(&mut redis, "BLPOP absent 0.7;HAYSTACK.TOKEN s"), token);
+    assert_eq!(store.work(|| store.pass(700 * MILLIS)).entries, 0);
+    assert_eq!(ask(&mut redis, "HAYSTACK.TOKEN s"), token);
     let id = redis.call(&["XADD", "s", "*", "f", "v"]).body;
     assert!(read(&mut consumers[0]).contains(&id));
     let info = redis.call(&["XINFO", "STREAM", "s", "FULL"]);
     let pending = &info.items.last().unwrap().items[0].items[11].items[0];
     let [added, delivered] = [id.split('-').next().unwrap(), &pending.items[2].line[1..]];
-    // Each daemon rounds its own reading of the clock.
-    assert!(added.parse::<u64>().unwrap() <= delivered.parse::<u64>().unwrap() + 300, "{info}");
+    assert!(added.parse::<u64>().unwrap() <= delivered.parse::<u64>().unwrap(), "{info}");
 }
 
 #[test]
 fn groups_follow_their_stream_and_outlive_its_entries() {
-    let store = Store::start(&[]);
+    let store = Store::start();
     let mut redis = store.raw(0);
     ask(&mut redis, "XADD a 1 f v;XADD a 2 f v;XGROUP CREATE a g 0;XREADGROUP GROUP g c COUNT 1 STREAMS a >");
     let expected = "*4 :1 $3 1-0 $3 1-0 *1 *2 $1 c $1 1";

@@ -1,7 +1,6 @@
 //! The limits of streams and bit commands. The differential test covers their replies.
 
-use super::Store;
-use super::raw::{Raw, encode};
+use super::*;
 
 /// Runs commands in one transaction, and returns its reply.
 fn transaction(redis: &mut Raw, commands: impl Iterator<Item = String>) -> String {
@@ -12,7 +11,7 @@ fn transaction(redis: &mut Raw, commands: impl Iterator<Item = String>) -> Strin
 
 #[test]
 fn approximate_trims_remove_entries_in_steps_and_keep_the_expiry() {
-    let store = Store::start(&[]);
+    let store = Store::start();
     let mut redis = store.raw(0);
     transaction(&mut redis, (1..=1099).map(|id| format!("XADD s MAXLEN ~ 1000 {id} f v")));
     for (command, expected) in [
@@ -33,9 +32,8 @@ fn approximate_trims_remove_entries_in_steps_and_keep_the_expiry() {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
 fn approximate_trim_removes_entries_that_are_too_large_to_read_together() {
-    let store = Store::start(&[]);
+    let store = Store::start();
     let mut redis = store.raw(0);
     let value = "x".repeat(1_000_000);
     redis.send(&encode(&["XADD", "s", "1-*", "f", &value]).repeat(18));
@@ -51,9 +49,9 @@ fn approximate_trim_removes_entries_that_are_too_large_to_read_together() {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
+#[ignore = "slow without optimization: run tests/simulate"]
 fn transaction_can_set_many_bits_of_a_long_string_but_not_count_them_without_bound() {
-    let store = Store::start(&[]);
+    let store = Store::start();
     let mut redis = store.raw(0);
     assert!(redis.ask(&["SETBIT", "b", "134217728", "1"]).contains("value_limit"));
     assert!(
@@ -63,7 +61,10 @@ fn transaction_can_set_many_bits_of_a_long_string_but_not_count_them_without_bou
     );
     assert_eq!(redis.ask(&["EXISTS", "b"]), ":0");
     assert_eq!(redis.ask(&["SETBIT", "b", "8388607", "1"]), ":0");
-    transaction(&mut redis, (0..1000).map(|bit| format!("SETBIT b {} 1", bit * 8000)));
+    let work = store
+        .work(|| drop(transaction(&mut redis, (0..1000).map(|bit| format!("SETBIT b {} 1", bit * 8000)))));
+    // A copy of the string for each command would be a thousand times its 1 MiB.
+    assert!(work.entries < 10 && work.bytes < 8 << 20, "{work:?}");
     assert_eq!(redis.ask(&["EVAL", "for i = 1, 1000 do redis.call('setbit', 'b', i, 1) end", "0"]), "$-1");
     assert_eq!(redis.ask(&["BITCOUNT", "b"]), ":2001");
     assert!(transaction(&mut redis, (0..10_000).map(|_| "BITCOUNT b".to_owned())).contains("too much data"));

@@ -1,0 +1,32 @@
+//! The behavior of the Redis port in virtual time, as a client sees it (docs/internals/testing.md#virtual-time).
+//!
+//! A test reads like one of real daemons, but time passes only while it waits. So the default deadlines apply on any
+//! host, each run is the same, and every replica is compared with the reference log throughout.
+
+mod backlogs;
+mod bad_input;
+mod batching;
+mod blocking;
+mod bulk;
+mod claims;
+mod contention;
+mod databases;
+mod diagnosis;
+mod failover;
+mod full;
+mod groups;
+mod limits;
+mod pipe;
+mod pubsub;
+mod store;
+mod streams_and_bits;
+mod types;
+mod undeclared;
+
+use haystack_kit::redis::{Frame, ask, check, each, encode, fill, load, read, run, scan, send};
+
+use pipe::{Raw, call, reply};
+use store::{Redelivery, Settings, Store, TOKEN, user};
+
+/// One hash tag for each of four partitions.
+const TAGS: [&str; 4] = ["{a}", "{b}", "{c}", "{d}"];

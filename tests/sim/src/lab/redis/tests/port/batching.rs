@@ -1,0 +1,68 @@
+//! Commands that share a commit behave as if each had run alone.
+
+use haystack_wire::slot::slot_of;
+
+use super::*;
+
+/// Sends inline commands in one write, and returns their replies.
+fn pipeline(redis: &mut Raw, commands: &str) -> Vec<String> {
+    redis.send(format!("{commands}\n").as_bytes());
+    commands.lines().map(|_| read(redis)).collect()
+}
+
+#[test]
+fn exec_aborts_if_an_absent_watched_key_was_set_and_deleted() {
+    let store = Store::start();
+    let mut watcher = store.raw(0);
+    let mut writer = store.raw(1);
+    let script = "EVAL \"redis.call('set', KEYS[1], 1) redis.call('del', KEYS[1])\" 1 k";
+    for writes in ["SET k 1\nDEL k", "APPEND k 1\nDEL k", "MULTI\nMSET a 1 b 1 k 1\nDEL k\nEXEC", script] {
+        assert_eq!(watcher.ask(&["WATCH", "k"]), "+OK");
+        pipeline(&mut writer, writes);
+        assert_eq!(pipeline(&mut watcher, "MULTI\nSET other 1\nEXEC")[2], "*-1", "{writes}");
+    }
+}
+
+#[test]
+fn pipelined_writes_of_a_key_have_increasing_fencing_tokens() {
+    let store = Store::start();
+    let replies = pipeline(&mut store.raw(0), "SET k a NX\nHAYSTACK.TOKEN k a\nSET k b\nHAYSTACK.TOKEN k b");
+    let token = |at: usize| replies[at][1..].parse::<u64>().expect(&replies[at]);
+    assert!(token(1) < token(3));
+}
+
+#[test]
+fn watch_notices_a_key_that_one_transaction_sets_and_deletes() {
+    let store = Settings::single(4).start();
+    let watcher = &mut store.raw(0);
+    let writer = &mut store.raw(0);
+    // The extra command makes the transaction span partitions, or run optimistically.
+    for extra in ["PING", "SET a v", "APPEND a v"] {
+        check(watcher, "WATCH b", "+OK");
+        assert_eq!(run(writer, &format!("MULTI; SET b v; DEL b; {extra}; EXEC")).line, "*3");
+        check(watcher, "MULTI; SET b mine; EXEC", "*-1");
+    }
+}
+
+#[test]
+fn writes_that_involve_a_lost_partition_leave_healthy_keys_usable() {
+    let store = Settings { daemons: 2, replicas: 1, partitions: 8, ..Settings::default() }.start();
+    let mut keys = Vec::from_iter((0..100).map(|number| format!("k{number}")));
+    keys.sort_by_key(|key| slot_of(key.as_bytes()));
+    // The lost key has the higher slot, so its partition would decide a transaction on both keys.
+    let healthy = keys.iter().find(|key| store.leader(key) == Some(0)).unwrap();
+    let lost = keys.iter().rfind(|key| store.leader(key) == Some(1)).unwrap();
+    let mut redis = store.raw(0);
+    assert_eq!(redis.ask(&["MSET", healthy, "0", lost, "0"]), "+OK");
+    store.kill(1);
+    // A commit that starts just as its partition fails may hold its keys.
+    assert!(store.raw(0).ask(&["GET", lost]).starts_with("-TRYAGAIN"));
+
+    redis.ask(&["CLIENT", "SETINFO", "LIB-NAME", "ioredis"]);
+    let replies = pipeline(&mut redis, format!("INCR {healthy}\nINCR {lost}\n").repeat(10).trim());
+    for (pair, count) in replies.chunks(2).zip(1..) {
+        assert!(pair[0] == format!(":{count}") && pair[1].starts_with("-NOTAPPLIED"), "{replies:?}");
+    }
+    assert!(store.raw(0).ask(&["MSET", healthy, "7", lost, "7"]).starts_with("-TRYAGAIN"));
+    assert_eq!(store.raw(0).ask(&["INCR", healthy]), ":11");
+}
