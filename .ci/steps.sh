@@ -16,7 +16,7 @@ run() {
   await "$1"
 }
 
-# Exits if any job has failed, after repeating the end of its output and its panics.
+# Prints the time of each job. Exits if any has failed, after repeating the end of its output and its panics.
 conclude() {
   local job
   for job in "${failed[@]}"; do
@@ -25,6 +25,8 @@ conclude() {
     # Cargo goes on to other test programs, so a failed Rust test is rarely among the last lines.
     grep --text --after-context=6 --max-count=4 "^thread .* panicked at" "$scratch/$job" | cut --characters=-400 || true
   done
+  step "the time of each job, in seconds"
+  print_times
   [ ${#failed[@]} -eq 0 ] || { echo "FAILED after $SECONDS s: ${failed[*]}" >&2 && exit 1; }
   echo "all checks passed in $SECONDS s"
 }

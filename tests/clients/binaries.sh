@@ -1,14 +1,7 @@
 # shellcheck shell=bash
-# Exports HAYSTACK_BINARIES, the directory of haystackd and haystackctl. If it is not set, builds them for release.
+# Exports HAYSTACK_BINARIES, the directory of haystackd and haystackctl. If it is not set, tests/build builds them.
 # Source it before changing the directory, since the path may be relative.
 
-if [ -z "${HAYSTACK_BINARIES:-}" ]; then
-  HAYSTACK_BINARIES=$(
-    cd "$(dirname "${BASH_SOURCE[0]}")/../.." &&
-      .ci/debian-packages gcc libc6-dev &&
-      cargo build --release --locked -p haystackd -p haystackctl &&
-      realpath "${CARGO_TARGET_DIR:-target}/release"
-  )
-fi
+[ -n "${HAYSTACK_BINARIES:-}" ] || HAYSTACK_BINARIES=$("$(dirname "${BASH_SOURCE[0]}")/../build")
 HAYSTACK_BINARIES=$(realpath "$HAYSTACK_BINARIES")
 export HAYSTACK_BINARIES

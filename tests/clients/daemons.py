@@ -115,7 +115,6 @@ class Cluster:
         kept = {key: value for key, value in written.items() if key not in ("founders", "listen", "metrics")}
         self.settings = kept | settings
         self.directory = directory
-        self.daemon = HAYSTACKD
         self.processes = []
         self.addresses = [f"{HOST}:{port}" for port in reserve_ports()[:nodes]]
         self.founders = self.addresses[: nodes - spares]
@@ -160,7 +159,7 @@ class Cluster:
         }
         config = write_config(self.directory / f"n{node}.toml", **settings)
         with self.logs[node].open("w") as log:
-            self.processes[node : node + 1] = [subprocess.Popen([self.daemon, "run", "--config", config], stderr=log)]
+            self.processes[node : node + 1] = [subprocess.Popen([HAYSTACKD, "run", "--config", config], stderr=log)]
 
     def kill(self, node):
         self.processes[node].kill()

@@ -1,7 +1,6 @@
 """`haystackctl verify` against real daemons."""
 
 import json
-import os
 import signal
 import subprocess
 from collections import Counter
@@ -90,7 +89,6 @@ def test_it_fails_on_a_leader_that_serves_stale_reads(tmp_path, cut, monkeypatch
     for attempt in range(5):
         (directory := tmp_path / str(attempt)).mkdir()
         cluster = Cluster(directory, partitions=8)
-        cluster.daemon = os.environ["HAYSTACK_DEBUG_DAEMON"]
         with cluster, verify(cluster, rate=2400, stop=signal.SIGHUP) as (await_writes, report):
             depose(cluster, cut, await_writes)
         print(f"attempt {attempt}: {report['violations']}")
