@@ -120,16 +120,28 @@ fn three_ballots_with_an_entry_each_are_safe() {
 
 #[test]
 #[ignore = "takes minutes: run tests/soak"]
+fn three_ballots_with_restarts_are_safe() {
+    long("A:x B:y C:z", &[Disks], TAKEOVER);
+}
+
+#[test]
+#[ignore = "takes minutes: run tests/soak"]
+fn four_ballots_are_safe() {
+    long("A:x B:y C: A:", &[], TAKEOVER);
+}
+
+#[test]
+#[ignore = "takes minutes: run tests/soak"]
 fn longer_logs_are_safe() {
     long("A:xy B:z", &[], &["adopted_entries", "synced_truncating", "gap_filled"]);
     long("A:xy B:", &[Batches], TAKEOVER);
     long("A:x! B:y", &[], TAKEOVER);
+    long("A:xy B:z C:", &[], TAKEOVER);
 }
 
 #[test]
 #[ignore = "takes minutes: run tests/soak"]
 fn restarts_are_safe_in_larger_bounds() {
-    long("A:x B:y C:", &[Disks], TAKEOVER);
     long("A:x B:y", &[SlowDisks], TAKEOVER);
     long("A:! B:x", &[Disks], TAKEOVER);
     long("A:x B:y", &[Disks, Snapshots], SNAPSHOTS);

@@ -10,7 +10,7 @@
 //!
 //! # Why not stateright
 //!
-//! Stateright needs states that are `Clone` and `Hash`. `Broadcast` is neither, so `graph` would stay, and the crate could
+//! Stateright needs states that are `Hash`. `Broadcast` is not even `Clone`, so `graph` would stay, and the crate could
 //! replace only `search`. It recognizes a visited state by its hash, whereas this search must also skip a state whose
 //! packets are a subset of another's. Its breadth-first search counts transitions, which here differ in length. It would also
 //! add a dozen direct dependencies, among them a web server, to every build of the tests.

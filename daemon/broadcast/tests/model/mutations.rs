@@ -64,11 +64,12 @@ const DAMAGE: &[Pairing] = &[
     (Mutation::AckAcrossGap, "A:xy B:z", &[OutcomesOnly], "agreement"),
     (Mutation::AcceptedRoundEarly, "A:xy A: B:", &[OutcomesOnly], LOST),
     (Mutation::LateSyncTruncates, "A:x B:y", &[OutcomesOnly], LOST),
+    (Mutation::AdoptUnstaged, "A:x C:yz B: A:", &[OutcomesOnly], LOST),
     (Mutation::SnapshotOutsideSync, "A:xy B:", &[Snapshots, OutcomesOnly], "never takes the state back"),
     (Mutation::PrepareUnsynced, "A:x", &[Disks, OutcomesOnly], "accepts only what its leader has"),
     (Mutation::PromiseUnsynced, "A:x B:y", &[Disks, OutcomesOnly], LOST),
     (Mutation::AcceptUnsynced, "A:x B:", &[Disks, OutcomesOnly], LOST),
-    (Mutation::StaleCompletion, "A:x B:y A:", &[Disks, OutcomesOnly], LOST),
+    (Mutation::StaleCompletion, "A:x B:y A:", &[Disks, OutcomesOnly], "agreement"),
 ];
 
 /// The mutations in this crate that no bounds catch, with what they would need. The simulator catches them.

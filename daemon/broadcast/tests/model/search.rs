@@ -197,8 +197,8 @@ impl Search<'_> {
     fn moves_of(&mut self, id: StateId, node: Node) -> Rc<[Move]> {
         let state = &self.states[id as usize];
         let mut floors = [0; NODES_MAX];
-        for other in 0..usize::from(self.graph.bounds.nodes()) {
-            floors[other] = self.floor(state.locals[other]);
+        for (floor, local) in floors.iter_mut().zip(state.locals).take(self.graph.bounds.nodes().into()) {
+            *floor = self.floor(local);
         }
         let concerns =
             |id: &PacketId| self.graph.packets[*id].is_for(node) || self.graph.packets[*id].from == node;
