@@ -66,6 +66,7 @@ const DAMAGE: &[Pairing] = &[
     (Mutation::LateSyncTruncates, "A:x B:y", &[OutcomesOnly], LOST),
     (Mutation::AdoptUnstaged, "A:x C:yz B: A:", &[OutcomesOnly], LOST),
     (Mutation::SnapshotOutsideSync, "A:xy B:", &[Snapshots, OutcomesOnly], "never takes the state back"),
+    (Mutation::AckWithoutBallot, "A:x A:y B:", &[Disks, StalePackets, OutcomesOnly], "agreement"),
     (Mutation::PrepareUnsynced, "A:x", &[Disks, OutcomesOnly], "accepts only what its leader has"),
     (Mutation::PromiseUnsynced, "A:x B:y", &[Disks, OutcomesOnly], LOST),
     (Mutation::AcceptUnsynced, "A:x B:", &[Disks, OutcomesOnly], LOST),
