@@ -15,6 +15,14 @@ pub const VARINT_MAX: u64 = (1 << 62) - 1;
 /// can be incremented and still be encoded.
 pub const COUNTER_LIMIT: u64 = 1 << 60;
 
+/// Truncates `bytes` to `len`, or pads them with zeros.
+///
+/// Use this instead of `Vec::resize` for megabytes. That generic loop is compiled with its caller, and takes most of the
+/// time of a daemon whose core is not optimized.
+pub fn resize_zeroed(bytes: &mut Vec<u8>, len: usize) {
+    bytes.resize(len, 0);
+}
+
 /// Why decoding failed. Each variant names the field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum DecodeError {

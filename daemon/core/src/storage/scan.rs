@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use haystack_wire::codec::{Decode as _, DecodeError, Reader};
+use haystack_wire::codec::{Decode as _, DecodeError, Reader, resize_zeroed};
 use haystack_wire::storage::{Extent, Manifest, Record};
 
 use super::disk::{Disk, Error};
@@ -122,7 +122,7 @@ pub(super) fn read_segment(
     bytes: &mut Vec<u8>,
 ) -> Result<(), Error> {
     let found = disk.size(path).inspect_err(|_| bytes.clear()).map_err(Error::reading(path))?;
-    bytes.resize(found.min(size) as usize, 0);
+    resize_zeroed(bytes, found.min(size) as usize);
     if let Err(error) = disk.read(path, 0, bytes) {
         let pages = bytes.chunks_exact_mut(PAGE as usize).zip((0..).step_by(PAGE as usize));
         let readable = pages.map_while(|(page, offset)| disk.read(path, offset, page).ok()).count();

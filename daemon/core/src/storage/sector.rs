@@ -6,6 +6,7 @@
 
 use byteorder::{BigEndian, ByteOrder as _};
 use bytes::{BufMut as _, Bytes};
+use haystack_wire::codec::resize_zeroed;
 
 pub(super) const SECTOR: usize = 512;
 /// Batches are padded to a multiple of this size, so that a write never touches a page or physical sector of the
@@ -66,7 +67,7 @@ pub(super) fn encode(batch: &Batch, file: u64, offset: u64, size: u64) -> Vec<u8
             out.extend_from_slice(fitting);
             part = if rest.is_empty() { parts.next() } else { Some(rest) };
         }
-        out.resize(end, 0);
+        resize_zeroed(&mut out, end);
         let sector = &mut out[end - SECTOR..];
         let crc = checksum(sector, file, offset);
         BigEndian::write_u32(sector, crc);
