@@ -10,7 +10,6 @@ use std::fmt;
 use std::io::{self, Write};
 use std::str::FromStr;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Mutex, PoisonError};
 
 use haystack_input::near::near_match;
@@ -215,7 +214,7 @@ pub(crate) fn start(levels: &Levels, format: Format, name: &str) -> Logger {
     };
     set_levels(levels);
     let log = Logger::root(Filter(writer), o!("name" => name.to_owned()));
-    flush_on_panic(log.clone());
+    abort_on_panic(log.clone());
     log
 }
 
@@ -275,8 +274,9 @@ pub(crate) fn flush() {
     });
 }
 
-/// Flushes the log before a panic aborts the process, since the last records explain the panic.
-fn flush_on_panic(log: Logger) {
+/// Makes a panic in any thread abort the process, also in builds that would unwind. Flushes the log first, since the last
+/// records explain the panic.
+fn abort_on_panic(log: Logger) {
     let default = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         // Skip the flush if the log thread itself panicked, since it would wait for itself.
@@ -285,14 +285,13 @@ fn flush_on_panic(log: Logger) {
             flush();
         }
         // The default hook writes to standard error, which may block forever, so abort after a timeout.
-        let (done, wait) = mpsc::sync_channel::<()>(0);
-        let _ = std::thread::Builder::new().spawn(move || {
-            if wait.recv_timeout(FLUSH_TIMEOUT) == Err(RecvTimeoutError::Timeout) {
-                std::process::abort();
-            }
+        let _ = std::thread::Builder::new().spawn(|| {
+            #[expect(clippy::disallowed_methods, reason = "the abort below ends this wait")]
+            std::thread::sleep(FLUSH_TIMEOUT);
+            std::process::abort();
         });
         default(panic);
-        drop(done);
+        std::process::abort();
     }));
 }
 

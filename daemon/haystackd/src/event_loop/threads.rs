@@ -2,7 +2,6 @@
 
 use std::io;
 use std::os::fd::AsFd as _;
-use std::panic::{self, AssertUnwindSafe};
 use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
@@ -42,11 +41,10 @@ impl EventLoop {
             let standby = Arc::clone(&standby);
             let ended = ended.clone();
             let janitor = janitor();
-            let run = AssertUnwindSafe(move || Self::drive(first, &standby, janitor, clock));
             thread::Builder::new()
                 .name("loop".to_owned())
                 .stack_size(STACK_BYTES)
-                .spawn(move || ended.send(panic::catch_unwind(run)))
+                .spawn(move || ended.send(Self::drive(first, &standby, janitor, clock)))
                 .map_err(Failure::system("start the event loop's threads"))?;
         }
         // The records that were loaded from disk lie in this thread's heap.
@@ -54,9 +52,7 @@ impl EventLoop {
         loop {
             let result = end.recv_timeout(tidy(&mut janitor, clock));
             if !matches!(result, Err(RecvTimeoutError::Timeout)) {
-                return result
-                    .expect("a sender is held here")
-                    .unwrap_or_else(|panic| panic::resume_unwind(panic));
+                return result.expect("a sender is held here");
             }
         }
     }
