@@ -26,6 +26,11 @@ pub(crate) fn start() {
     START.call_once(|| {
         if let Ok(seed) = env::var("HAYSTACK_PAUSES") {
             let rng = Rng::from_u64(seed.parse().expect("HAYSTACK_PAUSES is a seed, such as 1"));
+            let can_list = fs::exists("/proc/thread-self/children").unwrap();
+            assert!(
+                can_list,
+                "HAYSTACK_PAUSES needs a kernel with CONFIG_PROC_CHILDREN, to find the daemons"
+            );
             thread::spawn(move || pause_forever(rng));
         }
     });

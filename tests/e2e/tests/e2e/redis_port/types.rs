@@ -10,13 +10,26 @@ use super::ordinary::start;
 use super::raw::{Raw, check, each, load, run};
 use super::{NAMES, Store, TAGS};
 
-/// Unless these transactions take about linear time, each outlasts the client's patience.
+/// The processor time that a process has used, in hundredths of a second (proc(5)). Other load on the host adds nothing.
+fn processor_time(pid: u32) -> u64 {
+    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
+    let (_, fields) = stat.rsplit_once(") ").unwrap();
+    fields.split(' ').skip(11).take(2).map(|ticks| ticks.parse::<u64>().unwrap()).sum()
+}
+
+/// Computation takes no virtual time, so this needs a real daemon.
 #[test]
 #[ignore = "slow with unoptimized daemons"]
 fn no_transaction_causes_quadratic_work() {
-    let (_cluster, connect) = start(1, &[]);
+    let (cluster, connect) = start(1, &[]);
     let redis = &mut connect();
-    let exec = |redis: &mut Raw, commands: String| run(redis, &format!("MULTI; {commands} EXEC"));
+    let exec = |redis: &mut Raw, commands: String| {
+        let before = processor_time(cluster.pid("n1"));
+        let replies = run(redis, &format!("MULTI; {commands} EXEC"));
+        let used = processor_time(cluster.pid("n1")) - before;
+        assert!(used < 1000, "{used}0 ms for {commands:.40}");
+        replies
+    };
     load(redis, "RPUSH l", "x", 30_000);
     check(redis, "LPUSH l a; RPUSH l b", ":30002");
     let reorder = |prefix| format!("SADD s {}; SRANDMEMBER s;", each(60_000, &format!("{prefix}#")));
