@@ -1,5 +1,7 @@
 //! Administrators: clients that send random admin requests and check the replies against the directory's log.
 
+pub(crate) mod leases;
+
 use std::collections::BTreeSet;
 
 use haystack_client::core::{AdminTarget, Answer, Client, OpId};
@@ -16,6 +18,7 @@ use crate::check::{Check, ensure};
 use crate::clock::Clock;
 use crate::scenario::SECONDS;
 use crate::scenario::admins::{AdminAction, Habits};
+use leases::LeaseChanger;
 
 /// The timeout of an admin request, slightly longer than the daemons' own.
 const TIMEOUT: u64 = 8 * SECONDS;
@@ -54,6 +57,7 @@ pub(crate) struct Administrator {
     habits: Habits,
     asked: Option<PendingRequest>,
     wakes: u64,
+    leases: Option<LeaseChanger>,
     /// Whether the next request was brought forward to coincide with a reconfiguration.
     hurried: bool,
     /// Whether the administrator still sends random requests.
@@ -71,12 +75,19 @@ impl std::fmt::Debug for Administrator {
 impl Administrator {
     pub(crate) fn new(core: Client, habits: Habits, mut dice: Dice, now: u64) -> Self {
         let wakes = now + dice.wait(habits.think);
-        Self { core, dice, habits, asked: None, wakes, hurried: false, active: true, retires: None }
+        let leases = habits.lease_think.map(|think| LeaseChanger::new(think, dice.fork(), now));
+        Self { core, dice, habits, asked: None, wakes, leases, hurried: false, active: true, retires: None }
     }
 
     /// The time of the next request, or `u64::MAX` if none is planned.
-    pub(crate) const fn wakes(&self) -> u64 {
-        if self.active && self.asked.is_none() && !self.habits.is_scripted { self.wakes } else { u64::MAX }
+    pub(crate) fn wakes(&self) -> u64 {
+        let change = self.leases.as_ref().filter(|_| self.active).and_then(LeaseChanger::wakes);
+        self.next_order().min(change.unwrap_or(u64::MAX))
+    }
+
+    const fn next_order(&self) -> u64 {
+        let is_random = self.habits.gives_orders() && !self.habits.is_scripted;
+        if self.active && self.asked.is_none() && is_random { self.wakes } else { u64::MAX }
     }
 
     /// Makes the next request due now, unless one is pending.
@@ -96,7 +107,10 @@ impl Administrator {
 
     /// Sends a random request if one is due.
     pub(crate) fn begin(&mut self, now: u64, clock: Clock, record: &Record, dead: &BTreeSet<NodeId>) {
-        if self.wakes() > now {
+        if let Some(leases) = self.leases.as_mut().filter(|_| self.active) {
+            leases.begin(now, clock, &mut self.core, record.references.commands());
+        }
+        if self.next_order() > now {
             return;
         }
         self.wakes = now + self.dice.wait(self.habits.think);
@@ -152,6 +166,13 @@ impl Administrator {
         while !self.habits.is_scripted
             && let Some(completion) = self.core.poll_completion()
         {
+            let commands = record.references.commands();
+            if let Some(check) =
+                self.leases.as_mut().and_then(|leases| leases.end(who, &completion, commands))
+            {
+                check?;
+                continue;
+            }
             let Some(asked) = self.asked.take_if(|asked| asked.id == completion.op) else {
                 ensure!(false, Integrity, "{who} got an unexpected or duplicate answer");
                 return Ok(());

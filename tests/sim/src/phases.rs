@@ -3,6 +3,7 @@
 
 pub(crate) mod bootstrap;
 mod deadlines;
+mod leases;
 mod membership;
 pub(crate) mod placement;
 pub(crate) mod recovery;
@@ -24,6 +25,7 @@ use crate::world::World;
 use crate::world::host::{Host, Process};
 use bootstrap::finish_bootstrap;
 use deadlines::{adoption_time, backlog_time, election_deadline};
+use leases::await_lease_setting;
 use membership::await_membership;
 use placement::await_placement;
 use workloads::{settle_gateways, settle_operations};
@@ -175,6 +177,7 @@ fn all_recover(sim: &mut Cluster) -> Check {
     }
     let all: BTreeSet<usize> = sim.world.daemons().collect();
     sim.require(SETTLED_WITHIN, "all replicas converge", |world| have_converged(world, &all))?;
+    await_lease_setting(sim)?;
     await_membership(sim)?;
     await_placement(sim)?;
     if sim.world.scenario.splits.is_some() && are_all_live(&sim.world) {

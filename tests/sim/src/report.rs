@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crate::admin::leases;
 use crate::check::Violation;
 use crate::cluster::Cluster;
 use crate::coverage::Coverage;
@@ -53,12 +54,27 @@ fn count_faults(world: &World, coverage: &mut Coverage) {
     coverage.add("net", "lost_when_squeezed", hits.dropped_large);
 }
 
+/// Counts the changes of the read lease that the directory has applied.
+fn count_lease_changes(world: &World, coverage: &mut Coverage) {
+    let mut old = world.scenario.lease;
+    let mut counts = [("enabled", 0), ("disabled", 0), ("lengthened", 0), ("shortened", 0)];
+    for new in leases::settings(world.record.references.commands()).map(|it| world.scenario.lease_under(it)) {
+        let kinds = [old.is_zero(), new.is_zero(), old < new, new < old];
+        if let Some(kind) = kinds.iter().position(|applies| *applies && old != new) {
+            counts[kind].1 += 1;
+        }
+        old = new;
+    }
+    coverage.add_all("leases", counts.into_iter());
+}
+
 /// Collects all counters into the coverage table at the end of a run.
 pub(crate) fn count_all(sim: &mut Cluster, searches: SearchCounts) {
     sim.injector.settle_all(&mut sim.world);
     let mut coverage = std::mem::take(&mut sim.world.coverage);
     sim.world.hosts.iter().for_each(|host| count_process(&mut coverage, &host.process));
     count_faults(&sim.world, &mut coverage);
+    count_lease_changes(&sim.world, &mut coverage);
     coverage.add_all("answers", sim.world.record.seen.iter());
     sim.world.record.orders.iter().for_each(|((part, name), count)| coverage.add(part, name, *count));
     for (_, reference) in sim.world.record.references.iter() {

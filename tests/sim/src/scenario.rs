@@ -174,7 +174,7 @@ pub(crate) struct Scenario {
     pub(crate) timer_grid: u64,
     /// Largest clock drift.
     pub(crate) drift: Ppm,
-    /// The read lease. If zero, leaders confirm each read with a majority.
+    /// The read lease in the daemons' config. If zero, leaders confirm each read with a majority.
     pub(crate) lease: Duration,
     /// The share of daemons that simulate a newer release with one more wire version.
     pub(crate) later: Ppm,
@@ -228,6 +228,11 @@ impl Scenario {
 
     pub(crate) const fn loses_majorities(&self) -> bool {
         matches!(self.losses, Losses::Majority | Losses::All)
+    }
+
+    /// The read lease of a daemon that knows this setting of the cluster.
+    pub(crate) fn lease_under(&self, setting: Option<u16>) -> Duration {
+        setting.map_or(self.lease, |millis| Duration::from_millis(millis.into()))
     }
 
     pub(crate) fn weight(&self, fault: Fault) -> Ppm {
@@ -327,6 +332,10 @@ impl Scenario {
         }
         if options.durable {
             add_disks(seed, &mut drawn, &enabled);
+        }
+        let is_fixed = matches!(options.profile, Profile::Founding | Profile::Steady);
+        if !is_fixed && enabled("leases") && enabled("lease_changes") {
+            drawn.admins.add_lease_changes(seed);
         }
         for at_most in &options.at_most {
             at_most.apply(&mut drawn);

@@ -308,7 +308,7 @@ impl World {
         dir.files.fuse = None;
         let local = self.hosts[at].clock.at(self.queue.now());
         if let Some(ledger) = &mut dir.ledger {
-            ledger.handle_exit(local, &daemon.node, !self.scenario.lease.is_zero());
+            ledger.handle_exit(local, &daemon.node);
         }
         self.disks[at].touch();
     }

@@ -217,10 +217,10 @@ impl Ledger {
         Ok(())
     }
 
-    pub(crate) fn handle_exit(&mut self, now: Instant, node: &Node, has_leases: bool) {
+    pub(crate) fn handle_exit(&mut self, now: Instant, node: &Node) {
         (self.rounds, self.children) = Default::default();
         self.leases.retain(|_, (_, until)| *until > now);
-        for group in node.groups().filter(|_| has_leases) {
+        for group in node.groups() {
             if let Some(until) = group.broadcast().granted_until().filter(|until| *until > now) {
                 self.leases.insert(group.id(), (claim_of(group), until));
             }

@@ -137,7 +137,7 @@ impl Cluster {
     }
 
     fn admin_turn(&mut self, at: usize, admin: &mut Administrator) -> Result<(u64, Option<u64>), Violation> {
-        let Self { world, .. } = self;
+        let Self { world, monitor, .. } = self;
         let now = world.now();
         let clock = world.hosts[at].clock;
         let local = clock.at(now);
@@ -145,7 +145,9 @@ impl Cluster {
         if admin.core.poll_timeout().is_some_and(|due| due <= local) {
             admin.core.handle_timeout(local);
         }
-        admin.end(&world.hosts[at].name, &mut world.record)?;
+        if !monitor.is_disabled {
+            admin.end(&world.hosts[at].name, &mut world.record)?;
+        }
         admin.begin(now, clock, &world.record, &(&world.roster.dead | &world.roster.expendable));
         if admin.has_meddled() {
             world.count_fault(Fault::Meddle);

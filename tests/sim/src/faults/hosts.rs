@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use haystack_core::group::Group;
 use haystack_core::node::Command;
 use haystack_kit::LinkFault;
 use haystack_wire::ids::{GroupId, NodeId};
@@ -109,7 +110,7 @@ impl Injector {
         }
         // An administrator may remove a durable node while it is down, so that it restarts as a removed node.
         if let Some(node) =
-            expendable.filter(|_| world.scenario.admins.administrators > 0 && self.dice.chance(300_000))
+            expendable.filter(|_| world.scenario.admins.gives_orders() && self.dice.chance(300_000))
         {
             world.roster.expendable.insert(node);
         }
@@ -153,7 +154,7 @@ impl Injector {
         match fault {
             Fault::ClockJump => {
                 // Read leases assume bounded drift, so with leases only the clients' clocks jump.
-                let first = if world.scenario.lease.is_zero() { 0 } else { world.clients().start };
+                let first = if may_rely_on_leases(world) { world.clients().start } else { 0 };
                 let all: Vec<usize> = (first..world.unused_host()).collect();
                 let at = self.dice.pick(&all)?;
                 let nanos = self.dice.magnitude(MILLIS, 10 * SECONDS);
@@ -201,6 +202,15 @@ pub(crate) fn stop_daemon(world: &mut World, at: usize) -> bool {
     let _ = daemon.node.handle_command(local, Command::Stop);
     world.schedule_turn(at);
     true
+}
+
+/// Whether a leader may rely on a lease that was granted before now. A replica discards its grants when it learns that
+/// leases are off, and counts only those that it requests after they are on again.
+fn may_rely_on_leases(world: &World) -> bool {
+    if world.scenario.admins.lease_think.is_none() {
+        return !world.scenario.lease.is_zero();
+    }
+    world.nodes().flat_map(|(_, node)| node.groups()).filter_map(Group::election).any(|it| it.uses_leases())
 }
 
 /// The hosts of the nodes that a pending reconfiguration plan adds to a group.

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use haystack_wire::ids::GroupId;
 use haystack_wire::message::election::LEASE_MAX;
 
+use super::leases::longest_lease;
 use super::{HEALED_BOOTSTRAP_WITHIN, LEADER_WITHIN};
 use crate::check::reference::ReferenceLog;
 use crate::quorum::{Expectation, expectation, live_groups};
@@ -39,7 +40,7 @@ pub(super) fn election_deadline(world: &World) -> u64 {
     // Links are ordered, so large values from the old leader delay the new leader's messages.
     let large = if world.scenario.load.large.0 > 0 { LARGE_VALUE_DELAY + backlog_time(world) } else { 0 };
     // Followers do not promise to a new candidate until the leases that they granted have expired.
-    let lease = (world.scenario.lease.as_nanos() as u64).max(restart_delay(world));
+    let lease = longest_lease(world).max(restart_delay(world));
     let least = LEADER_WITHIN + lease + large + adoption_time(world);
     timeouts.max().map_or(least, |longest| least.max(longest.as_nanos() as u64 * 4))
 }

@@ -1,6 +1,8 @@
 //! The behaviour of administrators.
 
-use haystack_kit::Ppm;
+use haystack_kit::{Dice, Ppm};
+
+use super::{MILLIS, SECONDS};
 
 /// The administrators' workload.
 #[derive(Clone, Debug, Default)]
@@ -15,6 +17,30 @@ pub(crate) struct Habits {
     pub(crate) dry: Ppm,
     /// Whether a script sends the requests and reads the replies, instead of the random workload.
     pub(crate) is_scripted: bool,
+    /// Mean nanoseconds between two changes of the read lease by one administrator, or `None` if the lease is fixed.
+    pub(crate) lease_think: Option<u64>,
+    /// Whether changing the read lease is the administrators' only task.
+    pub(crate) is_lease_only: bool,
+}
+
+impl Habits {
+    /// Whether any administrator sends requests that change the cluster's members or partitions.
+    pub(crate) const fn gives_orders(&self) -> bool {
+        self.administrators > 0 && !self.is_lease_only
+    }
+
+    /// In a quarter of the seeds, makes the administrators change the read lease, and adds one if there is none. Uses a
+    /// separate random stream.
+    pub(super) fn add_lease_changes(&mut self, seed: u64) {
+        let mut dice = Dice::new(seed, "lease changes");
+        if !dice.chance(250_000) {
+            return;
+        }
+        if self.administrators == 0 {
+            *self = Self { administrators: 1, is_lease_only: true, ..Self::default() };
+        }
+        self.lease_think = Some(dice.magnitude(200 * MILLIS, 5 * SECONDS));
+    }
 }
 
 /// The kinds of action that an administrator takes.

@@ -82,7 +82,7 @@ pub(crate) fn apply(seed: u64, always: bool, scenario: &mut Scenario, enabled: &
             think: dice.magnitude(300 * MILLIS, 6 * SECONDS),
             actions: AdminAction::ALL.map(|_| if dice.chance(600_000) { dice.range(1, 8) as u32 } else { 0 }),
             dry: dice.pick(&[0, 0, 100_000]).unwrap_or(0),
-            is_scripted: false,
+            ..Habits::default()
         };
     }
     scenario.rolling = if dice.chance(300_000) && enabled("rolling") {

@@ -52,6 +52,7 @@ pub fn faults() -> impl Iterator<Item = &'static str> {
         "truncation",
         "drift",
         "leases",
+        "lease_changes",
         "versions",
         "early_wakeups",
         "losses",

@@ -9,6 +9,9 @@ fn safety_and_liveness_hold_under_random_faults() {
     assert!(soak.violations.is_empty(), "{:?}", soak.violations);
     assert_eq!(soak.seeds, 8);
     assert!(soak.ops.0 > 5_000, "too few operations were answered: {:?}", soak.ops);
+    for name in ["enabled", "disabled", "lengthened", "shortened"] {
+        assert!(soak.coverage.get("leases", name) > 0, "leases were never {name}");
+    }
 }
 
 #[test]
