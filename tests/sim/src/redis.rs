@@ -1,6 +1,7 @@
 //! Redis gateways on the clients' hosts, with their workloads and checkers (docs/internals/testing.md#redis-gateways).
 
 mod bulk;
+mod caches;
 mod call;
 pub(crate) mod connection;
 mod dependencies;

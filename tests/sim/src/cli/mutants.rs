@@ -32,9 +32,6 @@ const fn out_of_reach(mutation: Mutation) -> Option<&'static str> {
         }
         Mutation::BallotReused => Some("an election always picks a ballot above all known ones"),
         Mutation::WatchUnguarded => Some("no workload orders `EXEC` against a key that comes and goes"),
-        Mutation::TrackedWithoutCheck | Mutation::TrackerLossIgnored | Mutation::PrefixGapIgnored => {
-            Some("no workload caches keys")
-        }
         Mutation::SupplyOmitsWrites | Mutation::SupplyMixesVersions | Mutation::SupplyUnvalidated => {
             Some("no workload has undeclared reads in EVAL_RO, or after a write in MULTI")
         }
@@ -74,6 +71,7 @@ fn redis_workload_for(mutation: Mutation) -> &'static str {
         Mutation::DeliveryNotPending | Mutation::AcknowledgedEntryKept => "groups",
         Mutation::WaitIgnoresState => "wakeups",
         Mutation::PublishBeforeCommit => "messages",
+        Mutation::TrackedWithoutCheck | Mutation::TrackerLossIgnored | Mutation::PrefixGapIgnored => "caches",
         _ if Mutation::ROWS.contains(&mutation) => "models",
         _ => "strings",
     }

@@ -4,6 +4,7 @@ use std::cell::{RefCell, RefMut};
 use std::future::poll_fn;
 use std::rc::{Rc, Weak};
 use std::task::Poll;
+use std::time::Duration;
 
 use bytes::Bytes;
 use haystack_kit::Dice;
@@ -29,6 +30,17 @@ pub(crate) struct Connection {
 pub(super) fn may_block(command: &[String]) -> bool {
     ["BL", "BR", "BZ"].iter().any(|start| command[0].starts_with(start))
         || command.iter().any(|word| word == "BLOCK")
+}
+
+/// The time within which a gateway with this timeout must answer a command that does not block.
+pub(super) fn reply_within(command: &[String], timeout: Duration) -> Duration {
+    match &*command[0] {
+        // Each of its requests to the cluster has its own timeout, and the last request is repeated after a split.
+        "SCAN" => 3 * timeout,
+        // It waits for the partitions to confirm its prefixes (docs/internals/tracking.md#prefixes).
+        "CLIENT" if command.iter().any(|word| word == "BCAST") => Duration::from_secs(1),
+        _ => timeout,
+    }
 }
 
 /// Splits a line into a command's arguments.

@@ -14,7 +14,7 @@ use haystack_wire::Instant;
 use haystack_wire::message::forward::Forwarded;
 
 use super::bulk::BulkLane;
-use super::connection::{Connection, decode, may_block};
+use super::connection::{Connection, decode, may_block, reply_within};
 use super::interpreters::Interpreters;
 use super::roles::{self, Role, Task};
 use super::socket::Socket;
@@ -340,9 +340,7 @@ impl Driver {
                 && !may_block(command)
                 && !is_lifted
             {
-                // Allow three timeouts for a `SCAN`: each of its requests to the cluster has its own timeout, and the
-                // last request is repeated after a split.
-                let limit = self.settings.timeout * if command[0] == "SCAN" { 3 } else { 1 } + LATENESS;
+                let limit = reply_within(command, self.settings.timeout) + LATENESS;
                 let turn = *link.turn.get_or_insert(local);
                 ensure!(
                     due.is_some_and(|due| due <= turn + limit),

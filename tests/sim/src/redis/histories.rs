@@ -1,5 +1,6 @@
 //! What each workload records in the ledger, and the checks of those records. The workloads have the same module names.
 
+pub(super) mod caches;
 pub(super) mod dependencies;
 pub(super) mod groups;
 pub(super) mod messages;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::call::WriteOutcome;
-use super::histories::{dependencies, groups, messages, models, queues, wakeups};
+use super::histories::{caches, dependencies, groups, messages, models, queues, wakeups};
 use crate::check::{Check, ensure};
 use crate::coverage::Coverage;
 
@@ -62,6 +62,8 @@ pub(crate) struct Ledger {
     /// Keys that exist and are never deleted.
     pub(super) stable: BTreeSet<String>,
     pub(super) scans: Vec<Scan>,
+    /// The keys that clients cache.
+    pub(super) cached: Vec<caches::Key>,
     pub(super) models: models::History,
     pub(super) dependencies: dependencies::History,
     pub(super) queues: queues::History,
@@ -121,6 +123,10 @@ impl Ledger {
 
     pub(crate) fn report(&self, coverage: &mut Coverage) {
         coverage.add("redis", "messages_received", self.messages.received());
+        coverage.add_all(
+            "redis",
+            ["stale_keys_invalidated", "stale_caches_flushed"].map(|name| (name, 0)).into_iter(),
+        );
         coverage.add_all("redis", self.counts.iter().map(|(name, count)| (*name, *count)));
     }
 

@@ -3,7 +3,7 @@
 use std::pin::Pin;
 
 use super::connection::Connection;
-use super::{Gateways, dependencies, groups, messages, models, queues, wakeups, workloads};
+use super::{Gateways, caches, dependencies, groups, messages, models, queues, wakeups, workloads};
 use crate::check::Check;
 use crate::scenario::gateways::Workload;
 
@@ -31,6 +31,7 @@ pub(super) fn clients(settings: &Gateways) -> impl Iterator<Item = Role> + use<>
         }
         Workload::Wakeups => roles![wakeups::wait, wakeups::wake],
         Workload::Messages => roles![messages::subscribe, messages::publish],
+        Workload::Caches => roles![caches::read, caches::write],
     })
 }
 

@@ -22,11 +22,12 @@ pub(crate) enum Workload {
     Wakeups,
     Messages,
     Groups,
+    Caches,
 }
 
 impl Workload {
     /// All workloads, with the names that `--without` takes.
-    pub(crate) const ALL: [(Self, &str); 7] = [
+    pub(crate) const ALL: [(Self, &str); 8] = [
         (Self::Strings, "strings"),
         (Self::Models, "models"),
         (Self::Dependencies, "dependencies"),
@@ -34,6 +35,7 @@ impl Workload {
         (Self::Wakeups, "wakeups"),
         (Self::Messages, "messages"),
         (Self::Groups, "groups"),
+        (Self::Caches, "caches"),
     ];
 }
 
@@ -133,7 +135,7 @@ pub(crate) fn add_gateways(seed: u64, scenario: &mut Scenario, enabled: &impl Fn
         ..Mix::default()
     });
     prepare_cluster(dice, scenario, enabled);
-    choose_workloads(dice, scenario, enabled);
+    choose_workloads(seed, dice, scenario, enabled);
     // Commands change hundreds of rows.
     use_tiny_parts(seed, 4, scenario, enabled);
 }
@@ -164,12 +166,16 @@ fn tiny_bulk(seed: u64) -> Option<(Bulk, Option<u64>)> {
     dice.coin().then_some((bulk, ceiling))
 }
 
-fn choose_workloads(dice: &mut Dice, scenario: &mut Scenario, enabled: &impl Fn(&str) -> bool) {
+fn choose_workloads(seed: u64, dice: &mut Dice, scenario: &mut Scenario, enabled: &impl Fn(&str) -> bool) {
     let (Some(gateways), Some(mix)) = (&mut scenario.redis, &mut scenario.operations) else { return };
     // A full store can delay pushes, and the return of popped elements, for ever.
     let needs_room = |workload| matches!(workload, Workload::Queues | Workload::Wakeups | Workload::Groups);
     let is_drawn = Workload::ALL.map(|(workload, name)| {
-        let is_drawn = dice.chance(600_000) || workload == Workload::Strings;
+        let is_drawn = match workload {
+            // A separate random stream gives a seed the same scenario with and without this workload.
+            Workload::Caches => Dice::new(seed, "client-side caching").chance(400_000),
+            _ => dice.chance(600_000) || workload == Workload::Strings,
+        };
         (is_drawn, enabled(name) && !(needs_room(workload) && scenario.memory_limit.is_some()))
     });
     let is_idle = !is_drawn.contains(&(true, true));

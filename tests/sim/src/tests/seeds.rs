@@ -91,6 +91,7 @@ fn redis_gateway_workloads_pass_their_checks_under_faults() {
         "waiters_woken",
         "messages_received",
         "bulk_units",
+        "stale_keys_invalidated",
     ] {
         assert!(reached.get("redis", name) > 0, "never reached: {name}");
     }
