@@ -2,7 +2,7 @@
 
 use std::cell::{RefCell, RefMut};
 use std::future::poll_fn;
-use std::rc::{Rc, Weak};
+use std::rc::Rc;
 use std::task::Poll;
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use haystack_kit::Dice;
 use haystack_resp::{Protocol, Reply};
 
 use super::replies::is_unavailable;
-use super::socket::Socket;
+use super::socket::{Death, Socket};
 use super::{Gateways, Ledger};
 use crate::check::{Violation, ensure};
 
@@ -22,8 +22,7 @@ pub(crate) struct Connection {
     pub(super) settings: Gateways,
     pub(super) socket: Rc<RefCell<Socket>>,
     pub(super) ledger: Rc<RefCell<Ledger>>,
-    /// Has an owner for as long as the gateway's process lives.
-    pub(super) gateway: Weak<()>,
+    pub(super) gateway_death: Death,
 }
 
 /// Whether a command may wait for longer than the gateway's timeout.

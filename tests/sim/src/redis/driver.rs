@@ -17,7 +17,7 @@ use super::bulk::BulkLane;
 use super::connection::{Connection, decode, may_block, reply_within};
 use super::interpreters::Interpreters;
 use super::roles::{self, Role, Task};
-use super::socket::Socket;
+use super::socket::{Life, Socket};
 use super::{Gateways, Ledger};
 use crate::check::{Check, Violation, ensure};
 use crate::clock::Clock;
@@ -75,8 +75,7 @@ pub(crate) struct Driver {
     interpreters: Interpreters,
     /// The wake-up time that the gateway last requested.
     alarm: Option<Instant>,
-    /// The owner of [`Connection::gateway`].
-    life: Rc<()>,
+    life: Life,
 }
 
 impl std::fmt::Debug for Driver {
@@ -110,7 +109,7 @@ impl Driver {
             refused: Vec::new(),
             withdrawn: 0,
             alarm: None,
-            life: Rc::default(),
+            life: Life::default(),
         }
     }
 
@@ -155,7 +154,7 @@ impl Driver {
             settings: self.settings,
             socket: Rc::clone(&socket),
             ledger,
-            gateway: Rc::downgrade(&self.life),
+            gateway_death: Rc::clone(&self.life.0),
         };
         let task = Some(task(connection));
         self.links.insert(id, Link { task, role, socket, sends_at: 0, received: Vec::new(), turn: None });

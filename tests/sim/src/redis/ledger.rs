@@ -127,6 +127,7 @@ impl Ledger {
             "redis",
             ["stale_keys_invalidated", "stale_caches_flushed"].map(|name| (name, 0)).into_iter(),
         );
+        coverage.add_all("redis", self.queues.counters());
         coverage.add_all("redis", self.counts.iter().map(|(name, count)| (*name, *count)));
     }
 

@@ -77,7 +77,7 @@ async fn pop(io: &mut Connection, prefix: &str) -> Result<usize, Violation> {
     let id = io.ledger().queues.pops.len();
     let call = Call::new(io.now());
     let socket = Rc::clone(&io.socket);
-    let gateway = io.gateway.clone();
+    let gateway_death = Rc::clone(&io.gateway_death);
     let grace = io.settings.timeout.as_nanos() as u64;
     io.ledger().queues.pops.push(Pop {
         source,
@@ -87,7 +87,7 @@ async fn pop(io: &mut Connection, prefix: &str) -> Result<usize, Violation> {
         grace,
         is_confirmed: false,
         socket,
-        gateway,
+        gateway_death,
     });
 
     let reply = io.ask(vec![command(&line)]).await?;

@@ -1,11 +1,26 @@
 //! The state of a simulated Redis connection.
 
+use std::cell::Cell;
 use std::collections::VecDeque;
+use std::rc::Rc;
 
 use bytes::Bytes;
 use haystack_resp::Reply;
 
 pub(crate) type Command = Vec<String>;
+
+/// When a gateway's process died, once it has.
+pub(super) type Death = Rc<Cell<Option<u64>>>;
+
+/// Belongs to a gateway's process, and records the time at which it is dropped.
+#[derive(Debug, Default)]
+pub(super) struct Life(pub(super) Death);
+
+impl Drop for Life {
+    fn drop(&mut self) {
+        self.0.set(Some(crate::clock::time()));
+    }
+}
 
 /// State shared between a task and the driver.
 #[derive(Debug, Default)]

@@ -1,12 +1,12 @@
 //! The history of the job queues, checked for losses, duplicates and order.
 
 use std::cell::RefCell;
-use std::rc::{Rc, Weak};
+use std::rc::Rc;
 
 use crate::check::{Check, ensure};
 use crate::redis::Gateways;
 use crate::redis::call::{Call, WriteOutcome, check_real_time};
-use crate::redis::socket::Socket;
+use crate::redis::socket::{Death, Socket};
 
 /// The queues that one kind of consumer reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,7 +45,7 @@ pub(in crate::redis) struct Pop {
     /// Whether the client lived to send another command.
     pub(in crate::redis) is_confirmed: bool,
     pub(in crate::redis) socket: Rc<RefCell<Socket>>,
-    pub(in crate::redis) gateway: Weak<()>,
+    pub(in crate::redis) gateway_death: Death,
 }
 
 #[derive(Debug, Default)]
@@ -57,19 +57,37 @@ pub(in crate::redis) struct History {
 }
 
 impl Pop {
+    /// The time by which the gateway cancels the pop, if its connection has closed without a reply.
+    fn cancelled_by(&self) -> Option<u64> {
+        self.socket.borrow().closed.filter(|_| self.answered.is_none()).map(|closed| closed + self.grace)
+    }
+
+    /// Whether the gateway died before it had to cancel the pop. Nobody else cancels a forwarded pop, so a stalled executor
+    /// still runs it when it resumes. A later death changes nothing, because the pop has ended by then.
+    fn is_orphaned(&self) -> bool {
+        self.gateway_death.get().zip(self.cancelled_by()).is_some_and(|(death, due)| death <= due)
+    }
+
     /// Whether the pop may have taken a job that its client never saw.
     fn may_have_taken(&self, job: &Job) -> bool {
-        // Only its gateway cancels a forwarded pop. If that has died, a stalled executor still runs the pop when it resumes.
-        let is_gateway_alive = self.gateway.strong_count() > 0;
-        let abandoned =
-            self.socket.borrow().closed.filter(|_| is_gateway_alive).map(|closed| closed + self.grace);
         self.call.outcome == WriteOutcome::Unknown
             && self.source == QUEUES[job.queue].1
-            && self.answered.or(abandoned).is_none_or(|end| job.push.start <= end)
+            && (self.is_orphaned()
+                || self.answered.or(self.cancelled_by()).is_none_or(|end| job.push.start <= end))
     }
 }
 
 impl History {
+    /// Counts the unanswered pops of dead gateways: those that may run at any time, and those that keep their bound.
+    pub(in crate::redis) fn counters(&self) -> impl Iterator<Item = (&'static str, u64)> {
+        let count = |is_orphaned| {
+            let pops =
+                self.pops.iter().filter(|pop| pop.answered.is_none() && pop.gateway_death.get().is_some());
+            pops.filter(|pop| pop.is_orphaned() == is_orphaned).count() as u64
+        };
+        [("pops_orphaned", count(true)), ("pops_cancelled_before_death", count(false))].into_iter()
+    }
+
     fn jobs_of(&self, source: Source) -> impl Iterator<Item = (usize, &Job)> {
         self.jobs.iter().enumerate().filter(move |(_, job)| QUEUES[job.queue].1 == source)
     }
@@ -114,8 +132,9 @@ impl History {
         let lost = jobs
             .filter(|(_, job)| !self.may_be_purged(job))
             .filter(|(id, job)| job.push.is_acknowledged() && !is_delivered(job) && !waiting.contains(id));
+        // A death at any time can lose what a pop has taken, since putting it back waits for as long as a fault lasts.
         self.explain("lost", lost.map(|(id, _)| id), |pop| {
-            !settings.redelivers && (pop.gateway.strong_count() == 0 || settings.forgets_outcomes)
+            !settings.redelivers && (pop.gateway_death.get().is_some() || settings.forgets_outcomes)
         })
     }
 
@@ -185,11 +204,8 @@ impl History {
 mod tests {
     use super::*;
 
-    #[test]
-    fn only_a_dead_gateways_pop_may_run_long_after_its_connection_has_closed() {
-        let gateway = Rc::new(());
-        let socket = Rc::new(RefCell::new(Socket::default()));
-        socket.borrow_mut().closed = Some(10);
+    /// Whether the checker accepts that a job was moved by a pop whose connection closed at 10, with a grace of 5.
+    fn accepts_move(pushed: u64, gateway_death: Option<u64>) -> bool {
         let pop = Pop {
             source: Source::Moves,
             call: Call::new(0),
@@ -197,13 +213,17 @@ mod tests {
             answered: None,
             grace: 5,
             is_confirmed: false,
-            socket,
-            gateway: Rc::downgrade(&gateway),
+            socket: Rc::new(RefCell::new(Socket { closed: Some(10), ..Socket::default() })),
+            gateway_death: Rc::new(gateway_death.into()),
         };
-        let pushed_at = |start| Job { queue: 3, push: Call::new(start), pops: Vec::new() };
-        assert!(pop.may_have_taken(&pushed_at(15)));
-        assert!(!pop.may_have_taken(&pushed_at(16)));
-        drop(gateway);
-        assert!(pop.may_have_taken(&pushed_at(16)));
+        let job = Job { queue: 3, push: Call::new(pushed), pops: Vec::new() };
+        History { jobs: vec![job], pops: vec![pop], purges: Vec::new() }.check_moves(&[0], &[]).is_ok()
+    }
+
+    #[test]
+    fn pop_may_run_late_only_if_its_gateway_died_before_it_had_to_cancel_it() {
+        assert!(accepts_move(15, None) && accepts_move(15, Some(16)));
+        assert!(accepts_move(100, Some(10)) && accepts_move(100, Some(15)));
+        assert!(!accepts_move(16, None) && !accepts_move(16, Some(16)) && !accepts_move(16, Some(100)));
     }
 }
