@@ -84,6 +84,20 @@ fn lose_majority(world: &mut World) {
         world.dice.shuffle(&mut hosts);
         hosts.truncate(hosts.len() / 2 + 1);
     }
+    lose_hosts(world, hosts);
+}
+
+/// The other hosts that have a replica of some evicted voter's group.
+fn peers_of_evicted(world: &World) -> Option<Vec<usize>> {
+    let (own, id) = world.nodes().find_map(|(at, node)| {
+        let evicted =
+            node.groups().find(|group| group.is_evicted() && group.votes() && group.store().is_some());
+        Some((at, evicted?.id()))
+    })?;
+    Some(world.daemons().filter(|at| *at != own && world.replica(*at, id).is_some()).collect())
+}
+
+fn lose_hosts(world: &mut World, hosts: Vec<usize>) {
     for at in hosts {
         if world.hosts[at].daemon().is_some() {
             world.kill(at);
@@ -110,6 +124,14 @@ pub(crate) fn storm(sim: &mut Cluster, until: u64) -> Check {
     sim.injector.begin_storm(&mut sim.world);
     let ends = (sim.world.now() + sim.world.scenario.storm).min(until);
     if sim.world.scenario.loses_majorities() {
+        if sim.world.scenario.strands_evicted {
+            sim.run_until(ends.saturating_sub(sim.world.now()), |world| peers_of_evicted(world).is_some())?;
+            if let Some(peers) = peers_of_evicted(&sim.world) {
+                // The faults end here, because a restart would give the replica its state back.
+                lose_hosts(&mut sim.world, peers);
+                return Ok(());
+            }
+        }
         let doom = sim.world.dice.range(sim.world.now(), ends);
         sim.run(doom)?;
         lose_majority(&mut sim.world);

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use haystack_client::Error;
 use haystack_client::core::{AdminTarget, Answer, Client, Completion, OpId, Operation};
-use haystack_core::group::{Group, Machine};
+use haystack_core::group::Group;
 use haystack_wire::Instant;
 use haystack_wire::codec::decode_whole;
 use haystack_wire::ids::{GroupId, HistoryId, LogIndex, NodeId};
@@ -42,6 +42,8 @@ struct Lost {
     group: GroupId,
     history: HistoryId,
     survivor: NodeId,
+    /// Whether the survivor has freed its state, and must read it from its disk again.
+    reloads: bool,
     /// The values that each key may have after recovery. Unapplied and pending writes add alternatives.
     left: Vec<(Bytes, Vec<Option<Bytes>>)>,
 }
@@ -55,23 +57,25 @@ fn lost_groups(world: &World) -> Vec<Lost> {
         let survivors = world.nodes().filter_map(|(at, node)| {
             let group = world.replica(at, part.group)?;
             let is_fit = group.votes() && part.replicas.contains(&node.id()) && will_stay(world, node.id());
-            is_fit.then_some((group, node.id()))
+            is_fit.then_some((group, node.id(), at))
         });
-        let (best, survivor) = survivors.max_by_key(|(group, _)| {
+        let (best, survivor, at) = survivors.max_by_key(|(group, ..)| {
             let log = group.broadcast();
             (group.history(), group.view(), log.accepted_round(), log.len())
         })?;
+        // In memory mode, an evicted replica is recovered with the empty state that it has now.
+        let reloads = best.is_evicted() && survivor.is_durable();
         let keys = (0..).zip(&world.record.keys);
         let own =
             keys.filter(|(_, key)| world.record.references.group_of(key.as_bytes()) == Some(part.group));
         let left = own.map(|(number, key)| {
             let key = Bytes::copy_from_slice(key.as_bytes());
-            let left = contents(best, &key).into_iter().chain(pending_values(world, number)).collect();
+            let mut left =
+                if reloads { freed_values(world, at, best, &key) } else { vec![applied_value(best, &key)] };
+            left.extend(unapplied_values(best, &key).into_iter().chain(pending_values(world, number)));
             (key, left)
         });
-        // An evicted replica gets its state back only from its disk, so its contents are not known here.
-        let left = if best.is_evicted() && survivor.is_durable() { Vec::new() } else { left.collect() };
-        Some(Lost { group: part.group, history: best.history(), survivor, left })
+        Some(Lost { group: part.group, history: best.history(), survivor, reloads, left: left.collect() })
     });
     lost.chain(lost_directory(world)).collect()
 }
@@ -103,6 +107,7 @@ fn check_contents(sim: &mut Cluster, lost: &Lost) -> Check {
             "group {} was recovered with {left:?} under {key:?}, and has {found:?}",
             lost.group
         );
+        sim.world.coverage.add("recovery", "keys_reloaded", u64::from(lost.reloads));
     }
     Ok(())
 }
@@ -110,6 +115,7 @@ fn check_contents(sim: &mut Cluster, lost: &Lost) -> Check {
 /// Recovers every lost group, and checks its contents and sessions.
 pub(crate) fn recover_lost(sim: &mut Cluster) -> Check {
     let lost = lost_groups(&sim.world);
+    sim.world.coverage.add("recovery", "keys_reloaded", 0);
     if lost.is_empty() {
         return Ok(());
     }
@@ -169,7 +175,7 @@ fn lost_directory(world: &World) -> Option<Lost> {
         is_member.then_some((node.id(), map.history))
     });
     let (survivor, history) = admitted.min().filter(|_| !is_left)?;
-    Some(Lost { group, history, survivor, left: Vec::new() })
+    Some(Lost { group, history, survivor, reloads: false, left: Vec::new() })
 }
 
 /// Submits a request through the client on host `at`, and runs until it completes.
@@ -227,11 +233,27 @@ fn begins_new_sessions(sim: &mut Cluster, lost: &Lost) -> Check {
     Ok(())
 }
 
-/// The values that a key may have once a replica's whole log counts as decided.
-fn contents(group: &Group, key: &Bytes) -> Vec<Option<Bytes>> {
-    let Machine::Data(store) = group.machine() else { return Vec::new() };
+fn applied_value(group: &Group, key: &Bytes) -> Option<Bytes> {
+    group.store()?.keys().get(key).map(|found| found.value)
+}
+
+/// The values that the disk of an evicted replica may give back for a key. They come from the reference log, so a disk that
+/// has lost the state cannot vouch for itself. The replica has applied nothing since it freed its state, and its disk must
+/// hold that state. Only if a fault has damaged the disk is an older state acceptable, or an empty one.
+fn freed_values(world: &World, at: usize, group: &Group, key: &Bytes) -> Vec<Option<Bytes>> {
+    let reference = world.record.references.get(group.id());
+    let applied = group.broadcast().applied().0;
+    let is_damaged = world.disks[at].ledger.as_ref().is_some_and(|ledger| ledger.is_damaged);
+    let indexes = if is_damaged { 0 } else { applied }..=applied;
+    let mut values: Vec<_> = indexes.map(|index| Some(reference?.model.get(key, index)?.value)).collect();
+    values.dedup();
+    values
+}
+
+/// The values that a key may get once a replica's whole log counts as decided.
+fn unapplied_values(group: &Group, key: &Bytes) -> Vec<Option<Bytes>> {
     let log = group.broadcast();
-    let mut contents = vec![store.keys().get(key).map(|found| found.value)];
+    let mut contents = Vec::new();
     for entry in (log.applied().0..log.len().0).filter_map(|index| log.entry(LogIndex(index))) {
         match decode_whole::<Command>(&entry.copied().body, "command") {
             Ok(Command::Write { write: Write::Delete { key: written }, .. }) if written == *key => {
