@@ -82,6 +82,9 @@ pub fn explain_exit(status: ExitStatus, limits: &Limits) -> LimitError {
     if status.signal() == Some(TIME_SIGNAL as i32) {
         let remedy = if limits.is_bulk() { "; shorten it, or raise `resp_script_timeout`" } else { "" };
         Limit::ScriptTime.abort(format!("it ran for more than {} ms{remedy}", limits.script_time.as_millis()))
+    } else if status.signal() == Some(Signal::SIGKILL as i32) {
+        Limit::Internal
+            .abort("its interpreter stalled or was killed; check the host's load and memory, and try again")
     } else {
         Limit::Internal.abort(format!("its interpreter ended ({status})"))
     }

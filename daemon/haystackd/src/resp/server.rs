@@ -108,7 +108,7 @@ impl Server {
             poll.registry().register(&mut listener.socket, LISTENERS, Interest::READABLE)?;
         }
         let waker = Waker::new(poll.registry(), WAKER)?;
-        let workers = Workers::new(poll.registry().try_clone()?, WORKERS, &gateway);
+        let workers = Workers::new(poll.registry().try_clone()?, WORKERS, &gateway, config.timeout);
         let clock = ThreadClock::new(clock, gateway.is_bulk_lane().then_some(BULK_STEP_MAX));
         gateway.set_stream_bytes(if config.tls.is_some() { TLS_STREAM_BYTES } else { 0 });
         let server = Self {

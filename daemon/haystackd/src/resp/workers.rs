@@ -18,7 +18,8 @@ use process::{Fault, Process};
 
 /// The most script workers of one thread.
 pub(super) const WORKERS_MAX: usize = BULK_INTERPRETERS_MAX;
-/// The wall-clock timeout for a stalled worker is at least this, and a multiple of the CPU time limit that it enforces itself.
+/// The wall-clock timeout for a stalled worker is at least this, the timeout of a command, and a multiple of the CPU time
+/// limit that it enforces itself.
 const STALL_MAX: Duration = Duration::from_secs(5);
 const STALL_FACTOR: u32 = 8;
 /// An idle worker with a loan ends after this time.
@@ -48,10 +49,16 @@ pub(super) struct Workers {
     /// The loan for scripts that have exceeded their allowance, and are the next to run.
     loan: Option<Loan>,
     recall_at: Instant,
+    command_timeout: Duration,
 }
 
 impl Workers {
-    pub(super) fn new(registry: Registry, first_token: usize, gateway: &Gateway) -> Self {
+    pub(super) fn new(
+        registry: Registry,
+        first_token: usize,
+        gateway: &Gateway,
+        command_timeout: Duration,
+    ) -> Self {
         Self {
             registry,
             first_token,
@@ -60,6 +67,7 @@ impl Workers {
             standing: 0,
             loan: None,
             recall_at: Instant::ZERO,
+            command_timeout,
         }
     }
 
@@ -224,7 +232,8 @@ impl Workers {
             worker.map_err(|error| Limit::Internal.abort(format!("cannot start an interpreter: {error}")))?;
         let worker = self.slots[at].insert(worker);
         worker.loan = loan.or(worker.loan.take()).filter(|_| !limits.is_bulk());
-        worker.batch = Some((id, now + STALL_MAX.max(limits.script_time * STALL_FACTOR)));
+        let patience = STALL_MAX.max(self.command_timeout).max(limits.script_time * STALL_FACTOR);
+        worker.batch = Some((id, now + patience));
         worker.process.allow(allowance);
         worker.process.request(frame);
         Ok(())
