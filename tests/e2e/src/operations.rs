@@ -167,6 +167,12 @@ impl Worker {
                 self.count("unknown, resolved as not applied");
                 None
             }
+            // No session expires during a test. But the new half of a split does not know the sessions that the old half
+            // has opened since, whose writes it cannot have applied. The final checks would notice if it had.
+            Resolution::Expired => {
+                self.count("unknown, in a session that the partition does not know");
+                None
+            }
             other => panic!("{error}: {other:?}"),
         }
     }

@@ -29,12 +29,16 @@ pub(super) fn hold(mut worker: Worker) -> Seen {
         let [OpResult::Number(position)] = outcome.results[..] else { return None };
         Some(position)
     };
+    let mut ttl = TTL;
     while worker.keep_running() {
-        let guard = patient.lock(&name, LockOptions::new().ttl(TTL));
-        if guard.as_ref().is_err_and(|error| *error == ClientError::LockLost) {
-            continue;
-        }
-        let guard = guard.unwrap();
+        let guard = match patient.lock(&name, LockOptions::new().ttl(ttl)) {
+            Err(ClientError::LockLost) => continue,
+            Err(ClientError::TtlTooShort) => {
+                ttl *= 2;
+                continue;
+            }
+            guard => guard.unwrap(),
+        };
         let mut positions = Vec::new();
         for write in 0..WRITES_PER_TURN {
             // Imitates a lock that expires during a pause: this client keeps writing while another acquires the lock.

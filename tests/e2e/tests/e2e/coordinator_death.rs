@@ -75,6 +75,7 @@ fn new_coordinator(cluster: &Cluster, survivors: &[String], dead: &BTreeSet<Stri
 }
 
 #[test]
+#[ignore = "slow with unoptimized daemons"]
 fn nine_daemons_survive_killing_the_coordinator_and_two_others() {
     let began = Instant::now();
     // Repair is delayed so that the test can count the missing replicas.

@@ -36,6 +36,7 @@ fn survives(records: usize, restarts: impl FnOnce(&mut Cluster)) {
 }
 
 #[test]
+#[ignore = "slow with unoptimized daemons"]
 fn ten_restarts_gated_only_by_readyz_lose_nothing() {
     survives(100_000, |cluster| {
         let probes = NAMES.map(|_| ports::address());

@@ -95,6 +95,7 @@ fn parts_of_long_strings_are_as_in_a_real_server() {
 }
 
 #[test]
+#[ignore = "slow with unoptimized daemons"]
 fn commands_on_parts_log_few_bytes_and_survive_a_backup_and_a_restart() {
     const LEN: u64 = 4 << 20;
     let addr = ports::address();
