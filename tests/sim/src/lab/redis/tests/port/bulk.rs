@@ -7,7 +7,6 @@ fn await_release(store: &Store) {
 }
 
 #[test]
-#[ignore = "slow without optimization: run tests/simulate"]
 fn large_requests_and_replies_keep_their_place_in_a_pipeline() {
     for partitions in [1, 64] {
         let store = Settings::single(partitions).start();

@@ -78,7 +78,6 @@ fn a_rate_limiter_admits_exactly_its_limit() {
 }
 
 #[test]
-#[ignore = "slow without optimization: run tests/simulate"]
 fn mget_never_sees_a_part_of_an_mset() {
     let store = Store::start();
     let seen = contend(&store, ROUNDS, async |redis, client| {

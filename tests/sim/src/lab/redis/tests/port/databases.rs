@@ -12,7 +12,6 @@ pub(super) fn start_with_users() -> (Store, [Raw; 2]) {
 }
 
 #[test]
-#[ignore = "slow without optimization: run tests/simulate"]
 fn listings_cover_one_database_across_daemons_splits_and_restarts() {
     let store = Settings { is_durable: true, ..Settings::default() }.start();
     let mut clients = [0, 1, 2].map(|daemon| store.raw(daemon));

@@ -69,7 +69,6 @@ fn copies_overfill_a_store_by_at_most_its_overdraft_and_can_be_deleted() {
 }
 
 #[test]
-#[ignore = "slow without optimization: run tests/simulate"]
 fn a_full_store_accepts_overwrites_across_partitions_with_notifications_and_of_long_values() {
     let store = Settings::single(4).small().start();
     let redis = &mut store.raw(0);
