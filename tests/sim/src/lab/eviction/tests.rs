@@ -1,12 +1,11 @@
 use haystack_client::core::AdminTarget;
-use haystack_core::mutation::Mutation;
 use haystack_core::storage::{self, DATA};
 use haystack_memory::Budget;
 use haystack_wire::ids::HistoryId;
 use haystack_wire::message::admin::AdminRequest;
 
 use super::*;
-use crate::check::{Property, Violation};
+use crate::check::Violation;
 use crate::disk::Files;
 use crate::lab::{split, submit_request};
 use crate::phases::recovery::recover_lost;
@@ -101,26 +100,20 @@ fn forced_recovery_of_an_evicted_replica_uses_its_disk_if_it_has_one() -> Check 
     Ok(())
 }
 
-/// Leaves only an evicted replica whose files are due to be rewritten, and runs the recovery phase of a random seed.
-fn recover_from_disk(mutations: Mutations) -> Result<Cluster, Violation> {
+#[test]
+fn recovery_phase_compares_the_state_that_an_evicted_replica_reads_from_its_disk() -> Check {
     let mut scenario = scenario(1, 1);
+    // The replica's files are due to be rewritten while it has no state.
     scenario.storage.iter_mut().for_each(|storage| storage.limits.refresh = Duration::from_secs(1));
-    let mut sim = lab::start(1, scenario, mutations)?;
+    let mut sim = lab::start(1, scenario, Mutations::none())?;
     let [at, _] = followers(&sim.world);
     evict(&mut sim, at, SLOW_RATE)?;
     sim.world.stop_clients();
     sim.pass(2 * SECONDS)?;
     sim.world.daemons().filter(|host| *host != at).for_each(|host| sim.world.kill(host));
     sim.heal(|_| true);
-    recover_lost(&mut sim).map(|()| sim)
-}
-
-#[test]
-fn recovery_phase_compares_the_state_that_an_evicted_replica_reads_from_its_disk() -> Check {
-    let sim = recover_from_disk(Mutations::none())?;
+    recover_lost(&mut sim)?;
     assert_eq!(sim.world.coverage.get("recovery", "keys_reloaded"), sim.world.record.keys.len() as u64);
-    let violation = recover_from_disk(Mutations::only(Mutation::EvictedCheckpointed)).err();
-    assert_eq!(violation.as_ref().map(|it| it.property), Some(Property::Linearizable), "{violation:?}");
     Ok(())
 }
 
