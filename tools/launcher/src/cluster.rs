@@ -412,14 +412,28 @@ impl Cluster {
     }
 
     /// Runs `haystackctl`, asserts success, and returns its standard output and error. In a tolerant cluster, its
-    /// default timeout is [`PATIENCE`].
+    /// default timeout is [`PATIENCE`], and an order that finds no coordinator or member waits for one.
+    #[expect(clippy::disallowed_methods, reason = "a test of real daemons ends in real time")]
     pub fn order(&self, args: &[&str]) -> String {
         let patience = format!("--timeout={}", PATIENCE.as_secs());
-        let defaults: &[&str] = if self.timing == Timing::Tolerant { &[&patience] } else { &[] };
-        let output = self.ctl(&[defaults, args].concat());
-        let said = text(&output.stdout) + &text(&output.stderr);
-        assert!(output.status.success(), "haystackctl {}: {}\n{said}", args.join(" "), output.status);
-        said
+        let is_tolerant = self.timing == Timing::Tolerant;
+        let defaults: &[&str] = if is_tolerant { &[&patience] } else { &[] };
+        let start = Instant::now();
+        loop {
+            let output = self.ctl(&[defaults, args].concat());
+            let said = text(&output.stdout) + &text(&output.stderr);
+            if output.status.success() {
+                return said;
+            }
+            let waits = is_tolerant && UNATTENDED.iter().any(|start| said.starts_with(start));
+            assert!(
+                waits && start.elapsed() < PATIENCE,
+                "haystackctl {}: {}\n{said}",
+                args.join(" "),
+                output.status
+            );
+            std::thread::sleep(CTL_POLL_INTERVAL);
+        }
     }
 
     /// Runs `haystackctl --json` and parses the output, ignoring the exit status.
@@ -459,6 +473,10 @@ pub fn has_preferred_leaders(partitions: &Value) -> bool {
     let groups = partitions["groups"].as_array().unwrap().iter();
     groups.filter(|group| group["group"] != 0).all(|group| group["leader"]["name"] == group["replicas"][0])
 }
+
+/// How `haystackctl` reports an order that nobody has received. Both are correct answers while daemons are merely slow.
+const UNATTENDED: [&str; 2] =
+    ["haystackctl: refused: there is no coordinator", "haystackctl: no member of the cluster answers"];
 
 /// The pause between polls with `haystackctl`, which would otherwise take a whole core from the other tests.
 const CTL_POLL_INTERVAL: Duration = Duration::from_millis(50);

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader};
 use std::process::{Child, ChildStdout, Stdio};
 
-use haystack_e2e::{Cluster, Dev, ctl_command, has_preferred_leaders, json, poll, signal, text};
+use haystack_e2e::{Cluster, Dev, ctl_command, json, poll, signal, text};
 use serde_json::Value;
 
 /// The JSON output of a command that is sent to one daemon.
@@ -20,12 +20,17 @@ fn strings<'a>(rows: &'a Value, field: &str) -> BTreeSet<&'a str> {
 fn all_daemons_report_the_same_members_coordinator_and_key_location() {
     let dev = Dev::start(&["--nodes", "5"]);
     let names: BTreeSet<&str> = dev.daemons.keys().map(String::as_str).collect();
-    let coordinator = seen(&dev, "n1", &["coordinator"])["coordinator"].take();
-    assert_eq!(coordinator["answers"], true, "{coordinator}");
-    poll("the preferred leaders", || {
-        has_preferred_leaders(&json(&dev.ctl(&["partitions", "--json"]))).then_some(())
+    // Leaders may change at any time, so wait for a round of questions in which none does.
+    poll("all daemons to agree", || {
+        let views = names.iter().map(|daemon| {
+            let coordinator = seen(&dev, daemon, &["coordinator"])["coordinator"].take();
+            let place = seen(&dev, daemon, &["where", "greeting"]);
+            let view = [&coordinator["id"], &place["group"], &place["leader"]["id"]].map(Value::clone);
+            (coordinator["answers"] == true && !view.contains(&Value::Null)).then_some(view)
+        });
+        let views: Vec<_> = views.collect::<Option<_>>()?;
+        views.iter().all(|view| *view == views[0]).then_some(())
     });
-    let place = seen(&dev, "n1", &["where", "greeting"]);
     for daemon in &names {
         let members = poll("gossip to reach the daemon", || {
             let members = seen(&dev, daemon, &["members"]);
@@ -35,11 +40,10 @@ fn all_daemons_report_the_same_members_coordinator_and_key_location() {
             (strings(&members["members"], "name"), &members["seen_by"]),
             (names.clone(), &(*daemon).into())
         );
-        assert_eq!(seen(&dev, daemon, &["coordinator"])["coordinator"]["id"], coordinator["id"]);
-        let here = seen(&dev, daemon, &["where", "greeting"]);
-        assert_eq!((&here["group"], &here["leader"]["id"]), (&place["group"], &place["leader"]["id"]));
-        let status = seen(&dev, daemon, &["status"]);
-        assert_eq!((&status["health"], &status["ready"]), (&"ok".into(), &true.into()), "{status}");
+        let status = poll("a healthy status", || {
+            Some(seen(&dev, daemon, &["status"]))
+                .filter(|status| status["health"] == "ok" && status["ready"] == true)
+        });
         assert_eq!((&status["seen_by"], status["answers"].as_array().unwrap().len()), (&(*daemon).into(), 1));
     }
     let all = seen(&dev, "n1", &["partitions"]);

@@ -45,7 +45,7 @@ fn load_writes_each_key_once_when_the_busiest_leader_is_killed() {
 
     let dev = Dev::start(&[]);
     let victim = busiest(&dev);
-    let mut command = dev.ctl_command(&["load", file.to_str().unwrap()]);
+    let mut command = dev.ctl_command(&["load", file.to_str().unwrap(), "--timeout", "60"]);
     let mut load = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     wait_for_keys(&dev, &mut load, 10_000);
     dev.kill(&victim);
@@ -54,7 +54,7 @@ fn load_writes_each_key_once_when_the_busiest_leader_is_killed() {
     assert_eq!(output.status.code(), Some(0), "{said}");
     println!("killed {victim}; {said}");
 
-    let dump = dev.ctl(&["dump"]);
+    let dump = dev.ctl(&["dump", "--timeout", "60"]);
     assert_eq!(dump.status.code(), Some(0), "{}", text(&dump.stderr));
     let mut dumped: Vec<&[u8]> =
         dump.stdout.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()).collect();

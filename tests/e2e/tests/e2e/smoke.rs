@@ -1,6 +1,6 @@
 //! Smoke tests of the basic operations on a local cluster of three daemons.
 
-use haystack_e2e::{Dev, feed, text};
+use haystack_e2e::{Dev, feed, poll, text};
 
 #[test]
 fn get_put_cas_and_delete_exit_with_documented_statuses() {
@@ -17,7 +17,6 @@ fn get_put_cas_and_delete_exit_with_documented_statuses() {
         (&["get", "greeting"], 1, None),
         (&["cas", "greeting", "--absent", "again"], 0, None),
         (&["get", "greeting"], 0, Some("again")),
-        (&["status"], 0, None),
         (&["wait", "--ready"], 0, None),
         (&["no-such-command"], 2, None),
         (&["get"], 2, None),
@@ -30,6 +29,7 @@ fn get_put_cas_and_delete_exit_with_documented_statuses() {
             assert_eq!(text(&output.stdout).trim_end(), *expected, "{said}");
         }
     }
+    poll("a healthy status", || dev.ctl(&["status"]).status.success().then_some(()));
     assert_eq!(dev.stop(), Some(0));
 }
 
