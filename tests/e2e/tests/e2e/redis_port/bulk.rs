@@ -84,7 +84,7 @@ fn a_long_script_succeeds_on_a_busy_key_whose_other_writers_outwait_their_timeou
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
+#[ignore = "needs an idle host"]
 fn fifty_large_writers_and_fifty_oversized_ones_wait_their_turn_for_memory() {
     let daemon = Daemon::start(4, &["--memory-ceiling=256MiB", "--value-limit=4MiB"]);
     let oversized = encode(&["SET", "k", &"x".repeat(24 << 20)]);

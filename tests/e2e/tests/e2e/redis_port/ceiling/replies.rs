@@ -183,19 +183,19 @@ fn check_cases(may_refuse: bool, run: impl Fn(&mut Client, &[&str]) -> Result<u6
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
+#[ignore = "needs an idle host"]
 fn each_large_command_is_answered_or_refused_below_the_ceiling() {
     check_cases(false, Client::call);
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
+#[ignore = "needs an idle host"]
 fn each_large_command_in_a_transaction_is_answered_or_refused_below_the_ceiling() {
     check_cases(true, |client, words| client.transaction(words, 4));
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
+#[ignore = "needs an idle host"]
 fn each_large_command_in_a_script_is_answered_or_refused_below_the_ceiling() {
     check_cases(true, |client, words| client.call(&[&["EVAL", COUNT_SCRIPT, "0", "2"], words].concat()));
 }

@@ -47,7 +47,7 @@ impl Store {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
+#[ignore = "needs an idle host"]
 fn endless_scripts_stay_below_the_ceiling_while_small_ones_succeed() {
     let store = in_containers(1, 256, &[]);
     store.fill_mib(90);
