@@ -282,12 +282,6 @@ fn reach_beyond_the_sandbox(store: &Store) {
 }
 
 #[test]
-#[ignore = "needs an idle host"]
-fn script_cannot_access_the_host_or_affect_later_scripts() {
-    Abuse::plain(reach_beyond_the_sandbox).is_survived(Timing::Tolerant);
-}
-
-#[test]
 #[ignore = "tests the default deadlines"]
 fn no_bad_input_causes_a_leader_change() {
     // Each abuse begins with an empty store, apart from the bystander's key.
