@@ -38,7 +38,7 @@ const FORKED: LogIndex = LogIndex(1 << 40);
 
 /// A group that lost its majority, and its most up-to-date surviving replica.
 #[derive(Debug)]
-struct Lost {
+pub(crate) struct Lost {
     group: GroupId,
     history: HistoryId,
     survivor: NodeId,
@@ -50,7 +50,7 @@ struct Lost {
 
 /// The groups without a majority, each with its most up-to-date surviving replica, in the order in which to recover
 /// them.
-fn lost_groups(world: &World) -> Vec<Lost> {
+pub(crate) fn lost_groups(world: &World) -> Vec<Lost> {
     let live = live_groups(world);
     let parts = replica_sets(world).into_iter().filter(|part| !live.contains_key(&part.group));
     let lost = parts.filter_map(|part| {
@@ -115,6 +115,11 @@ fn check_contents(sim: &mut Cluster, lost: &Lost) -> Check {
 /// Recovers every lost group, and checks its contents and sessions.
 pub(crate) fn recover_lost(sim: &mut Cluster) -> Check {
     let lost = lost_groups(&sim.world);
+    recover_groups(sim, lost)
+}
+
+/// The same for groups whose expected contents are already determined.
+pub(crate) fn recover_groups(sim: &mut Cluster, lost: Vec<Lost>) -> Check {
     sim.world.coverage.add("recovery", "keys_reloaded", 0);
     if lost.is_empty() {
         return Ok(());

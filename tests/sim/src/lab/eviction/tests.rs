@@ -1,14 +1,15 @@
 use haystack_client::core::AdminTarget;
+use haystack_core::mutation::Mutation;
 use haystack_core::storage::{self, DATA};
 use haystack_memory::Budget;
 use haystack_wire::ids::HistoryId;
 use haystack_wire::message::admin::AdminRequest;
 
 use super::*;
-use crate::check::Violation;
+use crate::check::{Property, Violation};
 use crate::disk::Files;
 use crate::lab::{split, submit_request};
-use crate::phases::recovery::recover_lost;
+use crate::phases::recovery::{lost_groups, recover_groups};
 use crate::world::setup::daemon_config;
 
 /// Runs until a follower is evicted. Returns the hosts of that follower, the other one and the leader.
@@ -100,20 +101,32 @@ fn forced_recovery_of_an_evicted_replica_uses_its_disk_if_it_has_one() -> Check 
     Ok(())
 }
 
-#[test]
-fn recovery_phase_compares_the_state_that_an_evicted_replica_reads_from_its_disk() -> Check {
+/// Leaves only an evicted replica, and runs the recovery phase of a random seed.
+fn recover_from_disk(mutations: Mutations) -> Result<Cluster, Violation> {
     let mut scenario = scenario(1, 1);
     // The replica's files are due to be rewritten while it has no state.
     scenario.storage.iter_mut().for_each(|storage| storage.limits.refresh = Duration::from_secs(1));
-    let mut sim = lab::start(1, scenario, Mutations::none())?;
+    let mut sim = lab::start(1, scenario, mutations)?;
     let [at, _] = followers(&sim.world);
+    // The checks of disks would report a bad checkpoint before the recovery phase compares any key.
+    let mut ledger = sim.world.disks[at].ledger.take();
     evict(&mut sim, at, SLOW_RATE)?;
     sim.world.stop_clients();
     sim.pass(2 * SECONDS)?;
     sim.world.daemons().filter(|host| *host != at).for_each(|host| sim.world.kill(host));
     sim.heal(|_| true);
-    recover_lost(&mut sim)?;
+    let lost = lost_groups(&sim.world);
+    ledger.iter_mut().for_each(|ledger| ledger.is_damaged = true);
+    sim.world.disks[at].ledger = ledger;
+    recover_groups(&mut sim, lost).map(|()| sim)
+}
+
+#[test]
+fn recovery_phase_compares_the_state_that_an_evicted_replica_reads_from_its_disk() -> Check {
+    let sim = recover_from_disk(Mutations::none())?;
     assert_eq!(sim.world.coverage.get("recovery", "keys_reloaded"), sim.world.record.keys.len() as u64);
+    let violation = recover_from_disk(Mutations::only(Mutation::EvictedCheckpointed)).err();
+    assert_eq!(violation.as_ref().map(|it| it.property), Some(Property::Linearizable), "{violation:?}");
     Ok(())
 }
 
