@@ -31,6 +31,21 @@ fn check_error(redis: &mut Raw, command: &str, part: &str) {
 }
 
 #[test]
+fn publish_counts_the_subscribers_of_all_daemons_and_databases() {
+    let store = Settings::default().start();
+    let _subscribers =
+        [(0, "SUBSCRIBE news"), (1, "SELECT 3; PSUBSCRIBE n*"), (2, "HELLO 3; SUBSCRIBE news")]
+            .map(|(daemon, command)| subscribed(store.raw(daemon), command));
+    await_reply(&store, 0, "MULTI; PUBSUB NUMSUB news; PUBSUB NUMPAT; EXEC", "*2 *2 $4 news :2 :1");
+    let redis = &mut store.raw(0);
+    for database in [0, 1, 2] {
+        check(redis, &format!("SELECT {database}; PUBLISH news plain"), ":3");
+        check(redis, "MULTI; SETEX b 100 1; PUBLISH news queued; EXEC", "*2 +OK :3");
+        assert_eq!(redis.ask(&["EVAL", PUBLISH_COUNT, "1", "count", "news"]), ":3");
+    }
+}
+
+#[test]
 fn subscribers_miss_nothing_when_a_leader_dies_and_a_new_node_takes_over() {
     const MAILBOX: &str = "{haystack.pubsub.bbei}";
     let store = Settings { is_durable: false, ..Settings::default() }.start();
