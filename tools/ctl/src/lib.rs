@@ -25,6 +25,7 @@ mod instances;
 mod meter;
 mod output;
 mod platform;
+mod settings;
 mod signals;
 mod state_dir;
 

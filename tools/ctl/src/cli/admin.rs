@@ -204,14 +204,12 @@ pub(crate) struct ConfigGet {
 
 /// Arguments of `config set`.
 #[derive(Debug, StructOpt)]
+#[structopt(after_help = crate::settings::help())]
 pub(crate) struct ConfigSet {
-    /// Setting name, as `config get` lists them. memory_limit replaces that of every node's config file, without a
-    /// restart. With auto_split, partitions split above partition_size: by default
-    /// 1GiB, or a quarter of the median memory limit if that is less. With read_lease (`on`, `off`, `default`, or 200ms
-    /// to 1s), leaders serve reads alone, but a leader whose clock stops can return stale data
+    /// Setting name
     #[structopt(value_name = "KEY")]
     pub(crate) key: String,
-    /// New value: a number, a duration (`30s`), a size (`10MiB`), `yes` or `on`, `no` or `off`, or `default`
+    /// New value. Durations look like `30s`, and sizes like `10MiB`
     #[structopt(value_name = "VALUE", allow_hyphen_values = true)]
     pub(crate) value: String,
     #[structopt(flatten)]

@@ -1,0 +1,236 @@
+//! The table of cluster-wide settings. `config get`, `config set`, their help, backups and `restore` all follow it.
+
+mod kind;
+#[cfg(test)]
+mod tests;
+
+use std::sync::LazyLock;
+
+use haystack_input::near::did_you_mean;
+use haystack_wire::message::directory::REPLICAS_LIMIT;
+use haystack_wire::message::election::LEVEL_READS;
+use haystack_wire::message::maintenance::{ClusterMode, LEVEL_MIN};
+use haystack_wire::message::plan::{PLANS_LIMIT, Settings};
+use haystack_wire::message::shared::{LEVEL_SHARED, MEMORY_LIMIT_MIN, Summary};
+use haystack_wire::message::splitting::{LEVEL_SPLITTING, PARTITION_SIZE_MIN, SplitSetting};
+
+use crate::failure::Failure;
+use kind::Kind;
+
+/// A count, milliseconds, bytes, or 0 or 1 for a switch. `None` is spelled `default`.
+pub(crate) type Value = Option<u64>;
+
+/// One row of the table.
+pub(crate) struct Setting {
+    pub(crate) name: &'static str,
+    kind: Kind,
+    /// The feature level that a change needs.
+    pub(crate) level: u32,
+    pub(crate) home: Home,
+    help: &'static str,
+}
+
+/// The record that holds a setting. Their encodings are released, so no setting can move to another.
+#[derive(Clone, Copy)]
+pub(crate) enum Home {
+    /// The settings in the partition map, which are replaced as a whole.
+    Map { get: fn(&Settings) -> Value, set: fn(&mut Settings, Value) },
+    /// The cluster's mode.
+    Mode { get: fn(&ClusterMode) -> Value, change: fn(Value) -> SplitSetting },
+    /// The field of that name in the shared configuration.
+    MemoryLimit,
+}
+
+/// All records of a cluster. Earlier releases lack the optional ones.
+pub(crate) struct Records {
+    pub(crate) map: Settings,
+    pub(crate) mode: Option<ClusterMode>,
+    pub(crate) shared: Option<Summary>,
+}
+
+/// A new cluster takes this setting from `partitions` in its config.
+pub(crate) const AUTO_SPLIT: &str = "auto_split";
+pub(crate) const MEMORY_LIMIT: &str = "memory_limit";
+
+/// All settings, in the order in which `config get` prints them.
+pub(crate) static ALL: [Setting; 9] = [
+    Setting {
+        name: "min_replicas_for_writes",
+        kind: Kind::Count { max: REPLICAS_LIMIT as u64 },
+        level: LEVEL_MIN,
+        home: Home::Map {
+            get: |map| Some(map.min_replicas_for_writes.into()),
+            set: |map, value| map.min_replicas_for_writes = value.unwrap_or(0) as u32,
+        },
+        help: "Refuse writes when fewer replicas respond. A majority is always required",
+    },
+    Setting {
+        name: "repair_after",
+        kind: Kind::Duration { min_ms: 1000 },
+        level: LEVEL_MIN,
+        home: Home::Map { get: |map| map.repair_after_ms, set: |map, value| map.repair_after_ms = value },
+        help: "The delay before an unreachable node is replaced. The default is in the coordinator's config file",
+    },
+    Setting {
+        name: "max_concurrent_repairs",
+        kind: Kind::Count { max: PLANS_LIMIT as u64 },
+        level: LEVEL_MIN,
+        home: Home::Map {
+            get: |map| Some(map.max_concurrent_repairs.into()),
+            set: |map, value| map.max_concurrent_repairs = value.unwrap_or(0) as u32,
+        },
+        help: "How many partitions are repaired or moved at once",
+    },
+    Setting {
+        name: "snapshot_rate",
+        kind: Kind::Rate { min: 1 << 20 },
+        level: LEVEL_MIN,
+        home: Home::Map {
+            get: |map| Some(map.snapshot_rate),
+            set: |map, value| map.snapshot_rate = value.unwrap_or(0),
+        },
+        help: "The bytes of snapshots that a node sends per second",
+    },
+    Setting {
+        name: "pause_repairs",
+        kind: Kind::Switch,
+        level: LEVEL_MIN,
+        home: Home::Map {
+            get: |map| Some(map.pause_repairs.into()),
+            set: |map, value| map.pause_repairs = value == Some(1),
+        },
+        help: "Do not replace unreachable nodes until they are removed",
+    },
+    Setting {
+        name: AUTO_SPLIT,
+        kind: Kind::Switch,
+        level: LEVEL_SPLITTING,
+        home: Home::Mode {
+            get: |mode| Some(mode.splitting.auto_split.into()),
+            change: |value| SplitSetting::AutoSplit(value == Some(1)),
+        },
+        help: "Split partitions automatically",
+    },
+    Setting {
+        name: "partition_size",
+        kind: Kind::Size { min: PARTITION_SIZE_MIN, max: u64::MAX },
+        level: LEVEL_SPLITTING,
+        home: Home::Mode { get: |mode| mode.splitting.partition_size, change: SplitSetting::PartitionSize },
+        help: "The size above which auto_split splits. The default is 1GiB, or a quarter of the median memory limit if less",
+    },
+    Setting {
+        name: "read_lease",
+        kind: Kind::Lease,
+        level: LEVEL_READS,
+        home: Home::Mode {
+            get: |mode| mode.read_lease_ms.map(u64::from),
+            change: |value| SplitSetting::ReadLease(value.map(|millis| millis as u16)),
+        },
+        help: "Let leaders serve reads alone, although one whose clock stops can then return stale data. The default is \
+               in each node's config file",
+    },
+    Setting {
+        name: MEMORY_LIMIT,
+        // No host has more, and a larger value could overflow sums.
+        kind: Kind::Size { min: MEMORY_LIMIT_MIN, max: 1 << 50 },
+        level: LEVEL_SHARED,
+        home: Home::MemoryLimit,
+        help: "The data that each node stores at most; needs no restart. The default is in each node's config file",
+    },
+];
+
+/// The list of settings for `--help`.
+pub(crate) fn help() -> &'static str {
+    static TEXT: LazyLock<String> = LazyLock::new(|| {
+        let entry = |it: &Setting| format!("\n    {}: {}\n        {}", it.name, it.kind.accepted(), it.help);
+        format!("SETTINGS:{}", ALL.iter().map(entry).collect::<String>())
+    });
+    &TEXT
+}
+
+/// Looks up a setting.
+///
+/// # Errors
+/// If there is none with this name.
+pub(crate) fn find(name: &str) -> Result<&'static Setting, Failure> {
+    let names = || ALL.iter().map(|setting| setting.name);
+    ALL.iter().find(|setting| setting.name == name).ok_or_else(|| {
+        Failure::usage(match name {
+            "durable" => "`durable` is set in each daemon's config file. Restart one node at a time with `durable = true`, \
+                          and run `haystackctl rolling-check --wait` before each"
+                .to_owned(),
+            "partitions" => "`partitions` applies only at bootstrap. To let this cluster split automatically, run \
+                             `haystackctl config set auto_split yes`"
+                .to_owned(),
+            _ => format!(
+                "unknown setting `{name}`{}\nThe settings are {}",
+                did_you_mean(name, names()),
+                Vec::from_iter(names()).join(", ")
+            ),
+        })
+    })
+}
+
+impl Setting {
+    /// # Errors
+    /// If the text is no value of this setting. The message says which are.
+    pub(crate) fn parse(&self, text: &str) -> Result<Value, Failure> {
+        self.kind.parse(text).ok_or_else(|| {
+            Failure::usage(format!("{}: invalid value `{text}`: use {}", self.name, self.kind.accepted()))
+        })
+    }
+
+    /// A text that [`Self::parse`] reads back exactly.
+    pub(crate) fn format(&self, value: Value) -> String {
+        self.kind.format(value)
+    }
+
+    /// The name and the value of its field in JSON (docs/reference/json.md).
+    pub(crate) fn to_json(&self, value: Value) -> (String, serde_json::Value) {
+        match self.kind {
+            Kind::Duration { .. } | Kind::Lease => (format!("{}_ms", self.name), value.into()),
+            Kind::Switch => (self.name.to_owned(), (value == Some(1)).into()),
+            Kind::Count { .. } | Kind::Size { .. } | Kind::Rate { .. } => (self.name.to_owned(), value.into()),
+        }
+    }
+
+    /// Its value in `records`, unless the cluster's release lacks it.
+    pub(crate) fn get(&self, records: &Records) -> Option<Value> {
+        match self.home {
+            Home::Map { get, .. } => Some(get(&records.map)),
+            Home::Mode { get, .. } => records.mode.as_ref().map(get),
+            Home::MemoryLimit => records.shared.map(|shared| shared.memory_limit),
+        }
+    }
+
+    /// Its value before anything has set it.
+    pub(crate) fn initial(&self) -> Value {
+        self.get(&Records { map: Settings::default(), mode: Some(ClusterMode::default()), shared: None }).flatten()
+    }
+}
+
+impl Records {
+    /// The settings that the cluster's release has, with their values.
+    pub(crate) fn values(&self) -> impl Iterator<Item = (&'static Setting, Value)> {
+        ALL.iter().filter_map(|setting| Some((setting, setting.get(self)?)))
+    }
+
+    /// One `name = value` line per setting.
+    pub(crate) fn to_text(&self) -> String {
+        self.values().map(|(setting, value)| format!("{} = {}\n", setting.name, setting.format(value))).collect()
+    }
+}
+
+/// Reads what [`Records::to_text`] has written.
+///
+/// # Errors
+/// The first invalid line.
+pub(crate) fn parse_lines(text: &str) -> Result<Vec<(&'static Setting, Value)>, Failure> {
+    let parse = |line: &str| {
+        let (name, value) = line.split_once('=').ok_or_else(|| Failure::usage("expected NAME = VALUE"))?;
+        let setting = find(name.trim())?;
+        Ok((setting, setting.parse(value.trim())?))
+    };
+    let lines = (1..).zip(text.lines()).filter(|(_, line)| !line.trim().is_empty());
+    lines.map(|(number, line)| parse(line).map_err(|it: Failure| it.prefixed(&format!("line {number}")))).collect()
+}

@@ -1,0 +1,82 @@
+//! The types of settings: their bounds, and how users spell their values.
+
+use std::time::Duration;
+
+use haystack_input::units::{self, format_millis, format_size};
+use haystack_wire::message::election::{LEASE_MAX, LEASE_MIN};
+
+/// The milliseconds of a lease that is simply turned on. It survives the loss of a heartbeat, and ends before an election does.
+const LEASE_ON: u64 = 400;
+
+#[derive(Clone, Copy)]
+pub(super) enum Kind {
+    /// A number from 1.
+    Count { max: u64 },
+    Switch,
+    /// Milliseconds, or `default`.
+    Duration { min_ms: u64 },
+    /// Bytes, or `default`. The minimum catches a forgotten unit.
+    Size { min: u64, max: u64 },
+    /// Bytes per second, or 0 for `unlimited`.
+    Rate { min: u64 },
+    /// Milliseconds, 0 for `off`, or `default`.
+    Lease,
+}
+
+impl Kind {
+    /// Returns `None` for an invalid text, and `Some(None)` for `default`.
+    pub(super) fn parse(self, text: &str) -> Option<Option<u64>> {
+        let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+        let number = match self {
+            Self::Duration { .. } | Self::Size { .. } | Self::Lease if text.eq_ignore_ascii_case("default") => {
+                return Some(None);
+            }
+            Self::Count { max } => text.parse().ok().filter(|count| (1..=max).contains(count)),
+            Self::Switch => units::boolean(text).ok().map(u64::from),
+            Self::Duration { min_ms } => units::seconds(text).ok().map(millis).filter(|ms| *ms >= min_ms),
+            Self::Size { min, max } => units::size(text).ok().filter(|bytes| (min..=max).contains(bytes)),
+            Self::Rate { .. } if text.eq_ignore_ascii_case("unlimited") => Some(0),
+            Self::Rate { min } => {
+                units::size(text.strip_suffix("/s").unwrap_or(text)).ok().filter(|bytes| *bytes >= min)
+            }
+            Self::Lease => match units::boolean(text) {
+                // Like any other number, `1` counts as milliseconds.
+                Ok(is_on) if text != "1" => Some(if is_on { LEASE_ON } else { 0 }),
+                _ => {
+                    let is_valid = |ms: &u64| *ms == 0 || (LEASE_MIN.into()..=LEASE_MAX.into()).contains(ms);
+                    units::duration(text, Duration::from_millis(1)).ok().map(millis).filter(is_valid)
+                }
+            },
+        };
+        number.map(Some)
+    }
+
+    pub(super) fn format(self, value: Option<u64>) -> String {
+        match (self, value) {
+            (_, None) => "default".to_owned(),
+            (Self::Count { .. }, Some(count)) => count.to_string(),
+            (Self::Switch, Some(0)) => "no".to_owned(),
+            (Self::Switch, Some(_)) => "yes".to_owned(),
+            (Self::Lease, Some(0)) => "off".to_owned(),
+            (Self::Duration { .. } | Self::Lease, Some(millis)) => format_millis(millis),
+            (Self::Size { .. }, Some(bytes)) => format_size(bytes),
+            (Self::Rate { .. }, Some(0)) => "unlimited".to_owned(),
+            (Self::Rate { .. }, Some(bytes)) => format!("{}/s", format_size(bytes)),
+        }
+    }
+
+    /// The valid values, for errors and help.
+    pub(super) fn accepted(self) -> String {
+        match self {
+            Self::Count { max } => format!("a number from 1 to {max}"),
+            Self::Switch => "`yes` or `no`".to_owned(),
+            Self::Duration { min_ms } => format!("a duration of at least {}, or `default`", format_millis(min_ms)),
+            Self::Size { min, max: u64::MAX } => format!("a size of at least {}, or `default`", format_size(min)),
+            Self::Size { min, max } => {
+                format!("a size from {} to {}, or `default`", format_size(min), format_size(max))
+            }
+            Self::Rate { min } => format!("a rate of at least {}/s, or `unlimited`", format_size(min)),
+            Self::Lease => format!("`on`, `off`, {LEASE_MIN}ms to {LEASE_MAX}ms, or `default`"),
+        }
+    }
+}

@@ -1,0 +1,90 @@
+use serde_json::json;
+
+use super::*;
+use crate::failure::Exit;
+
+fn initial_records() -> Records {
+    Records { map: Settings::default(), mode: Some(ClusterMode::default()), shared: Some(Summary::default()) }
+}
+
+fn shown(name: &str, text: &str) -> Result<String, String> {
+    let setting = find(name).unwrap();
+    setting.parse(text).map(|value| setting.format(value)).map_err(|failure| failure.message)
+}
+
+#[test]
+fn every_setting_is_stored_in_its_own_field_and_shown_as_it_was_set() {
+    let text = "min_replicas_for_writes = 2\nrepair_after = 90s\nmax_concurrent_repairs = 3\nsnapshot_rate = 10MiB/s\n\
+                pause_repairs = yes\nauto_split = yes\npartition_size = 3GiB\nread_lease = 300ms\nmemory_limit = 5GiB\n";
+    let mut records = initial_records();
+    for (setting, value) in parse_lines(text).unwrap() {
+        assert_ne!(value, setting.initial(), "{}", setting.name);
+        match setting.home {
+            Home::Map { set, .. } => set(&mut records.map, value),
+            Home::Mode { change, .. } => records.mode = records.mode.map(|mode| mode.with(change(value))),
+            Home::MemoryLimit => records.shared = Some(Summary { memory_limit: value, ..Summary::default() }),
+        }
+    }
+    assert_eq!(records.to_text(), text);
+    let initial = parse_lines(&initial_records().to_text()).unwrap();
+    assert!(initial.len() == ALL.len() && initial.iter().all(|(setting, value)| *value == setting.initial()));
+}
+
+#[test]
+fn a_lease_is_a_switch_or_a_duration() {
+    for (text, expected) in [("on", "400ms"), ("OFF", "off"), ("0", "off"), ("0.2s", "200ms"), ("1000", "1s")] {
+        assert_eq!(shown("read_lease", text).unwrap(), expected);
+    }
+}
+
+#[test]
+fn an_invalid_value_error_states_the_valid_values() {
+    for (name, texts, valid) in [
+        ("min_replicas_for_writes", &["0", "10", "default"][..], "from 1 to 9"),
+        ("max_concurrent_repairs", &["many"], "from 1 to 1025"),
+        ("repair_after", &["soon", "999ms"], "at least 1s, or `default`"),
+        ("snapshot_rate", &["fast", "50", "0", "1023KiB"], "at least 1MiB/s, or `unlimited`"),
+        ("pause_repairs", &["maybe"], "`yes`"),
+        ("partition_size", &["512"], "at least 1MiB"),
+        ("read_lease", &["1", "199ms", "1001", "70s", "soon", ""], "200ms to 1000ms"),
+        ("memory_limit", &["512", "1025TiB"], "from 1MiB to 1024TiB"),
+    ] {
+        for text in texts {
+            let message = shown(name, text).unwrap_err();
+            assert!(message.starts_with(name) && message.contains(valid), "{message}");
+        }
+    }
+}
+
+#[test]
+fn an_unknown_setting_error_suggests_a_name_and_lists_all() {
+    let failure = |name| find(name).err().unwrap();
+    for (name, meant) in [("repair_after_ms", "repair_after"), ("snapshotrate", "snapshot_rate")] {
+        let message = failure(name).message;
+        assert!(message.contains(&format!("Did you mean `{meant}`?")) && message.contains("pause_repairs"), "{message}");
+    }
+    assert!(failure("partitions").message.contains("config set auto_split yes"));
+    assert_eq!(failure("colour").exit, Exit::Usage);
+}
+
+#[test]
+fn settings_json_has_the_documented_shape() {
+    let fields: serde_json::Value = initial_records().values().map(|(it, value)| it.to_json(value)).collect();
+    assert_eq!(
+        fields,
+        json!({
+            "min_replicas_for_writes": 1, "repair_after_ms": null, "max_concurrent_repairs": 8,
+            "snapshot_rate": 0, "pause_repairs": false, "auto_split": false, "partition_size": null,
+            "read_lease_ms": null, "memory_limit": null
+        })
+    );
+}
+
+#[test]
+fn the_manual_has_a_row_for_every_setting() {
+    let page = include_str!("../../../../docs/reference/config.md");
+    let section = page.split("\n## ").find(|section| section.starts_with("Cluster settings")).unwrap();
+    for setting in &ALL {
+        assert!(section.contains(&format!("\n| `{}` |", setting.name)), "{}", setting.name);
+    }
+}
