@@ -7,6 +7,7 @@ pub mod hash;
 pub mod list;
 pub mod names;
 pub mod part;
+pub mod size;
 pub mod sorted_set;
 pub mod stream;
 

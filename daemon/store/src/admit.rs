@@ -9,6 +9,7 @@ mod large;
 use bytes::Bytes;
 use haystack_wire::codec::decode_whole;
 use haystack_wire::ids::{SessionId, Slot};
+use haystack_wire::layout::size::Size;
 use haystack_wire::message::client::{
     BorrowedChange, BorrowedExpect, BorrowedWrite, Command, Outcome, Refusal, VALUE_LIMIT,
 };
@@ -16,7 +17,7 @@ use haystack_wire::message::data::Kind;
 use haystack_wire::message::large::LargeCall;
 
 use crate::keyspace::Keyspace;
-use crate::limits::{Limits, RECORD_OVERHEAD, REPLY_OVERHEAD, SESSION_OVERHEAD};
+use crate::limits::{Limits, REPLY_OVERHEAD, SESSION_OVERHEAD};
 use crate::pending::{Admission, Pending};
 use crate::rows::is_as_expected;
 use crate::sessions::{Session, Sessions, Window, window};
@@ -271,8 +272,8 @@ impl Admitter<'_> {
     }
 }
 
-fn record_bytes(key: &[u8], value: &[u8]) -> u64 {
-    (key.len() + value.len()) as u64 + RECORD_OVERHEAD
+const fn record_bytes(key: &[u8], value: &[u8]) -> u64 {
+    Size::of_record(key.len(), value.len()).memory()
 }
 
 /// The bytes of a record's value that a cached reply can retain. An entry that would return a longer value fails.

@@ -1,12 +1,10 @@
 //! The limits of admission, and what each element counts towards them.
 
 use haystack_instrument::mutation::Mutations;
+pub use haystack_wire::layout::size::RECORD_OVERHEAD;
 use haystack_wire::message::client::KEY_LIMIT;
 use haystack_wire::message::large::SLICE_WORK_MAX;
 
-/// Memory charged per record beyond its key and value: header, padding, slot and inner nodes. A record of 116 bytes needs
-/// about half of this.
-pub const RECORD_OVERHEAD: u64 = 34;
 /// Memory per session without its replies: its entries in a hash map and an ordered set.
 pub const SESSION_OVERHEAD: u64 = 160;
 /// Memory per cached reply, excluding any value.

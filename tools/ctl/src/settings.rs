@@ -190,7 +190,9 @@ impl Setting {
         match self.kind {
             Kind::Duration { .. } | Kind::Lease => (format!("{}_ms", self.name), value.into()),
             Kind::Switch => (self.name.to_owned(), (value == Some(1)).into()),
-            Kind::Count { .. } | Kind::Size { .. } | Kind::Rate { .. } => (self.name.to_owned(), value.into()),
+            Kind::Count { .. } | Kind::Size { .. } | Kind::Rate { .. } => {
+                (self.name.to_owned(), value.into())
+            }
         }
     }
 
@@ -205,7 +207,8 @@ impl Setting {
 
     /// Its value before anything has set it.
     pub(crate) fn initial(&self) -> Value {
-        self.get(&Records { map: Settings::default(), mode: Some(ClusterMode::default()), shared: None }).flatten()
+        self.get(&Records { map: Settings::default(), mode: Some(ClusterMode::default()), shared: None })
+            .flatten()
     }
 }
 
@@ -217,7 +220,9 @@ impl Records {
 
     /// One `name = value` line per setting.
     pub(crate) fn to_text(&self) -> String {
-        self.values().map(|(setting, value)| format!("{} = {}\n", setting.name, setting.format(value))).collect()
+        self.values()
+            .map(|(setting, value)| format!("{} = {}\n", setting.name, setting.format(value)))
+            .collect()
     }
 }
 
@@ -232,5 +237,7 @@ pub(crate) fn parse_lines(text: &str) -> Result<Vec<(&'static Setting, Value)>, 
         Ok((setting, setting.parse(value.trim())?))
     };
     let lines = (1..).zip(text.lines()).filter(|(_, line)| !line.trim().is_empty());
-    lines.map(|(number, line)| parse(line).map_err(|it: Failure| it.prefixed(&format!("line {number}")))).collect()
+    lines
+        .map(|(number, line)| parse(line).map_err(|it: Failure| it.prefixed(&format!("line {number}"))))
+        .collect()
 }

@@ -7,6 +7,7 @@ use haystack_instrument::mutation::mutated;
 use haystack_wire::codec::{Encode as _, decode_whole};
 use haystack_wire::database::CLAIMS_PREFIX;
 use haystack_wire::ids::SessionId;
+use haystack_wire::layout::size::Size;
 use haystack_wire::message::client::{Refusal, VALUE_LIMIT};
 use haystack_wire::message::data::{
     Action, Call, Change, Expiry, KEYS_MAX, OPERATIONS_MAX, Op, Remote, Response, TRANSACTION_BYTES_MAX,
@@ -20,7 +21,7 @@ use haystack_wire::slot::slot_of;
 use super::edits::{added_by, claim_overhead, move_sources};
 use super::{Admitted, Admitter, Request, cached_len, record_bytes};
 use crate::keyspace::{Remotes, local_keys, remotes};
-use crate::limits::{RECORD_OVERHEAD, REPLY_OVERHEAD};
+use crate::limits::REPLY_OVERHEAD;
 use crate::pending::{Admission, Pending};
 use crate::sessions::{Window, window};
 
@@ -50,7 +51,7 @@ const NUMBER: &[u8; 20] = b"-9223372036854775808";
 
 /// Bytes of the rows that give a key a deadline, or a lock.
 const fn row_bytes(key: &[u8]) -> u64 {
-    2 * (key.len() as u64 + 8 + RECORD_OVERHEAD)
+    Size::of_expiry(key.len()).memory()
 }
 
 impl Admitter<'_> {

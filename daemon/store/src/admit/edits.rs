@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use haystack_wire::codec::VARINT_MAX;
+use haystack_wire::layout::size::Size;
 use haystack_wire::message::client::{Refusal, VALUE_LIMIT};
 use haystack_wire::message::data::{Action, Op, TRANSACTION_BYTES_MAX, Transaction};
 use haystack_wire::message::patch::{PATCHED_BYTES_MAX, Patch};
@@ -10,12 +12,10 @@ use haystack_wire::message::rows::{Base, EDITED_ROWS_MAX, Edit, ROW_BYTES_MAX, R
 use haystack_wire::slot::slot_of;
 
 use super::{Admitter, bytes_of, record_bytes};
-use crate::layout::ROW_PREFIX_MAX;
-use crate::limits::RECORD_OVERHEAD;
 use crate::tables::Table;
 
-/// The memory of a row apart from its subkey and value.
-const ROW_OVERHEAD: u64 = ROW_PREFIX_MAX as u64 + RECORD_OVERHEAD;
+/// The most memory of a row apart from its subkey and value.
+const ROW_OVERHEAD: u64 = Size::of_row(VARINT_MAX / 2, 0, 0).memory();
 /// The most bytes in a stored head apart from its metadata.
 const HEAD_BYTES: u64 = 35;
 

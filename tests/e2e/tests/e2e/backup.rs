@@ -13,8 +13,9 @@ use std::thread;
 use std::time::Duration;
 
 use haystack_client::{AdminReply, AdminTarget, Connection, Error, GroupId, Maintenance, Options, Refusal};
-use haystack_e2e::{Cluster, feed, is_whole, json, text};
+use haystack_e2e::{Cluster, binary, ctl_command, feed, is_whole, json, text};
 use haystack_wire::ids::HistoryId;
+use haystack_wire::keys::Rights;
 use tempfile::TempDir;
 
 /// The value size that makes each record of [`fill`] count 1 KiB towards the memory limit, given its 8-byte key and 34
@@ -81,6 +82,19 @@ fn begin_restore(cluster: &Cluster, file: &str) -> Connection {
     connection
 }
 
+/// Leaves a restore unfinished after some of its keys. The real command gets as far as it can without the right to write.
+pub(crate) fn restore_in_part(cluster: &Cluster, file: &str, keys: impl Iterator<Item = String>) {
+    let key = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&key, cluster.client_key(Rights { write: false, ..Rights::ALL })).unwrap();
+    let mut restore =
+        ctl_command(&cluster.addresses().join(","), &["restore", file, "--timeout=120", "--key-file"]);
+    assert_fails(&restore.arg(key.path()).output().unwrap(), 4, &[file, "NOT complete", "again to resume"]);
+    let mut connection = begin_restore(cluster, file);
+    for key in keys {
+        connection.put(key, "of the first run").unwrap();
+    }
+}
+
 #[test]
 fn a_backup_under_load_restores_into_five_nodes_with_every_acknowledged_write() {
     let mut source = Cluster::found(3, &["--partitions=2"]);
@@ -142,19 +156,18 @@ fn an_unfinished_restore_blocks_clients_survives_crashes_and_resumes() {
     let expected = contents(&source);
     drop(source);
 
-    // The records alone just fit the memory limit, so the restore begins, and fails near its end.
     let config = path(&dir, "haystackd.toml");
-    fs::write(&config, "memory_limit = '2MiB'").unwrap();
-    let mut target = Cluster::durable(3, &["--partitions=4", "--config", &config]);
+    fs::write(&config, "durable = true").unwrap();
+    let mut target =
+        Cluster::bootstrap_keyed(binary("haystackd"), 3, &["--partitions=4", "--config", &config]);
     let restore = ["restore", &file, "--timeout", "60"];
     assert_fails(&target.ctl(&["backup", &file]), 2, &[&file, "another cluster", "--force"]);
     assert_fails(&target.ctl(&["backup", &config]), 2, &[&config, "not a readable backup", "--force"]);
     let link = path(&dir, "link");
     std::os::unix::fs::symlink(path(&dir, "unmounted"), &link).unwrap();
     assert_fails(&target.ctl(&["backup", &link]), 2, &[&link, "symbolic link"]);
-    assert_fails(&target.ctl(&restore), 4, &[&file, "NOT complete", "memory limit", "again to resume"]);
+    restore_in_part(&target, &file, expected.keys().take(100).cloned());
     target.kill_all();
-    fs::write(&config, "memory_limit = '64MiB'").unwrap();
     for name in ["n1", "n2", "n3"] {
         target.start(name);
     }

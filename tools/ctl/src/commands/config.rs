@@ -87,7 +87,10 @@ fn newest(connection: &mut Connection, context: &Context) -> Result<(Records, Vi
     view.founded()?;
     connection.set_timeout(context.timeout);
     let map = ask::settings(connection, view.admin_target()).map_err(|denial| denial.failure(context))?;
-    Ok((Records { map, mode: newest_mode(connection, &view), shared: Summary::from_status(&view.base) }, view))
+    Ok((
+        Records { map, mode: newest_mode(connection, &view), shared: Summary::from_status(&view.base) },
+        view,
+    ))
 }
 
 /// Reads the mode from the coordinator if possible, since other nodes learn of a change slightly later.
@@ -142,16 +145,25 @@ fn change_map(
 }
 
 /// Sets the limit of all nodes, and describes the effect.
-fn set_memory_limit(connection: Connection, view: &View, limit: Value, context: &Context) -> Result<String, Failure> {
+fn set_memory_limit(
+    connection: Connection,
+    view: &View,
+    limit: Value,
+    context: &Context,
+) -> Result<String, Failure> {
     // A limit that a node exceeds already would stop writes, and cause automatic splits, which cannot be undone. Raising
     // the limit is always allowed.
-    let is_too_low = |usage: &MemoryUsage| limit.is_some_and(|limit| limit <= usage.used && limit < usage.limit);
+    let is_too_low =
+        |usage: &MemoryUsage| limit.is_some_and(|limit| limit <= usage.used && limit < usage.limit);
     for node in &view.nodes {
         let usage = node.node.and_then(|id| MemoryUsage::from_status(&view.base, id));
         if let Some(MemoryUsage { used, .. }) = usage.filter(is_too_low) {
             let used = units::about(used);
             let remedy = "choose a higher limit, or delete keys first";
-            return Err(Failure::new(Exit::Refused, format!("refused: {} already stores {used}: {remedy}", node.name)));
+            return Err(Failure::new(
+                Exit::Refused,
+                format!("refused: {} already stores {used}: {remedy}", node.name),
+            ));
         }
     }
     let mut editor = Editor::over(connection, view, context)?;
@@ -159,7 +171,9 @@ fn set_memory_limit(connection: Connection, view: &View, limit: Value, context: 
     editor.confirm(CATCHES_UP);
     let effect = match limit {
         None => "each node follows its own config file",
-        Some(_) => "it applies to every node. `haystackctl status` warns if a host has too little memory for it",
+        Some(_) => {
+            "it applies to every node. `haystackctl status` warns if a host has too little memory for it"
+        }
     };
     Ok(effect.to_owned())
 }

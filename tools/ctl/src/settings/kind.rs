@@ -11,14 +11,23 @@ const LEASE_ON: u64 = 400;
 #[derive(Clone, Copy)]
 pub(super) enum Kind {
     /// A number from 1.
-    Count { max: u64 },
+    Count {
+        max: u64,
+    },
     Switch,
     /// Milliseconds, or `default`.
-    Duration { min_ms: u64 },
+    Duration {
+        min_ms: u64,
+    },
     /// Bytes, or `default`. The minimum catches a forgotten unit.
-    Size { min: u64, max: u64 },
+    Size {
+        min: u64,
+        max: u64,
+    },
     /// Bytes per second, or 0 for `unlimited`.
-    Rate { min: u64 },
+    Rate {
+        min: u64,
+    },
     /// Milliseconds, 0 for `off`, or `default`.
     Lease,
 }
@@ -28,7 +37,9 @@ impl Kind {
     pub(super) fn parse(self, text: &str) -> Option<Option<u64>> {
         let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         let number = match self {
-            Self::Duration { .. } | Self::Size { .. } | Self::Lease if text.eq_ignore_ascii_case("default") => {
+            Self::Duration { .. } | Self::Size { .. } | Self::Lease
+                if text.eq_ignore_ascii_case("default") =>
+            {
                 return Some(None);
             }
             Self::Count { max } => text.parse().ok().filter(|count| (1..=max).contains(count)),
@@ -70,8 +81,12 @@ impl Kind {
         match self {
             Self::Count { max } => format!("a number from 1 to {max}"),
             Self::Switch => "`yes` or `no`".to_owned(),
-            Self::Duration { min_ms } => format!("a duration of at least {}, or `default`", format_millis(min_ms)),
-            Self::Size { min, max: u64::MAX } => format!("a size of at least {}, or `default`", format_size(min)),
+            Self::Duration { min_ms } => {
+                format!("a duration of at least {}, or `default`", format_millis(min_ms))
+            }
+            Self::Size { min, max: u64::MAX } => {
+                format!("a size of at least {}, or `default`", format_size(min))
+            }
             Self::Size { min, max } => {
                 format!("a size from {} to {}, or `default`", format_size(min), format_size(max))
             }

@@ -32,7 +32,8 @@ fn every_setting_is_stored_in_its_own_field_and_shown_as_it_was_set() {
 
 #[test]
 fn a_lease_is_a_switch_or_a_duration() {
-    for (text, expected) in [("on", "400ms"), ("OFF", "off"), ("0", "off"), ("0.2s", "200ms"), ("1000", "1s")] {
+    for (text, expected) in [("on", "400ms"), ("OFF", "off"), ("0", "off"), ("0.2s", "200ms"), ("1000", "1s")]
+    {
         assert_eq!(shown("read_lease", text).unwrap(), expected);
     }
 }
@@ -61,7 +62,10 @@ fn an_unknown_setting_error_suggests_a_name_and_lists_all() {
     let failure = |name| find(name).err().unwrap();
     for (name, meant) in [("repair_after_ms", "repair_after"), ("snapshotrate", "snapshot_rate")] {
         let message = failure(name).message;
-        assert!(message.contains(&format!("Did you mean `{meant}`?")) && message.contains("pause_repairs"), "{message}");
+        assert!(
+            message.contains(&format!("Did you mean `{meant}`?")) && message.contains("pause_repairs"),
+            "{message}"
+        );
     }
     assert!(failure("partitions").message.contains("config set auto_split yes"));
     assert_eq!(failure("colour").exit, Exit::Usage);

@@ -6,10 +6,11 @@ use std::io::Write as _;
 use haystack_client::{BlockingClient, LockOptions, Op, Txn};
 use haystack_e2e::{binary, ctl_command, poll};
 use haystack_wire::keys::Rights;
-use serde_json::Value;
+use serde_json::{Value, json};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::*;
+use crate::backup::restore_in_part;
 
 pub(super) fn backup(cluster: &Cluster) -> Vec<u8> {
     let output = command(cluster, "backup -").output().unwrap();
@@ -208,10 +209,45 @@ fn resuming_with_drop_expired_removes_the_keys_that_the_first_run_revived() {
     let login = |n| format!("{{\"key\":\"app/{n:04}\",\"value\":\"{n:0982}\",\"ttl_ms\":3600000}}\n");
     run(source, "load -", (0..2048).map(login).collect::<String>(), 0);
     let file = &redated(&backup(source), -2);
-    // The records alone just fit the memory limit, so the restore begins, and fails near its end.
-    let target = &Cluster::found(1, &["--partitions=2", "--memory-limit=2MiB"]);
-    restore(target, "", file, 4);
+    let target = &Cluster::bootstrap_keyed(binary("haystackd"), 1, &["--partitions=2"]);
+    let copy = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&copy, file).unwrap();
+    restore_in_part(target, copy.path().to_str().unwrap(), (0..100).map(|n| format!("app/{n:04}")));
     assert!(restore(target, "--tokens-above 90000000000000000", file, 2).1.contains("lower --tokens-above"));
     assert_eq!(counts(&restore(target, "--drop-expired", file, 0).0, ["restored", "dropped"]), [0, 2048]);
     assert_eq!(keys(target), 0);
+}
+
+#[test]
+fn a_restore_is_refused_before_it_writes_unless_the_keys_of_every_shape_fit() {
+    let elements = |count| Vec::from_iter((0..count).map(|n: u32| n.to_string()));
+    let scored = |count| Vec::from_iter((0..count).map(|n: u32| json!([n.to_string(), n])));
+    let shapes = [
+        (7000, json!({ "value": "v".repeat(60), "ttl_ms": 86_400_000 })),
+        (2500, json!({ "type": "set", "elements": elements(10), "ttl_ms": 86_400_000 })),
+        (2000, json!({ "type": "zset", "elements": scored(10) })),
+        (9, json!({ "type": "list", "elements": elements(5000) })),
+    ];
+    for (count, mut line) in shapes {
+        let source = &Cluster::found(1, &["--partitions=1"]);
+        let keyed = |n| {
+            line["key"] = format!("app/{n:032}").into();
+            format!("{line}\n")
+        };
+        run(source, "load -", (0..count).map(keyed).collect::<String>(), 0);
+        let file = &backup(source);
+        let used = source.ask(&["status"])["nodes"][0]["memory"]["used_bytes"].as_u64().unwrap();
+        let target = &Cluster::found(1, &["--partitions=1"]);
+        // The lowest limit that the check accepts must suffice, and add only room for the writes in flight.
+        let mut limits = (96..=124).step_by(2).map(|percent| used * percent / 100);
+        let accepted = limits.find_map(|limit| {
+            ok(target, &format!("config set memory_limit {limit}"));
+            let output = feed(&mut command(target, "restore -"), file);
+            let is_refused =
+                output.status.code() == Some(3) && text(&output.stderr).contains("`memory_limit`");
+            (!is_refused).then_some(output)
+        });
+        checked(&accepted.unwrap_or_else(|| panic!("always refused: {line}")), 0);
+        assert_eq!(keys(target), count);
+    }
 }

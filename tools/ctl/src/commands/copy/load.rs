@@ -30,7 +30,7 @@ use crate::failure::{Exit, Failure};
 use crate::{output, signals};
 pub(super) use batch::{Batch, Content, Line};
 use detect::Parser;
-pub(super) use engine::{Engine, Watcher};
+pub(super) use engine::{Engine, FLIGHTS, Watcher};
 pub(super) use pipe::ConnectionPipe;
 use progress::Progress;
 use renumber::Renumbering;

@@ -23,7 +23,7 @@ use collections::Collections;
 
 /// The maximum number of lines in flight, equal to the client's limit. This is eight times the number of writes that
 /// eight partitions accept at once, so lines waiting for one partition's new leader rarely stall the others.
-const FLIGHTS: usize = 4096;
+pub(crate) const FLIGHTS: usize = 4096;
 /// The maximum bytes of keys and values in flight: half of the client's limit.
 const FLIGHT_BYTES: usize = 32 * 1024 * 1024;
 /// The maximum number of replies to handle before submitting more lines.

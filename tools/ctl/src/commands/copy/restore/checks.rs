@@ -2,26 +2,27 @@
 
 use haystack_client::{SlotRange, Status};
 use haystack_elements::{Element, elements_of};
+use haystack_wire::codec::VARINT_MAX;
 use haystack_wire::database::Database;
+use haystack_wire::layout::part::Part;
+use haystack_wire::layout::size::Size;
 use haystack_wire::message::client::VALUE_LIMIT;
 use haystack_wire::message::data::LEVEL_3_TTL_MAX_MS;
 use haystack_wire::message::memory::MemoryUsage;
-use haystack_wire::message::rows::ROW_BYTES_MAX;
+use haystack_wire::message::rows::{Head, ROW_BYTES_MAX};
 use haystack_wire::slot::{SLOTS, slot_of};
 
-use crate::commands::copy::archive::Totals;
 use crate::commands::copy::collections::claims::holds_claims;
 use crate::commands::copy::lines::Record;
+use crate::commands::copy::load::FLIGHTS;
 use crate::commands::status::{View, counter};
 use crate::failure::Failure;
 use crate::{output, units};
 
-/// The bytes charged to the memory limit for each record, in addition to its key and value. See
-/// `docs/reference/limits.md`.
-const RECORD_OVERHEAD: u64 = 34;
-
-/// The fewest bytes by which a replica prefixes the subkey of a row.
-const ROW_PREFIX_BYTES: usize = 3;
+/// The memory that a write takes until its reply is acknowledged.
+const REPLY_BYTES: u64 = 80;
+/// The most by which a leader overestimates the writes in flight.
+const ESTIMATE_BYTES_MAX: u64 = 4 << 20;
 
 /// A row may have this many bytes beyond two values.
 const ROW_FRAMING_BYTES: u64 = (ROW_BYTES_MAX - 2 * VALUE_LIMIT) as u64;
@@ -48,8 +49,10 @@ impl Longest {
 
 /// The sizes of a backup's records.
 pub(super) struct Sizes {
-    /// For each slot, the records that a replica would store, including heads and rows.
-    slots: Vec<Totals>,
+    /// For each slot, the records that a replica would store, including heads, rows and deadlines.
+    slots: Vec<Size>,
+    /// The number of collections so far. No partition gives one a higher number.
+    collections: u64,
     /// The length and key of the longest value.
     longest: Longest,
     /// The same for rows, which may hold several values.
@@ -66,7 +69,8 @@ pub(super) struct Sizes {
 impl Sizes {
     pub(super) fn new() -> Self {
         Self {
-            slots: vec![Totals::default(); SLOTS.into()],
+            slots: vec![Size::default(); SLOTS.into()],
+            collections: 0,
             longest: Longest::default(),
             longest_row: Longest::default(),
             expiring: 0,
@@ -78,21 +82,22 @@ impl Sizes {
 
     pub(super) fn add(&mut self, record @ Record { key, value, ttl_ms, part, .. }: &Record) {
         let slot = &mut self.slots[usize::from(slot_of(key).0)];
-        let mut store = |bytes: usize| {
-            slot.records += 1;
-            slot.bytes += bytes as u64;
-        };
+        self.collections += u64::from(part.as_ref().is_some_and(|part| part.offset == 0));
         if record.is_last() {
             self.expiring += u64::from(ttl_ms.is_some());
             self.long_lived += u64::from(*ttl_ms > Some(LEVEL_3_TTL_MAX_MS));
             self.is_typed |= part.is_some() || Database::split(key).0.number() > 0;
-            store(key.len() + value.len());
-            part.iter().for_each(|part| store(key.len() + part.metadata.len()));
+            *slot += part.as_ref().map_or(Size::of_record(key.len(), value.len()), |part| {
+                Size::of_collection(key.len(), self.collections, &head_of(part))
+            });
+            if ttl_ms.is_some() {
+                *slot += Size::of_expiry(key.len());
+            }
         }
         self.has_groups |= part.as_ref().is_some_and(|part| part.has_groups());
         for row in part.iter().flat_map(|part| part.stored_rows()) {
             let bytes = row.value.map_or(0, |value| value.len());
-            store(ROW_PREFIX_BYTES + row.subkey.len() + bytes);
+            *slot += Size::of_row(self.collections, row.subkey.len(), bytes);
             self.longest_row.add(bytes, key);
         }
         // A claim is longer than the element that it holds, so only the limit on rows applies to it.
@@ -106,7 +111,12 @@ impl Sizes {
     pub(super) fn memory(&self, slots: SlotRange) -> impl Iterator<Item = u64> + Clone {
         let slots =
             self.slots.get(usize::from(slots.first.0)..=usize::from(slots.last.0)).unwrap_or_default();
-        slots.iter().map(|slot| slot.bytes + slot.records * RECORD_OVERHEAD)
+        slots.iter().map(|slot| slot.memory())
+    }
+
+    /// The further memory that a node needs while it takes a share of this size.
+    pub(super) fn overhead(&self, share: u64) -> u64 {
+        total(&self.slots).records.min(FLIGHTS as u64) * REPLY_BYTES + ESTIMATE_BYTES_MAX.min(share / 100)
     }
 
     /// How much of the backup fits on the disk of the daemon that sent `status`, in the unit of [`Self::memory`]. `None` if
@@ -114,9 +124,9 @@ impl Sizes {
     pub(super) fn disk_room(&self, status: &Status) -> Option<u64> {
         let needed = counter(status, "storage.needed_bytes").unwrap_or(0);
         let free = counter(status, "storage.free_bytes")?.saturating_sub(needed);
-        let bytes: u64 = self.slots.iter().map(|slot| slot.bytes).sum();
-        let overhead: u64 = self.slots.iter().map(|slot| slot.records * RECORD_OVERHEAD).sum();
-        (free < bytes).then(|| (u128::from(free) * u128::from(bytes + overhead) / u128::from(bytes)) as u64)
+        let all = total(&self.slots);
+        (free < all.bytes)
+            .then(|| (u128::from(free) * u128::from(all.memory()) / u128::from(all.bytes)) as u64)
     }
 
     /// Returns the reason if the daemon that sent `status` would refuse the longest value.
@@ -147,18 +157,19 @@ impl Sizes {
             .filter_map(|group| group.slots)
             .filter_map(|slots| self.slots.get(usize::from(slots.first.0)..=usize::from(slots.last.0)))
             .flatten();
-        let (records, bytes) = slots.fold((0, 0), |sum, slot| (sum.0 + slot.records, sum.1 + slot.bytes));
-        let memory = bytes + records * RECORD_OVERHEAD;
+        let share = total(slots);
+        let memory = share.memory() + self.overhead(share.memory());
         if let Some(usage) =
             MemoryUsage::from_status(status, status.node).filter(|usage| memory > usage.limit)
         {
             return Some(format!(
-                "{name} would hold {}, and its memory limit is {}. Raise `memory_limit`, or add nodes",
+                "{name} needs {}, and its memory limit is {}. Add nodes, or raise `memory_limit` with \
+                 `haystackctl config set memory_limit SIZE`",
                 units::about(memory),
                 units::about(usage.limit)
             ));
         }
-        let disk = bytes + counter(status, "storage.needed_bytes").unwrap_or(0);
+        let disk = share.bytes + counter(status, "storage.needed_bytes").unwrap_or(0);
         let free = counter(status, "storage.free_bytes").filter(|free| !resumed && disk > *free)?;
         Some(format!(
             "{name} needs at least {} of disk space, and has {}. Free some in its `state_dir`, or add nodes",
@@ -166,6 +177,18 @@ impl Sizes {
             units::about(free)
         ))
     }
+}
+
+fn total<'a>(slots: impl IntoIterator<Item = &'a Size>) -> Size {
+    slots.into_iter().fold(Size::default(), |sum, slot| sum + *slot)
+}
+
+/// A head that is no shorter than that of the collection which this part completes.
+fn head_of(part: &Part) -> Head {
+    // A collection has at most two rows for each of a part's.
+    let (rows, bytes) =
+        if part.is_whole() { (part.end(), 2 * part.bytes() as u64) } else { (VARINT_MAX, VARINT_MAX) };
+    Head { kind: part.kind, metadata: part.metadata.clone(), names: rows, order: rows, bytes }
 }
 
 #[cfg(test)]
@@ -190,15 +213,15 @@ mod tests {
         };
         let view = view_of([status_of(1)]);
         let misfit = |status| sizes.misfit(&view, &status, false).unwrap_or_default();
-        assert_eq!(misfit(status(63, 10_000, 6600)), "");
-        assert!(misfit(status(62, 10_000, 6600)).contains("`k00` has 63 bytes, and n1 allows 62"));
-        assert!(misfit(status(63, 9_999, 6600)).contains("`memory_limit`"));
-        assert!(misfit(status(63, 10_000, 6599)).contains("disk space"));
-        assert_eq!(sizes.misfit(&view, &status(63, 10_000, 0), true), None);
+        assert_eq!(misfit(status(63, 18_100, 6600)), "");
+        assert!(misfit(status(62, 18_100, 6600)).contains("`k00` has 63 bytes, and n1 allows 62"));
+        assert!(misfit(status(63, 18_099, 6600)).contains("`memory_limit`"));
+        assert!(misfit(status(63, 18_100, 6599)).contains("disk space"));
+        assert_eq!(sizes.misfit(&view, &status(63, 18_100, 0), true), None);
 
         let mut half = status_of(1);
         half.groups[2].replicas.remove(0);
-        assert_eq!(sizes.misfit(&view_of([half]), &status(63, 7_000, 6600), false), None);
+        assert_eq!(sizes.misfit(&view_of([half]), &status(63, 15_000, 6600), false), None);
     }
 
     #[test]

@@ -63,7 +63,7 @@ impl Splits {
         // Splits cannot be undone, so make none for a backup that would still be refused. Empty partitions are spread by
         // count, which gives the smallest node an equal share.
         let share = (total * degree.min(nodes) / nodes).max(all.max()?);
-        let spare = smallest.checked_sub(share)?;
+        let spare = smallest.checked_sub(share + sizes.overhead(share))?;
         let spreads = nodes > degree;
         let must_spread =
             spreads && statuses.iter().any(|status| sizes.misfit(view, status, false).is_some());
