@@ -196,14 +196,24 @@ impl Run<'_> {
         let mut command = Command::new(program);
         command.args(arguments.iter().map(fill)).stdin(Stdio::null()).stdout(io::stderr());
         let problem = match command.status() {
+            // The program has still run, since one copy is better than none.
+            Ok(status) if status.success() && self.settings.overwrites_copies() => {
+                return Err(Failure::usage(format!(
+                    "{} is intact, but each copy by `{program}` replaces the previous one. Add {{name}} to the \
+                     destination of `copy` in {}",
+                    path.display(),
+                    self.asked.file.display()
+                )));
+            }
             Ok(status) if status.success() => return Ok(()),
             Ok(status) => status.to_string(),
             Err(error) => error.to_string(),
         };
         Err(Failure::usage(format!(
-            "{} is intact, but `{program}` did not copy it: {problem}. Check `copy` in {}; the next run tries again",
+            "{} is intact, but `{program}` did not copy it: {problem}. Check `copy` in {}; {}",
             path.display(),
-            self.asked.file.display()
+            self.asked.file.display(),
+            if self.asked.force { "then repeat this command" } else { "the next run tries again" }
         )))
     }
 }

@@ -11,14 +11,28 @@ const MINUTE_MS: u64 = 60_000;
 const HOUR_MS: u64 = 60 * MINUTE_MS;
 const DAY_MS: u64 = 24 * HOUR_MS;
 
-#[derive(Deserialize)]
-#[serde(default, deny_unknown_fields)]
+/// Programs whose destination is the copy itself, and not a directory in which the copy gets the backup's name.
+const NEED_A_NAME: [&str; 3] = ["aws", "rclone", "tar"];
+
 pub(super) struct Settings {
-    every: String,
-    at: String,
+    /// `None` if backups are off.
+    every_ms: Option<u64>,
+    /// The time of day.
+    at_ms: u64,
     pub(super) dir: PathBuf,
     pub(super) keep: usize,
     pub(super) copy: Vec<String>,
+}
+
+/// The file as it is written. Numbers and times may have quotes or not.
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct Written {
+    every: Option<toml::Value>,
+    at: Option<toml::Value>,
+    dir: Option<PathBuf>,
+    keep: Option<toml::Value>,
+    copy: Vec<String>,
 }
 
 /// The time in which the cluster takes one backup.
@@ -26,18 +40,6 @@ pub(super) struct Settings {
 pub(super) struct Period {
     pub(super) start_ms: u64,
     pub(super) length_ms: u64,
-}
-
-impl Default for Settings {
-    fn default() -> Self {
-        Self {
-            every: "1d".to_owned(),
-            at: "03:00".to_owned(),
-            dir: "/var/backups/haystack".into(),
-            keep: 7,
-            copy: Vec::new(),
-        }
-    }
 }
 
 impl Settings {
@@ -54,43 +56,82 @@ impl Settings {
         if text.parse::<toml::Table>().is_ok_and(|table| table.get("copy").is_some_and(|it| !it.is_array())) {
             return Err(copy_form.to_owned());
         }
-        let settings: Self = toml::from_str(text).map_err(|error| {
+        let Written { every, at, dir, keep, copy } = toml::from_str(text).map_err(|error| {
             let line = haystack_input::text::line_of(text, error.span().map_or(0, |span| span.start));
             format!("line {line}: {}", error.message())
         })?;
-        let problem = if settings.every != "never" && settings.length_ms().is_none() {
-            "`every` must be from 1h to 30d, or \"never\""
-        } else if settings.offset_ms().is_none() {
-            "`at` must be a time of day in UTC, such as \"03:00\""
-        } else if !settings.dir.is_absolute() {
-            "`dir` must be an absolute path"
-        } else if settings.keep == 0 {
-            "`keep` must be at least 1"
-        } else if !settings.copy.is_empty() && !settings.copy[1..].iter().any(|word| word.contains("{path}"))
-        {
-            copy_form
-        } else {
-            return Ok(settings);
+        if !copy.is_empty() && !copy[1..].iter().any(|word| word.contains("{path}")) {
+            return Err(copy_form.to_owned());
+        }
+        let every_ms = match &*spelling(every, "1d") {
+            "never" | "off" | "false" => None,
+            text => Some(interval_ms(text).ok_or(
+                "`every` must be from \"1h\" to \"30d\", \"hourly\", \"daily\", \"weekly\" or \"never\"",
+            )?),
         };
-        Err(problem.to_owned())
-    }
-
-    fn length_ms(&self) -> Option<u64> {
-        let length = u64::try_from(units::seconds(&self.every).ok()?.as_millis()).ok()?;
-        (HOUR_MS..=30 * DAY_MS).contains(&length).then_some(length)
-    }
-
-    fn offset_ms(&self) -> Option<u64> {
-        let (hours, minutes) = self.at.split_once(':')?;
-        let below = |text: &str, limit: u64| text.parse::<u64>().ok().filter(|number| *number < limit);
-        Some(below(hours, 24)? * HOUR_MS + below(minutes, 60)? * MINUTE_MS)
+        let at_ms = time_of_day_ms(&spelling(at, "03:00"));
+        let dir = dir.unwrap_or_else(|| "/var/backups/haystack".into());
+        let keep = spelling(keep, "7").parse().ok().filter(|count| *count > 0);
+        Ok(Self {
+            every_ms,
+            at_ms: at_ms.ok_or("`at` must be a time of day in UTC, such as \"03:00\"")?,
+            dir: Some(dir).filter(|dir| dir.is_absolute()).ok_or("`dir` must be an absolute path")?,
+            keep: keep.ok_or("`keep` must be a number of backups, at least 1")?,
+            copy,
+        })
     }
 
     /// The period that contains `now`, unless backups are off.
     pub(super) fn period(&self, now: u64) -> Option<Period> {
-        let length_ms = self.length_ms()?;
-        Some(Period { start_ms: now - now.saturating_sub(self.offset_ms()?) % length_ms, length_ms })
+        let length_ms = self.every_ms?;
+        Some(Period { start_ms: now - now.saturating_sub(self.at_ms) % length_ms, length_ms })
     }
+
+    /// Whether `copy` would write each backup over the previous one. This knows only common programs.
+    pub(super) fn overwrites_copies(&self) -> bool {
+        // A shell can compute a name, or pipe an archive to a program that does.
+        let may_vary = |word: &String| word.contains("{name}") || word.contains(['$', '`', '|']);
+        let words = Vec::from_iter(self.copy.iter().flat_map(|word| word.split_whitespace()));
+        let command = match &words[..] {
+            [shell, "-c", script @ ..] if shell.ends_with("sh") => script,
+            all => all,
+        };
+        let program = command.first().and_then(|path| path.rsplit('/').next()).unwrap_or_default();
+        // With a trailing slash, rsync copies a directory's contents.
+        let drops_name = NEED_A_NAME.contains(&program) || program == "rsync" && command.contains(&"{path}/");
+        drops_name && !self.copy.iter().any(may_vary)
+    }
+}
+
+/// A value in lower case, without its quotes.
+fn spelling(value: Option<toml::Value>, default: &str) -> String {
+    match value {
+        None => default.to_owned(),
+        Some(toml::Value::String(text)) => text.trim().to_ascii_lowercase(),
+        Some(toml::Value::Integer(number)) => number.to_string(),
+        Some(toml::Value::Boolean(choice)) => choice.to_string(),
+        Some(toml::Value::Datetime(time)) => time.to_string(),
+        Some(other) => other.type_str().to_owned(),
+    }
+}
+
+fn interval_ms(text: &str) -> Option<u64> {
+    let millis = match text {
+        "hourly" => HOUR_MS,
+        "daily" | "nightly" => DAY_MS,
+        "weekly" => 7 * DAY_MS,
+        _ => units::seconds(text).ok()?.as_millis().try_into().ok()?,
+    };
+    (HOUR_MS..=30 * DAY_MS).contains(&millis).then_some(millis)
+}
+
+/// Parses `3:00`, `03:00:00` or `03:00 utc`.
+fn time_of_day_ms(text: &str) -> Option<u64> {
+    let time = text.strip_suffix("utc").or_else(|| text.strip_suffix('z')).unwrap_or(text).trim_end();
+    let (hours, rest) = time.split_once(':')?;
+    let (minutes, seconds) = rest.split_once(':').unwrap_or((rest, "0"));
+    let below = |text: &str, limit: u64| text.parse::<u64>().ok().filter(|number| *number < limit);
+    Some(below(hours, 24)? * HOUR_MS + below(minutes, 60)? * MINUTE_MS + below(seconds, 60)? * 1000)
 }
 
 impl Period {
@@ -120,12 +161,47 @@ mod tests {
     }
 
     #[test]
+    fn common_spellings_mean_the_defaults() {
+        let meaning = |text| Settings::parse(text).map(|it| (it.every_ms, it.at_ms, it.keep));
+        for text in [
+            "every = 'daily'",
+            "every = '24h'",
+            "every = ' Daily '",
+            "at = '03:00:00'",
+            "at = 03:00:00",
+            "at = '3:00 UTC'",
+            "keep = '7'",
+        ] {
+            assert_eq!(meaning(text), Ok((Some(DAY_MS), 3 * HOUR_MS, 7)), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_copy_that_replaces_the_previous_one_is_recognized() {
+        let overwrites =
+            |words: &[&str]| Settings::parse(&format!("copy = {words:?}")).unwrap().overwrites_copies();
+        assert!(overwrites(&["rclone", "copy", "{path}", "remote:haystack"]));
+        assert!(overwrites(&["/usr/bin/aws", "s3", "sync", "{path}", "s3://bucket/{date}"]));
+        assert!(overwrites(&["rsync", "-a", "{path}/", "host:backups"]));
+        assert!(overwrites(&["sh", "-c", "tar -czf /mnt/backup.tgz {path}"]));
+        assert!(!overwrites(&["rclone", "copy", "{path}", "remote:haystack/{name}"]));
+        assert!(!overwrites(&["rsync", "-a", "{path}", "host:backups"]));
+        assert!(!overwrites(&["sh", "-c", "tar -czf /mnt/$(date +%F).tgz {path}"]));
+        assert!(!overwrites(&["cp", "-a", "{path}", "/mnt/rclone"]));
+        assert!(!overwrites(&["/usr/local/bin/upload", "{path}"]));
+    }
+
+    #[test]
     fn invalid_settings_are_named_without_the_command() {
         for (text, key) in [
             ("every = '5min'", "every"),
             ("at = '24:00'", "at"),
             ("dir = 'here'", "dir"),
+            ("at = '3pm'", "at"),
+            ("at = '03:00+02:00'", "at"),
+            ("every = 24", "every"),
             ("keep = 0", "keep"),
+            ("keep = '7d'", "keep"),
             ("kep = 1", "kep"),
             ("copy = 'upload secret {path}'", "copy"),
             ("copy = ['upload', 'secret']", "copy"),
@@ -137,7 +213,7 @@ mod tests {
 
     #[test]
     fn a_malformed_line_is_named_by_its_number() {
-        for line in ["at = 03:00", "keep = 'seven'", "copy = ['upload', secret]", "keep"] {
+        for line in ["at = 3:00", "keep = seven", "copy = ['upload', secret]", "keep"] {
             let problem = Settings::parse(&format!("every = '1d'\n\n{line}\n")).err().unwrap();
             assert!(problem.starts_with("line 3: ") && !problem.contains("secret"), "{problem}");
         }
