@@ -164,17 +164,32 @@ impl Run<'_> {
         let partial = dir.join(format!(".partial-{}", cluster.short()));
         // A run that was killed has left it.
         drop(fs::remove_dir_all(&partial));
-        let summary = self.fill(&partial, view).inspect_err(|_| drop(fs::remove_dir_all(&partial)))?;
+        let room = Room::beside_daemons(dir, self.asked.config_dir(), view);
+        self.make_room(&room, room::backup_bytes(view), cluster)?;
+        let summary = self.fill(&partial, &room).inspect_err(|_| drop(fs::remove_dir_all(&partial)))?;
         let path = dir.join(retention::name(&summary));
         fs::rename(&partial, &path).and_then(|()| lock.sync_all()).map_err(failed)?;
         Ok((path, summary))
     }
 
-    fn fill(&self, partial: &Path, view: &View) -> Result<Summary, Failure> {
+    /// Old backups are otherwise deleted only after a new one, which a full disk would prevent for good.
+    fn make_room(&self, room: &Room<'_>, bytes: u64, cluster: ClusterId) -> Result<(), Failure> {
+        let dir = &self.settings.dir;
+        let shortfall = room.shortfall(bytes);
+        if shortfall > 0 {
+            // One that is known to be intact must remain, in case the new one fails.
+            let is_intact = |path: &PathBuf| Source::open(path).and_then(|mut it| it.verify(|_| {})).is_ok();
+            let stored = retention::list(dir, cluster).map_err(|error| unwritable(dir, &error))?;
+            if let Some(good) = stored.into_iter().map(|backup| backup.path).find(is_intact) {
+                retention::free(&good, cluster, shortfall).map_err(|error| unwritable(dir, &error))?;
+            }
+        }
+        room.check(bytes)
+    }
+
+    fn fill(&self, partial: &Path, room: &Room<'_>) -> Result<Summary, Failure> {
         let failed = |error| unwritable(partial, &error);
         let config_dir = self.asked.config_dir();
-        let room = Room::beside_daemons(&self.settings.dir, config_dir, view);
-        room.check(room::stored_bytes(view))?;
         folder::create(partial).map_err(failed)?;
         let mut data = self.asked.clone();
         data.file = partial.join(DATA);

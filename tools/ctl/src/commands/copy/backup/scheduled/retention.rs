@@ -40,27 +40,55 @@ pub(super) fn list(dir: &Path, cluster: ClusterId) -> io::Result<Vec<Stored>> {
 }
 
 /// Deletes the backups beside the `good` one that exceed `keep`.
+pub(super) fn prune(good: &Path, cluster: ClusterId, keep: usize) -> io::Result<()> {
+    surplus(good, cluster, keep)?.into_iter().try_for_each(|backup| fs::remove_dir_all(backup.path))
+}
+
+/// Frees `bytes` by deleting the oldest backups beside the `good` one. Deletes none if all of them would not suffice.
+pub(super) fn free(good: &Path, cluster: ClusterId, mut bytes: u64) -> io::Result<()> {
+    let mut surplus = surplus(good, cluster, 1)?;
+    if surplus.iter().map(|backup| backup.bytes).sum::<u64>() < bytes {
+        return Ok(());
+    }
+    while bytes > 0
+        && let Some(oldest) = surplus.pop()
+    {
+        let path = oldest.path.display();
+        say(&format!(
+            "warning: deleting {path}, since the disk has no room for as many backups as `keep` asks"
+        ));
+        fs::remove_dir_all(&oldest.path)?;
+        bytes = bytes.saturating_sub(oldest.bytes);
+    }
+    Ok(())
+}
+
+/// The backups beside the `good` one that exceed `keep`, newest first.
 ///
 /// A backup stays while it is over twice as large as every newer one, so that backups of a store that was emptied by
 /// mistake never replace all others. Each one that stays doubles that size, which bounds their number.
-pub(super) fn prune(good: &Path, cluster: ClusterId, keep: usize) -> io::Result<()> {
+fn surplus(good: &Path, cluster: ClusterId, keep: usize) -> io::Result<Vec<Stored>> {
     let mut all = list(good.parent().unwrap_or(good), cluster)?;
     // A wrong clock may have given others a later date.
     all.sort_by_key(|backup| backup.path != good);
+    let mut surplus = Vec::new();
     let mut keys_max = 0;
     let mut bytes_max = 0;
-    for (index, Stored { path, keys, bytes }) in all.into_iter().enumerate() {
+    for (index, backup) in all.into_iter().enumerate() {
         if index >= keep {
-            if keys.div_ceil(2) <= keys_max && bytes.div_ceil(2) <= bytes_max {
-                fs::remove_dir_all(path)?;
+            if backup.keys.div_ceil(2) <= keys_max && backup.bytes.div_ceil(2) <= bytes_max {
+                surplus.push(backup);
                 continue;
             }
-            say(&format!("keeping {}, which is over twice as large as all later backups", path.display()));
+            say(&format!(
+                "keeping {}, which is over twice as large as all later backups",
+                backup.path.display()
+            ));
         }
-        keys_max = keys_max.max(keys);
-        bytes_max = bytes_max.max(bytes);
+        keys_max = keys_max.max(backup.keys);
+        bytes_max = bytes_max.max(backup.bytes);
     }
-    Ok(())
+    Ok(surplus)
 }
 
 #[cfg(test)]
@@ -71,6 +99,11 @@ mod tests {
 
     /// Takes a backup with these keys and bytes on each of these days, and returns the days whose backups are left.
     fn left_after(backups: &[(u32, u64, usize)]) -> Vec<u32> {
+        left_with(backups, |good| prune(good, CLUSTER, 2).unwrap())
+    }
+
+    /// The same with any step after each backup.
+    fn left_with(backups: &[(u32, u64, usize)], step: impl Fn(&Path)) -> Vec<u32> {
         let dir = tempfile::tempdir().unwrap();
         let others =
             ["notes".to_owned(), format!("2001-01-01T000000.000Z_{}_0-keys", ClusterId([2; 16]).short())];
@@ -81,7 +114,7 @@ mod tests {
         for (day, keys, bytes) in backups {
             fs::create_dir(path(day, keys)).unwrap();
             fs::write(path(day, keys).join(DATA), vec![0; *bytes]).unwrap();
-            prune(&path(day, keys), CLUSTER, 2).unwrap();
+            step(&path(day, keys));
         }
         assert!(others.iter().all(|name| dir.path().join(name).exists()));
         backups.iter().filter(|(day, keys, _)| path(day, keys).exists()).map(|(day, ..)| *day).collect()
@@ -98,6 +131,20 @@ mod tests {
         assert_eq!(left_after(&emptied), [2, 5, 6]);
         assert_eq!(left_after(&[&emptied[..], &[(7, 10, 90)]].concat()), [6, 7]);
         assert_eq!(left_after(&[(1, 1, 900), (2, 1, 50), (3, 1, 50), (4, 1, 50)]), [1, 3, 4]);
+    }
+
+    #[test]
+    fn a_full_disk_costs_only_the_oldest_backups_and_only_if_that_helps() {
+        let left = |bytes| {
+            left_with(&[(1, 90, 900), (2, 5, 50), (3, 5, 50), (4, 5, 50), (5, 6, 50)], |good| {
+                if good.to_string_lossy().ends_with("6-keys") {
+                    free(good, CLUSTER, bytes).unwrap();
+                }
+            })
+        };
+        assert_eq!(left(51), [1, 4, 5]);
+        assert_eq!(left(150), [1, 5]);
+        assert_eq!(left(151), [1, 2, 3, 4, 5]);
     }
 
     #[test]

@@ -16,9 +16,13 @@ pub(super) struct Room<'a> {
     reserve: u64,
 }
 
-/// The bytes of all keys and values, which a backup exceeds only slightly.
-pub(super) fn stored_bytes(view: &View) -> u64 {
-    view.partitions().filter_map(|group| view.facts(group).best).map(|report| report.bytes).sum()
+/// The space for a backup's small files, and for the blocks that they fill only in part.
+const CONFIG_BYTES: u64 = 256 << 10;
+
+/// The space that a backup needs at most: a record takes less of it than of memory.
+pub(super) fn backup_bytes(view: &View) -> u64 {
+    let reports = view.partitions().filter_map(|group| view.facts(group).best);
+    CONFIG_BYTES + reports.map(|report| report.bytes).sum::<u64>()
 }
 
 impl<'a> Room<'a> {
@@ -31,18 +35,25 @@ impl<'a> Room<'a> {
         Self { dir, reserve: daemons as u64 * RESERVE_MIN.max(2 * needed.unwrap_or(0)) }
     }
 
+    fn free(&self) -> u64 {
+        rustix::fs::statvfs(self.dir).map_or(u64::MAX, |it| it.f_bavail.saturating_mul(it.f_frsize))
+    }
+
+    /// The space that is missing for `bytes` in addition to the reserve.
+    pub(super) fn shortfall(&self, bytes: u64) -> u64 {
+        (self.reserve + bytes).saturating_sub(self.free())
+    }
+
     /// Fails unless `bytes` fit in addition to the reserve.
     pub(super) fn check(&self, bytes: u64) -> Result<(), Failure> {
-        let free =
-            rustix::fs::statvfs(self.dir).map_or(u64::MAX, |it| it.f_bavail.saturating_mul(it.f_frsize));
-        if free >= self.reserve + bytes {
+        if self.shortfall(bytes) == 0 {
             return Ok(());
         }
         Err(Failure::usage(format!(
             "too little space for a backup in {}: {} are free, of which {} are left to the daemon. Free some, or set `dir` \
              to another disk",
             self.dir.display(),
-            units::about(free),
+            units::about(self.free()),
             units::about(self.reserve)
         )))
     }
