@@ -44,7 +44,7 @@ pub(crate) struct Config {
     founders: Vec<String>,
     seeds: Vec<String>,
     cluster: Option<String>,
-    key_file: Option<PathBuf>,
+    pub(crate) key_file: Option<PathBuf>,
     state_dir: Option<PathBuf>,
     durable: Option<toml::Value>,
     pub(crate) resp_announce: Option<String>,

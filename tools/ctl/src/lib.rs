@@ -11,6 +11,7 @@
 //! # Where to start
 //! `commands.rs` dispatches the commands that `cli.rs` declares. Those that copy data are in `commands/copy.rs`.
 
+mod backup_folder;
 mod cli;
 mod clock;
 mod commands;

@@ -48,8 +48,6 @@ pub(crate) struct Records {
     pub(crate) shared: Option<Summary>,
 }
 
-/// A new cluster takes this setting from `partitions` in its config.
-pub(crate) const AUTO_SPLIT: &str = "auto_split";
 pub(crate) const MEMORY_LIMIT: &str = "memory_limit";
 
 /// All settings, in the order in which `config get` prints them.
@@ -102,7 +100,7 @@ pub(crate) static ALL: [Setting; 9] = [
         help: "Do not replace unreachable nodes until they are removed",
     },
     Setting {
-        name: AUTO_SPLIT,
+        name: "auto_split",
         kind: Kind::Switch,
         level: LEVEL_SPLITTING,
         home: Home::Mode {
@@ -226,18 +224,23 @@ impl Records {
     }
 }
 
-/// Reads what [`Records::to_text`] has written.
+/// Reads what [`Records::to_text`] has written. The names of a later release's settings go to `skip`.
 ///
 /// # Errors
 /// The first invalid line.
-pub(crate) fn parse_lines(text: &str) -> Result<Vec<(&'static Setting, Value)>, Failure> {
-    let parse = |line: &str| {
-        let (name, value) = line.split_once('=').ok_or_else(|| Failure::usage("expected NAME = VALUE"))?;
-        let setting = find(name.trim())?;
-        Ok((setting, setting.parse(value.trim())?))
-    };
-    let lines = (1..).zip(text.lines()).filter(|(_, line)| !line.trim().is_empty());
-    lines
-        .map(|(number, line)| parse(line).map_err(|it: Failure| it.prefixed(&format!("line {number}"))))
-        .collect()
+pub(crate) fn parse_lines(
+    text: &str,
+    mut skip: impl FnMut(&str),
+) -> Result<Vec<(&'static Setting, Value)>, Failure> {
+    let mut values = Vec::new();
+    for (number, line) in (1..).zip(text.lines()).filter(|(_, line)| !line.trim().is_empty()) {
+        let invalid = |failure: Failure| failure.prefixed(&format!("line {number}"));
+        let (name, value) =
+            line.split_once('=').ok_or_else(|| invalid(Failure::usage("expected NAME = VALUE")))?;
+        match find(name.trim()) {
+            Ok(setting) => values.push((setting, setting.parse(value.trim()).map_err(invalid)?)),
+            Err(_) => skip(name.trim()),
+        }
+    }
+    Ok(values)
 }

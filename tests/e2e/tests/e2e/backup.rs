@@ -1,6 +1,7 @@
 //! `haystackctl backup` and `restore` against real daemons.
 
 mod consistent;
+mod scheduled;
 mod splits;
 
 use std::collections::BTreeMap;

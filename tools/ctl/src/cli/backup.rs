@@ -26,7 +26,7 @@ pub(crate) struct Backup {
     /// Backup file, or `-` for standard output (with --verify, standard input). With --scheduled, the settings file
     #[structopt(value_name = "FILE", parse(from_os_str))]
     pub(crate) file: PathBuf,
-    /// Check an existing backup instead; needs no cluster
+    /// Check an existing backup instead, or all files in the directory of a scheduled one; needs no cluster
     #[structopt(long)]
     pub(crate) verify: bool,
     /// Take the cluster's dated backup if it is due and no other host does, as the timer and the CronJob do. FILE is

@@ -34,6 +34,7 @@ use host::own_address;
 pub(crate) use install::{certificate, install};
 use layout::{METRICS_PORT, RESP_PORT, RESP_SENTINEL_PORT, shared_port};
 pub(crate) use refresh::{bundle, refresh};
+pub(crate) use successor::check_backup;
 
 /// Writes the config and key files. Writes nothing if any of them already exists, except that the package's unmodified
 /// default config may be replaced.

@@ -17,7 +17,8 @@ fn every_setting_is_stored_in_its_own_field_and_shown_as_it_was_set() {
     let text = "min_replicas_for_writes = 2\nrepair_after = 90s\nmax_concurrent_repairs = 3\nsnapshot_rate = 10MiB/s\n\
                 pause_repairs = yes\nauto_split = yes\npartition_size = 3GiB\nread_lease = 300ms\nmemory_limit = 5GiB\n";
     let mut records = initial_records();
-    for (setting, value) in parse_lines(text).unwrap() {
+    let mut skipped = String::new();
+    for (setting, value) in parse_lines(&format!("later = 1\n{text}"), |name| skipped += name).unwrap() {
         assert_ne!(value, setting.initial(), "{}", setting.name);
         match setting.home {
             Home::Map { set, .. } => set(&mut records.map, value),
@@ -25,8 +26,8 @@ fn every_setting_is_stored_in_its_own_field_and_shown_as_it_was_set() {
             Home::MemoryLimit => records.shared = Some(Summary { memory_limit: value, ..Summary::default() }),
         }
     }
-    assert_eq!(records.to_text(), text);
-    let initial = parse_lines(&initial_records().to_text()).unwrap();
+    assert_eq!((&*records.to_text(), &*skipped), (text, "later"));
+    let initial = parse_lines(&initial_records().to_text(), |name| panic!("{name}")).unwrap();
     assert!(initial.len() == ALL.len() && initial.iter().all(|(setting, value)| *value == setting.initial()));
 }
 

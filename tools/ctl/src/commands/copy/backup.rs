@@ -2,10 +2,10 @@
 
 mod consistent;
 mod destination;
-pub(crate) mod folder;
 mod scheduled;
 mod signals;
 pub(super) mod source;
+mod verify;
 
 use std::fmt::Display;
 use std::fs::File;
@@ -30,6 +30,7 @@ use consistent::Stop;
 use destination::Destination;
 use signals::Signals;
 use source::Source;
+use verify::verify_folder;
 
 const CONSISTENT: &str = "it is consistent (a point-in-time copy)";
 const NOT_CONSISTENT: &str =
@@ -45,7 +46,7 @@ pub(crate) fn backup(asked: &Backup, context: &Context) -> Result<Exit, Failure>
     }
     let start = now();
     let (summary, name) =
-        if asked.verify { verify(asked) } else { take(asked, &*Signals::install()?, context) }?;
+        if asked.verify { check(asked) } else { take(asked, &*Signals::install()?, context) }?;
     let contents = describe(summary.totals);
     let kind = if summary.is_consistent { CONSISTENT } else { NOT_CONSISTENT };
     say(&if asked.verify {
@@ -61,15 +62,18 @@ pub(crate) fn backup(asked: &Backup, context: &Context) -> Result<Exit, Failure>
 }
 
 /// Verifies a backup, and returns its summary and the name of its source.
-fn verify(asked: &Backup) -> Result<(Summary, String), Failure> {
-    let mut source = Source::open(&asked.file)?;
-    let summary = source.verify(|_| {})?;
-    let name = source.name();
+fn check(asked: &Backup) -> Result<(Summary, String), Failure> {
+    let (summary, name) = if asked.file.is_dir() {
+        (verify_folder(&asked.file)?, asked.file.display().to_string())
+    } else {
+        let mut source = Source::open(&asked.file)?;
+        (source.verify(|_| {})?, source.name().to_owned())
+    };
     if asked.consistent && !summary.is_consistent {
         let remedy = "Take another backup with --consistent";
         return Err(Failure::new(Exit::Refused, format!("{name} is intact, but {NOT_CONSISTENT}. {remedy}")));
     }
-    Ok((summary, name.to_owned()))
+    Ok((summary, name))
 }
 
 /// Takes a backup, and returns its summary and the name of its destination.

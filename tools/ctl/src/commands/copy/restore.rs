@@ -19,13 +19,13 @@ mod feed;
 mod merge;
 mod prefix;
 mod queues;
+mod saved;
 mod selection;
 mod splits;
 mod target;
-mod users;
 
 use super::backup::source::Source;
-use super::backup::{describe, folder, shape};
+use super::backup::{describe, shape};
 use super::collections::claims::{JOBS_RETURN, holds_claims};
 use crate::cli::Restore;
 use crate::clock::now;
@@ -33,6 +33,7 @@ use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
 use crate::output;
 use checks::Sizes;
+use saved::Saved;
 use selection::Selection;
 use target::Target;
 
@@ -52,7 +53,7 @@ pub(crate) fn restore(asked: &Restore, context: &Context) -> Result<Exit, Failur
     if asked.prefix.is_some() {
         return prefix::restore(asked, source, &selection, start, context);
     }
-    let saved = asked.file.is_dir().then(|| folder::shared(&asked.file)).transpose().map_err(not_begun)?;
+    let saved = asked.file.is_dir().then(|| Saved::read(&asked.file)).transpose().map_err(not_begun)?;
     let mut sizes = Sizes::new();
     let mut has_claims = false;
     let summary = source.verify(|record| {
@@ -75,11 +76,16 @@ pub(crate) fn restore(asked: &Restore, context: &Context) -> Result<Exit, Failur
     };
 
     let mut target = Target::connect(context).map_err(not_begun)?;
-    let (resumed, splits) = target.check(&sizes, true).map_err(not_begun)?;
-    if let Some(saved) = saved.filter(|_| !resumed) {
-        users::restore(&saved, context).map_err(not_begun)?;
+    // Nothing must reach a cluster that is in use, so check that first.
+    let is_fresh = saved.is_some() && !target.check(&Sizes::new(), false).map_err(not_begun)?.0;
+    let mut check = || Ok((target.check(&sizes, true)?, target.choose_floor(asked, &summary.header)?));
+    let ((resumed, splits), floor) = match saved.as_ref().filter(|_| is_fresh) {
+        Some(saved) => saved
+            .with_memory_limit(context, check)
+            .and_then(|checked| saved.restore_users(context).map(|()| checked)),
+        None => check(),
     }
-    let floor = target.choose_floor(asked, &summary.header).map_err(not_begun)?;
+    .map_err(not_begun)?;
     if let Some(splits) = splits {
         target.split(&sizes, splits).and_then(|()| target.check(&sizes, false)).map_err(not_begun)?;
     }
@@ -96,6 +102,9 @@ pub(crate) fn restore(asked: &Restore, context: &Context) -> Result<Exit, Failur
     }?;
     let (written, expiries) = target.write(&source, &summary, &selection, resumed).map_err(unfinished)?;
     target.await_records(summary.totals.records, sizes.expiring).map_err(unfinished)?;
+    if let Some(saved) = &saved {
+        saved.restore_settings(context);
+    }
     target.end().map_err(|failure| {
         let message = format!(
             "all records of {name} are written, but it is unknown whether the cluster serves again: {}\nRun the same \

@@ -1,22 +1,25 @@
 //! `init --redis --from`: sets up a cluster that takes the place of a lost one, from one of its scheduled backups.
 
+use std::fs;
 use std::path::Path;
 
 use haystack_wire::keys::KeyRing;
 use haystack_wire::message::shared::{SharedConfig, User};
 
 use super::bundle::Bundle;
-use super::files::{CLUSTER_KEY, Files, USERS};
+use super::files::{self, BACKUP, CA_CERT, CA_KEY, CLUSTER_KEY, Files, TLS, TLS_NAMES, USERS};
+use super::tls::{Identity, is_from_init};
 use super::{layout, statements};
+use crate::backup_folder::{self, CONFIG_COPY};
 use crate::cli::Init;
-use crate::commands::copy::backup::folder::{self, CONFIG_COPY};
 use crate::failure::Failure;
-use crate::instances::{CONFIG, Config};
+use crate::instances::{self, CONFIG, Config};
 
 /// The lost cluster's files, with the new hosts as initial members.
 pub(super) fn files(asked: &Init, backup: &Path) -> Result<Files, Failure> {
-    let shared = folder::shared(backup)?;
-    let (old, _) = Bundle::of_host(&backup.join(CONFIG_COPY))?;
+    let shared = backup_folder::shared(backup)?;
+    backup_folder::warn_of_changes(backup);
+    let old = read_bundle(&backup.join(CONFIG_COPY), &shared)?;
     let instances = old.configs().filter(|(name, _)| *name != CONFIG).count() as u16;
     let founders =
         if instances == 0 { asked.hosts.clone() } else { layout::founders(&asked.hosts, instances)? };
@@ -31,6 +34,56 @@ pub(super) fn files(asked: &Init, backup: &Path) -> Result<Files, Failure> {
         files.push((name.clone(), text));
     }
     Ok(files)
+}
+
+/// Checks the config in a scheduled backup, as far as that is possible without knowing the new hosts.
+///
+/// # Errors
+/// If it could not set them up.
+pub(crate) fn check_backup(backup: &Path, shared: &SharedConfig) -> Result<(), Failure> {
+    let dir = &backup.join(CONFIG_COPY);
+    if [TLS_NAMES, CA_KEY].iter().any(|name| files::is_taken(dir, name)) {
+        let bundle = read_bundle(dir, shared)?;
+        // The bundle's configs may have been completed, so look at the files themselves.
+        let is_empty = |name: &str| fs::metadata(dir.join(name)).is_ok_and(|it| it.len() == 0);
+        if let Some((name, _)) = bundle.files().find(|(name, _)| *name != BACKUP && is_empty(name)) {
+            return Err(Failure::usage(format!("{} is empty", dir.join(name).display())));
+        }
+        let Some(served) = bundle.get(TLS) else { return Ok(()) };
+        if is_from_init(served) {
+            return Err(Failure::usage(format!(
+                "{CA_CERT} or {CA_KEY} in {} is missing or damaged",
+                dir.display()
+            )));
+        }
+        return Identity::parse(served, served).map(drop).map_err(|failure| failure.prefixed(TLS));
+    }
+    // Other clusters are set up by hand or by the chart, from files of any names.
+    let configs = instances::configs(dir);
+    let named = configs.iter().filter_map(|config| config.key_file.as_deref());
+    // The chart's Secret has no config.
+    let present = (configs.is_empty() || files::is_taken(dir, CLUSTER_KEY)).then_some(Path::new(CLUSTER_KEY));
+    let mut key_files = named.filter(|path| path.iter().count() == 1).chain(present);
+    key_files.try_for_each(|name| check_key(name, &files::read(&dir.join(name))?))
+}
+
+/// Reads the files that `init --redis` had written, and refuses those with which no host would serve.
+fn read_bundle(dir: &Path, shared: &SharedConfig) -> Result<Bundle, Failure> {
+    let (bundle, _) = Bundle::of_host(dir)?;
+    check_key(&dir.join(CLUSTER_KEY), bundle.get(CLUSTER_KEY).unwrap_or_default())?;
+    let users = users_in_effect(bundle.get(USERS).unwrap_or_default(), shared);
+    if users.lines().map(str::trim).all(|line| line.is_empty() || line.starts_with('#')) {
+        return Err(Failure::usage(format!("{} has no user", dir.join(USERS).display())));
+    }
+    bundle.authority().map(|authority| authority.issue(vec!["localhost".to_owned()])).transpose()?;
+    Ok(bundle)
+}
+
+fn check_key(path: &Path, text: &str) -> Result<(), Failure> {
+    if KeyRing::from_file_text(text).is_ok_and(|ring| ring.is_cluster()) {
+        return Ok(());
+    }
+    Err(Failure::usage(format!("{} has no cluster key", path.display())))
 }
 
 fn config(name: &str, old: &str, founders: &[String]) -> Result<String, Failure> {

@@ -33,6 +33,7 @@ const CERTIFICATE_DAYS: u32 = 730;
 const RENEWAL_DAYS: u32 = 365;
 /// Replacing the authority means changing every application.
 const AUTHORITY_DAYS: u32 = 36_530;
+const AUTHORITY_NAME: &str = "stormy-haystack CA";
 
 /// The cluster's certificate authority, as PEM.
 pub(super) struct Authority {
@@ -104,6 +105,14 @@ impl Authority {
     }
 }
 
+/// Whether the issuer of the first certificate in a PEM text is an authority that `init` has made.
+pub(super) fn is_from_init(text: &str) -> bool {
+    let has_name =
+        |issuer: &[u8]| issuer.windows(AUTHORITY_NAME.len()).any(|it| it == AUTHORITY_NAME.as_bytes());
+    CertificateDer::from_pem_slice(text.as_bytes())
+        .is_ok_and(|der| EndEntityCert::try_from(&der).is_ok_and(|it| has_name(it.issuer())))
+}
+
 /// The first and last time of the first certificate in a PEM text, since 1970.
 fn validity(text: &str) -> Option<[Duration; 2]> {
     let [first, last] = Fields::of(&CertificateDer::from_pem_slice(text.as_bytes()).ok()?)?.validity;
@@ -142,7 +151,7 @@ fn names(text: &str) -> Option<Vec<String>> {
 /// Existing authorities stop working if it changes.
 fn authority_params(key: &KeyPair) -> CertificateParams {
     let mut params =
-        params(&format!("stormy-haystack CA {:016x}", xxh3_64(key.public_key_raw())), AUTHORITY_DAYS);
+        params(&format!("{AUTHORITY_NAME} {:016x}", xxh3_64(key.public_key_raw())), AUTHORITY_DAYS);
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     params

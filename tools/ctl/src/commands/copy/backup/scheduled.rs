@@ -20,12 +20,14 @@ use haystack_client::ClusterId;
 use haystack_wire::message::shared::{Backups, Change};
 use serde_json::json;
 
-use super::folder::{self, DATA};
 use super::signals::Signals;
 use super::source::Source;
+use super::verify::verify_folder;
 use super::{describe, take};
+use crate::backup_folder::{self, DATA};
 use crate::cli::Backup;
 use crate::clock::unix_ms;
+use crate::commands::config;
 use crate::commands::copy::archive::Summary;
 use crate::commands::shared::Editor;
 use crate::commands::status::{self, View};
@@ -144,7 +146,7 @@ impl Run<'_> {
         let is_current = |source: &Source| {
             source.header().is_ok_and(|it| (self.period.start_ms..=unix_ms()).contains(&it.created_ms))
         };
-        let summary = source.filter(is_current)?.verify(|_| {}).ok()?;
+        let summary = source.filter(is_current).and_then(|_| verify_folder(&path).ok())?;
         Some((path, summary))
     }
 
@@ -152,7 +154,7 @@ impl Run<'_> {
     fn take(&self, view: &View, cluster: ClusterId) -> Result<(PathBuf, Summary), Failure> {
         let dir = &self.settings.dir;
         let failed = |error| unwritable(dir, &error);
-        folder::create(dir).map_err(failed)?;
+        backup_folder::create(dir).map_err(failed)?;
         // The lease may be lost, so it does not keep a second run out of this directory.
         let lock = File::open(dir).map_err(failed)?;
         if matches!(lock.try_lock(), Err(fs::TryLockError::WouldBlock)) {
@@ -178,7 +180,7 @@ impl Run<'_> {
         let shortfall = room.shortfall(bytes);
         if shortfall > 0 {
             // One that is known to be intact must remain, in case the new one fails.
-            let is_intact = |path: &PathBuf| Source::open(path).and_then(|mut it| it.verify(|_| {})).is_ok();
+            let is_intact = |path: &PathBuf| verify_folder(path).is_ok();
             let stored = retention::list(dir, cluster).map_err(|error| unwritable(dir, &error))?;
             if let Some(good) = stored.into_iter().map(|backup| backup.path).find(is_intact) {
                 retention::free(&good, cluster, shortfall).map_err(|error| unwritable(dir, &error))?;
@@ -190,17 +192,18 @@ impl Run<'_> {
     fn fill(&self, partial: &Path, room: &Room<'_>) -> Result<Summary, Failure> {
         let failed = |error| unwritable(partial, &error);
         let config_dir = self.asked.config_dir();
-        folder::create(partial).map_err(failed)?;
+        let settings = config::read(self.context)?;
+        backup_folder::create(partial).map_err(failed)?;
         let mut data = self.asked.clone();
         data.file = partial.join(DATA);
         let signals = &*Signals::install()?;
         let watch_room = || room.check(0).unwrap_or_else(|failure| signals.abort(failure));
         repeat_during(|| take(&data, signals, self.context), ROOM_INTERVAL, watch_room)?;
         let shared = Editor::open(self.context)?.read()?.shared;
-        folder::add_config(partial, config_dir, &shared).map_err(|error| {
+        backup_folder::add_config(partial, config_dir, &shared, &settings).map_err(|error| {
             Failure::usage(format!("cannot copy {} to {}: {error}", config_dir.display(), partial.display()))
         })?;
-        Source::open(partial)?.verify(|_| {})
+        verify_folder(partial)
     }
 
     /// Runs the operator's command. Messages omit its arguments, which may hold credentials.

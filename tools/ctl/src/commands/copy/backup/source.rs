@@ -6,7 +6,7 @@ use std::os::fd::AsFd as _;
 use std::path::Path;
 
 use super::describe;
-use super::folder::DATA;
+use crate::backup_folder::DATA;
 use crate::commands::copy::archive::{Defect, Header, Item, Reader, Summary, Totals};
 use crate::commands::copy::lines::Record;
 use crate::failure::Failure;

@@ -5,9 +5,9 @@ use std::{fs, io};
 
 use haystack_client::ClusterId;
 
+use crate::backup_folder::DATA;
 use crate::commands::copy::archive::Summary;
 use crate::commands::copy::backup::created;
-use crate::commands::copy::backup::folder::DATA;
 use crate::context::say;
 
 /// A backup on disk.

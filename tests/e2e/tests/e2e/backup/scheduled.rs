@@ -1,0 +1,214 @@
+//! The directories of scheduled backups: what `--verify` passes sets up hosts and restores.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output};
+
+use haystack_e2e::{Cluster, binary, feed, ports, text};
+use haystack_kit::Dice;
+use tempfile::TempDir;
+
+use super::assert_fails;
+
+/// One small key of every type, in three databases.
+const SAMPLE: &str = include_str!("../../../../fuzz/seeds/lines/collections");
+/// Values other than those of `init`.
+const SETTINGS: [(&str, &str); 7] = [
+    ("repair_after", "90s"),
+    ("max_concurrent_repairs", "3"),
+    ("snapshot_rate", "10MiB"),
+    ("pause_repairs", "yes"),
+    ("partition_size", "3GiB"),
+    ("read_lease", "300ms"),
+    ("memory_limit", "99MiB"),
+];
+
+/// Runs a command that needs no cluster.
+fn offline(line: &str, path: &Path) -> Output {
+    Command::new(binary("haystackctl")).args(line.split(' ')).arg(path).output().unwrap()
+}
+
+fn init_from(backup: &Path, dir: &Path) -> Output {
+    offline(&format!("init --redis 127.0.0.1 --from {} --dir", backup.display()), dir)
+}
+
+/// Starts a daemon with the config directory `dir`. Only its addresses are replaced.
+fn start(dir: &Path) -> Cluster {
+    let key = fs::read_to_string(dir.join("cluster.key")).unwrap();
+    let config = dir.join("haystackd.toml").display().to_string();
+    let mut cluster = Cluster::on_loopback(binary("haystackd"), 1, &["--config", &config], Some(key));
+    if fs::exists(dir.join("users")).unwrap() {
+        cluster.add_flags("n1", &["--resp", &ports::address(), "--resp-sentinel", &ports::address()]);
+    }
+    cluster.add_flags("n1", &["--metrics", &ports::address()]);
+    cluster.start_all();
+    cluster
+}
+
+/// All that a restore must bring back. Times to live and versions differ, so they are left out.
+fn state(cluster: &Cluster) -> [String; 2] {
+    let dump = text(&cluster.ctl(&["dump", "--json", "--timeout", "60"]).stdout);
+    let comparable = |line: &str| {
+        let mut record: serde_json::Value = serde_json::from_str(line).unwrap();
+        record["ttl_ms"] = record["ttl_ms"].is_null().into();
+        record["version"].take();
+        record.to_string()
+    };
+    let mut records = Vec::from_iter(dump.lines().map(comparable));
+    records.sort();
+    [records.join("\n"), cluster.order(&["config", "get"])]
+}
+
+/// A cluster that `init` has set up, with keys and settings.
+struct Source {
+    dir: TempDir,
+    cluster: Cluster,
+}
+
+impl Source {
+    fn new(init: &str) -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let output = offline(&format!("{init} 127.0.0.1 --dir"), &dir.path().join("etc"));
+        assert!(output.status.success(), "{}", text(&output.stderr));
+        let cluster = start(&dir.path().join("etc"));
+        assert!(
+            feed(&mut cluster.ctl_command(&["load", "-", "--timeout", "60"]), SAMPLE.as_bytes())
+                .status
+                .success()
+        );
+        for (name, value) in SETTINGS {
+            cluster.order(&["config", "set", name, value]);
+        }
+        Self { dir, cluster }
+    }
+
+    /// Takes a backup with these further lines in `backup.conf`. Returns the command's output and the newest backup.
+    fn back_up(&self, settings: &str) -> (Output, PathBuf) {
+        let backups = self.dir.path().join("backups");
+        let file = self.dir.path().join("etc/backup.conf");
+        fs::write(&file, format!("dir = {backups:?}\n{settings}")).unwrap();
+        let output = self.cluster.ctl(&[
+            "backup",
+            "--scheduled",
+            "--force",
+            file.to_str().unwrap(),
+            "--timeout",
+            "60",
+        ]);
+        let newest = fs::read_dir(backups).unwrap().map(|entry| entry.unwrap().path()).max();
+        (output, newest.unwrap_or_else(|| panic!("no backup")))
+    }
+}
+
+fn files_in(dir: &Path) -> Vec<PathBuf> {
+    let paths = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
+    let mut files =
+        Vec::from_iter(paths.flat_map(|path| if path.is_dir() { files_in(&path) } else { vec![path] }));
+    files.sort();
+    files
+}
+
+/// Whether `--verify` passes while `file` has other contents, or with `None` is missing.
+fn passes_with(backup: &Path, file: &Path, contents: Option<&[u8]>) -> bool {
+    let original = fs::read(file).unwrap();
+    contents.map_or_else(|| fs::remove_file(file), |bytes| fs::write(file, bytes)).unwrap();
+    let output = offline("backup --verify", backup);
+    fs::write(file, original).unwrap();
+    assert!(matches!(output.status.code(), Some(0 | 2)), "{file:?}: {output:?}");
+    output.status.success()
+}
+
+/// Sets up a new cluster from a backup, and restores it.
+fn succeed(backup: &Path) -> Cluster {
+    let dir = tempfile::tempdir().unwrap();
+    let output = init_from(backup, dir.path());
+    assert!(output.status.success(), "{}", text(&output.stderr));
+    let cluster = start(dir.path());
+    cluster.order(&["restore", backup.to_str().unwrap()]);
+    cluster
+}
+
+#[test]
+fn verify_notices_any_file_that_is_removed_emptied_cut_or_damaged() {
+    let inits = ["init --redis", "init --redis --in-memory", "init"];
+    for (seed, init) in (0..).zip(inits) {
+        let mut dice = Dice::new(seed, "damage");
+        let source = Source::new(init);
+        let (output, backup) = source.back_up("");
+        assert!(output.status.success() && !text(&output.stderr).contains("warning"), "{output:?}");
+        assert!(offline("backup --verify", &backup).status.success());
+        for file in files_in(&backup) {
+            let bytes = fs::read(&file).unwrap();
+            let mut flipped = bytes.clone();
+            flipped[dice.index(bytes.len())] ^= 1 << dice.below(8);
+            for damaged in [&[][..], &bytes[..dice.index(bytes.len())], &flipped] {
+                assert!(!passes_with(&backup, &file, Some(damaged)), "{init}: {file:?}");
+            }
+            assert!(!passes_with(&backup, &file, None), "{init}: {file:?}");
+        }
+    }
+}
+
+#[test]
+fn a_backup_sets_up_hosts_and_restores_the_keys_users_and_settings() {
+    let source = Source::new("init --redis");
+    source.cluster.order(&["user", "add", "worker"]);
+    let (_, backup) = source.back_up("");
+    let expected = state(&source.cluster);
+    let successor = succeed(&backup);
+    assert_eq!(state(&successor), expected);
+    assert!(successor.order(&["user", "list"]).contains("worker"));
+
+    // A cluster that is in use gets no settings either.
+    successor.order(&["config", "set", "repair_after", "default"]);
+    assert_fails(
+        &successor.ctl(&["restore", backup.to_str().unwrap(), "--timeout", "60"]),
+        3,
+        &["empty cluster"],
+    );
+    assert_eq!(successor.order(&["config", "get", "repair_after"]).trim(), "default");
+
+    // Nor does one that refuses the backup.
+    let small = Cluster::found(1, &["--value-limit=1"]);
+    let before = state(&small);
+    assert_fails(
+        &small.ctl(&["restore", backup.to_str().unwrap(), "--timeout", "60"]),
+        3,
+        &["`value_limit`"],
+    );
+    assert_eq!(state(&small), before);
+
+    let adapted = Cluster::found(1, &[]);
+    adapted.order(&["config", "set", "memory_limit", "200MiB"]);
+    assert!(
+        adapted.order(&["restore", backup.to_str().unwrap()]).contains("keeping this cluster's memory_limit")
+    );
+    assert_eq!(state(&adapted)[1], expected[1].replace("99MiB", "200MiB"));
+}
+
+#[test]
+fn a_backup_without_checksums_and_settings_passes_only_with_all_that_new_hosts_need() {
+    let source = Source::new("init --redis");
+    let (_, backup) = source.back_up("");
+    ["checksums", "settings"].into_iter().for_each(|name| fs::remove_file(backup.join(name)).unwrap());
+    let needless = ["admin.key", "backup.conf"];
+    for file in files_in(&backup) {
+        let is_needless = needless.iter().any(|name| file.ends_with(name));
+        assert_eq!(passes_with(&backup, &file, None), is_needless, "{file:?}");
+        assert_eq!(passes_with(&backup, &file, Some(&[])), is_needless, "empty {file:?}");
+    }
+    needless.into_iter().for_each(|name| fs::remove_file(backup.join("config").join(name)).unwrap());
+    let [keys, settings] = state(&succeed(&backup));
+    assert_eq!(keys, state(&source.cluster)[0]);
+    assert!(settings.contains("memory_limit = 99MiB"), "{settings}");
+}
+
+#[test]
+fn a_copy_that_replaces_the_previous_one_is_made_but_does_not_count() {
+    let source = Source::new("init");
+    let archive = source.dir.path().join("copy.tar");
+    let (output, backup) = source.back_up(&format!("copy = ['tar', '-cf', {archive:?}, '{{path}}']"));
+    assert_fails(&output, 2, &["replaces the previous one", "{name}"]);
+    assert!(offline("backup --verify", &backup).status.success() && archive.exists());
+    source.cluster.poll_json(&["status"], |status| status["backup"]["overdue"] == true);
+}

@@ -1,0 +1,110 @@
+//! Restores the users and the settings that a scheduled backup holds beside its data.
+
+use std::path::Path;
+
+use haystack_wire::message::shared::{Change, Reading, SharedConfig, UserEntry};
+
+use crate::backup_folder;
+use crate::commands::config;
+use crate::commands::shared::Editor;
+use crate::context::{Context, say};
+use crate::failure::Failure;
+use crate::settings::{Home, Records, Setting, Value};
+
+pub(super) struct Saved {
+    shared: SharedConfig,
+    settings: Vec<(&'static Setting, Value)>,
+}
+
+impl Saved {
+    pub(super) fn read(folder: &Path) -> Result<Self, Failure> {
+        let shared = backup_folder::shared(folder)?;
+        let settings = backup_folder::settings(folder, &shared)?;
+        backup_folder::warn_of_changes(folder);
+        Ok(Self { shared, settings })
+    }
+
+    /// Applies what the new cluster's files do not have already. A user that was changed there is newer, and stays.
+    pub(super) fn restore_users(&self, context: &Context) -> Result<(), Failure> {
+        let mut editor = Editor::open(context)?;
+        let first = editor.read()?;
+        for entry in self.shared.users.iter().filter(|entry| change_for(entry, &first).is_some()) {
+            if editor.change(|reading| Ok(change_for(entry, reading)))? {
+                say(&format!("user {} is as it was in the backup", entry.user.name));
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs `check` under the backup's memory limit, which decides whether the backup fits. If the check fails, the cluster
+    /// gets its own limit back.
+    pub(super) fn with_memory_limit<T>(
+        &self,
+        context: &Context,
+        check: impl FnOnce() -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        let records = config::read(context)?;
+        let limits = self.settings.iter().filter(|(setting, _)| matches!(setting.home, Home::MemoryLimit));
+        let changed =
+            Vec::from_iter(limits.filter(|(setting, saved)| apply(setting, *saved, &records, context)));
+        check().inspect_err(|_| {
+            for (setting, _) in changed {
+                set(setting, setting.initial(), context);
+            }
+        })
+    }
+
+    /// Applies the other settings. The data matters more than they do, so a failure is only a warning.
+    pub(super) fn restore_settings(&self, context: &Context) {
+        let others = self.settings.iter().filter(|(setting, _)| !matches!(setting.home, Home::MemoryLimit));
+        match config::read(context) {
+            Ok(records) => {
+                for (setting, saved) in others {
+                    apply(setting, *saved, &records, context);
+                }
+            }
+            Err(failure) => {
+                say(&format!("warning: the backup's settings are not restored: {}", failure.message))
+            }
+        }
+    }
+}
+
+/// Gives a setting its `saved` value, unless the new cluster has one of its own. Returns whether it has changed.
+fn apply(setting: &Setting, saved: Value, records: &Records, context: &Context) -> bool {
+    let current = setting.get(records).unwrap_or_else(|| setting.initial());
+    if current != saved && current != setting.initial() {
+        let [own, old] = [current, saved].map(|value| setting.format(value));
+        say(&format!("keeping this cluster's {} of {own}; the backup has {old}", setting.name));
+        return false;
+    }
+    current != saved && set(setting, saved, context)
+}
+
+fn set(setting: &Setting, value: Value, context: &Context) -> bool {
+    let warn = |failure: &Failure| {
+        say(&format!(
+            "warning: cannot set {} to {}: {}",
+            setting.name,
+            setting.format(value),
+            failure.message
+        ));
+    };
+    config::set(setting, value, context).inspect_err(warn).is_ok()
+}
+
+fn change_for(saved: &UserEntry, reading: &Reading) -> Option<Change> {
+    let name = &saved.user.name;
+    let local = reading.local.users.iter().flatten().find(|user| user.name == *name);
+    let is_in_effect = local.map_or(saved.user.hashes.is_empty(), |user| *user == saved.user);
+    // A file has either the user that the entry had replaced, or the entry's newer password from `init --from`.
+    let is_edited = local.is_some_and(|user| {
+        saved.replaces != Some(user.fingerprint()) && user.hashes.last() != saved.user.hashes.last()
+    });
+    let new = UserEntry { user: saved.user.clone(), replaces: local.map(|user| user.fingerprint()) };
+    (!is_in_effect && !is_edited && reading.shared.entry(name).is_none()).then(|| Change::User {
+        name: name.clone(),
+        expected: None,
+        new: Some(new),
+    })
+}
