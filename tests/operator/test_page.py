@@ -84,6 +84,7 @@ def test_health_through_failures_and_a_zone_with_markup(browser, tmp_path):
         cluster.kill(1)
         expect(page.locator("#map .unavailable")).to_have_count(65)
         expect(page.locator("#health")).to_contain_text("no majority of replicas")
+        expect(page.locator("#health")).to_contain_text("some or all data is not served")
         expect(page.locator("#stale")).to_be_hidden()
         capture(page, "majority-down")
 

@@ -21,7 +21,7 @@ pub(crate) fn warnings(view: &View) -> Vec<String> {
 }
 
 /// The findings that can make a restart harmful. They do not forbid it, since a restart may be their remedy.
-pub fn restart_risks(view: &View) -> Vec<String> {
+pub(crate) fn restart_risks(view: &View) -> Vec<String> {
     use Concern::{Cut, Delay, Keys, Lag, Loss, Mtu, Pauses, Processor, ReloadFailed};
     lines(view, |concern| {
         matches!(concern, Loss | Delay | Cut | Mtu | Pauses | Processor | Lag | Keys | ReloadFailed)

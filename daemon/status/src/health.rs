@@ -13,6 +13,7 @@ use haystack_wire::message::plan::Plans;
 use crate::level::refusal;
 use crate::plans::learners;
 use crate::roster::{Row, rows};
+use crate::service::{Service, spare_replicas, writers_needed};
 use crate::text::count;
 use crate::view::{View, counter, founding, group_name, is_fenced, is_restoring, no_cluster, who};
 use crate::{findings, storage};
@@ -25,7 +26,7 @@ const RUNS_MAX: usize = 6;
 pub enum Health {
     /// All nodes are up and healthy, and every group has a leader and all its replicas.
     Ok,
-    /// All data is served, but something needs attention.
+    /// All data can be read, but something needs attention. Writes may be refused.
     Degraded,
     /// Some or all data is not served.
     Unavailable,
@@ -71,6 +72,28 @@ pub fn judge(view: &View) -> Report {
     problems.sort_by_key(|(health, _)| std::cmp::Reverse(*health));
     let health = problems.first().map_or(Health::Ok, |(health, _)| *health);
     Report { health, problems: problems.into_iter().map(|(_, problem)| problem).collect() }
+}
+
+/// What the health means for clients.
+pub(crate) fn meaning(view: &View, health: Health, warnings: usize) -> String {
+    let service = Service::of_cluster(view);
+    let is_worst = |group: &&GroupStatus| Service::of(view, group, 0) == service;
+    let place = match names(view.partitions().filter(is_worst)) {
+        Some(names) if !view.partitions().all(|group| is_worst(&group)) => format!(" in {names}"),
+        _ => String::new(),
+    };
+    match (health, service) {
+        (Health::Unavailable, _) => "some or all data is not served".to_owned(),
+        (_, Service::Nothing | Service::Reads) => format!("reads are served, but writes are refused{place}"),
+        (_, Service::Deletes) => {
+            format!(
+                "reads and deletes are served, but writes that add data are refused{place}, or soon will be"
+            )
+        }
+        (Health::Degraded, _) => "all data is served, but the cluster needs attention".to_owned(),
+        (Health::Ok, _) if warnings == 0 => "nothing needs attention".to_owned(),
+        (Health::Ok, _) => format!("all data is served, with {}", count(warnings as u64, "warning")),
+    }
 }
 
 /// The reasons why the cluster is not ready. It is ready when every group has a leader and its replicas, and every
@@ -167,6 +190,22 @@ pub fn before_restart(view: &View, plans: &Plans) -> Vec<String> {
     missing
 }
 
+/// What can make a restart harmful, although [`before_restart`] allows it: the restart may be the remedy, or the cause may
+/// be permanent.
+pub fn restart_risks(view: &View) -> Vec<String> {
+    let is_tight = |group: &&GroupStatus| {
+        spare_replicas(view, group) == Some(0) && !view.facts(group).is_last_majority()
+    };
+    let tight = names(view.partitions().filter(is_tight));
+    let refusals = tight.map(|names| {
+        format!(
+            "{names}: writes can be refused while a node restarts, because of `min_replicas_for_writes` or a lack of \
+             disk space"
+        )
+    });
+    findings::restart_risks(view).into_iter().chain(refusals).collect()
+}
+
 /// Whether the directory, and no other group, still lists a removed node as a replica.
 fn directory_has_removed_node(view: &View) -> bool {
     let is_removed = |node| view.row(node).is_some_and(|row| row.state == Some(NodeState::Gone));
@@ -242,6 +281,9 @@ pub(crate) fn of_groups(view: &View) -> Vec<(Health, String)> {
     );
     tell(Health::Unavailable, "no leader; unavailable", &|group| {
         has_majority(group) && group.leader.is_none()
+    });
+    tell(Health::Degraded, "fewer replicas answer than `min_replicas_for_writes` requires", &|group| {
+        is_served(group) && view.facts(group).live < writers_needed(view, group)
     });
     let is_repaired =
         |group: &GroupStatus| view.plan_of(group.group).is_some_and(|plan| learners(plan).next().is_some());

@@ -3,6 +3,7 @@
 use haystack_wire::message::admin::{GroupStatus, NodeStatus};
 
 use crate::names;
+use crate::service::spare_replicas;
 use crate::text::count;
 use crate::view::View;
 
@@ -11,7 +12,7 @@ pub fn share_host(a: &NodeStatus, b: &NodeStatus) -> bool {
     if a.host.is_empty() || b.host.is_empty() { a.addr.ip() == b.addr.ip() } else { a.host == b.host }
 }
 
-/// How many hosts can fail, whichever they are, so that every group keeps its majority. `None` if one has lost it.
+/// How many hosts can fail, whichever they are, so that every group still takes writes. `None` if one has no majority.
 pub(crate) fn tolerated_failures(view: &View) -> Option<usize> {
     let of_group = |group: &GroupStatus| {
         let mut spare = spare_replicas(view, group)?;
@@ -34,11 +35,6 @@ pub(crate) fn tolerated_failures(view: &View) -> Option<usize> {
         Some(tolerated)
     };
     view.groups.iter().map(of_group).min().flatten()
-}
-
-fn spare_replicas(view: &View, group: &GroupStatus) -> Option<usize> {
-    let facts = view.facts(group);
-    facts.there().checked_sub(facts.majority)
 }
 
 /// The line that says how many failures the cluster survives.

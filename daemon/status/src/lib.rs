@@ -32,6 +32,7 @@ pub mod plans;
 mod redis;
 mod remedies;
 mod roster;
+mod service;
 mod shared;
 pub mod show;
 pub mod splits;
@@ -43,8 +44,7 @@ pub mod units;
 mod view;
 
 pub use facts::{Facts, lag};
-pub use findings::restart_risks;
-pub use health::{Health, Report, before_restart, judge, missing, names, names_of};
+pub use health::{Health, Report, before_restart, judge, missing, names, names_of, restart_risks};
 pub use hosts::share_host;
 pub use level::Levels;
 pub use overview::Overview;

@@ -29,6 +29,12 @@ fn usage(view: &View, node: Option<NodeId>) -> Option<MemoryUsage> {
     view.answers.iter().find_map(|(_, status)| MemoryUsage::from_status(status, node?))
 }
 
+/// Whether a node has no memory for more data.
+pub(crate) fn is_full(view: &View, node: NodeId) -> bool {
+    usage(view, Some(node)).is_some_and(|usage| usage.pressure() == Pressure::Full)
+        || view.row(node).and_then(|row| footprint(view, row)).is_some_and(|it| it.is_near_ceiling)
+}
+
 /// The name and formatted memory usage of each node whose memory pressure equals `pressure`.
 fn nodes_under(view: &View, pressure: Pressure) -> impl Iterator<Item = (String, String)> {
     view.nodes.iter().filter_map(move |node| {

@@ -14,12 +14,12 @@ use haystack_wire::message::admin::{ClusterEvent, EventRecord, GroupStatus, Stat
 use haystack_wire::message::directory::NodeState;
 use serde_json::{Value, json};
 
-use crate::health::{Health, Report, judge};
+use crate::health::{Health, Report, judge, meaning};
 use crate::roster::{Row, rows};
 use crate::show::{self, Load};
 use crate::splits::Reasons;
 use crate::view::{View, counter, group_name};
-use crate::{events, level, plans, remedies, storage};
+use crate::{backup, events, hosts, level, plans, remedies, storage};
 use links::{Inbound, Matrix};
 use traffic::Traffic;
 
@@ -110,6 +110,7 @@ impl Overview {
                 problems: [cuts, report.problems].concat(),
             };
         }
+        let warnings = show::warnings(view);
         let loads = show::loads(view);
         let sample = |row: &Row<'_>| self.samples.get(&row.current.node?);
         let node = |row: &Row<'_>| {
@@ -143,10 +144,12 @@ impl Overview {
             "coordinator": view.coordinator().filter(|it| it.answers).map(|it| view.name_of(it.ballot.node)),
             "health": report.health.word(),
             "summary": show::summary(view, &report).split_once(": ").map(|(_, counts)| counts),
+            "verdict": meaning(view, report.health, warnings.len()),
+            "tolerance": hosts::line(view),
             "problems": report.problems,
             "remedies": remedies,
-            "warnings": show::warnings(view),
-            "notes": storage::line(view).into_iter().chain(level::line(view)).collect::<Vec<_>>(),
+            "warnings": warnings,
+            "notes": storage::line(view).into_iter().chain(level::line(view)).chain(backup::line(view)).collect::<Vec<_>>(),
             "nodes": nodes,
             "links": matrix.json(),
             "moves": moves_json(view),

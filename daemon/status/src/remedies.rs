@@ -41,7 +41,10 @@ pub(crate) fn of(view: &View, rows: &[Row<'_>], has_cuts: bool) -> Vec<String> {
             "On {}, check the network and `systemctl status haystackd`, and start the daemon if it has stopped.",
             names.join(", ")
         ));
-        if !any(|_, facts| !facts.has_majority()) {
+        if any(|_, facts| !facts.has_majority()) {
+            remedies
+                .push("If their data is lost for good, `haystackctl recover` shows what is left.".to_owned());
+        } else {
             remedies.push(
                 "If a node is permanently lost, run `haystackctl remove NODE`. Its replicas are rebuilt on other nodes; add \
                  one if too few are left."

@@ -9,7 +9,7 @@ use haystack_wire::message::membership::MemberState;
 use serde_json::{Map, Value, json};
 
 use crate::facts::{Deficit, lag};
-use crate::health::{Health, Report, cause, names, of_groups};
+use crate::health::{Health, Report, cause, meaning, names, of_groups};
 use crate::roster::{Row, rows};
 use crate::text::{self, Column};
 use crate::view::{View, is_restoring};
@@ -64,12 +64,7 @@ pub fn text(view: &View, report: &Report, all_groups: bool) -> String {
 /// The lines that an operator reads first.
 fn verdict(view: &View, report: &Report) -> Vec<String> {
     let warnings = warnings(view);
-    let meaning = match report.health {
-        Health::Ok if warnings.is_empty() => "nothing needs attention".to_owned(),
-        Health::Ok => format!("all data is served, with {}", text::count(warnings.len() as u64, "warning")),
-        Health::Degraded => "all data is served, but the cluster needs attention".to_owned(),
-        Health::Unavailable => "some or all data is not served".to_owned(),
-    };
+    let meaning = meaning(view, report.health, warnings.len());
     let mut problems: Vec<&String> = report.problems.iter().collect();
     let effects = of_groups(view);
     problems.sort_by_key(|problem| effects.iter().any(|(_, effect)| effect == *problem));

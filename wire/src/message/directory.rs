@@ -294,6 +294,11 @@ pub struct Settings {
     pub pause_repairs: bool,
 }
 
+impl Settings {
+    /// The counter of a status that has [`Self::min_replicas_for_writes`].
+    pub const MIN_REPLICAS_COUNTER: &str = "settings.min_replicas_for_writes";
+}
+
 impl Default for Settings {
     fn default() -> Self {
         Self {

@@ -21,6 +21,7 @@ use haystack_wire::message::membership::{
     RESP_CLUSTER_TAG, RESP_SENTINEL_TAG, RESP_TAG, port_counter, primary_counter,
 };
 use haystack_wire::message::memory::{Footprint, MemoryUsage};
+use haystack_wire::message::plan::Settings;
 use haystack_wire::message::splitting::Oversized;
 use haystack_wire::message::{PeerMessage, ServerMessage};
 
@@ -169,6 +170,8 @@ impl StatusCollector {
         status.counters.push(("limits.value_bytes".to_owned(), value_limit as u64));
         status.counters.extend(cx.worker.unix_ms(cx.now).map(|time| (CLOCK_COUNTER.to_owned(), time)));
         status.counters.extend(cx.worker.mode().settings_to_counters());
+        let min_replicas = cluster.map().map(|map| map.settings.min_replicas_for_writes.into());
+        status.counters.extend(min_replicas.map(|count| (Settings::MIN_REPLICAS_COUNTER.to_owned(), count)));
         status.counters.extend(cluster.shared().config().summary().to_counters());
         status.counters.extend(self.oversized.drain(..).map(Oversized::to_counter));
         status.counters.extend(cluster.split_counters());

@@ -1,0 +1,70 @@
+use haystack_wire::message::admin::Status;
+use haystack_wire::message::memory::MemoryUsage;
+use haystack_wire::message::plan::Plans;
+
+use super::*;
+use crate::fixtures::{node, status_of, view_of, without};
+use crate::health::{Health, before_restart, judge};
+use crate::hosts::tolerated_failures;
+use crate::restart_risks;
+use crate::tests::text_of;
+
+const DISKS: [DiskState; 4] = [DiskState::Healthy, DiskState::Low, DiskState::Full, DiskState::Stalled];
+
+fn with(disks: [DiskState; 3], min_replicas: u64) -> Status {
+    let mut status = status_of(1);
+    status.counters.push((Settings::MIN_REPLICAS_COUNTER.to_owned(), min_replicas));
+    for (disk, number) in disks.into_iter().zip(1..) {
+        status.counters.extend(Condition { disk, ..Condition::healthy(1) }.to_counters(node(number)));
+    }
+    status
+}
+
+fn verdict(status: Status) -> String {
+    text_of(&view_of([status])).lines().next().unwrap().to_owned()
+}
+
+#[test]
+fn the_verdict_says_which_writes_are_refused() {
+    let [healthy, low, full, _] = DISKS;
+    assert!(verdict(with([healthy, healthy, full], 1)).starts_with("degraded: all data is served"));
+    assert!(verdict(with([healthy, low, full], 1)).contains("writes that add data are refused"));
+    assert!(verdict(with([healthy, full, full], 1)).ends_with("but writes are refused"));
+    let too_few = text_of(&view_of([without(with([healthy; 3], 3), 3)]));
+    assert!(
+        too_few.contains("but writes are refused\n") && too_few.contains("`min_replicas_for_writes`"),
+        "{too_few}"
+    );
+
+    let mut status = status_of(1);
+    status.counters.extend(MemoryUsage { used: 100 << 20, limit: 100 << 20 }.to_counters(node(3)));
+    assert!(
+        verdict(status.clone()).starts_with("degraded: reads and deletes are served, but writes that add")
+    );
+    status.groups[1].replicas[2].node = node(4);
+    assert!(verdict(status).contains("are refused in partition 2,"));
+}
+
+/// The model takes writes while enough nodes answer, and two of them have a suitable disk.
+#[test]
+fn tolerance_and_rolling_check_promise_only_what_holds_after_any_failure() {
+    for number in 0..4 * 4 * 4 * 3 {
+        let disks = [1, 4, 16].map(|divisor| DISKS[number / divisor % 4]);
+        let min_replicas = 1 + number / 64;
+        let takes = |stopped: Option<usize>, suitable: &[DiskState]| {
+            let running = || (0..3).filter(|at| Some(*at) != stopped);
+            running().count() >= min_replicas
+                && running().filter(|at| suitable.contains(&disks[*at])).count() >= 2
+        };
+        let writes = |stopped| [takes(stopped, &DISKS[..2]), takes(stopped, &DISKS[..1])];
+        let survives = writes(None)[0] && (0..3).all(|stopped| writes(Some(stopped)) == writes(None));
+
+        let view = view_of([with(disks, min_replicas as u64)]);
+        assert_eq!(tolerated_failures(&view), Some(survives.into()), "{disks:?}, {min_replicas}");
+        let is_silent =
+            before_restart(&view, &Plans::default()).is_empty() && restart_risks(&view).is_empty();
+        assert_eq!(is_silent, survives, "{disks:?}, {min_replicas}");
+        assert!(writes(None) == [true; 2] || judge(&view).health == Health::Degraded);
+        assert_eq!(text_of(&view).lines().next().unwrap().contains("refused"), writes(None) != [true; 2]);
+    }
+}
