@@ -12,6 +12,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot be scraped"
           runbook: /usr/share/doc/stormy-haystack/operations/alerts.md#haystacknodedown
+      - alert: HaystackClusterGone
+        # With service discovery, targets vanish or change their addresses, so this must not depend on `instance`.
+        expr: count by (job) (max_over_time(haystack_build_info[1d])) unless count by (job) (haystack_build_info)
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "No node of {{ $labels.job }} can be scraped"
+          runbook: /usr/share/doc/stormy-haystack/operations/alerts.md#haystackclustergone
       - alert: HaystackNotReady
         expr: haystack_ready == 0
         for: 2m

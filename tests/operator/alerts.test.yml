@@ -7,10 +7,22 @@ tests:
       - {series: 'up{job="faulty",instance="a"}', values: '1 0x59'}
       - {series: 'haystack_build_info{job="healthy",instance="a"}', values: '1x60'}
       - {series: 'haystack_build_info{job="faulty",instance="a"}', values: '1 stale'}
+      - {series: 'haystack_build_info{job="faulty",instance="b"}', values: '1x60'}
     promql_expr_test:
       - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
         eval_time: 30m
         exp_samples: [{labels: '{alertname="HaystackNodeDown",job="faulty"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'haystack_build_info{job="healthy",instance="a"}', values: '1x9 stale'}
+      - {series: 'haystack_build_info{job="healthy",instance="b"}', values: '_x10 1x50'}
+      - {series: 'haystack_build_info{job="faulty",instance="a"}', values: '1x9 stale'}
+      - {series: 'up{job="faulty",instance="a"}', values: '1x9 stale'}
+      - {series: 'up{job="faulty",instance="b"}', values: '_x10 0x50'}
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{labels: '{alertname="HaystackClusterGone",job="faulty"}', value: 1}]
   - interval: 1m
     input_series:
       - {series: 'haystack_ready{job="healthy",instance="a"}', values: '1x60'}
