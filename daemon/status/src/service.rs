@@ -1,5 +1,5 @@
-//! What a group can commit, now and after further failures. The verdict, the tolerance and `rolling-check` all derive from
-//! [`Service::of`].
+//! What a group can commit, now and after further failures. The verdict, the tolerance and a warning of `rolling-check`
+//! derive from [`Service::of`].
 
 #[cfg(test)]
 mod tests;

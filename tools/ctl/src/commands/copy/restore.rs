@@ -76,7 +76,7 @@ pub(crate) fn restore(asked: &Restore, context: &Context) -> Result<Exit, Failur
     };
 
     let mut target = Target::connect(context).map_err(not_begun)?;
-    // Nothing must reach a cluster that is in use, so check that first.
+    // The users and the memory limit must not reach a cluster that has keys, so check for those first.
     let is_fresh = saved.is_some() && !target.check(&Sizes::new(), false).map_err(not_begun)?.0;
     let mut check = || Ok((target.check(&sizes, true)?, target.choose_floor(asked, &summary.header)?));
     let ((resumed, splits), floor) = match saved.as_ref().filter(|_| is_fresh) {

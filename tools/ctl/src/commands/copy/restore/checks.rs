@@ -21,7 +21,7 @@ use crate::{output, units};
 
 /// The memory that a write takes until its reply is acknowledged.
 const REPLY_BYTES: u64 = 80;
-/// The most by which a leader overestimates the writes in flight.
+/// A leader overestimates the writes in flight. The allowance for that is 1 % of a share, up to this many bytes.
 const ESTIMATE_BYTES_MAX: u64 = 4 << 20;
 
 /// A row may have this many bytes beyond two values.
