@@ -20,7 +20,7 @@ const DISCOVERY_WAIT: Duration = Duration::from_secs(1);
 /// What a stopping node knows about a live peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum PeerState {
-    /// Not heard from since the shutdown began. It may have crashed too recently for the failure detector.
+    /// Not heard from since the shutdown began, or silent for a moment. It may have crashed, or may only be paused.
     Unconfirmed,
     /// Heard from since the shutdown began.
     Running,

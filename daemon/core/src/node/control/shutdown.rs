@@ -21,6 +21,8 @@ const HAND_OVER_MAX: Duration = Duration::from_secs(2);
 /// How often the quorum guard is checked. This is also the minimum time that another replica gets to take over
 /// leadership, which covers a few loop iterations of a busy node.
 const CHECK_PERIOD: Duration = Duration::from_millis(20);
+/// For this long, a silent peer may merely be paused, and the quorum guard waits for a repair that needs it.
+const PAUSE_MAX: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, Debug)]
 enum Phase {
@@ -124,21 +126,24 @@ impl Shutdown {
         if returns(cluster) {
             return Verdict::Proceed;
         }
-        let state = |node| match self.stopping_peers.get(&node) {
-            Some(state) => *state,
-            None if cx.transport.path_to(node).is_some_and(|path| path.last_heard > since) => {
-                PeerState::Running
+        let liveness = cluster.liveness(cx.now, cx.transport);
+        let state = |node| {
+            let last_heard = cx.transport.path_to(node).map(|path| path.last_heard);
+            let may_resume = last_heard.is_some_and(|at| cx.now.saturating_since(at) < PAUSE_MAX)
+                && !cluster.membership().has_ended(node);
+            match (liveness.is_live(node), self.stopping_peers.get(&node)) {
+                (true, Some(state)) => Some(*state),
+                (true, None) if last_heard > Some(since) => Some(PeerState::Running),
+                (true, None) => Some(PeerState::Unconfirmed),
+                // An exit is final, so a suspicion alone must not prove that waiting is futile.
+                (false, None) if may_resume => Some(PeerState::Unconfirmed),
+                (false, _) => None,
             }
-            None => PeerState::Unconfirmed,
         };
         let me = cluster.me();
-        let liveness = cluster.liveness(cx.now, cx.transport);
         let recorded = map.nodes.iter().map(|record| record.info.node);
         let known = cluster.membership().members().map(|member| member.node).chain(recorded);
-        let peers = known
-            .filter(|node| *node != me && liveness.is_live(*node))
-            .map(|node| (node, state(node)))
-            .collect();
+        let peers = known.filter(|node| *node != me).filter_map(|node| Some((node, state(node)?))).collect();
         let guard = QuorumGuard { me, map, peers, elapsed: cx.now.saturating_since(since) };
         let voting = cx.worker.groups().filter(|group| group.votes());
         voting.map(|group| guard.verdict(group.id(), group.replicas())).max().unwrap_or(Verdict::Proceed)

@@ -117,18 +117,43 @@ fn two_of_five_nodes_that_stop_together_leave_every_majority_intact() {
     sim.until(seconds(10), |sim| sim.redundancy() == 3);
 }
 
+/// Three nodes and a spare. Node 0 is dead, and the shutdown of node 1 waits for a repair that will not begin.
+fn cluster_awaiting_repair() -> NodeSim {
+    let mut sim = ready_cluster(3);
+    let mut settings = sim.node(0).map().unwrap().settings;
+    settings.repair_after_ms = Some(600_000);
+    sim.ask(0, AdminRequest::Order { order: Order::Set(settings), dry: false });
+    sim.nodes[0] = None;
+    let spare = sim.join("spare", &[]);
+    sim.until(seconds(20), |sim| sim.node(spare).standing() == Standing::Member);
+    sim.terminate(1);
+    sim.pass(seconds(10));
+    assert!(sim.events[1].contains(&Event::AwaitingRepair));
+    assert!(!sim.events[1].contains(&Event::HandingOver));
+    sim
+}
+
+#[test]
+fn a_pause_of_the_other_voter_or_of_the_spare_does_not_end_the_wait_for_a_repair() {
+    for peer in [2, 3] {
+        let mut sim = cluster_awaiting_repair();
+        let paused = sim.nodes[peer].take();
+        sim.pass(seconds(3));
+        assert!(!sim.node(1).status(sim.now).nodes.iter().any(|row| row.addr == addr(peer) && row.up));
+        sim.nodes[peer] = paused;
+        sim.pass(seconds(5));
+        assert!(!sim.events[1].contains(&Event::HandingOver), "node {peer}");
+
+        // Without that peer, no repair is possible.
+        sim.nodes[peer] = None;
+        sim.until(seconds(10), |sim| sim.nodes[1].is_none());
+    }
+}
+
 #[test]
 fn shutdown_stops_waiting_for_a_repair_after_a_timeout_or_a_second_stop_request() {
     for insists in [false, true] {
-        let mut sim = ready_cluster(4);
-        let mut settings = sim.node(0).map().unwrap().settings;
-        settings.repair_after_ms = Some(600_000);
-        sim.ask(0, AdminRequest::Order { order: Order::Set(settings), dry: false });
-        sim.nodes[0] = None;
-        sim.terminate(1);
-        sim.pass(seconds(10));
-        assert!(sim.events[1].contains(&Event::AwaitingRepair));
-        assert!(!sim.events[1].contains(&Event::HandingOver));
+        let mut sim = cluster_awaiting_repair();
         if insists {
             sim.terminate(1);
         }
