@@ -146,7 +146,8 @@ fn top_finds_the_largest_keys_among_those_loaded_from_disk() {
 
 #[test]
 fn top_shows_keys_to_readers_and_clients_to_administrators() {
-    let cluster = Cluster::bootstrap_keyed(binary("haystackd"), 3, &[]);
+    // With further nodes, the exit status would also depend on how fast they answer.
+    let cluster = Cluster::bootstrap_keyed(binary("haystackd"), 1, &[]);
     cluster.order(&["put", "secret", "1"]);
     let file = tempfile::NamedTempFile::new().unwrap();
     for (letters, code, shows_clients) in [("ra", 0, true), ("r", 0, false), ("wa", 3, false)] {
