@@ -1,5 +1,6 @@
 //! Messages between daemons and clients. Links carry one message per MSG frame, or a [batch](crate::batch).
 
+pub mod actions;
 pub mod admin;
 pub mod backup;
 pub mod broadcast;
@@ -8,6 +9,7 @@ pub mod chain;
 pub mod client;
 pub mod copies;
 pub mod data;
+pub mod details;
 pub mod directory;
 pub mod download;
 pub mod election;
@@ -17,6 +19,7 @@ pub mod gateways;
 pub mod health;
 pub mod inspection;
 pub mod large;
+pub mod ledger;
 pub mod maintenance;
 pub mod membership;
 pub mod memory;
@@ -45,17 +48,19 @@ use crate::codec::{Decode, DecodeError, Encode, Reader};
 use crate::frame::MESSAGE_MAX_BYTES;
 use crate::ids::{Epoch, GroupId, LogIndex, NodeId, ViewId};
 use crate::rope::Rope;
+use actions::{ACTIONS_LIMIT, Action, ActionRecord};
 use admin::{AdminReply, AdminRequest, ReplicaReport};
 use broadcast::BroadcastMessage;
-use client::{Reply, Request};
+use client::{KEY_LIMIT, Reply, Request};
 use copies::{Inventory, Reference};
+use details::Details;
 use directory::{DirectoryMessage, PartitionMap};
 use election::{GroupHeartbeat, LEADER_CHECK_MIN, LEADER_CHECKS_LIMIT, LeaderCheck, ReadVote};
 use format::{Addr, Amount, Blob, Boxed, Fixed, Flag, Many, Mark, Maybe, Plain, record, tagged};
 use gateways::GatewayReport;
 use health::{Checkup, Probe};
 use inspection::{Findings, Question, RedisLoad};
-use maintenance::{Maintenance, Profile};
+use maintenance::{Maintenance, Mandate, Profile};
 use membership::{Beat, Gossip};
 use memory::{Footprint, MemoryReport};
 use shared::{Change, Reading, SharedMessage};
@@ -286,6 +291,10 @@ pub enum PeerMessage {
         /// The change.
         change: Box<Change>,
     },
+    /// The grounds on which the sender may bootstrap a cluster. Class 1: it precedes the introduction.
+    Mandate(Mandate),
+    /// What one of the sender's clients has done. Class 2.
+    Action(Box<Action>),
 }
 
 /// An opaque return address for a forwarded request, which lets the forwarder stay stateless.
@@ -363,6 +372,22 @@ pub enum ClientMessage {
         /// The request ID, echoed in the reply.
         id: u64,
     },
+    /// Asks for the actions that the receiver remembers. Answered by [`ServerMessage::Actions`], or refused by
+    /// [`ServerMessage::Admin`].
+    ReadActions {
+        /// The request ID, echoed in the reply.
+        id: u64,
+        /// The number of the first action to return.
+        from: u64,
+    },
+    /// Has the receiver record an action, which it cannot tell from the client's single deletions. Answered by
+    /// [`ServerMessage::Admin`].
+    DeletesPrefix {
+        /// The request ID, echoed in the reply.
+        id: u64,
+        /// The prefix of the keys that the client is about to delete.
+        prefix: Bytes,
+    },
 }
 
 /// A message from a daemon to a client. Class 2.
@@ -399,6 +424,15 @@ pub enum ServerMessage {
         id: u64,
         /// The configuration.
         reading: Box<Reading>,
+    },
+    /// The rest of a status. It precedes the answer to [`AdminRequest::Status`].
+    Details(Box<Details>),
+    /// The answer to [`ClientMessage::ReadActions`].
+    Actions {
+        /// The ID of the request being answered.
+        id: u64,
+        /// The actions, oldest first.
+        records: Vec<ActionRecord>,
     },
 }
 
@@ -449,6 +483,8 @@ tagged!(PeerMessage {
     38 => Checkup(checkup: Boxed),
     39 => Shared(message: Boxed),
     40 => Configure { mark: Mark, change: Boxed },
+    41 => Mandate(mandate: Plain),
+    42 => Action(action: Boxed),
 });
 
 tagged!(ClientMessage {
@@ -461,6 +497,8 @@ tagged!(ClientMessage {
     7 => Inspect { id: Mark, node: Plain, question: Boxed },
     8 => Configure { id: Mark, change: Boxed },
     9 => ReadConfig { id: Mark },
+    10 => ReadActions { id: Mark, from: Mark },
+    11 => DeletesPrefix { id: Mark, prefix: Blob(KEY_LIMIT) },
 });
 
 tagged!(ServerMessage {
@@ -470,6 +508,8 @@ tagged!(ServerMessage {
     4 => Inspected { id: Mark, findings: Boxed },
     5 => TakesVotes(takes_votes: Flag),
     6 => Config { id: Mark, reading: Boxed },
+    7 => Details(details: Boxed),
+    8 => Actions { id: Mark, records: Many::cut(ACTIONS_LIMIT, 13, Plain) },
 });
 
 /// Encodes a borrowed reply as [`ServerMessage::Reply`].

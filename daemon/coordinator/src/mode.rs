@@ -70,10 +70,27 @@ pub fn next_mode(
             Err("another client has taken over the restore".to_owned())
         }
         Maintenance::EndRestore => {
-            Ok((ClusterMode { restore: None, ..mode }, "the restore has ended".to_owned()))
+            // A restore writes only once every partition is above its floor. One that ends earlier has failed.
+            let is_complete = |restore: Restore| map.partitions.iter().all(|it| it.history > restore.history);
+            let awaits_restore = mode.awaits_restore && !mode.restore.is_some_and(is_complete);
+            Ok((ClusterMode { restore: None, awaits_restore, ..mode }, "the restore has ended".to_owned()))
         }
         Maintenance::NewHistory { .. } => Err("send this request to the partition's leader".to_owned()),
     }
+}
+
+/// The mode after an operator has decided to start empty instead of restoring a backup, and a description of the result.
+///
+/// # Errors
+/// If a restore has begun.
+pub fn mode_without_restore(mode: ClusterMode) -> Result<(ClusterMode, String), String> {
+    if mode.restore.is_some() {
+        return Err(
+            "a restore is unfinished: resume it with `haystackctl restore` and the same file".to_owned()
+        );
+    }
+    let done = "the cluster no longer awaits a restore, and serves clients".to_owned();
+    Ok((ClusterMode { awaits_restore: false, ..mode }, done))
 }
 
 /// The lowest feature level at which a setting can be changed.

@@ -5,11 +5,13 @@ use std::sync::Arc;
 use haystack_instrument::mutated;
 use haystack_instrument::mutation::Mutations;
 use haystack_wire::codec::Encode as _;
+use haystack_wire::ids::ClusterId;
 use haystack_wire::keys::{KEY_BYTES, KeyId, KeyRing};
 use haystack_wire::message::admin::AdminReply;
+use haystack_wire::message::maintenance::LEVEL_IDENTITY;
 use haystack_wire::message::shared::{
-    Change, Holding, LEVEL_SHARED, MEMORY_LIMIT_MIN, RETIRED_KEYS_MAX, Ring, Rotation, SHARED_BYTES_MAX,
-    SharedConfig, User, UserEntry,
+    Change, Holding, LEVEL_SHARED, MEMORY_LIMIT_MIN, RETIRED_KEYS_MAX, Ring, Rotation, SETTINGS_LIMIT,
+    SHARED_BYTES_MAX, SharedConfig, User, UserEntry,
 };
 
 use crate::machine::{DirectoryCommand, DirectoryMachine};
@@ -55,15 +57,16 @@ pub fn command_for(change: &Change, situation: &Situation<'_>) -> Result<Directo
         expect(directory.map().map(|map| &map.settings), Some(expected))?;
         return Ok(DirectoryCommand::Set(*new));
     }
-    if directory.mode().level < LEVEL_SHARED {
+    if directory.mode().level < change.level() {
         return Err(AdminReply::Refused(format!(
-            "this needs feature level {LEVEL_SHARED}, and the cluster is at {}: run `haystackctl upgrade finalize`",
+            "this needs feature level {}, and the cluster is at {}: run `haystackctl upgrade finalize`",
+            change.level(),
             directory.mode().level
         )));
     }
     // A forced recovery can lose versions that an absent node still has. Counting by the clock keeps later ones higher.
     let version = (newest.version + 1).max(situation.unix_ms.unwrap_or(0));
-    let mut next = SharedConfig { version, ..newest.clone() };
+    let mut next = successor(directory, newest, version);
     match change {
         Change::User { name, expected, new } => {
             expect(newest.entry(name), expected.as_ref())?;
@@ -87,6 +90,13 @@ pub fn command_for(change: &Change, situation: &Situation<'_>) -> Result<Directo
             expect(&newest.backups, expected)?;
             next.backups = new.clone();
         }
+        Change::Ledger { expected, new } => {
+            expect(&newest.extension.ledger, expected)?;
+            next.extension.ledger = new.clone();
+        }
+        Change::Setting { name, value } => {
+            set_setting(&mut next.extension.settings, name, *value).map_err(AdminReply::Refused)?;
+        }
         Change::Confirm => {
             await_stored(situation)?;
             return Err(AdminReply::Done(names(situation, |holding| holding.is_none())));
@@ -104,6 +114,39 @@ pub fn command_for(change: &Change, situation: &Situation<'_>) -> Result<Directo
         )));
     }
     Ok(DirectoryCommand::Share(Arc::new(next)))
+}
+
+/// The command, if any is needed, by which the directory takes over the newer version that this node has `kept`, as after a
+/// recovery or a fork. It also has the configuration name its cluster once the feature level allows that.
+pub fn takeover(directory: &DirectoryMachine, kept: &SharedConfig) -> Option<DirectoryCommand> {
+    let newest = std::cmp::max_by_key(kept, &**directory.shared(), |it| it.version);
+    let is_misnamed = newest.version > 0 && newest.extension.cluster != name_of(directory);
+    let version = newest.version + u64::from(is_misnamed);
+    (directory.mode().level >= LEVEL_SHARED && version > directory.shared().version)
+        .then(|| DirectoryCommand::Share(Arc::new(successor(directory, newest, version))))
+}
+
+/// The cluster that the directory's configuration must name.
+fn name_of(directory: &DirectoryMachine) -> Option<ClusterId> {
+    directory.map().filter(|_| directory.mode().level >= LEVEL_IDENTITY).map(|map| map.cluster)
+}
+
+/// A copy of `newest` with another version, in the format of the directory's feature level.
+fn successor(directory: &DirectoryMachine, newest: &SharedConfig, version: u64) -> SharedConfig {
+    let mut next = SharedConfig { version, ..newest.clone() };
+    next.extension.cluster = name_of(directory);
+    if next.extension.cluster.is_some() { next } else { next.without_extension() }
+}
+
+/// The coordinator does not interpret a setting, so a later tool can add one that daemons need not know.
+fn set_setting(settings: &mut Vec<(String, u64)>, name: &str, value: Option<u64>) -> Result<(), String> {
+    settings.retain(|(other, _)| other != name);
+    settings.extend(value.map(|value| (name.to_owned(), value)));
+    settings.sort();
+    if settings.len() > SETTINGS_LIMIT {
+        return Err(format!("a cluster holds at most {SETTINGS_LIMIT} settings"));
+    }
+    Ok(())
 }
 
 /// The caller has built its change on `expected`. If that is outdated, it must read again, or it would undo another change.

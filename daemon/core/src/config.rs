@@ -13,7 +13,7 @@ use haystack_wire::message::directory::{
 };
 use haystack_wire::message::election::{LEASE_MAX, LEASE_MIN};
 use haystack_wire::message::large::{LARGE_VALUE_LIMIT, LEVEL_LARGE};
-use haystack_wire::message::maintenance::LEVEL_MAX;
+use haystack_wire::message::maintenance::{LEVEL_MAX, Mandate};
 use haystack_wire::message::shared::{LocalConfig, SharedConfig};
 use thiserror::Error;
 
@@ -89,6 +89,10 @@ pub struct Config {
     /// How long a founder listens for an existing cluster before it bootstraps one. Zero skips the search, which is safe
     /// only where no earlier cluster can exist.
     pub bootstrap_delay: Duration,
+    /// The grounds on which an initial member bootstraps a cluster, until an operator gives an order.
+    pub mandate: Mandate,
+    /// Whether the host is set up for scheduled backups, so that a cluster without any needs attention.
+    pub expects_backups: bool,
     /// The node's failure domain, such as a rack or site. Up to 64 bytes; may be empty.
     pub zone: String,
     /// The node's machine, up to 64 bytes. If empty, its IP address identifies the machine.
@@ -184,6 +188,8 @@ impl Config {
             seed_names: Vec::new(),
             unresolved_seeds: Vec::new(),
             bootstrap_delay: BOOTSTRAP_DELAY,
+            mandate: Mandate::Presumed,
+            expects_backups: false,
             zone: String::new(),
             host: String::new(),
             tags: Vec::new(),

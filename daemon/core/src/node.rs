@@ -26,10 +26,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use haystack_wire::codec::{DecodeError, decode_whole};
+use haystack_wire::database::Database;
 use haystack_wire::ids::{Ballot, Boot, ClusterId, GroupId, LinkEnd, NodeId, Slot};
 use haystack_wire::keys::{KeyRing, Rights, Role};
 use haystack_wire::link::{Endpoint, Features, LinkId, Transmit};
-use haystack_wire::message::admin::Status;
+use haystack_wire::message::actions::Action;
+use haystack_wire::message::admin::{AdminReply, Status};
 use haystack_wire::message::client::{Refusal, Reply, Request, RequestBody};
 use haystack_wire::message::directory::{Partition, PartitionMap, Standing};
 use haystack_wire::message::download::DownloadRequest;
@@ -251,7 +253,8 @@ impl Node {
     }
 
     /// The newest known version of the shared configuration. After [`Event::Configured`], the driver must put its users into
-    /// effect, store it, and call [`Self::handle_shared_stored`].
+    /// effect, store it unless it is the same allocation as before, and call [`Self::handle_shared_stored`]. The version can
+    /// fall, when the node enters another cluster.
     pub const fn shared(&self) -> &Arc<SharedConfig> {
         self.control.cluster().shared().config()
     }
@@ -345,6 +348,11 @@ impl Node {
     pub fn answer_inspection(&mut self, now: Instant, asker: Asker, findings: Findings) {
         asker
             .answer(&mut Context { now, transport: &mut self.transport, worker: &mut self.worker }, findings);
+    }
+
+    /// Records what a client of this daemon's Redis port has done. [`Event::Action`] follows.
+    pub fn record_action(&mut self, now: Instant, action: Action) {
+        self.with_control(now, |control, cx| control.cluster_mut().record_action(cx, action));
     }
 
     /// Records the size of the driver's buffers, for the metrics.
@@ -549,7 +557,7 @@ impl Node {
     /// The cluster's status without reports from other nodes.
     pub fn status(&self, now: Instant) -> Status {
         let mut status = self.control.local_status(now, &self.transport, &self.worker);
-        self.metrics_source().add_counters(&mut status);
+        self.metrics_source().add_counters(now, &mut status);
         status
     }
 
@@ -582,7 +590,7 @@ impl Node {
         let result = input(&mut self.control, cx);
         self.drain_worker(now);
         while let Some(mut reply) = self.control.poll_status() {
-            self.metrics_source().add_counters(&mut reply.status);
+            self.metrics_source().add_counters(now, &mut reply.status);
             reply.send(&mut self.transport);
         }
         result
@@ -651,6 +659,10 @@ impl Node {
                     self.with_control(now, |control, cx| control.handle_configure(cx, link, *id, change));
                 }
                 ClientMessage::ReadConfig { id } => self.on_read_config(link, *id),
+                ClientMessage::ReadActions { id, from } => {
+                    self.with_control(now, |control, cx| control.handle_read_actions(cx, link, *id, *from));
+                }
+                ClientMessage::DeletesPrefix { id, prefix } => self.on_deletes_prefix(now, link, *id, prefix),
                 ClientMessage::ReadQuarantine { id } => {
                     self.with_control(now, |control, cx| control.handle_read_quarantine(cx, link, *id));
                 }
@@ -677,8 +689,18 @@ impl Node {
 
     #[cold]
     fn on_read_config(&mut self, link: LinkId, id: u64) {
-        let reading = Box::new(self.control.cluster().shared().reading());
+        let reading = Box::new(self.control.cluster().shared().reading(&self.transport, link));
         self.transport.reply_to_client(link, &ServerMessage::Config { id, reading });
+    }
+
+    #[cold]
+    fn on_deletes_prefix(&mut self, now: Instant, link: LinkId, id: u64, prefix: &[u8]) {
+        let (database, name) = Database::split(prefix);
+        let description =
+            format!("delete --db {} --prefix {:?}", database.number(), String::from_utf8_lossy(name));
+        self.with_control(now, |control, cx| control.record_client_action(cx, link, &description));
+        self.transport
+            .reply_to_client(link, &ServerMessage::Admin { id, reply: AdminReply::Done(String::new()) });
     }
 
     fn on_request(&mut self, now: Instant, from: Requester, rights: Rights, request: &Request) {

@@ -130,7 +130,7 @@ function nodeCard(node, place) {
   const { memory, disk, condition, redis } = node;
   const isDown = !node.up && !node.answered;
   const diskState = condition?.disk && condition.disk !== "ok" ? `disk ${condition.disk}` : null;
-  const trouble = (memory?.full && "memory full") || (memory?.near_ceiling && "near ceiling") || diskState || (!node.up && "cut off");
+  const trouble = (memory?.full && "memory full") || (memory?.near_ceiling && "near ceiling") || diskState || (!node.up && "cut off") || (node.impaired && "impaired");
   const state = isDown ? (node.state === "gone" ? "gone" : "unreachable") : trouble || node.state || node.standing || "unknown";
   const tone = isDown ? "unavailable" : trouble || node.cause || state !== "up" ? "degraded" : "ok";
   const used = memory && memory.used_bytes / memory.limit_bytes;

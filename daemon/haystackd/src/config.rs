@@ -8,6 +8,7 @@ mod dns;
 mod environment;
 pub(crate) mod file;
 pub(crate) mod host;
+mod mandate;
 pub(crate) mod memory;
 mod names;
 mod places;
@@ -26,12 +27,13 @@ pub(crate) mod values;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use haystack_core::storage::Once;
 use haystack_wire::address::Address;
 use haystack_wire::message::directory::AUTO_PARTITIONS;
+use haystack_wire::message::maintenance::Mandate;
 
 use crate::error::{Failure, Problems};
 use crate::logging::{Format, Levels};
@@ -129,6 +131,10 @@ impl fmt::Display for Resolved {
                 addrs => format!("{addrs}; this node is not among them, and joins their cluster"),
             };
             writeln!(f, "founders = [{}] # {addrs}", names.join(", "))?;
+            if node.mandate != Mandate::Presumed {
+                // As a comment, since it matters only before the bootstrap, and so never calls for a restart.
+                writeln!(f, "# bootstrap = \"{}\"", mandate::word(node.mandate))?;
+            }
             match node.partitions {
                 AUTO_PARTITIONS => writeln!(f, "partitions = \"auto\"")?,
                 count => writeln!(f, "partitions = {count}")?,
@@ -224,7 +230,12 @@ impl Source {
     /// [`Failure::Config`] with all problems, unless all of them are transient.
     pub(crate) fn load(&self) -> Result<Resolved, Failure> {
         let written = self.file.as_deref().map(file::read).transpose().map_err(Failure::Config)?;
-        let resolved = self.resolve_on(&Host::this(), written.unwrap_or_default())?;
+        let (mut settings, places) = written.unwrap_or_default();
+        let dir = self.file.as_deref().and_then(Path::parent);
+        settings.bootstrap =
+            settings.bootstrap.or_else(|| dir.and_then(mandate::default_in).map(str::to_owned));
+        let mut resolved = self.resolve_on(&Host::this(), (settings, places))?;
+        resolved.node.expects_backups = dir.is_some_and(|dir| dir.join("backup.conf").exists());
         #[cfg(debug_assertions)]
         let resolved = test_timing::adjust(resolved)?;
         Ok(resolved)

@@ -246,7 +246,7 @@ impl EventLoop {
         let writer = start_writer(&parts, &waker)?;
         let lanes = start_lanes(&parts, &waker)?;
         let shared_writer = start_shared_writer(&parts, &waker)?;
-        parts.node.handle_shared_stored(now, shared_writer.stored);
+        parts.node.handle_shared_stored(now, shared_writer.stored.version);
         Ok(Self {
             parts,
             poll,
@@ -464,7 +464,7 @@ impl EventLoop {
         Snapshot {
             ready: self.ready && self.phase == Phase::Running,
             is_stopping: matches!(self.phase, Phase::Draining | Phase::Stopping(_) | Phase::Over),
-            is_restoring: self.parts.node.mode().restore.is_some(),
+            mode: *self.parts.node.mode(),
             measures: self.parts.node.metrics(now),
             memory: self.parts.config.memory.clone(),
             counters: self.counters.iter().chain(self.inflow.arrivals.iter()).collect(),
@@ -584,7 +584,7 @@ fn start_writer(parts: &Parts, waker: &Arc<Waker>) -> Result<Writer, Failure> {
 fn start_shared_writer(parts: &Parts, waker: &Arc<Waker>) -> Result<SharedWriter, Failure> {
     let waker = Arc::clone(waker);
     let dir = parts.persisted.dir().to_owned();
-    SharedWriter::start(dir, parts.config.shared.version, move || drop(waker.wake()), parts.log.clone())
+    SharedWriter::start(dir, Arc::clone(&parts.config.shared), move || drop(waker.wake()), parts.log.clone())
         .map_err(Failure::system("start the thread that stores the shared configuration"))
 }
 

@@ -20,6 +20,7 @@ use haystack_core::node::Metrics;
 use haystack_core::stats::{Counter, Durations};
 use haystack_wire::keys::KeyRing;
 use haystack_wire::message::directory::Standing;
+use haystack_wire::message::maintenance::ClusterMode;
 use mio::Waker;
 use slog::{Logger, error};
 
@@ -47,7 +48,7 @@ pub(crate) struct Snapshot {
     /// Whether every partition has a leader, and the daemon is not about to end.
     pub(crate) ready: bool,
     pub(crate) is_stopping: bool,
-    pub(crate) is_restoring: bool,
+    pub(crate) mode: ClusterMode,
     pub(crate) measures: Metrics,
     pub(crate) memory: haystack_memory::Budget,
     /// The event loop's counters.
@@ -71,7 +72,8 @@ impl Snapshot {
             Some(redis) if redis.is_serving => {
                 "this host is impaired, or has repeatedly been, and another one is healthy; see `haystackctl status`".to_owned()
             }
-            Some(_) if self.is_restoring => "a restore is in progress".to_owned(),
+            Some(_) if self.mode.restore.is_some() => "a restore is in progress".to_owned(),
+            Some(_) if self.mode.awaits_restore => self.measures.waits_for.clone(),
             Some(_) if self.measures.standing != Standing::Member => {
                 format!("the daemon is starting: {}", self.measures.waits_for)
             }

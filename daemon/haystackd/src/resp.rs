@@ -29,7 +29,7 @@ use haystack_resp::limits::{Bulk, CONNECTIONS_MAX, TIMEOUT};
 use haystack_resp::{Gateway, Limit, Pool, Stats, Users};
 use haystack_socket::Socket;
 use haystack_wire::Instant;
-use haystack_wire::ids::{Epoch, NodeId};
+use haystack_wire::ids::{ClusterId, Epoch, NodeId};
 use haystack_wire::keys::KeyRing;
 use haystack_wire::message::forward::Forwarded;
 use haystack_wire::message::health::{Concern, Finding, Term};
@@ -60,6 +60,8 @@ const THREAD_FILES: u64 = 80;
 const ANSWER_TIME: Duration = Duration::from_millis(250);
 /// A port that refuses clients for this long, although its node is ready, needs attention.
 const REFUSAL_MAX: Duration = Duration::from_secs(5);
+/// How often the node takes the Redis clients' actions. Equal ones within this time are recorded once.
+const ACTIONS_PERIOD: Duration = Duration::from_millis(50);
 
 /// The bound ports, before the threads run.
 pub(crate) struct Listeners {
@@ -79,6 +81,9 @@ pub(crate) struct RedisPort {
     connections: usize,
     /// When the port was last seen to serve, or to have a reason not to.
     excused_at: Instant,
+    /// The cluster whose newest users this daemon has fetched. That still holds after its node was replaced.
+    informed_in: Option<ClusterId>,
+    actions_at: Instant,
     observer: Observer,
     logged_primary: Option<NodeId>,
     /// What the node was last told of the port: whether it serves, and whether it may have unanswered writes.
@@ -238,6 +243,8 @@ impl Listeners {
             connections: settings.connections,
             excused_at: Instant::ZERO,
             config,
+            informed_in: None,
+            actions_at: Instant::ZERO,
             observer: Observer::default(),
             logged_primary: None,
             offer: (false, false),
@@ -275,7 +282,9 @@ impl RedisPort {
 
     /// What makes clients fail here, whatever the settings of other daemons.
     pub(crate) fn findings(&mut self, now: Instant, node: &Node, is_node_ready: bool) -> Vec<Finding> {
-        let could_serve = is_node_ready && self.observer.sees_majority(node) && !self.is_stopping;
+        let is_closed = node.mode().awaits_restore || node.mode().restore.is_some();
+        let could_serve =
+            is_node_ready && self.observer.sees_majority(node) && !self.is_stopping && !is_closed;
         if self.threads.is_serving() && !self.threads.has_ended() || !could_serve {
             self.excused_at = now;
         }
@@ -311,12 +320,15 @@ impl RedisPort {
         let file_users = self.file_users();
         let records = file_users.as_ref().map(|users| node.shared().users_over(users));
         self.users = terms::digest_of(records.as_deref().unwrap_or_default());
+        if node.is_informed() {
+            self.informed_in = node.cluster();
+        }
         self.threads.broadcast(&Order::Configure {
             keys: node.keys().clone(),
             users: records.map(Users::from_records),
             tls: self.config.tls.as_ref().map(|tls| Arc::clone(&tls.config)),
             memory_limit: node.memory_limit(),
-            is_informed: node.is_informed(),
+            is_informed: self.informed_in.is_some() && self.informed_in == node.cluster(),
         });
     }
 
@@ -350,6 +362,14 @@ impl RedisPort {
             );
         }
         self.inspections.exchange(now, node, &self.threads, is_woken);
+    }
+
+    /// Has the node record the clients' administrative and flushing commands.
+    pub(crate) fn pass_actions(&mut self, now: Instant, node: &mut Node) {
+        if now >= self.actions_at || self.is_stopping {
+            self.actions_at = now + ACTIONS_PERIOD;
+            self.pool.take_actions().into_iter().for_each(|action| node.record_action(now, action));
+        }
     }
 
     /// Tells the Redis threads if the node has a new partition map, feature level, peers or statistics.

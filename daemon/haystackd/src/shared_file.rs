@@ -36,20 +36,20 @@ pub(crate) fn load(state_dir: &Path, log: &Logger) -> Result<SharedConfig, Failu
 /// The event loop's handle on the thread that writes the copy.
 pub(crate) struct SharedWriter {
     requests: Sender<Arc<SharedConfig>>,
-    results: Receiver<u64>,
+    results: Receiver<Arc<SharedConfig>>,
     is_writing: bool,
-    /// The version on disk.
-    pub(crate) stored: u64,
+    /// The copy on disk.
+    pub(crate) stored: Arc<SharedConfig>,
 }
 
 impl SharedWriter {
-    /// Starts the thread, which calls `wake` after each write. The version `stored` is on disk already.
+    /// Starts the thread, which calls `wake` after each write. The copy `stored` is on disk already.
     ///
     /// # Errors
     /// If no thread can be started.
     pub(crate) fn start(
         state_dir: PathBuf,
-        stored: u64,
+        stored: Arc<SharedConfig>,
         wake: impl Fn() + Send + 'static,
         log: Logger,
     ) -> io::Result<Self> {
@@ -59,24 +59,21 @@ impl SharedWriter {
             for shared in requested {
                 store_until_done(&state_dir, &shared.to_file(), &log);
                 // This fails only if the loop has ended.
-                let _ = done.send(shared.version);
+                let _ = done.send(shared);
                 wake();
             }
         })?;
         Ok(Self { requests, results, is_writing: false, stored })
     }
 
-    /// Works toward having `newest` on disk, one write at a time. Returns whether [`Self::stored`] has risen. Never blocks.
+    /// Works toward having `newest` on disk, one write at a time. Returns whether [`Self::stored`] has changed. Never blocks.
     pub(crate) fn advance(&mut self, newest: &Arc<SharedConfig>) -> bool {
-        let written = self.results.try_recv().ok();
-        if let Some(version) = written {
-            self.stored = version;
-            self.is_writing = false;
-        }
-        if !self.is_writing && newest.version > self.stored {
+        let written = self.results.try_recv().map(|shared| self.stored = shared).is_ok();
+        self.is_writing &= !written;
+        if !self.is_writing && !Arc::ptr_eq(newest, &self.stored) {
             self.is_writing = self.requests.send(Arc::clone(newest)).is_ok();
         }
-        written.is_some()
+        written
     }
 }
 

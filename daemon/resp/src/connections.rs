@@ -3,6 +3,7 @@
 mod accounting;
 pub(crate) mod allowances;
 mod arrival;
+mod audit;
 mod awaited;
 mod backlog;
 mod blocked;

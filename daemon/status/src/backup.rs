@@ -1,81 +1,199 @@
 //! The scheduled backups in `status`.
 
+#[cfg(test)]
+mod tests;
+
 use std::time::Duration;
 
+use haystack_input::units::format_millis;
 use haystack_wire::history::CLOCK_COUNTER;
-use haystack_wire::message::shared::Summary;
+use haystack_wire::message::ledger::{BACKUP_AT, BACKUP_EVERY, HostReport, Ledger, Record};
+use haystack_wire::message::shared::{BackupVerdict, Summary};
 use serde_json::{Value, json};
 
 use crate::units::about_time;
 use crate::view::{View, counter};
 
-#[derive(Default)]
-struct State {
-    is_scheduled: bool,
-    is_overdue: bool,
-    /// The age of the last good backup.
-    age: Option<Duration>,
+/// The most hosts that a warning names.
+const NAMES_MAX: usize = 5;
+
+struct State<'a> {
+    verdict: BackupVerdict,
+    ledger: &'a Ledger,
+    settings: &'a [(String, u64)],
+    /// The daemon's clock, in milliseconds since 1970.
+    now: u64,
 }
 
-/// `None` if the daemon's release has no scheduled backups.
-fn state(view: &View) -> Option<State> {
-    let Summary { backup_good_ms, backup_overdue_ms, .. } = Summary::from_status(&view.base)?;
-    let now = counter(&view.base, CLOCK_COUNTER)?;
-    Some(State {
-        is_scheduled: backup_overdue_ms > 0,
-        is_overdue: (1..=now).contains(&backup_overdue_ms),
-        age: (backup_good_ms > 0).then(|| Duration::from_millis(now.saturating_sub(backup_good_ms))),
-    })
+impl<'a> State<'a> {
+    /// `None` if the daemon's release has no scheduled backups.
+    fn of(view: &'a View) -> Option<Self> {
+        let details = view.base_details();
+        let Summary { backup_good_ms, backup_overdue_ms, .. } = Summary::from_status(&view.base)?;
+        let counted = BackupVerdict {
+            good_ms: backup_good_ms,
+            overdue_ms: backup_overdue_ms,
+            ..BackupVerdict::default()
+        };
+        Some(Self {
+            verdict: details.backups.clone().unwrap_or(counted),
+            ledger: &details.ledger,
+            settings: details.settings.as_deref().unwrap_or_default(),
+            now: counter(&view.base, CLOCK_COUNTER)?,
+        })
+    }
+
+    const fn since(&self, unix_ms: u64) -> Duration {
+        Duration::from_millis(self.now.saturating_sub(unix_ms))
+    }
+
+    /// The age of the last good backup.
+    fn age(&self) -> Option<Duration> {
+        (self.verdict.good_ms > 0).then(|| self.since(self.verdict.good_ms))
+    }
+
+    fn is_overdue(&self) -> bool {
+        (1..=self.now).contains(&self.verdict.overdue_ms)
+    }
+
+    /// The record of the last good backup.
+    fn good(&self) -> Option<&Record> {
+        self.ledger.records.iter().find(|record| record.began_ms == self.verdict.good_ms)
+    }
+
+    /// The latest failure, unless a good backup has followed.
+    fn failure(&self) -> Option<String> {
+        let failure = self.ledger.failure.as_ref().filter(|it| it.at_ms > self.verdict.good_ms)?;
+        let ago = about_time(self.since(failure.at_ms));
+        Some(format!(
+            "{ago} ago, a backup failed on {}: {}",
+            name(&failure.host),
+            printable(&failure.message)
+        ))
+    }
+
+    fn overdue(&self) -> Option<String> {
+        let last = self.age().map_or_else(
+            || "there is no good one".to_owned(),
+            |age| format!("the last good one is {} old", about_time(age)),
+        );
+        let cause = match self.ledger.records.first().filter(|it| it.began_ms > self.verdict.good_ms) {
+            Some(newest) if self.verdict.requires_copy => format!("A newer one on {} was not copied. ", name(&newest.host)),
+            Some(newest) if newest.is_present => format!("A newer one is only on {}, which is down or gone. ", newest.host),
+            Some(newest) => format!("A newer one on {} was deleted. ", name(&newest.host)),
+            None if self.verdict.schedule.is_some() && self.ledger.hosts.is_empty() => {
+                "No host has looked for a due one: check `systemctl list-timers haystack-backup.timer`, or turn backups off \
+                 with `haystackctl config set backup_every never`. "
+                    .to_owned()
+            }
+            None => String::new(),
+        };
+        self.is_overdue().then(|| {
+            format!(
+                "the scheduled backup has failed or is overdue, and {last}. {cause}See `journalctl --unit haystack-backup` \
+                 on each host, or the log of the CronJob"
+            )
+        })
+    }
+
+    /// The hosts that take backups.
+    fn takers(&self) -> impl Iterator<Item = &HostReport> {
+        self.ledger.hosts.iter().filter(|host| host.schedule.is_some() && self.verdict.schedule.is_some())
+    }
+
+    fn missing_copies(&self) -> Option<String> {
+        let hosts = names(self.takers().filter(|host| self.verdict.requires_copy && !host.has_copy))?;
+        Some(format!(
+            "a backup counts only once it is copied, but backup.conf has no `copy` on {hosts}. Add it there, or set `every = \
+             \"never\"` there, or run `haystackctl config set backup_copy no`"
+        ))
+    }
+
+    fn other_schedules(&self) -> Option<String> {
+        let schedule = self.verdict.schedule?;
+        let is_set = |name| self.settings.iter().any(|(other, _)| other == name);
+        let differs = |host: &&HostReport| {
+            host.schedule.is_some_and(|own| {
+                own.every_ms != schedule.every_ms && !is_set(BACKUP_EVERY)
+                    || own.at_ms != schedule.at_ms && !is_set(BACKUP_AT)
+            })
+        };
+        Some(format!(
+            "backups are taken every {}, counted from {} UTC, although backup.conf says otherwise on {}. Make the files \
+             equal, or set `backup_every` and `backup_at` for all hosts with `haystackctl config set`",
+            format_millis(schedule.every_ms),
+            time_of_day(schedule.at_ms),
+            names(self.takers().filter(differs))?
+        ))
+    }
+}
+
+/// Formats milliseconds after midnight as `03:00`, with seconds only if there are any.
+pub fn time_of_day(millis: u64) -> String {
+    let seconds = millis / 1000;
+    let time = format!("{:02}:{:02}", seconds / 3600, seconds / 60 % 60);
+    if seconds.is_multiple_of(60) { time } else { format!("{time}:{:02}", seconds % 60) }
+}
+
+fn name(host: &str) -> &str {
+    if host.is_empty() { "a machine without a node" } else { host }
+}
+
+fn names<'a>(hosts: impl Iterator<Item = &'a HostReport>) -> Option<String> {
+    let mut names = Vec::from_iter(hosts.map(|report| name(&report.host)));
+    if names.len() > NAMES_MAX {
+        names.splice(NAMES_MAX.., ["..."]);
+    }
+    (!names.is_empty()).then(|| names.join(", "))
+}
+
+/// A message may quote a file.
+fn printable(text: &str) -> String {
+    text.replace(char::is_control, " ")
 }
 
 pub(crate) fn line(view: &View) -> Option<String> {
-    let State { is_scheduled, age, .. } = state(view)?;
-    let age = age.map_or_else(|| "none yet".to_owned(), |age| format!("{} ago", about_time(age)));
-    Some(format!("last good backup: {age}{}", if is_scheduled { "" } else { "; no schedule is active" }))
+    let state = State::of(view)?;
+    let none = if state.ledger.records.is_empty() { "none yet" } else { "none" };
+    let age = state.age().map_or_else(|| none.to_owned(), |age| format!("{} ago", about_time(age)));
+    let place = match state.good() {
+        Some(record) if record.is_copied => ", copied".to_owned(),
+        Some(record) if !record.host.is_empty() => format!(", only on {}", record.host),
+        _ => String::new(),
+    };
+    let schedule = if state.verdict.overdue_ms > 0 { "" } else { "; no schedule is active" };
+    Some(format!("last good backup: {age}{place}{schedule}"))
 }
 
-pub(crate) fn warning(view: &View) -> Option<String> {
-    let State { is_overdue, age, .. } = state(view).unwrap_or_default();
-    let last = age.map_or_else(
-        || "there is no good one".to_owned(),
-        |age| format!("the last good one is {} old", about_time(age)),
-    );
-    is_overdue.then(|| {
-        format!(
-            "the scheduled backup has failed or is overdue, and {last}. See `journalctl --unit haystack-backup` on each \
-             host, or the log of the CronJob"
-        )
-    })
+pub(crate) fn warnings(view: &View) -> Vec<String> {
+    let Some(state) = State::of(view) else { return Vec::new() };
+    let unusable = state.ledger.hosts.iter().filter(|host| !host.problem.is_empty()).take(NAMES_MAX);
+    let unusable =
+        unusable.map(|it| format!("{} takes no backups: {}", name(&it.host), printable(&it.problem)));
+    // That of an unusable file is already listed with its host.
+    let is_listed = |message: &str| state.ledger.hosts.iter().any(|host| host.problem == message);
+    let has_failed = state.verdict.schedule.is_some()
+        && state.ledger.failure.as_ref().is_some_and(|it| !is_listed(&it.message));
+    let warnings = [
+        state.overdue(),
+        state.failure().filter(|_| has_failed),
+        state.missing_copies(),
+        state.other_schedules(),
+    ];
+    warnings.into_iter().flatten().chain(unusable).collect()
 }
 
 pub(crate) fn json(view: &View) -> Value {
-    state(view).map_or(Value::Null, |State { is_scheduled, is_overdue, age }| {
-        json!({ "scheduled": is_scheduled, "overdue": is_overdue, "age_s": age.map(|age| age.as_secs()) })
+    let Some(state) = State::of(view) else { return Value::Null };
+    let failure = state.ledger.failure.as_ref();
+    json!({
+        "scheduled": state.verdict.overdue_ms > 0,
+        "overdue": state.is_overdue(),
+        "age_s": state.age().map(|age| age.as_secs()),
+        "place": Some(&state.verdict.place).filter(|place| !place.is_empty()),
+        "copied": state.good().map(|record| record.is_copied),
+        "requires_copy": state.verdict.requires_copy,
+        "every_s": state.verdict.schedule.map(|schedule| schedule.every_ms / 1000),
+        "last_failure": failure.map(|it| json!({ "age_s": state.since(it.at_ms).as_secs(), "host": it.host, "message": it.message })),
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::fixtures::{status_of, view_of};
-
-    #[test]
-    fn only_a_missed_deadline_is_a_warning() {
-        let view = |backup_good_ms, backup_overdue_ms| {
-            let mut status = status_of(1);
-            status
-                .counters
-                .extend(Summary { backup_good_ms, backup_overdue_ms, ..Summary::default() }.to_counters());
-            status.counters.push((CLOCK_COUNTER.to_owned(), 9000));
-            view_of([status])
-        };
-        assert_eq!(
-            [warning(&view(0, 0)), warning(&view(0, 9001)), warning(&view(1000, 0))],
-            [None, None, None]
-        );
-        assert!(warning(&view(0, 9000)).unwrap().contains("no good one"));
-        assert!(warning(&view(1000, 2000)).unwrap().contains("is 8 s old"));
-        assert_eq!(line(&view(1000, 9001)).unwrap(), "last good backup: 8 s ago");
-        assert_eq!(json(&view(1000, 2000)), json!({ "scheduled": true, "overdue": true, "age_s": 8 }));
-    }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
 use haystack_wire::ids::{Ballot, NodeId};
+use haystack_wire::message::actions::{Action, ActionRecord};
 use haystack_wire::message::admin::{ClusterEvent, EventRecord};
 use haystack_wire::message::splitting::SplitReason;
 use serde_json::{Map, Value, json};
@@ -13,6 +14,9 @@ use crate::plans::purpose as purpose_word;
 use crate::show::state_word;
 use crate::splits::explanation;
 use crate::view::group_name;
+
+/// The name under which an action is listed among the events.
+const ACTION: &str = "action";
 
 /// Formats the time `age_ms` before `wall` in UTC, such as `2026-01-31T12:34:56.789Z`.
 pub fn time(wall: SystemTime, age_ms: u64) -> String {
@@ -44,6 +48,24 @@ pub fn text(
         record.event.name(),
         subject(&record.event, reason, names)
     )
+}
+
+/// An action as a line. It has the number of the event before it.
+pub fn action_text(record: &ActionRecord, time: &str) -> String {
+    let Action { actor, addr, description } = &record.action;
+    format!(
+        "{time} {:>6} {ACTION:<11} {description}, by {actor} from {addr} on {}",
+        record.after_event, record.via
+    )
+}
+
+/// An action as JSON (docs/reference/json.md).
+pub fn action_json(record: &ActionRecord, time: &str, seen_by: &str) -> Value {
+    let Action { actor, addr, description } = &record.action;
+    json!({
+        "number": record.after_event, "time": time, "seen_by": seen_by, "event": ACTION, "action": description,
+        "actor": actor, "client": addr.to_string(), "via": record.via,
+    })
 }
 
 /// Describes the node or group that an event concerns.

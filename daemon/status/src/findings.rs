@@ -31,8 +31,22 @@ pub(crate) fn restart_risks(view: &View) -> Vec<String> {
 /// A node's findings. Its own status is newer than what it has told its peers.
 pub(crate) fn of(view: &View, node: &NodeStatus) -> Vec<Finding> {
     let Some(id) = node.node.filter(|_| node.up) else { return Vec::new() };
-    let own = view.answers.iter().map(|(_, status)| status).find(|status| status.node == id);
-    Finding::from_status(own.unwrap_or(&view.base), id).collect()
+    let details = view.details.get(&id).unwrap_or_else(|| view.base_details());
+    details.nodes.get(&id).map(|it| it.findings.clone()).unwrap_or_default()
+}
+
+/// Whether a node gives its roles to others.
+pub(crate) fn is_impaired(view: &View, node: &NodeStatus) -> bool {
+    use Concern::{Cut, Delay, Loss, Mtu, Pauses, Processor, Unstable};
+    of(view, node)
+        .iter()
+        .any(|it| matches!(it.concern, Loss | Delay | Cut | Mtu | Pauses | Processor | Unstable))
+}
+
+/// Whether a node may be unable to form a majority with some of its peers.
+pub(crate) fn has_broken_links(view: &View, node: &NodeStatus) -> bool {
+    view.about(node.node, |it| it.is_misaddressed.then_some(())).is_some()
+        || of(view, node).iter().any(|it| matches!(it.concern, Concern::Cut | Concern::Mtu))
 }
 
 /// Whether a peer knows that `node` runs, but cannot exchange packets with it.

@@ -160,7 +160,7 @@ pub(crate) fn founding() -> Status {
 
 pub(crate) fn view_of(answers: impl IntoIterator<Item = Status>) -> View {
     let answers = answers.into_iter().map(|status| (format!("{}:7400", status.name), status)).collect();
-    View::of(Survey { answers, silent: Vec::new() }).unwrap()
+    View::of(Survey { answers, ..Survey::default() }).unwrap()
 }
 
 pub(crate) fn words(text: &str) -> Vec<Vec<&str>> {

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use haystack_wire::address::DEFAULT_PORT;
 use haystack_wire::ids::GroupId;
-use haystack_wire::message::admin::{GroupStatus, NodeStatus, misaddressed_counter};
+use haystack_wire::message::admin::{GroupStatus, NodeStatus};
 use haystack_wire::message::directory::{NodeState, Standing};
 use haystack_wire::message::membership::MemberState;
 use haystack_wire::message::plan::Plans;
@@ -15,7 +15,7 @@ use crate::plans::learners;
 use crate::roster::{Row, rows};
 use crate::service::{Service, spare_replicas, writers_needed};
 use crate::text::count;
-use crate::view::{View, counter, founding, group_name, is_fenced, is_restoring, no_cluster, who};
+use crate::view::{View, awaits_restore, founding, group_name, is_fenced, is_restoring, no_cluster, who};
 use crate::{findings, storage};
 
 /// The maximum number of ranges of partition numbers that a message lists. A longer list is abbreviated.
@@ -69,6 +69,10 @@ pub fn judge(view: &View) -> Report {
     problems.extend(crate::memory::problems(view).map(|problem| (Health::Degraded, problem)));
     problems.extend(storage::problems(view, |_| true).map(|problem| (Health::Degraded, problem)));
     problems.extend(why_closed(view).map(|problem| (Health::Unavailable, problem)));
+    if awaits_restore(&view.base) && is_restoring(view) != Some(true) {
+        // This does not keep the cluster from being ready, since the restore itself waits for that.
+        problems.push((Health::Unavailable, "this cluster awaits `haystackctl restore`".to_owned()));
+    }
     problems.sort_by_key(|(health, _)| std::cmp::Reverse(*health));
     let health = problems.first().map_or(Health::Ok, |(health, _)| *health);
     Report { health, problems: problems.into_iter().map(|(_, problem)| problem).collect() }
@@ -176,7 +180,7 @@ pub fn before_restart(view: &View, plans: &Plans) -> Vec<String> {
             who(node),
             node.name
         )),
-        Some(_) if !node.up => of_node(view, node).map(|said| {
+        Some(_) if !node.up && !view.has_other_key(node) => of_node(view, node).map(|said| {
             let name = node.node.map_or_else(|| node.addr.to_string(), |id| view.name_of(id));
             format!("{said}: start it, or run `haystackctl remove {name}` if it is permanently lost")
         }),
@@ -276,7 +280,11 @@ pub(crate) fn of_groups(view: &View) -> Vec<(Health, String)> {
     });
     tell(
         Health::Unavailable,
-        "no majority of replicas; unavailable until the stopped nodes are started",
+        if view.nodes.iter().any(|node| view.has_other_key(node)) {
+            "no majority of replicas; unavailable until enough nodes run with the same key"
+        } else {
+            "no majority of replicas; unavailable until the stopped nodes are started"
+        },
         &|group| !has_majority(group) && storage::awaits_start(view, group),
     );
     tell(Health::Unavailable, "no leader; unavailable", &|group| {
@@ -315,6 +323,7 @@ pub(crate) fn cause(view: &View, row: &Row<'_>) -> Option<String> {
         storage::can_return(view, node)
             && holds_replicas(node)
             && !view.answered(Some(node))
+            && !view.has_other_key(row.current)
             && !findings::is_cut_off(view, row.current)
     };
     let advice =
@@ -330,6 +339,11 @@ fn of_node(view: &View, node: &NodeStatus) -> Option<String> {
             Some(NodeState::Gone) => {
                 format!("{who} is permanently gone: a daemon started there joins as a spare")
             }
+            _ if view.has_other_key(node) => format!(
+                "{who} runs, but has another cluster key than {}. On a host that has missed `haystackctl key rotate`, replace \
+                 the `key_file` by the current one, and restart the daemon",
+                view.base.name
+            ),
             _ if node.node.is_none() => format!("no daemon was seen at {who}"),
             // A dead or departed process that is not in the directory's node table does not count as missing.
             None if view.base.standing == Standing::Member && is_forgotten(node) => return None,
@@ -364,8 +378,7 @@ fn of_node(view: &View, node: &NodeStatus) -> Option<String> {
 
 /// What to do if peers get no answer at a node's advertised address.
 fn address_remedy(view: &View, node: &NodeStatus) -> Option<&'static str> {
-    let name = misaddressed_counter(node.node?);
-    view.answers.iter().find_map(|(_, status)| counter(status, &name))?;
+    view.about(node.node, |it| it.is_misaddressed.then_some(()))?;
     Some(if node.addr.ip().is_loopback() {
         "restart it with `advertise` set to an address that other hosts can reach"
     } else {

@@ -43,10 +43,13 @@ pub mod text;
 pub mod units;
 mod view;
 
+pub use backup::time_of_day;
 pub use facts::{Facts, lag};
 pub use health::{Health, Report, before_restart, judge, missing, names, names_of, restart_risks};
 pub use hosts::share_host;
 pub use level::Levels;
 pub use overview::Overview;
 pub use storage::can_return;
-pub use view::{Coordinator, NotBootstrapped, Survey, View, counter, group_name, is_restoring, who};
+pub use view::{
+    Coordinator, NotBootstrapped, Survey, View, awaits_restore, counter, group_name, is_restoring, who,
+};

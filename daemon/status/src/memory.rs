@@ -17,7 +17,7 @@ const CEILING_REMEDY: &str =
 
 /// A node's measured memory, under the same conditions as its [`usage`].
 fn footprint(view: &View, node: &NodeStatus) -> Option<Footprint> {
-    view.answers.iter().find_map(|(_, status)| Footprint::from_status(status, node.node?))
+    view.about(node.node, |it| it.footprint)
 }
 
 fn describe_footprint(footprint: Footprint) -> String {
@@ -26,7 +26,7 @@ fn describe_footprint(footprint: Footprint) -> String {
 
 /// A node's memory usage. `None` if the node did not report, or if it or the answering daemon runs an older release.
 fn usage(view: &View, node: Option<NodeId>) -> Option<MemoryUsage> {
-    view.answers.iter().find_map(|(_, status)| MemoryUsage::from_status(status, node?))
+    view.about(node, |it| it.memory)
 }
 
 /// Whether a node has no memory for more data.

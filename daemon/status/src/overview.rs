@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use haystack_wire::ids::{GroupId, NodeId};
 use haystack_wire::message::admin::{ClusterEvent, EventRecord, GroupStatus, Status};
+use haystack_wire::message::details::Details;
 use haystack_wire::message::directory::NodeState;
 use serde_json::{Value, json};
 
@@ -19,7 +20,7 @@ use crate::roster::{Row, rows};
 use crate::show::{self, Load};
 use crate::splits::Reasons;
 use crate::view::{View, counter, group_name};
-use crate::{backup, events, hosts, level, plans, remedies, storage};
+use crate::{backup, events, findings, hosts, level, plans, remedies, storage};
 use links::{Inbound, Matrix};
 use traffic::Traffic;
 
@@ -79,13 +80,13 @@ impl Overview {
     }
 
     /// Records a status that has just arrived as its node's latest sample.
-    pub fn observe(&mut self, now: Duration, status: &Status) {
+    pub fn observe(&mut self, now: Duration, status: &Status, details: &Details) {
         let previous = self.samples.remove(&status.node).map(|sample| sample.traffic);
         let disk = counter(status, "storage.wal_bytes").map_or(
             Value::Null,
             |wal| json!({"wal_bytes": wal, "free_bytes": counter(status, "storage.free_bytes")}),
         );
-        let inbound = Inbound::of(status);
+        let inbound = Inbound::of(status, details);
         let traffic = Traffic::of(now, status, previous.as_ref());
         self.samples.insert(status.node, Sample { version: status.version.clone(), disk, inbound, traffic });
     }
@@ -115,6 +116,7 @@ impl Overview {
         let sample = |row: &Row<'_>| self.samples.get(&row.current.node?);
         let node = |row: &Row<'_>| {
             let mut fields = show::node_json(view, row, Load::of(row, &loads));
+            fields["impaired"] = findings::is_impaired(view, row.current).into();
             fields["version"] = sample(row).map(|sample| &*sample.version).into();
             fields["disk"] = sample(row).map_or(Value::Null, |sample| sample.disk.clone());
             fields["requests_per_s"] = sample(row).and_then(|sample| sample.traffic.requests()).into();

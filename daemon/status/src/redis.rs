@@ -5,18 +5,16 @@ use std::collections::BTreeMap;
 use haystack_wire::ids::NodeId;
 use haystack_wire::message::admin::NodeStatus;
 use haystack_wire::message::inspection::RedisLoad;
-use haystack_wire::message::membership::{
-    RESP_CLUSTER_TAG, RESP_SENTINEL_TAG, RESP_TAG, port_counter, primary_counter,
-};
+use haystack_wire::message::membership::{RESP_CLUSTER_TAG, RESP_SENTINEL_TAG, RESP_TAG};
 use serde_json::{Value, json};
 
 use crate::text::{self, Column};
 use crate::units::{about_micros, about_rate, per_second};
-use crate::view::{View, counter};
+use crate::view::View;
 
 /// The recent load on a node's Redis port. `None` without one, or if it or the answering daemon runs an older release.
 fn load(view: &View, node: &NodeStatus) -> Option<RedisLoad> {
-    view.answers.iter().find_map(|(_, status)| RedisLoad::from_status(status, node.node?))
+    view.about(node.node, |it| it.redis_load)
 }
 
 /// The median and the 99th percentile of the latency, unless no command was answered.
@@ -56,13 +54,12 @@ pub(crate) fn json(view: &View, node: &NodeStatus) -> Value {
 
 /// The TCP port that a node announces under a tag.
 fn port(view: &View, tag: &str, node: Option<NodeId>) -> Option<u64> {
-    view.answers.iter().find_map(|(_, status)| counter(status, &port_counter(tag, node?)))
+    view.about(node, |it| it.port(tag))
 }
 
 /// The name of the node to which Sentinel clients are sent.
 fn primary(view: &View) -> Option<&str> {
-    let is_named =
-        |node| view.answers.iter().any(|(_, status)| counter(status, &primary_counter(node)).is_some());
+    let is_named = |node| view.details.values().any(|details| details.sentinel_primary == Some(node));
     view.nodes.iter().find(|row| row.node.is_some_and(is_named)).map(|row| row.name.as_str())
 }
 

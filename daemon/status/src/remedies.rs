@@ -15,6 +15,7 @@ pub(crate) fn of(view: &View, rows: &[Row<'_>], has_cuts: bool) -> Vec<String> {
     let mut remedies = Vec::new();
     if view.base.standing != Standing::Member && !view.base.waits_for.is_empty() {
         let action = match view.base.standing {
+            Standing::Founding if view.nodes.iter().all(|node| node.up) => "See why this node waits",
             Standing::Founding => {
                 "Start the daemons that this node waits for, and check that it reaches them"
             }
@@ -27,7 +28,7 @@ pub(crate) fn of(view: &View, rows: &[Row<'_>], has_cuts: bool) -> Vec<String> {
     if has_cuts || nodes().any(|node| !node.up && runs(node)) {
         remedies.push("Check the firewalls and routes between the nodes: their UDP ports must be open in both directions.".to_owned());
     }
-    let down = nodes().filter(|node| !node.up && !runs(node));
+    let down = nodes().filter(|node| !node.up && !runs(node) && !view.has_other_key(node));
     let down = down.filter(|node| node.state.is_some_and(|state| state != NodeState::Gone));
     let mut names: Vec<&str> = down.map(|node| &*node.name).collect();
     if names.len() > NAMES_MAX {
@@ -51,7 +52,11 @@ pub(crate) fn of(view: &View, rows: &[Row<'_>], has_cuts: bool) -> Vec<String> {
                     .to_owned(),
             );
         }
-    } else if !has_cuts && findings::problems(view).is_empty() && any(|_, facts| facts.is_degraded()) {
+    } else if !has_cuts
+        && !nodes().any(|node| view.has_other_key(node))
+        && findings::problems(view).is_empty()
+        && any(|_, facts| facts.is_degraded())
+    {
         remedies.push(
             "Missing replicas are rebuilt automatically. If that makes no progress, `haystackctl plans` shows why.".to_owned(),
         );

@@ -9,8 +9,8 @@ use haystack_wire::message::admin::GroupStatus;
 use haystack_wire::message::maintenance::{Condition, DiskState};
 use haystack_wire::message::plan::Settings;
 
-use crate::memory;
 use crate::view::{View, counter};
+use crate::{findings, memory};
 
 /// The requests that a group serves once it has a leader. Each level includes those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -30,7 +30,12 @@ impl Service {
         // A replica whose report is missing still serves if the leader hears it, but no promise may rest on it.
         let answering = if lost == 0 { facts.live } else { facts.there().saturating_sub(lost) };
         let has_majority = |is_fit: fn(&Condition) -> bool| {
-            let unfit = reporting().filter(|it| view.condition(Some(it.node)).is_some_and(|it| !is_fit(&it)));
+            let is_unfit = |node| {
+                view.condition(Some(node)).is_some_and(|it| !is_fit(&it))
+                    // The leader may hear it, and its successor may not.
+                    || lost > 0 && view.row(node).is_some_and(|row| findings::has_broken_links(view, row))
+            };
+            let unfit = reporting().filter(|replica| is_unfit(replica.node));
             // The leader does not say which replicas it hears. A promise assumes that they include the unfit ones.
             let candidates = if lost == 0 { facts.reporting.max(facts.live) } else { answering };
             candidates >= facts.majority + unfit.count()

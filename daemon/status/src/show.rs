@@ -82,7 +82,7 @@ pub(crate) fn warnings(view: &View) -> Vec<String> {
     findings::warnings(view)
         .into_iter()
         .chain(shared::warnings(view))
-        .chain(backup::warning(view))
+        .chain(backup::warnings(view))
         .chain(memory::warnings(view))
         .chain(storage::warnings(view))
         .chain(splits::warnings(view))

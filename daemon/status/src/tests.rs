@@ -330,7 +330,7 @@ fn view_uses_the_newest_replica_reports_from_all_statuses() {
 #[test]
 fn building_a_view_fails_with_the_survey_error_if_no_daemon_answered() {
     let error = Error::Timeout(Wait::Daemon);
-    let survey = Survey { answers: Vec::new(), silent: vec![("a".to_owned(), error.clone())] };
+    let survey = Survey { silent: vec![("a".to_owned(), error.clone())], ..Survey::default() };
     assert_eq!(View::of(survey).err(), Some(error));
 }
 

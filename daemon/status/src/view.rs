@@ -1,10 +1,12 @@
 //! Merges the statuses of one or more daemons into one *status view* of the cluster.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 
 use haystack_client_core::{AdminTarget, Error, Wait};
 use haystack_wire::ids::{Ballot, GroupId, NodeId};
 use haystack_wire::message::admin::{GroupStatus, NodeStatus, Status};
+use haystack_wire::message::details::{Details, NodeDetails};
 use haystack_wire::message::directory::{NodeState, Standing};
 use haystack_wire::message::maintenance::Condition;
 use haystack_wire::message::plan::{PlanStatus, Plans};
@@ -18,6 +20,18 @@ pub struct Survey {
     pub answers: Vec<(String, Status)>,
     /// The addresses that did not answer, with their errors.
     pub silent: Vec<(String, Error)>,
+    /// The details that came with each daemon's status. Where they are missing, its counters stand in.
+    pub details: BTreeMap<NodeId, Details>,
+}
+
+impl Survey {
+    /// Adds a daemon's answer, and returns its details. A daemon of an earlier release sends none.
+    pub fn add(&mut self, address: String, status: Status, details: Option<Details>) -> &Details {
+        let details = details.unwrap_or_else(|| Details::from_counters(&status));
+        let entry = self.details.entry(status.node).insert_entry(details);
+        self.answers.push((address, status));
+        entry.into_mut()
+    }
 }
 
 /// The cluster is not bootstrapped yet. The text says what it is waiting for.
@@ -36,6 +50,8 @@ pub struct View {
     pub groups: Vec<GroupStatus>,
     /// All answers, with the address that was asked.
     pub answers: Vec<(String, Status)>,
+    /// The details of each answer.
+    pub details: BTreeMap<NodeId, Details>,
     /// Addresses that were asked and did not answer in time.
     pub silent: Vec<String>,
     /// The open plans, if they were requested and the coordinator answered.
@@ -57,7 +73,10 @@ impl View {
     /// # Errors
     /// The first error, if no daemon answered.
     pub fn of(survey: Survey) -> Result<Self, Error> {
-        let Survey { answers, silent } = survey;
+        let Survey { answers, silent, mut details } = survey;
+        for (_, status) in &answers {
+            details.entry(status.node).or_insert_with(|| Details::from_counters(status));
+        }
         let Some((_, base)) =
             answers.iter().max_by_key(|(_, status)| (completeness(status), Reverse(status.node)))
         else {
@@ -81,7 +100,7 @@ impl View {
             }
         }
         let silent = silent.into_iter().map(|(address, _)| address).collect();
-        Ok(Self { base, nodes, groups, answers, silent, plans: None })
+        Ok(Self { base, nodes, groups, answers, details, silent, plans: None })
     }
 
     /// The daemon through which to reach the coordinator: the one with the most complete status. The first to answer
@@ -123,7 +142,22 @@ impl View {
 
     /// A node's condition. `None` if it did not report, or if the answering daemons run the first release.
     pub fn condition(&self, node: Option<NodeId>) -> Option<Condition> {
-        self.answers.iter().find_map(|(_, status)| Condition::from_status(status, node?))
+        self.about(node, |it| it.condition)
+    }
+
+    /// A fact about a node, from the first answer that has it.
+    pub fn about<T>(&self, node: Option<NodeId>, fact: impl Fn(&NodeDetails) -> Option<T>) -> Option<T> {
+        self.answers.iter().find_map(|(_, status)| fact(self.details.get(&status.node)?.nodes.get(&node?)?))
+    }
+
+    /// The details of `base`.
+    pub fn base_details(&self) -> &Details {
+        &self.details[&self.base.node]
+    }
+
+    /// Whether a node that seems to be down is sending datagrams with a key that its peers cannot read.
+    pub(crate) fn has_other_key(&self, row: &NodeStatus) -> bool {
+        !row.up && self.details.values().any(|details| details.other_keys.contains(&row.addr))
     }
 
     /// The nodes that the directory has admitted and not removed.
@@ -258,6 +292,11 @@ pub(crate) fn no_cluster(view: &View) -> Option<&'static str> {
 /// Whether a restore is unfinished. `None` if the answering daemon runs the first release.
 pub fn is_restoring(view: &View) -> Option<bool> {
     counter(&view.base, "cluster.restoring").map(|restoring| restoring > 0)
+}
+
+/// Whether the cluster was set up for a restore that has not completed.
+pub fn awaits_restore(status: &Status) -> bool {
+    counter(status, "cluster.awaiting_restore") == Some(1)
 }
 
 /// Whether the cluster refuses clients because an older one has the same name.

@@ -15,8 +15,10 @@ use bytes::Bytes;
 use haystack_client_core::{Error, Ticket};
 use haystack_wire::ids::{NodeId, Version};
 use haystack_wire::link::LinkStats;
+use haystack_wire::message::actions::ActionRecord;
 use haystack_wire::message::admin::{AdminReply, AdminRequest, EventRecord, SlotRange, Status};
 use haystack_wire::message::client::{Expect, Versioned};
+use haystack_wire::message::details::Details;
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::inspection::Question;
 use haystack_wire::message::maintenance::Maintenance;
@@ -284,6 +286,31 @@ impl Connection {
     pub fn read_config(&mut self, target: AdminTarget) -> Result<Result<Reading, AdminReply>, Error> {
         let (answer, reading) = self.driver().read_config(target)?;
         Ok(reading.ok_or(answer::admin(answer)?))
+    }
+
+    /// Returns the details of the latest status from `node`, if its release sends any, for `haystackctl`.
+    #[doc(hidden)]
+    pub fn details_of(&mut self, node: NodeId) -> Option<Details> {
+        self.driver().io.client.details_of(node)
+    }
+
+    /// Returns the actions that `node` remembers, from number `from` on, for `haystackctl`. There are none without the right
+    /// to administer.
+    ///
+    /// # Errors
+    /// As [`admin`](Self::admin). A node that sends no [details](Self::details_of) never responds.
+    #[doc(hidden)]
+    pub fn read_actions(&mut self, node: NodeId, from: u64) -> Result<Vec<ActionRecord>, Error> {
+        self.driver().read_actions(node, from)
+    }
+
+    /// Has `node` record that this client deletes the keys with a prefix, for `haystackctl`.
+    ///
+    /// # Errors
+    /// As [`read_actions`](Self::read_actions).
+    #[doc(hidden)]
+    pub fn deletes_prefix(&mut self, node: NodeId, prefix: Bytes) -> Result<AdminReply, Error> {
+        answer::admin(self.driver().deletes_prefix(node, prefix)?)
     }
 
     /// Makes a node load its quarantined replicas, which [`AdminRequest::Recover`] can then use for two minutes. The

@@ -10,7 +10,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::context::say;
 use crate::failure::Failure;
-use crate::instances::{self, BUNDLE, CLUSTER_KEY};
+use crate::instances::{self, BOOTSTRAP, BUNDLE, CLUSTER_KEY};
 use crate::settings::{self, MEMORY_LIMIT, Records, Setting, Value};
 use crate::state_dir;
 
@@ -137,11 +137,15 @@ pub(crate) fn add_config(
             (name == CLUSTER_KEY).then(|| instances::rotated_keys(config_dir)).flatten()
         {
             write(&copy.join(name), text.as_bytes())?;
+        } else if name == BOOTSTRAP {
+            // A host that is set up from these files by hand must not found an empty cluster.
+            write(&copy.join(name), b"bootstrap = \"restore\"\n")?;
         } else if name != BUNDLE {
             write(&copy.join(name), &fs::read(path)?)?;
         }
     }
-    write(&folder.join(SHARED_FILE), &shared.to_file())?;
+    // The named settings are among the others, and the rest of the extension concerns only this cluster.
+    write(&folder.join(SHARED_FILE), &shared.clone().without_extension().to_file())?;
     write(&folder.join(SETTINGS), settings.to_text().as_bytes())?;
     write(&folder.join(CHECKSUMS), checksums(folder).as_bytes())?;
     File::open(copy)?.sync_all()?;

@@ -1,7 +1,7 @@
 //! The config files of this host's daemons, from which commands learn how to reach the cluster.
 
 use std::fs;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use haystack_wire::address::Address;
@@ -20,6 +20,8 @@ pub(crate) const CONFIG: &str = "haystackd.toml";
 pub(crate) const TLS_NAMES: &str = "redis.names";
 pub(crate) const CLUSTER_KEY: &str = "cluster.key";
 pub(crate) const BUNDLE: &str = "cluster.bundle";
+/// The default of the daemons' `bootstrap` key.
+pub(crate) const BOOTSTRAP: &str = "bootstrap.conf";
 /// The addresses of the current members.
 pub(crate) const MEMBERS: &str = "members";
 /// The settings of the scheduled backups, as `init` writes them.
@@ -70,6 +72,13 @@ impl Config {
     /// The addresses of the members that it names.
     pub(crate) fn members(&self) -> Vec<String> {
         [&self.founders[..], &self.seeds].concat()
+    }
+
+    /// Whether all members that it names are on this host's loopback interface, so that no other host can hold their data.
+    pub(crate) fn is_loopback(&self) -> bool {
+        let is_loopback =
+            |host: String| host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
+        self.members().iter().filter_map(|member| split(member)).all(|(host, _)| is_loopback(host))
     }
 
     /// The members that `refresh` has last seen from the host with this config in `dir`. They are void once the config

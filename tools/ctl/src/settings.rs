@@ -9,13 +9,15 @@ use std::sync::LazyLock;
 use haystack_input::near::did_you_mean;
 use haystack_wire::message::directory::REPLICAS_LIMIT;
 use haystack_wire::message::election::LEVEL_READS;
-use haystack_wire::message::maintenance::{ClusterMode, LEVEL_MIN};
+use haystack_wire::message::ledger::{BACKUP_AT, BACKUP_COPY, BACKUP_EVERY};
+use haystack_wire::message::maintenance::{ClusterMode, LEVEL_IDENTITY, LEVEL_MIN};
 use haystack_wire::message::plan::{PLANS_LIMIT, Settings};
 use haystack_wire::message::shared::{LEVEL_SHARED, MEMORY_LIMIT_MIN, Summary};
 use haystack_wire::message::splitting::{LEVEL_SPLITTING, PARTITION_SIZE_MIN, SplitSetting};
 
 use crate::failure::Failure;
 use kind::Kind;
+pub(crate) use kind::{INTERVALS, interval_ms, time_of_day_ms};
 
 /// A count, milliseconds, bytes, or 0 or 1 for a switch. `None` is spelled `default`.
 pub(crate) type Value = Option<u64>;
@@ -39,6 +41,8 @@ pub(crate) enum Home {
     Mode { get: fn(&ClusterMode) -> Value, change: fn(Value) -> SplitSetting },
     /// The field of that name in the shared configuration.
     MemoryLimit,
+    /// The named settings of the shared configuration. All new settings go there, and need nothing but their row.
+    Named,
 }
 
 /// All records of a cluster. Earlier releases lack the optional ones.
@@ -46,12 +50,13 @@ pub(crate) struct Records {
     pub(crate) map: Settings,
     pub(crate) mode: Option<ClusterMode>,
     pub(crate) shared: Option<Summary>,
+    pub(crate) named: Option<Vec<(String, u64)>>,
 }
 
 pub(crate) const MEMORY_LIMIT: &str = "memory_limit";
 
 /// All settings, in the order in which `config get` prints them.
-pub(crate) static ALL: [Setting; 9] = [
+pub(crate) static ALL: [Setting; 12] = [
     Setting {
         name: "min_replicas_for_writes",
         kind: Kind::Count { max: REPLICAS_LIMIT as u64 },
@@ -135,6 +140,27 @@ pub(crate) static ALL: [Setting; 9] = [
         home: Home::MemoryLimit,
         help: "The data that each node stores at most; needs no restart. The default is in each node's config file",
     },
+    Setting {
+        name: BACKUP_EVERY,
+        kind: Kind::Interval,
+        level: LEVEL_IDENTITY,
+        home: Home::Named,
+        help: "The time between scheduled backups. The default is the shortest `every` in the hosts' backup.conf",
+    },
+    Setting {
+        name: BACKUP_AT,
+        kind: Kind::TimeOfDay,
+        level: LEVEL_IDENTITY,
+        home: Home::Named,
+        help: "When a scheduled backup is due. The default is `at` in backup.conf",
+    },
+    Setting {
+        name: BACKUP_COPY,
+        kind: Kind::Choice,
+        level: LEVEL_IDENTITY,
+        home: Home::Named,
+        help: "Count a backup only once it is copied off its host. By default, that holds once any host has had a `copy`",
+    },
 ];
 
 /// The list of settings for `--help`.
@@ -186,7 +212,10 @@ impl Setting {
     /// The name and the value of its field in JSON (docs/reference/json.md).
     pub(crate) fn to_json(&self, value: Value) -> (String, serde_json::Value) {
         match self.kind {
-            Kind::Duration { .. } | Kind::Lease => (format!("{}_ms", self.name), value.into()),
+            Kind::Duration { .. } | Kind::Lease | Kind::Interval | Kind::TimeOfDay => {
+                (format!("{}_ms", self.name), value.into())
+            }
+            Kind::Choice => (self.name.to_owned(), value.map(|value| value > 0).into()),
             Kind::Switch => (self.name.to_owned(), (value == Some(1)).into()),
             Kind::Count { .. } | Kind::Size { .. } | Kind::Rate { .. } => {
                 (self.name.to_owned(), value.into())
@@ -200,13 +229,21 @@ impl Setting {
             Home::Map { get, .. } => Some(get(&records.map)),
             Home::Mode { get, .. } => records.mode.as_ref().map(get),
             Home::MemoryLimit => records.shared.map(|shared| shared.memory_limit),
+            Home::Named => Some(
+                records.named.as_ref()?.iter().find(|(name, _)| name == self.name).map(|(_, value)| *value),
+            ),
         }
     }
 
     /// Its value before anything has set it.
     pub(crate) fn initial(&self) -> Value {
-        self.get(&Records { map: Settings::default(), mode: Some(ClusterMode::default()), shared: None })
-            .flatten()
+        self.get(&Records {
+            map: Settings::default(),
+            mode: Some(ClusterMode::default()),
+            shared: None,
+            named: None,
+        })
+        .flatten()
     }
 }
 

@@ -8,7 +8,10 @@ use std::io::Read as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use haystack_wire::codec::Reader;
+use haystack_wire::ids::NodeId;
 use haystack_wire::keys::KeyRing;
+use haystack_wire::message::directory::{NAME_LIMIT, SUCCEEDS_LIMIT};
 use haystack_wire::message::shared::{SHARED_BYTES_MAX, SHARED_FILE, SharedConfig};
 use rustix::fs::{Mode, OFlags};
 
@@ -19,12 +22,27 @@ const IDENTITY_FILE: &str = "life";
 
 /// The shared configuration in `dir`, if it has an intact one that this user may read.
 pub(crate) fn shared(dir: &Path) -> Option<SharedConfig> {
+    SharedConfig::from_file(&read(&dir.join(SHARED_FILE))?).ok()
+}
+
+/// The name and the ID of the latest daemon that has run in `dir`. Every version of the identity file begins with 16 bytes
+/// of magic, the name, and a list of IDs.
+pub(crate) fn node(dir: &Path) -> Option<(String, NodeId)> {
+    let bytes = read(&dir.join(IDENTITY_FILE))?;
+    let mut reader = Reader::new(bytes.get(16..)?);
+    let name = String::from_utf8(reader.bytes(NAME_LIMIT, "name").ok()?.to_vec()).ok()?;
+    let count = reader.size(SUCCEEDS_LIMIT + 1, "IDs").ok()?;
+    let ids = reader.take(count * size_of::<NodeId>(), "IDs").ok()?;
+    Some((name, NodeId(*ids.last_chunk()?)))
+}
+
+fn read(path: &Path) -> Option<Vec<u8>> {
     let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
-    let file = File::from(rustix::fs::open(dir.join(SHARED_FILE), flags, Mode::empty()).ok()?);
+    let file = File::from(rustix::fs::open(path, flags, Mode::empty()).ok()?);
     file.metadata().ok().filter(fs::Metadata::is_file)?;
     let mut bytes = Vec::new();
     file.take(FILE_BYTES_MAX).read_to_end(&mut bytes).ok()?;
-    SharedConfig::from_file(&bytes).ok()
+    Some(bytes)
 }
 
 /// The keys that the daemons with these state directories use, if their key file has the `local` ones.

@@ -294,10 +294,12 @@ impl Cluster {
         }
     }
 
-    /// Whether a daemon has logged that it has a Redis port, but not yet that it accepts clients.
+    /// Whether a daemon has logged that it has a Redis port, but not yet that it accepts clients. One that awaits a
+    /// restore is not going to.
     fn is_opening(&self, name: &str) -> bool {
         let log = self.log(name);
-        log.rfind("serving the Redis protocol") > log.rfind("accepting Redis clients")
+        log.rfind("serving the Redis protocol")
+            > log.rfind("accepting Redis clients").max(log.rfind("set up for a restore"))
     }
 
     /// Kills a daemon with SIGKILL.

@@ -9,15 +9,18 @@ mod sending;
 
 use std::net::SocketAddr;
 
+use bytes::Bytes;
 use haystack_wire::Instant;
 use haystack_wire::codec::Encode as _;
 use haystack_wire::frame::Class;
 use haystack_wire::ids::{Boot, GroupId, LinkEnd, NodeId, SessionId};
 use haystack_wire::keys::KeyRing;
 use haystack_wire::link::{Endpoint, EndpointConfig, LinkStats, Transmit};
+use haystack_wire::message::actions::ActionRecord;
 use haystack_wire::message::admin::AdminRequest;
 use haystack_wire::message::client::COMMAND_LIMIT;
 use haystack_wire::message::data::{Expiry, Query, Transaction, UNCOMMITTED};
+use haystack_wire::message::details::Details;
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::inspection::Question;
 use haystack_wire::message::maintenance::Maintenance;
@@ -324,6 +327,52 @@ impl Client {
     #[doc(hidden)]
     pub fn take_reading(&mut self) -> Option<Reading> {
         self.ledger.reading.take().map(|reading| *reading)
+    }
+
+    /// The details of the latest status from `node`. There are none if its release predates them, or its link has ended.
+    #[doc(hidden)]
+    pub fn details_of(&self, node: NodeId) -> Option<Details> {
+        let (_, server) = self.servers.attached().rfind(|(_, server)| server.node == node)?;
+        server.details.as_deref().cloned()
+    }
+
+    /// Begins a request for the actions from number `from` on, to a daemon that sends [details](Self::details_of). Once it is
+    /// answered with `Done`, [`take_actions`](Self::take_actions) has the result.
+    ///
+    /// # Errors
+    /// [`Error::Busy`] as in [`submit`](Self::submit).
+    #[doc(hidden)]
+    pub fn submit_read_actions(
+        &mut self,
+        now: Instant,
+        node: NodeId,
+        from: u64,
+        deadline: Instant,
+    ) -> Result<OpId, Error> {
+        let work = Work::Admin { target: AdminTarget::Node(node), request: Control::ReadActions(from) };
+        self.admit(now, Op::new(work, deadline, GroupId::DIRECTORY))
+    }
+
+    /// Returns the latest result of [`submit_read_actions`](Self::submit_read_actions).
+    #[doc(hidden)]
+    pub fn take_actions(&mut self) -> Vec<ActionRecord> {
+        core::mem::take(&mut self.ledger.actions)
+    }
+
+    /// Tells a daemon that sends [details](Self::details_of) that this client is about to delete the keys with a prefix.
+    ///
+    /// # Errors
+    /// [`Error::Busy`] as in [`submit`](Self::submit).
+    #[doc(hidden)]
+    pub fn submit_deletes_prefix(
+        &mut self,
+        now: Instant,
+        node: NodeId,
+        prefix: Bytes,
+        deadline: Instant,
+    ) -> Result<OpId, Error> {
+        let work = Work::Admin { target: AdminTarget::Node(node), request: Control::DeletesPrefix(prefix) };
+        self.admit(now, Op::new(work, deadline, GroupId::DIRECTORY))
     }
 
     /// Begins a request for a daemon's quarantine, which is answered with [`Answer::Admin`](crate::Answer::Admin).

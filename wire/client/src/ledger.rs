@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use haystack_wire::message::actions::ActionRecord;
 use haystack_wire::message::shared::Reading;
 use haystack_wire::queue::Queue as _;
 
@@ -25,6 +26,8 @@ pub(super) struct Ledger {
     pub(super) inspected: VecDeque<Inspected>,
     /// The latest configuration that a daemon has sent. An `Answer` cannot hold it, since that type is exhaustive.
     pub(super) reading: Option<Box<Reading>>,
+    /// The same for the latest actions.
+    pub(super) actions: Vec<ActionRecord>,
     /// See [`Client::poll_decided`](crate::Client::poll_decided).
     pub(super) decided: VecDeque<OpId>,
 }

@@ -311,6 +311,8 @@ fn send(endpoint: &mut Endpoint, now: Instant, link: LinkId, key: Key, op: &mut 
                 Control::SetSplitting(setting) => ClientMessage::SetSplitting { id, setting: *setting },
                 Control::Configure(change) => ClientMessage::Configure { id, change: change.clone() },
                 Control::ReadConfig => ClientMessage::ReadConfig { id },
+                Control::ReadActions(from) => ClientMessage::ReadActions { id, from: *from },
+                Control::DeletesPrefix(prefix) => ClientMessage::DeletesPrefix { id, prefix: prefix.clone() },
                 Control::Inspect(node, question) => {
                     ClientMessage::Inspect { id, node: *node, question: question.clone() }
                 }

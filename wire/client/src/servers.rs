@@ -10,6 +10,7 @@ use haystack_wire::frame::Class;
 use haystack_wire::ids::{ClusterId, Epoch, NodeId};
 use haystack_wire::link::{Endpoint, LinkId};
 use haystack_wire::message::ClientMessage;
+use haystack_wire::message::details::Details;
 use haystack_wire::message::directory::{NodeRecord, NodeState, PartitionMap};
 
 use crate::conflict::ClusterConflict;
@@ -56,6 +57,8 @@ pub(super) struct Server {
     round_trips: [Option<Duration>; 3],
     /// Whether reads gain from this daemon's votes. `None` if its release has none.
     pub(super) takes_votes: Option<bool>,
+    /// The details of the daemon's latest status, if its release sends any.
+    pub(super) details: Option<Box<Details>>,
     /// Operations that wait for space in the link's send window.
     pub(super) blocked: VecDeque<Key>,
 }
@@ -216,6 +219,12 @@ impl Servers {
         }
     }
 
+    pub(super) fn note_details(&mut self, link: LinkId, details: Box<Details>) {
+        if let Some(server) = self.all.get_mut(&link) {
+            server.details = Some(details);
+        }
+    }
+
     pub(super) fn note_takes_votes(&mut self, link: LinkId, takes_votes: bool) {
         if let Some(server) = self.all.get_mut(&link) {
             server.takes_votes = Some(takes_votes);
@@ -265,6 +274,7 @@ impl Servers {
             node,
             addr,
             member: false,
+            details: None,
             foreign: None,
             answered: false,
             detached: false,

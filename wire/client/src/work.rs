@@ -34,6 +34,8 @@ pub(super) enum Control {
     Inspect(NodeId, Box<Question>),
     Configure(Box<shared::Change>),
     ReadConfig,
+    ReadActions(u64),
+    DeletesPrefix(Bytes),
 }
 
 /// The request of a pending operation.

@@ -39,6 +39,9 @@ impl Endpoint {
             Ok(opened) => opened,
             Err(reason) => {
                 self.stats.dropped[reason.index()] += 1;
+                if reason == DropReason::UnknownKey && kind == LongKind::Gossip as u8 {
+                    self.note_other_key(now, from);
+                }
                 return;
             }
         };

@@ -83,6 +83,8 @@ impl Features {
     pub const HEALTH: Self = Self(256);
     /// Accepts the messages of the shared configuration.
     pub const SHARED_CONFIG: Self = Self(512);
+    /// Accepts mandates, actions, the details of a status, and the extension of the shared configuration.
+    pub const DETAILS: Self = Self(1024);
     /// All features that this release supports.
     pub const ALL: Self = Self(
         Self::BATCHES.0
@@ -94,7 +96,8 @@ impl Features {
             | Self::NO_MESSAGE_CRC.0
             | Self::READ_VOTES.0
             | Self::HEALTH.0
-            | Self::SHARED_CONFIG.0,
+            | Self::SHARED_CONFIG.0
+            | Self::DETAILS.0,
     );
 
     /// The intersection with the features that the remote advertised.

@@ -78,6 +78,8 @@ pub struct Endpoint {
     outbox_sent: bool,
     /// Source address and wire version of the last gossip received.
     pub(super) gossip_heard: Option<(SocketAddr, u8)>,
+    /// The latest senders of gossip with an unknown key, and when that arrived, oldest first.
+    pub(super) other_keys: VecDeque<(SocketAddr, Instant)>,
     /// Number of gossip messages in `events`.
     pub(super) gossip_waiting: usize,
     arena: Arena,
@@ -115,6 +117,7 @@ impl Endpoint {
             outbox: VecDeque::new(),
             outbox_sent: false,
             gossip_heard: None,
+            other_keys: VecDeque::new(),
             gossip_waiting: 0,
             arena: Arena::default(),
             runs: Vec::new(),

@@ -7,6 +7,7 @@ use std::net::SocketAddr;
 
 use bytes::Bytes;
 use haystack_base::ids::NodeId;
+use haystack_base::time::{Duration, Instant};
 
 use super::endpoint::Endpoint;
 use super::{LinkEvent, SendError};
@@ -17,8 +18,26 @@ use crate::seal::{Envelope, OpenedLong};
 pub const GOSSIP_MAX_BYTES: usize = 1088;
 /// Maximum unpolled gossip messages; more are dropped. Each takes 1 to 2 µs to process.
 pub(super) const GOSSIP_WAITING: usize = 1024;
+/// How many senders of gossip with an unknown key are remembered, and for how long: longer than a node waits between two
+/// requests to a silent seed.
+const OTHER_KEYS_MAX: usize = 32;
+const OTHER_KEY_TTL: Duration = Duration::from_secs(15);
 
 impl Endpoint {
+    /// The addresses that have recently sent gossip with an unknown key. Only daemons gossip. Nothing authenticates such a
+    /// datagram, so this is a hint.
+    pub fn other_keys(&self, now: Instant) -> impl Iterator<Item = SocketAddr> {
+        self.other_keys.iter().filter(move |(_, at)| now < *at + OTHER_KEY_TTL).map(|(addr, _)| *addr)
+    }
+
+    pub(super) fn note_other_key(&mut self, now: Instant, from: SocketAddr) {
+        self.other_keys.retain(|(addr, _)| *addr != from);
+        if self.other_keys.len() == OTHER_KEYS_MAX {
+            self.other_keys.pop_front();
+        }
+        self.other_keys.push_back((from, now));
+    }
+
     /// Sends a message that may be lost, duplicated or reordered. `versions` are the wire versions that `to` supports.
     /// If they are unknown, uses the version of the gossip just received from `to`, or else sends one copy per locally
     /// supported version.
@@ -95,6 +114,7 @@ impl Endpoint {
             self.stats.drop_gossip_full += 1;
             return;
         }
+        self.other_keys.retain(|(addr, _)| *addr != from);
         self.gossip_heard = Some((from, opened.header.version));
         self.stats.gossip_in += 1;
         self.gossip_waiting += 1;

@@ -2,17 +2,14 @@
 
 use std::net::SocketAddr;
 
-use bytes::BufMut;
-
 use super::directory::{
     FOUNDERS_LIMIT, GROUPS_LIMIT, NAME_LIMIT, NODES_LIMIT, NodeInfo, NodeState, REPLICAS_LIMIT, Standing,
 };
 use super::format::{
-    ADDR_MIN, Addr, Amount, Boxed, Counter, Flag, Format, Many, Maybe, Plain, Text, record, tagged,
+    ADDR_MIN, Addr, Amount, Boxed, Counter, Flag, Many, Maybe, Pair, Plain, Text, record, tagged,
 };
 use super::membership::MemberState;
 use super::plan::{Order, PlanId, Plans, Purpose, Settings};
-use crate::codec::{DecodeError, Reader};
 use crate::ids::{Ballot, ClusterId, Epoch, GroupId, HistoryId, LogIndex, NodeId, ViewId};
 
 pub use super::directory::SlotRange;
@@ -24,6 +21,9 @@ pub const WORD_LIMIT: usize = 300;
 pub const EVENTS_LIMIT: usize = 1024;
 /// Maximum counters in a status.
 pub const COUNTERS_LIMIT: usize = 1024;
+
+/// The encoding of a counter or a setting.
+pub(super) const NAMED_NUMBER: Pair<Text, Amount> = Pair(Text(NAME_LIMIT), Amount);
 
 /// The name of the status counter for how long `peer` has been silent, in milliseconds. The counter is present only for
 /// peers that the daemon needs but cannot reach.
@@ -394,7 +394,7 @@ record!(Status {
     founders: Many::cut(FOUNDERS_LIMIT, 1, Text(WORD_LIMIT)),
     nodes: Many::cut(NODES_LIMIT, NODE_STATUS_MIN, Plain),
     groups: Many::cut(GROUPS_LIMIT + 1, GROUP_STATUS_MIN, Plain),
-    counters: Many::cut(COUNTERS_LIMIT, 2, NamedCounter),
+    counters: Many::cut(COUNTERS_LIMIT, 2, NAMED_NUMBER),
 });
 
 /// Minimum encoded size of a [`NodeStatus`].
@@ -447,19 +447,3 @@ record!(ReplicaReport {
     sessions: Amount,
     stuck: Flag,
 });
-
-/// A counter with its name.
-struct NamedCounter;
-
-impl Format<(String, u64)> for NamedCounter {
-    fn len(&self, (name, count): &(String, u64)) -> usize {
-        Text(NAME_LIMIT).len(name) + Amount.len(count)
-    }
-    fn put<B: BufMut>(&self, (name, count): &(String, u64), out: &mut B) {
-        Text(NAME_LIMIT).put(name, out);
-        Amount.put(count, out);
-    }
-    fn get(&self, reader: &mut Reader<'_>, field: &'static str) -> Result<(String, u64), DecodeError> {
-        Ok((Text(NAME_LIMIT).get(reader, field)?, Amount.get(reader, field)?))
-    }
-}

@@ -1,14 +1,15 @@
-//! Field encodings, and the `record!` and `tagged!` macros. They generate a type's size, encoder and decoder from one
-//! declaration, so the three cannot diverge.
+//! Field encodings, and the `record!`, `extensible!` and `tagged!` macros. They generate a type's size, encoder and decoder
+//! from one declaration, so the three cannot diverge.
 //!
 //! Tags start at 1 and are only ever appended. Numbers are QUIC varints unless a field is random or a hash.
 
 use core::net::{IpAddr, SocketAddr};
+use std::collections::BTreeMap;
 
 use bytes::{BufMut, Bytes};
 
 use crate::codec::{Decode, DecodeError, Encode, Reader, VARINT_MAX, put_bytes, put_varint, varint_len};
-use crate::ids::{Ballot, Epoch, GroupId, HistoryId, LogIndex, SessionId, Slot, Version, ViewId};
+use crate::ids::{Ballot, Epoch, GroupId, HistoryId, LogIndex, NodeId, SessionId, Slot, Version, ViewId};
 use crate::rope::Rope;
 use crate::slot::SLOTS;
 
@@ -330,6 +331,42 @@ impl<T, F: Format<T>> Format<Vec<T>> for Many<F> {
     }
 }
 
+/// Two values, one after the other.
+pub(crate) struct Pair<F, G>(pub(crate) F, pub(crate) G);
+
+impl<T, U, F: Format<T>, G: Format<U>> Format<(T, U)> for Pair<F, G> {
+    fn len(&self, (first, second): &(T, U)) -> usize {
+        self.0.len(first) + self.1.len(second)
+    }
+    fn put<B: BufMut>(&self, (first, second): &(T, U), out: &mut B) {
+        self.0.put(first, out);
+        self.1.put(second, out);
+    }
+    fn get(&self, reader: &mut Reader<'_>, field: &'static str) -> Result<(T, U), DecodeError> {
+        Ok((self.0.get(reader, field)?, self.1.get(reader, field)?))
+    }
+}
+
+/// A varint count, followed by that many node IDs, each with its value.
+pub(crate) struct ByNode;
+
+impl<T: Encode + Decode> Format<BTreeMap<NodeId, T>> for ByNode {
+    fn len(&self, values: &BTreeMap<NodeId, T>) -> usize {
+        let entries = values.iter().map(|(node, value)| node.encoded_len() + value.encoded_len());
+        varint_len(values.len() as u64) + entries.sum::<usize>()
+    }
+    fn put<B: BufMut>(&self, values: &BTreeMap<NodeId, T>, out: &mut B) {
+        put_varint(out, values.len() as u64);
+        for (node, value) in values {
+            node.encode(out);
+            value.encode(out);
+        }
+    }
+    fn get(&self, reader: &mut Reader<'_>, field: &'static str) -> Result<BTreeMap<NodeId, T>, DecodeError> {
+        (0..reader.varint(field)?).map(|_| Pair(Plain, Plain).get(reader, field)).collect()
+    }
+}
+
 /// A socket address: family byte (4 or 6), IP and port. The host-local flow label and scope are omitted.
 pub(crate) struct Addr;
 
@@ -393,6 +430,44 @@ macro_rules! record {
     };
 }
 pub(crate) use record;
+
+/// Implements `Encode` and `Decode` for a struct to which later releases may add fields. Each field that differs from its
+/// default is a tag byte, a varint length and the value, and a zero byte ends the struct. The decoder skips the fields that
+/// it does not know or cannot read.
+macro_rules! extensible {
+    ($name:ident { $($tag:literal => $field:ident: $format:expr),+ $(,)? }) => {
+        impl $crate::codec::Encode for $name {
+            fn encode<B: bytes::BufMut>(&self, out: &mut B) {
+                use $crate::message::format::Format as _;
+                let absent = Self::default();
+                $(if self.$field != absent.$field {
+                    out.put_u8($tag);
+                    $crate::codec::put_varint(out, $format.len(&self.$field) as u64);
+                    $format.put(&self.$field, out);
+                })+
+                out.put_u8(0);
+            }
+        }
+
+        impl $crate::codec::Decode for $name {
+            fn decode(reader: &mut $crate::codec::Reader<'_>) -> Result<Self, $crate::codec::DecodeError> {
+                use $crate::message::format::Format as _;
+                let name = stringify!($name);
+                let mut value = Self::default();
+                while let tag @ 1.. = reader.u8(name)? {
+                    let len = reader.size($crate::message::MESSAGE_LIMIT, name)?;
+                    let mut field = $crate::codec::Reader::new(reader.take(len, name)?);
+                    match tag {
+                        $($tag => value.$field = $format.get(&mut field, name).unwrap_or_default(),)+
+                        _ => {}
+                    }
+                }
+                Ok(value)
+            }
+        }
+    };
+}
+pub(crate) use extensible;
 
 /// Implements `Encode` and `Decode` for an enum. The encoding is a tag byte, then the variant's fields in the listed
 /// order.

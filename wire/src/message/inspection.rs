@@ -160,6 +160,11 @@ pub struct RedisCommand {
     pub after: Option<u64>,
 }
 
+impl RedisCommand {
+    /// The words that ask how many connections use each password. The answer's lines are `NAME HASH COUNT`.
+    pub const PASSWORDS: [&str; 2] = ["acl", "passwords"];
+}
+
 /// One page of a daemon's result for a [`RedisCommand`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Share {

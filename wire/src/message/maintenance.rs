@@ -21,8 +21,11 @@ pub const LEVEL_BACKUP: u32 = 4;
 pub const LEVEL_LIMITS: u32 = 4;
 /// The level that adds the view messages `Prepared`, `Retain` and `Saving`.
 pub const LEVEL_PROGRESS: u32 = 4;
+/// The level at which a cluster can await a restore, and the shared configuration has its
+/// [extension](super::shared::Extension).
+pub const LEVEL_IDENTITY: u32 = 7;
 /// The highest feature level that this release supports.
-pub const LEVEL_MAX: u32 = 6;
+pub const LEVEL_MAX: u32 = 7;
 
 /// Admin requests added after the first release. They are a separate type because adding variants to `AdminRequest`
 /// would break the client's public API.
@@ -50,6 +53,20 @@ pub enum Maintenance {
     EndRestore,
 }
 
+/// The grounds on which an initial member may bootstrap a cluster. The greatest mandate among them decides.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Mandate {
+    /// None, since its cluster may have been founded already. It takes part in a bootstrap on another member's mandate.
+    Follow,
+    /// It knows of no earlier cluster.
+    #[default]
+    Presumed,
+    /// An operator has abandoned or forked the earlier cluster.
+    Ordered,
+    /// An operator is going to restore a backup.
+    Restore,
+}
+
 /// A restore in progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Restore {
@@ -73,6 +90,8 @@ pub struct ClusterMode {
     pub splitting: SplitSettings,
     /// See [`SplitSetting::ReadLease`]. It is `None` below feature level 6.
     pub read_lease_ms: Option<u16>,
+    /// Whether the cluster was created for a restore that has not completed. It then serves only a restoring client.
+    pub awaits_restore: bool,
 }
 
 impl ClusterMode {
@@ -105,7 +124,13 @@ impl ClusterMode {
 
 impl Default for ClusterMode {
     fn default() -> Self {
-        Self { level: LEVEL_MIN, restore: None, splitting: SplitSettings::default(), read_lease_ms: None }
+        Self {
+            level: LEVEL_MIN,
+            restore: None,
+            splitting: SplitSettings::default(),
+            read_lease_ms: None,
+            awaits_restore: false,
+        }
     }
 }
 
@@ -237,8 +262,17 @@ tagged!(Maintenance {
     3 => NewHistory { group: Plain },
     4 => EndRestore,
 });
+tagged!(Mandate { 1 => Follow, 2 => Presumed, 3 => Ordered, 4 => Restore });
 tagged!(DiskState { 1 => Healthy, 2 => Low, 3 => Full, 4 => Stalled });
 record!(Restore { backup: Fixed, history: Plain, client: Plain });
+record!(Condition {
+    supported: Amount,
+    disk: Plain,
+    volatile: Flag,
+    halted: Amount,
+    vacant: Amount,
+    quarantined: Amount
+});
 record!(SyncMark { boot: Plain, batches: Counter });
 record!(Profile {
     supported: Amount,
@@ -254,15 +288,18 @@ record!(Profile {
     witnessed: Maybe(Plain)
 });
 
-/// The level is followed by a byte whose bits 0 to 2 announce the restore, the split settings and the lease. Default
-/// settings are omitted, which gives the encoding of version 0.1.0.
+/// The level is followed by a byte whose bits 0 to 2 announce the restore, the split settings and the lease, and whose
+/// bit 3 is `awaits_restore`. Default settings are omitted, which gives the encoding of version 0.1.0.
 impl Encode for ClusterMode {
     fn encode<B: BufMut>(&self, out: &mut B) {
         let has_splitting = self.splitting != SplitSettings::default();
         Amount.put(&self.level, out);
         let has_lease = self.read_lease_ms.is_some();
         out.put_u8(
-            u8::from(self.restore.is_some()) | u8::from(has_splitting) << 1 | u8::from(has_lease) << 2,
+            u8::from(self.restore.is_some())
+                | u8::from(has_splitting) << 1
+                | u8::from(has_lease) << 2
+                | u8::from(self.awaits_restore) << 3,
         );
         if let Some(restore) = &self.restore {
             restore.encode(out);
@@ -284,9 +321,15 @@ impl Decode for ClusterMode {
         let splitting = (parts & 2 != 0).then(|| SplitSettings::decode(reader)).transpose()?;
         let read_lease_ms =
             (parts & 4 != 0).then(|| Amount.get(reader, "ClusterMode.read_lease_ms")).transpose()?;
-        if parts > 7 || splitting == Some(SplitSettings::default()) || read_lease_ms > Some(LEASE_MAX) {
+        if parts > 15 || splitting == Some(SplitSettings::default()) || read_lease_ms > Some(LEASE_MAX) {
             return Err(DecodeError::Invalid("ClusterMode"));
         }
-        Ok(Self { level, restore, splitting: splitting.unwrap_or_default(), read_lease_ms })
+        Ok(Self {
+            level,
+            restore,
+            splitting: splitting.unwrap_or_default(),
+            read_lease_ms,
+            awaits_restore: parts & 8 != 0,
+        })
     }
 }

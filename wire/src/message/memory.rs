@@ -52,6 +52,7 @@ pub struct PartitionSize {
 }
 
 record!(MemoryReport { limit: Amount, unshared: Many::of(GROUPS_LIMIT, 2, Plain) });
+record!(MemoryUsage { used: Amount, limit: Amount });
 record!(PartitionSize { group: Plain, bytes: Amount });
 
 /// The measured memory of a daemon's processes.
@@ -127,7 +128,7 @@ impl MemoryUsage {
         self.used.saturating_add(bytes) <= self.limit.saturating_add(tolerance)
     }
 
-    /// Entries for [`Status::counters`], the only part of a status that can grow without breaking older clients.
+    /// Entries for [`Status::counters`].
     pub fn to_counters(self, node: NodeId) -> [(String, u64); 2] {
         let [used, limit] = counter_names(node);
         [(used, self.used), (limit, self.limit)]

@@ -5,6 +5,7 @@
 mod codec;
 #[cfg(test)]
 mod tests;
+mod verdict;
 
 use core::fmt;
 use std::collections::BTreeMap;
@@ -13,10 +14,14 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::admin::Status;
+use super::ledger::Ledger;
+use super::maintenance::LEVEL_IDENTITY;
 use super::plan::Settings;
 use crate::codec::{DecodeError, decode_whole, encode_whole};
 use crate::ids::ClusterId;
 use crate::keys::{KEY_BYTES, KeyId, KeyRing, Rights};
+pub(super) use codec::NAMED_SETTINGS;
+pub use verdict::BackupVerdict;
 
 /// The feature level that adds the shared configuration.
 pub const LEVEL_SHARED: u32 = 6;
@@ -26,6 +31,8 @@ pub const SHARED_BYTES_MAX: usize = 1 << 20;
 pub const USER_NAME_LIMIT: usize = 64;
 /// The most keys that a [`Ring`] remembers as retired.
 pub const RETIRED_KEYS_MAX: usize = 4096;
+/// The most [named settings](Extension::settings).
+pub const SETTINGS_LIMIT: usize = 256;
 /// The smallest `memory_limit`.
 pub const MEMORY_LIMIT_MIN: u64 = 1 << 20;
 /// The name of a node's copy in its state directory.
@@ -45,6 +52,19 @@ pub struct SharedConfig {
     pub memory_limit: Option<u64>,
     /// The state of the scheduled backups.
     pub backups: Backups,
+    /// What earlier releases cannot read.
+    pub extension: Extension,
+}
+
+/// The part of a [`SharedConfig`] that is empty below feature level 7.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Extension {
+    /// The cluster that has decided this version.
+    pub cluster: Option<ClusterId>,
+    /// The settings that differ from their defaults, in the order of their names.
+    pub settings: Vec<(String, u64)>,
+    /// The record of the scheduled backups.
+    pub ledger: Ledger,
 }
 
 /// A user of the Redis port.
@@ -90,7 +110,7 @@ pub struct Rotation {
     pub is_promoted: bool,
 }
 
-/// The state of the scheduled backups. Times are milliseconds since 1970, and 0 means never.
+/// The lease of the scheduled backups, and all that feature level 6 records about them. Times are milliseconds since 1970, and 0 means never.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Backups {
     /// When the latest good backup began.
@@ -144,6 +164,27 @@ pub enum Change {
     /// Changes nothing. It is done once every node that answers has stored the newest version, and the reply names the
     /// other nodes.
     Confirm,
+    /// Sets a named setting, or with `None` gives it its default.
+    Setting {
+        /// The setting's name.
+        name: String,
+        /// The new value.
+        value: Option<u64>,
+    },
+    /// Replaces the record of the scheduled backups.
+    Ledger {
+        /// The present record.
+        expected: Ledger,
+        /// The new record.
+        new: Ledger,
+    },
+}
+
+impl Change {
+    /// The feature level that the change needs.
+    pub const fn level(&self) -> u32 {
+        if matches!(self, Self::Setting { .. } | Self::Ledger { .. }) { LEVEL_IDENTITY } else { LEVEL_SHARED }
+    }
 }
 
 /// What a node's own files, variables and flags say about the parts of a [`SharedConfig`], apart from the keys.
@@ -210,6 +251,17 @@ impl User {
 }
 
 impl SharedConfig {
+    /// The value of a named setting, unless it has its default.
+    pub fn setting(&self, name: &str) -> Option<u64> {
+        self.extension.settings.iter().find(|(other, _)| other == name).map(|(_, value)| *value)
+    }
+
+    /// What a release of feature level 6 can read.
+    #[must_use]
+    pub fn without_extension(self) -> Self {
+        Self { extension: Extension::default(), ..self }
+    }
+
     /// The entry of a user, which may be that of its removal.
     pub fn entry(&self, name: &str) -> Option<&UserEntry> {
         self.users.binary_search_by(|entry| entry.user.name.as_str().cmp(name)).ok().map(|at| &self.users[at])

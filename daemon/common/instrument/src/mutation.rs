@@ -205,6 +205,10 @@ mutations! {
         ServesUninformed,
         /// A restarted node ignores its stored copy of the shared configuration.
         SharedForgotten,
+        /// A node takes its copy of the shared configuration into any cluster that it enters.
+        SharedCrossesClusters,
+        /// An initial member without a mandate bootstraps a cluster.
+        FoundedAgain,
     }
     /// Mutations of expiry, transactions, prefixes and watches.
     OPERATIONS {

@@ -14,6 +14,7 @@
 
 mod changes;
 mod discovery;
+mod mandates;
 mod peers;
 mod proposals;
 mod status;
@@ -28,6 +29,7 @@ use haystack_wire::ids::{ClusterId, NodeId};
 use haystack_wire::message::directory::{
     AUTO_PARTITIONS, BootstrapProposal, DirectoryMessage, NodeInfo, NodeState, PartitionMap, Standing,
 };
+use haystack_wire::message::maintenance::Mandate;
 use haystack_wire::rng::Rng;
 use xxhash_rust::xxh3::Xxh3;
 
@@ -95,6 +97,12 @@ pub struct Bootstrap {
     seen: BTreeMap<NodeId, Seen>,
     /// The peers with a state directory of the cluster that an undecided process may fork.
     copies: BTreeSet<NodeId>,
+    /// The mandates that peers have sent.
+    mandates: BTreeMap<NodeId, Mandate>,
+    /// Whether an operator has ordered this process to start a new cluster.
+    is_ordered: bool,
+    /// Where gossip with an unknown key is coming from.
+    other_key: Option<SocketAddr>,
     discovery: Discovery,
     /// Clusters whose bootstrap this process granted and an administrator then abandoned.
     given_up: Vec<ClusterId>,
@@ -145,6 +153,9 @@ impl Bootstrap {
             phase,
             seen: BTreeMap::new(),
             copies: BTreeSet::new(),
+            mandates: BTreeMap::new(),
+            is_ordered: false,
+            other_key: None,
             discovery: Discovery::default(),
             given_up: Vec::new(),
             proposal: None,
@@ -335,12 +346,11 @@ impl Bootstrap {
     }
 
     fn new_cluster_id(&mut self) -> ClusterId {
-        // A process without a cluster remembers members only if an administrator has abandoned their cluster.
-        let is_deliberate = !self.identity.members.is_empty()
-            || self.intent.inventory().is_some()
-            || self.config.bootstrap_delay.is_zero();
+        // Only an operator who knows that no other cluster exists skips the search.
+        let least = if self.config.bootstrap_delay.is_zero() { Mandate::Ordered } else { Mandate::Presumed };
+        let mandate = self.mandate().max(least);
         let random = self.rng.bytes();
-        self.wall_clock.map_or(ClusterId(random), |unix_ms| Creation { unix_ms, is_deliberate }.id(random))
+        self.wall_clock.map_or(ClusterId(random), |unix_ms| Creation { unix_ms, mandate }.id(random))
     }
 
     /// Handles any bootstrap message other than an introduction.

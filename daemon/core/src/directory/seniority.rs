@@ -4,33 +4,50 @@
 //! other cluster.
 
 use haystack_wire::ids::{ClusterId, Epoch};
+use haystack_wire::message::maintenance::Mandate;
 
 /// The last bytes of the ID of a cluster that was created because the search found no other.
 const PRESUMED_SUFFIX: [u8; 4] = *b"init";
 /// The last bytes of the ID of a cluster that an operator asked for, whether or not another exists.
 const DELIBERATE_SUFFIX: [u8; 4] = *b"anew";
+/// The last bytes of the ID of a cluster that an operator asked for, to restore a backup into it.
+const RESTORE_SUFFIX: [u8; 4] = *b"back";
 
 /// When and why a cluster was created.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Creation {
     /// The proposer's wall clock, in milliseconds since 1970.
     pub(crate) unix_ms: u64,
-    pub(crate) is_deliberate: bool,
+    pub(crate) mandate: Mandate,
 }
 
 impl Creation {
     /// A cluster ID of six random bytes, six of time, and the suffix.
     pub(crate) fn id(self, mut random: [u8; 16]) -> ClusterId {
         random[6..12].copy_from_slice(&self.unix_ms.to_be_bytes()[2..]);
-        random[12..].copy_from_slice(if self.is_deliberate { &DELIBERATE_SUFFIX } else { &PRESUMED_SUFFIX });
+        random[12..].copy_from_slice(match self.mandate {
+            Mandate::Follow | Mandate::Presumed => &PRESUMED_SUFFIX,
+            Mandate::Ordered => &DELIBERATE_SUFFIX,
+            Mandate::Restore => &RESTORE_SUFFIX,
+        });
         ClusterId(random)
     }
 
     /// `None` for a wholly random ID, as versions before 0.3.0 generate.
-    fn of(ClusterId(id): ClusterId) -> Option<Self> {
-        let is_deliberate = id.ends_with(&DELIBERATE_SUFFIX);
+    pub(crate) fn of(ClusterId(id): ClusterId) -> Option<Self> {
+        let mandate = match *id.last_chunk()? {
+            PRESUMED_SUFFIX => Mandate::Presumed,
+            DELIBERATE_SUFFIX => Mandate::Ordered,
+            RESTORE_SUFFIX => Mandate::Restore,
+            _ => return None,
+        };
         let unix_ms = id[6..12].iter().fold(0, |time, byte| (time << 8) | u64::from(*byte));
-        (is_deliberate || id.ends_with(&PRESUMED_SUFFIX)).then_some(Self { unix_ms, is_deliberate })
+        Some(Self { unix_ms, mandate })
+    }
+
+    /// Whether an operator asked for the cluster.
+    pub(crate) fn is_deliberate(self) -> bool {
+        self.mandate >= Mandate::Ordered
     }
 }
 
@@ -41,7 +58,7 @@ pub(crate) fn must_yield(
     is_initial_member: bool,
     unix_ms: u64,
 ) -> bool {
-    let Some(created) = Creation::of(own).filter(|created| !created.is_deliberate) else { return false };
+    let Some(created) = Creation::of(own).filter(|created| !created.is_deliberate()) else { return false };
     // A cluster that has outlived its initial members has changed its map many times.
     let has_longer_history = other_epoch > own_epoch;
     // A creation in the future proves that the clocks disagree. That casts doubt on the order only if they differ by more
@@ -60,7 +77,8 @@ mod tests {
     use super::*;
 
     fn cluster(unix_ms: u64, is_deliberate: bool, epoch: u64) -> (ClusterId, Epoch) {
-        (Creation { unix_ms, is_deliberate }.id([epoch as u8; 16]), Epoch(epoch))
+        let mandate = if is_deliberate { Mandate::Ordered } else { Mandate::Presumed };
+        (Creation { unix_ms, mandate }.id([epoch as u8; 16]), Epoch(epoch))
     }
 
     #[test]

@@ -3,6 +3,7 @@
 //! [`Cluster`] holds what the node knows about the cluster. The other parts read it and own their own state. Every input
 //! ends in [`Control::settle`], which carries out what the parts have queued and computes the next deadline.
 
+mod actions;
 mod admin;
 mod cluster;
 mod coordinator;
@@ -19,6 +20,7 @@ use haystack_wire::Instant;
 use haystack_wire::ids::{Epoch, GroupId, NodeId};
 use haystack_wire::link::{Features, LinkId};
 use haystack_wire::message::admin::{AdminReply, AdminRequest, ClusterEvent, ReplicaStatus, Status};
+use haystack_wire::message::directory::Standing;
 use haystack_wire::message::gateways::Failover;
 use haystack_wire::message::health::{Finding, Term};
 use haystack_wire::message::inspection::{LEVEL_INSPECTION, RedisLoad};
@@ -245,7 +247,11 @@ impl Control {
                 self.status.handle_request(cx, &self.cluster, link, id);
                 None
             }
-            AdminRequest::Order { .. } | AdminRequest::Plans | AdminRequest::Settings => {
+            AdminRequest::AbandonOldData if !self.awaits_restore(cx) => to_reply(self.cluster.abandon(cx)),
+            AdminRequest::AbandonOldData
+            | AdminRequest::Order { .. }
+            | AdminRequest::Plans
+            | AdminRequest::Settings => {
                 self.admin.handle_request(
                     cx,
                     &self.cluster,
@@ -258,7 +264,6 @@ impl Control {
             AdminRequest::Events { from } => {
                 Some(AdminReply::Events(self.cluster.events().since(cx.now, *from)))
             }
-            AdminRequest::AbandonOldData => to_reply(self.cluster.abandon(cx)),
             AdminRequest::Recover { .. } if cx.worker.is_held() => {
                 Some(AdminReply::Refused(self.cluster.waits_for(cx.transport)))
             }
@@ -267,8 +272,31 @@ impl Control {
                 to_reply(cx.worker.recover(cx.now, *group, *history, &|node| peers.responds(node)))
             }
         };
+        if matches!(reply, Some(AdminReply::Done(_)))
+            && let Some(description) = actions::describe(&self.cluster, Request::Admin(request))
+        {
+            self.record_client_action(cx, link, &description);
+        }
         self.settle(cx);
         reply
+    }
+
+    /// Whether the backup that this node's cluster awaits is all the old data that an operator could abandon.
+    fn awaits_restore(&self, cx: &Context<'_>) -> bool {
+        cx.worker.mode().awaits_restore && self.cluster.phase() == Standing::Member
+    }
+
+    /// Records what the native client on `link` has done.
+    pub(super) fn record_client_action(&mut self, cx: &mut Context<'_>, link: LinkId, description: &str) {
+        if let Some(action) = actions::of_client(cx.transport, link, description) {
+            self.cluster.record_action(cx, action);
+        }
+    }
+
+    /// Replies to an administrator with the actions from number `from` on.
+    pub(super) fn handle_read_actions(&mut self, cx: &mut Context<'_>, link: LinkId, id: u64, from: u64) {
+        let records = self.cluster.events().actions_since(cx.now, from);
+        cx.transport.reply_to_client(link, &ServerMessage::Actions { id, records });
     }
 
     /// Handles a client's maintenance request, whose rights the router has checked.
@@ -523,6 +551,9 @@ impl Control {
         self.cluster.settle(cx);
         while let Some(reply) = self.admin.poll_local_reply() {
             self.leave.handle_reply(reply);
+        }
+        while let Some(action) = self.admin.poll_action() {
+            self.cluster.record_action(cx, action);
         }
         self.readiness.observe(cx.now, &self.cluster);
         let deadlines = [

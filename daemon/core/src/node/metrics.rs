@@ -130,7 +130,7 @@ impl Source<'_> {
             memory: self.worker.memory_usage(),
             footprint: self.worker.footprint(),
             latencies: self.router.latencies(),
-            gauges: self.gauges(),
+            gauges: self.gauges(now),
             syncs: self.worker.journal().map(|journal| journal.metrics().syncs),
         }
     }
@@ -140,7 +140,7 @@ impl Source<'_> {
     }
 
     /// Inserts the node's counters at the front of the counter list of `status`.
-    pub(super) fn add_counters(&self, status: &mut Status) {
+    pub(super) fn add_counters(&self, now: Instant, status: &mut Status) {
         let named = |of: PartCounter| (format!("{}.{}", of.part, of.counter.name), of.counter.count);
         let Latencies { reads, writes, .. } = self.router.latencies();
         let buckets = LATENCY_COUNTERS.into_iter().zip([reads, writes]).flat_map(|(prefix, durations)| {
@@ -149,7 +149,7 @@ impl Source<'_> {
         });
         status
             .counters
-            .splice(..0, self.counters().into_iter().chain(self.gauges()).map(named).chain(buckets));
+            .splice(..0, self.counters().into_iter().chain(self.gauges(now)).map(named).chain(buckets));
     }
 
     /// All counters, sorted by name.
@@ -178,14 +178,14 @@ impl Source<'_> {
         sums.into_iter().map(|((part, _), counter)| PartCounter { part, counter }).collect()
     }
 
-    fn gauges(&self) -> Vec<PartCounter> {
+    fn gauges(&self, now: Instant) -> Vec<PartCounter> {
         let gauge = |part, name, about, count| PartCounter { part, counter: Counter { name, about, count } };
         let mode = self.worker.mode();
         let storage = self.worker.journal().map(Journal::metrics);
         let watchers = self.worker.groups().map(Group::watchers).sum::<usize>() as u64;
         let stores =
             |count: fn(&Store) -> u64| self.worker.groups().filter_map(Group::store).map(count).sum();
-        let backups = &self.control.cluster().shared().config().backups;
+        let backups = self.control.cluster().backup_verdict(now, self.transport);
         let mut gauges = vec![
             gauge(
                 "store",
@@ -238,6 +238,12 @@ impl Source<'_> {
                 backups.overdue_ms.div_ceil(1000),
             ),
             gauge("cluster", "restoring", "1 while a restore is unfinished.", mode.restore.is_some().into()),
+            gauge(
+                "cluster",
+                "awaiting_restore",
+                "1 while a cluster that was set up for a restore refuses clients.",
+                mode.awaits_restore.into(),
+            ),
             gauge(
                 "node",
                 "feature_level_max",

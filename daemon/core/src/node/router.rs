@@ -165,6 +165,8 @@ impl Router {
             | ClientMessage::SetSplitting { id, .. }
             | ClientMessage::Configure { id, .. }
             | ClientMessage::ReadConfig { id }
+            | ClientMessage::ReadActions { id, .. }
+            | ClientMessage::DeletesPrefix { id, .. }
             | ClientMessage::ReadQuarantine { id } => Some(*id),
             _ => None,
         };
@@ -176,17 +178,21 @@ impl Router {
                 Rights::ALL
             }
             ClientMessage::ReadConfig { .. } => Rights::ALL,
+            ClientMessage::DeletesPrefix { .. } => Rights { write: true, ..Rights::NONE },
             _ => Rights { admin: true, ..Rights::NONE },
         };
         // Exempt an administrator's changes to the cluster from the work budget, because clients do not retry them.
-        if change.is_some() && rights.covers(needed) {
+        let is_allowed = rights.covers(needed);
+        let is_query =
+            matches!(message, ClientMessage::ReadActions { .. } | ClientMessage::DeletesPrefix { .. });
+        if change.is_some() && is_allowed && !is_query {
             return true;
         }
         if !self.budget.take_query() {
             self.stats.drop_excess += 1;
             return false;
         }
-        let Some(id) = change else { return true };
+        let Some(id) = change.filter(|_| !is_allowed) else { return true };
         let reply = AdminReply::Refused(if rights.admin {
             format!("this needs a key with the rights `{needed}`")
         } else {

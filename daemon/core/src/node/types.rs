@@ -7,6 +7,7 @@ use std::net::SocketAddr;
 use bytes::Bytes;
 use haystack_wire::ids::{Ballot, Boot, GroupId, LogIndex, NodeId};
 use haystack_wire::message::PeerMessage;
+use haystack_wire::message::actions::Action;
 use haystack_wire::message::admin::ClusterEvent;
 use haystack_wire::message::broadcast::EntryKind;
 use haystack_wire::message::data::TransactionId;
@@ -105,6 +106,8 @@ pub enum Event {
     View(ViewStart),
     /// Something happened in the cluster.
     Cluster(ClusterEvent),
+    /// A client of this node has administered or flushed the cluster.
+    Action(Action),
     /// An entry was applied; only with `Config::observe`.
     Applied {
         /// The group.

@@ -21,7 +21,7 @@ use super::dns::{self, Answers};
 use super::host::Host;
 use super::places::Places;
 use super::secret::read_keys;
-use super::{INSECURE_WORDS, METRICS_PORT, Partitions, Resolved, Settings, Size};
+use super::{INSECURE_WORDS, METRICS_PORT, Partitions, Resolved, Settings, Size, mandate};
 use crate::error::{Failure, Problem, Problems};
 
 /// The default `leave_within` in seconds, enough for 60 GiB at 100 MiB/s.
@@ -71,6 +71,10 @@ pub(crate) fn resolve_on(
         if !value.is_empty() {
             check.name(key, value);
         }
+    }
+    match settings.bootstrap.as_deref().map(mandate::parse).transpose() {
+        Ok(given) => node.mandate = given.unwrap_or_default(),
+        Err(problem) => check.wrong("bootstrap", problem),
     }
     if let Some(replicas) = settings.replicas {
         check.range("replicas", u64::from(replicas), 1, REPLICAS_LIMIT as u64, |n| n.to_string());

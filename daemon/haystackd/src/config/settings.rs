@@ -61,6 +61,11 @@ settings! {
     /// Members of an existing cluster to join; names are resolved again if none responds
     #[structopt(long, value_name = "HOST[:PORT],...", use_delimiter = true, require_delimiter = true)]
     seeds: Vec<String>,
+    /// When the founders create a cluster: `auto` if they find none, `follow` only if another founder or `haystackctl
+    /// found` asks for it, or `restore`, which refuses clients until a backup is restored [default: as in
+    /// `bootstrap.conf` beside the config file, or else auto]
+    #[structopt(long, value_name = "MODE")]
+    bootstrap: Option<String>,
     /// Failure domain, such as a rack or site; replicas of a partition are spread across zones
     #[structopt(long, value_name = "NAME")]
     zone: Option<String>,

@@ -2,6 +2,7 @@
 
 use haystack_core::node::{Event, Node};
 use haystack_wire::ids::NodeId;
+use haystack_wire::message::actions::Action;
 use haystack_wire::message::admin::ClusterEvent;
 use haystack_wire::message::directory::Standing;
 use haystack_wire::message::membership::{Member, MemberState};
@@ -13,6 +14,9 @@ use crate::stopped;
 impl EventLoop {
     /// Drains and reports the node's events.
     pub(super) fn report_events(&mut self) {
+        if let Some(redis) = &mut self.parts.redis {
+            redis.pass_actions(self.now, &mut self.parts.node);
+        }
         while let Some(event) = self.parts.node.poll_event() {
             if let Some(redis) = &mut self.parts.redis {
                 redis.handle_event(&event);
@@ -51,6 +55,9 @@ impl EventLoop {
                         reporter.replicas(map);
                     }
                     log_cluster_event(log, &self.parts.node, &event);
+                }
+                Event::Action(Action { actor, addr, description }) => {
+                    info!(log, "administrative command"; "action" => description, "actor" => actor, "client" => %addr);
                 }
                 // Only the simulator's checkers use these. View changes are logged as cluster events.
                 Event::Applied { .. } | Event::View(_) | Event::Sent(_) => {}

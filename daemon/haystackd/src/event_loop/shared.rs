@@ -17,7 +17,7 @@ impl EventLoop {
             self.logged_keys = keys;
         }
         let shared = node.shared();
-        if shared.version > config.shared.version {
+        if !Arc::ptr_eq(shared, &config.shared) {
             info!(log, "shared configuration changed"; "version" => shared.version, "users" => shared.users.len(),
                 "memory_limit_bytes" => node.memory_limit());
             // A node that rejoins within this process starts from it.
@@ -32,7 +32,7 @@ impl EventLoop {
 
     pub(super) fn store_shared(&mut self, now: Instant) {
         if self.shared_writer.advance(&self.parts.config.shared) {
-            self.parts.node.handle_shared_stored(now, self.shared_writer.stored);
+            self.parts.node.handle_shared_stored(now, self.shared_writer.stored.version);
         }
     }
 }

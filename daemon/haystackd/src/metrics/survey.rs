@@ -190,7 +190,8 @@ impl Session {
         let node = own.node;
         let cluster = own.cluster;
         let began = now();
-        overview.observe(began, &own);
+        let mut survey = Survey::default();
+        overview.observe(began, &own, survey.add(addr.to_string(), own.clone(), connection.details_of(node)));
         // Reconnect if a node has left, since the old connection would keep dialing its address.
         if !asked.is_subset(&own.nodes.iter().map(|row| row.addr).collect()) {
             *connection = access.connect(clock)?;
@@ -215,7 +216,6 @@ impl Session {
             AdminRequest::Plans,
             TIMEOUT,
         )?;
-        let mut survey = Survey { answers: vec![(addr.to_string(), own)], silent: Vec::new() };
         let mut events = Vec::new();
         let mut plans = None;
         while let Some(completion) = connection.completion()? {
@@ -225,8 +225,12 @@ impl Session {
                 (Some(AdminReply::Status(status)), Some(other))
                     if cluster.zip(status.cluster).is_none_or(|(a, b)| a == b) =>
                 {
-                    overview.observe(now(), &status);
-                    survey.answers.push((other.to_string(), *status));
+                    let details = connection.details_of(status.node);
+                    overview.observe(
+                        now(),
+                        &status,
+                        survey.add(other.to_string(), (*status).clone(), details),
+                    );
                 }
                 (_, Some(other)) => {
                     survey.silent.push((other.to_string(), Error::Unreachable(Wait::Connection)))

@@ -290,7 +290,7 @@ impl Server {
                 users.into_iter().for_each(|users| self.gateway.set_users(users));
                 self.tls = tls;
                 self.gateway.set_memory_limit(memory_limit);
-                self.is_informed |= is_informed;
+                self.is_informed = is_informed;
             }
             Order::Peers(peers) => {
                 self.gateway.set_peers(peers.cluster, peers.live);

@@ -32,6 +32,7 @@ impl Session {
         let mut profile = self.client.profile.write();
         profile.name.clone_from(&self.name);
         self.user.as_ref().map_or("", |user| &user.name).clone_into(&mut profile.user);
+        profile.login.clone_from(&self.user);
         profile.library.clone_from(&self.library_info);
         profile.database = self.database;
         profile.protocol = self.protocol_number();

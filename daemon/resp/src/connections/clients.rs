@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 
@@ -10,6 +11,7 @@ use haystack_wire::Instant;
 use haystack_wire::database::Database;
 
 use super::backlog::Backlog;
+use super::users::User;
 use crate::commands::context::integer;
 use crate::commands::table::{COMMANDS, Command};
 use crate::execution::backend::ConnectionId;
@@ -44,6 +46,8 @@ pub(super) struct Profile {
     pub(super) name: String,
     /// Empty before authentication.
     pub(super) user: String,
+    /// The user with the password that the connection has logged in with.
+    pub(super) login: Option<Arc<User>>,
     pub(super) library: [String; 2],
     pub(super) database: Database,
     pub(super) protocol: i64,
@@ -111,8 +115,18 @@ impl Client {
     /// The connection's line in `CLIENT LIST`.
     pub(super) fn line(&self, now: Instant) -> String {
         let is_subscriber = self.is_subscriber();
-        let Profile { name, user, library, database, protocol, queued, subscriptions, tracking, redirect } =
-            &*self.profile.read();
+        let Profile {
+            name,
+            user,
+            library,
+            database,
+            protocol,
+            queued,
+            subscriptions,
+            tracking,
+            redirect,
+            ..
+        } = &*self.profile.read();
         let flags = [('P', is_subscriber), ('x', queued.is_some()), ('b', self.is_blocked.load(Relaxed))];
         let flags = flags.into_iter().filter_map(|(flag, is_set)| is_set.then_some(flag));
         let flags: String = flags.chain(tracking.chars()).collect();

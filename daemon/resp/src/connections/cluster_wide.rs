@@ -250,7 +250,7 @@ impl Shared {
 
 impl Session {
     /// Checks a command's arguments and the user's rights, if it is a command for all daemons.
-    fn cluster_command(&self, words: &[Bytes]) -> Result<Option<RedisCommand>, Reply> {
+    fn cluster_command(&self, shared: &Shared, words: &[Bytes]) -> Result<Option<RedisCommand>, Reply> {
         // A Sentinel client needs no user for the other subcommands.
         let Some(task) = Task::parse(words)? else { return Ok(None) };
         let user = self.user()?;
@@ -269,6 +269,10 @@ impl Session {
             Task::Configure(_) if !is_admin_of_all => return Ok(None),
             Task::Configure(_) => (true, true),
         };
+        if matches!(task, Task::Kill { .. } | Task::KillAddress(_) | Task::ResetEntries) && user.rights.admin
+        {
+            self.record_command(shared, words);
+        }
         let owner = (!sees_all).then(|| user.name.clone());
         let caller = is_change.then_some(self.client.number);
         Ok(Some(RedisCommand { words: words.to_vec(), owner, caller, after: None }))
@@ -291,7 +295,7 @@ impl Session {
         }
         let is_wider =
             |command: &RedisCommand| !shared.surveyed_nodes().is_empty() && !shared.has_address(command);
-        let command = self.cluster_command(words)?.filter(is_wider);
+        let command = self.cluster_command(shared, words)?.filter(is_wider);
         if command.is_some() && local == Local::Config {
             // Nothing changes elsewhere unless all pairs are valid.
             self.config(shared, words)?;
@@ -301,7 +305,7 @@ impl Session {
 
     /// Runs a command for all daemons on this one alone. `None` if it is no such command.
     pub(super) fn run_here(&self, shared: &mut Shared, words: &[Bytes]) -> Result<Option<Reply>, Reply> {
-        self.cluster_command(words)?
+        self.cluster_command(shared, words)?
             .map(|command| shared.conclude(&command, Total::default(), self.sees_clients(&command)))
             .transpose()
     }

@@ -359,6 +359,7 @@ impl Connection {
             Kind::Alone(Alone::Flush) => {
                 self.session.check_flush(command)?;
                 check_flush_mode(&words[1..])?;
+                self.session.record_flush(shared, command.name);
                 let databases = if command.name == "flushall" { Keyspace::all } else { Keyspace::selected };
                 Walk::flush(Goal::Delete, databases(context, &user.prefixes), &shared.backend)
                     .map(Box::new)
@@ -393,6 +394,7 @@ impl Connection {
             user.check_right(user.rights.admin, "script|flush")?;
             check_flush_mode(&words[2..])
                 .map_err(|_| Reply::error("ERR SCRIPT FLUSH only support SYNC|ASYNC option"))?;
+            self.session.record_command(shared, &words[..2]);
             *shared.pool.scripts.write() = Default::default();
             return Walk::new(Goal::Delete, Keyspace::scripts(), None).map(Box::new).map(Work::Walk);
         }

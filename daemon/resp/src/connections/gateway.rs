@@ -141,6 +141,7 @@ impl Gateway {
             resident_bytes: 0,
             peak_bytes: 0,
             refused: None,
+            flushing_scripts: Default::default(),
             has_attempts: false,
             anyone: Arc::new(User::unrestricted()),
             stats: Stats::default(),

@@ -72,7 +72,9 @@ impl Session {
     /// Parses `FLUSHDB` or `FLUSHALL` in a transaction.
     pub(super) fn flush(&self, shared: &Shared, command: &Command, words: &[Bytes]) -> Result<Step, Reply> {
         self.check_flush(command)?;
-        Op::flush(words, self.context(shared), &self.user()?.prefixes).map(Step::Op)
+        let op = Op::flush(words, self.context(shared), &self.user()?.prefixes)?;
+        self.record_flush(shared, command.name);
+        Ok(Step::Op(op))
     }
 
     pub(super) fn listing(&self, command: &Command, words: &[Bytes]) -> Result<Listing, Reply> {

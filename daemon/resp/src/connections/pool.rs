@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use haystack_memory::Budget;
 use haystack_wire::ids::NodeId;
+use haystack_wire::message::actions::Action;
 
 use super::clients::Client;
 use super::command_stats::CommandStats;
@@ -52,6 +53,8 @@ pub struct Pool {
     pub(super) native_ids: Locked<Vec<NodeId>>,
     pub(super) slow_log: Arc<SlowLog>,
     pub(super) recent: Locked<Recent>,
+    /// The actions that the driver has not taken yet.
+    pub(super) actions: Locked<Vec<Action>>,
     /// The values that `CONFIG SET` has changed.
     pub(super) settings: Locked<BTreeMap<&'static str, i64>>,
     /// The command statistics of each gateway.
@@ -131,6 +134,7 @@ impl Pool {
             native_ids: Locked::default(),
             slow_log: Arc::default(),
             recent: Locked::default(),
+            actions: Locked::default(),
             overdue: Locked::default(),
             sentinel_names: Locked::default(),
             verifier: Locked::default(),

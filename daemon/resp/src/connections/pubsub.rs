@@ -189,6 +189,9 @@ impl Connection {
         let allowed = user
             .check_right(user.rights.admin, "config|set")
             .and_then(|()| shared.context(self.session.database).check_level());
+        if allowed.is_ok() && classes != shared.backend.audience.classes() {
+            self.session.record_action(shared, &format!("CONFIG SET notify-keyspace-events {classes}"));
+        }
         match allowed {
             Ok(()) => Ok(Work::Unit(
                 self.unit(vec![Step::Op(Setting::store(classes))]),

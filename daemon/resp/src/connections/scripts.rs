@@ -98,6 +98,7 @@ impl Session {
         call.keys = keys.iter().map(|name| self.database.key(name)).collect();
         call.arguments = arguments.to_vec();
         call.scope.is_read_only = matches!(command.kind, Kind::Eval { is_read_only: true, .. });
+        self.record_script(shared, &call);
         Ok(Step::Script(call))
     }
 

@@ -70,6 +70,9 @@ fn inquire(shared: &mut Shared, session: &mut Session, words: &[Bytes]) -> Resul
     {
         return Ok(refusal);
     }
+    if subcommand.eq_ignore_ascii_case(b"failover") {
+        session.record_command(shared, &words[..2]);
+    }
     let listener: &mut Listener = session.listener.get_or_insert_default();
     let sentinel = &shared.sentinel;
     let name = arguments.first().map(|name| String::from_utf8_lossy(name));

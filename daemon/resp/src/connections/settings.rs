@@ -116,12 +116,17 @@ impl Session {
                         user.check_right(user.rights.admin, "config|set")?;
                     }
                 }
+                if !changes.is_empty() || !of_slow_log.is_empty() {
+                    // Every name is a known one by now, and none of those has a secret value.
+                    self.record_command(shared, words);
+                }
                 shared.pool.settings.write().extend(changes);
                 of_slow_log.into_iter().for_each(|setting| shared.pool.slow_log.set(setting));
                 Ok(OK)
             }
             (b"resetstat", []) => {
                 user.check_right(user.rights.admin, "config|resetstat")?;
+                self.record_command(shared, words);
                 shared.reset_info();
                 Ok(OK)
             }

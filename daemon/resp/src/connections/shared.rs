@@ -10,6 +10,7 @@ use haystack_wire::database::Database;
 use haystack_wire::ids::NodeId;
 use haystack_wire::message::large::LEVEL_LARGE;
 
+use super::audit::FlushingScripts;
 use super::blocked::BlockedClients;
 use super::clients::Interrupt;
 use super::holders::Holders;
@@ -105,6 +106,7 @@ pub(super) struct Shared {
     pub(super) key_counter: KeyCounter,
     pub(super) surveys: Surveys,
     pub(super) sampler: Sampler,
+    pub(super) flushing_scripts: FlushingScripts,
     /// The feature level as far as the node knows it.
     pub(super) node_level: u32,
     pub(super) interrupts: VecDeque<Interrupt>,

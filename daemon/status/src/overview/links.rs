@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use haystack_wire::ids::NodeId;
-use haystack_wire::message::admin::{NodeStatus, Status, silence_counter};
+use haystack_wire::message::admin::{NodeStatus, Status};
+use haystack_wire::message::details::Details;
 use serde_json::{Value, json};
 
 use crate::roster::Row;
@@ -45,13 +46,11 @@ impl Link {
 pub(super) struct Inbound(BTreeMap<NodeId, Link>);
 
 impl Inbound {
-    pub(super) fn of(status: &Status) -> Self {
-        let counters: BTreeMap<&str, u64> =
-            status.counters.iter().map(|(name, count)| (&**name, *count)).collect();
+    pub(super) fn of(status: &Status, details: &Details) -> Self {
         let link = |row: &NodeStatus| {
             let node = row.node.filter(|node| *node != status.node)?;
-            let link = match counters.get(&*silence_counter(node)) {
-                Some(silence) => Link::Down(*silence),
+            let link = match details.nodes.get(&node).and_then(|it| it.silence_ms) {
+                Some(silence) => Link::Down(silence),
                 // Nodes that share no group have no link.
                 None if row.rtt_us == 0 => return None,
                 None if row.up => Link::Up { rtt_us: row.rtt_us, loss_ppm: row.loss_ppm },

@@ -6,7 +6,7 @@ use crate::fixtures::{node, status_of, view_of, without};
 /// Simulates one page refresh at the given second.
 fn render(overview: &mut Overview, second: u64, answers: &[Status], events: &[EventRecord]) -> Value {
     let now = Duration::from_secs(second);
-    answers.iter().for_each(|status| overview.observe(now, status));
+    answers.iter().for_each(|status| overview.observe(now, status, &Details::from_counters(status)));
     overview.render(now, answers[0].node, &view_of(answers.to_vec()), events)
 }
 
@@ -43,7 +43,9 @@ fn a_dead_node_is_not_shown_as_a_cut_link_and_its_last_report_is_dropped() {
     render(&mut overview, 0, &[1, 2, 3].map(status_of), &[]);
     let mut view = view_of([1, 2].map(|number| silent(without(status_of(number), 3), 3, 9000)));
     view.silent.push("127.0.0.3:7400".to_owned());
-    view.answers.iter().for_each(|(_, status)| overview.observe(Duration::from_secs(2), status));
+    view.answers.iter().for_each(|(_, status)| {
+        overview.observe(Duration::from_secs(2), status, &Details::from_counters(status))
+    });
     let page = overview.render(Duration::from_secs(2), node(1), &view, &[]);
     let rows = &page["links"]["rows"];
     assert_eq!([&rows[2][0]["state"], &rows[0][2]["state"]], ["silent", "unknown"]);

@@ -3,9 +3,11 @@
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
 
+use bytes::Bytes;
 use haystack_client_core::{Error, Wait};
 use haystack_wire::Instant;
 use haystack_wire::ids::NodeId;
+use haystack_wire::message::actions::ActionRecord;
 use haystack_wire::message::admin::AdminRequest;
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::inspection::Question;
@@ -134,6 +136,16 @@ impl Driver {
     pub(super) fn read_config(&mut self, target: AdminTarget) -> Result<(Answer, Option<Reading>), Error> {
         let op = self.io.client.submit_read_config(self.io.now(), target, self.deadline())?;
         Ok((self.finish(op)?, self.io.client.take_reading()))
+    }
+
+    pub(super) fn read_actions(&mut self, node: NodeId, from: u64) -> Result<Vec<ActionRecord>, Error> {
+        let op = self.io.client.submit_read_actions(self.io.now(), node, from, self.deadline())?;
+        self.finish(op).map(|_| self.io.client.take_actions())
+    }
+
+    pub(super) fn deletes_prefix(&mut self, node: NodeId, prefix: Bytes) -> End {
+        let op = self.io.client.submit_deletes_prefix(self.io.now(), node, prefix, self.deadline())?;
+        self.finish(op)
     }
 
     pub(super) fn read_quarantine(&mut self, target: AdminTarget) -> End {

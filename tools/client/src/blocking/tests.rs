@@ -46,6 +46,8 @@ impl Script for Store {
             | ClientMessage::SetSplitting { .. }
             | ClientMessage::Configure { .. }
             | ClientMessage::ReadConfig { .. }
+            | ClientMessage::ReadActions { .. }
+            | ClientMessage::DeletesPrefix { .. }
             | ClientMessage::Inspect { .. } => None,
             ClientMessage::Admin { id, request } => {
                 Some(ServerMessage::Admin { id, reply: AdminReply::Done(format!("{request:?}")) })

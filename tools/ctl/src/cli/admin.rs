@@ -247,7 +247,7 @@ enum UpgradeCommand {
     /// point-in-time backups, automatic splits, larger transactions, longer times to live, and Redis's databases, data
     /// types and pub/sub; level 5 lets Redis commands run on their partition's leader; level 6 enables `user`, `key
     /// rotate`, a cluster-wide memory_limit and scheduled backups, and speeds up writes to hot keys, long strings and streams
-    /// that are being trimmed
+    /// that are being trimmed; level 7 ties users and keys to their cluster, and has it keep track of its backups
     Finalize(Plain),
 }
 

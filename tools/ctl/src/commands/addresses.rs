@@ -5,10 +5,10 @@ use std::net::{SocketAddr, ToSocketAddrs as _};
 use haystack_client::{DEFAULT_PORT, NodeId, NodeStatus};
 use haystack_wire::address::Address;
 use haystack_wire::message::directory::NodeState;
-use haystack_wire::message::membership::{RESP_SENTINEL_TAG, RESP_TAG, port_counter};
+use haystack_wire::message::membership::{RESP_SENTINEL_TAG, RESP_TAG};
 use serde_json::json;
 
-use super::status::{self, View, counter};
+use super::status::{self, View};
 use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
 use crate::instances::{self, Config};
@@ -53,8 +53,7 @@ impl Endpoints {
         rows.sort_by_key(|row| row.addr);
         let of_tag = |tag| {
             let endpoint = |row: &&NodeStatus| {
-                let name = port_counter(tag, row.node?);
-                let port = view.answers.iter().find_map(|(_, status)| counter(status, &name))?;
+                let port = view.about(row.node, |it| it.port(tag))?;
                 Some(names.endpoint(row.addr, port.try_into().ok()?))
             };
             rows.iter().filter_map(endpoint).collect()

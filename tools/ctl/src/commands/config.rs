@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use haystack_client::{AdminTarget, Connection};
 use haystack_status::View;
-use haystack_wire::message::maintenance::{ClusterMode, Condition};
+use haystack_wire::message::maintenance::ClusterMode;
 use haystack_wire::message::memory::MemoryUsage;
 use haystack_wire::message::plan::{Order, Settings};
 use haystack_wire::message::shared::{Change, Summary};
@@ -76,6 +76,12 @@ pub(crate) fn set(setting: &Setting, value: Value, context: &Context) -> Result<
         Home::Mode { change, .. } => ask::set_splitting(&mut connection, view.admin_target(), change(value))
             .map_err(|denial| denial.failure_of_order(context))?,
         Home::MemoryLimit => set_memory_limit(connection, &view, value, context)?,
+        Home::Named => {
+            let mut editor = Editor::over(connection, &view, context)?;
+            editor.change_with(|_, _, _| Ok(Some(Change::Setting { name: name.to_owned(), value })))?;
+            editor.confirm(CATCHES_UP);
+            "it applies to the whole cluster".to_owned()
+        }
     };
     say(&format!("{name} is {text}: {effect}"));
     Ok(before)
@@ -88,7 +94,12 @@ fn newest(connection: &mut Connection, context: &Context) -> Result<(Records, Vi
     connection.set_timeout(context.timeout);
     let map = ask::settings(connection, view.admin_target()).map_err(|denial| denial.failure(context))?;
     Ok((
-        Records { map, mode: newest_mode(connection, &view), shared: Summary::from_status(&view.base) },
+        Records {
+            map,
+            mode: newest_mode(connection, &view),
+            shared: Summary::from_status(&view.base),
+            named: view.base_details().settings.clone(),
+        },
         view,
     ))
 }
@@ -109,7 +120,7 @@ fn newest_mode(connection: &mut Connection, view: &View) -> Option<ClusterMode> 
 fn check_support(setting: &Setting, records: &Records, view: &View) -> Result<(), Failure> {
     let level = setting.level;
     if setting.get(records).is_some()
-        && Condition::from_status(&view.base, view.base.node).is_none_or(|it| it.supported >= level)
+        && view.condition(Some(view.base.node)).is_none_or(|it| it.supported >= level)
     {
         return Ok(());
     }
@@ -156,7 +167,7 @@ fn set_memory_limit(
     let is_too_low =
         |usage: &MemoryUsage| limit.is_some_and(|limit| limit <= usage.used && limit < usage.limit);
     for node in &view.nodes {
-        let usage = node.node.and_then(|id| MemoryUsage::from_status(&view.base, id));
+        let usage = view.about(node.node, |it| it.memory);
         if let Some(MemoryUsage { used, .. }) = usage.filter(is_too_low) {
             let used = units::about(used);
             let remedy = "choose a higher limit, or delete keys first";

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use haystack_client::{AdminTarget, Connection, Error, NodeId, Status};
 use haystack_status::events::{self as show, time};
+use haystack_wire::message::actions::ActionRecord;
 use haystack_wire::message::admin::EventRecord;
 
 use crate::cli::Events;
@@ -56,6 +57,14 @@ fn tell(told: &Update, follower: &Follower, as_json: bool) -> Result<(), Failure
                 output::line(&show::text(record, reason, &time, follower.names()))
             }
         }
+        Update::Action { seen_by, record } => {
+            let time = time(wall(), record.age_ms);
+            if as_json {
+                output::json(&show::action_json(record, &time, seen_by))
+            } else {
+                output::line(&show::action_text(record, &time))
+            }
+        }
         other => {
             say(&notice(other));
             Ok(())
@@ -67,6 +76,7 @@ fn tell(told: &Update, follower: &Follower, as_json: bool) -> Result<(), Failure
 fn notice(told: &Update) -> String {
     match told {
         Update::Event { seen_by, record } => format!("{seen_by}: event {}", record.number),
+        Update::Action { seen_by, record } => format!("{seen_by}: action {}", record.number),
         Update::Forgotten(1) => "1 event was discarded before it could be read".to_owned(),
         Update::Forgotten(count) => format!("{count} events were discarded before they could be read"),
         Update::Lost(name) => format!("{name} stopped responding; trying another node"),
@@ -94,6 +104,11 @@ impl Source for Live {
 
     fn events(&mut self, node: NodeId, from: u64) -> Result<Vec<EventRecord>, Error> {
         self.connection.events_of(AdminTarget::Node(node), from)
+    }
+
+    fn actions(&mut self, node: NodeId, from: u64) -> Vec<ActionRecord> {
+        let can_tell = self.connection.details_of(node).is_some();
+        can_tell.then(|| self.connection.read_actions(node, from).ok()).flatten().unwrap_or_default()
     }
 
     fn elapsed(&self) -> Duration {

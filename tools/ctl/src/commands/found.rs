@@ -1,10 +1,12 @@
 //! `found --abandon-old-data`. After all daemons of a memory-mode cluster are lost at once, the new processes find the
-//! old cluster in their identity files and wait for it. This command makes them abandon it.
+//! old cluster in their identity files and wait for it. This command makes them abandon it. It is also the order
+//! that founders without a mandate wait for, and opens a cluster that awaits a restore.
 
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use haystack_client::{AdminReply, AdminRequest, ClusterConflict, Error, Status, Wait};
+use haystack_status::awaits_restore;
 use haystack_wire::message::directory::Standing;
 use serde_json::{Value, json};
 
@@ -53,7 +55,10 @@ pub(crate) fn found(asked: &Found, context: &Context) -> Result<Exit, Failure> {
     };
     let safe = known.iter().filter(|(_, status)| is_safe(status));
     let mut addresses: Vec<String> = safe.map(|(address, _)| address.clone()).collect();
-    if addresses.is_empty() {
+    if let Some((address, _)) = members().find(|(_, status)| awaits_restore(status)) {
+        // The coordinator decides this for all members, and the others would then find nothing to abandon.
+        addresses = vec![address.clone()];
+    } else if addresses.is_empty() {
         addresses = recipients(&context.addresses, &known);
     }
     // The time spent at the confirmation prompt does not count towards the timeout.
@@ -64,7 +69,8 @@ pub(crate) fn found(asked: &Found, context: &Context) -> Result<Exit, Failure> {
     for (place, answer) in ask_each(context, &addresses, &AdminRequest::AbandonOldData, left) {
         said[place] = match answer {
             Ok(AdminReply::Done(what)) => Response::Done(what),
-            Ok(AdminReply::Refused(why)) => Response::Refused(why),
+            Ok(AdminReply::Unknown(why)) => Response::Silent(format!("SENT, outcome unknown: {why}")),
+            Ok(AdminReply::Refused(why) | AdminReply::Again(why)) => Response::Refused(why),
             Ok(_) => Response::Silent("SENT, outcome unknown: unexpected response".to_owned()),
             Err(error) => Response::Silent(silence(&error)),
         };

@@ -5,6 +5,7 @@ mod files;
 mod host;
 mod install;
 mod layout;
+mod mandate;
 mod redis;
 mod refresh;
 mod statements;
@@ -29,7 +30,7 @@ use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
 use crate::instances::{self, BACKUP_TEMPLATE, CONFIG_DIR};
 use crate::{output, platform};
-use files::{ADMIN_KEY, BACKUP, CLUSTER_KEY, CONFIG, Files};
+use files::{ADMIN_KEY, BACKUP, BOOTSTRAP, CLUSTER_KEY, CONFIG, Files};
 use host::own_address;
 pub(crate) use install::{certificate, install};
 use layout::{METRICS_PORT, RESP_PORT, RESP_SENTINEL_PORT, shared_port};
@@ -112,11 +113,13 @@ fn summary(asked: &Init, files: &Files) -> (String, Value) {
 
 /// Writes the files, unless one of them exists.
 fn create_cluster_files(dir: &Path, files: &Files) -> Result<(), Failure> {
-    match files::names(files).find(|name| files::is_taken(dir, name)) {
+    match files::names(files).find(|name| *name != BOOTSTRAP && files::is_taken(dir, name)) {
         Some(name) => Err(files::in_the_way(dir, name)),
         None => {
-            // It would be that of an earlier cluster.
-            drop(std::fs::remove_file(dir.join(instances::MEMBERS)));
+            // They would be those of an earlier cluster.
+            for name in [instances::MEMBERS, BOOTSTRAP] {
+                drop(std::fs::remove_file(dir.join(name)));
+            }
             files::create(dir, files)
         }
     }

@@ -5,9 +5,12 @@ use std::io::{self, BufWriter, ErrorKind, Write as _};
 use std::ops::ControlFlow;
 use std::os::unix::ffi::OsStrExt as _;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
+use bytes::Bytes;
 use haystack_client::{BlockingClient, Entry, ListOptions};
 use haystack_wire::database::{COMMON_PREFIX, Database};
+use haystack_wire::message::client::KEY_LIMIT;
 use haystack_wire::message::data::Pattern;
 use serde_json::Value;
 
@@ -19,6 +22,9 @@ use crate::failure::{Exit, Failure};
 use crate::meter::Meter;
 use crate::output::{self, count};
 use crate::signals::stop_after_cleanup;
+
+/// Enough for a status, which may wait 400 ms for a silent node.
+const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Prints the keys with a prefix, in key order.
 ///
@@ -93,6 +99,15 @@ fn shape(entry: &Entry) -> Value {
     Value::Object(object)
 }
 
+/// Leaves a trace in `events`, since the daemons see only single deletions. The deletion does not depend on it.
+fn announce(prefix: Bytes, context: &Context) -> Option<()> {
+    let mut connection = context.open_for_status().ok()?;
+    connection.set_timeout(context.timeout.min(ANNOUNCE_TIMEOUT));
+    let node = connection.status().ok()?.node;
+    connection.details_of(node)?;
+    connection.deletes_prefix(node, prefix.slice(..prefix.len().min(KEY_LIMIT))).ok().map(drop)
+}
+
 /// Deletes the keys with a prefix, and prints how many were deleted.
 ///
 /// # Errors
@@ -108,6 +123,7 @@ pub(crate) fn delete(prefix: &OsStr, db: Db, is_confirmed: bool, context: &Conte
     }
     let client = context.client()?;
     client.map().map_err(|error| context.client_failure(&error, false))?;
+    announce(db.key(prefix), context);
     let stop = stop_after_cleanup()?;
     let mut deleted = 0;
     let mut is_interrupted = false;

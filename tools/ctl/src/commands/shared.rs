@@ -30,10 +30,18 @@ impl Editor {
     /// # Errors
     /// If no daemon answers, or the cluster's feature level is too low.
     pub(crate) fn open(context: &Context) -> Result<Self, Failure> {
+        Ok(Self::open_with_view(context)?.0)
+    }
+
+    /// Like [`open`](Self::open), and also returns the cluster's status.
+    ///
+    /// # Errors
+    /// As [`open`](Self::open).
+    pub(crate) fn open_with_view(context: &Context) -> Result<(Self, View), Failure> {
         let mut connection = context.open_for_status()?;
         let view = look(&mut connection, context.timeout).map_err(|error| context.failure(&error, false))?;
         view.founded()?;
-        Self::over(connection, &view, context)
+        Ok((Self::over(connection, &view, context)?, view))
     }
 
     /// Like [`open`](Self::open), with the connection that has fetched `view`.
@@ -51,6 +59,10 @@ impl Editor {
         }
         connection.set_timeout(context.timeout);
         Ok(Self { connection, target: view.admin_target(), context: context.clone() })
+    }
+
+    pub(crate) const fn connection(&mut self) -> &mut Connection {
+        &mut self.connection
     }
 
     /// The configuration of the connected daemon. This works without a coordinator.

@@ -68,8 +68,9 @@ pub(crate) fn ask(context: &Context) -> Result<View, Failure> {
 pub(crate) fn ask_one(context: &Context) -> Result<View, Failure> {
     let mut connection = context.open_for_status()?;
     let status = connection.status().map_err(|error| context.failure(&error, false))?;
-    let answers = vec![(survey::address_of(&connection, &status), status)];
-    View::of(Survey { answers, silent: Vec::new() }).map_err(|error| context.failure(&error, false))
+    let mut survey = Survey::default();
+    survey::add(&mut survey, &mut connection, None, status);
+    View::of(survey).map_err(|error| context.failure(&error, false))
 }
 
 /// Fetches the cluster status over `connection`.

@@ -1,5 +1,7 @@
 //! `user`: the users of the Redis port, for all nodes at once.
 
+mod logins;
+
 use std::path::Path;
 
 use bytes::Bytes;
@@ -13,6 +15,7 @@ use crate::cli::UserCommand;
 use crate::context::{Context, confirm, say};
 use crate::failure::{Exit, Failure};
 use crate::output::{self, Column};
+use logins::Logins;
 
 /// Lists or changes users.
 ///
@@ -89,7 +92,10 @@ pub(crate) fn user(command: &UserCommand, context: &Context) -> Result<Exit, Fai
                 ))
             })
         }
-        UserCommand::List(_) => list(&Editor::open(context)?.read()?, context),
+        UserCommand::List(_) => {
+            let (mut editor, view) = Editor::open_with_view(context)?;
+            list(&editor.read()?, &Logins::gather(editor.connection(), &view), context)
+        }
     }
 }
 
@@ -103,7 +109,19 @@ fn apply(
     token: Option<String>,
     edit: &dyn Fn(Option<&User>) -> Edited,
 ) -> Result<Exit, Failure> {
-    let mut editor = Editor::open(context)?;
+    let (mut editor, view) = Editor::open_with_view(context)?;
+    let reading = editor.read()?;
+    if let Some(old) =
+        reading.shared.users_over(local_users(&reading)).into_iter().find(|user| user.name == name)
+        && let Ok((new, _)) = edit(Some(old))
+    {
+        let new = new.as_ref().or_else(|| local_users(&reading).iter().find(|user| user.name == name));
+        let revoked =
+            Vec::from_iter(old.hashes.iter().filter(|hash| new.is_none_or(|it| !it.hashes.contains(hash))));
+        if !revoked.is_empty() {
+            say(&Logins::gather(editor.connection(), &view).describe(name, &revoked));
+        }
+    }
     let mut description = String::new();
     let mut has_logins = true;
     let changed = editor.change(|reading| {
@@ -229,13 +247,15 @@ fn grants(user: &User) -> String {
     format!("{} on {}", user.rights.to_words(), keys_of(user))
 }
 
-fn list(reading: &Reading, context: &Context) -> Result<Exit, Failure> {
+fn list(reading: &Reading, logins: &Logins, context: &Context) -> Result<Exit, Failure> {
     let shared = &reading.shared;
     let local = local_users(reading);
     let removed = shared.users.iter().map(|entry| &entry.user).filter(|user| user.hashes.is_empty());
     let users: Vec<&User> = shared.users_over(local).into_iter().chain(removed).collect();
     let source = |user: &User| if shared.entry(&user.name).is_some() { "cluster" } else { "file" };
     let is_ignored = |user: &User| local.iter().any(|own| own.name == user.name && shared.ignores_user(own));
+    let connections =
+        |user: &User| Vec::from_iter(user.hashes.iter().map(|hash| logins.of(&user.name, hash)));
     if context.json {
         let shape = |user: &&User| {
             let prefixes: Vec<_> =
@@ -243,6 +263,7 @@ fn list(reading: &Reading, context: &Context) -> Result<Exit, Failure> {
             json!({
                 "name": user.name, "rights": user.rights.to_words(), "prefixes": prefixes,
                 "passwords": user.hashes.len(), "source": source(user), "ignores_file": is_ignored(user),
+                "connections": connections(user),
             })
         };
         return output::json(&json!({ "users": users.iter().map(shape).collect::<Vec<Value>>() }))
@@ -260,9 +281,16 @@ fn list(reading: &Reading, context: &Context) -> Result<Exit, Failure> {
             rights,
             keys,
             user.hashes.len().to_string(),
+            match connections(user)[..] {
+                [old, new] => format!("{old} old, {new} new"),
+                ref counts => counts.iter().sum::<u64>().to_string(),
+            },
             format!("{}{note}", source(user)),
         ]
     };
-    let columns = ["NAME", "RIGHTS", "KEYS", "PASSWORDS", "SOURCE"].map(Column::left);
+    let columns = ["NAME", "RIGHTS", "KEYS", "PASSWORDS", "CONNECTIONS", "SOURCE"].map(Column::left);
+    if !logins.caveat().is_empty() {
+        say(&format!("warning: these are the connections{}", logins.caveat()));
+    }
     output::line(&output::table(&columns, users.iter().map(row))).map(|()| Exit::Done)
 }

@@ -3,10 +3,13 @@
 use std::time::Duration;
 
 use haystack_input::units::{self, format_millis, format_size};
+use haystack_status::time_of_day;
 use haystack_wire::message::election::{LEASE_MAX, LEASE_MIN};
 
 /// The milliseconds of a lease that is simply turned on. It survives the loss of a heartbeat, and ends before an election does.
 const LEASE_ON: u64 = 400;
+const HOUR_MS: u64 = 3_600_000;
+const DAY_MS: u64 = 24 * HOUR_MS;
 
 #[derive(Clone, Copy)]
 pub(super) enum Kind {
@@ -30,6 +33,36 @@ pub(super) enum Kind {
     },
     /// Milliseconds, 0 for `off`, or `default`.
     Lease,
+    /// A switch, or `default`.
+    Choice,
+    /// Milliseconds between backups, 0 for `never`, or `default`.
+    Interval,
+    /// Milliseconds after midnight in UTC, or `default`.
+    TimeOfDay,
+}
+
+/// The spellings of [`interval_ms`].
+pub(crate) const INTERVALS: &str = "from \"1h\" to \"30d\", \"hourly\", \"daily\", \"weekly\" or \"never\"";
+
+/// Parses the time between backups, in lower case. It is 0 if there are none.
+pub(crate) fn interval_ms(text: &str) -> Option<u64> {
+    let millis = match text {
+        "never" | "off" | "false" => return Some(0),
+        "hourly" => HOUR_MS,
+        "daily" | "nightly" => DAY_MS,
+        "weekly" => 7 * DAY_MS,
+        _ => units::seconds(text).ok()?.as_millis().try_into().ok()?,
+    };
+    (HOUR_MS..=30 * DAY_MS).contains(&millis).then_some(millis)
+}
+
+/// Parses `3:00`, `03:00:00` or `03:00 utc`.
+pub(crate) fn time_of_day_ms(text: &str) -> Option<u64> {
+    let time = text.strip_suffix("utc").or_else(|| text.strip_suffix('z')).unwrap_or(text).trim_end();
+    let (hours, rest) = time.split_once(':')?;
+    let (minutes, seconds) = rest.split_once(':').unwrap_or((rest, "0"));
+    let below = |text: &str, limit: u64| text.parse::<u64>().ok().filter(|number| *number < limit);
+    Some(below(hours, 24)? * HOUR_MS + below(minutes, 60)? * 60_000 + below(seconds, 60)? * 1000)
 }
 
 impl Kind {
@@ -37,13 +70,20 @@ impl Kind {
     pub(super) fn parse(self, text: &str) -> Option<Option<u64>> {
         let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         let number = match self {
-            Self::Duration { .. } | Self::Size { .. } | Self::Lease
+            Self::Duration { .. }
+            | Self::Size { .. }
+            | Self::Lease
+            | Self::Choice
+            | Self::Interval
+            | Self::TimeOfDay
                 if text.eq_ignore_ascii_case("default") =>
             {
                 return Some(None);
             }
             Self::Count { max } => text.parse().ok().filter(|count| (1..=max).contains(count)),
-            Self::Switch => units::boolean(text).ok().map(u64::from),
+            Self::Interval => interval_ms(&text.to_ascii_lowercase()),
+            Self::TimeOfDay => time_of_day_ms(&text.to_ascii_lowercase()),
+            Self::Switch | Self::Choice => units::boolean(text).ok().map(u64::from),
             Self::Duration { min_ms } => units::seconds(text).ok().map(millis).filter(|ms| *ms >= min_ms),
             Self::Size { min, max } => units::size(text).ok().filter(|bytes| (min..=max).contains(bytes)),
             Self::Rate { .. } if text.eq_ignore_ascii_case("unlimited") => Some(0),
@@ -66,10 +106,12 @@ impl Kind {
         match (self, value) {
             (_, None) => "default".to_owned(),
             (Self::Count { .. }, Some(count)) => count.to_string(),
-            (Self::Switch, Some(0)) => "no".to_owned(),
-            (Self::Switch, Some(_)) => "yes".to_owned(),
+            (Self::Switch | Self::Choice, Some(0)) => "no".to_owned(),
+            (Self::Switch | Self::Choice, Some(_)) => "yes".to_owned(),
             (Self::Lease, Some(0)) => "off".to_owned(),
-            (Self::Duration { .. } | Self::Lease, Some(millis)) => format_millis(millis),
+            (Self::Interval, Some(0)) => "never".to_owned(),
+            (Self::TimeOfDay, Some(millis)) => time_of_day(millis),
+            (Self::Duration { .. } | Self::Lease | Self::Interval, Some(millis)) => format_millis(millis),
             (Self::Size { .. }, Some(bytes)) => format_size(bytes),
             (Self::Rate { .. }, Some(0)) => "unlimited".to_owned(),
             (Self::Rate { .. }, Some(bytes)) => format!("{}/s", format_size(bytes)),
@@ -81,6 +123,9 @@ impl Kind {
         match self {
             Self::Count { max } => format!("a number from 1 to {max}"),
             Self::Switch => "`yes` or `no`".to_owned(),
+            Self::Choice => "`yes`, `no` or `default`".to_owned(),
+            Self::Interval => "1h to 30d, `hourly`, `daily`, `weekly`, `never` or `default`".to_owned(),
+            Self::TimeOfDay => "a time of day in UTC, such as 03:00, or `default`".to_owned(),
             Self::Duration { min_ms } => {
                 format!("a duration of at least {}, or `default`", format_millis(min_ms))
             }

@@ -4,7 +4,12 @@ use super::*;
 use crate::failure::Exit;
 
 fn initial_records() -> Records {
-    Records { map: Settings::default(), mode: Some(ClusterMode::default()), shared: Some(Summary::default()) }
+    Records {
+        map: Settings::default(),
+        mode: Some(ClusterMode::default()),
+        shared: Some(Summary::default()),
+        named: Some(Vec::new()),
+    }
 }
 
 fn shown(name: &str, text: &str) -> Result<String, String> {
@@ -15,7 +20,8 @@ fn shown(name: &str, text: &str) -> Result<String, String> {
 #[test]
 fn every_setting_is_stored_in_its_own_field_and_shown_as_it_was_set() {
     let text = "min_replicas_for_writes = 2\nrepair_after = 90s\nmax_concurrent_repairs = 3\nsnapshot_rate = 10MiB/s\n\
-                pause_repairs = yes\nauto_split = yes\npartition_size = 3GiB\nread_lease = 300ms\nmemory_limit = 5GiB\n";
+                pause_repairs = yes\nauto_split = yes\npartition_size = 3GiB\nread_lease = 300ms\nmemory_limit = 5GiB\n\
+                backup_every = never\nbackup_at = 04:30:15\nbackup_copy = no\n";
     let mut records = initial_records();
     let mut skipped = String::new();
     for (setting, value) in parse_lines(&format!("later = 1\n{text}"), |name| skipped += name).unwrap() {
@@ -24,6 +30,7 @@ fn every_setting_is_stored_in_its_own_field_and_shown_as_it_was_set() {
             Home::Map { set, .. } => set(&mut records.map, value),
             Home::Mode { change, .. } => records.mode = records.mode.map(|mode| mode.with(change(value))),
             Home::MemoryLimit => records.shared = Some(Summary { memory_limit: value, ..Summary::default() }),
+            Home::Named => records.named.as_mut().unwrap().push((setting.name.to_owned(), value.unwrap())),
         }
     }
     assert_eq!((&*records.to_text(), &*skipped), (text, "later"));
@@ -49,6 +56,8 @@ fn an_invalid_value_error_states_the_valid_values() {
         ("pause_repairs", &["maybe"], "`yes`"),
         ("partition_size", &["512"], "at least 1MiB"),
         ("read_lease", &["1", "199ms", "1001", "70s", "soon", ""], "200ms to 1000ms"),
+        ("backup_every", &["5min", "24", "31d"], "1h to 30d"),
+        ("backup_at", &["3pm", "24:00"], "such as 03:00"),
         ("memory_limit", &["512", "1025TiB"], "from 1MiB to 1024TiB"),
     ] {
         for text in texts {
@@ -80,7 +89,8 @@ fn settings_json_has_the_documented_shape() {
         json!({
             "min_replicas_for_writes": 1, "repair_after_ms": null, "max_concurrent_repairs": 8,
             "snapshot_rate": 0, "pause_repairs": false, "auto_split": false, "partition_size": null,
-            "read_lease_ms": null, "memory_limit": null
+            "read_lease_ms": null, "memory_limit": null, "backup_every_ms": null, "backup_at_ms": null,
+            "backup_copy": null
         })
     );
 }

@@ -89,6 +89,30 @@ impl Hosts {
 }
 
 #[test]
+fn only_the_first_setup_may_found_the_cluster() {
+    let hosts = Hosts::new();
+    let mandate =
+        |dir: &str| hosts.files(dir).get("bootstrap.conf").map(|text| text.parse::<toml::Table>().unwrap());
+    let word = |dir: &str| mandate(dir).map(|table| table["bootstrap"].as_str().unwrap().to_owned());
+    // This machine is no initial member, so its bundle has the mandate, also when it is written again.
+    hosts.succeeds("init --redis 192.0.2.1 --announce laptop.example --dir laptop");
+    hosts.succeeds("bundle --dir laptop");
+    hosts.succeeds("install laptop/cluster.bundle --announce 192.0.2.1 --dir a");
+    assert!(word("a").unwrap() == "auto" && mandate("a").unwrap().contains_key("until"));
+
+    hosts.succeeds("init --redis 192.0.2.1 --announce 192.0.2.1 --dir first");
+    hosts.succeeds("install first/cluster.bundle --announce 192.0.2.1 --dir first");
+    hosts.succeeds("install first/cluster.bundle --announce 192.0.2.1 --dir again");
+    assert_eq!([word("first"), word("again")], [None, Some("follow".to_owned())]);
+
+    // A new cluster does not inherit the mark of an earlier one.
+    fs::create_dir(hosts.0.path().join("reused")).unwrap();
+    hosts.write("reused/bootstrap.conf", &hosts.read("again/bootstrap.conf"));
+    hosts.succeeds("init 192.0.2.1 --dir reused");
+    assert_eq!(word("reused"), None);
+}
+
+#[test]
 fn each_host_gets_the_shared_files_and_a_certificate_of_its_own() {
     let hosts = Hosts::new();
     let said = hosts.succeeds("init --redis ::1 --in-memory --instances 2 --dir a");

@@ -15,6 +15,7 @@ use super::Client;
 use crate::answers::Answered;
 use crate::download::{Downloads, Ended, Io};
 use crate::key::Key;
+use crate::ledger::Ledger;
 use crate::operation::Answer;
 use crate::ops::{Op, State, Wrapping};
 use crate::probes::is_probe;
@@ -105,19 +106,16 @@ impl Client {
                     self.update_selection(now);
                 }
                 ServerMessage::TakesVotes(takes_votes) => self.servers.note_takes_votes(link, *takes_votes),
-                ServerMessage::Admin { id, reply } => match Key::of_request_id(*id).0 {
-                    key if self.ops.get(key).is_some_and(|op| op.work.is_admin()) => {
-                        self.complete(now, key, Ok(Answer::Admin(Box::new(reply.clone()))));
-                    }
-                    _ => self.stats.late += 1,
-                },
-                ServerMessage::Config { id, reading } => match Key::of_request_id(*id).0 {
-                    key if self.ops.get(key).is_some_and(|op| op.work.is_admin()) => {
-                        self.ledger.reading = Some(reading.clone());
-                        self.complete(now, key, Ok(Answer::Admin(Box::new(AdminReply::Done(String::new())))));
-                    }
-                    _ => self.stats.late += 1,
-                },
+                ServerMessage::Details(details) => self.servers.note_details(link, core::mem::take(details)),
+                ServerMessage::Admin { id, reply } => self.on_admin_reply(now, *id, reply.clone(), |_| {}),
+                ServerMessage::Config { id, reading } => {
+                    let keep = |ledger: &mut Ledger| ledger.reading = Some(reading.clone());
+                    self.on_admin_reply(now, *id, AdminReply::Done(String::new()), keep);
+                }
+                ServerMessage::Actions { id, records } => {
+                    let keep = |ledger: &mut Ledger| ledger.actions = core::mem::take(records);
+                    self.on_admin_reply(now, *id, AdminReply::Done(String::new()), keep);
+                }
                 ServerMessage::Inspected { id, findings } => match Key::of_request_id(*id).0 {
                     key if self.ops.get(key).is_some_and(|op| op.work.is_inspection()) => {
                         self.take(key);
@@ -129,6 +127,17 @@ impl Client {
             Ok(())
         });
         self.stats.malformed += u64::from(read.is_err());
+    }
+
+    /// Completes an admin request. `keep` stores what its answer cannot hold.
+    #[cold]
+    fn on_admin_reply(&mut self, now: Instant, id: u64, reply: AdminReply, keep: impl FnOnce(&mut Ledger)) {
+        let (key, _) = Key::of_request_id(id);
+        if !self.ops.get(key).is_some_and(|op| op.work.is_admin()) {
+            return self.stats.late += 1;
+        }
+        keep(&mut self.ledger);
+        self.complete(now, key, Ok(Answer::Admin(Box::new(reply))));
     }
 
     /// Handles a map that makes the daemon on `link` a member of the selected cluster.

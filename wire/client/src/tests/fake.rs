@@ -256,6 +256,8 @@ impl ClientSim {
                 | ClientMessage::SetSplitting { .. }
                 | ClientMessage::Configure { .. }
                 | ClientMessage::ReadConfig { .. }
+                | ClientMessage::ReadActions { .. }
+                | ClientMessage::DeletesPrefix { .. }
                 | ClientMessage::Inspect { .. } => {}
                 ClientMessage::Maintain { id, request } => self.echo(index, link, id, &request),
                 ClientMessage::Admin { id, request } => self.echo(index, link, id, &request),

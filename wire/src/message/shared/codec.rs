@@ -3,14 +3,16 @@
 use bytes::BufMut;
 
 use super::{
-    Backups, Change, Holding, LocalConfig, RETIRED_KEYS_MAX, Reading, Ring, Rotation, SharedConfig,
-    SharedMessage, USER_NAME_LIMIT, User, UserEntry,
+    Backups, Change, Extension, Holding, LocalConfig, RETIRED_KEYS_MAX, Reading, Ring, Rotation,
+    SETTINGS_LIMIT, SharedConfig, SharedMessage, USER_NAME_LIMIT, User, UserEntry,
 };
-use crate::codec::{DecodeError, Reader};
+use crate::codec::{Decode, DecodeError, Encode, Reader};
 use crate::keys::{KEY_BYTES, KeyId, Rights};
 use crate::message::MESSAGE_LIMIT;
+use crate::message::admin::NAMED_NUMBER;
+use crate::message::directory::NAME_LIMIT;
 use crate::message::format::{
-    Amount, Blob, Counter, Fixed, Flag, Format, Many, Maybe, Plain, Text, record, tagged,
+    Amount, Blob, Counter, Fixed, Flag, Format, Many, Maybe, Pair, Plain, Text, extensible, record, tagged,
 };
 use crate::message::limits::{KEY_LIMIT, TEXT_LIMIT};
 
@@ -20,6 +22,8 @@ const SECRET_LIMIT: usize = 256;
 const USER_MIN: usize = 4;
 /// Lists of users and prefixes are limited only by their bytes.
 const USERS: Many<Plain> = Many::of(MESSAGE_LIMIT, USER_MIN, Plain);
+pub(in crate::message) const NAMED_SETTINGS: Many<Pair<Text, Amount>> =
+    Many::of(SETTINGS_LIMIT, 2, NAMED_NUMBER);
 const KEY_IDS: Many<Raw> = Many::of(2, size_of::<KeyId>(), Raw);
 
 /// The fixed-width encoding of the types of key files.
@@ -64,13 +68,40 @@ impl Format<[u8; KEY_BYTES]> for Raw {
     }
 }
 
-record!(SharedConfig {
-    version: Counter,
-    users: USERS,
-    ring: Maybe(Plain),
-    memory_limit: Maybe(Amount),
-    backups: Plain
-});
+/// The byte after the ring announces the memory limit with bit 0, and the extension with bit 1. Without an extension, this
+/// gives the encoding of feature level 6.
+impl Encode for SharedConfig {
+    fn encode<B: BufMut>(&self, out: &mut B) {
+        let has_extension = self.extension != Extension::default();
+        Counter.put(&self.version, out);
+        USERS.put(&self.users, out);
+        Maybe(Plain).put(&self.ring, out);
+        out.put_u8(u8::from(self.memory_limit.is_some()) | u8::from(has_extension) << 1);
+        self.memory_limit.iter().for_each(|bytes| Amount.put(bytes, out));
+        self.backups.encode(out);
+        if has_extension {
+            self.extension.encode(out);
+        }
+    }
+}
+
+impl Decode for SharedConfig {
+    fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let version = Counter.get(reader, "SharedConfig.version")?;
+        let users = USERS.get(reader, "SharedConfig.users")?;
+        let ring = Maybe(Plain).get(reader, "SharedConfig.ring")?;
+        let parts @ ..=3 = reader.u8("SharedConfig")? else {
+            return Err(DecodeError::Invalid("SharedConfig"));
+        };
+        let memory_limit =
+            (parts & 1 != 0).then(|| Amount.get(reader, "SharedConfig.memory_limit")).transpose()?;
+        let backups = Backups::decode(reader)?;
+        let extension = if parts & 2 != 0 { Extension::decode(reader)? } else { Extension::default() };
+        Ok(Self { version, users, ring, memory_limit, backups, extension })
+    }
+}
+
+extensible!(Extension { 1 => cluster: Maybe(Plain), 2 => settings: NAMED_SETTINGS, 3 => ledger: Plain });
 record!(User {
     name: Text(USER_NAME_LIMIT),
     hashes: Many::of(2, 1, Text(SECRET_LIMIT)),
@@ -96,4 +127,6 @@ tagged!(Change {
     4 => Rotate { expected: KEY_IDS, seed: Raw, skips_absent: Flag },
     5 => Backups { expected: Plain, new: Plain },
     6 => Confirm,
+    7 => Setting { name: Text(NAME_LIMIT), value: Maybe(Amount) },
+    8 => Ledger { expected: Plain, new: Plain },
 });

@@ -26,7 +26,7 @@ fn example() -> SharedConfig {
         ],
         ring: Some(Ring { text: text(&[2]), rotation: None, retired: ring(&[1]).cluster_keys().collect() }),
         memory_limit: Some(1 << 30),
-        backups: Backups::default(),
+        ..SharedConfig::default()
     }
 }
 

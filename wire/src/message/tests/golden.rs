@@ -6,6 +6,7 @@ mod admin;
 mod backup;
 mod copies;
 mod data;
+mod details;
 mod directory;
 mod forward;
 mod inspection;
@@ -519,10 +520,12 @@ fn commands_match_golden_bytes() {
 fn requests_match_golden_bytes() {
     check(&requests());
     check(&borrowed(shared::clients()));
+    check(&details::clients());
     has_all_kinds(
-        &[requests(), borrowed(maintenance::clients()), borrowed(shared::clients())].concat(),
+        &[requests(), borrowed(maintenance::clients()), borrowed(shared::clients()), details::clients()]
+            .concat(),
         0,
-        9,
+        11,
     );
     has_all_kinds(&requests()[..4], 5, 3);
 }
@@ -550,7 +553,7 @@ fn server_messages_match_golden_bytes() {
 
 #[test]
 fn peer_messages_match_golden_bytes() {
-    let samples = borrowed([peers(), copies::peers(), shared::peers()].concat());
+    let samples = borrowed([peers(), copies::peers(), shared::peers(), details::peers()].concat());
     check(&samples);
-    has_all_kinds(&samples, 0, 40);
+    has_all_kinds(&samples, 0, 42);
 }

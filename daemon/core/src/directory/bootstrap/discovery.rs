@@ -5,7 +5,7 @@
 //!
 //! 1. it has listened for [`Config::bootstrap_delay`], during which surviving members probe its address;
 //! 2. every seed and every remembered member has answered, or [`SEED_TIMEOUT`] has passed;
-//! 3. no daemon that it has heard from belongs to a cluster.
+//! 3. no daemon that it has heard from belongs to a cluster, or has a key that it cannot read.
 //!
 //! [`Config::bootstrap_delay`]: crate::config::Config::bootstrap_delay
 
@@ -16,6 +16,7 @@ use std::time::Duration;
 use haystack_wire::Instant;
 use haystack_wire::ids::{ClusterId, NodeId};
 use haystack_wire::message::directory::{NodeState, PartitionMap};
+use haystack_wire::message::maintenance::Mandate;
 use haystack_wire::message::membership::Gossip;
 
 use super::{Bootstrap, Output, Phase, QUERY_PERIOD};
@@ -54,6 +55,10 @@ struct Contact {
 pub(super) enum Blocker {
     /// The daemon at `addr` belongs to a cluster.
     Cluster { cluster: ClusterId, addr: SocketAddr },
+    /// No initial member has a mandate.
+    Unordered,
+    /// A daemon with another key keeps probing this address, as that of a lost member.
+    OtherKey(SocketAddr),
     /// These seeds have not answered.
     Seeds(Vec<String>),
     /// The bootstrap delay has not passed.
@@ -106,11 +111,17 @@ impl Bootstrap {
 
     /// Why this process must not bootstrap yet, apart from missing founders.
     pub(super) fn blocker(&self) -> Option<Blocker> {
-        if self.config.bootstrap_delay.is_zero() {
-            return None;
-        }
-        if let Some((cluster, addr)) = self.existing_cluster() {
+        let searches = !self.config.bootstrap_delay.is_zero();
+        if searches && let Some((cluster, addr)) = self.existing_cluster() {
             return Some(Blocker::Cluster { cluster, addr });
+        }
+        match (self.mandate(), self.other_key) {
+            (Mandate::Follow | Mandate::Presumed, Some(addr)) if searches => {
+                return Some(Blocker::OtherKey(addr));
+            }
+            (Mandate::Follow, _) => return Some(Blocker::Unordered),
+            _ if !searches => return None,
+            _ => {}
         }
         let silent = self.silent_seeds();
         if !silent.is_empty() && self.discovery.elapsed < SEED_TIMEOUT {

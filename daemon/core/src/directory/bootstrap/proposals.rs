@@ -5,7 +5,7 @@ use haystack_wire::ids::NodeId;
 use haystack_wire::message::directory::{BootstrapProposal, DirectoryMessage, ListId, ProposalStatus};
 
 use super::super::identity_file::{Grant, Intent, list_id};
-use super::{Bootstrap, Discovery, Phase};
+use super::{Bootstrap, Discovery, Output, Phase, announced};
 
 /// How many bootstraps one process may abandon. Each requires an administrator's command, so the limit is rarely
 /// reached.
@@ -104,6 +104,16 @@ impl Bootstrap {
     /// # Errors
     /// If a member of the cluster answers; the error says what to do.
     pub fn abandon(&mut self, now: Instant) -> Result<String, String> {
+        let done = self.leave_old_cluster()?;
+        self.is_ordered = true;
+        // The other initial members learn of the order with the next introduction.
+        let (standing, cluster) = announced(&self.phase);
+        self.push(Output::Announce(standing, cluster));
+        self.reconsider(now);
+        Ok(done)
+    }
+
+    fn leave_old_cluster(&mut self) -> Result<String, String> {
         let was_rejoining = self.intent == Intent::Rejoin;
         if was_rejoining {
             self.intent = Intent::Any;
@@ -139,7 +149,6 @@ impl Bootstrap {
                 self.discovery = Discovery::default();
                 self.save();
                 self.enter(Phase::Seeking);
-                self.reconsider(now);
                 Ok("abandoned the old cluster; bootstrap starts once every daemon has abandoned it"
                     .to_owned())
             }

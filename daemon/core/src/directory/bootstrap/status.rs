@@ -19,6 +19,18 @@ impl fmt::Display for Blocker {
                  --abandon-old-data` to start an empty cluster",
                 cluster.short()
             ),
+            Self::Unordered => f.write_str(
+                "this host was set up for a cluster that may already exist, so it waits for a member to contact it. Check \
+                 the network, or install a current bundle if the members or the key have changed. If that cluster is lost, \
+                 set up new hosts with `haystackctl init --from`, or set `bootstrap = \"restore\"` and restart. To start \
+                 an empty cluster, run `haystackctl found --abandon-old-data`",
+            ),
+            Self::OtherKey(addr) => write!(
+                f,
+                "the daemon at {addr} expects a member at this address, and has another key. To join its cluster, install \
+                 its current bundle or key file here, and restart. To start an empty cluster beside it, run `haystackctl \
+                 found --abandon-old-data`"
+            ),
             Self::Seeds(seeds) => {
                 write!(
                     f,

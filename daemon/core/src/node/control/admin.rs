@@ -8,14 +8,14 @@ use haystack_wire::Instant;
 use haystack_wire::frame::Class;
 use haystack_wire::ids::LogIndex;
 use haystack_wire::link::LinkId;
+use haystack_wire::message::actions::Action;
 use haystack_wire::message::admin::AdminReply;
 use haystack_wire::message::maintenance::LEVEL_RESTORE;
-use haystack_wire::message::shared::LEVEL_SHARED;
 use haystack_wire::message::{PeerMessage, ServerMessage};
 
-use super::Context;
 use super::cluster::Cluster;
 use super::coordinator::{CoordinatorRole, Decision, Request};
+use super::{Context, actions};
 use crate::directory::machine::{DirectoryCommand, Effect, Rejection};
 use crate::directory::mode::level_of;
 
@@ -55,6 +55,9 @@ pub(super) struct AdminRequests {
     forwarded: BTreeMap<u64, (Caller, Instant)>,
     proposed: BTreeMap<LogIndex, Proposed>,
     local_replies: VecDeque<AdminReply>,
+    /// What the pending requests of this node's clients would do, and what their answered ones have done.
+    intended: BTreeMap<(LinkId, u64), Action>,
+    done: VecDeque<Action>,
 }
 
 impl AdminRequests {
@@ -66,6 +69,12 @@ impl AdminRequests {
         caller: Caller,
         request: Request<'_>,
     ) {
+        if let Caller::Client { link, id } = caller
+            && let Some(description) = actions::describe(cluster, request)
+        {
+            self.intended
+                .extend(actions::of_client(cx.transport, link, &description).map(|it| ((link, id), it)));
+        }
         let reply = match (coordinator.handle_request(cx, cluster, request), caller) {
             (Some(Decision::Reply(reply)), _) => Some(reply),
             (Some(Decision::Propose { command, done }), _) => self.propose(cx, caller, &command, done).err(),
@@ -131,6 +140,11 @@ impl AdminRequests {
         self.local_replies.pop_front()
     }
 
+    /// The next request of a client that has changed the cluster, or may have.
+    pub(super) fn poll_action(&mut self) -> Option<Action> {
+        self.done.pop_front()
+    }
+
     fn propose(
         &mut self,
         cx: &mut Context<'_>,
@@ -165,7 +179,7 @@ impl AdminRequests {
         self.last_mark += 1;
         let level = match request {
             Request::SetSplitting(setting) => level_of(setting),
-            Request::Configure(_) => LEVEL_SHARED,
+            Request::Configure(change) => change.level(),
             Request::Admin(_) | Request::Maintain(..) => LEVEL_RESTORE,
         };
         let message = match request {
@@ -199,6 +213,14 @@ impl AdminRequests {
     fn reply(&mut self, cx: &mut Context<'_>, caller: Caller, reply: AdminReply) {
         match caller {
             Caller::Client { link, id } => {
+                match (self.intended.remove(&(link, id)), &reply) {
+                    (Some(action), AdminReply::Done(_)) => self.done.push_back(action),
+                    (Some(mut action), AdminReply::Unknown(_)) => {
+                        action.description += " (outcome unknown)";
+                        self.done.push_back(action);
+                    }
+                    _ => {}
+                }
                 cx.transport.reply_to_client(link, &ServerMessage::Admin { id, reply })
             }
             Caller::Peer { link, mark } => {

@@ -25,9 +25,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use haystack_wire::Instant;
+use haystack_wire::frame::Class;
 use haystack_wire::ids::{Ballot, ClusterId, Epoch, GroupId, HistoryId, LinkEnd, NodeId};
-use haystack_wire::link::LinkId;
+use haystack_wire::link::{Features, LinkId};
 use haystack_wire::message::PeerMessage;
+use haystack_wire::message::actions::Action;
 use haystack_wire::message::admin::ClusterEvent;
 use haystack_wire::message::directory::{NodeState, PartitionMap, Standing};
 use haystack_wire::message::gateways::Failover;
@@ -122,6 +124,7 @@ impl Cluster {
         let mut names = Names::default();
         names.remember(&config.info(identity.node));
         Self {
+            shared: SharedCopy::new(identity.node, identity.persisted.grant.cluster(), &config),
             inventories: intent.inventory().map(|own| (identity.node, own.clone())).into_iter().collect(),
             bootstrap: Bootstrap::new(&config, identity.node, identity.persisted, intent, now, rng.fork()),
             has_decided: false,
@@ -129,7 +132,6 @@ impl Cluster {
             vetting: Vetting::new(identity.node, Situation::default(), 0, now),
             profiles: Profiles::new(identity.node, config.feature_level),
             checkups: Checkups::new(identity.node, &config, log.clone()),
-            shared: SharedCopy::new(identity.node, &config),
             config: config.without_secrets(),
             local: LinkEnd { node: identity.node, boot: identity.boot },
             log,
@@ -157,6 +159,10 @@ impl Cluster {
     pub(super) fn start(&mut self, cx: &mut Context<'_>) {
         // The stored keys must be in effect before the first peer is dialed.
         self.apply_shared(cx);
+        if self.is_fenced() && self.id().is_none() {
+            // The node has left a cluster that should never have existed, so no later order may bring back its secrets.
+            self.drop_shared(cx);
+        }
         if let Some(journal) = cx.worker.journal_mut()
             && journal.metadata().map.as_ref().is_some_and(|map| Some(map.cluster) != self.id())
         {
@@ -175,6 +181,7 @@ impl Cluster {
 
     pub(super) fn handle_timeout(&mut self, cx: &mut Context<'_>) {
         self.bootstrap.set_wall_clock(cx.worker.unix_ms(cx.now));
+        self.bootstrap.set_other_key(cx.transport.endpoint().other_keys(cx.now).min());
         if self.bootstrap.poll_timeout().is_some_and(|at| at <= cx.now) {
             self.bootstrap.handle_timeout(cx.now);
         }
@@ -291,6 +298,10 @@ impl Cluster {
                 }
             }
             PeerMessage::Shared(message) => self.handle_shared(cx, from, *message),
+            PeerMessage::Mandate(mandate) => self.bootstrap.on_mandate(from, mandate),
+            PeerMessage::Action(action) => {
+                self.events.remember_action(cx.now, self.names.name(from), *action)
+            }
             PeerMessage::Inventory(inventory) => self.handle_inventory(cx, from, *inventory),
             PeerMessage::Misaddressed { addr } => self.on_misaddressed(cx.now, from, addr),
             PeerMessage::Beat(beat) => self.membership.handle_beat(cx.now, from, beat),
@@ -409,6 +420,19 @@ impl Cluster {
         let mut vetted = dialed.clone();
         self.retain_vetted(&mut vetted);
         cx.transport.dial(cx.now, dialed, vetted);
+    }
+
+    /// Logs what a client of this node has done, and tells the peers, so that the trace outlasts any one process.
+    pub(in crate::node) fn record_action(&mut self, cx: &mut Context<'_>, action: Action) {
+        let message = PeerMessage::Action(Box::new(action.clone()));
+        for (link, node) in Vec::from_iter(cx.transport.peers()) {
+            let understands = cx.transport.endpoint().has_feature(link, Features::DETAILS);
+            if understands && cx.transport.hears(cx.now, node) && self.state_of(node).is_some() {
+                cx.transport.try_send(cx.now, link, Class::Client, &message);
+            }
+        }
+        self.events.remember_action(cx.now, self.config.name.clone(), action.clone());
+        self.events.emit(Event::Action(action));
     }
 
     /// Gossips that a process is proven to have ended.

@@ -1,7 +1,6 @@
 //! Runs the [`Coordinator`] while this node leads the directory.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::Duration;
 
 use haystack_wire::Instant;
@@ -11,7 +10,7 @@ use haystack_wire::message::directory::NodeState;
 use haystack_wire::message::maintenance::{ClusterMode, LEVEL_MAX, Maintenance};
 use haystack_wire::message::membership::MemberState;
 use haystack_wire::message::plan::{Order, Plans};
-use haystack_wire::message::shared::{Change, LEVEL_SHARED};
+use haystack_wire::message::shared::Change;
 use haystack_wire::message::splitting::{LoadReport, Oversized, SplitReason, SplitSetting};
 use haystack_wire::message::view::{GroupReport, ViewMessage};
 
@@ -21,9 +20,9 @@ use crate::config::Config;
 use crate::directory::admin::{Action, action_for};
 use crate::directory::health::{Health, MemberStatus};
 use crate::directory::machine::{DirectoryCommand, DirectoryMachine, Effect, News};
-use crate::directory::mode::{mode_with_setting, next_mode};
+use crate::directory::mode::{mode_with_setting, mode_without_restore, next_mode};
 use crate::directory::placement::preferred_leaders;
-use crate::directory::shared::{Holder, Situation, command_for};
+use crate::directory::shared::{Holder, Situation, command_for, takeover};
 use crate::directory::{Coordinator, removed_members};
 use crate::mutation::mutated;
 
@@ -84,13 +83,8 @@ impl CoordinatorRole {
         let Some((_, directory)) = cx.worker.as_coordinator() else { return self.coordinator.resign() };
         let members = member_statuses(cx, cluster, directory);
         let mut commands = DirectoryCommand::together(self.coordinator.judge(cx.now, directory, &members));
-        // A recovered, forked or new directory takes over the version that the nodes have kept.
-        let kept = cluster.shared().config();
-        if kept.version > directory.shared().version
-            && directory.mode().level >= LEVEL_SHARED
-            && is_settled(cx)
-        {
-            commands.push(DirectoryCommand::Share(Arc::clone(kept)));
+        if is_settled(cx) {
+            commands.extend(takeover(directory, cluster.shared().config()));
         }
         let leaders = self.coordinator.poll_leaders(cx.now, directory, &members);
         let removed = removed_members(directory, &members, cluster.latest_history());
@@ -183,6 +177,9 @@ impl CoordinatorRole {
             }
             Request::Configure(change) => return Some(decide_shared(cx, cluster, directory, change)),
             Request::Admin(AdminRequest::Order { order, dry }) => (order, *dry),
+            Request::Admin(AdminRequest::AbandonOldData) => {
+                return decide_mode(directory, mode_without_restore(directory.mode()));
+            }
             Request::Admin(AdminRequest::Settings) => {
                 return Some(Decision::Reply(AdminReply::Settings(directory.map()?.settings)));
             }

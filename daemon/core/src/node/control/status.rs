@@ -1,6 +1,5 @@
 //! Collects the status of the whole cluster. Any node can do so, by asking every reachable peer about its replicas.
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -9,19 +8,16 @@ use haystack_wire::Instant;
 use haystack_wire::frame::Class;
 use haystack_wire::history::CLOCK_COUNTER;
 use haystack_wire::ids::{Ballot, GroupId, HistoryId, LogIndex, NodeId, ViewId};
-use haystack_wire::link::LinkId;
+use haystack_wire::link::{Features, LinkId};
 use haystack_wire::message::admin::{
     AdminReply, GroupStatus, NodeStatus, ReplicaReport, ReplicaStatus, SlotRange, Status,
-    misaddressed_counter, silence_counter,
 };
+use haystack_wire::message::details::{Details, NodeDetails, PORT_TAGS};
 use haystack_wire::message::directory::{NodeInfo, Standing};
 use haystack_wire::message::inspection::RedisLoad;
-use haystack_wire::message::maintenance::Condition;
-use haystack_wire::message::membership::{
-    RESP_CLUSTER_TAG, RESP_SENTINEL_TAG, RESP_TAG, port_counter, primary_counter,
-};
 use haystack_wire::message::memory::{Footprint, MemoryUsage};
 use haystack_wire::message::plan::Settings;
+use haystack_wire::message::shared::{Extension, Summary};
 use haystack_wire::message::splitting::Oversized;
 use haystack_wire::message::{PeerMessage, ServerMessage};
 
@@ -37,10 +33,6 @@ const REPORT_TIMEOUT: Duration = Duration::from_millis(400);
 /// The maximum number of clients that share one round of peer reports. Further clients get a status without peer
 /// reports.
 const CLIENTS_MAX: usize = 64;
-/// The maximum number of unreachable peers whose time of silence a status reports, so that other counters still fit.
-const SILENCES_MAX: usize = 128;
-/// The same for the findings of all nodes.
-const FINDINGS_MAX: usize = 128;
 
 type Reports = BTreeMap<NodeId, Vec<ReplicaReport>>;
 
@@ -48,12 +40,17 @@ type Reports = BTreeMap<NodeId, Vec<ReplicaReport>>;
 #[derive(Debug)]
 pub(in crate::node) struct StatusReply {
     pub(in crate::node) status: Status,
+    details: Details,
     requests: Vec<(LinkId, u64)>,
 }
 
 impl StatusReply {
     pub(in crate::node) fn send(self, transport: &mut Transport) {
+        let details = ServerMessage::Details(Box::new(self.details));
         for (link, id) in self.requests {
+            if transport.endpoint().has_feature(link, Features::DETAILS) {
+                transport.reply_to_client(link, &details);
+            }
             let reply = AdminReply::Status(Box::new(self.status.clone()));
             transport.reply_to_client(link, &ServerMessage::Admin { id, reply });
         }
@@ -172,47 +169,64 @@ impl StatusCollector {
         status.counters.extend(cx.worker.mode().settings_to_counters());
         let min_replicas = cluster.map().map(|map| map.settings.min_replicas_for_writes.into());
         status.counters.extend(min_replicas.map(|count| (Settings::MIN_REPLICAS_COUNTER.to_owned(), count)));
-        status.counters.extend(cluster.shared().config().summary().to_counters());
+        let backups = cluster.backup_verdict(cx.now, cx.transport);
+        let summary = Summary {
+            backup_good_ms: backups.good_ms,
+            backup_overdue_ms: backups.overdue_ms,
+            ..cluster.shared().config().summary()
+        };
+        status.counters.extend(summary.to_counters());
         status.counters.extend(self.oversized.drain(..).map(Oversized::to_counter));
         status.counters.extend(cluster.split_counters());
         let restore = cx.worker.mode().restore;
         status.counters.extend(restore.map(|restore| ("restore.history".to_owned(), restore.history.0)));
-        let liveness = cluster.liveness(cx.now, cx.transport);
-        let silences = status.nodes.iter().filter_map(|row| {
-            let node = row.node.filter(|node| !liveness.reaches(*node))?;
-            let silence = cx.transport.silence(cx.now, node, row.addr)?;
-            Some((silence_counter(node), silence.as_millis().min(u32::MAX.into()) as u64))
-        });
-        status.counters.extend(silences.take(SILENCES_MAX));
-        let misaddressed = cluster.misaddressed(cx.now).take(SILENCES_MAX);
-        status.counters.extend(misaddressed.map(|node| (misaddressed_counter(node), 1)));
-        // These need no report, which an impaired node may not deliver in time.
-        let reached = status.nodes.iter().filter_map(|row| row.node).filter(|node| liveness.reaches(*node));
-        let findings = |node| cluster.checkups().findings_of(cx.now, node).map(move |it| it.to_counter(node));
-        status.counters.extend(reached.flat_map(findings).take(FINDINGS_MAX));
-        // The list of counters may be truncated, so put unhealthy nodes first.
-        let condition = |node: &NodeId| Some((*node, cluster.profiles().condition_of(cx.worker, *node)?));
-        let (healthy, troubled): (Vec<_>, Vec<_>) =
-            reports.keys().filter_map(condition).partition(|(_, condition)| condition.is_healthy());
-        let counters = |(node, condition): (NodeId, Condition)| condition.to_counters(node);
-        status.counters.extend(troubled.into_iter().flat_map(counters));
-        let footprints = |is_near| {
-            let chosen = self.footprints.iter().filter(move |(_, it)| it.is_near_ceiling == is_near);
-            chosen.flat_map(|(node, footprint)| footprint.to_counters(*node))
+        let Extension { settings, ledger, .. } = cluster.shared().config().extension.clone();
+        let about =
+            |row: &NodeStatus| Some((row.node?, self.details_of(cx, cluster, row.node?, row.addr, reports)));
+        let mut details = Details {
+            nodes: status.nodes.iter().filter_map(about).collect(),
+            sentinel_primary: cluster.sentinel_primary(),
+            other_keys: cx.transport.endpoint().other_keys(cx.now).collect(),
+            settings: Some(settings),
+            backups: Some(backups),
+            ledger,
         };
-        status.counters.extend(footprints(true));
-        status.counters.extend(memory_counters(cx.worker, reports));
-        status.counters.extend(healthy.into_iter().flat_map(counters));
-        status.counters.extend(cluster.sentinel_primary().map(|node| (primary_counter(node), 1)));
-        for member in cluster.membership().members().filter(|member| reports.contains_key(&member.node)) {
-            let port = |tag| Some((port_counter(tag, member.node), member.meta.address(tag)?.port().into()));
-            status
-                .counters
-                .extend([RESP_TAG, RESP_CLUSTER_TAG, RESP_SENTINEL_TAG].into_iter().filter_map(port));
+        for node in cluster.misaddressed(cx.now) {
+            details.nodes.entry(node).or_default().is_misaddressed = true;
         }
-        status.counters.extend(self.redis_loads.iter().flat_map(|(node, load)| load.to_counters(*node)));
-        status.counters.extend(footprints(false));
-        self.replies.push_back(StatusReply { status, requests });
+        status.counters.extend(details.to_counters(status.node));
+        self.replies.push_back(StatusReply { status, details, requests });
+    }
+
+    fn details_of(
+        &self,
+        cx: &Context<'_>,
+        cluster: &Cluster,
+        node: NodeId,
+        addr: SocketAddr,
+        reports: &Reports,
+    ) -> NodeDetails {
+        let mut details = NodeDetails {
+            footprint: self.footprints.get(&node).copied(),
+            redis_load: self.redis_loads.get(&node).copied(),
+            ..NodeDetails::default()
+        };
+        if cluster.liveness(cx.now, cx.transport).reaches(node) {
+            // These need no report, which an impaired node may not deliver in time.
+            details.findings = cluster.checkups().findings_of(cx.now, node).collect();
+        } else {
+            let silence = cx.transport.silence(cx.now, node, addr);
+            details.silence_ms = silence.map(|time| time.as_millis().min(u32::MAX.into()) as u64);
+        }
+        if let Some(replicas) = reports.get(&node) {
+            let used = replicas.iter().map(|replica| replica.bytes).fold(0, u64::saturating_add);
+            details.memory = cx.worker.memory_limit_of(node).map(|limit| MemoryUsage { used, limit });
+            details.condition = cluster.profiles().condition_of(cx.worker, node);
+            let member = cluster.membership().member(node);
+            let port = |tag: &str| Some((tag.to_owned(), member?.meta.address(tag)?.port().into()));
+            details.ports = PORT_TAGS.into_iter().filter_map(port).collect();
+        }
+        details
     }
 }
 
@@ -278,17 +292,6 @@ pub(super) fn assemble(
         groups: group_statuses(worker, cluster, reports),
         counters: Vec::new(),
     }
-}
-
-/// The memory usage of every node that reported. The fullest nodes come first, in case the list is truncated.
-fn memory_counters(worker: &Worker, reports: &Reports) -> Vec<(String, u64)> {
-    let usages = reports.iter().filter_map(|(node, replicas)| {
-        let used = replicas.iter().map(|replica| replica.bytes).fold(0, u64::saturating_add);
-        Some((*node, MemoryUsage { used, limit: worker.memory_limit_of(*node)? }))
-    });
-    let mut usages: Vec<_> = usages.collect();
-    usages.sort_by_key(|(_, usage)| Reverse(usage.pressure()));
-    usages.into_iter().flat_map(|(node, usage)| usage.to_counters(node)).collect()
 }
 
 /// All known nodes sorted by name, followed by the addresses of initial members that have not been seen.

@@ -10,12 +10,12 @@ use crate::group::Group;
 use crate::store::Store;
 
 impl Worker {
-    /// Why this client's requests must be refused, if they must. During a restore, only the restoring client is served.
-    /// A restoring client is refused unless its own restore is in progress.
+    /// Why this client's requests must be refused, if they must. During a restore, and while the cluster awaits one, only
+    /// the restoring client is served. A restoring client is refused unless its own restore is in progress.
     pub(in crate::node) fn restore_refusal(&self, client: NodeId) -> Option<Refusal> {
         match self.mode.restore {
             Some(restore) if restore.client == client => None,
-            None if !client.is_restorer() => None,
+            None if !client.is_restorer() && !self.mode.awaits_restore => None,
             _ if client.is_restorer() && self.map.is_some() => Some(Refusal::Forbidden),
             _ => Some(Refusal::NotReady),
         }

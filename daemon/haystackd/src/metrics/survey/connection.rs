@@ -7,7 +7,9 @@ use std::time::Duration;
 use haystack_client_core::{AdminTarget, Client, Completion, Config, Error, OpId};
 use haystack_socket::{Socket, is_family_unsupported};
 use haystack_wire::Instant;
+use haystack_wire::ids::NodeId;
 use haystack_wire::message::admin::AdminRequest;
+use haystack_wire::message::details::Details;
 use haystack_wire::rng::Rng;
 use mio::{Events, Interest, Poll, Token};
 
@@ -54,6 +56,10 @@ impl Connection {
     ) -> Result<OpId, Error> {
         let now = self.clock.now();
         self.client.submit_admin(now, target, request, now + timeout)
+    }
+
+    pub(super) fn details_of(&self, node: NodeId) -> Option<Details> {
+        self.client.details_of(node)
     }
 
     /// Waits for the next result. Returns `None` if no request is outstanding.

@@ -1,7 +1,7 @@
 //! The questions that this gateway asks other daemons, and those that it answers for its own.
 
 use haystack_wire::Instant;
-use haystack_wire::message::inspection::{Activity, Findings, Question};
+use haystack_wire::message::inspection::{Activity, Findings, Question, RedisCommand};
 
 use super::Gateway;
 use crate::connections::awaited::{Awaited, Form};
@@ -28,6 +28,9 @@ impl Gateway {
                 let keys = recent.keys(now);
                 let clients = is_admin.then(|| recent.clients(now));
                 Findings::Activity(Box::new(Activity { keys, clients, slow, gateways }))
+            }
+            Question::Redis(command) if command.words == RedisCommand::PASSWORDS => {
+                Findings::Share(pool.count_passwords())
             }
             Question::Redis(command) => {
                 self.shared.share(command, PAGE_BYTES).map_or(Findings::Absent, Findings::Share)

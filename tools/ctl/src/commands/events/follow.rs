@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use haystack_client::{Error, NodeId, Status};
 use haystack_status::splits::Reasons;
+use haystack_wire::message::actions::ActionRecord;
 use haystack_wire::message::admin::{ClusterEvent, EventRecord};
 
 /// The source of events: a real cluster, or a test double.
@@ -15,6 +16,8 @@ pub(super) trait Source {
     fn status_of(&mut self, node: NodeId) -> Result<Status, Error>;
     /// The events of `node`, starting at number `from`.
     fn events(&mut self, node: NodeId, from: u64) -> Result<Vec<EventRecord>, Error>;
+    /// The actions that `node` remembers, starting at number `from`. There are none if it cannot or may not tell.
+    fn actions(&mut self, node: NodeId, from: u64) -> Vec<ActionRecord>;
     /// The time since the start.
     fn elapsed(&self) -> Duration;
 }
@@ -26,6 +29,11 @@ pub(super) enum Update {
         /// The name of the daemon that recorded the event.
         seen_by: String,
         record: EventRecord,
+    },
+    Action {
+        /// The name of the daemon that remembers the action.
+        seen_by: String,
+        record: ActionRecord,
     },
     /// This many events left the daemon's log before they were fetched.
     Forgotten(u64),
@@ -54,6 +62,8 @@ pub(super) struct Follower {
     lost: Option<Daemon>,
     /// The number of the next event.
     next: u64,
+    /// The number of the next action.
+    next_action: u64,
     /// The time of the latest successful poll.
     heard: Duration,
     names: BTreeMap<NodeId, String>,
@@ -69,6 +79,7 @@ impl Follower {
             daemon: None,
             lost: None,
             next: from,
+            next_action: 0,
             heard: Duration::ZERO,
             names: BTreeMap::new(),
             nameless: BTreeSet::new(),
@@ -114,8 +125,17 @@ impl Follower {
                 return Ok(told);
             }
         };
-        if self.lost.take().is_some() {
+        let was_lost = self.lost.take().is_some();
+        // A durable daemon restarts under the same ID, with new numbers.
+        let mut actions = source.actions(daemon.node, if was_lost { 0 } else { self.next_action });
+        self.next_action =
+            actions.last().map_or(if was_lost { 0 } else { self.next_action }, |it| it.number + 1);
+        if was_lost {
+            let since = source.elapsed().saturating_sub(self.heard);
+            actions.retain(|record| Duration::from_millis(record.age_ms) <= since);
             told.push(Update::Follows { name: daemon.name.clone(), instead: true });
+        } else if self.heard == Duration::ZERO {
+            actions.retain(|record| record.after_event + 1 >= next);
         }
         let first = records.first().map_or(next, |record| record.number);
         if next > 0 && first > next {
@@ -132,7 +152,15 @@ impl Follower {
         self.heard = asked.max(Duration::from_nanos(1));
         self.learn_from(&records, daemon.node, source);
         let seen_by = daemon.name;
-        told.extend(records.into_iter().map(|record| Update::Event { seen_by: seen_by.clone(), record }));
+        let mut actions = actions.into_iter().peekable();
+        let action = |record| Update::Action { seen_by: seen_by.clone(), record };
+        for record in records {
+            told.extend(
+                std::iter::from_fn(|| actions.next_if(|it| it.after_event < record.number)).map(action),
+            );
+            told.push(Update::Event { seen_by: seen_by.clone(), record });
+        }
+        told.extend(actions.map(action));
         Ok(told)
     }
 

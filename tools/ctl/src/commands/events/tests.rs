@@ -1,6 +1,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use haystack_client::Wait;
+use haystack_wire::message::actions::Action;
 use haystack_wire::message::admin::ClusterEvent;
 use haystack_wire::message::directory::NodeInfo;
 
@@ -13,6 +14,7 @@ const SILENCE: Error = Error::Timeout(Wait::Daemon);
 #[derive(Default)]
 struct Cluster {
     feeds: BTreeMap<u8, Vec<EventRecord>>,
+    actions: Vec<ActionRecord>,
     silent: BTreeSet<u8>,
     now: Duration,
     /// The number of status requests.
@@ -48,6 +50,10 @@ impl Source for Cluster {
         Ok(feed.iter().filter(|record| record.number >= from).cloned().collect())
     }
 
+    fn actions(&mut self, _: NodeId, from: u64) -> Vec<ActionRecord> {
+        self.actions.iter().filter(|record| record.number >= from).cloned().collect()
+    }
+
     fn elapsed(&self) -> Duration {
         self.now
     }
@@ -68,6 +74,26 @@ fn numbers(told: &[Update]) -> Vec<(&str, u64)> {
         _ => None,
     });
     numbers.collect()
+}
+
+#[test]
+fn every_action_is_reported_once_after_the_event_that_it_followed() {
+    let mut cluster = Cluster::default();
+    for number in 1..=3 {
+        cluster.happens(1, 0, suspect(2));
+        let action = Action::new(String::new(), ([127, 0, 0, 1], 1).into(), "");
+        cluster.actions.push(ActionRecord {
+            number,
+            after_event: number,
+            age_ms: 0,
+            via: String::new(),
+            action,
+        });
+    }
+    let mut follower = Follower::new(3);
+    let told = Vec::from_iter(follower.poll(&mut cluster).unwrap().iter().skip(1).map(notice));
+    assert_eq!(told, ["n1: action 2", "n1: event 3", "n1: action 3"]);
+    assert_eq!(follower.poll(&mut cluster).unwrap(), []);
 }
 
 #[test]

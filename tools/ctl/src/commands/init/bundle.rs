@@ -6,16 +6,21 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::files::{self, BACKUP, BUNDLE, CA_CERT, CA_KEY, CLUSTER_KEY, CONFIG, TLS, TLS_NAMES, USERS};
+use super::files::{
+    self, BACKUP, BOOTSTRAP, BUNDLE, CA_CERT, CA_KEY, CLUSTER_KEY, CONFIG, TLS, TLS_NAMES, USERS,
+};
 use super::host::without_ports;
-use super::statements;
 use super::tls::Authority;
+use super::{mandate, statements};
+use crate::clock::unix_ms;
 use crate::failure::Failure;
 use crate::instances::{self, Config};
 
 const VERSION: u32 = 1;
 const ABOUT: &str =
     "Secret: the keys of a stormy-haystack cluster. Set up a host with `haystackctl install FILE`.";
+/// The files that earlier releases would reject.
+const EXTRA_FILES: [&str; 2] = [BACKUP, BOOTSTRAP];
 /// The settings that describe one host, and would be wrong on the next.
 const HOST_SETTINGS: [&str; 5] = ["name", "advertise", "resp_announce", "zone", "host"];
 
@@ -44,7 +49,7 @@ impl Bundle {
         let bundle = Self(files.into_iter().collect());
         let tls: &[&str] = if bundle.get(TLS).is_some() { &[TLS] } else { &[CA_CERT, CA_KEY] };
         let needed = [&[CLUSTER_KEY, USERS, TLS_NAMES], tls].concat();
-        let is_known = |name: &str| is_config(name) || name == BACKUP || needed.contains(&name);
+        let is_known = |name: &str| is_config(name) || EXTRA_FILES.contains(&name) || needed.contains(&name);
         if let Some(name) = bundle.0.keys().find(|name| !is_known(name)) {
             return Err(Failure::usage(format!("unexpected file {name:?}")));
         }
@@ -73,7 +78,12 @@ impl Bundle {
             )));
         }
         Self::new(
-            stored.files.into_iter().chain(stored.extra_files.into_iter().filter(|(name, _)| name == BACKUP)),
+            stored.files.into_iter().chain(
+                stored
+                    .extra_files
+                    .into_iter()
+                    .filter(|(name, _): &(String, String)| EXTRA_FILES.contains(&name.as_str())),
+            ),
         )
     }
 
@@ -85,6 +95,7 @@ impl Bundle {
             .map_or_else(|| read(CLUSTER_KEY), |text| Ok((CLUSTER_KEY.to_owned(), text)));
         let mut all = vec![key?, read(USERS)?, read(TLS_NAMES)?];
         all.extend(files::is_taken(dir, BACKUP).then(|| read(BACKUP)).transpose()?);
+        all.extend(read(BOOTSTRAP).ok().filter(|(_, text)| mandate::is_permit(text, unix_ms())));
         // New hosts get the kind of certificate that this one serves, since the applications trust that.
         let served = read(TLS)?;
         match authority_in(dir)?.filter(|authority| authority.has_issued(&served.1)) {
@@ -126,7 +137,11 @@ impl Bundle {
     }
 
     pub(super) fn to_text(&self) -> String {
-        let (extra_files, files) = self.0.clone().into_iter().partition(|(name, _)| name == BACKUP);
+        let (extra_files, files) = self
+            .0
+            .clone()
+            .into_iter()
+            .partition(|(name, _): &(String, String)| EXTRA_FILES.contains(&name.as_str()));
         let stored = Stored {
             about: ABOUT.to_owned(),
             version: VERSION,

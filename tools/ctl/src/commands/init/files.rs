@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::failure::Failure;
 use crate::instances::{self, CONFIG_DIR};
-pub(super) use crate::instances::{BUNDLE, CLUSTER_KEY, CONFIG, TLS_NAMES};
+pub(super) use crate::instances::{BOOTSTRAP, BUNDLE, CLUSTER_KEY, CONFIG, TLS_NAMES};
 use crate::state_dir;
 
 pub(super) const ADMIN_KEY: &str = "admin.key";

@@ -9,12 +9,13 @@ use haystack_wire::keys::{KeyRing, Rights};
 
 use super::bundle::{Bundle, authority_in, installed_configs};
 use super::files::{
-    self, ADMIN_KEY, BACKUP, CA_CERT, CA_KEY, CLUSTER_KEY, CONFIG, Files, TLS, TLS_NAMES, USERS,
+    self, ADMIN_KEY, BACKUP, BOOTSTRAP, CA_CERT, CA_KEY, CLUSTER_KEY, CONFIG, Files, TLS, TLS_NAMES, USERS,
 };
 use super::host::{Host, without_ports};
 use super::tls::{Authority, Identity, subject_name};
-use super::{report, start_command, unit};
+use super::{mandate, report, start_command, unit};
 use crate::cli::{Certificate, Install};
+use crate::clock::unix_ms;
 use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
 use crate::instances::Config;
@@ -69,6 +70,12 @@ pub(crate) fn install(asked: &Install, context: &Context) -> Result<Exit, Failur
         )?;
     }
     wanted.retain(|(name, _)| !files::is_taken(dir, name));
+    // A host that has its configs already also has its mandate.
+    let config = bundle.configs().find(|(name, _)| files::names(&wanted).any(|other| other == *name));
+    if config.is_some_and(|(_, text)| !Config::parse(text).is_ok_and(|config| config.is_loopback())) {
+        let permit = bundle.get(BOOTSTRAP).filter(|text| mandate::is_permit(text, unix_ms()));
+        wanted.insert(0, (BOOTSTRAP.to_owned(), permit.map_or_else(mandate::follow, str::to_owned)));
+    }
     files::create(dir, &wanted)?;
     let (text, json) = files::written(dir, files::names(&wanted));
     report(context, &format!("{text}\nThen run: {}", start_command(dir, bundle.get(CONFIG).is_none())), &json)

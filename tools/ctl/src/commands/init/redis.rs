@@ -8,13 +8,14 @@ use haystack_password::Credential;
 use serde_json::json;
 
 use super::bundle::Bundle;
-use super::files::{self, BACKUP, BUNDLE, CA_CERT, CA_KEY, CONFIG, Files, TLS, TLS_NAMES, USERS};
-use super::host::without_ports;
+use super::files::{self, BACKUP, BOOTSTRAP, BUNDLE, CA_CERT, CA_KEY, CONFIG, Files, TLS, TLS_NAMES, USERS};
+use super::host::{Host, without_ports};
 use super::install::files_of_host;
 use super::layout::{RESP_PORT, RESP_SENTINEL_PORT, loopback_of};
 use super::tls::{Authority, Identity, subject_name};
-use super::{create_cluster_files, report, start_command, summary};
+use super::{create_cluster_files, mandate, report, start_command, summary};
 use crate::cli::Init;
+use crate::clock::unix_ms;
 use crate::commands::key::random;
 use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
@@ -63,10 +64,17 @@ pub(super) fn init(asked: &Init, shared: Files, context: &Context) -> Result<Exi
         shared.insert(BACKUP.to_owned(), files::read(&asked.dir.join(BACKUP))?);
     }
 
+    let announced = without_ports(asked.announce.as_slice());
+    let is_founder = Host::among(&hosts).entry.is_some() || announced.iter().any(|name| hosts.contains(name));
+    let mandate = mandate::of_init(asked.from.is_some(), is_founder, unix_ms())
+        .map(|text| (BOOTSTRAP.to_owned(), text));
+    shared.remove(BOOTSTRAP);
+    shared.extend(mandate.clone().filter(|_| !is_founder));
+
     let bundle = Bundle::new(shared)?;
     let mut files = files_of_host(&bundle, asked.announce.as_deref(), None)?;
     files.retain(|(name, _)| name != BACKUP || !has_backup_settings);
-    files.insert(0, (BUNDLE.to_owned(), bundle.to_text()));
+    files.splice(..0, [(BUNDLE.to_owned(), bundle.to_text())].into_iter().chain(mandate));
     create_cluster_files(&asked.dir, &files)?;
 
     for host in hosts.iter().filter(|host| (host.as_str(), RESP_PORT).to_socket_addrs().is_err()) {
@@ -103,7 +111,7 @@ pub(super) fn init(asked: &Init, shared: Files, context: &Context) -> Result<Exi
     let password = match (token, &asked.from) {
         (Some(_), _) => "Save the URL now: its password is not stored.".to_owned(),
         (None, Some(backup)) => format!(
-            "The passwords and the CA are those of the lost cluster. Before applications connect, run: haystackctl restore {}",
+            "The passwords and the CA are those of the lost cluster. The new one refuses applications until you have run: haystackctl restore {}",
             shell_word(&backup.to_string_lossy())
         ),
         (None, None) => format!("Replace {PLACEHOLDER} with yours, percent-encoded (`@` is %40)."),

@@ -10,8 +10,8 @@ use haystack_wire::keys::{KeyRing, Role};
 use haystack_wire::message::directory::{FOUNDERS_LIMIT, Standing};
 
 use super::bundle::{Bundle, authority_in, installed_configs};
-use super::files::{self, ADMIN_KEY, BUNDLE, CLUSTER_KEY, TLS};
-use super::{report, statements};
+use super::files::{self, ADMIN_KEY, BOOTSTRAP, BUNDLE, CLUSTER_KEY, TLS, TLS_NAMES};
+use super::{mandate, report, statements};
 use crate::cli::{self, Options};
 use crate::commands::addresses::Names;
 use crate::commands::status;
@@ -124,7 +124,7 @@ fn certificate(dir: &Path, written: &mut Vec<&'static str>) -> Result<(), Failur
     update(dir, TLS, &renewed.to_pem(), written)
 }
 
-/// Notes the current members, if this host's cluster answers.
+/// Notes the current members, and that the cluster is founded, if it answers.
 fn members(dir: &Path, written: &mut Vec<&'static str>) -> Result<(), Failure> {
     let Some(config) = instances::configs(dir).into_iter().next() else { return Ok(()) };
     // Without state, the host has never been a member, and whatever answers on its ports is not its cluster.
@@ -134,6 +134,10 @@ fn members(dir: &Path, written: &mut Vec<&'static str>) -> Result<(), Failure> {
     let options = instances::of_host(Options { timeout: Some(STATUS_TIMEOUT), ..Options::default() }, dir);
     let view = Context::new(options).and_then(|context| status::ask_one(&context));
     let Some(view) = view.ok().filter(|view| view.base.standing == Standing::Member) else { return Ok(()) };
+    // A hand-made cluster in memory mode may be meant to bootstrap again whenever its state directories are emptied.
+    if !config.is_loopback() && (config.is_durable() || files::is_taken(dir, TLS_NAMES)) {
+        update(dir, BOOTSTRAP, &mandate::follow(), written)?;
+    }
     let configured = config.members();
     let names = Names::resolve(&configured);
     let located = view.members().filter(|row| !row.addr.ip().is_unspecified());

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use haystack_client::{AdminTarget, ClusterConflict, Connection, Error, NodeId, Status};
 use haystack_status::{Health, Survey, View, judge};
+use haystack_wire::message::details::Details;
 use haystack_wire::message::directory::Standing;
 
 use crate::clock::Limit;
@@ -23,6 +24,8 @@ pub(crate) trait Daemons {
     fn any(&mut self, limit: Duration) -> Result<Status, Error>;
     /// The status from the daemon at `address`.
     fn at(&mut self, address: SocketAddr, limit: Duration) -> Result<Status, Error>;
+    /// The details of the latest status from `node`.
+    fn details_of(&mut self, node: NodeId) -> Option<Details>;
     /// The connected daemons.
     fn connected(&self) -> Vec<(NodeId, SocketAddr)>;
     /// The configured addresses.
@@ -40,6 +43,10 @@ impl Daemons for Connection {
         self.status_of(AdminTarget::Address(address))
     }
 
+    fn details_of(&mut self, node: NodeId) -> Option<Details> {
+        Self::details_of(self, node)
+    }
+
     fn connected(&self) -> Vec<(NodeId, SocketAddr)> {
         Self::connected(self)
     }
@@ -55,7 +62,7 @@ pub(crate) fn survey(daemons: &mut impl Daemons, limit: Duration) -> Survey {
     let limit = Limit::of(limit);
     let mut found = Survey::default();
     match daemons.any(limit.left()) {
-        Ok(status) => found.answers.push((address_of(daemons, &status), status)),
+        Ok(status) => add(&mut found, daemons, None, status),
         Err(error) => {
             found.silent.push((String::new(), error));
             return found;
@@ -70,7 +77,7 @@ pub(crate) fn survey(daemons: &mut impl Daemons, limit: Duration) -> Survey {
         let patience = if is_linked { SECOND_OPINION } else { STRANGER };
         match daemons.at(address, limit.left().min(patience)) {
             Ok(status) if found.answers.iter().all(|(_, other)| other.node != status.node) => {
-                found.answers.push((address.to_string(), status));
+                add(&mut found, daemons, Some(address), status);
             }
             // This daemon has already answered under another address.
             Ok(_) => {}
@@ -81,7 +88,7 @@ pub(crate) fn survey(daemons: &mut impl Daemons, limit: Duration) -> Survey {
     let members = found.answers.iter().filter(|(_, status)| status.standing == Standing::Member);
     let members = members.filter_map(|(address, status)| Some((status.cluster?, address.parse().ok()?)));
     match ClusterConflict::among(members) {
-        Some(conflict) => Survey { answers: Vec::new(), silent: vec![(String::new(), conflict.into())] },
+        Some(conflict) => Survey { silent: vec![(String::new(), conflict.into())], ..Survey::default() },
         None => found,
     }
 }
@@ -95,8 +102,15 @@ fn is_enough(found: &Survey) -> bool {
     View::of(found.clone()).is_ok_and(|view| judge(&view).health < Health::Unavailable || sees_most(&view))
 }
 
+/// Adds a status that has just arrived, from the address that was `asked` if any.
+pub(super) fn add(found: &mut Survey, daemons: &mut impl Daemons, asked: Option<SocketAddr>, status: Status) {
+    let address = asked.map_or_else(|| address_of(daemons, &status), |address| address.to_string());
+    let details = daemons.details_of(status.node);
+    found.add(address, status, details);
+}
+
 /// The address of the daemon that sent `status`.
-pub(super) fn address_of(daemons: &impl Daemons, status: &Status) -> String {
+fn address_of(daemons: &impl Daemons, status: &Status) -> String {
     let linked = daemons.connected().into_iter().find(|(node, _)| *node == status.node);
     let own = || status.nodes.iter().find(|row| row.node == Some(status.node)).map(|row| row.addr);
     linked.map(|(_, address)| address).or_else(own).map_or_else(String::new, |address| address.to_string())

@@ -22,7 +22,13 @@ pub(super) fn mode() -> impl Strategy<Value = ClusterMode> {
     let splitting = (any::<bool>(), option::of(amount()))
         .prop_map(|(auto_split, partition_size)| SplitSettings { auto_split, partition_size });
     (amount32(), option::of(restore), splitting, option::of(0..=LEASE_MAX)).prop_map(
-        |(level, restore, splitting, read_lease_ms)| ClusterMode { level, restore, splitting, read_lease_ms },
+        |(level, restore, splitting, read_lease_ms)| ClusterMode {
+            level,
+            restore,
+            splitting,
+            read_lease_ms,
+            awaits_restore: level % 2 == 1,
+        },
     )
 }
 

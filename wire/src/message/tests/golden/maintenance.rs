@@ -12,6 +12,7 @@ pub(super) const RESTORING: ClusterMode = ClusterMode {
     restore: Some(Restore { backup: NONCE, history: HistoryId(3), client: B }),
     splitting: SplitSettings { auto_split: false, partition_size: None },
     read_lease_ms: None,
+    awaits_restore: false,
 };
 
 fn requests() -> Vec<(Maintenance, &'static str)> {

@@ -2,10 +2,11 @@
 
 use super::*;
 use crate::keys::{KeyId, Rights};
+use crate::message::ledger::Ledger;
 use crate::message::plan::Settings;
 use crate::message::shared::{
-    Backups, Change, Holding, LocalConfig, Reading, Ring, Rotation, SharedConfig, SharedMessage, User,
-    UserEntry,
+    Backups, Change, Extension, Holding, LocalConfig, Reading, Ring, Rotation, SharedConfig, SharedMessage,
+    User, UserEntry,
 };
 
 const USER: &str = "01 75 02 01 61 01 62 03 01 01 70";
@@ -33,6 +34,7 @@ fn config() -> SharedConfig {
         ring: Some(Ring { text: "k".to_owned(), rotation, retired: vec![KeyId(7)] }),
         memory_limit: Some(9),
         backups: backups(),
+        extension: Extension::default(),
     }
 }
 
@@ -72,9 +74,11 @@ fn changes_and_readings_match_golden_bytes() {
             "05 00*4 01 01 68 02 03".to_owned(),
         ),
         (Change::Confirm, "06".to_owned()),
+        (Change::Setting { name: "s".to_owned(), value: Some(9) }, "07 01 73 01 09".to_owned()),
+        (Change::Ledger { expected: Ledger::default(), new: Ledger::default() }, "08 00 00".to_owned()),
     ]);
     check(&changes);
-    has_all_kinds(&changes, 0, 6);
+    has_all_kinds(&changes, 0, 8);
     let local = LocalConfig { users: Some(vec![user()]), memory_limit: None };
     let reading = Box::new(Reading { shared: config(), local, keys: Vec::new() });
     check(&borrowed(vec![(

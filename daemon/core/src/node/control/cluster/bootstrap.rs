@@ -8,7 +8,7 @@ use haystack_wire::Instant;
 use haystack_wire::datagram::DropReason;
 use haystack_wire::frame::Class;
 use haystack_wire::ids::NodeId;
-use haystack_wire::link::LinkId;
+use haystack_wire::link::{Features, LinkId};
 use haystack_wire::message::PeerMessage;
 use haystack_wire::message::directory::{DirectoryMessage, Standing};
 use haystack_wire::message::membership::{Beacon, Meta};
@@ -25,6 +25,9 @@ use crate::node::types::{Event, Lsn, Record};
 
 /// How long a process must stay silent after its successor appeared before its link is dropped.
 const SUPERSEDED_AFTER: Duration = Duration::from_secs(2);
+/// The status of a node whose cluster awaits a restore.
+const AWAITS_RESTORE: &str = "this cluster was set up for a restore, so it refuses clients until `haystackctl restore` has \
+    completed. To start empty instead, run `haystackctl found --abandon-old-data`";
 
 impl Cluster {
     pub(in crate::node) fn poll_persist(&mut self) -> Option<Record> {
@@ -107,7 +110,10 @@ impl Cluster {
         let hint = if self.bootstrap.is_settled() { None } else { mismatch_hint(transport) };
         let copies = self.vetting_waits_for().or_else(|| self.fork_waits_for());
         let fenced = (self.is_fenced() && self.id().is_some()).then_some(FENCED);
-        let sentences = [fenced, self.conflicts.first(), copies.as_deref(), Some(reason.as_str()), hint];
+        let mode = self.profiles.mode();
+        let awaiting = (mode.awaits_restore && mode.restore.is_none()).then_some(AWAITS_RESTORE);
+        let sentences =
+            [fenced, awaiting, self.conflicts.first(), copies.as_deref(), Some(reason.as_str()), hint];
         sentences.into_iter().flatten().filter(|text| !text.is_empty()).collect::<Vec<_>>().join(". ")
     }
 
@@ -185,7 +191,14 @@ impl Cluster {
     /// arrives after a newer one.
     pub(super) fn introduce(&mut self, cx: &mut Context<'_>, link: LinkId) {
         let message = PeerMessage::Directory(self.bootstrap.introduction());
-        if self.send_inventory(cx, link) && cx.transport.try_send(cx.now, link, Class::Broadcast, &message) {
+        let understands = cx.transport.endpoint().has_feature(link, Features::DETAILS);
+        let mandate = self.bootstrap.offered_mandate().filter(|_| understands).map(PeerMessage::Mandate);
+        if self.send_inventory(cx, link)
+            && mandate
+                .iter()
+                .chain([&message])
+                .all(|it| cx.transport.try_send(cx.now, link, Class::Broadcast, it))
+        {
             self.unintroduced.remove(&link);
         } else {
             self.stats.drop_backpressure += 1;
@@ -204,6 +217,7 @@ impl Cluster {
         }
         self.conflicts = Conflicts::default();
         self.profiles.set_cluster(cx, self.id());
+        self.bring_shared(cx);
         let config = &self.config;
         let mut meta =
             Meta { zone: config.zone.clone(), host: config.host.clone(), tags: config.tags.clone() };

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use haystack_wire::Instant;
 use haystack_wire::ids::{Ballot, GroupId};
+use haystack_wire::message::actions::{ACTIONS_LIMIT, Action, ActionRecord};
 use haystack_wire::message::admin::{ClusterEvent, EVENTS_LIMIT, EventRecord};
 use haystack_wire::message::plan::PlanId;
 use haystack_wire::message::splitting::SplitReason;
@@ -21,6 +22,8 @@ pub(in crate::node) struct EventLog {
     /// The sequence number of the newest cluster event.
     count: u64,
     split_reasons: VecDeque<(PlanId, SplitReason)>,
+    /// The newest actions. They are kept apart, so that the events of one failover cannot displace them.
+    actions: VecDeque<(Instant, ActionRecord)>,
 }
 
 impl EventLog {
@@ -65,6 +68,25 @@ impl EventLog {
         (first..).zip(&self.history).filter(|(number, _)| *number >= from).map(record).collect()
     }
 
+    /// Remembers what a client of the node named `via` has done.
+    pub(super) fn remember_action(&mut self, now: Instant, via: String, action: Action) {
+        let number = self.actions.back().map_or(1, |(_, newest)| newest.number + 1);
+        if self.actions.len() == ACTIONS_LIMIT {
+            self.actions.pop_front();
+        }
+        self.actions
+            .push_back((now, ActionRecord { number, after_event: self.count, age_ms: 0, via, action }));
+    }
+
+    /// The retained actions numbered `from` and higher, oldest first.
+    pub(in crate::node) fn actions_since(&self, now: Instant, from: u64) -> Vec<ActionRecord> {
+        let aged = |(at, record): &(Instant, ActionRecord)| ActionRecord {
+            age_ms: now.saturating_since(*at).as_millis() as u64,
+            ..record.clone()
+        };
+        self.actions.iter().filter(|(_, record)| record.number >= from).map(aged).collect()
+    }
+
     fn record(&mut self, now: Instant, event: ClusterEvent) {
         if self.history.len() == EVENTS_LIMIT {
             self.history.pop_front();
@@ -98,6 +120,19 @@ mod tests {
         assert_eq!(numbers(&log, 4), []);
         let later = Instant::ZERO + Duration::from_millis(1500);
         assert_eq!(log.since(later, 3)[0].age_ms, 1500);
+    }
+
+    #[test]
+    fn only_newer_actions_displace_an_action() {
+        let mut log = EventLog::default();
+        let action = Action::new("user app".to_owned(), ([127, 0, 0, 1], 1).into(), "FLUSHALL");
+        for epoch in 0..=ACTIONS_LIMIT as u64 {
+            log.remember_action(Instant::ZERO, "n1".to_owned(), action.clone());
+            log.publish(Instant::ZERO, ClusterEvent::Map { epoch: Epoch(epoch) });
+            log.publish(Instant::ZERO, ClusterEvent::Map { epoch: Epoch(epoch) });
+        }
+        let kept = log.actions_since(Instant::ZERO, 0);
+        assert_eq!((kept[0].number, kept[0].after_event, kept.len()), (2, 2, ACTIONS_LIMIT));
     }
 
     #[test]

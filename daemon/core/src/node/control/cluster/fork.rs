@@ -7,13 +7,14 @@ use haystack_wire::link::LinkId;
 use haystack_wire::message::PeerMessage;
 use haystack_wire::message::copies::Inventory;
 use haystack_wire::message::directory::{AUTO_PARTITIONS, BootstrapProposal, PartitionMap};
-use haystack_wire::message::maintenance::ClusterMode;
+use haystack_wire::message::maintenance::{ClusterMode, LEVEL_IDENTITY, Mandate};
 use haystack_wire::message::splitting::{LEVEL_SPLITTING, SplitSettings};
 use slog::warn;
 
 use super::Cluster;
 use crate::directory::fork;
 use crate::directory::placement::bootstrap_map;
+use crate::directory::seniority::Creation;
 use crate::node::control::Context;
 
 impl Cluster {
@@ -59,7 +60,12 @@ impl Cluster {
             // Members that agreed on `auto` or on a fork support this level, even if their profiles have not arrived.
             level = level.max(LEVEL_SPLITTING);
         }
-        let mode = ClusterMode { level, splitting, ..ClusterMode::default() };
+        // Members that agreed on a restore have all shown by their mandates that they support its level.
+        let awaits_restore = Creation::of(list.cluster).is_some_and(|it| it.mandate == Mandate::Restore);
+        if awaits_restore {
+            level = level.max(LEVEL_IDENTITY);
+        }
+        let mode = ClusterMode { level, splitting, awaits_restore, ..ClusterMode::default() };
         let map = match self.inventories.is_empty() {
             true => Some(bootstrap_map(list)),
             false => self.fork_waits_for().is_none().then(|| fork::first_map(list, &self.inventories)),

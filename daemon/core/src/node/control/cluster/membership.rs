@@ -217,7 +217,7 @@ impl Membership {
         member.map(|member| member.addr)
     }
 
-    pub(super) fn member(&self, node: NodeId) -> Option<&Member> {
+    pub(in crate::node) fn member(&self, node: NodeId) -> Option<&Member> {
         self.swim.as_ref()?.get(node)
     }
 }

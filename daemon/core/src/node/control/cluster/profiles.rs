@@ -125,6 +125,10 @@ impl Profiles {
         self.send(cx);
     }
 
+    pub(super) const fn mode(&self) -> ClusterMode {
+        self.mode
+    }
+
     /// The latest sync position that a peer has reported.
     pub(super) fn mark_of(&self, node: NodeId) -> Option<SyncMark> {
         self.marks.get(&node).copied()

@@ -2,6 +2,9 @@
 //!
 //! Replicas of the directory read new versions from their log. All linked nodes tell each other which version they hold,
 //! and pull a newer one. A version therefore spreads without the directory's majority, and no node goes back to an older one.
+//!
+//! Versions compare only within one cluster. A node that enters another one drops its copy, unless an operator has ordered
+//! that cluster as the successor of the old one.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,14 +18,20 @@ use haystack_wire::link::{Features, LinkId};
 use haystack_wire::message::PeerMessage;
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::health::{Concern, Finding};
-use haystack_wire::message::shared::{Holding, LocalConfig, Reading, SharedConfig, SharedMessage};
+use haystack_wire::message::maintenance::{LEVEL_IDENTITY, Mandate};
+use haystack_wire::message::shared::{
+    BackupVerdict, Backups, Holding, LocalConfig, Reading, SharedConfig, SharedMessage,
+};
 use haystack_wire::seal::SealError;
+use slog::warn;
 
 use super::Cluster;
 use crate::config::Config;
+use crate::directory::seniority::Creation;
 use crate::group::{Group, Machine};
 use crate::mutation::mutated;
 use crate::node::control::Context;
+use crate::node::transport::Transport;
 use crate::node::types::Event;
 
 /// How long a node with a map waits to hear from a majority of the directory, before it serves with the newest version that
@@ -44,6 +53,8 @@ struct Peer {
 pub(in crate::node) struct SharedCopy {
     me: NodeId,
     shared: Arc<SharedConfig>,
+    /// The cluster that `shared` belongs to.
+    origin: Option<ClusterId>,
     local: LocalConfig,
     /// The keys and the limit that apply unless the shared configuration sets them.
     file_keys: KeyRing,
@@ -60,12 +71,14 @@ pub(in crate::node) struct SharedCopy {
 }
 
 impl SharedCopy {
-    pub(super) fn new(me: NodeId, config: &Config) -> Self {
+    /// `cluster` is that of the identity file. A copy of feature level 6 names none, and is taken to belong to it.
+    pub(super) fn new(me: NodeId, cluster: Option<ClusterId>, config: &Config) -> Self {
         let shared =
             if mutated!(config, SharedForgotten) { Arc::default() } else { Arc::clone(&config.shared) };
         Self {
             me,
             holding: Holding { cluster: None, version: shared.version, stored: 0, keys: Vec::new() },
+            origin: shared.extension.cluster.or(cluster),
             shared,
             local: config.local.clone(),
             file_keys: config.keys.clone(),
@@ -102,10 +115,20 @@ impl SharedCopy {
     }
 
     /// The configuration without the keys, which would make an administrator's client key as strong as the cluster key.
-    pub(in crate::node) fn reading(&self) -> Reading {
-        let mut shared = SharedConfig::clone(&self.shared);
+    pub(in crate::node) fn reading(&self, transport: &Transport, link: LinkId) -> Reading {
+        let mut shared = self.copy_for(transport, link);
         shared.ring.iter_mut().for_each(|ring| ring.text.clear());
         Reading { shared, local: self.local.clone(), keys: self.holding.keys.clone() }
+    }
+
+    /// The configuration in a format that the other end of a link can read.
+    fn copy_for(&self, transport: &Transport, link: LinkId) -> SharedConfig {
+        let copy = SharedConfig::clone(&self.shared);
+        if transport.endpoint().has_feature(link, Features::DETAILS) {
+            copy
+        } else {
+            copy.without_extension()
+        }
     }
 
     pub(super) fn handle_link_up(&mut self, cx: &Context<'_>, link: LinkId, node: NodeId) {
@@ -196,8 +219,65 @@ impl Cluster {
         self.events.emit(Event::Configured);
     }
 
+    /// Decides what becomes of the copy when the node learns of its cluster.
+    pub(super) fn bring_shared(&mut self, cx: &mut Context<'_>) {
+        let Some(cluster) = self.id() else { return };
+        if self.shared.origin.replace(cluster) == Some(cluster) {
+            return;
+        }
+        self.shared.first_map_at = None;
+        self.shared.is_informed = mutated!(self.config, ServesUninformed);
+        let version = self.shared.shared.version;
+        if version == 0 {
+            return;
+        }
+        // The cluster's ID keeps the order across a restart. A node that joins later may have the only copy of a
+        // revocation, but a change made after the cluster's creation cannot be one that it was meant to inherit.
+        let ordered = Creation::of(cluster).filter(|creation| creation.is_deliberate());
+        let is_successor = match self.bootstrap.bootstrap_proposal() {
+            Some(_) => ordered.is_some() || self.bootstrap.own_mandate() >= Mandate::Ordered,
+            None => ordered.is_some_and(|creation| creation.unix_ms >= version),
+        };
+        if !is_successor && !mutated!(self.config, SharedCrossesClusters) {
+            return self.drop_shared(cx);
+        }
+        let mut inherited = SharedConfig::clone(&self.shared.shared);
+        inherited.extension.cluster = inherited.extension.cluster.and(Some(cluster));
+        // The backups of the old cluster say nothing about the new one's data.
+        inherited.backups = Backups::default();
+        inherited.extension.ledger.records.clear();
+        inherited.extension.ledger.failure = None;
+        self.shared.shared = Arc::new(inherited);
+        self.apply_shared(cx);
+    }
+
+    /// Forgets the copy of another cluster's configuration.
+    pub(super) fn drop_shared(&mut self, cx: &mut Context<'_>) {
+        if self.shared.shared.version == 0 {
+            return;
+        }
+        warn!(self.log, "dropping the users, keys and settings of another cluster");
+        // The node needs the keys by which it has reached its peers, to fetch their configuration.
+        self.shared.file_keys = self.shared.keys.clone();
+        self.shared.shared = Arc::default();
+        self.shared.holding.stored = 0;
+        self.apply_shared(cx);
+    }
+
+    /// The state of the scheduled backups, as far as this node can tell.
+    pub(in crate::node) fn backup_verdict(&self, now: Instant, transport: &Transport) -> BackupVerdict {
+        let peers = self.liveness(now, transport);
+        let members = self.membership.members().filter(|member| peers.responds(member.node));
+        let live = Vec::from_iter(members.map(|member| (member.node, member.name.as_str())));
+        let created_ms = self.id().and_then(Creation::of).map_or(0, |creation| creation.unix_ms);
+        // Below this level, a cluster whose backups are off looks like one whose timer has never run.
+        let is_expected = self.config.expects_backups && self.profiles.mode().level >= LEVEL_IDENTITY;
+        self.shared.shared.backup_verdict(created_ms, is_expected, &live)
+    }
+
     fn adopt_shared(&mut self, cx: &mut Context<'_>, shared: Arc<SharedConfig>) {
-        if shared.version > self.shared.shared.version {
+        let is_ours = shared.extension.cluster.is_none_or(|cluster| Some(cluster) == self.id());
+        if is_ours && shared.version > self.shared.shared.version {
             self.shared.shared = shared;
             self.checkups.note_shared_change(cx.now);
             self.apply_shared(cx);
@@ -228,11 +308,14 @@ impl Cluster {
         let link = peer.link;
         let is_member = copy.version_of(peer).is_some();
         match message {
+            // A release that is too old for the cluster's level may have brought its copy from another cluster.
+            SharedMessage::Holding(_) if self.profiles.supported_by(from) < cx.worker.mode().level => {}
             SharedMessage::Holding(holding) => {
                 copy.peers.entry(from).and_modify(|peer| peer.received = Some(holding));
             }
             SharedMessage::Pull if is_member => {
-                send(cx, link, SharedMessage::Copy(SharedConfig::clone(&copy.shared)));
+                let shared = copy.copy_for(cx.transport, link);
+                send(cx, link, SharedMessage::Copy(shared));
             }
             SharedMessage::Copy(shared) if is_member => {
                 copy.pulled = None;
@@ -244,7 +327,8 @@ impl Cluster {
     }
 
     pub(in crate::node) fn handle_shared_stored(&mut self, cx: &mut Context<'_>, version: u64) {
-        self.shared.holding.stored = version;
+        // A higher version is that of a copy which the node has dropped.
+        self.shared.holding.stored = if version <= self.shared.shared.version { version } else { 0 };
         self.review_shared(cx);
     }
 

@@ -1,9 +1,10 @@
 //! `backup --scheduled`: takes the cluster's backup for the current period, unless another host does.
 //!
-//! Every host runs this every few minutes. The shared configuration holds a lease and the time of the last good backup,
+//! Every host runs this every few minutes. The shared configuration holds a lease and a ledger of the backups,
 //! so one host takes each backup, and any other makes up for a run that fails or dies.
 
 mod lease;
+mod reports;
 mod retention;
 mod room;
 mod settings;
@@ -17,7 +18,10 @@ use std::thread;
 use std::time::Duration;
 
 use haystack_client::ClusterId;
-use haystack_wire::message::shared::{Backups, Change};
+use haystack_status::awaits_restore;
+use haystack_wire::message::ledger::{Ledger, Period};
+use haystack_wire::message::maintenance::LEVEL_IDENTITY;
+use haystack_wire::message::shared::{Backups, Change, SharedConfig};
 use serde_json::json;
 
 use super::signals::Signals;
@@ -30,13 +34,14 @@ use crate::clock::unix_ms;
 use crate::commands::config;
 use crate::commands::copy::archive::Summary;
 use crate::commands::shared::Editor;
-use crate::commands::status::{self, View};
+use crate::commands::status::{self, Levels, View};
 use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
 use crate::output;
 use lease::Lease;
+use reports::Host;
 use room::Room;
-use settings::{Period, Settings};
+use settings::Settings;
 
 /// How often a running backup looks at the free space.
 const ROOM_INTERVAL: Duration = Duration::from_millis(20);
@@ -47,55 +52,126 @@ const ROOM_INTERVAL: Duration = Duration::from_millis(20);
 /// If a backup was due, and is not complete, verified, copied and recorded.
 pub(super) fn run(asked: &Backup, context: &Context) -> Result<Exit, Failure> {
     let settings = Settings::read(&asked.file);
-    let mut editor =
-        Editor::open(context).map_err(|failure| settings.as_ref().err().cloned().unwrap_or(failure))?;
+    let (mut editor, view) = Editor::open_with_view(context)
+        .map_err(|failure| settings.as_ref().err().cloned().unwrap_or(failure))?;
+    if awaits_restore(&view.base) {
+        return report(context, "no backup is due while the cluster awaits its restore", None);
+    }
+    let host = (Levels::current(&view.base) >= Some(LEVEL_IDENTITY))
+        .then(|| Host::with_config(asked.config_dir(), &view));
+    let reported =
+        host.as_ref().map(|host| report_host(&mut editor, host, settings.as_ref(), &view)).transpose();
     let settings = settings.inspect_err(|_| {
-        drop(update(&mut editor, |state| Some(lease::failed_to_start(state, unix_ms()))));
+        drop(update(&mut editor, |shared| Some(lease::failed_to_start(&shared.backups, unix_ms()))));
     })?;
-    let Some(period) = settings.period(unix_ms()) else {
-        update(&mut editor, |state| Some(Backups { overdue_ms: 0, ..state.clone() }))?;
+    let shared = reported?;
+    let schedule = shared.as_ref().map_or(settings.schedule, SharedConfig::backup_schedule);
+    let Some(schedule) = schedule else {
+        update(&mut editor, |shared| Some(Backups { overdue_ms: 0, ..shared.backups.clone() }))?;
         return report(context, "scheduled backups are off", None);
     };
+    if settings.schedule.is_none() {
+        return report(context, "scheduled backups are off on this host, but not on all", None);
+    }
     let now = unix_ms();
+    let period = schedule.period(now);
+    let has_copy = !settings.copy.is_empty();
+    let live = Vec::from_iter(
+        view.nodes.iter().filter(|row| row.up).filter_map(|row| Some((row.node?, &*row.name))),
+    );
+    // A host that copies makes up for one that does not. One that does not takes a backup only if there is none at all.
+    let current = |shared: &SharedConfig| {
+        shared
+            .good_backup(has_copy, &live)
+            .filter(|(began_ms, _)| !asked.force && !lease::is_due(*began_ms, period, now))
+    };
     let mut lease = Lease::starting(now);
-    let state = update(&mut editor, |state| lease.acquire(state, period, now, asked.force))?;
-    if !lease.is_held(&state) {
-        if !asked.force && !lease::is_due(&state, period, now) {
-            return report(context, &format!("no backup is due; the last one is {}", state.place), None);
-        }
+    let state =
+        update(&mut editor, |shared| lease.acquire(&shared.backups, period, now, current(shared).is_none()))?;
+    if !lease.is_held(&state.backups) {
         let busy = "another host is taking a backup. If that has died, its lease ends within 2 min";
-        return if asked.force {
-            Err(Failure::new(Exit::Refused, busy))
-        } else {
-            report(context, busy, None)
+        return match current(&state) {
+            Some((_, place)) => report(context, &format!("no backup is due; the last one is {place}"), None),
+            None if asked.force => Err(Failure::new(Exit::Refused, busy)),
+            None => report(context, busy, None),
         };
     }
     let run = Run { asked, settings: &settings, period, context };
-    let taken = with_lease(&mut editor, &mut lease, || run.take_and_copy());
-    let good = taken.as_ref().ok().map(|(path, summary)| (summary.header.created_ms, place(path)));
-    let recorded = update(&mut editor, |state| Some(lease.release(state, good.clone(), period, unix_ms())));
-    let (path, summary) = taken?;
-    recorded.map_err(|failure| failure.prefixed(&format!("{} is good, but not recorded", path.display())))?;
+    let (taken, finished) = with_lease(&mut editor, &mut lease, || run.take_and_copy());
+    let is_copied = has_copy && finished.is_ok();
+    let counts = finished.is_ok() && (is_copied || !state.requires_copy());
+    let listed = host.map_or(Ok(()), |host| {
+        let record =
+            taken.as_ref().map(|(path, summary)| host.record(summary.header.created_ms, path, is_copied));
+        let failure = finished.as_ref().err().map(|failure| host.failed(failure, unix_ms()));
+        update_ledger(&mut editor, |ledger| reports::end(ledger, record.as_ref(), failure.as_ref(), counts))
+            .map(drop)
+    });
+    let good =
+        taken.as_ref().filter(|_| counts).map(|(path, summary)| (summary.header.created_ms, place(path)));
+    let released =
+        update(&mut editor, |shared| Some(lease.release(&shared.backups, good.clone(), period, unix_ms())));
+    finished?;
+    let (path, summary) = taken.expect("a run without a failure has a backup");
+    listed
+        .and(released)
+        .map_err(|failure| failure.prefixed(&format!("{} is good, but not recorded", path.display())))?;
+    if !counts {
+        say(&format!(
+            "warning: this backup does not count, since the cluster requires a copy and {} has no `copy`",
+            asked.file.display()
+        ));
+    }
     report(context, &format!("backed up {} to {}", describe(summary.totals), path.display()), Some(&path))
 }
 
-/// Replaces the state of the backups unless `next` returns `None`, and returns the resulting state.
-fn update(editor: &mut Editor, next: impl Fn(&Backups) -> Option<Backups>) -> Result<Backups, Failure> {
-    let mut state = Backups::default();
+/// Tells the cluster about this host, and returns a configuration that includes the report.
+fn report_host(
+    editor: &mut Editor,
+    host: &Host,
+    settings: Result<&Settings, &Failure>,
+    view: &View,
+) -> Result<SharedConfig, Failure> {
+    let members = Vec::from_iter(view.members().map(|row| row.name.as_str()));
+    let now = unix_ms();
+    let report = |ledger: &Ledger| host.begin(ledger, settings, &members, now);
+    // The daemon may learn of the change a moment after the coordinator. A repetition is refused until it has.
+    update_ledger(editor, report).and_then(|_| update_ledger(editor, report))
+}
+
+/// Replaces the ledger, and returns the resulting configuration.
+fn update_ledger(editor: &mut Editor, next: impl Fn(&Ledger) -> Ledger) -> Result<SharedConfig, Failure> {
+    let mut shared = SharedConfig::default();
     editor.change(|reading| {
-        let expected = reading.shared.backups.clone();
-        state = next(&expected).unwrap_or_else(|| expected.clone());
-        Ok((state != expected).then(|| Change::Backups { expected, new: state.clone() }))
+        shared = reading.shared.clone();
+        let new = next(&shared.extension.ledger);
+        let expected = std::mem::replace(&mut shared.extension.ledger, new.clone());
+        Ok((new != expected).then_some(Change::Ledger { expected, new }))
     })?;
-    Ok(state)
+    Ok(shared)
+}
+
+/// Replaces the state of the backups unless `next` returns `None`, and returns the resulting configuration.
+fn update(
+    editor: &mut Editor,
+    next: impl Fn(&SharedConfig) -> Option<Backups>,
+) -> Result<SharedConfig, Failure> {
+    let mut shared = SharedConfig::default();
+    editor.change(|reading| {
+        shared = reading.shared.clone();
+        let new = next(&shared).unwrap_or_else(|| shared.backups.clone());
+        let expected = std::mem::replace(&mut shared.backups, new.clone());
+        Ok((new != expected).then_some(Change::Backups { expected, new }))
+    })?;
+    Ok(shared)
 }
 
 /// Renews the lease for as long as `work` runs.
 fn with_lease<T: Send>(editor: &mut Editor, lease: &mut Lease, work: impl FnOnce() -> T + Send) -> T {
     repeat_during(work, lease::RENEW_INTERVAL, || {
         let renewed = Lease::starting(unix_ms());
-        match update(editor, |state| renewed.replace(*lease, state)) {
-            Ok(state) if renewed.is_held(&state) => *lease = renewed,
+        match update(editor, |shared| renewed.replace(*lease, &shared.backups)) {
+            Ok(shared) if renewed.is_held(&shared.backups) => *lease = renewed,
             _ => say("warning: cannot renew the lease, so another host may take a backup too"),
         }
     })
@@ -125,17 +201,25 @@ struct Run<'a> {
 }
 
 impl Run<'_> {
-    fn take_and_copy(&self) -> Result<(PathBuf, Summary), Failure> {
+    /// Returns the backup if it is intact, even if a later step has failed.
+    fn take_and_copy(&self) -> (Option<(PathBuf, Summary)>, Result<(), Failure>) {
+        let (path, summary) = match self.find_or_take() {
+            Ok(taken) => taken,
+            Err(failure) => return (None, Err(failure)),
+        };
+        // This does not wait for the copy, or a broken one would let the backups fill the disk.
+        let finished = retention::prune(&path, summary.header.cluster, self.settings.keep)
+            .map_err(|error| unwritable(&self.settings.dir, &error).prefixed("cannot delete old backups"))
+            .and_then(|()| self.copy(&path));
+        (Some((path, summary)), finished)
+    }
+
+    fn find_or_take(&self) -> Result<(PathBuf, Summary), Failure> {
         let view = status::ask(self.context)?;
         view.founded()?;
         let cluster =
             view.base.cluster.ok_or_else(|| Failure::new(Exit::Unreachable, "there is no cluster yet"))?;
-        let (path, summary) = self.uncopied(cluster).map_or_else(|| self.take(&view, cluster), Ok)?;
-        // This does not wait for the copy, or a broken one would let the backups fill the disk.
-        retention::prune(&path, cluster, self.settings.keep)
-            .map_err(|error| unwritable(&self.settings.dir, &error).prefixed("cannot delete old backups"))?;
-        self.copy(&path)?;
-        Ok((path, summary))
+        self.uncopied(cluster).map_or_else(|| self.take(&view, cluster), Ok)
     }
 
     /// An intact backup of this period, whose run has failed later. Taking another at each attempt would fill the disk.

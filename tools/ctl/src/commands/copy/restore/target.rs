@@ -9,6 +9,7 @@ use std::time::Duration;
 use haystack_client::{
     AdminReply, AdminTarget, Connection, GroupStatus, Maintenance, NodeStatus, SlotRange, Status,
 };
+use haystack_status::awaits_restore;
 use haystack_wire::history::{LEVEL_TIMED, TIMED_MIN, counted_at, covering, first_of};
 use haystack_wire::ids::HistoryId;
 use haystack_wire::layout::stream::groups::LEVEL_GROUPS;
@@ -342,7 +343,7 @@ impl<'a> Target<'a> {
         // restore is complete even if this wait fails.
         let _ = self.wait(self.context.timeout, |target, view| {
             let statuses = target.ask_all(view).unwrap_or_default();
-            let blocked = statuses.iter().find(|status| floor(status).is_some());
+            let blocked = statuses.iter().find(|status| floor(status).is_some() || awaits_restore(status));
             Ok(blocked.map(|status| format!("{} still refuses other clients", status.name)))
         });
         Ok(())

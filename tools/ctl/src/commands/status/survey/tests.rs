@@ -36,6 +36,10 @@ impl Daemons for Fake {
         found.and_then(|(_, status)| status.clone()).ok_or(Error::Timeout(Wait::Daemon))
     }
 
+    fn details_of(&mut self, _: NodeId) -> Option<Details> {
+        None
+    }
+
     fn connected(&self) -> Vec<(NodeId, SocketAddr)> {
         self.connected.iter().map(|at| (node(at.to_string().as_bytes()[8] - b'0'), *at)).collect()
     }

@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
+use haystack_wire::message::ledger::Period;
 use haystack_wire::message::shared::Backups;
-
-use super::settings::Period;
 
 /// After this long without a renewal, another host takes over.
 const LEASE_MS: u64 = 120_000;
@@ -18,8 +17,9 @@ pub(super) struct Lease {
     end_ms: u64,
 }
 
-pub(super) fn is_due(state: &Backups, period: Period, now: u64) -> bool {
-    !(period.start_ms..now + SKEW_MAX_MS).contains(&state.good_ms)
+/// Whether a backup is due, if the last good one began at `good_ms`.
+pub(super) fn is_due(good_ms: u64, period: Period, now: u64) -> bool {
+    !(period.start_ms..now + SKEW_MAX_MS).contains(&good_ms)
 }
 
 /// The state after a run that could not read its settings. Without a deadline, nothing would report that.
@@ -42,12 +42,12 @@ impl Lease {
         state: &Backups,
         period: Period,
         now: u64,
-        is_forced: bool,
+        is_wanted: bool,
     ) -> Option<Backups> {
         if (now..self.end_ms + SKEW_MAX_MS).contains(&state.lease_ms) {
             return None;
         }
-        if !is_forced && !is_due(state, period, now) {
+        if !is_wanted {
             // The schedule may have changed since the last backup.
             return Some(Backups { overdue_ms: period.next_overdue_ms(), ..state.clone() });
         }
@@ -74,7 +74,7 @@ impl Lease {
             Some((good_ms, place)) => {
                 Backups { good_ms, place, overdue_ms: period.next_overdue_ms(), lease_ms }
             }
-            None if is_due(state, period, now) => {
+            None if is_due(state.good_ms, period, now) => {
                 Backups { overdue_ms: state.overdue_ms.clamp(1, now), lease_ms, ..state.clone() }
             }
             None => Backups { lease_ms, ..state.clone() },
@@ -93,7 +93,9 @@ mod tests {
     /// The state after a host has begun a run at `now`, if it may.
     fn begin(state: &Backups, period: Period, now: u64) -> Option<Backups> {
         let lease = Lease::starting(now);
-        lease.acquire(state, period, now, false).filter(|state| lease.is_held(state))
+        lease
+            .acquire(state, period, now, is_due(state.good_ms, period, now))
+            .filter(|state| lease.is_held(state))
     }
 
     #[test]

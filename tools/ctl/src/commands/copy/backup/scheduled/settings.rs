@@ -2,23 +2,18 @@
 
 use std::path::{Path, PathBuf};
 
-use haystack_input::units;
+use haystack_wire::message::ledger::Schedule;
 use serde::Deserialize;
 
 use crate::failure::Failure;
-
-const MINUTE_MS: u64 = 60_000;
-const HOUR_MS: u64 = 60 * MINUTE_MS;
-const DAY_MS: u64 = 24 * HOUR_MS;
+use crate::settings::{INTERVALS, interval_ms, time_of_day_ms};
 
 /// Programs whose destination is the copy itself, and not a directory in which the copy gets the backup's name.
 const NEED_A_NAME: [&str; 3] = ["aws", "rclone", "tar"];
 
 pub(super) struct Settings {
-    /// `None` if backups are off.
-    every_ms: Option<u64>,
-    /// The time of day.
-    at_ms: u64,
+    /// `None` if this host takes no backups.
+    pub(super) schedule: Option<Schedule>,
     pub(super) dir: PathBuf,
     pub(super) keep: usize,
     pub(super) copy: Vec<String>,
@@ -33,13 +28,6 @@ struct Written {
     dir: Option<PathBuf>,
     keep: Option<toml::Value>,
     copy: Vec<String>,
-}
-
-/// The time in which the cluster takes one backup.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Period {
-    pub(super) start_ms: u64,
-    pub(super) length_ms: u64,
 }
 
 impl Settings {
@@ -63,28 +51,17 @@ impl Settings {
         if !copy.is_empty() && !copy[1..].iter().any(|word| word.contains("{path}")) {
             return Err(copy_form.to_owned());
         }
-        let every_ms = match &*spelling(every, "1d") {
-            "never" | "off" | "false" => None,
-            text => Some(interval_ms(text).ok_or(
-                "`every` must be from \"1h\" to \"30d\", \"hourly\", \"daily\", \"weekly\" or \"never\"",
-            )?),
-        };
+        let every_ms = interval_ms(&spelling(every, "1d")).ok_or(format!("`every` must be {INTERVALS}"))?;
         let at_ms = time_of_day_ms(&spelling(at, "03:00"));
+        let at_ms = at_ms.ok_or("`at` must be a time of day in UTC, such as \"03:00\"")?;
         let dir = dir.unwrap_or_else(|| "/var/backups/haystack".into());
         let keep = spelling(keep, "7").parse().ok().filter(|count| *count > 0);
         Ok(Self {
-            every_ms,
-            at_ms: at_ms.ok_or("`at` must be a time of day in UTC, such as \"03:00\"")?,
+            schedule: (every_ms > 0).then_some(Schedule { every_ms, at_ms }),
             dir: Some(dir).filter(|dir| dir.is_absolute()).ok_or("`dir` must be an absolute path")?,
             keep: keep.ok_or("`keep` must be a number of backups, at least 1")?,
             copy,
         })
-    }
-
-    /// The period that contains `now`, unless backups are off.
-    pub(super) fn period(&self, now: u64) -> Option<Period> {
-        let length_ms = self.every_ms?;
-        Some(Period { start_ms: now - now.saturating_sub(self.at_ms) % length_ms, length_ms })
     }
 
     /// Whether `copy` would write each backup over the previous one. This knows only common programs.
@@ -115,45 +92,18 @@ fn spelling(value: Option<toml::Value>, default: &str) -> String {
     }
 }
 
-fn interval_ms(text: &str) -> Option<u64> {
-    let millis = match text {
-        "hourly" => HOUR_MS,
-        "daily" | "nightly" => DAY_MS,
-        "weekly" => 7 * DAY_MS,
-        _ => units::seconds(text).ok()?.as_millis().try_into().ok()?,
-    };
-    (HOUR_MS..=30 * DAY_MS).contains(&millis).then_some(millis)
-}
-
-/// Parses `3:00`, `03:00:00` or `03:00 utc`.
-fn time_of_day_ms(text: &str) -> Option<u64> {
-    let time = text.strip_suffix("utc").or_else(|| text.strip_suffix('z')).unwrap_or(text).trim_end();
-    let (hours, rest) = time.split_once(':')?;
-    let (minutes, seconds) = rest.split_once(':').unwrap_or((rest, "0"));
-    let below = |text: &str, limit: u64| text.parse::<u64>().ok().filter(|number| *number < limit);
-    Some(below(hours, 24)? * HOUR_MS + below(minutes, 60)? * MINUTE_MS + below(seconds, 60)? * 1000)
-}
-
-impl Period {
-    /// How long a backup may take from the start of its period, including the wait for a timer.
-    pub(super) const fn grace_ms(self) -> u64 {
-        HOUR_MS + self.length_ms / 8
-    }
-
-    /// When the backup of the next period is overdue.
-    pub(super) const fn next_overdue_ms(self) -> u64 {
-        self.start_ms + self.length_ms + self.grace_ms()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::instances::BACKUP_TEMPLATE;
 
+    const MINUTE_MS: u64 = 60_000;
+    const HOUR_MS: u64 = 60 * MINUTE_MS;
+    const DAY_MS: u64 = 24 * HOUR_MS;
+
     #[test]
     fn periods_begin_at_the_configured_time() {
-        let start = |text, now| Settings::parse(text).unwrap().period(now).map(|period| period.start_ms);
+        let start = |text, now| Settings::parse(text).unwrap().schedule.map(|it| it.period(now).start_ms);
         assert_eq!(start(BACKUP_TEMPLATE, 9 * DAY_MS + 3 * HOUR_MS), Some(9 * DAY_MS + 3 * HOUR_MS));
         assert_eq!(start("", 9 * DAY_MS + 3 * HOUR_MS - 1), Some(8 * DAY_MS + 3 * HOUR_MS));
         assert_eq!(start("every = '6h'\nat = '0:30'", DAY_MS + 7 * HOUR_MS), Some(DAY_MS + 390 * MINUTE_MS));
@@ -162,7 +112,7 @@ mod tests {
 
     #[test]
     fn common_spellings_mean_the_defaults() {
-        let meaning = |text| Settings::parse(text).map(|it| (it.every_ms, it.at_ms, it.keep));
+        let meaning = |text| Settings::parse(text).map(|it| (it.schedule, it.keep));
         for text in [
             "every = 'daily'",
             "every = '24h'",
@@ -172,7 +122,7 @@ mod tests {
             "at = '3:00 UTC'",
             "keep = '7'",
         ] {
-            assert_eq!(meaning(text), Ok((Some(DAY_MS), 3 * HOUR_MS, 7)), "{text}");
+            assert_eq!(meaning(text), Ok((Some(Schedule::DEFAULT), 7)), "{text}");
         }
     }
 

@@ -1,0 +1,60 @@
+//! The grounds on which a cluster may be founded (docs/internals/membership.md#mandates).
+//!
+//! No search can prove that there is no cluster: it may be cut off, or have another key by now. So a host whose files say
+//! that its cluster may exist never begins a bootstrap, unless an operator orders one.
+
+use std::net::SocketAddr;
+
+use haystack_wire::ids::NodeId;
+use haystack_wire::message::maintenance::{LEVEL_IDENTITY, Mandate};
+
+use super::Bootstrap;
+use super::peers::SEEN_LIMIT;
+use crate::directory::identity_file::Intent;
+use crate::mutation::mutated;
+
+impl Bootstrap {
+    /// This process's own mandate.
+    pub fn own_mandate(&self) -> Mandate {
+        match &self.intent {
+            Intent::Fork(_) | Intent::Undecided(_) => Mandate::Ordered,
+            // A process without a cluster remembers members only if an operator has abandoned their cluster.
+            _ if self.is_ordered || !self.identity.members.is_empty() => {
+                self.config.mandate.max(Mandate::Ordered)
+            }
+            _ if mutated!(self.config, FoundedAgain) => self.config.mandate.max(Mandate::Presumed),
+            _ => self.config.mandate,
+        }
+    }
+
+    /// The mandate that must precede this process's introduction, if it can take part in a bootstrap.
+    pub fn offered_mandate(&self) -> Option<Mandate> {
+        let may_bootstrap = self.cluster().is_none() && self.config.feature_level >= LEVEL_IDENTITY;
+        may_bootstrap.then(|| self.own_mandate())
+    }
+
+    /// Records a peer's mandate. Its introduction follows.
+    pub fn on_mandate(&mut self, from: NodeId, mandate: Mandate) {
+        if self.mandates.len() >= 2 * SEEN_LIMIT {
+            self.mandates.retain(|node, _| self.seen.contains_key(node));
+        }
+        self.mandates.insert(from, mandate);
+    }
+
+    /// Records the address, if any, from which a daemon with another key is probing this one.
+    pub const fn set_other_key(&mut self, addr: Option<SocketAddr>) {
+        self.other_key = addr;
+    }
+
+    /// The greatest mandate among the initial members that have introduced themselves.
+    pub(super) fn mandate(&self) -> Mandate {
+        let others = self.config.founders.iter().filter(|addr| **addr != self.me.addr);
+        let others =
+            others.filter_map(|addr| self.seen_at(*addr)).map(|seen| self.mandates.get(&seen.info.node));
+        // An earlier release sends no mandate. It always presumes, and cannot await a restore.
+        let greatest =
+            others.clone().map(|it| it.copied().unwrap_or_default()).fold(self.own_mandate(), Mandate::max);
+        let can_await = self.config.feature_level >= LEVEL_IDENTITY && others.clone().all(|it| it.is_some());
+        if can_await { greatest } else { greatest.min(Mandate::Ordered) }
+    }
+}

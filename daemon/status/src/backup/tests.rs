@@ -1,0 +1,68 @@
+use haystack_wire::message::details::Details;
+use haystack_wire::message::ledger::{FailedRun, Schedule};
+
+use super::*;
+use crate::fixtures::{node, status_of, view_of};
+
+/// The view of a daemon that reports only counters.
+fn counted(backup_good_ms: u64, backup_overdue_ms: u64) -> View {
+    let mut status = status_of(1);
+    status.counters.extend(Summary { backup_good_ms, backup_overdue_ms, ..Summary::default() }.to_counters());
+    status.counters.push((CLOCK_COUNTER.to_owned(), 9000));
+    view_of([status])
+}
+
+/// The warnings about a cluster whose hosts n1 and n2 have the default settings, after `change`.
+fn warned(change: impl Fn(&mut BackupVerdict, &mut Ledger)) -> String {
+    let schedule = Some(Schedule::DEFAULT);
+    let host =
+        |name: &str| HostReport { host: name.to_owned(), schedule, has_copy: false, problem: String::new() };
+    let mut ledger = Ledger { hosts: vec![host("n1"), host("n2")], ..Ledger::default() };
+    let mut verdict = BackupVerdict { schedule, good_ms: 1000, overdue_ms: 9001, ..BackupVerdict::default() };
+    change(&mut verdict, &mut ledger);
+    let mut view = counted(0, 0);
+    view.details.insert(node(1), Details { backups: Some(verdict), ledger, ..Details::default() });
+    warnings(&view).join("\n")
+}
+
+#[test]
+fn with_counters_alone_only_a_missed_deadline_is_a_warning() {
+    assert!([counted(0, 0), counted(0, 9001), counted(1000, 0)].iter().all(|view| warnings(view).is_empty()));
+    assert!(warnings(&counted(0, 9000))[0].contains("no good one"));
+    assert!(warnings(&counted(1000, 2000))[0].contains("is 8 s old"));
+    assert_eq!(line(&counted(1000, 9001)).unwrap(), "last good backup: 8 s ago");
+    assert_eq!(
+        json(&counted(1000, 2000)),
+        json!({
+            "scheduled": true, "overdue": true, "age_s": 8, "place": null, "copied": null, "requires_copy": false,
+            "every_s": null, "last_failure": null
+        })
+    );
+}
+
+#[test]
+fn each_way_to_lose_backups_is_a_warning_that_names_the_host() {
+    assert_eq!(warned(|_, _| {}), "");
+    let uncopied = warned(|verdict, ledger| {
+        verdict.requires_copy = true;
+        ledger.hosts[0].has_copy = true;
+    });
+    assert!(uncopied.contains("has no `copy` on n2."), "{uncopied}");
+    let differing =
+        warned(|_, ledger| ledger.hosts[1].schedule = Some(Schedule { at_ms: 1 << 25, ..Schedule::DEFAULT }));
+    assert!(differing.contains("from 03:00 UTC, although backup.conf says otherwise on n2."), "{differing}");
+    assert_eq!(
+        warned(|_, ledger| ledger.hosts[1].problem = "line\n3".to_owned()),
+        "n2 takes no backups: line 3"
+    );
+    let failure = FailedRun { at_ms: 2000, host: "n1".to_owned(), message: "no room".to_owned() };
+    assert_eq!(
+        warned(|_, ledger| ledger.failure = Some(failure.clone())),
+        "7 s ago, a backup failed on n1: no room"
+    );
+    let idle = warned(|verdict, ledger| {
+        verdict.overdue_ms = 1;
+        ledger.hosts.clear();
+    });
+    assert!(idle.contains("list-timers"), "{idle}");
+}

@@ -1,0 +1,82 @@
+//! Counts the Redis connections that have logged in with each password.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use haystack_client::Connection;
+use haystack_status::View;
+use haystack_wire::message::inspection::{Findings, Question, RedisCommand};
+use haystack_wire::message::maintenance::LEVEL_IDENTITY;
+
+use crate::output::count;
+
+/// A revocation may be urgent, so it does not wait long for a silent node.
+const TIMEOUT: Duration = Duration::from_secs(1);
+
+#[derive(Default)]
+pub(super) struct Logins {
+    /// The connections by `NAME HASH`.
+    counts: BTreeMap<String, u64>,
+    /// The nodes that did not answer, or whose release cannot tell.
+    uncounted: Vec<String>,
+}
+
+impl Logins {
+    /// Asks all nodes at once.
+    pub(super) fn gather(connection: &mut Connection, view: &View) -> Self {
+        let words = RedisCommand::PASSWORDS.map(Into::into).into();
+        let question = Question::Redis(RedisCommand { words, owner: None, caller: None, after: None });
+        let timeout = connection.timeout();
+        connection.set_timeout(timeout.min(TIMEOUT));
+        let mut logins = Self::default();
+        let mut pending = BTreeMap::new();
+        for row in view.members().filter(|row| !view.is_superseded(row)) {
+            let can_tell = view.condition(row.node).is_some_and(|it| it.supported >= LEVEL_IDENTITY);
+            let submit =
+                |node| connection.submit_inspection(view.admin_target(), node, question.clone()).ok();
+            match row.node.filter(|_| can_tell).and_then(submit) {
+                Some(op) => drop(pending.insert(op, row.name.clone())),
+                None => logins.uncounted.push(row.name.clone()),
+            }
+        }
+        while let Ok(Some((op, outcome))) = connection.inspection() {
+            match outcome {
+                Ok(Findings::Share(share)) => logins.add(&String::from_utf8_lossy(&share.lines)),
+                Ok(Findings::Absent) => {}
+                _ => continue,
+            }
+            pending.remove(&op);
+        }
+        connection.set_timeout(timeout);
+        logins.uncounted.extend(pending.into_values());
+        logins
+    }
+
+    fn add(&mut self, lines: &str) {
+        for (login, count) in lines.lines().filter_map(|line| line.rsplit_once(' ')) {
+            *self.counts.entry(login.to_owned()).or_default() += count.parse().unwrap_or(0);
+        }
+    }
+
+    /// The connections of a user that have logged in with the password of this hash.
+    pub(super) fn of(&self, name: &str, hash: &str) -> u64 {
+        self.counts.get(&format!("{name} {hash}")).copied().unwrap_or(0)
+    }
+
+    /// What the counts leave out, to end a sentence.
+    pub(super) fn caveat(&self) -> String {
+        if self.uncounted.is_empty() {
+            String::new()
+        } else {
+            format!(", not counting those to {}", self.uncounted.join(", "))
+        }
+    }
+
+    /// Says how many connections the revocation of these passwords is going to close.
+    pub(super) fn describe(&self, name: &str, hashes: &[&String]) -> String {
+        let total = hashes.iter().map(|hash| self.of(name, hash)).sum();
+        let verb = if total == 1 { "uses" } else { "use" };
+        let what = if hashes.len() == 1 { "the password that is" } else { "the passwords that are" };
+        format!("{} still {verb} {what} being revoked{}", count(total, "connection"), self.caveat())
+    }
+}

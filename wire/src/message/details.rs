@@ -1,0 +1,182 @@
+//! The part of a status that grows from release to release (docs/reference/messages.md#status-details).
+//!
+//! Earlier releases send and read the facts about nodes only as named counters, of which a status has a limited number. The
+//! two conversions here are all that knows of those.
+
+#[cfg(test)]
+mod tests;
+
+use core::net::SocketAddr;
+use std::collections::BTreeMap;
+
+use bytes::BufMut;
+
+use super::admin::{NAMED_NUMBER, Status, misaddressed_counter, silence_counter};
+use super::directory::NODES_LIMIT;
+use super::format::{ADDR_MIN, Addr, Amount, ByNode, Flag, Format, Many, Maybe, Plain, extensible};
+use super::health::{Concern, Finding};
+use super::inspection::RedisLoad;
+use super::ledger::Ledger;
+use super::maintenance::Condition;
+use super::membership::{RESP_CLUSTER_TAG, RESP_SENTINEL_TAG, RESP_TAG, port_counter, primary_counter};
+use super::memory::{Footprint, MemoryUsage, Pressure};
+use super::shared::{BackupVerdict, NAMED_SETTINGS};
+use crate::codec::{Decode as _, DecodeError, Reader};
+use crate::ids::NodeId;
+
+/// The gossip tags of the ports in [`NodeDetails::ports`].
+pub const PORT_TAGS: [&str; 3] = [RESP_TAG, RESP_CLUSTER_TAG, RESP_SENTINEL_TAG];
+/// The most counters for silent peers, and for findings, so that others still fit.
+const TROUBLES_MAX: usize = 128;
+
+/// What a daemon knows in addition to its [`Status`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Details {
+    /// The nodes about which anything is known.
+    pub nodes: BTreeMap<NodeId, NodeDetails>,
+    /// The node to which Sentinel clients are sent.
+    pub sentinel_primary: Option<NodeId>,
+    /// The addresses whose recent gossip was encrypted with a key that the daemon lacks.
+    pub other_keys: Vec<SocketAddr>,
+    /// The [named settings](super::shared::Extension::settings). `None` if the daemon's release has none.
+    pub settings: Option<Vec<(String, u64)>>,
+    /// The state of the scheduled backups. `None` if the daemon's release reports it only in counters.
+    pub backups: Option<BackupVerdict>,
+    /// The reports that this state follows from.
+    pub ledger: Ledger,
+}
+
+/// What a daemon knows about one node.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct NodeDetails {
+    /// Its disk and its replicas, if it has reported.
+    pub condition: Option<Condition>,
+    /// Its stored bytes and their limit, if it has reported.
+    pub memory: Option<MemoryUsage>,
+    /// Its measured memory.
+    pub footprint: Option<Footprint>,
+    /// The load on its Redis port.
+    pub redis_load: Option<RedisLoad>,
+    /// What it has found about itself.
+    pub findings: Vec<Finding>,
+    /// For how long it has been silent, if the daemon needs it but cannot reach it.
+    pub silence_ms: Option<u64>,
+    /// Whether it runs, but is unreachable at its advertised address.
+    pub is_misaddressed: bool,
+    /// The TCP ports that it announces, by their [tags](PORT_TAGS).
+    pub ports: Vec<(String, u64)>,
+}
+
+impl NodeDetails {
+    /// The port that the node announces under a tag.
+    pub fn port(&self, tag: &str) -> Option<u64> {
+        self.ports.iter().find(|(name, _)| name == tag).map(|(_, port)| *port)
+    }
+
+    fn is_healthy(&self) -> bool {
+        self.condition.is_none_or(Condition::is_healthy)
+            && self.memory.is_none_or(|usage| usage.pressure() == Pressure::Normal)
+            && self.footprint.is_none_or(|it| !it.is_near_ceiling)
+    }
+}
+
+impl Details {
+    /// The entries for the [`Status::counters`] of the node `own`. The most important come first, since that list is cut.
+    pub fn to_counters(&self, own: NodeId) -> Vec<(String, u64)> {
+        let mut nodes = Vec::from_iter(self.nodes.iter().map(|(node, details)| (*node, details)));
+        nodes.sort_by_key(|(node, details)| (*node != own, details.is_healthy()));
+        let urgent = nodes.iter().take_while(|(node, details)| *node == own || !details.is_healthy()).count();
+        let silences = nodes.iter().filter_map(|(node, it)| Some((silence_counter(*node), it.silence_ms?)));
+        let misaddressed = nodes.iter().filter(|(_, it)| it.is_misaddressed);
+        let findings = nodes.iter().flat_map(|(node, it)| it.findings.iter().map(|it| it.to_counter(*node)));
+        let mut counters = Vec::from_iter(silences.take(TROUBLES_MAX));
+        counters.extend(misaddressed.map(|(node, _)| (misaddressed_counter(*node), 1)).take(TROUBLES_MAX));
+        counters.extend(findings.take(TROUBLES_MAX));
+        counters.extend(self.sentinel_primary.map(|node| (primary_counter(node), 1)));
+        for (rank, (node, it)) in nodes.iter().enumerate() {
+            counters.extend(it.condition.into_iter().flat_map(|condition| condition.to_counters(*node)));
+            counters.extend(it.memory.into_iter().flat_map(|usage| usage.to_counters(*node)));
+            if rank < urgent {
+                counters.extend(it.footprint.into_iter().flat_map(|footprint| footprint.to_counters(*node)));
+            }
+        }
+        for (node, it) in &nodes {
+            counters.extend(it.ports.iter().map(|(tag, port)| (port_counter(tag, *node), *port)));
+        }
+        for (node, it) in &nodes {
+            counters.extend(it.redis_load.into_iter().flat_map(|load| load.to_counters(*node)));
+        }
+        for (node, it) in &nodes[urgent..] {
+            counters.extend(it.footprint.into_iter().flat_map(|footprint| footprint.to_counters(*node)));
+        }
+        counters
+    }
+
+    /// What the counters of a status say, for a daemon that sends no details.
+    pub fn from_counters(status: &Status) -> Self {
+        let find = |wanted: String| status.counters.iter().find(|(name, _)| *name == wanted).map(|it| it.1);
+        let ids = || status.nodes.iter().filter_map(|row| row.node).chain([status.node]);
+        let about = |node| NodeDetails {
+            condition: Condition::from_status(status, node),
+            memory: MemoryUsage::from_status(status, node),
+            footprint: Footprint::from_status(status, node),
+            redis_load: RedisLoad::from_status(status, node),
+            findings: Finding::from_status(status, node).collect(),
+            silence_ms: find(silence_counter(node)),
+            is_misaddressed: find(misaddressed_counter(node)).is_some(),
+            ports: PORT_TAGS
+                .iter()
+                .filter_map(|tag| Some(((*tag).to_owned(), find(port_counter(tag, node))?)))
+                .collect(),
+        };
+        Self {
+            nodes: ids().map(|node| (node, about(node))).collect(),
+            sentinel_primary: ids().find(|node| find(primary_counter(*node)).is_some()),
+            ..Self::default()
+        }
+    }
+}
+
+/// A list of findings. The decoder skips those whose concern a later release has added.
+struct Findings;
+
+impl Findings {
+    const LIST: Many<Plain> = Many::cut(u8::MAX as usize, 2, Plain);
+}
+
+impl Format<Vec<Finding>> for Findings {
+    fn len(&self, findings: &Vec<Finding>) -> usize {
+        Self::LIST.len(findings)
+    }
+    fn put<B: BufMut>(&self, findings: &Vec<Finding>, out: &mut B) {
+        Self::LIST.put(findings, out);
+    }
+    fn get(&self, reader: &mut Reader<'_>, field: &'static str) -> Result<Vec<Finding>, DecodeError> {
+        let mut findings = Vec::new();
+        for _ in 0..reader.size(u8::MAX.into(), field)? {
+            let concern = Concern::decode(&mut Reader::new(reader.take(1, field)?));
+            let amount = reader.varint(field)?;
+            findings.extend(concern.ok().map(|concern| Finding { concern, amount }));
+        }
+        Ok(findings)
+    }
+}
+
+extensible!(Details {
+    1 => nodes: ByNode,
+    2 => sentinel_primary: Maybe(Plain),
+    3 => other_keys: Many::cut(NODES_LIMIT, ADDR_MIN, Addr),
+    4 => settings: Maybe(NAMED_SETTINGS),
+    5 => backups: Maybe(Plain),
+    6 => ledger: Plain,
+});
+extensible!(NodeDetails {
+    1 => condition: Maybe(Plain),
+    2 => memory: Maybe(Plain),
+    3 => footprint: Maybe(Plain),
+    4 => redis_load: Maybe(Plain),
+    5 => findings: Findings,
+    6 => silence_ms: Maybe(Amount),
+    7 => is_misaddressed: Flag,
+    8 => ports: Many::cut(u8::MAX as usize, 2, NAMED_NUMBER),
+});
