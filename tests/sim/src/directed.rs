@@ -16,7 +16,9 @@ use crate::lab::redis::{
     batching, blocking, chains, executors, progress, pubsub, resends, scripts, tracking, watches, withdrawal,
     zones,
 };
-use crate::lab::{copies, durable, eviction, forwarding, health, large, placement, shared, splits};
+use crate::lab::{
+    copies, durable, eviction, forwarding, health, large, placement, reinstalls, shared, splits,
+};
 
 /// A schedule with a name.
 #[derive(Clone, Copy, Debug)]
@@ -88,6 +90,8 @@ impl Schedule {
         LevelRaisedEarly => over_seeds(durable::a_level_that_waits_for_all),
         RotationUnchecked => over_seeds(shared::secrets_that_change_through_faults),
         SharedForgotten => over_seeds(shared::a_restart_without_peers),
+        SharedCrossesClusters => over_seeds(reinstalls::a_host_that_returns_from_a_second_cluster),
+        FoundedAgain => over_seeds(reinstalls::hosts_that_are_reinstalled_from_saved_bundles),
         ServesUninformed => over_seeds(shared::a_node_that_missed_a_revocation),
         ChangeUnsettled => in_both_modes(shared::changes_at_the_same_time),
         CopyUnpaced => in_both_modes(large::a_repair_under_saturating_writes),

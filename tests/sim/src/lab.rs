@@ -12,8 +12,11 @@ mod memory;
 pub(crate) mod operations;
 pub(crate) mod placement;
 pub(crate) mod redis;
+pub(crate) mod reinstalls;
 pub(crate) mod shared;
 pub(crate) mod splits;
+#[cfg(test)]
+mod tolerance;
 pub(crate) mod wipe;
 
 use std::time::Duration;

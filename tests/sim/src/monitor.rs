@@ -77,6 +77,7 @@ impl Monitor {
                 // runs at the end of this iteration.
                 NodeEvent::View(start) => world.record.references.began(who, &start)?,
                 NodeEvent::Configured
+                | NodeEvent::Action(_)
                 | NodeEvent::HandingOver
                 | NodeEvent::Peer { .. }
                 | NodeEvent::Leaves(_) => {}

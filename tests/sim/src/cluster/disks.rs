@@ -49,7 +49,7 @@ pub(super) fn store_shared(world: &mut World, at: usize, daemon: &mut Daemon) {
         daemon.node.handle_shared_stored(world.hosts[at].clock.at(now), shared.version);
         world.disks[at].shared = shared;
     }
-    if daemon.storing.is_none() && daemon.node.shared().version > world.disks[at].shared.version {
+    if daemon.storing.is_none() && !std::sync::Arc::ptr_eq(daemon.node.shared(), &world.disks[at].shared) {
         let takes = world.dice.magnitude(MILLIS, 300 * MILLIS);
         daemon.storing = Some((daemon.node.shared().clone(), now + takes));
     }

@@ -15,7 +15,7 @@ use crate::phases::restore_power;
 use crate::scenario::{MILLIS, SECONDS};
 use crate::world::World;
 
-const NAME: &str = "app";
+pub(super) const NAME: &str = "app";
 
 /// An encrypted, durable cluster.
 fn cluster(seed: u64, nodes: usize, mutations: Mutations) -> Result<Cluster, Violation> {
@@ -26,7 +26,7 @@ fn cluster(seed: u64, nodes: usize, mutations: Mutations) -> Result<Cluster, Vio
 }
 
 /// Passwords are numbered, and each revokes all lower ones.
-fn set_password(name: &str, old: &SharedConfig, password: u32) -> Change {
+pub(super) fn set_password(name: &str, old: &SharedConfig, password: u32) -> Change {
     let user = User {
         name: name.to_owned(),
         hashes: vec![password.to_string()],
@@ -41,15 +41,15 @@ fn set_password(name: &str, old: &SharedConfig, password: u32) -> Change {
 }
 
 /// 0 stands for the password in the hosts' files.
-fn password_in(shared: &SharedConfig) -> u32 {
+pub(super) fn password_in(shared: &SharedConfig) -> u32 {
     shared.entry(NAME).and_then(|entry| entry.user.hashes.first()?.parse().ok()).unwrap_or(0)
 }
 
-fn newest(world: &World) -> &Node {
+pub(super) fn newest(world: &World) -> &Node {
     world.nodes().map(|(_, node)| node).max_by_key(|node| node.shared().version).expect("a node runs")
 }
 
-fn configure(sim: &mut Cluster, change: &Change) -> Result<bool, Violation> {
+pub(super) fn configure(sim: &mut Cluster, change: &Change) -> Result<bool, Violation> {
     administer(sim, |core, now, due| core.submit_configure(now, AdminTarget::Any, change.clone(), due))
 }
 
@@ -91,7 +91,7 @@ fn watch(sim: &mut Cluster, nanos: u64) -> Check {
 }
 
 /// The operator gives the clients the newest keys.
-fn renew_client_keys(sim: &mut Cluster) {
+pub(super) fn renew_client_keys(sim: &mut Cluster) {
     let keys = newest(&sim.world).keys().clone();
     for at in 0..sim.world.hosts.len() {
         let now = sim.world.hosts[at].clock.at(sim.world.now());

@@ -103,7 +103,7 @@ impl Wipe {
 }
 
 /// Waits until exactly the expected daemons run, all are members, and every group has at least three replicas, all alive.
-fn await_repair(sim: &mut Cluster, after: &str) -> Check {
+pub(super) fn await_repair(sim: &mut Cluster, after: &str) -> Check {
     sim.require(STEP_TIMEOUT, &format!("the cluster is repaired after {after}"), |world| {
         let as_expected = |at: usize| match world.hosts[at].daemon() {
             Some(daemon) => !daemon.stopping && daemon.node.standing() == Standing::Member,

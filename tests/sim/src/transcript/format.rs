@@ -196,6 +196,8 @@ fn client_message(message: ClientMessage) -> String {
         ClientMessage::ReadQuarantine { .. } => "ReadQuarantine".to_owned(),
         ClientMessage::Maintain { .. } => "Maintain".to_owned(),
         ClientMessage::Configure { .. } => "Configure".to_owned(),
+        ClientMessage::ReadActions { .. } => "ReadActions".to_owned(),
+        ClientMessage::DeletesPrefix { .. } => "DeletesPrefix".to_owned(),
         ClientMessage::ReadConfig { .. } => "ReadConfig".to_owned(),
         ClientMessage::SetSplitting { .. } => "SetSplitting".to_owned(),
         ClientMessage::Inspect { .. } => "Inspect".to_owned(),
@@ -208,6 +210,8 @@ fn server_message(message: ServerMessage) -> String {
         ServerMessage::TakesVotes(takes_votes) => format!("TakesVotes {takes_votes}"),
         ServerMessage::Map { .. } => "Map".to_owned(),
         ServerMessage::Admin { .. } => "Admin".to_owned(),
+        ServerMessage::Details(_) => "Details".to_owned(),
+        ServerMessage::Actions { .. } => "Actions".to_owned(),
         ServerMessage::Config { .. } => "Config".to_owned(),
         ServerMessage::Inspected { .. } => "Inspected".to_owned(),
     }

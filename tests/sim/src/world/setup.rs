@@ -66,6 +66,10 @@ pub(crate) fn daemon_config(world: &World, host: usize) -> Config {
     config.storage = world.scenario.storage().limits;
     config.network = NetworkId::of_cluster("sim");
     config.keys = world.setup.cluster_keys.clone();
+    if let Some((keys, mandate)) = &world.disks[host].installed {
+        config.keys = keys.clone();
+        config.mandate = *mandate;
+    }
     config.shared = world.disks[host].shared.clone();
     config.partitions = shape.partitions;
     if let Some(splits) = world.scenario.splits {

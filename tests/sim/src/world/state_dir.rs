@@ -8,6 +8,8 @@ use haystack_core::node::{Identity, Lsn};
 use haystack_core::storage::{DATA, IDENTITY};
 use haystack_kit::{Dice, Disk};
 use haystack_wire::ids::{Boot, ClusterId, NodeId};
+use haystack_wire::keys::KeyRing;
+use haystack_wire::message::maintenance::Mandate;
 use haystack_wire::message::shared::SharedConfig;
 
 use crate::check::medium::Ledger;
@@ -22,11 +24,19 @@ pub(crate) struct StateDir {
     pub(crate) ledger: Option<Ledger>,
     /// The stored copy of the shared configuration.
     pub(crate) shared: Arc<SharedConfig>,
+    /// The keys and the mandate in the host's config directory, if it has been installed again.
+    pub(crate) installed: Option<(KeyRing, Mandate)>,
 }
 
 impl StateDir {
     pub(crate) fn new(dice: Dice) -> Self {
-        Self { files: Disk::new(dice), is_durable: false, ledger: None, shared: Arc::default() }
+        Self {
+            files: Disk::new(dice),
+            is_durable: false,
+            ledger: None,
+            shared: Arc::default(),
+            installed: None,
+        }
     }
 
     /// The paths of the files in the data directory.
