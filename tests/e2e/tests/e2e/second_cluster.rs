@@ -1,6 +1,8 @@
 //! An initial member that lost its state directory rejoins its cluster. If it cannot reach the cluster and bootstraps a
 //! second one, that one is fenced, and daemons and commands report the conflict.
 
+mod mandates;
+
 use haystack_e2e::{Cluster, is_whole, poll, ports, text};
 use serde_json::Value;
 

@@ -1,5 +1,7 @@
 //! The directories of scheduled backups: what `--verify` passes sets up hosts and restores.
 
+mod hosts;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
@@ -13,7 +15,7 @@ use super::assert_fails;
 /// One small key of every type, in three databases.
 const SAMPLE: &str = include_str!("../../../../fuzz/seeds/lines/collections");
 /// Values other than those of `init`.
-const SETTINGS: [(&str, &str); 7] = [
+const SETTINGS: [(&str, &str); 9] = [
     ("repair_after", "90s"),
     ("max_concurrent_repairs", "3"),
     ("snapshot_rate", "10MiB"),
@@ -21,6 +23,8 @@ const SETTINGS: [(&str, &str); 7] = [
     ("partition_size", "3GiB"),
     ("read_lease", "300ms"),
     ("memory_limit", "99MiB"),
+    ("backup_every", "weekly"),
+    ("backup_at", "4:30"),
 ];
 
 /// Runs a command that needs no cluster.
@@ -124,6 +128,7 @@ fn succeed(backup: &Path) -> Cluster {
     let output = init_from(backup, dir.path());
     assert!(output.status.success(), "{}", text(&output.stderr));
     let cluster = start(dir.path());
+    cluster.poll_json(&["status"], |status| status["problems"].to_string().contains("awaits"));
     cluster.order(&["restore", backup.to_str().unwrap()]);
     cluster
 }

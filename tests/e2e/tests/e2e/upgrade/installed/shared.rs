@@ -18,6 +18,19 @@ fn a_cluster_of_the_fifth_release_keeps_its_files_and_is_then_run_from_one_place
     check_shared_configuration(&FIFTH);
 }
 
+/// Sets up a new cluster from the earliest backup in `dir`, and restores that.
+fn check_successor(dir: &Path) {
+    let backup = fs::read_dir(dir.join("backups")).unwrap().map(|entry| entry.unwrap().path()).min().unwrap();
+    let backup = backup.to_str().unwrap();
+    write_files(&binary("haystackctl"), dir, &format!("init --redis --from {backup} --dir new 127.0.0.1"));
+    let mut successor = cluster(binary("haystackd"), 1, &dir.join("new"), &[]);
+    let host = Host::new(&mut successor, "n1", &dir.join("new"), &dir.join("n1/ca.crt"));
+    successor.start_all();
+    successor.order(&["restore", backup]);
+    assert_eq!(query(&mut host.login(), "GET kept"), Ok("value".to_owned()));
+    assert!(successor.order(&["user", "list"]).contains("earlier"));
+}
+
 fn check_shared_configuration(from: &Release) {
     let temporary = tempfile::tempdir().unwrap();
     let dir = temporary.path();
@@ -51,6 +64,21 @@ fn check_shared_configuration(from: &Release) {
     };
     assert_eq!(query(&mut hosts[0].login(), "SET kept value"), Ok(()));
 
+    let has_schedule = from.level >= LEVEL_SHARED;
+    if has_schedule {
+        let old = |line| {
+            write_files(
+                old_ctl,
+                dir,
+                &format!("{line} --connect {addresses} --key-file n1/cluster.key --timeout 60"),
+            )
+        };
+        fs::write(dir.join("n1/backup.conf"), format!("every = \"30d\"\ndir = {:?}", dir.join("backups")))
+            .unwrap();
+        old("user add earlier");
+        old("backup --scheduled n1/backup.conf");
+    }
+
     cluster.use_haystackd(binary("haystackd"));
     for (name, host) in NODES.iter().zip(&hosts) {
         if from.level < LEVEL_SHARED {
@@ -63,6 +91,20 @@ fn check_shared_configuration(from: &Release) {
     }
     ctl("rolling-check --wait --timeout 120");
     ctl("upgrade finalize");
+
+    if has_schedule {
+        let backups =
+            || cluster.poll_json(&["status"], |status| status["backup"].is_object())["backup"].clone();
+        assert!(
+            backups()["age_s"].is_u64() && backups()["scheduled"] == true && backups()["overdue"] == false
+        );
+        ctl("backup --scheduled n1/backup.conf --timeout 60");
+        poll("the schedule", || (backups()["every_s"] == 30 * 86_400).then_some(()));
+        assert_eq!(backups()["overdue"], false);
+        ctl("user remove earlier");
+        ctl("user reset earlier --yes");
+        check_successor(dir);
+    }
 
     // Concurrent changes all take effect.
     let changes = [
