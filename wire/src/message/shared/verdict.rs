@@ -7,7 +7,7 @@ mod tests;
 use super::SharedConfig;
 use crate::ids::NodeId;
 use crate::message::format::{Amount, Flag, Maybe, Plain, Text, extensible};
-use crate::message::ledger::{BACKUP_AT, BACKUP_COPY, BACKUP_EVERY, Record, Schedule};
+use crate::message::ledger::{BACKUP_AT, BACKUP_COPY, BACKUP_EVERY, Ledger, Record, Schedule};
 use crate::message::limits::TEXT_LIMIT;
 
 /// The state of the scheduled backups. Times are milliseconds since 1970, and 0 means never.
@@ -42,9 +42,9 @@ impl SharedConfig {
     /// The time and the place of the latest backup that is available while these nodes are `live`, and is copied if it
     /// `needs_copy`.
     pub fn good_backup(&self, needs_copy: bool, live: &[(NodeId, &str)]) -> Option<(u64, String)> {
-        let records = &self.extension.ledger.records;
+        let Ledger { hosts, records, .. } = &self.extension.ledger;
         // Runs below feature level 7, and those of an earlier release, leave no record by which to check their backup.
-        if self.backups.good_ms > records.first().map_or(0, |newest| newest.began_ms) {
+        if hosts.is_empty() && !needs_copy && self.backups.good_ms > 0 {
             return Some((self.backups.good_ms, self.backups.place.clone()));
         }
         let counts = |record: &&Record| (record.is_copied || !needs_copy) && record.is_available(live);

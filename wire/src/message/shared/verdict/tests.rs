@@ -96,5 +96,5 @@ fn the_backup_and_the_deadline_of_feature_level_6_hold_until_a_host_reports() {
     shared.backups.overdue_ms = NIGHT + 7 * DAY;
     assert_eq!(times(&shared, &[]), [NIGHT, NIGHT + 7 * DAY]);
     shared.extension.ledger.hosts = vec![host("n1", Some(DAY))];
-    assert_eq!(times(&shared, &[]), [NIGHT, NIGHT + DAY + 4 * HOUR]);
+    assert_eq!(times(&shared, &[]), [0, CREATED + 4 * HOUR]);
 }

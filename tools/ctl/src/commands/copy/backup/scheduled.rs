@@ -297,6 +297,8 @@ impl Run<'_> {
         let Some((program, arguments)) = self.settings.copy.split_first() else { return Ok(()) };
         let mut command = Command::new(program);
         command.args(arguments.iter().map(fill)).stdin(Stdio::null()).stdout(io::stderr());
+        // A variable or a whole command line may stand in the program's place.
+        let program = program.split(['=', ' ']).next().unwrap_or_default();
         let problem = match command.status() {
             // The program has still run, since one copy is better than none.
             Ok(status) if status.success() && self.settings.overwrites_copies() => {

@@ -43,6 +43,10 @@ impl Host {
         let mut next = ledger.clone();
         let earlier = ledger.hosts.iter().find(|report| report.host == self.name);
         let host = self.name.clone();
+        // More likely a mistyped path than a machine that is meant to take backups.
+        if settings.is_err() && self.name.is_empty() && earlier.is_none() {
+            return next;
+        }
         let report = match settings {
             Ok(settings) => HostReport {
                 host,
@@ -64,9 +68,15 @@ impl Host {
             next.failure = settings.err().map(|failure| self.failed(failure, now)).or(next.failure);
         }
         next.has_had_copy |= report.has_copy;
-        next.hosts
-            .retain(|it| it.host != self.name && (it.host.is_empty() || members.contains(&it.host.as_str())));
+        next.hosts.retain(|it| it.host != self.name);
+        let (kept, others): (Vec<_>, Vec<_>) =
+            next.hosts.into_iter().partition(|it| members.contains(&it.host.as_str()));
+        next.hosts = kept;
         next.hosts.push(report);
+        // The schedule must outlast the only host that followed it, or backups would end without a warning.
+        if next.hosts.iter().all(|it| it.schedule.is_none()) {
+            next.hosts.extend(others.into_iter().find(|it| it.schedule.is_some()));
+        }
         next.hosts.sort_by(|a, b| a.host.cmp(&b.host));
         for record in next.records.iter_mut().filter(|record| record.host == self.name) {
             record.is_present = Path::new(&record.path).join(crate::backup_folder::DATA).exists();
@@ -96,7 +106,8 @@ pub(super) fn end(
     let mut next = ledger.clone();
     if let Some(record) = record {
         next.records.retain(|other| (other.began_ms, &other.host) != (record.began_ms, &record.host));
-        next.records.insert(0, record.clone());
+        let at = next.records.partition_point(|other| other.began_ms > record.began_ms);
+        next.records.insert(at, record.clone());
         if next.records.len() > RECORDS_LIMIT {
             // However long the copies keep failing, the last one that has succeeded stays known.
             let last_copied = next.records.iter().position(|record| record.is_copied);
@@ -130,6 +141,26 @@ mod tests {
         let first = host("n1").begin(&Ledger::default(), Ok(&settings(&["cp"])), &["n1", "n2"], 1);
         let later = host("n2").begin(&first, Ok(&settings(&[])), &["n2"], 2);
         assert_eq!((later.has_had_copy, later.hosts.len(), later.hosts[0].has_copy), (true, 1, false));
+    }
+
+    #[test]
+    fn a_machine_that_is_no_member_is_remembered_only_while_no_member_takes_backups() {
+        let never = Settings { schedule: None, ..settings(&[]) };
+        for gone in ["n1", ""] {
+            let first = host(gone).begin(&Ledger::default(), Ok(&settings(&[])), &["n1", "n2"], 1);
+            let hosts = |own| host("n2").begin(&first, Ok(own), &["n2"], 2).hosts.len();
+            assert_eq!([hosts(&never), hosts(&settings(&[]))], [2, 1]);
+        }
+        let mistyped = host("").begin(&Ledger::default(), Err(&Failure::usage("no such file")), &[], 1);
+        assert_eq!(mistyped, Ledger::default());
+    }
+
+    #[test]
+    fn a_backup_that_is_copied_late_keeps_its_place_in_the_order() {
+        let add =
+            |ledger, time| end(&ledger, Some(&host("n1").record(time, Path::new("/b"), true)), None, true);
+        let records = [1, 2, 1].into_iter().fold(Ledger::default(), add).records;
+        assert_eq!(Vec::from_iter(records.iter().map(|record| record.began_ms)), [2, 1]);
     }
 
     #[test]
