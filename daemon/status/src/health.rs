@@ -71,7 +71,9 @@ pub fn judge(view: &View) -> Report {
     problems.extend(why_closed(view).map(|problem| (Health::Unavailable, problem)));
     if awaits_restore(&view.base) && is_restoring(view) != Some(true) {
         // This does not keep the cluster from being ready, since the restore itself waits for that.
-        problems.push((Health::Unavailable, "this cluster awaits `haystackctl restore`".to_owned()));
+        let problem = "this cluster awaits `haystackctl restore`. To start empty instead, run `haystackctl found \
+                       --without-restore`";
+        problems.push((Health::Unavailable, problem.to_owned()));
     }
     problems.sort_by_key(|(health, _)| std::cmp::Reverse(*health));
     let health = problems.first().map_or(Health::Ok, |(health, _)| *health);

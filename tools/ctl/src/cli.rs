@@ -311,13 +311,16 @@ pub(crate) struct Key {
 /// Arguments of `found`.
 #[derive(Debug, StructOpt)]
 #[structopt(
-    usage = "haystackctl found --abandon-old-data [--yes] [OPTIONS]",
+    usage = "haystackctl found <--abandon-old-data|--without-restore> [--yes] [OPTIONS]",
     group = ArgGroup::with_name("how").required(true)
 )]
 pub(crate) struct Found {
     /// Make every initial member discard its previous cluster and all its data
     #[structopt(long = "abandon-old-data", group = "how")]
     _abandon_old_data: bool,
+    /// Open a cluster that awaits a restore to its clients, although it is empty
+    #[structopt(long, group = "how")]
+    pub(crate) without_restore: bool,
     /// Do not ask for confirmation
     #[structopt(long)]
     pub(crate) yes: bool,

@@ -1,6 +1,6 @@
 //! `found --abandon-old-data`. After all daemons of a memory-mode cluster are lost at once, the new processes find the
 //! old cluster in their identity files and wait for it. This command makes them abandon it. It is also the order
-//! that founders without a mandate wait for, and opens a cluster that awaits a restore.
+//! that founders without a mandate wait for. `found --without-restore` opens a cluster that awaits a restore.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -20,6 +20,9 @@ use crate::output;
 /// How long to wait for the other daemons after the first answer. It exceeds the 400 ms that a daemon waits for its
 /// peers.
 const GRACE: Duration = Duration::from_secs(1);
+
+const AWAITS_RESTORE: &str = "the new cluster exists, and awaits `haystackctl restore`. To start empty instead, run \
+                              `haystackctl found --without-restore`";
 
 /// A daemon's response to the request to abandon its cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,17 +56,25 @@ pub(crate) fn found(asked: &Found, context: &Context) -> Result<Exit, Failure> {
     let is_safe = |status: &Status| {
         running.is_some_and(|running| status.standing == Standing::Member || status.cluster != running)
     };
+    // A member that awaits a restore takes the request as the order to start empty, which a repeated command must not give.
+    let awaiting = members().find(|(_, status)| awaits_restore(status));
     let safe = known.iter().filter(|(_, status)| is_safe(status));
-    let mut addresses: Vec<String> = safe.map(|(address, _)| address.clone()).collect();
-    if let Some((address, _)) = members().find(|(_, status)| awaits_restore(status)) {
-        // The coordinator decides this for all members, and the others would then find nothing to abandon.
-        addresses = vec![address.clone()];
-    } else if addresses.is_empty() {
-        addresses = recipients(&context.addresses, &known);
-    }
+    let safe = safe.filter(|(_, status)| awaiting.is_none() || status.standing != Standing::Member);
+    let addresses = match (awaiting, Vec::from_iter(safe.map(|(address, _)| address.clone()))) {
+        (Some((address, _)), _) if asked.without_restore => vec![address.clone()],
+        (None, _) if asked.without_restore => {
+            return Err(Failure::new(Exit::Refused, "no cluster awaits a restore: see `haystackctl status`"));
+        }
+        (Some(_), safe) if safe.is_empty() => return Err(Failure::new(Exit::Refused, AWAITS_RESTORE)),
+        (None, safe) if safe.is_empty() => recipients(&context.addresses, &known),
+        (_, safe) => safe,
+    };
     // The time spent at the confirmation prompt does not count towards the timeout.
     let left = limit.left();
-    confirm(asked.yes, &addresses)?;
+    if asked.without_restore && !asked.yes {
+        context::confirm("this lets clients use the empty cluster, after which a full restore is refused")?;
+    }
+    confirm(asked.yes || asked.without_restore, &addresses)?;
     let mut said: Vec<Response> =
         vec![Response::Silent(silence(&Error::Unreachable(Wait::Connection))); addresses.len()];
     for (place, answer) in ask_each(context, &addresses, &AdminRequest::AbandonOldData, left) {

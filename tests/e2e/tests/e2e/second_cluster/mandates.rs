@@ -75,7 +75,9 @@ fn a_cluster_for_a_restore_refuses_clients_until_it_is_restored_or_opened() {
     source.order(&["put", "order", "paid"]);
     let backup = source.state_dir("backup").display().to_string();
     source.order(&["backup", &backup]);
-    for (order, read) in [(&["restore", &backup][..], Some(0)), (&ABANDON, Some(1))] {
+    for (order, read) in
+        [(&["restore", &backup][..], Some(0)), (&["found", "--without-restore", "--yes"], Some(1))]
+    {
         let mut cluster = Cluster::unstarted(3, &["--partitions=2", "--durable=true"]);
         let port = ports::address();
         cluster.add_flags("n1", &["--resp", &port]);
@@ -97,6 +99,8 @@ fn a_cluster_for_a_restore_refuses_clients_until_it_is_restored_or_opened() {
         assert!(!cluster.log("n1").contains("accepting Redis clients"));
 
         cluster.coordinator();
+        // An operator may repeat the command that has founded the cluster.
+        assert!(text(&cluster.ctl(&ABANDON).stderr).contains("--without-restore"));
         cluster.order(order);
         assert_eq!(cluster.ctl(&["get", "order", "--timeout", "60"]).status.code(), read);
         cluster.until_logged("n1", "accepting Redis clients");
