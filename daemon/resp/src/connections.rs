@@ -19,6 +19,7 @@ mod discovery;
 mod dispatch;
 mod doubts;
 mod failures;
+mod flushing_scripts;
 pub(crate) mod gateway;
 mod holders;
 mod info;

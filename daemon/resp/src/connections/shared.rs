@@ -10,9 +10,9 @@ use haystack_wire::database::Database;
 use haystack_wire::ids::NodeId;
 use haystack_wire::message::large::LEVEL_LARGE;
 
-use super::audit::FlushingScripts;
 use super::blocked::BlockedClients;
 use super::clients::Interrupt;
+use super::flushing_scripts::FlushingScripts;
 use super::holders::Holders;
 use super::memory::Memory;
 use super::pool::Pool;

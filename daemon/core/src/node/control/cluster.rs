@@ -424,6 +424,7 @@ impl Cluster {
 
     /// Logs what a client of this node has done, and tells the peers, so that the trace outlasts any one process.
     pub(in crate::node) fn record_action(&mut self, cx: &mut Context<'_>, action: Action) {
+        let Some(action) = self.events.admit_action(cx.now, action) else { return };
         let message = PeerMessage::Action(Box::new(action.clone()));
         for (link, node) in Vec::from_iter(cx.transport.peers()) {
             let understands = cx.transport.endpoint().has_feature(link, Features::DETAILS);

@@ -1,6 +1,7 @@
 //! Events for the driver, and the recent history that `haystackctl events` shows.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use haystack_wire::Instant;
 use haystack_wire::ids::{Ballot, GroupId};
@@ -13,6 +14,11 @@ use crate::node::types::Event;
 
 /// How many splits keep their reason. Each reason takes one of the counters of a status.
 const SPLIT_REASONS_MAX: usize = 64;
+
+/// The most actions of one actor and command that are remembered, or logged in one [`FLOOD_WINDOW`]. So a client in a loop
+/// neither floods the log nor displaces all other actions.
+const ALIKE_MAX: usize = ACTIONS_LIMIT / 4;
+const FLOOD_WINDOW: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
 pub(in crate::node) struct EventLog {
@@ -68,11 +74,23 @@ impl EventLog {
         (first..).zip(&self.history).filter(|(number, _)| *number >= from).map(record).collect()
     }
 
+    /// The action as it is to be logged, unless too many like it have just been.
+    pub(super) fn admit_action(&self, now: Instant, mut action: Action) -> Option<Action> {
+        let recent = self.actions.iter().rev().take_while(|(at, _)| now < *at + FLOOD_WINDOW);
+        let count = recent.filter(|(_, it)| is_alike(&it.action, &action)).count();
+        if count == ALIKE_MAX - 1 {
+            action.description += " (more like it may go unrecorded)";
+        }
+        (count < ALIKE_MAX).then_some(action)
+    }
+
     /// Remembers what a client of the node named `via` has done.
     pub(super) fn remember_action(&mut self, now: Instant, via: String, action: Action) {
         let number = self.actions.back().map_or(1, |(_, newest)| newest.number + 1);
-        if self.actions.len() == ACTIONS_LIMIT {
-            self.actions.pop_front();
+        let mut alike = self.actions.iter().enumerate().filter(|(_, (_, it))| is_alike(&it.action, &action));
+        let oldest_alike = alike.next().filter(|_| alike.count() + 1 == ALIKE_MAX).map(|(at, _)| at);
+        if let Some(at) = oldest_alike.or((self.actions.len() == ACTIONS_LIMIT).then_some(0)) {
+            self.actions.remove(at);
         }
         self.actions
             .push_back((now, ActionRecord { number, after_event: self.count, age_ms: 0, via, action }));
@@ -94,6 +112,11 @@ impl EventLog {
         self.history.push_back((now, event));
         self.count += 1;
     }
+}
+
+/// Whether one actor has used one command twice, with any arguments.
+fn is_alike(one: &Action, other: &Action) -> bool {
+    one.actor == other.actor && one.description.split(' ').next() == other.description.split(' ').next()
 }
 
 #[cfg(test)]
@@ -122,12 +145,34 @@ mod tests {
         assert_eq!(log.since(later, 3)[0].age_ms, 1500);
     }
 
+    fn action(description: &str) -> Action {
+        Action::new("user app".to_owned(), ([127, 0, 0, 1], 1).into(), description)
+    }
+
+    #[test]
+    fn a_client_in_a_loop_neither_floods_the_log_nor_displaces_other_actions() {
+        let mut log = EventLog::default();
+        log.remember_action(Instant::ZERO, "n1".to_owned(), action("FLUSHALL"));
+        for second in 0..5 {
+            let now = Instant::ZERO + second * FLOOD_WINDOW;
+            let logged = (0..2 * ALIKE_MAX).filter_map(|id| {
+                let admitted = log.admit_action(now, action(&format!("CLIENT KILL ID {id}")))?;
+                log.remember_action(now, "n1".to_owned(), admitted.clone());
+                Some(admitted.description)
+            });
+            let logged = Vec::from_iter(logged);
+            assert!(logged.len() == ALIKE_MAX && logged[ALIKE_MAX - 1].contains("unrecorded"));
+            assert!(log.admit_action(now, action("FLUSHALL")).is_some());
+        }
+        let kept = log.actions_since(Instant::ZERO, 0);
+        assert_eq!((&*kept[0].action.description, kept.len()), ("FLUSHALL", 1 + ALIKE_MAX));
+    }
+
     #[test]
     fn only_newer_actions_displace_an_action() {
         let mut log = EventLog::default();
-        let action = Action::new("user app".to_owned(), ([127, 0, 0, 1], 1).into(), "FLUSHALL");
         for epoch in 0..=ACTIONS_LIMIT as u64 {
-            log.remember_action(Instant::ZERO, "n1".to_owned(), action.clone());
+            log.remember_action(Instant::ZERO, "n1".to_owned(), action(&epoch.to_string()));
             log.publish(Instant::ZERO, ClusterEvent::Map { epoch: Epoch(epoch) });
             log.publish(Instant::ZERO, ClusterEvent::Map { epoch: Epoch(epoch) });
         }
