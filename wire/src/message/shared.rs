@@ -110,7 +110,8 @@ pub struct Rotation {
     pub is_promoted: bool,
 }
 
-/// The lease of the scheduled backups, and all that feature level 6 records about them. Times are milliseconds since 1970, and 0 means never.
+/// The lease of the scheduled backups, and all that feature level 6 records about them. Times are milliseconds since 1970,
+/// and 0 means never.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Backups {
     /// When the latest good backup began.
@@ -228,7 +229,7 @@ pub enum SharedMessage {
     /// Asks for the receiver's copy.
     Pull,
     /// The reply to [`Self::Pull`].
-    Copy(SharedConfig),
+    Copy(Box<SharedConfig>),
 }
 
 impl User {

@@ -34,7 +34,7 @@ use haystack_wire::rng::Rng;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::identity_file::{Grant, IdentityRecord, Intent, list_id};
-use super::seniority::Creation;
+use super::seniority::{Creation, mark};
 use crate::config::Config;
 use discovery::Discovery;
 use peers::Seen;
@@ -350,7 +350,9 @@ impl Bootstrap {
         let least = if self.config.bootstrap_delay.is_zero() { Mandate::Ordered } else { Mandate::Presumed };
         let mandate = self.mandate().max(least);
         let random = self.rng.bytes();
-        self.wall_clock.map_or(ClusterId(random), |unix_ms| Creation { unix_ms, mandate }.id(random))
+        let predecessor = mark(self.config.shared.extension.cluster);
+        self.wall_clock
+            .map_or(ClusterId(random), |unix_ms| Creation { unix_ms, mandate, predecessor }.id(random))
     }
 
     /// Handles any bootstrap message other than an introduction.

@@ -19,11 +19,22 @@ pub(crate) struct Creation {
     /// The proposer's wall clock, in milliseconds since 1970.
     pub(crate) unix_ms: u64,
     pub(crate) mandate: Mandate,
+    /// The [`mark`] of the cluster that a deliberate one succeeds.
+    pub(crate) predecessor: [u8; 2],
+}
+
+/// Two random bytes of a cluster's ID, which are zero only if the cluster is unknown.
+pub(crate) fn mark(cluster: Option<ClusterId>) -> [u8; 2] {
+    cluster.map_or([0; 2], |ClusterId(id)| [id[0] | 1, id[1]])
 }
 
 impl Creation {
-    /// A cluster ID of six random bytes, six of time, and the suffix.
+    /// A cluster ID of six random bytes, six of time, and the suffix. A deliberate one has its predecessor in place of two
+    /// random bytes.
     pub(crate) fn id(self, mut random: [u8; 16]) -> ClusterId {
+        if self.is_deliberate() {
+            random[4..6].copy_from_slice(&self.predecessor);
+        }
         random[6..12].copy_from_slice(&self.unix_ms.to_be_bytes()[2..]);
         random[12..].copy_from_slice(match self.mandate {
             Mandate::Follow | Mandate::Presumed => &PRESUMED_SUFFIX,
@@ -42,7 +53,13 @@ impl Creation {
             _ => return None,
         };
         let unix_ms = id[6..12].iter().fold(0, |time, byte| (time << 8) | u64::from(*byte));
-        Some(Self { unix_ms, mandate })
+        Some(Self { unix_ms, mandate, predecessor: [id[4], id[5]] })
+    }
+
+    /// Whether the cluster may be meant to inherit a shared configuration of `origin` that was last changed at `changed_ms`.
+    pub(crate) fn succeeds(self, origin: Option<ClusterId>, changed_ms: u64) -> bool {
+        let is_predecessor = self.predecessor == mark(None) || self.predecessor == mark(origin);
+        self.is_deliberate() && is_predecessor && changed_ms <= self.unix_ms
     }
 
     /// Whether an operator asked for the cluster.
@@ -78,7 +95,20 @@ mod tests {
 
     fn cluster(unix_ms: u64, is_deliberate: bool, epoch: u64) -> (ClusterId, Epoch) {
         let mandate = if is_deliberate { Mandate::Ordered } else { Mandate::Presumed };
-        (Creation { unix_ms, mandate }.id([epoch as u8; 16]), Epoch(epoch))
+        (Creation { unix_ms, mandate, predecessor: mark(None) }.id([epoch as u8; 16]), Epoch(epoch))
+    }
+
+    #[test]
+    fn an_ordered_cluster_inherits_only_what_its_predecessor_had_before_the_order() {
+        let [old, other] = [2, 4].map(|byte| Some(ClusterId([byte; 16])));
+        let succeeds = |mandate, predecessor, origin, changed_ms| {
+            let id = Creation { unix_ms: 300, mandate, predecessor: mark(predecessor) }.id([9; 16]);
+            Creation::of(id).unwrap().succeeds(origin, changed_ms)
+        };
+        assert!(succeeds(Mandate::Ordered, old, old, 200) && succeeds(Mandate::Restore, None, old, 200));
+        assert!(!succeeds(Mandate::Ordered, old, other, 200));
+        assert!(!succeeds(Mandate::Ordered, old, old, 301));
+        assert!(!succeeds(Mandate::Presumed, old, old, 200));
     }
 
     #[test]

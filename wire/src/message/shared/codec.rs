@@ -12,7 +12,8 @@ use crate::message::MESSAGE_LIMIT;
 use crate::message::admin::NAMED_NUMBER;
 use crate::message::directory::NAME_LIMIT;
 use crate::message::format::{
-    Amount, Blob, Counter, Fixed, Flag, Format, Many, Maybe, Pair, Plain, Text, extensible, record, tagged,
+    Amount, Blob, Boxed, Counter, Fixed, Flag, Format, Many, Maybe, Pair, Plain, Text, extensible, record,
+    tagged,
 };
 use crate::message::limits::{KEY_LIMIT, TEXT_LIMIT};
 
@@ -119,7 +120,7 @@ record!(Backups { good_ms: Amount, place: Text(TEXT_LIMIT), overdue_ms: Amount, 
 record!(LocalConfig { users: Maybe(USERS), memory_limit: Maybe(Amount) });
 record!(Reading { shared: Plain, local: Plain, keys: KEY_IDS });
 record!(Holding { cluster: Maybe(Plain), version: Counter, stored: Counter, keys: KEY_IDS });
-tagged!(SharedMessage { 1 => Holding(holding: Plain), 2 => Pull, 3 => Copy(shared: Plain) });
+tagged!(SharedMessage { 1 => Holding(holding: Plain), 2 => Pull, 3 => Copy(shared: Boxed) });
 tagged!(Change {
     1 => User { name: Text(USER_NAME_LIMIT), expected: Maybe(Plain), new: Maybe(Plain) },
     2 => MemoryLimit(bytes: Maybe(Amount)),

@@ -46,15 +46,20 @@ impl Bootstrap {
         self.other_key = addr;
     }
 
-    /// The greatest mandate among the initial members that have introduced themselves.
-    pub(super) fn mandate(&self) -> Mandate {
+    /// The other initial members that have introduced themselves, with their mandates. An earlier release sends none.
+    fn other_mandates(&self) -> impl Iterator<Item = (SocketAddr, Option<Mandate>)> {
         let others = self.config.founders.iter().filter(|addr| **addr != self.me.addr);
-        let others =
-            others.filter_map(|addr| self.seen_at(*addr)).map(|seen| self.mandates.get(&seen.info.node));
-        // An earlier release sends no mandate. It always presumes, and cannot await a restore.
-        let greatest =
-            others.clone().map(|it| it.copied().unwrap_or_default()).fold(self.own_mandate(), Mandate::max);
-        let can_await = self.config.feature_level >= LEVEL_IDENTITY && others.clone().all(|it| it.is_some());
-        if can_await { greatest } else { greatest.min(Mandate::Ordered) }
+        others.filter_map(|addr| Some((*addr, self.mandates.get(&self.seen_at(*addr)?.info.node).copied())))
+    }
+
+    /// The greatest mandate among the initial members. An earlier release always presumes.
+    pub(super) fn mandate(&self) -> Mandate {
+        self.other_mandates().map(|(_, it)| it.unwrap_or_default()).fold(self.own_mandate(), Mandate::max)
+    }
+
+    /// An initial member whose release cannot refuse clients until a restore.
+    pub(super) fn founder_without_mandates(&self) -> Option<SocketAddr> {
+        let own = (self.me.addr, self.offered_mandate());
+        self.other_mandates().chain([own]).find(|(_, mandate)| mandate.is_none()).map(|(addr, _)| addr)
     }
 }

@@ -53,6 +53,7 @@ impl NodeSim {
                         for message in batch::messages(&message) {
                             match message.unwrap() {
                                 ServerMessage::Admin { id, reply } => drop(answers.insert(id, reply)),
+                                ServerMessage::Details(_) => {}
                                 other => panic!("{other:?}"),
                             }
                         }

@@ -44,7 +44,7 @@ pub(super) fn peers() -> Vec<(PeerMessage, String)> {
     vec![
         (shared(SharedMessage::Holding(holding)), "27 01 00 404d 09 01 00000007".to_owned()),
         (shared(SharedMessage::Pull), "27 02".to_owned()),
-        (shared(SharedMessage::Copy(config())), format!("27 03 {CONFIG}")),
+        (shared(SharedMessage::Copy(config().into())), format!("27 03 {CONFIG}")),
         (PeerMessage::Configure { mark: 77, change: Box::new(Change::Confirm) }, "28 404d 06".to_owned()),
     ]
 }

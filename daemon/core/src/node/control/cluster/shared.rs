@@ -222,7 +222,8 @@ impl Cluster {
     /// Decides what becomes of the copy when the node learns of its cluster.
     pub(super) fn bring_shared(&mut self, cx: &mut Context<'_>) {
         let Some(cluster) = self.id() else { return };
-        if self.shared.origin.replace(cluster) == Some(cluster) {
+        let origin = self.shared.origin.replace(cluster);
+        if origin == Some(cluster) {
             return;
         }
         self.shared.first_map_at = None;
@@ -236,7 +237,7 @@ impl Cluster {
         let ordered = Creation::of(cluster).filter(|creation| creation.is_deliberate());
         let is_successor = match self.bootstrap.bootstrap_proposal() {
             Some(_) => ordered.is_some() || self.bootstrap.own_mandate() >= Mandate::Ordered,
-            None => ordered.is_some_and(|creation| creation.unix_ms >= version),
+            None => ordered.is_some_and(|creation| creation.succeeds(origin, version)),
         };
         if !is_successor && !mutated!(self.config, SharedCrossesClusters) {
             return self.drop_shared(cx);
@@ -315,11 +316,11 @@ impl Cluster {
             }
             SharedMessage::Pull if is_member => {
                 let shared = copy.copy_for(cx.transport, link);
-                send(cx, link, SharedMessage::Copy(shared));
+                send(cx, link, SharedMessage::Copy(shared.into()));
             }
             SharedMessage::Copy(shared) if is_member => {
                 copy.pulled = None;
-                self.adopt_shared(cx, Arc::new(shared));
+                self.adopt_shared(cx, shared.into());
             }
             SharedMessage::Pull | SharedMessage::Copy(_) => {}
         }
