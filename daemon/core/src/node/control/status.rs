@@ -222,7 +222,8 @@ impl StatusCollector {
             let used = replicas.iter().map(|replica| replica.bytes).fold(0, u64::saturating_add);
             details.memory = cx.worker.memory_limit_of(node).map(|limit| MemoryUsage { used, limit });
             details.condition = cluster.profiles().condition_of(cx.worker, node);
-            let member = cluster.membership().member(node);
+            let own = cluster.membership().members().next().filter(|own| own.node == node);
+            let member = own.or_else(|| cluster.membership().member(node));
             let port = |tag: &str| Some((tag.to_owned(), member?.meta.address(tag)?.port().into()));
             details.ports = PORT_TAGS.into_iter().filter_map(port).collect();
         }

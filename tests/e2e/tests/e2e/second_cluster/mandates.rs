@@ -104,5 +104,6 @@ fn a_cluster_for_a_restore_refuses_clients_until_it_is_restored_or_opened() {
         cluster.order(order);
         assert_eq!(cluster.ctl(&["get", "order", "--timeout", "60"]).status.code(), read);
         cluster.until_logged("n1", "accepting Redis clients");
+        assert!(cluster.json_at("n1", &["addresses"]).to_string().contains(&port));
     }
 }
