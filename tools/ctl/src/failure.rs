@@ -111,7 +111,7 @@ impl Failure {
                 format!("no leader of the partition answered in time {}; {SEE_STATUS}", asked())
             }
             Error::Refused(Refusal::NotReady) => format!(
-                "no leader of the partition answered in time, or a restore is unfinished {}; {SEE_STATUS}",
+                "no leader of the partition answered in time, or a restore is unfinished or awaited {}; {SEE_STATUS}",
                 asked()
             ),
             Error::Unreachable(_) | Error::Timeout(_) => format!("{error} {}; {SEE_STATUS}", asked()),

@@ -39,8 +39,8 @@ impl Endpoint {
             Ok(opened) => opened,
             Err(reason) => {
                 self.stats.dropped[reason.index()] += 1;
-                if reason == DropReason::UnknownKey && kind == LongKind::Gossip as u8 {
-                    self.note_other_key(now, from);
+                if reason == DropReason::UnknownKey {
+                    self.note_other_key(now, from, kind == LongKind::Gossip as u8);
                 }
                 return;
             }

@@ -78,8 +78,8 @@ pub struct Endpoint {
     outbox_sent: bool,
     /// Source address and wire version of the last gossip received.
     pub(super) gossip_heard: Option<(SocketAddr, u8)>,
-    /// The latest senders of gossip with an unknown key, and when that arrived, oldest first.
-    pub(super) other_keys: VecDeque<(SocketAddr, Instant)>,
+    /// The latest senders of datagrams with an unknown key, whether that was gossip, and when it arrived, oldest first.
+    pub(super) other_keys: VecDeque<((SocketAddr, bool), Instant)>,
     /// Number of gossip messages in `events`.
     pub(super) gossip_waiting: usize,
     arena: Arena,

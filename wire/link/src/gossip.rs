@@ -18,24 +18,25 @@ use crate::seal::{Envelope, OpenedLong};
 pub const GOSSIP_MAX_BYTES: usize = 1088;
 /// Maximum unpolled gossip messages; more are dropped. Each takes 1 to 2 µs to process.
 pub(super) const GOSSIP_WAITING: usize = 1024;
-/// How many senders of gossip with an unknown key are remembered, and for how long: longer than a node waits between two
+/// How many senders of datagrams with an unknown key are remembered, and for how long: longer than a node waits between two
 /// requests to a silent seed.
 const OTHER_KEYS_MAX: usize = 32;
 const OTHER_KEY_TTL: Duration = Duration::from_secs(15);
 
 impl Endpoint {
-    /// The addresses that have recently sent gossip with an unknown key. Only daemons gossip. Nothing authenticates such a
-    /// datagram, so this is a hint.
-    pub fn other_keys(&self, now: Instant) -> impl Iterator<Item = SocketAddr> {
-        self.other_keys.iter().filter(move |(_, at)| now < *at + OTHER_KEY_TTL).map(|(addr, _)| *addr)
+    /// The addresses that have recently sent a datagram with an unknown key, and whether it was gossip, which only daemons
+    /// send. Nothing authenticates such a datagram, so this is a hint.
+    pub fn other_keys(&self, now: Instant) -> impl Iterator<Item = (SocketAddr, bool)> {
+        let recent = self.other_keys.iter().filter(move |(_, at)| now < *at + OTHER_KEY_TTL);
+        recent.map(|(sender, _)| *sender)
     }
 
-    pub(super) fn note_other_key(&mut self, now: Instant, from: SocketAddr) {
-        self.other_keys.retain(|(addr, _)| *addr != from);
+    pub(super) fn note_other_key(&mut self, now: Instant, from: SocketAddr, is_gossip: bool) {
+        self.other_keys.retain(|(sender, _)| *sender != (from, is_gossip));
         if self.other_keys.len() == OTHER_KEYS_MAX {
             self.other_keys.pop_front();
         }
-        self.other_keys.push_back((from, now));
+        self.other_keys.push_back(((from, is_gossip), now));
     }
 
     /// Sends a message that may be lost, duplicated or reordered. `versions` are the wire versions that `to` supports.
@@ -114,7 +115,7 @@ impl Endpoint {
             self.stats.drop_gossip_full += 1;
             return;
         }
-        self.other_keys.retain(|(addr, _)| *addr != from);
+        self.other_keys.retain(|((addr, _), _)| *addr != from);
         self.gossip_heard = Some((from, opened.header.version));
         self.stats.gossip_in += 1;
         self.gossip_waiting += 1;

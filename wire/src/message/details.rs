@@ -36,7 +36,7 @@ pub struct Details {
     pub nodes: BTreeMap<NodeId, NodeDetails>,
     /// The node to which Sentinel clients are sent.
     pub sentinel_primary: Option<NodeId>,
-    /// The addresses whose recent gossip was encrypted with a key that the daemon lacks.
+    /// The addresses of the nodes whose recent datagrams were encrypted with a key that the daemon lacks.
     pub other_keys: Vec<SocketAddr>,
     /// The [named settings](super::shared::Extension::settings). `None` if the daemon's release has none.
     pub settings: Option<Vec<(String, u64)>>,

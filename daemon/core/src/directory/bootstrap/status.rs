@@ -229,7 +229,10 @@ impl Bootstrap {
                     missing.push(format!("{name} (already belongs to a cluster)"));
                 }
                 Some(seen) if seen.up && seen.founders_hash != self.founders_hash => {
-                    missing.push(format!("{name} (its list of founders differs)"));
+                    let own = &self.config.founder_names;
+                    missing.push(format!(
+                        "{name} (its list of founders differs); its config needs `founders = {own:?}`"
+                    ));
                 }
                 Some(seen) if seen.up && seen.terms != self.terms() => {
                     missing.push(format!("{name} ({})", self.other_terms(seen.terms)));

@@ -4,6 +4,7 @@ use haystack_wire::keys::Role;
 use haystack_wire::link::LinkId;
 use haystack_wire::message::actions::Action;
 use haystack_wire::message::admin::AdminRequest;
+use haystack_wire::message::ledger::{BACKUP_AT, BACKUP_EVERY};
 use haystack_wire::message::maintenance::Maintenance;
 use haystack_wire::message::plan::{Order, Settings};
 use haystack_wire::message::shared::{Change, UserEntry};
@@ -32,14 +33,16 @@ pub(super) fn describe(cluster: &Cluster, request: Request<'_>) -> Option<String
         }
         Request::Maintain(_, Maintenance::BeginRestore { .. }) => "begin a restore".to_owned(),
         Request::Maintain(_, Maintenance::EndRestore) => "end the restore".to_owned(),
-        Request::SetSplitting(SplitSetting::AutoSplit(is_on)) => config_set("auto_split", Some(is_on.into())),
+        Request::SetSplitting(SplitSetting::AutoSplit(is_on)) => config_set("auto_split", Some(is_on)),
         Request::SetSplitting(SplitSetting::PartitionSize(bytes)) => config_set("partition_size", bytes),
         Request::SetSplitting(SplitSetting::ReadLease(millis)) => {
-            config_set("read_lease", millis.map(u64::from))
+            config_set("read_lease", millis.map(|millis| format!("{millis}ms")))
         }
         Request::SetSplitting(other) => format!("config set {other:?}"),
         Request::Configure(Change::MemoryLimit(bytes)) => config_set("memory_limit", *bytes),
-        Request::Configure(Change::Setting { name, value }) => config_set(name, *value),
+        Request::Configure(Change::Setting { name, value }) => {
+            config_set(name, value.map(|value| named_value(name, value)))
+        }
         Request::Configure(Change::Settings { expected, new }) => of_settings(Some(expected), new),
         Request::Configure(Change::User { name, expected, new }) => {
             of_user(name, expected.as_ref(), new.as_ref())
@@ -71,19 +74,30 @@ fn of_order(cluster: &Cluster, order: &Order) -> String {
     }
 }
 
-fn config_set(name: &str, value: Option<u64>) -> String {
+fn config_set(name: &str, value: Option<impl ToString>) -> String {
     format!("config set {name} {}", value.map_or_else(|| "default".to_owned(), |value| value.to_string()))
+}
+
+/// A named setting's value, as `config set` would take it.
+fn named_value(name: &str, value: u64) -> String {
+    let seconds = value / 1000;
+    match name {
+        BACKUP_EVERY if value == 0 => "never".to_owned(),
+        BACKUP_EVERY => format!("{seconds}s"),
+        BACKUP_AT => format!("{:02}:{:02}:{:02}", seconds / 3600, seconds / 60 % 60, seconds % 60),
+        _ => value.to_string(),
+    }
 }
 
 /// The settings that differ from the `old` ones.
 fn of_settings(old: Option<&Settings>, new: &Settings) -> String {
     let lines = |it: &Settings| {
         [
-            config_set("min_replicas_for_writes", Some(it.min_replicas_for_writes.into())),
-            config_set("repair_after", it.repair_after_ms),
-            config_set("max_concurrent_repairs", Some(it.max_concurrent_repairs.into())),
+            config_set("min_replicas_for_writes", Some(it.min_replicas_for_writes)),
+            config_set("repair_after", it.repair_after_ms.map(|millis| format!("{millis}ms"))),
+            config_set("max_concurrent_repairs", Some(it.max_concurrent_repairs)),
             config_set("snapshot_rate", Some(it.snapshot_rate)),
-            config_set("pause_repairs", Some(it.pause_repairs.into())),
+            config_set("pause_repairs", Some(it.pause_repairs)),
         ]
     };
     let old = old.map(lines).unwrap_or_default();

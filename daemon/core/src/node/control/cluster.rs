@@ -181,7 +181,8 @@ impl Cluster {
 
     pub(super) fn handle_timeout(&mut self, cx: &mut Context<'_>) {
         self.bootstrap.set_wall_clock(cx.worker.unix_ms(cx.now));
-        self.bootstrap.set_other_key(cx.transport.endpoint().other_keys(cx.now).min());
+        let daemons = cx.transport.endpoint().other_keys(cx.now).filter(|(_, is_gossip)| *is_gossip);
+        self.bootstrap.set_other_key(daemons.map(|(addr, _)| addr).min());
         if self.bootstrap.poll_timeout().is_some_and(|at| at <= cx.now) {
             self.bootstrap.handle_timeout(cx.now);
         }

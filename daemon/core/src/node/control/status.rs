@@ -183,10 +183,12 @@ impl StatusCollector {
         let Extension { settings, ledger, .. } = cluster.shared().config().extension.clone();
         let about =
             |row: &NodeStatus| Some((row.node?, self.details_of(cx, cluster, row.node?, row.addr, reports)));
+        let has_other_key =
+            |addr: &SocketAddr| cx.transport.endpoint().other_keys(cx.now).any(|it| it.0 == *addr);
         let mut details = Details {
             nodes: status.nodes.iter().filter_map(about).collect(),
             sentinel_primary: cluster.sentinel_primary(),
-            other_keys: cx.transport.endpoint().other_keys(cx.now).collect(),
+            other_keys: status.nodes.iter().map(|row| row.addr).filter(has_other_key).collect(),
             settings: Some(settings),
             backups: Some(backups),
             ledger,

@@ -49,7 +49,7 @@ fn the_events_and_the_log_say_who_has_flushed_and_who_has_added_that_user() {
         "EVAL of a script",
         "CONFIG RESETSTAT",
         "delete --db 0 --prefix",
-        "config set pause_repairs 1",
+        "config set pause_repairs true",
         "user revoke contractor",
         "user remove contractor",
     ];

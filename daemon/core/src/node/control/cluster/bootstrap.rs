@@ -27,7 +27,7 @@ use crate::node::types::{Event, Lsn, Record};
 const SUPERSEDED_AFTER: Duration = Duration::from_secs(2);
 /// The status of a node whose cluster awaits a restore.
 const AWAITS_RESTORE: &str = "this cluster was set up for a restore, so it refuses clients until `haystackctl restore` has \
-    completed. To start empty instead, run `haystackctl found --abandon-old-data`";
+    completed. To start empty instead, run `haystackctl found --without-restore`";
 
 impl Cluster {
     pub(in crate::node) fn poll_persist(&mut self) -> Option<Record> {
