@@ -53,6 +53,7 @@ pub(crate) struct Records {
     pub(crate) named: Option<Vec<(String, u64)>>,
 }
 
+pub(crate) const AUTO_SPLIT: &str = "auto_split";
 pub(crate) const MEMORY_LIMIT: &str = "memory_limit";
 
 /// All settings, in the order in which `config get` prints them.
@@ -105,7 +106,7 @@ pub(crate) static ALL: [Setting; 12] = [
         help: "Do not replace unreachable nodes until they are removed",
     },
     Setting {
-        name: "auto_split",
+        name: AUTO_SPLIT,
         kind: Kind::Switch,
         level: LEVEL_SPLITTING,
         home: Home::Mode {

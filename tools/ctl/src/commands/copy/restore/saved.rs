@@ -9,7 +9,7 @@ use crate::commands::config;
 use crate::commands::shared::Editor;
 use crate::context::{Context, say};
 use crate::failure::Failure;
-use crate::settings::{Home, Records, Setting, Value};
+use crate::settings::{AUTO_SPLIT, Home, Records, Setting, Value};
 
 pub(super) struct Saved {
     shared: SharedConfig,
@@ -73,9 +73,13 @@ impl Saved {
 /// Gives a setting its `saved` value, unless the new cluster has one of its own. Returns whether it has changed.
 fn apply(setting: &Setting, saved: Value, records: &Records, context: &Context) -> bool {
     let current = setting.get(records).unwrap_or_else(|| setting.initial());
-    if current != saved && current != setting.initial() {
+    // A bootstrap may turn this one on, so its value shows no choice of the operator.
+    if current != saved && current != setting.initial() && setting.name != AUTO_SPLIT {
         let [own, old] = [current, saved].map(|value| setting.format(value));
-        say(&format!("keeping this cluster's {} of {own}; the backup has {old}", setting.name));
+        let name = setting.name;
+        say(&format!(
+            "keeping this cluster's {name} of {own}. For the backup's, run `haystackctl config set {name} {old}`"
+        ));
         return false;
     }
     current != saved && set(setting, saved, context)

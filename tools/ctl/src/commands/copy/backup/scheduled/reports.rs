@@ -1,8 +1,10 @@
 //! What a run tells the cluster about its host, from feature level 7 on. Each function gives the next ledger.
 
+use std::net::IpAddr;
 use std::path::Path;
 
 use haystack_client::NodeId;
+use haystack_input::routes::is_local;
 use haystack_wire::message::ledger::{
     FailedRun, HostReport, Ledger, NOTE_LIMIT, RECORDS_LIMIT, Record, Schedule,
 };
@@ -22,10 +24,14 @@ pub(super) struct Host {
 
 impl Host {
     pub(super) fn with_config(dir: &Path, view: &View) -> Self {
-        let Some((name, node)) = instances::state_dirs(dir).first().and_then(|dir| state_dir::node(dir))
-        else {
-            return Self::default();
+        let stored = instances::state_dirs(dir).first().and_then(|dir| state_dir::node(dir));
+        // A daemon's flags may name another state directory than its config does.
+        let by_address = || {
+            let is_own = |ip: IpAddr| !ip.is_loopback() && is_local(ip);
+            let row = view.members().find(|row| is_own(row.addr.ip()))?;
+            Some((row.name.clone(), row.node?)).filter(|_| !instances::configs(dir).is_empty())
         };
+        let Some((name, node)) = stored.or_else(by_address) else { return Self::default() };
         Self {
             name: view.known_name(node).map_or(name, str::to_owned),
             node: Some(node).filter(NodeId::is_durable),
