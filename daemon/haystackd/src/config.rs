@@ -8,7 +8,7 @@ mod dns;
 mod environment;
 pub(crate) mod file;
 pub(crate) mod host;
-mod mandate;
+pub(crate) mod mandate;
 pub(crate) mod memory;
 mod names;
 mod places;

@@ -1,12 +1,15 @@
 //! The `bootstrap` key, and the file in which `haystackctl` keeps its default.
 
-use std::io::ErrorKind;
+use std::fs::File;
+use std::io::{self, ErrorKind, Write as _};
 use std::path::Path;
 
 use haystack_wire::message::maintenance::Mandate;
 
 /// Earlier releases would reject the key in the config itself, so it has a file of its own beside that.
 const FILE: &str = "bootstrap.conf";
+/// A file that only `haystackctl` writes.
+const MARK_OF_INIT: &str = "redis.names";
 const WORDS: [(&str, Mandate); 3] =
     [("auto", Mandate::Presumed), ("follow", Mandate::Follow), ("restore", Mandate::Restore)];
 
@@ -33,9 +36,32 @@ pub(super) fn default_in(dir: &Path) -> Option<&'static str> {
     ))
 }
 
+/// Records that the cluster of a host from `haystackctl init --redis` is founded.
+///
+/// # Errors
+/// If the daemon may not write in `dir`, as under systemd, which runs `haystackctl refresh` instead.
+pub(crate) fn withdraw(dir: &Path) -> io::Result<()> {
+    if !dir.join(MARK_OF_INIT).exists() || default_in(dir) == Some(word(Mandate::Follow)) {
+        return Ok(());
+    }
+    // A torn file means the same.
+    let mut file = File::create(dir.join(FILE))?;
+    file.write_all(b"# This host has been a member of a cluster.\nbootstrap = \"follow\"\n")?;
+    file.sync_all()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_member_withdraws_the_mandate_of_init_but_leaves_other_configs_alone() {
+        let dir = tempfile::tempdir().unwrap();
+        let after = || withdraw(dir.path()).map(|()| default_in(dir.path())).unwrap();
+        assert_eq!(after(), None);
+        std::fs::write(dir.path().join(MARK_OF_INIT), "").unwrap();
+        assert_eq!(after(), Some("follow"));
+    }
 
     #[test]
     fn only_a_missing_file_or_a_clear_word_lets_a_host_found_a_cluster() {

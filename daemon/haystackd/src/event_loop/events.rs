@@ -1,14 +1,19 @@
 //! Reports the node's events to the log, and to systemd or `haystackd dev`.
 
+use std::path::Path;
+use std::thread;
+
 use haystack_core::node::{Event, Node};
 use haystack_wire::ids::NodeId;
 use haystack_wire::message::actions::Action;
 use haystack_wire::message::admin::ClusterEvent;
 use haystack_wire::message::directory::Standing;
+use haystack_wire::message::maintenance::Mandate;
 use haystack_wire::message::membership::{Member, MemberState};
 use slog::{Logger, debug, info, o, warn};
 
 use super::{EventLoop, Parts, Phase};
+use crate::config::mandate;
 use crate::stopped;
 
 impl EventLoop {
@@ -43,7 +48,12 @@ impl EventLoop {
                 Event::Configured => self.follow_configuration(),
                 Event::AwaitingRepair => self.on_awaiting_repair(),
                 Event::HandingOver => info!(log, "stopping: transferring leadership"),
-                Event::Standing { standing, waits_for } => self.report_phase(standing, &waits_for),
+                Event::Standing { standing, waits_for } => {
+                    self.report_phase(standing, &waits_for);
+                    if standing == Standing::Member {
+                        self.withdraw_mandate();
+                    }
+                }
                 Event::Peer { node, addr, up } => {
                     debug!(log, "peer link changed"; "peer" => self.parts.node.name_of(node), "addr" => %addr, "up" => up);
                 }
@@ -81,6 +91,16 @@ impl EventLoop {
         }
         if let Some(redis) = &mut self.parts.redis {
             redis.update(self.now, &mut self.parts.node);
+        }
+    }
+
+    /// Keeps this host from founding a cluster again, unless that is local to it. A failure leaves this to `refresh`.
+    fn withdraw_mandate(&self) {
+        let Parts { source, config, .. } = &self.parts;
+        let may_found = config.mandate != Mandate::Follow && !config.advertise.ip().is_loopback();
+        if let Some(dir) = source.file.as_deref().and_then(Path::parent).filter(|_| may_found) {
+            let dir = dir.to_owned();
+            drop(thread::Builder::new().name("mandate".to_owned()).spawn(move || mandate::withdraw(&dir)));
         }
     }
 
