@@ -71,7 +71,10 @@ fn keeps_its_promise(seed: u64) -> bool {
     let hosts = scenario.shape.hosts;
     let mut sim = start(seed, scenario, Mutations::none()).unwrap();
     let min_replicas_for_writes = [1, 1, 3, 4][sim.world.dice.index(4)].min(sim.world.scenario.shape.degree);
-    submit_order(&mut sim, &Order::Set(Settings { min_replicas_for_writes, ..Settings::default() })).unwrap();
+    if min_replicas_for_writes > 1 {
+        submit_order(&mut sim, &Order::Set(Settings { min_replicas_for_writes, ..Settings::default() }))
+            .unwrap();
+    }
     let harmed = Vec::from_iter((0..sim.world.dice.below(3)).map(|_| harm(&mut sim)));
     sim.pass(20 * SECONDS).unwrap();
 
