@@ -19,21 +19,32 @@ use rustix::fs::{Mode, OFlags};
 const FILE_BYTES_MAX: u64 = 4 * SHARED_BYTES_MAX as u64;
 /// The daemon replaces its identity file when it learns of a new member.
 const IDENTITY_FILE: &str = "life";
+/// The lowest tag of a grant that names a cluster.
+const GRANT_FOUNDED: u8 = 2;
 
 /// The shared configuration in `dir`, if it has an intact one that this user may read.
 pub(crate) fn shared(dir: &Path) -> Option<SharedConfig> {
     SharedConfig::from_file(&read(&dir.join(SHARED_FILE))?).ok()
 }
 
-/// The name and the ID of the latest daemon that has run in `dir`. Every version of the identity file begins with 16 bytes
-/// of magic, the name, and a list of IDs.
+/// The name and the ID of the latest daemon that has run in `dir`.
 pub(crate) fn node(dir: &Path) -> Option<(String, NodeId)> {
+    identity(dir).map(|(name, node, _)| (name, node))
+}
+
+/// Whether a daemon in `dir` has founded or joined a cluster.
+pub(crate) fn has_joined(dir: &Path) -> bool {
+    identity(dir).is_some_and(|(.., grant)| grant >= GRANT_FOUNDED)
+}
+
+/// Every version of the identity file begins with 16 bytes of magic, the name, a list of IDs, and the tag of the grant.
+fn identity(dir: &Path) -> Option<(String, NodeId, u8)> {
     let bytes = read(&dir.join(IDENTITY_FILE))?;
     let mut reader = Reader::new(bytes.get(16..)?);
     let name = String::from_utf8(reader.bytes(NAME_LIMIT, "name").ok()?.to_vec()).ok()?;
     let count = reader.size(SUCCEEDS_LIMIT + 1, "IDs").ok()?;
-    let ids = reader.take(count * size_of::<NodeId>(), "IDs").ok()?;
-    Some((name, NodeId(*ids.last_chunk()?)))
+    let node = NodeId(*reader.take(count * size_of::<NodeId>(), "IDs").ok()?.last_chunk()?);
+    Some((name, node, reader.u8("grant").ok()?))
 }
 
 fn read(path: &Path) -> Option<Vec<u8>> {

@@ -1,5 +1,5 @@
 //! `refresh`: keeps a host's files current. systemd runs it every hour, and whenever a daemon has stored a change.
-//! `bundle` runs its last two steps on demand.
+//! `bundle` runs the steps that the bundle depends on.
 
 use std::fs;
 use std::path::Path;
@@ -17,7 +17,7 @@ use crate::commands::addresses::Names;
 use crate::commands::status;
 use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
-use crate::instances::{self, CONFIG_DIR, MEMBERS};
+use crate::instances::{self, CONFIG_DIR, Config, MEMBERS};
 use crate::{clock, state_dir};
 
 /// A daemon that does not answer this soon is starting or stopped, and the known members stay.
@@ -47,7 +47,7 @@ pub(crate) fn refresh(asked: &cli::Bundle, context: &Context) -> Result<Exit, Fa
     // systemd does not report changes that happen while this runs.
     for _ in 0..ROUNDS_MAX {
         let before = state_dir::stamp(&state_dirs);
-        let steps: [Step; 4] = [keys, certificate, members, existing_bundle];
+        let steps: [Step; 5] = [keys, founded, certificate, members, existing_bundle];
         let _lock = files::lock(dir)?;
         failures = steps.iter().filter_map(|step| step(dir, &mut written).err()).collect();
         if state_dir::stamp(&state_dirs) == before {
@@ -73,6 +73,7 @@ pub(crate) fn bundle(asked: &cli::Bundle, context: &Context) -> Result<Exit, Fai
     let dir = &asked.dir;
     installed_configs(dir)?;
     let _lock = files::lock(dir)?;
+    founded(dir, &mut Vec::new())?;
     members(dir, &mut Vec::new())?;
     let (bundle, notes) = Bundle::of_host(dir)?;
     notes.iter().for_each(|note| say(note));
@@ -124,7 +125,19 @@ fn certificate(dir: &Path, written: &mut Vec<&'static str>) -> Result<(), Failur
     update(dir, TLS, &renewed.to_pem(), written)
 }
 
-/// Notes the current members, and that the cluster is founded, if it answers.
+/// Notes that the cluster is founded. This asks no daemon, since one that is slow to answer would leave the mandate in place.
+fn founded(dir: &Path, written: &mut Vec<&'static str>) -> Result<(), Failure> {
+    let has_joined = instances::state_dirs(dir).iter().any(|state_dir| state_dir::has_joined(state_dir));
+    // A hand-made cluster in memory mode may be meant to bootstrap again whenever its state directories are emptied.
+    let is_lasting =
+        |config: &Config| !config.is_loopback() && (config.is_durable() || files::is_taken(dir, TLS_NAMES));
+    if has_joined && instances::configs(dir).first().is_some_and(is_lasting) {
+        update(dir, BOOTSTRAP, &mandate::follow(), written)?;
+    }
+    Ok(())
+}
+
+/// Notes the current members, if this host's cluster answers.
 fn members(dir: &Path, written: &mut Vec<&'static str>) -> Result<(), Failure> {
     let Some(config) = instances::configs(dir).into_iter().next() else { return Ok(()) };
     // Without state, the host has never been a member, and whatever answers on its ports is not its cluster.
@@ -134,10 +147,6 @@ fn members(dir: &Path, written: &mut Vec<&'static str>) -> Result<(), Failure> {
     let options = instances::of_host(Options { timeout: Some(STATUS_TIMEOUT), ..Options::default() }, dir);
     let view = Context::new(options).and_then(|context| status::ask_one(&context));
     let Some(view) = view.ok().filter(|view| view.base.standing == Standing::Member) else { return Ok(()) };
-    // A hand-made cluster in memory mode may be meant to bootstrap again whenever its state directories are emptied.
-    if !config.is_loopback() && (config.is_durable() || files::is_taken(dir, TLS_NAMES)) {
-        update(dir, BOOTSTRAP, &mandate::follow(), written)?;
-    }
     let configured = config.members();
     let names = Names::resolve(&configured);
     let located = view.members().filter(|row| !row.addr.ip().is_unspecified());
