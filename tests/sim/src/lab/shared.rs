@@ -141,7 +141,10 @@ pub(crate) fn secrets_that_change_through_faults(seed: u64, mutations: Mutations
     // The interrupted rotation can be resumed, and another follows.
     for _ in 0..4 {
         let change = rotate(&mut sim);
-        ensure!(configure(&mut sim, &change)?, Live, "a healed cluster refuses to rotate: {}", sim.world);
+        let before = newest(&sim.world).shared().version;
+        // A step that retires the key of the administrator's link may lose its reply, and its repetition is then outdated.
+        let is_done = configure(&mut sim, &change)? || newest(&sim.world).shared().version > before;
+        ensure!(is_done, Live, "a healed cluster refuses to rotate: {}", sim.world);
         watch(&mut sim, SECONDS)?;
     }
     let version = newest(&sim.world).shared().version;
