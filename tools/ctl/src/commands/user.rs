@@ -263,7 +263,7 @@ fn list(reading: &Reading, logins: &Logins, context: &Context) -> Result<Exit, F
             json!({
                 "name": user.name, "rights": user.rights.to_words(), "prefixes": prefixes,
                 "passwords": user.hashes.len(), "source": source(user), "ignores_file": is_ignored(user),
-                "connections": connections(user),
+                "connections": logins.is_complete().then(|| connections(user)),
             })
         };
         return output::json(&json!({ "users": users.iter().map(shape).collect::<Vec<Value>>() }))
@@ -289,7 +289,7 @@ fn list(reading: &Reading, logins: &Logins, context: &Context) -> Result<Exit, F
         ]
     };
     let columns = ["NAME", "RIGHTS", "KEYS", "PASSWORDS", "CONNECTIONS", "SOURCE"].map(Column::left);
-    if !logins.caveat().is_empty() {
+    if !logins.is_complete() {
         say(&format!("warning: these are the connections{}", logins.caveat()));
     }
     output::line(&output::table(&columns, users.iter().map(row))).map(|()| Exit::Done)

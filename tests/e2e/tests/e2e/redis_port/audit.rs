@@ -13,7 +13,7 @@ fn the_events_and_the_log_say_who_has_flushed_and_who_has_added_that_user() {
     let file = dir.path().join("password");
     fs::write(&file, "correct-horse").unwrap();
     fs::set_permissions(&file, std::os::unix::fs::PermissionsExt::from_mode(0o600)).unwrap();
-    let store = Store::start(&["--resp-password-file", file.to_str().unwrap()]);
+    let mut store = Store::start(&["--resp-password-file", file.to_str().unwrap()]);
     let cluster = &store.cluster;
     let token =
         |line: &[&str]| cluster.order(line).lines().find(|it| it.starts_with("hsr_")).unwrap().to_owned();
@@ -61,4 +61,10 @@ fn the_events_and_the_log_say_who_has_flushed_and_who_has_added_that_user() {
     for secret in [&*old, &new, "hunter2", "sha256"] {
         assert!(!logs().contains(secret) && !events.contains(secret), "{secret}");
     }
+
+    // A partial count must not pass for zero.
+    store.cluster.kill("n3");
+    store
+        .cluster
+        .poll_json(&["user", "list"], |list| list["users"][0].get("connections") == Some(&json!(null)));
 }

@@ -63,9 +63,14 @@ impl Logins {
         self.counts.get(&format!("{name} {hash}")).copied().unwrap_or(0)
     }
 
+    /// Whether every node has reported its connections.
+    pub(super) fn is_complete(&self) -> bool {
+        self.uncounted.is_empty()
+    }
+
     /// What the counts leave out, to end a sentence.
     pub(super) fn caveat(&self) -> String {
-        if self.uncounted.is_empty() {
+        if self.is_complete() {
             String::new()
         } else {
             format!(", not counting those to {}", self.uncounted.join(", "))
