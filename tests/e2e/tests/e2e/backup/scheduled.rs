@@ -15,11 +15,12 @@ use super::assert_fails;
 /// One small key of every type, in three databases.
 const SAMPLE: &str = include_str!("../../../../fuzz/seeds/lines/collections");
 /// Values other than those of `init`.
-const SETTINGS: [(&str, &str); 9] = [
+const SETTINGS: [(&str, &str); 10] = [
     ("repair_after", "90s"),
     ("max_concurrent_repairs", "3"),
     ("snapshot_rate", "10MiB"),
     ("pause_repairs", "yes"),
+    ("auto_split", "no"),
     ("partition_size", "3GiB"),
     ("read_lease", "300ms"),
     ("memory_limit", "99MiB"),
