@@ -71,10 +71,11 @@ pub(crate) fn found(asked: &Found, context: &Context) -> Result<Exit, Failure> {
     };
     // The time spent at the confirmation prompt does not count towards the timeout.
     let left = limit.left();
-    if asked.without_restore && !asked.yes {
+    if !asked.without_restore {
+        confirm(asked.yes, &addresses)?;
+    } else if !asked.yes {
         context::confirm("this lets clients use the empty cluster, after which a full restore is refused")?;
     }
-    confirm(asked.yes || asked.without_restore, &addresses)?;
     let mut said: Vec<Response> =
         vec![Response::Silent(silence(&Error::Unreachable(Wait::Connection))); addresses.len()];
     for (place, answer) in ask_each(context, &addresses, &AdminRequest::AbandonOldData, left) {

@@ -79,10 +79,7 @@ impl Bundle {
         }
         Self::new(
             stored.files.into_iter().chain(
-                stored
-                    .extra_files
-                    .into_iter()
-                    .filter(|(name, _): &(String, String)| EXTRA_FILES.contains(&name.as_str())),
+                stored.extra_files.into_iter().filter(|(name, _)| EXTRA_FILES.contains(&name.as_str())),
             ),
         )
     }
@@ -137,11 +134,8 @@ impl Bundle {
     }
 
     pub(super) fn to_text(&self) -> String {
-        let (extra_files, files) = self
-            .0
-            .clone()
-            .into_iter()
-            .partition(|(name, _): &(String, String)| EXTRA_FILES.contains(&name.as_str()));
+        let (extra_files, files) =
+            self.0.clone().into_iter().partition(|(name, _)| EXTRA_FILES.contains(&name.as_str()));
         let stored = Stored {
             about: ABOUT.to_owned(),
             version: VERSION,
