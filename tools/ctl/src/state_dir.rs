@@ -7,6 +7,8 @@ use std::fs::{self, File};
 use std::io::Read as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::thread;
+use std::time::Duration;
 
 use haystack_wire::codec::Reader;
 use haystack_wire::ids::NodeId;
@@ -19,6 +21,9 @@ use rustix::fs::{Mode, OFlags};
 const FILE_BYTES_MAX: u64 = 4 * SHARED_BYTES_MAX as u64;
 /// The daemon replaces its identity file when it learns of a new member.
 const IDENTITY_FILE: &str = "life";
+/// How often, and at what interval, to look whether a replacement has ended.
+const REPLACEMENT_CHECKS: usize = 500;
+const REPLACEMENT_PAUSE: Duration = Duration::from_millis(10);
 /// The lowest tag of a grant that names a cluster.
 const GRANT_FOUNDED: u8 = 2;
 
@@ -69,14 +74,39 @@ pub(crate) fn is_used(dir: &Path) -> bool {
 
 /// A value that differs once a daemon has replaced its shared configuration or its identity file.
 pub(crate) fn stamp(dirs: &[PathBuf]) -> impl PartialEq + use<> {
-    let paths = dirs.iter().flat_map(|dir| [SHARED_FILE, IDENTITY_FILE].map(|name| dir.join(name)));
     let of = |path| fs::symlink_metadata(path).ok().map(|it| (it.ino(), it.ctime(), it.ctime_nsec()));
-    paths.map(of).collect::<Vec<_>>()
+    watched(dirs).map(of).collect::<Vec<_>>()
+}
+
+/// Waits briefly while a daemon is replacing one of those files. It writes the new one under a temporary name first.
+#[expect(clippy::disallowed_methods, reason = "the wait is short, and the file may be left from a crash")]
+pub(crate) fn await_replacements(dirs: &[PathBuf]) {
+    let is_replacing = || watched(dirs).any(|path| path.with_extension("next").symlink_metadata().is_ok());
+    for _ in (0..REPLACEMENT_CHECKS).take_while(|_| is_replacing()) {
+        thread::sleep(REPLACEMENT_PAUSE);
+    }
+}
+
+fn watched(dirs: &[PathBuf]) -> impl Iterator<Item = PathBuf> {
+    dirs.iter().flat_map(|dir| [SHARED_FILE, IDENTITY_FILE].map(|name| dir.join(name)))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_replacement_that_has_begun_is_awaited() {
+        let dir = tempfile::tempdir().unwrap();
+        let dirs = [dir.path().to_owned()];
+        let path = dir.path().join(IDENTITY_FILE);
+        fs::write(path.with_extension("next"), "new").unwrap();
+        let before = stamp(&dirs);
+        let daemon = thread::spawn(move || fs::rename(path.with_extension("next"), path).unwrap());
+        await_replacements(&dirs);
+        assert!(stamp(&dirs) != before);
+        daemon.join().unwrap();
+    }
 
     #[test]
     fn only_a_regular_file_is_read() {

@@ -50,6 +50,7 @@ pub(crate) fn refresh(asked: &cli::Bundle, context: &Context) -> Result<Exit, Fa
         let steps: [Step; 5] = [keys, founded, certificate, members, existing_bundle];
         let _lock = files::lock(dir)?;
         failures = steps.iter().filter_map(|step| step(dir, &mut written).err()).collect();
+        state_dir::await_replacements(&state_dirs);
         if state_dir::stamp(&state_dirs) == before {
             break;
         }
