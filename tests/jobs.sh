@@ -33,7 +33,11 @@ finish() {
     tail --lines=+1 --follow --sleep-interval=0.1 --pid="${job_pids[$name]}" "$scratch/$name"
     wait "${job_pids[$name]}" || failed+=("$name")
   done
-  [ ${#failed[@]} -eq 0 ] || { echo "FAILED: ${failed[*]}" >&2 && return 1; }
+  [ ${#failed[@]} -gt 0 ] || return 0
+  # The output of a later job must not push the cause out of sight.
+  for name in "${failed[@]}"; do [ "$name" = "${*: -1}" ] || tail --lines=30 "$scratch/$name"; done
+  echo "FAILED: ${failed[*]}" >&2
+  return 1
 }
 
 # Prints a table of the jobs that have ended, in seconds.
