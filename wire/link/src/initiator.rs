@@ -325,9 +325,7 @@ impl Endpoint {
             // Both ends still hold the sequences, so the receivers recognize whatever is retransmitted.
             return Some((id, false));
         }
-        // Nothing was received in an unconfirmed session, not even an ACK. All its messages are therefore still queued
-        // from sequence 0, which is where the new session starts.
-        if !link.confirmed {
+        if link.is_unused() {
             link.session = session;
             return Some((id, true));
         }

@@ -247,13 +247,12 @@ impl Endpoint {
                 // Resume: the check above shows that this is still the session that the initiator matched with its own.
                 return Some(id);
             }
-            if !link.confirmed {
-                // As in `settle_as_initiator`: nothing was received or acknowledged, so the sequences still start at 0.
+            if link.is_unused() {
                 link.session = session;
                 return Some(id);
             }
             // The initiator starts again at sequence 0. The old session would acknowledge those messages and discard
-            // them as duplicates.
+            // them as duplicates, and the initiator would not recognize this end's retransmissions.
             self.end(now, id, DownReason::Replaced);
         }
         self.begin_session(now, half.from, party, session)

@@ -231,6 +231,11 @@ impl SendClass {
         }
     }
 
+    /// Whether any part of any message has been sent.
+    pub(super) const fn has_transmitted(&self) -> bool {
+        self.next > 0 || self.next_offset > 0
+    }
+
     /// Whether there is nothing to send or retransmit.
     pub(super) fn is_idle(&self) -> bool {
         self.next == self.end && self.resend.is_empty()

@@ -195,6 +195,13 @@ impl Link {
         self.send[self.classes()].iter().map(SendClass::unacked).sum()
     }
 
+    /// Whether the link may continue in a new session as it is. Nothing was received in an unconfirmed session, so its
+    /// sequences still start at 0. But the remote may have delivered a transmitted message in a session that it has since
+    /// ended, and would deliver it again (PL2).
+    pub(super) fn is_unused(&self) -> bool {
+        !self.confirmed && !self.send.iter().any(SendClass::has_transmitted)
+    }
+
     /// Bytes of messages that cannot be delivered yet.
     pub(super) const fn buffered(&self) -> usize {
         self.buffered

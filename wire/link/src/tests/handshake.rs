@@ -385,12 +385,12 @@ fn handshake_completes_only_from_the_validated_address() {
 }
 
 #[test]
-fn unconfirmed_session_restarts_without_events_or_message_loss() {
-    for answered in [false, true] {
+fn unconfirmed_session_restarts_silently_only_if_it_has_transmitted_nothing() {
+    for (answered, count) in [(false, 0), (true, 0), (false, 10), (true, 10)] {
         let mut sim = two(18, true);
         without_third_leg(&mut sim);
         for class in Class::ALL {
-            (0..10).for_each(|_| sim.send(0, 1, class, 500).unwrap());
+            (0..count).for_each(|_| sim.send(0, 1, class, 500).unwrap());
         }
         sim.run(15 * SECOND);
         assert_eq!(sim.stats(1).half_open, 0);
@@ -408,10 +408,12 @@ fn unconfirmed_session_restarts_without_events_or_message_loss() {
             sim.network.heal();
             sim.hosts[0].endpoint.unreachable(now, addr);
         }
-        sim.run_until(3 * SECOND, "all", |sim| sim.checker.deliveries == 40);
-        for host in &sim.hosts {
-            assert_eq!(host.events.len(), 1, "{:?}", host.events);
-        }
+        sim.run_until(3 * SECOND, "up", both_up);
+        sim.send(0, 1, Class::Broadcast, 500).unwrap();
+        sim.run(SECOND);
+        assert_eq!(sim.checker.deliveries, 1);
+        assert_eq!(sim.hosts[0].downs(DownReason::Replaced), usize::from(count > 0));
+        assert_eq!(sim.hosts[1].events.len(), 1, "{:?}", sim.hosts[1].events);
     }
 }
 

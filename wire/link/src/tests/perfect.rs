@@ -169,6 +169,13 @@ fn churn(seed: u64, sealed: bool) {
             let now = sim.now;
             sim.hosts[3].endpoint.close(now, link);
         }
+        // A daemon may also end a session that its client has not heard from yet.
+        if sim.rng.chance(0.1)
+            && let Some(link) = sim.link(b, 3)
+        {
+            let now = sim.now;
+            sim.hosts[b].endpoint.close(now, link);
+        }
     }
     sim.network.heal();
     sim.network.faults = Faults { delay: sim.network.faults.delay, ..ETHERNET };
@@ -204,9 +211,41 @@ fn messages_stay_in_their_session_across_restarts_and_closes_sealed() {
     (3000..3040).for_each(|seed| churn(seed, true));
 }
 
+/// The receiver delivers messages, and ends their session before the sender has heard from it. Either may dial again.
+#[test]
+fn pl2_holds_across_a_reconnection_after_an_unconfirmed_session() {
+    for (seed, dialer) in [(0, 0), (1, 0), (2, 1), (3, 1)] {
+        let mut sim = LinkSim::new(seed, seed % 2 == 0);
+        let setup = sim.peer();
+        sim.add(setup.clone());
+        sim.add(setup);
+        let addrs = [sim.hosts[0].addr, sim.hosts[1].addr];
+        sim.connect(0, 1);
+        sim.run_until(SECOND, "up here", |sim| sim.link(0, 1).is_some());
+        sim.network.cut(addrs[1], addrs[0]);
+        sim.hosts[0].endpoint.disconnect(addrs[1]);
+        for class in Class::ALL {
+            sim.send(0, 1, class, 100).unwrap();
+        }
+        sim.run_until(SECOND, "deliveries", |sim| sim.checker.deliveries == 4);
+        let link = sim.link(1, 0).unwrap();
+        let now = sim.now;
+        sim.hosts[1].endpoint.close(now, link);
+        sim.run(3 * SECOND);
+        sim.network.heal();
+        sim.connect(dialer, 1 - dialer);
+        let now = sim.now;
+        sim.hosts[dialer].endpoint.unreachable(now, addrs[1 - dialer]);
+        sim.run(5 * SECOND);
+        assert!(sim.is_established(0, 1) && sim.is_established(1, 0), "seed {seed}");
+        assert_eq!(sim.checker.deliveries, 4, "seed {seed}");
+        assert_eq!(sim.hosts[0].downs(DownReason::Replaced), 1, "seed {seed}");
+    }
+}
+
 /// Both processes dial alias addresses, so neither detects the simultaneous open.
 #[test]
-fn undetected_simultaneous_open_yields_one_session_and_loses_no_message() {
+fn undetected_simultaneous_open_yields_one_session_and_reports_any_loss() {
     for seed in 4000..4060 {
         let mut sim = LinkSim::new(seed, seed % 2 == 0);
         let setup = sim.peer();
@@ -226,11 +265,19 @@ fn undetected_simultaneous_open_yields_one_session_and_loses_no_message() {
             send_some(&mut sim, 1, 0);
         }
         sim.run_until(30 * SECOND, "up", |sim| sim.hosts.iter().all(|host| !host.links.is_empty()));
-        sim.run_until(120 * SECOND, "everything arrives", all_arrived);
-        for host in &sim.hosts {
-            let down = host.events.iter().any(|event| matches!(event, LinkEvent::Down { .. }));
-            assert!(host.links.len() == 1 && !down, "seed {seed}: {:?}", host.events);
+        sim.run(30 * SECOND);
+        for (from, to) in [(0, 1), (1, 0)] {
+            let host = &sim.hosts[from];
+            let reported =
+                |event: &LinkEvent| if let LinkEvent::Down { unacked, .. } = event { *unacked } else { 0 };
+            let missing = sim.checker.missing(host.end, sim.hosts[to].end) as u64;
+            assert!(missing <= host.events.iter().map(reported).sum(), "seed {seed}: {:?}", host.events);
+            assert!(sim.is_established(from, to), "seed {seed}");
         }
+        sim.checker.forget_missing();
+        send_some(&mut sim, 0, 1);
+        send_some(&mut sim, 1, 0);
+        sim.run_until(120 * SECOND, "a new batch arrives", all_arrived);
     }
 }
 
