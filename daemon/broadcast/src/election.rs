@@ -5,7 +5,8 @@
 //! `NodeId`. One round's answers tell the replica whether it is *quorum-connected* (a majority answered, counting
 //! itself) and whether it is *happy* (it has a working leader):
 //!
-//! - a leader is happy while it makes progress and the answers show that a majority has promised its ballot;
+//! - a leader is happy while the answers show that a majority has promised its ballot, and it either makes progress or
+//!   only waits for [slow disks](#slow-disks);
 //! - a follower is happy while the leader of its promised ballot answers and reports being happy.
 //!
 //! A replica takes over only if it is quorum-connected and neither it nor any responder was happy for two rounds. It
@@ -26,6 +27,11 @@
 //!   failed candidate. After two rounds the leader raises its own ballot instead of being deposed.
 //! - **A leader that is not happy for two rounds steps down** only if it knows a higher ballot or has lost its quorum.
 //!   A stalled leader keeps its role and reports being unhappy until another replica takes over.
+//!
+//! # Slow disks
+//! A leader serves reads without any disk, whereas a new one first needs a majority's promises on disk. So each answer
+//! says whether its sender's disk is slow. Unless a majority is prompt, no other replica could do better: the leader stays
+//! happy, and does not hand over. A replica whose own disk is slow lets the others campaign first.
 //!
 //! # Bootstrap
 //! Until the view has had a leader, each replica advertises its priority in requests and answers, as a ballot numbered
@@ -97,7 +103,7 @@ use haystack_wire::rng::Rng;
 use haystack_wire::time::{Duration, earliest};
 
 use lease::Lease;
-use peers::{Peers, SILENT_ROUNDS, Seq};
+use peers::{Peer, Peers, SILENT_ROUNDS, Seq};
 use reads::Reads;
 use rounds::RttCheck;
 pub use stats::Stats;
@@ -105,8 +111,9 @@ pub use stats::Stats;
 /// The number of rounds without a happy replica before a takeover. Also the number of unhappy rounds before a leader
 /// steps down.
 const PATIENCE: u8 = 2;
-/// The number of rounds that a replica waits at bootstrap if it knows of a replica with a higher priority.
-const BOOTSTRAP_PATIENCE: u8 = 4;
+/// The number of rounds that a replica waits if another should go first: one with a higher priority at bootstrap, or one
+/// with a faster disk.
+const DEFERRING_PATIENCE: u8 = 4;
 /// Round trips per period: enough for a request and two retransmissions.
 const ROUND_TRIPS: u32 = 4;
 /// Steps per period. Retransmissions are one step apart, and a period is lengthened in whole steps.
@@ -166,6 +173,8 @@ pub struct State {
     /// Whether the leader's proposals get decided. Also true while the leader is idle, or is adopting a log that any
     /// successor would have to adopt too. The broadcast layer aborts stalled adoptions. Ignored for followers.
     pub progressing: bool,
+    /// Whether the replica's disk keeps it waiting.
+    pub is_disk_slow: bool,
     /// Whether the replica is eligible to take over.
     pub may_lead: bool,
     /// Until when this replica must not campaign, because it has granted a lease or may have granted one before a
@@ -174,11 +183,11 @@ pub struct State {
 }
 
 /// The fields of a [`State`] that decide whether a replica is healthy.
-type Health = (Ballot, Option<Ballot>, bool, bool);
+type Health = (Ballot, Option<Ballot>, bool, bool, bool);
 
 impl State {
     const fn health(&self) -> Health {
-        (self.promised, self.leading, self.progressing, self.may_lead)
+        (self.promised, self.leading, self.progressing, self.is_disk_slow, self.may_lead)
     }
 
     /// The ballot in which this replica leads, unless it has since promised another.
@@ -496,6 +505,14 @@ impl Election {
     /// Whether `node` answered the last round. True for this replica itself.
     pub fn answers(&self, node: NodeId) -> bool {
         node == self.config.me || self.peers.get(node).is_some_and(|peer| peer.answered >= self.fresh)
+    }
+
+    /// Whether slow disks are known to keep `node` from being elected. Only `node` can tell whether it reaches the replicas
+    /// that this one does not, and it checks that before it takes over.
+    pub fn is_held_up_by_disks(&self, node: NodeId, state: &State) -> bool {
+        let is_slow = |peer: &Peer| peer.answered >= self.fresh && peer.is_disk_slow;
+        self.peers.get(node).is_some_and(is_slow)
+            || !self.peers.majority_if(!state.is_disk_slow, |peer| !is_slow(peer))
     }
 
     /// The longest wait from noticing a missing leader to a takeover: two periods plus the maximum jitter.

@@ -325,6 +325,11 @@ impl Group {
         self.replica.set_delays(rtt, backlog);
     }
 
+    /// Whether slow disks would keep `node` from being elected.
+    pub(crate) fn is_held_up_by_disks(&self, now: Instant, node: NodeId) -> bool {
+        self.replica.is_held_up_by_disks(now, node)
+    }
+
     /// The shortest round trip to the nearest majority.
     pub(crate) const fn min_rtt(&self) -> Duration {
         self.requests.min_rtt()

@@ -63,6 +63,9 @@ impl LeaderCheck {
 /// The feature level from which every daemon accepts a [`ReadVote`], and the lease can be a cluster setting.
 pub const LEVEL_READS: u32 = 6;
 
+/// The feature level from which a heartbeat reply may report a slow disk.
+pub const LEVEL_SLOW_DISKS: u32 = 7;
+
 /// The most replicas of which one voter and the leader are a majority.
 pub const VOTE_REPLICAS_MAX: usize = 3;
 
@@ -142,6 +145,8 @@ pub struct HeartbeatAck {
     pub happy: bool,
     /// Whether the responder grants the requested lease, counted from when this reply was sent.
     pub grants_lease: bool,
+    /// Whether the responder's disk keeps it waiting. Only from [`LEVEL_SLOW_DISKS`].
+    pub is_disk_slow: bool,
 }
 
 record!(GroupHeartbeat { group: Plain, view: Plain, body: Plain });
@@ -165,7 +170,7 @@ mod lead {
     pub(super) const SAME_LEADER: u8 = 0b0010_0000;
     /// In a reply: the lease is granted.
     pub(super) const GRANTS_LEASE: u8 = 0b0100_0000;
-    pub(super) const FLAGS: u8 = QUORUM_CONNECTED | HAPPY | SAME_ROUND | SAME_LEADER | GRANTS_LEASE;
+    pub(super) const SLOW_DISK: u8 = 0b1000_0000;
 }
 
 impl HeartbeatAck {
@@ -177,6 +182,7 @@ impl HeartbeatAck {
             | flag(self.accepted_round == self.promised, lead::SAME_ROUND)
             | flag(self.leader == self.promised, lead::SAME_LEADER)
             | flag(self.grants_lease, lead::GRANTS_LEASE)
+            | flag(self.is_disk_slow, lead::SLOW_DISK)
     }
 
     fn decode_after(lead: u8, reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
@@ -195,6 +201,7 @@ impl HeartbeatAck {
             quorum_connected: lead & lead::QUORUM_CONNECTED != 0,
             happy: lead & lead::HAPPY != 0,
             grants_lease: lead & lead::GRANTS_LEASE != 0,
+            is_disk_slow: lead & lead::SLOW_DISK != 0,
         })
     }
 }
@@ -278,9 +285,7 @@ impl Decode for HeartbeatBody {
             (lead::ASK, flags) if flags & !lead::LEASE == 0 => {
                 Heartbeat::decode_after(lead, reader).map(Self::Ask)
             }
-            (lead::ANSWER, flags) if flags & !lead::FLAGS == 0 => {
-                HeartbeatAck::decode_after(lead, reader).map(Self::Answer)
-            }
+            (lead::ANSWER, _) => HeartbeatAck::decode_after(lead, reader).map(Self::Answer),
             (lead::HAND_OVER, 0) => Ok(Self::HandOver { ballot: Ballot::decode(reader)? }),
             (lead::HAND_OVER, lead::RELEASE_LEASE) => {
                 Ok(Self::ReleaseLease { ballot: Ballot::decode(reader)? })

@@ -32,6 +32,8 @@ pub(super) struct Peer {
     pub(super) leader: Ballot,
     /// Whether the peer reported being happy.
     pub(super) happy: bool,
+    /// Whether the peer reported that its disk keeps it waiting.
+    pub(super) is_disk_slow: bool,
     /// The start of the peer's latest lease in this ballot: when its request was first sent.
     pub(super) lease_start: Option<Instant>,
     /// The peer's accepted round, log length and decided index.
@@ -51,6 +53,7 @@ impl Peer {
             promised: none,
             leader: none,
             happy: false,
+            is_disk_slow: false,
             lease_start: None,
             position: (none, LogIndex::ZERO, LogIndex::ZERO),
         }
@@ -88,6 +91,7 @@ impl Peer {
         }
         let same_promise = seq == self.answered && ack.promised == self.promised;
         self.happy = ack.happy || same_promise && self.happy;
+        self.is_disk_slow = ack.is_disk_slow;
         self.answered = seq;
         self.silent = 0;
         self.promised = ack.promised;
@@ -142,6 +146,11 @@ impl Peers {
 
     /// Whether this replica and the peers that satisfy `test` form a majority.
     pub(super) fn majority(&self, test: impl Fn(&Peer) -> bool) -> bool {
-        self.count(test) >= self.majority
+        self.majority_if(true, test)
+    }
+
+    /// Like [`Self::majority`], but this replica counts only with `includes_me`.
+    pub(super) fn majority_if(&self, includes_me: bool, test: impl Fn(&Peer) -> bool) -> bool {
+        self.count(test) - usize::from(!includes_me) >= self.majority
     }
 }

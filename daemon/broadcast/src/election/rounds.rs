@@ -1,5 +1,6 @@
 //! Sends heartbeat requests, answers them and evaluates each round.
 
+use haystack_instrument::mutation::mutated;
 use haystack_wire::Instant;
 use haystack_wire::ids::{Ballot, NodeId};
 use haystack_wire::message::election::{Heartbeat, HeartbeatAck, HeartbeatBody};
@@ -7,7 +8,7 @@ use haystack_wire::time::Duration;
 
 use super::peers::{Peer, SILENT_ROUNDS, Seq};
 use super::{
-    BOOTSTRAP_PATIENCE, Election, HURRY_ROUNDS, N_LIMIT, NONCE_BITS, NONCE_MASK, Observed, Output, PATIENCE,
+    DEFERRING_PATIENCE, Election, HURRY_ROUNDS, N_LIMIT, NONCE_BITS, NONCE_MASK, Observed, Output, PATIENCE,
     PERIOD_LIMIT, QUARTERS, QUICK_ROUNDS, ROUND_TRIPS, RTT_CHECK_INTERVAL, State, URGENT, WORRIED,
 };
 
@@ -100,12 +101,19 @@ impl Election {
         if let Some(ballot) = state.leads() {
             // Being reachable is not enough: a peer with another promise accepts nothing from this leader.
             let holds = self.peers.majority(|peer| counts(peer) && peer.promised == ballot);
-            return holds && state.progressing;
+            return holds && (state.progressing || !self.has_prompt_majority(&counts, state));
         }
         let leader = state.promised;
         // Only the leader's own report counts. Followers could otherwise keep each other happy after it has died.
         let works = |peer: &Peer| counts(peer) && peer.happy && peer.promised == leader;
         leader.n > 0 && self.peers.get(leader.node).is_some_and(works)
+    }
+
+    /// Whether the replicas whose disks are not slow form a majority, considering only peers that satisfy `counts`. Both a
+    /// decision and an election need one.
+    fn has_prompt_majority(&self, counts: impl Fn(&Peer) -> bool, state: &State) -> bool {
+        self.peers.majority_if(!state.is_disk_slow, |peer| counts(peer) && !peer.is_disk_slow)
+            || mutated!(self.config, SlowDisksDepose)
     }
 
     /// Whether a happy peer that knows the highest ballot has answered request `since` or a later one.
@@ -153,6 +161,7 @@ impl Election {
             quorum_connected: self.peers.majority(counts),
             happy: self.happy_by(counts, state),
             grants_lease,
+            is_disk_slow: state.is_disk_slow,
         };
         self.stats.answers += 1;
         // The grant precedes the answer, so the lease binds this replica before the leader can count on it.
@@ -249,7 +258,14 @@ impl Election {
         let is_leader =
             ballot.n > 0 && from == ballot.node && ballot == state.promised && ballot == self.highest;
         // A successor without a majority would depose a working leader, and then fail to replace it.
-        if !is_leader || !state.may_lead || !self.peers.majority(|peer| peer.answered >= self.fresh) {
+        let answers = |peer: &Peer| peer.answered >= self.fresh;
+        // A leader that leaves because of its disk cannot be a part of that majority.
+        let can_win = if self.peers.get(from).is_some_and(|leader| leader.is_disk_slow) {
+            self.has_prompt_majority(answers, state)
+        } else {
+            self.peers.majority(answers)
+        };
+        if !is_leader || !state.may_lead || !can_win {
             self.stats.drop_hand_over += 1;
             return;
         }
@@ -276,7 +292,7 @@ impl Election {
     pub(super) fn may_take_over(&self, state: &State) -> bool {
         // The preferred replica gets the first try, so that leaders start where the placement wants them.
         let hopeful = self.highest.n == 0 && self.highest.node != self.config.me;
-        let patience = if hopeful { BOOTSTRAP_PATIENCE } else { PATIENCE };
+        let patience = if hopeful || state.is_disk_slow { DEFERRING_PATIENCE } else { PATIENCE };
         let another = state.leads() != Some(self.highest);
         // A replica without a majority could not win, and its higher ballot would only disrupt the others.
         state.may_lead && another && self.quorum_connected && self.leaderless >= patience
@@ -358,7 +374,9 @@ impl Election {
         let Some(ballot) = state.leads() else { return };
         let stranding = |peer: &Peer| peer.answered >= self.round && peer.promised > ballot;
         // A leader that released its leases for a transfer that then failed needs a new ballot to obtain leases again.
-        let kept = self.has_released(ballot);
+        // That must wait for prompt disks, since reads stop until the ballot is promised.
+        let kept =
+            self.has_released(ballot) && self.has_prompt_majority(|peer| peer.answered >= self.round, state);
         let strands = happy && state.may_lead && (kept || self.peers.iter().any(stranding));
         self.stranded = if strands { self.stranded.saturating_add(1) } else { 0 };
         if self.stranded >= PATIENCE {

@@ -23,7 +23,7 @@ pub struct Vote {
     pub len: LogIndex,
 }
 
-/// How full disks restrict a group's elections. If promises cannot be written to disk, an election would depose a
+/// How full or slow disks restrict a group's elections. If promises cannot be written to disk, an election would depose a
 /// leader that still serves reads, without electing a successor.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Shortage {
@@ -31,6 +31,8 @@ pub struct Shortage {
     pub is_blocked: bool,
     /// No majority has space for entries, so a leader that decides nothing is not at fault.
     pub lacks_quorum: bool,
+    /// This replica's disk keeps it waiting.
+    pub is_slow: bool,
 }
 
 #[derive(Debug, Default)]
@@ -85,14 +87,14 @@ impl Broadcast {
         }
     }
 
-    /// Sets how full disks restrict this replica.
+    /// Sets how the disks restrict this replica.
     pub const fn set_shortage(&mut self, shortage: Shortage) {
         if let Some(durability) = &mut self.durability {
             durability.shortage = shortage;
         }
     }
 
-    /// How full disks restrict this replica.
+    /// How the disks restrict this replica.
     pub fn shortage(&self) -> Shortage {
         self.durability.as_ref().map(|durability| durability.shortage).unwrap_or_default()
     }

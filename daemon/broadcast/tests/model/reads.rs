@@ -180,6 +180,7 @@ fn state(core: &Broadcast) -> State {
         decided: core.decided(),
         leading: matches!(core.role(), Role::Leader { .. }).then_some(core.promised()),
         progressing: true,
+        is_disk_slow: false,
         may_lead: false,
         leased_until: None,
     }

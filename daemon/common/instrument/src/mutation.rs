@@ -118,6 +118,8 @@ mutations! {
         PeersNotCompared,
         /// A node takes roles again as soon as its symptom has ended.
         ProbationSkipped,
+        /// A leader is deposed for slow disks, although any successor would have to wait for them too.
+        SlowDisksDepose,
     }
     /// Mutations of leases.
     LEASES {

@@ -177,6 +177,7 @@ impl Replica {
             decided: self.broadcast.decided(),
             leading,
             progressing: self.broadcast.progressing(now),
+            is_disk_slow: self.broadcast.shortage().is_slow,
             may_lead: self.may_lead
                 && self.applying != Applying::Paused
                 && self.broadcast.can_lead()
@@ -315,6 +316,10 @@ impl Replica {
 
     pub(super) fn responds(&self, node: NodeId) -> bool {
         self.election().is_some_and(|election| election.answers(node))
+    }
+
+    pub(super) fn is_held_up_by_disks(&self, now: Instant, node: NodeId) -> bool {
+        self.election().is_some_and(|election| election.is_held_up_by_disks(node, &self.state(now)))
     }
 
     pub(super) const fn last_heard(&self) -> Instant {

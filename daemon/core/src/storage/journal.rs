@@ -44,6 +44,8 @@ use priority::Priority;
 use recorder::{Effects, LoggedVote, Recorder};
 use space::Space;
 
+/// Disk work that holds up writes for this long counts as slow. Ticks notice that before a leader's progress times out.
+const SLOW: Duration = Duration::from_millis(100);
 /// Disk work that holds up writes for this long makes the node hand over its leaderships.
 const STALL: Duration = Duration::from_secs(2);
 /// If disk work holds up writes for this long, the process exits so that the cluster can start a repair.
@@ -460,6 +462,11 @@ impl Journal {
         self.space.is_blocked()
     }
 
+    /// Whether the current disk work has kept writes waiting, as of the latest tick.
+    pub(crate) fn is_slow(&self) -> bool {
+        self.longest_wait() >= SLOW
+    }
+
     pub(crate) fn state(&self) -> DiskState {
         match self.space.state() {
             _ if self.longest_wait() >= STALL && !self.is_blocked() => DiskState::Stalled,
@@ -695,7 +702,7 @@ impl Journal {
                 warn!(self.log, "the log is full until a replica has caught up; handing over leadership")
             }
             DiskState::Stalled => {
-                warn!(self.log, "writing to the state directory has stalled; handing over leadership. Check its disk";
+                warn!(self.log, "writing to the state directory has stalled; handing over leadership if other disks work. Check its disk";
                     "checkpoints_failing" => self.checkpointer.is_failing())
             }
         }

@@ -184,11 +184,11 @@ fn broadcast() -> BoxedStrategy<BroadcastMessage> {
 
 /// Heartbeat replies whose three ballots are often equal.
 fn heartbeat_ack() -> impl Strategy<Value = HeartbeatAck> {
-    (any::<u64>(), [ballot(), ballot(), ballot()], any::<[bool; 5]>(), index(), index()).prop_map(
+    (any::<u64>(), [ballot(), ballot(), ballot()], any::<[bool; 6]>(), index(), index()).prop_map(
         |(
             nonce,
             [promised, round, leader],
-            [same_round, same_leader, quorum_connected, happy, grants_lease],
+            [same_round, same_leader, quorum_connected, happy, grants_lease, is_disk_slow],
             len,
             decided,
         )| {
@@ -202,6 +202,7 @@ fn heartbeat_ack() -> impl Strategy<Value = HeartbeatAck> {
                 quorum_connected,
                 happy,
                 grants_lease,
+                is_disk_slow,
             }
         },
     )

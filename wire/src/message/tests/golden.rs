@@ -192,6 +192,7 @@ fn heartbeats() -> Vec<(GroupHeartbeat, &'static str)> {
         quorum_connected: true,
         happy: true,
         grants_lease: false,
+        is_disk_slow: false,
     };
     let of = |body| GroupHeartbeat { group: GROUP, view: VIEW, body };
     let ask = Heartbeat { nonce: NONCE, ballot: BALLOT, len: LogIndex(100), decided: LogIndex(99), lease: 0 };
@@ -206,6 +207,10 @@ fn heartbeats() -> Vec<(GroupHeartbeat, &'static str)> {
             "05 02 7e 0102030405060708 412c 07 aa*16 4064 4063",
         ),
         (of(HeartbeatBody::ReleaseLease { ballot: BALLOT }), "05 02 07 412c 07 aa*16"),
+        (
+            of(HeartbeatBody::Answer(HeartbeatAck { is_disk_slow: true, ..ack })),
+            "05 02 be 0102030405060708 412c 07 aa*16 4064 4063",
+        ),
         (of(HeartbeatBody::Answer(ack)), "05 02 3e 0102030405060708 412c 07 aa*16 4064 4063"),
         (
             of(HeartbeatBody::Answer(HeartbeatAck { accepted_round: OLD, happy: false, ..ack })),

@@ -37,6 +37,7 @@ impl Bench {
             decided: LogIndex(5),
             leading: None,
             progressing: true,
+            is_disk_slow: false,
             may_lead: true,
             leased_until: None,
         };
@@ -122,5 +123,6 @@ pub(super) fn ack(nonce: u64, promised: Ballot, happy: bool) -> HeartbeatAck {
         quorum_connected: true,
         happy,
         grants_lease: false,
+        is_disk_slow: false,
     }
 }

@@ -169,6 +169,7 @@ impl Harness for ElectionSim {
                 decided: LogIndex::ZERO,
                 leading: None,
                 progressing: false,
+                is_disk_slow: false,
                 may_lead: true,
                 leased_until: None,
             };

@@ -126,6 +126,7 @@ fn quiescent_leader_keeps_read_retry_timer_if_only_a_minority_responded() {
         quorum_connected: true,
         happy: true,
         grants_lease: false,
+        is_disk_slow: false,
     };
     bench.handle(1, HeartbeatBody::Answer(ack));
     assert!(bench.election.poll_timeout().unwrap() <= bench.now + ms(100));

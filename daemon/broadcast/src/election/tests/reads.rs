@@ -157,6 +157,7 @@ fn answer(sim: &mut ElectionSim, leader: usize, from: usize, nonce: u64, promise
         quorum_connected: true,
         happy: true,
         grants_lease: false,
+        is_disk_slow: false,
     };
     let now = sim.now;
     sim.nodes[leader].election.handle(now, node(from), HeartbeatBody::Answer(ack), &state);

@@ -18,6 +18,7 @@ fn answer(magnitude: u32) -> GroupHeartbeat {
         quorum_connected: true,
         happy: true,
         grants_lease: true,
+        is_disk_slow: false,
     };
     let group = GroupId(1024);
     let view = ViewId(u32::MAX);

@@ -10,7 +10,7 @@ use haystack_wire::message::broadcast::BroadcastMessage;
 use haystack_wire::message::client::{Refusal, Request, RequestBody};
 use haystack_wire::message::data::{Kind, Query};
 use haystack_wire::message::directory::{NodeState, PartitionMap};
-use haystack_wire::message::election::LEASE_MAX;
+use haystack_wire::message::election::{LEASE_MAX, LEVEL_SLOW_DISKS};
 use haystack_wire::message::maintenance::DiskState;
 use haystack_wire::message::view::ViewMessage;
 use haystack_wire::storage::{Retired, Tombstone};
@@ -229,10 +229,11 @@ impl Worker {
         let Some(journal) = &self.journal else { return };
         let own = journal.state();
         let is_blocked = journal.is_blocked();
+        let is_slow = journal.is_slow() && self.mode.level >= LEVEL_SLOW_DISKS;
         let disk = |node| if node == self.me { Some(&own) } else { self.durability.impaired.get(&node) };
         for group in self.groups.values_mut() {
             let lacks_quorum = meets_every_majority(group, |node| disk(node) == Some(&DiskState::Full));
-            group.broadcast_mut().set_shortage(Shortage { is_blocked, lacks_quorum });
+            group.broadcast_mut().set_shortage(Shortage { is_blocked, lacks_quorum, is_slow });
         }
     }
 

@@ -41,7 +41,9 @@ impl Worker {
                 !self.fitness_of(*node).is_avoided()
                     && (log.accepted_by(*node) >= Some(log.decided()) || group.is_caught_up(now, *node))
             };
-            let candidates = self.successors(group).filter(|node| must_leave || is_better(node));
+            let candidates = self
+                .successors(group)
+                .filter(|node| (must_leave || is_better(node)) && !group.is_held_up_by_disks(now, *node));
             if let Some(to) = candidates.min_by_key(|node| (self.fitness_of(*node), led.get(node).copied())) {
                 *led.entry(to).or_default() += usize::from(group.id() != GroupId::DIRECTORY);
                 moves.push((group.id(), to));
@@ -66,7 +68,7 @@ impl Worker {
 
     /// A new leader needs promises from a majority, and a nearly full disk may have no room to log one.
     fn may_fail_election(&self, group: &Group) -> bool {
-        let Shortage { is_blocked, lacks_quorum } = group.broadcast().shortage();
+        let Shortage { is_blocked, lacks_quorum, .. } = group.broadcast().shortage();
         lacks_quorum || (is_blocked || self.disk_of(self.me) == DiskState::Low) && self.is_short(group)
     }
 }
