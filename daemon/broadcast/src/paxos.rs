@@ -134,6 +134,8 @@ pub struct Broadcast {
     progress_at: Instant,
     /// Queueing delay on the links for this group's next message.
     backlog: Duration,
+    /// See [`Self::set_link_stall`].
+    do_links_deliver: bool,
     /// When a full link to a voter last became writable.
     crowded_at: Option<Instant>,
     /// The number of consecutive stalled adoptions, up to a cap. Each stall doubles the next adoption's timeout, since
@@ -184,6 +186,7 @@ impl Broadcast {
             clock: now,
             progress_at: now,
             backlog: Duration::ZERO,
+            do_links_deliver: true,
             crowded_at: None,
             stalled: 0,
             counters: Box::default(),
@@ -276,8 +279,9 @@ impl Broadcast {
             Part::Leader(leader) => {
                 self.decided >= leader.flushed
                     || waited() < self.limits.stall
-                    || waited() < self.limits.stall + self.time_of_flight(leader).max(self.backlog)
-                    || waited() < CROWDED_MAX && self.is_crowded(now)
+                    || self.do_links_deliver
+                        && (waited() < self.limits.stall + self.time_of_flight(leader).max(self.backlog)
+                            || waited() < CROWDED_MAX && self.is_crowded(now))
                     || self.is_copied(now, leader)
                     || self.shortage().lacks_quorum
             }
@@ -294,6 +298,12 @@ impl Broadcast {
     /// since a new leader would face the same delay.
     pub fn set_backlog(&mut self, backlog: Duration) {
         self.backlog = backlog.min(BACKLOG_MAX);
+    }
+
+    /// Sets for how long the links to a majority have delivered no part of any entry. Long entries and full links extend the
+    /// progress timeout only while they advance, since another leader's links may work.
+    pub fn set_link_stall(&mut self, stall: Duration) {
+        self.do_links_deliver = stall < self.limits.stall;
     }
 
     /// The entry at `index`, if the log still holds it. Everything in `applied..decided` is there.

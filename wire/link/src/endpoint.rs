@@ -197,6 +197,16 @@ impl Endpoint {
             .is_some_and(|path| path.agreed.features.has(feature))
     }
 
+    /// For how long the oldest data of [`Class::Broadcast`] has failed to arrive while the peer was heard. The time of a few
+    /// retransmissions does not count.
+    pub fn broadcast_stall(&self, link: LinkId) -> Duration {
+        let stall = self.link(link).and_then(|link| {
+            let stalled = link.last_heard.saturating_since(link.broadcast_stall.since()?);
+            Some(stalled.saturating_sub(4 * link.path.as_deref()?.rtt.smoothed()))
+        });
+        stall.unwrap_or_default()
+    }
+
     /// Estimated time to deliver a class's queue at one congestion window per RTT. Zero without an association.
     pub fn backlog(&self, link: LinkId, class: Class) -> Duration {
         let Some(path) = self.link(link).and_then(|link| link.path.as_deref()) else { return Duration::ZERO };

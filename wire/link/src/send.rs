@@ -9,6 +9,7 @@ use bytes::Bytes;
 use haystack_base::cache::{prefetch_bytes, prefetch_front};
 use haystack_base::codec::Encode;
 use haystack_base::queue::Queue as _;
+use haystack_base::time::Instant;
 
 use super::body::Body;
 use super::config::{ClassLimits, Credit};
@@ -61,6 +62,27 @@ struct Message {
     crc: Option<u32>,
     is_fragmented: bool,
     acked: bool,
+}
+
+/// Notices a class whose oldest data does not arrive, while other packets do.
+#[derive(Debug, Default)]
+pub(super) struct Stall {
+    /// The class's frontier, and when it was first seen there.
+    seen: Option<((u64, u64), Instant)>,
+}
+
+impl Stall {
+    /// Call this after each packet from the remote.
+    pub(super) fn review(&mut self, now: Instant, class: &SendClass) {
+        let frontier = class.frontier();
+        if self.seen.map(|(known, _)| known) != frontier {
+            self.seen = frontier.map(|frontier| (frontier, now));
+        }
+    }
+
+    pub(super) fn since(&self) -> Option<Instant> {
+        self.seen.map(|(_, since)| since)
+    }
 }
 
 /// The sending half of a class.
@@ -472,6 +494,12 @@ impl SendClass {
             return;
         }
         self.resend.push_back(*run);
+    }
+
+    /// How far the messages have arrived without a gap: a sequence, and an offset in that message. `None` if all have.
+    fn frontier(&self) -> Option<(u64, u64)> {
+        let start = self.pieces.get(&self.base).and_then(|pieces| pieces.first()).filter(|it| it.start == 0);
+        (!self.queue.is_empty()).then(|| (self.base, start.map_or(0, |range| range.end)))
     }
 
     /// Bytes of messages that were not wholly acknowledged.

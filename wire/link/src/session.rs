@@ -16,7 +16,7 @@ use super::inbox::{RecvClass, Taken, Violation};
 use super::path::Path;
 use super::recv::Stale;
 use super::rtt::ACK_HOLD;
-use super::send::{Run, SendClass};
+use super::send::{Run, SendClass, Stall};
 use super::stats::LinkStats;
 use super::{DownReason, LinkEvent, LinkId};
 use crate::arena::Arena;
@@ -80,6 +80,8 @@ pub(super) struct Link {
     pub(super) confirmed: bool,
     pub(super) send: [SendClass; Class::COUNT],
     pub(super) recv: [RecvClass; Class::COUNT],
+    /// Watches the class of log entries on a link between peers.
+    pub(super) broadcast_stall: Stall,
     /// The sum of [`RecvClass::buffered`] over all classes.
     buffered: usize,
     pub(super) datagrams: VecDeque<Bytes>,
@@ -141,6 +143,7 @@ impl Link {
             confirmed: false,
             send: Class::ALL.map(|class| SendClass::new(class, limits.classes[class.index()])),
             recv: Class::ALL.map(|class| RecvClass::new(class, limits.classes[class.index()])),
+            broadcast_stall: Stall::default(),
             buffered: 0,
             datagrams: VecDeque::new(),
             pads_first: false,
@@ -341,6 +344,9 @@ impl Link {
             }
             let hold = if opened.immediate_ack { Duration::ZERO } else { hold };
             path.received.elicit(now, hold, opened.frames.len());
+        }
+        if !self.of_client {
+            self.broadcast_stall.review(now, &self.send[Class::Broadcast.index()]);
         }
         self.touch(now);
         Ok(heard)

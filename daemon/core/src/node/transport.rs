@@ -548,14 +548,15 @@ impl Transport {
         self.link_to(node).map(|link| self.endpoint.capacity(link, Class::Bulk))
     }
 
-    /// The smoothed round trip, the shortest round trip and the queueing delay to the slowest voter of the fastest
-    /// majority that includes this node.
-    pub(super) fn majority_delays(&self, voters: &[NodeId]) -> [Duration; 3] {
+    /// The smoothed round trip, the shortest round trip, the queueing delay and the stall of entries to the slowest
+    /// voter of the fastest majority that includes this node.
+    pub(super) fn majority_delays(&self, voters: &[NodeId]) -> [Duration; 4] {
         let links = voters.iter().filter(|node| **node != self.me).filter_map(|node| self.link_to(*node));
-        let mut delays: Vec<[Duration; 3]> = links
+        let mut delays: Vec<[Duration; 4]> = links
             .filter_map(|link| {
                 let remote = self.endpoint.remote(link)?;
-                Some([remote.srtt, remote.min_rtt, self.endpoint.backlog(link, Class::Broadcast)])
+                let backlog = self.endpoint.backlog(link, Class::Broadcast);
+                Some([remote.srtt, remote.min_rtt, backlog, self.endpoint.broadcast_stall(link)])
             })
             .collect();
         // A majority of n is this node and n / 2 others.

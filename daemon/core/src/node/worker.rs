@@ -405,12 +405,12 @@ impl Worker {
         }
     }
 
-    /// Fires one group timer, or returns false if none is due. `delays` gives the round-trip times and the queueing delay to
-    /// a majority of the voters.
+    /// Fires one group timer, or returns false if none is due. `delays` gives the round-trip times, the queueing delay and
+    /// the stall of entries to a majority of the voters.
     pub(super) fn handle_group_timeout(
         &mut self,
         now: Instant,
-        delays: impl Fn(&[NodeId]) -> [Duration; 3],
+        delays: impl Fn(&[NodeId]) -> [Duration; 4],
     ) -> bool {
         if self.reclaimer.poll_timeout().is_some_and(|at| at <= now) {
             self.dirty.extend(self.reclaimer.step(now, &mut self.groups));
@@ -425,8 +425,9 @@ impl Worker {
         }
         let Some(id) = self.timers.pop_due(now) else { return false };
         if let Some(group) = self.groups.get_mut(&id) {
-            let [rtt, min_rtt, backlog] = delays(group.replicas());
+            let [rtt, min_rtt, backlog, stall] = delays(group.replicas());
             group.set_delays(rtt, min_rtt, backlog);
+            group.broadcast_mut().set_link_stall(stall);
             group.handle_timeout(now, &mut self.outputs);
             self.dirty.insert(id);
         }

@@ -58,6 +58,20 @@ fn link_backlog_extends_progress_timeout() {
 }
 
 #[test]
+fn nothing_extends_progress_timeout_while_links_deliver_no_entries() {
+    let mut solo = Solo::leader(3, 1, Limits::default());
+    let stall = Limits::default().stall;
+    solo.core.propose(big(1 << 20)).unwrap();
+    solo.say();
+    solo.core.set_backlog(Duration::MAX);
+    solo.wait(stall);
+    solo.core.dropped(solo.now, id(1));
+    assert!(solo.core.progressing(solo.now));
+    solo.core.set_link_stall(stall);
+    assert!(!solo.core.progressing(solo.now));
+}
+
+#[test]
 fn full_links_extend_progress_timeout() {
     let mut solo = Solo::leader(3, 1, Limits::default());
     let stall = Limits::default().stall;
