@@ -175,7 +175,11 @@ impl Answered<'_> {
             (Phase::Executing, Outcome::NeverApplies) => coordinator.on_fenced(),
             (Phase::Executing, Outcome::SessionExpired) => match self.end_session() {
                 // The cached decision is gone with the session, so nothing can tell what an unanswered attempt did.
-                Some((ticket, true)) => Step::Fail(Error::SessionExpired { ticket, maybe_applied: true }),
+                Some((ticket, true)) if ticket.session.group == group => {
+                    Step::Fail(Error::SessionExpired { ticket, maybe_applied: true })
+                }
+                // As for a plain write after a split.
+                Some((ticket, true)) => Step::Fail(Error::Unknown(ticket)),
                 // Every attempt has been answered, and none was applied.
                 Some((_, false)) => Step::TryAgain,
                 None => Step::Wait,
@@ -238,12 +242,9 @@ impl Answered<'_> {
     fn on_write_expired(&mut self) -> Step {
         let Some((ticket, maybe_applied)) = self.end_session() else { return Step::Wait };
         if ticket.session.group != self.entry.op.group {
-            // The old group opened the session too late for this one to inherit it in the split. If the write was never
-            // appended, a new sequence number cannot apply it twice.
-            if !maybe_applied {
-                return Step::Renumber;
-            }
-            self.stats.sessions_expired += 1;
+            // The old group has probably opened the session too late for this one to inherit it in the split. If the write
+            // was never appended, a new sequence number cannot apply it twice. Otherwise resolving the ticket tells.
+            return if maybe_applied { Step::Fail(Error::Unknown(ticket)) } else { Step::Renumber };
         }
         Step::Fail(Error::SessionExpired { ticket, maybe_applied })
     }

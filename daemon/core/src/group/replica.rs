@@ -4,12 +4,13 @@ use std::cmp::Ordering;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use bytes::Bytes;
 use haystack_wire::Instant;
 use haystack_wire::codec::decode_whole;
 use haystack_wire::ids::{Ballot, Epoch, GroupId, HistoryId, LogIndex, NodeId, ViewId};
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::broadcast::{BroadcastMessage, EntryKind};
-use haystack_wire::message::client::{Outcome, Refusal, Reply, RouteHint};
+use haystack_wire::message::client::{Command, Outcome, Refusal, Reply, RouteHint};
 use haystack_wire::message::election::{
     GroupHeartbeat, HeartbeatBody, LeaderCheck, ReadVote, VOTE_REPLICAS_MAX,
 };
@@ -49,6 +50,8 @@ pub(super) struct Replica {
     pub(super) shares_progress: bool,
     /// The current view.
     began: ViewStart,
+    /// Where the earliest view began that this replica has been in, within the current history.
+    first_start: LogIndex,
     /// The epoch of the latest map.
     epoch: Epoch,
     /// The setting `min_replicas_for_writes`.
@@ -105,6 +108,7 @@ impl Replica {
             mutations: config.mutations,
             applying: Applying::Current,
             shares_progress: false,
+            first_start: began.start,
             began,
             epoch: Epoch(0),
             writers: 1,
@@ -266,6 +270,16 @@ impl Replica {
         }
         let state = self.state(now);
         self.election.as_mut().is_some_and(|election| election.has_lease(now, &state))
+    }
+
+    /// Whether `command` is a fence for a session that this group has never had, and never will.
+    ///
+    /// A group gets other groups' sessions only in the split that creates it. Its log continues its parent's, so those were
+    /// opened before any of its views began. The parent refused all later writes to the slots that moved.
+    #[cold]
+    pub(super) fn fences_later_session(&self, command: &Bytes) -> bool {
+        matches!(decode_whole(command, "command"), Ok(Command::Resolve { session, .. })
+            if session.group != self.id() && session.index >= self.first_start)
     }
 
     /// Adds the map's epoch, which the store does not know, to a `WrongGroup` refusal.
@@ -516,6 +530,9 @@ impl Replica {
         self.election = election(&self.election_config, &start.replicas, now, &mut self.rng);
         self.heard = now;
         self.leader = None;
+        if start.history != self.began.history {
+            self.first_start = start.start;
+        }
         self.began = start;
     }
 

@@ -436,6 +436,10 @@ impl Requests {
     ) -> Result<Option<LogIndex>, Refusal> {
         let admission = match verdict.map_err(|refusal| cx.replica.with_epoch(refusal))? {
             Admitted::Append(admission) => admission,
+            Admitted::Answer(Outcome::SessionExpired) if cx.replica.fences_later_session(command) => {
+                cx.reply(reply_to, id, Outcome::NeverApplies);
+                return Ok(None);
+            }
             Admitted::Answer(outcome) => {
                 cx.reply(reply_to, id, outcome);
                 return Ok(None);

@@ -8,7 +8,7 @@
 //! - Both halves get every session, since its operations may concern either half. Each copy's window advances with the
 //!   requests that it receives. A client closes the original, and the other copy expires when idle.
 //! - A session that the old group opens later is unknown to the new group. None of its operations can have applied to
-//!   the moved slots, so `SessionExpired` is correct.
+//!   the moved slots. The store cannot tell it from one that has expired, so the leader does that when it answers a fence.
 //!
 //! The new group's log continues after the split position, so the versions and sessions that it inherits have lower
 //! indexes than those that it creates. A split discards a frozen snapshot, whose records would otherwise be stored
