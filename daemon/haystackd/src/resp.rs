@@ -188,6 +188,7 @@ impl Listeners {
             sentinel_names: config.sentinel.names.clone(),
             sentinel_auth: config.sentinel.needs_auth,
             redelivers: config.redelivery != Redelivery::Off,
+            guards_resends: config.guards_resends,
             users: config.users.clone(),
             bulk: Some(Bulk::new(node.memory.ceiling() as usize, config.script_timeout)),
         };

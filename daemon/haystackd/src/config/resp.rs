@@ -40,6 +40,7 @@ pub(crate) struct Resp {
     pub(crate) script_timeout: Duration,
     pub(crate) threads: usize,
     pub(crate) redelivery: Redelivery,
+    pub(crate) guards_resends: bool,
     pub(crate) users: Option<Users>,
     pub(crate) tls: Option<Tls>,
     /// The files that `users` and `tls` come from, by config key.
@@ -100,6 +101,9 @@ impl fmt::Display for Resp {
         }
         let quote = if self.redelivery == Redelivery::Unread { "\"" } else { "" };
         writeln!(f, "resp_redeliver = {quote}{}{quote}", self.redelivery)?;
+        if !self.guards_resends {
+            writeln!(f, "resp_resend_guard = false")?;
+        }
         writeln!(f, "resp_script_timeout = \"{}ms\"", self.script_timeout.as_millis())?;
         writeln!(f, "resp_threads = {}", self.threads)?;
         writeln!(f, "resp_timeout = \"{}ms\"", self.timeout.as_millis())
@@ -180,6 +184,7 @@ impl Check<'_> {
             script_timeout: Duration::from_millis(script_millis),
             threads: threads as usize,
             redelivery: settings.resp_redeliver.unwrap_or(Redelivery::Off),
+            guards_resends: settings.resp_resend_guard.unwrap_or(true),
             users: self.users(users, password_file, password),
             tls: self.tls(cert, key),
             files: paths.iter().flatten().cloned().collect(),

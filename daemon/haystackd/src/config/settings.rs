@@ -204,6 +204,11 @@ settings! {
     /// further command or a clean close consumes the element; with `true`, only a command does [default: false]
     #[structopt(long, value_name = "MODE")]
     resp_redeliver: Option<Redelivery>,
+    /// Answer UNCERTAIN if a client sends the same writes again within seconds of giving up on them: true or false
+    /// [default: true]
+    #[structopt(long, value_name = "BOOL", parse(try_from_str = units::boolean))]
+    #[serde(deserialize_with = "values::de_boolean")]
+    resp_resend_guard: Option<bool>,
     /// Set to `yes-i-know` to serve Redis clients beyond loopback without TLS. Tokens and data then cross the network in clear
     /// text
     #[structopt(long, value_name = "WORDS")]

@@ -66,6 +66,8 @@ pub(super) enum Awaited {
     Prefixes,
     /// The work waits until the leaders track the keys that it writes.
     Trackers(Box<Work>),
+    /// The work waits for further input, which tells whether its pipeline is a resend.
+    Input(Box<Work>),
     /// The command waits for the results of the other daemons.
     Survey(Box<RedisCommand>),
     /// The held request for the Sentinel primary waits for an answer from that daemon.
@@ -79,7 +81,7 @@ pub(super) enum Awaited {
 impl Awaited {
     /// Whether a unit is running, or about to.
     pub(super) const fn is_work(&self) -> bool {
-        matches!(self, Self::Unit(_) | Self::Fence(..) | Self::Trackers(_))
+        matches!(self, Self::Unit(_) | Self::Fence(..) | Self::Trackers(_) | Self::Input(_))
     }
 }
 

@@ -264,8 +264,8 @@ impl Connection {
 
     pub(super) fn disconnect(&mut self) {
         self.arrival.handle_close();
-        // A ping holds nothing, and its connection must make room at once.
-        self.awaited.take_if(|awaited| matches!(awaited, Awaited::Ping(_)));
+        // These hold nothing, and their connection must make room at once.
+        self.awaited.take_if(|awaited| matches!(awaited, Awaited::Ping(_) | Awaited::Input(_)));
         self.drop_output(Life::Disconnected);
     }
 
@@ -383,6 +383,7 @@ impl Connection {
             }
             return false;
         }
+        self.resume_comparison(shared);
         let has_more = self.begin_commands(shared);
         self.arrival.held_since = None;
         if !matches!(self.life, Life::Open) || self.has_hung_up || shared.stop_at.is_some() {

@@ -150,7 +150,7 @@ impl Connection {
     }
 
     /// Whether the pipeline is one command, or ends with the running transaction.
-    fn is_lone_unit(&self) -> bool {
+    pub(super) fn is_lone_unit(&self) -> bool {
         self.is_lone_command() || self.session.exec.is_some() && self.input.is_empty()
     }
 

@@ -133,6 +133,7 @@ impl Gateway {
             node_level: LEVEL_COLLECTIONS,
             interrupts: VecDeque::new(),
             reactions: Default::default(),
+            comparisons: VecDeque::new(),
             pool,
             index,
             peers: Vec::new(),
@@ -516,6 +517,7 @@ impl Gateway {
             self.next_wakeup(now),
             self.delayed.front().map(|(at, _)| *at),
             self.shared.reactions.front().map(|(at, _)| *at),
+            self.shared.comparisons.front().map(|(at, _)| *at),
             self.next_map_request(),
             self.shared.contact.poll_timeout(),
             self.shared.holders.poll_timeout(),
@@ -549,6 +551,9 @@ impl Gateway {
         }
         while let Some((_, id)) = self.shared.reactions.pop_front_if(|(at, _)| *at <= now) {
             self.update(id, Connection::check_reaction);
+        }
+        while let Some((_, id)) = self.shared.comparisons.pop_front_if(|(at, _)| *at <= now) {
+            self.update(id, Connection::resume_comparison);
         }
         for _ in 0..self.runnable.len().min(CONNECTIONS_BUDGET) {
             let Some(id) = self.runnable.pop_front() else { break };

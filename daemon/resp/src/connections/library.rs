@@ -40,6 +40,8 @@ pub(super) struct Library {
     /// It may be phpredis, an old release of any library, or a tool such as `nc` or `redis-cli`.
     pub(super) is_unnamed: bool,
     timeout: Timeout,
+    /// It may send commands again by itself, after a timeout or a lost connection.
+    pub(super) may_resend: bool,
     /// It closes a connection with unanswered commands only after it has given up on them.
     pub(super) awaits_replies: bool,
     /// It takes some errors for results, and resends nothing after a lost connection.
@@ -58,6 +60,7 @@ pub(super) struct Library {
 const OTHER: Library = Library {
     is_unnamed: false,
     timeout: Timeout::Unknown,
+    may_resend: true,
     awaits_replies: false,
     misreads_errors: false,
     multiplexes: false,
@@ -72,9 +75,10 @@ const BLOCKING: Library = Library { awaits_replies: true, ..PATIENT };
 /// The libraries, by the names that they give in `CLIENT SETINFO LIB-NAME`.
 static LIBRARIES: &[(&[&str], Library)] = &[
     (&[""], Library { is_unnamed: true, ..OTHER }),
-    (&["phpredis"], Library { misreads_errors: true, ..PATIENT }),
+    (&["phpredis"], Library { misreads_errors: true, may_resend: false, ..PATIENT }),
     (&["go-redis"], Library { timeout: Timeout::PerPipeline, refresh: Refresh::Always, ..BLOCKING }),
-    (&["node-redis", "Lettuce", "SE.Redis"], Library { multiplexes: true, ..PATIENT }),
+    (&["node-redis", "SE.Redis"], Library { multiplexes: true, may_resend: false, ..PATIENT }),
+    (&["Lettuce"], Library { multiplexes: true, ..PATIENT }),
     (
         &["ioredis"],
         Library { multiplexes: true, resends_only_unanswered: true, needs_cluster_ok: true, ..PATIENT },

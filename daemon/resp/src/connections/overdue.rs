@@ -2,16 +2,17 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use haystack_wire::Instant;
 
 use crate::execution::backend::ConnectionId;
 
-/// This many bytes identify a pipeline. They fit its first TCP segment, so a resend has them when its first command starts.
-const HEAD_BYTES: usize = 1024;
-/// If two pipelines both have this many bytes by then, those must be equal too. A script's source may fill the head.
-const LONG_HEAD_BYTES: usize = 8192;
+/// Pipelines are listed by this many first bytes. They fit one TCP segment, so a resend has them when its first command starts.
+pub(super) const HEAD_BYTES: usize = 1024;
+/// The most bytes that are compared. A gateway can read this far ahead before it runs a command.
+const COMPARED_BYTES_MAX: usize = 8 << 20;
 /// How often one long pipeline is refused, since its client may time out while it reads the refusals too.
 const REFUSALS_MAX: u8 = 4;
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
@@ -24,7 +25,25 @@ pub(super) struct Prefix<const MAX: usize> {
 }
 
 pub(super) type Head = Prefix<HEAD_BYTES>;
-pub(super) type LongHead = Prefix<LONG_HEAD_BYTES>;
+type Content = Prefix<COMPARED_BYTES_MAX>;
+
+/// The bytes of a pipeline so far.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Attempt {
+    pub(super) head: Head,
+    pub(super) content: Content,
+    /// An earlier state of `content` that was equal to a listed pipeline of which only a part may have arrived.
+    passed: Option<Content>,
+}
+
+/// How a pipeline compares with the listed ones.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Match {
+    None,
+    /// It begins like a longer one, so only its further input can tell.
+    Undecided,
+    Resend(Entry),
+}
 
 /// The order puts equal pipelines of a host together, the longest overdue first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -39,7 +58,9 @@ pub(super) struct Key {
 /// What changes while a pipeline is listed.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Entry {
-    pub(super) long_head: LongHead,
+    pub(super) content: Content,
+    /// Whether it is one command or transaction, which runs only once all of it has arrived.
+    pub(super) is_lone: bool,
     /// How much of the pipeline has been read.
     pub(super) bytes: u64,
     /// The latest time of a resend, once the pipeline has ended.
@@ -72,11 +93,23 @@ impl<const MAX: usize> Prefix<MAX> {
     }
 }
 
+impl Attempt {
+    /// An attempt whose first input is `bytes`. They are yet to be added to its content.
+    pub(super) fn with_head(bytes: &[u8]) -> Self {
+        Self { head: Head::default().extended(bytes), ..Self::default() }
+    }
+}
+
 impl Entry {
-    pub(super) fn running(head: Head, long_head: LongHead, bytes: u64) -> Self {
+    pub(super) fn running(Attempt { head, content, .. }: Attempt, is_lone: bool, bytes: u64) -> Self {
         // Different clients often send the same short pipeline, so it must not refuse many.
         let refusals_left = if head.is_full() { REFUSALS_MAX } else { 1 };
-        Self { long_head, bytes, until: None, own_until: Instant::ZERO, refusals_left }
+        Self { content, is_lone, bytes, until: None, own_until: Instant::ZERO, refusals_left }
+    }
+
+    /// Whether its client may have sent more than has been read.
+    const fn may_be_partial(&self) -> bool {
+        !self.is_lone && self.content.len >= HEAD_BYTES
     }
 
     fn is_expired(&self, now: Instant) -> bool {
@@ -109,20 +142,52 @@ impl Overdue {
         }
     }
 
+    /// Adds input to the content of a new pipeline, and notes if that passes the end of a listed one.
+    pub(super) fn extend(&self, new: Key, attempt: &mut Attempt, mut bytes: &[u8]) {
+        let lengths = attempt.content.len + 1..=attempt.content.len + bytes.len();
+        let listed = self.entries.range(alike(new)).map(|(_, entry)| entry);
+        let mut ends: Vec<Content> = listed
+            .filter(|entry| entry.may_be_partial() && lengths.contains(&entry.content.len))
+            .map(|entry| entry.content)
+            .collect();
+        ends.sort_unstable();
+        for end in ends {
+            let (part, rest) = bytes.split_at(end.len - attempt.content.len);
+            attempt.content = attempt.content.extended(part);
+            attempt.passed = Some(end).filter(|end| *end == attempt.content).or(attempt.passed);
+            bytes = rest;
+        }
+        attempt.content = attempt.content.extended(bytes);
+    }
+
     /// Finds the pipeline that a new one repeats, and counts a refusal, after which its client may resend until `next`.
-    /// The new pipeline's `due` is the present.
-    pub(super) fn take_original(&mut self, new: Key, long_head: LongHead, next: Instant) -> Option<Entry> {
+    /// The new pipeline's `due` is the present. If its rest `is_unreadable`, an equal beginning must suffice.
+    pub(super) fn take_original(
+        &mut self,
+        new: Key,
+        attempt: Attempt,
+        is_unreadable: bool,
+        next: Instant,
+    ) -> Match {
         let now = new.due;
         self.sweep(now);
-        let first = Key { due: Instant::ZERO, connection: ConnectionId(0), ..new };
-        let last = Key { connection: ConnectionId(u64::MAX), ..new };
-        let (&key, entry) = self.entries.range_mut(first..=last).find(|(key, entry)| {
-            let differs = long_head.is_full() && entry.long_head.is_full() && long_head != entry.long_head;
+        let mut is_undecided = false;
+        let found = self.entries.range_mut(alike(new)).find(|(key, entry)| {
             // While a pipeline runs, its client cannot be repeating it after reading its replies.
             let may_be_deliberate =
                 key.connection == new.connection && entry.until.is_some() && entry.own_until <= now;
-            !differs && !may_be_deliberate && !entry.is_expired(now)
-        })?;
+            if may_be_deliberate || entry.is_expired(now) {
+                return false;
+            }
+            let may_follow = !entry.is_lone && entry.content.len > attempt.content.len;
+            is_undecided |= may_follow;
+            entry.content == attempt.content
+                || Some(entry.content) == attempt.passed
+                || may_follow && is_unreadable
+        });
+        let Some((&key, entry)) = found else {
+            return if is_undecided { Match::Undecided } else { Match::None };
+        };
         entry.refusals_left -= 1;
         entry.until = entry.until.map(|until| until.max(next));
         if key.connection == new.connection || now < entry.own_until {
@@ -132,7 +197,15 @@ impl Overdue {
         if original.refusals_left == 0 {
             self.remove(key);
         }
-        Some(original)
+        Match::Resend(original)
+    }
+}
+
+/// The keys of the pipelines that are due, and have the same host and head as a new one.
+fn alike(new: Key) -> RangeInclusive<Key> {
+    Key { due: Instant::ZERO, connection: ConnectionId(0), ..new }..=Key {
+        connection: ConnectionId(u64::MAX),
+        ..new
     }
 }
 
@@ -151,18 +224,33 @@ mod tests {
         Key { host: Ipv4Addr::LOCALHOST.into(), head, due: at(seconds), connection: ConnectionId(connection) }
     }
 
+    /// A pipeline that arrives in segments.
+    fn attempt(overdue: &Overdue, key: Key, bytes: &[u8]) -> Attempt {
+        let mut attempt = Attempt::with_head(bytes);
+        bytes.chunks(1400).for_each(|segment| overdue.extend(key, &mut attempt, segment));
+        attempt
+    }
+
     /// Lists a pipeline of connection 1 that is due after 3 s, and that may be resent until 10 s.
-    fn listed(bytes: &[u8]) -> Overdue {
+    fn listed_as(bytes: &[u8], is_lone: bool) -> Overdue {
         let key = key(bytes, 3, 1);
-        let running = Entry::running(key.head, LongHead::default().extended(bytes), bytes.len() as u64);
         let mut overdue = Overdue::default();
+        let running = Entry::running(attempt(&overdue, key, bytes), is_lone, bytes.len() as u64);
         overdue.insert(at(0), key, Entry { until: Some(at(10)), own_until: at(6), ..running });
         overdue
     }
 
+    fn listed(bytes: &[u8]) -> Overdue {
+        listed_as(bytes, false)
+    }
+
+    fn compare(overdue: &mut Overdue, bytes: &[u8], seconds: u64, connection: u64) -> Match {
+        let key = key(bytes, seconds, connection);
+        overdue.take_original(key, attempt(overdue, key, bytes), false, at(seconds + 6))
+    }
+
     fn is_refused(overdue: &mut Overdue, bytes: &[u8], seconds: u64, connection: u64) -> bool {
-        let long_head = LongHead::default().extended(bytes);
-        overdue.take_original(key(bytes, seconds, connection), long_head, at(seconds + 6)).is_some()
+        matches!(compare(overdue, bytes, seconds, connection), Match::Resend(_))
     }
 
     #[test]
@@ -185,11 +273,27 @@ mod tests {
     }
 
     #[test]
-    fn batches_of_one_long_script_differ_by_their_arguments() {
-        let batch = |argument: u8| [&[1; 3000][..], &[argument; 9000]].concat();
-        assert!(!is_refused(&mut listed(&batch(2)), &batch(3), 4, 2));
-        // Only the first segment of this resend has arrived.
-        assert!(is_refused(&mut listed(&batch(2)), &batch(2)[..1400], 4, 2));
+    fn any_different_byte_makes_a_new_pipeline() {
+        for (len, is_lone) in [(100, true), (1200, true), (1200, false), (1 << 20, false)] {
+            let first = vec![1; len];
+            for at in [0, len / 2, len - 1] {
+                let mut other = first.clone();
+                other[at] = 2;
+                assert!(matches!(compare(&mut listed_as(&first, is_lone), &other, 4, 2), Match::None));
+                other.push(1);
+                assert!(matches!(compare(&mut listed_as(&first, is_lone), &other, 4, 2), Match::None));
+            }
+        }
+    }
+
+    #[test]
+    fn only_a_pipeline_of_several_commands_is_compared_in_parts() {
+        let bytes = [1; 9000];
+        assert!(matches!(compare(&mut listed(&bytes), &bytes[..1400], 4, 2), Match::Undecided));
+        assert!(matches!(compare(&mut listed_as(&bytes, true), &bytes[..1400], 4, 2), Match::None));
+        // The first attempt has broken off.
+        assert!(is_refused(&mut listed(&bytes[..3000]), &bytes, 4, 2));
+        assert!(!is_refused(&mut listed_as(&bytes[..3000], true), &bytes, 4, 2));
     }
 
     #[test]

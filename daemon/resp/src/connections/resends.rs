@@ -9,11 +9,12 @@ use std::time::Duration;
 use haystack_wire::Instant;
 
 use super::arrival::PIECE_BYTES_MIN;
-use super::awaited::Awaited;
+use super::awaited::{Awaited, Work};
 use super::connection::Connection;
-use super::overdue::{Entry, Head, Key, LongHead};
+use super::overdue::{Attempt, Entry, HEAD_BYTES, Head, Key, Match};
 use super::shared::Shared;
 use super::trace::{Resend, Stage, Trace};
+use crate::execution::backend::Failure;
 
 /// A resend follows this soon after the client's timeout. Redisson pauses for up to 2 s.
 const RESEND_DELAY_MAX: Duration = Duration::from_secs(3);
@@ -23,8 +24,14 @@ const READING_TIME: Duration = Duration::from_millis(700);
 const LATENESS_MAX: Duration = Duration::from_millis(100);
 /// Input that follows such a silence may begin a new pipeline, although the earlier one still runs.
 const SILENCE_MIN: Duration = Duration::from_secs(1);
+/// A pipeline that begins like a listed one has ended if no input follows for this long. TCP retransmits sooner.
+const SEGMENT_GAP_MAX: Duration = Duration::from_millis(250);
 
 impl Connection {
+    const fn is_guarded(&self, shared: &Shared) -> bool {
+        shared.config.guards_resends && self.session.library.may_resend
+    }
+
     fn key(&self, head: Head, due: Instant) -> Key {
         Key { host: self.session.client.addresses.1.ip(), head, due, connection: self.id }
     }
@@ -34,7 +41,8 @@ impl Connection {
     }
 
     fn entry(&self) -> Entry {
-        Entry::running(self.trace.head, self.trace.long_head, self.pipeline_bytes())
+        let bytes = self.pipeline_bytes();
+        Entry::running(self.trace.attempt, self.trace.lone_bytes == Some(bytes), bytes)
     }
 
     /// Begins a new trace, because input has arrived after all commands were answered.
@@ -59,71 +67,150 @@ impl Connection {
 
     /// Notes input that the parser has just received.
     pub(super) fn trace_input(&mut self, shared: &Shared, bytes: &[u8]) {
-        let trace = &mut self.trace;
-        let start = std::mem::replace(&mut trace.received, self.input.parser.received());
-        let follows_silence = start > trace.start && trace.silent_since + SILENCE_MIN <= shared.now;
-        if trace.stage == Stage::New {
-            trace.head = trace.head.extended(bytes);
+        let start = std::mem::replace(&mut self.trace.received, self.input.parser.received());
+        if !self.is_guarded(shared) {
+            return;
         }
-        trace.long_head = trace.long_head.extended(bytes);
+        let trace = &mut self.trace;
+        let follows_silence = start > trace.start && trace.silent_since + SILENCE_MIN <= shared.now;
         trace.input_at = shared.now;
-        trace.is_sent |= follows_silence;
+        trace.is_sent |= follows_silence && trace.stage != Stage::New;
         // A keep-alive must not hide the resend that follows it.
-        if !follows_silence || bytes.len() >= PIECE_BYTES_MIN {
+        if !follows_silence || bytes.len() >= HEAD_BYTES {
             trace.silent_since = shared.now;
         }
         trace.reads_on &= has_spare_memory(shared);
-        // A pool hands out a connection again after its timeout, although the daemon still works on it.
-        if follows_silence {
-            self.compare(shared, Head::default().extended(bytes), LongHead::default().extended(bytes), start);
+        if trace.stage == Stage::New && !matches!(self.awaited, Some(Awaited::Input(_))) {
+            trace.attempt.head = trace.attempt.head.extended(bytes);
+        } else if follows_silence {
+            // A pool hands out a connection again after its timeout, although the daemon still works on it.
+            trace.later = Some((start, Attempt::with_head(bytes)));
         }
+        if let Some((start, attempt)) = self.trace.later {
+            let attempt = self.extended(shared, attempt, bytes);
+            let is_resend = matches!(self.compare(shared, attempt, start, false), Match::Resend(_));
+            self.trace.later = (!is_resend).then_some((start, attempt));
+        }
+        if self.trace.is_sent {
+            return;
+        }
+        self.trace.attempt = self.extended(shared, self.trace.attempt, bytes);
         if let Stage::Slow(key) = self.trace.stage
-            && !self.trace.is_sent
             && let Some(entry) = shared.pool.overdue.write().get_mut(key)
         {
-            entry.long_head = self.trace.long_head;
-            entry.bytes = self.pipeline_bytes();
+            let Entry { content, is_lone, bytes, .. } = self.entry();
+            *entry = Entry { content, is_lone, bytes, ..*entry };
         }
     }
 
-    /// Marks the input from `start` on as a resend if it begins like a listed pipeline, and returns whether it does.
-    fn compare(&mut self, shared: &Shared, head: Head, long_head: LongHead, start: u64) -> bool {
+    fn extended(&self, shared: &Shared, mut attempt: Attempt, bytes: &[u8]) -> Attempt {
+        if attempt.head.is_full() && !shared.pool.overdue.read().is_empty() {
+            shared.pool.overdue.read().extend(self.key(attempt.head, shared.now), &mut attempt, bytes);
+        } else {
+            attempt.content = attempt.content.extended(bytes);
+        }
+        attempt
+    }
+
+    /// Compares the input from `start` on with the listed pipelines, and marks it if it is a resend.
+    fn compare(&mut self, shared: &Shared, attempt: Attempt, start: u64, is_unreadable: bool) -> Match {
         if shared.pool.overdue.read().is_empty() || shared.backend.mutation.is("ResendApplied") {
-            return false;
+            return Match::None;
         }
         let until = shared.now + shared.client_timeout();
-        let key = self.key(head, shared.now);
-        let Some(original) =
-            shared.pool.overdue.write().take_original(key, long_head, until + RESEND_DELAY_MAX)
-        else {
-            return false;
-        };
-        let end = start + original.bytes;
-        // An earlier resend on this connection may still be waiting for its turn.
-        let start = self.trace.resend.map_or(start, |earlier| earlier.start);
-        self.trace.resend = Some(Resend { start, end, until });
-        true
+        let key = self.key(attempt.head, shared.now);
+        let found =
+            shared.pool.overdue.write().take_original(key, attempt, is_unreadable, until + RESEND_DELAY_MAX);
+        if let Match::Resend(original) = found {
+            let end = start + original.bytes;
+            // An earlier resend on this connection may still be waiting for its turn.
+            let start = self.trace.resend.map_or(start, |earlier| earlier.start);
+            self.trace.resend = Some(Resend { start, end, until });
+        }
+        found
     }
 
-    /// Traces the work that is about to begin, and returns whether it is the start of a resend.
-    pub(super) fn trace_work(&mut self, shared: &Shared, writes: bool) -> bool {
-        let Trace { head, long_head, start, stage, .. } = self.trace;
+    /// Like [`Self::compare`], for input whose first command is about to run. It is undecided only while more may arrive.
+    fn compare_at_start(&mut self, shared: &Shared, attempt: Attempt, start: u64) -> Match {
+        let found = self.compare(shared, attempt, start, false);
+        if !matches!(found, Match::Undecided) {
+            return found;
+        }
+        // A silence says nothing while the gateway does not read.
+        if self.input.is_paused {
+            self.trace.input_at = shared.now;
+        }
+        self.trace.reads_on = has_spare_memory(shared);
+        if self.wants_input() {
+            let may_continue = shared.now < self.trace.input_at + SEGMENT_GAP_MAX;
+            if may_continue { Match::Undecided } else { Match::None }
+        } else if self.has_closed() {
+            Match::None
+        } else {
+            self.compare(shared, attempt, start, true)
+        }
+    }
+
+    /// Returns work that is about to begin, unless it is the start of a resend, or must wait for the input that tells.
+    #[inline]
+    pub(super) fn unless_resent(&mut self, shared: &mut Shared, work: Work, writes: bool) -> Option<Work> {
+        if !self.is_guarded(shared) {
+            return Some(work);
+        }
+        let Trace { attempt, start, stage, .. } = self.trace;
+        let mut found = Match::None;
         // A short head grows up to the first write, so that it covers a transaction that arrives command by command.
-        if stage == Stage::New && (writes || head.is_full()) {
-            self.trace.stage = Stage::Compared;
-            if self.compare(shared, head, long_head, start) {
-                return true;
+        if stage == Stage::New && (writes || attempt.head.is_full()) {
+            found = self.compare_at_start(shared, attempt, start);
+            if !matches!(found, Match::Undecided) {
+                self.trace.stage = Stage::Compared;
+                self.trace.lone_bytes = self.is_lone_unit().then(|| self.pipeline_bytes());
+                self.trace.reads_on = false;
             }
+        } else if let Some((start, later)) = self.trace.later.filter(|it| it.0 < self.input.parser.position())
+        {
+            found = self.compare_at_start(shared, later, start);
+            self.trace.later.take_if(|_| !matches!(found, Match::Undecided));
         }
-        if (writes || self.arrival.may_have_written()) && !self.session.library.is_known() {
-            self.list_if_slow(shared);
+        match found {
+            Match::None => {
+                if (writes || self.arrival.may_have_written()) && !self.session.library.is_known() {
+                    self.list_if_slow(shared);
+                }
+                return Some(work);
+            }
+            Match::Undecided => self.await_input(shared, work),
+            Match::Resend(_) => self.fail(shared, &work.into_form(), &Failure::Resent),
         }
-        false
+        None
+    }
+
+    #[cold]
+    fn await_input(&mut self, shared: &mut Shared, work: Work) {
+        self.awaited = Some(Awaited::Input(Box::new(work)));
+        if self.trace.review_at <= shared.now {
+            self.trace.review_at = shared.now + SEGMENT_GAP_MAX;
+            shared.comparisons.push_back((self.trace.review_at, self.id));
+        }
+    }
+
+    /// Tries again to begin the work that waits for further input, if there is any.
+    #[inline]
+    pub(super) fn resume_comparison(&mut self, shared: &mut Shared) {
+        let Some(Awaited::Input(work)) = self.awaited.take_if(|it| matches!(it, Awaited::Input(_))) else {
+            return;
+        };
+        // The input may have completed a resend, to which the latest parsed command belongs.
+        if self.trace.is_resent(self.input.parser.position().saturating_sub(1)) {
+            self.fail(shared, &work.into_form(), &Failure::Resent);
+        } else {
+            self.begin_admitted(shared, *work);
+        }
     }
 
     /// Lists the pipeline if the work that begins now may end after the timeout of an unknown library.
     fn list_if_slow(&mut self, shared: &Shared) {
-        let key = self.key(self.trace.head, self.arrival.sent_at + shared.client_timeout());
+        let key = self.key(self.trace.attempt.head, self.arrival.sent_at + shared.client_timeout());
         let is_changed = match self.trace.stage {
             // The deadline of a large request is extended while it makes progress.
             Stage::Compared => key.due < self.deadline || self.pipeline_bytes() >= PIECE_BYTES_MIN as u64,
@@ -174,7 +261,7 @@ impl Connection {
         };
         match self.trace.stage {
             Stage::Compared | Stage::Slow(_) if has_given_up && has_written => {
-                let key = self.key(self.trace.head, now);
+                let key = self.key(self.trace.attempt.head, now);
                 let entry = Entry { until: Some(now + RESEND_DELAY_MAX), refusals_left: 1, ..self.entry() };
                 self.relist(shared, key, entry);
                 Stage::Abandoned(key)

@@ -48,6 +48,8 @@ pub struct Config {
     pub batches: bool,
     /// Whether a blocking pop keeps a stored copy of its elements until the client sends its next command.
     pub redelivers: bool,
+    /// Whether a pipeline is refused if it repeats one that its client has given up on.
+    pub guards_resends: bool,
     /// Without users, every connection may do everything.
     pub users: Option<Users>,
     /// If set, the driver must run a [bulk lane](Pool::bulk_lane). Without one, each unit must fit one log entry.
@@ -71,6 +73,7 @@ impl Default for Config {
             is_durable: false,
             batches: true,
             redelivers: false,
+            guards_resends: true,
             users: None,
             bulk: None,
             withdraws: false,
@@ -112,6 +115,8 @@ pub(super) struct Shared {
     pub(super) interrupts: VecDeque<Interrupt>,
     /// The connections with a failed `EXEC` that they may have misread, and when their reaction is checked, in that order.
     pub(super) reactions: VecDeque<(Instant, ConnectionId)>,
+    /// The connections whose work waits for further input, in the order in which they are due.
+    pub(super) comparisons: VecDeque<(Instant, ConnectionId)>,
     pub(super) blocked: BlockedClients,
     pub(super) pool: Pool,
     /// This gateway's index in the pool.

@@ -2,12 +2,17 @@
 
 use haystack_wire::Instant;
 
-use super::overdue::{Head, Key, LongHead};
+use super::overdue::{Attempt, Key};
 
 #[derive(Debug, Default)]
 pub(super) struct Trace {
-    pub(super) head: Head,
-    pub(super) long_head: LongHead,
+    pub(super) attempt: Attempt,
+    /// Its length when it was compared, if it was one command or transaction then.
+    pub(super) lone_bytes: Option<u64>,
+    /// The input since the latest silence, with its stream offset. It may be a resend on the same connection.
+    pub(super) later: Option<(u64, Attempt)>,
+    /// When the work that waits for further input is reviewed next.
+    pub(super) review_at: Instant,
     /// The stream offsets of its first byte, and of the end of the input.
     pub(super) start: u64,
     pub(super) received: u64,

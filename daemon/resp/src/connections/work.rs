@@ -72,6 +72,11 @@ impl Connection {
         }
     }
 
+    /// Like [`Self::begin`], for work whose place in the input was checked before.
+    pub(super) fn begin_admitted(&mut self, shared: &mut Shared, work: Work) {
+        self.begin(shared, work, ADMITTED);
+    }
+
     pub(super) fn start_run(&mut self, shared: &mut Shared) {
         let Shared { backend, config, executor, now, .. } = &*shared;
         let budget = Budget {
@@ -95,7 +100,7 @@ impl Connection {
         if backend.mutation.is("PipelineReordered") {
             unit.steps.reverse();
         }
-        self.begin(shared, Work::Unit(unit, Form::Run(count)), ADMITTED);
+        self.begin_admitted(shared, Work::Unit(unit, Form::Run(count)));
     }
 
     /// Whether work would wait for a lost partition, and so delay other commands of its connection.
@@ -111,9 +116,7 @@ impl Connection {
 
     fn start(&mut self, shared: &mut Shared, work: Work) {
         let writes = work.may_write();
-        if self.trace_work(shared, writes) {
-            return self.fail(shared, &work.into_form(), &Failure::Resent);
-        }
+        let Some(work) = self.unless_resent(shared, work, writes) else { return };
         if shared.backend.health.has_lost() && self.would_obstruct(shared, &work) {
             self.fail(shared, &work.into_form(), &Failure::lost());
             return self.doubts.blocks_scripts = false;
@@ -243,7 +246,7 @@ impl Connection {
             (Some(Awaited::Blocked(blocked)), outcome) => self.handle_resolved(shared, blocked, outcome),
             (Some(Awaited::Fence(id, work)), Ok(_)) => {
                 self.doubts.settle(id);
-                self.begin(shared, *work, ADMITTED);
+                self.begin_admitted(shared, *work);
             }
             (Some(Awaited::Fence(_, work)), Err(_)) => {
                 self.fail(shared, &work.into_form(), &Failure::Unsettled);
@@ -263,7 +266,7 @@ impl Connection {
 
     pub(super) fn handle_trackers(&mut self, shared: &mut Shared) {
         match self.awaited.take_if(|awaited| matches!(awaited, Awaited::Prefixes | Awaited::Trackers(_))) {
-            Some(Awaited::Trackers(work)) => self.begin(shared, *work, ADMITTED),
+            Some(Awaited::Trackers(work)) => self.begin_admitted(shared, *work),
             Some(_) => self.reply(&OK),
             None => {}
         }

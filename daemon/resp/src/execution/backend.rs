@@ -344,9 +344,9 @@ impl Failure {
                     .reply_as(code)
             }
             Self::Refused(error) => error.clone().into(),
-            Self::Resent => {
-                Reply::error("UNCERTAIN refused as a resend after a timeout; send shorter pipelines")
-            }
+            Self::Resent => Reply::error(
+                "UNCERTAIN refused as a resend after a timeout; raise the client's timeout, or see `resp_resend_guard`",
+            ),
             Self::Uncertain(None) => {
                 Reply::error("UNCERTAIN the command may have been applied; read the keys to find out")
             }
