@@ -430,7 +430,10 @@ impl Group {
     /// Bytes that the replica holds beside its state: its log, staged entries and old values.
     pub(crate) fn replication_bytes(&self) -> u64 {
         let log = &self.replica.broadcast;
-        let old = self.store().map_or(0, |store| store.overlays().bytes() + store.overlays().backup_bytes());
+        let old = self
+            .store()
+            .map(Store::overlays)
+            .map_or(0, |it| it.bytes() + it.backup_bytes() + it.pinned_bytes());
         Self::FIXED_BYTES as u64 + log.log_bytes() + log.staged_bytes() + old
     }
 

@@ -92,6 +92,7 @@ mod locks;
 mod machine;
 mod overlays;
 mod pending;
+mod pins;
 mod records;
 mod remains;
 mod removals;

@@ -4,6 +4,7 @@ use haystack_wire::ids::SessionId;
 
 use crate::backup::Backup;
 use crate::frozen::Frozen;
+use crate::pins::Pins;
 use crate::sessions::Session;
 use crate::tables::Table;
 use crate::tree::{Record, Tree};
@@ -17,6 +18,8 @@ pub struct Overlays {
     pub(super) checkpoint: Option<Box<Frozen>>,
     /// The backups being read by clients.
     pub(super) backups: Vec<Backup>,
+    /// The versions of collections that clients are reading.
+    pub(super) pins: Pins,
     /// The saved records of frozen states that have ended. They may be too many to free at once.
     pub(super) discarded: Vec<Tree>,
 }
@@ -47,6 +50,11 @@ impl Overlays {
         self.backups().map(|(_, bytes)| bytes).sum()
     }
 
+    /// Bytes of old rows retained for pinned collections.
+    pub fn pinned_bytes(&self) -> u64 {
+        self.pins.bytes()
+    }
+
     pub(super) fn discard_snapshot(&mut self) {
         self.discarded.extend(self.snapshot.take().into_iter().flat_map(|frozen| frozen.into_trees()));
     }
@@ -58,6 +66,7 @@ impl Overlays {
     pub(super) fn discard_all(&mut self) {
         self.discard_snapshot();
         self.discard_checkpoint();
+        self.pins = Pins::default();
         self.discarded.extend(self.backups.drain(..).flat_map(Backup::into_trees));
     }
 

@@ -206,6 +206,10 @@ impl Rows {
         key: &[u8],
         value: Option<Contents<'_>>,
     ) -> Option<(Version, usize)> {
+        if table == Some(Table::Rows) && !self.overlays.pins.is_empty() {
+            let bytes_max = self.limits.overlay / PINS_DIVISOR;
+            self.overlays.pins.note_change(self.trees.table(Table::Rows), key, value.is_some(), bytes_max);
+        }
         let version = self.current_version();
         let mut change = Changing { table, key: KeyHash::new(key), version, overlays: &mut self.overlays };
         let rows = table.map_or(&mut self.trees.records, |table| &mut self.trees.tables[table as usize]);
@@ -267,6 +271,9 @@ impl Rows {
 /// A value of this length remembers its term in the digest. Its removal would otherwise read it all from memory again.
 /// A touch keeps only such a value patched, so changing this needs a new feature level.
 const REMEMBERED_MIN: usize = 16 << 10;
+
+/// All pins together may keep one part in this many of the limit on a snapshot's old values.
+const PINS_DIVISOR: u64 = 8;
 
 /// A value keeps its entry's buffer only if all but one part in this many of the entry is that value.
 const SHARED_DIVISOR: usize = 64;

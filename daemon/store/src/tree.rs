@@ -63,6 +63,11 @@ pub(super) struct Record<'a> {
 }
 
 impl<'a> Record<'a> {
+    /// A record that lies in no tree.
+    pub(super) const fn borrowed(key: &'a [u8], value: &'a [u8], version: Version) -> Self {
+        Self { key, value, version, large: None }
+    }
+
     /// See [`Contents::fingerprint`].
     #[inline]
     pub(super) fn fingerprint(&self) -> &'a [u8] {

@@ -11,6 +11,7 @@ pub use super::limits::METADATA_BYTES_MAX;
 use super::limits::{KEY_LIMIT, VALUE_LIMIT};
 use super::metadata::Metadata;
 use crate::codec::{Decode, DecodeError, Encode, Reader};
+use crate::ids::LogIndex;
 
 /// The feature level of collections, databases and pub/sub.
 pub const LEVEL_COLLECTIONS: u32 = 4;
@@ -228,6 +229,40 @@ impl Selection {
     /// As a read's last selection, asks for the [dates](super::data::Item::date) of all its keys, of any type. Needs
     /// [`LEVEL_DATES`](super::data::LEVEL_DATES).
     pub const DATES: Self = Self { key: 0, select: Select::Dates, ahead: 0 };
+}
+
+/// Lets a client read one version of a collection in many requests, while others write it
+/// (docs/internals/collections.md#pins).
+///
+/// It travels as an empty range beyond all rows, so a leader of an earlier release ignores it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Pinning {
+    /// Asks the leader to keep the version that this read finds.
+    Keep,
+    /// Reads the version that the entry at this index has written if the leader has kept it, and else the current one.
+    AsOf(LogIndex),
+}
+
+impl Pinning {
+    /// The selection that applies this to the key at a position of the request.
+    pub const fn selection(self, key: u32) -> Selection {
+        let (from, skip) = match self {
+            Self::Keep => (End::Front, u64::MAX),
+            Self::AsOf(index) => (End::Back, u64::MAX - index.0),
+        };
+        Selection { key, select: Select::Range { index: Index::Names, from, skip, count: 0 }, ahead: 0 }
+    }
+
+    /// Reverses [`Self::selection`].
+    pub const fn of(selection: &Selection) -> Option<Self> {
+        match selection.select {
+            Select::Range { from: End::Front, skip: u64::MAX, count: 0, .. } => Some(Self::Keep),
+            Select::Range { from: End::Back, skip, count: 0, .. } if skip > u64::MAX / 2 => {
+                Some(Self::AsOf(LogIndex(u64::MAX - skip)))
+            }
+            _ => None,
+        }
+    }
 }
 
 /// A fact about a collection's rows.

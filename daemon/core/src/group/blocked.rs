@@ -9,12 +9,12 @@ use haystack_wire::ids::LogIndex;
 use haystack_wire::message::client::{Outcome, Refusal};
 use haystack_wire::time::earliest;
 
-use super::ReplyTo;
 use super::context::Context;
 use super::fetches::Fetches;
 use super::reads::{Read, Target};
 use super::serve::{Unserved, evaluate};
 use super::types::WAIT_MAX;
+use super::{Machine, ReplyTo};
 use crate::store::Obstacle;
 
 /// How long after its arrival a read may wait for a tick. The limit is generous because each retry of a refused read
@@ -151,7 +151,14 @@ impl Blocked {
                 &mut self.fetches,
             )
         }) {
-            Ok(outcome) => cx.reply(reply_to, id, outcome),
+            Ok(outcome) => {
+                if let (Target::Fetch(keys, selections), Machine::Data(store)) =
+                    (&target, &mut cx.replica.machine)
+                {
+                    store.pin(keys, selections, time);
+                }
+                cx.reply(reply_to, id, outcome)
+            }
             Err(Unserved::Refused(refusal)) => {
                 cx.reply(reply_to, id, Outcome::Refused(cx.replica.with_epoch(refusal)))
             }

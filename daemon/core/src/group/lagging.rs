@@ -37,11 +37,14 @@ impl Group {
             && log.lags(now).filter(|lag| lag.needs_snapshot).any(is_outrun)
     }
 
-    /// Does the periodic work for lagging peers. The node calls this a few times a second.
+    /// Does the periodic work for lagging peers and long reads. The node calls this a few times a second.
     pub(crate) fn handle_tick(&mut self, now: Instant, sink: &mut Sink) {
         self.review_lags(now, sink);
         self.replica.broadcast.share(self.transfer.serving().helps().map(|snapshot| snapshot.index));
         self.retention.handle_tick(now, &mut self.replica);
+        if let Machine::Data(store) = &mut self.replica.machine {
+            store.expire_pins();
+        }
     }
 
     /// Updates the write rate, and the followers' knowledge of what they must retain.

@@ -15,6 +15,7 @@ mod following;
 mod footprints;
 mod memory;
 mod passes;
+mod pins;
 mod postponed;
 mod read_ahead;
 mod receipts;
@@ -27,6 +28,7 @@ use haystack_client_core::data::Answer;
 use haystack_wire::Instant;
 use haystack_wire::ids::{GroupId, Slot};
 use haystack_wire::message::data::Transaction;
+use haystack_wire::message::rows::Pinning;
 use haystack_wire::slot::slot_of;
 
 use super::backend::{Backend, Deadline, Failure, Reader};
@@ -111,6 +113,8 @@ pub(super) enum Progress {
 #[derive(Debug, Default)]
 enum Phase {
     Reading(Round),
+    /// The job reads its keys again, to check that the pinned states existed together.
+    CheckingPins(Round, Vec<Seen>),
     #[default]
     Evaluating,
     /// The job reads what a suspended script has demanded.
@@ -150,6 +154,8 @@ pub(super) struct Job {
     pub(super) allowance: Option<Allowance>,
     /// Whether the evaluation's input is one linearizable snapshot of all keys.
     is_atomic: bool,
+    /// Whether this attempt reads [pinned](pins) collections.
+    is_pinned: bool,
     /// Whether the commit in flight is a [`Self::compact`] one.
     is_compact: bool,
     /// Whether a leader has not understood a guard, so that only a turn protects the absent watched keys.
@@ -357,6 +363,9 @@ impl Job {
         } else if self.has_turn() && self.turns <= NARROW_TURNS {
             wants.reserve_only(|key| is_contended(cx.contended, cx.now, key));
         }
+        if self.is_pinned {
+            wants.pin(|_| Some(Pinning::Keep));
+        }
         self.phase = Phase::Reading(self.round(cx, mode, wants));
         Progress::Waits
     }
@@ -432,6 +441,10 @@ impl Job {
                 round.handle_answer(cx.now, cx.backend, part, outcome)?;
                 self.on_read(cx, round)
             }
+            Phase::CheckingPins(mut round, seen) => {
+                round.handle_answer(cx.now, cx.backend, part, outcome)?;
+                self.on_pins_checked(cx, round, seen)
+            }
             Phase::Validating(mut round) => {
                 round.handle_answer(cx.now, cx.backend, part, outcome)?;
                 self.on_validated(cx, round)
@@ -503,6 +516,8 @@ impl Job {
                 .results
                 .push(Ok(Done::Watches(self.inputs.needs.keys().zip(round.seen).map(watch).collect())));
             Ok(Progress::Done)
+        } else if self.is_pinned && round.seen.iter().any(|seen| seen.collection.is_some()) {
+            self.on_pinned(cx, round)
         } else {
             self.note_changes(cx, &round);
             let is_atomic = round.is_atomic();

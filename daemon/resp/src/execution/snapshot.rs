@@ -17,7 +17,7 @@ use haystack_wire::ids::{LogIndex, Slot, Version};
 use haystack_wire::message::chain::placeholder;
 use haystack_wire::message::data::{Item, Observed, Query, Response, Wanted};
 use haystack_wire::message::patch::Parts;
-use haystack_wire::message::rows::{Excerpt, SELECTIONS_MAX, Selection};
+use haystack_wire::message::rows::{Excerpt, Pinning, SELECTIONS_MAX, Selection};
 use haystack_wire::message::turn::{HOLD_MAX_MS, HOLD_RENEWABLE, TurnRequest};
 use haystack_wire::slot::slot_of;
 
@@ -154,6 +154,8 @@ pub(super) struct Round {
     keys: Vec<Wanted>,
     /// The rows to read, in the order of their keys.
     selections: Vec<Selection>,
+    /// The pinning of each key, which all its requests repeat. Empty if no key has one.
+    pinnings: Vec<Option<Pinning>>,
     /// The state read for each key.
     pub(super) seen: Vec<Seen>,
     /// The indexes of the keys that are not requested yet, by the first slot of their partition.
@@ -166,23 +168,35 @@ pub(super) struct Round {
     pub(super) bytes: usize,
 }
 
-/// What a round reads, and for each key whether a turn can do without reserving it.
-#[derive(Debug)]
-pub(super) struct Wants(Vec<Wanted>, Vec<Selection>, Vec<bool>);
+/// What a round reads.
+#[derive(Debug, Default)]
+pub(super) struct Wants {
+    keys: Vec<Wanted>,
+    selections: Vec<Selection>,
+    /// For each key, whether a turn can do without reserving it. Empty if it reserves all.
+    optional: Vec<bool>,
+    pinnings: Vec<Option<Pinning>>,
+}
 
 impl Wants {
     pub(super) fn for_each_selection(&mut self, mut visit: impl FnMut(&Bytes, &mut Selection)) {
-        self.1.iter_mut().for_each(|selection| visit(&self.0[selection.key as usize].key, selection));
+        self.selections
+            .iter_mut()
+            .for_each(|selection| visit(&self.keys[selection.key as usize].key, selection));
     }
 
     pub(super) fn reserve_only(&mut self, is_needed: impl Fn(&Bytes) -> bool) {
-        self.2 = self.0.iter().map(|wanted| !is_needed(&wanted.key)).collect();
+        self.optional = self.keys.iter().map(|wanted| !is_needed(&wanted.key)).collect();
+    }
+
+    pub(super) fn pin(&mut self, pinning: impl Fn(&Bytes) -> Option<Pinning>) {
+        self.pinnings = self.keys.iter().map(|wanted| pinning(&wanted.key)).collect();
     }
 }
 
 impl From<Vec<Wanted>> for Wants {
     fn from(keys: Vec<Wanted>) -> Self {
-        Self(keys, Vec::new(), Vec::new())
+        Self { keys, ..Self::default() }
     }
 }
 
@@ -197,7 +211,7 @@ impl From<&Needs> for Wants {
                 ahead: *ahead,
             }))
         });
-        Self(keys.collect(), selections.collect(), Vec::new())
+        Self { keys: keys.collect(), selections: selections.collect(), ..Self::default() }
     }
 }
 
@@ -210,7 +224,7 @@ impl Round {
         wants: impl Into<Wants>,
         deadline: Deadline,
     ) -> Self {
-        let Wants(keys, selections, optional) = wants.into();
+        let Wants { keys, selections, optional, pinnings } = wants.into();
         let seen = vec![Seen::default(); keys.len()];
         let unsent = BTreeMap::new();
         let parts = Vec::new();
@@ -221,6 +235,7 @@ impl Round {
             deadline,
             keys,
             selections,
+            pinnings,
             seen,
             unsent,
             parts,
@@ -288,6 +303,10 @@ impl Round {
         mode: Mode,
         (part, mut selections): (Vec<usize>, Vec<Selection>),
     ) {
+        if !self.pinnings.is_empty() {
+            selections
+                .extend((0..).zip(&part).filter_map(|(key, at)| Some(self.pinnings[*at]?.selection(key))));
+        }
         // The bulk lane is not told the feature level, but exists only at one that has dates.
         if backend.has_dates || backend.limits.is_bulk() {
             selections.push(Selection::DATES);

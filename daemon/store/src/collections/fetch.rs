@@ -1,12 +1,18 @@
 //! Reads the selected rows of collections, within a budget.
 
+use std::collections::BTreeMap;
+
 use bytes::{Bytes, BytesMut};
 use haystack_wire::codec::Encode as _;
 use haystack_wire::message::data::{Observed, Wanted};
-use haystack_wire::message::rows::{End, Excerpt, Found, Index, Row, RowState, Select, Selection, Type};
+use haystack_wire::message::rows::{
+    End, Excerpt, Found, Index, Pinning, Row, RowState, Select, Selection, Type,
+};
 
 use super::{Collections, PREFETCHED_ROWS, Visible};
 use crate::layout::Collection;
+use crate::pins::Pin;
+use crate::tables::Table;
 use crate::tree::Record;
 
 /// The most bytes of rows in one answer, unless its first row is larger.
@@ -204,26 +210,45 @@ fn to_rows(records: &[Record<'_>], prefix: usize) -> Vec<Row> {
     records.iter().map(row).collect()
 }
 
-impl Collections<'_> {
-    /// An excerpt of each collection among `keys`, whose states are `observed`.
+impl<'a> Collections<'a> {
+    /// The pins that the selections ask for, by the positions of their keys.
+    fn pins(self, keys: &[Wanted], selections: &[Selection]) -> BTreeMap<u32, &'a Pin> {
+        let pins = &self.0.overlays.pins;
+        let pin = |selection: &Selection| {
+            let Pinning::AsOf(index) = Pinning::of(selection)? else { return None };
+            Some((selection.key, pins.get(&keys.get(selection.key as usize)?.key, index)?))
+        };
+        if pins.is_empty() { BTreeMap::new() } else { selections.iter().filter_map(pin).collect() }
+    }
+
+    /// An excerpt of each collection among `keys`, whose states are `observed`. A pinned state replaces the current one.
     pub fn excerpts(
         self,
         keys: &[Wanted],
-        observed: &[Observed],
+        observed: &mut [Observed],
         selections: &[Selection],
         budget: &mut FetchBudget,
     ) -> Vec<Excerpt> {
         let mut readings = Vec::new();
+        let pins = self.pins(keys, selections);
         for (key, (wanted, observed)) in (0..).zip(keys.iter().zip(observed)) {
-            if matches!(observed, Observed::Present(item) if item.value.is_empty())
+            let (rows, collection) = if let Some(pin) = pins.get(&key) {
+                *observed = Observed::Present(pin.item.clone());
+                let Collection { id, head, .. } = &pin.collection;
+                let rows = Visible::pinned(self.0.table(Table::Rows), pin);
+                (rows, Collection { id: *id, head: head.clone(), hidden: None })
+            } else if matches!(observed, Observed::Present(item) if item.value.is_empty())
                 && let Some(mut collection) = self.get(&wanted.key)
             {
                 let rows = self.visible(&collection);
                 collection.head = rows.head(collection.head);
-                budget.first_limit =
-                    budget.first_limit.saturating_sub(FRAMING_BYTES + collection.head.encoded_len());
-                readings.push(Reading { rows, key, collection, starts: [None; 2], found: Vec::new() });
-            }
+                (rows, collection)
+            } else {
+                continue;
+            };
+            budget.first_limit =
+                budget.first_limit.saturating_sub(FRAMING_BYTES + collection.head.encoded_len());
+            readings.push(Reading { rows, key, collection, starts: [None; 2], found: Vec::new() });
         }
         budget.limit = budget.limit.min(budget.first_limit);
         let ahead = self.read_required(&mut readings, selections, budget);

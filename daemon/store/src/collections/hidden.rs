@@ -12,6 +12,7 @@ use haystack_wire::message::large::Cut;
 use haystack_wire::message::rows::{Edit, Head, Index, Type};
 
 use crate::layout::{Collection, CollectionId, RowKey};
+use crate::pins::{Pin, PinnedRows};
 use crate::records::Records;
 use crate::tree::Record;
 
@@ -113,13 +114,19 @@ impl Hidden {
 pub(super) struct Visible<'a> {
     rows: &'a Records,
     hidden: Option<Box<Hidden>>,
+    /// Present for an earlier version of the collection. That has no hidden rows.
+    pinned: Option<Box<PinnedRows<'a>>>,
 }
 
 impl<'a> Visible<'a> {
     #[inline]
     pub(super) fn of(rows: &'a Records, collection: &Collection) -> Self {
         let hidden = collection.hidden.as_deref().map(|cut| Box::new(Hidden::new(rows, collection.id, cut)));
-        Self { rows, hidden }
+        Self { rows, hidden, pinned: None }
+    }
+
+    pub(super) fn pinned(rows: &'a Records, pin: &'a Pin) -> Self {
+        Self { rows, hidden: None, pinned: Some(Box::new(PinnedRows::new(rows, pin))) }
     }
 
     /// The collection's summary without its hidden rows, whose bytes it estimates.
@@ -152,12 +159,18 @@ impl<'a> Visible<'a> {
 
     #[inline]
     pub(super) fn get(&self, key: &[u8]) -> Option<Record<'a>> {
+        if let Some(pinned) = &self.pinned {
+            return pinned.get(key);
+        }
         self.rows.get(key).filter(|_| !self.hides(key))
     }
 
     /// The number of visible rows below a key.
     #[inline]
     pub(super) fn rank(&self, key: &[u8]) -> u64 {
+        if let Some(pinned) = &self.pinned {
+            return pinned.rank(key);
+        }
         let position = self.rows.rank(key);
         position - self.hidden.as_ref().map_or(0, |hidden| hidden.below(self.rows, position))
     }
@@ -167,7 +180,11 @@ impl<'a> Visible<'a> {
         let rows = self.rows;
         let mut position = self.hidden.as_ref().map_or(rank, |hidden| hidden.position(rows, rank));
         let mut walk = rows.iter_at(position);
+        let mut pinned = self.pinned.as_ref().map(|pinned| Box::new(pinned.iter_at(rank)));
         std::iter::from_fn(move || {
+            if let Some(pinned) = &mut pinned {
+                return pinned.next();
+            }
             let Some(hidden) = &self.hidden else { return walk.next() };
             loop {
                 for _ in 0..STEPS_MAX {
@@ -203,7 +220,7 @@ impl Collection {
         let is_whole_group = hidden.pending.as_ref().is_some_and(|run| run.below(u64::MAX) == end - start);
         let has_form =
             index == Index::Order || is_derived(&cut.first) && (hidden.owner.is_some() || is_whole_group);
-        let visible = Visible { rows, hidden: Some(Box::new(hidden)) };
+        let visible = Visible { rows, hidden: Some(Box::new(hidden)), pinned: None };
         (has_form && !visible.is_touched_by(edit)).then(|| Self { hidden: Some(Box::new(cut)), ..self })
     }
 }

@@ -19,6 +19,7 @@ use super::{Context, Job, Phase, Progress};
 use crate::execution::backend::{Failure, Owner, Reader};
 use crate::execution::evaluation::Evaluation;
 use crate::execution::snapshot::Mode;
+use crate::execution::unit::Unit;
 use crate::limits::Limits;
 use crate::protocol::limit::Limit;
 
@@ -72,6 +73,8 @@ impl Job {
         let turn = self.turn.unwrap_or_else(|| cx.backend.rng.below(u64::MAX));
         self.evaluation = Evaluation::default();
         self.memory.read_rows = 0;
+        // If pins do not suffice, the next turn lasts until the job ends.
+        self.is_pinned = self.turns == 0 && !self.units.iter().any(Unit::writes);
         self.turns += 1;
         self.read(cx, Mode::Renewable { turn })
     }

@@ -14,7 +14,7 @@ use crate::execution::backend::{Failure, Owner, Reader};
 use crate::execution::evaluation::Evaluation;
 use crate::execution::inputs::Supplement;
 use crate::execution::lister::Lister;
-use crate::execution::snapshot::{Mode, Round, Seen};
+use crate::execution::snapshot::{Mode, Round, Seen, Wants};
 use crate::execution::unit::Unit;
 use crate::protocol::limit::{Limit, LimitError};
 
@@ -255,7 +255,11 @@ impl Job {
         let mode = if cx.backend.has_collections { Mode::Peek } else { Mode::Confirmed };
         self.supplement_start = cx.now;
         self.effort.begin_read(cx.now);
-        self.phase = Phase::Supplementing(self.round(cx, mode, &self.evaluation.view.misses.needs));
+        let mut wants = Wants::from(&self.evaluation.view.misses.needs);
+        if self.is_pinned {
+            wants.pin(|key| self.pinning_of(key));
+        }
+        self.phase = Phase::Supplementing(self.round(cx, mode, wants));
         Progress::Waits
     }
 

@@ -4,6 +4,7 @@ mod backups;
 mod large;
 mod long;
 mod patches;
+mod pins;
 mod random;
 
 use std::ops::Range;
@@ -68,7 +69,7 @@ fn fetch(store: &Store, key: &Bytes, select: Select, ahead: u32) -> Vec<Found> {
     let observed = store.keys().observe(key, true, 0);
     let selection = Selection { key: 0, select, ahead };
     let mut budget = FetchBudget::new(TRANSACTION_BYTES_MAX);
-    store.collections().excerpts(&[wanted], &[observed], &[selection], &mut budget).remove(0).found
+    store.collections().excerpts(&[wanted], &mut [observed], &[selection], &mut budget).remove(0).found
 }
 
 impl Log {

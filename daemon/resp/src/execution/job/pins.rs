@@ -1,0 +1,54 @@
+//! Lets a long read give up its turn at once, and read pinned versions of its collections
+//! (docs/internals/collections.md#pins).
+
+use bytes::Bytes;
+use haystack_wire::message::data::Wanted;
+use haystack_wire::message::rows::Pinning;
+
+use super::{Context, Job, Phase, Progress};
+use crate::execution::backend::Failure;
+use crate::execution::snapshot::{Mode, Round, Seen};
+
+impl Job {
+    /// How to read further rows of a key.
+    pub(super) fn pinning_of(&self, key: &Bytes) -> Option<Pinning> {
+        let seen = self.inputs.seen.get(key).filter(|seen| seen.collection.is_some())?;
+        Some(Pinning::AsOf(seen.version()?.index))
+    }
+
+    /// Continues after the round that has asked for the pins. Its versions must have existed together, and only now can
+    /// that be checked, since the writers are about to go on.
+    pub(super) fn on_pinned(&mut self, cx: &mut Context<'_>, round: Round) -> Result<Progress, Failure> {
+        if round.is_atomic() {
+            return self.evaluate_pinned(cx, round.into_seen());
+        }
+        let keys = self.inputs.needs.keys().map(|key| Wanted { key: key.clone(), needs_value: false });
+        let check = self.round(cx, Mode::Confirmed, keys.collect::<Vec<_>>());
+        self.phase = Phase::CheckingPins(check, round.into_seen());
+        Ok(Progress::Waits)
+    }
+
+    pub(super) fn on_pins_checked(
+        &mut self,
+        cx: &mut Context<'_>,
+        check: Round,
+        seen: Vec<Seen>,
+    ) -> Result<Progress, Failure> {
+        if !check.is_complete() {
+            self.phase = Phase::CheckingPins(check, seen);
+            Ok(Progress::Waits)
+        } else if check.seen.iter().zip(&seen).all(|(new, old)| new.is_unchanged_since(old)) {
+            self.evaluate_pinned(cx, seen)
+        } else {
+            // The job keeps its turn, and validates its reads at the end like any other.
+            self.is_pinned = false;
+            self.begin_evaluation(cx, seen, false)
+        }
+    }
+
+    /// Every further answer states its version, so a lost pin is a conflict like any other.
+    fn evaluate_pinned(&mut self, cx: &mut Context<'_>, seen: Vec<Seen>) -> Result<Progress, Failure> {
+        self.release(cx);
+        self.begin_evaluation(cx, seen, true)
+    }
+}

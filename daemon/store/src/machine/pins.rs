@@ -1,0 +1,27 @@
+//! Pins the collections that a leader's clients read in many requests.
+
+use haystack_wire::message::data::{Observed, Wanted};
+use haystack_wire::message::rows::{Pinning, Selection};
+
+use super::Store;
+
+impl Store {
+    /// Pins and renews what a read has asked for. Call this right after answering it, at the same `time`.
+    pub fn pin(&mut self, keys: &[Wanted], selections: &[Selection], time: u64) {
+        for (at, pinning) in selections.iter().filter_map(|it| Some((it.key, Pinning::of(it)?))) {
+            let Some(Wanted { key, .. }) = keys.get(at as usize) else { continue };
+            if let Pinning::AsOf(index) = pinning {
+                self.keys.rows.overlays.pins.renew(key, index);
+            } else if let Some(collection) = self.collections().get(key).filter(|it| it.hidden.is_none())
+                && let Observed::Present(item) = self.keys.observe(key, false, time)
+            {
+                self.keys.rows.overlays.pins.add(key, item, collection);
+            }
+        }
+    }
+
+    /// Ends the pins that are no longer read. Call this a few times a second.
+    pub fn expire_pins(&mut self) {
+        self.keys.rows.overlays.pins.handle_tick();
+    }
+}

@@ -1,0 +1,83 @@
+//! A pinned collection reads as it did, whatever happens to it.
+
+use haystack_wire::message::rows::{Excerpt, Pinning};
+use haystack_wire::rng::Rng;
+
+use super::*;
+
+const WANTED: [Wanted; 1] = [Wanted { key: A, needs_value: false }];
+
+fn selections(rng: &mut Rng) -> Vec<Selection> {
+    let mut selects = Vec::new();
+    for from in [End::Front, End::Back].repeat(20) {
+        let index = Index::Order;
+        let subkey = Bytes::from((rng.below(700) as u32).to_be_bytes().to_vec());
+        selects.push(Select::Range { index, from, skip: rng.below(500), count: rng.below(200) });
+        selects.push(Select::Rank { index, subkey: subkey.clone() });
+        selects.push(Select::Row { index, subkey });
+    }
+    selects.into_iter().map(|select| Selection { key: 0, select, ahead: 2 }).collect()
+}
+
+fn read(store: &Store, selections: &[Selection]) -> (Observed, Vec<Excerpt>) {
+    let mut observed = [store.keys().observe(&A, false, 0)];
+    let mut budget = FetchBudget::new(TRANSACTION_BYTES_MAX);
+    let excerpts = store.collections().excerpts(&WANTED, &mut observed, selections, &mut budget);
+    (observed[0].clone(), excerpts)
+}
+
+/// Pins the list, and returns the selection that reads the pin.
+fn pin(log: &mut Log) -> Selection {
+    let Observed::Present(item) = log.store.keys().observe(&A, false, 0) else { panic!("no list") };
+    log.store.pin(&WANTED, &[Pinning::Keep.selection(0)], 0);
+    Pinning::AsOf(item.version.index).selection(0)
+}
+
+fn change(log: &mut Log, rng: &mut Rng) {
+    let first = rng.below(650) as u32;
+    let len = rng.chance(0.5).then(|| rng.below(30) as usize);
+    let key = if rng.chance(0.8) { A } else { B };
+    log.run(1, &key, edit(Base::Own, first..first + 1 + rng.below(40) as u32, len));
+}
+
+#[test]
+fn a_pinned_collection_reads_the_same_through_edits_and_its_deletion() {
+    for seed in 0..20 {
+        let rng = &mut Rng::from_u64(seed);
+        let mut log = Log::new();
+        log.run(1, if seed % 2 == 0 { &B } else { &C }, push(0..50));
+        log.run(1, &A, push(100..600));
+        (0..10).for_each(|_| change(&mut log, rng));
+        let mut selections = selections(rng);
+        let expected = read(&log.store, &selections);
+        selections.push(pin(&mut log));
+        for step in 0..30 {
+            if step == 20 {
+                log.run(1, &A, Action::Delete);
+            }
+            change(&mut log, rng);
+            assert_eq!(read(&log.store, &selections), expected, "seed {seed}, step {step}");
+        }
+    }
+}
+
+#[test]
+fn a_pin_ends_when_it_is_not_read_or_keeps_too_much() {
+    let ends: [fn(&mut Log); 2] = [
+        |log| (0..20).for_each(|_| log.store.expire_pins()),
+        |log| {
+            log.store.set_limits(Limits { overlay: 8 << 10, ..*log.store.limits() });
+            log.run(1, &A, pop(1..100));
+        },
+    ];
+    for end in ends {
+        let mut log = with_list(200);
+        let pinned = [pin(&mut log)];
+        log.run(1, &A, pop(0..1));
+        assert!(log.store.overlays().pinned_bytes() > 0);
+        assert_ne!(read(&log.store, &pinned), read(&log.store, &[]));
+        end(&mut log);
+        assert_eq!(read(&log.store, &pinned), read(&log.store, &[]));
+        assert_eq!(log.store.overlays().pinned_bytes(), 0);
+    }
+}
