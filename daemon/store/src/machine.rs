@@ -31,6 +31,7 @@ use crate::remains::Remains;
 use crate::rows::Rows;
 use crate::sessions::Sessions;
 use crate::stats::StoreStats;
+use crate::tables::Table;
 use crate::tree::{Lookup, Shape};
 use crate::watches::Watches;
 
@@ -183,6 +184,14 @@ impl Store {
     /// The state's approximate memory use in bytes, which counts towards the memory limit.
     pub fn bytes(&self) -> u64 {
         self.admitter().bytes()
+    }
+
+    /// An upper bound on the part of [`Self::bytes`] that will be freed by itself: the parts of large commits, and the rows
+    /// of deleted collections, whose size is not known.
+    pub fn passing_bytes(&self) -> u64 {
+        let garbage =
+            if self.collections().garbage() > 0 { self.keys.rows.bytes_of_tables([Table::Rows]) } else { 0 };
+        self.keys.rows.bytes_of_tables([Table::Parts]) + garbage
     }
 
     /// How many sessions are open.

@@ -8,6 +8,8 @@ const PROGRAM_BYTES: u64 = 24 * MIB;
 /// One part in this many of the ceiling is never granted. The kernel charges socket buffers, page tables and dirty pages to
 /// the same cgroup, and measurements arrive late.
 const MARGIN_DIVISOR: u64 = 16;
+/// An overdraft of one part in this many of the ceiling stops the work that is under way.
+const OVERDRAFT_DIVISOR: u64 = 64;
 /// Records leave this much for commands at most, or as much as the margin if that is less.
 const COMMANDS_RESERVE_MAX: u64 = 256 * MIB;
 /// A ceiling that nothing reaches, and that leaves room for sums.
@@ -31,6 +33,17 @@ impl Use {
     pub const ALL: [Self; 4] = [Self::Records, Self::Replication, Self::Connections, Self::Commands];
 }
 
+/// What the daemon has measured, in bytes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Measurement {
+    /// The resident memory of its processes.
+    pub resident: u64,
+    /// What else brings it closer to being killed: the kernel's buffers, and other processes under the same limit.
+    pub beside: u64,
+    /// How much further its interpreters may grow without asking.
+    pub allowed: u64,
+}
+
 #[derive(Debug)]
 struct Ledger {
     ceiling: u64,
@@ -38,6 +51,8 @@ struct Ledger {
     fixed: u64,
     /// The sum of the shares, by use.
     held: [u64; Use::ALL.len()],
+    /// The part of the records that will be freed without anybody deleting data.
+    passing: u64,
     /// The latest measurement.
     resident: u64,
     /// The part of that measurement which no share covered.
@@ -73,6 +88,10 @@ impl Ledger {
         shares.iter().sum::<u64>() + self.uncovered.max(self.fixed)
     }
 
+    fn beyond_guarantee(&self, purpose: Use) -> u64 {
+        self.held(purpose).saturating_sub(self.guaranteed(purpose))
+    }
+
     fn available(&self, purpose: Use) -> u64 {
         let own = self.guaranteed(purpose).saturating_sub(self.held(purpose));
         own + self.usable().saturating_sub(self.committed())
@@ -98,6 +117,7 @@ impl Budget {
             ceiling,
             fixed: PROGRAM_BYTES,
             held: [0; _],
+            passing: 0,
             resident: 0,
             uncovered: 0,
             refusals: 0,
@@ -124,7 +144,23 @@ impl Budget {
 
     /// An empty share.
     pub fn share(&self, purpose: Use) -> Share {
-        Share { budget: self.clone(), purpose, bytes: 0 }
+        Share { budget: self.clone(), purpose, is_passing: false, bytes: 0 }
+    }
+
+    /// An empty share for records that are only [passing](Self::passing).
+    pub fn passing_share(&self) -> Share {
+        Share { budget: self.clone(), purpose: Use::Records, is_passing: true, bytes: 0 }
+    }
+
+    /// The bytes of records that are being copied, staged or freed. A command that lacks only these may fit soon.
+    pub fn passing(&self) -> u64 {
+        self.ledger().passing
+    }
+
+    /// The bytes that commands cannot get now, although no stored data and no guarantee needs them.
+    pub fn borrowed(&self) -> u64 {
+        let ledger = self.ledger();
+        ledger.passing + ledger.beyond_guarantee(Use::Replication) + ledger.beyond_guarantee(Use::Connections)
     }
 
     /// Withholds memory from all uses for good. It is for a process that must always be able to run.
@@ -160,6 +196,15 @@ impl Budget {
         ledger.committed().saturating_sub(ledger.usable())
     }
 
+    /// Whether commands and connections must give back so much that the margin is at risk. Running scripts are then
+    /// interrupted, and copies pause.
+    pub fn is_overdrawn(&self) -> bool {
+        let ledger = self.ledger();
+        let returnable = ledger.held(Use::Commands) + ledger.beyond_guarantee(Use::Connections);
+        ledger.committed().saturating_sub(ledger.usable()).min(returnable)
+            > ledger.ceiling / OVERDRAFT_DIVISOR
+    }
+
     /// How often a share could not grow. While this number rises, holders of optional memory should give it back.
     pub fn refusals(&self) -> u64 {
         self.ledger().refusals
@@ -175,17 +220,18 @@ impl Budget {
         self.ledger().returned
     }
 
-    /// Records the measured memory of the daemon's processes.
-    pub fn observe(&self, resident: u64) {
+    /// Records a measurement.
+    pub fn observe(&self, Measurement { resident, beside, allowed }: Measurement) {
         let mut ledger = self.ledger();
         ledger.resident = resident;
-        ledger.uncovered = resident.saturating_sub(ledger.held.iter().sum());
+        // An allowance that is not used yet would otherwise hide as much memory without a share, until it is too late.
+        ledger.uncovered = (resident + beside + allowed).saturating_sub(ledger.held.iter().sum());
         let usable = ledger.usable();
         let threshold = if ledger.is_near_ceiling { usable } else { usable.midpoint(ledger.ceiling) };
-        ledger.is_near_ceiling = resident >= threshold;
+        ledger.is_near_ceiling = resident + beside >= threshold;
     }
 
-    /// The latest measurement.
+    /// The resident memory at the latest measurement.
     pub fn resident(&self) -> u64 {
         self.ledger().resident
     }
@@ -216,6 +262,7 @@ impl Budget {
 pub struct Share {
     budget: Budget,
     purpose: Use,
+    is_passing: bool,
     bytes: u64,
 }
 
@@ -248,6 +295,9 @@ impl Share {
         ledger.returned = ledger.returned.wrapping_add(self.bytes.saturating_sub(bytes));
         let held = &mut ledger.held[self.purpose as usize];
         *held = *held - self.bytes + bytes;
+        if self.is_passing {
+            ledger.passing = ledger.passing - self.bytes + bytes;
+        }
         self.bytes = bytes;
         true
     }
@@ -264,6 +314,29 @@ mod tests {
     use super::*;
 
     const CEILING: u64 = 1024 * MIB;
+
+    fn resident_only(resident: u64) -> Measurement {
+        Measurement { resident, ..Measurement::default() }
+    }
+
+    #[test]
+    fn the_kernels_charge_counts_like_resident_memory() {
+        let budget = Budget::new(CEILING);
+        budget.observe(Measurement { resident: 500 * MIB, beside: 500 * MIB, allowed: 0 });
+        assert!(budget.is_near_ceiling() && budget.deficit() > 0);
+        assert!(!budget.is_overdrawn(), "no holder has anything to give back");
+    }
+
+    #[test]
+    fn an_unused_allowance_hides_no_memory() {
+        let budget = Budget::new(CEILING);
+        let mut script = budget.share(Use::Commands);
+        assert!(script.try_set(budget.attainable()));
+        budget.observe(Measurement { resident: PROGRAM_BYTES, beside: 0, allowed: script.bytes() });
+        assert!(!budget.is_overdrawn());
+        budget.observe(Measurement { resident: 100 * MIB, beside: 0, allowed: script.bytes() });
+        assert!(budget.is_overdrawn() && !budget.is_near_ceiling());
+    }
 
     #[test]
     fn commands_get_what_the_records_leave_and_no_guarantee() {
@@ -300,11 +373,11 @@ mod tests {
     fn measured_memory_without_a_share_delays_commands_but_refuses_none() {
         let budget = Budget::new(CEILING);
         let attainable = budget.attainable();
-        budget.observe(PROGRAM_BYTES + 300 * MIB);
+        budget.observe(resident_only(PROGRAM_BYTES + 300 * MIB));
         assert_eq!(budget.available(Use::Commands), attainable - 300 * MIB);
         assert_eq!(budget.attainable(), attainable);
         assert!(!budget.is_near_ceiling());
-        budget.observe(CEILING - 10 * MIB);
+        budget.observe(resident_only(CEILING - 10 * MIB));
         assert!(budget.is_near_ceiling());
     }
 
@@ -312,7 +385,7 @@ mod tests {
     fn a_daemon_stays_near_its_ceiling_until_the_margin_is_free_again() {
         let budget = Budget::new(CEILING);
         for (resident, is_near) in [(991, false), (992, true), (960, true), (959, false), (991, false)] {
-            budget.observe(resident * MIB);
+            budget.observe(resident_only(resident * MIB));
             assert_eq!(budget.is_near_ceiling(), is_near, "{resident}");
         }
     }
@@ -322,12 +395,12 @@ mod tests {
         let budget = Budget::new(CEILING);
         let stored = 680 * MIB;
         for (resident, limit) in [(600, 816), (740, 676), (900, 661)] {
-            budget.observe(resident * MIB);
+            budget.observe(resident_only(resident * MIB));
             assert_eq!(budget.records_limit(stored), limit * MIB, "{resident}");
         }
         let mut command = budget.share(Use::Commands);
         command.set(300 * MIB);
-        budget.observe(900 * MIB);
+        budget.observe(resident_only(900 * MIB));
         assert_eq!(budget.records_limit(stored), 816 * MIB, "a command's memory returns soon");
     }
 }

@@ -18,4 +18,4 @@
 
 mod budget;
 
-pub use budget::{Budget, Share, Use};
+pub use budget::{Budget, Measurement, Share, Use};

@@ -51,7 +51,7 @@ impl Transfer {
             fetch: None,
             ready: None,
             remains: Vec::new(),
-            share: memory.share(Use::Records),
+            share: memory.passing_share(),
             must_wait: false,
         }
     }

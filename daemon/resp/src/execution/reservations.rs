@@ -104,13 +104,14 @@ impl Reservation {
 
     /// Refuses a command that needs this many bytes, if no wait could provide them.
     pub(crate) fn check(&self, bytes: usize) -> Result<(), Failure> {
-        if bytes <= self.limit() {
+        let passing = self.ledger.read().memory.passing() as usize;
+        if bytes <= self.limit() + passing {
             return Ok(());
         }
         Err(Limit::DataSize.error(format!(
             "ERR the command, transaction or script needs more than {} MiB of memory, which is all that this daemon can \
              spare; split it, or give the daemon more memory",
-            self.ledger.read().memory.attainable() >> 20
+            (self.ledger.read().memory.attainable() as usize + passing) >> 20
         )))
     }
 

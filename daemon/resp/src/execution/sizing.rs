@@ -8,6 +8,8 @@ use crate::commands::script::Allowance;
 const FIRST_BYTES_MIN: usize = 16 << 20;
 /// A first run gets this part of the free memory if that is more, so that a large host rarely needs a second.
 const FIRST_DIVISOR: usize = 8;
+/// Memory is short while more than one part in this many of the attainable memory is borrowed.
+const SHORTAGE_DIVISOR: usize = 4;
 
 /// The latest allowance of a unit's scripts. Later passes and attempts start from it.
 #[derive(Debug, Default)]
@@ -17,6 +19,8 @@ pub(crate) struct Sizing {
     is_exceeded: bool,
     /// Whether that allowance was all that the budget could grant.
     is_final: bool,
+    /// Whether much memory was missing only for the moment, so that a later attempt may get more.
+    pub(super) is_shortage: bool,
 }
 
 impl Sizing {
@@ -34,6 +38,7 @@ impl Sizing {
         let wanted = wanted.max(FIRST_BYTES_MIN + Allowance::for_frame(data_bytes).0);
         self.allowance = Allowance(wanted.min(most));
         self.is_final = wanted >= most;
+        self.is_shortage = memory.borrowed() as usize > attainable / SHORTAGE_DIVISOR;
         self.allowance
     }
 
@@ -71,6 +76,18 @@ mod tests {
         records.set(memory.attainable() - (64 << 20));
         assert_eq!(attempts(&memory, 0), [16, 32, 56]);
         assert_eq!(attempts(&memory, 4 * MIB), [32, 52]);
+    }
+
+    #[test]
+    fn a_copy_is_a_shortage_and_stored_records_are_none() {
+        let memory = Budget::new(256 << 20);
+        for (mut share, is_shortage) in [(memory.passing_share(), true), (memory.share(Use::Records), false)]
+        {
+            share.set(100 << 20);
+            let mut sizing = Sizing::default();
+            sizing.next(&memory, 0, memory.attainable() as usize);
+            assert_eq!(sizing.is_shortage, is_shortage);
+        }
     }
 
     #[test]

@@ -9,6 +9,7 @@ use haystack_wire::Instant;
 use super::Worker;
 use crate::group::Group;
 use crate::storage::Journal;
+use crate::store::Store;
 
 /// The node measures itself whenever its replicas have changed by its guaranteed memory divided by this number.
 const STEPS: u64 = 64;
@@ -19,6 +20,7 @@ const YIELD_TIME: Duration = Duration::from_secs(2);
 pub(super) struct Shares {
     budget: Budget,
     records: Share,
+    passing: Share,
     replication: Share,
     /// The bytes of links and downloads, which the worker does not own.
     external: u64,
@@ -35,6 +37,7 @@ impl Shares {
         Self {
             budget: budget.clone(),
             records: budget.share(Use::Records),
+            passing: budget.passing_share(),
             replication: budget.share(Use::Replication),
             external: 0,
             drift: 0,
@@ -82,12 +85,15 @@ impl Worker {
 
     /// Sets the shares to what the node holds, and returns the bytes that it holds beside its records.
     pub(super) fn update_shares(&mut self) -> u64 {
-        let records = self.groups().map(|group| group.stored_bytes() + group.feed_bytes()).sum();
+        let stored: u64 = self.groups().map(Group::stored_bytes).sum();
+        let passing: u64 = self.groups().filter_map(Group::store).map(Store::passing_bytes).sum();
+        let feeds: u64 = self.groups().map(Group::feed_bytes).sum();
         let held = self.groups().map(Group::replication_bytes).sum::<u64>()
             + self.journal().map_or(0, Journal::memory)
             + self.waiting_bytes()
             + self.shares.external;
-        self.shares.records.set(records);
+        self.shares.records.set(stored.saturating_sub(passing));
+        self.shares.passing.set(stored.min(passing) + feeds);
         self.shares.replication.set(held);
         self.shares.drift = 0;
         held

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use haystack_memory::{Budget, Share, Use};
+use haystack_memory::{Budget, Share};
 use haystack_wire::Instant;
 use haystack_wire::group_map::GroupMap;
 use haystack_wire::ids::{GroupId, NodeId};
@@ -54,7 +54,7 @@ impl SnapshotScheduler {
             deadline: None,
             last: GroupId::default(),
             garbage: Vec::new(),
-            share: memory.share(Use::Records),
+            share: memory.passing_share(),
             released_at: Instant::ZERO,
             limiter: RateLimiter::default(),
             last_client_traffic: None,

@@ -172,7 +172,7 @@ impl Gateway {
 mod tests {
     use std::net::SocketAddr;
 
-    use haystack_memory::{Budget, Use};
+    use haystack_memory::{Budget, Share, Use};
     use haystack_wire::message::large::LEVEL_LARGE;
     use haystack_wire::rng::Rng;
 
@@ -180,11 +180,8 @@ mod tests {
     use crate::limits::{Bulk, SCRIPT_TIMEOUT};
     use crate::{Config, Pool, Port, Reply};
 
-    /// The replies to these requests while another use holds all memory for commands.
-    fn replies_without_memory(requests: &[&[&str]]) -> Vec<String> {
-        let budget = Budget::new(256 << 20);
-        let mut other = budget.share(Use::Commands);
-        other.set(budget.attainable());
+    /// A gateway with one connection, in a daemon of 256 MiB.
+    fn connected(budget: &Budget) -> (Pool, Gateway, ConnectionId) {
         let address = SocketAddr::from(([127, 0, 0, 1], 7400));
         let config = Config {
             bulk: Some(Bulk::new(256 << 20, SCRIPT_TIMEOUT)),
@@ -192,11 +189,25 @@ mod tests {
             ..Config::default()
         };
         let client = haystack_client_core::Config::new(vec![address]);
-        let pool = Pool::new(1).with_memory(budget);
-        let mut now = Instant::ZERO;
-        let mut gateway = Gateway::in_pool(pool.clone(), 0, config, client, now, Rng::from_u64(1)).unwrap();
+        let pool = Pool::new(1).with_memory(budget.clone());
+        let mut gateway =
+            Gateway::in_pool(pool.clone(), 0, config, client, Instant::ZERO, Rng::from_u64(1)).unwrap();
         gateway.set_level(LEVEL_LARGE);
         let id = gateway.handle_connect(Port::Standalone, address, address).unwrap();
+        (pool, gateway, id)
+    }
+
+    /// The replies to these requests while another use holds all memory for commands.
+    fn replies_without_memory(requests: &[&[&str]]) -> Vec<String> {
+        replies_beside(|budget| budget.share(Use::Commands), requests)
+    }
+
+    fn replies_beside(share: fn(&Budget) -> Share, requests: &[&[&str]]) -> Vec<String> {
+        let budget = Budget::new(256 << 20);
+        let mut other = share(&budget);
+        other.set(budget.attainable());
+        let (pool, mut gateway, id) = connected(&budget);
+        let mut now = Instant::ZERO;
         let mut replies = Vec::new();
         for words in requests {
             let mut request = Vec::new();
@@ -224,6 +235,13 @@ mod tests {
         let replies = replies_without_memory(&[&["SET", "k", &"x".repeat(2 << 20)], &["ECHO", "a"]]);
         assert!(replies[0].starts_with("-NOTAPPLIED") && replies[0].contains("more memory"), "{replies:?}");
         assert_eq!(replies[1], "$1\r\na\r\n");
+    }
+
+    #[test]
+    fn a_request_is_refused_for_good_only_if_lasting_records_leave_no_room() {
+        let request: &[&str] = &["SET", "k", &"x".repeat(2 << 20)];
+        assert!(replies_beside(Budget::passing_share, &[request])[0].starts_with("-NOTAPPLIED"));
+        assert!(replies_beside(|budget| budget.share(Use::Records), &[request])[0].starts_with("-ERR"));
     }
 
     #[test]

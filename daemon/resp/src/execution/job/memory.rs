@@ -93,6 +93,11 @@ impl Job {
         self.allowance.take().is_some() && is_exceeded && self.units[0].load().sizing.raise()
     }
 
+    /// Whether the job's latest allowance was cut by a passing shortage.
+    pub(in crate::execution) fn has_met_shortage(&self) -> bool {
+        self.is_bulk() && self.units[0].cargo().is_some_and(|cargo| cargo.sizing.is_shortage)
+    }
+
     /// The memory that an evaluated job needs until its reply is encoded.
     pub(in crate::execution) fn final_bytes(&self) -> usize {
         self.input_bytes() + self.evaluation.view.meter.used()
