@@ -101,7 +101,13 @@ impl Election {
         if let Some(ballot) = state.leads() {
             // Being reachable is not enough: a peer with another promise accepts nothing from this leader.
             let holds = self.peers.majority(|peer| counts(peer) && peer.promised == ballot);
-            return holds && (state.progressing || !self.has_prompt_majority(&counts, state));
+            // Replicas that this one does not hear may form a prompt majority without it. A slow leader hands over instead.
+            let may_be_prompt = |peer: &Peer| !counts(peer) || !peer.is_disk_slow;
+            let others_may_do_better = || {
+                self.has_prompt_majority(&counts, state)
+                    || !state.is_disk_slow && self.peers.majority_if(false, may_be_prompt)
+            };
+            return holds && (state.progressing || !others_may_do_better());
         }
         let leader = state.promised;
         // Only the leader's own report counts. Followers could otherwise keep each other happy after it has died.

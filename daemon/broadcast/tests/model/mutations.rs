@@ -80,6 +80,7 @@ const OUT_OF_REACH: &[(Mutation, &str)] = &[
     (Mutation::LeaseFromAnswer, "leases, advancing clocks, two ballots and an entry"),
     (Mutation::LeaseLengthened, "leases of two lengths, advancing clocks, two ballots and an entry"),
     (Mutation::LeaseWithoutDrift, "leases, clocks of different rates, two ballots and an entry"),
+    (Mutation::SlowDisksDepose, "advancing clocks, and a check of liveness"),
 ];
 
 fn catch(pairings: &[Pairing], states_max: usize) {

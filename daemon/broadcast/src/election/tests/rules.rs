@@ -309,6 +309,29 @@ fn stalled_leader_with_quorum_does_not_raise_its_ballot() {
 }
 
 #[test]
+fn stalled_leader_is_happy_only_if_no_prompt_majority_can_exist() {
+    // Whether the disk is slow, for each peer that answers. The others are not heard.
+    let cases: [(usize, &[bool], bool); 5] = [
+        (3, &[true, true], true),
+        (3, &[true, false], false),
+        (3, &[true], true),
+        (5, &[true, true], true),
+        (5, &[true, false], false),
+    ];
+    for (count, disks, expected) in cases {
+        let mut bench = Bench::new(count).follows(3, 0);
+        bench.state.leading = Some(ballot(3, 0));
+        bench.state.progressing = false;
+        for (at, &is_disk_slow) in disks.iter().enumerate() {
+            let answer = HeartbeatAck { is_disk_slow, ..ack(bench.nonce(), ballot(3, 0), true) };
+            bench.handle(at + 1, HeartbeatBody::Answer(answer));
+        }
+        bench.end_round();
+        assert_eq!(bench.answer_to(1, Ballot::default()).happy, expected, "{count} replicas, {disks:?}");
+    }
+}
+
+#[test]
 fn replica_with_overdue_round_does_not_report_happy() {
     let mut bench = Bench::new(3).follows(3, 0);
     bench.state.leading = Some(ballot(3, 0));
