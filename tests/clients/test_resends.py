@@ -50,6 +50,20 @@ def test_a_write_that_its_client_gave_up_on_is_not_applied_again(daemons):
     assert (reply := second.read()) == 1 or code(reply) == "UNCERTAIN"
 
 
+def test_without_the_guard_a_resend_is_a_new_command(tmp_path):
+    with Cluster(tmp_path, resp_resend_guard="false") as daemons:
+        daemons.lead("impatient", 0)
+        first, second = (Connection(daemons.ports[0]) for _ in range(2))
+        assert first.ask(["set impatient 0"]) == ["OK"]
+        with daemons.paused(1, 2):
+            with pytest.raises(TimeoutError):
+                first.ask(["incr impatient"], timeout=0.6)
+            first.close()
+            assert second.ask(["ping"]) == ["PONG"]
+            second.socket.sendall(encode(["incr impatient"]))
+        assert second.read() in (1, 2)
+
+
 @pytest.fixture(scope="module")
 def full(tmp_path_factory):
     with Cluster(tmp_path_factory.mktemp("full"), nodes=1, memory_limit="16MiB") as cluster:

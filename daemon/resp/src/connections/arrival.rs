@@ -10,7 +10,7 @@ const CLIENT_TIMEOUT_MIN: Duration = Duration::from_millis(400);
 /// Libraries send a long pipeline in pieces of at least this size, which may end with a command. The next piece follows
 /// within this time.
 pub(super) const PIECE_BYTES_MIN: usize = 4096;
-const PIECE_GAP_MAX: Duration = Duration::from_millis(500);
+pub(super) const PIECE_GAP_MAX: Duration = Duration::from_millis(500);
 
 /// The arrival of a pipeline, which begins with the first input after all earlier commands were answered.
 #[derive(Debug, Default)]

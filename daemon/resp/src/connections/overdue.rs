@@ -32,7 +32,7 @@ type Content = Prefix<COMPARED_BYTES_MAX>;
 pub(super) struct Attempt {
     pub(super) head: Head,
     pub(super) content: Content,
-    /// An earlier state of `content` that was equal to a listed pipeline of which only a part may have arrived.
+    /// An earlier state of `content` that was equal to a listed pipeline, whose resend may be followed by more.
     passed: Option<Content>,
 }
 
@@ -142,12 +142,13 @@ impl Overdue {
         }
     }
 
-    /// Adds input to the content of a new pipeline, and notes if that passes the end of a listed one.
-    pub(super) fn extend(&self, new: Key, attempt: &mut Attempt, mut bytes: &[u8]) {
+    /// Adds input to the content of a new pipeline, and notes if that passes the end of a listed one. A client that
+    /// `multiplexes` may send newer commands behind any resend.
+    pub(super) fn extend(&self, new: Key, attempt: &mut Attempt, mut bytes: &[u8], multiplexes: bool) {
         let lengths = attempt.content.len + 1..=attempt.content.len + bytes.len();
         let listed = self.entries.range(alike(new)).map(|(_, entry)| entry);
         let mut ends: Vec<Content> = listed
-            .filter(|entry| entry.may_be_partial() && lengths.contains(&entry.content.len))
+            .filter(|entry| (multiplexes || entry.may_be_partial()) && lengths.contains(&entry.content.len))
             .map(|entry| entry.content)
             .collect();
         ends.sort_unstable();
@@ -227,7 +228,7 @@ mod tests {
     /// A pipeline that arrives in segments.
     fn attempt(overdue: &Overdue, key: Key, bytes: &[u8]) -> Attempt {
         let mut attempt = Attempt::with_head(bytes);
-        bytes.chunks(1400).for_each(|segment| overdue.extend(key, &mut attempt, segment));
+        bytes.chunks(1400).for_each(|segment| overdue.extend(key, &mut attempt, segment, false));
         attempt
     }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use haystack_wire::Instant;
 
-use super::arrival::PIECE_BYTES_MIN;
+use super::arrival::{PIECE_BYTES_MIN, PIECE_GAP_MAX};
 use super::awaited::{Awaited, Work};
 use super::connection::Connection;
 use super::overdue::{Attempt, Entry, HEAD_BYTES, Head, Key, Match};
@@ -24,8 +24,8 @@ const READING_TIME: Duration = Duration::from_millis(700);
 const LATENESS_MAX: Duration = Duration::from_millis(100);
 /// Input that follows such a silence may begin a new pipeline, although the earlier one still runs.
 const SILENCE_MIN: Duration = Duration::from_secs(1);
-/// A pipeline that begins like a listed one has ended if no input follows for this long. TCP retransmits sooner.
-const SEGMENT_GAP_MAX: Duration = Duration::from_millis(250);
+/// What libraries send on a timer of their own. It is not resent with the pipeline that it follows.
+const KEEP_ALIVE: &[u8] = b"*1\r\n$4\r\nPING\r\n";
 
 impl Connection {
     const fn is_guarded(&self, shared: &Shared) -> bool {
@@ -74,7 +74,9 @@ impl Connection {
         let trace = &mut self.trace;
         let follows_silence = start > trace.start && trace.silent_since + SILENCE_MIN <= shared.now;
         trace.input_at = shared.now;
-        trace.is_sent |= follows_silence && trace.stage != Stage::New;
+        trace.is_cut_short = !bytes.ends_with(b"\n");
+        trace.is_sent |=
+            trace.stage != Stage::New && (follows_silence || bytes.eq_ignore_ascii_case(KEEP_ALIVE));
         // A keep-alive must not hide the resend that follows it.
         if !follows_silence || bytes.len() >= HEAD_BYTES {
             trace.silent_since = shared.now;
@@ -105,7 +107,8 @@ impl Connection {
 
     fn extended(&self, shared: &Shared, mut attempt: Attempt, bytes: &[u8]) -> Attempt {
         if attempt.head.is_full() && !shared.pool.overdue.read().is_empty() {
-            shared.pool.overdue.read().extend(self.key(attempt.head, shared.now), &mut attempt, bytes);
+            let key = self.key(attempt.head, shared.now);
+            shared.pool.overdue.read().extend(key, &mut attempt, bytes, self.session.library.multiplexes);
         } else {
             attempt.content = attempt.content.extended(bytes);
         }
@@ -142,9 +145,9 @@ impl Connection {
         }
         self.trace.reads_on = has_spare_memory(shared);
         if self.wants_input() {
-            let may_continue = shared.now < self.trace.input_at + SEGMENT_GAP_MAX;
+            let may_continue = self.trace.is_cut_short || shared.now < self.trace.input_at + PIECE_GAP_MAX;
             if may_continue { Match::Undecided } else { Match::None }
-        } else if self.has_closed() {
+        } else if self.has_closed() && !self.trace.is_cut_short {
             Match::None
         } else {
             self.compare(shared, attempt, start, true)
@@ -189,7 +192,7 @@ impl Connection {
     fn await_input(&mut self, shared: &mut Shared, work: Work) {
         self.awaited = Some(Awaited::Input(Box::new(work)));
         if self.trace.review_at <= shared.now {
-            self.trace.review_at = shared.now + SEGMENT_GAP_MAX;
+            self.trace.review_at = shared.now + PIECE_GAP_MAX;
             shared.comparisons.push_back((self.trace.review_at, self.id));
         }
     }

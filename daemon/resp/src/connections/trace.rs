@@ -19,6 +19,8 @@ pub(super) struct Trace {
     /// When its latest input was read, and since when the gateway has been ready for more.
     pub(super) input_at: Instant,
     pub(super) silent_since: Instant,
+    /// Whether its latest input ended within a line, so that more must follow.
+    pub(super) is_cut_short: bool,
     /// Whether its client has fallen silent. Later input is that of other threads, or a resend.
     pub(super) is_sent: bool,
     /// Whether the gateway reads on to the end of the pipeline. A silence does not show in input that waits in the kernel.
