@@ -1,23 +1,31 @@
-//! Measures the memory of this process and its script interpreters (docs/internals/memory.md#the-last-defence).
+//! Measures the memory of this process, its script interpreters and its cgroup (docs/internals/memory.md#the-last-defence).
+
+mod limits;
 
 use std::fs::File;
 use std::io::{self, BufRead as _, BufReader};
 use std::os::unix::fs::FileExt as _;
-use std::sync::{LazyLock, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, LazyLock, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::thread::{self, Thread};
 use std::time::Duration;
 
-use haystack_memory::Budget;
+use haystack_memory::{Budget, Measurement};
 use haystack_wire::Instant;
+use rustix::thread::disable_transparent_huge_pages;
 
 use crate::clock::Clock;
 use crate::processor;
+use limits::Limits;
+pub(crate) use limits::share_of_memory;
 
 /// The time between two measurements of a busy daemon, and of an idle one.
 const BUSY_PERIOD: Duration = Duration::from_millis(10);
 const IDLE_PERIOD: Duration = Duration::from_secs(1);
-/// How often the thread also reads the processor quota.
-const QUOTA_PERIOD: Duration = Duration::from_secs(2);
+/// How often the thread also reads the cgroups' charges, and their limits on memory and processor time.
+const CHARGE_PERIOD: Duration = Duration::from_millis(50);
+const LIMITS_PERIOD: Duration = Duration::from_secs(2);
 /// Processor time that counts as work. A daemon that only exchanges heartbeats takes many periods to use this much.
 pub(crate) const WORK_MIN: Duration = Duration::from_millis(2);
 /// How often to try to open the figures of a new process, a millisecond apart.
@@ -25,7 +33,19 @@ const OPEN_ATTEMPTS: usize = 20;
 
 static PAGE_BYTES: LazyLock<u64> = LazyLock::new(|| field_bytes("smaps", "KernelPageSize:").unwrap_or(4096));
 static METER: OnceLock<Thread> = OnceLock::new();
-static INTERPRETERS: Mutex<Vec<Statm>> = Mutex::new(Vec::new());
+static INTERPRETERS: Mutex<Vec<(Statm, Interpreter)>> = Mutex::new(Vec::new());
+/// The kernel's memory for the sockets that the Redis threads watch.
+static SOCKET_BYTES: AtomicU64 = AtomicU64::new(0);
+
+/// The bytes up to which an interpreter's process may grow.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Interpreter(Arc<AtomicU64>);
+
+impl Interpreter {
+    pub(crate) fn allow(&self, bytes: u64) {
+        self.0.store(bytes, Relaxed);
+    }
+}
 
 /// The open `statm` file of a process (proc(5)).
 struct Statm(File);
@@ -41,7 +61,7 @@ impl Statm {
     }
 }
 
-fn interpreters() -> MutexGuard<'static, Vec<Statm>> {
+fn interpreters() -> MutexGuard<'static, Vec<(Statm, Interpreter)>> {
     INTERPRETERS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -57,30 +77,68 @@ pub(crate) fn start(budget: Budget) -> io::Result<()> {
 #[expect(clippy::disallowed_methods, reason = "the kernel signals no change of resident memory")]
 fn run(own: &Statm, budget: &Budget) {
     let clock = Clock::start();
-    let mut quota_at = Instant::ZERO;
+    let mut limits = Limits::default();
+    let mut limits_at = Instant::ZERO;
+    let mut charge_at = Instant::ZERO;
+    let mut charged_beside = 0;
     loop {
-        if clock.now() >= quota_at {
-            quota_at = clock.now() + QUOTA_PERIOD;
+        if clock.now() >= limits_at {
+            limits_at = clock.now() + LIMITS_PERIOD;
+            limits = Limits::read();
             processor::review_quota();
         }
         let before = processor::used();
         thread::sleep(BUSY_PERIOD);
-        let resident = measure(own);
-        let is_idle = resident == budget.resident() && processor::used() < before + WORK_MIN;
-        budget.observe(resident);
+        let mut measured = measure(own);
+        if clock.now() >= charge_at {
+            charge_at = clock.now() + CHARGE_PERIOD;
+            // The daemon is as close to its ceiling as the cgroup is to its limit, whoever uses the memory. Memory that is
+            // allocated or freed meanwhile must not count as the kernel's.
+            charged_beside = limits.headroom().map_or(0, |headroom| {
+                let earlier = std::mem::replace(&mut measured, measure(own));
+                budget.ceiling().saturating_sub(headroom + earlier.resident.max(measured.resident))
+            });
+        }
+        // Only cgroup v2 charges for sockets.
+        measured.beside = measured.beside.max(charged_beside);
+        let is_idle = measured.resident == budget.resident() && processor::used() < before + WORK_MIN;
+        budget.observe(measured);
         if is_idle {
             thread::park_timeout(IDLE_PERIOD);
         }
     }
 }
 
-fn measure(own: &Statm) -> u64 {
-    let mut total = own.read().map_or(0, |(resident, _)| resident);
-    // An interpreter runs the daemon's executable, whose pages are counted already.
-    interpreters().retain(|interpreter| {
-        interpreter.read().inspect(|(resident, files)| total += resident.saturating_sub(*files)).is_some()
+fn measure(own: &Statm) -> Measurement {
+    let resident = own.read().map_or(0, |(resident, _)| resident);
+    let mut total = Measurement { resident, beside: SOCKET_BYTES.load(Relaxed), allowed: 0 };
+    interpreters().retain(|(statm, Interpreter(allowance))| {
+        let Some((resident, files)) = statm.read() else { return false };
+        // An interpreter runs the daemon's executable, whose pages are counted already.
+        let private = resident.saturating_sub(files);
+        total.resident += private;
+        total.allowed += allowance.load(Relaxed).saturating_sub(private);
+        true
     });
     total
+}
+
+/// Notes that the kernel's memory for a socket has changed.
+pub(crate) fn note_socket(before: u64, after: u64) {
+    SOCKET_BYTES.fetch_add(after.wrapping_sub(before), Relaxed);
+}
+
+/// Keeps the kernel from backing this process and its children with transparent huge pages. After the allocator has returned
+/// a part of such a page, the cgroup stays charged for all of it.
+pub(crate) fn disable_huge_pages() {
+    // Where this is forbidden, the measured charge still includes them.
+    let _ = disable_transparent_huge_pages(true);
+    // The store's own mappings are returned whole. The kernel chooses the size of a page at its first access.
+    haystack_core::store::on_new_huge_page(|page| {
+        let _ = disable_transparent_huge_pages(false);
+        std::hint::black_box(page)[0] = 0;
+        let _ = disable_transparent_huge_pages(true);
+    });
 }
 
 /// Ends the long pause between the measurements of an idle daemon.
@@ -95,13 +153,16 @@ pub(crate) fn note_work() {
 /// `ProtectProc=invisible` in the systemd unit hides a process while its core dumps are disabled: until its `exec` is
 /// complete, and again from its first request on. A file that is opened in between stays readable.
 #[expect(clippy::disallowed_methods, reason = "no event marks the end of an exec")]
-pub(crate) fn watch(interpreter: u32) {
+pub(crate) fn watch(process: u32) -> Interpreter {
+    let interpreter = Interpreter::default();
     for _ in 0..OPEN_ATTEMPTS {
-        match File::open(format!("/proc/{interpreter}/statm")) {
-            Ok(file) => return interpreters().push(Statm(file)),
-            Err(_) => thread::sleep(Duration::from_millis(1)),
+        if let Ok(file) = File::open(format!("/proc/{process}/statm")) {
+            interpreters().push((Statm(file), interpreter.clone()));
+            break;
         }
+        thread::sleep(Duration::from_millis(1));
     }
+    interpreter
 }
 
 /// Reads one of this process's memory figures by its field name in proc(5).
@@ -125,8 +186,9 @@ mod tests {
     fn an_interpreter_is_measured_until_it_ends() {
         let own = Statm(File::open("/proc/self/statm").unwrap());
         let mut child = Command::new("cat").stdin(Stdio::piped()).spawn().unwrap();
-        watch(child.id());
-        assert!(measure(&own) > 1 << 20);
+        watch(child.id()).allow(100 << 20);
+        let Measurement { resident, allowed, .. } = measure(&own);
+        assert!(resident > 1 << 20 && (90 << 20..=100 << 20).contains(&allowed));
         assert_eq!(interpreters().len(), 1);
         drop(child.stdin.take());
         child.wait().unwrap();

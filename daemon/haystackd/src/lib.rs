@@ -58,6 +58,7 @@ use signal_hook::consts::{SIGUSR1, SIGUSR2};
 
 /// Parses the command line and runs the command.
 pub fn main() -> ExitCode {
+    footprint::disable_huge_pages();
     if std::env::args_os().nth(1).is_some_and(|command| command == "script-worker") {
         // Ask the kernel to kill an interpreter before the daemon. Once core dumps are disabled, only root can write this.
         let _ = std::fs::write("/proc/self/oom_score_adj", "1000");

@@ -129,5 +129,5 @@ pub use restore::{Restore, RestoreError};
 pub use rows::Rows;
 pub use stats::StoreStats;
 pub use subscriptions::ByPattern;
-pub use tree::Lookup;
+pub use tree::{Lookup, on_new_huge_page};
 pub use watches::{Coverage, Watches};

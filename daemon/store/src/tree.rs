@@ -36,6 +36,7 @@ use leaf::Leaf;
 use crate::digest::{BlockSum, Term};
 
 pub(super) use build::{Remains, Run};
+pub use cells::on_new_huge_page;
 pub(super) use heap::Heap;
 pub(super) use iter::Iter;
 pub use lookup::Lookup;

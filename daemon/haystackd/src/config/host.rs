@@ -6,7 +6,7 @@ use std::path::Path;
 
 use haystack_input::routes::{is_local, source_for};
 
-use crate::identity_file;
+use crate::{footprint, identity_file};
 
 /// Queries about the host, which tests replace.
 pub(crate) struct Host {
@@ -16,20 +16,12 @@ pub(crate) struct Host {
     pub(crate) owns: fn(IpAddr) -> bool,
     /// The address from which this host sends to a peer.
     pub(crate) source_for: fn(SocketAddr) -> Option<IpAddr>,
-    /// Bytes of memory that the daemon may use.
-    pub(crate) memory: fn() -> u64,
+    /// Bytes of memory that each of this many daemons may use.
+    pub(crate) memory: fn(u64) -> u64,
     /// The host's name.
     pub(crate) name: fn() -> String,
     /// The members that the daemon with this state directory remembers, if it belongs to a cluster already.
     pub(crate) members: fn(&Path) -> Option<Vec<SocketAddr>>,
-}
-
-/// Bytes that this process may use: the host's RAM or its cgroup's limit, whichever is less.
-pub(crate) fn available_memory() -> u64 {
-    // Use `sysinfo`, because `ProcSubset=pid` in the systemd unit hides `/proc/meminfo`.
-    let info = rustix::system::sysinfo();
-    let ram = u64::try_from(u128::from(info.totalram) * u128::from(info.mem_unit)).unwrap_or(u64::MAX);
-    haystack_input::memory::available(ram)
 }
 
 impl Host {
@@ -38,7 +30,7 @@ impl Host {
             lookup: |name, port| (name, port).to_socket_addrs().map(Iterator::collect),
             owns: is_local,
             source_for,
-            memory: available_memory,
+            memory: footprint::share_of_memory,
             name: || rustix::system::uname().nodename().to_string_lossy().into_owned(),
             members: identity_file::members,
         }

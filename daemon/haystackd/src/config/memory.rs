@@ -33,13 +33,14 @@ pub(crate) fn default_ceiling(available: u64, daemons: u64, limit: u64) -> u64 {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Ceilings {
     configured: Option<u64>,
-    available: u64,
+    /// See [`Host::memory`](super::host::Host::memory). A container's limit may change while the daemon runs.
+    memory: fn(u64) -> u64,
     daemons: u64,
 }
 
 impl Ceilings {
     pub(crate) fn for_limit(self, limit: u64) -> u64 {
-        self.configured.unwrap_or_else(|| default_ceiling(self.available, self.daemons, limit))
+        self.configured.unwrap_or_else(|| default_ceiling((self.memory)(1), self.daemons, limit))
     }
 
     /// Whether the configuration demands a ceiling below `bytes`.
@@ -51,17 +52,18 @@ impl Ceilings {
 impl Check<'_> {
     /// Sets the `memory_limit` and the budget of one of the host's `daemons`.
     pub(super) fn memory(&mut self, settings: &Settings, daemons: u64, node: &mut Config) -> Ceilings {
-        let available = (self.host.memory)();
+        let available = (self.host.memory)(1);
+        let share = (self.host.memory)(daemons);
         let (ceiling, derived_limit) = match settings.memory_ceiling {
             Some(Ceiling::Bytes(Size(bytes))) => (Some(bytes), auto_limit(bytes)),
-            Some(Ceiling::Auto) => (None, auto_limit(available / daemons)),
-            None => (None, default_limit(available / daemons)),
+            Some(Ceiling::Auto) => (None, auto_limit(share)),
+            None => (None, default_limit(share)),
         };
         let limit = settings.memory_limit.map_or(derived_limit, |Size(bytes)| bytes);
         self.range("memory_limit", limit, MEMORY_LIMIT_MIN, u64::MAX, |n| Size(n).to_string());
         node.memory_limit = limit;
         node.local.memory_limit = settings.memory_limit.map(|Size(bytes)| bytes);
-        let ceilings = Ceilings { configured: ceiling, available, daemons };
+        let ceilings = Ceilings { configured: ceiling, memory: self.host.memory, daemons };
         node.memory = Budget::new(ceilings.for_limit(limit));
         let Some(ceiling) = ceiling else { return ceilings };
         let shown = Size(ceiling);

@@ -30,7 +30,7 @@ fn host() -> Host {
         },
         owns: |ip| ip == IpAddr::from([10, 0, 0, 2]) || ip.is_loopback(),
         source_for: |peer| Some(if peer.ip().is_loopback() { [127, 0, 0, 1] } else { [10, 0, 0, 2] }.into()),
-        memory: || 16 << 30,
+        memory: |daemons| (16 << 30) / daemons,
         name: || "thishost".to_owned(),
         members: |state_dir| state_dir.ends_with("member").then(Vec::new),
     }

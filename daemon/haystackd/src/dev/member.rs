@@ -10,8 +10,8 @@ use mio::{Interest, Registry, Token};
 
 use super::layout::{Home, Layout};
 use crate::cli::Dev;
-use crate::config::host::available_memory;
 use crate::config::{Ceiling, Settings, Size, memory};
+use crate::footprint::share_of_memory;
 use crate::outlook::Replicas;
 use crate::report::{Report, signal_name};
 
@@ -60,7 +60,7 @@ pub(super) fn settings(
     home: &Home,
 ) -> Settings {
     let all = layout.addrs();
-    let available = available_memory();
+    let available = share_of_memory(1);
     let daemons = all.len().max(1) as u64;
     let limit = options.memory_limit.map_or(memory::default_limit(available / daemons), |Size(bytes)| bytes);
     let ceiling = memory::default_ceiling(available, daemons, limit);

@@ -4,6 +4,8 @@
 //! A large array continues in transparent huge pages, which spare most accesses a TLB miss. Huge pages would inflate the
 //! rest of the process, but this array is dense: only its last page is partly unused.
 
+use std::sync::OnceLock;
+
 use memmap2::MmapMut;
 
 use super::size_class;
@@ -19,6 +21,14 @@ const SHORT_CHUNKS: u32 = 64;
 const SHORT_BYTES: usize = 768;
 /// Short chunks of long cells are sized to waste least in an array of this many bytes.
 const SHORT_ARRAY: usize = 16 << 10;
+
+static FIRST_ACCESS: OnceLock<fn(&mut [u8])> = OnceLock::new();
+
+/// Has `access` called with each new mapping that should become a huge page. It must leave the contents as they are. A
+/// process that disables huge pages can thus make an exception for these, which are returned whole.
+pub fn on_new_huge_page(access: fn(&mut [u8])) {
+    FIRST_ACCESS.get_or_init(|| access);
+}
 
 #[derive(Debug)]
 pub(super) struct Cells {
@@ -42,10 +52,15 @@ enum Page {
 
 impl Page {
     fn new() -> Self {
-        let Ok(map) = MmapMut::map_anon(HUGE_PAGE) else { return Self::Allocated(vec![0; HUGE_PAGE].into()) };
+        let Ok(mut map) = MmapMut::map_anon(HUGE_PAGE) else {
+            return Self::Allocated(vec![0; HUGE_PAGE].into());
+        };
         // A kernel without transparent huge pages rejects the advice, and uses ordinary pages.
         #[cfg(target_os = "linux")]
         let _ = map.advise(memmap2::Advice::HugePage);
+        if let Some(access) = FIRST_ACCESS.get() {
+            access(&mut map);
+        }
         Self::Mapped(map)
     }
 }

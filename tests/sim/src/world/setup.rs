@@ -6,7 +6,7 @@ use haystack_client::core::Client;
 use haystack_core::config::Config;
 use haystack_core::mutation::Mutations;
 use haystack_kit::Dice;
-use haystack_memory::Budget;
+use haystack_memory::{Budget, Measurement};
 use haystack_wire::Instant;
 use haystack_wire::ids::NetworkId;
 use haystack_wire::keys::{KeyRing, Rights, new_cluster_key};
@@ -104,7 +104,7 @@ pub(crate) fn daemon_config(world: &World, host: usize) -> Config {
 /// A budget that has room for logs and messages, but too little to spare for a second copy of even the smallest replica.
 fn crowded_budget() -> Budget {
     let budget = Budget::new(4 << 30);
-    budget.observe(5 << 29);
+    budget.observe(Measurement { resident: 5 << 29, ..Measurement::default() });
     budget
 }
 

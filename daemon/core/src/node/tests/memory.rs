@@ -1,6 +1,6 @@
 //! Memory limits across nodes.
 
-use haystack_memory::{Budget, Use};
+use haystack_memory::{Budget, Measurement, Use};
 use haystack_wire::ids::SessionId;
 use haystack_wire::message::client::{Command, Request, RequestBody, Write};
 use haystack_wire::message::memory::{MemoryUsage, Pressure};
@@ -254,14 +254,14 @@ fn any_replica_near_its_ceiling_stops_growth_until_it_has_memory_again() {
     let mut cluster = Fixture::with_budgets(&[112 * MIB; 3], 1, &budgets);
     for (at, budget) in budgets.iter().enumerate() {
         assert!(["a", "b"].iter().all(|key| cluster.write(key, Some(VALUE))));
-        budget.observe(250 * MIB);
+        budget.observe(Measurement { resident: 250 * MIB, ..Measurement::default() });
         cluster.sim.pass(Duration::from_secs(1));
         assert!(!cluster.write("c", Some(VALUE)), "node {at}");
         assert!(cluster.write("a", Some(VALUE)) && cluster.write("b", None));
         assert!(cluster.sim.node(at).metrics(cluster.sim.now).footprint.unwrap().is_near_ceiling);
         let id = cluster.sim.node(at).id();
         assert!(cluster.sim.live().all(|node| node.worker.memory_limit_of(id) == Some(112 * MIB)));
-        budget.observe(200 * MIB);
+        budget.observe(Measurement { resident: 200 * MIB, ..Measurement::default() });
         cluster.sim.pass(Duration::from_secs(1));
         assert!(!cluster.sim.node(at).metrics(cluster.sim.now).footprint.unwrap().is_near_ceiling);
     }
@@ -272,7 +272,7 @@ fn any_replica_near_its_ceiling_stops_growth_until_it_has_memory_again() {
 fn a_followers_limit_that_exceeds_its_ceiling_is_lowered() {
     let budget = Budget::new(35 * MIB);
     let mut cluster = Fixture::with_budgets(&[1024 * MIB; 3], 3, std::slice::from_ref(&budget));
-    budget.observe(30 * MIB);
+    budget.observe(Measurement { resident: 30 * MIB, ..Measurement::default() });
     cluster.flood("k");
     let usage = cluster.usage(0);
     assert!(usage.used.abs_diff(budget.safe_limit()) <= budget.safe_limit() / 25, "{usage:?}");

@@ -12,6 +12,8 @@ use mio::unix::pipe::{Receiver, Sender};
 use mio::{Interest, Registry, Token};
 use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
 
+use crate::footprint;
+
 /// `RLIMIT_DATA` counts all private writable mappings, touched or not. By default mimalloc maps an arena of 1 GiB, and
 /// segments of 32 MiB. With these options it makes memory writable only when it hands that memory out.
 const ALLOCATOR_OPTIONS: [(&str, &str); 2] =
@@ -32,6 +34,7 @@ pub(super) struct Process {
     input: Sender,
     output: Receiver,
     allowance: Allowance,
+    measured: footprint::Interpreter,
     request: Vec<u8>,
     sent: usize,
     response: Vec<u8>,
@@ -52,8 +55,8 @@ impl Process {
         let mut command = Command::new("/proc/self/exe");
         command.arg0("haystackd").arg("script-worker").env_clear().envs(ALLOCATOR_OPTIONS).process_group(0);
         let child = command.stdin(stdin).stdout(stdout).stderr(Stdio::piped()).spawn()?;
-        crate::footprint::watch(child.id());
         Ok(Self {
+            measured: footprint::watch(child.id()),
             child,
             input,
             output,
@@ -71,6 +74,7 @@ impl Process {
     /// Has the kernel hold the process to this allowance. Its sandbox keeps it from raising the limit.
     pub(super) fn allow(&mut self, allowance: Allowance) {
         if std::mem::replace(&mut self.allowance, allowance) != allowance {
+            self.measured.allow(allowance.process_bytes() as u64);
             let inherited = getrlimit(Resource::Data);
             let bytes = inherited.current.unwrap_or(u64::MAX).min(allowance.process_bytes() as u64);
             let limit = Rlimit { current: Some(bytes), ..inherited };
