@@ -196,12 +196,11 @@ impl Budget {
         ledger.committed().saturating_sub(ledger.usable())
     }
 
-    /// Whether commands and connections must give back so much that the margin is at risk. Running scripts are then
-    /// interrupted, and copies pause.
+    /// Whether commands must give back so much that the margin is at risk. Running scripts are then interrupted, and copies
+    /// pause. No other use counts, because it may keep its memory for any time.
     pub fn is_overdrawn(&self) -> bool {
         let ledger = self.ledger();
-        let returnable = ledger.held(Use::Commands) + ledger.beyond_guarantee(Use::Connections);
-        ledger.committed().saturating_sub(ledger.usable()).min(returnable)
+        ledger.committed().saturating_sub(ledger.usable()).min(ledger.held(Use::Commands))
             > ledger.ceiling / OVERDRAFT_DIVISOR
     }
 
@@ -322,6 +321,8 @@ mod tests {
     #[test]
     fn the_kernels_charge_counts_like_resident_memory() {
         let budget = Budget::new(CEILING);
+        let mut idle_connections = budget.share(Use::Connections);
+        idle_connections.set(100 * MIB);
         budget.observe(Measurement { resident: 500 * MIB, beside: 500 * MIB, allowed: 0 });
         assert!(budget.is_near_ceiling() && budget.deficit() > 0);
         assert!(!budget.is_overdrawn(), "no holder has anything to give back");

@@ -87,8 +87,10 @@ impl Group {
         let awaits_eviction = is_crowded && self.stored_bytes() > 0;
         // The allocator can give the new copy only pages that are free already.
         let awaits_freeing = is_crowded && (is_freeing || self.transfer.is_freeing());
-        let is_exhausted =
-            memory.is_near_ceiling() || memory.held(Use::Records) > ceiling - ceiling / REST_DIVISOR;
+        // The copy's share covers its expected size, but the memory is free only once the other holders have given it back.
+        let is_exhausted = memory.is_near_ceiling()
+            || memory.is_overdrawn()
+            || memory.held(Use::Records) > ceiling - ceiling / REST_DIVISOR;
         // The directory is small, and repairs depend on it.
         let must_wait = self.store().is_some() && (awaits_eviction || awaits_freeing || is_exhausted);
         self.transfer.reserve(now, memory, if awaits_eviction { 0 } else { expected }, must_wait);

@@ -12,6 +12,7 @@ use haystack_resp::script::{Allowance, Batch, BatchId, Outcomes};
 use haystack_resp::{Allowances, Gateway, Limit, LimitError, Loan};
 use haystack_script::Report;
 use haystack_wire::Instant;
+use haystack_wire::time::earliest;
 use mio::{Registry, Token};
 
 use process::{Fault, Process};
@@ -39,11 +40,19 @@ struct Worker {
     is_suspended: bool,
 }
 
+impl Worker {
+    /// Whether it has more than a standing allowance, of which the bulk lane has none.
+    const fn borrows(&self, is_bulk_lane: bool) -> bool {
+        is_bulk_lane || self.loan.is_some()
+    }
+}
+
 pub(super) struct Workers {
     registry: Registry,
     first_token: usize,
     slots: Vec<Option<Worker>>,
     allowances: Allowances,
+    is_bulk_lane: bool,
     /// The number of slots whose standing allowance is set aside.
     standing: usize,
     /// The loan for scripts that have exceeded their allowance, and are the next to run.
@@ -64,6 +73,7 @@ impl Workers {
             first_token,
             slots: (0..gateway.interpreters()).map(|_| None).collect(),
             allowances: gateway.allowances(),
+            is_bulk_lane: gateway.is_bulk_lane(),
             standing: 0,
             loan: None,
             recall_at: Instant::ZERO,
@@ -73,7 +83,10 @@ impl Workers {
 
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
         let due = |worker: &Worker| {
-            worker.batch.map(|(_, at)| at).or(worker.loan.is_some().then_some(self.recall_at))
+            earliest([
+                worker.batch.map(|(_, at)| at),
+                worker.borrows(self.is_bulk_lane).then_some(self.recall_at),
+            ])
         };
         self.slots.iter().flatten().filter_map(due).min()
     }
@@ -149,7 +162,7 @@ impl Workers {
 
     /// Assigns waiting scripts to idle workers, resumes suspended ones, and ends those that are stalled or not needed.
     pub(super) fn run(&mut self, now: Instant, gateway: &mut Gateway) {
-        self.return_loans(now);
+        self.recall(now, gateway);
         for at in 0..self.slots.len() {
             match self.slots[at].as_ref().and_then(|worker| worker.batch) {
                 Some((id, _)) if gateway.is_bulk_lane() && !gateway.awaits_scripts(id) => {
@@ -178,19 +191,25 @@ impl Workers {
         self.loan = None;
     }
 
-    /// Ends the idle workers whose loans are unused, or needed by others.
-    fn return_loans(&mut self, now: Instant) {
-        let is_idle_borrower = |worker: &Worker| worker.loan.is_some() && worker.batch.is_none();
-        if now < self.recall_at || !self.slots.iter().flatten().any(is_idle_borrower) {
+    /// Ends the idle workers whose loans are unused, or needed by others. If the budget is overdrawn, it ends running ones
+    /// too. Their scripts have had no effect, and start again.
+    fn recall(&mut self, now: Instant, gateway: &mut Gateway) {
+        let borrows = |worker: &Worker| worker.borrows(self.is_bulk_lane);
+        if now < self.recall_at || !self.slots.iter().flatten().any(borrows) {
             return;
         }
         self.recall_at = now + RECALL_PERIOD;
         let are_recalled = self.allowances.are_recalled();
+        let are_overdrawn = self.allowances.are_overdrawn();
+        let must_end = |worker: &mut Worker| {
+            let is_unused = worker.idle_since.is_none_or(|since| since + LOAN_IDLE_MAX <= now);
+            borrows(worker) && if worker.batch.is_some() { are_overdrawn } else { are_recalled || is_unused }
+        };
         for slot in &mut self.slots {
-            slot.take_if(|worker| {
-                is_idle_borrower(worker)
-                    && (are_recalled || worker.idle_since.is_none_or(|since| since + LOAN_IDLE_MAX <= now))
-            });
+            let interrupted = slot.take_if(must_end).and_then(|worker| worker.batch);
+            if let Some((id, _)) = interrupted {
+                gateway.handle_scripts(now, id, Ok(Outcomes::new()));
+            }
         }
     }
 

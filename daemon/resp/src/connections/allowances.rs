@@ -48,6 +48,11 @@ impl Allowances {
         waiting > 0 || self.pool.memory.deficit() > 0
     }
 
+    /// Whether even running scripts must give back what exceeds the standing allowance.
+    pub fn are_overdrawn(&self) -> bool {
+        self.pool.memory.is_overdrawn()
+    }
+
     /// A loan that covers an idle interpreter of the bulk lane, which has no standing allowance, if memory is plentiful.
     pub fn keep(&self, allowance: Allowance) -> Option<Loan> {
         if allowance.0 > self.pool.memory.available(Use::Commands) as usize / 4 || self.are_recalled() {

@@ -11,6 +11,7 @@ use super::Executor;
 use crate::commands::script::{Batch, BatchId, Demand, Outcomes, Supply};
 use crate::execution::backend::Backend;
 use crate::execution::job::Progress;
+use crate::execution::reservations::no_memory;
 use crate::protocol::limit::{Limit, LimitError};
 
 /// A batch may make demands for this long after its first one.
@@ -144,8 +145,17 @@ impl Executor {
         let is_exceeded = outcomes.as_ref().is_err_and(|reason| reason.limit == Limit::ScriptMemory);
         let gets_more =
             self.jobs.running.get_mut(&parts[0].0).is_some_and(|job| job.end_allowance(is_exceeded));
-        if outcomes.is_err() {
-            // Jobs that kept their allowances while they wait for larger ones would wait for each other.
+        if is_exceeded
+            && !gets_more
+            && let Some(job) = self.jobs.running.get(&parts[0].0).filter(|job| job.has_met_shortage())
+        {
+            self.states.cancelled.insert(job.units[0].owner);
+            self.end_job(now, backend, parts[0].0, Some(no_memory()));
+            return self.resume(now, backend);
+        }
+        if !outcomes.as_ref().is_ok_and(|outcomes| !outcomes.is_empty()) {
+            // Jobs that kept their allowances while they wait for larger ones would wait for each other. A recalled one
+            // must be given back too.
             self.reserve_for_job(now, backend, parts[0].0);
         }
         let (outcomes, is_suspect) = match outcomes {
