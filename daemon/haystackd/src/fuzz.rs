@@ -20,7 +20,7 @@ fn host() -> Host {
         },
         owns: |ip| ip == IpAddr::from([10, 0, 0, 1]),
         source_for: |_| Some([10, 0, 0, 1].into()),
-        memory: || 16 << 30,
+        memory: |daemons| (16 << 30) / daemons,
         name: || "thishost".to_owned(),
         members: |_| None,
     }

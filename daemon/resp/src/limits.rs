@@ -78,6 +78,8 @@ pub const DELIVERED_ENTRIES_WHEN_FULL: u64 = 500;
 pub const DELIVERED_BYTES_MAX: u64 = 32 << 20;
 /// A reply or message of this size is not copied for each connection.
 pub const SHARED_BYTES_MIN: usize = 2 << 20;
+/// A shorter reply returns as it is.
+pub const ENCODED_BYTES_MIN: usize = 64 << 10;
 /// The most scripts that the bulk lane runs at once.
 pub const BULK_INTERPRETERS_MAX: usize = 8;
 /// The default CPU time limit of a script in the bulk lane.

@@ -1,9 +1,10 @@
-//! The daemon's allocator, and the calls that make it return memory to the kernel (docs/internals/memory.md#records).
+//! The daemon's allocator, and the calls that make it return memory to the kernel (docs/internals/memory.md#records). The
+//! call that measures a socket's memory is here too, since it has no safe form either.
 //!
 //! # Contract
 //!
 //! mimalloc gives each thread a heap of *pages*, and each page holds blocks of one size. Only that thread can return the
-//! heap's memory, so every function here acts on the heap of its caller.
+//! heap's memory, so the functions on pages act on the heap of its caller.
 //!
 //! # Invariants
 //!
@@ -14,10 +15,13 @@
 //!
 //! [`release`].
 
+mod socket;
+
 use core::ffi::{c_int, c_void};
 use core::ops::Range;
 
 pub use mimalloc::MiMalloc;
+pub use socket::{SocketMemory, socket_memory};
 
 /// The release of mimalloc from whose sources [`Area`] and the sizes below are taken.
 const VERSION: c_int = 20302;

@@ -8,6 +8,7 @@ use haystack_socket::bind_with_fallback;
 use mio::net::TcpListener;
 use socket2::{Domain, SockRef, Type};
 
+use super::buffers::UNSENT_BYTES_MAX;
 use super::liveness;
 
 /// The TCP listen backlog. The kernel caps it at `net.core.somaxconn`.
@@ -27,6 +28,8 @@ fn listen(addr: SocketAddr) -> io::Result<TcpListener> {
     }
     // Accepted sockets inherit these options (tcp(7)). Keepalives end the connections of hosts that have vanished.
     socket.set_tcp_nodelay(true)?;
+    // Some sandboxed kernels lack this option. The buffers are then only counted.
+    let _ = socket.set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
     socket.set_tcp_keepalive(&liveness::ordinary_keepalive())?;
     socket.bind(&addr.into())?;
     socket.listen(BACKLOG)?;

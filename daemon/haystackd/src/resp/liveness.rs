@@ -13,6 +13,8 @@ use mio::net::TcpStream;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use socket2::{SockRef, TcpKeepalive};
 
+use super::buffers::UNSENT_BYTES_MAX;
+
 /// How often the connections are examined. Pops themselves thus cost no system call.
 const CHECK_PERIOD: Duration = Duration::from_secs(3);
 /// How long a worker's host may stay silent. A returned job can go to another connection of the same host just before
@@ -92,7 +94,7 @@ fn configure(socket: &TcpStream, watch: Option<Watch>) -> io::Result<()> {
 fn has_unsent(socket: &TcpStream) -> io::Result<bool> {
     SockRef::from(socket).set_tcp_notsent_lowat(1)?;
     let ready = poll(&mut [PollFd::new(socket, PollFlags::OUT)], Some(&Timespec::default()));
-    SockRef::from(socket).set_tcp_notsent_lowat(0)?;
+    SockRef::from(socket).set_tcp_notsent_lowat(UNSENT_BYTES_MAX)?;
     Ok(ready? == 0)
 }
 

@@ -14,7 +14,9 @@ use mio::net::TcpStream;
 use mio::{Events, Interest, Poll, Token, Waker};
 use rustls::ServerConfig;
 use slog::{Logger, info, warn};
+use socket2::SockRef;
 
+use super::buffers::KernelBuffers;
 use super::listener::Listener;
 use super::liveness::Liveness;
 use super::receipts::Receipts;
@@ -83,6 +85,7 @@ pub(super) struct Server {
     readable: VecDeque<ConnectionId>,
     handshaking: VecDeque<ConnectionId>,
     lingering: Lingering,
+    kernel_buffers: KernelBuffers,
     redelivery: Redelivery,
     receipts: Receipts,
     liveness: Liveness,
@@ -136,6 +139,7 @@ impl Server {
             readable: VecDeque::new(),
             handshaking: VecDeque::new(),
             lingering: Lingering::default(),
+            kernel_buffers: KernelBuffers::default(),
             redelivery: config.redelivery,
             receipts: Receipts::default(),
             liveness: Liveness::default(),
@@ -251,6 +255,7 @@ impl Server {
             self.next_accept(),
             self.workers.poll_timeout(),
             self.lingering.poll_timeout(),
+            self.kernel_buffers.poll_timeout(),
             self.receipts.poll_timeout(),
             self.next_liveness_check(),
             Some(janitor_at),
@@ -362,6 +367,14 @@ impl Server {
         while let Some(id) = self.gateway.poll_ready() {
             self.flush(id);
             self.schedule_read(id);
+        }
+        for id in self.kernel_buffers.take_due(now) {
+            if let Some(stream) = self.streams.get_mut(&id) {
+                self.kernel_buffers.measure(id, stream, &mut self.gateway);
+            }
+            if self.gateway.is_finished(id) {
+                self.flush(id);
+            }
         }
         self.lingering.handle_timeout(now);
         self.receipts.handle_timeout(now, &mut self.gateway);
@@ -485,6 +498,7 @@ impl Server {
             Ok(len) => {
                 stream.has_ended = len == 0;
                 self.gateway.handle_input(id, &self.buffer[..len]);
+                self.kernel_buffers.note_transfer(id, stream, len, &mut self.gateway);
             }
             Err(error) if error.kind() == ErrorKind::WouldBlock => {}
             Err(error) if error.kind() == ErrorKind::InvalidData => {
@@ -502,15 +516,25 @@ impl Server {
         // The gateway lists the connection again if it has another chunk.
         match stream.write(self.gateway.output(id)) {
             Ok(0) => {}
-            Ok(len) => self.gateway.handle_sent(id, len),
+            Ok(len) => {
+                self.gateway.handle_sent(id, len);
+                self.kernel_buffers.note_transfer(id, stream, len, &mut self.gateway);
+            }
             Err(_) => return self.close(id, false),
         }
-        if self.gateway.is_finished(id) && (stream.is_flushed() || self.gateway.is_abandoned(id)) {
+        if self.gateway.is_finished(id) {
+            let may_wait = !self.is_stopping && !self.gateway.is_resigning();
+            let is_sending = !stream.is_flushed()
+                || may_wait && self.kernel_buffers.awaits_drain(self.clock.now(), id, stream);
+            if is_sending && !self.gateway.is_abandoned(id) {
+                return;
+            }
             if self.redelivery == Redelivery::Unread
                 && stream.has_ended
                 && self.gateway.has_unconfirmed(id)
                 && let Some(stream) = self.streams.swap_remove(&id)
             {
+                self.kernel_buffers.forget(id);
                 return self.receipts.push(self.clock.now(), id, stream.socket);
             }
             self.close(id, true);
@@ -518,8 +542,14 @@ impl Server {
     }
 
     fn close(&mut self, id: ConnectionId, is_orderly: bool) {
+        let is_cut_off = !is_orderly || self.gateway.is_abandoned(id);
         self.gateway.handle_disconnect(id);
-        if let Some(stream) = self.streams.swap_remove(&id).filter(|_| is_orderly) {
+        let holds_output = self.kernel_buffers.forget(id).sending > 0;
+        let Some(stream) = self.streams.swap_remove(&id) else { return };
+        if is_cut_off && holds_output {
+            // A reset frees the kernel's buffer at once. This fails only if the connection has ended.
+            let _ = SockRef::from(&stream.socket).set_linger(Some(Duration::ZERO));
+        } else if is_orderly {
             self.lingering.push(self.clock.now(), id, *stream, &mut self.buffer);
         }
     }

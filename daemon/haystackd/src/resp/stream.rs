@@ -39,6 +39,10 @@ pub(super) struct Stream {
     pub(super) has_ended: bool,
     /// Whether the stream is in one of the server's read queues.
     pub(super) is_scheduled: bool,
+    /// The bytes transferred since the kernel's buffers were measured.
+    pub(super) unmeasured: usize,
+    /// When a finished connection stops waiting for the kernel to send its output.
+    pub(super) drain_by: Option<Instant>,
 }
 
 /// Closed connections, oldest first.
@@ -68,6 +72,8 @@ impl Stream {
             is_ending: false,
             has_ended: false,
             is_scheduled: false,
+            unmeasured: 0,
+            drain_by: None,
         })
     }
 

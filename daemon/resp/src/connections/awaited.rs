@@ -88,6 +88,7 @@ impl Awaited {
 impl Work {
     pub(super) fn may_write(&self) -> bool {
         match self {
+            Self::Unit(unit, Form::Run(_)) => unit.writes(),
             // The commands of a large request are not parsed yet.
             Self::Unit(unit, _) => unit.cargo().is_some() || unit.writes(),
             Self::Walk(walk) => walk.writes(),

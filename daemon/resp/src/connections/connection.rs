@@ -81,6 +81,8 @@ pub(super) struct Connection {
     pub(super) running_bytes: usize,
     pub(super) doubts: Doubts,
     pub(super) output: Output,
+    /// The memory of the output that the kernel has taken, and still holds.
+    pub(super) socket_bytes: usize,
     pub(super) is_runnable: bool,
     /// The bytes charged to [`Stats`] for the buffers and for the running command.
     charged: [u64; 2],
@@ -118,6 +120,7 @@ impl Connection {
             running_bytes: 0,
             doubts: Doubts::default(),
             output: Output::default(),
+            socket_bytes: 0,
             is_runnable: false,
             charged: [0; 2],
         }
@@ -255,11 +258,13 @@ impl Connection {
         self.close(None);
         self.life = life;
         self.output = Output::default();
+        self.socket_bytes = 0;
     }
 
     /// Closes the connection for `CLIENT KILL`, without waiting for a client that does not read its replies.
     pub(super) fn kill(&mut self) {
-        if self.output.len() < FLUSH_BYTES { self.close(None) } else { self.drop_output(Life::Dropped) }
+        let is_reading = self.output.len() < FLUSH_BYTES && self.socket_bytes == 0;
+        if is_reading { self.close(None) } else { self.drop_output(Life::Dropped) }
     }
 
     pub(super) fn disconnect(&mut self) {
@@ -275,8 +280,8 @@ impl Connection {
         let error: LimitError = Limit::Connections
             .error("ERR the buffers of this daemon's connections are full; send less at a time, and read replies promptly");
         // Only dropping the connection frees its output and its undelivered elements at once.
-        if self.output.memory() + self.output.reserved_bytes() + self.deliveries.bytes >= EVICTABLE_BYTES_MIN
-        {
+        let output_bytes = self.output.memory() + self.output.reserved_bytes() + self.socket_bytes;
+        if output_bytes + self.deliveries.bytes >= EVICTABLE_BYTES_MIN {
             self.note_refusal(&error);
             self.drop_output(Life::Dropped);
         } else {
@@ -318,6 +323,7 @@ impl Connection {
     const fn freeable_bytes(&self) -> usize {
         self.input.parser.memory()
             + self.output.memory()
+            + self.socket_bytes
             + self.session.subscriber.deferred.capacity()
             + self.session.bytes(self.intake.is_some())
             + self.run.bytes()

@@ -31,6 +31,9 @@ struct Pace {
     start: Option<(Instant, u64)>,
     checks: u64,
     is_slow: bool,
+    /// The traffic at the latest check, and whether it was the same at the one before.
+    latest: Option<u64>,
+    is_stalled: bool,
 }
 
 #[derive(Debug, Default)]
@@ -61,6 +64,11 @@ impl Holders {
         self.paces.keys().copied().collect()
     }
 
+    /// Whether a client was slow, or transferred nothing, at the latest check.
+    pub(super) fn is_behind(&self, id: ConnectionId) -> bool {
+        self.paces.get(&id).is_some_and(|pace| pace.is_slow || pace.is_stalled)
+    }
+
     /// Whether a client is slow. Only the time in which it holds `bytes` that depend on it counts.
     pub(super) fn is_slow(
         &mut self,
@@ -77,6 +85,7 @@ impl Holders {
         }
         let (start, before) = *pace.start.get_or_insert((now, traffic));
         pace.checks += 1;
+        pace.is_stalled = pace.latest.replace(traffic) == Some(traffic);
         if start + WINDOW <= now {
             let moved = traffic.saturating_sub(before);
             let is_throttled = is_sender && moved >= pace.checks * BUSY_BYTES;

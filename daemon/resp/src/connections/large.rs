@@ -15,7 +15,7 @@ use crate::execution::backend::Failure;
 use crate::execution::executor::{Desertion, WRITTEN_WORD_BYTES};
 use crate::execution::reservations::{Wait, no_memory};
 use crate::execution::unit::Unit;
-use crate::limits::SHARED_BYTES_MIN;
+use crate::limits::{ENCODED_BYTES_MIN, SHARED_BYTES_MIN};
 use crate::protocol::reply::Reply;
 
 /// A reservation grows by this fraction more than is needed, so that few commands of a transaction lock the budget.
@@ -161,6 +161,18 @@ impl Connection {
         self.reply_in_chunks(chunks);
     }
 
+    /// Whether these replies must be dropped, so that their reads run again in the bulk lane, which can wait for memory.
+    #[inline]
+    pub(super) fn lacks_room_for(&self, shared: &Shared, replies: &[Reply]) -> bool {
+        let is_repeatable =
+            || !self.arrival.is_writing && !self.run.is_empty() && self.session.tracked.is_none();
+        shared.memory.is_tight() && shared.backend.limits.escalates() && is_repeatable() && {
+            let bytes = replies.iter().map(Reply::size).sum();
+            // The bulk lane encodes a reply of this size, so no read is repeated twice.
+            bytes >= ENCODED_BYTES_MIN && !shared.memory.has_room_for(bytes)
+        }
+    }
+
     pub(super) fn waits_for_memory(&self) -> bool {
         self.intake.as_ref().is_some_and(|intake| intake.is_waiting)
     }
@@ -169,7 +181,8 @@ impl Connection {
     pub(super) fn dependent_bytes(&self, with_buffers: bool) -> usize {
         let awaits_input = self.awaited.is_none() && !self.waits_for_memory();
         let request = self.intake.as_ref().filter(|_| awaits_input).map_or(0, |intake| intake.granted);
-        let counts_buffers = with_buffers && (awaits_input || !self.output.is_empty());
+        let counts_buffers =
+            with_buffers && (awaits_input || !self.output.is_empty() || self.socket_bytes > 0);
         self.output.reserved_bytes() + request + if counts_buffers { self.evictable_bytes() } else { 0 }
     }
 

@@ -74,6 +74,16 @@ impl Memory {
         self.held > self.capacity / 2
     }
 
+    /// Whether a reply of this size leaves half of the margin, which is for those that cannot wait.
+    pub(super) const fn has_room_for(&self, bytes: usize) -> bool {
+        self.held + bytes <= self.capacity + self.guaranteed
+    }
+
+    /// Whether connections have overdrawn their capacity by the budget's margin.
+    pub(super) const fn is_beyond_margin(&self) -> bool {
+        self.held > self.capacity + 2 * self.guaranteed
+    }
+
     pub(super) const fn connection_bytes(&self) -> usize {
         CONNECTION_BYTES + self.stream_bytes
     }

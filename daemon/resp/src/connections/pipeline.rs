@@ -44,6 +44,8 @@ pub(super) struct Run {
     divisions: Vec<(usize, usize)>,
     /// Whether the first command's timeout is already running.
     pub(super) has_deadline: bool,
+    /// Whether the first command must wait for the memory of its reply.
+    pub(super) needs_memory: bool,
 }
 
 impl Run {

@@ -97,6 +97,9 @@ impl Connection {
         if count > 1 {
             unit.kind = Kind::Pipeline;
         }
+        if std::mem::take(&mut self.run.needs_memory) {
+            unit.load();
+        }
         if backend.mutation.is("PipelineReordered") {
             unit.steps.reverse();
         }
@@ -344,6 +347,10 @@ impl Connection {
             (Form::Lookup(request), Ok(Done::Replies(replies))) => {
                 shared.cache_found_scripts(&replies);
                 self.input.held = Some(request);
+            }
+            (Form::Run(count), Ok(Done::Replies(replies))) if self.lacks_room_for(shared, &replies) => {
+                self.run.divide(count, false);
+                self.run.needs_memory = count == 1;
             }
             (form, Ok(Done::Replies(mut replies))) => {
                 if shared.backend.mutation.is("PipelineReordered") {

@@ -40,10 +40,11 @@ impl Gateway {
         while self.shared.stats.buffered_bytes + self.shared.others.buffered_bytes > bytes_max
             && self.shared.stats.buffered_bytes * self.shared.pool.gateways as u64 > bytes_max
         {
-            let subscribers = self
-                .connections
-                .values()
-                .filter(|it| it.session.subscriber.is_subscribed() && it.evictable_bytes() > 0);
+            let subscribers = self.connections.values().filter(|it| {
+                it.session.subscriber.is_subscribed()
+                    && it.evictable_bytes() > 0
+                    && self.shared.holders.is_behind(it.id)
+            });
             let Some(slowest) = subscribers.max_by_key(|it| it.evictable_bytes()) else { return };
             self.update(slowest.id, Connection::evict);
         }

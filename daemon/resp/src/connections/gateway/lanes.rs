@@ -13,11 +13,8 @@ use crate::execution::backend::ConnectionId;
 use crate::execution::executor::Transfer;
 use crate::execution::reservations::Reservation;
 use crate::execution::unit::Done;
-use crate::limits::{Bulk, Limits, RequestLimits, TIMEOUT};
+use crate::limits::{Bulk, ENCODED_BYTES_MIN, Limits, RequestLimits, TIMEOUT};
 use crate::protocol::reply::{Protocol, Reply};
-
-/// A shorter reply returns as it is.
-const ENCODED_BYTES_MIN: usize = 64 << 10;
 
 /// A message that the driver must pass to [`Gateway::handle_handover`]. Those to one gateway must stay in order.
 #[derive(Debug)]

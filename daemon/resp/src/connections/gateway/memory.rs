@@ -8,14 +8,13 @@ use haystack_wire::Instant;
 use super::Gateway;
 use crate::connections::connection::{Connection, EVICTABLE_BYTES_MIN};
 use crate::connections::shared::Shared;
+use crate::execution::backend::ConnectionId;
 use crate::limits::JOB_BYTES_MAX;
 
 /// How often a gateway that is busy, or holds much, looks at the budget. Other threads change it without notice.
 const REVIEW_PERIOD: Duration = Duration::from_millis(50);
 /// While memory is tight, a longer request counts as large. It then waits for its memory, and is not read meanwhile.
 const TIGHT_REQUEST_BYTES: usize = 128 << 10;
-/// A connection with less may merely have read ahead, or be waiting for the memory of a large request.
-const HEAVY_BYTES_MIN: usize = 512 << 10;
 /// While memory is needed elsewhere, each cache keeps the connections' guarantee divided by this.
 const CACHE_DIVISOR: usize = 32;
 /// The jobs of the ordinary lane may hold the daemon's memory divided by this.
@@ -25,6 +24,14 @@ impl Gateway {
     /// Sets the memory that the driver needs for each connection, such as that of TLS.
     pub const fn set_stream_bytes(&mut self, bytes: usize) {
         self.shared.memory.stream_bytes = bytes;
+    }
+
+    /// Sets the memory of the output that the kernel holds for a connection. Closing it must free that memory.
+    pub fn set_socket_bytes(&mut self, id: ConnectionId, bytes: usize) {
+        self.update(id, |connection, _| {
+            connection.socket_bytes = if connection.is_abandoned() { 0 } else { bytes }
+        });
+        self.enforce_memory_limit();
     }
 
     pub(super) fn connections_max(&self) -> usize {
@@ -106,28 +113,26 @@ impl Gateway {
         executor.jobs.bytes_max = Some(job_bytes);
     }
 
-    /// Adjusts the share, and closes the connections with the largest buffers while the budget does not allow it.
+    /// Adjusts the share. A deficit closes slow clients, once their pace is known. Only if that would be too late, this
+    /// closes connections at once: those that are behind, and then those with the largest buffers.
     #[cold]
     fn fit_into_budget(&mut self) {
         loop {
             self.update_share();
-            let Shared { memory, stats, pool, .. } = &self.shared;
+            let Shared { memory, stats, pool, holders, .. } = &self.shared;
             // Within half of the guarantee, buffers are not the cause, and their clients must not pay.
-            if memory.held <= memory.capacity
+            if !memory.is_beyond_margin()
                 || !self.exceeds_part_of(memory.capacity)
                 || stats.buffered_bytes as usize * pool.gateways <= memory.guaranteed / 2
             {
                 return;
             }
-            // Light connections may overdraw by the budget's margin. The deficit stops large commands from growing.
-            let is_beyond_margin = memory.held > memory.capacity + 2 * memory.guaranteed;
-            let bytes_min = if is_beyond_margin { 1 } else { HEAVY_BYTES_MIN };
-            let largest = self.connections.iter().max_by_key(|(_, connection)| connection.evictable_bytes());
-            let Some((&id, _)) = largest.filter(|(_, connection)| connection.evictable_bytes() >= bytes_min)
+            let evictable = self.connections.values().filter(|it| it.evictable_bytes() > 0);
+            let Some(worst) = evictable.max_by_key(|it| (holders.is_behind(it.id), it.evictable_bytes()))
             else {
                 return;
             };
-            self.update(id, Connection::evict);
+            self.update(worst.id, Connection::evict);
         }
     }
 
@@ -242,6 +247,22 @@ mod tests {
         let request: &[&str] = &["SET", "k", &"x".repeat(2 << 20)];
         assert!(replies_beside(Budget::passing_share, &[request])[0].starts_with("-NOTAPPLIED"));
         assert!(replies_beside(|budget| budget.share(Use::Records), &[request])[0].starts_with("-ERR"));
+    }
+
+    #[test]
+    fn beyond_the_capacity_only_a_client_that_does_not_read_is_closed() {
+        for reads in [true, false] {
+            let budget = Budget::new(256 << 20);
+            let mut records = budget.share(Use::Records);
+            records.set(budget.attainable());
+            let (_, mut gateway, id) = connected(&budget);
+            for step in 1..300 {
+                let is_drained = reads && step % 60 >= 40;
+                gateway.set_socket_bytes(id, if is_drained { 0 } else { 12 << 20 });
+                gateway.run(Instant::ZERO + Duration::from_millis(10) * step, 0);
+            }
+            assert_eq!(gateway.is_abandoned(id), !reads);
+        }
     }
 
     #[test]
