@@ -78,6 +78,7 @@ impl Schedule {
         SymptomIgnored => in_both_modes(health::a_host_with_a_tenth_of_a_core),
         PeersNotCompared => with_seed_0(health::hosts_that_are_equally_bad),
         ProbationSkipped => with_seed_0(health::a_host_that_is_sick_every_other_minute),
+        SlowDisksDepose => over_seeds(health::disks_that_are_slow_together),
         WitnessIgnored => over_seeds(durable::a_disk_that_is_rolled_back),
         CopyUnvetted => over_seeds(copies::a_restore_drill),
         DamageCutAsTorn => over_seeds(durable::a_flip_at_the_end_of_the_log),

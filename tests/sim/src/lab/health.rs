@@ -1,5 +1,6 @@
 //! Hosts that half work (docs/internals/health.md). An odd seed makes the cluster durable.
 
+use haystack_client::core::{Answer, Operation};
 use haystack_core::mutation::Mutations;
 use haystack_kit::LinkFault;
 use haystack_wire::ids::GroupId;
@@ -8,6 +9,7 @@ use haystack_wire::message::health::Fitness;
 use super::{calm, finish, scenario, set_paused, start};
 use crate::check::{Check, Violation, ensure};
 use crate::cluster::Cluster;
+use crate::phases::recovery::ask;
 use crate::scenario::{Cpu, MICROS, MILLIS, SECONDS, Scenario};
 use crate::world::World;
 
@@ -256,6 +258,66 @@ pub(crate) fn hosts_that_are_equally_bad(seed: u64, mutations: Mutations) -> Che
     Ok(())
 }
 
+/// The highest ballot of each group.
+fn ballots(world: &World) -> Vec<Option<u64>> {
+    let promised = |group| {
+        world
+            .founders()
+            .filter_map(|at| Some(world.replica(at, GroupId(group))?.broadcast().promised().n))
+            .max()
+    };
+    (0..=PARTITIONS).map(promised).collect()
+}
+
+/// Reads keys of all partitions for this long, and requires each answer within half a second.
+fn keep_reading(sim: &mut Cluster, nanos: u64) -> Check {
+    let end = sim.world.now() + nanos;
+    for number in 0.. {
+        let start = sim.world.now();
+        if start >= end {
+            break;
+        }
+        let get = Operation::Get { key: format!("unwritten{number}").into(), stale: false };
+        let outcome =
+            ask(sim, sim.world.administrators().start, |core, now, due| core.submit(now, get, due))?.outcome;
+        let took = sim.world.now() - start;
+        let is_served = matches!(outcome, Ok(Answer::Read { .. })) && took < 500 * MILLIS;
+        ensure!(is_served, Progress, "a read ends with {outcome:?} after {} ms", took / MILLIS);
+    }
+    Ok(())
+}
+
+/// Reads continue, and no leader changes, while the disks of a majority are slow or stalled. One such disk loses its leaders.
+pub(crate) fn disks_that_are_slow_together(seed: u64, mutations: Mutations) -> Check {
+    let mut scenario = Scenario { disk: (MILLIS, MILLIS), ..scenario(HOSTS, PARTITIONS) };
+    scenario.shape.repair_after = std::time::Duration::from_secs(600);
+    scenario.load.depth = (8, 8);
+    let sim = &mut settled(seed, scenario, mutations)?;
+    let set_slowness = |sim: &mut Cluster, count: usize, millis: u64| {
+        (0..count).for_each(|at| sim.world.hosts[(seed as usize + at) % HOSTS].disk_slowness = millis);
+    };
+    let before = ballots(&sim.world);
+    for (count, millis, seconds) in [(3, 4000, 1), (2, 4000, 1), (3, 1000, 8), (3, 300, 3)] {
+        set_slowness(sim, count, millis);
+        keep_reading(sim, seconds * SECONDS)?;
+        set_slowness(sim, count, 1);
+        keep_reading(sim, 10 * SECONDS)?;
+        let after = ballots(&sim.world);
+        ensure!(
+            after == before,
+            Settle,
+            "{count} disks with syncs of {millis} ms turn {before:?} into {after:?}"
+        );
+    }
+    let slow = sim.world.leading_host();
+    sim.world.hosts[slow].disk_slowness = 8000;
+    keep_reading(sim, 5 * SECONDS)?;
+    let holders = Roles::holders(&sim.world);
+    ensure!(!holders[1..].contains(&Some(slow)), Progress, "host {slow} still leads: {holders:?}");
+    sim.world.hosts[slow].disk_slowness = 1;
+    finish(sim)
+}
+
 pub(crate) fn a_host_that_is_sick_every_other_minute(seed: u64, mutations: Mutations) -> Check {
     let mut scenario = loaded(seed);
     scenario.load.think = 2 * SECONDS;
@@ -284,6 +346,24 @@ mod tests {
     use haystack_wire::message::health::Concern;
 
     use super::*;
+
+    #[test]
+    fn a_leader_whose_long_entries_do_not_arrive_is_replaced_before_daemons_withdraw() {
+        for seed in 0..4 {
+            let mut scenario = calm(HOSTS, 1, false);
+            scenario.load.small = (200_000, 400_000);
+            scenario.load.depth = (4, 4);
+            scenario.load.think = 300 * MILLIS;
+            let sim = &mut start(seed, scenario, Mutations::none()).unwrap();
+            let sick = sim.world.leading_host();
+            for step in 1..HOSTS {
+                sim.world.net.inject(sick, (sick + step) % HOSTS, LinkFault::DropLarge);
+            }
+            sim.pass(2200 * MILLIS).unwrap();
+            let leads = |at| sim.world.replica(at, GroupId(1)).is_some_and(|it| it.leads());
+            assert!(sim.world.founders().any(|at| at != sick && leads(at)), "seed {seed}");
+        }
+    }
 
     #[test]
     fn a_follower_that_stays_behind_reports_that() {

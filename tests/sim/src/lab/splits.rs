@@ -92,3 +92,39 @@ fn settle(sim: &mut Cluster, expected: RangeInclusive<usize>, request: impl Fn(u
     ensure!(expected.contains(&count), Settle, "the load led to {count} partitions instead of {expected:?}");
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use haystack_client::Ticket;
+    use haystack_client::core::{Answer, Operation};
+    use haystack_wire::ids::{GroupId, SessionId};
+
+    use super::*;
+    use crate::phases::recovery::ask;
+
+    /// A client with an old map has numbered a write in the old partition's session, and has got no answer.
+    #[test]
+    fn a_session_from_after_a_split_resolves_as_never_applied_in_the_new_partition() {
+        let sim = &mut lab::start(0, lab::scenario(3, 1), Mutations::none()).unwrap();
+        let old = GroupId(1);
+        let log_end = |sim: &Cluster| sim.world.replica(0, old).unwrap().broadcast().decided();
+        let before = log_end(sim);
+        lab::split(sim).unwrap();
+        let after = log_end(sim);
+        let mut keys = (0..).map(|number| Bytes::from(format!("key{number}")));
+        let key = keys.find(|key| sim.world.record.references.group_of(key) != Some(old)).unwrap();
+        let cluster = sim.world.record.references.map().unwrap().cluster;
+        let resolve = |sim: &mut Cluster, index| {
+            let ticket =
+                Ticket { cluster, session: SessionId { group: old, index }, seq: 1, key: key.clone() };
+            let at = sim.world.administrators().start;
+            ask(sim, at, |core, now, due| core.submit(now, Operation::Resolve(ticket), due)).unwrap().outcome
+        };
+        assert!(matches!(resolve(sim, after), Ok(Answer::NeverApplies)));
+        assert!(matches!(resolve(sim, before), Ok(Answer::Expired)), "it may have been inherited");
+        (0..3).for_each(|at| sim.world.restart(at));
+        sim.await_state("the cluster serves", crate::quorum::is_serving).unwrap();
+        assert!(matches!(resolve(sim, after + 1000), Ok(Answer::NeverApplies)));
+    }
+}

@@ -45,7 +45,7 @@ fn a_pinned_collection_reads_the_same_through_edits_and_its_deletion() {
     for seed in 0..20 {
         let rng = &mut Rng::from_u64(seed);
         let mut log = Log::new();
-        log.run(1, if seed % 2 == 0 { &B } else { &C }, push(0..50));
+        log.run(1, &if seed % 2 == 0 { B } else { C }, push(0..50));
         log.run(1, &A, push(100..600));
         (0..10).for_each(|_| change(&mut log, rng));
         let mut selections = selections(rng);
