@@ -27,7 +27,7 @@ impl Cgroup {
         Self::create(parent.unwrap_or(&default), number, "cpu", [V1_QUOTA, V2_QUOTA])
     }
 
-    /// A cgroup with a memory limit.
+    /// A cgroup with a memory limit. Under version 2, the kernel kills all its processes together, as in Kubernetes.
     ///
     /// Under version 1, the default parent is this process's own cgroup, so that its limit still applies. Version 2
     /// allows no controller for the children of a cgroup with processes, so there it is the root.
@@ -36,7 +36,10 @@ impl Cgroup {
         let own = cgroups.lines().find_map(|line| line.split_once(":memory:"));
         let default: PathBuf = own.map_or(ROOT.into(), |(_, path)| format!("{ROOT}/memory{path}").into());
         let cgroup = Self::create(parent.unwrap_or(&default), number, "memory", [V1_MEMORY, V2_MEMORY])?;
-        cgroup.write(if cgroup.has(V2_MEMORY) { V2_MEMORY } else { V1_MEMORY }, &bytes.to_string())?;
+        cgroup.limit_memory(bytes)?;
+        if cgroup.has(V2_MEMORY) {
+            cgroup.write("memory.oom.group", "1")?;
+        }
         Ok(cgroup)
     }
 
@@ -69,6 +72,11 @@ impl Cgroup {
     pub fn wrapper(&self) -> Vec<String> {
         let processes = self.0.join(PROCESSES).display().to_string();
         vec!["sh".into(), "-c".into(), r#"echo $$ > "$0" && exec "$@""#.into(), processes]
+    }
+
+    /// Sets the memory limit of a cgroup from [`Self::with_memory`].
+    pub fn limit_memory(&self, bytes: u64) -> Result<(), String> {
+        self.write(if self.has(V2_MEMORY) { V2_MEMORY } else { V1_MEMORY }, &bytes.to_string())
     }
 
     /// Limits the cgroup to a share of one core, or lifts the limit.

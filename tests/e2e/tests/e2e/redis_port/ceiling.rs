@@ -5,6 +5,7 @@
 mod catching_up;
 mod churn;
 mod full;
+mod kernel;
 mod replication;
 mod replies;
 mod scripts;

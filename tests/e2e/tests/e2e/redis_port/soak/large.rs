@@ -11,6 +11,9 @@ use haystack_wire::rng::Rng;
 use super::{Run, pause};
 
 const VALUE_BYTES: usize = 16 << 20;
+/// A value that the ordinary lane serves, and the number of clients that stop receiving it at a time.
+const PAGE_BYTES: usize = 1_000_000;
+const DEAF_CLIENTS: usize = 100;
 const PERIOD: Duration = Duration::from_millis(500);
 /// A slow client transfers this much at a time, which makes 1 MB/s.
 const SLOW_BYTES: usize = 100_000;
@@ -25,6 +28,7 @@ pub(super) fn load(addr: SocketAddr, limit: u64) {
     let elements = Request::new("RPUSH list").with(100, 10_000);
     let mut client = Client::new(addr.port());
     client.call(&Request::new("SET value").with(1, VALUE_BYTES));
+    client.call(&Request::new("SET page").with(1, PAGE_BYTES));
     (0..limit / 10 / 1_000_000).for_each(|_| client.call(&elements));
     (0..limit / 10 / 250_000).for_each(|_| client.call(&entries));
     client.tally.report("loading");
@@ -107,6 +111,19 @@ pub(super) fn dawdle(run: &Run, rng: &mut Rng) {
             if !is_stuck {
                 let _ = stream.read(&mut buffer);
             }
+            pause(SLOW_PERIOD);
+        }
+    }
+}
+
+/// Until the run is over, keeps many clients of one daemon after another that ask for long values, and receive none.
+pub(super) fn stop_receiving(run: &Run, rng: &mut Rng) {
+    let requests = Request::new("GET page").encoded().repeat(3);
+    while run.goes_on() {
+        let addr = some_daemon(run, rng);
+        let mut clients = Vec::new();
+        for _ in (0..DEAF_CLIENTS).take_while(|_| run.goes_on()) {
+            clients.extend(TcpStream::connect(addr).and_then(|mut it| it.write_all(&requests).map(|()| it)));
             pause(SLOW_PERIOD);
         }
     }
