@@ -312,6 +312,14 @@ impl Endpoint {
         offered: u64,
         session: u64,
     ) -> Option<(LinkId, bool)> {
+        // The remote may hold a session that it has started here, and whose confirmation is still on its way. This handshake
+        // replaces that session, so a late confirmation must not bring it back.
+        if let Some((local_id, half)) = self.handshakes.half_open.of(party.remote, party.role)
+            && session_of(&half.random_b) == offered
+        {
+            self.handshakes.half_open.remove(local_id);
+            self.stats.half_open = self.handshakes.half_open.len() as u64;
+        }
         let Some(id) = self.table.by_end.get(&(party.remote, party.role)).copied() else {
             return self.begin_session(now, from, party, session).map(|id| (id, true));
         };

@@ -232,9 +232,16 @@ impl Endpoint {
 
     /// Finds or creates the link for a completed handshake. `None` if the handshake is outdated or the table is full.
     fn settle_as_responder(&mut self, now: Instant, half: &HalfOpen, fresh: bool) -> Option<LinkId> {
+        // Ends that dial each other through other addresses cannot detect a simultaneous open earlier. Each then has an
+        // unconfirmed session of its own, and would drop the other's forever, so the higher ID gives way.
+        let own = self.table.by_end.get(&(half.remote, half.role)).and_then(|id| self.link(*id));
+        let gives_way =
+            fresh && self.config.local.node > half.remote.node && own.is_some_and(|link| !link.confirmed);
         // The initiator chose between resuming and starting a session based on the session named in our WELCOME. Drop
         // the handshake if that session is no longer current.
-        if self.session_with(half.remote, half.role) != half.offered || (!fresh && half.offered == 0) {
+        let is_outdated =
+            self.session_with(half.remote, half.role) != half.offered || (!fresh && half.offered == 0);
+        if is_outdated && !gives_way {
             self.stats.drop_outdated_handshake += 1;
             return None;
         }

@@ -107,7 +107,7 @@ pub(super) struct SendClass {
     /// Acknowledged pieces of messages.
     pieces: BTreeMap<u64, RangeSet>,
     /// The size of the largest refused message, for which the application awaits room.
-    refused: Option<usize>,
+    refused: Option<u32>,
     /// The buffer of an acknowledged message, kept for reuse.
     spare: Vec<u8>,
     /// Whether the current association's last fragments carry their message's CRC, and not 0.
@@ -163,7 +163,7 @@ impl SendClass {
         // Bounded memory: the queue length is limited as well as the bytes, because empty messages take no bytes, and
         // acknowledged ones keep their entries until all earlier ones are acknowledged.
         if len > self.capacity() || self.queue.len() >= self.limits.messages as usize {
-            self.refused = self.refused.max(Some(len));
+            self.refused = self.refused.max(Some(len as u32));
             return false;
         }
         true
@@ -221,7 +221,7 @@ impl SendClass {
     /// Whether to notify the application that a refused message can be retried. Returns true once per refusal, as soon
     /// as that message fits and at least an eighth of the window is free.
     pub(super) fn take_writable(&mut self) -> bool {
-        let Some(len) = self.refused else { return false };
+        let Some(len) = self.refused.map(|len| len as usize) else { return false };
         let room = len.max(self.limits.bytes / 8).min(self.limits.bytes);
         let places = self.limits.messages as usize - self.limits.messages as usize / 8;
         let writable = self.capacity() >= room && self.queue.len() < places.max(1);

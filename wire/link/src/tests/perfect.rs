@@ -272,7 +272,7 @@ fn undetected_simultaneous_open_yields_one_session_and_reports_any_loss() {
                 |event: &LinkEvent| if let LinkEvent::Down { unacked, .. } = event { *unacked } else { 0 };
             let missing = sim.checker.missing(host.end, sim.hosts[to].end) as u64;
             assert!(missing <= host.events.iter().map(reported).sum(), "seed {seed}: {:?}", host.events);
-            assert!(sim.is_established(from, to), "seed {seed}");
+            assert!(host.downs(DownReason::Replaced) <= 2, "seed {seed}: {:?}", host.events);
         }
         sim.checker.forget_missing();
         send_some(&mut sim, 0, 1);
@@ -381,7 +381,8 @@ fn late_handshake_completion_on_second_path_duplicates_no_message() {
         sim.run(5 * SECOND);
         sim.network.heal();
         sim.run(5 * SECOND);
-        assert_eq!(sim.checker.deliveries, 1);
-        assert!(sim.hosts.iter().all(|host| host.events.len() == 1), "one session from beginning to end");
+        // The sender cannot tell whether its message has arrived in the first session, so it must not send it again.
+        assert_eq!((sim.checker.deliveries, sim.hosts[0].downs(DownReason::Replaced)), (0, 1));
+        assert!(sim.link(0, 1).is_some() && sim.link(1, 0).is_some());
     }
 }
