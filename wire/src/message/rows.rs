@@ -10,7 +10,7 @@ use super::format::{Amount, Blob, Format, Many, Maybe, Plain, record, tagged};
 pub use super::limits::METADATA_BYTES_MAX;
 use super::limits::{KEY_LIMIT, VALUE_LIMIT};
 use super::metadata::Metadata;
-use crate::codec::{Decode, DecodeError, Encode, Reader};
+use crate::codec::{Decode, DecodeError, Encode, Reader, VARINT_MAX};
 use crate::ids::LogIndex;
 
 /// The feature level of collections, databases and pub/sub.
@@ -247,18 +247,21 @@ impl Pinning {
     /// The selection that applies this to the key at a position of the request.
     pub const fn selection(self, key: u32) -> Selection {
         let (from, skip) = match self {
-            Self::Keep => (End::Front, u64::MAX),
-            Self::AsOf(index) => (End::Back, u64::MAX - index.0),
+            Self::Keep => (End::Front, VARINT_MAX),
+            Self::AsOf(index) => (End::Back, VARINT_MAX - index.0),
         };
         Selection { key, select: Select::Range { index: Index::Names, from, skip, count: 0 }, ahead: 0 }
     }
 
     /// Reverses [`Self::selection`].
     pub const fn of(selection: &Selection) -> Option<Self> {
-        match selection.select {
-            Select::Range { from: End::Front, skip: u64::MAX, count: 0, .. } => Some(Self::Keep),
-            Select::Range { from: End::Back, skip, count: 0, .. } if skip > u64::MAX / 2 => {
-                Some(Self::AsOf(LogIndex(u64::MAX - skip)))
+        let Select::Range { index: Index::Names, from, skip, count: 0 } = selection.select else {
+            return None;
+        };
+        match (from, skip) {
+            (End::Front, VARINT_MAX) => Some(Self::Keep),
+            (End::Back, _) if skip > VARINT_MAX / 2 => {
+                Some(Self::AsOf(LogIndex(VARINT_MAX.saturating_sub(skip))))
             }
             _ => None,
         }
@@ -371,3 +374,17 @@ record!(Edit {
 });
 record!(Selection { key: Amount, select: Plain, ahead: Amount });
 record!(Excerpt { key: Amount, head: HEAD, found: PAGE });
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::codec::{decode_whole, encode_whole};
+
+    #[test]
+    fn a_pinning_survives_encoding() {
+        for pinning in [Pinning::Keep, Pinning::AsOf(LogIndex(0)), Pinning::AsOf(LogIndex(1 << 50))] {
+            let selection = decode_whole(&encode_whole(&pinning.selection(3)), "selection").unwrap();
+            assert_eq!(Pinning::of(&selection), Some(pinning));
+        }
+    }
+}

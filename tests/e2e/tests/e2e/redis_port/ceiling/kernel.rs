@@ -39,7 +39,7 @@ fn the_kernel_holds_little_for_a_client_that_does_not_read() {
     poll("a full socket", || (send_queue(stuck.0.get_ref()) >= 128 << 10).then_some(()));
     assert_eq!(redis.ask(&["STRLEN", "page"]), ":1000000");
     assert!(send_queue(stuck.0.get_ref()) < MIB / 2);
-    (0..3).for_each(|_| assert_eq!(stuck.next().unwrap().body.len(), 1_000_000));
+    (0..3).for_each(|_| assert_eq!(stuck.next().unwrap().line, "$1000000"));
 }
 
 #[test]

@@ -110,6 +110,9 @@ fn reply_to_resend(library: &str, first: &[&[u8]], second: &[&[u8]], gap: u64) -
         }
     };
     let mut connections = workers(&store, library);
+    // Without a session, no write would be sent during the stall.
+    send_all(&mut connections[0], &[enqueue(5000, "first")]);
+    assert_eq!(read(&mut connections[0]), ":1");
     [1, 2].into_iter().for_each(|daemon| store.set_paused(daemon, true));
     send(&mut connections[0], first);
     store.pass(600 * MILLIS);
