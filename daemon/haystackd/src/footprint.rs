@@ -14,6 +14,7 @@ use std::time::Duration;
 use haystack_memory::{Budget, Measurement};
 use haystack_wire::Instant;
 use rustix::thread::disable_transparent_huge_pages;
+use slog::{Logger, warn};
 
 use crate::clock::Clock;
 use crate::processor;
@@ -66,18 +67,19 @@ fn interpreters() -> MutexGuard<'static, Vec<(Statm, Interpreter)>> {
 }
 
 /// Starts the thread that reports the measured memory to `budget`. Without `/proc`, nothing is measured.
-pub(crate) fn start(budget: Budget) -> io::Result<()> {
+pub(crate) fn start(budget: Budget, log: Logger) -> io::Result<()> {
     let Ok(own) = File::open("/proc/self/statm").map(Statm) else { return Ok(()) };
     budget.observe(measure(&own));
-    let meter = thread::Builder::new().name("memory".to_owned()).spawn(move || run(&own, &budget))?;
+    let meter = thread::Builder::new().name("memory".to_owned()).spawn(move || run(&own, &budget, &log))?;
     METER.get_or_init(|| meter.thread().clone());
     Ok(())
 }
 
 #[expect(clippy::disallowed_methods, reason = "the kernel signals no change of resident memory")]
-fn run(own: &Statm, budget: &Budget) {
+fn run(own: &Statm, budget: &Budget, log: &Logger) {
     let clock = Clock::start();
     let mut limits = Limits::default();
+    let mut available = share_of_memory(1);
     let mut limits_at = Instant::ZERO;
     let mut charge_at = Instant::ZERO;
     let mut charged_beside = 0;
@@ -85,6 +87,12 @@ fn run(own: &Statm, budget: &Budget) {
         if clock.now() >= limits_at {
             limits_at = clock.now() + LIMITS_PERIOD;
             limits = Limits::read();
+            let earlier = std::mem::replace(&mut available, share_of_memory(1));
+            budget.set_outer_limit(available);
+            if available != earlier {
+                warn!(log, "the memory of the host or container has changed"; "available_bytes" => available,
+                    "earlier_bytes" => earlier, "remedy" => "reload the daemon to derive its memory settings anew");
+            }
             processor::review_quota();
         }
         let before = processor::used();

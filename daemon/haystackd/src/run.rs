@@ -124,7 +124,7 @@ fn serve(
         resolved.node.memory.raise_ceiling(resolved.ceilings.for_limit(limit));
     }
     let config = resolved.node.clone();
-    footprint::start(config.memory.clone())
+    footprint::start(config.memory.clone(), log.clone())
         .map_err(Failure::system("start the thread that measures memory"))?;
     let rng = Rng::from_seed(random::bytes()?);
     let clock = Clock::start();

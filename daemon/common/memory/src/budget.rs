@@ -47,6 +47,8 @@ pub struct Measurement {
 #[derive(Debug)]
 struct Ledger {
     ceiling: u64,
+    /// What the host or the container allows now.
+    outer_limit: u64,
     /// The memory that the daemon's processes may use without a share.
     fixed: u64,
     /// The sum of the shares, by use.
@@ -115,6 +117,7 @@ impl Budget {
         let ceiling = ceiling.min(UNLIMITED);
         let ledger = Ledger {
             ceiling,
+            outer_limit: UNLIMITED,
             fixed: PROGRAM_BYTES,
             held: [0; _],
             passing: 0,
@@ -140,6 +143,17 @@ impl Budget {
     pub fn raise_ceiling(&self, bytes: u64) {
         let mut ledger = self.ledger();
         ledger.ceiling = ledger.ceiling.max(bytes.min(UNLIMITED));
+    }
+
+    /// Notes how much memory the host or the container allows now.
+    pub fn set_outer_limit(&self, bytes: u64) {
+        self.ledger().outer_limit = bytes;
+    }
+
+    /// The ceiling, or the outer limit if that has fallen below it. Operators see this figure.
+    pub fn effective_ceiling(&self) -> u64 {
+        let ledger = self.ledger();
+        ledger.ceiling.min(ledger.outer_limit)
     }
 
     /// An empty share.
@@ -242,7 +256,7 @@ impl Budget {
 
     /// The largest `memory_limit` that always fits: records take up to 1.5 times their counted size.
     pub fn safe_limit(&self) -> u64 {
-        (self.ceiling().saturating_sub(PROGRAM_BYTES + 8 * MIB) / 3 * 2 / MIB).max(1) * MIB
+        (self.effective_ceiling().saturating_sub(PROGRAM_BYTES + 8 * MIB) / 3 * 2 / MIB).max(1) * MIB
     }
 
     /// The counted size to which the records may grow from `stored`. Beyond the [safe limit](Self::safe_limit), that depends
@@ -326,6 +340,16 @@ mod tests {
         budget.observe(Measurement { resident: 500 * MIB, beside: 500 * MIB, allowed: 0 });
         assert!(budget.is_near_ceiling() && budget.deficit() > 0);
         assert!(!budget.is_overdrawn(), "no holder has anything to give back");
+    }
+
+    #[test]
+    fn the_safe_limit_follows_the_outer_limit() {
+        let budget = Budget::new(CEILING);
+        for (outer, expected) in [(128 * MIB, 128 * MIB), (2 * CEILING, CEILING)] {
+            budget.set_outer_limit(outer);
+            assert_eq!(budget.effective_ceiling(), expected);
+            assert_eq!(budget.safe_limit(), Budget::new(expected).safe_limit());
+        }
     }
 
     #[test]

@@ -88,7 +88,7 @@ impl EventLoop {
         // An initial member that has found its entry keeps it, even if its name does not resolve now.
         new.names.is_routed = started.is_routed && !self.parts.config.is_founder();
         logging::set_levels(&new.levels);
-        let Parts { node, config, ceilings, redis, .. } = &mut self.parts;
+        let Parts { node, config, ceilings, redis, log, .. } = &mut self.parts;
         match node.set_keys(now, new.node.keys.clone()) {
             Ok(()) => config.keys = new.node.keys,
             // The node refused the keys: adding the first key to a cluster needs a restart.
@@ -101,6 +101,10 @@ impl EventLoop {
         redis.iter_mut().for_each(|redis| redis.reload(&config.keys, new.resp.clone()));
         config.local =
             LocalConfig { users: redis.as_ref().and_then(RedisPort::file_users), ..new.node.local };
+        if config.memory_limit != new.node.memory_limit {
+            info!(log, "this host's memory_limit changed with its config or its available memory";
+                "limit_bytes" => new.node.memory_limit, "earlier_bytes" => config.memory_limit);
+        }
         config.memory_limit = new.node.memory_limit;
         node.set_local(now, config.local.clone(), config.memory_limit);
         // The new settings must be in effect when the end of the reload is reported.

@@ -124,7 +124,11 @@ impl Collector for Page {
             ("memory_limit_bytes", "The memory limit of this node.", measures.memory.limit as f64),
             ("memory_used_bytes", "Bytes that count towards the memory limit.", measures.memory.used as f64),
             ("memory_full", "Whether writes that add data are refused, or about to be.", f64::from(is_full)),
-            ("memory_ceiling_bytes", "The memory that the daemon must stay below.", memory.ceiling() as f64),
+            (
+                "memory_ceiling_bytes",
+                "The memory that the daemon must stay below.",
+                memory.effective_ceiling() as f64,
+            ),
             (
                 "memory_measured_bytes",
                 "Resident memory of the daemon and its script interpreters.",

@@ -98,7 +98,7 @@ fn memory(session: &Session, shared: &Shared) -> String {
     let used = shared.resident_bytes;
     let peak = shared.peak_bytes;
     let limit = shared.config.memory_limit;
-    let ceiling = shared.pool.memory().ceiling();
+    let ceiling = shared.pool.memory().effective_ceiling();
     let mut text = fields! {
         used_memory: used,
         used_memory_human: human(used),

@@ -38,11 +38,11 @@ impl CeilingGuard {
         if std::mem::replace(&mut self.is_refusing, is_refusing) == is_refusing {
             return;
         }
-        let ceiling = self.memory.ceiling();
+        let ceiling = self.memory.effective_ceiling();
         if is_refusing {
             warn!(log, "memory is near the ceiling; writes that add data will be refused";
                 "resident_bytes" => resident, "ceiling_bytes" => ceiling, "used_bytes" => used,
-                "remedy" => "delete keys, add nodes, or give the daemon more memory (memory_ceiling)");
+                "remedy" => "delete keys, add nodes, or give the daemon more memory (memory_ceiling, or the limit of its container)");
         } else {
             info!(log, "memory is no longer near the ceiling"; "resident_bytes" => resident, "ceiling_bytes" => ceiling);
         }
@@ -53,7 +53,7 @@ impl CeilingGuard {
         let resident = self.memory.resident();
         (resident > 0).then(|| Footprint {
             resident,
-            ceiling: self.memory.ceiling(),
+            ceiling: self.memory.effective_ceiling(),
             is_near_ceiling: self.is_refusing,
         })
     }

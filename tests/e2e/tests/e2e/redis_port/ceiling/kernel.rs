@@ -67,8 +67,8 @@ fn a_limit_that_is_lowered_stops_growth_before_the_kernel_kills() {
     cluster.start_all();
     let redis = &mut raw::open(addr);
     cgroup.limit_memory(200 * MIB).unwrap();
-    // The daemon reads its limits every two seconds.
-    assert_eq!(redis.ask(&["BLPOP", "nothing", "4"]), "*-1");
+    cluster.until_logged(NAMES[0], "the memory of the host or container has changed");
+    assert!(redis.ask(&["INFO", "memory"]).contains(&format!("total_system_memory:{}", 200 * MIB)));
     let value = "x".repeat(50_000);
     let set = |key: u32| redis.ask(&["SET", &key.to_string(), &value]);
     let refusal = (0..5000).map(set).find(|reply| reply != "+OK").unwrap();
