@@ -345,7 +345,8 @@ impl Failure {
             }
             Self::Refused(error) => error.clone().into(),
             Self::Resent => Reply::error(
-                "UNCERTAIN refused as a resend after a timeout; raise the client's timeout, or see `resp_resend_guard`",
+                "UNCERTAIN refused as a resend after a timeout; the first attempt may have been applied. Raise the client's \
+                 timeout, or see the daemon's `resp_resend_guard`",
             ),
             Self::Uncertain(None) => {
                 Reply::error("UNCERTAIN the command may have been applied; read the keys to find out")
