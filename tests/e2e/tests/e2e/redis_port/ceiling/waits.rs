@@ -75,6 +75,10 @@ fn commands_that_fit_alone_succeed_together_and_one_that_cannot_is_refused_at_it
         }
     });
     let redis = &mut store.raw(0);
+    // Until the node measures itself again, those commits count as passing records. Each of these writes makes it do so.
+    for _ in 0..2 {
+        assert_eq!(redis.ask(&["SET", "filler", &long[..1 << 20]]), "+OK");
+    }
     redis.send(b"*1000002\r\n$4\r\nSADD\r\n$4\r\nhuge\r\n");
     let refusal = redis.next().unwrap().line;
     assert!(refusal.contains("MiB of memory") && refusal.contains("split it"), "{refusal}");
