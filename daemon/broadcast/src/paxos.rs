@@ -43,8 +43,8 @@
 mod adopt;
 mod counters;
 mod durable;
+mod emptying;
 mod enter;
-mod evict;
 mod follower;
 mod leader;
 mod lease;
@@ -121,7 +121,7 @@ pub struct Broadcast {
     log: Log,
     decided: LogIndex,
     applied: LogIndex,
-    is_evicted: bool,
+    is_emptied: bool,
     part: Part,
     snapshots: Snapshots,
     outputs: VecDeque<Output>,
@@ -177,7 +177,7 @@ impl Broadcast {
             log: Log::new(start),
             decided: LogIndex::ZERO,
             applied: LogIndex::ZERO,
-            is_evicted: false,
+            is_emptied: false,
             part: Part::Follower(Follower::default()),
             snapshots: Snapshots::default(),
             outputs: VecDeque::new(),
@@ -534,7 +534,7 @@ impl Broadcast {
         let Staged { snapshot, base, end, .. } = staged;
         let decided = self.decided;
         if let Some(snapshot) = snapshot {
-            assert!(snapshot.index > decided || self.is_evicted, "a snapshot never takes the state back");
+            assert!(snapshot.index > decided || self.is_emptied, "a snapshot never takes the state back");
             assert!(
                 round > self.accepted_round || snapshot.index > self.len(),
                 "within a round a log only grows (rule 4)"
@@ -551,7 +551,7 @@ impl Broadcast {
         assert!(self.len() == end, "a Sync and an adoption are taken whole or not at all (rules 2 and 4)");
         // The round changes in the same step as the log, so no Promise pairs it with a part of that log.
         self.accepted_round = round;
-        // An evicted replica takes even a snapshot below its decided index. The entries in between are in the new log.
+        // An emptied replica takes even a snapshot below its decided index. The entries in between are in the new log.
         self.set_decided(decided);
     }
 

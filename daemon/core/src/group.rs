@@ -8,7 +8,7 @@ mod backups;
 mod blocked;
 mod clock;
 mod context;
-mod eviction;
+mod emptying;
 mod fetches;
 mod guards;
 mod image;
@@ -64,7 +64,7 @@ use crate::store::{Limits, Lookup, Remains, Store};
 use audit::Audit;
 use backups::Backups;
 use clock::Clock;
-use eviction::Evicted;
+use emptying::Emptied;
 use large::LargeCommits;
 use pacer::Pacer;
 use reconfiguration::Reconfiguration;
@@ -100,8 +100,8 @@ pub struct Group {
     /// An announced view and its designated leader. The replica enters the view once it can do so in one short step.
     deferred_view: Option<Box<(ViewStart, Option<NodeId>)>>,
     transfer: Transfer,
-    /// `None` unless the replica [is evicted](Self::is_evicted).
-    evicted: Option<Box<Evicted>>,
+    /// `None` unless the replica [is emptied](Self::is_emptied).
+    emptied: Option<Box<Emptied>>,
     retention: Retention,
     pacer: Pacer,
     /// See [`Self::write_rate`].
@@ -174,7 +174,7 @@ impl Group {
             splitter: Splitter::new(config.split_step),
             deferred_view: None,
             transfer: Transfer::new(&config.memory),
-            evicted: None,
+            emptied: None,
             retention: Retention::default(),
             pacer: Pacer::default(),
             write_rate: None,
@@ -378,7 +378,7 @@ impl Group {
         let Vote { accepted_round, len, .. } = self.replica.broadcast.vote();
         self.leader() == Some(accepted_round)
             && self.replica.broadcast.is_backed()
-            && !self.is_evicted()
+            && !self.is_emptied()
             && self.election().is_some_and(|election| len >= election.decided_anywhere())
     }
 
@@ -386,7 +386,7 @@ impl Group {
     pub(crate) fn position(&self) -> SnapshotId {
         let index = self.replica.broadcast.freezable();
         let chain = self.replica.broadcast.chain(index).expect("compaction stops at the applied state");
-        let digest = self.evicted.as_ref().map_or_else(|| self.replica.machine.digest(), |old| old.digest);
+        let digest = self.emptied.as_ref().map_or_else(|| self.replica.machine.digest(), |old| old.digest);
         SnapshotId { index, digest, chain }
     }
 

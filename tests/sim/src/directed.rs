@@ -17,7 +17,7 @@ use crate::lab::redis::{
     zones,
 };
 use crate::lab::{
-    copies, durable, eviction, forwarding, health, large, placement, reinstalls, shared, splits,
+    copies, durable, emptying, forwarding, health, large, placement, reinstalls, shared, splits,
 };
 
 /// A schedule with a name.
@@ -99,7 +99,7 @@ impl Schedule {
         TailUnscaled => in_both_modes(large::a_failover_with_a_lagging_follower),
         SplitAtOnce => over_seeds(large::a_split_with_a_straggler),
         SplitLoggedEarly => once(large::a_straggler_that_loses_power),
-        EvictedCheckpointed => once(eviction::a_power_cut_during_an_eviction),
+        EmptiedCheckpointed => once(emptying::a_power_cut_during_emptying),
         ReceiptUnchecked => over_seeds(forwarding::a_receipt_behind_its_fence),
         ReceiptNotStored => over_seeds(forwarding::an_executor_that_dies_after_its_commit),
         ReceiptStoredOnFailure => over_seeds(forwarding::a_receipt_whose_condition_fails),

@@ -2,7 +2,7 @@
 
 pub(crate) mod copies;
 pub(crate) mod durable;
-pub(crate) mod eviction;
+pub(crate) mod emptying;
 pub(crate) mod failover;
 pub(crate) mod forwarding;
 pub(crate) mod health;

@@ -87,12 +87,12 @@ fn lose_majority(world: &mut World) {
     lose_hosts(world, hosts);
 }
 
-/// The other hosts that have a replica of some evicted voter's group.
-fn peers_of_evicted(world: &World) -> Option<Vec<usize>> {
+/// The other hosts that have a replica of some emptied voter's group.
+fn peers_of_emptied(world: &World) -> Option<Vec<usize>> {
     let (own, id) = world.nodes().find_map(|(at, node)| {
-        let evicted =
-            node.groups().find(|group| group.is_evicted() && group.votes() && group.store().is_some());
-        Some((at, evicted?.id()))
+        let emptied =
+            node.groups().find(|group| group.is_emptied() && group.votes() && group.store().is_some());
+        Some((at, emptied?.id()))
     })?;
     Some(world.daemons().filter(|at| *at != own && world.replica(*at, id).is_some()).collect())
 }
@@ -124,9 +124,9 @@ pub(crate) fn storm(sim: &mut Cluster, until: u64) -> Check {
     sim.injector.begin_storm(&mut sim.world);
     let ends = (sim.world.now() + sim.world.scenario.storm).min(until);
     if sim.world.scenario.loses_majorities() {
-        if sim.world.scenario.strands_evicted {
-            sim.run_until(ends.saturating_sub(sim.world.now()), |world| peers_of_evicted(world).is_some())?;
-            if let Some(peers) = peers_of_evicted(&sim.world) {
+        if sim.world.scenario.strands_emptied {
+            sim.run_until(ends.saturating_sub(sim.world.now()), |world| peers_of_emptied(world).is_some())?;
+            if let Some(peers) = peers_of_emptied(&sim.world) {
                 // The faults end here, because a restart would give the replica its state back.
                 lose_hosts(&mut sim.world, peers);
                 return Ok(());

@@ -170,7 +170,7 @@ pub(crate) struct Scenario {
     pub(crate) at_leader: Ppm,
     pub(crate) losses: Losses,
     /// Whether a majority is lost as soon as a replica has freed its state, so that this replica alone survives.
-    pub(crate) strands_evicted: bool,
+    pub(crate) strands_emptied: bool,
     pub(crate) cpu: Cpu,
     /// Sleeps are rounded up to a multiple of this, as the poller does.
     pub(crate) timer_grid: u64,
@@ -291,7 +291,7 @@ impl Scenario {
             lasts: dice.magnitude(300 * MILLIS, 6 * SECONDS),
             at_leader: dice.pick(&[0, 300_000, 600_000, 900_000]).unwrap_or(0),
             losses: if enabled("losses") { losses } else { Losses::Minority },
-            strands_evicted: false,
+            strands_emptied: false,
             cpu: Cpu { turn: dice.range(2, 20) * MICROS, datagram: dice.range(500, 5_000) },
             timer_grid: if dice.chance(800_000) { MILLIS } else { 1 },
             drift: if dice.coin() && enabled("drift") { dice.magnitude(50, 20_000) as Ppm } else { 0 },

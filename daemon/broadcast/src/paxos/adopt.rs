@@ -8,7 +8,7 @@ use haystack_wire::ids::{Ballot, LogIndex};
 use haystack_wire::message::SnapshotId;
 use haystack_wire::message::broadcast::{BroadcastMessage, Entries};
 
-use super::evict::SNAPSHOT_NEEDED;
+use super::emptying::SNAPSHOT_NEEDED;
 use super::follower::Follower;
 use super::retry::{Retry, flight};
 use super::staged::{Fit, Staged};
@@ -442,7 +442,7 @@ impl Broadcast {
             && leader.ballot == ballot
         {
             if from == SNAPSHOT_NEEDED {
-                self.follower_evicted(now, peer);
+                self.follower_emptied(now, peer);
             } else {
                 self.follower_staged(now, peer, from);
             }
@@ -457,8 +457,8 @@ impl Broadcast {
             self.nack(self.peers[peer]);
             return;
         }
-        // An evicted replica's log lacks decided entries, so a candidate chooses it only if a disk was rolled back.
-        if from > self.len() || self.is_evicted {
+        // An emptied replica's log lacks decided entries, so a candidate chooses it only if a disk was rolled back.
+        if from > self.len() || self.is_emptied {
             self.counters.drop_implausible += 1;
             return;
         }

@@ -76,7 +76,7 @@ counters! {
     evicted,
     /// Snapshots that did not fit, and turned out to hold only entries of the local log.
     snapshots_avoided,
-    /// Requests for a snapshot from evicted followers.
+    /// Requests for a snapshot from emptied followers.
     snapshots_requested,
     /// Proposals refused because the in-flight limit was reached.
     overloaded,

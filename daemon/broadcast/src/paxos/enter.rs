@@ -66,10 +66,10 @@ impl Broadcast {
         self.applied = start;
     }
 
-    /// Marks the whole local log as decided. Only for forced recovery, since it bypasses rule 7. An evicted replica
+    /// Marks the whole local log as decided. Only for forced recovery, since it bypasses rule 7. An emptied replica
     /// continues with an empty state.
     pub fn decide_all(&mut self, now: Instant) {
-        if std::mem::take(&mut self.is_evicted) {
+        if std::mem::take(&mut self.is_emptied) {
             // The entries would apply to a state that is gone.
             self.decided = self.len();
             self.applied = self.len();
@@ -96,7 +96,7 @@ impl Broadcast {
     pub fn can_lead(&self) -> bool {
         // A candidate adopts its own log if no promiser has a better one. Without the earlier views' entries, it would
         // then write over their indexes.
-        self.votes && !self.is_evicted && (self.len() >= self.log.base() || mutated!(self, LeadWithoutState))
+        self.votes && !self.is_emptied && (self.len() >= self.log.base() || mutated!(self, LeadWithoutState))
     }
 
     /// Where the view's own entries begin.

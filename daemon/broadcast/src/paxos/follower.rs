@@ -200,7 +200,7 @@ impl Broadcast {
         if !self.admits(from, ballot) {
             return;
         }
-        if self.is_evicted {
+        if self.is_emptied {
             return self.ask_for_snapshot();
         }
         // Until the Sync, the log may end in entries of a deposed leader. Appending after them, or taking the decided
@@ -284,7 +284,7 @@ impl Broadcast {
     /// Rule 7: advances `decided`. The index must come from the leader of `accepted_round`, since only then is the
     /// local log known to be a prefix of the sender's.
     fn learn_decided(&mut self, decided: LogIndex) {
-        if self.is_evicted {
+        if self.is_emptied {
             // There is no state to apply the entries to.
             return;
         }
@@ -316,14 +316,14 @@ impl Broadcast {
             self.counters.drop_implausible += 1;
             return;
         }
-        if !self.is_evicted && piece.base == self.decided {
+        if !self.is_emptied && piece.base == self.decided {
             // A snapshot of exactly the decided entries adds nothing, so the entries after it are a whole Sync (rule 3).
             piece.snapshot = None;
         }
         let SyncPiece { base, snapshot, first, .. } = piece;
         let is_accept =
             self.accepted_round == ballot && snapshot.is_none_or(|snapshot| snapshot.index <= self.len());
-        if self.is_evicted && (is_accept || snapshot.is_none()) {
+        if self.is_emptied && (is_accept || snapshot.is_none()) {
             // With more entries, this log could win an adoption, although the state that it continues is gone.
             return self.ask_for_snapshot();
         }
@@ -343,8 +343,8 @@ impl Broadcast {
         }
         // Take only a Sync that keeps all decided entries, and leaves no hole between them and its own.
         let continues = match snapshot {
-            // The leader may be unable to decide, and so to take a newer snapshot, until an evicted follower acknowledges.
-            Some(snapshot) => snapshot.index > self.decided || self.is_evicted,
+            // The leader may be unable to decide, and so to take a newer snapshot, until an emptied follower acknowledges.
+            Some(snapshot) => snapshot.index > self.decided || self.is_emptied,
             None => base >= self.decided && base <= self.len(),
         };
         if !continues {
@@ -481,7 +481,7 @@ impl Broadcast {
             // A leader that has stepped down still follows its own ballot, and has nobody to answer.
             return;
         }
-        if self.is_evicted {
+        if self.is_emptied {
             // An acknowledgement would make the leader replace the snapshot with entries.
             if ack_due {
                 self.ask_for_snapshot();

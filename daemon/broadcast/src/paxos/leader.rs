@@ -73,7 +73,7 @@ pub(super) struct Peer {
     /// When the follower last requested a snapshot chunk. Cleared once the follower has nearly caught up.
     pub(super) copies: Option<Instant>,
     /// Whether the follower has asked for a snapshot, and acknowledged nothing since.
-    pub(super) is_evicted: bool,
+    pub(super) is_emptied: bool,
 }
 
 impl Leader {
@@ -96,7 +96,7 @@ impl Peer {
             decided_sent: LogIndex::ZERO,
             credit: limits.window,
             copies: None,
-            is_evicted: false,
+            is_emptied: false,
         }
     }
 
@@ -184,8 +184,8 @@ impl Broadcast {
                 return;
             }
             // A follower that has restarted has its old state again, and refuses a snapshot older than that. If it is
-            // still evicted, it asks again.
-            Flow::Open(_) if follower.is_evicted => follower.is_evicted = false,
+            // still emptied, it asks again.
+            Flow::Open(_) if follower.is_emptied => follower.is_emptied = false,
             Flow::Open(_) => {
                 // This Promise is a duplicate, and planning again would restart a Sync that is under way.
                 self.counters.drop_repeated += 1;
@@ -222,7 +222,7 @@ impl Broadcast {
         let acked = follower.acked.map_or(ack.len, |acked| acked.max(ack.len));
         follower.acked = Some(acked);
         follower.credit = ack.credit;
-        follower.is_evicted = false;
+        follower.is_emptied = false;
         // An older acknowledgement, or a gap below the highest one, would only cause needless retransmissions.
         if ack.len == acked || more {
             self.follower_accepted(now, peer, ack.missing.filter(|missing| *missing == acked), more);

@@ -261,7 +261,7 @@ impl Broadcast {
     /// Resets the log and the state machine to `snapshot`, as part of [`Self::commit`].
     pub(super) fn install(&mut self, snapshot: SnapshotId) {
         self.forget_state();
-        self.is_evicted = false;
+        self.is_emptied = false;
         self.snapshots.fetched = None;
         // Pending Decided and Freeze outputs refer to the replaced log.
         self.outputs.retain(|output| !matches!(output, Output::Decided { .. } | Output::Freeze));

@@ -42,10 +42,10 @@ impl Broadcast {
         let Part::Leader(leader) = &self.part else { return };
         let follower = &leader.peers[peer];
         let acked = follower.acked;
-        let is_evicted = follower.is_evicted;
+        let is_emptied = follower.is_emptied;
         let from = match (acked, &follower.promise) {
             // A snapshot replaces the whole log, so it needs no sync point.
-            _ if is_evicted => LogIndex::ZERO,
+            _ if is_emptied => LogIndex::ZERO,
             // An acknowledgement proves that the follower has synced in this ballot, which makes its Promise obsolete.
             (Some(acked), _) => acked,
             (None, Some(promised)) => sync_start(promised, leader, len, without_min),
@@ -55,14 +55,14 @@ impl Broadcast {
         // A follower's decided index can exceed the leader's log length only after a disk rollback. Send a Sync anyway,
         // so that the follower detects the contradiction.
         let from = if self.durability.is_some() { from.min(len) } else { from };
-        let flow = if from >= self.compacted() && !is_evicted {
+        let flow = if from >= self.compacted() && !is_emptied {
             // The Sync must include the whole adopted log. A follower that entered this ballot with less could win a
             // later adoption, and lose decided entries (rule 4).
             let plan = acked.is_none().then_some(Plan { base: from, end: len, snapshot: None });
             Flow::Open(Stream::new(plan, from))
         } else {
             // A snapshot at or below `from` would give the follower nothing that it lacks, unless it has no state.
-            match self.offer_snapshot(now, if is_evicted { from } else { from + 1 }) {
+            match self.offer_snapshot(now, if is_emptied { from } else { from + 1 }) {
                 Some(id) => {
                     self.counters.snapshot_plans += 1;
                     let plan = Plan { base: id.index, end: len, snapshot: Some(id) };

@@ -20,7 +20,7 @@ pub(crate) enum Feature {
     /// Replicas compact each entry that they apply, so that lagging peers need snapshots.
     Snapshots,
     /// A replica that is fetching a snapshot may free its state.
-    Evictions,
+    Emptying,
     /// A Sync or a PullReply carries all its entries at once, instead of one per message.
     Batches,
     /// Each replica may time out once on the source of an adoption.

@@ -3,7 +3,7 @@
 use haystack_instrument::mutation::Mutations;
 
 use crate::bounds::Feature::{
-    Batches, Disks, Evictions, FiveVoters, Heartbeats, Learner, ReadChecks, ReadHeartbeats, ReadVotes,
+    Batches, Disks, Emptying, FiveVoters, Heartbeats, Learner, ReadChecks, ReadHeartbeats, ReadVotes,
     Retransmissions, SlowDisks, Snapshots, Stalls,
 };
 use crate::bounds::{Bounds, Feature, name};
@@ -91,7 +91,7 @@ fn stop_signs_are_safe() {
 
 #[test]
 fn snapshots_are_safe() {
-    short("A:x B:", &[Snapshots, Evictions], &["adopted_snapshot", "synced_snapshot", "evicted"]);
+    short("A:x B:", &[Snapshots, Emptying], &["adopted_snapshot", "synced_snapshot", "evicted"]);
     short("A:x", &[Snapshots, Disks], &["synced_snapshot"]);
 }
 
@@ -158,7 +158,7 @@ fn reads_are_safe_in_larger_bounds() {
 #[test]
 #[ignore = "takes minutes: run tests/soak"]
 fn other_features_are_safe_in_larger_bounds() {
-    long("A:x B:y", &[Snapshots, Evictions], &["adopted_snapshot", "synced_snapshot", "evicted"]);
+    long("A:x B:y", &[Snapshots, Emptying], &["adopted_snapshot", "synced_snapshot", "evicted"]);
     long("A:x B:y", &[Stalls], &["promises_disregarded"]);
     long("A:x B:", &[Retransmissions], &["probes", "prepares_again"]);
     long("A:x B:! >ABC A:y", &[], &["views_behind"]);

@@ -148,7 +148,7 @@ impl<'a> Replica<'a> {
         }
         if self.fetching.is_some() {
             inputs.push(Input::Fetched);
-            inputs.extend(bounds.has(Feature::Evictions).then_some(Input::Evict));
+            inputs.extend(bounds.has(Feature::Emptying).then_some(Input::FreeState));
         }
         inputs
     }
@@ -219,7 +219,7 @@ impl<'a> Replica<'a> {
                 self.core.snapshot_fetched(NOW, snapshot);
             }
             // The model keeps `state`, and checks that it is not used until a snapshot has replaced it.
-            Input::Evict => _ = self.core.evict(NOW, self.fetching.expect("a fetch is running")),
+            Input::FreeState => _ = self.core.free_state(NOW, self.fetching.expect("a fetch is running")),
         }
     }
 
@@ -289,13 +289,13 @@ impl<'a> Replica<'a> {
                 effects.sent.extend(to.into_iter().map(node_of).map(packet));
             }
             Output::Decided { upto } => {
-                assert!(!self.core.is_evicted(), "entries are applied to a state that was freed");
+                assert!(!self.core.is_emptied(), "entries are applied to a state that was freed");
                 let decided: Vec<u8> = entries::read(&self.core, self.state.len(), upto).collect();
                 decided.into_iter().for_each(|entry| self.apply(entry, effects));
                 self.core.applied_to(upto);
             }
             Output::Freeze => {
-                assert!(!self.core.is_evicted(), "a state that was freed is frozen");
+                assert!(!self.core.is_emptied(), "a state that was freed is frozen");
                 let snapshot = entries::snapshot(&self.state[..self.core.freezable().0 as usize]);
                 self.core.snapshot_frozen(NOW, snapshot);
             }

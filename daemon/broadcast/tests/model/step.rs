@@ -26,7 +26,7 @@ pub(crate) enum Input {
     /// Complete the fetch of a snapshot.
     Fetched,
     /// Free the state to make room for the snapshot that is being fetched.
-    Evict,
+    FreeState,
 }
 
 #[derive(Debug, Default)]

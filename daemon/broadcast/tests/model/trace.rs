@@ -75,7 +75,7 @@ fn describe_input(input: Input, packets: &Packets) -> String {
         Input::EndSync => "ends its disk sync".into(),
         Input::Restart => "restarts".into(),
         Input::Fetched => "has fetched the snapshot".into(),
-        Input::Evict => "tries to free its state".into(),
+        Input::FreeState => "tries to free its state".into(),
     }
 }
 

@@ -165,7 +165,7 @@ mutations! {
         /// A split is logged as decided while the replica is still preparing it, so a replay drops the child's keys.
         SplitLoggedEarly,
         /// A replica that has freed its state gets a checkpoint of the empty one.
-        EvictedCheckpointed,
+        EmptiedCheckpointed,
         /// Tombstones are not logged.
         TombstoneUnlogged,
         /// A forced recovery is announced before it is on disk.

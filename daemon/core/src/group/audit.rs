@@ -60,7 +60,7 @@ impl Audit {
     /// Sends and compares this replica's digest if its applied index, `applied`, is the index being audited.
     #[inline]
     pub(super) fn audit_at(&mut self, replica: &Replica, applied: LogIndex, sink: &mut Sink) -> bool {
-        if self.pending && self.index == applied && !replica.broadcast.is_evicted() {
+        if self.pending && self.index == applied && !replica.broadcast.is_emptied() {
             self.pending = false;
             let digest = replica.machine.digest();
             send_audit(replica, applied, Some(digest), sink);

@@ -102,7 +102,7 @@ impl Group {
             }
             broadcast::Output::Install { snapshot } => {
                 self.transfer.install(snapshot, &mut self.replica.machine);
-                self.evicted = None;
+                self.emptied = None;
                 self.clock = Clock::new(now, self.store());
                 if self.map().is_some() {
                     sink.push_back(Out::Map);

@@ -271,7 +271,7 @@ impl Group {
         // No majority is left to tell which entries were decided. Keeping all of them loses the fewest acknowledged
         // writes.
         self.replica.broadcast.decide_all(now);
-        self.evicted = None;
+        self.emptied = None;
         self.pump_without_pause(now, sink);
         // A stop-sign in the log now counts as decided, like every other entry.
         let sign = self.replica.stop_sign().and_then(|(_, sign)| sign.division);

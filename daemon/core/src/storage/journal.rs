@@ -251,7 +251,7 @@ impl Journal {
     /// Logs the removal of a replica. If a forced recovery has `overruled` the replica, its state is saved in
     /// quarantine, since it may hold the only copy of acknowledged writes.
     pub(crate) fn handle_removed(&mut self, now: Instant, group: &mut Group, overruled: bool) {
-        if overruled && group.is_evicted() {
+        if overruled && group.is_emptied() {
             // Only the disk has the state to save. The replica is overruled again once it has been read from there.
             return self.reload();
         }
@@ -266,14 +266,14 @@ impl Journal {
 
     /// Whether a replica may free its state: the disk can rebuild it from the replica's own files, and no checkpoint needs it
     /// now.
-    pub(crate) fn may_evict(&self, group: &Group) -> bool {
+    pub(crate) fn may_empty(&self, group: &Group) -> bool {
         group.broadcast().is_backed()
             && !self.recorder.is_baseless(group.id())
             && !self.checkpointer.is_writing(group.id())
             && !self.space.is_log_full()
     }
 
-    /// Whether the log is full, and cannot be trimmed before an evicted replica has a state again.
+    /// Whether the log is full, and cannot be trimmed before an emptied replica has a state again.
     pub(crate) const fn is_pinned(&self) -> bool {
         self.checkpointer.is_pinned() && self.space.is_log_full()
     }

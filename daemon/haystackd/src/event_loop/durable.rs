@@ -147,7 +147,7 @@ impl EventLoop {
         }
         let now = self.parts.clock.now();
         self.rejoins.retain(|at| now.saturating_since(*at) < REJOIN_WINDOW);
-        // A reload keeps the node's identity, and needs a new eviction each time, so it shows no fault.
+        // A reload keeps the node's identity, and needs a newly emptied replica each time, so it shows no fault.
         if !is_reload {
             if self.rejoins.len() == REJOINS_MAX {
                 return Err(Failure::Rejoins { dir, count: REJOINS_MAX, within: REJOIN_WINDOW });

@@ -42,7 +42,7 @@ const ROW_CHECK_PERIOD: u64 = 64;
 struct Fingerprint {
     view: ViewId,
     votes: bool,
-    is_evicted: bool,
+    is_emptied: bool,
     ballots: (Ballot, Ballot),
     positions: (LogIndex, LogIndex, LogIndex),
     role: Role,
@@ -54,7 +54,7 @@ impl Fingerprint {
         Self {
             view: group.view(),
             votes: group.votes(),
-            is_evicted: group.is_evicted(),
+            is_emptied: group.is_emptied(),
             ballots: (broadcast.promised(), broadcast.accepted_round()),
             positions: (broadcast.len(), broadcast.decided(), broadcast.applied()),
             role: broadcast.role(),
@@ -226,7 +226,7 @@ impl Seen {
         if let Some(tally) = references.views(id) {
             tally.check(who, group)?;
         }
-        if group.is_evicted() {
+        if group.is_emptied() {
             ensure!(!group.leads(), Apply, "{who} leads group {id} without its state");
             // The snapshot may be older than the state that was freed.
             self.applied = LogIndex::ZERO;

@@ -63,8 +63,8 @@ pub(crate) fn lost_groups(world: &World) -> Vec<Lost> {
             let log = group.broadcast();
             (group.history(), group.view(), log.accepted_round(), log.len())
         })?;
-        // In memory mode, an evicted replica is recovered with the empty state that it has now.
-        let reloads = best.is_evicted() && survivor.is_durable();
+        // In memory mode, an emptied replica is recovered with the empty state that it has now.
+        let reloads = best.is_emptied() && survivor.is_durable();
         let keys = (0..).zip(&world.record.keys);
         let own =
             keys.filter(|(_, key)| world.record.references.group_of(key.as_bytes()) == Some(part.group));
@@ -242,7 +242,7 @@ fn applied_value(group: &Group, key: &Bytes) -> Option<Bytes> {
     group.store()?.keys().get(key).map(|found| found.value)
 }
 
-/// The values that the disk of an evicted replica may give back for a key. They come from the reference log, so a disk that
+/// The values that the disk of an emptied replica may give back for a key. They come from the reference log, so a disk that
 /// has lost the state cannot vouch for itself. The replica has applied nothing since it freed its state, and its disk must
 /// hold that state. Only if a fault has damaged the disk is an older state acceptable, or an empty one.
 fn freed_values(world: &World, at: usize, group: &Group, key: &Bytes) -> Vec<Option<Bytes>> {

@@ -64,7 +64,7 @@ pub(crate) fn add_disks(seed: u64, scenario: &mut Scenario, enabled: &impl Fn(&s
     if scenario.losses == Losses::All {
         scenario.losses = Losses::Majority;
     }
-    scenario.strands_evicted =
+    scenario.strands_emptied =
         scenario.loses_majorities() && scenario.crowded_hosts != 0 && Dice::new(seed, "eviction").coin();
     for (fault, weight) in Fault::ALL.iter().zip(&mut scenario.faults) {
         if let Some((_, most)) = FAULTS.iter().find(|(kind, _)| kind == fault) {

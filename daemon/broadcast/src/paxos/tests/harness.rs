@@ -68,7 +68,7 @@ pub(super) struct BroadcastSim {
     /// Probability that a snapshot transfer fails.
     pub(super) fetch_loss: f64,
     /// Whether replicas have no room for a snapshot beside their state.
-    pub(super) evicts: bool,
+    pub(super) empties: bool,
     pub(super) canonical: Vec<u64>,
     pub(super) proposed: BTreeSet<u64>,
     /// Outgoing messages that match are kept here instead of sent.
@@ -124,7 +124,7 @@ impl BroadcastSim {
             network: Network::new(seed, HEALTHY),
             lazy_flush: 0.0,
             fetch_loss: 0.0,
-            evicts: false,
+            empties: false,
             canonical: Vec::new(),
             proposed: BTreeSet::new(),
             hold: None,
@@ -319,7 +319,7 @@ impl BroadcastSim {
         assert!(seen.1 >= replica.seen.1, "an accepted round never goes back");
         assert!(seen.2 >= replica.seen.2, "what is decided stays decided");
         replica.seen = seen;
-        assert_eq!(replica.state.len() as u64, if core.is_evicted() { 0 } else { core.applied().0 });
+        assert_eq!(replica.state.len() as u64, if core.is_emptied() { 0 } else { core.applied().0 });
         if let (Some(chain), Some(known)) =
             (core.chain(core.decided()), self.chains.get(core.decided().0 as usize))
         {
@@ -387,9 +387,9 @@ impl BroadcastSim {
             return;
         }
         replica.fetching = None;
-        // The first piece causes the eviction, and the rest may still be lost.
-        if self.evicts && reachable && !replica.state.is_empty() {
-            if replica.core.evict(self.now, snapshot) {
+        // The first piece empties the replica, and the rest may still be lost.
+        if self.empties && reachable && !replica.state.is_empty() {
+            if replica.core.free_state(self.now, snapshot) {
                 replica.state.clear();
             }
             self.with(node, |_, _| ());

@@ -16,7 +16,7 @@ pub(super) struct Chaos {
     pub(super) faults: Faults,
     lazy_flush: f64,
     fetch_loss: f64,
-    evicts: bool,
+    empties: bool,
     pub(super) actions: u64,
     pub(super) lead: f64,
     pub(super) cut: f64,
@@ -50,7 +50,7 @@ impl Chaos {
             cut: pick(&[0.0, 0.05, 0.2]),
             crash: pick(&[0.0, 0.01]),
             stop: pick(&[0.0, 0.0, 0.05]),
-            evicts: false,
+            empties: false,
             amnesia: false,
             reuse: false,
         }
@@ -73,7 +73,7 @@ pub(super) fn run(seed: u64, mutations: Mutations, adjust: impl FnOnce(&mut Chao
     sim.network.faults = chaos.faults;
     sim.lazy_flush = chaos.lazy_flush;
     sim.fetch_loss = chaos.fetch_loss;
-    sim.evicts = chaos.evicts;
+    sim.empties = chaos.empties;
     let mut value = 0;
     for action in 0..chaos.actions {
         act(&mut sim, &mut rng, &chaos, &mut value);
@@ -199,7 +199,7 @@ fn utob_holds(seeds: std::ops::Range<u64>) {
     let mut decided = 0;
     let count = seeds.end - seeds.start;
     for seed in seeds {
-        let adjust = |chaos: &mut Chaos| chaos.evicts = seed.is_multiple_of(3);
+        let adjust = |chaos: &mut Chaos| chaos.empties = seed.is_multiple_of(3);
         let shown = std::panic::catch_unwind(|| run(seed, Mutations::none(), adjust));
         let shown = shown.unwrap_or_else(|panic| {
             println!("seed {seed}");

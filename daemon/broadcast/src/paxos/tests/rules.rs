@@ -296,7 +296,7 @@ fn replica_whose_log_holds_the_snapshot_keeps_its_state_and_fetches_nothing() {
     solo.hear(2, prepare(two));
     let (id, message) = sync_on_snapshot(two, &log, 3);
     solo.hear(2, message.clone());
-    assert!(!solo.core.evict(solo.now, id));
+    assert!(!solo.core.free_state(solo.now, id));
     assert_eq!(solo.core.decided(), at(3));
     solo.hear(2, message);
     assert_eq!((solo.core.accepted_round(), solo.core.len()), (two, at(4)));

@@ -253,7 +253,7 @@ pub(super) fn replica_reports(worker: &Worker, peers: Liveness<'_>) -> Vec<Repli
         stuck: group.is_stuck(|node| peers.responds(node)),
     };
     let adjust = |group: &Group| match report(group) {
-        report if !group.is_evicted() => report,
+        report if !group.is_emptied() => report,
         // A durable replica can read its state from disk again.
         report if worker.journal().is_some() => {
             ReplicaReport { applied: LogIndex::ZERO, bytes: group.expected_bytes(), ..report }

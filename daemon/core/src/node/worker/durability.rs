@@ -66,7 +66,7 @@ pub(super) fn must_drop(
 
 /// Whether the replica must take its snapshot although the log is full, because only that lets the log be trimmed.
 fn unpins_log(journal: &Journal, group: &Group) -> bool {
-    group.is_evicted() && journal.state() != DiskState::Full
+    group.is_emptied() && journal.state() != DiskState::Full
 }
 
 /// Whether this is a new leader's short `Sync` that a follower must accept despite a full disk. The leader serves no

@@ -48,13 +48,13 @@ impl Worker {
         }
         // Groups that the map lacks are recovered along with their parents.
         let lacks_state =
-            |own: &Group| own.is_evicted() && (own.id() == id || map.partition(own.id()).is_none());
+            |own: &Group| own.is_emptied() && (own.id() == id || map.partition(own.id()).is_none());
         if let Some(journal) = self.journal.as_mut().filter(|_| self.groups.values().any(lacks_state)) {
             journal.reload();
             return Err("the local replica was catching up, and is being read from disk again; retry once this daemon is back"
                 .to_owned());
         }
-        let is_evicted = self.group(id).is_some_and(Group::is_evicted);
+        let is_emptied = self.group(id).is_some_and(Group::is_emptied);
         let votes = self.voter(id).is_some();
         let quarantined = self.quarantined(&map, id);
         if map.record(self.me).is_none() && id != GroupId::DIRECTORY && !votes && quarantined.is_none() {
@@ -63,7 +63,7 @@ impl Worker {
         warn!(self.log, "recovering a group that lost its majority, as requested by an administrator"; "group" => id.0);
         let source = if votes {
             self.recover_replica(now, &map, old, responds);
-            match is_evicted {
+            match is_emptied {
                 true => "EMPTY, because its replica had been freed to make room for a snapshot",
                 false => "from its local replica",
             }

@@ -79,7 +79,7 @@ pub(super) struct Checkpointer {
     is_awaited: bool,
     /// The bytes that the overlay should stay below, if that is less than its limit.
     overlay_target: u64,
-    /// Whether a checkpoint is due for an evicted replica.
+    /// Whether a checkpoint is due for an emptied replica.
     is_pinned: bool,
     mutations: Mutations,
 }
@@ -358,10 +358,10 @@ impl Checkpointer {
             let (id, base) = recorder.next_pinning(from, self.horizon)?;
             from = id;
             let group = groups.get_mut(&id)?;
-            let is_evicted = group.is_evicted() && !mutated!(self, EvictedCheckpointed);
-            if group.position() == base.snapshot && (base.pin >= self.refresh_horizon || is_evicted) {
+            let is_emptied = group.is_emptied() && !mutated!(self, EmptiedCheckpointed);
+            if group.position() == base.snapshot && (base.pin >= self.refresh_horizon || is_emptied) {
                 recorder.rebase(group, base.origin);
-            } else if is_evicted {
+            } else if is_emptied {
                 // Its old checkpoint and the log since then are the only copy of its state here, so both must stay.
                 self.is_pinned = true;
                 from = GroupId(id.0.checked_add(1)?);

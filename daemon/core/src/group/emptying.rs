@@ -15,12 +15,12 @@ const SPARE_DIVISOR: u64 = 4;
 const SPARE_MAX: u64 = 1 << 30;
 /// A copy is postponed once records leave less than one part in this many of the ceiling.
 const REST_DIVISOR: u64 = 8;
-/// An evicted replica that has fetched nothing for this long is stranded.
+/// An emptied replica that has fetched nothing for this long is stranded.
 const STRANDED_AFTER: Duration = Duration::from_secs(30);
 
 /// What a replica remembers of the state that it has freed.
 #[derive(Debug)]
-pub(super) struct Evicted {
+pub(super) struct Emptied {
     pub(super) digest: u128,
     bytes: u64,
     /// When a snapshot was last being fetched.
@@ -29,18 +29,18 @@ pub(super) struct Evicted {
 
 impl Group {
     /// Whether the replica has freed its state, and waits for a snapshot. Its store is empty meanwhile.
-    pub const fn is_evicted(&self) -> bool {
-        self.replica.broadcast.is_evicted()
+    pub const fn is_emptied(&self) -> bool {
+        self.replica.broadcast.is_emptied()
     }
 
-    /// Whether the replica is evicted, and has not been offered a snapshot for a long time.
+    /// Whether the replica is emptied, and has not been offered a snapshot for a long time.
     pub(crate) fn is_stranded(&self, now: Instant) -> bool {
-        self.evicted.as_ref().is_some_and(|evicted| now >= evicted.active_at + STRANDED_AFTER)
+        self.emptied.as_ref().is_some_and(|emptied| now >= emptied.active_at + STRANDED_AFTER)
     }
 
-    /// Like [`Self::stored_bytes`], but an evicted replica keeps its size, since it will need that room again.
+    /// Like [`Self::stored_bytes`], but an emptied replica keeps its size, since it will need that room again.
     pub(crate) fn expected_bytes(&self) -> u64 {
-        self.evicted.as_ref().map_or_else(|| self.stored_bytes(), |evicted| evicted.bytes)
+        self.emptied.as_ref().map_or_else(|| self.stored_bytes(), |emptied| emptied.bytes)
     }
 
     /// The bytes of the replica's earlier states that are not freed yet.
@@ -50,41 +50,44 @@ impl Group {
 
     /// Whether [`Self::make_room`] has anything to review.
     pub(crate) const fn needs_room(&self) -> bool {
-        self.is_evicted() || self.transfer.holds_memory()
+        self.is_emptied() || self.transfer.holds_memory()
     }
 
     /// Charges the replica's copies to the budget, and decides whether its fetch may continue. This must precede each
     /// [`Self::take_piece`]. `is_freeing` says whether the node is about to free other states. Returns whether the replica
-    /// has just been evicted.
+    /// has just been emptied.
     pub(crate) fn make_room(
         &mut self,
         now: Instant,
         memory: &Budget,
-        may_evict: bool,
+        may_empty: bool,
         is_freeing: bool,
         sink: &mut Sink,
     ) -> bool {
-        if !self.is_evicted() {
+        if !self.is_emptied() {
             self.transfer.drop_obsolete(now, &mut self.replica.broadcast);
         }
         // The size of a snapshot is known only at its end. Until it has grown larger, the old state is the estimate.
         let expected =
-            if self.transfer.is_fetching() || self.is_evicted() { self.expected_bytes() } else { 0 };
+            if self.transfer.is_fetching() || self.is_emptied() { self.expected_bytes() } else { 0 };
         let ceiling = memory.ceiling();
         let is_crowded = !self.transfer.fits(memory, expected, (ceiling / SPARE_DIVISOR).min(SPARE_MAX));
         // A piece proves that the source is there, so a mere offer costs no state.
-        let evicts = is_crowded
-            && may_evict
+        let empties = is_crowded
+            && may_empty
             && self.stored_bytes() > 0
-            && self.transfer.arriving().is_some_and(|snapshot| self.replica.broadcast.evict(now, snapshot));
+            && self
+                .transfer
+                .arriving()
+                .is_some_and(|snapshot| self.replica.broadcast.free_state(now, snapshot));
         self.pump(now, sink);
-        if evicts {
+        if empties {
             self.free_state(now);
         }
-        if let Some(evicted) = self.evicted.as_mut().filter(|_| self.transfer.is_fetching()) {
-            evicted.active_at = now;
+        if let Some(emptied) = self.emptied.as_mut().filter(|_| self.transfer.is_fetching()) {
+            emptied.active_at = now;
         }
-        let awaits_eviction = is_crowded && self.stored_bytes() > 0;
+        let awaits_emptying = is_crowded && self.stored_bytes() > 0;
         // The allocator can give the new copy only pages that are free already.
         let awaits_freeing = is_crowded && (is_freeing || self.transfer.is_freeing());
         // The copy's share covers its expected size, but the memory is free only once the other holders have given it back.
@@ -92,15 +95,15 @@ impl Group {
             || memory.is_overdrawn()
             || memory.held(Use::Records) > ceiling - ceiling / REST_DIVISOR;
         // The directory is small, and repairs depend on it.
-        let must_wait = self.store().is_some() && (awaits_eviction || awaits_freeing || is_exhausted);
-        self.transfer.reserve(now, memory, if awaits_eviction { 0 } else { expected }, must_wait);
-        evicts
+        let must_wait = self.store().is_some() && (awaits_emptying || awaits_freeing || is_exhausted);
+        self.transfer.reserve(now, memory, if awaits_emptying { 0 } else { expected }, must_wait);
+        empties
     }
 
     /// Replaces the store with an empty one. That keeps the slots, so the node still knows which groups it is the parent of.
     fn free_state(&mut self, now: Instant) {
         let digest = self.replica.machine.digest();
-        self.evicted = Some(Box::new(Evicted { digest, bytes: self.stored_bytes(), active_at: now }));
+        self.emptied = Some(Box::new(Emptied { digest, bytes: self.stored_bytes(), active_at: now }));
         let empty = Shape { slots: self.slots(), ..self.shape }.machine();
         self.transfer.replace(&mut self.replica.machine, empty);
         self.clock = Clock::new(now, self.store());

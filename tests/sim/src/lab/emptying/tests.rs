@@ -12,11 +12,11 @@ use crate::lab::{split, submit_request};
 use crate::phases::recovery::{lost_groups, recover_groups};
 use crate::world::setup::daemon_config;
 
-/// Runs until a follower is evicted. Returns the hosts of that follower, the other one and the leader.
-fn start_evicted(seed: u64) -> Result<(Cluster, [usize; 3]), Violation> {
+/// Runs until a follower is emptied. Returns the hosts of that follower, the other one and the leader.
+fn start_emptied(seed: u64) -> Result<(Cluster, [usize; 3]), Violation> {
     let mut sim = lab::start(seed, scenario(seed, 1), Mutations::none())?;
     let [at, _] = followers(&sim.world);
-    evict(&mut sim, at, SLOW_RATE)?;
+    empty_replica(&mut sim, at, SLOW_RATE)?;
     let leader = sim.world.leading_host();
     Ok((sim, [at, 3 - at - leader, leader]))
 }
@@ -37,9 +37,9 @@ fn recover(sim: &mut Cluster, at: usize) -> Check {
 }
 
 #[test]
-fn evicted_voter_keeps_its_vote_and_completes_a_majority_after_its_source_has_died() -> Check {
+fn emptied_voter_keeps_its_vote_and_completes_a_majority_after_its_source_has_died() -> Check {
     for seed in 0..2 {
-        let (mut sim, [at, other, leader]) = start_evicted(seed)?;
+        let (mut sim, [at, other, leader]) = start_emptied(seed)?;
         let vote = |world: &World| world.replica(at, GROUP).unwrap().broadcast().vote();
         let before = vote(&sim.world);
         assert_eq!(keys(&sim.world, at), 0);
@@ -47,17 +47,17 @@ fn evicted_voter_keeps_its_vote_and_completes_a_majority_after_its_source_has_di
         sim.await_state("the other follower leads", |world| world.replica(other, GROUP).unwrap().leads())?;
         let after = vote(&sim.world);
         assert_eq!((after.accepted_round, after.len), (before.accepted_round, before.len));
-        assert!(after.promised > before.promised && is_evicted(&sim.world, at));
+        assert!(after.promised > before.promised && is_emptied(&sim.world, at));
         let decided = |world: &World| world.replica(other, GROUP).unwrap().broadcast().decided();
         let stalled = decided(&sim.world);
-        sim.await_state("writes resume", |world| !is_evicted(world, at) && decided(world) > stalled + 20)?;
+        sim.await_state("writes resume", |world| !is_emptied(world, at) && decided(world) > stalled + 20)?;
         finish(&mut sim)?;
     }
     Ok(())
 }
 
 #[test]
-fn evicted_voter_gets_a_snapshot_from_a_leader_that_has_the_whole_log() -> Check {
+fn emptied_voter_gets_a_snapshot_from_a_leader_that_has_the_whole_log() -> Check {
     let mut sim = lab::start(1, scenario(1, 1), Mutations::none())?;
     let [at, other] = followers(&sim.world);
     let leader = sim.world.leading_host();
@@ -69,19 +69,19 @@ fn evicted_voter_gets_a_snapshot_from_a_leader_that_has_the_whole_log() -> Check
     let start = |world: &World| world.replica(leader, GROUP).unwrap().broadcast().compacted();
     let held = start(&sim.world);
     sim.await_state("the leader trims its log", |world| start(world) > held)?;
-    evict(&mut sim, at, SLOW_RATE)?;
+    empty_replica(&mut sim, at, SLOW_RATE)?;
     set_paused(&mut sim, leader, true);
-    sim.await_state("the follower has its state", |world| !is_evicted(world, at))?;
+    sim.await_state("the follower has its state", |world| !is_emptied(world, at))?;
     assert!(sim.world.replica(other, GROUP).unwrap().broadcast().counters().snapshots_requested > 0);
     finish(&mut sim)
 }
 
 #[test]
-fn partition_splits_while_a_voter_is_evicted() -> Check {
+fn partition_splits_while_a_voter_is_emptied() -> Check {
     for seed in 0..2 {
-        let (mut sim, [at, ..]) = start_evicted(seed)?;
+        let (mut sim, [at, ..]) = start_emptied(seed)?;
         split(&mut sim)?;
-        assert!(is_evicted(&sim.world, at));
+        assert!(is_emptied(&sim.world, at));
         set_snapshot_rate(&mut sim, 0)?;
         finish(&mut sim)?;
     }
@@ -89,19 +89,19 @@ fn partition_splits_while_a_voter_is_evicted() -> Check {
 }
 
 #[test]
-fn forced_recovery_of_an_evicted_replica_uses_its_disk_if_it_has_one() -> Check {
+fn forced_recovery_of_an_emptied_replica_uses_its_disk_if_it_has_one() -> Check {
     for seed in 0..2 {
-        let (mut sim, [at, other, leader]) = start_evicted(seed)?;
+        let (mut sim, [at, other, leader]) = start_emptied(seed)?;
         sim.world.kill(other);
         sim.world.kill(leader);
         recover(&mut sim, at)?;
-        assert!(!is_evicted(&sim.world, at));
+        assert!(!is_emptied(&sim.world, at));
         assert_eq!(keys(&sim.world, at) > 0, sim.world.disks[at].is_durable);
     }
     Ok(())
 }
 
-/// Leaves only an evicted replica, and runs the recovery phase of a random seed.
+/// Leaves only an emptied replica, and runs the recovery phase of a random seed.
 fn recover_from_disk(mutations: Mutations) -> Result<Cluster, Violation> {
     let mut scenario = scenario(1, 1);
     // The replica's files are due to be rewritten while it has no state.
@@ -110,7 +110,7 @@ fn recover_from_disk(mutations: Mutations) -> Result<Cluster, Violation> {
     let [at, _] = followers(&sim.world);
     // The checks of disks would report a bad checkpoint before the recovery phase compares any key.
     let mut ledger = sim.world.disks[at].ledger.take();
-    evict(&mut sim, at, SLOW_RATE)?;
+    empty_replica(&mut sim, at, SLOW_RATE)?;
     sim.world.stop_clients();
     sim.pass(2 * SECONDS)?;
     sim.world.daemons().filter(|host| *host != at).for_each(|host| sim.world.kill(host));
@@ -122,17 +122,17 @@ fn recover_from_disk(mutations: Mutations) -> Result<Cluster, Violation> {
 }
 
 #[test]
-fn recovery_phase_compares_the_state_that_an_evicted_replica_reads_from_its_disk() -> Check {
+fn recovery_phase_compares_the_state_that_an_emptied_replica_reads_from_its_disk() -> Check {
     let sim = recover_from_disk(Mutations::none())?;
     assert_eq!(sim.world.coverage.get("recovery", "keys_reloaded"), sim.world.record.keys.len() as u64);
-    let violation = recover_from_disk(Mutations::only(Mutation::EvictedCheckpointed)).err();
+    let violation = recover_from_disk(Mutations::only(Mutation::EmptiedCheckpointed)).err();
     assert_eq!(violation.as_ref().map(|it| it.property), Some(Property::Linearizable), "{violation:?}");
     Ok(())
 }
 
 #[test]
-fn evicted_replica_that_is_overruled_saves_its_old_state_in_quarantine() -> Check {
-    let (mut sim, [at, other, leader]) = start_evicted(1)?;
+fn emptied_replica_that_is_overruled_saves_its_old_state_in_quarantine() -> Check {
+    let (mut sim, [at, other, leader]) = start_emptied(1)?;
     sim.world.kill(leader);
     set_paused(&mut sim, at, true);
     recover(&mut sim, other)?;
@@ -146,10 +146,10 @@ fn evicted_replica_that_is_overruled_saves_its_old_state_in_quarantine() -> Chec
 }
 
 #[test]
-fn evicted_replica_catches_up_although_another_group_fills_the_log() -> Check {
+fn emptied_replica_catches_up_although_another_group_fills_the_log() -> Check {
     let mut sim = lab::start(1, scenario(1, 1), Mutations::none())?;
     let [at, _] = followers(&sim.world);
-    evict(&mut sim, at, SLOW_RATE / 6)?;
+    empty_replica(&mut sim, at, SLOW_RATE / 6)?;
     let is_stalled = |world: &World| {
         let metrics = world.hosts[at].daemon().unwrap().node.metrics(world.hosts[at].clock.at(world.now()));
         metrics.gauges.iter().any(|of| of.counter.name == "disk_stalled" && of.counter.count == 1)
@@ -161,12 +161,12 @@ fn evicted_replica_catches_up_although_another_group_fills_the_log() -> Check {
         }
     }
     assert!(is_stalled(&sim.world));
-    assert!(is_evicted(&sim.world, at));
+    assert!(is_emptied(&sim.world, at));
     // The next Sync carries entries, which a full log refuses for other replicas.
     let leader = sim.world.leading_host();
     set_snapshot_rate(&mut sim, SLOW_RATE)?;
     sim.world.restart(leader);
-    sim.await_state("the follower has its state", |world| !is_evicted(world, at))?;
+    sim.await_state("the follower has its state", |world| !is_emptied(world, at))?;
     assert_eq!(sim.world.coverage.get("storage", "exit_reload"), 0);
     set_snapshot_rate(&mut sim, 0)?;
     finish(&mut sim)

@@ -1,6 +1,6 @@
 //! Lets a replica free its state machine to make room for a snapshot (docs/internals/memory.md#catching-up-moves-and-splits).
 //!
-//! An *evicted* replica keeps its promise and its log, and reports both truthfully. Until it installs a snapshot, it takes no
+//! An *emptied* replica keeps its promise and its log, and reports both truthfully. Until it installs a snapshot, it takes no
 //! entries and learns no decisions, which to rules 1 to 10 is only message loss. Its log lacks decided entries, so no
 //! candidate adopts it (rule 2), and no peer ever needs its state.
 
@@ -18,13 +18,13 @@ pub(super) const SNAPSHOT_NEEDED: LogIndex = LogIndex(COUNTER_LIMIT);
 
 impl Broadcast {
     /// Whether the state machine was freed, so that it does not hold the entries below [`Self::applied`].
-    pub const fn is_evicted(&self) -> bool {
-        self.is_evicted
+    pub const fn is_emptied(&self) -> bool {
+        self.is_emptied
     }
 
     /// Asks to free the state machine while `snapshot` is fetched. If this returns true, the caller drains the outputs and
     /// then frees it. The replica may instead find that it needs no snapshot, and decide the entries in its own log.
-    pub fn evict(&mut self, now: Instant, snapshot: SnapshotId) -> bool {
+    pub fn free_state(&mut self, now: Instant, snapshot: SnapshotId) -> bool {
         let awaited = match &self.part {
             Part::Follower(follower) => follower.staged_snapshot(),
             Part::Candidate(candidate) => candidate.staged_snapshot(),
@@ -46,7 +46,7 @@ impl Broadcast {
         }
         self.forget_state();
         self.snapshots.forget_pulls(0);
-        self.is_evicted = true;
+        self.is_emptied = true;
         self.counters.evicted += 1;
         true
     }
@@ -57,11 +57,11 @@ impl Broadcast {
         self.send(ballot.node, BroadcastMessage::Pull { ballot, from: SNAPSHOT_NEEDED });
     }
 
-    /// Plans a snapshot for an evicted follower, even if the log still has the entries that it lacks.
-    pub(super) fn follower_evicted(&mut self, now: Instant, peer: usize) {
+    /// Plans a snapshot for an emptied follower, even if the log still has the entries that it lacks.
+    pub(super) fn follower_emptied(&mut self, now: Instant, peer: usize) {
         let Part::Leader(leader) = &mut self.part else { return };
         let follower = &mut leader.peers[peer];
-        follower.is_evicted = true;
+        follower.is_emptied = true;
         if !matches!(&follower.flow, Flow::Open(stream) if stream.on_snapshot()) {
             self.counters.snapshots_requested += 1;
             self.plan(now, peer);

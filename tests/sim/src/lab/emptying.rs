@@ -49,8 +49,8 @@ fn set_snapshot_rate(sim: &mut Cluster, snapshot_rate: u64) -> Check {
     submit_order(sim, &Order::Set(Settings { snapshot_rate, ..Settings::default() }))
 }
 
-fn is_evicted(world: &World, at: usize) -> bool {
-    world.replica(at, GROUP).is_some_and(Group::is_evicted)
+fn is_emptied(world: &World, at: usize) -> bool {
+    world.replica(at, GROUP).is_some_and(Group::is_emptied)
 }
 
 fn keys(world: &World, at: usize) -> u64 {
@@ -73,7 +73,7 @@ fn set_loss(world: &mut World, lose: u32) {
 }
 
 /// Pauses a follower until it needs a snapshot, and runs until it has freed its state for a copy at this rate.
-fn evict(sim: &mut Cluster, at: usize, rate: u64) -> Check {
+fn empty_replica(sim: &mut Cluster, at: usize, rate: u64) -> Check {
     set_snapshot_rate(sim, rate)?;
     set_paused(sim, at, true);
     // The links would otherwise deliver everything that the follower has missed.
@@ -81,18 +81,18 @@ fn evict(sim: &mut Cluster, at: usize, rate: u64) -> Check {
     sim.pass(2 * SECONDS)?;
     set_loss(&mut sim.world, 0);
     set_paused(sim, at, false);
-    sim.await_state("the follower is evicted", |world| is_evicted(world, at))
+    sim.await_state("the follower is emptied", |world| is_emptied(world, at))
 }
 
-/// All files are due to be rewritten while a replica is evicted. Then its node loses power.
-pub(crate) fn a_power_cut_during_an_eviction(mutations: Mutations) -> Check {
+/// All files are due to be rewritten while a replica is emptied. Then its node loses power.
+pub(crate) fn a_power_cut_during_emptying(mutations: Mutations) -> Check {
     let mut scenario = scenario(1, 1);
     scenario.storage.iter_mut().for_each(|storage| storage.limits.refresh = Duration::from_secs(1));
     let mut sim = lab::start(1, scenario, mutations)?;
     let [at, _] = followers(&sim.world);
-    evict(&mut sim, at, SLOW_RATE)?;
+    empty_replica(&mut sim, at, SLOW_RATE)?;
     sim.pass(2 * SECONDS)?;
-    ensure!(is_evicted(&sim.world, at), Live, "the copy has ended too early");
+    ensure!(is_emptied(&sim.world, at), Live, "the copy has ended too early");
     sim.cut_power(&[at]);
     sim.await_state("the node is back", |world| world.hosts[at].daemon().is_some())?;
     ensure!(keys(&sim.world, at) > 0, Durable, "the replica restarts without its old state");
