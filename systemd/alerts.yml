@@ -73,7 +73,10 @@ groups:
           summary: "Keys on {{ $labels.instance }} stay locked"
           runbook: /usr/share/doc/stormy-haystack/operations/alerts.md#haystacktransactionsblocked
       - alert: HaystackMemoryHigh
-        expr: haystack_memory_used_bytes / haystack_memory_limit_bytes > 0.8
+        # Daemons of earlier releases report no evictable bytes.
+        expr: >-
+          (haystack_memory_used_bytes - haystack_memory_evictable_bytes or haystack_memory_used_bytes)
+          / haystack_memory_limit_bytes > 0.8
         for: 5m
         labels: {severity: warning}
         annotations:

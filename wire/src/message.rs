@@ -4,6 +4,7 @@ pub mod actions;
 pub mod admin;
 pub mod backup;
 pub mod broadcast;
+pub mod caches;
 pub mod census;
 pub mod chain;
 pub mod client;
@@ -51,6 +52,7 @@ use crate::rope::Rope;
 use actions::{ACTIONS_LIMIT, Action, ActionRecord};
 use admin::{AdminReply, AdminRequest, ReplicaReport};
 use broadcast::BroadcastMessage;
+use caches::{CacheReport, CacheUsage};
 use client::{KEY_LIMIT, Reply, Request};
 use copies::{Inventory, Reference};
 use details::Details;
@@ -295,6 +297,10 @@ pub enum PeerMessage {
     Mandate(Mandate),
     /// What one of the sender's clients has done. Class 2.
     Action(Box<Action>),
+    /// What caches can free on the sender, and the room that is needed. Class 1: each report replaces the previous one.
+    Caches(CacheReport),
+    /// The figures of the sender's caches, if it has rules. Class 2: it precedes [`Self::Report`].
+    CacheUsage(Box<CacheUsage>),
 }
 
 /// An opaque return address for a forwarded request, which lets the forwarder stay stateless.
@@ -485,6 +491,8 @@ tagged!(PeerMessage {
     40 => Configure { mark: Mark, change: Boxed },
     41 => Mandate(mandate: Plain),
     42 => Action(action: Boxed),
+    43 => Caches(report: Plain),
+    44 => CacheUsage(usage: Boxed),
 });
 
 tagged!(ClientMessage {

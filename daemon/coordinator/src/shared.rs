@@ -8,6 +8,7 @@ use haystack_wire::codec::Encode as _;
 use haystack_wire::ids::ClusterId;
 use haystack_wire::keys::{KEY_BYTES, KeyId, KeyRing};
 use haystack_wire::message::admin::AdminReply;
+use haystack_wire::message::caches::{CacheRules, LEVEL_CACHES, Scope};
 use haystack_wire::message::maintenance::LEVEL_IDENTITY;
 use haystack_wire::message::shared::{
     Change, Holding, LEVEL_SHARED, MEMORY_LIMIT_MIN, RETIRED_KEYS_MAX, Ring, Rotation, SETTINGS_LIMIT,
@@ -97,6 +98,11 @@ pub fn command_for(change: &Change, situation: &Situation<'_>) -> Result<Directo
         Change::Setting { name, value } => {
             set_setting(&mut next.extension.settings, name, *value).map_err(AdminReply::Refused)?;
         }
+        Change::Cache { scope, policy } => {
+            let rules =
+                Scope::check_prefix(&scope.prefix).and_then(|()| newest.caches().with(scope, *policy));
+            next.extension.caches = Some(rules.map_err(AdminReply::Refused)?);
+        }
         Change::Confirm => {
             await_stored(situation)?;
             return Err(AdminReply::Done(names(situation, |holding| holding.is_none())));
@@ -117,13 +123,28 @@ pub fn command_for(change: &Change, situation: &Situation<'_>) -> Result<Directo
 }
 
 /// The command, if any is needed, by which the directory takes over the newer version that this node has `kept`, as after a
-/// recovery or a fork. It also has the configuration name its cluster once the feature level allows that.
-pub fn takeover(directory: &DirectoryMachine, kept: &SharedConfig) -> Option<DirectoryCommand> {
+/// recovery or a fork. Once the feature level allows it, it also has the configuration name its cluster, and gives a cluster
+/// that has never had cache rules the `own_caches` of this node's config.
+pub fn takeover(
+    directory: &DirectoryMachine,
+    kept: &SharedConfig,
+    own_caches: &CacheRules,
+) -> Option<DirectoryCommand> {
     let newest = std::cmp::max_by_key(kept, &**directory.shared(), |it| it.version);
     let is_misnamed = newest.version > 0 && newest.extension.cluster != name_of(directory);
-    let version = newest.version + u64::from(is_misnamed);
-    (directory.mode().level >= LEVEL_SHARED && version > directory.shared().version)
-        .then(|| DirectoryCommand::Share(Arc::new(successor(directory, newest, version))))
+    // Only once: otherwise an outdated file could bring back a rule that was removed to protect its keys.
+    let seeds =
+        directory.mode().level >= LEVEL_CACHES && newest.extension.caches.is_none() && !own_caches.is_empty();
+    let version = newest.version + u64::from(is_misnamed || seeds);
+    if directory.mode().level < LEVEL_SHARED || version <= directory.shared().version {
+        return None;
+    }
+    let mut next = successor(directory, newest, version);
+    if seeds {
+        next.extension.caches = Some(own_caches.clone());
+        next.extension.cache_seed = Some(own_caches.fingerprint());
+    }
+    Some(DirectoryCommand::Share(Arc::new(next)))
 }
 
 /// The cluster that the directory's configuration must name.

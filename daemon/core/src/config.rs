@@ -7,6 +7,7 @@ use std::time::Duration;
 use haystack_memory::{Budget, Use};
 use haystack_wire::ids::{DEFAULT_CLUSTER_NAME, NetworkId, NodeId};
 use haystack_wire::keys::KeyRing;
+use haystack_wire::message::caches::CacheRules;
 use haystack_wire::message::client::{DEFAULT_VALUE_LIMIT, value_limit_below_level_5};
 use haystack_wire::message::directory::{
     AUTO_PARTITIONS, FOUNDERS_LIMIT, GROUPS_LIMIT, NAME_LIMIT, NodeInfo, REPLICAS_LIMIT,
@@ -76,6 +77,8 @@ pub struct Config {
     pub shared: Arc<SharedConfig>,
     /// What the host's own files say about the parts of the shared configuration.
     pub local: LocalConfig,
+    /// The cache rules for a cluster that has never had any.
+    pub caches: CacheRules,
     /// The addresses of all initial members, which must all have the same list. A node that is not among them only joins.
     pub founders: Vec<SocketAddr>,
     /// The initial members as written in the configuration, for log and error messages.
@@ -204,6 +207,7 @@ impl Config {
             memory_limit: 4 << 30,
             shared: Arc::default(),
             local: LocalConfig::default(),
+            caches: CacheRules::default(),
             memory: Budget::default(),
             value_limit: DEFAULT_VALUE_LIMIT,
             round: Duration::from_millis(100),

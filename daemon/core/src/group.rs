@@ -9,6 +9,7 @@ mod blocked;
 mod clock;
 mod context;
 mod emptying;
+mod evictor;
 mod fetches;
 mod guards;
 mod image;
@@ -65,6 +66,7 @@ use audit::Audit;
 use backups::Backups;
 use clock::Clock;
 use emptying::Emptied;
+use evictor::Evictor;
 use large::LargeCommits;
 use pacer::Pacer;
 use reconfiguration::Reconfiguration;
@@ -102,6 +104,8 @@ pub struct Group {
     transfer: Transfer,
     /// `None` unless the replica [is emptied](Self::is_emptied).
     emptied: Option<Box<Emptied>>,
+    /// `None` unless this leader has evicted cached keys.
+    evictor: Option<Box<Evictor>>,
     retention: Retention,
     pacer: Pacer,
     /// See [`Self::write_rate`].
@@ -175,6 +179,7 @@ impl Group {
             deferred_view: None,
             transfer: Transfer::new(&config.memory),
             emptied: None,
+            evictor: None,
             retention: Retention::default(),
             pacer: Pacer::default(),
             write_rate: None,

@@ -338,6 +338,11 @@ impl Node {
         self.control.note_redis_load(load);
     }
 
+    /// Records how many keys this daemon's Redis clients have found and missed, for the status.
+    pub const fn note_lookups(&mut self, hits: u64, misses: u64) {
+        self.worker.note_lookups(hits, misses);
+    }
+
     /// The next question for the Redis port. Questions arrive in [`Self::handle_datagram`].
     #[inline]
     pub fn poll_inspection(&mut self) -> Option<Inspection> {
@@ -838,6 +843,7 @@ impl Node {
             }
             PeerMessage::Vacant { group, view } => self.worker.handle_vacant(now, from, group, view),
             PeerMessage::Memory(report) => self.worker.handle_memory_report(from, report),
+            PeerMessage::Caches(report) => self.worker.handle_cache_report(from, report),
             PeerMessage::View(message) => self.on_view_message(now, from, message),
             // The forwarding node has checked its client's rights.
             PeerMessage::Forward { token, request } => {

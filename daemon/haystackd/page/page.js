@@ -134,6 +134,7 @@ function nodeCard(node, place) {
   const state = isDown ? (node.state === "gone" ? "gone" : "unreachable") : trouble || node.state || node.standing || "unknown";
   const tone = isDown ? "unavailable" : trouble || node.cause || state !== "up" ? "degraded" : "ok";
   const used = memory && memory.used_bytes / memory.limit_bytes;
+  const isHigh = memory && (memory.used_bytes - memory.evictable_bytes) / memory.limit_bytes > 0.8;
   const free = disk?.free_bytes == null ? "" : `${bytes(disk.free_bytes)} free, `;
   const replicas = node.reported_replicas < node.replicas ? `${node.reported_replicas} of ${node.replicas}` : node.replicas;
   const facts = {
@@ -145,7 +146,8 @@ function nodeCard(node, place) {
       commands: `${perSecond(redis.commands_per_s)}, errors ${perSecond(redis.errors_per_s)}`,
       latency: redis.p50_us === null ? "–" : `p50 ${micros(redis.p50_us)}, p99 ${micros(redis.p99_us)}`,
     }),
-    memory: memory ? [bar(used, used > 0.8 ? "degraded" : "ok"), `${bytes(memory.used_bytes)} of ${bytes(memory.limit_bytes)}`] : "–",
+    memory: memory ? [bar(used, isHigh ? "degraded" : "ok"), `${bytes(memory.used_bytes)} of ${bytes(memory.limit_bytes)}`] : "–",
+    ...(memory?.evictable_bytes > 0 && { evictable: bytes(memory.evictable_bytes) }),
     ...(memory?.ceiling_bytes && {
       resident: [
         bar(memory.resident_bytes / memory.ceiling_bytes, memory.near_ceiling ? "degraded" : "ok"),

@@ -189,6 +189,10 @@ impl fmt::Display for Resolved {
         let ceiling = node.memory.ceiling();
         let comment = if ceiling <= node.memory_limit || ceiling < memory::CEILING_MIN { "# " } else { "" };
         writeln!(f, "{comment}memory_ceiling = \"{}\"", Size(ceiling))?;
+        if !node.caches.is_empty() {
+            let rules: Vec<_> = node.caches.iter().map(|rule| quoted(&rule.to_string())).collect();
+            writeln!(f, "caches = [{}]", rules.join(", "))?;
+        }
         writeln!(f, "value_limit = \"{}\"", Size(node.value_limit as u64))?;
         writeln!(f, "congestion = \"{}\"", node.links.congestion)?;
         writeln!(f, "read_lease = {}", node.read_lease.as_millis())?;

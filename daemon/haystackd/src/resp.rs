@@ -322,6 +322,7 @@ impl RedisPort {
         let file_users = self.file_users();
         let records = file_users.as_ref().map(|users| node.shared().users_over(users));
         self.users = terms::digest_of(records.as_deref().unwrap_or_default());
+        self.pool.set_cache_rules(node.shared().caches());
         if node.is_informed() {
             self.informed_in = node.cluster();
         }

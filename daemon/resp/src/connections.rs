@@ -36,6 +36,7 @@ mod output;
 mod overdue;
 mod parsing;
 mod pipeline;
+mod policy;
 pub(crate) mod pool;
 mod pubsub;
 mod recent;

@@ -68,6 +68,7 @@ const fn is_warning(concern: Concern) -> bool {
             | Concern::IgnoredUsers
             | Concern::IgnoredKeys
             | Concern::IgnoredMemoryLimit
+            | Concern::IgnoredCaches
             | Concern::MemoryLimit
     )
 }
@@ -159,6 +160,11 @@ fn describe(view: &View, Finding { concern, amount }: Finding) -> String {
              or run `haystackctl config set memory_limit default`",
             about(amount)
         ),
+        Concern::IgnoredCaches => {
+            "ignores `caches` in its config, because the cluster has had rules of its own. Change them with `haystackctl \
+             cache`, or delete that setting there and restart it"
+                .to_owned()
+        }
         Concern::MemoryLimit => format!(
             "has memory for only {} of the cluster's `memory_limit`, and may refuse writes beyond that. Lower the limit, \
              or give it more memory or a higher `memory_ceiling`",

@@ -17,6 +17,7 @@
 extern crate self as haystack_status;
 
 mod backup;
+pub mod caches;
 mod changes;
 pub mod events;
 mod facts;

@@ -2,12 +2,13 @@
 
 use haystack_wire::ids::NodeId;
 use haystack_wire::message::admin::NodeStatus;
+use haystack_wire::message::details::NodeDetails;
 use haystack_wire::message::memory::{Footprint, MemoryUsage, Pressure};
 use serde_json::{Value, json};
 
 use crate::plans::learners;
-use crate::units;
 use crate::view::{View, group_name, who};
+use crate::{caches, units};
 
 const REMEDY: &str =
     "delete keys, add nodes, or raise `memory_limit` with `haystackctl config set memory_limit SIZE`";
@@ -29,16 +30,21 @@ fn usage(view: &View, node: Option<NodeId>) -> Option<MemoryUsage> {
     view.about(node, |it| it.memory)
 }
 
+/// The same without its caches. Only this part can fill a node.
+fn protected(view: &View, node: Option<NodeId>) -> Option<MemoryUsage> {
+    view.about(node, NodeDetails::protected_memory)
+}
+
 /// Whether a node has no memory for more data.
 pub(crate) fn is_full(view: &View, node: NodeId) -> bool {
-    usage(view, Some(node)).is_some_and(|usage| usage.pressure() == Pressure::Full)
+    protected(view, Some(node)).is_some_and(|usage| usage.pressure() == Pressure::Full)
         || view.row(node).and_then(|row| footprint(view, row)).is_some_and(|it| it.is_near_ceiling)
 }
 
 /// The name and formatted memory usage of each node whose memory pressure equals `pressure`.
 fn nodes_under(view: &View, pressure: Pressure) -> impl Iterator<Item = (String, String)> {
     view.nodes.iter().filter_map(move |node| {
-        let usage = usage(view, node.node).filter(|usage| usage.pressure() == pressure)?;
+        let usage = protected(view, node.node).filter(|usage| usage.pressure() == pressure)?;
         Some((who(node), describe(usage)))
     })
 }
@@ -70,8 +76,9 @@ pub(crate) fn warnings(view: &View) -> Vec<String> {
     let blocked = view.partitions().filter_map(|group| {
         let plan = view.plan_of(group.group).filter(|plan| plan.copied == 0)?;
         let facts = view.facts(group);
-        let bytes = facts.best?.bytes;
-        let mut targets = learners(plan).filter_map(|node| Some((node, usage(view, Some(node))?)));
+        // The status does not say which partitions hold the caches, so this is the least that cannot be evicted.
+        let bytes = facts.best?.bytes.saturating_sub(caches::evictable_bytes(view));
+        let mut targets = learners(plan).filter_map(|node| Some((node, protected(view, Some(node))?)));
         let (node, usage) =
             targets.find(|(_, usage)| !usage.fits_replica(bytes, facts.live < facts.wanted))?;
         Some(format!(
@@ -108,11 +115,12 @@ pub(crate) fn resident_cell(view: &View, node: &NodeStatus) -> String {
 /// The `memory` field of a node.
 pub(crate) fn json(view: &View, node: &NodeStatus) -> Value {
     let footprint = footprint(view, node);
-    usage(view, node.node).map_or(Value::Null, |usage| {
+    usage(view, node.node).zip(protected(view, node.node)).map_or(Value::Null, |(usage, protected)| {
         json!({
             "used_bytes": usage.used,
             "limit_bytes": usage.limit,
-            "full": usage.pressure() == Pressure::Full,
+            "evictable_bytes": usage.used - protected.used,
+            "full": protected.pressure() == Pressure::Full,
             "resident_bytes": footprint.map(|it| it.resident),
             "ceiling_bytes": footprint.map(|it| it.ceiling),
             "near_ceiling": footprint.map(|it| it.is_near_ceiling),

@@ -20,7 +20,7 @@ use crate::roster::{Row, rows};
 use crate::show::{self, Load};
 use crate::splits::Reasons;
 use crate::view::{View, counter, group_name};
-use crate::{backup, events, findings, hosts, level, plans, remedies, storage};
+use crate::{backup, caches, events, findings, hosts, level, plans, remedies, storage};
 use links::{Inbound, Matrix};
 use traffic::Traffic;
 
@@ -138,6 +138,7 @@ impl Overview {
                 });
             group_json(view, group, &places, rate.map(f64::round))
         });
+        let notes = storage::line(view).into_iter().chain(level::line(view)).chain(backup::line(view));
         json!({
             "groups": groups.collect::<Vec<_>>(),
             "sampled_ms": now.as_millis() as u64,
@@ -151,7 +152,7 @@ impl Overview {
             "problems": report.problems,
             "remedies": remedies,
             "warnings": warnings,
-            "notes": storage::line(view).into_iter().chain(level::line(view)).chain(backup::line(view)).collect::<Vec<_>>(),
+            "notes": notes.chain(caches::notes(view)).collect::<Vec<_>>(),
             "nodes": nodes,
             "links": matrix.json(),
             "moves": moves_json(view),

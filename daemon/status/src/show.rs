@@ -13,7 +13,9 @@ use crate::health::{Health, Report, cause, meaning, names, of_groups};
 use crate::roster::{Row, rows};
 use crate::text::{self, Column};
 use crate::view::{View, is_restoring};
-use crate::{backup, changes, findings, hosts, level, memory, redis, remedies, shared, splits, storage};
+use crate::{
+    backup, caches, changes, findings, hosts, level, memory, redis, remedies, shared, splits, storage,
+};
 
 /// Up to this many unhealthy groups get a row each. Beyond that, groups with the same problem share a row.
 const UNGROUPED_MAX: usize = 4;
@@ -29,7 +31,7 @@ pub fn text(view: &View, report: &Report, all_groups: bool) -> String {
         headline(view, all_groups),
         nodes(view)
     );
-    text.extend(redis::table(view).map(|table| table + "\n\n"));
+    text.extend(redis::table(view).into_iter().chain(caches::table(view)).map(|table| table + "\n\n"));
     let shown: Vec<&GroupStatus> =
         view.groups.iter().filter(|group| all_groups || !is_well(view, group)).collect();
     let is_grouped = !all_groups && shown.len() > UNGROUPED_MAX;
@@ -377,6 +379,7 @@ pub fn json(view: &View, report: &Report) -> Value {
         "feature_level": level::json(view),
         "shared": shared::json(view),
         "backup": backup::json(view),
+        "caches": caches::json(view),
         "restoring": is_restoring(view),
         "coordinator": coordinator_json(view),
         "plans": changes::json(view),

@@ -12,6 +12,7 @@ use bytes::{Bytes, BytesMut};
 use haystack_instrument::mutation::{Mutations, mutated};
 use haystack_wire::ids::{GroupId, LogIndex, SessionId};
 use haystack_wire::message::backup::{FrozenCollection, FrozenPage, KeyLock, LockedKey};
+use haystack_wire::message::caches::CacheRules;
 use haystack_wire::message::data::{Item, Listed, TransactionId, Update};
 
 use crate::frozen::{drop_saved, next_frozen};
@@ -95,6 +96,8 @@ pub(super) struct Backup {
     pinned_ids: BTreeSet<CollectionId>,
     /// Set for a backup of one key. Holds that key if it exists.
     only: Option<Vec<Listed>>,
+    /// The keys that these rules covered at the freeze are left out, unless they were locked.
+    pub(super) omitted: CacheRules,
     decisions: BTreeMap<TransactionId, Bytes>,
     /// The memory of the decisions and of the pinned heads.
     extra_bytes: u64,
@@ -127,6 +130,7 @@ impl Backup {
             pinned: BTreeMap::new(),
             pinned_ids: BTreeSet::new(),
             only: None,
+            omitted: CacheRules::default(),
             decisions: BTreeMap::new(),
             extra_bytes: 0,
             mutations,
@@ -194,10 +198,11 @@ impl Backup {
         let saved = match table {
             Some(Table::Rows) if self.needs_row(old.key) => &mut self.rows,
             _ if self.received == Received::All => return,
-            Some(Table::Heads) if self.received.covers(old.key) => {
+            Some(Table::Heads) if self.received.covers(old.key) || self.is_known_omitted(old.key) => {
                 return self.finished.extend(rows::id_of(old));
             }
             _ if self.received.covers(old.key) => return,
+            None | Some(Table::Deadlines) if self.is_known_omitted(old.key) => return,
             Some(Table::Heads) => &mut self.heads,
             None => &mut self.records,
             Some(Table::Deadlines) => &mut self.deadlines,
@@ -206,6 +211,13 @@ impl Backup {
             Some(Table::History | Table::LongChanges | Table::Feeds | Table::LongPosts) => return,
         };
         saved.put(old.key, old.version, Contents::of(old));
+    }
+
+    /// Whether no page will have this key, judged by what was saved. That is enough for the keys that churn: a transaction
+    /// unlocks a key before it changes it, and a deletion removes the deadline before the record.
+    fn is_known_omitted(&self, key: &[u8]) -> bool {
+        self.omitted.covers(key, || self.deadlines.get(key).is_some())
+            && self.locks.get(key).is_none_or(|lock| is_large(lock.value))
     }
 
     #[cold]
@@ -278,7 +290,9 @@ impl Backup {
             let lock = locks.next_if(|row| row.key == key).filter(|row| self.includes(row));
             let deadline = self.deadline(trees, key);
             let is_alive = lock.is_some() || deadline.is_none_or(|deadline| deadline > self.clock);
-            let item = record.filter(|_| is_alive).map(|record| Item {
+            let is_omitted = self.omitted.covers(key, || deadline.is_some())
+                && lock.is_none_or(|lock| is_large(lock.value));
+            let item = record.filter(|_| is_alive && !is_omitted).map(|record| Item {
                 value: buffer.value(&record),
                 version: record.version,
                 ttl_ms: deadline.map(|deadline| remaining_ms(deadline, self.time)),

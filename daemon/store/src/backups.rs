@@ -2,6 +2,7 @@
 
 use haystack_wire::ids::LogIndex;
 use haystack_wire::message::backup::{FrozenPage, KeyLock, RowPage};
+use haystack_wire::message::caches::CacheRules;
 use haystack_wire::message::data::{TransactionId, Update};
 
 use crate::backup::Backup;
@@ -36,6 +37,13 @@ impl Backups<'_> {
         let item = self.keys.item(key, true, self.keys.rows.overlays.backups[at].time);
         let rows = &mut self.keys.rows;
         rows.overlays.backups[at].restrict(&rows.trees, key, item);
+    }
+
+    /// Leaves the keys that `caches` cover out of a backup that has just begun.
+    pub fn omit(self, id: u64, caches: &CacheRules) {
+        if let Some(at) = self.position(id) {
+            self.keys.rows.overlays.backups[at].omitted = caches.clone();
+        }
     }
 
     /// About `limit` bytes of the frozen keys after `after`. Returns `None` if they are no longer kept.

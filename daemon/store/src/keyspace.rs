@@ -2,6 +2,7 @@
 
 mod census;
 mod commit;
+mod eviction;
 mod expiry;
 mod participant;
 mod read;
@@ -93,6 +94,11 @@ impl Keyspace {
     pub fn record_bytes(&self) -> u64 {
         let rows = if self.has_collections() { self.rows.bytes_of_tables(Table::COLLECTIONS) } else { 0 };
         self.rows.records().bytes() + self.rows.records().len() * RECORD_OVERHEAD + rows
+    }
+
+    /// The part of [`Self::record_bytes`] that is never evicted.
+    pub fn protected_record_bytes(&self) -> u64 {
+        self.record_bytes().saturating_sub(self.rows.evictable_record_bytes() + self.rows.garbage_bytes())
     }
 
     /// The tree lookup to prefetch before `key` is read.

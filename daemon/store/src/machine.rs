@@ -194,6 +194,11 @@ impl Store {
         self.keys.rows.bytes_of_tables([Table::Parts]) + garbage
     }
 
+    /// The part of [`Self::bytes`] that is garbage, and about to be freed. Without cache rules, it is not known.
+    pub fn freeing_bytes(&self) -> u64 {
+        if self.collections().can_free_garbage() { self.keys.rows.garbage_bytes() } else { 0 }
+    }
+
     /// How many sessions are open.
     pub fn sessions(&self) -> u64 {
         self.sessions.len()

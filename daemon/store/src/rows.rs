@@ -1,5 +1,6 @@
 //! The raw rows of a partition. Every change goes through [`Rows`], which keeps the digest and the frozen states in step.
 
+mod caches;
 mod patch;
 mod split;
 
@@ -9,6 +10,7 @@ use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::client::{BorrowedChange, BorrowedExpect, Effect, Outcome, Refusal, Versioned};
 use haystack_wire::slot::{SLOTS, slot_of};
 
+use crate::caches::{Caches, Weight};
 use crate::digest::{Digest, KeyHash};
 use crate::journal::Journal;
 use crate::limits::{Limits, RECORD_OVERHEAD};
@@ -39,6 +41,8 @@ pub struct Rows {
     pub(super) long_entry: Option<Bytes>,
     /// While this is set, it gets every change to a user's record or deadline.
     pub journal: Option<Box<Journal>>,
+    /// `None` unless the cluster has cache rules.
+    pub(super) caches: Option<Box<Caches>>,
 }
 
 impl Rows {
@@ -57,6 +61,7 @@ impl Rows {
             stats: StoreStats::default(),
             long_entry: None,
             journal: None,
+            caches: None,
         }
     }
 
@@ -210,6 +215,8 @@ impl Rows {
             let bytes_max = self.limits.overlay / PINS_DIVISOR;
             self.overlays.pins.note_change(self.trees.table(Table::Rows), key, value.is_some(), bytes_max);
         }
+        let old_collection = (table == Some(Table::Heads) && self.caches.is_some())
+            .then(|| Weight::of_collection(&self.trees, key));
         let version = self.current_version();
         let mut change = Changing { table, key: KeyHash::new(key), version, overlays: &mut self.overlays };
         let rows = table.map_or(&mut self.trees.records, |table| &mut self.trees.tables[table as usize]);
@@ -230,6 +237,21 @@ impl Rows {
         {
             journal.note(key, version.index);
         }
+        if let Some(Caches { tally, .. }) = self.caches.as_deref_mut() {
+            match (table, old_collection) {
+                (None, _) => tally.note_record(
+                    &self.trees,
+                    key,
+                    old.map(|(_, len)| len),
+                    value.map(|it| it.value().len()),
+                ),
+                (Some(Table::Deadlines), _) if is_put != old.is_some() => {
+                    tally.note_deadline(&self.trees, key, is_put)
+                }
+                (_, Some(old)) => tally.note_head(&self.trees, key, old),
+                _ => {}
+            }
+        }
         old
     }
 
@@ -246,7 +268,9 @@ impl Rows {
         let mut change =
             Changing { table: None, key: KeyHash::new(key), version, overlays: &mut self.overlays };
         let mut was_collection = false;
+        let mut old_len = None;
         let effect = self.trees.records.update(key, &mut self.digest, |old, digest| {
+            old_len = old.map(|old| old.value.len());
             was_collection = old.is_some_and(|old| old.value.is_empty())
                 && self.trees.tables[Table::Heads as usize].get(key).is_some();
             match &long {
@@ -262,6 +286,16 @@ impl Rows {
             && matches!(effect, Effect::Written | Effect::Deleted { previous: Some(_) })
         {
             journal.note(key, version.index);
+        }
+        if let Some(caches) = &mut self.caches {
+            let new_len = match (&effect, *write) {
+                (Effect::Mismatch { .. }, _) => old_len,
+                (_, BorrowedChange::Put { value, .. } | BorrowedChange::Cas { value, .. }) => {
+                    Some(value.len())
+                }
+                (_, BorrowedChange::Delete { .. }) => None,
+            };
+            caches.tally.note_record(&self.trees, key, old_len, new_len);
         }
         let retires = was_collection && !matches!(effect, Effect::Mismatch { .. });
         (effect, retires)

@@ -42,6 +42,8 @@ counters! {
     recoveries,
     /// Expired keys freed.
     keys_expired,
+    /// Cached keys evicted to make room.
+    keys_evicted,
     /// Rows of collections that were set, removed or freed.
     rows_changed,
     /// Turns on contended keys that were granted here.

@@ -134,7 +134,7 @@ pub(super) enum Contents<'v> {
 }
 
 impl<'v> Contents<'v> {
-    fn value(self) -> &'v [u8] {
+    pub(super) fn value(self) -> &'v [u8] {
         match self {
             Self::Copy(value) => value,
             Self::Shared(large) => &large.value,

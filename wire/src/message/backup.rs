@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::MESSAGE_LIMIT;
+use super::caches::CacheRules;
 use super::data::{Item, Listed, TransactionId, Update};
 use super::directory::SlotRange;
 use super::format::{Amount, Blob, Fixed, Flag, Many, Maybe, Plain, record, tagged};
@@ -42,13 +43,13 @@ pub struct BackupRequest {
 impl BackupRequest {
     /// Whether the bytes of a command are an encoded backup request, judged by their tag.
     pub const fn matches(command: &[u8]) -> bool {
-        matches!(command, [40..=46 | 52 | 53, ..])
+        matches!(command, [40..=46 | 52..=54, ..])
     }
 
-    /// Whether the bytes of a command are a [`Step::Probe`] or a [`Step::Hold`]. These begin a backup that delays writes,
+    /// Whether the bytes of a command are a [`Step::Probe`] or a hold. These begin a backup that delays writes,
     /// so they need the right to administer. Later steps only work with that backup's random number.
     pub const fn needs_admin(command: &[u8]) -> bool {
-        matches!(command, [40 | 41, ..])
+        matches!(command, [40 | 41 | 54, ..])
     }
 }
 
@@ -99,6 +100,9 @@ pub enum Step {
         /// The key.
         key: Bytes,
     },
+    /// Like [`Self::Hold`], but the frozen state lacks the keys that these rules let be evicted, unless they are locked.
+    /// It needs feature level 7.
+    HoldWithout(CacheRules),
 }
 
 /// The node and log position at which a partition's state is frozen.
@@ -205,6 +209,7 @@ tagged!(Step {
     46 => End,
     52 => Rows { key: KEY, after: Maybe(SUBKEY), limit: Amount },
     53 => Freeze { key: KEY },
+    54 => HoldWithout(caches: Plain),
 });
 
 tagged!(BackupReply {

@@ -9,6 +9,7 @@ mod transaction;
 
 use bytes::Bytes;
 
+use super::caches::Victim;
 use super::census::Census;
 use super::chain::Predecessor;
 use super::directory::SlotRange;
@@ -160,7 +161,7 @@ pub enum Feed {
     Messages = 0,
     /// Posts in which Redis gateways announce their subscribers.
     Roster = 1,
-    /// The keys that have expired. Only the replicas add to this feed.
+    /// The keys that have expired, or as [`EventKind::Deleted`] were evicted. Only the replicas add to this feed.
     Expiries = 2,
 }
 
@@ -297,6 +298,9 @@ pub enum Call {
         /// See [`Self::Execute`].
         remote: Vec<Remote>,
     },
+    /// Deletes those of these keys that are still as they were chosen, and not locked. Only leaders propose it. It needs
+    /// feature level 7.
+    Evict(Vec<Victim>),
 }
 
 impl Call {

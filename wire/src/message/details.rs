@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use bytes::BufMut;
 
 use super::admin::{NAMED_NUMBER, Status, misaddressed_counter, silence_counter};
+use super::caches::CacheUsage;
 use super::directory::NODES_LIMIT;
 use super::format::{ADDR_MIN, Addr, Amount, ByNode, Flag, Format, Many, Maybe, Plain, extensible};
 use super::health::{Concern, Finding};
@@ -44,6 +45,8 @@ pub struct Details {
     pub backups: Option<BackupVerdict>,
     /// The reports that this state follows from.
     pub ledger: Ledger,
+    /// The cache rules and their figures, summed over the nodes that have reported. `None` without rules.
+    pub caches: Option<CacheUsage>,
 }
 
 /// What a daemon knows about one node.
@@ -65,9 +68,16 @@ pub struct NodeDetails {
     pub is_misaddressed: bool,
     /// The TCP ports that it announces, by their [tags](PORT_TAGS).
     pub ports: Vec<(String, u64)>,
+    /// The part of its stored bytes that may be evicted.
+    pub evictable_bytes: u64,
 }
 
 impl NodeDetails {
+    /// Its memory without the caches, which give way to all other data.
+    pub fn protected_memory(&self) -> Option<MemoryUsage> {
+        self.memory.map(|usage| usage.without(self.evictable_bytes))
+    }
+
     /// The port that the node announces under a tag.
     pub fn port(&self, tag: &str) -> Option<u64> {
         self.ports.iter().find(|(name, _)| name == tag).map(|(_, port)| *port)
@@ -75,7 +85,7 @@ impl NodeDetails {
 
     fn is_healthy(&self) -> bool {
         self.condition.is_none_or(Condition::is_healthy)
-            && self.memory.is_none_or(|usage| usage.pressure() == Pressure::Normal)
+            && self.protected_memory().is_none_or(|usage| usage.pressure() == Pressure::Normal)
             && self.footprint.is_none_or(|it| !it.is_near_ceiling)
     }
 }
@@ -128,6 +138,7 @@ impl Details {
                 .iter()
                 .filter_map(|tag| Some(((*tag).to_owned(), find(port_counter(tag, node))?)))
                 .collect(),
+            evictable_bytes: 0,
         };
         Self {
             nodes: ids().map(|node| (node, about(node))).collect(),
@@ -169,6 +180,7 @@ extensible!(Details {
     4 => settings: Maybe(NAMED_SETTINGS),
     5 => backups: Maybe(Plain),
     6 => ledger: Plain,
+    7 => caches: Maybe(Plain),
 });
 extensible!(NodeDetails {
     1 => condition: Maybe(Plain),
@@ -179,4 +191,5 @@ extensible!(NodeDetails {
     6 => silence_ms: Maybe(Amount),
     7 => is_misaddressed: Flag,
     8 => ports: Many::cut(u8::MAX as usize, 2, NAMED_NUMBER),
+    9 => evictable_bytes: Amount,
 });

@@ -116,6 +116,8 @@ concerns! {
     30 => IgnoredMemoryLimit "ignored_memory_limit",
     /// Its memory holds only this much of the cluster's `memory_limit`.
     31 => MemoryLimit "memory_limit",
+    /// Its config has cache rules that the cluster does not follow.
+    32 => IgnoredCaches "ignored_caches",
 }
 
 /// The start of a node's ID, as the amount of a finding.

@@ -108,6 +108,12 @@ pub struct MemoryUsage {
 }
 
 impl MemoryUsage {
+    /// The usage that remains once `bytes` are freed.
+    #[must_use]
+    pub const fn without(self, bytes: u64) -> Self {
+        Self { used: self.used.saturating_sub(bytes), ..self }
+    }
+
     /// Classifies the usage. Writes are refused before they cross the limit, so a node counts as full once it has no
     /// room for the largest write. That margin is clamped to between 2 % and 10 % of the limit.
     pub fn pressure(self) -> Pressure {

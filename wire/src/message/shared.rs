@@ -14,6 +14,7 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::admin::Status;
+use super::caches::{CacheRules, LEVEL_CACHES, Policy, Scope};
 use super::ledger::Ledger;
 use super::maintenance::LEVEL_IDENTITY;
 use super::plan::Settings;
@@ -65,6 +66,11 @@ pub struct Extension {
     pub settings: Vec<(String, u64)>,
     /// The record of the scheduled backups.
     pub ledger: Ledger,
+    /// The cache rules. `None` until the cluster has had any.
+    pub caches: Option<CacheRules>,
+    /// The [fingerprint](CacheRules::fingerprint) of the first rules, if they came from a config file. It tells a file that
+    /// is merely outdated from one that was edited in vain.
+    pub cache_seed: Option<u64>,
 }
 
 /// A user of the Redis port.
@@ -179,12 +185,23 @@ pub enum Change {
         /// The new record.
         new: Ledger,
     },
+    /// Sets the cache rule of a scope, or with `None` removes it.
+    Cache {
+        /// The rule's keys.
+        scope: Scope,
+        /// The new policy.
+        policy: Option<Policy>,
+    },
 }
 
 impl Change {
     /// The feature level that the change needs.
     pub const fn level(&self) -> u32 {
-        if matches!(self, Self::Setting { .. } | Self::Ledger { .. }) { LEVEL_IDENTITY } else { LEVEL_SHARED }
+        match self {
+            Self::Setting { .. } | Self::Ledger { .. } => LEVEL_IDENTITY,
+            Self::Cache { .. } => LEVEL_CACHES,
+            _ => LEVEL_SHARED,
+        }
     }
 }
 
@@ -215,7 +232,7 @@ pub struct Holding {
     pub cluster: Option<ClusterId>,
     /// The version in effect.
     pub version: u64,
-    /// The version on disk.
+    /// The version on disk. It rises only once the node's evictions under earlier rules are applied.
     pub stored: u64,
     /// The keys that the node accepts, primary first.
     pub keys: Vec<KeyId>,
@@ -255,6 +272,18 @@ impl SharedConfig {
     /// The value of a named setting, unless it has its default.
     pub fn setting(&self, name: &str) -> Option<u64> {
         self.extension.settings.iter().find(|(other, _)| other == name).map(|(_, value)| *value)
+    }
+
+    /// The cache rules.
+    pub fn caches(&self) -> CacheRules {
+        self.extension.caches.clone().unwrap_or_default()
+    }
+
+    /// Whether a host's config has cache rules that the cluster has never taken over.
+    pub fn ignores_caches(&self, local: &CacheRules) -> bool {
+        !local.is_empty()
+            && self.extension.caches.as_ref().is_some_and(|rules| rules != local)
+            && self.extension.cache_seed != Some(local.fingerprint())
     }
 
     /// What a release of feature level 6 can read.

@@ -417,6 +417,31 @@ mutations! {
         /// An origin does not learn the position of the messages that its forwarded unit has posted.
         ForwardedPostUnacknowledged,
     }
+    /// Mutations of caches.
+    CACHES {
+        /// A leader chooses its victims among all keys.
+        EvictsUncovered,
+        /// An eviction deletes a key that was written after it was chosen.
+        EvictsRewritten,
+        /// An eviction deletes a key that a transaction has locked.
+        EvictsLocked,
+        /// An eviction under a volatile rule deletes a key that has lost its time to live.
+        EvictsPersisted,
+        /// A replica applies an eviction only if its own rules cover the key.
+        EvictionNeedsLocalRule,
+        /// A node confirms the removal of a rule while its evictions under that rule are still undecided.
+        RemovalConfirmedEarly,
+        /// A node evicts by its stored rules before it has asked its peers for newer ones.
+        EvictsUninformed,
+        /// A write that does not fit is refused as full, although caches could make room.
+        CachesStay,
+        /// A node does not pass on the room that a write to another partition waits for.
+        RoomUnannounced,
+        /// Reads do not count as use.
+        ReadsUnnoted,
+        /// Evictable bytes count towards splits.
+        CachesSplit,
+    }
 }
 
 /// A set of at most one [`Mutation`], empty unless the feature `mutations` is on.

@@ -119,14 +119,13 @@ impl Backups {
             _ if !cx.replica.leads() => Action::Forward(cx.replica.leader_elsewhere()),
             (Some(source), _) if cx.replica.responds(source.node) => Action::Forward(Some(source.node)),
             (Some(source), Step::Read { .. }) if mutated!(cx.replica, OnePartitionRetried) => {
-                self.hold(cx, request.backup, request.slots, None);
+                self.hold(cx, request);
                 let index = self.find(request.backup).map_or(source.index, |attempt| attempt.index);
                 self.serve_frozen(cx, transfer, request, index)
             }
             (Some(_), _) => SOURCE_LOST,
             (None, Step::Probe) => self.probe(cx, request.slots),
-            (None, Step::Hold) => self.hold(cx, request.backup, request.slots, None),
-            (None, Step::Freeze { key }) => self.hold(cx, request.backup, request.slots, Some(key)),
+            (None, Step::Hold | Step::HoldWithout(_) | Step::Freeze { .. }) => self.hold(cx, request),
             (None, Step::End) => {
                 self.end(cx.replica, transfer, request.backup, Loss::Source);
                 Action::Reply(BackupReply::Done)
@@ -146,8 +145,10 @@ impl Backups {
         }
     }
 
-    /// Freezes the partition, or the key `only`.
-    fn hold(&mut self, cx: &mut Context<'_>, id: u64, slots: SlotRange, only: Option<&[u8]>) -> Action {
+    /// Freezes the keys that the request's step names.
+    fn hold(&mut self, cx: &mut Context<'_>, request: &BackupRequest) -> Action {
+        let BackupRequest { backup: id, slots, ref step, .. } = *request;
+        let only = if let Step::Freeze { key } = step { Some(key) } else { None };
         if let Err(refusal) = check_current(cx.replica, slots) {
             return Action::Refuse(refusal);
         }
@@ -167,8 +168,10 @@ impl Backups {
             self.attempts.remove(0);
         }
         store.backups().begin(id, index, time);
-        if let Some(key) = only {
-            store.backups().restrict(id, key);
+        match step {
+            Step::Freeze { key } => store.backups().restrict(id, key),
+            Step::HoldWithout(caches) => store.backups().omit(id, caches),
+            _ => {}
         }
         // One key, or a cluster's only partition, needs no hold: it has no other partition to be consistent with.
         let is_alone = only.is_some() || slots == SlotRange { first: Slot(0), last: Slot(SLOTS - 1) };

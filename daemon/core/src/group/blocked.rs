@@ -12,7 +12,7 @@ use haystack_wire::time::earliest;
 use super::context::Context;
 use super::fetches::Fetches;
 use super::reads::{Read, Target};
-use super::serve::{Unserved, evaluate};
+use super::serve::{Unserved, evaluate, note_found};
 use super::types::WAIT_MAX;
 use super::{Machine, ReplyTo};
 use crate::store::Obstacle;
@@ -152,10 +152,13 @@ impl Blocked {
             )
         }) {
             Ok(outcome) => {
-                if let (Target::Fetch(keys, selections), Machine::Data(store)) =
-                    (&target, &mut cx.replica.machine)
-                {
-                    store.pin(keys, selections, time);
+                if let Machine::Data(store) = &mut cx.replica.machine {
+                    if let Target::Fetch(keys, selections) = &target {
+                        store.pin(keys, selections, time);
+                    }
+                    if store.rows().tracks_reads() {
+                        note_found(store.rows_mut(), &target, &outcome);
+                    }
                 }
                 cx.reply(reply_to, id, outcome)
             }

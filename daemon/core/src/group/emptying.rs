@@ -23,6 +23,7 @@ const STRANDED_AFTER: Duration = Duration::from_secs(30);
 pub(super) struct Emptied {
     pub(super) digest: u128,
     bytes: u64,
+    pub(super) evictable: u64,
     /// When a snapshot was last being fetched.
     active_at: Instant,
 }
@@ -103,7 +104,12 @@ impl Group {
     /// Replaces the store with an empty one. That keeps the slots, so the node still knows which groups it is the parent of.
     fn free_state(&mut self, now: Instant) {
         let digest = self.replica.machine.digest();
-        self.emptied = Some(Box::new(Emptied { digest, bytes: self.stored_bytes(), active_at: now }));
+        self.emptied = Some(Box::new(Emptied {
+            digest,
+            bytes: self.stored_bytes(),
+            evictable: self.evictable_bytes(),
+            active_at: now,
+        }));
         let empty = Shape { slots: self.slots(), ..self.shape }.machine();
         self.transfer.replace(&mut self.replica.machine, empty);
         self.clock = Clock::new(now, self.store());

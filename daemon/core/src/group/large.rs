@@ -93,7 +93,7 @@ impl LargeCommits {
         };
         let must_wait = !mutated!(cx.replica, BackupDuringCommit)
             && match &request.step {
-                Step::Probe | Step::Hold => store.large_commits().has_committed(),
+                Step::Probe | Step::Hold | Step::HoldWithout(_) => store.large_commits().has_committed(),
                 Step::Freeze { key } => {
                     return store.large_commits().holder_of(key).is_some()
                         || store.collections().is_hiding(key);

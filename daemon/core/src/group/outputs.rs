@@ -115,6 +115,7 @@ impl Group {
                 self.requests.handle_role_change(&self.replica, sink);
                 self.initial_map_proposed = false;
                 self.clock.handle_role_change();
+                self.evictor = None;
                 self.backups.iter_mut().for_each(|backups| backups.handle_role_change());
                 (self.resolver, self.large) = Default::default();
             }

@@ -40,11 +40,15 @@ const STAGING_OVERDRAFTS: u64 = 8;
 const STAGING_BYTES_MAX: u64 = 256 << 20;
 /// Nor may they exceed it by more than one part in this many of the daemon's ceiling.
 const STAGING_DIVISOR: u64 = 4;
+/// The least room that a write asks the caches for.
+const WANTED_ROOM_MIN: i64 = 4 << 10;
 
 /// Bytes by which a partition may grow. Negative if a node is over its limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Headroom {
-    /// The free bytes, ignoring writes in flight. A larger write is refused as `Full`.
+    /// The bytes that would be free without the caches. A larger write is refused as `Full`.
+    pub attainable: i64,
+    /// The free bytes, ignoring writes in flight. A larger write needs evictions first.
     pub total: i64,
     /// The free bytes after allowing for writes in flight. A larger write is refused as `Overloaded`, which clients
     /// retry.
@@ -62,6 +66,7 @@ impl Headroom {
     pub const OVERDRAFT_MIN: u64 = 4 << 20;
     /// The headroom of a partition whose data must not grow.
     pub const EXHAUSTED: Self = Self {
+        attainable: 0,
         total: 0,
         available: 0,
         overdraft: Self::OVERDRAFT_MIN,
@@ -73,6 +78,7 @@ impl Headroom {
     #[must_use]
     pub fn least(self, other: Self) -> Self {
         Self {
+            attainable: self.attainable.min(other.attainable),
             total: self.total.min(other.total),
             available: self.available.min(other.available),
             overdraft: self.overdraft.min(other.overdraft),
@@ -113,6 +119,8 @@ pub(super) struct Requests {
     /// The indexes of this leader's `Subscribe` entries. Applied entries are dropped when another entry is added.
     subscribes: VecDeque<LogIndex>,
     headroom: Option<Headroom>,
+    /// The free bytes that the latest write needs, if only evictions can provide them.
+    pub(super) wanted_room: u64,
     /// The partition's size when this leader first met the current shortage of disk space.
     size_at_shortage: Option<u64>,
     /// The most memory that the daemon may use.
@@ -133,6 +141,7 @@ impl Requests {
             watchers,
             subscribes: VecDeque::new(),
             headroom: None,
+            wanted_room: 0,
             size_at_shortage: None,
             ceiling,
         }
@@ -263,6 +272,10 @@ impl Requests {
         }
     }
 
+    pub(super) fn is_reserved(&self, now: Instant, key: &[u8]) -> bool {
+        self.turns.as_ref().is_some_and(|turns| turns.is_reserved(now, key))
+    }
+
     pub(super) fn has_renewable_turn(&self) -> bool {
         self.turns.as_ref().is_some_and(|turns| turns.has_renewable())
     }
@@ -332,7 +345,7 @@ impl Requests {
         let (options, command) = envelope
             .as_ref()
             .map_or((CommitOptions::default(), request), |envelope| (envelope.options, &envelope.call));
-        if self.headroom.is_some_and(|headroom| headroom.total < 0) {
+        if self.headroom.is_some_and(|headroom| headroom.attainable < 0) {
             cx.clock.trim_history(cx.now, cx.replica);
         }
         let verdict = match self.admit(cx, command, options.is_draining) {
@@ -516,7 +529,7 @@ impl Requests {
         {
             self.size_at_shortage = None;
         }
-        let Some(Headroom { total, available, mut overdraft, is_disk_short, is_ceiling_close }) =
+        let Some(Headroom { attainable, total, available, mut overdraft, is_disk_short, is_ceiling_close }) =
             self.headroom
         else {
             return store.admit(command, self.proposals.reservations());
@@ -550,7 +563,15 @@ impl Requests {
             store.admit(command, self.proposals.reservations())
         };
         let verdict = match admit_within(available) {
-            Err(Refusal::Full) if available < total => admit_within(total).and(Err(Refusal::Overloaded)),
+            Err(Refusal::Full) if available < attainable => admit_within(attainable).and_then(|_| {
+                // Admission does not say how much a command needs, so this finds it to within a factor of two.
+                let mut room = total;
+                while room < attainable && admit_within(room).is_err() {
+                    room = room.saturating_mul(2).max(WANTED_ROOM_MIN).min(attainable);
+                    self.wanted_room = room.max(1).unsigned_abs();
+                }
+                Err(Refusal::Overloaded)
+            }),
             verdict => verdict,
         };
         store.set_limits(limits);

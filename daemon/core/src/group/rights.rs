@@ -61,7 +61,13 @@ fn returns_values(call: &Bytes) -> bool {
         }
         Ok(Call::Prepare { keys, .. }) => keys.iter().any(|wanted| wanted.needs_value),
         Ok(Call::Recover { .. } | Call::Subscribe { .. }) => true,
-        Ok(Call::Finish { .. } | Call::Tick { .. } | Call::EndSession { .. } | Call::TrimHistory)
+        Ok(
+            Call::Finish { .. }
+            | Call::Tick { .. }
+            | Call::EndSession { .. }
+            | Call::TrimHistory
+            | Call::Evict(_),
+        )
         | Err(_) => false,
     }
 }

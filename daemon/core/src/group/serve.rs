@@ -15,7 +15,7 @@ use haystack_wire::message::rows::Selection;
 use super::fetches::Fetches;
 use super::reads::Target;
 use crate::mutation::mutated;
-use crate::store::{Listing, Obstacle, Page, Store};
+use crate::store::{Listing, Obstacle, Page, Rows, Store};
 
 /// Why a read has no result now.
 pub(super) enum Unserved {
@@ -56,6 +56,24 @@ fn observe(
         observed
     };
     Ok(keys.iter().map(observe).collect())
+}
+
+/// Notes the use of the keys that a read has found. Listings and counts use none, so they displace no cached key.
+pub(super) fn note_found(rows: &mut Rows, target: &Target, outcome: &Outcome) {
+    match (target, outcome) {
+        (Target::Get(key), Outcome::Read { found: Some(_), .. }) => rows.note_read(key),
+        (Target::Items(keys) | Target::Fetch(keys, _), Outcome::Response(response)) => {
+            let is_found = |at: usize| match &**response {
+                Response::Items { items, .. } => items[at].is_some(),
+                Response::Observed { keys, .. } | Response::Fetched { keys, .. } => {
+                    matches!(keys.get(at), Some(Observed::Present(_)))
+                }
+                _ => false,
+            };
+            (0..keys.len()).filter(|at| is_found(*at)).for_each(|at| rows.note_read(&keys[at].key));
+        }
+        _ => {}
+    }
 }
 
 pub(super) fn evaluate(

@@ -77,11 +77,15 @@ impl Transfer {
         self.fetch.as_ref().filter(|fetch| fetch.has_arrived()).map(|fetch| fetch.snapshot())
     }
 
+    /// The memory of the snapshot that is being fetched, or waits to be installed.
+    pub(super) fn restored_bytes(&self) -> u64 {
+        let ready = self.ready.as_ref().and_then(|(_, machine)| machine.store()).map_or(0, Store::bytes);
+        ready + self.fetch.as_deref().map_or(0, Fetch::restored_bytes)
+    }
+
     /// The memory that the transfer needs, if the snapshot takes at least `expected` bytes.
     fn bytes(&self, expected: u64) -> u64 {
-        let restored = self.fetch.as_deref().map_or(0, Fetch::restored_bytes);
-        let ready = self.ready.as_ref().and_then(|(_, machine)| machine.store()).map_or(0, Store::bytes);
-        expected.max(restored + ready + self.discarded_bytes())
+        expected.max(self.restored_bytes() + self.discarded_bytes())
             + self.fetch.as_deref().map_or(0, Fetch::in_flight_bytes)
     }
 

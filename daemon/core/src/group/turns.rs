@@ -97,6 +97,11 @@ impl Turns {
         self.ended.contains(writer.id)
     }
 
+    /// Whether any request holds the key, or waits for it.
+    pub(super) fn is_reserved(&self, now: Instant, key: &[u8]) -> bool {
+        self.reservations.blocks(key, (now, self.next_serial))
+    }
+
     /// Whether a request that arrived at `received` must leave a key to another request. A commit has the rank of its
     /// `turn`.
     pub(super) fn blocks(

@@ -198,6 +198,7 @@ impl Control {
             PeerMessage::Oversized(partitions) => self.status.note_oversized(&partitions),
             PeerMessage::RedisLoad(load) => self.status.handle_redis_load(from, load),
             PeerMessage::Footprint(footprint) => self.status.handle_footprint(from, footprint),
+            PeerMessage::CacheUsage(usage) => self.status.handle_cache_usage(from, *usage),
             PeerMessage::Ordered { mark, reply } => self.admin.handle_reply(cx, mark, reply),
             PeerMessage::ReportPull { mark } => {
                 if let oversized @ [_, ..] = self.coordinator.oversized() {
@@ -212,6 +213,9 @@ impl Control {
                     && cx.transport.endpoint().has_feature(link, Features::FOOTPRINTS)
                 {
                     cx.transport.reply_to_peer(cx.now, link, &PeerMessage::Footprint(footprint));
+                }
+                if let Some(usage) = cx.worker.cache_usage() {
+                    cx.transport.reply_to_peer(cx.now, link, &PeerMessage::CacheUsage(Box::new(usage)));
                 }
                 let replicas =
                     status::replica_reports(cx.worker, self.cluster.liveness(cx.now, cx.transport));

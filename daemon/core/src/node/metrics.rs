@@ -41,6 +41,8 @@ pub struct Metrics {
     pub replicas: Vec<ReplicaMetrics>,
     /// Stored bytes and their limit.
     pub memory: MemoryUsage,
+    /// The part of the stored bytes that caches would give up.
+    pub evictable_bytes: u64,
     /// The daemon's memory and its ceiling, if the driver measures it.
     pub footprint: Option<Footprint>,
     /// Request latencies.
@@ -128,6 +130,7 @@ impl Source<'_> {
             peers: self.peers(now),
             replicas: self.worker.groups().map(replica).collect(),
             memory: self.worker.memory_usage(),
+            evictable_bytes: self.worker.evictable_bytes(),
             footprint: self.worker.footprint(),
             latencies: self.router.latencies(),
             gauges: self.gauges(now),

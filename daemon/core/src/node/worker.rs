@@ -6,6 +6,7 @@
 mod allowances;
 mod backups;
 mod budgets;
+mod caches;
 mod defrag;
 mod dirty;
 mod durability;
@@ -70,6 +71,7 @@ use crate::group::{Group, Handled, Headroom, Heard, Out, ReplyTo, Sink};
 use crate::stats::Stats;
 use crate::storage::Journal;
 use allowances::Allowances;
+use caches::Caches;
 use dirty::Dirty;
 use durability::Durability;
 use forwards::Forwards;
@@ -127,6 +129,7 @@ pub(super) struct Worker {
     integrity: Integrity,
     snapshots: SnapshotScheduler,
     limiter: MemoryLimiter,
+    caches: Caches,
     shares: Shares,
     allowances: Allowances,
     load: LoadMeter,
@@ -142,6 +145,7 @@ impl Worker {
         Self {
             limiter: MemoryLimiter::new(me, &config, log.clone()),
             allowances: Allowances::new(shares.allowance(), 0, 0, &[]),
+            caches: Caches::new(),
             shares,
             faults: Injector::new(rng.fork()),
             snapshots: SnapshotScheduler::new(&config.memory),
@@ -227,6 +231,9 @@ impl Worker {
             group.submit(now, to, rights, request, || self.faults.forgets_reply(), &mut self.outputs);
         if group.reserved_bytes() > reserved {
             self.limiter.handle_admitted(group, group.reserved_bytes() - reserved);
+        } else if let room @ 1.. = group.take_wanted_room() {
+            self.limiter.want_room(now, group, room);
+            self.caches.wake();
         } else if headroom.is_some()
             && disk_headroom.is_none()
             && self.outputs.back().is_some_and(is_refused_as_full)
@@ -415,6 +422,9 @@ impl Worker {
         if self.reclaimer.poll_timeout().is_some_and(|at| at <= now) {
             self.dirty.extend(self.reclaimer.step(now, &mut self.groups));
         }
+        if self.caches.poll_timeout().is_some_and(|at| at <= now) {
+            self.run_cache_round(now);
+        }
         if self.throttle.poll_timeout().is_some_and(|at| at <= now) {
             self.release_writes(now);
             return true;
@@ -476,6 +486,12 @@ impl Worker {
         let Some(id) = self.dirty.pop_first() else { return false };
         if let Some(group) = self.groups.get_mut(&id) {
             group.flush(now, &mut self.outputs);
+            // A snapshot may have replaced the store.
+            if self.caches.rulebook.is_some()
+                && let Some(rows) = group.rows_mut()
+            {
+                rows.set_rules(self.caches.rulebook.as_ref());
+            }
             if let Some(journal) = &mut self.journal {
                 journal.record(group);
             }
@@ -534,7 +550,10 @@ impl Worker {
     pub(super) fn poll_group_timeout(&self) -> Option<Instant> {
         let next =
             earliest([self.timers.next(), self.reclaimer.poll_timeout(), self.throttle.poll_timeout()]);
-        self.long_writes.poll_timeout().map_or(next, |at| earliest([next, Some(at)]))
+        match [self.long_writes.poll_timeout(), self.caches.poll_timeout()] {
+            [None, None] => next,
+            [long_write, round] => earliest([next, long_write, round]),
+        }
     }
 
     pub(super) const fn poll_snapshot_timeout(&self) -> Option<Instant> {
@@ -543,11 +562,12 @@ impl Worker {
 
     pub(super) fn handle_memory_report(&mut self, from: NodeId, report: MemoryReport) {
         self.limiter.handle_report(from, report);
+        self.caches.wake();
     }
 
     /// Periodic work, a few times a second.
     pub(super) fn handle_tick(&mut self, now: Instant, responds: Responds<'_>) {
-        self.schedule_memory_review();
+        self.limiter.handle_tick(now);
         self.check_integrity(now);
         self.review_lags(now);
         self.check_storage(now, responds);
@@ -560,8 +580,12 @@ impl Worker {
     }
 
     pub(super) fn set_mode(&mut self, mode: ClusterMode) {
-        if core::mem::replace(&mut self.mode, mode).level != mode.level {
+        let old = core::mem::replace(&mut self.mode, mode);
+        if old.level != mode.level {
             self.assign_budgets();
+        }
+        if self.caches.rulebook.is_some() && old != mode {
+            self.review_caches();
         }
         let lease =
             mode.read_lease_ms.map_or(self.configured_lease, |millis| Duration::from_millis(millis.into()));
@@ -602,10 +626,10 @@ impl Worker {
     pub(super) fn review_memory(
         &mut self,
         peers: &BTreeMap<NodeId, LinkId>,
-        mut send: impl FnMut(LinkId, &PeerMessage) -> bool,
+        send: impl FnMut(LinkId, &PeerMessage) -> bool,
     ) {
-        let send = |link, report: &MemoryReport| send(link, &PeerMessage::Memory(report.clone()));
         self.limiter.review(&self.groups, self.map.as_deref(), peers, send);
+        self.caches.wake();
     }
 
     pub(super) fn memory_usage(&self) -> MemoryUsage {

@@ -11,6 +11,7 @@ use haystack_input::units::format_millis;
 use haystack_resp::Users;
 use haystack_wire::ids::{DEFAULT_CLUSTER_NAME, NetworkId};
 use haystack_wire::keys::KeyRing;
+use haystack_wire::message::caches::CacheRules;
 use haystack_wire::message::directory::{
     AUTO_PARTITIONS, FOUNDERS_LIMIT, GROUPS_LIMIT, NAME_LIMIT, REPLICAS_LIMIT,
 };
@@ -99,6 +100,10 @@ pub(crate) fn resolve_on(
     if let Some(Size(limit)) = settings.value_limit {
         check.range("value_limit", limit, 1, LARGE_VALUE_LIMIT as u64, |n| Size(n).to_string());
         node.value_limit = usize::try_from(limit).unwrap_or(usize::MAX);
+    }
+    match CacheRules::new(settings.caches) {
+        Ok(rules) => node.caches = rules,
+        Err(problem) => check.wrong("caches", problem),
     }
     node.links.congestion = check.parsed("congestion", settings.congestion.as_deref());
     if let Some(millis) = settings.read_lease.filter(|millis| *millis > 0) {

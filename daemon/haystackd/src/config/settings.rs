@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use haystack_input::units;
+use haystack_wire::message::caches::CacheRule;
 use serde::Deserialize;
 use structopt::StructOpt;
 
@@ -128,6 +129,11 @@ settings! {
     /// twice `memory_limit` plus 32MiB, or 1GiB if that is more [default: as `auto`]
     #[structopt(long, value_name = "SIZE")]
     memory_ceiling: Option<Ceiling>,
+    /// The first cache rules of a cluster, such as `1`, `2=volatile-lru` or `0:cache:`. Their keys are evicted when memory is
+    /// short. Once the cluster has had rules, only `haystackctl cache` changes them [default: none]
+    #[structopt(long, value_name = "DB[:PREFIX][=POLICY],...", use_delimiter = true, require_delimiter = true)]
+    #[serde(deserialize_with = "values::de_caches")]
+    caches: Vec<CacheRule>,
     /// Maximum value size, up to 64MiB [default: 16MiB]
     #[structopt(long, value_name = "SIZE")]
     value_limit: Option<Size>,

@@ -5,6 +5,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use haystack_input::units;
+use haystack_wire::message::caches::CacheRule;
 use haystack_wire::message::directory::GROUPS_LIMIT;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
@@ -173,6 +174,18 @@ pub(super) fn de_count<'de, D: Deserializer<'de>>(value: D) -> Result<Option<u32
 
 pub(super) fn de_boolean<'de, D: Deserializer<'de>>(value: D) -> Result<Option<bool>, D::Error> {
     scalar(value, units::boolean).map(Some)
+}
+
+/// Reads a list of rules, or a single one. A database's number needs no quotes.
+pub(super) fn de_caches<'de, D: Deserializer<'de>>(value: D) -> Result<Vec<CacheRule>, D::Error> {
+    let rules = match Value::deserialize(value)? {
+        Value::Array(rules) => rules,
+        rule => vec![rule],
+    };
+    rules
+        .into_iter()
+        .map(|rule| scalar(rule, str::parse).map_err(|error| D::Error::custom(error.message())))
+        .collect()
 }
 
 /// Passes a TOML scalar to the parser of the corresponding flag.

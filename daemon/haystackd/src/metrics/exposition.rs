@@ -119,10 +119,16 @@ impl Collector for Page {
             }
         }
         let is_near = measures.footprint.is_some_and(|footprint| footprint.is_near_ceiling);
-        let is_full = is_near || measures.memory.pressure() == Pressure::Full;
+        let is_full =
+            is_near || measures.memory.without(measures.evictable_bytes).pressure() == Pressure::Full;
         for (name, about, value) in [
             ("memory_limit_bytes", "The memory limit of this node.", measures.memory.limit as f64),
             ("memory_used_bytes", "Bytes that count towards the memory limit.", measures.memory.used as f64),
+            (
+                "memory_evictable_bytes",
+                "The part of those bytes that caches would give up.",
+                measures.evictable_bytes as f64,
+            ),
             ("memory_full", "Whether writes that add data are refused, or about to be.", f64::from(is_full)),
             (
                 "memory_ceiling_bytes",

@@ -13,9 +13,9 @@ const PERIOD: Duration = Duration::from_millis(250);
 #[derive(Default)]
 pub(super) struct Sampler {
     due: Instant,
-    /// Each replica's count of expired keys in the last sample. The total must not fall when a replica leaves.
-    expired: BTreeMap<GroupId, u64>,
-    expired_total: u64,
+    /// Each replica's counts of expired and of evicted keys in the last sample. The totals must not fall when a replica leaves.
+    freed: BTreeMap<GroupId, [u64; 2]>,
+    freed_total: [u64; 2],
     meter: LoadMeter,
 }
 
@@ -26,17 +26,23 @@ impl Sampler {
             return;
         }
         self.due = now + PERIOD;
-        let before = std::mem::take(&mut self.expired);
+        let before = std::mem::take(&mut self.freed);
         let mut stored_bytes = 0;
         for group in node.groups() {
-            let expired = group.store().map_or(0, |store| store.stats().keys_expired);
-            self.expired_total += expired.saturating_sub(before.get(&group.id()).copied().unwrap_or(0));
-            self.expired.insert(group.id(), expired);
+            let freed = group.store().map_or([0; 2], |it| [it.stats().keys_expired, it.stats().keys_evicted]);
+            let earlier = before.get(&group.id()).copied().unwrap_or_default();
+            for (at, total) in self.freed_total.iter_mut().enumerate() {
+                *total += freed[at].saturating_sub(earlier[at]);
+            }
+            self.freed.insert(group.id(), freed);
             stored_bytes += group.stored_bytes();
         }
         let load = self.meter.measure(now, pool);
         node.note_redis_load(load);
+        let (hits, misses) = pool.stats().hits_and_misses();
+        node.note_lookups(hits, misses);
         let commands_per_s = load.commands_per_minute.div_ceil(60);
-        pool.set_node_stats(NodeStats { stored_bytes, expired_keys: self.expired_total, commands_per_s });
+        let [expired_keys, evicted_keys] = self.freed_total;
+        pool.set_node_stats(NodeStats { stored_bytes, expired_keys, evicted_keys, commands_per_s });
     }
 }

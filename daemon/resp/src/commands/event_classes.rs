@@ -17,6 +17,8 @@ pub(super) const HASH: u8 = b'h';
 pub(super) const SORTED_SET: u8 = b'z';
 pub(super) const STREAM: u8 = b't';
 pub(super) const NEW: u8 = b'n';
+pub(crate) const EXPIRED: u8 = b'x';
+pub(crate) const EVICTED: u8 = b'e';
 
 /// The letter of each bit, in the order in which Redis prints them. Posts contain these bits, so the order is permanent.
 const LETTERS: &[u8] = b"g$lshzxetdnKE";
@@ -65,8 +67,9 @@ impl EventClasses {
         self.0 & CHANNELS != 0 && self.0 & OF_COMMANDS != 0
     }
 
+    /// Whether a key that expires or is evicted can cause a notification.
     pub(crate) const fn covers_expiry(self) -> bool {
-        self.0 & CHANNELS != 0 && self.has(b'x')
+        self.0 & CHANNELS != 0 && (self.has(EXPIRED) || self.has(EVICTED))
     }
 }
 

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use haystack_wire::ids::NodeId;
 use haystack_wire::message::inspection::RedisCommand;
+use haystack_wire::message::shared::Change;
 
 use super::blocked::Blocked;
 use super::loads::Loads;
@@ -70,6 +71,8 @@ pub(super) enum Awaited {
     Input(Box<Work>),
     /// The command waits for the results of the other daemons.
     Survey(Box<RedisCommand>),
+    /// `CONFIG SET` waits for the coordinator to make this change, or for the time to submit it again.
+    Change(Box<Change>),
     /// The held request for the Sentinel primary waits for an answer from that daemon.
     Ping(NodeId),
     /// `SENTINEL FAILOVER` waits for the primary's answer.

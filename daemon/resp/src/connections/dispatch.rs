@@ -10,6 +10,7 @@ use super::command_stats::Figure;
 use super::connection::Connection;
 use super::deferred::{self, check_op, deferrable};
 use super::loads::Loads;
+use super::policy::sets_policy;
 use super::pubsub::sets_event_classes;
 use super::scripts;
 use super::session::{Multi, Session};
@@ -142,6 +143,7 @@ impl Connection {
                 self.begin(shared, work, origin.0);
                 return Ok(());
             }
+            Kind::Local(Local::Config) if sets_policy(words) => return self.set_policy(shared, &words[3]),
             Kind::Local(local) if let Some(command) = self.session.survey_for(shared, local, words)? => {
                 shared.surveys.join(shared.now, self.id, &command);
                 self.awaited = Some(Awaited::Survey(Box::new(command)));

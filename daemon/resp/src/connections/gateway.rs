@@ -134,6 +134,7 @@ impl Gateway {
             interrupts: VecDeque::new(),
             reactions: Default::default(),
             comparisons: VecDeque::new(),
+            repeats: VecDeque::new(),
             pool,
             index,
             peers: Vec::new(),
@@ -518,6 +519,7 @@ impl Gateway {
             self.delayed.front().map(|(at, _)| *at),
             self.shared.reactions.front().map(|(at, _)| *at),
             self.shared.comparisons.front().map(|(at, _)| *at),
+            self.shared.repeats.front().map(|(at, _)| *at),
             self.next_map_request(),
             self.shared.contact.poll_timeout(),
             self.shared.holders.poll_timeout(),
@@ -554,6 +556,9 @@ impl Gateway {
         }
         while let Some((_, id)) = self.shared.comparisons.pop_front_if(|(at, _)| *at <= now) {
             self.update(id, Connection::resume_comparison);
+        }
+        while let Some((_, id)) = self.shared.repeats.pop_front_if(|(at, _)| *at <= now) {
+            self.update(id, Connection::repeat_change);
         }
         for _ in 0..self.runnable.len().min(CONNECTIONS_BUDGET) {
             let Some(id) = self.runnable.pop_front() else { break };

@@ -113,7 +113,7 @@ fn memory(session: &Session, shared: &Shared) -> String {
         mem_fragmentation_ratio: "1.00",
         maxmemory: limit,
         maxmemory_human: human(limit),
-        maxmemory_policy: "noeviction",
+        maxmemory_policy: session.policy_name(shared),
     };
     if session.reads_all() {
         text += &fields! { used_memory_dataset: shared.pool.node.read().stored_bytes };
@@ -244,14 +244,15 @@ impl Shared {
         use Audience::{Everyone, ReadersOfAll};
         let stats = self.daemon_stats();
         let errors = self.errors().values().sum();
+        let node = *self.pool.node.read();
         vec![
             ("total_connections_received", Everyone, stats.accepted),
             ("total_commands_processed", Everyone, stats.commands),
             ("total_net_input_bytes", ReadersOfAll, stats.input_bytes),
             ("total_net_output_bytes", ReadersOfAll, stats.output_bytes),
             ("rejected_connections", Everyone, stats.rejected),
-            ("expired_keys", ReadersOfAll, self.pool.node.read().expired_keys),
-            ("evicted_keys", Everyone, 0),
+            ("expired_keys", ReadersOfAll, node.expired_keys),
+            ("evicted_keys", Everyone, node.evicted_keys),
             ("evicted_clients", ReadersOfAll, stats.evicted),
             ("keyspace_hits", ReadersOfAll, stats.lookups.hits),
             ("keyspace_misses", ReadersOfAll, stats.lookups.misses),

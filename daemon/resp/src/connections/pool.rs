@@ -7,6 +7,7 @@ use bytes::Bytes;
 use haystack_memory::Budget;
 use haystack_wire::ids::NodeId;
 use haystack_wire::message::actions::Action;
+use haystack_wire::message::caches::CacheRules;
 
 use super::clients::Client;
 use super::command_stats::CommandStats;
@@ -57,6 +58,7 @@ pub struct Pool {
     pub(super) actions: Locked<Vec<Action>>,
     /// The values that `CONFIG SET` has changed.
     pub(super) settings: Locked<BTreeMap<&'static str, i64>>,
+    pub(super) cache_rules: Locked<CacheRules>,
     /// The command statistics of each gateway.
     pub(super) commands: Vec<Arc<CommandStats>>,
     pub(super) baseline: Locked<Baseline>,
@@ -73,6 +75,8 @@ pub struct NodeStats {
     pub stored_bytes: u64,
     /// The expired keys that were freed since the daemon started.
     pub expired_keys: u64,
+    /// The cached keys that were evicted since then.
+    pub evicted_keys: u64,
     /// The recent rate of Redis commands.
     pub commands_per_s: u64,
 }
@@ -134,6 +138,7 @@ impl Pool {
             native_ids: Locked::default(),
             slow_log: Arc::default(),
             recent: Locked::default(),
+            cache_rules: Locked::default(),
             actions: Locked::default(),
             overdue: Locked::default(),
             sentinel_names: Locked::default(),
@@ -173,6 +178,11 @@ impl Pool {
     /// Updates the figures of the daemon's node.
     pub fn set_node_stats(&self, stats: NodeStats) {
         *self.node.write() = stats;
+    }
+
+    /// Sets the cache rules that `INFO` and `CONFIG GET` report.
+    pub fn set_cache_rules(&self, rules: CacheRules) {
+        *self.cache_rules.write() = rules;
     }
 
     /// The next password to verify.

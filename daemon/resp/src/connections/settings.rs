@@ -13,16 +13,19 @@ use crate::protocol::limit::Limit;
 use crate::protocol::reply::{OK, Reply, unknown_subcommand, wrong_arity};
 use crate::protocol::words::lowercase;
 
-/// The settings that choose among Redis's encodings, with their defaults. They change no result, so any number is
-/// accepted and remembered.
-const ENCODING_SETTINGS: [(&str, i64); 16] = [
+/// The settings that tune Redis's encodings and its sampling of keys to evict, with their defaults. They change no result,
+/// so any number is accepted and remembered.
+const INERT_SETTINGS: [(&str, i64); 19] = [
     ("hash-max-listpack-entries", 512),
     ("hash-max-listpack-value", 64),
     ("hash-max-ziplist-entries", 512),
     ("hash-max-ziplist-value", 64),
+    ("lfu-decay-time", 1),
+    ("lfu-log-factor", 10),
     ("list-compress-depth", 0),
     ("list-max-listpack-size", -2),
     ("list-max-ziplist-size", -2),
+    ("maxmemory-samples", 5),
     ("set-max-intset-entries", 512),
     ("set-max-listpack-entries", 128),
     ("set-max-listpack-value", 64),
@@ -44,8 +47,8 @@ pub(super) fn latency(words: &[Bytes]) -> Result<Reply, Reply> {
 }
 
 fn unchangeable(name: &[u8]) -> Reply {
-    Limit::Subcommand.error(if name.starts_with(b"maxmemory-") || name.starts_with(b"lfu-") {
-        "ERR stormy-haystack never evicts keys; give them a time to live, or raise `memory_limit`"
+    Limit::Subcommand.error(if name == b"maxmemory-policy" {
+        "ERR set maxmemory-policy in a CONFIG SET of its own, outside MULTI"
     } else if name == b"notify-keyspace-events" {
         "ERR set notify-keyspace-events in a CONFIG SET of its own, outside MULTI"
     } else {
@@ -67,7 +70,7 @@ impl Session {
             ("latency-tracking", "no".to_owned()),
             ("maxclients", config.connections.to_string()),
             ("maxmemory", config.memory_limit.to_string()),
-            ("maxmemory-policy", "noeviction".to_owned()),
+            ("maxmemory-policy", self.policy_name(shared).to_owned()),
             ("notify-keyspace-events", shared.backend.audience.classes().to_string()),
             ("proto-max-bulk-len", shared.requests.bytes.to_string()),
             ("save", String::new()),
@@ -76,8 +79,7 @@ impl Session {
         settings.extend(shared.pool.slow_log.settings());
         let changed = shared.pool.settings.read();
         settings.extend(
-            ENCODING_SETTINGS
-                .map(|(name, default)| (name, changed.get(name).unwrap_or(&default).to_string())),
+            INERT_SETTINGS.map(|(name, default)| (name, changed.get(name).unwrap_or(&default).to_string())),
         );
         settings
     }
@@ -110,7 +112,7 @@ impl Session {
                             user.check_right(user.reads_all(), "config|set")?;
                             of_slow_log.push(setting?);
                         } else {
-                            let known = ENCODING_SETTINGS.iter().find(|it| it.0.as_bytes() == name);
+                            let known = INERT_SETTINGS.iter().find(|it| it.0.as_bytes() == name);
                             changes.push((known.ok_or_else(|| unchangeable(&name))?.0, integer(value)?));
                         }
                         user.check_right(user.rights.admin, "config|set")?;

@@ -117,6 +117,8 @@ pub(super) struct Shared {
     pub(super) reactions: VecDeque<(Instant, ConnectionId)>,
     /// The connections whose work waits for further input, in the order in which they are due.
     pub(super) comparisons: VecDeque<(Instant, ConnectionId)>,
+    /// The connections that submit a change of the configuration again, in the order in which they are due.
+    pub(super) repeats: VecDeque<(Instant, ConnectionId)>,
     pub(super) blocked: BlockedClients,
     pub(super) pool: Pool,
     /// This gateway's index in the pool.

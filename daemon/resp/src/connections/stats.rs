@@ -88,6 +88,11 @@ impl Stats {
         }
     }
 
+    /// How many keys commands have found, and how many they have missed.
+    pub const fn hits_and_misses(&self) -> (u64, u64) {
+        (self.lookups.hits, self.lookups.misses)
+    }
+
     /// The monotonic counters, for export as metrics.
     pub fn counters(&self) -> impl Iterator<Item = Counter> + use<> {
         [
@@ -99,6 +104,8 @@ impl Stats {
                 self.evicted,
             ),
             ("commands", "Redis commands received.", self.commands),
+            ("keyspace_hits", "Keys that Redis commands have read and found.", self.lookups.hits),
+            ("keyspace_misses", "Keys that Redis commands have read and not found.", self.lookups.misses),
             ("protocol_errors", "Redis connections closed for malformed input.", self.protocol_errors),
             ("auth_failures", "Failed authentications on the Redis port.", self.auth_failures),
             ("password_hashes", "Slow hashes computed to verify passwords.", self.password_hashes),

@@ -255,6 +255,7 @@ impl Connection {
                 self.fail(shared, &work.into_form(), &Failure::Unsettled);
                 self.doubts.blocks_scripts = false;
             }
+            (Some(Awaited::Change(change)), outcome) => self.handle_change(shared, change, outcome),
             (Some(Awaited::Level(request)), outcome) => self.handle_level_probe(shared, request, outcome),
             (Some(Awaited::Map(request)), _) if shared.topology().is_some() => {
                 self.input.held = Some(request)

@@ -8,15 +8,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use haystack_client_core::data::{Answer, Request, Riders};
 use haystack_client_core::{
-    self as core, Client, Error, FEATURE_LEVEL_TOO_LOW, OpId, Operation, Ticket, Usage,
+    self as core, AdminTarget, Client, Error, FEATURE_LEVEL_TOO_LOW, OpId, Operation, Ticket, Usage,
 };
 use haystack_wire::Instant;
 use haystack_wire::ids::{GroupId, NodeId, Slot};
-use haystack_wire::message::admin::SlotRange;
+use haystack_wire::message::admin::{AdminReply, SlotRange};
 use haystack_wire::message::client::{Refusal, Versioned};
 use haystack_wire::message::data::{
     Action, Expiry, Feed, Item, Op, OpResult, Transaction, UNCOMMITTED, Verdict,
 };
+use haystack_wire::message::shared::Change;
 use haystack_wire::message::turn::{CommitOptions, TurnRequest};
 use haystack_wire::rng::Rng;
 use haystack_wire::slot::slot_of;
@@ -200,6 +201,8 @@ enum Purpose {
     /// A final attempt to learn a write's outcome before the client is answered.
     Settle(Ticket),
     Resolve(Doubt),
+    /// A change of the shared configuration.
+    Configure,
 }
 
 #[derive(Debug)]
@@ -380,6 +383,16 @@ fn from_plain(answer: core::Answer) -> Result<Answer, Error> {
         _ => return Err(Error::Protocol("not the answer to a PUT or GET".to_owned())),
     };
     Ok(Answer::Executed { at, verdict: Verdict::Then(vec![result]) })
+}
+
+/// Converts the answer to a change of the shared configuration that may be repeated.
+fn from_admin(outcome: Result<core::Answer, Error>) -> Result<Answer, Failure> {
+    let Ok(core::Answer::Admin(reply)) = outcome else { return Err(Failure::Uncertain(None)) };
+    match *reply {
+        AdminReply::Done(_) => Ok(APPLIED),
+        AdminReply::Refused(why) => Err(Failure::Refused(Limit::Subcommand.error(format!("ERR {why}")))),
+        _ => Err(Failure::Uncertain(None)),
+    }
 }
 
 impl Backend {
@@ -570,6 +583,14 @@ impl Backend {
         }
     }
 
+    /// Asks the coordinator for a change of the shared configuration.
+    pub(crate) fn configure(&mut self, now: Instant, owner: Owner, change: Change, deadline: Instant) {
+        match self.client.submit_configure(now, AdminTarget::Any, change, deadline) {
+            Ok(op) => self.track(op, Flight { owner, purpose: Purpose::Configure, post: None, deadline }),
+            Err(error) => self.ended.push_back((owner, from_admin(Err(error)))),
+        }
+    }
+
     fn track(&mut self, op: OpId, flight: Flight) {
         self.background += usize::from(flight.owner.is_background());
         self.flights.insert(op, flight);
@@ -653,6 +674,13 @@ impl Backend {
     pub(crate) fn poll(&mut self, now: Instant) -> Option<(Owner, Result<Answer, Failure>)> {
         while self.ended.is_empty() {
             let (op, group, outcome) = match self.client.poll_completion() {
+                Some(core::Completion { op, group: GroupId::DIRECTORY, outcome, .. })
+                    if let Some(&Flight { owner, purpose: Purpose::Configure, .. }) =
+                        self.flights.get(&op) =>
+                {
+                    self.flights.swap_remove(&op);
+                    return Some((owner, from_admin(outcome)));
+                }
                 Some(completion) => {
                     (completion.op, completion.group, completion.outcome.and_then(from_plain))
                 }

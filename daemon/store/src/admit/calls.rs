@@ -128,7 +128,7 @@ impl Admitter<'_> {
                 0
             }
             // Only the leader proposes these. `EndSession`, for one, would drop decisions that are not delivered.
-            Call::Tick { .. } | Call::EndSession { .. } | Call::TrimHistory => {
+            Call::Tick { .. } | Call::EndSession { .. } | Call::TrimHistory | Call::Evict(_) => {
                 return Err(Refusal::Forbidden);
             }
         };

@@ -90,6 +90,9 @@ impl Keyspace {
     pub(crate) fn commit(&mut self, transaction: &Transaction, remotes: &Remotes<'_>) -> Bytes {
         let tested = transaction.conditions.iter().map(|condition| &condition.key);
         self.prefetch_keys(tested.chain(transaction.then.iter().map(|op| &op.key)));
+        if self.rows.tracks_reads() {
+            self.note_uses(transaction);
+        }
         if remotes.is_empty()
             && let Some(decision) = self.commit_plain_puts(transaction)
         {

@@ -17,7 +17,7 @@ const _: () = assert!(2 * KEYS_MAX + FREE_MAX <= u16::MAX as usize);
 const TIMER_HORIZON: u64 = 365 * 24 * 3600 * 1_000_000;
 /// A log entry stops freeing expired keys once their total length reaches this, so that its changes fit in one reply to
 /// a watcher.
-const FREE_KEY_BYTES: usize = 64 * 1024;
+pub(super) const FREE_KEY_BYTES: usize = 64 * 1024;
 /// This many bytes of a value beyond [`COPIED_MAX`] count as one byte of its key, since returning memory to the kernel takes time.
 const VALUE_BYTES_PER_KEY_BYTE: usize = 1024;
 /// The maximum number of expired keys that [`Keyspace::count`] subtracts, which bounds its scan.

@@ -59,7 +59,11 @@ impl Store {
                 Ok(()) => self.keys.recorder.subscribe(&self.keys.rows, &pattern, from).into(),
                 Err(refusal) => self.keys.rows.refuse_slot(refusal),
             },
-            // The leader proposes the next three calls itself, so their outcome is unused.
+            // The leader proposes the next four calls itself, so their outcome is unused.
+            Call::Evict(victims) => {
+                self.keys.evict(&victims);
+                Outcome::SessionExpired
+            }
             Call::TrimHistory => {
                 self.keys.recorder.trim_history(&mut self.keys.rows);
                 Outcome::SessionExpired

@@ -5,6 +5,7 @@ use haystack_wire::ids::{GroupId, LogIndex, Slot};
 use haystack_wire::rng::Rng;
 
 use super::Rows;
+use crate::caches::{Caches, Weight};
 use crate::digest::{Digest, KeyHash};
 use crate::limits::RECORD_OVERHEAD;
 use crate::overlays::Overlays;
@@ -19,17 +20,28 @@ const LEAVES_MAX: usize = 1024;
 const HASHED_BYTES_MAX: usize = 1 << 20;
 
 impl Rows {
-    /// The slots of a random sample of the records and rows, each with the bytes that it stands for.
+    /// The slots of a random sample of the protected records and rows, each with the bytes that it stands for.
     pub fn sample_slots(&self, rng: &mut Rng) -> Vec<(Slot, u64)> {
-        let tables = [Table::Heads, Table::Rows].map(|table| (self.table(table), table.slot_rule()));
+        let has_caches = self.evictable_record_bytes() > 0;
         let mut slots = Vec::new();
-        for (records, rule) in [(self.records(), SlotRule::UserKeyAt(0))].into_iter().chain(tables) {
+        // A row does not name its key, so with caches each head stands for its rows.
+        for table in [None, Some(Table::Heads)].into_iter().chain((!has_caches).then_some(Some(Table::Rows)))
+        {
+            let records = table.map_or(self.records(), |table| self.table(table));
+            let rule = table.map_or(SlotRule::UserKeyAt(0), Table::slot_rule);
             let sample: Vec<_> = records.trees().flat_map(|tree| tree.sample(LEAVES_MAX, rng)).collect();
             let step =
                 1 + sample.iter().map(|(record, _)| record.key.len()).sum::<usize>() / HASHED_BYTES_MAX;
-            slots.extend(sample.into_iter().step_by(step).map(|(record, count)| {
-                (rule.slot(record.key), step as u64 * count * (record.size() as u64 + RECORD_OVERHEAD))
-            }));
+            for (record, count) in sample.into_iter().step_by(step) {
+                let bytes = match table {
+                    _ if has_caches && self.is_evictable(record.key) => continue,
+                    Some(Table::Heads) if has_caches => {
+                        Weight::of_collection(&self.trees, record.key).bytes()
+                    }
+                    _ => record.size() as u64 + RECORD_OVERHEAD,
+                };
+                slots.push((rule.slot(record.key), step as u64 * count * bytes));
+            }
         }
         slots
     }
@@ -103,7 +115,12 @@ impl Rows {
             stats: StoreStats::default(),
             long_entry: None,
             journal: None,
+            caches: self.caches.as_ref().map(|caches| Caches::new(&caches.rulebook)),
         };
+        // Both halves must count their keys again.
+        if let Some(caches) = &mut self.caches {
+            caches.tally = Caches::new(&caches.rulebook).tally;
+        }
         self.last = last;
         self.removals.shrink_to(self.slots());
         half.removals.shrink_to(half.slots());

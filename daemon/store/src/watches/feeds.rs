@@ -1,4 +1,4 @@
-//! The recent entries of the feeds: posts, and the names of expired keys (docs/internals/pubsub.md#feeds).
+//! The recent entries of the feeds: posts, and the names of expired and evicted keys (docs/internals/pubsub.md#feeds).
 //!
 //! Feeds have their own table and limits, so they take room neither from records nor from the history of watched keys.
 
@@ -30,7 +30,7 @@ const SHORT_POSTS_BYTES_MAX: u64 = 48 << 20;
 /// would wait for 30 s.
 const CROWDED_BYTES_MAX: [u64; 2] = [5 << 20, 7 << 20];
 const SHORT_POST_BYTES: usize = 8 << 10;
-/// Beyond this size, entries are dropped whatever their age. Only expiring keys can get there, since they cannot wait.
+/// Beyond this size, entries are dropped whatever their age. Only expiries and evictions can get there, since they cannot wait.
 const TABLE_BYTES_MAX: u64 = 64 << 20;
 /// The old entries that a new one drops, so that dropping keeps up without ticks.
 const DROPS_PER_ENTRY: usize = 4;
@@ -45,6 +45,7 @@ pub(super) fn feed_of(row_key: &[u8]) -> Option<Feed> {
 
 pub(super) fn feed_event(row: &Record<'_>, long: Option<Bytes>) -> Event {
     let kind = match feed_of(row.key) {
+        Some(Feed::Expiries) if row.value.len() > NUMBER_BYTES => EventKind::Deleted,
         Some(Feed::Expiries) => EventKind::Expired,
         _ => EventKind::Put(long.unwrap_or_else(|| row.share().slice(NUMBER_BYTES.min(row.value.len())..))),
     };

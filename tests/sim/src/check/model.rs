@@ -80,6 +80,7 @@ pub(crate) struct Rare {
     /// Sessions closed by their clients.
     pub(crate) sessions_closed: u64,
     pub(crate) keys_expired: u64,
+    pub(crate) keys_evicted: u64,
     /// Entries that locked keys.
     pub(crate) prepares: u64,
     /// Entries refused because a key was locked.

@@ -244,6 +244,7 @@ impl Seen {
                 reference.has_state(who, view, applied, group.machine().digest())?;
                 if let Some(store) = group.store().filter(|_| checks_rows) {
                     reference.model.check_collections(who, store, applied)?;
+                    ensure!(store.rows().has_exact_totals(), Memory, "{who} has miscounted its caches");
                 }
             }
         }

@@ -13,6 +13,7 @@ use haystack_wire::message::backup::{
     BackupReply, BackupRequest, FrozenCollection, FrozenPage, HOLD_MAX, LockedKey, Loss, RowPage, Source,
     Step,
 };
+use haystack_wire::message::caches::CacheRules;
 use haystack_wire::message::client::Refusal;
 use haystack_wire::message::data::{Change, Listed, TransactionId, Update};
 use haystack_wire::message::directory::PartitionMap;
@@ -149,6 +150,8 @@ pub struct Backup {
     page_bytes: u32,
     /// The only key to read, if the backup is restricted to one.
     only: Option<Bytes>,
+    /// The step that freezes a whole partition.
+    hold: Step,
     phase: Phase,
     /// Why earlier attempts failed.
     failures: Vec<BackupError>,
@@ -175,6 +178,7 @@ impl Backup {
             id,
             page_bytes,
             only: None,
+            hold: Step::Hold,
             phase: Phase::Waiting(Instant::ZERO),
             failures: Vec::new(),
             first_failure_at: None,
@@ -203,6 +207,17 @@ impl Backup {
     #[must_use]
     pub fn only(mut self, key: Bytes) -> Self {
         self.only = Some(key);
+        self
+    }
+
+    /// Lets the partitions leave out the keys that `caches` cover, and keep no old values of them. Such a key may still be
+    /// returned if a transaction had locked it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn without(mut self, caches: &CacheRules) -> Self {
+        if !caches.is_empty() {
+            self.hold = Step::HoldWithout(caches.clone());
+        }
         self
     }
 
@@ -315,7 +330,7 @@ impl Backup {
     ) -> Result<(), BackupError> {
         match (request.step, reply) {
             (Step::Probe | Step::Release, BackupReply::Done) => {}
-            (Step::Hold | Step::Freeze { .. }, BackupReply::Held(source)) => {
+            (Step::Hold | Step::HoldWithout(_) | Step::Freeze { .. }, BackupReply::Held(source)) => {
                 self.parts[part].source = Some(source)
             }
             (Step::Read { after, .. }, BackupReply::Page(page))
@@ -427,7 +442,7 @@ impl Backup {
     /// Moves to the next phase, once all partitions have completed the current one.
     fn advance(&mut self, now: Instant) {
         match self.phase {
-            Phase::Probing => self.enter(Phase::Holding, &Step::Hold),
+            Phase::Probing => self.enter(Phase::Holding, &self.hold.clone()),
             // This is the backup's point in time: all partitions have frozen their state. Each reply to `Release` will
             // confirm that the partition's writes were still paused.
             Phase::Holding => self.enter(Phase::Releasing, &Step::Release),

@@ -9,6 +9,7 @@ use super::{
 };
 use crate::codec::{Decode, DecodeError, Encode, Reader, decode_whole, put_varint};
 use crate::ids::SessionId;
+use crate::message::caches::VICTIMS_MAX;
 use crate::message::chain::{self, Predecessors};
 use crate::message::format::{
     Amount, Blob, Boxed, Counter, Fixed, Flag, Format, Many, Maybe, Plain, Shared, record, tagged,
@@ -214,6 +215,7 @@ tagged!(Call {
         after: Predecessors,
         receipts: RECEIPTS, session: Plain, seq: Counter, ack_below: Counter, transaction: Plain, remote: PER_KEY,
     },
+    26 => Evict(victims: Many::of(VICTIMS_MAX, 4, Plain)),
 });
 
 tagged!(Query {

@@ -25,6 +25,7 @@ fn details(count: usize) -> Details {
         silence_ms: Some(6),
         is_misaddressed: true,
         ports: vec![(RESP_TAG.to_owned(), 6379)],
+        evictable_bytes: 0,
     };
     let nodes = (1..=count).map(|number| (node(number), about(number))).collect();
     Details { nodes, sentinel_primary: Some(node(1)), ..Details::default() }

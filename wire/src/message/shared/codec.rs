@@ -102,7 +102,13 @@ impl Decode for SharedConfig {
     }
 }
 
-extensible!(Extension { 1 => cluster: Maybe(Plain), 2 => settings: NAMED_SETTINGS, 3 => ledger: Plain });
+extensible!(Extension {
+    1 => cluster: Maybe(Plain),
+    2 => settings: NAMED_SETTINGS,
+    3 => ledger: Plain,
+    4 => caches: Maybe(Plain),
+    5 => cache_seed: Maybe(Fixed),
+});
 record!(User {
     name: Text(USER_NAME_LIMIT),
     hashes: Many::of(2, 1, Text(SECRET_LIMIT)),
@@ -130,4 +136,5 @@ tagged!(Change {
     6 => Confirm,
     7 => Setting { name: Text(NAME_LIMIT), value: Maybe(Amount) },
     8 => Ledger { expected: Plain, new: Plain },
+    9 => Cache { scope: Plain, policy: Maybe(Plain) },
 });

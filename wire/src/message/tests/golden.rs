@@ -4,6 +4,7 @@
 
 mod admin;
 mod backup;
+mod caches;
 mod copies;
 mod data;
 mod details;
@@ -558,7 +559,8 @@ fn server_messages_match_golden_bytes() {
 
 #[test]
 fn peer_messages_match_golden_bytes() {
-    let samples = borrowed([peers(), copies::peers(), shared::peers(), details::peers()].concat());
+    let samples =
+        borrowed([peers(), copies::peers(), shared::peers(), details::peers(), caches::peers()].concat());
     check(&samples);
-    has_all_kinds(&samples, 0, 42);
+    has_all_kinds(&samples, 0, 44);
 }

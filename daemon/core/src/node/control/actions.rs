@@ -51,6 +51,10 @@ pub(super) fn describe(cluster: &Cluster, request: Request<'_>) -> Option<String
             let flag = if *skips_absent { " --skip-absent" } else { "" };
             format!("key rotate{flag}: {}", if expected.len() == 1 { "add a key" } else { "next step" })
         }
+        Request::Configure(Change::Cache { scope, policy }) => match policy {
+            Some(policy) => format!("cache add {scope} ({})", policy.name()),
+            None => format!("cache remove {scope}"),
+        },
         Request::Configure(_) => return None,
     })
 }

@@ -84,7 +84,7 @@ impl CoordinatorRole {
         let members = member_statuses(cx, cluster, directory);
         let mut commands = DirectoryCommand::together(self.coordinator.judge(cx.now, directory, &members));
         if is_settled(cx) {
-            commands.extend(takeover(directory, cluster.shared().config()));
+            commands.extend(takeover(directory, cluster.shared().config(), &cluster.config().caches));
         }
         let leaders = self.coordinator.poll_leaders(cx.now, directory, &members);
         let removed = removed_members(directory, &members, cluster.latest_history());

@@ -12,6 +12,7 @@ use haystack_wire::link::{Features, LinkId};
 use haystack_wire::message::admin::{
     AdminReply, GroupStatus, NodeStatus, ReplicaReport, ReplicaStatus, SlotRange, Status,
 };
+use haystack_wire::message::caches::CacheUsage;
 use haystack_wire::message::details::{Details, NodeDetails, PORT_TAGS};
 use haystack_wire::message::directory::{NodeInfo, Standing};
 use haystack_wire::message::inspection::RedisLoad;
@@ -78,6 +79,9 @@ pub(super) struct StatusCollector {
     redis_loads: BTreeMap<NodeId, RedisLoad>,
     /// The measured memory of the nodes that have reported in the latest round.
     footprints: BTreeMap<NodeId, Footprint>,
+    /// The sum of those nodes' cache figures, and the evictable bytes of each.
+    caches: Option<CacheUsage>,
+    evictable: BTreeMap<NodeId, u64>,
 }
 
 impl StatusCollector {
@@ -118,6 +122,15 @@ impl StatusCollector {
         }
     }
 
+    pub(super) fn handle_cache_usage(&mut self, from: NodeId, usage: CacheUsage) {
+        // A late report of an earlier round must not be added too.
+        if self.round.as_ref().is_some_and(|round| round.awaited.contains(&from))
+            && self.evictable.insert(from, usage.evictable).is_none()
+        {
+            self.caches.iter_mut().for_each(|sum| sum.add(&usage));
+        }
+    }
+
     pub(super) fn note_oversized(&mut self, partitions: &[Oversized]) {
         if !partitions.is_empty() {
             self.oversized = partitions.to_vec();
@@ -144,6 +157,8 @@ impl StatusCollector {
         self.mark += 1;
         self.redis_loads = self.redis_load.map(|load| (cluster.me(), load)).into_iter().collect();
         self.footprints = cx.worker.footprint().map(|own| (cluster.me(), own)).into_iter().collect();
+        self.caches = cx.worker.cache_usage();
+        self.evictable = self.caches.iter().map(|own| (cluster.me(), own.evictable)).collect();
         let liveness = cluster.liveness(cx.now, cx.transport);
         let reports = Reports::from([(cluster.me(), replica_reports(cx.worker, liveness))]);
         let mut peers: Vec<_> = cx.transport.peers().filter(|(_, node)| liveness.responds(*node)).collect();
@@ -192,6 +207,7 @@ impl StatusCollector {
             settings: Some(settings),
             backups: Some(backups),
             ledger,
+            caches: self.caches.clone(),
         };
         for node in cluster.misaddressed(cx.now) {
             details.nodes.entry(node).or_default().is_misaddressed = true;
@@ -211,6 +227,7 @@ impl StatusCollector {
         let mut details = NodeDetails {
             footprint: self.footprints.get(&node).copied(),
             redis_load: self.redis_loads.get(&node).copied(),
+            evictable_bytes: self.evictable.get(&node).copied().unwrap_or(0),
             ..NodeDetails::default()
         };
         if cluster.liveness(cx.now, cx.transport).reaches(node) {

@@ -144,7 +144,7 @@ impl Measured {
 
     fn needs_record_sample(&self, now: Instant, store: &Store, period: Duration) -> bool {
         let Some(age) = self.sampled_at.map(|at| now.saturating_since(at)) else { return true };
-        let change = store.keys().record_bytes().abs_diff(self.distribution.record_bytes);
+        let change = store.keys().protected_record_bytes().abs_diff(self.distribution.record_bytes);
         age >= period && change > 0 || age >= RESAMPLE_AFTER && self.operations > 0
     }
 
@@ -205,7 +205,10 @@ impl Worker {
             }
             if mode.splitting.auto_split {
                 is_urgent |= measured.sample_watches(group, store, config.splits.watchers);
-                if measured.needs_record_sample(now, store, config.splits.report_period) {
+                // Until its keys are counted, a cache would pass for data that needs a split.
+                if !store.rows().is_counting()
+                    && measured.needs_record_sample(now, store, config.splits.report_period)
+                {
                     outdated.push((measured.sampled_at, group.id(), store));
                 }
             } else {
@@ -218,8 +221,8 @@ impl Worker {
             && let Some(measured) = led.get_mut(&id)
         {
             is_urgent |= measured.sampled_at.replace(now).is_none()
-                || store.keys().record_bytes() / 2 > measured.distribution.record_bytes;
-            measured.distribution.record_bytes = store.keys().record_bytes();
+                || store.keys().protected_record_bytes() / 2 > measured.distribution.record_bytes;
+            measured.distribution.record_bytes = store.keys().protected_record_bytes();
             measured.distribution.records = condense(store.rows().sample_slots(rng), |slot| slot);
         }
         is_urgent
@@ -229,10 +232,12 @@ impl Worker {
     pub(in crate::node) fn partition_reports(&self) -> Vec<PartitionReport> {
         let report = |(id, measured): (&GroupId, &Measured)| {
             let is_sampled = self.mode.splitting.auto_split && measured.sampled_at.is_some();
+            let group =
+                self.group(*id).filter(|it| it.store().is_none_or(|store| !store.rows().is_counting()))?;
             Some(PartitionReport {
                 group: *id,
                 slots: measured.slots,
-                bytes: self.group(*id)?.stored_bytes(),
+                bytes: group.protected_bytes(),
                 operations: measured.operations,
                 distribution: is_sampled.then(|| measured.distribution.clone()),
             })

@@ -1,6 +1,7 @@
 //! The node's memory limit.
 
 mod budget;
+mod caches;
 mod ceiling;
 mod limiter;
 

@@ -92,7 +92,8 @@ impl Worker {
             + self.journal().map_or(0, Journal::memory)
             + self.waiting_bytes()
             + self.shares.external;
-        self.shares.records.set(stored.saturating_sub(passing));
+        let recency: u64 = self.groups().filter_map(Group::store).map(|it| it.rows().recency_bytes()).sum();
+        self.shares.records.set(stored.saturating_sub(passing) + recency);
         self.shares.passing.set(stored.min(passing) + feeds);
         self.shares.replication.set(held);
         self.shares.drift = 0;

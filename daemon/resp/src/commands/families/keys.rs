@@ -155,7 +155,7 @@ fn object(request: &Request, view: &mut View) -> Result<Reply, Reply> {
         (b"refcount", [_]) => Ok(entry().map_or(Reply::Nil, |_| Reply::Integer(1))),
         (b"freq" | b"idletime", _) => {
             Err(Limit::Subcommand
-                .error("ERR stormy-haystack never evicts keys, so it does not track their use; `haystackctl top` shows the hottest"))
+                .error("ERR stormy-haystack keeps no idle time or frequency for each key; `haystackctl top` shows the hottest"))
         }
         (name @ (b"encoding" | b"refcount"), _) => Err(wrong_arity(&format!("object|{}", echoed(name)))),
         _ => Err(unknown_subcommand(&request.words, "ENCODING or REFCOUNT")),

@@ -9,7 +9,7 @@ use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::data::EventKind;
 
 use super::follower::{Page, has_mailbox};
-use crate::commands::event_classes::EventClasses;
+use crate::commands::event_classes::{EVICTED, EXPIRED, EventClasses};
 use crate::commands::glob;
 use crate::commands::pubsub::{
     Message, Publication, Topic, TopicKind, database_of_mailbox, is_notified, messages_of,
@@ -133,8 +133,10 @@ impl Subscriptions {
 
     pub(super) fn add_expiries(&mut self, page: Page, classes: EventClasses) {
         for event in page.events {
-            if is_notified(&event.key) {
-                let event = Publication::Event { key: event.key, name: "expired".into(), classes };
+            let (class, name) =
+                if event.kind == EventKind::Deleted { (EVICTED, "evicted") } else { (EXPIRED, "expired") };
+            if classes.has(class) && is_notified(&event.key) {
+                let event = Publication::Event { key: event.key, name: name.into(), classes };
                 event.into_messages().for_each(|message| self.queue(Item::Message(message, None)));
             }
         }

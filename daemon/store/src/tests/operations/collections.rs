@@ -1,6 +1,7 @@
 //! Collections: native operations on them, garbage, reads, admission and snapshots.
 
 mod backups;
+mod caches;
 mod large;
 mod long;
 mod patches;

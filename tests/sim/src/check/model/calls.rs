@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use haystack_wire::codec::{decode_whole, encode_whole};
 use haystack_wire::ids::{LogIndex, SessionId, Version};
+use haystack_wire::message::caches::Victim;
 use haystack_wire::message::chain::{Predecessor, placeholder};
 use haystack_wire::message::client::Outcome;
 use haystack_wire::message::data::{
@@ -19,7 +20,8 @@ use super::{Model, SessionOp};
 impl Model {
     /// Applies a call. Watch subscriptions and the freeing of expired keys do not affect readable state.
     pub(super) fn call(&mut self, index: u64, call: Call) {
-        let is_own = |key: &Bytes| slot_of(key) <= self.last;
+        let last = self.last;
+        let is_own = |key: &Bytes| slot_of(key) <= last;
         match call {
             Call::Execute { session, seq, ack_below, transaction, remote } => {
                 self.numbered(
@@ -60,6 +62,19 @@ impl Model {
             Call::EndSession { session, below } => {
                 if self.decisions(session).all(|at| at < below) {
                     self.rare.decisions_delivered += u64::from(self.sessions.remove(&session).is_some());
+                }
+            }
+            Call::Evict(victims) => {
+                for Victim { key, version, is_volatile } in victims {
+                    if is_own(&key)
+                        && self.get(&key, index + 1).is_some_and(|found| found.version == version)
+                        && !self.locks.contains_key(&key)
+                        && (!is_volatile || self.deadlines.contains_key(&key))
+                    {
+                        self.change(index, &key, &Change::Delete);
+                        self.committed.push((key, Change::Delete));
+                        self.rare.keys_evicted += 1;
+                    }
                 }
             }
             Call::Recover { .. } | Call::Subscribe { .. } | Call::Tick { .. } | Call::TrimHistory => {}

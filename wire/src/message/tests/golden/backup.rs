@@ -17,6 +17,7 @@ fn lock() -> KeyLock {
 
 #[test]
 fn requests_match_golden_bytes_and_are_invalid_queries_to_older_releases() {
+    let hold_without = format!("36 {}", caches::RULES);
     let steps = [
         (Step::Probe, "28"),
         (Step::Hold, "29"),
@@ -30,6 +31,7 @@ fn requests_match_golden_bytes_and_are_invalid_queries_to_older_releases() {
         (Step::End, "2e"),
         (Step::Rows { key: text("k"), after: Some(text("s")), limit: 9 }, "34 01 'k' 01 01 's' 09"),
         (Step::Freeze { key: text("k") }, "35 01 'k'"),
+        (Step::HoldWithout(caches::rules()), &hold_without),
     ];
     for (step, bytes) in steps {
         let slots = SlotRange { first: Slot(1), last: Slot(2) };

@@ -2,6 +2,7 @@
 //! checkpoints.
 
 use super::*;
+use crate::message::caches::Victim;
 use crate::message::census::{Census, KeyCounts};
 use crate::message::data::*;
 use crate::message::rows::Type;
@@ -78,6 +79,10 @@ fn calls() -> Vec<(Call, &'static str)> {
         (Call::Tick { free: 32 }, "15 20".to_owned()),
         (Call::EndSession { session: SESSION, below: LogIndex(9) }, "16 05 40c8 09".to_owned()),
         (Call::TrimHistory, "17".to_owned()),
+        (
+            Call::Evict(vec![Victim { key: text("k"), version: VERSION, is_volatile: true }]),
+            "1a 01 01 'k' 05 09 01".to_owned(),
+        ),
     ])
 }
 

@@ -43,6 +43,7 @@ fn details_and_actions_match_golden_bytes() {
         silence_ms: Some(9),
         is_misaddressed: true,
         ports: vec![("p".to_owned(), 9)],
+        evictable_bytes: 0,
     };
     let place = "p".to_owned();
     let verdict =
@@ -54,6 +55,7 @@ fn details_and_actions_match_golden_bytes() {
         settings: Some(Vec::new()),
         backups: Some(BackupVerdict::default()),
         ledger: Ledger { has_had_copy: true, ..Ledger::default() },
+        caches: None,
     };
     let record = ActionRecord { number: 1, after_event: 2, age_ms: 3, via: "v".to_owned(), action: action() };
     check(&[(
@@ -93,8 +95,12 @@ fn the_stored_state_of_level_7_matches_golden_bytes() {
         failure: Some(FailedRun { at_ms: 9, host: host(), message: "m".to_owned() }),
         has_had_copy: true,
     };
-    let extension =
-        Extension { cluster: Some(ClusterId([7; 16])), settings: vec![("s".to_owned(), 9)], ledger };
+    let extension = Extension {
+        cluster: Some(ClusterId([7; 16])),
+        settings: vec![("s".to_owned(), 9)],
+        ledger,
+        ..Extension::default()
+    };
     check(&[(
         SharedConfig { version: 77, memory_limit: Some(9), extension, ..SharedConfig::default() },
         "404d 00 00 03 09 00*4 01 11 01 07*16 02 04 01 01 73 09 \

@@ -76,9 +76,13 @@ fn changes_and_readings_match_golden_bytes() {
         (Change::Confirm, "06".to_owned()),
         (Change::Setting { name: "s".to_owned(), value: Some(9) }, "07 01 73 01 09".to_owned()),
         (Change::Ledger { expected: Ledger::default(), new: Ledger::default() }, "08 00 00".to_owned()),
+        (
+            Change::Cache { scope: caches::rules()[0].scope.clone(), policy: None },
+            "09 00 01 'p' 00".to_owned(),
+        ),
     ]);
     check(&changes);
-    has_all_kinds(&changes, 0, 8);
+    has_all_kinds(&changes, 0, 9);
     let local = LocalConfig { users: Some(vec![user()]), memory_limit: None };
     let reading = Box::new(Reading { shared: config(), local, keys: Vec::new() });
     check(&borrowed(vec![(

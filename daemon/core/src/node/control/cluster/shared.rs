@@ -16,6 +16,7 @@ use haystack_wire::ids::{ClusterId, GroupId, NodeId};
 use haystack_wire::keys::KeyRing;
 use haystack_wire::link::{Features, LinkId};
 use haystack_wire::message::PeerMessage;
+use haystack_wire::message::caches::CacheRules;
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::health::{Concern, Finding};
 use haystack_wire::message::maintenance::{LEVEL_IDENTITY, Mandate};
@@ -59,10 +60,13 @@ pub(in crate::node) struct SharedCopy {
     /// The keys and the limit that apply unless the shared configuration sets them.
     file_keys: KeyRing,
     own_limit: u64,
+    own_caches: CacheRules,
     /// The keys in effect.
     keys: KeyRing,
     findings: Vec<Finding>,
     holding: Holding,
+    /// The version on disk. Peers may be told of it later.
+    stored: u64,
     peers: BTreeMap<NodeId, Peer>,
     /// The peer that was last asked for its copy, and when another may be asked.
     pulled: Option<(NodeId, Instant)>,
@@ -83,6 +87,8 @@ impl SharedCopy {
             local: config.local.clone(),
             file_keys: config.keys.clone(),
             own_limit: config.memory_limit,
+            own_caches: config.caches.clone(),
+            stored: 0,
             keys: config.keys.clone(),
             findings: Vec::new(),
             peers: BTreeMap::new(),
@@ -152,12 +158,14 @@ impl SharedCopy {
         self.holding.keys = self.keys.cluster_keys().collect();
         let limit = self.shared.memory_limit.unwrap_or(self.own_limit);
         cx.worker.set_memory_limit(limit);
+        cx.worker.set_cache_rules(self.shared.caches());
         let users =
             self.local.users.iter().flatten().filter(|user| self.shared.ignores_user(user)).count() as u64;
         let findings = [
             (Concern::IgnoredUsers, Some(users).filter(|count| *count > 0)),
             (Concern::IgnoredKeys, self.shared.ignores_keys(&self.file_keys).then_some(0)),
             (Concern::IgnoredMemoryLimit, self.local.memory_limit.filter(|own| *own != limit)),
+            (Concern::IgnoredCaches, self.shared.ignores_caches(&self.own_caches).then_some(0)),
         ];
         self.findings = findings
             .into_iter()
@@ -261,6 +269,7 @@ impl Cluster {
         // The node needs the keys by which it has reached its peers, to fetch their configuration.
         self.shared.file_keys = self.shared.keys.clone();
         self.shared.shared = Arc::default();
+        self.shared.stored = 0;
         self.shared.holding.stored = 0;
         self.apply_shared(cx);
     }
@@ -293,6 +302,12 @@ impl Cluster {
             let decided = Arc::clone(machine.shared());
             self.adopt_shared(cx, decided);
         }
+        // Whoever has removed a cache rule waits for this, and then relies on the keys that it sees.
+        if self.shared.holding.stored != self.shared.stored
+            && (!cx.worker.has_outdated_evictions() || mutated!(self.config, RemovalConfirmedEarly))
+        {
+            self.shared.holding.stored = self.shared.stored;
+        }
         let is_behind = self.shared.exchange(cx, self.id());
         if !self.shared.is_informed
             && self.map.as_ref().is_some_and(|map| self.shared.has_asked_around(cx, map))
@@ -301,6 +316,8 @@ impl Cluster {
             self.shared.is_informed = true;
             self.events.emit(Event::Configured);
         }
+        let is_current = self.shared.is_informed && !is_behind;
+        cx.worker.set_cache_rules_current(is_current || mutated!(self.config, EvictsUninformed));
     }
 
     pub(super) fn handle_shared(&mut self, cx: &mut Context<'_>, from: NodeId, message: SharedMessage) {
@@ -329,7 +346,7 @@ impl Cluster {
 
     pub(in crate::node) fn handle_shared_stored(&mut self, cx: &mut Context<'_>, version: u64) {
         // A higher version is that of a copy which the node has dropped.
-        self.shared.holding.stored = if version <= self.shared.shared.version { version } else { 0 };
+        self.shared.stored = if version <= self.shared.shared.version { version } else { 0 };
         self.review_shared(cx);
     }
 

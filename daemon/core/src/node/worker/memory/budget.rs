@@ -3,8 +3,10 @@
 use std::collections::BTreeMap;
 
 use haystack_wire::ids::{GroupId, NodeId};
+use haystack_wire::message::caches::CacheReport;
 use haystack_wire::message::memory::{MemoryReport, MemoryUsage, WRITE_GROWTH_MAX};
 
+use super::caches::{CacheAccount, Requests};
 use super::{Groups, STEPS};
 use crate::group::{Group, Headroom};
 
@@ -21,6 +23,7 @@ struct Account {
     reserved: u64,
     /// The limit on `reserved`. Once it is reached, writes that add data are not admitted.
     window: u64,
+    caches: CacheAccount,
 }
 
 impl Account {
@@ -29,6 +32,7 @@ impl Account {
         let total = signed(self.usage.limit) - signed(self.usage.used);
         let unreserved = total.saturating_sub(signed(self.reserved));
         Headroom {
+            attainable: total.saturating_add(signed(self.caches.reclaimable())),
             total,
             available: if self.reserved < self.window { unreserved } else { unreserved.min(0) },
             overdraft: (self.usage.limit / OVERDRAFT_DIVISOR).max(Headroom::OVERDRAFT_MIN),
@@ -41,6 +45,7 @@ impl Account {
 #[derive(Debug)]
 struct Peer {
     report: MemoryReport,
+    caches: CacheReport,
     /// Whether the peer is down, in which case its memory limit blocks no writes.
     is_down: bool,
 }
@@ -66,11 +71,23 @@ pub(super) struct Budget {
     peers: BTreeMap<NodeId, Peer>,
     accounts: BTreeMap<NodeId, Account>,
     mode: Mode,
+    /// Whether caches give way. If not, they count like any other data.
+    pub(super) has_caches: bool,
+    pub(super) requests: Requests,
 }
 
 impl Budget {
-    pub(super) const fn new(me: NodeId, limit: u64) -> Self {
-        Self { me, limit, withheld: 0, peers: BTreeMap::new(), accounts: BTreeMap::new(), mode: Mode::Stale }
+    pub(super) fn new(me: NodeId, limit: u64) -> Self {
+        Self {
+            me,
+            limit,
+            withheld: 0,
+            peers: BTreeMap::new(),
+            accounts: BTreeMap::new(),
+            mode: Mode::Stale,
+            has_caches: false,
+            requests: Requests::default(),
+        }
     }
 
     pub(super) const fn set_limit(&mut self, limit: u64) {
@@ -83,8 +100,33 @@ impl Budget {
     }
 
     pub(super) fn handle_report(&mut self, from: NodeId, report: MemoryReport) {
-        self.peers.insert(from, Peer { report, is_down: false });
+        let caches = self.peers.get(&from).map(|peer| peer.caches).unwrap_or_default();
+        self.peers.insert(from, Peer { report, caches, is_down: false });
         self.invalidate();
+    }
+
+    /// A peer's first memory report precedes this. Returns whether the room that it asks for has changed.
+    pub(super) fn handle_cache_report(&mut self, from: NodeId, report: CacheReport) -> bool {
+        self.invalidate();
+        let peer = self.peers.get_mut(&from);
+        peer.is_some_and(|peer| std::mem::replace(&mut peer.caches, report).asked != report.asked)
+    }
+
+    /// The room that any leader's write waits for on this node.
+    pub(super) fn wanted_here(&self) -> u64 {
+        let of_peers = self.peers.values().filter(|peer| !peer.is_down).map(|peer| peer.caches.asked);
+        of_peers.fold(self.requests.on(self.me), u64::max)
+    }
+
+    /// The bytes that each partition that this node leads must evict now, for the node that needs it most.
+    pub(super) fn dues(&mut self, groups: &Groups) -> Vec<(GroupId, u64)> {
+        self.recompute(groups);
+        let due = |group: &Group| {
+            let accounts = group.holders().filter_map(|node| self.accounts.get(&node));
+            let fraction = accounts.map(|it| it.caches.due_fraction(it.usage)).fold(0.0, f64::max);
+            (group.id(), (fraction * group.evictable_bytes() as f64).ceil() as u64)
+        };
+        groups.values().filter(|group| group.leads()).map(due).filter(|(_, bytes)| *bytes > 0).collect()
     }
 
     /// Forgets peers without a link, and notes which of the others are down.
@@ -145,7 +187,7 @@ impl Budget {
         if node == self.me { Some(self.limit) } else { self.peers.get(&node).map(|peer| peer.report.limit) }
     }
 
-    /// Estimates a peer's memory usage, excluding any replica of the group `except` that an interrupted transfer left
+    /// Estimates a peer's protected memory, excluding any replica of the group `except` that an interrupted transfer left
     /// on that peer.
     pub(super) fn usage_without(
         &self,
@@ -154,31 +196,34 @@ impl Budget {
         except: GroupId,
     ) -> Option<MemoryUsage> {
         let peer = self.peers.get(&node)?;
-        let shared = groups.values().filter(|group| is_shared(group, node)).map(Group::stored_bytes).sum();
-        let usage = peer.usage(groups, node, shared);
+        let bytes = if self.has_caches { Group::protected_bytes } else { Group::stored_bytes };
+        let shared = groups.values().filter(|group| is_shared(group, node)).map(bytes).sum();
         let left = peer.report.unshared.iter().find(|size| size.group == except).map_or(0, |size| size.bytes);
-        Some(MemoryUsage { used: usage.used.saturating_sub(left), ..usage })
+        Some(peer.usage(groups, node, shared).without(left).without(peer.caches.evictable))
     }
 
     #[cold]
     fn recompute(&mut self, groups: &Groups) {
-        let mut shared: BTreeMap<NodeId, (u64, u64)> = BTreeMap::new();
+        let mut shared: BTreeMap<NodeId, (u64, u64, CacheAccount)> = BTreeMap::new();
         for group in groups.values().filter(|group| group.id() != GroupId::DIRECTORY) {
             let others = group.holders().filter(|node| *node != self.me && group.votes());
             for node in others.chain([self.me]) {
-                let (stored, reserved) = shared.entry(node).or_default();
+                let (stored, reserved, caches) = shared.entry(node).or_default();
                 *stored += group.expected_bytes();
                 *reserved += group.reserved_bytes();
+                if self.has_caches {
+                    caches.add_group(group, node);
+                }
             }
         }
         // Each node in `shared` may admit writes against the same free memory, and sees the others' writes about two
         // round trips late. Limiting them to a quarter of the free memory per round trip in total keeps usage from
         // overshooting the limit despite that delay.
-        let shares = 4 * shared.len() as u64;
+        let leaders = shared.len() as u64;
         let mut credit = u64::MAX;
         self.accounts.clear();
-        for (node, (stored, reserved)) in shared {
-            let (usage, withheld) = match self.peers.get(&node) {
+        for (node, (stored, reserved, mut caches)) in shared {
+            let (mut usage, withheld) = match self.peers.get(&node) {
                 _ if node == self.me => (
                     MemoryUsage { used: stored, limit: self.limit.saturating_sub(self.withheld) },
                     self.withheld,
@@ -186,12 +231,27 @@ impl Budget {
                 Some(peer) if !peer.is_down => (peer.usage(groups, node, stored), peer.report.withheld()),
                 _ => continue,
             };
-            let share = usage.limit.saturating_sub(usage.used) / shares;
+            if self.has_caches {
+                caches.wanted = self.requests.on(node);
+                caches.add_report(
+                    &self.peers.get(&node).map_or_else(|| self.own_report(groups), |peer| peer.caches),
+                );
+                usage = caches.with_copies(usage);
+            }
+            let free = usage.limit.saturating_sub(usage.used);
+            // An overshoot that evictions will take back needs no such caution, and a cache is nearly full all the time.
+            let share = free / if caches.evictable >= free { leaders } else { 4 * leaders };
             credit = credit.min(share.saturating_sub(reserved));
             let window = share.max(usage.limit / STEPS).max(1);
-            self.accounts.insert(node, Account { usage, is_lowered: withheld > 0, reserved, window });
+            self.accounts.insert(node, Account { usage, is_lowered: withheld > 0, reserved, window, caches });
         }
         self.mode = credit.checked_sub(WRITE_GROWTH_MAX).map_or(Mode::Tight, |credit| Mode::Ample { credit });
+    }
+
+    /// What this node's account lacks after its replicas are added.
+    fn own_report(&self, groups: &Groups) -> CacheReport {
+        let incoming = groups.values().map(Group::incoming_bytes).sum();
+        CacheReport { incoming, wanted: self.wanted_here(), ..CacheReport::default() }
     }
 }
 

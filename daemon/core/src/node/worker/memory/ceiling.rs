@@ -14,11 +14,13 @@ pub(super) struct CeilingGuard {
     allowed: u64,
     /// Whether that keeps the records from growing.
     is_refusing: bool,
+    /// Whether the daemon was near its ceiling at the last review.
+    was_near: bool,
 }
 
 impl CeilingGuard {
     pub(super) fn new(memory: Budget) -> Self {
-        Self { memory, allowed: u64::MAX, is_refusing: false }
+        Self { memory, allowed: u64::MAX, is_refusing: false, was_near: false }
     }
 
     /// The part of `limit` that the node cannot use. It is never 0 while writes are refused, so that leaders know why.
@@ -27,13 +29,19 @@ impl CeilingGuard {
     }
 
     /// Follows the latest measurement. Without one, nothing is known about what the records take.
-    pub(super) fn review(&mut self, MemoryUsage { used, limit }: MemoryUsage, log: &Logger) {
+    pub(super) fn review(&mut self, MemoryUsage { used, limit }: MemoryUsage, evictable: u64, log: &Logger) {
         let resident @ 1.. = self.memory.resident() else { return };
         let is_near = self.memory.is_near_ceiling();
         // The limit must not follow the records upward, or writes on the overdraft would renew that overdraft.
-        self.allowed = if is_near { self.allowed.min(used) } else { self.memory.records_limit(used) };
+        // Nor may it follow evictions downward. Their memory returns later, so the caches would be emptied in the meantime.
+        if !is_near {
+            self.allowed = self.memory.records_limit(used);
+        } else if !self.was_near || evictable == 0 {
+            self.allowed = self.allowed.min(used);
+        }
+        self.was_near = is_near;
         let padding = if self.is_refusing { self.allowed / HYSTERESIS } else { 0 };
-        let usage = MemoryUsage { used: used + padding, limit: self.allowed };
+        let usage = MemoryUsage { used: used + padding, limit: self.allowed }.without(evictable);
         let is_refusing = is_near || self.allowed < limit && usage.pressure() == Pressure::Full;
         if std::mem::replace(&mut self.is_refusing, is_refusing) == is_refusing {
             return;

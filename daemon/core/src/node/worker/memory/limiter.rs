@@ -6,16 +6,20 @@ use std::time::Duration;
 use haystack_wire::Instant;
 use haystack_wire::ids::{GroupId, NodeId};
 use haystack_wire::link::LinkId;
+use haystack_wire::message::PeerMessage;
+use haystack_wire::message::caches::CacheReport;
 use haystack_wire::message::directory::{NodeState, PartitionMap};
 use haystack_wire::message::memory::{Footprint, MemoryReport, MemoryUsage, PartitionSize, Pressure};
 use haystack_wire::message::view::Change;
 use slog::{Logger, info, warn};
 
 use super::budget::Budget;
+use super::caches;
 use super::ceiling::CeilingGuard;
 use super::{Groups, STEPS};
 use crate::config::Config;
 use crate::group::{Group, Headroom};
+use crate::mutation::{Mutations, mutated};
 
 /// The minimum time between two warnings of the same kind (refused writes, or postponed replica transfers).
 const WARNING_PERIOD: Duration = Duration::from_secs(60);
@@ -33,13 +37,15 @@ pub(in crate::node) struct MemoryLimiter {
     guard: CeilingGuard,
     /// The change of usage that is worth a review, and a report.
     step: u64,
-    /// The last report sent on each peer link.
+    /// The last reports sent on each peer link.
     sent: BTreeMap<LinkId, MemoryReport>,
+    sent_caches: BTreeMap<LinkId, CacheReport>,
     /// Bytes by which replicas have changed since the last review.
     drift: u64,
     logged: Pressure,
     next_write_warning: Instant,
     next_copy_warning: Instant,
+    mutations: Mutations,
 }
 
 impl MemoryLimiter {
@@ -52,10 +58,12 @@ impl MemoryLimiter {
             guard: CeilingGuard::new(config.memory.clone()),
             step: step_of(config),
             sent: BTreeMap::new(),
+            sent_caches: BTreeMap::new(),
             drift: 0,
             logged: Pressure::Normal,
             next_write_warning: Instant::ZERO,
             next_copy_warning: Instant::ZERO,
+            mutations: config.mutations,
         }
     }
 
@@ -73,6 +81,35 @@ impl MemoryLimiter {
         MemoryUsage { used: groups.values().map(Group::stored_bytes).sum(), limit: self.limit }
     }
 
+    /// The part of this node's usage that caches would give up.
+    pub(in crate::node) fn reclaimable(&self, groups: &Groups) -> u64 {
+        let of_group = |group: &Group| group.stored_bytes() - group.protected_bytes();
+        if self.budget.has_caches { groups.values().map(of_group).sum() } else { 0 }
+    }
+
+    /// Sets whether caches give way to writes.
+    pub(in crate::node) fn set_caches(&mut self, has_caches: bool) {
+        self.budget.has_caches = has_caches;
+        self.invalidate();
+    }
+
+    /// The bytes that each partition that this node leads must evict now.
+    pub(in crate::node) fn eviction_dues(&mut self, groups: &Groups) -> Vec<(GroupId, u64)> {
+        self.budget.dues(groups)
+    }
+
+    /// Asks all caches on the nodes of `group` to leave `bytes` free, for a write that will be retried.
+    pub(in crate::node) fn want_room(&mut self, now: Instant, group: &Group, bytes: u64) {
+        if self.budget.requests.add(now, group, bytes) {
+            self.invalidate();
+        }
+    }
+
+    pub(in crate::node) fn handle_tick(&mut self, now: Instant) {
+        self.budget.requests.expire(now);
+        self.invalidate();
+    }
+
     pub(in crate::node) fn footprint(&self) -> Option<Footprint> {
         self.guard.footprint()
     }
@@ -84,7 +121,12 @@ impl MemoryLimiter {
 
     /// By how much the next write may grow a partition. `None` if any write fits.
     pub(in crate::node) fn headroom(&mut self, groups: &Groups, group: GroupId) -> Option<Headroom> {
-        self.budget.headroom(groups, group)
+        let headroom = self.budget.headroom(groups, group)?;
+        Some(if mutated!(self, CachesStay) {
+            Headroom { attainable: headroom.total, ..headroom }
+        } else {
+            headroom
+        })
     }
 
     /// Reserves memory for an admitted write that may add up to `bytes`.
@@ -119,6 +161,13 @@ impl MemoryLimiter {
         self.budget.handle_report(from, report);
     }
 
+    pub(in crate::node) fn handle_cache_report(&mut self, from: NodeId, report: CacheReport) {
+        // The leaders of this node's caches may not know the leader that asks.
+        if self.budget.handle_cache_report(from, report) {
+            self.invalidate();
+        }
+    }
+
     /// Replicas or peers may have changed: schedules a review.
     pub(in crate::node) const fn invalidate(&mut self) {
         self.drift = u64::MAX;
@@ -140,12 +189,12 @@ impl MemoryLimiter {
         let added = change.replicas.iter().filter(|node| group.holders().all(|holder| holder != **node));
         let too_small = added
             .filter_map(|node| Some((*node, self.budget.usage_without(groups, *node, group.id())?)))
-            .find(|(_, usage)| !usage.fits_replica(group.stored_bytes(), is_repair));
+            .find(|(_, usage)| !usage.fits_replica(group.protected_bytes(), is_repair));
         let Some((node, usage)) = too_small else { return true };
         if now >= self.next_copy_warning {
             self.next_copy_warning = now + WARNING_PERIOD;
             warn!(self.log, "replica not copied: it would exceed the target's memory limit"; "group" => group.id().0,
-                "bytes" => group.stored_bytes(), "target" => name(map, node), "used_bytes" => usage.used,
+                "bytes" => group.protected_bytes(), "target" => name(map, node), "used_bytes" => usage.used,
                 "limit_bytes" => usage.limit, "remedy" => REMEDY);
         }
         false
@@ -162,20 +211,23 @@ impl MemoryLimiter {
         groups: &Groups,
         map: Option<&PartitionMap>,
         peers: &BTreeMap<NodeId, LinkId>,
-        mut send: impl FnMut(LinkId, &MemoryReport) -> bool,
+        mut send: impl FnMut(LinkId, &PeerMessage) -> bool,
     ) {
         self.drift = 0;
         let state = |node| map.and_then(|map| map.record(node)).map(|record| record.state);
         let is_down = |node| matches!(state(node), Some(NodeState::Down | NodeState::Gone));
         self.budget.update_peers(|node| peers.contains_key(&node), is_down);
         let usage = self.usage(groups);
-        self.log_pressure(usage);
-        self.guard.review(usage, &self.log);
+        let reclaimable = self.reclaimable(groups);
+        self.log_pressure(usage.without(reclaimable));
+        self.guard.review(usage, reclaimable, &self.log);
         let withheld = self.guard.withheld(self.limit);
         self.budget.withhold(withheld);
         // A full node reports every change, since even a small delete can decide whether the next write fits.
         let tolerance = if self.logged == Pressure::Full { 0 } else { self.step };
         let mut previous = std::mem::take(&mut self.sent);
+        let mut previous_caches = std::mem::take(&mut self.sent_caches);
+        let wanted = if mutated!(self, RoomUnannounced) { 0 } else { self.budget.wanted_here() };
         for (node, link) in peers {
             let unshared = groups.values().filter(|group| !group.replicas().contains(node));
             let sizes =
@@ -185,8 +237,22 @@ impl MemoryLimiter {
             let is_current = last.as_ref().is_some_and(|last| {
                 distance(last, &report) <= tolerance && (last.withheld() > 0) == (withheld > 0)
             });
-            let known = if !is_current && send(*link, &report) { Some(report) } else { last };
-            self.sent.extend(known.map(|report| (*link, report)));
+            let is_sent = !is_current && send(*link, &PeerMessage::Memory(report.clone()));
+            let Some(known) = is_sent.then_some(report).or(last) else { continue };
+            self.sent.insert(*link, known);
+            // Without caches, the report is empty, and is never sent to an earlier release.
+            let mut report = CacheReport::default();
+            if self.budget.has_caches {
+                report = CacheReport {
+                    wanted,
+                    asked: self.budget.requests.on(*node),
+                    ..caches::report_for(groups, *node)
+                };
+            }
+            let last = previous_caches.remove(link).unwrap_or_default();
+            let is_sent =
+                !caches::is_current(&last, &report, tolerance) && send(*link, &PeerMessage::Caches(report));
+            self.sent_caches.insert(*link, if is_sent { report } else { last });
         }
     }
 

@@ -9,7 +9,7 @@ use super::*;
 const SPLIT_AT: Slot = Slot(8000);
 const NEW_GROUP: GroupId = GroupId(4);
 
-type Model = BTreeMap<Bytes, BTreeMap<(Index, Bytes), Bytes>>;
+pub(super) type Model = BTreeMap<Bytes, BTreeMap<(Index, Bytes), Bytes>>;
 
 fn subkey(rng: &mut Rng) -> Bytes {
     (0..rng.below(6)).map(|_| [0, 1, 2, 255][rng.below(4) as usize]).collect()
@@ -30,7 +30,7 @@ fn random_rows(rng: &mut Rng) -> Vec<RowState> {
     (0..count).map(row).collect()
 }
 
-fn step(log: &mut Log, model: &mut Model, rng: &mut Rng) {
+pub(super) fn step(log: &mut Log, model: &mut Model, rng: &mut Rng) {
     let tag = key(true, rng.below(4) as usize);
     let mut pair = ["a", "b"].map(|name| Bytes::from(format!("{{{}}}{name}", str::from_utf8(&tag).unwrap())));
     rng.shuffle(&mut pair);

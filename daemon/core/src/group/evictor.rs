@@ -1,0 +1,110 @@
+//! A leader's evictions of cached keys, from its choice until they are applied (docs/internals/caches.md).
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use haystack_wire::Instant;
+use haystack_wire::ids::LogIndex;
+use haystack_wire::message::data::Call;
+use haystack_wire::rng::Rng;
+
+use super::{Group, Machine};
+use crate::mutation::mutated;
+use crate::store::{Rows, Rulebook, Store};
+
+/// The most evictions that are appended and not applied. A partition that decides nothing thus gets no more.
+const UNAPPLIED_MAX: usize = 8;
+/// One entry frees about this much at most, since returning memory to the kernel takes time.
+const ENTRY_BYTES_MAX: u64 = 16 << 20;
+
+/// An entry that this leader has appended.
+#[derive(Debug)]
+struct Eviction {
+    index: LogIndex,
+    bytes: u64,
+    /// Whether the rules have changed since.
+    is_outdated: bool,
+}
+
+/// The leader's recent evictions, in log order.
+#[derive(Debug, Default)]
+pub(super) struct Evictor(VecDeque<Eviction>);
+
+impl Group {
+    /// The store's rows, for their local state.
+    pub(crate) const fn rows_mut(&mut self) -> Option<&mut Rows> {
+        if let Machine::Data(store) = &mut self.replica.machine { Some(store.rows_mut()) } else { None }
+    }
+
+    /// Follows a change of the cache rules.
+    pub(crate) fn change_rules(&mut self, rulebook: Option<&Arc<Rulebook>>) {
+        self.rows_mut().into_iter().for_each(|rows| rows.set_rules(rulebook));
+        self.evictor.iter_mut().flat_map(|evictor| &mut evictor.0).for_each(|it| it.is_outdated = true);
+    }
+
+    /// The part of [`Self::expected_bytes`] that evictions can free.
+    pub fn evictable_bytes(&self) -> u64 {
+        let stored = || self.store().map_or(0, |store| store.rows().evictable_bytes());
+        self.emptied.as_ref().map_or_else(stored, |emptied| emptied.evictable)
+    }
+
+    /// The part of [`Self::stored_bytes`] that is deleted already, and about to be freed.
+    pub(crate) fn freeing_bytes(&self) -> u64 {
+        self.store().map_or(0, Store::freeing_bytes)
+    }
+
+    /// The part of [`Self::stored_bytes`] that stays whatever memory is needed.
+    pub(crate) fn protected_bytes(&self) -> u64 {
+        if mutated!(self.replica, CachesSplit) {
+            return self.stored_bytes();
+        }
+        self.stored_bytes().saturating_sub(self.evictable_bytes() + self.freeing_bytes())
+    }
+
+    fn unapplied_evictions(&self) -> impl Iterator<Item = &Eviction> {
+        let all = self.evictor.iter().flat_map(|evictor| &evictor.0);
+        all.filter(|eviction| eviction.index >= self.replica.broadcast.applied())
+    }
+
+    /// The bytes that this leader's appended evictions will free.
+    pub(crate) fn evicting_bytes(&self) -> u64 {
+        self.unapplied_evictions().map(|eviction| eviction.bytes).sum()
+    }
+
+    /// Whether a client could still see a key that this leader will evict under a rule that no longer exists.
+    ///
+    /// Entries of earlier leaders do not matter: no read is served until they are applied or overruled.
+    pub(crate) fn has_outdated_evictions(&self) -> bool {
+        self.unapplied_evictions().any(|eviction| eviction.is_outdated)
+    }
+
+    /// Proposes to evict about `goal` bytes in up to `keys_max` keys, and returns the number of keys.
+    pub(crate) fn evict(&mut self, now: Instant, goal: u64, keys_max: usize, rng: &mut Rng) -> usize {
+        let may_propose = self.replica.is_settled()
+            && !self.replica.broadcast.stopped()
+            && self.unapplied_evictions().count() < UNAPPLIED_MAX;
+        let Some(store) = self.store().filter(|_| may_propose) else { return 0 };
+        // Evicting a key that has a turn would be safe, but its holder would have to start again.
+        let is_busy = |key: &[u8]| self.requests.is_reserved(now, key);
+        let (victims, bytes) = store.keys().choose_victims(goal.min(ENTRY_BYTES_MAX), keys_max, rng, is_busy);
+        let count = victims.len();
+        if count > 0
+            && let Some(index) = self.clock.propose_call(now, &mut self.replica, &Call::Evict(victims))
+        {
+            let Evictor(evictions) = &mut **self.evictor.get_or_insert_default();
+            evictions.retain(|eviction| eviction.index >= self.replica.broadcast.applied());
+            evictions.push_back(Eviction { index, bytes, is_outdated: false });
+        }
+        count
+    }
+
+    /// The room that the latest write waits for, if it needs evictions.
+    pub(crate) fn take_wanted_room(&mut self) -> u64 {
+        std::mem::take(&mut self.requests.wanted_room)
+    }
+
+    /// The bytes that this node has received so far, if it is a learner.
+    pub(crate) fn incoming_bytes(&self) -> u64 {
+        if self.votes() { 0 } else { self.transfer.restored_bytes() }
+    }
+}

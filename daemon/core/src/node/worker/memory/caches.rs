@@ -1,0 +1,145 @@
+//! What caches can free on each node, and how much room they must make there (docs/internals/caches.md#making-room).
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use haystack_wire::Instant;
+use haystack_wire::ids::NodeId;
+use haystack_wire::message::caches::CacheReport;
+use haystack_wire::message::memory::MemoryUsage;
+
+use super::Groups;
+use crate::group::Group;
+
+/// Caches leave one part in this many of a node's limit free, up to [`RESERVE_MAX`]. Writes use that while evictions are
+/// under way, and while a partition with caches has no leader.
+const RESERVE_DIVISOR: u64 = 10;
+const RESERVE_MAX: u64 = 256 << 20;
+/// Room is kept free for this long after a write has last asked for it. Clients retry sooner.
+const WANTED_TIME: Duration = Duration::from_secs(1);
+
+/// The caches of one node, as far as this node knows. All figures are bytes.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct CacheAccount {
+    pub(super) evictable: u64,
+    /// Deleted collections that are being freed.
+    pub(super) freeing: u64,
+    /// The room that a write waits for.
+    pub(super) wanted: u64,
+    /// The evictable part of the partitions that this node leads, and what its appended evictions will free.
+    led: u64,
+    evicting: u64,
+    /// The size and the evictable part of the partitions that this node is copying to the other.
+    learning: u64,
+    learning_evictable: u64,
+    /// What the node has received of all its new replicas.
+    incoming: u64,
+}
+
+impl CacheAccount {
+    /// Adds a partition that `node` stores, and this node too.
+    pub(super) fn add_group(&mut self, group: &Group, node: NodeId) {
+        let evictable = group.evictable_bytes();
+        self.evictable += evictable;
+        self.freeing += group.freeing_bytes();
+        if group.leads() {
+            self.led += evictable;
+            self.evicting += group.evicting_bytes();
+        }
+        if group.learners().contains(&node) {
+            self.learning += group.expected_bytes();
+            self.learning_evictable += evictable;
+        }
+    }
+
+    /// Adds what only the node itself knows.
+    pub(super) fn add_report(&mut self, report: &CacheReport) {
+        self.evictable = self.evictable.saturating_add(report.evictable);
+        self.freeing = self.freeing.saturating_add(report.freeing);
+        self.wanted = self.wanted.max(report.wanted);
+        self.incoming = report.incoming;
+    }
+
+    /// Corrects an estimate that counts the partitions that this node is copying in full, and those of other leaders not
+    /// at all. The node's other caches shrink as a copy arrives, so they need not make room for the rest of it yet.
+    pub(super) fn with_copies(&self, usage: MemoryUsage) -> MemoryUsage {
+        if self.learning == 0 {
+            return MemoryUsage { used: usage.used.saturating_add(self.incoming), ..usage };
+        }
+        usage.without(
+            self.learning.saturating_sub(self.incoming).min(self.evictable - self.learning_evictable),
+        )
+    }
+
+    pub(super) const fn reclaimable(&self) -> u64 {
+        self.evictable.saturating_add(self.freeing)
+    }
+
+    /// The fraction of their evictable bytes that this node's leaders must still evict for the node. Every leader frees the
+    /// same fraction, so together they free the excess, without knowing of each other's evictions.
+    pub(super) fn due_fraction(&self, usage: MemoryUsage) -> f64 {
+        let unprotected = usage.limit.saturating_sub(usage.without(self.reclaimable()).used);
+        // Beside much protected data, the caches still get half of the rest.
+        let reserve = (usage.limit / RESERVE_DIVISOR).min(RESERVE_MAX).min(unprotected / 2);
+        let room = reserve.max(self.wanted.saturating_add(reserve / 4));
+        let excess = usage.without(self.freeing).used.saturating_add(room).saturating_sub(usage.limit);
+        if excess == 0 || self.led == 0 {
+            return 0.0;
+        }
+        (excess as f64 / self.evictable as f64).min(1.0) - self.evicting as f64 / self.led as f64
+    }
+}
+
+/// The room that refused writes wait for.
+#[derive(Debug, Default)]
+pub(super) struct Requests {
+    /// On each node, for the partitions that this node leads, and until when.
+    own: BTreeMap<NodeId, (u64, Instant)>,
+}
+
+impl Requests {
+    /// Asks the nodes that store a partition for room. Returns whether that is news.
+    pub(super) fn add(&mut self, now: Instant, group: &Group, bytes: u64) -> bool {
+        let mut is_news = false;
+        for node in group.holders() {
+            // A smaller write must not prolong the room for a larger one that is done.
+            if bytes >= self.on(node) {
+                is_news |=
+                    self.own.insert(node, (bytes, now + WANTED_TIME)).is_none_or(|(old, _)| old < bytes);
+            }
+        }
+        is_news
+    }
+
+    pub(super) fn expire(&mut self, now: Instant) {
+        self.own.retain(|_, (_, until)| now < *until);
+    }
+
+    pub(super) fn on(&self, node: NodeId) -> u64 {
+        self.own.get(&node).map_or(0, |(bytes, _)| *bytes)
+    }
+}
+
+/// The part of a report to `peer` that follows from this node's replicas.
+pub(super) fn report_for(groups: &Groups, peer: NodeId) -> CacheReport {
+    let mut report = CacheReport::default();
+    for group in groups.values() {
+        report.incoming += group.incoming_bytes();
+        if !group.replicas().contains(&peer) {
+            report.evictable += group.evictable_bytes();
+            report.freeing += group.freeing_bytes();
+        } else if !group.votes() {
+            report.incoming += group.stored_bytes();
+        }
+    }
+    report
+}
+
+/// Whether a peer that has the report `sent` need not get `report`.
+pub(super) fn is_current(sent: &CacheReport, report: &CacheReport, tolerance: u64) -> bool {
+    let sizes = |it: &CacheReport| [it.evictable, it.freeing, it.incoming];
+    // The last evictable byte decides between waiting and refusing.
+    let is_close = |(old, new): (u64, u64)| old.abs_diff(new) <= tolerance && (old == 0) == (new == 0);
+    (sent.wanted, sent.asked) == (report.wanted, report.asked)
+        && sizes(sent).into_iter().zip(sizes(report)).all(is_close)
+}

@@ -1,0 +1,96 @@
+//! `maxmemory-policy`, which is the cache rule of the connection's whole database (docs/operations/caches.md).
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use haystack_client_core::data::Answer;
+use haystack_wire::message::caches::{NO_EVICTION, Policy, Scope};
+use haystack_wire::message::shared::Change;
+
+use super::awaited::Awaited;
+use super::connection::Connection;
+use super::session::Session;
+use super::shared::Shared;
+use crate::execution::backend::{Failure, Owner};
+use crate::protocol::reply::{OK, Reply};
+
+/// How long a change waits before it is submitted again, while the coordinator is busy or the nodes store it.
+const REPEAT_PAUSE: Duration = Duration::from_millis(20);
+
+pub(super) fn sets_policy(words: &[Bytes]) -> bool {
+    matches!(words, [_, verb, name, _] if verb.eq_ignore_ascii_case(b"set") && name.eq_ignore_ascii_case(b"maxmemory-policy"))
+}
+
+impl Session {
+    fn policy(&self, shared: &Shared) -> Option<Policy> {
+        shared.pool.cache_rules.read().policy_of(&Scope::of(self.database))
+    }
+
+    pub(super) fn policy_name(&self, shared: &Shared) -> &'static str {
+        self.policy(shared).map_or(NO_EVICTION, Policy::name)
+    }
+}
+
+impl Connection {
+    pub(super) fn set_policy(&mut self, shared: &mut Shared, name: &[u8]) -> Result<(), Reply> {
+        let user = self.session.user()?;
+        let name = String::from_utf8_lossy(&name[..name.len().min(64)]);
+        let policy = (!name.eq_ignore_ascii_case(NO_EVICTION)).then(|| name.parse()).transpose().map_err(
+            |problem| {
+                Reply::error(format!(
+                    "ERR CONFIG SET failed (possibly related to argument 'maxmemory-policy') - {problem}"
+                ))
+            },
+        )?;
+        // Applications set the value that they need whenever they start, and need no right for that.
+        if policy == self.session.policy(shared) {
+            self.reply(&OK);
+            return Ok(());
+        }
+        // A rule covers the keys of all users.
+        user.check_right(user.rights.admin && user.reads_all(), "config|set")?;
+        let scope = Scope::of(self.session.database);
+        let name = policy.map_or(NO_EVICTION, Policy::name);
+        self.session.record_action(shared, &format!("CONFIG SET maxmemory-policy {name} in {scope}"));
+        self.submit_change(shared, Box::new(Change::Cache { scope, policy }));
+        Ok(())
+    }
+
+    fn submit_change(&mut self, shared: &mut Shared, change: Box<Change>) {
+        shared.backend.configure(
+            shared.now,
+            Owner::Connection(self.id),
+            Change::clone(&change),
+            self.deadline,
+        );
+        self.awaited = Some(Awaited::Change(change));
+    }
+
+    pub(super) fn repeat_change(&mut self, shared: &mut Shared) {
+        if let Some(Awaited::Change(change)) = self.awaited.take_if(|it| matches!(it, Awaited::Change(_))) {
+            self.submit_change(shared, change);
+        }
+    }
+
+    /// Replies only once every daemon follows the new rule, so that no key is evicted after `noeviction` is confirmed.
+    pub(super) fn handle_change(
+        &mut self,
+        shared: &mut Shared,
+        change: Box<Change>,
+        outcome: Result<Answer, Failure>,
+    ) {
+        match outcome {
+            Ok(_) if *change == Change::Confirm => self.reply(&OK),
+            Ok(_) => self.submit_change(shared, Box::new(Change::Confirm)),
+            Err(Failure::Refused(error)) if *change != Change::Confirm => self.reply(&error.into()),
+            // Both changes may be repeated without harm.
+            Err(_) if shared.now + 2 * REPEAT_PAUSE < self.deadline => {
+                shared.repeats.push_back((shared.now + REPEAT_PAUSE, self.id));
+                self.awaited = Some(Awaited::Change(change));
+            }
+            Err(_) => self.reply(&Reply::error(
+                "UNCERTAIN not all nodes have confirmed the policy; see `haystackctl status`, and repeat the command",
+            )),
+        }
+    }
+}

@@ -1,0 +1,29 @@
+//! What a replica knows about its cached keys (docs/internals/caches.md). None of it is replicated, and applying an entry
+//! never depends on it.
+
+mod recency;
+mod rulebook;
+mod tally;
+
+use std::sync::Arc;
+
+pub(super) use recency::Recency;
+pub use rulebook::Rulebook;
+pub(super) use rulebook::Stretch;
+pub use tally::Totals;
+pub(super) use tally::{Tally, Weight};
+
+/// The state of a store in a cluster that has cache rules.
+#[derive(Debug)]
+pub(super) struct Caches {
+    pub(super) rulebook: Arc<Rulebook>,
+    pub(super) tally: Tally,
+    /// Only a leader serves reads, and only while it has evictable keys does it note them.
+    pub(super) recency: Option<Recency>,
+}
+
+impl Caches {
+    pub(super) fn new(rulebook: &Arc<Rulebook>) -> Box<Self> {
+        Box::new(Self { rulebook: Arc::clone(rulebook), tally: Tally::new(rulebook.rules()), recency: None })
+    }
+}

@@ -1,0 +1,70 @@
+//! Remembers when keys were last read, in a table of fixed size beside the records.
+
+use haystack_wire::ids::LogIndex;
+use xxhash_rust::xxh3::xxh3_64;
+
+/// The slots that a key may use. They lie in one cache line, or in two.
+const WAYS: usize = 4;
+/// A slot has this many low bits of a log index, below a tag from the key's hash.
+const INDEX_BITS: u32 = 40;
+const INDEX_MASK: u64 = (1 << INDEX_BITS) - 1;
+const SLOTS_MIN: u64 = 64;
+const SLOTS_MAX: u64 = 32 << 20;
+/// A key that was never read ages this many times as fast. A scan thus displaces its own keys rather than popular ones.
+const UNREAD_FACTOR: u64 = 3;
+
+#[derive(Debug)]
+pub(crate) struct Recency {
+    /// An empty slot is 0, which no tag is.
+    slots: Vec<u64>,
+}
+
+impl Recency {
+    /// A table with a quarter more slots than there are keys. With fewer slots than keys, reads would be forgotten too early.
+    pub(crate) fn new(keys: u64) -> Self {
+        let slots = (keys + keys / 4).clamp(SLOTS_MIN, SLOTS_MAX) as usize;
+        Self { slots: vec![0; slots.next_multiple_of(WAYS)] }
+    }
+
+    /// Whether the table can stay. A new one has forgotten all reads.
+    pub(crate) fn suits(&self, keys: u64) -> bool {
+        let slots = self.slots.len() as u64;
+        (slots / 3..=slots).contains(&keys.clamp(SLOTS_MIN, SLOTS_MAX))
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        size_of_val(&self.slots[..]) as u64
+    }
+
+    /// The first of a key's slots, and its tag.
+    fn locate(&self, key: &[u8]) -> (usize, u64) {
+        let hash = xxh3_64(key);
+        let bucket = (u64::from(hash as u32) * (self.slots.len() / WAYS) as u64) >> u32::BITS;
+        (bucket as usize * WAYS, (hash >> INDEX_BITS).max(1))
+    }
+
+    /// Notes a read. A new key takes the slot of the least recently read one.
+    pub(crate) fn note(&mut self, key: &[u8], now: LogIndex) {
+        let (first, tag) = self.locate(key);
+        let bucket = &mut self.slots[first..first + WAYS];
+        let claim = |slot: &u64| (*slot >> INDEX_BITS == tag, *slot == 0, since(*slot, now));
+        if let Some(slot) = bucket.iter_mut().max_by_key(|slot| claim(slot)) {
+            *slot = tag << INDEX_BITS | now.0 & INDEX_MASK;
+        }
+    }
+
+    /// How long a key has been unused, in weighted log entries.
+    pub(crate) fn age(table: Option<&Self>, key: &[u8], written: LogIndex, now: LogIndex) -> u64 {
+        let read = table.and_then(|table| {
+            let (first, tag) = table.locate(key);
+            table.slots[first..first + WAYS].iter().find(|slot| **slot >> INDEX_BITS == tag)
+        });
+        let unwritten = now.0.saturating_sub(written.0);
+        read.map_or(unwritten.saturating_mul(UNREAD_FACTOR), |slot| since(*slot, now).min(unwritten))
+    }
+}
+
+/// The log entries since a slot was written.
+const fn since(slot: u64, now: LogIndex) -> u64 {
+    now.0.wrapping_sub(slot) & INDEX_MASK
+}

@@ -1,0 +1,140 @@
+//! Chooses the keys to evict, and evicts those that a log entry names (docs/internals/caches.md).
+
+use std::cmp::Reverse;
+
+use bytes::Bytes;
+use haystack_instrument::mutation::mutated;
+use haystack_wire::message::caches::{VICTIMS_MAX, Victim};
+use haystack_wire::message::data::{Action, Change, Feed, Transaction};
+use haystack_wire::rng::Rng;
+
+use super::Keyspace;
+use super::expiry::FREE_KEY_BYTES;
+use crate::caches::{Caches, Recency, Stretch, Weight};
+use crate::tree::Record;
+
+/// The candidates that are compared for each victim, and in all at least.
+const CANDIDATES_PER_VICTIM: u64 = 5;
+const CANDIDATES_MIN: u64 = 64;
+/// Candidates are taken in runs of this many neighbors, because reaching a leaf costs more than reading it.
+const RUN: u64 = 8;
+/// Victims that are prefetched together. Their memory must fit the first-level cache.
+const PREFETCHED_MAX: usize = 32;
+/// The payload that tells an eviction from an expiry in [`Feed::Expiries`].
+const EVICTED: Bytes = Bytes::from_static(b"e");
+
+/// An even sample of about `wanted` keys, or all of them if there are no more. Each comes with its stretch.
+fn sample<'a, 's>(
+    stretches: &'s [Stretch<'a>],
+    total: u64,
+    wanted: u64,
+    rng: &mut Rng,
+) -> Vec<(Record<'a>, &'s Stretch<'a>)> {
+    let runs = wanted.div_ceil(RUN);
+    let (stride, run) = if total <= runs * RUN { (total, total) } else { (total / runs, RUN) };
+    let mut sample = Vec::new();
+    // The distance to the next run, which carries over from one stretch to the next.
+    let mut skip = if run == total { 0 } else { rng.below(stride) };
+    for stretch @ Stretch { tree, ranks, .. } in stretches {
+        let mut rank = ranks.start + if run == total { 0 } else { skip };
+        while rank < ranks.end {
+            let walk = tree.select(rank).into_iter().flat_map(|first| tree.iter_from(first.key));
+            sample.extend(walk.take(run.min(ranks.end - rank) as usize).map(|row| (row, stretch)));
+            rank += stride;
+        }
+        skip = rank - ranks.end;
+    }
+    sample
+}
+
+impl Keyspace {
+    /// Chooses up to `keys_max` of the least recently used keys, until they free `goal` bytes. Also returns their bytes.
+    pub fn choose_victims(
+        &self,
+        goal: u64,
+        keys_max: usize,
+        rng: &mut Rng,
+        is_busy: impl Fn(&[u8]) -> bool,
+    ) -> (Vec<Victim>, u64) {
+        let Some(Caches { rulebook, recency, .. }) = self.rows.caches.as_deref() else {
+            return (Vec::new(), 0);
+        };
+        let mut stretches = Vec::from_iter(rulebook.stretches(&self.rows.trees));
+        if mutated!(self.rows.limits, EvictsUncovered) {
+            let whole = |tree| Stretch { tree, ranks: 0..self.rows.records().len(), is_volatile: false };
+            stretches = self.rows.records().trees().map(whole).collect();
+        }
+        let total: u64 = stretches.iter().map(|it| it.ranks.end - it.ranks.start).sum();
+        let keys_max = keys_max.min(VICTIMS_MAX) as u64;
+        let mean = (self.rows.evictable_bytes() / total.max(1)).max(1);
+        let wanted = (goal.div_ceil(mean).min(keys_max) * CANDIDATES_PER_VICTIM).max(CANDIDATES_MIN);
+        let candidate = |(row, &Stretch { is_volatile, .. }): (Record<'_>, _)| {
+            let version = if is_volatile { self.rows.records().get(row.key)?.version } else { row.version };
+            Some(Reverse(Recency::age(recency.as_ref(), row.key, version.index, self.rows.applied)))
+        };
+        let sample = sample(&stretches, total, wanted, rng);
+        let mut by_age =
+            Vec::from_iter(sample.iter().enumerate().filter_map(|(at, it)| Some((candidate(*it)?, at))));
+        by_age.sort_unstable();
+        let mut victims = Vec::new();
+        let mut bytes = 0;
+        let mut key_bytes = 0;
+        for (row, stretch) in by_age.into_iter().map(|(_, at)| sample[at]) {
+            // If the victims are smaller than the mean, taking more of this sample would reach its recent keys.
+            let is_enough = victims.len() as u64 >= keys_max.min(wanted / CANDIDATES_PER_VICTIM);
+            if is_enough || bytes >= goal || key_bytes >= FREE_KEY_BYTES {
+                break;
+            }
+            let record = if stretch.is_volatile { self.rows.records().get(row.key) } else { Some(row) };
+            if let Some(record) = record.filter(|it| !self.locks().is_locked(it.key) && !is_busy(it.key)) {
+                bytes += Weight::of(&self.rows.trees, &record).bytes();
+                key_bytes += record.key.len();
+                victims.push(Victim {
+                    key: record.share_key(),
+                    version: record.version,
+                    is_volatile: stretch.is_volatile,
+                });
+            }
+        }
+        // Neighbors then share their way through the trees.
+        victims.sort_unstable_by(|a, b| a.key.cmp(&b.key));
+        (victims, bytes)
+    }
+
+    /// Deletes the victims that are still as the leader saw them. This must not consult the rules, which reach each replica
+    /// at another time.
+    pub(crate) fn evict(&mut self, victims: &[Victim]) {
+        for batch in victims.chunks(PREFETCHED_MAX) {
+            self.prefetch_keys(batch.iter().map(|victim| &victim.key));
+            for victim @ Victim { key, .. } in batch {
+                self.free_if_expired(key);
+                if self.is_as_chosen(victim) {
+                    self.change(key, &Change::Delete);
+                    self.recorder.add_to_feed(&mut self.rows, Feed::Expiries, key, &EVICTED);
+                    self.rows.stats.keys_evicted += 1;
+                }
+            }
+        }
+    }
+
+    fn is_as_chosen(&self, Victim { key, version, is_volatile }: &Victim) -> bool {
+        let limits = &self.rows.limits;
+        let Some(record) = self.rows.records().get(key) else { return false };
+        // A transaction was told that its locked key exists. Removing a deadline changes no version.
+        (record.version == *version || mutated!(limits, EvictsRewritten))
+            && (!self.locks().is_locked(key) || mutated!(limits, EvictsLocked))
+            && (!is_volatile || self.deadlines().get(key).is_some() || mutated!(limits, EvictsPersisted))
+            && (!mutated!(limits, EvictionNeedsLocalRule) || self.rows.is_evictable(key))
+    }
+
+    /// Notes the keys that a logged transaction reads or renews.
+    #[inline(never)]
+    pub(super) fn note_uses(&mut self, transaction: &Transaction) {
+        for op in &transaction.then {
+            let is_use = op.action.is_read() || matches!(op.action, Action::Expire(_) | Action::Touch(_));
+            if is_use && self.rows.records().get(&op.key).is_some() {
+                self.rows.note_read(&op.key);
+            }
+        }
+    }
+}

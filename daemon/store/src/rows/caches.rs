@@ -1,0 +1,132 @@
+//! Tells the evictable part of a partition from the protected one.
+
+use std::sync::Arc;
+
+use haystack_instrument::mutation::mutated;
+use haystack_wire::layout::size::Size;
+use haystack_wire::message::caches::CacheRules;
+
+use super::Rows;
+use crate::caches::{Caches, Recency, Rulebook, Totals};
+use crate::tables::Table;
+
+impl Rows {
+    /// Follows these rules from now on. If they are new, the keys must be [counted](Self::count_keys) again.
+    #[inline]
+    pub fn set_rules(&mut self, rulebook: Option<&Arc<Rulebook>>) {
+        if self.caches.as_ref().map(|caches| Arc::as_ptr(&caches.rulebook)) != rulebook.map(Arc::as_ptr) {
+            self.replace_rules(rulebook);
+        }
+    }
+
+    #[cold]
+    fn replace_rules(&mut self, rulebook: Option<&Arc<Rulebook>>) {
+        let recency = self.caches.take().and_then(|old| old.recency);
+        self.caches = rulebook.map(Caches::new);
+        if let Some(caches) = &mut self.caches {
+            caches.recency = recency;
+        }
+        self.count_keys(0);
+    }
+
+    /// Whether the sizes of the caches are still estimates.
+    pub fn is_counting(&self) -> bool {
+        self.caches.as_ref().is_some_and(|caches| !caches.tally.is_complete())
+    }
+
+    /// Counts up to `budget` further keys, and returns how many.
+    pub fn count_keys(&mut self, budget: usize) -> usize {
+        let Some(caches) = self.caches.as_mut().filter(|caches| !caches.tally.is_complete()) else {
+            return 0;
+        };
+        caches.tally.has_candidates = caches.rulebook.stretches(&self.trees).next().is_some();
+        caches.tally.count(&self.trees, budget)
+    }
+
+    /// The sums over the keys that are counted. `None` without rules.
+    pub fn totals(&self) -> Option<&Totals> {
+        Some(&self.caches.as_ref()?.tally.totals)
+    }
+
+    /// The bytes that evictions can free. Keys that are not counted yet are included if any key is evictable, so that
+    /// writes wait for evictions instead of being refused.
+    pub fn evictable_bytes(&self) -> u64 {
+        let Some(Caches { tally, .. }) = self.caches.as_deref() else { return 0 };
+        let Totals { all, evictable, .. } = tally.totals;
+        if tally.is_complete() || !tally.has_candidates {
+            return evictable.bytes();
+        }
+        let records = Size { records: self.records().len(), bytes: self.records().bytes() }.memory();
+        let rest = self.bytes_of_tables([Table::Heads, Table::Rows, Table::Deadlines, Table::Schedule]);
+        evictable.bytes() + (records + rest).saturating_sub(all.bytes())
+    }
+
+    /// The number of evictable keys, or of all keys while they are being counted.
+    pub fn evictable_keys(&self) -> u64 {
+        let totals = self.totals().filter(|_| !self.is_counting());
+        totals.map_or(self.records().len(), |it| it.evictable.keys.max(0) as u64)
+    }
+
+    /// The evictable part of the records and collections, once they are counted.
+    pub(crate) fn evictable_record_bytes(&self) -> u64 {
+        let totals = self.totals().filter(|_| !mutated!(self.limits, CachesSplit));
+        totals.map_or(0, |it| (it.evictable.records + it.evictable.rows).max(0) as u64)
+    }
+
+    /// The bytes of the rows of deleted collections. They are known only once the keys are counted.
+    pub(crate) fn garbage_bytes(&self) -> u64 {
+        let totals = self.totals().filter(|_| !self.is_counting());
+        totals.map_or(0, |it| self.bytes_of_tables([Table::Rows]).saturating_sub(it.all.rows.max(0) as u64))
+    }
+
+    /// The rules, if there are any.
+    pub(crate) fn rules(&self) -> Option<&CacheRules> {
+        Some(self.caches.as_ref()?.rulebook.rules())
+    }
+
+    /// Whether a key may be evicted.
+    pub(crate) fn is_evictable(&self, key: &[u8]) -> bool {
+        self.rules().is_some_and(|rules| rules.covers(key, || self.row(Table::Deadlines, key).is_some()))
+    }
+
+    /// Starts or stops noting reads, and adapts their table to the number of evictable keys.
+    pub fn track_reads(&mut self, is_leader: bool) {
+        let Some(caches) = self.caches.as_mut().filter(|caches| caches.tally.is_complete()) else { return };
+        let keys = caches.tally.totals.evictable.keys.max(0) as u64;
+        if !is_leader || keys == 0 {
+            caches.recency = None;
+        } else if caches.recency.as_ref().is_none_or(|table| !table.suits(keys)) {
+            caches.recency = Some(Recency::new(keys));
+        }
+    }
+
+    /// Whether [`Self::note_read`] has any effect.
+    #[inline]
+    pub fn tracks_reads(&self) -> bool {
+        self.caches.as_ref().is_some_and(|caches| caches.recency.is_some())
+    }
+
+    /// Notes that a client has used a key that exists.
+    pub fn note_read(&mut self, key: &[u8]) {
+        if let Some(Caches { rulebook, recency: Some(recency), .. }) = self.caches.as_deref_mut()
+            && rulebook.rules().position(key).is_some()
+            && !mutated!(self.limits, ReadsUnnoted)
+        {
+            recency.note(key, self.applied);
+        }
+    }
+
+    /// The memory of the table of reads, which the memory limit does not count.
+    pub fn recency_bytes(&self) -> u64 {
+        self.caches.as_ref().and_then(|caches| caches.recency.as_ref()).map_or(0, Recency::bytes)
+    }
+
+    /// Checks the totals against a new count. Reads all keys, so only tests call it.
+    pub fn has_exact_totals(&self) -> bool {
+        self.caches.as_ref().filter(|caches| caches.tally.is_complete()).is_none_or(|caches| {
+            let mut fresh = Caches::new(&caches.rulebook);
+            fresh.tally.count(&self.trees, usize::MAX);
+            fresh.tally.totals == caches.tally.totals
+        })
+    }
+}

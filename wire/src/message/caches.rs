@@ -1,0 +1,387 @@
+//! Cache rules, and what nodes tell each other about caches (docs/internals/caches.md).
+
+#[cfg(test)]
+mod tests;
+
+use core::fmt;
+use core::str::FromStr;
+use std::sync::Arc;
+
+use bytes::{BufMut, Bytes};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::format::{Amount, Blob, Flag, Format, Many, Plain, extensible, record, tagged};
+use super::limits::KEY_LIMIT;
+use crate::codec::{Decode, DecodeError, Encode, Reader, encode_whole};
+use crate::database::{Database, reserved_prefix};
+use crate::ids::Version;
+
+/// The feature level that adds caches.
+pub const LEVEL_CACHES: u32 = 7;
+/// The most rules of a cluster.
+pub const RULES_MAX: usize = 256;
+/// The most bytes in the prefix of a rule.
+pub const PREFIX_BYTES_MAX: usize = 256;
+/// The most keys that one log entry evicts.
+pub const VICTIMS_MAX: usize = 1024;
+/// Redis's name for the absence of a policy.
+pub const NO_EVICTION: &str = "noeviction";
+
+/// Which of a rule's keys may be evicted, under Redis's names. All policies evict in the same order.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Policy {
+    /// Any key.
+    #[default]
+    AllKeysLru,
+    /// Only keys with a time to live.
+    VolatileLru,
+    /// Like [`Self::AllKeysLru`].
+    AllKeysLfu,
+    /// Like [`Self::VolatileLru`].
+    VolatileLfu,
+    /// Like [`Self::AllKeysLru`].
+    AllKeysRandom,
+    /// Like [`Self::VolatileLru`].
+    VolatileRandom,
+}
+
+impl Policy {
+    const ALL: [Self; 6] = [
+        Self::AllKeysLru,
+        Self::VolatileLru,
+        Self::AllKeysLfu,
+        Self::VolatileLfu,
+        Self::AllKeysRandom,
+        Self::VolatileRandom,
+    ];
+
+    /// The value of Redis's `maxmemory-policy`.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::AllKeysLru => "allkeys-lru",
+            Self::VolatileLru => "volatile-lru",
+            Self::AllKeysLfu => "allkeys-lfu",
+            Self::VolatileLfu => "volatile-lfu",
+            Self::AllKeysRandom => "allkeys-random",
+            Self::VolatileRandom => "volatile-random",
+        }
+    }
+
+    /// Whether keys without a time to live are protected.
+    pub const fn is_volatile(self) -> bool {
+        matches!(self, Self::VolatileLru | Self::VolatileLfu | Self::VolatileRandom)
+    }
+}
+
+impl FromStr for Policy {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let name = text.trim().to_ascii_lowercase().replace('_', "-");
+        Self::ALL.into_iter().find(|policy| policy.name() == name).ok_or_else(|| match &*name {
+            "volatile-ttl" => "the policy `volatile-ttl` is not supported: use `volatile-lru`".to_owned(),
+            NO_EVICTION => "`noeviction` needs no rule: it applies to all keys that no rule covers".to_owned(),
+            _ => format!(
+                "unknown policy {text:?}: use `allkeys-lru`, or `volatile-lru` to evict only keys with a time to live"
+            ),
+        })
+    }
+}
+
+/// A database, or the keys with a prefix in one.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Scope {
+    /// The database.
+    pub database: Database,
+    /// The start of the keys' names in it. Empty for the whole database.
+    pub prefix: Bytes,
+}
+
+impl Scope {
+    /// A whole database.
+    pub const fn of(database: Database) -> Self {
+        Self { database, prefix: Bytes::new() }
+    }
+
+    /// Checks that a rule with this prefix would do what its author expects.
+    ///
+    /// # Errors
+    /// The problem and its remedy.
+    pub fn check_prefix(prefix: &[u8]) -> Result<(), String> {
+        if prefix.len() > PREFIX_BYTES_MAX {
+            Err(format!("the prefix has {} bytes; the maximum is {PREFIX_BYTES_MAX}", prefix.len()))
+        } else if prefix.ends_with(b"*") {
+            Err("a prefix is not a pattern: omit the `*`".to_owned())
+        } else if reserved_prefix(prefix, true).is_some() {
+            Err("keys with this prefix are reserved, and never evicted".to_owned())
+        } else {
+            Ok(())
+        }
+    }
+
+    /// The start of the stored keys.
+    pub fn stored_prefix(&self) -> Bytes {
+        self.database.key(&self.prefix)
+    }
+}
+
+/// As in a sentence. The prefix is quoted and escaped.
+impl fmt::Display for Scope {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if !self.prefix.is_empty() {
+            write!(f, "prefix {:?} in ", String::from_utf8_lossy(&self.prefix))?;
+        }
+        write!(f, "database {}", self.database.number())
+    }
+}
+
+/// Marks keys as a cache.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct CacheRule {
+    /// The keys.
+    pub scope: Scope,
+    /// Which of them may be evicted.
+    pub policy: Policy,
+}
+
+/// Parses `DATABASE[:PREFIX][=POLICY]`.
+impl FromStr for CacheRule {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let (scope, policy) = match text.rsplit_once('=') {
+            Some((scope, policy)) => (scope, policy.parse()?),
+            None => (text, Policy::default()),
+        };
+        let (number, prefix) = scope.split_once(':').unwrap_or((scope, ""));
+        let number = number.trim();
+        let database = number.strip_prefix("db").unwrap_or(number).parse::<u8>().ok().and_then(Database::new);
+        let database = database.ok_or_else(|| {
+            format!(
+                "invalid cache {text:?}: use DATABASE[:PREFIX][=POLICY] with a database from 0 to 15, as in `1`, \
+                 `2=volatile-lru` or `0:cache:`"
+            )
+        })?;
+        Scope::check_prefix(prefix.as_bytes())?;
+        Ok(Self { scope: Scope { database, prefix: Bytes::copy_from_slice(prefix.as_bytes()) }, policy })
+    }
+}
+
+/// The form that [`FromStr`] reads.
+impl fmt::Display for CacheRule {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", self.scope.database.number())?;
+        if !self.scope.prefix.is_empty() {
+            write!(f, ":{}", String::from_utf8_lossy(&self.scope.prefix))?;
+        }
+        write!(f, "={}", self.policy.name())
+    }
+}
+
+/// A cluster's rules, in the order of their scopes. Clones share them.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct CacheRules(Arc<[CacheRule]>);
+
+impl CacheRules {
+    /// Collects rules.
+    ///
+    /// # Errors
+    /// If there are too many, or two have the same scope and different policies.
+    pub fn new(mut rules: Vec<CacheRule>) -> Result<Self, String> {
+        rules.sort_by(|a, b| a.scope.cmp(&b.scope));
+        rules.dedup();
+        if let Some(pair) = rules.windows(2).find(|pair| pair[0].scope == pair[1].scope) {
+            return Err(format!("{} has two policies: keep one", pair[0].scope));
+        }
+        if rules.len() > RULES_MAX {
+            return Err(format!(
+                "a cluster has at most {RULES_MAX} cache rules: use fewer, shorter prefixes"
+            ));
+        }
+        Ok(Self(rules.into()))
+    }
+
+    /// These rules with the policy of one scope replaced, or with `None` removed.
+    ///
+    /// # Errors
+    /// If there would be too many.
+    pub fn with(&self, scope: &Scope, policy: Option<Policy>) -> Result<Self, String> {
+        let others = self.iter().filter(|rule| rule.scope != *scope).cloned();
+        Self::new(others.chain(policy.map(|policy| CacheRule { scope: scope.clone(), policy })).collect())
+    }
+
+    /// The policy of the rule with exactly this scope.
+    pub fn policy_of(&self, scope: &Scope) -> Option<Policy> {
+        self.iter().find(|rule| rule.scope == *scope).map(|rule| rule.policy)
+    }
+
+    /// The position of the rule that decides about a stored key: the one with the longest matching prefix. No rule covers
+    /// a reserved name.
+    #[inline]
+    pub fn position(&self, key: &[u8]) -> Option<usize> {
+        let (database, mut name) = Database::split(key);
+        if reserved_prefix(name, true).is_some() {
+            return None;
+        }
+        loop {
+            let is_before = |it: &CacheRule| (it.scope.database, &it.scope.prefix[..]) <= (database, name);
+            let at = self.partition_point(is_before).checked_sub(1)?;
+            let Scope { prefix, .. } = Some(&self[at].scope).filter(|scope| scope.database == database)?;
+            if name.starts_with(prefix) {
+                return Some(at);
+            }
+            // A matching prefix sorts before this one, so it is no longer than what this one shares with the name.
+            name = &name[..name.iter().zip(prefix).take_while(|(a, b)| a == b).count()];
+        }
+    }
+
+    /// Whether a stored key may be evicted.
+    pub fn covers(&self, key: &[u8], has_ttl: impl FnOnce() -> bool) -> bool {
+        self.position(key).is_some_and(|at| !self[at].policy.is_volatile() || has_ttl())
+    }
+
+    /// A digest of the rules.
+    pub fn fingerprint(&self) -> u64 {
+        xxh3_64(&encode_whole(self))
+    }
+}
+
+impl core::ops::Deref for CacheRules {
+    type Target = [CacheRule];
+
+    fn deref(&self) -> &[CacheRule] {
+        &self.0
+    }
+}
+
+/// A key that a leader has chosen to evict.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Victim {
+    /// The stored key.
+    pub key: Bytes,
+    /// Its version when it was chosen. A later write keeps the key.
+    pub version: Version,
+    /// Whether the key stays if it has lost its time to live.
+    pub is_volatile: bool,
+}
+
+/// What a leader needs to know, beside a [`MemoryReport`](super::memory::MemoryReport), to make room on the sending node.
+/// All figures are bytes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct CacheReport {
+    /// The evictable part of the sender's partitions that the receiver does not replicate.
+    pub evictable: u64,
+    /// The part of those partitions that is deleted already, and is being freed.
+    pub freeing: u64,
+    /// What the sender has received of new replicas, and the memory report does not list.
+    pub incoming: u64,
+    /// The room that a large write waits for on the sender.
+    pub wanted: u64,
+    /// The room that a large write to one of the sender's partitions waits for on the receiver.
+    pub asked: u64,
+}
+
+/// The evictable keys of one rule.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RuleUsage {
+    /// The rule.
+    pub rule: CacheRule,
+    /// Their number.
+    pub keys: u64,
+    /// What one replica of them counts towards the memory limit.
+    pub bytes: u64,
+}
+
+/// The caches of the partitions that one node leads, or the sum of these over all nodes.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct CacheUsage {
+    /// Every rule, in order.
+    pub rules: Vec<RuleUsage>,
+    /// The bytes of one replica of each database, by its number.
+    pub databases: Vec<u64>,
+    /// The evictable bytes of all the node's replicas, including those that it does not lead.
+    pub evictable: u64,
+    /// The keys that Redis commands have found, in all databases, since the daemon started.
+    pub hits: u64,
+    /// Those that they have not found.
+    pub misses: u64,
+    /// The keys evicted since the replicas started.
+    pub evictions: u64,
+}
+
+impl CacheUsage {
+    /// Adds another node's figures. Its rules may differ for a moment, and only those that both have count.
+    pub fn add(&mut self, other: &Self) {
+        let add = |sum: &mut u64, more: u64| *sum = sum.saturating_add(more);
+        for usage in &other.rules {
+            if let Ok(at) = self.rules.binary_search_by(|own| own.rule.scope.cmp(&usage.rule.scope)) {
+                add(&mut self.rules[at].keys, usage.keys);
+                add(&mut self.rules[at].bytes, usage.bytes);
+            }
+        }
+        self.databases.iter_mut().zip(&other.databases).for_each(|(sum, bytes)| add(sum, *bytes));
+        add(&mut self.evictable, other.evictable);
+        add(&mut self.hits, other.hits);
+        add(&mut self.misses, other.misses);
+        add(&mut self.evictions, other.evictions);
+    }
+}
+
+/// One byte.
+struct Number;
+
+impl Format<Database> for Number {
+    fn len(&self, _: &Database) -> usize {
+        1
+    }
+    fn put<B: BufMut>(&self, value: &Database, out: &mut B) {
+        out.put_u8(value.number());
+    }
+    fn get(&self, reader: &mut Reader<'_>, field: &'static str) -> Result<Database, DecodeError> {
+        Database::new(reader.u8(field)?).ok_or(DecodeError::Invalid(field))
+    }
+}
+
+const RULES: Many<Plain> = Many::of(RULES_MAX, 3, Plain);
+
+impl Encode for CacheRules {
+    fn encode<B: BufMut>(&self, out: &mut B) {
+        RULES.put(&self.to_vec(), out);
+    }
+}
+
+impl Decode for CacheRules {
+    fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let rules: Vec<CacheRule> = RULES.get(reader, "CacheRules")?;
+        let is_sorted = rules.is_sorted_by(|a, b| a.scope < b.scope);
+        is_sorted.then(|| Self(rules.into())).ok_or(DecodeError::Invalid("CacheRules"))
+    }
+}
+
+tagged!(Policy {
+    1 => AllKeysLru,
+    2 => VolatileLru,
+    3 => AllKeysLfu,
+    4 => VolatileLfu,
+    5 => AllKeysRandom,
+    6 => VolatileRandom,
+});
+record!(Scope { database: Number, prefix: Blob(PREFIX_BYTES_MAX) });
+record!(CacheRule { scope: Plain, policy: Plain });
+record!(Victim { key: Blob(KEY_LIMIT), version: Plain, is_volatile: Flag });
+record!(RuleUsage { rule: Plain, keys: Amount, bytes: Amount });
+extensible!(CacheReport {
+    1 => evictable: Amount,
+    2 => freeing: Amount,
+    3 => incoming: Amount,
+    4 => wanted: Amount,
+    5 => asked: Amount,
+});
+extensible!(CacheUsage {
+    1 => rules: Many::cut(RULES_MAX, 5, Plain),
+    2 => databases: Many::cut(Database::COUNT as usize, 1, Amount),
+    3 => evictable: Amount,
+    4 => hits: Amount,
+    5 => misses: Amount,
+    6 => evictions: Amount,
+});

@@ -1,0 +1,39 @@
+//! Golden samples of the messages about caches.
+
+use super::*;
+use crate::message::caches::{CacheReport, CacheRules, CacheUsage, RuleUsage};
+use crate::message::details::{Details, NodeDetails};
+use crate::message::shared::Extension;
+
+pub(super) const RULES: &str = "02 00 01 'p' 02 0f 00 01";
+
+pub(super) fn rules() -> CacheRules {
+    CacheRules::new(vec!["15".parse().unwrap(), "0:p=volatile-lru".parse().unwrap()]).unwrap()
+}
+
+pub(super) fn peers() -> Vec<(PeerMessage, String)> {
+    let report = CacheReport { evictable: 1, freeing: 2, incoming: 3, wanted: 4, asked: 5 };
+    let usage = CacheUsage {
+        rules: vec![RuleUsage { rule: "3=allkeys-lfu".parse().unwrap(), keys: 7, bytes: 8 }],
+        databases: vec![9],
+        evictable: 1,
+        hits: 2,
+        misses: 3,
+        evictions: 4,
+    };
+    vec![
+        (PeerMessage::Caches(report), "2b 01 01 01 02 01 02 03 01 03 04 01 04 05 01 05 00".to_owned()),
+        (
+            PeerMessage::CacheUsage(Box::new(usage)),
+            "2c 01 06 01 03 00 03 07 08 02 02 01 09 03 01 01 04 01 02 05 01 03 06 01 04 00".to_owned(),
+        ),
+    ]
+}
+
+#[test]
+fn rules_and_their_figures_match_golden_bytes() {
+    let extension = Extension { caches: Some(rules()), cache_seed: Some(7), ..Extension::default() };
+    check(&[(extension, format!("04 09 01 {RULES} 05 09 01 00*7 07 00").as_str())]);
+    check(&[(Details { caches: Some(CacheUsage::default()), ..Details::default() }, "07 02 01 00 00")]);
+    check(&[(NodeDetails { evictable_bytes: 7, ..NodeDetails::default() }, "09 01 07 00")]);
+}
