@@ -36,6 +36,8 @@ backup:
   every: 1d
   at: "03:00"
   keep: 7
+  # Whether backups include the keys of caches.
+  caches: false
   # A program that copies each backup elsewhere, such as [rclone, copy, "{path}", "remote:haystack/{name}"].
   copy: []
   # An image with both that program and /usr/bin/haystackctl. The default is the daemons' image.
@@ -52,7 +54,7 @@ restore:
   # The VolumeSnapshots of all pods, from which those volumes are created.
   snapshots: []
 
-# Further keys of the daemon's config, such as `log_level: debug`.
+# Further keys of the daemon's config, such as `log_level: debug`, or `caches: ["1"]` to make database 1 a cache.
 config: {}
 
 # The daemon stores data in about half of its memory limit, but in at most 4GiB unless `config` has `memory_ceiling: auto`.

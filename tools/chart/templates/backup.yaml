@@ -14,6 +14,9 @@ stringData:
     dir = "/backups"
     keep = {{ int $backup.keep }}
     copy = {{ toJson $backup.copy }}
+    {{- if $backup.caches }}
+    caches = true
+    {{- end }}
 ---
 apiVersion: batch/v1
 kind: CronJob

@@ -2,6 +2,7 @@
 
 mod admin;
 mod backup;
+mod cache;
 mod data;
 mod groups;
 mod init;
@@ -40,6 +41,7 @@ pub(crate) use admin::{
     Set, SetCommand, Split, TransferLeader, Upgrade,
 };
 pub(crate) use backup::Backup;
+pub(crate) use cache::{Cache, CacheCommand};
 pub(crate) use data::{Cas, Db, Delete, Dump, Expire, Get, Incr, List, OneKey, Put, ttl_ms};
 use groups::COMMANDS;
 pub(crate) use init::{Bundle, Certificate, Init, Install, OwnCertificate};
@@ -189,6 +191,8 @@ pub(crate) enum Command {
     Abort(Abort),
     /// Show or change cluster-wide settings: memory, repairs, splits, read leases
     Config(Config),
+    /// Mark databases or prefixes as caches, whose keys are evicted when memory is short
+    Cache(Cache),
     /// Check whether it is safe to restart the next node; exit 1 if not
     RollingCheck(RollingCheck),
     /// Complete an upgrade of the cluster
@@ -442,6 +446,7 @@ fn near_miss(error: &Error) -> String {
 fn subcommands(message: &str) -> &'static [&'static str] {
     let usage = message.lines().find_map(|line| line.trim().strip_prefix("haystackctl "));
     match usage.and_then(|usage| usage.split(' ').next()) {
+        Some("cache") => &["add", "remove", "list"],
         Some("config") => &["get", "set"],
         Some("key") => &["new", "client", "rotate", "add", "use", "remove"],
         Some("user") => &["add", "passwd", "revoke", "rights", "remove", "reset", "list"],
@@ -453,7 +458,7 @@ fn subcommands(message: &str) -> &'static [&'static str] {
 }
 
 /// The flags that can be suggested for a mistyped one.
-const FLAGS: [&str; 49] = [
+const FLAGS: [&str; 51] = [
     "--connect",
     "--key-file",
     "--cluster",
@@ -503,6 +508,8 @@ const FLAGS: [&str; 49] = [
     "--tls-key",
     "--tls-name",
     "--scheduled",
+    "--policy",
+    "--cache",
 ];
 
 impl Command {
@@ -594,6 +601,7 @@ impl Command {
             Self::Completions(_) => Options::default(),
             Self::Upgrade(upgrade) => upgrade.all_options(),
             Self::User(user) => user.all_options(),
+            Self::Cache(cache) => cache.all_options(),
             Self::Set(set) => set.all_options(),
             Self::Config(config) => config.all_options(),
             Self::Key(Key { options, command }) => command.options().clone().over(options.clone()),

@@ -2,6 +2,7 @@
 
 mod addresses;
 mod ask;
+mod cache;
 mod config;
 mod coordinator;
 pub(crate) mod copy;
@@ -89,6 +90,7 @@ pub(crate) fn run(command: &Command, context: &Context) -> Result<Exit, Failure>
         Command::Plans(asked) => plans::plans(asked, context),
         Command::Abort(asked) => orders::abort(asked, context),
         Command::Config(asked) => config::config(asked, context),
+        Command::Cache(asked) => cache::cache(&asked.command, context),
         Command::RollingCheck(asked) => rolling::rolling_check(asked, context),
         Command::Upgrade(_) => upgrade::finalize(context),
         Command::Recover(asked) => recover::recover(asked, context),

@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use haystack_wire::message::caches::CacheRules;
 use structopt::StructOpt;
 
 use super::Options;
@@ -40,6 +41,9 @@ pub(crate) struct Backup {
     /// --scheduled, take a backup even if none is due
     #[structopt(long, conflicts_with = "verify")]
     pub(crate) force: bool,
+    /// The caches that a scheduled backup leaves out.
+    #[structopt(skip)]
+    pub(crate) omitted: CacheRules,
     #[structopt(flatten)]
     pub(super) options: Options,
 }

@@ -24,7 +24,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
             "verify",
         ],
     ),
-    ("Manage users, keys and settings", &["user", "key", "config"]),
+    ("Manage users, keys and settings", &["user", "key", "config", "cache"]),
     ("Back up and copy data", &["backup", "restore", "dump", "load", "import", "export"]),
     (
         "Change nodes and partitions",

@@ -4,6 +4,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 
 use haystack_wire::address::Address;
+use haystack_wire::message::caches::CacheRule;
 use haystack_wire::message::membership::META_TEXT_LIMIT;
 use rustls::pki_types::DnsName;
 use structopt::StructOpt;
@@ -50,6 +51,10 @@ pub(crate) struct Init {
     /// Keep data in memory only, instead of writing `durable = true`. A restart then discards the node's replicas
     #[structopt(long)]
     pub(crate) in_memory: bool,
+    /// Mark a database or a prefix as a cache, whose keys are evicted when memory is short: `1`, `2=volatile-lru` or
+    /// `0:cache:`; repeatable
+    #[structopt(long, value_name = "DB[:PREFIX][=POLICY]", number_of_values = 1, conflicts_with_all = &["join", "from"])]
+    pub(crate) cache: Vec<CacheRule>,
     /// Run this many daemons on each host, 1 to 32, to use more cores. They take consecutive ports and share the memory;
     /// `haystackd.target` starts them
     #[structopt(long, value_name = "COUNT", parse(try_from_str = instances))]

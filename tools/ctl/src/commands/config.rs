@@ -167,7 +167,7 @@ fn set_memory_limit(
     let is_too_low =
         |usage: &MemoryUsage| limit.is_some_and(|limit| limit <= usage.used && limit < usage.limit);
     for node in &view.nodes {
-        let usage = view.about(node.node, |it| it.memory);
+        let usage = view.about(node.node, |it| it.protected_memory());
         if let Some(MemoryUsage { used, .. }) = usage.filter(is_too_low) {
             let used = units::about(used);
             let remedy = "choose a higher limit, or delete keys first";

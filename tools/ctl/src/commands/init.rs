@@ -21,6 +21,7 @@ use haystack_input::memory::auto_limit;
 use haystack_input::units::format_size;
 use haystack_wire::address::Address;
 use haystack_wire::keys::{KeyRing, Rights, new_cluster_key};
+use haystack_wire::message::caches::CacheRules;
 use haystack_wire::message::directory::FOUNDERS_LIMIT;
 use serde_json::Value;
 
@@ -217,6 +218,15 @@ fn config(asked: &Init, index: u16) -> Result<String, Failure> {
     } else {
         "# Keep data on disk, so that acknowledged writes survive a power cut of all hosts.\ndurable = true\n"
     };
+    let rules = CacheRules::new(asked.cache.clone())
+        .map_err(|problem| Failure::usage(format!("--cache: {problem}")))?;
+    let rules = Vec::from_iter(rules.iter().map(|rule| Value::from(rule.to_string()).to_string()));
+    let caches = match rules.join(", ") {
+        list if list.is_empty() => list,
+        list => format!(
+            "# The cluster's first cache rules. Change them later with `haystackctl cache`.\ncaches = [{list}]\n\n"
+        ),
+    };
     Ok(format!(
         "# Configuration of haystackd. The manual page haystackd(8) explains all keys.\n\n\
          {comment}\n\
@@ -227,6 +237,7 @@ fn config(asked: &Init, index: u16) -> Result<String, Failure> {
          {partitions}{storage}\n\
          # Memory for the whole daemon, of which about half holds data. Set a size if other programs need memory here.\n\
          memory_ceiling = \"auto\"\n\n\
+         {caches}\
          # On the Redis port, requeue a popped job that may not have reached its worker. Jobs may then run twice.\n\
          resp_redeliver = \"unread\"\n\n\
          # Status page, metrics, /readyz for restarts, /servingz for load balancers. Loopback hides them from other hosts.\n\

@@ -15,10 +15,12 @@ use std::time::{Duration, SystemTime};
 
 use haystack_client::{ClusterId, Connection, Error, PartitionMap, Refusal, SlotRange};
 use haystack_status::events::time;
+use haystack_wire::message::caches::CacheRules;
 use serde_json::{Value, json};
 
 use super::archive::{Header, Item, Reader, Summary, Totals, Writer};
 use super::collections::reader::ReadError;
+use super::lines::Record;
 use super::walk::{Order, Pages as _, Walk, slots_of};
 use crate::cli::Backup;
 use crate::clock::{now, unix_ms};
@@ -112,8 +114,10 @@ fn fill(
         check_replaceable(&asked.file, map.cluster)?;
     }
     let result = match destination.temporary() {
-        Some(temporary) => consistent::write(connection, temporary.as_file(), signals, context),
-        None => spool(connection, destination.writer(), signals, context),
+        Some(temporary) => {
+            consistent::write(connection, &asked.omitted, temporary.as_file(), signals, context)
+        }
+        None => spool(connection, &asked.omitted, destination.writer(), signals, context),
     };
     let reason = match result {
         Ok(summary) => return Ok(summary),
@@ -137,13 +141,14 @@ fn fill(
     if let Some(temporary) = destination.temporary() {
         consistent::clear(temporary.as_file()).map_err(cannot_write)?;
     }
-    copy(connection, destination.writer(), signals, context)
+    copy(connection, &asked.omitted, destination.writer(), signals, context)
 }
 
 /// Writes a point-in-time backup to a temporary file, and then copies it to the stream. A failed attempt must be
 /// discarded, which is impossible once it has been written to a stream.
 fn spool(
     connection: &mut Connection,
+    omitted: &CacheRules,
     out: &mut dyn Write,
     signals: &Signals,
     context: &Context,
@@ -156,7 +161,7 @@ fn spool(
         ))
     };
     let mut file = tempfile::tempfile().map_err(no_room)?;
-    let summary = match consistent::write(connection, &file, signals, context) {
+    let summary = match consistent::write(connection, omitted, &file, signals, context) {
         Err(Stop::Unwritable(error)) => return Err(no_room(error)),
         result => result?,
     };
@@ -201,6 +206,7 @@ fn check_replaceable(file: &Path, cluster: ClusterId) -> Result<(), Failure> {
 /// Writes a backup that is not a point-in-time copy: each page is a separate linearizable read.
 fn copy(
     connection: &mut Connection,
+    omitted: &CacheRules,
     out: &mut dyn Write,
     signals: &Signals,
     context: &Context,
@@ -216,7 +222,8 @@ fn copy(
     {
         signals.check()?;
         scanned.extend((!page.more).then_some(slots));
-        connection.expand(page, &mut |record, _| writer.add(&record)).map_err(|error| match error {
+        let add = &mut |record: Record, _| add_unless_cached(&mut writer, &record, omitted);
+        connection.expand(page, add).map_err(|error| match error {
             ReadError::Cluster(error) => unreadable(slots, &error, context),
             ReadError::Output(error) => cannot_write(error),
         })?;
@@ -224,6 +231,14 @@ fn copy(
     }
     check_history(&map, connection, context)?;
     writer.finish(scanned).map_err(cannot_write)
+}
+
+fn add_unless_cached<W: Write>(
+    writer: &mut Writer<W>,
+    record: &Record,
+    omitted: &CacheRules,
+) -> io::Result<()> {
+    if omitted.covers(&record.key, || record.ttl_ms.is_some()) { Ok(()) } else { writer.add(record) }
 }
 
 fn header(map: &PartitionMap) -> Header {

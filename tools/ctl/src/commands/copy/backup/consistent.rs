@@ -7,9 +7,10 @@ use std::time::Duration;
 use haystack_client::Connection;
 use haystack_client::core::data::{BackupError, BackupOutput};
 use haystack_wire::internal::is_draft;
+use haystack_wire::message::caches::CacheRules;
 
 use super::signals::Signals;
-use super::{check_history, describe, header, unreadable};
+use super::{add_unless_cached, check_history, describe, header, unreadable};
 use crate::commands::copy::archive::{Summary, Writer};
 use crate::commands::copy::collections::frozen::Driver;
 use crate::commands::copy::lines::Record;
@@ -49,12 +50,13 @@ pub(super) fn clear(mut file: &File) -> io::Result<()> {
 /// Writes the backup to `file`. Whether or not that succeeds, the partitions are then told to free their frozen states.
 pub(super) fn write(
     connection: &mut Connection,
+    omitted: &CacheRules,
     file: &File,
     signals: &Signals,
     context: &Context,
 ) -> Result<Summary, Stop> {
-    let mut driver =
-        Driver::new(connection, None, RETRY_PERIOD).map_err(|error| context.failure(&error, false))?;
+    let mut driver = Driver::new(connection, |task| task.without(omitted), RETRY_PERIOD)
+        .map_err(|error| context.failure(&error, false))?;
     let first_map = driver.map.clone();
     let mut writer = Writer::new(file, header(&first_map))?;
     let mut meter = Meter::new();
@@ -79,11 +81,15 @@ pub(super) fn write(
                 writer = Writer::consistent(file, header(&first_map))?;
             }
             Some(BackupOutput::Entries(entries)) => {
-                entries.into_iter().try_for_each(|listed| writer.add(&Record::stored(listed, None)))?;
+                entries.into_iter().try_for_each(|listed| {
+                    add_unless_cached(&mut writer, &Record::stored(listed, None), omitted)
+                })?;
             }
             Some(BackupOutput::Parts(parts)) => {
                 let mut kept = parts.into_iter().filter(|(listed, _)| !is_draft(&listed.key));
-                kept.try_for_each(|(listed, part)| writer.add(&Record::stored(listed, Some(part))))?;
+                kept.try_for_each(|(listed, part)| {
+                    add_unless_cached(&mut writer, &Record::stored(listed, Some(part)), omitted)
+                })?;
             }
             Some(BackupOutput::Complete(slots)) => {
                 check_history(&first_map, driver.connection, context)?;

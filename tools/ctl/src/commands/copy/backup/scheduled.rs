@@ -18,7 +18,8 @@ use std::thread;
 use std::time::Duration;
 
 use haystack_client::ClusterId;
-use haystack_status::awaits_restore;
+use haystack_status::{awaits_restore, caches};
+use haystack_wire::message::caches::CacheRules;
 use haystack_wire::message::ledger::{Ledger, Period};
 use haystack_wire::message::maintenance::LEVEL_IDENTITY;
 use haystack_wire::message::shared::{Backups, Change, SharedConfig};
@@ -96,7 +97,8 @@ pub(super) fn run(asked: &Backup, context: &Context) -> Result<Exit, Failure> {
             None => report(context, busy, None),
         };
     }
-    let run = Run { asked, settings: &settings, period, context };
+    let omitted = if settings.includes_caches { CacheRules::default() } else { state.caches() };
+    let run = Run { asked, settings: &settings, omitted: &omitted, period, context };
     let (taken, finished) = with_lease(&mut editor, &mut lease, || run.take_and_copy());
     let is_copied = has_copy && finished.is_ok();
     let counts = finished.is_ok() && (is_copied || !state.requires_copy());
@@ -122,7 +124,15 @@ pub(super) fn run(asked: &Backup, context: &Context) -> Result<Exit, Failure> {
             asked.file.display()
         ));
     }
-    report(context, &format!("backed up {} to {}", describe(summary.totals), path.display()), Some(&path))
+    let mut text = format!("backed up {} to {}", describe(summary.totals), path.display());
+    if !omitted.is_empty() {
+        text += &format!(
+            ", without the caches but with their {}. To include their keys, set `caches = true` in {}",
+            if omitted.len() == 1 { "rule" } else { "rules" },
+            asked.file.display()
+        );
+    }
+    report(context, &text, Some(&path))
 }
 
 /// Tells the cluster about this host, and returns a configuration that includes the report.
@@ -196,6 +206,7 @@ fn repeat_during<T: Send>(work: impl FnOnce() -> T + Send, interval: Duration, m
 struct Run<'a> {
     asked: &'a Backup,
     settings: &'a Settings,
+    omitted: &'a CacheRules,
     period: Period,
     context: &'a Context,
 }
@@ -251,7 +262,8 @@ impl Run<'_> {
         // A run that was killed has left it.
         drop(fs::remove_dir_all(&partial));
         let room = Room::beside_daemons(dir, self.asked.config_dir(), view);
-        self.make_room(&room, room::backup_bytes(view), cluster)?;
+        let omitted_bytes = if self.omitted.is_empty() { 0 } else { caches::evictable_bytes(view) };
+        self.make_room(&room, room::backup_bytes(view, omitted_bytes), cluster)?;
         let summary = self.fill(&partial, &room).inspect_err(|_| drop(fs::remove_dir_all(&partial)))?;
         let path = dir.join(retention::name(&summary));
         fs::rename(&partial, &path).and_then(|()| lock.sync_all()).map_err(failed)?;
@@ -280,10 +292,18 @@ impl Run<'_> {
         backup_folder::create(partial).map_err(failed)?;
         let mut data = self.asked.clone();
         data.file = partial.join(DATA);
+        data.omitted = self.omitted.clone();
         let signals = &*Signals::install()?;
         let watch_room = || room.check(0).unwrap_or_else(|failure| signals.abort(failure));
         repeat_during(|| take(&data, signals, self.context), ROOM_INTERVAL, watch_room)?;
         let shared = Editor::open(self.context)?.read()?.shared;
+        // The keys of a rule that has changed may have been protected at the backup's instant.
+        if !self.omitted.is_empty() && shared.caches() != *self.omitted {
+            return Err(Failure::new(
+                Exit::Refused,
+                "the cache rules have changed during the backup. The next run tries again",
+            ));
+        }
         backup_folder::add_config(partial, config_dir, &shared, &settings).map_err(|error| {
             Failure::usage(format!("cannot copy {} to {}: {error}", config_dir.display(), partial.display()))
         })?;

@@ -3,7 +3,6 @@
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use haystack_client::core::data::{Backup, Tag};
 use haystack_client::{Connection, Error, OpId, PartitionMap};
 
@@ -27,16 +26,13 @@ pub(crate) struct Driver<'a> {
 }
 
 impl<'a> Driver<'a> {
-    /// Prepares to read `key`, or all keys. Interrupted attempts are repeated for `retry_period`.
+    /// Prepares to read the keys to which `restrict` limits the task. Interrupted attempts are repeated for `retry_period`.
     pub(crate) fn new(
         connection: &'a mut Connection,
-        key: Option<Bytes>,
+        restrict: impl FnOnce(Backup) -> Backup,
         retry_period: Duration,
     ) -> Result<Self, Error> {
-        let mut task = Backup::new(super::random()?, PAGE_BYTES).retry_for(retry_period);
-        if let Some(key) = key {
-            task = task.only(key);
-        }
+        let task = restrict(Backup::new(super::random()?, PAGE_BYTES).retry_for(retry_period));
         Ok(Self { map: connection.map()?, connection, task, tags: HashMap::new(), start: now() })
     }
 

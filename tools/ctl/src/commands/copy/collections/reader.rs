@@ -276,7 +276,7 @@ fn read_frozen(connection: &mut Connection, key: &Bytes, visit: Visit<'_>) -> Re
     let timeout = connection.timeout();
     let mut spool = Spool::new();
     let mut version = UNCOMMITTED;
-    let mut driver = Driver::new(connection, Some(key.clone()), timeout)?;
+    let mut driver = Driver::new(connection, |task| task.only(key.clone()), timeout)?;
     let mut frozen_at = now();
     let mut record = |listed: Listed, part| {
         version = listed.item.version;

@@ -6,7 +6,7 @@ use haystack_wire::message::shared::{Change, Reading, SharedConfig, UserEntry};
 
 use crate::backup_folder;
 use crate::commands::config;
-use crate::commands::shared::Editor;
+use crate::commands::shared::{CATCHES_UP, Editor};
 use crate::context::{Context, say};
 use crate::failure::Failure;
 use crate::settings::{AUTO_SPLIT, Home, Records, Setting, Value};
@@ -56,6 +56,9 @@ impl Saved {
 
     /// Applies the other settings. The data matters more than they do, so a failure is only a warning.
     pub(super) fn restore_settings(&self, context: &Context) {
+        if let Err(failure) = self.restore_caches(context) {
+            say(&format!("warning: the backup's cache rules are not restored: {}", failure.message));
+        }
         let others = self.settings.iter().filter(|(setting, _)| !matches!(setting.home, Home::MemoryLimit));
         match config::read(context) {
             Ok(records) => {
@@ -67,6 +70,24 @@ impl Saved {
                 say(&format!("warning: the backup's settings are not restored: {}", failure.message))
             }
         }
+    }
+
+    /// Gives the cluster exactly the backup's cache rules. Its own may come from an outdated config, and cover keys that
+    /// the backup has as protected ones.
+    fn restore_caches(&self, context: &Context) -> Result<(), Failure> {
+        let Some(saved) = &self.shared.extension.caches else { return Ok(()) };
+        let mut editor = Editor::open(context)?;
+        let own = editor.read()?.shared.caches();
+        let surplus =
+            own.iter().filter(|rule| saved.policy_of(&rule.scope).is_none()).map(|rule| (rule, None));
+        let missing = saved.iter().filter(|rule| !own.contains(rule)).map(|rule| (rule, Some(rule.policy)));
+        for (rule, policy) in surplus.chain(missing) {
+            editor.change_with(|_, _, _| Ok(Some(Change::Cache { scope: rule.scope.clone(), policy })))?;
+            let state = policy.map_or_else(|| "no cache".to_owned(), |it| format!("a cache ({})", it.name()));
+            say(&format!("{} is {state}, as in the backup", rule.scope));
+        }
+        editor.confirm(CATCHES_UP);
+        Ok(())
     }
 }
 

@@ -139,7 +139,7 @@ mod tests {
 
     fn settings(copy: &[&str]) -> Settings {
         let copy = copy.iter().map(|word| (*word).to_owned()).collect();
-        Settings { schedule: Some(Schedule::DEFAULT), dir: "/".into(), keep: 1, copy }
+        Settings { schedule: Some(Schedule::DEFAULT), dir: "/".into(), keep: 1, copy, includes_caches: false }
     }
 
     #[test]

@@ -20,9 +20,9 @@ pub(super) struct Room<'a> {
 const CONFIG_BYTES: u64 = 256 << 10;
 
 /// The space that a backup needs at most: a record takes less of it than of memory.
-pub(super) fn backup_bytes(view: &View) -> u64 {
+pub(super) fn backup_bytes(view: &View, omitted_bytes: u64) -> u64 {
     let reports = view.partitions().filter_map(|group| view.facts(group).best);
-    CONFIG_BYTES + reports.map(|report| report.bytes).sum::<u64>()
+    CONFIG_BYTES + reports.map(|report| report.bytes).sum::<u64>().saturating_sub(omitted_bytes)
 }
 
 impl<'a> Room<'a> {

@@ -17,6 +17,7 @@ pub(super) struct Settings {
     pub(super) dir: PathBuf,
     pub(super) keep: usize,
     pub(super) copy: Vec<String>,
+    pub(super) includes_caches: bool,
 }
 
 /// The file as it is written. Numbers and times may have quotes or not.
@@ -28,6 +29,7 @@ struct Written {
     dir: Option<PathBuf>,
     keep: Option<toml::Value>,
     copy: Vec<String>,
+    caches: Option<toml::Value>,
 }
 
 impl Settings {
@@ -44,7 +46,7 @@ impl Settings {
         if text.parse::<toml::Table>().is_ok_and(|table| table.get("copy").is_some_and(|it| !it.is_array())) {
             return Err(copy_form.to_owned());
         }
-        let Written { every, at, dir, keep, copy } = toml::from_str(text).map_err(|error| {
+        let Written { every, at, dir, keep, copy, caches } = toml::from_str(text).map_err(|error| {
             let line = haystack_input::text::line_of(text, error.span().map_or(0, |span| span.start));
             format!("line {line}: {}", error.message())
         })?;
@@ -61,6 +63,8 @@ impl Settings {
             dir: Some(dir).filter(|dir| dir.is_absolute()).ok_or("`dir` must be an absolute path")?,
             keep: keep.ok_or("`keep` must be a number of backups, at least 1")?,
             copy,
+            includes_caches: haystack_input::units::boolean(&spelling(caches, "false"))
+                .map_err(|_| "`caches` must be true or false")?,
         })
     }
 
@@ -153,6 +157,7 @@ mod tests {
             ("keep = 0", "keep"),
             ("keep = '7d'", "keep"),
             ("kep = 1", "kep"),
+            ("caches = ['1']", "caches"),
             ("copy = 'upload secret {path}'", "copy"),
             ("copy = ['upload', 'secret']", "copy"),
         ] {

@@ -1,0 +1,76 @@
+//! Arguments of `cache`.
+
+use bytes::Bytes;
+use haystack_wire::message::caches::{Policy, Scope};
+use structopt::StructOpt;
+use structopt::clap::{AppSettings, ArgGroup};
+
+use super::data::Db;
+use super::{Options, Plain};
+
+/// Arguments of `cache`.
+#[derive(Debug, StructOpt)]
+#[structopt(setting = AppSettings::SubcommandRequiredElseHelp)]
+pub(crate) struct Cache {
+    #[structopt(flatten)]
+    options: Options,
+    #[structopt(subcommand)]
+    pub(crate) command: CacheCommand,
+}
+
+/// Mark databases or prefixes as caches, whose keys are evicted when memory is short
+#[derive(Debug, StructOpt)]
+pub(crate) enum CacheCommand {
+    /// Let the least recently used keys of a database or prefix be evicted, or change a rule's policy
+    Add(Add),
+    /// Remove a rule. Its keys stay, and are no longer evicted
+    Remove(Keys),
+    /// List the rules with their keys and memory
+    List(Plain),
+}
+
+// A doc comment here would replace the description of `cache add`.
+#[derive(Debug, StructOpt)]
+#[structopt(group = ArgGroup::with_name("keys").args(&["given", "prefix"]).multiple(true).required(true))]
+pub(crate) struct Keys {
+    #[structopt(flatten)]
+    db: Db,
+    /// Only the keys that begin with this text, in database 0 unless --db is given
+    #[structopt(long, value_name = "TEXT", parse(try_from_str = prefix), allow_hyphen_values = true)]
+    prefix: Option<String>,
+    #[structopt(flatten)]
+    options: Options,
+}
+
+/// Arguments of `cache add`.
+#[derive(Debug, StructOpt)]
+pub(crate) struct Add {
+    #[structopt(flatten)]
+    pub(crate) keys: Keys,
+    /// `allkeys-lru`, or `volatile-lru` to evict only keys with a time to live. The `lfu` and `random` names mean the same
+    #[structopt(long, value_name = "POLICY", default_value = "allkeys-lru")]
+    pub(crate) policy: Policy,
+}
+
+impl Keys {
+    pub(crate) fn scope(&self) -> Scope {
+        Scope { database: self.db.get(), prefix: self.prefix.clone().map(Bytes::from).unwrap_or_default() }
+    }
+}
+
+impl Cache {
+    pub(super) fn all_options(&self) -> Options {
+        let (CacheCommand::Add(Add { keys: Keys { options, .. }, .. })
+        | CacheCommand::Remove(Keys { options, .. })
+        | CacheCommand::List(Plain { options })) = &self.command;
+        options.clone().over(self.options.clone())
+    }
+}
+
+fn prefix(text: &str) -> Result<String, String> {
+    // An unset variable in a script must not make a cache of a whole database.
+    if text.is_empty() {
+        return Err("the prefix is empty: for a whole database, pass only --db".to_owned());
+    }
+    Scope::check_prefix(text.as_bytes()).map(|()| text.to_owned())
+}

@@ -1,0 +1,73 @@
+//! `cache`: changes and lists the cache rules (docs/operations/caches.md).
+
+use haystack_status::caches;
+use haystack_wire::message::caches::{Policy, Scope};
+use haystack_wire::message::shared::Change;
+use serde_json::json;
+
+use super::shared::Editor;
+use super::status;
+use crate::cli::CacheCommand;
+use crate::context::{Context, say};
+use crate::failure::{Exit, Failure};
+use crate::output;
+
+/// Runs a subcommand.
+///
+/// # Errors
+/// If the cluster does not answer, or refuses the change.
+pub(crate) fn cache(command: &CacheCommand, context: &Context) -> Result<Exit, Failure> {
+    match command {
+        CacheCommand::Add(asked) => change(asked.keys.scope(), Some(asked.policy), context),
+        CacheCommand::Remove(keys) => change(keys.scope(), None, context),
+        CacheCommand::List(_) => list(context),
+    }
+}
+
+fn list(context: &Context) -> Result<Exit, Failure> {
+    let view = status::ask(context)?;
+    view.founded()?;
+    match caches::table(&view) {
+        Some(_) if context.json => output::json(&caches::json(&view))?,
+        None if context.json => output::json(&json!({ "rules": [] }))?,
+        Some(table) => output::line(&table)?,
+        None => say(
+            "there are no cache rules, so no key is ever evicted. Add one with `haystackctl cache add --db N`",
+        ),
+    }
+    Ok(Exit::Done)
+}
+
+fn change(scope: Scope, policy: Option<Policy>, context: &Context) -> Result<Exit, Failure> {
+    let (mut editor, view) = Editor::open_with_view(context)?;
+    let rules = caches::rules(&view);
+    // The answering daemon may not know of a rule yet, so even a removal that seems needless goes to the coordinator.
+    editor.change_with(|_, _, _| Ok(Some(Change::Cache { scope: scope.clone(), policy })))?;
+    editor.confirm("Until it reaches the cluster again, a node follows the rules that it had");
+    let previous = rules.policy_of(&scope);
+    let remaining = rules.with(&scope, None).unwrap_or_default();
+    let outer = remaining.position(&scope.stored_prefix()).map(|at| &remaining[at].scope);
+    say(&match (policy, previous, outer) {
+        (Some(policy), ..) => {
+            let keys = if policy.is_volatile() { "keys with a time to live" } else { "keys" };
+            format!(
+                "{scope} is a cache ({}): its least recently used {keys} are evicted when memory is short",
+                policy.name()
+            )
+        }
+        (None, None, _) => format!("there is no rule for {scope}. `haystackctl cache list` shows the rules"),
+        (None, Some(_), Some(outer)) => {
+            format!("removed the rule for {scope}. The rule for {outer} still covers its keys")
+        }
+        (None, Some(_), None) => format!("removed the rule for {scope}"),
+    });
+    if context.json {
+        output::json(&json!({
+            "db": scope.database.number(),
+            "prefix": String::from_utf8_lossy(&scope.prefix),
+            "policy": policy.map(Policy::name),
+            "previous": previous.map(Policy::name),
+        }))?;
+    }
+    Ok(if policy.or(previous).is_some() { Exit::Done } else { Exit::No })
+}
