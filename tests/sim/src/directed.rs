@@ -13,8 +13,8 @@ use haystack_core::mutation::{Mutation, Mutations};
 use crate::check::{Check, Violation};
 use crate::lab::operations::{self, backups, large_commits};
 use crate::lab::redis::{
-    batching, blocking, chains, executors, progress, pubsub, resends, scripts, tracking, watches, withdrawal,
-    zones,
+    batching, blocking, chains, eviction, executors, progress, pubsub, resends, scripts, tracking, watches,
+    withdrawal, zones,
 };
 use crate::lab::{
     copies, durable, emptying, forwarding, health, large, placement, reinstalls, shared, splits,
@@ -183,6 +183,17 @@ impl Schedule {
         UnitNotForwarded => once(zones::round_trips_in_three_zones),
         UnitNotForwarded => once(zones::handoffs_in_three_zones),
         UnitNotForwarded => once(zones::a_crowded_queue_in_three_zones),
+        EvictsUncovered => with_seed_0(eviction::an_overflow_on_three_nodes),
+        EvictsRewritten => with_seed_0(eviction::an_overflow_on_five_nodes),
+        EvictsLocked => in_both_modes(eviction::a_victim_that_is_locked),
+        EvictsPersisted => in_both_modes(eviction::a_victim_that_is_persisted),
+        EvictionNeedsLocalRule => with_seed_0(eviction::an_overflow_on_four_nodes),
+        RemovalConfirmedEarly => with_seed_0(eviction::a_rule_that_is_removed_during_an_eviction),
+        EvictsUninformed => with_seed_0(eviction::a_node_that_missed_the_removal_of_a_rule),
+        CachesStay => in_both_modes(eviction::a_large_write_into_a_full_cache),
+        RoomUnannounced => in_both_modes(eviction::a_large_write_beside_a_full_cache),
+        ReadsUnnoted => in_both_modes(eviction::keys_that_are_only_read),
+        CachesSplit => with_seed_0(eviction::a_cache_above_the_split_size),
     };
 
     /// Looks up a schedule by name.

@@ -159,7 +159,7 @@ fn look_for(mutation: Mutation, from: u64, seeds: u64, is_exhaustive: bool) -> R
                 .map(|found| Report { subject: format!("{workload} {}", found.subject), ..found })
         }
         None if Mutation::SPLITS.contains(&mutation) || Mutation::FORWARDING.contains(&mutation) => None,
-        None if Mutation::STAGING.contains(&mutation) => None,
+        None if Mutation::STAGING.contains(&mutation) || Mutation::CACHES.contains(&mutation) => None,
         None if Mutation::BACKUPS.contains(&mutation) || Mutation::LARGE.contains(&mutation) => None,
         None if Mutation::DURABILITY.contains(&mutation) && by_schedule.is_some() => None,
         None if Mutation::DURABILITY.contains(&mutation) => {

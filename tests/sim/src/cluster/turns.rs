@@ -169,6 +169,7 @@ impl Cluster {
         });
         let level = world.record.references.directory().mode().level;
         driver.gateway.set_level(driver.settings.assumed_level.unwrap_or(level));
+        driver.pool.set_cache_rules(world.record.references.directory().shared().caches());
         if let Some(node) = world.id_at(at - world.gateway_hosts().start) {
             driver.gateway.set_node(node);
             driver.bulk.gateway.set_node(node);

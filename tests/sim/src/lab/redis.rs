@@ -3,7 +3,9 @@
 pub(crate) mod batching;
 pub(crate) mod blocking;
 pub(crate) mod chains;
+pub(crate) mod eviction;
 pub(crate) mod executors;
+mod faults;
 pub(crate) mod progress;
 pub(crate) mod pubsub;
 pub(crate) mod resends;

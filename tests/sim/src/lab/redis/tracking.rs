@@ -7,11 +7,11 @@ use std::rc::Rc;
 use haystack_core::mutation::Mutations;
 use haystack_resp::Reply;
 
+use super::faults::{Fault, suffer};
 use super::{GATEWAYS, connect, scenario, separate};
 use crate::check::{Check, ensure};
 use crate::cluster::Cluster;
-use crate::lab::{self, keep_links, split};
-use crate::phases::restore_power;
+use crate::lab;
 use crate::phases::workloads::await_gateways;
 use crate::redis::connection::{Command, Connection, command};
 use crate::scenario::{MILLIS, SECONDS};
@@ -22,16 +22,6 @@ const READS: &str = "CLIENT TRACKING ON";
 const BROADCAST: &str = "CLIENT TRACKING ON BCAST PREFIX round";
 /// The readers, with their gateways. Where only prefixes need a tracker, a lost one is replaced after a pause.
 const READERS: [(usize, &str); 4] = [(0, READS), (1, BROADCAST), (2, READS), (2, BROADCAST)];
-
-#[derive(Clone, Copy, Debug)]
-enum Fault {
-    None,
-    Crash,
-    /// The leader loses its peers, but not its gateways.
-    Isolation,
-    Split,
-    Blackout,
-}
 
 type Cache = Rc<RefCell<BTreeMap<String, Reply>>>;
 
@@ -85,25 +75,6 @@ fn round(sim: &mut Cluster, fault: Fault) -> Check {
         Ok(())
     });
     await_gateways(sim, "the comparison")
-}
-
-fn suffer(sim: &mut Cluster, fault: Fault) -> Check {
-    let leader = sim.world.leading_host();
-    match fault {
-        Fault::None => return Ok(()),
-        Fault::Split => return split(sim).map(drop),
-        Fault::Crash => {
-            sim.cut_power(&[leader]);
-            sim.pass(2 * SECONDS)?;
-            return restore_power(sim);
-        }
-        Fault::Isolation => keep_links(sim, |from, to| from != leader && to != leader),
-        Fault::Blackout => sim.black_out(),
-    }
-    sim.pass(4 * SECONDS)?;
-    sim.heal(|_| false);
-    separate(sim, 20 * MILLIS);
-    Ok(())
 }
 
 fn mget(keys: &[String]) -> Command {

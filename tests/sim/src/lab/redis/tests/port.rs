@@ -8,6 +8,7 @@ mod bad_input;
 mod batching;
 mod blocking;
 mod bulk;
+mod caches;
 mod claims;
 mod contention;
 mod databases;
