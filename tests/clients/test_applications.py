@@ -154,3 +154,25 @@ def test_django_redis_on_database_1(urls):
     assert cache.keys("*") == ["visits"]
     cache.clear()
     assert other.keys("*") == [] and database_0.get(":1:page:0") == b"kept"
+
+
+def test_a_django_cache_overflows_beside_an_rq_queue_that_loses_nothing(tmp_path):
+    if not settings.configured:
+        settings.configure()
+    with Cluster(tmp_path, memory_limit="16MiB") as cluster:
+        urls = [f"redis://{HOST}:{port}" for port in cluster.ports]
+        run(*cluster.ctl, "--timeout", PATIENCE, "cache", "add", "--db", 1)
+        cache, connection = RedisCache(f"{urls[0]}/1", {}), redis.from_url(urls[1])
+        queue = rq.Queue(connection=connection)
+        jobs = []
+        for number in range(60):
+            jobs.append(queue.enqueue(operator.neg, number))
+            cache.set_many({f"page:{number}:{part}": os.urandom(50_000) for part in range(20)}, 3600)
+            assert cache.get("page:0:0") is not None, "a page that is in use was evicted"
+        assert cache.get("page:1:0") is None
+        assert connection.info()["maxmemory_policy"] == "noeviction"
+        with background("rq", "worker", "--worker-class", "rq.worker.SimpleWorker", "--url", urls[2]):
+            for number in range(20):
+                cache.set_many({f"later:{number}:{part}": os.urandom(50_000) for part in range(20)}, 3600)
+            until(lambda: queue.finished_job_registry.count == len(jobs))
+        assert [job.return_value() for job in jobs] == [-number for number in range(60)]

@@ -7,6 +7,7 @@ mod bad_input;
 mod batching;
 mod blocking;
 mod bulk;
+mod caches;
 mod ceiling;
 mod claims;
 mod contention;

@@ -218,3 +218,20 @@ fn a_copy_that_replaces_the_previous_one_is_made_but_does_not_count() {
     assert!(offline("backup --verify", &backup).status.success() && archive.exists());
     source.cluster.poll_json(&["status"], |status| status["backup"]["overdue"] == true);
 }
+
+#[test]
+fn a_backup_omits_caches_unless_asked_and_restores_their_rules() {
+    let source = Source::new("init --cache 0:page: --redis");
+    source.cluster.poll_json(&["cache", "list"], |caches| caches["rules"][0]["prefix"] == "page:");
+    source.cluster.order(&["cache", "add", "--db", "9", "--policy", "volatile-lru"]);
+    let without = state(&source.cluster);
+    source.cluster.order(&["put", "page:1", "cached"]);
+    for (settings, expected) in [("", without), ("caches = true", state(&source.cluster))] {
+        let (output, backup) = source.back_up(settings);
+        let report = text(&[output.stdout, output.stderr].concat());
+        assert_eq!(report.contains("without the caches"), settings.is_empty(), "{report}");
+        let restored = succeed(&backup);
+        assert_eq!(state(&restored), expected);
+        restored.poll_json(&["cache", "list"], |caches| caches["rules"][1]["policy"] == "volatile-lru");
+    }
+}
