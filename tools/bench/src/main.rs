@@ -13,6 +13,7 @@
 //! `load.rs`, the closed loop; then `daemons.rs`.
 
 mod backlog;
+mod cache;
 mod chart;
 mod collection;
 mod daemons;
@@ -62,6 +63,8 @@ enum Command {
     Zones(zones::Options),
     /// Measure BullMQ's drain, large values, long streams and requests at the limits, and their cost to other clients; needs Valkey or Redis
     Backlog(backlog::Options),
+    /// Compare a full cache's misses with those of Valkey or Redis, and its write rate with that of a store that is not full
+    Cache(cache::Options),
     /// Compare resident memory with Valkey or Redis, which must be installed
     Memory(memory::Options),
     /// Measure throughput by cluster size, with an equal CPU quota per daemon; needs the right to create cgroups
@@ -171,6 +174,7 @@ fn main() -> ExitCode {
         Command::Redis(options) => redis_port::run(&options),
         Command::Zones(options) => zones::run(&options).map_err(|error| error.to_string()),
         Command::Backlog(options) => backlog::run(&options),
+        Command::Cache(options) => cache::run(&options).map_err(|error| error.to_string()),
         Command::Memory(options) => memory::run(&options),
         Command::ScaleOut(options) => scale_out::run(&options),
         Command::Path(options) => path::run(&path::Path {

@@ -1,0 +1,68 @@
+//! Measures a cache that overflows: its misses beside Valkey's or Redis's, and the cost of its evictions.
+
+mod misses;
+mod writes;
+
+use std::error::Error;
+use std::sync::atomic::AtomicBool;
+
+use redis::Connection;
+use structopt::StructOpt;
+
+use crate::daemons::Daemons;
+use crate::report::machine;
+use crate::samples::Samples;
+use crate::turns;
+use crate::variants::{Variant, Variants, select};
+
+type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;
+type Part = fn(&Options, Variant, &mut Samples, &AtomicBool) -> Outcome<()>;
+
+const PARTS: [(&str, Part); 2] = [("misses", misses::measure), ("writes", writes::measure)];
+
+#[derive(StructOpt)]
+pub(crate) struct Options {
+    #[structopt(flatten)]
+    variants: Variants,
+    /// Parts to measure [default: both]
+    #[structopt(long, use_delimiter = true, possible_values = &PARTS.map(|(name, _)| name))]
+    parts: Vec<String>,
+    /// The memory limit in MiB for the write rates. Ten times as much is written
+    #[structopt(long, default_value = "32")]
+    limit: u32,
+    /// First of four TCP ports on 127.0.0.1
+    #[structopt(long, default_value = "7480")]
+    port: u16,
+}
+
+impl Options {
+    /// Starts a cluster whose database 0 is a cache, or is not.
+    fn start(&self, variant: Variant, limit_mib: u64, is_cache: bool, over: &AtomicBool) -> Outcome<Daemons> {
+        let caches = if is_cache { "caches = ['0']" } else { "" };
+        let settings = format!("{}memory_limit = '{limit_mib}MiB'\n{caches}", variant.settings());
+        let daemons = Daemons::with_redis_ports(&self.variants.dir, &settings, self.port + 1, over)?;
+        if is_cache {
+            // This returns once every daemon follows the rule.
+            daemons.ctl(&["cache", "add", "--db", "0"])?;
+        }
+        Ok(daemons)
+    }
+}
+
+fn connect(port: u16) -> Outcome<Connection> {
+    Ok(redis::Client::open(("127.0.0.1", port))?.get_connection()?)
+}
+
+/// Prints a table for each part.
+pub(crate) fn run(options: &Options) -> Outcome<()> {
+    let over = &*turns::catch_signals()?;
+    print!("{}", machine());
+    for part in select(&PARTS, &options.parts) {
+        for variant in options.variants.all() {
+            let mut table = Samples::new(variant);
+            (0..options.variants.runs.get()).try_for_each(|_| part(options, variant, &mut table, over))?;
+            print!("\n{table}");
+        }
+    }
+    Ok(())
+}
