@@ -17,23 +17,27 @@ const UNREAD_FACTOR: u64 = 3;
 pub(crate) struct Recency {
     /// An empty slot is 0, which no tag is.
     slots: Vec<u64>,
+    /// The table that this one has replaced, until this one has noted as many reads as it has slots. Slots cannot be moved,
+    /// since they hold only part of a hash.
+    previous: Option<(Box<Self>, usize)>,
 }
 
 impl Recency {
     /// A table with a quarter more slots than there are keys. With fewer slots than keys, reads would be forgotten too early.
-    pub(crate) fn new(keys: u64) -> Self {
+    pub(crate) fn new(keys: u64, previous: Option<Self>) -> Self {
         let slots = (keys + keys / 4).clamp(SLOTS_MIN, SLOTS_MAX) as usize;
-        Self { slots: vec![0; slots.next_multiple_of(WAYS)] }
+        let previous = previous.map(|old| (Box::new(Self { previous: None, ..old }), slots));
+        Self { slots: vec![0; slots.next_multiple_of(WAYS)], previous }
     }
 
-    /// Whether the table can stay. A new one has forgotten all reads.
+    /// Whether the table can stay.
     pub(crate) fn suits(&self, keys: u64) -> bool {
         let slots = self.slots.len() as u64;
         (slots / 3..=slots).contains(&keys.clamp(SLOTS_MIN, SLOTS_MAX))
     }
 
     pub(crate) fn bytes(&self) -> u64 {
-        size_of_val(&self.slots[..]) as u64
+        size_of_val(&self.slots[..]) as u64 + self.previous.as_ref().map_or(0, |(table, _)| table.bytes())
     }
 
     /// The first of a key's slots, and its tag.
@@ -45,6 +49,10 @@ impl Recency {
 
     /// Notes a read. A new key takes the slot of the least recently read one.
     pub(crate) fn note(&mut self, key: &[u8], now: LogIndex) {
+        self.previous.take_if(|(_, reads_left)| {
+            *reads_left -= 1;
+            *reads_left == 0
+        });
         let (first, tag) = self.locate(key);
         let bucket = &mut self.slots[first..first + WAYS];
         let claim = |slot: &u64| (*slot >> INDEX_BITS == tag, *slot == 0, since(*slot, now));
@@ -53,14 +61,17 @@ impl Recency {
         }
     }
 
+    fn find(&self, key: &[u8]) -> Option<u64> {
+        let (first, tag) = self.locate(key);
+        let own = self.slots[first..first + WAYS].iter().find(|slot| **slot >> INDEX_BITS == tag);
+        own.copied().or_else(|| self.previous.as_ref()?.0.find(key))
+    }
+
     /// How long a key has been unused, in weighted log entries.
     pub(crate) fn age(table: Option<&Self>, key: &[u8], written: LogIndex, now: LogIndex) -> u64 {
-        let read = table.and_then(|table| {
-            let (first, tag) = table.locate(key);
-            table.slots[first..first + WAYS].iter().find(|slot| **slot >> INDEX_BITS == tag)
-        });
+        let read = table.and_then(|table| table.find(key));
         let unwritten = now.0.saturating_sub(written.0);
-        read.map_or(unwritten.saturating_mul(UNREAD_FACTOR), |slot| since(*slot, now).min(unwritten))
+        read.map_or(unwritten.saturating_mul(UNREAD_FACTOR), |slot| since(slot, now).min(unwritten))
     }
 }
 

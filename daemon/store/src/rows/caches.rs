@@ -96,7 +96,7 @@ impl Rows {
         if !is_leader || keys == 0 {
             caches.recency = None;
         } else if caches.recency.as_ref().is_none_or(|table| !table.suits(keys)) {
-            caches.recency = Some(Recency::new(keys));
+            caches.recency = Some(Recency::new(keys, caches.recency.take()));
         }
     }
 
