@@ -16,6 +16,8 @@ use crate::store::{Rows, Rulebook, Store};
 const UNAPPLIED_MAX: usize = 8;
 /// One entry frees about this much at most, since returning memory to the kernel takes time.
 const ENTRY_BYTES_MAX: u64 = 16 << 20;
+/// The watch history is trimmed to this fraction of the caches. It would otherwise displace them with copies of their old values.
+const HISTORY_DIVISOR: u64 = 4;
 
 /// An entry that this leader has appended.
 #[derive(Debug)]
@@ -88,6 +90,9 @@ impl Group {
         let is_busy = |key: &[u8]| self.requests.is_reserved(now, key);
         let (victims, bytes) = store.keys().choose_victims(goal.min(ENTRY_BYTES_MAX), keys_max, rng, is_busy);
         let count = victims.len();
+        if store.watches().trimmable_bytes() > self.evictable_bytes() / HISTORY_DIVISOR {
+            self.clock.trim_history(now, &mut self.replica);
+        }
         if count > 0
             && let Some(index) = self.clock.propose_call(now, &mut self.replica, &Call::Evict(victims))
         {

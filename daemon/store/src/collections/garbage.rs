@@ -22,6 +22,15 @@ pub(super) const fn cost(rows: u64, bytes: u64) -> u64 {
     rows + bytes / BYTES_PER_ROW
 }
 
+impl Collections<'_> {
+    /// Whether deleting a key would only add to garbage that cannot be freed now.
+    pub(crate) fn is_pinned_once_deleted(self, key: &[u8]) -> bool {
+        self.garbage() > 0
+            && !self.can_free_garbage()
+            && self.get(key).is_some_and(|it| cost(it.rows(), it.head.bytes) > AT_ONCE_MAX)
+    }
+}
+
 impl Editor {
     /// Removes the key's head, if it has one, in a time that does not depend on the number of rows.
     #[inline(never)]

@@ -86,7 +86,11 @@ impl Keyspace {
                 break;
             }
             let record = if stretch.is_volatile { self.rows.records().get(row.key) } else { Some(row) };
-            if let Some(record) = record.filter(|it| !self.locks().is_locked(it.key) && !is_busy(it.key)) {
+            // A victim that frees nothing would be followed by the next, until the cache is empty.
+            let is_spared = |key| {
+                self.locks().is_locked(key) || is_busy(key) || self.collections().is_pinned_once_deleted(key)
+            };
+            if let Some(record) = record.filter(|it| !is_spared(it.key)) {
                 bytes += Weight::of(&self.rows.trees, &record).bytes();
                 key_bytes += record.key.len();
                 victims.push(Victim {

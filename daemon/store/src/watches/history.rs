@@ -118,9 +118,14 @@ impl<'a> Watches<'a> {
         rows.map(|row| Table::History.user_key(row.key))
     }
 
+    /// The most that trims can free.
+    pub fn trimmable_bytes(self) -> u64 {
+        (self.history_bytes() + Payloads::CHANGES.bytes(self.rows)).saturating_sub(TRIMMED_BYTES)
+    }
+
     /// Whether a trim would free anything.
     pub fn can_trim_history(self) -> bool {
-        self.history_bytes() + Payloads::CHANGES.bytes(self.rows) > TRIMMED_BYTES
+        self.trimmable_bytes() > 0
     }
 
     fn history_limit(self) -> u64 {

@@ -1,11 +1,16 @@
 //! Lowers a node's memory limit while its daemon is short of memory (docs/internals/memory.md#the-last-defence).
 
+use std::time::Duration;
+
 use haystack_memory::Budget;
+use haystack_wire::Instant;
 use haystack_wire::message::memory::{Footprint, MemoryUsage, Pressure};
 use slog::{Logger, info, warn};
 
 /// A node that its ceiling has filled counts as full until it has this fraction of its lowered limit more room.
 const HYSTERESIS: u64 = 50;
+/// The time that the memory of evicted keys gets to return to the kernel.
+const RETURN_TIME: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
 pub(super) struct CeilingGuard {
@@ -14,13 +19,28 @@ pub(super) struct CeilingGuard {
     allowed: u64,
     /// Whether that keeps the records from growing.
     is_refusing: bool,
-    /// Whether the daemon was near its ceiling at the last review.
-    was_near: bool,
+    /// Whether the caches have been lowered for the current shortage, and their memory may still return.
+    is_lowered: bool,
+    /// When they are lowered further, if the shortage lasts.
+    next_lowering: Instant,
 }
 
 impl CeilingGuard {
     pub(super) fn new(memory: Budget) -> Self {
-        Self { memory, allowed: u64::MAX, is_refusing: false, was_near: false }
+        Self {
+            memory,
+            allowed: u64::MAX,
+            is_refusing: false,
+            is_lowered: false,
+            next_lowering: Instant::ZERO,
+        }
+    }
+
+    pub(super) fn handle_tick(&mut self, now: Instant) {
+        if !self.is_lowered || now >= self.next_lowering {
+            self.is_lowered = false;
+            self.next_lowering = now + RETURN_TIME;
+        }
     }
 
     /// The part of `limit` that the node cannot use. It is never 0 while writes are refused, so that leaders know why.
@@ -33,13 +53,13 @@ impl CeilingGuard {
         let resident @ 1.. = self.memory.resident() else { return };
         let is_near = self.memory.is_near_ceiling();
         // The limit must not follow the records upward, or writes on the overdraft would renew that overdraft.
-        // Nor may it follow evictions downward. Their memory returns later, so the caches would be emptied in the meantime.
+        // Nor may it follow evictions at once. Their memory returns later, so the caches would be emptied in the meantime.
         if !is_near {
             self.allowed = self.memory.records_limit(used);
-        } else if !self.was_near || evictable == 0 {
+        } else if !self.is_lowered || evictable == 0 {
             self.allowed = self.allowed.min(used);
         }
-        self.was_near = is_near;
+        self.is_lowered = is_near;
         let padding = if self.is_refusing { self.allowed / HYSTERESIS } else { 0 };
         let usage = MemoryUsage { used: used + padding, limit: self.allowed }.without(evictable);
         let is_refusing = is_near || self.allowed < limit && usage.pressure() == Pressure::Full;

@@ -107,6 +107,7 @@ impl MemoryLimiter {
 
     pub(in crate::node) fn handle_tick(&mut self, now: Instant) {
         self.budget.requests.expire(now);
+        self.guard.handle_tick(now);
         self.invalidate();
     }
 

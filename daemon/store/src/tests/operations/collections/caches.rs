@@ -130,3 +130,28 @@ fn a_backup_without_caches_keeps_what_was_protected_at_its_freeze() {
     let page = log.store.backups().page(7, None, usize::MAX).unwrap();
     assert_eq!(Vec::from_iter(page.entries.into_iter().map(|it| (it.key, it.item.ttl_ms))), [(B, None)]);
 }
+
+#[test]
+fn reads_are_remembered_while_their_table_grows() {
+    let mut log = Log::new();
+    follow(&mut log, &["0"]);
+    [A, B].iter().for_each(|key| _ = log.plain(put(key, "v")));
+    log.store.rows_mut().count_keys(usize::MAX);
+    log.store.rows_mut().track_reads(true);
+    (0..63).for_each(|n| _ = log.plain(put(&format!("{{bar}}new{n}").into(), "v")));
+    log.store.rows_mut().note_read(&A);
+    log.store.rows_mut().track_reads(true);
+    let oldest = names(&victims(&mut log, 14));
+    assert!(oldest.contains(&B) && !oldest.contains(&A), "{oldest:?}");
+}
+
+#[test]
+fn large_collections_are_spared_while_a_backup_keeps_their_rows() {
+    let mut log = Log::new();
+    follow(&mut log, &["0"]);
+    log.transact(1, all([(A, push(0..1000)), (B, push(0..1000)), (C, push(0..10))]), false);
+    log.store.backups().begin(7, LogIndex(log.next), 1);
+    assert_eq!(names(&victims(&mut log, 9)), [A, B, C]);
+    log.run(1, &A, Action::Delete);
+    assert_eq!(names(&victims(&mut log, 9)), [C]);
+}
