@@ -47,8 +47,8 @@ impl Connection {
             self.reply(&OK);
             return Ok(());
         }
-        // A rule covers the keys of all users.
-        user.check_right(user.rights.admin && user.reads_all(), "config|set")?;
+        // A rule deletes the keys of all users.
+        user.check_right(user.rights.admin && user.rights.write && user.reads_all(), "config|set")?;
         let scope = Scope::of(self.session.database);
         let name = policy.map_or(NO_EVICTION, Policy::name);
         self.session.record_action(shared, &format!("CONFIG SET maxmemory-policy {name} in {scope}"));
@@ -89,7 +89,7 @@ impl Connection {
                 self.awaited = Some(Awaited::Change(change));
             }
             Err(_) => self.reply(&Reply::error(
-                "UNCERTAIN not all nodes have confirmed the policy; see `haystackctl status`, and repeat the command",
+                "UNCERTAIN not all nodes have confirmed the policy; see `haystackctl status`, then use `haystackctl cache`",
             )),
         }
     }

@@ -17,7 +17,7 @@ fn overflow(redis: &mut Raw, options: &str) {
 
 fn info(redis: &mut Raw, field: &str) -> String {
     let text = run(redis, "INFO").body;
-    text.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':')).expect(field).to_owned()
+    text.split("\\r\\n").find_map(|line| line.strip_prefix(field)?.strip_prefix(':')).expect(field).to_owned()
 }
 
 #[test]
@@ -40,8 +40,12 @@ fn the_policy_belongs_to_the_connections_database_on_every_daemon_and_survives_a
 #[test]
 fn only_an_administrator_of_all_keys_changes_a_policy_but_anybody_may_repeat_it() {
     let store = start(Settings::single(1));
-    store.set_users(&[user("app", "read,write"), user("tenant", "read,write,admin own/")]);
-    for name in ["app", "tenant"] {
+    store.set_users(&[
+        user("app", "read,write"),
+        user("tenant", "read,write,admin own/"),
+        user("monitor", "read,admin"),
+    ]);
+    for name in ["app", "tenant", "monitor"] {
         let redis = &mut store.login(name);
         check(redis, "CONFIG SET maxmemory-policy noeviction", "+OK");
         let reply = run(redis, "CONFIG SET maxmemory-policy allkeys-lru");
@@ -81,7 +85,7 @@ fn a_volatile_cache_keeps_keys_without_a_time_to_live_and_a_removed_rule_keeps_a
 #[test]
 fn an_eviction_is_seen_by_watch_tracking_and_notifications_and_takes_whole_collections() {
     let store = start(Settings::default());
-    let [redis, watcher, tracker, subscriber] = &mut [0, 1, 2, 1].map(|daemon| store.raw(daemon));
+    let [redis, watcher, tracker, subscriber] = &mut [0, 1, 2, 0].map(|daemon| store.raw(daemon));
     check(redis, &format!("{AS_CACHE}; CONFIG SET notify-keyspace-events Kex"), "+OK");
     check(redis, &format!("SET page 1; HSET hash {}", each(3000, "# v")), ":3000");
     check(watcher, "SELECT 1; WATCH page", "+OK");
