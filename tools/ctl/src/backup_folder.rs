@@ -144,8 +144,10 @@ pub(crate) fn add_config(
             write(&copy.join(name), &fs::read(path)?)?;
         }
     }
-    // The named settings are among the others, and the rest of the extension concerns only this cluster.
-    write(&folder.join(SHARED_FILE), &shared.clone().without_extension().to_file())?;
+    // The named settings are among the others. Apart from the cache rules, the extension concerns only this cluster.
+    let mut saved = shared.clone().without_extension();
+    saved.extension.caches.clone_from(&shared.extension.caches);
+    write(&folder.join(SHARED_FILE), &saved.to_file())?;
     write(&folder.join(SETTINGS), settings.to_text().as_bytes())?;
     write(&folder.join(CHECKSUMS), checksums(folder).as_bytes())?;
     File::open(copy)?.sync_all()?;

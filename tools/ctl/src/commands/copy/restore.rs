@@ -103,6 +103,7 @@ pub(crate) fn restore(asked: &Restore, context: &Context) -> Result<Exit, Failur
     let (written, expiries) = target.write(&source, &summary, &selection, resumed).map_err(unfinished)?;
     target.await_records(summary.totals.records, sizes.expiring).map_err(unfinished)?;
     if let Some(saved) = &saved {
+        saved.restore_caches(context).map_err(unfinished)?;
         saved.restore_settings(context);
     }
     target.end().map_err(|failure| {

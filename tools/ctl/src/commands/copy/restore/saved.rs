@@ -56,9 +56,6 @@ impl Saved {
 
     /// Applies the other settings. The data matters more than they do, so a failure is only a warning.
     pub(super) fn restore_settings(&self, context: &Context) {
-        if let Err(failure) = self.restore_caches(context) {
-            say(&format!("warning: the backup's cache rules are not restored: {}", failure.message));
-        }
         let others = self.settings.iter().filter(|(setting, _)| !matches!(setting.home, Home::MemoryLimit));
         match config::read(context) {
             Ok(records) => {
@@ -73,8 +70,8 @@ impl Saved {
     }
 
     /// Gives the cluster exactly the backup's cache rules. Its own may come from an outdated config, and cover keys that
-    /// the backup has as protected ones.
-    fn restore_caches(&self, context: &Context) -> Result<(), Failure> {
+    /// the backup has as protected ones. So it is an error if one of them stays.
+    pub(super) fn restore_caches(&self, context: &Context) -> Result<(), Failure> {
         let Some(saved) = &self.shared.extension.caches else { return Ok(()) };
         let mut editor = Editor::open(context)?;
         let own = editor.read()?.shared.caches();
@@ -82,9 +79,13 @@ impl Saved {
             own.iter().filter(|rule| saved.policy_of(&rule.scope).is_none()).map(|rule| (rule, None));
         let missing = saved.iter().filter(|rule| !own.contains(rule)).map(|rule| (rule, Some(rule.policy)));
         for (rule, policy) in surplus.chain(missing) {
-            editor.change_with(|_, _, _| Ok(Some(Change::Cache { scope: rule.scope.clone(), policy })))?;
+            let scope = &rule.scope;
             let state = policy.map_or_else(|| "no cache".to_owned(), |it| format!("a cache ({})", it.name()));
-            say(&format!("{} is {state}, as in the backup", rule.scope));
+            match editor.change_with(|_, _, _| Ok(Some(Change::Cache { scope: scope.clone(), policy }))) {
+                Ok(_) => say(&format!("{scope} is {state}, as in the backup")),
+                Err(failure) if !own.is_empty() => return Err(failure),
+                Err(failure) => say(&format!("warning: {scope} is not {state}: {}", failure.message)),
+            }
         }
         editor.confirm(CATCHES_UP);
         Ok(())
