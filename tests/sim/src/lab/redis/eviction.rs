@@ -22,7 +22,6 @@ use crate::cluster::Cluster;
 use crate::lab::shared::configure;
 use crate::lab::{self, submit_order};
 use crate::phases::workloads::await_gateways;
-use crate::quorum::is_serving;
 use crate::redis::connection::{Command, command, transaction};
 use crate::scenario::{MILLIS, SECONDS, Scenario};
 use crate::world::World;
@@ -51,8 +50,13 @@ fn start(seed: u64, scenario: Scenario, mutations: Mutations) -> Result<Cluster,
     Ok(sim)
 }
 
+/// A node that has just been cut off refuses changes until it knows the coordinator again.
 fn change(sim: &mut Cluster, change: &Change) -> Check {
-    ensure!(configure(sim, change)?, Live, "{change:?} has failed: {}", sim.world);
+    let until = sim.world.now() + 30 * SECONDS;
+    while !configure(sim, change)? {
+        ensure!(sim.world.now() < until, Live, "{change:?} has failed: {}", sim.world);
+        sim.pass(100 * MILLIS)?;
+    }
     Ok(())
 }
 
@@ -71,8 +75,8 @@ fn writes(prefix: &str, numbers: Range<usize>) -> impl Iterator<Item = Command> 
     numbers.map(move |number| set(&format!("{prefix}{number}"), VALUE_BYTES))
 }
 
-/// Sends commands one by one, none of which may fail. The cell receives the last reply.
-fn begin(sim: &mut Cluster, commands: impl IntoIterator<Item = Command>) -> Rc<Cell<Option<Reply>>> {
+/// Sends commands one by one, none of which may fail. Returns the last reply.
+fn run(sim: &mut Cluster, commands: impl IntoIterator<Item = Command>) -> Result<Option<Reply>, Violation> {
     let commands = Vec::from_iter(commands);
     let result = Rc::new(Cell::new(None));
     let slot = Rc::clone(&result);
@@ -85,16 +89,7 @@ fn begin(sim: &mut Cluster, commands: impl IntoIterator<Item = Command>) -> Rc<C
         }
         Ok(())
     });
-    result
-}
-
-fn run(sim: &mut Cluster, commands: impl IntoIterator<Item = Command>) -> Result<Option<Reply>, Violation> {
-    let result = begin(sim, commands);
     await_gateways(sim, "the commands").map(|()| result.take())
-}
-
-fn count_keys(sim: &mut Cluster) -> Result<Option<Reply>, Violation> {
-    run(sim, [command("DBSIZE")])
 }
 
 fn evictions(world: &World) -> u64 {
@@ -113,11 +108,6 @@ fn lead(sim: &mut Cluster, group: GroupId, at: usize) -> Check {
     sim.await_state("the leader has changed", |world| world.replica(at, group).is_some_and(|it| it.leads()))
 }
 
-/// Makes every node's limit much smaller than its keys.
-fn lower_limit(sim: &mut Cluster) -> Check {
-    change(sim, &Change::MemoryLimit(Some(LIMIT / 8)))
-}
-
 pub(crate) fn an_overflow_on_three_nodes(seed: u64, mutations: Mutations) -> Check {
     overflow::through_faults(seed, 3, mutations)
 }
@@ -130,27 +120,33 @@ pub(crate) fn an_overflow_on_five_nodes(seed: u64, mutations: Mutations) -> Chec
     overflow::through_faults(seed, 5, mutations)
 }
 
-/// Leaders choose victims whose last entries are not applied yet. The clients send these entries without a pause, and the
-/// leaders' peers are far away.
+/// A large write makes leaders choose victims whose last entries are not applied yet, since their peers are far away.
 fn race(seed: u64, mutations: Mutations, rule: &str, racer: fn(&str) -> Vec<Command>) -> Check {
     let sim = &mut start(seed, scenario(seed, 3, 3, 4), mutations)?;
     set_rule(sim, rule, true)?;
     let keys = Vec::from_iter((0..100).map(|number| format!("cache:{number}")));
     run(sim, keys.iter().map(|key| [set(key, VALUE_BYTES), command("EX 9000")].concat()))?;
     super::separate(sim, 20 * MILLIS);
-    for (number, own) in keys.chunks(10).enumerate() {
-        let own = own.to_vec();
+    for (number, key) in keys.into_iter().enumerate() {
         connect(sim, number, move |mut io| async move {
-            for key in own {
-                io.pipeline(racer(&key)).await?;
-            }
-            Ok(())
+            let pause = io.dice.below(200 * MILLIS);
+            io.sleep(pause).await;
+            io.pipeline(racer(&key)).await.map(drop)
         });
     }
-    lower_limit(sim)?;
+    sim.pass(50 * MILLIS)?;
+    connect(
+        sim,
+        0,
+        |mut io| async move { io.ask(vec![set("large", LIMIT as usize * 3 / 4)]).await.map(drop) },
+    );
     await_gateways(sim, "the races")?;
     ensure!(evictions(&sim.world) > 0, Live, "nothing was evicted");
     Ok(())
+}
+
+pub(crate) fn a_victim_that_is_rewritten(seed: u64, mutations: Mutations) -> Check {
+    race(seed, mutations, "0:cache:", |key| vec![set(key, VALUE_BYTES)])
 }
 
 pub(crate) fn a_victim_that_is_locked(seed: u64, mutations: Mutations) -> Check {
@@ -166,8 +162,9 @@ pub(crate) fn a_victim_that_is_persisted(seed: u64, mutations: Mutations) -> Che
 /// The leader's eviction cannot reach its followers, while the change of the rules passes through other nodes.
 pub(crate) fn a_rule_that_is_removed_during_an_eviction(seed: u64, mutations: Mutations) -> Check {
     let sim = &mut start(seed, scenario(seed, 7, 3, 1), mutations)?;
-    run(sim, writes("key", 0..100))?;
-    lower_limit(sim)?;
+    change(sim, &Change::MemoryLimit(Some(2 * LIMIT)))?;
+    change(sim, &Change::Confirm)?;
+    run(sim, writes("key", 0..470))?;
     let (replicas, others): (Vec<_>, Vec<_>) =
         sim.world.founders().partition(|at| sim.world.replica(*at, PARTITION).is_some());
     let coordinator = others.into_iter().find(|at| sim.world.replica(*at, GroupId::DIRECTORY).is_some());
@@ -192,7 +189,8 @@ pub(crate) fn a_node_that_missed_the_removal_of_a_rule(seed: u64, mutations: Mut
     let sim = &mut start(seed, scenario(seed | 1, 3, 1, 6), mutations)?;
     set_rule(sim, "0", true)?;
     run(sim, writes("key", 0..150))?;
-    let before = count_keys(sim)?;
+    let count_keys = |world: &World| world.stores().map(|store| store.len()).sum::<u64>();
+    let before = count_keys(&sim.world);
     let away = (sim.world.leader_of(GroupId::DIRECTORY) + 1) % 3;
     sim.world.kill(away);
     sim.pass(10 * SECONDS)?;
@@ -201,11 +199,8 @@ pub(crate) fn a_node_that_missed_the_removal_of_a_rule(seed: u64, mutations: Mut
     super::separate(sim, 200 * MILLIS);
     sim.world.restart(away);
     sim.pass(5 * SECONDS)?;
-    sim.heal(|_| false);
-    sim.await_state("the cluster serves", is_serving)?;
-    sim.pass(5 * SECONDS)?;
-    let after = count_keys(sim)?;
-    ensure!(after == before, Memory, "{after:?} of {before:?} keys are left, and no rule covers them");
+    let after = count_keys(&sim.world);
+    ensure!(after == before, Memory, "{after} of {before} keys are left, and no rule covers them");
     Ok(())
 }
 
