@@ -23,8 +23,8 @@ use churn::Churn;
 use operator::Operator;
 
 const MIB: u64 = 1 << 20;
-/// Three of these hold the data at any time, and the fourth is the target of the next move.
-const NAMES: [&str; 4] = ["n1", "n2", "n3", "n4"];
+/// How many times as long the clients pause in an emulated machine, which would otherwise starve the daemon.
+const EMULATED_SLOWDOWN: u32 = 10;
 const FILL_PERCENT: u64 = 90;
 const RELEASE_TIME: Duration = Duration::from_secs(60);
 const PROBE_PERIOD: Duration = Duration::from_millis(20);
@@ -38,9 +38,15 @@ fn is_emulated() -> bool {
     setting("HAYSTACK_SOAK_EMULATED", 0) == 1
 }
 
+/// The daemons. Three hold the data at any time, and the fourth is the target of the next move. In an emulated machine, the
+/// timers of several daemons would leave no time for clients.
+fn names() -> &'static [&'static str] {
+    if is_emulated() { &["n1"] } else { &["n1", "n2", "n3", "n4"] }
+}
+
 #[expect(clippy::disallowed_methods, reason = "the clients send at a set rate")]
 fn pause(time: Duration) {
-    thread::sleep(time);
+    thread::sleep(if is_emulated() { time * EMULATED_SLOWDOWN } else { time });
 }
 
 /// A daemon's container, as its clients see it.
@@ -114,7 +120,7 @@ fn usage(cluster: &Cluster) -> Vec<(u64, u64)> {
     poll("the memory of all nodes", || {
         let status = cluster.ask(&["status"]);
         let nodes = status["nodes"].as_array()?;
-        NAMES.iter().map(|name| of(nodes.iter().find(|node| node["name"] == *name)?)).collect()
+        names().iter().map(|name| of(nodes.iter().find(|node| node["name"] == *name)?)).collect()
     })
 }
 
@@ -140,10 +146,10 @@ fn start(container: u64) -> (Run, Cluster) {
         cgroup: Cgroup::with_memory(None, number, container).unwrap(),
         is_up: RwLock::new(true),
     };
-    let hosts: Vec<Host> = (0..).take(NAMES.len()).map(host).collect();
-    let mut cluster = Cluster::for_redis(NAMES.len(), &[]);
+    let hosts: Vec<Host> = (0..).take(names().len()).map(host).collect();
+    let mut cluster = Cluster::for_redis(names().len(), &[]);
     cluster.set_timing(if is_emulated() { Timing::Tolerant } else { Timing::Default });
-    for (name, host) in NAMES.iter().zip(&hosts) {
+    for (name, host) in names().iter().zip(&hosts) {
         cluster.add_flags(name, &["--resp", &host.addr.to_string()]);
         cluster.wrap(name, &host.cgroup.wrapper().iter().map(String::as_str).collect::<Vec<_>>());
     }
@@ -174,7 +180,7 @@ fn the_kernel_kills_no_daemon_of_a_nearly_full_store() {
         let peak = scope.spawn(|| peak_mib(run));
         let probes: Vec<_> = run.hosts.iter().map(|host| scope.spawn(|| probe(run, host))).collect();
         scope.spawn(|| churn.run());
-        for _ in 0..2 {
+        for _ in 0..names().len().div_ceil(2) {
             let commands = &commands;
             let mut sender = rng.fork();
             scope.spawn(move || commands.send(run, &mut sender));
@@ -185,7 +191,8 @@ fn the_kernel_kills_no_daemon_of_a_nearly_full_store() {
         scope.spawn(move || large::stop_receiving(run, &mut deaf));
         operator.round();
         while Instant::now() < end {
-            operator.round();
+            // An emulated backup takes minutes, so another round would end long after the set time.
+            if is_emulated() { pause(PROBE_PERIOD) } else { operator.round() }
         }
         drop(guard);
         probes.into_iter().for_each(|probe| others.add(probe.join().unwrap()));

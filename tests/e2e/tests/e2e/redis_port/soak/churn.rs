@@ -4,9 +4,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use haystack_wire::rng::Rng;
-use redis::{Commands as _, Connection};
+use redis::{Commands as _, Connection, RedisError};
 
-use super::{Run, pause};
+use super::{Run, is_emulated, pause};
 
 const SIZES: [u64; 8] = [300, 1500, 3000, 4500, 7000, 10_000, 100_000, 1_000_000];
 /// What a record counts beside its value.
@@ -37,6 +37,11 @@ impl Record {
     }
 }
 
+fn connect(run: &Run) -> Connection {
+    let client = redis::Client::open(format!("redis://{}", run.hosts[0].addr)).unwrap();
+    haystack_e2e::poll("a connection", || client.get_connection().ok())
+}
+
 pub(super) struct Churn<'a> {
     run: &'a Run,
     connection: Connection,
@@ -51,8 +56,7 @@ pub(super) struct Churn<'a> {
 impl<'a> Churn<'a> {
     /// Writes `target` bytes, through the daemon that is never stopped.
     pub(super) fn fill(run: &'a Run, target: u64, rng: Rng) -> Self {
-        let client = redis::Client::open(format!("redis://{}", run.hosts[0].addr)).unwrap();
-        let connection = client.get_connection().unwrap();
+        let connection = connect(run);
         let mut churn = Self { run, connection, rng, target, bytes: 0, records: Vec::new(), last_stamp: 0 };
         while churn.add(SIZES[2]) {}
         churn
@@ -65,10 +69,10 @@ impl<'a> Churn<'a> {
             for _ in (0..50).take_while(|_| self.run.goes_on()) {
                 let ended = self.take_some();
                 let keys: Vec<String> = ended.iter().map(Record::key).collect();
-                if self.connection.del::<_, usize>(&keys).is_err() {
-                    // The outcome may be unknown. Repeating a deletion is harmless, and nobody uses these keys again.
-                    haystack_e2e::poll("a deletion", || self.connection.del::<_, usize>(&keys).ok());
-                }
+                // The outcome may be unknown. Repeating a deletion is harmless, and nobody uses these keys again.
+                haystack_e2e::poll("a deletion", || {
+                    self.connection.del::<_, usize>(&keys).map_err(|error| self.reconnects(&error)).ok()
+                });
                 while self.add(len) {}
                 let old = self.take_some();
                 self.check(&old);
@@ -87,6 +91,15 @@ impl<'a> Churn<'a> {
             self.check(&records);
         }
         eprintln!("{count} keys have their last acknowledged values");
+    }
+
+    /// An emulated daemon can stall for so long that it closes its connections. Returns whether that has happened.
+    fn reconnects(&mut self, error: &RedisError) -> bool {
+        let is_closed = is_emulated() && error.is_io_error();
+        if is_closed {
+            self.connection = connect(self.run);
+        }
+        is_closed
     }
 
     fn stamp(&mut self) -> u64 {
@@ -125,7 +138,7 @@ impl<'a> Churn<'a> {
             // Large commands may fill the store for a while.
             Err(error) if matches!(error.code(), Some("OOM" | "TRYAGAIN" | "NOTAPPLIED")) => false,
             // The daemon settles such a write before the connection uses its partition again.
-            Err(error) if error.code() == Some("UNCERTAIN") => {
+            Err(error) if error.code() == Some("UNCERTAIN") || self.reconnects(&error) => {
                 self.read(&new[..1])[0] == Some(new[0].value())
             }
             Err(error) => panic!("MSET: {error}"),
@@ -141,7 +154,9 @@ impl<'a> Churn<'a> {
     fn read(&mut self, records: &[Record]) -> Vec<Option<Vec<u8>>> {
         let mut command = redis::cmd("MGET");
         command.arg(records.iter().map(Record::key).collect::<Vec<_>>());
-        haystack_e2e::poll("a read", || command.query(&mut self.connection).ok())
+        haystack_e2e::poll("a read", || {
+            command.query(&mut self.connection).map_err(|error| self.reconnects(&error)).ok()
+        })
     }
 
     fn check(&mut self, records: &[Record]) {

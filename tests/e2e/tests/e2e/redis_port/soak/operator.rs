@@ -6,7 +6,7 @@ use haystack_e2e::{Cluster, is_whole, poll};
 use haystack_wire::rng::Rng;
 use serde_json::Value;
 
-use super::{NAMES, Run};
+use super::{Run, names};
 
 /// Manual splits stop at this many partitions, so that a long run still copies large ones.
 const PARTITIONS_MAX: usize = 16;
@@ -22,16 +22,21 @@ pub(super) struct Operator<'a> {
 }
 
 impl<'a> Operator<'a> {
-    /// Drains one daemon, so that each of the others holds all data.
+    /// Drains one of several daemons, so that each of the others holds all data.
     pub(super) fn new(run: &'a Run, cluster: &'a mut Cluster, limit: u64, rng: Rng) -> Self {
-        let spare = NAMES.len() - 1;
-        cluster.order(&["drain", NAMES[spare], "--wait"]);
+        let spare = names().len() - 1;
+        if spare > 0 {
+            cluster.order(&["drain", names()[spare], "--wait"]);
+        }
         Self { run, cluster, limit, spare, rng }
     }
 
     /// Does each task once, in random order.
     pub(super) fn round(&mut self) {
-        let mut tasks = [Self::back_up, Self::restart_late, Self::move_replicas, Self::split];
+        let mut tasks = vec![Self::back_up, Self::restart_late, Self::move_replicas, Self::split];
+        if names().len() == 1 {
+            tasks = vec![Self::back_up, Self::split];
+        }
         self.rng.shuffle(&mut tasks);
         for task in tasks {
             task(self);
@@ -41,7 +46,7 @@ impl<'a> Operator<'a> {
     }
 
     pub(super) fn assert_nothing_was_killed(&mut self) {
-        for (name, host) in NAMES.iter().zip(&self.run.hosts) {
+        for (name, host) in names().iter().zip(&self.run.hosts) {
             assert_eq!(host.cgroup.kills(), 0, "the kernel has killed a process of {name}");
             assert!(!self.cluster.has_exited(name), "{name} has exited");
         }
@@ -49,7 +54,7 @@ impl<'a> Operator<'a> {
 
     /// A daemon with data, but not the first, which serves the churn.
     fn choose(&mut self) -> usize {
-        let holders: Vec<usize> = (1..NAMES.len()).filter(|daemon| *daemon != self.spare).collect();
+        let holders: Vec<usize> = (1..names().len()).filter(|daemon| *daemon != self.spare).collect();
         holders[self.rng.below(holders.len() as u64) as usize]
     }
 
@@ -62,7 +67,7 @@ impl<'a> Operator<'a> {
     /// Kills a daemon, and starts it again when so much has changed that it needs a snapshot.
     fn restart_late(&mut self) {
         let daemon = self.choose();
-        let name = NAMES[daemon];
+        let name = names()[daemon];
         let is_up = &self.run.hosts[daemon].is_up;
         eprintln!("{name} is away");
         *is_up.write().unwrap() = false;
@@ -80,9 +85,9 @@ impl<'a> Operator<'a> {
     /// Moves all replicas of one daemon to the spare one.
     fn move_replicas(&mut self) {
         let daemon = self.choose();
-        eprintln!("{} replaces {}", NAMES[self.spare], NAMES[daemon]);
-        self.cluster.order(&["keep", NAMES[self.spare]]);
-        self.cluster.order(&["drain", NAMES[daemon], "--wait", "--timeout", "300"]);
+        eprintln!("{} replaces {}", names()[self.spare], names()[daemon]);
+        self.cluster.order(&["keep", names()[self.spare]]);
+        self.cluster.order(&["drain", names()[daemon], "--wait", "--timeout", "300"]);
         self.spare = daemon;
     }
 
