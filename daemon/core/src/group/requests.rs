@@ -42,6 +42,8 @@ const STAGING_BYTES_MAX: u64 = 256 << 20;
 const STAGING_DIVISOR: u64 = 4;
 /// The least room that a write asks the caches for.
 const WANTED_ROOM_MIN: i64 = 4 << 10;
+/// Writes that crowd each other out ask for up to one part in this many of the attainable bytes.
+const CROWDED_DIVISOR: i64 = 3;
 
 /// Bytes by which a partition may grow. Negative if a node is over its limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -566,6 +568,10 @@ impl Requests {
             Err(Refusal::Full) if available < attainable => admit_within(attainable).and_then(|_| {
                 // Admission does not say how much a command needs, so this finds it to within a factor of two.
                 let mut room = total;
+                // If only the writes in flight are in its way, the free room is too small for the load.
+                if (1..attainable / CROWDED_DIVISOR).contains(&total) {
+                    self.wanted_room = (2 * total).min(attainable / CROWDED_DIVISOR).unsigned_abs();
+                }
                 while room < attainable && admit_within(room).is_err() {
                     room = room.saturating_mul(2).max(WANTED_ROOM_MIN).min(attainable);
                     self.wanted_room = room.max(1).unsigned_abs();

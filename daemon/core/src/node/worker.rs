@@ -231,9 +231,10 @@ impl Worker {
             group.submit(now, to, rights, request, || self.faults.forgets_reply(), &mut self.outputs);
         if group.reserved_bytes() > reserved {
             self.limiter.handle_admitted(group, group.reserved_bytes() - reserved);
+            self.evict_beside_write(now);
         } else if let room @ 1.. = group.take_wanted_room() {
             self.limiter.want_room(now, group, room);
-            self.caches.wake();
+            self.caches.hurry();
         } else if headroom.is_some()
             && disk_headroom.is_none()
             && self.outputs.back().is_some_and(is_refused_as_full)

@@ -15,6 +15,9 @@ use crate::store::Rulebook;
 
 /// The least time between two rounds.
 const ROUND_PERIOD: Duration = Duration::from_millis(1);
+/// After a write, a round waits this long for the next one. Its evictions then share that write's sync, whereas a sync of
+/// their own would delay it.
+const DEFERRAL_TIME: Duration = Duration::from_millis(20);
 /// Rounds continue for this long after the last eviction. Steady writes are thus matched by small batches.
 const LINGER_TIME: Duration = Duration::from_millis(100);
 /// The keys that one round evicts, and those that it counts. Each takes about a millisecond.
@@ -33,6 +36,10 @@ pub(super) struct Caches {
     /// Whether the next round is needed.
     is_awake: bool,
     last_round: Instant,
+    /// Until when only a write starts a round.
+    deferred_until: Instant,
+    /// Whether the last round has left work undone.
+    is_behind: bool,
     last_due: Option<Instant>,
     /// The keys that this daemon's Redis clients have found and missed.
     lookups: [u64; 2],
@@ -46,6 +53,8 @@ impl Caches {
             is_current: false,
             is_awake: false,
             last_round: Instant::ZERO,
+            deferred_until: Instant::ZERO,
+            is_behind: false,
             last_due: None,
             lookups: [0; 2],
             rng: Rng::from_u64(0),
@@ -57,8 +66,14 @@ impl Caches {
         self.is_awake = self.rulebook.is_some();
     }
 
+    /// Schedules a round without deferral, because a write waits for it.
+    pub(super) const fn hurry(&mut self) {
+        self.deferred_until = Instant::ZERO;
+        self.wake();
+    }
+
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
-        self.is_awake.then(|| self.last_round + ROUND_PERIOD)
+        self.is_awake.then(|| (self.last_round + ROUND_PERIOD).max(self.deferred_until))
     }
 }
 
@@ -97,6 +112,15 @@ impl Worker {
         self.caches.wake();
     }
 
+    /// Runs a round beside a write that has just been appended, if one is due.
+    #[inline]
+    pub(super) fn evict_beside_write(&mut self, now: Instant) {
+        if self.caches.is_awake && now >= self.caches.last_round + ROUND_PERIOD {
+            self.run_cache_round(now);
+            self.caches.deferred_until = if self.caches.is_behind { now } else { now + DEFERRAL_TIME };
+        }
+    }
+
     /// Counts some keys, and evicts what is due.
     #[cold]
     pub(super) fn run_cache_round(&mut self, now: Instant) {
@@ -113,6 +137,7 @@ impl Worker {
             is_counting |= rows.is_counting();
             rows.track_reads(is_leader);
         }
+        self.caches.is_behind = is_counting;
         if self.has_caches() && self.caches.is_current && !self.is_muted() {
             self.evict(now);
         }
@@ -137,6 +162,7 @@ impl Worker {
                 self.dirty.insert(id);
             }
         }
+        self.caches.is_behind |= budget == 0;
     }
 
     /// The part of this node's usage that caches would give up.
