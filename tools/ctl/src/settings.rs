@@ -187,6 +187,10 @@ pub(crate) fn find(name: &str) -> Result<&'static Setting, Failure> {
             "partitions" => "`partitions` applies only at bootstrap. To let this cluster split automatically, run \
                              `haystackctl config set auto_split yes`"
                 .to_owned(),
+            "maxmemory" => "Redis's `maxmemory` is the setting `memory_limit`".to_owned(),
+            "maxmemory-policy" | "maxmemory_policy" | "cache" | "caches" => {
+                "eviction is set for each database or prefix: see `haystackctl cache add --help`".to_owned()
+            }
             _ => format!(
                 "unknown setting `{name}`{}\nThe settings are {}",
                 did_you_mean(name, names()),

@@ -91,7 +91,8 @@ fn quoting_hint(line: &str) -> Option<String> {
 
 /// The error message for a value of the wrong type.
 fn wrong_type(key: &str, value: &DeValue<'_>, said: &str) -> String {
-    if is_list(key) && value.is_str() {
+    // `caches` accepts a single rule too, so its own message applies.
+    if is_list(key) && value.is_str() && key != "caches" {
         let item = if key.ends_with("names") { "NAME" } else { "HOST:PORT" };
         return format!("expected a list, found a string. Use {key} = [\"{item}\", ...]");
     }

@@ -1,7 +1,7 @@
 //! Arguments of `cache`.
 
 use bytes::Bytes;
-use haystack_wire::message::caches::{Policy, Scope};
+use haystack_wire::message::caches::{NO_EVICTION, Policy, Scope};
 use structopt::StructOpt;
 use structopt::clap::{AppSettings, ArgGroup};
 
@@ -22,6 +22,8 @@ pub(crate) struct Cache {
 #[derive(Debug, StructOpt)]
 pub(crate) enum CacheCommand {
     /// Let the least recently used keys of a database or prefix be evicted, or change a rule's policy
+    ///
+    /// Where rules overlap, the longest prefix decides. All caches share the memory that other keys leave of `memory_limit`.
     Add(Add),
     /// Remove a rule. Its keys stay, and are no longer evicted
     Remove(Keys),
@@ -48,7 +50,7 @@ pub(crate) struct Add {
     #[structopt(flatten)]
     pub(crate) keys: Keys,
     /// `allkeys-lru`, or `volatile-lru` to evict only keys with a time to live. The `lfu` and `random` names mean the same
-    #[structopt(long, value_name = "POLICY", default_value = "allkeys-lru")]
+    #[structopt(long, value_name = "POLICY", default_value = "allkeys-lru", parse(try_from_str = policy))]
     pub(crate) policy: Policy,
 }
 
@@ -73,4 +75,15 @@ fn prefix(text: &str) -> Result<String, String> {
         return Err("the prefix is empty: for a whole database, pass only --db".to_owned());
     }
     Scope::check_prefix(text.as_bytes()).map(|()| text.to_owned())
+}
+
+fn policy(text: &str) -> Result<Policy, String> {
+    if text == NO_EVICTION {
+        return Err(
+            "a rule cannot exempt keys from another. Use `cache remove`, or `volatile-lru` to keep the keys \
+                    that have no time to live"
+                .to_owned(),
+        );
+    }
+    text.parse()
 }

@@ -50,8 +50,13 @@ fn change(scope: Scope, policy: Option<Policy>, context: &Context) -> Result<Exi
     say(&match (policy, previous, outer) {
         (Some(policy), ..) => {
             let keys = if policy.is_volatile() { "keys with a time to live" } else { "keys" };
+            let before = match previous {
+                None => ", existing ones included",
+                Some(previous) if previous == policy => ", as before",
+                Some(previous) => &format!(". The policy was {}", previous.name()),
+            };
             format!(
-                "{scope} is a cache ({}): its least recently used {keys} are evicted when memory is short",
+                "{scope} is a cache ({}): its least recently used {keys} are evicted when memory is short{before}",
                 policy.name()
             )
         }
@@ -59,7 +64,9 @@ fn change(scope: Scope, policy: Option<Policy>, context: &Context) -> Result<Exi
         (None, Some(_), Some(outer)) => {
             format!("removed the rule for {scope}. The rule for {outer} still covers its keys")
         }
-        (None, Some(_), None) => format!("removed the rule for {scope}"),
+        (None, Some(_), None) => {
+            format!("removed the rule for {scope}. Its keys stay, and no longer give way to writes")
+        }
     });
     if context.json {
         output::json(&json!({
