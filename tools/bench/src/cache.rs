@@ -27,9 +27,12 @@ pub(crate) struct Options {
     /// Parts to measure [default: both]
     #[structopt(long, use_delimiter = true, possible_values = &PARTS.map(|(name, _)| name))]
     parts: Vec<String>,
-    /// The memory limit in MiB for the write rates. Ten times as much is written
-    #[structopt(long, default_value = "32")]
-    limit: u32,
+    /// The memory limit in MiB for writes of small values. Ten times as much is written
+    #[structopt(long, default_value = "16")]
+    small_limit: u32,
+    /// The same for values of up to 1 MB
+    #[structopt(long, default_value = "64")]
+    mixed_limit: u32,
     /// First of four TCP ports on 127.0.0.1
     #[structopt(long, default_value = "7480")]
     port: u16,

@@ -15,7 +15,7 @@ use crate::samples::{Samples, Unit};
 use crate::turns;
 use crate::variants::Variant;
 
-const LIMIT_MIB: u64 = 8;
+const LIMIT_MIB: u64 = 2;
 const VALUE: [u8; 100] = [b'x'; 100];
 const PIPELINE: u64 = 100;
 /// In multiples of the cache's capacity: the popular keys, the requests that are not counted, and all requests.

@@ -19,10 +19,8 @@ const PIPELINE: (usize, u64) = (64, 1 << 20);
 /// The bytes of a key, and about those that the limit counts beside key and value.
 const RECORD_BYTES: u64 = 16 + 30;
 const SMALLEST: f64 = 100.0;
-/// The rows, and their largest values. Sizes are uniform on a logarithmic scale.
-const ROWS: [(&str, f64); 2] = [("Values of 100 B", SMALLEST), ("Values of 100 B to 1 MB", 1e6)];
 
-/// Returns the number of writes.
+/// Returns the number of writes. The sizes of their values are uniform on a logarithmic scale.
 fn write(port: u16, client: u16, bytes: u64, largest: f64, over: &AtomicBool) -> Outcome<u64> {
     let connection = &mut connect(port)?;
     let mut rng = Rng::from_u64(client.into());
@@ -51,9 +49,13 @@ pub(super) fn measure(
     table: &mut Samples,
     over: &AtomicBool,
 ) -> Outcome<()> {
-    let limit = u64::from(options.limit);
-    let bytes = OVERFLOW * (limit << 20) / u64::from(CONNECTIONS);
-    for (row, largest) in ROWS {
+    let rows = [
+        ("Values of 100 B", SMALLEST, options.small_limit),
+        ("Values of 100 B to 1 MB", 1e6, options.mixed_limit),
+    ];
+    for (row, largest, limit) in rows {
+        let limit = u64::from(limit);
+        let bytes = OVERFLOW * (limit << 20) / u64::from(CONNECTIONS);
         let rate = |limit, is_cache| -> Outcome<f64> {
             let _daemons = options.start(variant, limit, is_cache, over)?;
             let start = process::now();
@@ -72,6 +74,7 @@ pub(super) fn measure(
         };
         let baseline = rate(2 * OVERFLOW * limit, false)?;
         let full = rate(limit, true)?;
+        eprintln!("{variant}: {row}: {full:.0} of {baseline:.0} per second");
         table.add(row, "not full", Unit::Rate, baseline);
         table.add(row, "full cache", Unit::Rate, full);
         table.add(row, "ratio", Unit::Ratio, full / baseline);
