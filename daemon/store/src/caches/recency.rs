@@ -1,5 +1,8 @@
 //! Remembers when keys were last read, in a table of fixed size beside the records.
 
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
+
 use haystack_wire::ids::LogIndex;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -67,11 +70,27 @@ impl Recency {
         own.copied().or_else(|| self.previous.as_ref()?.0.find(key))
     }
 
-    /// How long a key has been unused, in weighted log entries.
-    pub(crate) fn age(table: Option<&Self>, key: &[u8], written: LogIndex, now: LogIndex) -> u64 {
-        let read = table.and_then(|table| table.find(key));
-        let unwritten = now.0.saturating_sub(written.0);
-        read.map_or(unwritten.saturating_mul(UNREAD_FACTOR), |slot| since(slot, now).min(unwritten))
+    /// Orders numbered candidates, each given with its last write, by how long they have been unused.
+    pub(crate) fn oldest_first<'k>(
+        table: Option<&Self>,
+        now: LogIndex,
+        candidates: impl Iterator<Item = (usize, LogIndex)>,
+        key_of: impl Fn(usize) -> &'k [u8],
+    ) -> impl Iterator<Item = usize> {
+        // A read only lowers an age. So each starts as if unread, and is looked up only once it would be the oldest.
+        let as_unread = |(at, written): (usize, LogIndex)| {
+            (now.0.saturating_sub(written.0).saturating_mul(UNREAD_FACTOR), true, Reverse(at))
+        };
+        let mut heap = BinaryHeap::from_iter(candidates.map(as_unread));
+        std::iter::from_fn(move || {
+            loop {
+                let (age, is_bound, Reverse(at)) = heap.pop()?;
+                match table.filter(|_| is_bound).and_then(|table| table.find(key_of(at))) {
+                    Some(slot) => heap.push((since(slot, now).min(age / UNREAD_FACTOR), false, Reverse(at))),
+                    None => return Some(at),
+                }
+            }
+        })
     }
 }
 

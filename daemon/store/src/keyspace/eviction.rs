@@ -1,7 +1,5 @@
 //! Chooses the keys to evict, and evicts those that a log entry names (docs/internals/caches.md).
 
-use std::cmp::Reverse;
-
 use bytes::Bytes;
 use haystack_instrument::mutation::mutated;
 use haystack_wire::message::caches::{VICTIMS_MAX, Victim};
@@ -16,8 +14,11 @@ use crate::tree::Record;
 /// The candidates that are compared for each victim, and in all at least.
 const CANDIDATES_PER_VICTIM: u64 = 5;
 const CANDIDATES_MIN: u64 = 64;
-/// Candidates are taken in runs of this many neighbors, because reaching a leaf costs more than reading it.
-const RUN: u64 = 8;
+/// Candidates are taken in runs of neighbors, because reaching a leaf costs more than reading it, or deleting from it.
+/// Neighbors often have similar ages, so runs are longer than the minimum only in a sample that has [`RUNS`] of them.
+const RUN_MIN: u64 = 8;
+const RUN_MAX: u64 = 64;
+const RUNS: u64 = 24;
 /// Victims that are prefetched together. Their memory must fit the first-level cache.
 const PREFETCHED_MAX: usize = 32;
 /// The payload that tells an eviction from an expiry in [`Feed::Expiries`].
@@ -30,8 +31,9 @@ fn sample<'a, 's>(
     wanted: u64,
     rng: &mut Rng,
 ) -> Vec<(Record<'a>, &'s Stretch<'a>)> {
-    let runs = wanted.div_ceil(RUN);
-    let (stride, run) = if total <= runs * RUN { (total, total) } else { (total / runs, RUN) };
+    let run = (wanted / RUNS).clamp(RUN_MIN, RUN_MAX);
+    let runs = wanted.div_ceil(run);
+    let (stride, run) = if total <= runs * run { (total, total) } else { (total / runs, run) };
     let mut sample = Vec::new();
     // The distance to the next run, which carries over from one stretch to the next.
     let mut skip = if run == total { 0 } else { rng.below(stride) };
@@ -68,18 +70,18 @@ impl Keyspace {
         let keys_max = keys_max.min(VICTIMS_MAX) as u64;
         let mean = (self.rows.evictable_bytes() / total.max(1)).max(1);
         let wanted = (goal.div_ceil(mean).min(keys_max) * CANDIDATES_PER_VICTIM).max(CANDIDATES_MIN);
-        let candidate = |(row, &Stretch { is_volatile, .. }): (Record<'_>, _)| {
-            let version = if is_volatile { self.rows.records().get(row.key)?.version } else { row.version };
-            Some(Reverse(Recency::age(recency.as_ref(), row.key, version.index, self.rows.applied)))
-        };
         let sample = sample(&stretches, total, wanted, rng);
-        let mut by_age =
-            Vec::from_iter(sample.iter().enumerate().filter_map(|(at, it)| Some((candidate(*it)?, at))));
-        by_age.sort_unstable();
+        let written = |(row, stretch): &(Record<'_>, &Stretch<'_>)| {
+            let record = if stretch.is_volatile { self.rows.records().get(row.key)? } else { *row };
+            Some(record.version.index)
+        };
+        let candidates = sample.iter().enumerate().filter_map(|(at, it)| Some((at, written(it)?)));
+        let oldest =
+            Recency::oldest_first(recency.as_ref(), self.rows.applied, candidates, |at| sample[at].0.key);
         let mut victims = Vec::new();
         let mut bytes = 0;
         let mut key_bytes = 0;
-        for (row, stretch) in by_age.into_iter().map(|(_, at)| sample[at]) {
+        for (row, stretch) in oldest.map(|at| sample[at]) {
             // If the victims are smaller than the mean, taking more of this sample would reach its recent keys.
             let is_enough = victims.len() as u64 >= keys_max.min(wanted / CANDIDATES_PER_VICTIM);
             if is_enough || bytes >= goal || key_bytes >= FREE_KEY_BYTES {
