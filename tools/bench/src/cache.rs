@@ -5,11 +5,14 @@ mod writes;
 
 use std::error::Error;
 use std::sync::atomic::AtomicBool;
+use std::time::Duration;
 
 use redis::Connection;
 use structopt::StructOpt;
 
 use crate::daemons::Daemons;
+use crate::hosts::HOSTS;
+use crate::process::until;
 use crate::report::machine;
 use crate::samples::Samples;
 use crate::turns;
@@ -18,6 +21,7 @@ use crate::variants::{Variant, Variants, select};
 type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;
 type Part = fn(&Options, Variant, &mut Samples, &AtomicBool) -> Outcome<()>;
 
+const PATIENCE: Duration = Duration::from_secs(60);
 const PARTS: [(&str, Part); 2] = [("misses", misses::measure), ("writes", writes::measure)];
 
 #[derive(StructOpt)]
@@ -48,7 +52,11 @@ impl Options {
             // This returns once every daemon follows the rule.
             daemons.ctl(&["cache", "add", "--db", "0"])?;
         }
-        Ok(daemons)
+        // A daemon opens its Redis port only once it has learned that the cluster is ready.
+        let serves = |host| connect(self.port + 1 + host).is_ok();
+        until(PATIENCE, || (0..HOSTS).all(serves))
+            .then_some(daemons)
+            .ok_or_else(|| "a Redis port stays closed".into())
     }
 }
 
