@@ -128,8 +128,8 @@ fn the_status_has_the_documented_shape() {
     let view = view_of([without(status, 1)]);
     let json = json_of(&view);
     let names = |value: &Value| -> Vec<String> { value.as_object().unwrap().keys().cloned().collect() };
-    let top = "answers backup cluster coordinator deficit degree epoch feature_level founders groups health history nodes plans \
-               problems ready restoring seen_by shared silent storage tolerated_host_failures waits_for warnings";
+    let top = "answers backup caches cluster coordinator deficit degree epoch feature_level founders groups health history nodes \
+               plans problems ready restoring seen_by shared silent storage tolerated_host_failures waits_for warnings";
     assert_eq!(names(&json).join(" "), top);
     assert_eq!(
         json["nodes"][1],

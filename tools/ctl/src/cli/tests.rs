@@ -184,6 +184,7 @@ fn every_suggested_command_and_flag_exists() {
     };
     let tool = help("haystackctl --help");
     let mut all = tool.clone() + &help("haystackctl key client --help") + &help("haystackctl key add --help");
+    all += &help("haystackctl cache add --help");
     for command in COMMANDS.iter() {
         assert!(tool.contains(&format!("\n    {command} ")), "{command}: {tool}");
         all += &help(&format!("haystackctl {command} --help"));

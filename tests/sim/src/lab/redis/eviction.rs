@@ -7,22 +7,27 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use haystack_core::config::SplitLimits;
 use haystack_core::mutation::Mutations;
-use haystack_kit::LinkFault;
 use haystack_resp::Reply;
 use haystack_wire::ids::GroupId;
-use haystack_wire::message::caches::{CacheRule, LEVEL_CACHES};
+use haystack_wire::message::caches::{CacheRule, LEVEL_CACHES, Policy, Scope};
+use haystack_wire::message::data::{Action, Expiry, Transaction};
 use haystack_wire::message::plan::Order;
 use haystack_wire::message::shared::Change;
+use haystack_wire::slot::slot_of;
 
 use super::connect;
 use crate::check::{Check, Violation, ensure};
 use crate::cluster::Cluster;
+use crate::lab::operations::spawn;
 use crate::lab::shared::configure;
 use crate::lab::{self, submit_order};
+use crate::operations::calls::{all, op, put};
 use crate::phases::workloads::await_gateways;
-use crate::redis::connection::{Command, command, transaction};
+use crate::redis::connection::{Command, command};
+use crate::scenario::operations::Workload;
 use crate::scenario::{MILLIS, SECONDS, Scenario};
 use crate::world::World;
 
@@ -31,6 +36,7 @@ const LIMIT: u64 = 512 << 10;
 const VALUE_BYTES: usize = 2 << 10;
 /// More keys than fit.
 const OVERFLOW: Range<usize> = 0..400;
+const RACED_KEYS: usize = 100;
 const PARTITION: GroupId = GroupId(1);
 
 /// Partitions have `degree` replicas. The nodes are durable if the seed is odd.
@@ -120,48 +126,68 @@ pub(crate) fn an_overflow_on_five_nodes(seed: u64, mutations: Mutations) -> Chec
     overflow::through_faults(seed, 5, mutations)
 }
 
-/// A large write makes leaders choose victims whose last entries are not applied yet, since their peers are far away.
-fn race(seed: u64, mutations: Mutations, rule: &str, racer: fn(&str) -> Vec<Command>) -> Check {
+/// In a scattered order. Keys that are changed in turn would all be evicted before their turn comes.
+fn raced_key(number: usize) -> Bytes {
+    format!("cache:{}", usize::from(slot_of(number.to_string().as_bytes()).0) % RACED_KEYS).into()
+}
+
+/// A native client changes the keys, while other writes make the leaders evict. Their peers are far away, so they
+/// choose some keys whose changes are appended and not yet applied.
+fn race(seed: u64, mutations: Mutations, rule: &str, racer: fn(usize) -> Vec<Transaction>) -> Check {
     let sim = &mut start(seed, scenario(seed, 3, 3, 4), mutations)?;
     set_rule(sim, rule, true)?;
-    let keys = Vec::from_iter((0..100).map(|number| format!("cache:{number}")));
-    run(sim, keys.iter().map(|key| [set(key, VALUE_BYTES), command("EX 9000")].concat()))?;
+    run(sim, writes("cache:", 0..RACED_KEYS).map(|write| [write, command("EX 9000")].concat()))?;
     super::separate(sim, 20 * MILLIS);
-    for (number, key) in keys.into_iter().enumerate() {
+    for number in 0..6 {
         connect(sim, number, move |mut io| async move {
-            let pause = io.dice.below(200 * MILLIS);
-            io.sleep(pause).await;
-            io.pipeline(racer(&key)).await.map(drop)
+            for round in 0..6 {
+                io.sleep(80 * MILLIS).await;
+                io.ask(vec![set(&format!("kept{number}:{round}"), 5 * VALUE_BYTES)]).await?;
+            }
+            Ok(())
         });
     }
-    sim.pass(50 * MILLIS)?;
-    connect(
-        sim,
-        0,
-        |mut io| async move { io.ask(vec![set("large", LIMIT as usize * 3 / 4)]).await.map(drop) },
-    );
-    await_gateways(sim, "the races")?;
-    ensure!(evictions(&sim.world) > 0, Live, "nothing was evicted");
+    for number in 0..5 * RACED_KEYS {
+        for transaction in racer(number) {
+            spawn(sim, 0, |mut io| async move { io.run(Workload::Mixed, transaction).await.map(drop) });
+        }
+        sim.pass(2 * MILLIS)?;
+    }
+    await_gateways(sim, "the writes")?;
+    sim.pass(5 * SECONDS)?;
+    let expected = 3 * evictions(&sim.world);
+    let evicted: u64 = sim.world.stores().map(|store| store.stats().keys_evicted).sum();
+    ensure!(evicted == expected, Apply, "the replicas have evicted {evicted} keys, and the model {expected}");
+    ensure!(evicted > 0, Live, "nothing was evicted");
     Ok(())
 }
 
 pub(crate) fn a_victim_that_is_rewritten(seed: u64, mutations: Mutations) -> Check {
-    race(seed, mutations, "0:cache:", |key| vec![set(key, VALUE_BYTES)])
-}
-
-pub(crate) fn a_victim_that_is_locked(seed: u64, mutations: Mutations) -> Check {
-    race(seed, mutations, "0:cache:", |key| {
-        transaction([format!("STRLEN {key}"), format!("INCR a{key}"), format!("INCR b{key}")])
+    race(seed, mutations, "0:cache:", |number| {
+        vec![all([op(&raced_key(number), put(vec![b'y'; VALUE_BYTES]))])]
     })
 }
 
-pub(crate) fn a_victim_that_is_persisted(seed: u64, mutations: Mutations) -> Check {
-    race(seed, mutations, "0=volatile-lru", |key| vec![command(&format!("PERSIST {key}"))])
+/// The counter lies in the last partition, which is the home of each transaction. Cached keys in the others are locked.
+pub(crate) fn a_victim_that_is_locked(seed: u64, mutations: Mutations) -> Check {
+    race(seed, mutations, "0:cache:", |number| {
+        let tag = (0..100).map(|tag| tag.to_string()).max_by_key(|tag| slot_of(tag.as_bytes()));
+        let counter = format!("{{{}}}{number}", tag.expect("there are tags")).into();
+        vec![all([op(&counter, Action::Increment(1)), op(&raced_key(number), put(vec![b'y'; VALUE_BYTES]))])]
+    })
 }
 
-/// The leader's eviction cannot reach its followers, while the change of the rules passes through other nodes.
+/// Unlike PERSIST, the native operation keeps a key's version.
+pub(crate) fn a_victim_that_is_persisted(seed: u64, mutations: Mutations) -> Check {
+    race(seed, mutations, "0=volatile-lru", |number| {
+        let changes = [(number + 10, Expiry::Never), (number, Expiry::After(9_000_000))];
+        changes.map(|(number, expiry)| all([op(&raced_key(number), Action::Expire(expiry))])).into()
+    })
+}
+
+/// The leader's eviction waits for its followers' disks, while the change of the rules passes through other nodes.
 pub(crate) fn a_rule_that_is_removed_during_an_eviction(seed: u64, mutations: Mutations) -> Check {
-    let sim = &mut start(seed, scenario(seed, 7, 3, 1), mutations)?;
+    let sim = &mut start(seed, scenario(seed | 1, 7, 3, 1), mutations)?;
     change(sim, &Change::MemoryLimit(Some(2 * LIMIT)))?;
     change(sim, &Change::Confirm)?;
     run(sim, writes("key", 0..470))?;
@@ -171,20 +197,20 @@ pub(crate) fn a_rule_that_is_removed_during_an_eviction(seed: u64, mutations: Mu
     lead(sim, GroupId::DIRECTORY, coordinator.expect("the directory has other nodes than the partition"))?;
     sim.pass(2 * SECONDS)?;
     let leader = sim.world.leader_of(PARTITION);
-    let until = sim.world.now() + 150 * MILLIS;
-    for follower in replicas.into_iter().filter(|at| *at != leader) {
-        sim.world.net.inject(leader, follower, LinkFault::Clogged(until));
-    }
-    run(sim, ["allkeys-lru", "noeviction"].map(|it| command(&format!("CONFIG SET maxmemory-policy {it}"))))?;
+    let followers = Vec::from_iter(replicas.into_iter().filter(|at| *at != leader));
+    followers.iter().for_each(|at| sim.world.hosts[*at].disk_slowness = 5_000);
+    change(sim, &Change::Cache { scope: Scope::default(), policy: Some(Policy::AllKeysLru) })?;
+    sim.pass(50 * MILLIS)?;
+    set_rule(sim, "0", false)?;
     let confirmed = evictions(&sim.world);
-    sim.pass(2 * SECONDS)?;
+    sim.pass(20 * SECONDS)?;
     let late = evictions(&sim.world) - confirmed;
     ensure!(late == 0, Memory, "{late} keys were evicted after the removal of their rule was confirmed");
     ensure!(confirmed > 0, Live, "nothing was evicted");
     Ok(())
 }
 
-/// The node has the only replica of its partitions, so it leads them before it hears from any peer.
+/// The node has the only replica of its partitions, so it leads them before it hears from its distant peers.
 pub(crate) fn a_node_that_missed_the_removal_of_a_rule(seed: u64, mutations: Mutations) -> Check {
     let sim = &mut start(seed, scenario(seed | 1, 3, 1, 6), mutations)?;
     set_rule(sim, "0", true)?;
@@ -196,7 +222,7 @@ pub(crate) fn a_node_that_missed_the_removal_of_a_rule(seed: u64, mutations: Mut
     sim.pass(10 * SECONDS)?;
     set_rule(sim, "0", false)?;
     sim.world.scenario.memory_limit = Some(LIMIT / 64);
-    super::separate(sim, 200 * MILLIS);
+    super::separate(sim, 400 * MILLIS);
     sim.world.restart(away);
     sim.pass(5 * SECONDS)?;
     let after = count_keys(&sim.world);

@@ -62,6 +62,8 @@ pub(super) fn through_faults(seed: u64, nodes: usize, mutations: Mutations) -> C
             sim.require(60 * SECONDS, "the caches overflow", |world| evictions(world) >= goal)?;
             if exists == (seed & 1 == 0) {
                 suffer(sim, fault)?;
+                sim.heal(|_| true);
+                separate(sim, 20 * MILLIS);
             }
         }
     }
