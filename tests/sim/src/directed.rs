@@ -6,6 +6,7 @@ mod broadcast;
 mod consensus;
 mod leases;
 mod script;
+mod victims;
 mod votes;
 
 use haystack_core::mutation::{Mutation, Mutations};
@@ -186,7 +187,7 @@ impl Schedule {
         EvictsUncovered => with_seed_0(eviction::an_overflow_on_three_nodes),
         EvictsUncovered => with_seed_0(eviction::an_overflow_on_five_nodes),
         EvictsRewritten => in_both_modes(eviction::a_victim_that_is_rewritten),
-        EvictsLocked => in_both_modes(eviction::a_victim_that_is_locked),
+        EvictsLocked => once(victims::a_victim_that_is_locked),
         EvictsPersisted => in_both_modes(eviction::a_victim_that_is_persisted),
         EvictionNeedsLocalRule => with_seed_0(eviction::an_overflow_on_four_nodes),
         RemovalConfirmedEarly => with_seed_0(eviction::a_rule_that_is_removed_during_an_eviction),

@@ -168,15 +168,6 @@ pub(crate) fn a_victim_that_is_rewritten(seed: u64, mutations: Mutations) -> Che
     })
 }
 
-/// The counter lies in the last partition, which is the home of each transaction. Cached keys in the others are locked.
-pub(crate) fn a_victim_that_is_locked(seed: u64, mutations: Mutations) -> Check {
-    race(seed, mutations, "0:cache:", |number| {
-        let tag = (0..100).map(|tag| tag.to_string()).max_by_key(|tag| slot_of(tag.as_bytes()));
-        let counter = format!("{{{}}}{number}", tag.expect("there are tags")).into();
-        vec![all([op(&counter, Action::Increment(1)), op(&raced_key(number), put(vec![b'y'; VALUE_BYTES]))])]
-    })
-}
-
 /// Unlike PERSIST, the native operation keeps a key's version.
 pub(crate) fn a_victim_that_is_persisted(seed: u64, mutations: Mutations) -> Check {
     race(seed, mutations, "0=volatile-lru", |number| {
