@@ -22,7 +22,7 @@ fn info(redis: &mut Raw, field: &str) -> String {
 
 #[test]
 fn the_policy_belongs_to_the_connections_database_on_every_daemon_and_survives_a_restart() {
-    let store = start(Settings::default());
+    let store = start(Settings { is_durable: true, ..Settings::default() });
     check(&mut store.raw(0), "SELECT 2; CONFIG SET maxmemory-policy VOLATILE-LFU", "+OK");
     store.restart_all();
     let redis = &mut store.raw(1);
