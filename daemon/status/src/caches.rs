@@ -25,7 +25,7 @@ pub fn evictable_bytes(view: &View) -> u64 {
     usage(view).into_iter().flat_map(|usage| &usage.rules).map(|it| it.bytes).sum()
 }
 
-/// The table of the rules and their evictable keys, followed by the [`lines`]. `None` without rules.
+/// The table of the rules and their evictable keys, followed by the other figures. `None` without rules.
 pub fn table(view: &View) -> Option<String> {
     let row = |RuleUsage { rule, keys, bytes }: &RuleUsage| {
         vec![rule.scope.to_string(), rule.policy.name().to_owned(), keys.to_string(), about(*bytes)]

@@ -29,6 +29,7 @@ pub const NO_EVICTION: &str = "noeviction";
 
 /// Which of a rule's keys may be evicted, under Redis's names. All policies evict in the same order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Policy {
     /// Any key.
     #[default]
@@ -90,6 +91,7 @@ impl FromStr for Policy {
 
 /// A database, or the keys with a prefix in one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
 pub struct Scope {
     /// The database.
     pub database: Database,
@@ -137,6 +139,7 @@ impl fmt::Display for Scope {
 
 /// Marks keys as a cache.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct CacheRule {
     /// The keys.
     pub scope: Scope,

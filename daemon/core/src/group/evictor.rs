@@ -44,7 +44,7 @@ impl Group {
         self.evictor.iter_mut().flat_map(|evictor| &mut evictor.0).for_each(|it| it.is_outdated = true);
     }
 
-    /// The part of [`Self::expected_bytes`] that evictions can free.
+    /// The part of the replica's expected size that evictions can free.
     pub fn evictable_bytes(&self) -> u64 {
         let stored = || self.store().map_or(0, |store| store.rows().evictable_bytes());
         self.emptied.as_ref().map_or_else(stored, |emptied| emptied.evictable)

@@ -126,11 +126,14 @@ impl Keyspace {
     fn is_as_chosen(&self, Victim { key, version, is_volatile }: &Victim) -> bool {
         let limits = &self.rows.limits;
         let Some(record) = self.rows.records().get(key) else { return false };
-        // A transaction was told that its locked key exists. Removing a deadline changes no version.
-        (record.version == *version || mutated!(limits, EvictsRewritten))
-            && (!self.locks().is_locked(key) || mutated!(limits, EvictsLocked))
-            && (!is_volatile || self.deadlines().get(key).is_some() || mutated!(limits, EvictsPersisted))
-            && (!mutated!(limits, EvictionNeedsLocalRule) || self.rows.is_evictable(key))
+        let is_rewritten = record.version != *version && !mutated!(limits, EvictsRewritten);
+        // A transaction was told that its locked key exists.
+        let is_locked = self.locks().is_locked(key) && !mutated!(limits, EvictsLocked);
+        // Removing a deadline changes no version.
+        let is_persisted =
+            *is_volatile && self.deadlines().get(key).is_none() && !mutated!(limits, EvictsPersisted);
+        let is_uncovered = mutated!(limits, EvictionNeedsLocalRule) && !self.rows.is_evictable(key);
+        !(is_rewritten || is_locked || is_persisted || is_uncovered)
     }
 
     /// Notes the keys that a logged transaction reads or renews.

@@ -56,7 +56,9 @@ pub(crate) struct Add {
 
 impl Keys {
     pub(crate) fn scope(&self) -> Scope {
-        Scope { database: self.db.get(), prefix: self.prefix.clone().map(Bytes::from).unwrap_or_default() }
+        let mut scope = Scope::of(self.db.get());
+        scope.prefix = self.prefix.clone().map(Bytes::from).unwrap_or_default();
+        scope
     }
 }
 

@@ -68,7 +68,7 @@ fn change(sim: &mut Cluster, change: &Change) -> Check {
 
 /// Adds or removes a rule, and waits until all nodes that are up follow.
 fn set_rule(sim: &mut Cluster, rule: &str, exists: bool) -> Check {
-    let CacheRule { scope, policy } = rule.parse().expect("the schedule's rule is valid");
+    let CacheRule { scope, policy, .. } = rule.parse().expect("the schedule's rule is valid");
     change(sim, &Change::Cache { scope, policy: exists.then_some(policy) })?;
     change(sim, &Change::Confirm)
 }
