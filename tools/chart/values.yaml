@@ -57,7 +57,8 @@ restore:
 # Further keys of the daemon's config, such as `log_level: debug`, or `caches: ["1"]` to make database 1 a cache.
 config: {}
 
-# The daemon stores data in about half of its memory limit, but in at most 4GiB unless `config` has `memory_ceiling: auto`.
+# The daemon stores data in half of the first 1Gi of its memory limit, and in 70 % of the rest. It uses at most 8224MiB unless
+# `config` has `memory_ceiling: auto`.
 # Kubernetes makes the memory request equal to the limit.
 resources:
   requests: {cpu: 250m}

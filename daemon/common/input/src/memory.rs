@@ -16,6 +16,12 @@ pub fn auto_limit(ceiling: u64) -> u64 {
     (ceiling.saturating_sub(BASE_BYTES) / 2 / MIB * MIB).max(MIB)
 }
 
+/// The `memory_limit` for `memory_share = "most"`: like [`auto_limit`], but seven tenths of the ceiling beyond 1 GiB. Logs,
+/// connections and most commands need no more in a larger daemon.
+pub fn most_limit(ceiling: u64) -> u64 {
+    auto_limit(ceiling) + ceiling.saturating_sub(1024 * MIB) / 5 / MIB * MIB
+}
+
 /// Reverses [`auto_limit`].
 pub const fn ceiling_for(limit: u64) -> u64 {
     limit.saturating_mul(2).saturating_add(BASE_BYTES)
@@ -200,5 +206,12 @@ mod tests {
             assert_eq!(ceiling_for(limit * MIB), ceiling * MIB);
         }
         assert_eq!(auto_limit(0), MIB);
+    }
+
+    #[test]
+    fn most_of_the_memory_is_a_share_that_grows_with_the_ceiling() {
+        for (ceiling, limit) in [(512, 240), (1024, 496), (2048, 1212), (4096, 2646), (65_536, 45_654)] {
+            assert_eq!(most_limit(ceiling * MIB), limit * MIB);
+        }
     }
 }

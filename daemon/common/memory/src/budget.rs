@@ -254,9 +254,13 @@ impl Budget {
         self.ledger().is_near_ceiling
     }
 
-    /// The largest `memory_limit` that always fits: records take up to 1.5 times their counted size.
+    /// The largest `memory_limit` that always fits: two thirds of the ceiling. The other guarantees stop growing at 4 GiB, so the
+    /// records can have seven tenths of what lies beyond.
     pub fn safe_limit(&self) -> u64 {
-        (self.effective_ceiling().saturating_sub(PROGRAM_BYTES + 8 * MIB) / 3 * 2 / MIB).max(1) * MIB
+        let ceiling = self.effective_ceiling();
+        let bytes =
+            ceiling.saturating_sub(PROGRAM_BYTES + 8 * MIB) / 3 * 2 + ceiling.saturating_sub(4096 * MIB) / 30;
+        (bytes / MIB).max(1) * MIB
     }
 
     /// The counted size to which the records may grow from `stored`. Beyond the [safe limit](Self::safe_limit), that depends

@@ -1,11 +1,12 @@
 //! Derives `memory_limit` and `memory_ceiling` from each other and from the host.
 
 use haystack_core::config::Config;
-use haystack_input::memory::{auto_limit, ceiling_for};
+use haystack_input::memory::{auto_limit, ceiling_for, most_limit};
 use haystack_memory::Budget;
 use haystack_wire::message::shared::MEMORY_LIMIT_MIN;
 
 use super::resolve::Check;
+use super::values::MemoryShare;
 use super::{Ceiling, Settings, Size};
 
 const MIB: u64 = 1 << 20;
@@ -36,10 +37,14 @@ pub(crate) struct Ceilings {
     /// See [`Host::memory`](super::host::Host::memory). A container's limit may change while the daemon runs.
     memory: fn(u64) -> u64,
     daemons: u64,
+    /// The limits for half and for the configured share of the daemon's memory. Both go with the same ceiling.
+    half: u64,
+    derived: u64,
 }
 
 impl Ceilings {
     pub(crate) fn for_limit(self, limit: u64) -> u64 {
+        let limit = if limit <= self.derived { limit.min(self.half) } else { limit };
         self.configured.unwrap_or_else(|| default_ceiling((self.memory)(1), self.daemons, limit))
     }
 
@@ -54,16 +59,20 @@ impl Check<'_> {
     pub(super) fn memory(&mut self, settings: &Settings, daemons: u64, node: &mut Config) -> Ceilings {
         let available = (self.host.memory)(1);
         let share = (self.host.memory)(daemons);
-        let (ceiling, derived_limit) = match settings.memory_ceiling {
+        let (ceiling, half) = match settings.memory_ceiling {
             Some(Ceiling::Bytes(Size(bytes))) => (Some(bytes), auto_limit(bytes)),
             Some(Ceiling::Auto) => (None, auto_limit(share)),
             None => (None, default_limit(share)),
         };
-        let limit = settings.memory_limit.map_or(derived_limit, |Size(bytes)| bytes);
+        let derived = match settings.memory_share {
+            Some(MemoryShare::Most) => most_limit(ceiling_for(half)),
+            Some(MemoryShare::Half) | None => half,
+        };
+        let limit = settings.memory_limit.map_or(derived, |Size(bytes)| bytes);
         self.range("memory_limit", limit, MEMORY_LIMIT_MIN, u64::MAX, |n| Size(n).to_string());
         node.memory_limit = limit;
         node.local.memory_limit = settings.memory_limit.map(|Size(bytes)| bytes);
-        let ceilings = Ceilings { configured: ceiling, memory: self.host.memory, daemons };
+        let ceilings = Ceilings { configured: ceiling, memory: self.host.memory, daemons, half, derived };
         node.memory = Budget::new(ceilings.for_limit(limit));
         let Some(ceiling) = ceiling else { return ceilings };
         let shown = Size(ceiling);

@@ -8,7 +8,7 @@ use haystack_wire::message::caches::CacheRule;
 use serde::Deserialize;
 use structopt::StructOpt;
 
-use super::values::{self, Ceiling, Partitions, Redelivery, Size};
+use super::values::{self, Ceiling, MemoryShare, Partitions, Redelivery, Size};
 
 /// Generates [`Settings`] and [`KEYS`]. Each type is an `Option` or a `Vec`, which is empty if the key is not set.
 macro_rules! settings {
@@ -122,13 +122,18 @@ settings! {
     #[serde(deserialize_with = "values::de_boolean")]
     rejoin_if_outdated: Option<bool>,
     /// Memory for the keys, values and sessions of all partitions on this node; beyond it, writes that add data are
-    /// refused [default: about half of the daemon's memory; at most 4GiB unless `memory_ceiling` is set]
+    /// refused [default: the `memory_share` of the daemon's memory, of which at most 8224MiB count unless
+    /// `memory_ceiling` is set]
     #[structopt(long, value_name = "SIZE")]
     memory_limit: Option<Size>,
     /// Memory for the whole daemon, with its buffers, logs and scripts. `auto` is the RAM or cgroup limit, but at most
     /// twice `memory_limit` plus 32MiB, or 1GiB if that is more [default: as `auto`]
     #[structopt(long, value_name = "SIZE")]
     memory_ceiling: Option<Ceiling>,
+    /// How much of the daemon's memory holds data unless `memory_limit` is set: `half`, or `most`, which is half of the
+    /// first 1GiB and 70 % of the rest [default: half]
+    #[structopt(long, value_name = "half|most")]
+    memory_share: Option<MemoryShare>,
     /// The first cache rules of a cluster, such as `1`, `2=volatile-lru` or `0:cache:`. Their keys are evicted when memory is
     /// short. Once the cluster has had rules, only `haystackctl cache` changes them [default: none]
     #[structopt(long, value_name = "DB[:PREFIX][=POLICY],...", use_delimiter = true, require_delimiter = true)]

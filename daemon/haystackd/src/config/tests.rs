@@ -268,9 +268,14 @@ fn relative_paths_resolve_against_config_dir_or_working_dir() {
     assert_eq!(resolve_on(&host(), flags.over(written), places).unwrap().state_dir, Path::new("here"));
 }
 
+/// A value that the flag of a key accepts.
+fn any_value(key: &str) -> &'static str {
+    if key == "memory_share" { "most" } else { "1" }
+}
+
 #[test]
 fn every_key_is_accepted_as_a_flag_and_in_the_file() {
-    let flags = KEYS.iter().map(|&key| format!("--{}=1", key.replace('_', "-")));
+    let flags = KEYS.iter().map(|&key| format!("--{}={}", key.replace('_', "-"), any_value(key)));
     let full = Settings::from_iter_safe(["run".to_owned()].into_iter().chain(flags)).unwrap();
     assert_eq!(full.given().collect::<Vec<_>>(), KEYS);
     assert_eq!(full.clone().over(Settings::default()), full);
@@ -421,6 +426,11 @@ fn the_memory_limit_and_the_ceiling_follow_from_each_other_and_the_host() {
         ("", [4096, 8224]),
         ("memory_ceiling = 'auto'", [8176, 16_384]),
         ("memory_ceiling = 'auto'\nmemory_limit = '496MiB'", [496, 1024]),
+        ("memory_share = 'most'", [5536, 8224]),
+        ("memory_share = 'most'\nmemory_ceiling = 'auto'", [11_248, 16_384]),
+        ("memory_share = 'most'\nmemory_ceiling = '4GiB'", [2646, 4096]),
+        ("memory_share = 'most'\nmemory_ceiling = 'auto'\ninstance = '1/4'", [2646, 4096]),
+        ("memory_share = 'most'\nmemory_limit = '496MiB'", [496, 1024]),
         ("memory_limit = '16MiB'", [16, 1024]),
         ("memory_limit = '20GiB'", [20_480, 16_384]),
         ("memory_ceiling = '256MiB'", [112, 256]),

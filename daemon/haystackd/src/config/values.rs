@@ -64,6 +64,32 @@ impl<'de> Deserialize<'de> for Ceiling {
     }
 }
 
+/// The setting `memory_share`: how much of the ceiling the default `memory_limit` is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum MemoryShare {
+    Half,
+    Most,
+}
+
+impl FromStr for MemoryShare {
+    type Err = String;
+    fn from_str(text: &str) -> Result<Self, String> {
+        match &*text.to_ascii_lowercase() {
+            "half" => Ok(Self::Half),
+            "most" => Ok(Self::Most),
+            _ => Err(format!(
+                "expected `half` or `most`, found `{text}`; for another amount, set `memory_limit`"
+            )),
+        }
+    }
+}
+
+impl<'de> Deserialize<'de> for MemoryShare {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        scalar(deserializer, str::parse)
+    }
+}
+
 /// The setting `partitions`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Partitions {

@@ -114,6 +114,6 @@ fn init_prints_the_memory_limit_that_the_daemon_derives() {
         let mut command = ctl_command("127.0.0.1", &["init", "127.0.0.1:7500", "--dir"]);
         let said = String::from_utf8(command.arg(dir.path()).args(args).output().unwrap().stdout).unwrap();
         let limit = effective(&dir.path().join(file), "memory_limit");
-        assert!(said.contains(&format!("stores up to {limit},")), "{limit}: {said}");
+        assert!(said.contains(&format!("stores up to {limit} of data")), "{limit}: {said}");
     }
 }

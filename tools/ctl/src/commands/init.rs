@@ -17,7 +17,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use haystack_client::DEFAULT_PORT;
-use haystack_input::memory::auto_limit;
+use haystack_input::memory::most_limit;
 use haystack_input::units::format_size;
 use haystack_wire::address::Address;
 use haystack_wire::keys::{KeyRing, Rights, new_cluster_key};
@@ -95,11 +95,11 @@ fn summary(asked: &Init, files: &Files) -> (String, Value) {
     let (mut text, mut json) = files::written(&asked.dir, files::names(files));
     let instances = files::names(files).filter(|name| instances::is_file_name(name)).count() as u64;
     let share = platform::memory().map(|bytes| bytes / instances.max(1));
-    let limit = share.map(auto_limit);
+    let limit = share.map(most_limit);
     if let Some(limit) = limit {
         let daemon = if instances > 0 { "each daemon" } else { "the daemon" };
         text += &format!(
-            "\nOn this host, {daemon} stores up to {}, about half of its memory. `memory_ceiling` caps the whole daemon.",
+            "\nOn this host, {daemon} stores up to {} of data. `memory_ceiling` caps the whole daemon.",
             format_size(limit)
         );
     }
@@ -241,8 +241,10 @@ fn config(asked: &Init, index: u16) -> Result<String, Failure> {
          listen = \"{listen}\"\n\n\
          {advertise}key_file = \"{CLUSTER_KEY}\"\n\n\
          {partitions}{storage}\n\
-         # Memory for the whole daemon, of which about half holds data. Set a size if other programs need memory here.\n\
-         memory_ceiling = \"auto\"\n\n\
+         # Memory for the whole daemon. Set a size if other programs need memory here.\n\
+         memory_ceiling = \"auto\"\n\
+         # Data gets half of the first 1GiB of that, and 70 % of the rest.\n\
+         memory_share = \"most\"\n\n\
          {caches}\
          # On the Redis port, requeue a popped job that may not have reached its worker. Jobs may then run twice.\n\
          resp_redeliver = \"unread\"\n\n\

@@ -16,8 +16,10 @@ const ALONE: (&str, &str) = ("FOUNDERS", "127.0.0.1");
 #[test]
 fn every_key_has_a_variable_that_equals_its_flag() {
     for key in KEYS {
-        let flags = Settings::from_iter_safe(["run".to_owned(), format!("--{}=1", key.replace('_', "-"))]);
-        let environment = source(&[("SEEDS", "1"), (&key.to_uppercase(), "1")]).environment;
+        let value = any_value(key);
+        let flags =
+            Settings::from_iter_safe(["run".to_owned(), format!("--{}={value}", key.replace('_', "-"))]);
+        let environment = source(&[("SEEDS", "1"), (&key.to_uppercase(), value)]).environment;
         let expected = flags.unwrap().over(Settings { seeds: vec!["1".to_owned()], ..Settings::default() });
         assert_eq!(environment.over(Settings::default(), &mut Places::default()), expected);
     }

@@ -20,6 +20,7 @@ const RIGHT: &[(&str, &[&str])] = &[
     ("leave_within", &["60"]),
     ("state_dir", &["\"a\\tb\\u007f\\n# c\""]),
     ("memory_limit", &["\"1536KiB\"", "9223372036854775807", "\"auto\""]),
+    ("memory_share", &["\"most\"", "\"half\""]),
     ("congestion", &["\"model\""]),
     ("busy_poll", &["0", "1000"]),
     ("metrics", &["\"::1\""]),

@@ -1,4 +1,4 @@
-//! A seeded soak of daemons in real cgroups, with default sizing and a store that is 90 % full. `tests/memory-soak` runs
+//! A seeded soak of daemons in real cgroups, sized as by `init`, and a store that is 90 % full. `tests/memory-soak` runs
 //! it for longer, and at more sizes.
 //!
 //! The seed fixes what each client does, but not how the clients interleave.
@@ -150,7 +150,7 @@ fn start(container: u64) -> (Run, Cluster) {
     let mut cluster = Cluster::for_redis(names().len(), &[]);
     cluster.set_timing(if is_emulated() { Timing::Tolerant } else { Timing::Default });
     for (name, host) in names().iter().zip(&hosts) {
-        cluster.add_flags(name, &["--resp", &host.addr.to_string()]);
+        cluster.add_flags(name, &["--resp", &host.addr.to_string(), "--memory-share", "most"]);
         cluster.wrap(name, &host.cgroup.wrapper().iter().map(String::as_str).collect::<Vec<_>>());
     }
     cluster.start_all();
