@@ -21,7 +21,7 @@ use crate::limits::{Limits, REPLY_OVERHEAD, SESSION_OVERHEAD};
 use crate::pending::{Admission, Pending};
 use crate::rows::is_as_expected;
 use crate::sessions::{Session, Sessions, Window, window};
-use crate::tree::Record;
+use crate::tree::Stored;
 
 /// What to do with a command that is not refused.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -227,7 +227,7 @@ impl Admitter<'_> {
             BorrowedChange::Cas { key, expect, value } => {
                 let found = self.keys.rows.records().get(key);
                 let there = cached_len(found);
-                let record = record_bytes(key, value).saturating_sub(bytes_of(found));
+                let record = record_bytes(key, value).saturating_sub(bytes_of(key, found));
                 match pending.index().writes(request.slot) {
                     // Pending writes make the outcome unknown, so assume the longest value that they may set.
                     Some(writes) => Growth { record, pins: there.max(writes.longest) },
@@ -261,7 +261,7 @@ impl Admitter<'_> {
             return Ok(grown);
         }
         let grown = match change {
-            BorrowedChange::Put { key, .. } => grown.saturating_sub(self.held_by(key)),
+            BorrowedChange::Put { key, .. } => grown.saturating_sub(self.freed_by(key)),
             _ => grown,
         };
         let freed = request.session.map_or(0, |session| session.freed(request.forgets_below(pending)));
@@ -273,14 +273,14 @@ impl Admitter<'_> {
 }
 
 const fn record_bytes(key: &[u8], value: &[u8]) -> u64 {
-    Size::of_record(key.len(), value.len()).memory()
+    Size::of_record(key.len(), value.len()).unpacked()
 }
 
 /// The bytes of a record's value that a cached reply can retain. An entry that would return a longer value fails.
-fn cached_len(found: Option<Record<'_>>) -> u64 {
+fn cached_len(found: Option<Stored<'_>>) -> u64 {
     found.map(|record| record.value.len()).filter(|len| *len <= VALUE_LIMIT).unwrap_or(0) as u64
 }
 
-fn bytes_of(found: Option<Record<'_>>) -> u64 {
-    found.map_or(0, |record| record_bytes(record.key, record.value))
+fn bytes_of(key: &[u8], found: Option<Stored<'_>>) -> u64 {
+    found.map_or(0, |record| record_bytes(key, record.value))
 }

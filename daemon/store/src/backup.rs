@@ -15,13 +15,13 @@ use haystack_wire::message::backup::{FrozenCollection, FrozenPage, KeyLock, Lock
 use haystack_wire::message::caches::CacheRules;
 use haystack_wire::message::data::{Item, Listed, TransactionId, Update};
 
-use crate::frozen::{drop_saved, next_frozen};
+use crate::frozen::{drop_saved, merged};
 use crate::layout::{Collection, CollectionId, holder, is_large, remaining_ms};
 use crate::limits::{BYTES_PER_SKIP, PAGE_LIMIT, PAIR_OVERHEAD, RECORD_OVERHEAD, REPLY_OVERHEAD};
 use crate::records::Records;
 use crate::sessions::{Session, Sessions, decisions_of, updates_of};
 use crate::tables::{Table, Trees, leading_number};
-use crate::tree::{Contents, Record, Shape, Tree};
+use crate::tree::{Column, Key, Record, Shape, Stored, Tree};
 
 /// The keys that the client has acknowledged. Ordered by progress.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -68,8 +68,8 @@ impl PageBuffer {
         self.packed.split().freeze()
     }
 
-    fn value(&mut self, record: &Record<'_>) -> Bytes {
-        if record.packed_size() == 0 { record.share() } else { self.copy(record.value) }
+    fn value(&mut self, record: &Stored<'_>) -> Bytes {
+        if record.large().is_some() { record.share() } else { self.copy(record.value) }
     }
 }
 
@@ -191,18 +191,18 @@ impl Backup {
     }
 
     #[cold]
-    pub(super) fn save_record(&mut self, table: Option<Table>, old: &Record<'_>) {
+    pub(super) fn save_record(&mut self, table: Option<Table>, key: &[u8], old: &Stored<'_>) {
         if !self.includes(old) {
             return;
         }
         let saved = match table {
-            Some(Table::Rows) if self.needs_row(old.key) => &mut self.rows,
+            Some(Table::Rows) if self.needs_row(key) => &mut self.rows,
             _ if self.received == Received::All => return,
-            Some(Table::Heads) if self.received.covers(old.key) || self.is_known_omitted(old.key) => {
-                return self.finished.extend(rows::id_of(old));
+            Some(Table::Heads) if self.received.covers(key) || self.is_known_omitted(key) => {
+                return self.finished.extend(rows::id_of(key, old));
             }
-            _ if self.received.covers(old.key) => return,
-            None | Some(Table::Deadlines) if self.is_known_omitted(old.key) => return,
+            _ if self.received.covers(key) => return,
+            None | Some(Table::Deadlines) if self.is_known_omitted(key) => return,
             Some(Table::Heads) => &mut self.heads,
             None => &mut self.records,
             Some(Table::Deadlines) => &mut self.deadlines,
@@ -210,14 +210,14 @@ impl Backup {
             Some(Table::Schedule | Table::Rows | Table::Garbage | Table::Parts) => return,
             Some(Table::History | Table::LongChanges | Table::Feeds | Table::LongPosts) => return,
         };
-        saved.put(old.key, old.version, Contents::of(old));
+        saved.put(Column::Main, key, old.version, old.contents());
     }
 
     /// Whether no page will have this key, judged by what was saved. That is enough for the keys that churn: a transaction
     /// unlocks a key before it changes it, and a deletion removes the deadline before the record.
     fn is_known_omitted(&self, key: &[u8]) -> bool {
-        self.omitted.covers(key, || self.deadlines.get(key).is_some())
-            && self.locks.get(key).is_none_or(|lock| is_large(lock.value))
+        self.omitted.covers(key, || self.deadlines.main().get(key).is_some())
+            && self.locks.main().get(key).is_none_or(|lock| is_large(lock.value))
     }
 
     #[cold]
@@ -236,21 +236,21 @@ impl Backup {
 
     pub(super) fn bytes(&self) -> u64 {
         let trees = [&self.records, &self.deadlines, &self.locks, &self.heads, &self.rows];
-        trees.iter().map(|tree| tree.bytes() + tree.len() * RECORD_OVERHEAD).sum::<u64>()
+        trees.into_iter().map(Tree::memory).sum::<u64>()
             + self.finished.len() as u64 * RECORD_OVERHEAD
             + self.extra_bytes
     }
 
     /// Whether a row was written before the freeze. A row with another group's version was inherited in an earlier
     /// split.
-    fn includes(&self, row: &Record<'_>) -> bool {
+    fn includes(&self, row: &Stored<'_>) -> bool {
         row.version.group != self.group || row.version.index < self.index
     }
 
     /// Drops the saved values that the client has acknowledged, usually one page.
     fn acknowledge(&mut self, received: Received) {
-        let heads = self.heads.iter(None).take_while(|head| received.covers(head.key));
-        self.finished.extend(heads.filter_map(|head| rows::id_of(&head)));
+        let heads = self.heads.main().iter(None).take_while(|head| received.covers(&head.key));
+        self.finished.extend(heads.filter_map(|head| rows::id_of(&head.key, &head)));
         for saved in [&mut self.records, &mut self.deadlines, &mut self.locks, &mut self.heads] {
             drop_saved(saved, |key| received.covers(key));
         }
@@ -259,7 +259,7 @@ impl Backup {
 
     fn deadline(&self, trees: &Trees, key: &[u8]) -> Option<u64> {
         let live = || trees.table(Table::Deadlines).get(key).filter(|row| self.includes(row));
-        self.deadlines.get(key).or_else(live).map(|row| leading_number(row.value))
+        self.deadlines.main().get(key).or_else(live).map(|row| leading_number(row.value))
     }
 
     /// Adds an unlocked key to a page, with its first rows if it is a collection.
@@ -273,7 +273,7 @@ impl Backup {
         }
     }
 
-    fn page(&self, trees: &Trees, after: Option<&[u8]>, limit: usize) -> FrozenPage {
+    fn page<'a>(&'a self, trees: &'a Trees, after: Option<&[u8]>, limit: usize) -> FrozenPage {
         let mut page = FrozenPage::default();
         let mut buffer = PageBuffer::new(limit);
         if let Some(only) = &self.only {
@@ -282,12 +282,14 @@ impl Backup {
             }
             return page;
         }
-        let mut records = rows(&self.records, &trees.records, after).peekable();
+        let mut records = rows(&self.records, trees.records(), after).peekable();
         let mut locks = rows(&self.locks, trees.table(Table::Locks), after).peekable();
         // Merge the keys of records and locks, because a locked key may have no record yet.
-        while let Some(key) = records.peek().into_iter().chain(locks.peek()).map(|row| row.key).min() {
-            let record = records.next_if(|row| row.key == key).filter(|row| self.includes(row));
-            let lock = locks.next_if(|row| row.key == key).filter(|row| self.includes(row));
+        while let Some(key) = records.peek().into_iter().chain(locks.peek()).map(|row| &row.key[..]).min() {
+            let key = &Key::from_slice(key)[..];
+            let frozen = |row: Record<'a>| Some(row.stored).filter(|row| self.includes(row));
+            let record = records.next_if(|row| *row.key == *key).and_then(frozen);
+            let lock = locks.next_if(|row| *row.key == *key).and_then(frozen);
             let deadline = self.deadline(trees, key);
             let is_alive = lock.is_some() || deadline.is_none_or(|deadline| deadline > self.clock);
             let is_omitted = self.omitted.covers(key, || deadline.is_some())
@@ -324,8 +326,6 @@ impl Backup {
 }
 
 /// The rows after the key `after`, as they were at the freeze. Rows added since are included too.
-fn rows<'a>(saved: &'a Tree, live: &'a Records, after: Option<&[u8]>) -> impl Iterator<Item = Record<'a>> {
-    let mut saved = saved.iter(after).peekable();
-    let mut live = live.iter(after).peekable();
-    std::iter::from_fn(move || next_frozen(&mut saved, &mut live))
+fn rows<'a>(saved: &'a Tree, live: Records<'a>, after: Option<&[u8]>) -> impl Iterator<Item = Record<'a>> {
+    merged(saved.main().iter(after), live.iter(after))
 }

@@ -76,7 +76,7 @@ impl Backups<'_> {
     pub fn end(self, id: u64) -> Option<Remains> {
         let at = self.position(id)?;
         let trees = self.keys.rows.overlays.backups.remove(at).into_trees();
-        trees.iter().any(|tree| tree.len() > 0).then(|| Remains::of(trees))
+        trees.iter().any(|tree| tree.size().records > 0).then(|| Remains::of(trees))
     }
 
     fn position(&self, id: u64) -> Option<usize> {

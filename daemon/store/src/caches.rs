@@ -4,14 +4,15 @@
 mod recency;
 mod rulebook;
 mod tally;
+mod weight;
 
 use std::sync::Arc;
 
 pub(super) use recency::Recency;
 pub use rulebook::Rulebook;
 pub(super) use rulebook::Stretch;
-pub use tally::Totals;
-pub(super) use tally::{Tally, Weight};
+pub(crate) use tally::{Tally, Totals};
+pub(crate) use weight::{Load, Weight};
 
 /// The state of a store in a cluster that has cache rules.
 #[derive(Debug)]

@@ -93,7 +93,7 @@ impl<'a> Collections<'a> {
             let prefix = collection.id.row_key(index, &[]);
             let visible = self.visible(&collection);
             let rows =
-                self.0.table(Table::Rows).iter_from(&prefix).filter(move |row| !visible.hides(row.key));
+                self.0.table(Table::Rows).iter_from(&prefix).filter(move |row| !visible.hides(&row.key));
             rows.map_while(move |row| {
                 Some(Row {
                     subkey: Bytes::copy_from_slice(row.key.strip_prefix(&prefix[..])?),
@@ -105,7 +105,7 @@ impl<'a> Collections<'a> {
 
     /// The key's collection, even if it has expired.
     pub(super) fn get(self, key: &[u8]) -> Option<Collection> {
-        Collection::decode(&self.0.row(Table::Heads, key)?)
+        Collection::decode(key, self.0.row(Table::Heads, key)?.value)
     }
 
     /// Checks that every head belongs to an empty record and counts its rows correctly, and that every row belongs to
@@ -118,18 +118,19 @@ impl<'a> Collections<'a> {
         let mut owned = 0;
         for row in self.0.table(Table::Heads).iter(None) {
             let Collection { id, head, hidden } =
-                Collection::decode(&row).ok_or("a head cannot be decoded")?;
-            if hidden.is_some() && (!self.is_hiding(row.key) || self.0.row(Table::Locks, row.key).is_some()) {
+                Collection::decode(&row.key, row.value).ok_or("a head cannot be decoded")?;
+            if hidden.is_some() && (!self.is_hiding(&row.key) || self.0.row(Table::Locks, &row.key).is_some())
+            {
                 return Err("a collection with hidden rows is locked, or no part will free them");
             }
-            if self.0.records().get(row.key).is_none_or(|record| !record.value.is_empty()) {
+            if self.0.records().get(&row.key).is_none_or(|record| !record.value.is_empty()) {
                 return Err("a head has no empty record");
             }
             let mut counts = [0; 2];
             let mut bytes = 0;
             for row in self.rows_with_id(id) {
                 let (_, index, subkey) =
-                    CollectionId::split_row_key(row.key).ok_or("a row has an invalid key")?;
+                    CollectionId::split_row_key(&row.key).ok_or("a row has an invalid key")?;
                 counts[index as usize] += 1;
                 bytes += (subkey.len() + row.value.len()) as u64;
             }
@@ -155,7 +156,7 @@ impl<'a> Collections<'a> {
     }
 
     fn rows_with_id(self, id: CollectionId) -> impl Iterator<Item = Record<'a>> {
-        self.0.table(Table::Rows).iter_from(&id.first_key()).take_while(move |row| id.owns(row.key))
+        self.0.table(Table::Rows).iter_from(&id.first_key()).take_while(move |row| id.owns(&row.key))
     }
 
     fn prefetch_rows(self, keys: &[RowKey]) {
@@ -187,7 +188,7 @@ impl<'a> Collections<'a> {
         self.0
             .table(Table::Garbage)
             .iter(None)
-            .filter_map(|row| Some(CollectionId::split_row_key(row.key)?.0))
+            .filter_map(|row| Some(CollectionId::split_row_key(&row.key)?.0))
     }
 }
 

@@ -6,9 +6,12 @@ use haystack_wire::message::data::{Date, Expiry};
 
 use crate::rows::Rows;
 use crate::tables::{Table, leading_number};
+use crate::tree::Key;
 
-fn schedule_key(deadline: u64, key: &[u8]) -> Vec<u8> {
-    [&deadline.to_be_bytes(), key].concat()
+fn schedule_key(deadline: u64, key: &[u8]) -> Key {
+    let mut row_key = Key::from_slice(&deadline.to_be_bytes());
+    row_key.extend_from_slice(key);
+    row_key
 }
 
 /// Reads the deadlines.
@@ -33,27 +36,34 @@ impl Deadlines<'_> {
     /// Whether any key's deadline lies after the decided clock but not after `time`.
     pub(super) fn has_overdue(self, time: u64) -> bool {
         let mut later = self.0.table(Table::Schedule).iter_from(&(self.0.clock + 1).to_be_bytes());
-        later.next().is_some_and(|row| leading_number(row.key) <= time)
+        later.next().is_some_and(|row| leading_number(&row.key) <= time)
     }
 
     /// The deadlines of unlocked keys, in order.
     pub(super) fn scheduled(self) -> impl Iterator<Item = u64> {
-        self.0.table(Table::Schedule).iter(None).map(|row| leading_number(row.key))
+        self.0.table(Table::Schedule).iter(None).map(|row| leading_number(&row.key))
     }
 }
 
 /// Changes the deadline of an unlocked key.
 pub(super) fn set_expiry(rows: &mut Rows, key: &[u8], expiry: Expiry) {
-    let (ms, date) = match expiry {
-        Expiry::Keep => return,
-        Expiry::Never if Deadlines(rows).get(key).is_none() => return,
-        _ => (expiry.new_ttl_ms(), expiry.date()),
-    };
-    let row = ms.map(|ms| [rows.clock + ms * 1000, date.map_or(0, Date::get)].map(u64::to_be_bytes));
+    if matches!(expiry, Expiry::Keep) {
+        return;
+    }
+    let old = Deadlines(rows).get(key);
+    let new = expiry.new_ttl_ms().map(|ms| rows.clock + ms * 1000);
+    if old.is_none() && new.is_none() {
+        return;
+    }
+    let date = expiry.date();
+    let row = new.map(|deadline| [deadline, date.map_or(0, Date::get)].map(u64::to_be_bytes));
     let numbers = 1 + usize::from(date.is_some());
-    set_scheduled(rows, key, false);
     rows.set_row(Table::Deadlines, key, row.as_ref().map(|row| row[..numbers].as_flattened()));
-    set_scheduled(rows, key, true);
+    for (deadline, row) in [(old, None), (new, Some(&[][..]))] {
+        if let Some(deadline) = deadline {
+            rows.set_row(Table::Schedule, &schedule_key(deadline, key), row);
+        }
+    }
 }
 
 /// Adds a key that has a deadline to the expiry schedule, or removes it from the schedule.

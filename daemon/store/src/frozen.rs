@@ -25,15 +25,14 @@
 //! A piece ends between two replies or two records. A value beyond [`COPIED_MAX`] has pieces of its own ([`Part::Long`]): the
 //! first begins with the version and the length of the value, and the others hold only its bytes.
 
-use crate::limits::{RECORD_OVERHEAD, REPLY_OVERHEAD, SESSION_OVERHEAD};
-use crate::records::{Records, Walk};
+use crate::limits::{REPLY_OVERHEAD, SESSION_OVERHEAD};
+use crate::records::Walk;
 use crate::replies::Answer;
 use crate::sessions::{Session, Sessions};
 use crate::tables::{Table, Trees};
-use crate::tree::{COPIED_MAX, Change, Contents, Iter, Record, Shape, Tree};
+use crate::tree::{COPIED_MAX, Column, Iter, Record, Shape, Stored, Tree};
 use bytes::{BufMut, Bytes};
 use core::cmp::Ordering;
-use core::iter::Peekable;
 use core::ops::Bound;
 use haystack_wire::codec::{Encode, put_bytes, put_varint};
 use haystack_wire::ids::{GroupId, LogIndex, SessionId};
@@ -157,22 +156,19 @@ impl Frozen {
     /// Approximate size of the overlay in bytes.
     pub(super) fn bytes(&self) -> u64 {
         let trees = self.tables.iter().chain([&self.records]);
-        trees.map(|tree| tree.bytes() + tree.len() * RECORD_OVERHEAD).sum::<u64>() + self.session_bytes
+        trees.map(Tree::memory).sum::<u64>() + self.session_bytes
     }
 
     /// The bytes that count towards the overlay's limit. Garbage is exempt: saving it takes no more memory than freeing
     /// it has released, and the leader that paces the freeing cannot see the overlays of other replicas.
     pub(super) fn limited_bytes(&self) -> u64 {
-        let rows = self
-            .tables
-            .get(Table::Rows as usize)
-            .map_or(0, |tree| tree.bytes() + tree.len() * RECORD_OVERHEAD);
+        let rows = self.tables.get(Table::Rows as usize).map_or(0, Tree::memory);
         self.bytes() - self.garbage_bytes.min(rows)
     }
 
     /// The trees that hold saved records.
     pub(super) fn into_trees(self) -> impl Iterator<Item = Tree> {
-        self.tables.into_iter().chain([self.records]).filter(|tree| tree.len() > 0)
+        self.tables.into_iter().chain([self.records]).filter(|tree| tree.size().records > 0)
     }
 
     /// Frees everything that precedes `next` in a checkpoint, and stops saving it.
@@ -197,13 +193,14 @@ impl Frozen {
     }
 
     /// Saves a record or table row before its first change since the freeze.
-    pub(super) fn save_record(&mut self, table: Option<Table>, old: &Record<'_>) {
-        let position = (table.map_or(0, |table| table as usize + 1), old.key);
+    pub(super) fn save_record(&mut self, table: Option<Table>, key: &[u8], old: &Stored<'_>) {
+        let position = (table.map_or(0, |table| table as usize + 1), key);
         if self.current(old) && self.cursor.as_ref().is_none_or(|(tree, key)| position >= (*tree, &**key)) {
             let saved = table.map_or(&mut self.records, |table| &mut self.tables[table as usize]);
-            saved.put(old.key, old.version, Contents::of(old));
+            let before = saved.memory();
+            saved.put(Column::Main, key, old.version, old.contents());
             if self.is_freeing_garbage {
-                self.garbage_bytes += old.size() as u64 + RECORD_OVERHEAD;
+                self.garbage_bytes += saved.memory().saturating_sub(before);
             }
         }
     }
@@ -223,7 +220,7 @@ impl Frozen {
     }
 
     /// Whether a record was written before the freeze.
-    fn current(&self, record: &Record<'_>) -> bool {
+    fn current(&self, record: &Stored<'_>) -> bool {
         record.version.group != self.group || record.version.index < self.id.index
     }
 
@@ -231,11 +228,11 @@ impl Frozen {
     fn contents(&self, live: &Trees) -> Vec<u8> {
         let mut out = self.header.clone();
         let names_trees = self.tables.len() > Table::TIMED.len();
-        let tables = live.tables[..self.tables.len()].iter().skip(Table::TIMED.len());
-        let trees: Vec<&Records> = [&live.records].into_iter().chain(tables).collect();
-        let total: u64 = trees.iter().map(|tree| tree.bytes()).sum();
+        let tables = Table::ALL[..self.tables.len()].iter().skip(Table::TIMED.len()).copied().map(Some);
+        let trees: Vec<_> = [None].into_iter().chain(tables).map(|table| live.get(table)).collect();
+        let total: u64 = trees.iter().map(|tree| tree.size().bytes).sum();
         for (number, tree) in (0_u8..).zip(trees) {
-            let share = PARTS_LIMIT as u64 * tree.bytes() / total.max(1);
+            let share = PARTS_LIMIT as u64 * tree.size().bytes / total.max(1);
             for key in tree.dividers(share as usize, DIVIDER_LIMIT) {
                 out.extend(names_trees.then_some(number));
                 put_bytes(&mut out, key);
@@ -287,13 +284,11 @@ impl Frozen {
         until: Option<&'a Bytes>,
     ) -> Option<impl Iterator<Item = Record<'a>> + use<'a>> {
         let (saved, live) = match table {
-            None => (&self.records, &live.records),
-            Some(table) => self.tables.iter().zip(&*live.tables).nth(table as usize)?,
+            None => (&self.records, live.records()),
+            Some(table) => (self.tables.get(table as usize)?, live.table(Table::ALL[table as usize])),
         };
-        let mut saved = saved.iter_from(from).peekable();
-        let mut live = live.iter_from(from).peekable();
-        let all = core::iter::from_fn(move || next_frozen(&mut saved, &mut live));
-        Some(all.take_while(move |record| until.is_none_or(|until| record.key < &**until)))
+        let all = merged(saved.main().iter_from(from), live.iter_from(from));
+        Some(all.take_while(move |record| until.is_none_or(|until| *record.key < **until)))
     }
 
     /// Appends records or rows to `out` and returns the remaining part.
@@ -313,7 +308,7 @@ impl Frozen {
                 return Some(Part::Long { table, key: record.share_key(), offset: 0, until: until.cloned() });
             }
             if out.is_full() || !out.has_room(record.size()) {
-                return Some(range(table, Bytes::copy_from_slice(record.key), until));
+                return Some(range(table, Bytes::copy_from_slice(&record.key), until));
             }
             if self.current(&record) {
                 write_record(&record, &mut out.bytes);
@@ -334,7 +329,7 @@ impl Frozen {
     ) -> Option<(Bytes, Option<Part>)> {
         let mut records = self.records(live, table, key, until)?;
         let record =
-            records.next().filter(|it| it.key == key && self.current(it) && offset < it.value.len())?;
+            records.next().filter(|it| *it.key == **key && self.current(it) && offset < it.value.len())?;
         let end = record.value.len().min(offset + limit);
         let mut bytes = record.share().slice(offset..end);
         if offset == 0 {
@@ -354,7 +349,7 @@ impl Frozen {
 }
 
 /// The part for a range of the records, or of a table. The tables of feature level 3 are read to their end.
-fn range(table: Option<u32>, from: Bytes, until: Option<&Bytes>) -> Part {
+pub(super) fn range(table: Option<u32>, from: Bytes, until: Option<&Bytes>) -> Part {
     match table {
         None => Part::Records { from, until: until.cloned() },
         Some(table) if table < Table::Heads as u32 => Part::Table { table, from },
@@ -364,29 +359,27 @@ fn range(table: Option<u32>, from: Bytes, until: Option<&Bytes>) -> Part {
 
 /// Removes records from the start of `saved` while `is_read` holds for their keys.
 pub(super) fn drop_saved(saved: &mut Tree, is_read: impl Fn(&[u8]) -> bool) {
-    while let Some(row) = saved.iter(None).next().filter(|row| is_read(row.key)) {
-        let key = row.key.to_vec();
-        saved.update(&key, |_| (Change::Remove, ()));
-    }
+    saved.remove_while(&[], |key, _| is_read(key));
 }
 
 /// Merges saved and live records in key order, preferring the saved one. Records added since the freeze are included.
-pub(super) fn next_frozen<'a>(
-    saved: &mut Peekable<Iter<'a>>,
-    live: &mut Peekable<Walk<'a>>,
-) -> Option<Record<'a>> {
-    match (saved.peek(), live.peek()) {
-        (Some(first), Some(second)) => match first.key.cmp(second.key) {
-            Ordering::Less => saved.next(),
-            Ordering::Greater => live.next(),
-            Ordering::Equal => {
-                live.next();
-                saved.next()
-            }
-        },
-        (None, _) => live.next(),
-        (_, None) => saved.next(),
-    }
+pub(super) fn merged<'a>(mut saved: Iter<'a>, mut live: Walk<'a>) -> impl Iterator<Item = Record<'a>> {
+    let mut next_saved = saved.next();
+    // A live record that was read, but has to wait for a saved one.
+    let mut waiting = None;
+    core::iter::from_fn(move || {
+        let next_live = waiting.take().or_else(|| live.next());
+        match (&next_saved, &next_live) {
+            (None, _) => return next_live,
+            (Some(old), Some(new)) => match old.key[..].cmp(&new.key) {
+                Ordering::Less => waiting = next_live,
+                Ordering::Equal => {}
+                Ordering::Greater => return next_live,
+            },
+            (Some(_), None) => {}
+        }
+        core::mem::replace(&mut next_saved, saved.next())
+    })
 }
 
 /// A piece that is being filled.
@@ -470,6 +463,6 @@ fn write_record(record: &Record<'_>, out: &mut Vec<u8>) {
     put_varint(out, record.key.len() as u64);
     record.version.encode(out);
     put_varint(out, marked_len(record));
-    out.extend_from_slice(record.key);
+    out.extend_from_slice(&record.key);
     out.extend_from_slice(record.value);
 }

@@ -21,7 +21,6 @@ use crate::collections::{Collections, Editor};
 use crate::deadlines::{Deadlines, set_expiry};
 use crate::large::LargeCommits;
 use crate::layout::LockRow;
-use crate::limits::RECORD_OVERHEAD;
 use crate::locks::{Locker, Locks};
 use crate::rows::Rows;
 use crate::tables::Table;
@@ -79,21 +78,21 @@ impl Keyspace {
         self.editor.next_number != 0
     }
 
-    /// The memory of deadlines, locks, watches, long posts and the parts of large commits.
+    /// The memory of the expiry schedule, locks, watches, long posts and the parts of large commits.
     pub fn table_bytes(&self) -> u64 {
         if self.rows.clock == 0 {
             return 0;
         }
-        self.rows.bytes_of_tables(Table::TIMED)
-            + self.rows.bytes_of_tables(Table::LEVEL_5)
+        self.rows.memory_of_tables([Table::Schedule, Table::Locks, Table::History])
+            + self.rows.memory_of_tables(Table::LEVEL_5)
             + self.locker.reserved()
             + self.recorder.subscriptions.bytes()
     }
 
-    /// The memory of keys, values and collections.
+    /// The memory of keys, values, deadlines and collections.
     pub fn record_bytes(&self) -> u64 {
-        let rows = if self.has_collections() { self.rows.bytes_of_tables(Table::COLLECTIONS) } else { 0 };
-        self.rows.records().bytes() + self.rows.records().len() * RECORD_OVERHEAD + rows
+        let rows = self.has_collections().then(|| self.rows.memory_of_tables([Table::Rows, Table::Garbage]));
+        self.rows.memory_of_keys() + rows.unwrap_or(0)
     }
 
     /// The part of [`Self::record_bytes`] that is never evicted.
@@ -108,13 +107,9 @@ impl Keyspace {
 
     /// Prefetches the records and deadlines of these keys, unless there is only one.
     pub fn prefetch_keys<'k>(&self, keys: impl Iterator<Item = &'k Bytes> + Clone) {
-        if keys.clone().nth(1).is_none() {
-            return;
-        }
-        for rows in [self.rows.records(), self.rows.table(Table::Deadlines)] {
-            if rows.len() > 0 {
-                Lookup::prefetch_all(keys.clone().map(|key| rows.lookup(key)));
-            }
+        let records = self.rows.records();
+        if keys.clone().nth(1).is_some() && records.len() > 0 {
+            Lookup::prefetch_all(keys.map(|key| records.lookup(key)));
         }
     }
 

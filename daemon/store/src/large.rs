@@ -21,7 +21,7 @@ use haystack_wire::slot::slot_of;
 use crate::layout::{Collection, holder, is_large};
 use crate::rows::Rows;
 use crate::tables::Table;
-use crate::tree::Record;
+use crate::tree::{Record, Stored};
 
 const RECORD: u8 = 0;
 const PART: u8 = 1;
@@ -43,7 +43,7 @@ fn id_of(row: &Record<'_>) -> Option<TransactionId> {
     Some(TransactionId { session, seq: LARGE_SEQ, home: Slot(u16::from_be_bytes(*rest.first_chunk()?)) })
 }
 
-fn phase_of(row: &Record<'_>) -> Option<Phase> {
+fn phase_of(row: &Stored<'_>) -> Option<Phase> {
     Phase::decode(&mut Reader::new(row.value)).ok()
 }
 
@@ -156,7 +156,8 @@ impl<'a> LargeCommits<'a> {
     /// and heads, so only tests use it.
     pub fn locks(self) -> BTreeMap<Bytes, Option<TransactionId>> {
         let heads = self.0.table(Table::Heads).iter(None).take_while(|_| !self.is_empty());
-        let hiding = heads.filter(|row| Collection::decode(row).is_some_and(|it| it.hidden.is_some()));
+        let hiding =
+            heads.filter(|row| Collection::decode(&row.key, row.value).is_some_and(|it| it.hidden.is_some()));
         let locks = self.0.table(Table::Locks).iter(None).filter(|row| is_large(row.value));
         locks
             .map(|row| (row.share_key(), holder(&row)))

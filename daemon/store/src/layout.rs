@@ -6,16 +6,15 @@ use haystack_wire::message::data::TransactionId;
 use haystack_wire::message::large::{Cut, LARGE_SEQ};
 use haystack_wire::message::rows::{Head, Index};
 use haystack_wire::slot::slot_of;
-use smallvec::SmallVec;
 
 use crate::tables::leading_number;
-use crate::tree::Record;
+use crate::tree::{Key, Stored};
 
 /// The most bytes that precede the subkey in a row's key: a slot and a varint.
-pub(super) const ROW_PREFIX_MAX: usize = 10;
+const ROW_PREFIX_MAX: usize = 10;
 
 /// A key of `Table::Rows`.
-pub(super) type RowKey = SmallVec<[u8; 48]>;
+pub(super) type RowKey = Key;
 
 /// Identifies a collection's rows, whichever key owns them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -67,9 +66,9 @@ pub(super) struct Collection {
 }
 
 impl Collection {
-    pub(super) fn decode(row: &Record<'_>) -> Option<Self> {
-        let mut reader = Reader::new(row.value);
-        let id = CollectionId { slot: slot_of(row.key), number: reader.varint("collection").ok()? };
+    pub(super) fn decode(key: &[u8], row: &[u8]) -> Option<Self> {
+        let mut reader = Reader::new(row);
+        let id = CollectionId { slot: slot_of(key), number: reader.varint("collection").ok()? };
         let head = Head::decode(&mut reader).ok()?;
         let hidden =
             if reader.remaining() > 0 { Some(Box::new(Cut::decode(&mut reader).ok()?)) } else { None };
@@ -103,7 +102,7 @@ impl LockRow {
     }
 }
 
-pub(super) fn holder(row: &Record<'_>) -> Option<TransactionId> {
+pub(super) fn holder(row: &Stored<'_>) -> Option<TransactionId> {
     decode_holder(row.value)
 }
 

@@ -55,8 +55,8 @@
 //!
 //! # Memory
 //!
-//! [`Store::bytes`] counts keys, values, sessions and cached replies, each with a fixed overhead ([`RECORD_OVERHEAD`],
-//! [`SESSION_OVERHEAD`], [`REPLY_OVERHEAD`]). At [`Limits::memory`], only writes that grow the state are refused as
+//! [`Store::bytes`] counts the blocks of records, and sessions and cached replies with a fixed overhead each
+//! ([`SESSION_OVERHEAD`], [`REPLY_OVERHEAD`]). It may differ by a few percent between replicas. At [`Limits::memory`], only writes that grow the state are refused as
 //! `Full`: a longer record, or a CAS whose reply may retain a value. Unapplied entries ([`Pending`]) count with their
 //! worst-case growth, and a request is credited with the replies that it acknowledges. DELETE, fences, and opening and
 //! closing sessions stay allowed: their overhead is bounded by other limits, and they are needed to free memory.
@@ -101,6 +101,7 @@ mod replies;
 mod restore;
 mod rows;
 mod sessions;
+mod split_tree;
 mod stats;
 mod subscriptions;
 mod tables;
@@ -113,7 +114,7 @@ mod tests;
 pub use activity::Activity;
 pub use admit::{Admitted, Admitter};
 pub use backups::Backups;
-pub use caches::{Rulebook, Totals};
+pub use caches::Rulebook;
 pub use collections::{Collections, Editor, FETCH_BYTES_MAX, FetchBudget, LongStrings, edit_hash};
 pub use defrag::Defrag;
 pub use frozen::{CHUNK_LIMIT, Chunk, FrozenId};

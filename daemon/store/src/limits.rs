@@ -44,6 +44,9 @@ pub struct Limits {
     pub slice_work: u32,
     /// Whether the feature level lets those slices hide rows.
     pub hides_cuts: bool,
+    /// Whether records count at their [unpacked](haystack_wire::layout::size::Size::unpacked) size, because other replicas may
+    /// store them that way.
+    pub counts_unpacked: bool,
     /// Deliberate bugs for mutation testing. Empty in production.
     pub mutations: Mutations,
 }
@@ -61,6 +64,7 @@ impl Default for Limits {
             overlay: 256 * 1024 * 1024,
             slice_work: SLICE_WORK_MAX,
             hides_cuts: false,
+            counts_unpacked: false,
             mutations: Mutations::none(),
         }
     }

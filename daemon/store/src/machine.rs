@@ -186,12 +186,18 @@ impl Store {
         self.admitter().bytes()
     }
 
+    /// What [`Self::bytes`] would be if no records were packed. The state's encoding is smaller than this, but may be larger
+    /// than its memory.
+    pub fn unpacked_bytes(&self) -> u64 {
+        self.bytes() + self.keys.rows.saved_memory()
+    }
+
     /// An upper bound on the part of [`Self::bytes`] that will be freed by itself: the parts of large commits, and the rows
     /// of deleted collections, whose size is not known.
     pub fn passing_bytes(&self) -> u64 {
         let garbage =
-            if self.collections().garbage() > 0 { self.keys.rows.bytes_of_tables([Table::Rows]) } else { 0 };
-        self.keys.rows.bytes_of_tables([Table::Parts]) + garbage
+            if self.collections().garbage() > 0 { self.keys.rows.memory_of_tables([Table::Rows]) } else { 0 };
+        self.keys.rows.memory_of_tables([Table::Parts]) + garbage
     }
 
     /// The part of [`Self::bytes`] that is garbage, and about to be freed. Without cache rules, it is not known.

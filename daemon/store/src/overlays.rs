@@ -7,7 +7,7 @@ use crate::frozen::Frozen;
 use crate::pins::Pins;
 use crate::sessions::Session;
 use crate::tables::Table;
-use crate::tree::{Record, Tree};
+use crate::tree::{Stored, Tree};
 
 /// The snapshot, the checkpoint and the backups of a store.
 #[derive(Debug, Default)]
@@ -80,15 +80,15 @@ impl Overlays {
 
     /// Saves a record or table row for the frozen states, before it changes.
     #[inline]
-    pub(super) fn save_record(&mut self, table: Option<Table>, old: &Record<'_>) {
+    pub(super) fn save_record(&mut self, table: Option<Table>, key: &[u8], old: &Stored<'_>) {
         if let Some(frozen) = &mut self.snapshot {
-            frozen.save_record(table, old);
+            frozen.save_record(table, key, old);
         }
         if let Some(frozen) = &mut self.checkpoint {
-            frozen.save_record(table, old);
+            frozen.save_record(table, key, old);
         }
         for backup in &mut self.backups {
-            backup.save_record(table, old);
+            backup.save_record(table, key, old);
         }
     }
 

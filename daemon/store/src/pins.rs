@@ -12,7 +12,7 @@ use haystack_wire::message::data::Item;
 
 use crate::layout::Collection;
 use crate::records::Records;
-use crate::tree::Record;
+use crate::tree::{Key, Record, Stored};
 
 /// The most pins of a store. Each change of a row checks all of them.
 const PINS_MAX: usize = 32;
@@ -93,14 +93,20 @@ impl Pins {
         });
     }
 
-    /// Notes that a row of `rows` is about to be set or removed. Beyond `bytes_max`, the largest pins end.
+    /// Notes that a row, whose `old` state is given, is about to be set or removed. Beyond `bytes_max`, the largest pins end.
     #[cold]
-    pub(super) fn note_change(&mut self, rows: &Records, key: &[u8], exists: bool, bytes_max: u64) {
+    pub(super) fn note_change<'a>(
+        &mut self,
+        key: &[u8],
+        old: impl Fn() -> Option<Stored<'a>>,
+        exists: bool,
+        bytes_max: u64,
+    ) {
         for pin in self.0.iter_mut().filter(|pin| pin.collection.id.owns(key)) {
             if let Some(changed) = pin.changes.get_mut(key) {
                 changed.exists = exists;
             } else {
-                let old = rows.get(key).map(|row| row.share());
+                let old = old().map(|row| row.share());
                 pin.bytes += CHANGE_BYTES + (key.len() + old.as_ref().map_or(0, Bytes::len)) as u64;
                 pin.changes.insert(key.into(), Changed { old, exists });
             }
@@ -115,7 +121,7 @@ impl Pins {
 ///
 /// A *position* counts the current rows of the table, and a *rank* those of this view.
 pub(super) struct PinnedRows<'a> {
-    rows: &'a Records,
+    rows: Records<'a>,
     version: Version,
     /// The changed rows in order, each with its old value.
     changes: Vec<(&'a [u8], Option<&'a [u8]>)>,
@@ -124,7 +130,7 @@ pub(super) struct PinnedRows<'a> {
 }
 
 impl<'a> PinnedRows<'a> {
-    pub(super) fn new(rows: &'a Records, pin: &'a Pin) -> Self {
+    pub(super) fn new(rows: Records<'a>, pin: &'a Pin) -> Self {
         let changes = pin.changes.iter().map(|(key, changed)| (&**key, changed.old.as_deref())).collect();
         let sums = pin.changes.values().scan(0, |sum, changed| {
             *sum += i64::from(changed.exists) - i64::from(changed.old.is_some());
@@ -133,12 +139,11 @@ impl<'a> PinnedRows<'a> {
         Self { rows, version: pin.item.version, changes, growth: std::iter::once(0).chain(sums).collect() }
     }
 
-    fn old_row(&self, at: usize) -> Option<Record<'a>> {
-        let (key, old) = self.changes[at];
-        old.map(|value| Record::borrowed(key, value, self.version))
+    fn old_row(&self, at: usize) -> Option<Stored<'a>> {
+        self.changes[at].1.map(|value| Stored::borrowed(value, self.version))
     }
 
-    pub(super) fn get(&self, key: &[u8]) -> Option<Record<'a>> {
+    pub(super) fn get(&self, key: &[u8]) -> Option<Stored<'a>> {
         match self.changes.binary_search_by_key(&key, |(changed, _)| changed) {
             Ok(at) => self.old_row(at),
             Err(_) => self.rows.get(key),
@@ -159,12 +164,12 @@ impl<'a> PinnedRows<'a> {
         let mut current = self.rows.iter_at(rank.saturating_add_signed(self.growth[next])).peekable();
         std::iter::from_fn(move || {
             while let Some((key, _)) = self.changes.get(next)
-                && current.peek().is_none_or(|row| *key <= row.key)
+                && current.peek().is_none_or(|row| *key <= &*row.key)
             {
-                current.next_if(|row| row.key == *key);
+                current.next_if(|row| *row.key == **key);
                 next += 1;
-                if let Some(row) = self.old_row(next - 1) {
-                    return Some(row);
+                if let Some(stored) = self.old_row(next - 1) {
+                    return Some(Record { key: Key::from_slice(key), stored });
                 }
             }
             current.next()

@@ -1,6 +1,5 @@
 //! Frees discarded records in bounded steps.
 
-use crate::limits::RECORD_OVERHEAD;
 use crate::tree;
 
 /// The records of a discarded store. Freeing a gigabyte at once would stall the event loop for tens of milliseconds.
@@ -20,10 +19,10 @@ impl Remains {
         let mut bytes = 0;
         let mut len = 0;
         let nodes = tree::Remains::of(trees.into_iter().inspect(|tree| {
-            bytes += tree.bytes();
-            len += tree.len();
+            bytes += tree.memory();
+            len += tree.size().records;
         }));
-        Self { nodes, record_size: bytes / len.max(1), bytes: bytes + len * RECORD_OVERHEAD }
+        Self { nodes, record_size: bytes / len.max(1), bytes }
     }
 
     /// The memory that the records took when they were discarded.

@@ -14,16 +14,16 @@ use haystack_wire::message::snapshot::Part;
 use thiserror::Error;
 
 use crate::digest::{BlockSum, Digest, KeyHash};
-use crate::frozen::{ENCODED_OVERHEAD, FORMAT, FORMAT_COLLECTIONS, FORMAT_LARGE, FORMAT_TABLES, FrozenId};
-use crate::limits::{Limits, RECORD_OVERHEAD};
+use crate::frozen::{FORMAT, FORMAT_COLLECTIONS, FORMAT_LARGE, FORMAT_TABLES, FrozenId, range};
+use crate::limits::Limits;
 use crate::locks::Locker;
 use crate::machine::Store;
-use crate::records::{Records, SlotRule};
 use crate::remains::Remains;
 use crate::removals::Removals;
 use crate::replies::{Answer, CachedReply};
 use crate::rows::Rows;
 use crate::sessions::Session;
+use crate::split_tree::{SlotRule, SplitTree};
 use crate::subscriptions::Subscriptions;
 use crate::tables::Table;
 use crate::tree::{self, COPIED_MAX, Change, Contents, Large};
@@ -57,13 +57,13 @@ pub struct Restore {
     begun: bool,
     /// Announced sessions that have not arrived yet.
     sessions: u64,
-    /// Announced rows that have not arrived yet, for each of [`Table::TIMED`].
-    rows: [u64; 4],
     last_session: Option<SessionId>,
     /// How many replies of the last session are still to come.
     replies: u64,
-    /// The loader of the records, and then those of the tables after [`Table::TIMED`] that the snapshot has.
+    /// The loader of the records, and then those of the tables that the snapshot has.
     loaders: Vec<Loader>,
+    /// Whether all records have arrived, and their tree is in the store. Their deadlines and heads are then put into it.
+    has_records: bool,
     long: LongValues,
     received: u64,
     /// The first error, which all later calls return.
@@ -82,7 +82,7 @@ impl Restore {
             store,
             begun: false,
             sessions: 0,
-            rows: [0; 4],
+            has_records: false,
             last_session: None,
             replies: 0,
             loaders: Vec::new(),
@@ -104,13 +104,12 @@ impl Restore {
 
     /// Roughly the memory that the pieces received so far take, as [`Store::bytes`] will count it.
     pub fn bytes(&self) -> u64 {
-        self.received
-            + self.loaders.iter().map(Loader::len).sum::<u64>() * (RECORD_OVERHEAD - ENCODED_OVERHEAD)
+        self.store.bytes() + self.loaders.iter().map(Loader::memory).sum::<u64>() + self.long.bytes()
     }
 
     /// Adds a piece from the start of `part`; `left` says whether more of the part follows. The table of contents must
-    /// come first. Adding it returns the list of the other parts, which may arrive in any order. No piece may be added
-    /// twice.
+    /// come first. Returns the further parts that may be added from now on, in any order. A checkpoint has its parts in such an
+    /// order. No piece may be added twice.
     ///
     /// # Errors
     /// If the piece is invalid for this group. All later calls, and [`Self::finish`], then fail the same way.
@@ -141,13 +140,21 @@ impl Restore {
             Part::Range { table, from, until } => {
                 self.take_range(&mut reader, Some(*table), from, until.as_ref(), left).map(|()| Vec::new())
             }
+            Part::Table { table, from } => {
+                self.take_range(&mut reader, Some(*table), from, None, left).map(|()| Vec::new())
+            }
             Part::Long { table, key, offset, until } => {
                 self.take_long(&mut reader, (*table, key), *offset, until.as_ref(), left).map(|()| Vec::new())
             }
-            Part::Table { table, .. } => self.take_rows(&mut reader, *table).map(|()| Vec::new()),
         };
         self.failed = result.as_ref().err().copied();
-        result
+        let mut parts = result?;
+        if !self.has_records && self.loaders.first().is_some_and(|records| records.missing == 0) {
+            self.has_records = true;
+            self.store.keys.rows.trees.tree_mut(None).fill(self.loaders[0].take_tree());
+            parts.extend(self.parts_of_tables(|table| !Table::SEPARATE.contains(&table)));
+        }
+        Ok(parts)
     }
 
     /// Verifies and returns the restored store.
@@ -162,17 +169,17 @@ impl Restore {
             || self.sessions > 0
             || self.replies > 0
             || self.loaders.iter().any(|loader| loader.missing > 0)
-            || self.rows != [0; 4]
         {
             return Err(RestoreError::Incomplete);
         }
         if self.store.digest() != self.id.digest {
             return Err(RestoreError::Digest);
         }
-        let trees = [&mut self.store.keys.rows.trees.records]
-            .into_iter()
-            .chain(&mut self.store.keys.rows.trees.tables[Table::TIMED.len()..]);
-        trees.zip(self.loaders).for_each(|(records, loader)| records.fill(loader.finish()));
+        for (table, loader) in Table::ALL.into_iter().zip(&mut self.loaders[1..]) {
+            if Table::SEPARATE.contains(&table) {
+                self.store.keys.rows.trees.tree_mut(Some(table)).fill(loader.take_tree());
+            }
+        }
         self.store.keys.locker = Locker::of(&self.store.keys.rows);
         Ok(self.store)
     }
@@ -180,10 +187,11 @@ impl Restore {
     /// Abandons the restore, returning its records for incremental freeing.
     pub fn into_remains(self) -> Remains {
         let bytes = self.bytes();
-        let tables = (*self.store.keys.rows.trees.tables).into_iter().flat_map(Records::into_trees);
-        let record_size = self.received / self.loaders.iter().map(Loader::len).sum::<u64>().max(1);
-        let nodes =
-            self.loaders.into_iter().fold(tree::Remains::of(tables), |nodes, loader| loader.abandon(nodes));
+        let trees = self.store.keys.rows.trees;
+        let sizes = self.loaders.iter().map(Loader::size).chain(trees.iter().map(SplitTree::size));
+        let record_size = self.received / sizes.map(|size| size.records).sum::<u64>().max(1);
+        let nodes = tree::Remains::of(trees.into_trees());
+        let nodes = self.loaders.into_iter().fold(nodes, |nodes, loader| loader.abandon(nodes));
         Remains { nodes, record_size, bytes }
     }
 
@@ -215,8 +223,8 @@ impl Restore {
             if !(1..=COUNTER_LIMIT).contains(&self.store.keys.rows.clock) {
                 return Err(RestoreError::Malformed("invalid clock"));
             }
-            for rows in &mut self.rows {
-                *rows = reader.varint("rows")?;
+            for _ in Table::TIMED {
+                self.loaders.push(Loader::new(group, reader.varint("rows")?));
             }
             *self.store.keys.recorder.subscriptions = Subscriptions::decode(reader)?;
         }
@@ -226,32 +234,35 @@ impl Restore {
             for _ in 0..tables {
                 self.loaders.push(Loader::new(group, reader.varint("rows")?));
             }
-            let has_rows = self.loaders[1..=Table::COLLECTIONS.len()].iter().any(|loader| loader.missing > 0);
+            let has_rows =
+                Table::COLLECTIONS.iter().any(|table| self.loaders[1 + *table as usize].missing > 0);
             if !(u64::from(has_rows)..=COUNTER_LIMIT / 4).contains(&self.store.keys.editor.next_number) {
                 return Err(RestoreError::Malformed("invalid number of collections"));
             }
         }
         while reader.remaining() > 0 {
             let tree = if format >= FORMAT_COLLECTIONS { reader.u8("tree")? } else { 0 };
-            let loader =
-                self.loaders.get_mut(usize::from(tree)).ok_or(RestoreError::Malformed("unknown table"))?;
+            let skipped = if tree > 0 { Table::TIMED.len() } else { 0 };
+            let loader = self
+                .loaders
+                .get_mut(skipped + usize::from(tree))
+                .ok_or(RestoreError::Malformed("unknown table"))?;
             loader.divide(reader.bytes(KEY_LIMIT, "divider")?)?;
         }
-        Ok(self.parts())
-    }
-
-    /// The parts that the table of contents has announced.
-    fn parts(&self) -> Vec<Part> {
         let mut parts = vec![Part::Sessions { after: None, skip: 0 }];
         parts.extend(self.loaders[0].ranges().map(|(from, until)| Part::Records { from, until }));
-        let tables = (0..).zip(self.rows).filter(|(_, rows)| *rows > 0);
-        parts.extend(tables.map(|(table, _)| Part::Table { table, from: Bytes::new() }));
-        for (table, loader) in
-            (Table::Heads as u32..).zip(&self.loaders[1..]).filter(|(_, loader)| loader.missing > 0)
-        {
-            parts.extend(loader.ranges().map(|(from, until)| Part::Range { table, from, until }));
-        }
-        parts
+        parts.extend(self.parts_of_tables(|table| Table::SEPARATE.contains(&table)));
+        Ok(parts)
+    }
+
+    /// The parts that the table of contents has announced for some tables.
+    fn parts_of_tables(&self, is_wanted: impl Fn(Table) -> bool) -> impl Iterator<Item = Part> {
+        let tables = Table::ALL.into_iter().zip(&self.loaders[1..]);
+        tables.filter(move |(table, loader)| is_wanted(*table) && loader.missing > 0).flat_map(
+            |(table, loader)| {
+                loader.ranges().map(move |(from, until)| range(Some(table as u32), from, until.as_ref()))
+            },
+        )
     }
 
     fn take_sessions(&mut self, reader: &mut Reader<'_>) -> Result<(), RestoreError> {
@@ -274,6 +285,9 @@ impl Restore {
         left: bool,
     ) -> Result<(), RestoreError> {
         let (table, loader) = loader_of(&mut self.loaders, number)?;
+        if let Some(table) = table.filter(|table| !Table::SEPARATE.contains(table)) {
+            return self.take_column(reader, table);
+        }
         let records = core::iter::from_fn(|| {
             (reader.remaining() > 0).then(|| read_record(reader, &self.store.keys.rows, table))
         });
@@ -293,6 +307,9 @@ impl Restore {
         left: bool,
     ) -> Result<(), RestoreError> {
         let (table, loader) = loader_of(&mut self.loaders, number)?;
+        if table.is_some_and(|table| !Table::SEPARATE.contains(&table)) {
+            return Err(RestoreError::Malformed("invalid piece of a long value"));
+        }
         let rows = &mut self.store.keys.rows;
         let (key_limit, value_limit) = size_limits(table);
         if key.len() > key_limit {
@@ -316,21 +333,20 @@ impl Restore {
         loader.push([Ok((&key[..], version, contents, false))].into_iter(), key, until, left)
     }
 
-    fn take_rows(&mut self, reader: &mut Reader<'_>, number: u32) -> Result<(), RestoreError> {
-        let table = *Table::TIMED.get(number as usize).ok_or(RestoreError::Malformed("unknown table"))?;
+    /// Adds a piece of a table that shares the tree of the records.
+    fn take_column(&mut self, reader: &mut Reader<'_>, table: Table) -> Result<(), RestoreError> {
+        let missing = &mut self.loaders[1 + table as usize].missing;
         while reader.remaining() > 0 {
-            let left = &mut self.rows[table as usize];
-            *left = left.checked_sub(1).ok_or(RestoreError::Malformed("too many rows"))?;
-            let (key, version, value, _) = read_record(reader, &self.store.keys.rows, Some(table))?;
-            let store = &mut self.store;
-            let is_duplicate = store.keys.rows.trees.tables[table as usize].update(
-                key,
-                &mut store.keys.rows.digest,
-                |old, digest| {
-                    digest.add_record(KeyHash::new(key), value, version);
-                    (Change::Put(version, Contents::Copy(value)), old.is_some())
-                },
-            );
+            *missing = missing.checked_sub(1).ok_or(RestoreError::Malformed("too many rows"))?;
+            let rows = &mut self.store.keys.rows;
+            let (key, version, value, is_patched) = read_record(reader, rows, Some(table))?;
+            if !self.has_records || is_patched {
+                return Err(RestoreError::Malformed("a row precedes the records, or is patched"));
+            }
+            // The piece's digest covers the row already.
+            let is_duplicate = rows.trees.update(Some(table), key, &mut rows.digest, |old, _| {
+                (Change::Put(version, Contents::Copy(value)), old.is_some())
+            });
             if is_duplicate {
                 return Err(RestoreError::Malformed("duplicate row"));
             }
@@ -417,7 +433,7 @@ fn loader_of(
     loaders: &mut [Loader],
     number: Option<u32>,
 ) -> Result<(Option<Table>, &mut Loader), RestoreError> {
-    let tables = [None].into_iter().chain(Table::ALL.into_iter().skip(Table::TIMED.len()).map(Some));
+    let tables = [None].into_iter().chain(Table::ALL.map(Some));
     (tables.zip(loaders).find(|(table, _)| table.map(|table| table as u32) == number))
         .ok_or(RestoreError::Malformed("part is not in the table of contents"))
 }
@@ -461,7 +477,7 @@ fn decode_record<'a>(reader: &mut Reader<'a>, table: Option<Table>) -> Result<De
     Ok((reader.take(key_len, "key")?, version, reader.take(value_len, "value")?, is_patched))
 }
 
-/// The digest of the user's records, or of a table's range, in one piece of a snapshot.
+/// The digest of the records or rows in one piece of a snapshot.
 #[derive(Clone, Copy, Debug)]
 pub struct PieceDigest(Digest);
 
@@ -470,7 +486,7 @@ impl PieceDigest {
     pub fn of(part: &Part, bytes: &[u8]) -> Self {
         let mut reader = Reader::new(bytes);
         let mut digest = Digest::NOTHING;
-        let table = if let Part::Range { table, .. } = part {
+        let table = if let Part::Range { table, .. } | Part::Table { table, .. } = part {
             Table::ALL.get(*table as usize).copied()
         } else {
             None

@@ -1,6 +1,7 @@
 //! The raw rows of a partition. Every change goes through [`Rows`], which keeps the digest and the frozen states in step.
 
 mod caches;
+mod memory;
 mod patch;
 mod split;
 
@@ -13,13 +14,13 @@ use haystack_wire::slot::{SLOTS, slot_of};
 use crate::caches::{Caches, Weight};
 use crate::digest::{Digest, KeyHash};
 use crate::journal::Journal;
-use crate::limits::{Limits, RECORD_OVERHEAD};
+use crate::limits::Limits;
 use crate::overlays::Overlays;
 use crate::records::Records;
 use crate::removals::Removals;
 use crate::stats::StoreStats;
 use crate::tables::{Table, Trees};
-use crate::tree::{COPIED_MAX, Change, Contents, Large, Record, Shape};
+use crate::tree::{COPIED_MAX, Change, Contents, Large, Shape, Stored};
 
 /// The records and tables of a range of slots, at a log position. It does not know what the rows mean.
 #[derive(Debug)]
@@ -113,27 +114,19 @@ impl Rows {
         Outcome::Refused(refusal)
     }
 
-    pub(super) const fn records(&self) -> &Records {
-        &self.trees.records
-    }
-
-    pub(super) fn table(&self, table: Table) -> &Records {
-        self.trees.table(table)
-    }
-
-    /// The memory that these tables count for.
     #[inline]
-    pub(super) fn bytes_of_tables<const N: usize>(&self, tables: [Table; N]) -> u64 {
-        tables
-            .iter()
-            .map(|table| self.table(*table))
-            .map(|rows| rows.bytes() + rows.len() * RECORD_OVERHEAD)
-            .sum()
+    pub(super) fn records(&self) -> Records<'_> {
+        self.trees.records()
+    }
+
+    #[inline]
+    pub(super) fn table(&self, table: Table) -> Records<'_> {
+        self.trees.table(table)
     }
 
     /// Looks up a row, with a fast path for empty tables because every read and write calls it.
     #[inline]
-    pub(super) fn row(&self, table: Table, key: &[u8]) -> Option<Record<'_>> {
+    pub(super) fn row(&self, table: Table, key: &[u8]) -> Option<Stored<'_>> {
         if self.clock == 0 || self.table(table).len() == 0 { None } else { self.table(table).get(key) }
     }
 
@@ -202,7 +195,8 @@ impl Rows {
             return Large::unhashed(key, value);
         }
         // A touch and a recorded change have the same value as the user's record.
-        Large::new(key, value, self.records().get(table.map_or(key, |table| table.user_key(key))))
+        let known = self.records().get(table.map_or(key, |table| table.user_key(key)));
+        Large::new(key, value, known.and_then(|known| known.large()))
     }
 
     fn replace(
@@ -213,15 +207,15 @@ impl Rows {
     ) -> Option<(Version, usize)> {
         if table == Some(Table::Rows) && !self.overlays.pins.is_empty() {
             let bytes_max = self.limits.overlay / PINS_DIVISOR;
-            self.overlays.pins.note_change(self.trees.table(Table::Rows), key, value.is_some(), bytes_max);
+            let old = || self.trees.table(Table::Rows).get(key);
+            self.overlays.pins.note_change(key, old, value.is_some(), bytes_max);
         }
         let old_collection = (table == Some(Table::Heads) && self.caches.is_some())
             .then(|| Weight::of_collection(&self.trees, key));
         let version = self.current_version();
-        let mut change = Changing { table, key: KeyHash::new(key), version, overlays: &mut self.overlays };
-        let rows = table.map_or(&mut self.trees.records, |table| &mut self.trees.tables[table as usize]);
+        let mut change = Changing::new(table, key, version, &mut self.overlays);
         let is_put = value.is_some();
-        let old = rows.update(key, &mut self.digest, |old, digest| match value {
+        let old = self.trees.update(table, key, &mut self.digest, |old, digest| match value {
             Some(value) => (change.put(old, value, digest), old.map(|old| (old.version, old.value.len()))),
             None => {
                 if let (None, Some(old)) = (table, &old) {
@@ -255,7 +249,25 @@ impl Rows {
         old
     }
 
-    /// Applies a PUT, CAS or DELETE with one lookup. Also returns whether the key held a collection that must be retired.
+    /// Removes consecutive rows of one collection from the key `from` on, while `is_due` accepts their keys and values.
+    /// Whole blocks are freed at once.
+    pub(super) fn remove_rows(&mut self, from: &[u8], mut is_due: impl FnMut(&[u8], &[u8]) -> bool) {
+        let table = Some(Table::Rows);
+        let version = self.current_version();
+        let bytes_max = self.limits.overlay / PINS_DIVISOR;
+        self.trees.tree_mut(table).remove_while(from, &mut self.digest, |key, old, digest| {
+            let is_due = is_due(key, old.value);
+            if is_due {
+                if !self.overlays.pins.is_empty() {
+                    self.overlays.pins.note_change(key, || Some(old), false, bytes_max);
+                }
+                Changing::new(table, key, version, &mut self.overlays).leave(Some(old), digest);
+            }
+            is_due
+        });
+    }
+
+    /// Applies a PUT, CAS or DELETE. Also returns whether the key held a collection that must be retired.
     #[inline]
     pub(super) fn write(&mut self, version: Version, write: &BorrowedChange<'_>) -> (Effect, bool) {
         let key = write.key();
@@ -265,14 +277,12 @@ impl Rows {
             }
             _ => None,
         };
-        let mut change =
-            Changing { table: None, key: KeyHash::new(key), version, overlays: &mut self.overlays };
-        let mut was_collection = false;
+        let heads = self.table(Table::Heads);
+        let was_collection = heads.len() > 0 && heads.get(key).is_some();
+        let mut change = Changing::new(None, key, version, &mut self.overlays);
         let mut old_len = None;
-        let effect = self.trees.records.update(key, &mut self.digest, |old, digest| {
+        let effect = self.trees.update(None, key, &mut self.digest, |old, digest| {
             old_len = old.map(|old| old.value.len());
-            was_collection = old.is_some_and(|old| old.value.is_empty())
-                && self.trees.tables[Table::Heads as usize].get(key).is_some();
             match &long {
                 Some(long) => (change.put(old, Contents::Shared(long), digest), Effect::Written),
                 None => change.decide(old, was_collection, write, digest),
@@ -313,7 +323,7 @@ const PINS_DIVISOR: u64 = 8;
 const SHARED_DIVISOR: usize = 64;
 
 /// Whether the stored record satisfies a CAS condition.
-pub(super) fn is_as_expected(expect: BorrowedExpect<'_>, found: Option<&Record<'_>>) -> bool {
+pub(super) fn is_as_expected(expect: BorrowedExpect<'_>, found: Option<&Stored<'_>>) -> bool {
     match (expect, found) {
         (BorrowedExpect::Absent, found) => found.is_none(),
         (BorrowedExpect::Value(value), Some(found)) => value == found.value,
@@ -325,22 +335,28 @@ pub(super) fn is_as_expected(expect: BorrowedExpect<'_>, found: Option<&Record<'
 /// The context for changing one record or table row.
 struct Changing<'s> {
     table: Option<Table>,
-    key: KeyHash,
+    key: &'s [u8],
+    hash: KeyHash,
     version: Version,
     overlays: &'s mut Overlays,
 }
 
-impl Changing<'_> {
+impl<'s> Changing<'s> {
+    #[inline]
+    fn new(table: Option<Table>, key: &'s [u8], version: Version, overlays: &'s mut Overlays) -> Self {
+        Self { table, key, hash: KeyHash::new(key), version, overlays }
+    }
+
     /// Computes a write's change and effect from the existing record.
     fn decide<'w>(
         &mut self,
-        old: Option<Record<'_>>,
+        old: Option<Stored<'_>>,
         is_collection: bool,
         write: &BorrowedChange<'w>,
         digest: &mut Digest,
     ) -> (Change<'w>, Effect) {
         let found =
-            |old: Option<Record<'_>>| old.map(|old| Versioned { value: old.share(), version: old.version });
+            |old: Option<Stored<'_>>| old.map(|old| Versioned { value: old.share(), version: old.version });
         match *write {
             BorrowedChange::Put { value, .. } => {
                 (self.put(old, Contents::Copy(value), digest), Effect::Written)
@@ -363,25 +379,25 @@ impl Changing<'_> {
     }
 
     #[inline]
-    fn put<'w>(&mut self, old: Option<Record<'_>>, value: Contents<'w>, digest: &mut Digest) -> Change<'w> {
+    fn put<'w>(&mut self, old: Option<Stored<'_>>, value: Contents<'w>, digest: &mut Digest) -> Change<'w> {
         self.leave(old, digest);
         if let Contents::Shared(large) = value
             && let Some(term) = large.term(self.version)
         {
             digest.add_term(term);
         } else {
-            digest.add_record(self.key, value.fingerprint(), self.version);
+            digest.add_record(self.hash, value.fingerprint(), self.version);
         }
         Change::Put(self.version, value)
     }
 
     /// Removes the old record from the digest and saves it for frozen states.
-    fn leave(&mut self, old: Option<Record<'_>>, digest: &mut Digest) {
+    fn leave(&mut self, old: Option<Stored<'_>>, digest: &mut Digest) {
         let Some(old) = old else { return };
         match old.term() {
             Some(term) => digest.remove_term(term),
-            None => digest.remove_record(self.key, old.fingerprint(), old.version),
+            None => digest.remove_record(self.hash, old.fingerprint(), old.version),
         }
-        self.overlays.save_record(self.table, &old);
+        self.overlays.save_record(self.table, self.key, &old);
     }
 }

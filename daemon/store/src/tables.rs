@@ -10,9 +10,11 @@ use haystack_wire::message::client::{KEY_LIMIT, VALUE_LIMIT};
 use haystack_wire::message::large::{LARGE_ROW_LIMIT, LARGE_VALUE_LIMIT};
 use haystack_wire::message::rows::ROW_BYTES_MAX;
 
+use crate::digest::Digest;
 use crate::limits::Limits;
-use crate::records::{Records, SlotRule};
-use crate::tree::{Shape, Tree};
+use crate::records::Records;
+use crate::split_tree::{SlotRule, SplitTree};
+use crate::tree::{Change, Column, Shape, Stored, Tree};
 
 /// Maximum bytes that a row adds to the user's key, and to the user's value.
 const ROW_EXTRA_MAX: usize = 16;
@@ -67,6 +69,18 @@ impl Table {
     pub(super) const LEVEL_4: [Self; 4] = [Self::Heads, Self::Rows, Self::Garbage, Self::Feeds];
     /// The tables of feature level 5.
     pub(super) const LEVEL_5: [Self; 3] = [Self::Parts, Self::LongChanges, Self::LongPosts];
+    /// The tables that have a tree of their own. The other two have the keys of the user's records, and share their tree.
+    pub(super) const SEPARATE: [Self; 9] = [
+        Self::Schedule,
+        Self::Locks,
+        Self::History,
+        Self::Rows,
+        Self::Garbage,
+        Self::Feeds,
+        Self::Parts,
+        Self::LongChanges,
+        Self::LongPosts,
+    ];
     /// The tables that hold collections.
     pub(super) const COLLECTIONS: [Self; 3] = [Self::Heads, Self::Rows, Self::Garbage];
 
@@ -98,15 +112,16 @@ impl Table {
         }
     }
 
-    /// Creates the table without rows.
-    pub(super) fn empty(self, group: GroupId, mut shape: Shape, limits: &Limits) -> Records {
+    /// Creates the tree of a [separate](Self::SEPARATE) table.
+    pub(super) fn empty(self, group: GroupId, mut shape: Shape, limits: &Limits) -> SplitTree {
         if self == Self::Rows && mutated!(limits, StaleSubtreeCount) {
             // With tiny nodes, the few rows of a simulation need inner nodes.
             shape.slots = 4;
             shape.fanout = 4;
+            shape.records = 1;
         }
         let ignores_slot = self == Self::Rows && mutated!(limits, SplitIgnoresRowSlot);
-        Records::new(group, shape).with_rule(if ignores_slot {
+        SplitTree::new(group, shape).with_rule(if ignores_slot {
             SlotRule::UserKeyAt(0)
         } else {
             self.slot_rule()
@@ -119,35 +134,96 @@ pub(super) fn leading_number(bytes: &[u8]) -> u64 {
     bytes.first_chunk().map_or(0, |number| u64::from_be_bytes(*number))
 }
 
-/// The user's records and the tables.
+/// The user's records and the tables. Where a method takes an optional table, `None` stands for the records.
 #[derive(Debug)]
-pub(super) struct Trees {
-    pub(super) records: Records,
-    /// Indexed by [`Table`].
-    pub(super) tables: Box<[Records; Table::ALL.len()]>,
+pub(super) struct Trees(
+    /// The tree of the records, and then those of [`Table::SEPARATE`].
+    Box<[SplitTree; 1 + Table::SEPARATE.len()]>,
+);
+
+/// The position of a table's tree in [`Trees`], and its column there.
+#[inline]
+const fn place(table: Option<Table>) -> (usize, Column) {
+    match table {
+        None => (0, Column::Main),
+        Some(Table::Deadlines) => (0, Column::Deadline),
+        Some(Table::Heads) => (0, Column::Head),
+        Some(table @ (Table::Schedule | Table::Locks | Table::History)) => (table as usize, Column::Main),
+        Some(table) => (table as usize - 1, Column::Main),
+    }
 }
 
 impl Trees {
     pub(super) fn new(group: GroupId, shape: Shape, limits: &Limits) -> Self {
-        let tables = Box::new(Table::ALL.map(|table| table.empty(group, shape, limits)));
-        Self { records: Records::new(group, shape), tables }
+        Self(Box::new(core::array::from_fn(|at| match at.checked_sub(1) {
+            None => SplitTree::new(group, shape),
+            Some(table) => Table::SEPARATE[table].empty(group, shape, limits),
+        })))
     }
 
-    pub(super) fn table(&self, table: Table) -> &Records {
-        &self.tables[table as usize]
+    #[inline]
+    pub(super) fn get(&self, table: Option<Table>) -> Records<'_> {
+        let (at, column) = place(table);
+        Records { tree: &self.0[at], column }
     }
 
-    /// The records, and then the tables.
-    pub(super) fn iter(&self) -> impl Iterator<Item = &Records> {
-        [&self.records].into_iter().chain(&*self.tables)
+    #[inline]
+    pub(super) fn records(&self) -> Records<'_> {
+        self.get(None)
     }
 
-    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Records> {
-        [&mut self.records].into_iter().chain(&mut *self.tables)
+    #[inline]
+    pub(super) fn table(&self, table: Table) -> Records<'_> {
+        self.get(Some(table))
+    }
+
+    /// The tree that holds a table.
+    pub(super) fn tree_mut(&mut self, table: Option<Table>) -> &mut SplitTree {
+        &mut self.0[place(table).0]
+    }
+
+    /// Applies the change that `decide` returns for the row under `key`. `decide` must update the digest.
+    #[inline]
+    pub(super) fn update<'v, R>(
+        &mut self,
+        table: Option<Table>,
+        key: &[u8],
+        digest: &mut Digest,
+        decide: impl FnOnce(Option<Stored<'_>>, &mut Digest) -> (Change<'v>, R),
+    ) -> R {
+        let (at, column) = place(table);
+        self.0[at].change(key, digest, |tree, digest| tree.update(column, key, |old| decide(old, digest)))
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = &SplitTree> {
+        self.0.iter()
+    }
+
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut SplitTree> {
+        self.0.iter_mut()
+    }
+
+    /// The trees that `take` returns for each of these.
+    pub(super) fn map(&mut self, take: impl FnMut(&mut SplitTree) -> SplitTree) -> Self {
+        Self(Box::new(self.0.each_mut().map(take)))
     }
 
     /// Returns the trees, for incremental freeing.
     pub(super) fn into_trees(self) -> impl Iterator<Item = Tree> {
-        [self.records].into_iter().chain(*self.tables).flat_map(Records::into_trees)
+        (*self.0).into_iter().flat_map(SplitTree::into_trees)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_table_has_its_own_place() {
+        for table in Table::ALL {
+            let separate = Table::SEPARATE.iter().position(|it| *it == table);
+            assert_eq!(place(Some(table)).0, separate.map_or(0, |at| at + 1), "{table:?}");
+            assert_eq!(place(Some(table)).1 == Column::Main, separate.is_some(), "{table:?}");
+        }
     }
 }

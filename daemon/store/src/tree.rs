@@ -1,46 +1,58 @@
 //! A memory-efficient ordered map from byte keys to versioned values.
 //!
-//! It is a B+tree whose leaves hold only addresses. The records lie in a [`Heap`], packed by size, so a small record needs no
-//! allocation of its own and stays in place when its leaf grows or splits. Large records are stored out of line in
-//! [`Bytes`], which readers share. See docs/internals/records.md.
+//! It is a B+tree whose leaves hold only the addresses of *blocks*. A block packs neighboring records, which share the common
+//! bytes of their keys and versions. The blocks lie in a [`Heap`], sorted by size, so they need no allocations of their own.
+//! A large record is a block by itself, and is stored out of line in buffers that readers share. See
+//! docs/internals/records.md.
 //!
-//! The tree's shape may depend on the order of changes, but is never observable.
+//! The tree's shape may depend on the order of changes. Only [`Tree::memory`] shows it.
 
+mod block;
 mod build;
 mod cells;
+mod edit;
+mod entry;
+mod finger;
 mod heap;
 mod hints;
 mod inner;
 mod iter;
+mod large;
 mod leaf;
 mod lookup;
+mod name;
 mod packed;
-mod rank;
+mod record;
 mod sample;
 mod slab;
 #[cfg(test)]
 mod tests;
+mod view;
 
 use core::ops::Range;
 
-use bytes::Bytes;
 use haystack_wire::ids::{GroupId, Version};
+use haystack_wire::layout::size::{BLOCK_BYTES_MAX, BLOCK_RECORDS_MAX, PACKED_BYTES_MAX, Size};
 use haystack_wire::message::rows::ROW_BYTES_MAX;
 
 use crate::defrag::Defrag;
-use heap::Address;
+use block::{Address, Spot};
+use edit::{Editor, Place};
+use finger::Finger;
 use hints::Hints;
 use inner::Inner;
 use leaf::Leaf;
-
-use crate::digest::{BlockSum, Term};
+use name::{ByColumn, Name};
 
 pub(super) use build::{Remains, Run};
 pub use cells::on_new_huge_page;
 pub(super) use heap::Heap;
 pub(super) use iter::Iter;
+pub(super) use large::Large;
 pub use lookup::Lookup;
-pub(super) use slab::Large;
+pub(super) use name::{Column, Key};
+pub(super) use record::{Change, Contents, Record, Stored};
+pub(super) use view::View;
 
 /// The longest value that a log entry can set. A longer one is never copied whole, and is hashed only once.
 pub(super) const COPIED_MAX: usize = ROW_BYTES_MAX;
@@ -48,129 +60,33 @@ pub(super) const COPIED_MAX: usize = ROW_BYTES_MAX;
 /// A patch leaves a shorter value as a put would. Longer ones lie out of line, where they can keep their [`BlockSum`]. This
 /// affects the digest, so changing it needs a new feature level.
 pub(super) const PATCHED_MIN: usize = 4096;
-const _: () = assert!(PATCHED_MIN > packed::CELL_MAX);
+const _: () = assert!(PATCHED_MIN > PACKED_BYTES_MAX && PACKED_BYTES_MAX <= entry::LEN_MAX);
 
-/// A record borrowed from the tree.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Record<'a> {
-    /// The key.
-    pub(super) key: &'a [u8],
-    /// The value.
-    pub(super) value: &'a [u8],
-    /// The log position of the write.
-    pub(super) version: Version,
-    /// The shared buffers of an out-of-line record.
-    large: Option<&'a Large>,
-}
-
-impl<'a> Record<'a> {
-    /// A record that lies in no tree.
-    pub(super) const fn borrowed(key: &'a [u8], value: &'a [u8], version: Version) -> Self {
-        Self { key, value, version, large: None }
-    }
-
-    /// See [`Contents::fingerprint`].
-    #[inline]
-    pub(super) fn fingerprint(&self) -> &'a [u8] {
-        self.large.map_or(self.value, Large::fingerprint)
-    }
-
-    /// The record's term in the digest, if it remembers that.
-    #[inline]
-    pub(super) fn term(&self) -> Option<Term> {
-        self.large?.term(self.version)
-    }
-
-    /// The hash of a value that was last changed by a patch.
-    #[inline]
-    pub(super) fn block_sum(&self) -> Option<BlockSum> {
-        self.large?.block_sum()
-    }
-
-    /// The value as owned bytes: shared for an out-of-line record, otherwise copied.
-    pub(super) fn share(&self) -> Bytes {
-        match self.large {
-            Some(large) => large.value.clone(),
-            None => Bytes::copy_from_slice(self.value),
-        }
-    }
-
-    /// Like [`Self::share`], for the key.
-    pub(super) fn share_key(&self) -> Bytes {
-        match self.large {
-            Some(large) => large.key.clone(),
-            None => Bytes::copy_from_slice(self.key),
-        }
-    }
-
-    /// Bytes of key and value that sharing the record copies; 0 for an out-of-line record.
-    pub(super) const fn packed_size(&self) -> usize {
-        if self.large.is_some() { 0 } else { self.size() }
-    }
-
-    /// Bytes of key and value.
-    pub(super) const fn size(&self) -> usize {
-        self.key.len() + self.value.len()
-    }
-}
-
-/// What to do with the record under a key.
-pub(super) enum Change<'v> {
-    /// Change nothing.
-    Keep,
-    /// Insert or replace the record.
-    Put(Version, Contents<'v>),
-    /// Remove the record if it exists.
-    Remove,
-}
-
-/// A value to insert.
-#[derive(Clone, Copy)]
-pub(super) enum Contents<'v> {
-    /// The value, to be copied. It has at most [`COPIED_MAX`] bytes.
-    Copy(&'v [u8]),
-    /// An out-of-line record with the same key, to be shared.
-    Shared(&'v Large),
-}
-
-impl<'v> Contents<'v> {
-    pub(super) fn value(self) -> &'v [u8] {
-        match self {
-            Self::Copy(value) => value,
-            Self::Shared(large) => &large.value,
-        }
-    }
-
-    /// The bytes that stand for the value in the digest: the value itself or, beyond [`COPIED_MAX`] or after a patch, its hash.
-    #[inline]
-    pub(super) fn fingerprint(self) -> &'v [u8] {
-        match self {
-            Self::Copy(value) => value,
-            Self::Shared(large) => large.fingerprint(),
-        }
-    }
-
-    /// The contents of a record of another tree.
-    pub(super) fn of(record: &Record<'v>) -> Self {
-        record.large.map_or(Self::Copy(record.value), Self::Shared)
-    }
-}
-
-/// Sizes of nodes and records. Tests make them tiny, to reach every branch with few keys.
+/// Sizes of nodes and blocks. Tests make them tiny, to reach every branch with few keys.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Shape {
-    /// A leaf is split when it has this many records.
+    /// A leaf is split when it has this many blocks.
     pub(super) slots: usize,
     /// An inner node is split when it has more children than this.
     pub(super) fanout: usize,
-    /// A record of more bytes than this, including its header, is stored out of line.
+    /// The most bytes and the most records in a block with several keys.
+    pub(super) block: usize,
+    pub(super) records: usize,
+    /// The most bytes in a block with one key. A longer record is stored out of line.
     pub(super) packed: usize,
 }
 
 impl Shape {
     /// The production sizes. Half a leaf, and the children of an inner node, each fill a size class of the allocator.
-    pub(super) const DEFAULT: Self =
-        Self { slots: 512 / leaf::SLOT * 2, fanout: 63, packed: packed::CELL_MAX };
+    pub(super) const DEFAULT: Self = Self {
+        slots: 512 / leaf::SLOT * 2,
+        fanout: 63,
+        block: BLOCK_BYTES_MAX,
+        records: BLOCK_RECORDS_MAX,
+        packed: PACKED_BYTES_MAX,
+    };
+    #[cfg(test)]
+    pub(super) const TINY: Self = Self { slots: 6, fanout: 4, block: 63, records: 4, packed: 95 };
 }
 
 /// The B+tree.
@@ -179,11 +95,13 @@ pub(super) struct Tree {
     root: Node,
     heap: Heap,
     hints: Hints,
-    len: u64,
-    bytes: u64,
-    /// The position of the previous update: an existing record's index in `last_slab`, or a new record's slot in its leaf.
+    finger: Finger,
+    sizes: ByColumn<Size>,
+    /// See [`Editor::buffer`].
+    buffer: Vec<u8>,
+    /// The position of the previous update: its block's slot in the leaf or, after a hint, that block's index in its slab.
     last_position: u32,
-    last_slab: Option<u8>,
+    last_address: Address,
     /// The number of consecutive updates whose position was next to the previous one.
     sequential_run: u8,
 }
@@ -194,10 +112,31 @@ enum Node {
     Inner(Box<Inner>),
 }
 
-/// The result of splitting a node: the separator key and the new right sibling.
-type Split = (Box<[u8]>, Node);
+/// The lowest name in a node's range.
+#[derive(Debug)]
+struct Separator {
+    key: Box<[u8]>,
+    column: Column,
+}
 
-/// A node's key bounds: the lower one is inclusive, the upper one exclusive.
+impl Separator {
+    /// The shortest separator between a record and the one before it, whose keys have `shared` bytes in common.
+    fn before(name: Name<'_>, shared: usize) -> Self {
+        match name.key.get(..=shared) {
+            Some(key) => Self { key: key.into(), column: Column::Main },
+            None => Self { key: name.key.into(), column: name.column },
+        }
+    }
+
+    fn name(&self) -> Name<'_> {
+        Name { key: &self.key, column: self.column }
+    }
+}
+
+/// The result of splitting a node: the separator and the new right sibling.
+type Split = (Separator, Node);
+
+/// The keys of the separators on both sides of a node.
 type Fences<'k> = (Option<&'k [u8]>, Option<&'k [u8]>);
 
 impl Tree {
@@ -212,41 +151,43 @@ impl Tree {
             root,
             heap,
             hints: Hints::default(),
-            len: 0,
-            bytes: 0,
+            finger: Finger::default(),
+            sizes: [Size::default(); _],
+            buffer: Vec::new(),
             last_position: 0,
-            last_slab: None,
+            last_address: Address::default(),
             sequential_run: 0,
         }
     }
 
-    /// How many records there are.
-    pub(super) const fn len(&self) -> u64 {
-        self.len
+    /// Reads a column.
+    #[inline]
+    pub(super) const fn view(&self, column: Column) -> View<'_> {
+        View { tree: self, column }
     }
 
-    /// Bytes of all keys and values.
-    pub(super) const fn bytes(&self) -> u64 {
-        self.bytes
+    /// Reads [`Column::Main`].
+    #[inline]
+    pub(super) const fn main(&self) -> View<'_> {
+        self.view(Column::Main)
     }
 
-    /// The record under `key`.
-    pub(super) fn get(&self, key: &[u8]) -> Option<Record<'_>> {
-        if let Some((_, record)) = self.hints.find(key, &self.heap) {
-            return Some(record);
-        }
-        let mut node = &self.root;
-        loop {
-            match node {
-                Node::Inner(inner) => node = inner.child(inner.find(key)),
-                Node::Leaf(leaf) => {
-                    let (slot, record) = leaf.find(key, &self.heap).ok()?;
-                    // A transaction often writes the key that it has just read.
-                    self.hints.note(key, leaf.address(slot));
-                    return Some(record);
-                }
-            }
-        }
+    /// The records of all columns whose keys follow `after`, or all records.
+    pub(super) fn iter_all(&self, after: Option<&[u8]>) -> Iter<'_> {
+        let from = after.map_or(Name::first(&[]), |key| Name { key, column: Column::Head });
+        Iter::new(self, None, from, after.is_some())
+    }
+
+    /// The number of records in all columns, and the bytes of their keys and values.
+    #[inline]
+    pub(super) fn size(&self) -> Size {
+        self.sizes[0] + self.sizes[1] + self.sizes[2]
+    }
+
+    /// The memory that the tree takes. It is at most that of the same records [unpacked](Size::unpacked).
+    #[inline]
+    pub(super) fn memory(&self) -> u64 {
+        self.heap.memory().min(self.size().unpacked())
     }
 
     /// Whether recent updates have touched adjacent memory, so that prefetching would gain nothing.
@@ -255,96 +196,147 @@ impl Tree {
         self.sequential_run >= 2
     }
 
-    fn note_position(&mut self, slab: Option<u8>, position: u32) {
-        let is_adjacent = position.abs_diff(self.last_position) <= 1;
+    #[inline]
+    fn note_position(&mut self, Spot { address, slot, .. }: Spot) {
+        let position = slot.map_or(address.index, |slot| slot as u32);
+        let is_adjacent = position.abs_diff(self.last_position) <= 1 || address == self.last_address;
         self.sequential_run = if is_adjacent { self.sequential_run.saturating_add(1) } else { 0 };
-        self.last_slab = slab;
         self.last_position = position;
+        self.last_address = address;
     }
 
-    /// Applies the change that `decide` returns for the record under `key`.
+    /// Applies the change that `decide` returns for the record under `key` in a column.
+    #[inline]
     pub(super) fn update<'v, R>(
         &mut self,
+        column: Column,
         key: &[u8],
-        decide: impl FnOnce(Option<Record<'_>>) -> (Change<'v>, R),
+        decide: impl FnOnce(Option<Stored<'_>>) -> (Change<'v>, R),
     ) -> R {
-        // Keys are often overwritten in the order in which they were inserted.
-        let next = self
-            .last_slab
-            .filter(|_| self.is_sequential())
-            .map(|slab| Address { slab, index: self.last_position + 1 });
-        let guessed = next
-            .and_then(|address| self.heap.find_at(address, key))
-            .or_else(|| self.hints.find(key, &self.heap));
-        let found = guessed.map(Ok).unwrap_or_else(|| {
-            let leaf = self.root.leaf_for(key);
-            match leaf.find(key, &self.heap) {
-                Ok((slot, record)) => Ok((leaf.address(slot), record)),
-                Err(slot) => Err((leaf, slot)),
-            }
-        });
-        let (change, answer) = decide(found.as_ref().ok().map(|(_, record)| *record));
-        match (found, change) {
-            (Ok((address, old)), change) => self.change(key, address, old.value.len(), change),
-            (Err((leaf, slot)), Change::Put(version, contents)) => {
-                leaf.insert(slot, key, self.heap.store(None, key, version, contents), &self.heap);
-                self.len += 1;
-                self.bytes += (key.len() + contents.value().len()) as u64;
-                let is_full = leaf.len() >= self.heap.shape.slots;
-                self.root.count_on_last_path(1);
-                if is_full {
-                    self.rebalance(key, false);
-                    self.hints.grow_for(self.len);
-                }
-                self.note_position(None, slot as u32);
-            }
-            (Err(_), Change::Keep | Change::Remove) => {}
-        }
+        let name = Name { key, column };
+        let (spot, old) = self.search(name).unzip();
+        let (change, answer) = decide(old.flatten());
+        let old_size = old.flatten().map(|old| Size::of_record(key.len(), old.value.len()));
+        self.change(name, spot, old_size, change);
         answer
     }
 
-    /// Changes the record of `key`, which is at `address` and has a value of `old_len` bytes.
-    fn change(&mut self, key: &[u8], address: Address, old_len: usize, change: Change<'_>) {
-        self.note_position(Some(address.slab), address.index);
-        match change {
-            Change::Keep => {}
-            Change::Put(version, contents) => {
-                self.bytes = self.bytes - old_len as u64 + contents.value().len() as u64;
-                let new = self.heap.store(Some(address), key, version, contents);
-                if new != address {
-                    self.root.leaf_for(key).redirect(key, address, new);
-                    self.release(address);
+    /// Where a name is or belongs, and its record. `None` in an empty leaf. Leaves the finger at its key.
+    fn search(&mut self, name: Name<'_>) -> Option<(Spot, Option<Stored<'_>>)> {
+        let Self { root, heap, hints, finger, .. } = self;
+        // Only a restore writes the other columns in a row, and it does so in order.
+        let is_ascending = self.sequential_run > 0 || name.column != Column::Main;
+        let (spot, block) = finger.seek(name, is_ascending, root, heap).or_else(|| {
+            let found = hints.of(name.key).seek(name, heap).or_else(|| root.leaf_for(name).spot(name, heap));
+            finger.set(name.key, found.map(|(spot, _)| spot));
+            found
+        })?;
+        Some((spot, block.stored(spot.position)))
+    }
+
+    fn change(&mut self, name: Name<'_>, spot: Option<Spot>, old_size: Option<Size>, change: Change<'_>) {
+        // A key's other columns are always next to it, so they say nothing about the order of the keys.
+        if let Some(spot) = spot.filter(|_| name.column == Column::Main) {
+            self.note_position(spot);
+        }
+        let size = &mut self.sizes[name.column as usize];
+        match (change, spot.zip(old_size)) {
+            (Change::Put(version, contents), old) => {
+                *size += Size::of_record(name.key.len(), contents.value().len());
+                *size = *size - old_size.unwrap_or_default();
+                if !old.is_some_and(|(spot, _)| {
+                    self.heap.overwrite(spot, name, version, contents, &mut self.buffer)
+                }) {
+                    self.put_at(name, spot, version, contents);
                 }
             }
-            Change::Remove => {
-                self.len -= 1;
-                self.bytes -= (key.len() + old_len) as u64;
-                let leaf = self.root.leaf_for(key);
-                leaf.remove(key, address);
-                let is_small = leaf.small(self.heap.shape);
-                self.root.count_on_last_path(-1);
-                if is_small {
-                    self.rebalance(key, true);
-                }
-                self.release(address);
+            (Change::Remove, Some((spot, old_size))) => {
+                *size = *size - old_size;
+                let place = self.place_of(name, spot);
+                self.edit(name, |editor| editor.remove(name, place));
             }
+            (Change::Keep | Change::Remove, _) => {}
         }
     }
 
-    /// Frees a record that no leaf refers to any more. This moves at most two other records.
-    fn release(&mut self, address: Address) {
-        self.heap.remove(address);
-        while let Some((from, to)) = self.heap.compact(address.slab) {
-            let key = self.heap.record(to).key;
-            self.root.leaf_for(key).redirect(key, from, to);
-            self.prefetch_moves(from);
+    /// Descends to the leaf of a spot, unless the search has.
+    #[inline]
+    fn place_of(&mut self, name: Name<'_>, spot: Spot) -> Place {
+        let slot = spot.slot.or_else(|| self.root.leaf_for(name).find(name, &self.heap));
+        (slot.expect("the spot's block is in this leaf"), spot.position)
+    }
+
+    fn put_at(&mut self, name: Name<'_>, spot: Option<Spot>, version: Version, contents: Contents<'_>) {
+        let place = spot.map(|spot| self.place_of(name, spot));
+        let (new, is_on_path) = self.edit(name, |editor| {
+            let (slot, position) = editor.put(name, place, version, contents)?;
+            let new = Spot::at_start(editor.leaf.address(slot), Some(slot));
+            // The record begins a block, or else it is in the block that was searched, whose earlier bytes have not changed.
+            Some(if position.at == 0 { new } else { Spot { start: spot?.start, ..new } })
+        });
+        if let Some(new) = new.filter(|_| is_on_path) {
+            self.finger.adjust(Some(new));
+            self.last_address = new.address;
         }
     }
 
-    /// Splits or merges nodes on the path to `key`. It descends from the root again, which is acceptable because
+    /// Removes the records of all columns from the key `from` on, for as long as `take` accepts them. This takes one search for
+    /// each leaf, and frees whole blocks.
+    pub(super) fn remove_while(&mut self, from: &[u8], mut take: impl FnMut(&[u8], Stored<'_>) -> bool) {
+        let mut sizes = self.sizes;
+        let mut take = |Name { key, column }: Name<'_>, stored: Stored<'_>| {
+            let is_taken = take(key, stored);
+            if is_taken {
+                sizes[column as usize] =
+                    sizes[column as usize] - Size::of_record(key.len(), stored.value.len());
+            }
+            is_taken
+        };
+        let first = |tree: &Self| {
+            let mut records = Iter::new(tree, None, Name::first(from), false);
+            records.step().map(|(key, column, _)| (Key::from_slice(key), column))
+        };
+        while let Some((key, column)) = first(self) {
+            let name = Name { key: &key, column };
+            let place = self.root.leaf_for(name).locate(name, &self.heap).expect("the record exists");
+            if !self.edit(name, |editor| editor.remove_while(name.key, place, &mut take)).0 {
+                break;
+            }
+        }
+        self.sizes = sizes;
+    }
+
+    /// Edits the leaf that [`Node::leaf_for`] has just returned for `name`, and then restores the tree's invariants. Also returns
+    /// whether that has left the leaf, its blocks and the path to it as they were.
+    #[inline]
+    fn edit<R>(&mut self, name: Name<'_>, edit: impl FnOnce(&mut Editor<'_>) -> R) -> (R, bool) {
+        self.finger.adjust(None);
+        let leaf = self.root.last_leaf();
+        let slots = leaf.len();
+        let before = leaf.records();
+        let answer = edit(&mut Editor { leaf, heap: &mut self.heap, buffer: &mut self.buffer });
+        let is_full = leaf.len() >= self.heap.shape.slots;
+        let is_small = leaf.len() < slots && leaf.small(self.heap.shape);
+        let after = leaf.records();
+        self.root
+            .count_on_last_path(core::array::from_fn(|column| after[column].wrapping_sub(before[column])));
+        let mut is_on_path = !(is_full || is_small);
+        if !is_on_path {
+            self.rebalance(name, is_small);
+            self.hints.grow_for(self.size().records);
+        }
+        while let Some((from, to)) = self.heap.compact() {
+            let name = self.heap.block(to).first();
+            self.root.leaf_for(name).redirect(name.key, from, to);
+            is_on_path = false;
+        }
+        (answer, is_on_path)
+    }
+
+    /// Splits or merges nodes on the path to `name`. It descends from the root again, which is acceptable because
     /// rebalancing is rare.
-    fn rebalance(&mut self, key: &[u8], has_shrunk: bool) {
-        if let Some((separator, right)) = self.root.rebalance(key, (None, None), &self.heap, has_shrunk) {
+    fn rebalance(&mut self, name: Name<'_>, has_shrunk: bool) {
+        if let Some((separator, right)) = self.root.rebalance(name, (None, None), &self.heap, has_shrunk) {
             let left = core::mem::replace(&mut self.root, Node::Leaf(Leaf::default()));
             self.root = Node::Inner(Box::new(Inner::root(left, separator, right, self.heap.shape.fanout)));
         } else {
@@ -352,9 +344,16 @@ impl Tree {
         }
     }
 
-    /// Sets the record under `key`.
-    pub(super) fn put(&mut self, key: &[u8], version: Version, contents: Contents<'_>) {
-        self.update(key, |_| (Change::Put(version, contents), ()));
+    /// Sets the record under `key` in a column.
+    pub(super) fn put(&mut self, column: Column, key: &[u8], version: Version, contents: Contents<'_>) {
+        self.update(column, key, |_| (Change::Put(version, contents), ()));
+    }
+
+    /// Counts a removed key again, as a deliberate bug for mutation tests.
+    pub(super) fn miscount(&mut self, key: &[u8]) {
+        self.finger.adjust(None);
+        self.root.leaf_for(Name::first(key));
+        self.root.count_on_last_path([1, 0, 0]);
     }
 
     /// Continues a pass over the slabs and then the nodes. Returns whether it has finished them.
@@ -365,37 +364,91 @@ impl Tree {
         })
     }
 
-    /// The tree's node size limits.
+    /// The tree's size limits.
     pub(super) const fn shape(&self) -> Shape {
         self.heap.shape
-    }
-
-    /// The records after `after`, or all of them, in key order.
-    pub(super) fn iter(&self, after: Option<&[u8]>) -> Iter<'_> {
-        Iter::new(&self.root, after, false, &self.heap)
-    }
-
-    /// The records from the key `from` on, in key order.
-    pub(super) fn iter_from(&self, from: &[u8]) -> Iter<'_> {
-        Iter::new(&self.root, Some(from), true, &self.heap)
     }
 }
 
 impl Node {
-    fn leaf_for(&mut self, key: &[u8]) -> &mut Leaf {
+    fn leaf(&self, name: Name<'_>) -> &Leaf {
         let mut node = self;
         loop {
             match node {
-                Self::Inner(inner) => node = inner.child_for(key),
+                Self::Inner(inner) => node = inner.child(inner.find(name)),
                 Self::Leaf(leaf) => return leaf,
             }
         }
     }
 
-    fn rebalance(&mut self, key: &[u8], fences: Fences<'_>, heap: &Heap, has_shrunk: bool) -> Option<Split> {
+    /// Like [`Self::leaf`], for a write. The nodes remember the path.
+    fn leaf_for(&mut self, name: Name<'_>) -> &mut Leaf {
+        let mut node = self;
+        loop {
+            match node {
+                Self::Inner(inner) => node = inner.child_for(name),
+                Self::Leaf(leaf) => return leaf,
+            }
+        }
+    }
+
+    /// The leaf that [`Self::leaf_for`] has just returned, without searching again.
+    fn last_leaf(&mut self) -> &mut Leaf {
+        let mut node = self;
+        loop {
+            match node {
+                Self::Inner(inner) => node = inner.last_written(),
+                Self::Leaf(leaf) => return leaf,
+            }
+        }
+    }
+
+    /// That leaf, and the separator that ends its range.
+    #[inline]
+    fn last_leaf_and_limit(&self) -> (&Leaf, Option<Name<'_>>) {
+        let mut node = self;
+        let mut limit = None;
+        loop {
+            match node {
+                Self::Inner(inner) => {
+                    let (child, separator) = inner.last_written_and_limit();
+                    node = child;
+                    limit = separator.or(limit);
+                }
+                Self::Leaf(leaf) => return (leaf, limit.map(Separator::name)),
+            }
+        }
+    }
+
+    /// Adds to the counts above that leaf. A negative change wraps.
+    #[inline]
+    fn count_on_last_path(&mut self, change: ByColumn<u64>) {
+        let mut node = self;
+        while let Self::Inner(inner) = node {
+            inner.add_records(change);
+            node = inner.last_written();
+        }
+    }
+
+    /// The number of records in this subtree.
+    #[inline]
+    fn records(&self) -> ByColumn<u64> {
+        match self {
+            Self::Leaf(leaf) => leaf.records(),
+            Self::Inner(inner) => inner.records,
+        }
+    }
+
+    fn rebalance(
+        &mut self,
+        name: Name<'_>,
+        fences: Fences<'_>,
+        heap: &Heap,
+        has_shrunk: bool,
+    ) -> Option<Split> {
         match self {
             Self::Leaf(leaf) => leaf.split(fences, heap).map(|(key, right)| (key, Self::Leaf(right))),
-            Self::Inner(inner) => inner.rebalance(key, fences, heap, has_shrunk),
+            Self::Inner(inner) => inner.rebalance(name, fences, heap, has_shrunk),
         }
     }
 
@@ -449,6 +502,15 @@ pub(super) fn size_class(bytes: usize) -> usize {
 }
 
 /// Length of the longest common prefix.
+#[inline]
 fn common(a: &[u8], b: &[u8]) -> usize {
-    a.iter().zip(b).take_while(|(a, b)| a == b).count()
+    let mut equal = 0;
+    for (a, b) in a.as_chunks::<8>().0.iter().zip(b.as_chunks::<8>().0) {
+        let difference = u64::from_le_bytes(*a) ^ u64::from_le_bytes(*b);
+        if difference != 0 {
+            return equal + difference.trailing_zeros() as usize / 8;
+        }
+        equal += 8;
+    }
+    equal + a[equal..].iter().zip(&b[equal..]).take_while(|(a, b)| a == b).count()
 }

@@ -1,14 +1,30 @@
-//! What a key counts towards `memory_limit`. Replicas admit writes by these sizes, and `restore` predicts by them whether a
-//! backup fits.
+//! What records count towards `memory_limit` (docs/internals/records.md#sizes).
+//!
+//! A replica counts its packed blocks, which depend on the order of its writes. Whatever must be known in advance, or must be
+//! equal on all replicas, goes by the [unpacked](Size::unpacked) size, which is never less.
 
-use core::ops::{Add, AddAssign};
+pub mod estimate;
+
+use core::ops::{Add, AddAssign, Sub};
 
 use crate::codec::{Encode as _, varint_len};
 use crate::message::rows::Head;
 
-/// Memory charged per record beyond its key and value: header, padding, slot and inner nodes. A record of 116 bytes needs
-/// about half of this.
+/// The feature level from which all nodes pack their records. Below it, a node may run an earlier release or return to one, so
+/// every node counts unpacked sizes.
+pub const LEVEL_PACKED: u32 = 7;
+/// What an unpacked record counts beyond its key and value. The limits of the watch history and the feeds include it, so
+/// changing it needs a new feature level.
 pub const RECORD_OVERHEAD: u64 = 34;
+/// What a block counts beyond its records: its padding, its slot in a leaf, and its share of the inner nodes, the holes and
+/// the unused ends of chunks.
+pub const BLOCK_OVERHEAD: u64 = 56;
+/// The most bytes in a block with several keys.
+pub const BLOCK_BYTES_MAX: usize = 511;
+/// The most records in a block.
+pub const BLOCK_RECORDS_MAX: usize = 32;
+/// The most bytes in a block with one key. A longer record is not packed.
+pub const PACKED_BYTES_MAX: usize = 2047;
 
 /// Some records of a replica's trees.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -40,8 +56,8 @@ impl Size {
         Self::of_record(size_of::<u16>() + varint_len(2 * number + 1) + subkey, value)
     }
 
-    /// The bytes that count towards the limit.
-    pub const fn memory(self) -> u64 {
+    /// The memory of these records if none shared a block with another, as in the releases before feature level 7.
+    pub const fn unpacked(self) -> u64 {
         self.bytes + self.records * RECORD_OVERHEAD
     }
 }
@@ -51,6 +67,14 @@ impl Add for Size {
 
     fn add(self, other: Self) -> Self {
         Self { records: self.records + other.records, bytes: self.bytes + other.bytes }
+    }
+}
+
+impl Sub for Size {
+    type Output = Self;
+
+    fn sub(self, other: Self) -> Self {
+        Self { records: self.records - other.records, bytes: self.bytes - other.bytes }
     }
 }
 

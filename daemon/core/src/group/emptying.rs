@@ -23,6 +23,7 @@ const STRANDED_AFTER: Duration = Duration::from_secs(30);
 pub(super) struct Emptied {
     pub(super) digest: u128,
     bytes: u64,
+    unpacked: u64,
     pub(super) evictable: u64,
     /// When a snapshot was last being fetched.
     active_at: Instant,
@@ -42,6 +43,12 @@ impl Group {
     /// Like [`Self::stored_bytes`], but an emptied replica keeps its size, since it will need that room again.
     pub(crate) fn expected_bytes(&self) -> u64 {
         self.emptied.as_ref().map_or_else(|| self.stored_bytes(), |emptied| emptied.bytes)
+    }
+
+    /// Like [`Self::expected_bytes`], without the savings of packing. A checkpoint or a snapshot takes at most this much.
+    pub(crate) fn unpacked_bytes(&self) -> u64 {
+        let stored = || self.store().map_or(0, |store| store.unpacked_bytes());
+        self.emptied.as_ref().map_or_else(stored, |emptied| emptied.unpacked)
     }
 
     /// The bytes of the replica's earlier states that are not freed yet.
@@ -107,6 +114,7 @@ impl Group {
         self.emptied = Some(Box::new(Emptied {
             digest,
             bytes: self.stored_bytes(),
+            unpacked: self.unpacked_bytes(),
             evictable: self.evictable_bytes(),
             active_at: now,
         }));

@@ -297,7 +297,7 @@ impl Reconfiguration {
             (needs_snapshot && !pacer.is_saving(now, *node)).then(|| transfer.served(*node))
         };
         let sent: Vec<_> = replica.broadcast.learners().iter().map(sent).collect();
-        let progress = self.progress(replica.store().map_or(0, Store::bytes), &sent);
+        let progress = self.progress(replica.store().map_or(0, Store::unpacked_bytes), &sent);
         let replicas = replica.replicas().to_vec();
         sink.push_back(Out::Report(GroupReport {
             group: replica.id(),

@@ -74,7 +74,7 @@ impl Watchers {
     fn take_changed(&mut self, store: &Store) -> Vec<(Pattern, Vec<Poll>)> {
         let mut taken = Vec::new();
         for key in store.watches().changed_keys(self.seen) {
-            for (pattern, polls) in self.waiting.matching(key).filter(|(_, polls)| !polls.is_empty()) {
+            for (pattern, polls) in self.waiting.matching(&key).filter(|(_, polls)| !polls.is_empty()) {
                 self.len -= polls.len();
                 taken.push((pattern.clone(), std::mem::take(polls)));
             }

@@ -338,13 +338,13 @@ impl Source<'_> {
         [
             gauge(
                 "records_bytes",
-                "Keys, values and collections.",
+                "Keys, values, deadlines and collections.",
                 stores(|store| store.keys().record_bytes()),
             ),
             gauge("sessions_bytes", "Client sessions and cached replies.", stores(Store::session_bytes)),
             gauge(
                 "tables_bytes",
-                "Deadlines, transaction locks and watch history.",
+                "The expiry schedule, transaction locks and watch history.",
                 stores(|store| store.keys().table_bytes()),
             ),
             gauge(

@@ -287,7 +287,7 @@ impl Journal {
 
     /// The size of the removed replicas that wait to be saved in quarantine.
     pub(crate) fn export_bytes(&self) -> u64 {
-        self.checkpointer.export_bytes()
+        self.checkpointer.export_bytes(Store::bytes)
     }
 
     /// Logs the removal of a replica that could not be read at startup.
@@ -356,7 +356,7 @@ impl Journal {
             self.checkpointer.refresh(self.wal.next_batch());
         }
         let replicas = groups.values().map(|group| (group, self.recorder.checkpointed_bytes(group.id())));
-        self.space.measure(replicas, self.checkpointer.export_bytes());
+        self.space.measure(replicas, self.checkpointer.export_bytes(Store::unpacked_bytes));
         self.review(before);
     }
 

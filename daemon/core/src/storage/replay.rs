@@ -375,7 +375,7 @@ impl<'a> Family<'a> {
                     Ok(machine) => {
                         let checkpoint =
                             machine.store().filter(|_| matches!(origin, Origin::Checkpoint { .. }));
-                        let checkpointed_bytes = checkpoint.map_or(0, Store::bytes);
+                        let checkpointed_bytes = checkpoint.map_or(0, Store::unpacked_bytes);
                         Ok(Image {
                             view,
                             log: StoredLog::new(snapshot.index, snapshot.chain),

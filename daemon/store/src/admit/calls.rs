@@ -51,7 +51,7 @@ const NUMBER: &[u8; 20] = b"-9223372036854775808";
 
 /// Bytes of the rows that give a key a deadline, or a lock.
 const fn row_bytes(key: &[u8]) -> u64 {
-    Size::of_expiry(key.len()).memory()
+    Size::of_expiry(key.len()).unpacked()
 }
 
 impl Admitter<'_> {
@@ -314,9 +314,7 @@ impl Admitter<'_> {
     /// counters count as 0, so a full partition can still renew locks and expire keys.
     fn growth_of(&self, key: &[u8], action: &Action, is_net: bool) -> u64 {
         if let Action::Edit(edit) = action {
-            let (added, removed) =
-                if is_net || Patch::is(edit) { self.balance_of(key, edit) } else { (added_by(key, edit), 0) };
-            return added.saturating_sub(removed);
+            return if is_net || Patch::is(edit) { self.net_growth(key, edit) } else { added_by(key, edit) };
         }
         let Some(value) = written_value(action) else { return 0 };
         let old = is_net.then(|| self.keys.rows.records().get(key)).flatten();
@@ -326,7 +324,7 @@ impl Admitter<'_> {
             Action::Put { expiry: Expiry::After(_) | Expiry::At { .. }, .. } if old.is_none() => {
                 record_bytes(key, value) + row_bytes(key)
             }
-            _ => record_bytes(key, value).saturating_sub(old.map_or(0, |_| self.held_by(key))),
+            _ => record_bytes(key, value).saturating_sub(old.map_or(0, |_| self.freed_by(key))),
         }
     }
 

@@ -56,7 +56,7 @@ impl Admitter<'_> {
     fn may_match_claims(&self, filter: KeyFilter) -> bool {
         self.keys.rows.table(Table::Heads).range(CLAIMS_PREFIX.as_bytes(), None).enumerate().any(
             |(at, head)| {
-                at == COMPARED_KEYS_MAX || claimed_queue(head.key).is_some_and(|queue| filter.matches(queue))
+                at == COMPARED_KEYS_MAX || claimed_queue(&head.key).is_some_and(|queue| filter.matches(queue))
             },
         )
     }

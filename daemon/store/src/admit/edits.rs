@@ -15,7 +15,7 @@ use super::{Admitter, bytes_of, record_bytes};
 use crate::tables::Table;
 
 /// The most memory of a row apart from its subkey and value.
-const ROW_OVERHEAD: u64 = Size::of_row(VARINT_MAX / 2, 0, 0).memory();
+const ROW_OVERHEAD: u64 = Size::of_row(VARINT_MAX / 2, 0, 0).unpacked();
 /// The most bytes in a stored head apart from its metadata.
 const HEAD_BYTES: u64 = 35;
 
@@ -74,14 +74,18 @@ fn empty_bytes(key: &[u8], metadata: &[u8]) -> u64 {
     record_bytes(key, &[]) + record_bytes(key, metadata) + HEAD_BYTES
 }
 
-fn row_bytes(subkey: &[u8], value: Option<&[u8]>) -> u64 {
-    value.map_or(0, |value| (subkey.len() + value.len()) as u64 + ROW_OVERHEAD)
+fn row_bytes(subkey: &[u8], value: Option<&[u8]>, overhead: u64) -> u64 {
+    value.map_or(0, |value| (subkey.len() + value.len()) as u64 + overhead)
 }
 
 /// The most memory that an edit can add.
 pub(super) fn added_by(key: &[u8], edit: &Edit) -> u64 {
+    added_with(key, edit, ROW_OVERHEAD)
+}
+
+fn added_with(key: &[u8], edit: &Edit, overhead: u64) -> u64 {
     empty_bytes(key, &edit.metadata)
-        + edit.rows.iter().map(|row| row_bytes(&row.subkey, row.value.as_deref())).sum::<u64>()
+        + edit.rows.iter().map(|row| row_bytes(&row.subkey, row.value.as_deref(), overhead)).sum::<u64>()
 }
 
 /// The memory that storing claims takes beyond what their elements took in their queue.
@@ -137,16 +141,37 @@ impl Admitter<'_> {
     pub(super) fn held_by(&self, key: &[u8]) -> u64 {
         match self.keys.collections().get(key) {
             Some(old) => empty_bytes(key, &old.head.metadata) + old.head.bytes + old.rows() * ROW_OVERHEAD,
-            None => bytes_of(self.keys.rows.records().get(key)),
+            None => bytes_of(key, self.keys.rows.records().get(key)),
         }
+    }
+
+    /// The least memory that replacing a key frees. Packed rows take little more than their subkeys and values, so their unpacked
+    /// size must not pay for a string.
+    pub(super) fn freed_by(&self, key: &[u8]) -> u64 {
+        let rows = self.keys.collections().get(key).map_or(0, |old| old.rows());
+        self.held_by(key) - rows * ROW_OVERHEAD
+    }
+
+    /// The memory by which an edit may grow its key. Many short rows must not pay for a few long ones either.
+    pub(super) fn net_growth(&self, key: &[u8], edit: &Edit) -> u64 {
+        let growth = |overhead| {
+            let (added, removed) = self.balance_with(key, edit, overhead);
+            added.saturating_sub(removed)
+        };
+        growth(ROW_OVERHEAD).max(growth(0))
     }
 
     /// The memory that an edit adds to its key and removes from it, in the applied state.
     pub(super) fn balance_of(&self, key: &[u8], edit: &Edit) -> (u64, u64) {
+        self.balance_with(key, edit, ROW_OVERHEAD)
+    }
+
+    /// Like [`Self::balance_of`], if each row takes `overhead` bytes beyond its subkey and value.
+    fn balance_with(&self, key: &[u8], edit: &Edit, overhead: u64) -> (u64, u64) {
         if let Some(patch) = Patch::of(edit) {
             return (patch.growth as u64, 0);
         }
-        let added = added_by(key, edit);
+        let added = added_with(key, edit, overhead);
         match (&edit.base, self.keys.collections().get(key).filter(|old| old.head.kind == edit.kind)) {
             (Base::Own, Some(old)) => {
                 let distinct: BTreeSet<_> =
@@ -159,10 +184,12 @@ impl Admitter<'_> {
                             .table(Table::Rows)
                             .get(&old.id.row_key(index, subkey))
                             .map(|row| row.value),
+                        overhead,
                     )
                 });
                 (added, empty_bytes(key, &old.head.metadata) + replaced.sum::<u64>())
             }
+            _ if overhead == 0 => (added, self.freed_by(key)),
             _ => (added, self.held_by(key)),
         }
     }

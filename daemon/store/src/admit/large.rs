@@ -147,7 +147,7 @@ impl Admitter<'_> {
                     self.keys.watches().admit_post(&post, pending.posts)?;
                 }
                 Step::Fragment { target: Target::Value(_), .. } if parts.len() == 1 => {
-                    growth = growth.saturating_sub(self.held_by(key));
+                    growth = growth.saturating_sub(self.freed_by(key));
                 }
                 _ => {}
             }
@@ -197,9 +197,9 @@ impl Admitter<'_> {
     /// Whether a piece may take more memory than what it replaces.
     fn may_grow(&self, Piece { key, step, is_last, .. }: &Piece) -> bool {
         match step {
-            Step::Change(Change::Put { value, .. }) => record_bytes(key, value) > self.held_by(key),
+            Step::Change(Change::Put { value, .. }) => record_bytes(key, value) > self.freed_by(key),
             Step::Fragment { target: Target::Value(_), len, .. } => {
-                record_bytes(key, &[]) + u64::from(*len) > self.held_by(key)
+                record_bytes(key, &[]) + u64::from(*len) > self.freed_by(key)
             }
             Step::Fragment { target: Target::Row { index, subkey }, len, .. } => {
                 let rows = self.keys.rows.table(Table::Rows);
@@ -209,10 +209,7 @@ impl Admitter<'_> {
             }
             // The key's later pieces would count the replaced rows a second time.
             Step::Change(Change::Edit(edit)) if edit.base != Base::Own && !is_last => true,
-            Step::Change(Change::Edit(edit)) => {
-                let (added, removed) = self.balance_of(key, edit);
-                added > removed
-            }
+            Step::Change(Change::Edit(edit)) => self.net_growth(key, edit) > 0,
             _ => false,
         }
     }
@@ -220,8 +217,8 @@ impl Admitter<'_> {
     /// The memory of the parts and locks of large commits.
     fn staged_bytes(&self) -> u64 {
         let rows = &self.keys.rows;
-        let locks = if self.keys.locker.large() > 0 { rows.bytes_of_tables([Table::Locks]) } else { 0 };
-        rows.bytes_of_tables([Table::Parts]) + locks
+        let locks = if self.keys.locker.large() > 0 { rows.memory_of_tables([Table::Locks]) } else { 0 };
+        rows.memory_of_tables([Table::Parts]) + locks
     }
 
     /// Checks that there is memory for staging `bytes` more. Returns the commit to which this one must give way, if any.

@@ -13,11 +13,11 @@ use haystack_wire::message::data::{Item, Listed};
 use haystack_wire::message::rows::Row;
 
 use super::{Backup, PageBuffer, Received};
-use crate::frozen::next_frozen;
+use crate::frozen::merged;
 use crate::layout::{Collection, CollectionId};
 use crate::limits::BYTES_PER_SKIP;
 use crate::tables::{Table, Trees};
-use crate::tree::Record;
+use crate::tree::{Record, Stored};
 
 impl Backup {
     /// Limits a backup that has just begun to one key, whose state is `item`.
@@ -58,11 +58,11 @@ impl Backup {
 
     /// Whether the client may still read the collection that this row of [`Table::Garbage`] names.
     pub(crate) fn needs_garbage(&self, garbage: &Record<'_>) -> bool {
-        !self.includes(garbage) && self.needs_row(garbage.key)
+        !self.includes(garbage) && self.needs_row(&garbage.key)
     }
 
     /// Stops saving the rows of the collection `id`, if its row of [`Table::Garbage`] predates the freeze.
-    pub(crate) fn skip_old_garbage(&mut self, id: CollectionId, garbage: &Record<'_>) {
+    pub(crate) fn skip_old_garbage(&mut self, id: CollectionId, garbage: &Stored<'_>) {
         if self.includes(garbage) && self.needs(id) {
             self.finished.insert(id);
         }
@@ -74,7 +74,7 @@ impl Backup {
             return self.pinned.get(key).cloned();
         }
         let live = || trees.table(Table::Heads).get(key).filter(|row| self.includes(row));
-        Collection::decode(&self.heads.get(key).or_else(live)?)
+        Collection::decode(key, self.heads.main().get(key).or_else(live)?.value)
     }
 
     /// Reads the rows after the subkey `after`, until the page is full. Always advances by at least one row.
@@ -90,23 +90,23 @@ impl Backup {
         let is_unfrozen = mutated!(self, BackupRowsUnfrozen);
         let after = after.map(|subkey| stored_subkey(kind, subkey));
         let indexes = copied_indexes(kind).iter().filter(|index| after.is_none_or(|(of, _)| of <= **index));
+        let id_bytes = id.first_key().len();
         let rows_in = |&index| {
             let after = after.filter(|(of, _)| *of == index).map(|(_, subkey)| subkey);
             let [prefix, start] = [None, after].map(|subkey| id.row_key(index, subkey.unwrap_or_default()));
-            let mut saved = self.rows.iter_from(&start).peekable();
-            let mut live = trees.table(Table::Rows).iter_from(&start).peekable();
-            std::iter::from_fn(
-                move || if is_unfrozen { live.next() } else { next_frozen(&mut saved, &mut live) },
-            )
-            .map_while(move |row| Some((row.key.strip_prefix(&prefix[..])?, row)))
-            .skip_while(move |(subkey, _)| Some(*subkey) == after)
-            // The rows that parts omit are the last of their index.
-            .map_while(move |(subkey, row)| Some((copied_prefix(kind, index, subkey)?, subkey, row)))
+            let saved = self.rows.main();
+            let saved = if is_unfrozen { saved.iter_at(saved.len()) } else { saved.iter_from(&start) };
+            merged(saved, trees.table(Table::Rows).iter_from(&start))
+                .take_while(move |row| row.key.starts_with(&prefix))
+                .skip_while(move |row| Some(&row.key[id_bytes..]) == after)
+                // The rows that parts omit are the last of their index.
+                .map_while(move |row| Some((copied_prefix(kind, index, &row.key[id_bytes..])?, row)))
         };
         let mut rows = indexes.flat_map(rows_in).peekable();
         buffer.spent += head.metadata.len();
         let mut page = RowPage { kind: head.kind, metadata: head.metadata, rows: Vec::new(), next: None };
-        while let Some((mark, subkey, row)) = rows.next() {
+        while let Some((mark, row)) = rows.next() {
+            let subkey = &row.key[id_bytes..];
             let subkey =
                 &*if mark.is_empty() { Cow::Borrowed(subkey) } else { Cow::Owned([mark, subkey].concat()) };
             buffer.spent += BYTES_PER_SKIP;
@@ -125,6 +125,6 @@ impl Backup {
 }
 
 /// The ID in a row of [`Table::Heads`].
-pub(super) fn id_of(head: &Record<'_>) -> Option<CollectionId> {
-    Collection::decode(head).map(|collection| collection.id)
+pub(super) fn id_of(key: &[u8], head: &Stored<'_>) -> Option<CollectionId> {
+    Collection::decode(key, head.value).map(|collection| collection.id)
 }

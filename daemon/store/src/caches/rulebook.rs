@@ -7,7 +7,7 @@ use haystack_wire::database::{LEVEL_4_PREFIXES, SCRIPT_PREFIX};
 use haystack_wire::message::caches::CacheRules;
 
 use crate::tables::{Table, Trees};
-use crate::tree::Tree;
+use crate::tree::View;
 
 /// Consecutive stored keys that one rule covers.
 #[derive(Debug)]
@@ -21,7 +21,7 @@ struct Segment {
 /// Evictable keys that are adjacent in one tree.
 pub(crate) struct Stretch<'a> {
     /// The records or, under a volatile rule, the deadlines.
-    pub(crate) tree: &'a Tree,
+    pub(crate) tree: View<'a>,
     pub(crate) ranks: Range<u64>,
     pub(crate) is_volatile: bool,
 }
@@ -68,8 +68,8 @@ impl Rulebook {
     /// Where a store's evictable keys lie. The time does not depend on their number.
     pub(crate) fn stretches<'a>(&self, trees: &'a Trees) -> impl Iterator<Item = Stretch<'a>> {
         let stretches = self.segments.iter().flat_map(|&Segment { ref start, ref end, is_volatile }| {
-            let records = if is_volatile { trees.table(Table::Deadlines) } else { &trees.records };
-            records.trees().map(move |tree| {
+            let records = if is_volatile { trees.table(Table::Deadlines) } else { trees.records() };
+            records.views().map(move |tree| {
                 let end = end.as_ref().map_or_else(|| tree.len(), |end| tree.rank(end));
                 Stretch { tree, ranks: tree.rank(start)..end, is_volatile }
             })

@@ -33,7 +33,7 @@ impl Editor {
             keys.clear();
             keys.extend(batch.iter().map(|row| collection.id.row_key(row.index, &row.subkey)));
             // Lists and streams change at their ends, which are in the CPU cache already.
-            if !matches!(edit.kind, Type::List | Type::Stream) {
+            if !matches!(edit.kind, Type::List | Type::Stream) && !rows.table(Table::Rows).is_sequential() {
                 Collections(rows).prefetch_rows(&keys);
             }
             keys.iter()
@@ -74,7 +74,7 @@ impl Editor {
         *count = (*count + u64::from(value.is_some())).saturating_sub(old.is_some().into());
         head.bytes = (head.bytes + bytes(value.as_ref().map(Bytes::len))).saturating_sub(bytes(old));
         if mutated!(rows.limits, StaleSubtreeCount) && old.is_some() && value.is_none() {
-            rows.trees.tables[Table::Rows as usize].miscount(key);
+            rows.trees.tree_mut(Some(Table::Rows)).miscount(key);
         }
     }
 

@@ -4,7 +4,7 @@
 use haystack_wire::message::rows::Type;
 
 use super::{Collections, Editor};
-use crate::layout::{CollectionId, RowKey};
+use crate::layout::CollectionId;
 use crate::rows::Rows;
 use crate::tables::Table;
 
@@ -59,7 +59,7 @@ impl Editor {
     pub(super) fn free_garbage(rows: &mut Rows, mut budget: u64) {
         while budget > 0 && Collections(rows).garbage() > 0 {
             let Some(id) = Collections(rows).garbage_ids().next() else { return };
-            if let Some(row) = rows.trees.tables[Table::Garbage as usize].get(&id.first_key()) {
+            if let Some(row) = rows.trees.table(Table::Garbage).get(&id.first_key()) {
                 rows.overlays.backups.iter_mut().for_each(|backup| backup.skip_old_garbage(id, &row));
             }
             rows.overlays.set_freeing_garbage(true);
@@ -73,18 +73,16 @@ impl Editor {
 
     /// Removes a collection's first rows, and returns what is left of the budget.
     fn free_rows(rows: &mut Rows, id: CollectionId, mut budget: u64) -> u64 {
-        let mut keys = Vec::new();
-        for row in Collections(rows).rows_with_id(id) {
-            keys.push(RowKey::from_slice(row.key));
-            budget = budget.saturating_sub(cost(1, row.size() as u64));
-            if budget == 0 {
-                break;
+        let mut count = 0;
+        rows.remove_rows(&id.first_key(), |key, value| {
+            let is_due = budget > 0 && id.owns(key);
+            if is_due {
+                budget = budget.saturating_sub(cost(1, (key.len() + value.len()) as u64));
+                count += 1;
             }
-        }
-        rows.stats.rows_changed += keys.len() as u64;
-        for key in keys {
-            rows.set_row(Table::Rows, &key, None);
-        }
+            is_due
+        });
+        rows.stats.rows_changed += count;
         budget
     }
 }

@@ -14,7 +14,7 @@ use haystack_wire::message::rows::{Edit, Head, Index, Type};
 use crate::layout::{Collection, CollectionId, RowKey};
 use crate::pins::{Pin, PinnedRows};
 use crate::records::Records;
-use crate::tree::Record;
+use crate::tree::{Record, Stored};
 
 /// After this many consecutive hidden rows, searching for the next visible one is cheaper than stepping on.
 const STEPS_MAX: u32 = 16;
@@ -28,7 +28,7 @@ struct Run {
 }
 
 impl Run {
-    fn new(rows: &Records, id: CollectionId, index: Index, first: &[u8], last: &[u8]) -> Self {
+    fn new(rows: Records<'_>, id: CollectionId, index: Index, first: &[u8], last: &[u8]) -> Self {
         let keys = id.row_key(index, first)..id.row_key(index, &[last, &[0]].concat());
         Self { positions: rows.rank(&keys.start)..rows.rank(&keys.end), keys }
     }
@@ -54,7 +54,7 @@ struct Hidden {
 }
 
 impl Hidden {
-    fn new(rows: &Records, id: CollectionId, Cut { index, first, last }: &Cut) -> Self {
+    fn new(rows: Records<'_>, id: CollectionId, Cut { index, first, last }: &Cut) -> Self {
         let group = source_of(first).filter(|_| *index == Index::Names).map(|source| ids_beside(&source));
         let consumer = ids_beside(first).start;
         let has_owner = group.is_some() && consumer == ids_beside(last).start;
@@ -75,7 +75,7 @@ impl Hidden {
     }
 
     /// Whether the cut would remove a row with this key.
-    fn covers(&self, rows: &Records, key: &[u8]) -> bool {
+    fn covers(&self, rows: Records<'_>, key: &[u8]) -> bool {
         let is_owned = |owned: RowKey| self.cut.contains(&owned) && rows.get(&owned).is_some();
         self.cut.contains(key)
             || self.pending.as_ref().is_some_and(|pending| pending.contains(key))
@@ -83,23 +83,23 @@ impl Hidden {
     }
 
     /// The number of hidden rows below a position.
-    fn below(&self, rows: &Records, position: u64) -> u64 {
+    fn below(&self, rows: Records<'_>, position: u64) -> u64 {
         let mut passed = self.pending.as_ref().map_or(0, |pending| pending.below(position));
         if passed > 0 && self.owner.is_some() {
             // Both runs are in the order of IDs, so the owner's rows tell how many of the passed entries are its own.
-            let next = rows.iter_at(position).next().and_then(|row| self.owned_key(row.key));
+            let next = rows.iter_at(position).next().and_then(|row| self.owned_key(&row.key));
             passed = passed.min(self.cut.below(next.map_or(u64::MAX, |owned| rows.rank(&owned))));
         }
         passed + self.cut.below(position)
     }
 
     /// The number of hidden rows. The cut follows the pending entries.
-    fn count(&self, rows: &Records) -> u64 {
+    fn count(&self, rows: Records<'_>) -> u64 {
         self.below(rows, self.cut.positions.end)
     }
 
     /// The position of the visible row with this rank: the lowest one up to which there are more visible rows.
-    fn position(&self, rows: &Records, rank: u64) -> u64 {
+    fn position(&self, rows: Records<'_>, rank: u64) -> u64 {
         let mut low = rank;
         let mut high = rank + self.count(rows);
         while low < high {
@@ -112,7 +112,7 @@ impl Hidden {
 
 /// The table of rows as the readers of one collection see it.
 pub(super) struct Visible<'a> {
-    rows: &'a Records,
+    rows: Records<'a>,
     hidden: Option<Box<Hidden>>,
     /// Present for an earlier version of the collection. That has no hidden rows.
     pinned: Option<Box<PinnedRows<'a>>>,
@@ -120,12 +120,12 @@ pub(super) struct Visible<'a> {
 
 impl<'a> Visible<'a> {
     #[inline]
-    pub(super) fn of(rows: &'a Records, collection: &Collection) -> Self {
+    pub(super) fn of(rows: Records<'a>, collection: &Collection) -> Self {
         let hidden = collection.hidden.as_deref().map(|cut| Box::new(Hidden::new(rows, collection.id, cut)));
         Self { rows, hidden, pinned: None }
     }
 
-    pub(super) fn pinned(rows: &'a Records, pin: &'a Pin) -> Self {
+    pub(super) fn pinned(rows: Records<'a>, pin: &'a Pin) -> Self {
         Self { rows, hidden: None, pinned: Some(Box::new(PinnedRows::new(rows, pin))) }
     }
 
@@ -158,7 +158,7 @@ impl<'a> Visible<'a> {
     }
 
     #[inline]
-    pub(super) fn get(&self, key: &[u8]) -> Option<Record<'a>> {
+    pub(super) fn get(&self, key: &[u8]) -> Option<Stored<'a>> {
         if let Some(pinned) = &self.pinned {
             return pinned.get(key);
         }
@@ -188,9 +188,9 @@ impl<'a> Visible<'a> {
             let Some(hidden) = &self.hidden else { return walk.next() };
             loop {
                 for _ in 0..STEPS_MAX {
-                    let row = walk.next().filter(|row| hidden.id.owns(row.key))?;
+                    let row = walk.next().filter(|row| hidden.id.owns(&row.key))?;
                     position += 1;
-                    if !hidden.covers(rows, row.key) {
+                    if !hidden.covers(rows, &row.key) {
                         rank += 1;
                         return Some(row);
                     }
@@ -204,7 +204,7 @@ impl<'a> Visible<'a> {
 
 impl Collection {
     /// The collection with the rows of a cut hidden, if it can hide them and `edit` changes none of them.
-    pub(crate) fn hiding(self, rows: &Records, cut: &Cut, edit: &Edit) -> Option<Self> {
+    pub(crate) fn hiding(self, rows: Records<'_>, cut: &Cut, edit: &Edit) -> Option<Self> {
         let index = cut.index;
         let Range { start, end } = Run::new(rows, self.id, index, &cut.first, &cut.last).positions;
         if self.head.kind != Type::Stream || start >= end {
@@ -212,7 +212,8 @@ impl Collection {
         }
         // The rows' own bounds leave room for the later IDs of a consumer that comes back at once.
         let subkey = |position| {
-            let (.., subkey) = CollectionId::split_row_key(rows.iter_at(position).next()?.key)?;
+            let row = rows.iter_at(position).next()?;
+            let (.., subkey) = CollectionId::split_row_key(&row.key)?;
             Some(Bytes::copy_from_slice(subkey))
         };
         let cut = Cut { index, first: subkey(start)?, last: subkey(end - 1)? };

@@ -11,22 +11,22 @@ use super::expiry::UNCOUNTED_MAX;
 use crate::layout::remaining_ms;
 use crate::records::Records;
 use crate::tables::{Table, leading_number};
-use crate::tree::Tree;
+use crate::tree::View;
 
 /// The number of evenly spaced deadlines from which a database's mean time to live is estimated.
 const SAMPLED_DEADLINES: usize = 32;
 
 /// The ranks of the records whose keys begin with `prefix`, which is text.
-fn ranks(tree: &Tree, prefix: &[u8]) -> Range<u64> {
+fn ranks(tree: View<'_>, prefix: &[u8]) -> Range<u64> {
     let Some((last, start)) = prefix.split_last() else { return 0..tree.len() };
     tree.rank(prefix)..tree.rank(&[start, &[last + 1]].concat())
 }
 
 /// The number of a database's visible keys, in logarithmic time.
-fn count(records: &Records, database: Database) -> u64 {
+fn count(records: Records<'_>, database: Database) -> u64 {
     let with_prefix = |name: &str| -> u64 {
         let prefix = [database.prefix(), name.as_bytes()].concat();
-        records.trees().map(|tree| ranks(tree, &prefix)).map(|ranks| ranks.end - ranks.start).sum()
+        records.views().map(|tree| ranks(tree, &prefix)).map(|ranks| ranks.end - ranks.start).sum()
     };
     match with_prefix("") {
         0 => 0,
@@ -48,9 +48,9 @@ impl Keyspace {
         };
         let mut databases: Vec<KeyCounts> = Database::all().map(counts).collect();
         let expired =
-            self.rows.table(Table::Schedule).iter(None).take_while(|row| leading_number(row.key) <= time);
+            self.rows.table(Table::Schedule).iter(None).take_while(|row| leading_number(&row.key) <= time);
         for row in expired.take(UNCOUNTED_MAX) {
-            if let Some(database) = Database::showing(Table::Schedule.user_key(row.key)) {
+            if let Some(database) = Database::showing(Table::Schedule.user_key(&row.key)) {
                 let counts = &mut databases[usize::from(database.number())];
                 counts.keys -= 1;
                 counts.expiring -= 1;
@@ -61,13 +61,13 @@ impl Keyspace {
     }
 
     fn mean_ttl_ms(&self, database: Database, time: u64) -> u64 {
-        let rows = self.rows.table(Table::Deadlines).trees().flat_map(|tree| {
+        let rows = self.rows.table(Table::Deadlines).views().flat_map(|tree| {
             let ranks = ranks(tree, database.prefix());
             let step = (ranks.end - ranks.start) as usize / SAMPLED_DEADLINES + 1;
-            ranks.step_by(step).filter_map(|rank| tree.select(rank))
+            ranks.step_by(step).filter_map(move |rank| tree.select(rank))
         });
         let (sum, count) = rows
-            .filter(|row| Database::showing(row.key) == Some(database) && leading_number(row.value) > time)
+            .filter(|row| Database::showing(&row.key) == Some(database) && leading_number(row.value) > time)
             .fold((0, 0), |(sum, count), row| {
                 (sum + remaining_ms(leading_number(row.value), time), count + 1)
             });

@@ -40,7 +40,7 @@ fn sample<'a, 's>(
     for stretch @ Stretch { tree, ranks, .. } in stretches {
         let mut rank = ranks.start + if run == total { 0 } else { skip };
         while rank < ranks.end {
-            let walk = tree.select(rank).into_iter().flat_map(|first| tree.iter_from(first.key));
+            let walk = tree.iter_at(rank);
             sample.extend(walk.take(run.min(ranks.end - rank) as usize).map(|row| (row, stretch)));
             rank += stride;
         }
@@ -64,7 +64,7 @@ impl Keyspace {
         let mut stretches = Vec::from_iter(rulebook.stretches(&self.rows.trees));
         if mutated!(self.rows.limits, EvictsUncovered) {
             let whole = |tree| Stretch { tree, ranks: 0..self.rows.records().len(), is_volatile: false };
-            stretches = self.rows.records().trees().map(whole).collect();
+            stretches = self.rows.records().views().map(whole).collect();
         }
         let total: u64 = stretches.iter().map(|it| it.ranks.end - it.ranks.start).sum();
         let keys_max = keys_max.min(VICTIMS_MAX) as u64;
@@ -72,31 +72,32 @@ impl Keyspace {
         let wanted = (goal.div_ceil(mean).min(keys_max) * CANDIDATES_PER_VICTIM).max(CANDIDATES_MIN);
         let sample = sample(&stretches, total, wanted, rng);
         let written = |(row, stretch): &(Record<'_>, &Stretch<'_>)| {
-            let record = if stretch.is_volatile { self.rows.records().get(row.key)? } else { *row };
+            let record = if stretch.is_volatile { self.rows.records().get(&row.key)? } else { row.stored };
             Some(record.version.index)
         };
         let candidates = sample.iter().enumerate().filter_map(|(at, it)| Some((at, written(it)?)));
         let oldest =
-            Recency::oldest_first(recency.as_ref(), self.rows.applied, candidates, |at| sample[at].0.key);
+            Recency::oldest_first(recency.as_ref(), self.rows.applied, candidates, |at| &sample[at].0.key);
         let mut victims = Vec::new();
         let mut bytes = 0;
         let mut key_bytes = 0;
-        for (row, stretch) in oldest.map(|at| sample[at]) {
+        for (row, stretch) in oldest.map(|at| &sample[at]) {
             // If the victims are smaller than the mean, taking more of this sample would reach its recent keys.
             let is_enough = victims.len() as u64 >= keys_max.min(wanted / CANDIDATES_PER_VICTIM);
             if is_enough || bytes >= goal || key_bytes >= FREE_KEY_BYTES {
                 break;
             }
-            let record = if stretch.is_volatile { self.rows.records().get(row.key) } else { Some(row) };
+            let record =
+                if stretch.is_volatile { self.rows.records().get(&row.key) } else { Some(row.stored) };
             // A victim that frees nothing would be followed by the next, until the cache is empty.
             let is_spared = |key| {
                 self.locks().is_locked(key) || is_busy(key) || self.collections().is_pinned_once_deleted(key)
             };
-            if let Some(record) = record.filter(|it| !is_spared(it.key)) {
-                bytes += Weight::of(&self.rows.trees, &record).bytes();
-                key_bytes += record.key.len();
+            if let Some(record) = record.filter(|_| !is_spared(&row.key)) {
+                bytes += self.rows.memory_of(Weight::of(&self.rows.trees, &row.key, record.value));
+                key_bytes += row.key.len();
                 victims.push(Victim {
-                    key: record.share_key(),
+                    key: row.share_key(),
                     version: record.version,
                     is_volatile: stretch.is_volatile,
                 });

@@ -99,13 +99,13 @@ impl Keyspace {
 
     /// Returns the length of the freed value.
     fn free_key(&mut self, key: &[u8]) -> usize {
-        let before = self.rows.records().bytes();
+        let before = self.rows.records().size().bytes;
         set_expiry(&mut self.rows, key, Expiry::Never);
         self.set_record(key, None);
         self.recorder.record(&mut self.rows, key, Happened::Expired);
         self.recorder.add_to_feed(&mut self.rows, Feed::Expiries, key, &Bytes::new());
         self.rows.stats.keys_expired += 1;
-        ((before - self.rows.records().bytes()) as usize).saturating_sub(key.len())
+        ((before - self.rows.records().size().bytes) as usize).saturating_sub(key.len())
     }
 
     /// Frees up to `limit` expired keys and outdated changes, oldest first. Returns the unused part of the limit.
@@ -114,11 +114,11 @@ impl Keyspace {
         let mut bytes = 0;
         while left > 0
             && bytes < FREE_KEY_BYTES
-            && let Some(row) = self.rows.table(Table::Schedule).iter(None).next()
-            && leading_number(row.key) <= self.rows.clock
+            && let Some(row_key) = self.rows.table(Table::Schedule).first_key()
+            && leading_number(&row_key) <= self.rows.clock
         {
-            let key = Table::Schedule.user_key(row.key).to_vec();
-            let long = Some(self.free_key(&key)).filter(|len| *len > COPIED_MAX).unwrap_or(0);
+            let key = Table::Schedule.user_key(&row_key);
+            let long = Some(self.free_key(key)).filter(|len| *len > COPIED_MAX).unwrap_or(0);
             left -= 1;
             bytes = bytes + key.len() + long / VALUE_BYTES_PER_KEY_BYTE;
         }

@@ -12,7 +12,7 @@ use super::Keyspace;
 use crate::layout::{holder, remaining_ms};
 use crate::limits::{BYTES_PER_SKIP, PAGE_LIMIT, PAIR_OVERHEAD};
 use crate::tables::Table;
-use crate::tree::Record;
+use crate::tree::{Key, Record};
 
 /// Why a linearizable read must wait.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -142,7 +142,7 @@ impl Keyspace {
             } else {
                 is_applying().then_some(self.rows.applied)?
             };
-            is_counted(row.key).then(|| Obstacle::EarlierLock(row.share_key(), end))
+            is_counted(&row.key).then(|| Obstacle::EarlierLock(row.share_key(), end))
         });
         obstacle.filter(|_| !mutated!(self.rows.limits, ReadIgnoresLock)).map_or(Ok(()), Err)
     }
@@ -171,8 +171,8 @@ impl Keyspace {
         let lock = self.rows.table(Table::Locks).range(listing.prefix, listing.after).next();
         let lock = lock.filter(|_| !mutated!(self.rows.limits, ReadIgnoresLock));
         let skips = (listing.limit.min(PAGE_LIMIT) / BYTES_PER_SKIP).max(1);
-        let (entries, end) = self.page(listing, lock.map(|row| row.key), skips, time);
-        match (end, lock) {
+        let (entries, end) = self.page(listing, lock.as_ref().map(|row| &*row.key), skips, time);
+        match (&end, &lock) {
             _ if !entries.is_empty() => Ok(Page::Entries(entries, end.is_some() || lock.is_some())),
             (Some(key), _) => Ok(Page::Skipped(Bytes::copy_from_slice(key))),
             (None, Some(row)) => Err(Obstacle::Lock(row.share_key())),
@@ -188,23 +188,23 @@ impl Keyspace {
         until: Option<&[u8]>,
         mut skips: usize,
         time: u64,
-    ) -> (Vec<Listed>, Option<&[u8]>) {
+    ) -> (Vec<Listed>, Option<Key>) {
         let mut left = listing.limit.min(PAGE_LIMIT);
         let mut page = Vec::new();
-        let mut last = None;
+        let mut skipped = None;
         let mut end = None;
         for record in self.rows.records().range(listing.prefix, listing.after) {
-            if until.is_some_and(|until| record.key >= until) {
+            if until.is_some_and(|until| *record.key >= *until) {
                 break;
             }
             let size = PAIR_OVERHEAD + if listing.values { record.size() } else { record.key.len() };
             if skips == 0 || size > left && !page.is_empty() {
-                end = last;
+                end = skipped.max(page.last().map(|last: &Record<'_>| last.key.clone()));
                 break;
             }
-            last = Some(record.key);
-            if self.deadlines().is_expired(record.key) {
+            if self.deadlines().is_expired(&record.key) {
                 skips -= 1;
+                skipped = Some(record.key);
             } else {
                 left = left.saturating_sub(size);
                 page.push(record);
@@ -220,11 +220,11 @@ impl Keyspace {
         };
         let entries = page.iter().map(|record| {
             let (key, value) = match (listing.values, record.packed_size()) {
-                (false, _) => (own(record.key), Bytes::new()),
+                (false, _) => (own(&record.key), Bytes::new()),
                 (true, 0) => (record.share_key(), record.share()),
-                (true, _) => (own(record.key), own(record.value)),
+                (true, _) => (own(&record.key), own(record.value)),
             };
-            let ttl_ms = self.ttl_ms(self.deadlines().get(record.key), time);
+            let ttl_ms = self.ttl_ms(self.deadlines().get(&record.key), time);
             Listed { key, item: Item { value, version: record.version, ttl_ms, date: None } }
         });
         (entries.collect(), end)

@@ -227,44 +227,59 @@ impl Slice<'_> {
         self.keys.editor.edit(&mut self.keys.rows, key, &edit);
     }
 
-    /// As many of a collection's rows from the row key `first` on as the budget allows, while `is_wanted` accepts their
-    /// subkeys. Each costs `work`. Also returns whether those were all.
-    fn next_rows(
-        &mut self,
-        (id, first): (CollectionId, &[u8]),
-        work: usize,
-        is_wanted: impl Fn(Index, &[u8]) -> bool,
-    ) -> (Vec<(Index, Row)>, bool) {
+    /// As many of a collection's first rows as the budget allows to move. Also returns whether those were all.
+    fn next_rows(&mut self, id: CollectionId) -> (Vec<(Index, Row)>, bool) {
         let mut found = Vec::new();
-        for row in self.keys.rows.table(Table::Rows).iter_from(first) {
-            let Some((_, index, subkey)) = CollectionId::split_row_key(row.key)
-                .filter(|(of, index, subkey)| *of == id && is_wanted(*index, subkey))
+        for row in self.keys.rows.table(Table::Rows).iter_from(&id.first_key()) {
+            let Some((_, index, subkey)) = CollectionId::split_row_key(&row.key).filter(|(of, ..)| *of == id)
             else {
                 break;
             };
             if self.budget == 0 {
                 return (found, false);
             }
-            self.budget = self.budget.saturating_sub(work + row.size() / BYTES_PER_WORK);
+            self.budget = self.budget.saturating_sub(2 + row.size() / BYTES_PER_WORK);
             found.push((index, Row { subkey: Bytes::copy_from_slice(subkey), value: row.share() }));
         }
         (found, true)
     }
 
     /// Returns whether the range is empty now. Removing its first rows is all the progress that needs recording.
-    fn cut(&mut self, key: &[u8], collection: Collection, Cut { index, first, last }: &Cut) -> bool {
-        let kind = collection.head.kind;
-        let work = 1 + usize::from(kind == Type::SortedSet || *index == Index::Names);
-        let from = collection.id.row_key(*index, first);
-        let (found, is_done) =
-            self.next_rows((collection.id, &from), work, |of, subkey| of == *index && subkey <= &last[..]);
-        let names = found.iter().filter_map(|(_, row)| Some((Index::Names, companion(kind, *index, row)?)));
-        let removed = found.iter().map(|(index, row)| (*index, row.subkey.clone())).chain(names);
-        self.edit(
-            key,
-            collection,
-            removed.map(|(index, subkey)| RowState { index, subkey, value: None }).collect(),
-        );
+    fn cut(&mut self, key: &[u8], mut collection: Collection, Cut { index, first, last }: &Cut) -> bool {
+        let Collection { id, head, .. } = &mut collection;
+        let has_companions = head.kind == Type::SortedSet || *index == Index::Names;
+        let work = 1 + usize::from(has_companions);
+        let mut companions = Vec::new();
+        let mut count = 0;
+        let mut is_done = true;
+        self.keys.rows.remove_rows(&id.row_key(*index, first), |row_key, value| {
+            let is_cut = |(of, own, subkey): &(CollectionId, Index, &[u8])| {
+                (*of, *own) == (*id, *index) && *subkey <= &last[..]
+            };
+            let Some((.., subkey)) = CollectionId::split_row_key(row_key).filter(is_cut) else {
+                return false;
+            };
+            is_done = self.budget > 0;
+            if is_done {
+                self.budget =
+                    self.budget.saturating_sub(work + (row_key.len() + value.len()) / BYTES_PER_WORK);
+                head.bytes = head.bytes.saturating_sub((subkey.len() + value.len()) as u64);
+                count += 1;
+                if has_companions {
+                    let [subkey, value] = [subkey, value].map(Bytes::copy_from_slice);
+                    companions.extend(companion(head.kind, *index, &Row { subkey, value }));
+                }
+            }
+            is_done
+        });
+        let rows = if *index == Index::Names { &mut head.names } else { &mut head.order };
+        *rows = rows.saturating_sub(count);
+        self.keys.rows.stats.rows_changed += count;
+        self.keys.rows.set_row(Table::Heads, key, Some(&collection.encode()));
+        if !companions.is_empty() {
+            let removal = |subkey| RowState { index: Index::Names, subkey, value: None };
+            self.edit(key, collection, companions.into_iter().map(removal).collect());
+        }
         is_done
     }
 
@@ -286,8 +301,8 @@ impl Slice<'_> {
     }
 
     /// Returns whether no hidden rows are left. Freeing them changes nothing that readers see, so the version stays.
-    fn free_hidden(&mut self, key: &[u8], mut collection: Collection) -> bool {
-        let is_done = collection.hidden.take().is_none_or(|cut| self.cut(key, collection, &cut));
+    fn free_hidden(&mut self, key: &[u8], collection: Collection) -> bool {
+        let is_done = collection.hidden.clone().is_none_or(|cut| self.cut(key, collection, &cut));
         if let Some(collection) = self.keys.collections().get(key).filter(|_| is_done) {
             self.keys.rows.set_row(
                 Table::Heads,
@@ -310,7 +325,7 @@ impl Slice<'_> {
             self.keys.rows.set_row(Table::Heads, key, Some(&from.encode()));
             return true;
         }
-        let (found, is_done) = self.next_rows((from.id, &from.id.first_key()), 2, |_, _| true);
+        let (found, is_done) = self.next_rows(from.id);
         let states = |is_set: bool| {
             let state = |(index, row): &(Index, Row)| RowState {
                 index: *index,

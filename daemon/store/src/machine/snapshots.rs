@@ -11,7 +11,6 @@ use crate::frozen::{
     Chunk, ENCODED_OVERHEAD, FORMAT, FORMAT_COLLECTIONS, FORMAT_LARGE, FORMAT_TABLES, Frozen, FrozenId,
 };
 use crate::limits::RECORD_OVERHEAD;
-use crate::records::Records;
 use crate::tables::Table;
 
 impl Store {
@@ -37,8 +36,8 @@ impl Store {
 
     /// The approximate size of the current state's encoding.
     pub fn snapshot_bytes(&self) -> u64 {
-        let rows: u64 = self.keys.rows.trees.iter().map(Records::len).sum();
-        self.bytes() - rows * (RECORD_OVERHEAD - ENCODED_OVERHEAD)
+        let rows: u64 = self.keys.rows.trees.iter().map(|tree| tree.size().records).sum();
+        self.unpacked_bytes().saturating_sub(rows * (RECORD_OVERHEAD - ENCODED_OVERHEAD))
     }
 
     /// Releases the frozen snapshot, if any.

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use haystack_wire::ids::{GroupId, Version};
+use haystack_wire::layout::size::Size;
 
 use super::RestoreError;
 use crate::digest::BlockSum;
@@ -44,9 +45,14 @@ impl Loader {
         self.runs.keys().cloned().zip(self.runs.keys().skip(1).cloned().map(Some).chain([None]))
     }
 
-    /// The number of records received.
-    pub(super) fn len(&self) -> u64 {
-        self.runs.values().map(Run::len).sum()
+    /// The records that were received, and not taken yet.
+    pub(super) fn size(&self) -> Size {
+        self.runs.values().fold(Size::default(), |sum, run| sum + run.size())
+    }
+
+    /// Their memory.
+    pub(super) const fn memory(&self) -> u64 {
+        self.heap.memory()
     }
 
     /// Adds a piece of a range. `left` says whether more of the range follows. Each record tells whether it is a copy
@@ -65,7 +71,7 @@ impl Loader {
         }
         let (_, run) =
             self.runs.range_mut::<Bytes, _>(..=from).next_back().expect("a range starts at the empty key");
-        let before = run.len();
+        let before = run.size().records;
         for record in records {
             let (key, version, mut value, is_patched) = record?;
             let patched;
@@ -79,22 +85,22 @@ impl Loader {
                 return Err(RestoreError::Malformed("keys not in order"));
             }
         }
-        let came = run.len() - before;
+        let came = run.size().records - before;
         self.missing = self.missing.checked_sub(came).ok_or(RestoreError::Malformed("too many records"))?;
         if !left {
-            run.end(&self.heap, until.map(|until| &**until));
+            run.end(&mut self.heap, until.map(|until| &**until));
         }
         Ok(())
     }
 
-    /// Joins the ranges, once all records have arrived.
-    pub(super) fn finish(mut self) -> Tree {
+    /// Joins the ranges, once all records have arrived. Further pieces must be empty.
+    pub(super) fn take_tree(&mut self) -> Tree {
         // An unfinished range lacks only an empty last piece. End each range where the next begins.
         let ends: Vec<Bytes> = self.runs.keys().skip(1).cloned().collect();
         for (run, end) in self.runs.values_mut().zip(&ends) {
-            run.end(&self.heap, Some(end));
+            run.end(&mut self.heap, Some(end));
         }
-        Tree::join(self.heap, self.runs.into_values())
+        Tree::join(self.heap.take(), self.runs.values_mut())
     }
 
     /// Adds the records received so far to `remains`.

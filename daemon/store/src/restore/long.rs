@@ -37,6 +37,11 @@ type Range = (Option<u32>, Option<Bytes>);
 pub(super) struct LongValues(BTreeMap<Range, Incomplete>);
 
 impl LongValues {
+    /// The bytes that have arrived.
+    pub(super) fn bytes(&self) -> u64 {
+        self.0.values().map(|value| value.bytes.len() as u64).sum()
+    }
+
     /// Adds the piece at `offset` of a value of at most `limit` bytes. Returns the value once it is complete, and
     /// whether it is a patched one.
     pub(super) fn push(

@@ -3,11 +3,10 @@
 use std::sync::Arc;
 
 use haystack_instrument::mutation::mutated;
-use haystack_wire::layout::size::Size;
 use haystack_wire::message::caches::CacheRules;
 
 use super::Rows;
-use crate::caches::{Caches, Recency, Rulebook, Totals};
+use crate::caches::{Caches, Load, Recency, Rulebook, Totals, Weight};
 use crate::tables::Table;
 
 impl Rows {
@@ -44,8 +43,19 @@ impl Rows {
     }
 
     /// The sums over the keys that are counted. `None` without rules.
-    pub fn totals(&self) -> Option<&Totals> {
+    fn totals(&self) -> Option<&Totals> {
         Some(&self.caches.as_ref()?.tally.totals)
+    }
+
+    /// The memory of each database, if there are rules. Internal keys count as database 0.
+    pub fn database_bytes(&self) -> impl Iterator<Item = u64> {
+        self.totals().into_iter().flat_map(|it| &it.databases).map(|weight| self.memory_of(*weight))
+    }
+
+    /// The number and the memory of each rule's evictable keys.
+    pub fn rule_sizes(&self) -> impl Iterator<Item = (u64, u64)> {
+        let size = |weight: &Weight| (weight.keys.max(0) as u64, self.memory_of(*weight));
+        self.totals().into_iter().flat_map(|it| &it.rules).map(size)
     }
 
     /// The bytes that evictions can free. Keys that are not counted yet are included if any key is evictable, so that
@@ -54,11 +64,10 @@ impl Rows {
         let Some(Caches { tally, .. }) = self.caches.as_deref() else { return 0 };
         let Totals { all, evictable, .. } = tally.totals;
         if tally.is_complete() || !tally.has_candidates {
-            return evictable.bytes();
+            return self.memory_of(evictable);
         }
-        let records = Size { records: self.records().len(), bytes: self.records().bytes() }.memory();
-        let rest = self.bytes_of_tables([Table::Heads, Table::Rows, Table::Deadlines, Table::Schedule]);
-        evictable.bytes() + (records + rest).saturating_sub(all.bytes())
+        let whole = self.memory_of_keys() + self.memory_of_tables([Table::Rows, Table::Schedule]);
+        self.memory_of(evictable) + whole.saturating_sub(self.memory_of(all))
     }
 
     /// The number of evictable keys, or of all keys while they are being counted.
@@ -70,13 +79,14 @@ impl Rows {
     /// The evictable part of the records and collections, once they are counted.
     pub(crate) fn evictable_record_bytes(&self) -> u64 {
         let totals = self.totals().filter(|_| !mutated!(self.limits, CachesSplit));
-        totals.map_or(0, |it| (it.evictable.records + it.evictable.rows).max(0) as u64)
+        totals.map_or(0, |it| self.memory_of(Weight { schedule: Load::default(), ..it.evictable }))
     }
 
     /// The bytes of the rows of deleted collections. They are known only once the keys are counted.
     pub(crate) fn garbage_bytes(&self) -> u64 {
         let totals = self.totals().filter(|_| !self.is_counting());
-        totals.map_or(0, |it| self.bytes_of_tables([Table::Rows]).saturating_sub(it.all.rows.max(0) as u64))
+        let all = Weight::of_rows(self.table(Table::Rows).size());
+        totals.map_or(0, |it| self.memory_of(all + -Weight { rows: it.all.rows, ..Weight::default() }))
     }
 
     /// The rules, if there are any.

@@ -53,7 +53,7 @@ impl Rows {
             self.replace(None, key, Some(Contents::Shared(&large)));
             if mutated!(self.limits, PatchKeepsVersion) {
                 let change = Change::Put(old_version, Contents::Shared(&large));
-                self.trees.records.update(key, &mut self.digest, |_, _| (change, ()));
+                self.trees.update(None, key, &mut self.digest, |_, _| (change, ()));
             }
         }
         Some(value)

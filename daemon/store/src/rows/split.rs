@@ -2,20 +2,20 @@
 
 use haystack_instrument::mutation::mutated;
 use haystack_wire::ids::{GroupId, LogIndex, Slot};
+use haystack_wire::layout::size::Size;
 use haystack_wire::rng::Rng;
 
 use super::Rows;
 use crate::caches::{Caches, Weight};
 use crate::digest::{Digest, KeyHash};
-use crate::limits::RECORD_OVERHEAD;
 use crate::overlays::Overlays;
-use crate::records::{Records, SlotRule};
+use crate::split_tree::{SlotRule, SplitTree};
 use crate::stats::StoreStats;
-use crate::tables::{Table, Trees};
+use crate::tables::Table;
 use crate::tree::Shape;
 
-/// The maximum number of leaves that a sample reads in one tree.
-const LEAVES_MAX: usize = 1024;
+/// The maximum number of places that a sample reads in one tree.
+const STRATA_MAX: u64 = 1024;
 /// A sample hashes about this many bytes of keys at most.
 const HASHED_BYTES_MAX: usize = 1 << 20;
 
@@ -27,20 +27,22 @@ impl Rows {
         // A row does not name its key, so with caches each head stands for its rows.
         for table in [None, Some(Table::Heads)].into_iter().chain((!has_caches).then_some(Some(Table::Rows)))
         {
-            let records = table.map_or(self.records(), |table| self.table(table));
             let rule = table.map_or(SlotRule::UserKeyAt(0), Table::slot_rule);
-            let sample: Vec<_> = records.trees().flat_map(|tree| tree.sample(LEAVES_MAX, rng)).collect();
+            let views = self.trees.get(table).views();
+            let sample: Vec<_> = views.flat_map(|view| view.sample(STRATA_MAX, rng)).collect();
             let step =
                 1 + sample.iter().map(|(record, _)| record.key.len()).sum::<usize>() / HASHED_BYTES_MAX;
             for (record, count) in sample.into_iter().step_by(step) {
-                let bytes = match table {
-                    _ if has_caches && self.is_evictable(record.key) => continue,
-                    Some(Table::Heads) if has_caches => {
-                        Weight::of_collection(&self.trees, record.key).bytes()
+                let weight = match table {
+                    _ if has_caches && self.is_evictable(&record.key) => continue,
+                    Some(Table::Heads) if has_caches => Weight::of_collection(&self.trees, &record.key),
+                    Some(Table::Rows) => {
+                        Weight::of_rows(Size::of_record(record.key.len(), record.value.len()))
                     }
-                    _ => record.size() as u64 + RECORD_OVERHEAD,
+                    _ => Weight::of_record(&record.key, Some(record.value.len())),
                 };
-                slots.push((rule.slot(record.key), step as u64 * count * bytes));
+                slots
+                    .push((rule.slot(&record.key), self.memory_of(weight.times(step as i64 * count as i64))));
             }
         }
         slots
@@ -66,12 +68,12 @@ impl Rows {
 
     /// The most units of work that preparing a split can take.
     pub fn split_cost(&self) -> u64 {
-        self.trees.iter().map(Records::split_cost).sum()
+        self.trees.iter().map(SplitTree::split_cost).sum()
     }
 
     /// The units of work that this store has spent on splits so far.
     pub fn split_work(&self) -> u64 {
-        self.trees.iter().map(Records::split_work).sum()
+        self.trees.iter().map(SplitTree::split_work).sum()
     }
 
     pub(crate) fn can_split(&self, at: Slot, new: GroupId) -> bool {
@@ -87,19 +89,18 @@ impl Rows {
         self.overlays.discard_all();
         let old = (self.first, self.last);
         let last = Slot(at.0 - 1);
-        let (records, mut moved) = self.trees.records.split(at, new);
-        let mut tables = Box::new(self.trees.tables.each_mut().map(|rows| {
-            let (rows, digest) = rows.split(at, new);
+        let mut moved = Digest::NOTHING;
+        let mut trees = self.trees.map(|tree| {
+            let (tree, digest) = tree.split(at, new);
             moved = moved.with(digest);
-            rows
-        }));
+            tree
+        });
         self.digest = self.digest.with_slots(self.group, old, (self.first, last)).without(moved);
         if mutated!(self.limits, SplitDropsHistory) {
-            let mut history = Table::History.empty(new, Shape::DEFAULT, &self.limits);
-            core::mem::swap(&mut history, &mut tables[Table::History as usize]);
-            history
-                .iter(None)
-                .for_each(|row| moved.remove_record(KeyHash::new(row.key), row.fingerprint(), row.version));
+            for row in trees.table(Table::History).iter(None) {
+                moved.remove_record(KeyHash::new(&row.key), row.fingerprint(), row.version);
+            }
+            *trees.tree_mut(Some(Table::History)) = Table::History.empty(new, Shape::DEFAULT, &self.limits);
         }
         let mut half = Self {
             group: new,
@@ -108,7 +109,7 @@ impl Rows {
             limits: self.limits,
             applied: index + 1,
             clock: self.clock,
-            trees: Trees { records, tables },
+            trees,
             removals: self.removals.clone(),
             digest: Digest::new(new, at, self.last).with(moved),
             overlays: Overlays::default(),

@@ -8,8 +8,8 @@ use crate::digest::KeyHash;
 /// Recomputes a store's digest from its contents.
 pub(super) fn from_scratch(store: &Store) -> u128 {
     let mut digest = Digest::new(store.keys.rows.group, store.keys.rows.first, store.keys.rows.last);
-    for record in store.keys.rows.trees.records.iter(None) {
-        digest.add_record(KeyHash::new(record.key), record.value, record.version);
+    for record in store.keys.rows.trees.records().iter(None) {
+        digest.add_record(KeyHash::new(&record.key), record.value, record.version);
     }
     let sessions = store.sessions.iter(None).map(|(id, session)| session.digest(id));
     sessions.fold(digest, Digest::with).value()

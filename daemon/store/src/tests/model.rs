@@ -185,7 +185,8 @@ impl Model {
             + self.sessions.len() as u64 * SESSION_OVERHEAD
             + replies.len() as u64 * REPLY_OVERHEAD
             + pinned as u64;
-        assert_eq!(store.bytes(), expected);
+        assert_eq!(store.unpacked_bytes(), expected);
+        assert!(store.bytes() <= expected);
         assert_eq!(store.digest(), from_scratch(store));
     }
 }

@@ -405,7 +405,10 @@ fn tables_survive_snapshots_checkpoints_and_splits_while_they_change() {
         assert_eq!([0, 1, 2].map(|n| counts(&log.store)[n] + counts(&half)[n]), whole);
         for mut store in [log.store, half] {
             let id = store.freeze(LogIndex(log.next + 1));
-            assert_eq!(restore(&store, id, &pull(&store, id, &mut rng)).unwrap().bytes(), store.bytes());
+            assert_eq!(
+                restore(&store, id, &pull(&store, id, &mut rng)).unwrap().unpacked_bytes(),
+                store.unpacked_bytes()
+            );
         }
     }
 }

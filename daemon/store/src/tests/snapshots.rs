@@ -156,7 +156,7 @@ fn large_values_in_records_and_replies_get_their_own_snapshot_pieces() {
 fn snapshot_parts_from_different_replicas_restore_one_state() {
     let mut a = log();
     let mut b = log();
-    let shape = Shape { slots: 12, fanout: 5, packed: 128 };
+    let shape = Shape { slots: 12, fanout: 5, ..Shape::TINY };
     b.store = Store::with_shape(GROUP, Slot(0), Slot(16_383), Limits::default(), shape);
     b.store.apply(LogIndex(0), &body(&Command::OpenSession));
     for log in [&mut a, &mut b] {

@@ -182,7 +182,7 @@ fn changing_the_split_point_during_preparation_preserves_the_state() {
     let digest = log.store.digest();
     let held = pairs(&log.store, 1000);
     for (at, budget) in [(MIDDLE, 100), (Slot(MIDDLE.0 + 1000), 80), (MIDDLE, 130), (MIDDLE, 5000)] {
-        log.store.keys.rows.trees.records.gather(at, NEW, budget);
+        log.store.keys.rows.trees.tree_mut(None).gather(at, NEW, budget);
         assert_eq!((log.store.digest(), pairs(&log.store, 1000)), (digest, held.clone()));
     }
     assert!(log.store.rows_mut().prepare_split(MIDDLE, NEW, 1));
@@ -218,7 +218,7 @@ fn run(seed: u64, entries: u64) {
     let mut generator = Generator::new(seed);
     let mut rng = Rng::from_u64(!seed);
     // Tiny nodes, so that few keys make a tall tree.
-    let shape = Shape { slots: 6, fanout: 4, packed: 48 };
+    let shape = Shape::TINY;
     let store = Store::with_shape(GROUP, FIRST, LAST, Limits::default(), shape);
     let mut parts = vec![Part { store, model: Model::new(), next: 0 }];
     let mut prepared = None;
@@ -246,7 +246,7 @@ fn run(seed: u64, entries: u64) {
             // Prepare a few records at a time, occasionally for a different split point.
             let slot = if rng.chance(0.8) { *prepared.get_or_insert(slot) } else { slot };
             if part.store.rows().can_split(slot, NEW) {
-                part.store.keys.rows.trees.records.gather(slot, NEW, 1 + rng.below(12) as usize);
+                part.store.keys.rows.trees.tree_mut(None).gather(slot, NEW, 1 + rng.below(12) as usize);
                 part.model.check(&part.store, 300);
             }
         }

@@ -3,29 +3,35 @@
 //! A *run* holds the records of one key range. Runs are filled independently, over one heap, and joined at the end.
 
 use haystack_wire::ids::Version;
+use haystack_wire::layout::size::Size;
 
-use super::heap::Address;
+use super::block::Address;
+use super::entry::{Header, Stamp, write_head};
 use super::inner::Inner;
 use super::leaf::Leaf;
 use super::slab::Slab;
-use super::{Contents, Heap, Node, Tree, common};
+use super::{ByColumn, Column, Contents, Heap, Name, Node, Separator, Tree, View, common};
 
-/// [`Tree::dividers`] cuts between leaves only if the parts then have at least about this many bytes.
+/// [`View::dividers`] cuts between leaves only if the parts then have at least about this many bytes.
 const PART_BYTES: u64 = 256 << 10;
 
 /// A node with its lower key bound; `None` for the first node.
-type Placed = (Option<Box<[u8]>>, Node);
+type Placed = (Option<Separator>, Node);
 
-/// The leaves being built for one key range.
-#[derive(Debug)]
+/// The leaves being built for one key range of [`Column::Main`].
+#[derive(Debug, Default)]
 pub(crate) struct Run {
-    /// The lower key bound of the leaf being filled.
-    low: Option<Box<[u8]>>,
-    /// The records of the leaf being filled.
-    filling: Vec<Address>,
+    /// The lower bound of the leaf being filled.
+    low: Option<Separator>,
+    /// The complete blocks of the leaf being filled.
+    filling: Vec<(Address, ByColumn<u8>)>,
+    /// The block being filled, the number of its records, and the version of the last one.
+    block: Vec<u8>,
+    block_records: u8,
+    version: Option<Version>,
+    last_key: Vec<u8>,
     nodes: Vec<Placed>,
-    len: u64,
-    bytes: u64,
+    size: Size,
     ended: bool,
 }
 
@@ -36,14 +42,7 @@ pub(crate) struct Disorder;
 impl Run {
     /// Starts a run at the key `low`, or at the start of the key space if `None`.
     pub(crate) fn new(low: Option<&[u8]>) -> Self {
-        Self {
-            low: low.map(Into::into),
-            filling: Vec::new(),
-            nodes: Vec::new(),
-            len: 0,
-            bytes: 0,
-            ended: false,
-        }
+        Self { low: low.map(|key| Separator { key: key.into(), column: Column::Main }), ..Self::default() }
     }
 
     /// Appends a record.
@@ -57,48 +56,74 @@ impl Run {
         version: Version,
         contents: Contents<'_>,
     ) -> Result<(), Disorder> {
-        let last = self.filling.last().map(|address| heap.record(*address).key);
-        let late = match last {
-            Some(last) => key <= last,
-            // The current leaf is empty only before the run's first record.
-            None => self.low.as_deref().is_some_and(|low| key < low),
+        let shared = common(&self.last_key, key);
+        let is_late = match self.size.records {
+            0 => self.low.as_ref().is_some_and(|low| key < &*low.key),
+            _ => key.get(shared) <= self.last_key.get(shared),
         };
-        if late || self.ended {
+        if is_late || self.ended {
             return Err(Disorder);
         }
-        if let Some(last) = last
-            && self.filling.len() + 1 == heap.shape.slots
-        {
-            let separator: Box<[u8]> = key[..=common(last, key)].into();
-            self.close_leaf(heap, Some(&separator));
+        let name = Name::first(key);
+        let value = contents.value();
+        let is_large = heap.is_large(name, version, value);
+        let stamp = Stamp::new(version, self.version, heap.home);
+        let len = self.block.len()
+            + Header::new(name.column, shared, key.len() - shared, stamp.len, value.len()).len;
+        if is_large || !heap.shape.allows(len, usize::from(self.block_records) + 1, || false) {
+            self.close_block(heap);
+        }
+        if self.block.is_empty() && self.filling.len() + 1 == heap.shape.slots {
+            let separator = Separator::before(name, shared);
+            self.close_leaf(heap, Some(&separator.key));
             self.low = Some(separator);
         }
-        self.filling.push(heap.store(None, key, version, contents));
-        self.len += 1;
-        self.bytes += (key.len() + contents.value().len()) as u64;
+        if is_large {
+            self.filling.push((heap.store_large(name, version, contents), [1, 0, 0]));
+        } else {
+            let (shared, stamp) = if self.block.is_empty() {
+                (0, Stamp::new(version, None, heap.home))
+            } else {
+                (shared, stamp)
+            };
+            write_head(&mut self.block, name.column, (shared, &key[shared..]), &stamp, value.len());
+            self.block.extend_from_slice(value);
+            self.block_records += 1;
+            self.version = Some(version);
+        }
+        self.last_key.truncate(shared);
+        self.last_key.extend_from_slice(&key[shared..]);
+        self.size += Size::of_record(key.len(), value.len());
         Ok(())
     }
 
+    fn close_block(&mut self, heap: &mut Heap) {
+        if !self.block.is_empty() {
+            self.filling.push((heap.store(&self.block), [core::mem::take(&mut self.block_records), 0, 0]));
+            self.block.clear();
+        }
+    }
+
     fn close_leaf(&mut self, heap: &Heap, high: Option<&[u8]>) {
-        let leaf = Leaf::of(&self.filling, (self.low.as_deref(), high), heap);
+        let leaf = Leaf::of(&self.filling, (self.low.as_ref().map(|low| &*low.key), high), heap);
         self.filling.clear();
         self.nodes.push((self.low.take(), Node::Leaf(leaf)));
     }
 
     /// Ends the run at the exclusive bound `high`, or unbounded if `None`. Idempotent.
-    pub(crate) fn end(&mut self, heap: &Heap, high: Option<&[u8]>) {
+    pub(crate) fn end(&mut self, heap: &mut Heap, high: Option<&[u8]>) {
         if self.ended {
             return;
         }
-        self.ended = true;
+        self.close_block(heap);
         self.close_leaf(heap, high);
-        self.filling = Vec::new();
-        self.nodes = level(core::mem::take(&mut self.nodes), high, heap.shape.fanout);
+        let nodes = level(core::mem::take(&mut self.nodes), high, heap.shape.fanout);
+        *self = Self { nodes, size: self.size, ended: true, ..Self::default() };
     }
 
-    /// The number of records pushed.
-    pub(crate) const fn len(&self) -> u64 {
-        self.len
+    /// The records that were pushed.
+    pub(crate) const fn size(&self) -> Size {
+        self.size
     }
 }
 
@@ -116,38 +141,39 @@ fn level(nodes: Vec<Placed>, high: Option<&[u8]>, fanout: usize) -> Vec<Placed> 
             separators.push(separator.expect("only the first node of a map has no least key"));
             children.push(node);
         }
-        let next = nodes.peek().and_then(|(low, _)| low.as_deref());
-        let inner = Inner::over(separators, children, (low.as_deref(), next.or(high)));
+        let next = nodes.peek().and_then(|(low, _)| Some(&*low.as_ref()?.key));
+        let inner = Inner::over(separators, children, (low.as_ref().map(|low| &*low.key), next.or(high)));
         above.push((low, Node::Inner(Box::new(inner))));
     }
     above
 }
 
 impl Tree {
-    /// Joins adjacent runs into one tree. Each must end where the next begins.
-    pub(crate) fn join(heap: Heap, runs: impl IntoIterator<Item = Run>) -> Self {
+    /// Joins adjacent runs into one tree, and leaves them ended and empty. Each must end where the next begins.
+    pub(crate) fn join<'r>(mut heap: Heap, runs: impl IntoIterator<Item = &'r mut Run>) -> Self {
         let mut nodes = Vec::new();
-        let mut len = 0;
-        let mut bytes = 0;
-        for mut run in runs {
-            run.end(&heap, None);
-            len += run.len;
-            bytes += run.bytes;
-            nodes.append(&mut run.nodes);
+        let mut size = Size::default();
+        for run in runs {
+            run.end(&mut heap, None);
+            size += core::mem::take(&mut run.size);
+            nodes.extend(core::mem::take(&mut run.nodes));
         }
         while nodes.len() > 1 {
             nodes = level(nodes, None, heap.shape.fanout);
         }
         let root = nodes.pop().map_or_else(|| Node::Leaf(Leaf::default()), |(_, node)| node);
-        let mut tree = Self { len, bytes, ..Self::over(root, heap) };
-        tree.hints.grow_for(len);
+        let mut tree = Self::over(root, heap);
+        tree.sizes[Column::Main as usize] = size;
+        tree.hints.grow_for(size.records);
         tree.root.collapse();
         tree
     }
+}
 
+impl<'a> View<'a> {
     /// Keys that divide the map into parts of similar size, at most `most` of them and none longer than `longest`.
-    pub(crate) fn dividers(&self, most: usize, longest: usize) -> Vec<&[u8]> {
-        let Node::Inner(root) = &self.root else { return Vec::new() };
+    pub(crate) fn dividers(self, most: usize, longest: usize) -> Vec<&'a [u8]> {
+        let Node::Inner(root) = &self.tree.root else { return Vec::new() };
         let mut nodes = vec![&**root];
         let mut keys: Vec<&[u8]> = Vec::new();
         loop {
@@ -159,7 +185,7 @@ impl Tree {
                     Node::Leaf(_) => None,
                 })
                 .collect();
-            let wanted = most.min((self.bytes / PART_BYTES) as usize);
+            let wanted = most.min((self.size().bytes / PART_BYTES) as usize);
             match below {
                 Some(below) if below.len() <= most => {
                     keys = separators(&nodes, keys);
@@ -174,7 +200,9 @@ impl Tree {
                 _ => break,
             }
         }
-        keys.retain(|key| key.len() <= longest);
+        // The columns of one key may lie in several leaves, so separators can repeat a key, and can have the empty one.
+        keys.retain(|key| (1..=longest).contains(&key.len()));
+        keys.dedup();
         keys
     }
 }
@@ -214,7 +242,7 @@ impl Remains {
         self
     }
 
-    /// Frees about `budget` leaves, large records or chunks of small records. Returns whether more remain.
+    /// Frees about `budget` leaves, large records or chunks of blocks. Returns whether more remain.
     pub(crate) fn free(&mut self, budget: usize) -> bool {
         let mut left = budget;
         while left > 0 {

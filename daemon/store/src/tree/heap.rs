@@ -1,53 +1,83 @@
-//! The records of a tree, in no particular order: one slab for each size class in use.
+//! The blocks of a tree, in no particular order: one slab for each size class in use.
+
+use core::ops::Range;
 
 use haystack_wire::ids::{GroupId, Version};
+use haystack_wire::layout::size::{BLOCK_OVERHEAD, RECORD_OVERHEAD};
+use smallvec::SmallVec;
 
-use super::slab::Slab;
-use super::{Contents, Record, Shape, packed};
+use super::block::{Address, Block, Spot};
+use super::entry::{Header, OVERHEAD_MAX, Stamp};
+use super::large::Large;
+use super::slab::{self, Slab};
+use super::{Contents, Name, Shape};
 
-/// The class of large records. Every packed record has a header, and therefore a higher class.
+/// The class of large records. Every packed block has a higher one.
 const LARGE: usize = 0;
+/// A block keeps its cell while it leaves fewer bytes than this unused. One that outgrows its cell in a small step gets a multiple
+/// of this, so that it need not move for each further record.
+const SLACK: usize = 64;
 
-/// Where a record is in its heap.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Address {
-    pub(super) slab: u8,
-    pub(super) index: u32,
-}
-
-/// The records of one tree.
+/// The blocks of one tree.
 #[derive(Debug)]
 pub(crate) struct Heap {
     /// The group that owns the tree. Versions written by this group are stored without the group ID.
-    home: GroupId,
+    pub(super) home: GroupId,
     pub(super) shape: Shape,
     /// The slabs in the order of their first use.
     pub(super) slabs: Vec<Slab>,
     /// The position in `slabs` for each size class.
     by_class: Vec<Option<u8>>,
+    /// The slabs that have too many holes.
+    sparse: SmallVec<[u8; 16]>,
+    memory: u64,
+}
+
+/// What a block counts for. A large record counts for its length, whatever its buffers are rounded up to.
+fn memory_of(block: Block<'_>) -> u64 {
+    match block {
+        Block::Packed(packed) => packed.bytes.len() as u64 + BLOCK_OVERHEAD,
+        Block::Large(large) => (large.key.len() + large.value.len()) as u64 + RECORD_OVERHEAD,
+    }
 }
 
 impl Heap {
     pub(crate) const fn new(home: GroupId, shape: Shape) -> Self {
-        Self { home, shape, slabs: Vec::new(), by_class: Vec::new() }
+        Self {
+            home,
+            shape,
+            slabs: Vec::new(),
+            by_class: Vec::new(),
+            sparse: SmallVec::new_const(),
+            memory: 0,
+        }
     }
 
-    /// The record of `key` and its address, if the record is at this guessed address.
-    #[inline]
-    pub(super) fn find_at(&self, address: Address, key: &[u8]) -> Option<(Address, Record<'_>)> {
-        self.get(address).filter(|record| record.key == key).map(|record| (address, record))
+    /// Moves the blocks into another heap.
+    pub(crate) const fn take(&mut self) -> Self {
+        core::mem::replace(self, Self::new(self.home, self.shape))
     }
 
-    /// The record at an address, if there is one.
-    #[inline]
-    pub(super) fn get(&self, address: Address) -> Option<Record<'_>> {
+    /// The memory of the blocks, with their share of the tree's nodes.
+    pub(crate) const fn memory(&self) -> u64 {
+        self.memory
+    }
+
+    /// The block at an address, if there is one.
+    #[inline(always)]
+    pub(super) fn get(&self, address: Address) -> Option<Block<'_>> {
         self.slabs.get(usize::from(address.slab))?.get(address.index, self.home)
     }
 
-    /// The record at an address that a leaf holds.
-    #[inline]
-    pub(super) fn record(&self, address: Address) -> Record<'_> {
-        self.get(address).expect("leaves hold only the addresses of records")
+    /// The block at an address that a leaf holds.
+    #[inline(always)]
+    pub(super) fn block(&self, address: Address) -> Block<'_> {
+        self.get(address).expect("leaves hold only the addresses of blocks")
+    }
+
+    /// The most bytes that a block can have, without reading it. `None` for a large record.
+    pub(super) fn capacity(&self, address: Address) -> Option<usize> {
+        self.slabs[usize::from(address.slab)].capacity()
     }
 
     #[inline]
@@ -55,44 +85,150 @@ impl Heap {
         self.slabs[usize::from(address.slab)].prefetch(address.index);
     }
 
-    /// Stores a record and returns its address. Overwrites the record at `old` if the size class is the same. Otherwise
-    /// the old record stays until the caller removes it.
-    pub(super) fn store(
+    /// Whether a record must be stored out of line. Any other fits into a block of its own.
+    #[inline]
+    pub(super) fn is_large(&self, name: Name<'_>, version: Version, value: &[u8]) -> bool {
+        let stamp = || Stamp::new(version, None, self.home).len;
+        name.key.len() + value.len() + OVERHEAD_MAX > self.shape.packed
+            && Header::new(name.column, 0, name.key.len(), stamp(), value.len()).len > self.shape.packed
+    }
+
+    pub(super) fn store_large(
         &mut self,
-        old: Option<Address>,
-        key: &[u8],
+        name: Name<'_>,
         version: Version,
         contents: Contents<'_>,
     ) -> Address {
-        let number = self.slab_for(packed::len(key, version, contents.value(), self.home));
-        let slab = &mut self.slabs[usize::from(number)];
-        let index = old.filter(|old| old.slab == number).map_or_else(|| slab.allocate(), |old| old.index);
-        slab.set(index, key, version, contents, self.home);
-        Address { slab: number, index }
+        let address = self.allocate(LARGE, None);
+        self.set_large(address, contents.to_large(name, version));
+        address
     }
 
-    fn slab_for(&mut self, len: usize) -> u8 {
-        let (class, cell) = (len <= self.shape.packed).then(|| packed::class_of(len)).unzip();
-        let class = class.unwrap_or(LARGE);
+    fn set_large(&mut self, address: Address, large: Large) {
+        self.memory += memory_of(Block::Large(&large));
+        self.slabs[usize::from(address.slab)].set_large(address.index, large);
+    }
+
+    /// Stores a packed block.
+    pub(super) fn store(&mut self, bytes: &[u8]) -> Address {
+        let address = self.allocate_packed(bytes.len());
+        self.slabs[usize::from(address.slab)].resize(address.index, bytes.len())[..bytes.len()]
+            .copy_from_slice(bytes);
+        self.memory += bytes.len() as u64 + BLOCK_OVERHEAD;
+        address
+    }
+
+    /// Replaces the record at a position if its block can stay in place, and returns whether it has. The leaf is not affected.
+    #[inline]
+    pub(super) fn overwrite(
+        &mut self,
+        Spot { address, position, .. }: Spot,
+        name: Name<'_>,
+        version: Version,
+        contents: Contents<'_>,
+        buffer: &mut Vec<u8>,
+    ) -> bool {
+        let value = contents.value();
+        match (self.block(address), self.is_large(name, version, value)) {
+            (Block::Packed(packed), false) => {
+                let len = packed.bytes.len();
+                let stamp = Stamp::new(version, None, self.home);
+                if let Some(header) = packed.overwritable(position, stamp.len, value.len()) {
+                    let entry =
+                        &mut self.slabs[usize::from(address.slab)].resize(address.index, len)[position.at..];
+                    entry[header.stamp()].copy_from_slice(stamp.bytes());
+                    entry[header.value()].copy_from_slice(value);
+                    return true;
+                }
+                buffer.clear();
+                let range = packed.put(position, name, (version, value), buffer);
+                let new_len = len + buffer.len() - range.len();
+                let stays = self.keeps_cell(address, new_len) && new_len <= self.shape.block.max(len);
+                if stays {
+                    self.splice(address, len, range, buffer);
+                }
+                stays
+            }
+            (old @ Block::Large(_), true) => {
+                self.memory -= memory_of(old);
+                self.set_large(address, contents.to_large(name, version));
+                true
+            }
+            _ => false,
+        }
+    }
+
+    #[inline]
+    fn keeps_cell(&self, address: Address, len: usize) -> bool {
+        self.capacity(address).is_some_and(|capacity| len <= capacity && capacity - len < SLACK)
+    }
+
+    /// Replaces a range of a packed block of `len` bytes. Returns the block's address, which changes with its size class.
+    pub(super) fn splice(&mut self, old: Address, len: usize, range: Range<usize>, with: &[u8]) -> Address {
+        let end = range.start + with.len();
+        let new_len = end + len - range.end;
+        self.memory = self.memory + new_len as u64 - len as u64;
+        if self.keeps_cell(old, new_len) {
+            let bytes = self.slabs[usize::from(old.slab)].resize(old.index, new_len);
+            if range.end != end && range.end < len {
+                bytes.copy_within(range.end..len, end);
+            }
+            bytes[range.start..end].copy_from_slice(with);
+            return old;
+        }
+        let may_grow_again = (len + 1..len + SLACK).contains(&new_len) && new_len <= self.shape.block;
+        let new = self.allocate_packed(if may_grow_again { new_len | (SLACK - 1) } else { new_len });
+        let slabs = self.slabs.get_disjoint_mut([old.slab, new.slab].map(usize::from));
+        let [from, to] = slabs.expect("a block keeps a cell of its size class");
+        let source = from.resize(old.index, len);
+        let target = to.resize(new.index, new_len);
+        target[..range.start].copy_from_slice(&source[..range.start]);
+        target[range.start..end].copy_from_slice(with);
+        target[end..new_len].copy_from_slice(&source[range.end..len]);
+        self.vacate(old);
+        new
+    }
+
+    fn allocate_packed(&mut self, len: usize) -> Address {
+        let (class, cell) = slab::class_of(len);
+        self.allocate(class, Some(cell))
+    }
+
+    fn allocate(&mut self, class: usize, cell: Option<usize>) -> Address {
         if class >= self.by_class.len() {
             self.by_class.resize(class + 1, None);
         }
-        *self.by_class[class].get_or_insert_with(|| {
+        let slab = *self.by_class[class].get_or_insert_with(|| {
             self.slabs.push(Slab::new(cell));
             u8::try_from(self.slabs.len() - 1).expect("there are fewer than 256 size classes")
-        })
+        });
+        Address { slab, index: self.slabs[usize::from(slab)].allocate() }
     }
 
     pub(super) fn remove(&mut self, address: Address) {
-        self.slabs[usize::from(address.slab)].remove(address.index);
+        self.memory -= memory_of(self.block(address));
+        self.vacate(address);
     }
 
-    /// Shrinks a slab that has too many holes, until a record moves. Returns that record's old and new address.
-    pub(super) fn compact(&mut self, slab: u8) -> Option<(Address, Address)> {
-        let records = &mut self.slabs[usize::from(slab)];
+    fn vacate(&mut self, address: Address) {
+        let slab = &mut self.slabs[usize::from(address.slab)];
+        slab.remove(address.index);
+        if slab.surplus().is_some() && self.sparse.last() != Some(&address.slab) {
+            self.sparse.push(address.slab);
+        }
+    }
+
+    /// Shrinks the slabs that have too many holes, until a block moves. Returns that block's old and new address.
+    #[inline]
+    pub(super) fn compact(&mut self) -> Option<(Address, Address)> {
         loop {
-            let last = records.surplus()?;
-            if let Some(index) = records.shrink(self.home) {
+            let slab = *self.sparse.last()?;
+            let blocks = &mut self.slabs[usize::from(slab)];
+            let Some(last) = blocks.surplus() else {
+                self.sparse.pop();
+                continue;
+            };
+            if let Some(index) = blocks.shrink(self.home) {
                 return Some((Address { slab, index: last }, Address { slab, index }));
             }
         }

@@ -1,22 +1,23 @@
-//! A small cache of the addresses that recent lookups have found. It spares a read or an overwrite the second descent
+//! A small cache of the blocks that recent lookups have found. It spares a read or an overwrite the second descent
 //! after a prefetch.
 //!
-//! Hints are never invalidated. A heap has at most one record for a key, so a hint is right if it leads to a record with
-//! that key.
+//! Hints are never invalidated. The blocks of a heap cover disjoint ranges, so a hint is right if it leads to a block that has
+//! the name, or has records on both sides of it.
 
 use core::cell::Cell;
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::Record;
-use super::heap::{Address, Heap};
+use super::Name;
+use super::block::{Address, Block, Spot};
+use super::heap::Heap;
 
 /// Enough hints that few of a batch's keys collide.
 const HINTS_MAX: u64 = 1024;
 const RECORDS_PER_HINT: u64 = 128;
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Hint {
+struct Entry {
     /// More bits of the key's hash, so that another key's hint rarely costs a cache miss.
     tag: u16,
     slab: u8,
@@ -25,7 +26,7 @@ struct Hint {
 
 /// A direct-mapped table, whose length is zero or a power of two.
 #[derive(Debug, Default)]
-pub(super) struct Hints(Box<[Cell<Hint>]>);
+pub(super) struct Hints(Box<[Cell<Entry>]>);
 
 impl Hints {
     /// Enlarges the table to suit a tree with this many records.
@@ -36,25 +37,37 @@ impl Hints {
         }
     }
 
+    /// The place for the hint of `key`.
     #[inline]
-    fn entry(&self, key: &[u8]) -> Option<(&Cell<Hint>, u16)> {
-        let mask = self.0.len().checked_sub(1)?;
-        let hash = xxh3_64(key);
-        Some((&self.0[hash as usize & mask], (hash >> 48) as u16))
+    pub(super) fn of(&self, key: &[u8]) -> Hint<'_> {
+        Hint(self.0.len().checked_sub(1).map(|mask| {
+            let hash = xxh3_64(key);
+            (&self.0[hash as usize & mask], (hash >> 48) as u16)
+        }))
     }
+}
 
-    /// Notes that the record of `key` is probably at this address.
-    pub(super) fn note(&self, key: &[u8], Address { slab, index }: Address) {
-        if let Some((entry, tag)) = self.entry(key) {
-            entry.set(Hint { tag, slab, index });
+/// A key's entry in the table, and its tag.
+#[derive(Clone, Copy)]
+pub(super) struct Hint<'a>(Option<(&'a Cell<Entry>, u16)>);
+
+impl Hint<'_> {
+    /// Notes that the key is probably in the block at this address.
+    #[inline]
+    pub(super) fn note(self, Address { slab, index }: Address) {
+        if let Some((entry, tag)) = self.0 {
+            entry.set(Entry { tag, slab, index });
         }
     }
 
-    /// The record of `key`, if a hint leads to it.
+    /// The spot of a name with this key, if the hint leads there.
     #[inline]
-    pub(super) fn find<'h>(&self, key: &[u8], heap: &'h Heap) -> Option<(Address, Record<'h>)> {
-        let (entry, tag) = self.entry(key)?;
-        let Hint { slab, index, .. } = Some(entry.get()).filter(|hint| hint.tag == tag)?;
-        heap.find_at(Address { slab, index }, key)
+    pub(super) fn seek<'h>(self, name: Name<'_>, heap: &'h Heap) -> Option<(Spot, Block<'h>)> {
+        let (entry, tag) = self.0?;
+        let Entry { slab, index, .. } = Some(entry.get()).filter(|entry| entry.tag == tag)?;
+        let address = Address { slab, index };
+        let block = heap.get(address)?;
+        let spot = Spot::new(address, block, name);
+        spot.is_within(block).then_some((spot, block))
     }
 }

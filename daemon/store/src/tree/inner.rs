@@ -2,7 +2,7 @@
 
 use haystack_wire::cache::prefetch;
 
-use super::{Fences, Heap, Node, Split, common, equal_range};
+use super::{ByColumn, Fences, Heap, Name, Node, Separator, Split, common, equal_range};
 use crate::defrag::Defrag;
 
 /// Bytes of each separator that are cached for searching.
@@ -22,7 +22,7 @@ fn head(key: &[u8], skip: usize) -> u128 {
     }
 }
 
-/// An inner node. Child `i` holds the keys from separator `i - 1`, inclusive, to separator `i`, exclusive.
+/// An inner node. Child `i` holds the names from separator `i - 1`, inclusive, to separator `i`, exclusive.
 #[derive(Debug)]
 pub(super) struct Inner {
     /// Length of the prefix that all separators and all keys in this node's range share. Heads skip it.
@@ -32,12 +32,12 @@ pub(super) struct Inner {
     /// Sixteen bytes of each separator after the prefix, so that a search rarely takes a cache miss to read the
     /// separator itself. Fewer bytes would not distinguish sequential keys, which differ only near their end.
     heads: Vec<u128>,
-    separators: Vec<Box<[u8]>>,
+    separators: Vec<Separator>,
     children: Vec<Node>,
     /// The last child written to: a search hint, since keys are often sequential or repeated.
     last: usize,
     /// The number of records in this subtree.
-    pub(super) records: u64,
+    pub(super) records: ByColumn<u64>,
 }
 
 impl Inner {
@@ -49,27 +49,36 @@ impl Inner {
             separators: Vec::with_capacity(fanout),
             children: Vec::with_capacity(fanout + 1),
             last: 0,
-            records: 0,
+            records: [0; _],
         }
     }
 
     /// A root over two nodes.
-    pub(super) fn root(left: Node, separator: Box<[u8]>, right: Node, fanout: usize) -> Self {
+    pub(super) fn root(left: Node, separator: Separator, right: Node, fanout: usize) -> Self {
         let mut root = Self::with_capacity(fanout);
         root.separators.push(separator);
-        root.records = left.records() + right.records();
         root.children.extend([left, right]);
+        root.recount();
         root.index((None, None));
         root
     }
 
     /// Builds a node from children of equal height and their separators.
-    pub(super) fn over(separators: Vec<Box<[u8]>>, children: Vec<Node>, fences: Fences<'_>) -> Self {
+    pub(super) fn over(separators: Vec<Separator>, children: Vec<Node>, fences: Fences<'_>) -> Self {
         let heads = Vec::with_capacity(separators.capacity());
-        let records = children.iter().map(Node::records).sum();
-        let mut inner = Self { prefix: 0, guard: None, heads, separators, children, last: 0, records };
+        let mut inner = Self { heads, separators, children, ..Self::with_capacity(0) };
+        inner.recount();
         inner.index(fences);
         inner
+    }
+
+    #[inline]
+    pub(super) fn add_records(&mut self, change: ByColumn<u64>) {
+        self.records = core::array::from_fn(|column| self.records[column].wrapping_add(change[column]));
+    }
+
+    fn recount(&mut self) {
+        self.records = core::array::from_fn(|column| self.children().map(|it| it.records()[column]).sum());
     }
 
     /// All children, in key order.
@@ -79,7 +88,7 @@ impl Inner {
 
     /// The keys between the children.
     pub(super) fn separators(&self) -> impl Iterator<Item = &[u8]> {
-        self.separators.iter().map(|key| &**key)
+        self.separators.iter().map(|separator| &*separator.key)
     }
 
     /// How many children there are.
@@ -97,15 +106,21 @@ impl Inner {
         self.guard.as_deref().into_iter().for_each(prefetch);
     }
 
-    /// The child that `key` belongs to.
-    pub(super) fn child_for(&mut self, key: &[u8]) -> &mut Node {
-        self.last = self.find(key);
+    /// The child that `name` belongs to.
+    pub(super) fn child_for(&mut self, name: Name<'_>) -> &mut Node {
+        self.last = self.find(name);
         &mut self.children[self.last]
     }
 
     /// The child that [`Self::child_for`] has just returned.
     pub(super) fn last_written(&mut self) -> &mut Node {
         &mut self.children[self.last]
+    }
+
+    /// That child, and the separator after it.
+    #[inline]
+    pub(super) fn last_written_and_limit(&self) -> (&Node, Option<&Separator>) {
+        (&self.children[self.last], self.separators.get(self.last))
     }
 
     /// The children, in key order.
@@ -123,7 +138,7 @@ impl Inner {
         if !defrag.each(&mut this.children, |defrag, child| child.defragment(defrag)) {
             return false;
         }
-        this.separators.iter_mut().for_each(|separator| defrag.boxed(separator));
+        this.separators.iter_mut().for_each(|separator| defrag.boxed(&mut separator.key));
         defrag.list(&mut this.heads);
         defrag.list(&mut this.separators);
         defrag.list(&mut this.children);
@@ -139,19 +154,19 @@ impl Inner {
     fn index(&mut self, fences: Fences<'_>) {
         (self.prefix, self.guard) = match (fences, &*self.separators) {
             // Every separator fits in its head, so no prefix is needed.
-            (_, all) if all.iter().all(|key| key.len() <= HEAD) => (0, None),
+            (_, all) if all.iter().all(|it| it.key.len() <= HEAD) => (0, None),
             ((Some(low), Some(high)), _) => (common(low, high), None),
             (_, all) => {
-                let prefix = &all[0][..common(&all[0], &all[all.len() - 1])];
+                let prefix = &all[0].key[..common(&all[0].key, &all[all.len() - 1].key)];
                 (prefix.len(), Some(prefix.into()))
             }
         };
         self.heads.clear();
-        self.heads.extend(self.separators.iter().map(|key| head(key, self.prefix)));
+        self.heads.extend(self.separators.iter().map(|it| head(&it.key, self.prefix)));
     }
 
-    /// The index of the child that covers `key`.
-    pub(super) fn find(&self, key: &[u8]) -> usize {
+    /// The index of the child that covers `name`.
+    pub(super) fn find(&self, name @ Name { key, .. }: Name<'_>) -> usize {
         if let Some(guard) = &self.guard {
             match key[..key.len().min(guard.len())].cmp(guard) {
                 core::cmp::Ordering::Less => return 0,
@@ -168,23 +183,23 @@ impl Inner {
             return self.last;
         }
         let ties = equal_range(&self.heads, |head| *head, &head);
-        ties.start + self.separators[ties].partition_point(|separator| &**separator <= key)
+        ties.start + self.separators[ties].partition_point(|separator| separator.name() <= name)
     }
 
-    /// Splits or merges descendants on the path to `key`. Returns a new right sibling if this node splits.
+    /// Splits or merges descendants on the path to `name`. Returns a new right sibling if this node splits.
     pub(super) fn rebalance(
         &mut self,
-        key: &[u8],
+        name: Name<'_>,
         fences: Fences<'_>,
         heap: &Heap,
         has_shrunk: bool,
     ) -> Option<Split> {
-        let at = self.find(key);
+        let at = self.find(name);
         let below = Self::fences(&self.separators, at, at, fences);
-        if let Some((separator, right)) = self.children[at].rebalance(key, below, heap, has_shrunk) {
+        if let Some((separator, right)) = self.children[at].rebalance(name, below, heap, has_shrunk) {
             // Recomputing all heads would read every separator, so avoid that while the prefix cannot change.
-            let keeps_prefix = self.guard.is_none() && (self.prefix > 0 || separator.len() <= HEAD);
-            self.heads.insert(at, head(&separator, self.prefix));
+            let keeps_prefix = self.guard.is_none() && (self.prefix > 0 || separator.key.len() <= HEAD);
+            self.heads.insert(at, head(&separator.key, self.prefix));
             self.separators.insert(at, separator);
             self.children.insert(at + 1, right);
             if keeps_prefix && self.len() <= heap.shape.fanout {
@@ -199,9 +214,9 @@ impl Inner {
     }
 
     /// The fence keys of the children from `first` to `last` together.
-    fn fences<'k>(separators: &'k [Box<[u8]>], first: usize, last: usize, fences: Fences<'k>) -> Fences<'k> {
-        let low = first.checked_sub(1).map(|index| &*separators[index]);
-        (low.or(fences.0), separators.get(last).map(|key| &**key).or(fences.1))
+    fn fences<'k>(separators: &'k [Separator], first: usize, last: usize, fences: Fences<'k>) -> Fences<'k> {
+        let low = first.checked_sub(1).map(|index| &*separators[index].key);
+        (low.or(fences.0), separators.get(last).map(|it| &*it.key).or(fences.1))
     }
 
     /// Reindexes after a child was added, and splits the node if it exceeds `fanout`.
@@ -214,12 +229,12 @@ impl Inner {
         let cut = if fences.1.is_none() { self.children.len() - 1 } else { self.children.len() / 2 };
         let mut right = Self::with_capacity(fanout);
         right.children.extend(self.children.drain(cut..));
-        right.records = right.children().map(Node::records).sum();
-        self.records = self.children().map(Node::records).sum();
+        right.recount();
+        self.recount();
         right.separators.extend(self.separators.drain(cut..));
         let separator = self.separators.pop().expect("a cut node has two children or more");
-        self.index((fences.0, Some(&separator)));
-        right.index((Some(&separator), fences.1));
+        self.index((fences.0, Some(&separator.key)));
+        right.index((Some(&separator.key), fences.1));
         Some((separator, Node::Inner(Box::new(right))))
     }
 
@@ -250,7 +265,7 @@ impl Inner {
             }
             (Node::Inner(inner), Node::Inner(mut right)) => {
                 let seam = inner.len();
-                inner.records += right.records;
+                inner.add_records(right.records);
                 inner.separators.push(separator);
                 inner.separators.append(&mut right.separators);
                 inner.children.append(&mut right.children);

@@ -1,21 +1,26 @@
-//! Leaves: the addresses of records, in key order.
+//! Leaves: the addresses of blocks, in key order.
 //!
-//! Each record has a *slot*, which consists of a *head* (the four key bytes after the leaf's common prefix) and an address.
-//! The buffer holds all heads and then all addresses, so a search reads few cache lines and usually at most one record.
+//! Each block has a *slot*, which consists of a *head* (the four bytes of its first key after the leaf's common prefix), its
+//! address, and the number of its records in each column. The buffer holds all heads and then the rest of all slots, so a search
+//! reads few cache lines and usually only one block.
 
 use core::cmp::Ordering;
 use core::ops::Range;
 
 use haystack_wire::cache::prefetch;
 
-use super::heap::{Address, Heap};
-use super::{Fences, Record, Shape, common, equal_range, size_class};
+use super::block::{Address, Block, Spot};
+use super::heap::Heap;
+use super::packed::Position;
+use super::{ByColumn, Column, Fences, Name, Separator, Shape, common, equal_range, size_class};
 use crate::defrag::Defrag;
 
 const HEAD: usize = 4;
 const ADDRESS: usize = 5;
+/// Bytes of an address and the counts.
+const BODY: usize = ADDRESS + Column::ALL.len();
 /// Bytes of a slot.
-pub(super) const SLOT: usize = HEAD + ADDRESS;
+pub(super) const SLOT: usize = HEAD + BODY;
 
 /// A leaf.
 #[derive(Debug, Default)]
@@ -25,10 +30,12 @@ pub(super) struct Leaf {
     count: u16,
     /// The number of slots that fit in the buffer.
     room: u16,
-    /// Length of a prefix shared by the leaf's key range or, unless the leaf is `fenced`, by its current keys.
+    /// Length of a prefix shared by the leaf's key range or, unless the leaf is `fenced`, by the first keys of its blocks.
     prefix: u16,
     /// Whether the key range is known to be bounded on both sides. False at the edges of the tree.
     fenced: bool,
+    /// The sums of the slots' counts.
+    records: ByColumn<u16>,
 }
 
 /// The four bytes of `key` after `skip`, zero-padded, as a number. Preserves the order of keys that share the skipped
@@ -54,10 +61,10 @@ impl Leaf {
         }
     }
 
-    /// A leaf for records that are sorted by key.
-    pub(super) fn of(addresses: &[Address], fences: Fences<'_>, heap: &Heap) -> Self {
-        let mut leaf = Self::blank(addresses.len(), addresses.len());
-        addresses.iter().enumerate().for_each(|(slot, address)| leaf.set_address(slot, *address));
+    /// A leaf for blocks that are sorted by key.
+    pub(super) fn of(blocks: &[(Address, ByColumn<u8>)], fences: Fences<'_>, heap: &Heap) -> Self {
+        let mut leaf = Self::blank(blocks.len(), blocks.len());
+        blocks.iter().enumerate().for_each(|(slot, (address, counts))| leaf.set(slot, *address, *counts));
         leaf.set_prefix(fences, heap);
         leaf.compute_heads(heap);
         leaf
@@ -70,15 +77,21 @@ impl Leaf {
             fenced: self.fenced,
             ..Self::blank(slots.len(), slots.len() + spare)
         };
-        let (heads, addresses) = copy.slots_mut();
+        let (heads, bodies) = copy.slots_mut();
         heads[..slots.len()].copy_from_slice(&self.heads()[slots.clone()]);
-        addresses[..slots.len()].copy_from_slice(&self.addresses()[slots]);
+        bodies[..slots.len()].copy_from_slice(&self.bodies()[slots]);
+        copy.records = Column::ALL.map(|column| copy.counts_of(column).map(u16::from).sum());
         copy
     }
 
-    /// How many records there are.
+    /// How many blocks there are.
     pub(super) fn len(&self) -> usize {
         self.count.into()
+    }
+
+    #[inline]
+    pub(super) fn records(&self) -> ByColumn<u64> {
+        [self.records[0].into(), self.records[1].into(), self.records[2].into()]
     }
 
     /// Whether the leaf should be merged with a sibling.
@@ -90,100 +103,149 @@ impl Leaf {
         self.buffer[..self.len() * HEAD].as_chunks().0
     }
 
-    fn addresses(&self) -> &[[u8; ADDRESS]] {
-        self.buffer[usize::from(self.room) * HEAD..][..self.len() * ADDRESS].as_chunks().0
+    fn bodies(&self) -> &[[u8; BODY]] {
+        self.buffer[usize::from(self.room) * HEAD..][..self.len() * BODY].as_chunks().0
     }
 
-    /// The heads and addresses of all slots, including unused ones.
-    fn slots_mut(&mut self) -> (&mut [[u8; HEAD]], &mut [[u8; ADDRESS]]) {
-        let (heads, addresses) = self.buffer.split_at_mut(usize::from(self.room) * HEAD);
-        (heads.as_chunks_mut().0, addresses.as_chunks_mut().0)
+    /// The heads and bodies of all slots, including unused ones.
+    fn slots_mut(&mut self) -> (&mut [[u8; HEAD]], &mut [[u8; BODY]]) {
+        let (heads, bodies) = self.buffer.split_at_mut(usize::from(self.room) * HEAD);
+        (heads.as_chunks_mut().0, bodies.as_chunks_mut().0)
     }
 
     #[inline]
     pub(super) fn address(&self, slot: usize) -> Address {
-        let [slab, index @ ..] = self.addresses()[slot];
+        let [slab, index @ .., _, _, _] = self.bodies()[slot];
         Address { slab, index: u32::from_le_bytes(index) }
     }
 
-    fn set_address(&mut self, slot: usize, address: Address) {
-        let [slab, index @ ..] = &mut self.slots_mut().1[slot];
-        *slab = address.slab;
-        *index = address.index.to_le_bytes();
+    /// The number of a block's records.
+    #[inline]
+    pub(super) fn counts(&self, slot: usize) -> ByColumn<u8> {
+        let [_, _, _, _, _, counts @ ..] = self.bodies()[slot];
+        counts
     }
 
-    fn key<'h>(&self, slot: usize, heap: &'h Heap) -> &'h [u8] {
-        heap.record(self.address(slot)).key
+    /// The number of each block's records in one column.
+    #[inline]
+    pub(super) fn counts_of(&self, column: Column) -> impl Iterator<Item = u8> {
+        self.bodies().iter().map(move |body| body[ADDRESS + column as usize])
+    }
+
+    /// Changes a slot, apart from its head.
+    #[inline]
+    pub(super) fn set(&mut self, slot: usize, address: Address, new: ByColumn<u8>) {
+        let [slab, index @ .., a, b, c] = &mut self.slots_mut().1[slot];
+        *slab = address.slab;
+        *index = address.index.to_le_bytes();
+        let old = [*a, *b, *c];
+        [*a, *b, *c] = new;
+        for column in 0..old.len() {
+            self.records[column] = self.records[column] + u16::from(new[column]) - u16::from(old[column]);
+        }
+    }
+
+    /// The name of a block's first record.
+    #[inline]
+    pub(super) fn first<'h>(&self, slot: usize, heap: &'h Heap) -> Name<'h> {
+        heap.block(self.address(slot)).first()
     }
 
     pub(super) fn prefetch_heads(&self) {
         prefetch(self.heads());
     }
 
-    pub(super) fn prefetch_addresses(&self, slots: Range<usize>) {
-        prefetch(&self.addresses()[slots]);
+    pub(super) fn prefetch_slots(&self, slots: Range<usize>) {
+        prefetch(&self.bodies()[slots]);
     }
 
-    /// Prefetches the records of those of `slots` that exist.
-    pub(super) fn prefetch_records(&self, slots: Range<usize>, heap: &Heap) {
+    /// Prefetches the blocks of those of `slots` that exist.
+    pub(super) fn prefetch_blocks(&self, slots: Range<usize>, heap: &Heap) {
         (slots.start..slots.end.min(self.len())).for_each(|slot| heap.prefetch(self.address(slot)));
     }
 
-    /// The slots whose heads match `key`. If the leaf has the key, it is in one of these slots.
+    /// The slots whose heads match `key`. The key belongs to one of their blocks, or to the block before them.
     #[inline]
     pub(super) fn candidates(&self, key: &[u8]) -> Range<usize> {
         equal_range(self.heads(), |bytes| u32::from_le_bytes(*bytes), &head(key, self.prefix))
     }
 
-    /// The slot and the record of `key`, or the slot before which the key belongs.
-    pub(super) fn find<'h>(&self, key: &[u8], heap: &'h Heap) -> Result<(usize, Record<'h>), usize> {
-        if let Some(end) = self.beside(key, heap) {
-            return Err(end);
+    /// The slot of the last block that does not begin above `name`, or else the first slot. `None` if the leaf is empty.
+    pub(super) fn find(&self, name: Name<'_>, heap: &Heap) -> Option<usize> {
+        let last = self.len().checked_sub(1)?;
+        match self.beside(name.key, heap) {
+            Ordering::Less => return Some(0),
+            Ordering::Greater => return Some(last),
+            Ordering::Equal => {}
         }
         // Without the prefetch, each step of the search could wait for another cache line.
         prefetch(&*self.buffer);
-        let mut slots = self.candidates(key);
+        let mut slots = self.candidates(name.key);
         while !slots.is_empty() {
             let middle = slots.start.midpoint(slots.end);
-            let record = heap.record(self.address(middle));
-            match record.key.cmp(key) {
-                Ordering::Less => slots.start = middle + 1,
-                Ordering::Greater => slots.end = middle,
-                Ordering::Equal => return Ok((middle, record)),
-            }
+            if self.first(middle, heap) <= name { slots.start = middle + 1 } else { slots.end = middle }
         }
-        Err(slots.start)
+        Some(slots.start.saturating_sub(1))
     }
 
-    /// If `key` lacks the leaf's common prefix, its insertion point: the first or last position.
+    /// Searches the block that [`Self::find`] returns.
     #[inline]
-    fn beside(&self, key: &[u8], heap: &Heap) -> Option<usize> {
-        if self.fenced || self.count == 0 || self.prefix == 0 {
-            return None;
+    pub(super) fn spot<'h>(&self, name: Name<'_>, heap: &'h Heap) -> Option<(Spot, Block<'h>)> {
+        let slot = self.find(name, heap)?;
+        let address = self.address(slot);
+        heap.prefetch(address);
+        let block = heap.block(address);
+        Some((Spot { slot: Some(slot), ..Spot::new(address, block, name) }, block))
+    }
+
+    /// The slot and the position of that spot.
+    pub(super) fn locate(&self, name: Name<'_>, heap: &Heap) -> Option<(usize, Position)> {
+        let (spot, _) = self.spot(name, heap)?;
+        Some((spot.slot?, spot.position))
+    }
+
+    /// The length of a prefix that the first keys of all blocks have.
+    pub(super) fn prefix(&self) -> usize {
+        self.prefix.into()
+    }
+
+    /// The length of the prefix that a key of this leaf has in common with a block's first key. It rarely reads the block.
+    pub(super) fn shared_with_first(&self, slot: usize, key: &[u8], heap: &Heap) -> usize {
+        match u32::from_le_bytes(self.heads()[slot]) ^ head(key, self.prefix) {
+            difference @ 1.. if self.fenced => {
+                key.len().min(usize::from(self.prefix) + difference.leading_zeros() as usize / 8)
+            }
+            _ => common(self.first(slot, heap).key, key),
         }
-        let prefix = &self.key(0, heap)[..self.prefix.into()];
-        match key[..key.len().min(prefix.len())].cmp(prefix) {
-            Ordering::Less => Some(0),
-            Ordering::Equal => None,
-            Ordering::Greater => Some(self.len()),
+    }
+
+    /// How `key` compares with the common prefix of a leaf that has blocks. Only at the tree's edges can a key lack it.
+    #[inline]
+    fn beside(&self, key: &[u8], heap: &Heap) -> Ordering {
+        if self.fenced || self.prefix == 0 {
+            return Ordering::Equal;
         }
+        let prefix = &self.first(0, heap).key[..self.prefix.into()];
+        key[..key.len().min(prefix.len())].cmp(prefix)
     }
 
     /// Recomputes the common prefix. The heads are invalid if it changes.
     fn set_prefix(&mut self, fences: Fences<'_>, heap: &Heap) {
         let prefix = match (fences, self.len().checked_sub(1)) {
             ((Some(low), Some(high)), _) => common(low, high),
-            (_, Some(last)) => common(self.key(0, heap), self.key(last, heap)),
+            (_, Some(last)) => common(self.first(0, heap).key, self.first(last, heap).key),
             (_, None) => 0,
         };
         self.prefix = prefix.try_into().unwrap_or(u16::MAX);
         self.fenced = fences.0.is_some() && fences.1.is_some();
     }
 
+    fn compute_head(&mut self, slot: usize, heap: &Heap) {
+        self.slots_mut().0[slot] = head(self.first(slot, heap).key, self.prefix).to_le_bytes();
+    }
+
     fn compute_heads(&mut self, heap: &Heap) {
-        for slot in 0..self.len() {
-            self.slots_mut().0[slot] = head(self.key(slot, heap), self.prefix).to_le_bytes();
-        }
+        (0..self.len()).for_each(|slot| self.compute_head(slot, heap));
     }
 
     /// Adapts the prefix and the heads to new fence keys or, at the edge of the tree, to new keys.
@@ -191,48 +253,48 @@ impl Leaf {
         let before = self.prefix;
         self.set_prefix(fences, heap);
         if self.prefix != before {
-            self.prefetch_records(0..self.len(), heap);
+            self.prefetch_blocks(0..self.len(), heap);
             self.compute_heads(heap);
         }
     }
 
-    /// Inserts a slot for the record of `key`, at the position that [`Self::find`] has returned.
-    pub(super) fn insert(&mut self, slot: usize, key: &[u8], address: Address, heap: &Heap) {
+    /// Follows a change of a block's first key. The keys between the outermost two have all that those share.
+    pub(super) fn note_first_key(&mut self, slot: usize, heap: &Heap) {
+        if !self.fenced && (slot == 0 || slot + 1 == self.len()) {
+            self.reindex((None, None), heap);
+        }
+        self.compute_head(slot, heap);
+    }
+
+    /// Inserts a slot for a block.
+    pub(super) fn insert(&mut self, slot: usize, address: Address, counts: ByColumn<u8>, heap: &Heap) {
         let len = self.len();
-        let head = head(key, self.prefix);
-        let changes_prefix = !self.fenced && len == 0 || self.beside(key, heap).is_some();
         if self.count == self.room {
             *self = self.copy(0..len, 1);
         }
-        let (heads, addresses) = self.slots_mut();
+        let (heads, bodies) = self.slots_mut();
         heads.copy_within(slot..len, slot + 1);
-        addresses.copy_within(slot..len, slot + 1);
-        heads[slot] = head.to_le_bytes();
-        self.set_address(slot, address);
+        bodies.copy_within(slot..len, slot + 1);
+        bodies[slot] = [0; BODY];
         self.count += 1;
-        if changes_prefix {
-            self.reindex((None, None), heap);
-        }
+        self.set(slot, address, counts);
+        self.note_first_key(slot, heap);
     }
 
-    /// The slot of `key`, which is known to hold `address`. Reads no record.
-    fn slot_of(&self, key: &[u8], address: Address) -> usize {
-        prefetch(&*self.buffer);
-        self.candidates(key).find(|slot| self.address(*slot) == address).expect("every record has a slot")
-    }
-
-    /// Notes that the record of `key` has moved.
+    /// Notes that the block whose first key is `key` has moved. Reads no block.
     pub(super) fn redirect(&mut self, key: &[u8], from: Address, to: Address) {
-        self.set_address(self.slot_of(key, from), to);
+        prefetch(&*self.buffer);
+        let slot = self.candidates(key).find(|slot| self.address(*slot) == from);
+        let slot = slot.expect("every block has a slot");
+        self.set(slot, to, self.counts(slot));
     }
 
-    /// Removes the slot of `key`, which holds `address`.
-    pub(super) fn remove(&mut self, key: &[u8], address: Address) {
-        let slot = self.slot_of(key, address);
+    pub(super) fn remove(&mut self, slot: usize) {
+        self.set(slot, Address::default(), [0; _]);
         let len = self.len();
-        let (heads, addresses) = self.slots_mut();
+        let (heads, bodies) = self.slots_mut();
         heads.copy_within(slot + 1..len, slot);
-        addresses.copy_within(slot + 1..len, slot);
+        bodies.copy_within(slot + 1..len, slot);
         self.count -= 1;
         if self.count < self.room / 3 * 2 {
             *self = self.copy(0..len - 1, 1);
@@ -240,30 +302,29 @@ impl Leaf {
     }
 
     /// Splits the leaf if it is full. Returns the separator and the right leaf.
-    pub(super) fn split(&mut self, fences: Fences<'_>, heap: &Heap) -> Option<(Box<[u8]>, Self)> {
+    pub(super) fn split(&mut self, fences: Fences<'_>, heap: &Heap) -> Option<(Separator, Self)> {
         let len = self.len();
         if len < heap.shape.slots {
             return None;
         }
         // At the right edge inserts are usually sequential, so keep the left leaf nearly full.
-        let cut = if fences.1.is_none() { len - 1 } else { len / 2 };
-        let last = self.key(cut - 1, heap);
-        let first = self.key(cut, heap);
-        // The shortest key that tells the two halves apart.
-        let separator: Box<[u8]> = first[..=common(last, first)].into();
+        let cut = if fences.1.is_none() { heap.shape.slots - 1 } else { len / 2 };
+        let first = self.first(cut, heap);
+        let separator = Separator::before(first, heap.block(self.address(cut - 1)).shared_with(first));
         let mut right = self.copy(cut..len, 0);
         *self = self.copy(0..cut, 0);
-        self.reindex((fences.0, Some(&separator)), heap);
-        right.reindex((Some(&separator), fences.1), heap);
+        self.reindex((fences.0, Some(&separator.key)), heap);
+        right.reindex((Some(&separator.key), fences.1), heap);
         Some((separator, right))
     }
 
     /// Merges the right sibling into this leaf. `fences` bounds the combined range.
     pub(super) fn absorb(&mut self, right: &Self, fences: Fences<'_>, heap: &Heap) {
-        let slots = [&*self, right].map(|leaf| (0..leaf.len()).map(|slot| leaf.address(slot)));
-        let addresses: Vec<Address> = slots.into_iter().flatten().collect();
-        addresses.iter().for_each(|address| heap.prefetch(*address));
-        *self = Self::of(&addresses, fences, heap);
+        let slots =
+            [&*self, right].map(|leaf| (0..leaf.len()).map(|slot| (leaf.address(slot), leaf.counts(slot))));
+        let blocks: Vec<_> = slots.into_iter().flatten().collect();
+        blocks.iter().for_each(|(address, _)| heap.prefetch(*address));
+        *self = Self::of(&blocks, fences, heap);
     }
 
     pub(super) fn defragment(&mut self, defrag: &mut Defrag) {

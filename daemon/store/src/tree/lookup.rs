@@ -1,4 +1,4 @@
-//! Interleaved tree lookups that prefetch records into the CPU cache, and leave their addresses as hints.
+//! Interleaved tree lookups that prefetch blocks into the CPU cache, and leave their addresses as hints.
 //!
 //! A lookup in a large tree waits for memory about five times in a row. Advancing several lookups in turn, each by one load,
 //! overlaps these waits.
@@ -6,10 +6,9 @@
 use haystack_wire::cache::prefetch;
 use smallvec::SmallVec;
 
-use super::heap::Address;
 use super::inner::Inner;
 use super::leaf::Leaf;
-use super::{Node, Tree};
+use super::{Name, Node, Tree};
 
 /// Lookups that advance together: about as many cache misses as a core can have outstanding.
 const INTERLEAVED: usize = 16;
@@ -31,8 +30,8 @@ enum Loading<'a> {
     LeafHeads(&'a Leaf),
     /// The addresses in the range of slots that may hold the key.
     Addresses(&'a Leaf, u16, u16),
-    /// The record in the middle of that range.
-    Record(&'a Leaf, u16, u16),
+    /// The block in the middle of that range.
+    Block(&'a Leaf, u16, u16),
 }
 
 impl Tree {
@@ -43,16 +42,6 @@ impl Tree {
             leaf @ Node::Leaf(_) => Loading::Node(leaf),
         };
         Lookup { key, tree: self, loading }
-    }
-
-    /// Prefetches the leaves of the records that will move next if a slab keeps shrinking below `end`.
-    pub(super) fn prefetch_moves(&self, end: Address) {
-        const BATCH: u32 = INTERLEAVED as u32;
-        if end.index.is_multiple_of(BATCH) && !self.is_sequential() {
-            let next = (end.index.saturating_sub(BATCH)..end.index)
-                .filter_map(|index| self.heap.get(Address { index, ..end }));
-            Lookup::prefetch_all(next.map(|record| self.lookup(record.key)));
-        }
     }
 }
 
@@ -71,7 +60,7 @@ impl Lookup<'_> {
         }
     }
 
-    /// Reads the prefetched memory and prefetches the next level. Returns false once the record is prefetched.
+    /// Reads the prefetched memory and prefetches the next level. Returns false once the block is prefetched.
     #[inline]
     fn step(&mut self) -> bool {
         self.loading = match self.loading {
@@ -84,36 +73,33 @@ impl Lookup<'_> {
                 Loading::Heads(inner)
             }
             Loading::Heads(inner) => {
-                let child = inner.child(inner.find(self.key));
+                let child = inner.child(inner.find(Name::first(self.key)));
                 prefetch(child);
                 Loading::Node(child)
             }
+            Loading::Node(Node::Leaf(leaf)) if leaf.len() == 0 => return false,
             Loading::Node(Node::Leaf(leaf)) => {
                 leaf.prefetch_heads();
                 Loading::LeafHeads(leaf)
             }
             Loading::LeafHeads(leaf) => {
-                let slots = leaf.candidates(self.key);
-                if slots.is_empty() {
-                    // The key is absent. Inserting it would shift these addresses.
-                    leaf.prefetch_addresses(slots.start..leaf.len());
-                    return false;
-                }
-                leaf.prefetch_addresses(slots.clone());
+                let ties = leaf.candidates(self.key);
+                let slots = ties.start.saturating_sub(1)..ties.end.max(1);
+                leaf.prefetch_slots(slots.clone());
                 Loading::Addresses(leaf, slots.start as u16, slots.end as u16)
             }
             Loading::Addresses(leaf, start, end) => {
                 let address = leaf.address(start.midpoint(end).into());
                 self.tree.heap.prefetch(address);
                 if end - start == 1 {
-                    self.tree.hints.note(self.key, address);
+                    self.tree.hints.of(self.key).note(address);
                     return false;
                 }
-                Loading::Record(leaf, start, end)
+                Loading::Block(leaf, start, end)
             }
-            Loading::Record(leaf, start, end) => {
+            Loading::Block(leaf, start, end) => {
                 let middle = start.midpoint(end);
-                if self.key < self.tree.heap.record(leaf.address(middle.into())).key {
+                if Name::first(self.key) < leaf.first(middle.into(), &self.tree.heap) {
                     Loading::Addresses(leaf, start, middle)
                 } else {
                     Loading::Addresses(leaf, middle, end)

@@ -1,93 +1,271 @@
-//! The layout of a record in a cell. It exists only in memory.
+//! A packed block: the [entries](super::entry) of neighboring records, in order.
 //!
-//! | bytes | field |
-//! |---|---|
-//! | 1 | flags, and the number of padding bytes |
-//! | 1 | the key's length, or 0 if `LONG_KEY` |
-//! | 4 | the low half of the version's index |
-//! | 4, if `WIDE` | the high half of the version's index |
-//! | 4, if `FOREIGN` | the version's group |
-//! | 4, if `LONG_KEY` | the key's length |
-//! | | key, value and padding |
+//! Only the first entry has its whole key, so a search reads the block from its start. A change rewrites one entry and the
+//! head of the next. The functions here only compute those bytes, and the heap splices them in.
 
-use haystack_wire::ids::{GroupId, LogIndex, Version};
+use core::cmp::Ordering;
+use core::ops::Range;
 
-use super::Record;
+use haystack_wire::ids::{GroupId, Version};
 
-const HEADER: usize = 6;
-const WIDE: u8 = 1 << 7;
-const FOREIGN: u8 = 1 << 6;
-const LONG_KEY: u8 = 1 << 5;
-const PADDING: u8 = LONG_KEY - 1;
-/// The start of a vacant cell. No record starts like this, since the second byte is 0 for a long key.
-const VACANT: [u8; 2] = [LONG_KEY, 1];
-/// The largest cell. The padding of larger cells would not fit in the first byte.
-pub(super) const CELL_MAX: usize = 2048;
+use super::entry::{Header, Stamp, write_head};
+use super::{ByColumn, Column, Key, Name, Stored, common};
 
-/// The size class for a record of `len` bytes, and the size of that class's cells. There are 32 classes for each doubling,
-/// so padding takes 1 % on average.
-pub(super) fn class_of(len: usize) -> (usize, usize) {
-    let shift = ((len - 1) | 64).ilog2() as usize - 5;
-    let steps = (len - 1) >> shift;
-    (32 * (shift - 1) + steps, (steps + 1) << shift)
+/// A block is divided where its halves lose the fewest shared bytes. Each such byte weighs as much as being this many bytes
+/// away from the middle.
+const SHARED_WEIGHT: usize = 32;
+
+/// Where a name is in a block, or where it belongs.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Position {
+    /// The offset of the first entry that is not below the name.
+    pub(super) at: usize,
+    /// The bytes that the name's key has in common with the key before that entry.
+    pub(super) shared: usize,
+    /// The offset of the last earlier entry that has a stamp.
+    stamped: usize,
+    pub(super) is_found: bool,
 }
 
-/// The optional fields, each with its flag if the record needs the field.
-#[inline]
-fn extensions(key: &[u8], version: Version, home: GroupId) -> [Option<(u8, u32)>; 3] {
-    let high = (version.index.0 >> 32) as u32;
-    [
-        (high != 0).then_some((WIDE, high)),
-        (version.group != home).then_some((FOREIGN, version.group.0)),
-        (key.len() > u8::MAX.into()).then_some((LONG_KEY, key.len() as u32)),
-    ]
+impl Position {
+    /// A position in a block of one record, which has this order to the name.
+    pub(super) fn beside(order: Ordering) -> Self {
+        Self { at: order.is_lt().into(), is_found: order.is_eq(), ..Self::default() }
+    }
+
+    /// Where the search for a later key can begin, if that has this many bytes in common with the key of this position.
+    #[inline]
+    pub(super) fn sharing(self, shared: usize) -> Self {
+        Self { shared: self.shared.min(shared), ..self }
+    }
 }
 
-/// Bytes of a record without padding.
-#[inline]
-pub(super) fn len(key: &[u8], version: Version, value: &[u8], home: GroupId) -> usize {
-    HEADER + 4 * extensions(key, version, home).iter().flatten().count() + key.len() + value.len()
+/// The entries of a block in a tree of the group `home`.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Packed<'a> {
+    pub(super) bytes: &'a [u8],
+    pub(super) home: GroupId,
 }
 
-/// Writes a record into a cell of its size class.
-#[inline]
-pub(super) fn write(cell: &mut [u8], key: &[u8], version: Version, value: &[u8], home: GroupId) {
-    let mut flags = 0;
-    let mut at = HEADER;
-    extensions(key, version, home).iter().flatten().for_each(|(flag, field)| {
-        cell[at..at + 4].copy_from_slice(&field.to_le_bytes());
-        flags |= flag;
-        at += 4;
-    });
-    let padding = cell.len() - at - key.len() - value.len();
-    assert!(padding <= PADDING.into(), "the cell belongs to the record's size class");
-    cell[0] = flags | padding as u8;
-    cell[1] = u8::try_from(key.len()).unwrap_or(0);
-    cell[2..HEADER].copy_from_slice(&(version.index.0 as u32).to_le_bytes());
-    cell[at..][..key.len()].copy_from_slice(key);
-    cell[at + key.len()..][..value.len()].copy_from_slice(value);
+impl<'a> Packed<'a> {
+    /// The entry at an offset, with all bytes from there on.
+    #[inline(always)]
+    fn entry(self, at: usize) -> Option<(Header, &'a [u8])> {
+        let bytes = self.bytes.get(at..)?;
+        Some((Header::read(bytes)?, bytes))
+    }
+
+    #[inline]
+    pub(super) fn first(self) -> Name<'a> {
+        let (header, bytes) = self.entry(0).expect("a block has a record");
+        Name { key: &bytes[header.suffix()], column: header.column() }
+    }
+
+    /// The number of records before an offset.
+    pub(super) fn counts_before(self, end: usize) -> ByColumn<u8> {
+        let mut counts = [0; _];
+        let mut rest = &self.bytes[..end];
+        while let Some(header) = Header::read(rest) {
+            counts[header.column() as usize] += 1;
+            rest = &rest[header.len..];
+        }
+        counts
+    }
+
+    /// Whether all records have the same key.
+    pub(super) fn has_one_key(self) -> bool {
+        let read = |at| Some((at, self.entry(at)?.0));
+        let entries = core::iter::successors(read(0), |(at, header)| read(at + header.len));
+        entries.skip(1).all(|(_, header)| header.repeats_key())
+    }
+
+    /// Finds a name without reassembling any key.
+    #[inline]
+    pub(super) fn seek(self, name: Name<'_>) -> Position {
+        self.seek_from(Position::default(), name)
+    }
+
+    /// Like [`Self::seek`], for a name above all records before `start`.
+    pub(super) fn seek_from(self, start: Position, Name { key, column }: Name<'_>) -> Position {
+        let mut rest = &self.bytes[start.at..];
+        let mut shared = start.shared;
+        let mut stamped = self.bytes.len() - start.stamped;
+        let mut is_found = false;
+        // The previous key is below `key`, and differs from it first at `shared`. A key that shares more with the previous one
+        // has the same byte there, so it is below too. One that shares less exceeds both at an earlier byte.
+        while let Some(header) = Header::read(rest)
+            && header.shared >= shared
+        {
+            if header.shared == shared {
+                let suffix = &rest[header.suffix()];
+                let wanted = &key[shared..];
+                let more = common(suffix, wanted);
+                let order = suffix.get(more).cmp(&wanted.get(more)).then(header.column().cmp(&column));
+                if order.is_ge() {
+                    is_found = order.is_eq();
+                    break;
+                }
+                shared += more;
+            }
+            stamped = if header.stamp > 0 { rest.len() } else { stamped };
+            rest = &rest[header.len..];
+        }
+        Position { at: self.bytes.len() - rest.len(), shared, stamped: self.bytes.len() - stamped, is_found }
+    }
+
+    /// The version of the record before a position.
+    #[inline]
+    fn version_before(self, position: Position) -> Option<Version> {
+        let (header, bytes) = self.entry(position.stamped).filter(|_| position.at > 0)?;
+        Stamp::read(&bytes[header.stamp()], self.home)
+    }
+
+    /// The record at a position, if it was found.
+    #[inline]
+    pub(super) fn stored(self, position: Position) -> Option<Stored<'a>> {
+        let (header, bytes) = self.entry(position.at).filter(|_| position.is_found)?;
+        let version =
+            Stamp::read(&bytes[header.stamp()], self.home).or_else(|| self.version_before(position));
+        Some(Stored::borrowed(&bytes[header.value()], version?))
+    }
+
+    /// The records from the position of `key` on.
+    #[inline]
+    pub(super) fn cursor(self, position: Position, key: &[u8]) -> Cursor<'a> {
+        Cursor {
+            rest: Self { bytes: &self.bytes[position.at..], ..self },
+            key: Key::from_slice(&key[..position.shared]),
+            shared: 0,
+            version: self.version_before(position),
+        }
+    }
+
+    /// The header of the record at `position`, if a stamp and a value of these lengths can overwrite its own.
+    #[inline]
+    pub(super) fn overwritable(self, position: Position, stamp: usize, value: usize) -> Option<Header> {
+        let (header, _) = self.entry(position.at)?;
+        // A successor without a stamp would get the new version too.
+        let is_inherited = || self.entry(position.at + header.len).is_some_and(|(next, _)| next.stamp == 0);
+        (header.stamp == stamp && header.value().len() == value && !is_inherited()).then_some(header)
+    }
+
+    /// Appends the bytes that put a record at its position to `out`, and returns the range that they replace.
+    pub(super) fn put(
+        self,
+        position: Position,
+        Name { key, column }: Name<'_>,
+        (version, value): (Version, &[u8]),
+        out: &mut Vec<u8>,
+    ) -> Range<usize> {
+        let Position { at, shared, .. } = position;
+        let mut previous = self.version_before(position);
+        let stamp = Stamp::new(version, previous, self.home);
+        write_head(out, column, (shared, &key[shared..]), &stamp, value.len());
+        out.extend_from_slice(value);
+        let mut end = at;
+        if let Some((old, bytes)) = self.entry(at).filter(|_| position.is_found) {
+            previous = Stamp::read(&bytes[old.stamp()], self.home).or(previous);
+            end += old.len;
+        }
+        if let Some((next, bytes)) = self.entry(end) {
+            // `key` lies between the successor and the key before it, so it has all that those two share.
+            let suffix = &bytes[next.suffix()];
+            let more = common(&key[next.shared..], suffix);
+            let own = Stamp::read(&bytes[next.stamp()], self.home).or(previous);
+            let stamp = Stamp::new(own.expect("the first entry has a stamp"), Some(version), self.home);
+            write_head(out, next.column(), (next.shared + more, &suffix[more..]), &stamp, next.value().len());
+            end += next.value().start;
+        }
+        at..end
+    }
+
+    /// Like [`Self::put`], for removing the records from the position of `key` on, for as long as `take` accepts them.
+    pub(super) fn remove_while(
+        self,
+        position: Position,
+        key: &[u8],
+        out: &mut Vec<u8>,
+        mut take: impl FnMut(Name<'_>, Stored<'a>) -> bool,
+    ) -> Range<usize> {
+        let mut cursor = self.cursor(position, key);
+        let previous = cursor.version;
+        // Two keys have in common what all the keys between them share.
+        let mut shared = usize::MAX;
+        while let Some((column, stored)) = cursor.step() {
+            shared = shared.min(cursor.shared);
+            if !take(Name { key: &cursor.key, column }, stored) {
+                let stamp = Stamp::new(stored.version, previous, self.home);
+                write_head(out, column, (shared, &cursor.key[shared..]), &stamp, stored.value.len());
+                return position.at..self.bytes.len() - cursor.rest.bytes.len() - stored.value.len();
+            }
+        }
+        position.at..self.bytes.len()
+    }
+
+    /// Appends the bytes that add the records of the following block to `out`.
+    pub(super) fn extend(self, right: Packed<'_>, out: &mut Vec<u8>) {
+        let name = right.first();
+        let first = right.stored(Position::beside(Ordering::Equal)).expect("a block has a record");
+        self.put(self.seek(name), name, (first.version, first.value), out);
+        out.extend_from_slice(&right.bytes[right.entry(0).map_or(0, |(header, _)| header.len)..]);
+    }
+
+    /// The best offset at which to divide a block of several records. It is usually near the middle, but prefers the boundary
+    /// between two collections, after which each of them can fill its block from that end.
+    pub(super) fn divider(self) -> usize {
+        let mut at = self.entry(0).map_or(0, |(first, _)| first.len);
+        let mut best = (usize::MAX, at);
+        while let Some((header, _)) = self.entry(at) {
+            let apart = if header.repeats_key() { self.bytes.len() } else { 0 };
+            best = best.min((apart + header.shared * SHARED_WEIGHT + at.abs_diff(self.bytes.len() / 2), at));
+            at += header.len;
+        }
+        best.1
+    }
+
+    /// The block of the records from an offset on. The bytes before that offset are a block already.
+    pub(super) fn tail(self, at: usize) -> Vec<u8> {
+        let mut cursor = self.cursor(Position::default(), &[]);
+        let mut out = Vec::with_capacity(self.bytes.len());
+        while let Some((column, stored)) = cursor.step() {
+            let end = self.bytes.len() - cursor.rest.bytes.len();
+            if end > at {
+                let stamp = Stamp::new(stored.version, None, self.home);
+                write_head(&mut out, column, (0, &cursor.key), &stamp, stored.value.len());
+                out.extend_from_slice(&self.bytes[end - stored.value.len()..]);
+                break;
+            }
+        }
+        out
+    }
 }
 
-#[inline]
-pub(super) fn read(cell: &[u8], home: GroupId) -> Record<'_> {
-    let (&[flags, key_len, low @ ..], mut rest) =
-        cell.split_first_chunk::<HEADER>().expect("a cell has a header");
-    let mut field = |flag: u8| {
-        let (field, after) = rest.split_first_chunk().filter(|_| flags & flag != 0)?;
-        rest = after;
-        Some(u32::from_le_bytes(*field))
-    };
-    let index = LogIndex(u64::from(field(WIDE).unwrap_or(0)) << 32 | u64::from(u32::from_le_bytes(low)));
-    let group = field(FOREIGN).map_or(home, GroupId);
-    let key_len = field(LONG_KEY).unwrap_or(key_len.into()) as usize;
-    let (key, value) = rest[..rest.len() - usize::from(flags & PADDING)].split_at(key_len);
-    Record { key, value, version: Version { group, index }, large: None }
+/// Walks over a block, and reassembles each key.
+#[derive(Debug)]
+pub(super) struct Cursor<'a> {
+    pub(super) rest: Packed<'a>,
+    /// The key of the latest record.
+    pub(super) key: Key,
+    /// The bytes of that key that the record before it has too.
+    shared: usize,
+    version: Option<Version>,
 }
 
-pub(super) fn vacate(cell: &mut [u8]) {
-    cell[..VACANT.len()].copy_from_slice(&VACANT);
-}
+impl<'a> Cursor<'a> {
+    /// A cursor without records.
+    pub(super) fn empty(home: GroupId) -> Self {
+        Self { rest: Packed { bytes: &[], home }, key: Key::new(), shared: 0, version: None }
+    }
 
-pub(super) fn is_vacant(cell: &[u8]) -> bool {
-    cell.first_chunk() == Some(&VACANT)
+    #[inline]
+    pub(super) fn step(&mut self) -> Option<(Column, Stored<'a>)> {
+        let header = Header::read(self.rest.bytes)?;
+        let (bytes, rest) = self.rest.bytes.split_at(header.len);
+        self.rest.bytes = rest;
+        self.shared = header.shared;
+        self.key.truncate(header.shared);
+        self.key.extend_from_slice(&bytes[header.suffix()]);
+        self.version = Stamp::read(&bytes[header.stamp()], self.rest.home).or(self.version);
+        Some((header.column(), Stored::borrowed(&bytes[header.value()], self.version?)))
+    }
 }

@@ -2,50 +2,34 @@
 
 use haystack_wire::rng::Rng;
 
-use super::{Node, Record, Tree};
+use super::{Record, View};
 
-/// Several records are taken from each leaf, because reaching the leaf costs more than reading them.
-const RECORDS_PER_LEAF: usize = 4;
+/// Several neighbors are taken from each stratum, because reaching a block costs more than reading it.
+const RECORDS_PER_STRATUM: u64 = 4;
 
-impl Tree {
-    /// Samples up to `leaves` leaves. Returns records, each with the number of records that it stands for.
-    pub(crate) fn sample(&self, leaves: usize, rng: &mut Rng) -> Vec<(Record<'_>, u64)> {
+impl<'a> View<'a> {
+    /// Samples up to `strata` equal ranges of ranks. Returns records, each with the number of records that it stands for.
+    pub(crate) fn sample(self, strata: u64, rng: &mut Rng) -> Vec<(Record<'a>, u64)> {
         let mut sample = Vec::new();
-        let mut pending = vec![(&self.root, leaves, 1)];
-        while let Some((node, budget, weight)) = pending.pop() {
-            match node {
-                Node::Inner(inner) => {
-                    let count = inner.children().count();
-                    let picks = pick(count, budget, rng);
-                    pending.extend(
-                        picks.map(|(at, run)| (inner.child(at), (budget / count).max(1), weight * run)),
-                    );
-                }
-                Node::Leaf(leaf) => {
-                    let picks = pick(leaf.len(), budget * RECORDS_PER_LEAF, rng);
-                    sample.extend(picks.map(|(at, run)| (self.heap.record(leaf.address(at)), weight * run)));
-                }
-            }
+        for (start, len) in divide(self.len(), strata.min(self.len().div_ceil(RECORDS_PER_STRATUM))) {
+            let taken = len.min(RECORDS_PER_STRATUM);
+            let records = self.iter_at(start + rng.below(len - taken + 1));
+            sample.extend(divide(len, taken).zip(records).map(|((_, weight), record)| (record, weight)));
         }
         sample
     }
 }
 
-/// Divides `0..count` into up to `budget` runs. Yields a random index from each run, with the run's length.
-fn pick(count: usize, budget: usize, rng: &mut Rng) -> impl Iterator<Item = (usize, u64)> {
-    let runs = count.min(budget);
-    (0..runs).map(move |run| {
-        let start = run * count / runs;
-        let len = ((run + 1) * count / runs - start) as u64;
-        (start + rng.below(len) as usize, len)
-    })
+/// The start and the length of each of the equal `parts` of `0..len`.
+fn divide(len: u64, parts: u64) -> impl Iterator<Item = (u64, u64)> {
+    (0..parts).map(move |part| (part * len / parts, (part + 1) * len / parts - part * len / parts))
 }
 
 #[cfg(test)]
 mod tests {
     use haystack_wire::ids::{GroupId, LogIndex, Version};
 
-    use super::super::{Contents, Shape};
+    use super::super::{Column, Contents, Shape, Tree};
     use super::*;
 
     #[test]
@@ -55,11 +39,12 @@ mod tests {
         let kinds = [(10, 60_000), (400, 20_000)];
         for (size, count) in kinds {
             for number in 0..count {
-                tree.put(format!("{size}/{number}").as_bytes(), version, Contents::Copy(&vec![0; size]));
+                let key = format!("{size}/{number}");
+                tree.put(Column::Main, key.as_bytes(), version, Contents::Copy(&vec![0; size]));
             }
         }
-        let sample = tree.sample(512, &mut Rng::from_u64(1));
-        assert!(sample.len() <= 512 * RECORDS_PER_LEAF);
+        let sample = tree.main().sample(512, &mut Rng::from_u64(1));
+        assert!(sample.len() as u64 <= 512 * RECORDS_PER_STRATUM);
         for (size, count) in kinds {
             let estimate: u64 = sample
                 .iter()

@@ -1,18 +1,20 @@
-//! The records of one size class, in an array that is kept dense.
+//! The blocks of one size class, in an array that is kept dense.
 //!
-//! A removal leaves a hole, which the next insertion fills. If holes accumulate, the last records move into them and the
+//! A removal leaves a hole, which the next insertion fills. If holes accumulate, the last blocks move into them and the
 //! array shrinks. Memory therefore follows the data, whatever the history of writes.
+//!
+//! The first byte of a cell counts the padding at its end, or marks a hole. The bytes in between are a packed block.
 
-use bytes::Bytes;
 use haystack_wire::cache::prefetch;
-use haystack_wire::ids::{GroupId, LogIndex, Version};
-use xxhash_rust::xxh3::xxh3_64;
+use haystack_wire::ids::GroupId;
 
+use super::block::Block;
 use super::cells::Cells;
-use super::{COPIED_MAX, Contents, Record, packed};
+use super::large::Large;
+use super::packed::Packed;
 use crate::defrag::Defrag;
-use crate::digest::{BlockSum, Term};
 
+const VACANT: u8 = u8::MAX;
 /// A slab shrinks when it has more holes than a few spare ones plus one in `CELLS_PER_HOLE` of its cells.
 const CELLS_PER_HOLE: u32 = 64;
 /// The most spare holes, and the most bytes in them. A node may have thousands of short slabs.
@@ -20,82 +22,16 @@ const SPARE_HOLES: usize = 4;
 const SPARE_BYTES: usize = 1024;
 /// Large records are listed in chunks, so that growth never copies a long list.
 const LARGE_PER_CHUNK: usize = 128;
-/// Bytes of a record to prefetch. The hardware prefetcher handles the rest of a longer record.
-const PREFETCH_MAX: usize = 384;
+/// Bytes of a cell to prefetch. A longer one has only one key, and the hardware prefetcher handles the rest of its value.
+const PREFETCH_MAX: usize = 512;
 /// Freeing this many bytes of cells counts as much as freeing one large record.
 const BYTES_PER_FREE: usize = 8192;
 
-/// A record that is too large for a cell. Readers and other trees share its buffers. The key has a separate buffer, because
-/// values often have round sizes that fill a size class of the allocator exactly.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Large {
-    pub(super) key: Bytes,
-    pub(super) value: Bytes,
-    version: Version,
-    hash: Hash,
-}
-
-/// What a large record remembers, so that its value is not hashed again.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Hash {
-    None,
-    /// The hash of a value beyond [`COPIED_MAX`].
-    Value([u8; 8]),
-    /// The term in the digest of a shorter value, which is valid only with the record's version.
-    Term(Term),
-    /// The value was last changed by a patch. Unlike the other variants, this is a part of the replicated state.
-    Patched(BlockSum),
-}
-
-impl Large {
-    /// A record that shares a value beyond [`COPIED_MAX`], for [`Contents::Shared`]. If `known` has the same buffer, its hash is reused.
-    pub(crate) fn new(key: &[u8], value: &Bytes, known: Option<Record<'_>>) -> Self {
-        let hash = match known.and_then(|known| known.large) {
-            Some(known @ Self { hash: Hash::Value(_), .. }) if core::ptr::eq(&*known.value, &**value) => {
-                known.hash
-            }
-            _ => Hash::Value(xxh3_64(value).to_le_bytes()),
-        };
-        Self::with_hash(key, value, hash)
-    }
-
-    /// A record with a patched value of at least [`PATCHED_MIN`](super::PATCHED_MIN) bytes.
-    pub(crate) fn patched(key: &[u8], value: &Bytes, sum: BlockSum) -> Self {
-        Self::with_hash(key, value, Hash::Patched(sum))
-    }
-
-    pub(super) const fn block_sum(&self) -> Option<BlockSum> {
-        if let Hash::Patched(sum) = self.hash { Some(sum) } else { None }
-    }
-
-    /// Like [`Self::new`], but the value's length stands for its hash.
-    pub(crate) fn unhashed(key: &[u8], value: &Bytes) -> Self {
-        Self::with_hash(key, value, Hash::Value((value.len() as u64).to_le_bytes()))
-    }
-
-    /// A record with a value of at most [`COPIED_MAX`] bytes, which remembers its `term` in the digest.
-    pub(crate) fn with_term(key: &[u8], term: Term, value: Bytes, version: Version) -> Self {
-        Self { key: Bytes::copy_from_slice(key), hash: Hash::Term(term), value, version }
-    }
-
-    /// The remembered term in the digest, if the record is stored with this version.
-    #[inline]
-    pub(crate) fn term(&self, version: Version) -> Option<Term> {
-        match self.hash {
-            Hash::Term(term) if version == self.version => Some(term),
-            _ => None,
-        }
-    }
-
-    fn with_hash(key: &[u8], value: &Bytes, hash: Hash) -> Self {
-        let version = Version { group: GroupId(0), index: LogIndex::ZERO };
-        Self { key: Bytes::copy_from_slice(key), value: value.clone(), version, hash }
-    }
-
-    #[inline]
-    pub(super) fn fingerprint(&self) -> &[u8] {
-        if let Hash::Value(hash) | Hash::Patched(BlockSum(hash)) = &self.hash { hash } else { &self.value }
-    }
+/// The size class for a block of `len` bytes, and the size of that class's cells. They grow in steps of 16 bytes up to 1 KiB,
+/// and then of 32.
+pub(super) const fn class_of(len: usize) -> (usize, usize) {
+    let cell = (len + 1).next_multiple_of(if len < 1024 { 16 } else { 32 });
+    (if cell <= 1024 { cell / 16 } else { 32 + cell / 32 }, cell)
 }
 
 #[derive(Debug)]
@@ -132,24 +68,26 @@ impl Slab {
         Self { array, len: 0, hole_count: 0, spare_holes, holes: Vec::new() }
     }
 
-    /// The record at `index`, unless that is a hole or beyond the end.
-    #[inline]
-    pub(super) fn get(&self, index: u32, home: GroupId) -> Option<Record<'_>> {
+    /// The block at `index`, unless that is a hole or beyond the end.
+    #[inline(always)]
+    pub(super) fn get(&self, index: u32, home: GroupId) -> Option<Block<'_>> {
         match &self.array {
             _ if index >= self.len => None,
             Array::Packed(cells) => {
-                let cell = cells.get(index);
-                (!packed::is_vacant(cell)).then(|| packed::read(cell, home))
+                let (&padding, rest) =
+                    cells.get(index).split_first().filter(|(first, _)| **first != VACANT)?;
+                Some(Block::Packed(Packed { bytes: &rest[..rest.len() - usize::from(padding)], home }))
             }
-            Array::Large(chunks) => {
-                let large = large(chunks, index).as_ref()?;
-                Some(Record {
-                    key: &large.key,
-                    value: &large.value,
-                    version: large.version,
-                    large: Some(large),
-                })
-            }
+            Array::Large(chunks) => large(chunks, index).as_ref().map(Block::Large),
+        }
+    }
+
+    /// The most bytes of a packed block. `None` in the slab of large records.
+    #[inline]
+    pub(super) const fn capacity(&self) -> Option<usize> {
+        match &self.array {
+            Array::Packed(cells) => Some(cells.size() - 1),
+            Array::Large(_) => None,
         }
     }
 
@@ -161,38 +99,21 @@ impl Slab {
         }
     }
 
-    /// Writes a record of this slab's size class.
+    /// Sets the length of a packed block, and returns all the bytes that its cell has for it.
     #[inline]
-    pub(super) fn set(
-        &mut self,
-        index: u32,
-        key: &[u8],
-        version: Version,
-        contents: Contents<'_>,
-        home: GroupId,
-    ) {
-        match &mut self.array {
-            Array::Packed(cells) => packed::write(cells.get_mut(index), key, version, contents.value(), home),
-            Array::Large(chunks) => {
-                let (key, value, hash) = match contents {
-                    Contents::Copy(value) => {
-                        debug_assert!(value.len() <= COPIED_MAX, "a longer value needs its hash");
-                        (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value), Hash::None)
-                    }
-                    Contents::Shared(large) => {
-                        let hash = match large.hash {
-                            Hash::Term(_) if version != large.version => Hash::None,
-                            hash => hash,
-                        };
-                        (large.key.clone(), large.value.clone(), hash)
-                    }
-                };
-                *large_mut(chunks, index) = Some(Large { key, value, version, hash });
-            }
-        }
+    pub(super) fn resize(&mut self, index: u32, len: usize) -> &mut [u8] {
+        let Array::Packed(cells) = &mut self.array else { unreachable!("a large record has no cell") };
+        let (padding, rest) = cells.get_mut(index).split_first_mut().expect("a cell is not empty");
+        *padding = (rest.len() - len) as u8;
+        rest
     }
 
-    /// Returns the index of a hole or a new cell, which the caller must [set](Self::set).
+    pub(super) fn set_large(&mut self, index: u32, large: Large) {
+        let Array::Large(chunks) = &mut self.array else { unreachable!("a cell holds no large record") };
+        *large_mut(chunks, index) = Some(large);
+    }
+
+    /// Returns the index of a hole or a new cell, which the caller must fill.
     pub(super) fn allocate(&mut self) -> u32 {
         while let Some(hole) = self.holes.pop() {
             if hole < self.len {
@@ -201,7 +122,7 @@ impl Slab {
             }
         }
         let index = self.len;
-        self.len = index.checked_add(1).expect("a partition has fewer than 2^32 records of one size");
+        self.len = index.checked_add(1).expect("a partition has fewer than 2^32 blocks of one size");
         match &mut self.array {
             Array::Packed(cells) => cells.extend_to(index),
             Array::Large(chunks) => {
@@ -215,7 +136,7 @@ impl Slab {
 
     pub(super) fn remove(&mut self, index: u32) {
         match &mut self.array {
-            Array::Packed(cells) => packed::vacate(cells.get_mut(index)),
+            Array::Packed(cells) => cells.get_mut(index)[0] = VACANT,
             Array::Large(chunks) => *large_mut(chunks, index) = None,
         }
         self.holes.push(index);
@@ -228,7 +149,7 @@ impl Slab {
         self.len.checked_sub(1).filter(|_| is_sparse || self.hole_count == self.len)
     }
 
-    /// Drops the last cell of a slab that has holes. If that cell holds a record, the record moves into a hole, whose index
+    /// Drops the last cell of a slab that has holes. If that cell holds a block, the block moves into a hole, whose index
     /// is returned.
     pub(super) fn shrink(&mut self, home: GroupId) -> Option<u32> {
         let last = self.len - 1;
@@ -238,8 +159,8 @@ impl Slab {
         match &mut self.array {
             Array::Packed(cells) => {
                 if let Some(hole) = hole {
-                    let record = cells.get(last).to_vec();
-                    cells.get_mut(hole).copy_from_slice(&record);
+                    let cell = cells.get(last).to_vec();
+                    cells.get_mut(hole).copy_from_slice(&cell);
                 }
                 cells.truncate(last);
             }
@@ -250,7 +171,7 @@ impl Slab {
                 chunks.truncate((last as usize).div_ceil(LARGE_PER_CHUNK));
             }
         }
-        if self.holes.capacity() > 8 * self.hole_count as usize {
+        if self.holes.capacity() > 8 * (self.hole_count as usize + 1) {
             self.holes = self.holes.iter().copied().filter(|hole| *hole < last).collect();
         }
         hole

@@ -44,18 +44,18 @@ pub(super) fn feed_of(row_key: &[u8]) -> Option<Feed> {
 }
 
 pub(super) fn feed_event(row: &Record<'_>, long: Option<Bytes>) -> Event {
-    let kind = match feed_of(row.key) {
+    let kind = match feed_of(&row.key) {
         Some(Feed::Expiries) if row.value.len() > NUMBER_BYTES => EventKind::Deleted,
         Some(Feed::Expiries) => EventKind::Expired,
         _ => EventKind::Put(long.unwrap_or_else(|| row.share().slice(NUMBER_BYTES.min(row.value.len())..))),
     };
-    Event { key: Table::Feeds.user_key(row.key).to_vec().into(), version: row.version, kind }
+    Event { key: Table::Feeds.user_key(&row.key).to_vec().into(), version: row.version, kind }
 }
 
 impl Watches<'_> {
     /// Bytes of the feeds' entries, without long values. The memory limit does not count them.
     pub fn feed_bytes(self) -> u64 {
-        self.rows.bytes_of_tables([Table::Feeds])
+        self.rows.table(Table::Feeds).size().unpacked()
     }
 
     /// Whether the feeds are so large that the admission of posts depends on the node's other partitions.
@@ -65,7 +65,7 @@ impl Watches<'_> {
 
     /// The feed of each entry from `from` on.
     pub fn changed_feeds(self, from: LogIndex) -> impl Iterator<Item = Feed> {
-        self.rows.table(Table::Feeds).iter_from(&from.0.to_be_bytes()).filter_map(|row| feed_of(row.key))
+        self.rows.table(Table::Feeds).iter_from(&from.0.to_be_bytes()).filter_map(|row| feed_of(&row.key))
     }
 
     /// Checks a transaction that has a post, given the bytes of the posts that are appended but not applied.
@@ -132,8 +132,7 @@ impl Recorder {
     }
 
     fn drop_oldest_feed_entry(&mut self, rows: &mut Rows) {
-        let Some(row) = rows.table(Table::Feeds).iter(None).next() else { return };
-        let row_key = row.key.to_vec();
+        let Some(row_key) = rows.table(Table::Feeds).first_key() else { return };
         self.drop_feed_entry(rows, &row_key);
     }
 

@@ -1,5 +1,7 @@
 //! The recent changes to watched keys.
 
+use core::ops::Deref;
+
 use bytes::Bytes;
 use haystack_instrument::mutation::mutated;
 use haystack_wire::codec::{Decode as _, Reader, encode_whole};
@@ -11,10 +13,10 @@ use haystack_wire::slot::SLOTS;
 use super::feeds::{feed_event, feed_of};
 use super::payloads::Payloads;
 use super::{Coverage, Recorder, Watches};
-use crate::limits::{PAGE_LIMIT, RECORD_OVERHEAD};
+use crate::limits::PAGE_LIMIT;
 use crate::rows::Rows;
 use crate::tables::{Table, leading_number};
-use crate::tree::Record;
+use crate::tree::{Key, Record};
 
 /// Total history budget in bytes, shared among partitions in proportion to their slots.
 const SHARED_BYTES: u64 = 64 << 20;
@@ -48,7 +50,7 @@ pub(crate) enum Happened<'v> {
 }
 
 fn index_of(row: &Record<'_>) -> LogIndex {
-    LogIndex(leading_number(row.key))
+    LogIndex(leading_number(&row.key))
 }
 
 fn event(row: &Record<'_>, long: Option<Bytes>) -> Event {
@@ -58,14 +60,13 @@ fn event(row: &Record<'_>, long: Option<Bytes>) -> Event {
         Some(&EDITED) => EventKind::Put(Bytes::new()),
         _ => EventKind::Expired,
     };
-    Event { key: Table::History.user_key(row.key).to_vec().into(), version: row.version, kind }
+    Event { key: Table::History.user_key(&row.key).to_vec().into(), version: row.version, kind }
 }
 
-impl<'a> Watches<'a> {
-    /// Bytes of the recorded changes, without long values.
+impl Watches<'_> {
+    /// Bytes of the recorded changes, without long values. They decide what is dropped, so they are equal on all replicas.
     pub fn history_bytes(self) -> u64 {
-        let rows = self.rows.table(Table::History);
-        rows.bytes() + rows.len() * RECORD_OVERHEAD
+        self.rows.table(Table::History).size().unpacked()
     }
 
     /// A page of the matching changes from index `from` on, and the start of the next page, if any. One entry's changes
@@ -90,8 +91,8 @@ impl<'a> Watches<'a> {
                     return (events, Some(entry));
                 }
             }
-            if pattern.matches(table.user_key(row.key)) || feed.is_some() && feed_of(row.key) == feed {
-                let long = payloads.get(self.rows, row.key);
+            if pattern.matches(table.user_key(&row.key)) || feed.is_some() && feed_of(&row.key) == feed {
+                let long = payloads.get(self.rows, &row.key);
                 bytes += row.size() + long.as_ref().map_or(0, Bytes::len);
                 if bytes > PAGE_LIMIT && before > 0 {
                     events.truncate(before);
@@ -106,16 +107,16 @@ impl<'a> Watches<'a> {
     /// For each of the [changes](Self::changes) to keys, the type of the collection that it wrote, if any.
     pub fn changed_types(self, pattern: &Pattern, from: LogIndex) -> impl Iterator<Item = Option<Type>> {
         let rows = self.rows.table(Table::History).iter_from(&from.0.to_be_bytes());
-        rows.filter(|row| pattern.matches(Table::History.user_key(row.key))).map(|row| {
+        rows.filter(|row| pattern.matches(Table::History.user_key(&row.key))).map(|row| {
             let encoded = row.value.get(HEADER_BYTES - 1..)?.strip_prefix(&[EDITED])?;
             Type::decode(&mut Reader::new(encoded)).ok()
         })
     }
 
     /// The keys of the recorded changes from `from` on.
-    pub fn changed_keys(self, from: LogIndex) -> impl Iterator<Item = &'a [u8]> {
+    pub fn changed_keys(self, from: LogIndex) -> impl Iterator<Item = impl Deref<Target = [u8]> + use<>> {
         let rows = self.rows.table(Table::History).iter_from(&from.0.to_be_bytes());
-        rows.map(|row| Table::History.user_key(row.key))
+        rows.map(|row| Key::from_slice(Table::History.user_key(&row.key)))
     }
 
     /// The most that trims can free.
@@ -208,8 +209,7 @@ impl Recorder {
     }
 
     pub(crate) fn drop_oldest_change(&mut self, rows: &mut Rows) {
-        let Some(row) = rows.table(Table::History).iter(None).next() else { return };
-        let row_key = row.key.to_vec();
+        let Some(row_key) = rows.table(Table::History).first_key() else { return };
         self.drop_change(rows, &row_key);
     }
 

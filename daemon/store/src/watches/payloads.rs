@@ -9,6 +9,7 @@ use bytes::Bytes;
 use super::{Recorder, Watches};
 use crate::rows::Rows;
 use crate::tables::{Table, leading_number};
+use crate::tree::Key;
 
 /// Beyond this many bytes in one table, the oldest payloads are dropped, except for the last one.
 const PAYLOAD_BYTES_MAX: u64 = 129 << 20;
@@ -35,7 +36,7 @@ impl Payloads {
     }
 
     pub(super) fn bytes(self, rows: &Rows) -> u64 {
-        rows.bytes_of_tables([self.values])
+        rows.table(self.values).size().unpacked()
     }
 
     /// Removes an event's row, and its long value if it has one.
@@ -47,13 +48,12 @@ impl Payloads {
     }
 
     /// The row key of the oldest event that has a long value.
-    fn oldest(self, rows: &Rows) -> Option<&[u8]> {
-        let values = rows.table(self.values);
-        if values.len() == 0 { None } else { values.iter(None).next().map(|row| row.key) }
+    fn oldest(self, rows: &Rows) -> Option<Key> {
+        rows.table(self.values).first_key()
     }
 
     fn deadline(self, rows: &Rows) -> Option<u64> {
-        let event = rows.row(self.events, self.oldest(rows)?);
+        let event = rows.row(self.events, &self.oldest(rows)?);
         Some(event.map_or(0, |event| leading_number(event.value)).saturating_add(self.age_max))
     }
 }
@@ -85,7 +85,7 @@ impl Recorder {
     }
 
     pub(super) fn drop_oldest_payload(&mut self, rows: &mut Rows, payloads: Payloads) {
-        let Some(row_key) = payloads.oldest(rows).map(<[u8]>::to_vec) else { return };
+        let Some(row_key) = payloads.oldest(rows) else { return };
         if payloads.events == Table::History {
             self.drop_change(rows, &row_key)
         } else {

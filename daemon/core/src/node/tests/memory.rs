@@ -2,6 +2,7 @@
 
 use haystack_memory::{Budget, Measurement, Use};
 use haystack_wire::ids::SessionId;
+use haystack_wire::layout::size::LEVEL_PACKED;
 use haystack_wire::message::client::{Command, Request, RequestBody, Write};
 use haystack_wire::message::memory::{MemoryUsage, Pressure};
 use haystack_wire::message::plan::Order;
@@ -96,6 +97,28 @@ impl Fixture {
         let usage = self.usage(at);
         assert!(usage.used.abs_diff(usage.limit) <= usage.limit / 25, "node {at}: {usage:?}");
         assert_eq!(usage.pressure(), Pressure::Full);
+    }
+}
+
+#[test]
+fn records_count_unpacked_for_as_long_as_a_node_may_run_an_earlier_release() {
+    const KEYS: u64 = 1000;
+    for (feature_level, bytes_per_key) in [(LEVEL_PACKED - 1, 64..70), (LEVEL_PACKED, 18..30)] {
+        let mut sim = NodeSim::new(0);
+        for at in 0..3 {
+            let config = Config::new(&format!("n{at}"), addr(at), (0..3).map(addr).collect());
+            let feature_level = if at == 2 { feature_level } else { config.feature_level };
+            sim.add(Config { partitions: 1, feature_level, ..config }, &[]);
+        }
+        sim.pass(Duration::from_secs(5));
+        sim.until_whole(3);
+        let mut cluster = Fixture { sim, sessions: BTreeMap::new(), next_key: 0 };
+        assert!((0..KEYS).all(|key| cluster.write(&format!("key:{key:016}"), Some(10))));
+        cluster.sim.pass(Duration::from_secs(1));
+        for at in 0..3 {
+            let usage = cluster.usage(at);
+            assert!(bytes_per_key.contains(&(usage.used / KEYS)), "level {feature_level}: {usage:?}");
+        }
     }
 }
 

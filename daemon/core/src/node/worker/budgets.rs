@@ -24,7 +24,7 @@ impl Worker {
         let holdings: Vec<Holding> = self.groups().map(holding).collect();
         let allowances = Allowances::new(self.shares.allowance(), held, self.waiting_bytes(), &holdings);
         self.allowances = allowances;
-        let total = self.groups.values().map(Group::stored_bytes).sum();
+        let total = self.groups.values().map(Group::unpacked_bytes).sum();
         let value_limit = self.config.value_limit_at(self.mode.level);
         // One short write can move a long value into an overlay, which must not end a copy or stop the writes.
         let overlay_margin = allowances.readers.min(value_limit as u64);
@@ -32,7 +32,7 @@ impl Worker {
         let sync_time = self.journal().map(Journal::sync_time).unwrap_or_default();
         for (group, holding) in self.groups.values_mut().zip(holdings) {
             let slots = group.slots().map_or(0, |slots| u64::from(slots.last.0 - slots.first.0) + 1);
-            let most = tails(&self.config, self.mode.level, slots, group.stored_bytes(), total);
+            let most = tails(&self.config, self.mode.level, slots, group.unpacked_bytes(), total);
             let is_stalled = !holding.is_copying && group.broadcast().serves_copy();
             let transfer = if holding.is_copying {
                 allowances.transfer(holding.transfer(), group.broadcast().tails().transfer)

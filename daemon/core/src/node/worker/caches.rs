@@ -188,9 +188,9 @@ impl Worker {
         };
         for store in self.groups().filter(|group| group.leads()).filter_map(Group::store) {
             usage.evictions += store.stats().keys_evicted;
-            let Some(totals) = store.rows().totals() else { continue };
-            usage.databases.iter_mut().zip(totals.databases()).for_each(|(sum, bytes)| *sum += bytes);
-            for (sum, (keys, bytes)) in usage.rules.iter_mut().zip(totals.rules()) {
+            let rows = store.rows();
+            usage.databases.iter_mut().zip(rows.database_bytes()).for_each(|(sum, bytes)| *sum += bytes);
+            for (sum, (keys, bytes)) in usage.rules.iter_mut().zip(rows.rule_sizes()) {
                 sum.keys += keys;
                 sum.bytes += bytes;
             }

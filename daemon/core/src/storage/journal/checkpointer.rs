@@ -264,8 +264,8 @@ impl Checkpointer {
         !self.exports.is_empty()
     }
 
-    pub(super) fn export_bytes(&self) -> u64 {
-        self.exports.iter().filter_map(|export| export.machine.store()).map(Store::bytes).sum()
+    pub(super) fn export_bytes(&self, size: fn(&Store) -> u64) -> u64 {
+        self.exports.iter().filter_map(|export| export.machine.store()).map(size).sum()
     }
 
     pub(super) fn take_remains(&mut self) -> Vec<Remains> {
@@ -319,7 +319,7 @@ impl Checkpointer {
         // Exports precede checkpoints: a superseded replica may depend on the old checkpoint of the group that it split
         // from.
         if let Some(Export { view, machine, .. }) = self.exports.front_mut() {
-            if !space.fits_checkpoint(machine.store().map_or(0, Store::bytes)) {
+            if !space.fits_checkpoint(machine.store().map_or(0, Store::unpacked_bytes)) {
                 return None;
             }
             let snapshot = SnapshotId {
@@ -336,7 +336,7 @@ impl Checkpointer {
             self.failing_since = None;
             return None;
         };
-        let group = groups.get_mut(&id).filter(|group| space.fits_checkpoint(group.stored_bytes()))?;
+        let group = groups.get_mut(&id).filter(|group| space.fits_checkpoint(group.unpacked_bytes()))?;
         let base = recorder.next_number();
         let mut snapshot = group.position();
         group.machine_mut().begin_checkpoint(snapshot.index);
@@ -346,7 +346,8 @@ impl Checkpointer {
             snapshot = SnapshotId { index: snapshot.index + 1, chain, ..snapshot };
         }
         recorder.begin(group, base, Origin::Checkpoint { file: base }, snapshot);
-        let source = Source::Replica { group: id, base, pin: recorder.batch(), bytes: group.stored_bytes() };
+        let source =
+            Source::Replica { group: id, base, pin: recorder.batch(), bytes: group.unpacked_bytes() };
         Some(running(source, layout::checkpoint(DATA, base), group.began(), snapshot))
     }
 

@@ -61,11 +61,12 @@ impl Space {
         let mut growth = exports;
         let mut replaced = 0;
         for (group, checkpointed) in groups {
+            let bytes = group.unpacked_bytes();
             // A checkpoint writes the unapplied entries to the log again. Allow for them in the log budget, or each
             // checkpoint could trigger the next.
-            total += group.expected_bytes() + 4 * group.broadcast().unapplied_bytes();
-            growth += group.expected_bytes().saturating_sub(checkpointed);
-            replaced = replaced.max(group.expected_bytes().min(checkpointed));
+            total += bytes + 4 * group.broadcast().unapplied_bytes();
+            growth += bytes.saturating_sub(checkpointed);
+            replaced = replaced.max(bytes.min(checkpointed));
         }
         self.state_bytes = total;
         self.reserve = growth + replaced;

@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use haystack_wire::layout::size::estimate;
 use haystack_wire::message::data::parse_number;
 use haystack_wire::message::rows::Type;
 
@@ -17,10 +18,6 @@ use crate::protocol::limit::Limit;
 use crate::protocol::reply::{OK, Reply, SYNTAX, echoed, unknown_subcommand, wrong_arity};
 use crate::protocol::words::lowercase;
 
-/// The bytes that a replica charges for a record, beyond its key and its value.
-const RECORD_BYTES: u64 = 34;
-/// The same for a collection's row, whose key also identifies the collection.
-const ROW_BYTES: u64 = RECORD_BYTES + 10;
 /// The longest string that Redis calls `embstr`.
 const EMBEDDED_BYTES_MAX: usize = 44;
 
@@ -124,15 +121,9 @@ fn memory(request: &Request, view: &mut View) -> Result<Reply, Reply> {
     }
     let key = request.key(2);
     let Some(entry @ Entry { kind, ttl_ms, .. }) = view.get(&key).cloned() else { return Ok(Reply::Nil) };
-    let record = |value_bytes: usize| RECORD_BYTES + (key.len() + value_bytes) as u64;
-    // A deadline is stored twice: by key and by time.
-    let mut bytes = record(entry.string_len()) + ttl_ms.map_or(0, |_| 2 * record(size_of::<u64>()));
-    if let Some(kind) = kind {
-        let collection = view.collection(key.clone(), kind)?;
-        let rows = collection.len() * if kind == Type::SortedSet { 2 } else { 1 };
-        bytes += record(collection.metadata().len()) + collection.stored_bytes() + rows * ROW_BYTES;
-    }
-    Ok(Reply::count(bytes))
+    let head = kind.map(|kind| view.collection(key.clone(), kind).map(|it| it.summary())).transpose()?;
+    let expiry = ttl_ms.map_or(0, |_| estimate::expiry(key.len()));
+    Ok(Reply::count(estimate::key(key.len(), entry.string_len(), head.as_ref()) + expiry))
 }
 
 /// The encoding that Redis uses for such a string, or for a large collection of this type.

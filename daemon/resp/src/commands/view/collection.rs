@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use haystack_wire::layout::names;
-use haystack_wire::message::rows::{End, Index, Row, Select, Type};
+use haystack_wire::message::rows::{End, Head, Index, Row, Select, Type};
 
 use super::pending::RowChange;
 use super::stored::{FACT_OVERHEAD, count_leading};
@@ -68,6 +68,13 @@ impl Collection<'_> {
     /// The bytes of the rows, without the changes in this view.
     pub(crate) fn stored_bytes(&self) -> u64 {
         self.draft().map_or(0, |draft| draft.stored.total_bytes)
+    }
+
+    /// The collection's head. Its bytes lack the changes in this view.
+    pub(crate) fn summary(&self) -> Head {
+        let [names, order] = Index::ALL.map(|index| self.rows(index));
+        let metadata = Bytes::copy_from_slice(self.metadata());
+        Head { kind: self.kind, metadata, names, order, bytes: self.stored_bytes() }
     }
 
     /// The metadata, which is empty at first.

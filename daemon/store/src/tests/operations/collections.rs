@@ -262,6 +262,9 @@ fn a_full_store_without_overdraft_admits_edits_that_do_not_grow_it() {
         (all([(A, pop(0..1))]), None),
         (all([(A, push(0..1))]), None),
         (all([(A, set("shorter than the list", Expiry::Never))]), None),
+        // The rows would take more unpacked, but take less in their blocks.
+        (all([(A, set(&"long".repeat(1000), Expiry::Never))]), Some(Refusal::Full)),
+        (all([(A, edit(Base::Empty, 0..1, Some(4000)))]), Some(Refusal::Full)),
         (read_at(1, all([(A, pop(0..1)), (B, push(1..2))])), None),
         (read_at(0, all([(B, push(1..2))])), None),
         (read_at(1, all([(A, pop(0..1)), (B, push(1..3))])), Some(Refusal::Full)),
@@ -327,7 +330,8 @@ fn one_large_collection_is_copied_in_ranges_and_weighs_on_its_slot() {
     assert_eq!(restore(&log.store, id, &pieces).unwrap().collections().check(), Ok(()));
     let sample = log.store.rows().sample_slots(&mut rng);
     assert!(sample.iter().all(|(slot, _)| *slot == slot_of(&A)));
-    assert_eq!(sample.iter().map(|(_, bytes)| bytes).sum::<u64>(), log.store.keys().record_bytes());
+    let bytes: u64 = sample.iter().map(|(_, bytes)| bytes).sum();
+    assert!(bytes.abs_diff(log.store.keys().record_bytes()) <= sample.len() as u64, "each is rounded up");
 }
 
 /// Checkpoints in this format exist on users' disks. Never change the expected hashes: a new encoding needs a new

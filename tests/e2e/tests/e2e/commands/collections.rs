@@ -16,7 +16,7 @@ use super::*;
 /// One small key of every type, in three databases.
 const SAMPLE: &str = include_str!("../../../../fuzz/seeds/lines/collections");
 /// Enough elements for several parts.
-const LARGE: u64 = 5000;
+const LARGE: u64 = 9000;
 
 /// A node with four partitions, and a connection to its Redis port.
 pub(super) fn with_redis_port(flags: &[&str]) -> (Cluster, redis::Connection) {

@@ -223,10 +223,10 @@ fn a_restore_is_refused_before_it_writes_unless_the_keys_of_every_shape_fit() {
     let elements = |count| Vec::from_iter((0..count).map(|n: u32| n.to_string()));
     let scored = |count| Vec::from_iter((0..count).map(|n: u32| json!([n.to_string(), n])));
     let shapes = [
-        (7000, json!({ "value": "v".repeat(60), "ttl_ms": 86_400_000 })),
-        (2500, json!({ "type": "set", "elements": elements(10), "ttl_ms": 86_400_000 })),
-        (2000, json!({ "type": "zset", "elements": scored(10) })),
-        (9, json!({ "type": "list", "elements": elements(5000) })),
+        (12_000, json!({ "value": "v".repeat(60), "ttl_ms": 86_400_000 })),
+        (6000, json!({ "type": "set", "elements": elements(10), "ttl_ms": 86_400_000 })),
+        (4000, json!({ "type": "zset", "elements": scored(10) })),
+        (28, json!({ "type": "list", "elements": elements(5000) })),
     ];
     for (count, mut line) in shapes {
         let source = &Cluster::found(1, &["--partitions=1"]);

@@ -64,6 +64,19 @@ fn totals_stay_exact_through_edits_evictions_and_splits_that_interleave_with_the
 }
 
 #[test]
+fn a_cache_of_long_values_counts_in_full_beside_short_keys_that_pack_well() {
+    let mut log = Log::new();
+    (0..5000).for_each(|number| _ = log.plain(put(&format!("{{bar}}short{number}").into(), "1")));
+    let before = log.store.keys().record_bytes();
+    follow(&mut log, &["0:{bar}cached"]);
+    (0..10)
+        .for_each(|number| _ = log.plain(put(&format!("{{bar}}cached{number}").into(), &"v".repeat(5000))));
+    log.store.rows_mut().count_keys(usize::MAX);
+    let cached = log.store.keys().record_bytes() - before;
+    assert!(log.store.rows().evictable_bytes().abs_diff(cached) < cached / 50);
+}
+
+#[test]
 fn the_longest_prefix_decides_which_keys_are_chosen() {
     let mut log = Log::new();
     log.transact(

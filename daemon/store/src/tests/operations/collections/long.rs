@@ -113,7 +113,7 @@ fn long_values_survive_snapshots_checkpoints_and_splits_while_they_change() {
     };
 
     let id = log.store.freeze(LogIndex(log.next));
-    let bytes = log.store.bytes();
+    let bytes = log.store.unpacked_bytes();
     log.store.begin_checkpoint(id.index);
     let mut pieces = 0;
     let from_checkpoint = read_checkpoint(&mut log, id, |log| {
@@ -128,11 +128,11 @@ fn long_values_survive_snapshots_checkpoints_and_splits_while_they_change() {
     assert!(pieces.iter().all(|(_, bytes, _)| bytes.len() <= COPIED_MAX + 100));
     let from_snapshot = restore(&log.store, id, &pieces).unwrap();
     for mut store in [from_checkpoint, from_snapshot] {
-        assert_eq!(store.bytes(), bytes);
+        assert_eq!(store.unpacked_bytes(), bytes);
         check(&store);
         let half = store.divide(id.index, slot_of(&A), GroupId(4)).unwrap();
         check(&half);
-        assert_eq!(store.rows().bytes_of_tables(Table::LEVEL_5), 0);
+        assert_eq!(store.rows().memory_of_tables(Table::LEVEL_5), 0);
     }
 }
 

@@ -136,13 +136,7 @@ fn compare(store: &Store, model: &Model, rng: &mut Rng) {
 #[test]
 fn collections_match_plain_maps_through_snapshots_checkpoints_and_splits() {
     for seed in 0..12 {
-        let store = Store::with_shape(
-            GROUP,
-            FIRST,
-            LAST,
-            Limits::default(),
-            Shape { slots: 6, fanout: 4, packed: 48 },
-        );
+        let store = Store::with_shape(GROUP, FIRST, LAST, Limits::default(), Shape::TINY);
         let mut log = Log { store, next: 0 };
         let mut model = Model::new();
         let rng = &mut Rng::from_u64(seed);
@@ -168,7 +162,10 @@ fn collections_match_plain_maps_through_snapshots_checkpoints_and_splits() {
         for mut store in [log.store, half] {
             compare(&store, &model, rng);
             let id = store.freeze(LogIndex(log.next + 1));
-            assert_eq!(restore(&store, id, &pull(&store, id, rng)).unwrap().bytes(), store.bytes());
+            assert_eq!(
+                restore(&store, id, &pull(&store, id, rng)).unwrap().unpacked_bytes(),
+                store.unpacked_bytes()
+            );
         }
     }
 }

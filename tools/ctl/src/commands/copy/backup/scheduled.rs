@@ -273,11 +273,12 @@ impl Run<'_> {
     /// Old backups are otherwise deleted only after a new one, which a full disk would prevent for good.
     fn make_room(&self, room: &Room<'_>, bytes: u64, cluster: ClusterId) -> Result<(), Failure> {
         let dir = &self.settings.dir;
-        let shortfall = room.shortfall(bytes);
+        // Records in memory share the common parts of their keys, so the previous backup may be the larger estimate.
+        let stored = retention::list(dir, cluster).map_err(|error| unwritable(dir, &error))?;
+        let shortfall = room.shortfall(bytes.max(stored.first().map_or(0, |newest| newest.bytes)));
         if shortfall > 0 {
             // One that is known to be intact must remain, in case the new one fails.
             let is_intact = |path: &PathBuf| verify_folder(path).is_ok();
-            let stored = retention::list(dir, cluster).map_err(|error| unwritable(dir, &error))?;
             if let Some(good) = stored.into_iter().map(|backup| backup.path).find(is_intact) {
                 retention::free(&good, cluster, shortfall).map_err(|error| unwritable(dir, &error))?;
             }

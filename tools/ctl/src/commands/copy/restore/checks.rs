@@ -5,17 +5,17 @@ use haystack_elements::{Element, elements_of};
 use haystack_wire::codec::VARINT_MAX;
 use haystack_wire::database::Database;
 use haystack_wire::layout::part::Part;
-use haystack_wire::layout::size::Size;
+use haystack_wire::layout::size::{LEVEL_PACKED, Size, estimate};
 use haystack_wire::message::client::VALUE_LIMIT;
 use haystack_wire::message::data::LEVEL_3_TTL_MAX_MS;
 use haystack_wire::message::memory::MemoryUsage;
-use haystack_wire::message::rows::{Head, ROW_BYTES_MAX};
+use haystack_wire::message::rows::{Head, Index, ROW_BYTES_MAX, Type};
 use haystack_wire::slot::{SLOTS, slot_of};
 
 use crate::commands::copy::collections::claims::holds_claims;
 use crate::commands::copy::lines::Record;
 use crate::commands::copy::load::FLIGHTS;
-use crate::commands::status::{View, counter};
+use crate::commands::status::{Levels, View, counter};
 use crate::failure::Failure;
 use crate::{output, units};
 
@@ -47,10 +47,32 @@ impl Longest {
     }
 }
 
+/// The records that a replica would store for some slots, including heads, rows and deadlines.
+#[derive(Clone, Copy, Default)]
+struct Share {
+    size: Size,
+    /// Their estimated memory in blocks.
+    packed: u64,
+}
+
+impl Share {
+    fn add(&mut self, size: Size, packed: u64) {
+        self.size += size;
+        self.packed += packed;
+    }
+
+    /// What the records count in the cluster of the daemon that sent `status`.
+    fn memory(self, status: &Status) -> u64 {
+        let is_packed = Levels::current(status).is_some_and(|level| level >= LEVEL_PACKED);
+        if is_packed { self.packed } else { self.size.unpacked() }
+    }
+}
+
 /// The sizes of a backup's records.
 pub(super) struct Sizes {
-    /// For each slot, the records that a replica would store, including heads, rows and deadlines.
-    slots: Vec<Size>,
+    slots: Vec<Share>,
+    /// The key of the previous record. A backup lists the keys of each partition in order.
+    last_key: Vec<u8>,
     /// The number of collections so far. No partition gives one a higher number.
     collections: u64,
     /// The length and key of the longest value.
@@ -69,7 +91,8 @@ pub(super) struct Sizes {
 impl Sizes {
     pub(super) fn new() -> Self {
         Self {
-            slots: vec![Size::default(); SLOTS.into()],
+            slots: vec![Share::default(); SLOTS.into()],
+            last_key: Vec::new(),
             collections: 0,
             longest: Longest::default(),
             longest_row: Longest::default(),
@@ -87,17 +110,31 @@ impl Sizes {
             self.expiring += u64::from(ttl_ms.is_some());
             self.long_lived += u64::from(*ttl_ms > Some(LEVEL_3_TTL_MAX_MS));
             self.is_typed |= part.is_some() || Database::split(key).0.number() > 0;
-            *slot += part.as_ref().map_or(Size::of_record(key.len(), value.len()), |part| {
-                Size::of_collection(key.len(), self.collections, &head_of(part))
+            let head = part.as_deref().map(head_of);
+            let size = head.as_ref().map_or(Size::of_record(key.len(), value.len()), |head| {
+                Size::of_collection(key.len(), self.collections, head)
             });
+            slot.add(
+                size,
+                estimate::record(key.len(), shared(&self.last_key, key), value.len(), head.as_ref()),
+            );
             if ttl_ms.is_some() {
-                *slot += Size::of_expiry(key.len());
+                slot.add(Size::of_expiry(key.len()), estimate::expiry(key.len()));
             }
+            key[..].clone_into(&mut self.last_key);
         }
         self.has_groups |= part.as_ref().is_some_and(|part| part.has_groups());
-        for row in part.iter().flat_map(|part| part.stored_rows()) {
-            let bytes = row.value.map_or(0, |value| value.len());
-            *slot += Size::of_row(self.collections, row.subkey.len(), bytes);
+        let mut rows: Vec<_> = part.iter().flat_map(|part| part.stored_rows()).collect();
+        rows.sort_unstable_by(|a, b| (a.index, &a.subkey).cmp(&(b.index, &b.subkey)));
+        // The parts of a sorted set follow its scores, so neighbors among its names come from different log entries.
+        let is_mixed = part.as_ref().is_some_and(|part| part.kind == Type::SortedSet && !part.is_whole());
+        for (at, row) in rows.iter().enumerate() {
+            let previous = rows[..at].last().filter(|previous| previous.index == row.index);
+            let shared = previous.map_or(0, |previous| shared(&previous.subkey, &row.subkey));
+            let has_version = at == 0 || is_mixed && row.index == Index::Names;
+            let bytes = row.value.as_ref().map_or(0, |value| value.len());
+            let packed = estimate::row(row.subkey.len(), shared, bytes, has_version);
+            slot.add(Size::of_row(self.collections, row.subkey.len(), bytes), packed);
             self.longest_row.add(bytes, key);
         }
         // A claim is longer than the element that it holds, so only the limit on rows applies to it.
@@ -107,16 +144,17 @@ impl Sizes {
         }
     }
 
-    /// The memory that the records of each of these slots take.
-    pub(super) fn memory(&self, slots: SlotRange) -> impl Iterator<Item = u64> + Clone {
+    /// The memory that the records of each of these slots take, in the cluster of the daemon that sent `status`.
+    pub(super) fn memory(&self, slots: SlotRange, status: &Status) -> impl Iterator<Item = u64> + Clone {
         let slots =
             self.slots.get(usize::from(slots.first.0)..=usize::from(slots.last.0)).unwrap_or_default();
-        slots.iter().map(|slot| slot.memory())
+        slots.iter().map(|slot| slot.memory(status))
     }
 
     /// The further memory that a node needs while it takes a share of this size.
     pub(super) fn overhead(&self, share: u64) -> u64 {
-        total(&self.slots).records.min(FLIGHTS as u64) * REPLY_BYTES + ESTIMATE_BYTES_MAX.min(share / 100)
+        total(&self.slots).size.records.min(FLIGHTS as u64) * REPLY_BYTES
+            + ESTIMATE_BYTES_MAX.min(share / 100)
     }
 
     /// How much of the backup fits on the disk of the daemon that sent `status`, in the unit of [`Self::memory`]. `None` if
@@ -125,8 +163,8 @@ impl Sizes {
         let needed = counter(status, "storage.needed_bytes").unwrap_or(0);
         let free = counter(status, "storage.free_bytes")?.saturating_sub(needed);
         let all = total(&self.slots);
-        (free < all.bytes)
-            .then(|| (u128::from(free) * u128::from(all.memory()) / u128::from(all.bytes)) as u64)
+        (free < all.size.bytes)
+            .then(|| (u128::from(free) * u128::from(all.memory(status)) / u128::from(all.size.bytes)) as u64)
     }
 
     /// Returns the reason if the daemon that sent `status` would refuse the longest value.
@@ -158,7 +196,7 @@ impl Sizes {
             .filter_map(|slots| self.slots.get(usize::from(slots.first.0)..=usize::from(slots.last.0)))
             .flatten();
         let share = total(slots);
-        let memory = share.memory() + self.overhead(share.memory());
+        let memory = share.memory(status) + self.overhead(share.memory(status));
         if let Some(usage) =
             MemoryUsage::from_status(status, status.node).filter(|usage| memory > usage.limit)
         {
@@ -169,7 +207,7 @@ impl Sizes {
                 units::about(usage.limit)
             ));
         }
-        let disk = share.bytes + counter(status, "storage.needed_bytes").unwrap_or(0);
+        let disk = share.size.bytes + counter(status, "storage.needed_bytes").unwrap_or(0);
         let free = counter(status, "storage.free_bytes").filter(|free| !resumed && disk > *free)?;
         Some(format!(
             "{name} needs at least {} of disk space, and has {}. Free some in its `state_dir`, or add nodes",
@@ -179,8 +217,15 @@ impl Sizes {
     }
 }
 
-fn total<'a>(slots: impl IntoIterator<Item = &'a Size>) -> Size {
-    slots.into_iter().fold(Size::default(), |sum, slot| sum + *slot)
+fn total<'a>(slots: impl IntoIterator<Item = &'a Share>) -> Share {
+    let mut total = Share::default();
+    slots.into_iter().for_each(|slot| total.add(slot.size, slot.packed));
+    total
+}
+
+/// The length of the longest common prefix.
+fn shared(a: &[u8], b: &[u8]) -> usize {
+    a.iter().zip(b).take_while(|(a, b)| a == b).count()
 }
 
 /// A head that is no shorter than that of the collection which this part completes.

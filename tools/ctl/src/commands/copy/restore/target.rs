@@ -139,8 +139,10 @@ impl<'a> Target<'a> {
         say("splitting the partitions to fit the backup");
         let mut requests = Requests::default();
         self.wait(self.stall_timeout(), |target, view| {
-            let large =
-                || view.partitions().filter(|group| group.slots.is_some_and(|it| splits.includes(sizes, it)));
+            let large = || {
+                view.partitions()
+                    .filter(|group| group.slots.is_some_and(|it| splits.includes(sizes, view, it)))
+            };
             for group in large().filter(|group| group.leader.is_some()) {
                 if let Some(slots) = group.slots.filter(|slots| requests.is_due(now(), *slots)) {
                     match target.order(view, Order::Split { group: group.group }, false)? {

@@ -14,7 +14,7 @@ use crate::context::say;
 pub(super) struct Stored {
     pub(super) path: PathBuf,
     keys: u64,
-    bytes: u64,
+    pub(super) bytes: u64,
 }
 
 /// A name such as `2027-01-31T030412.345Z_1a2b3c4d_1500-keys`. Names sort by time.

@@ -19,7 +19,7 @@ pub(super) struct Room<'a> {
 /// The space for a backup's small files, and for the blocks that they fill only in part.
 const CONFIG_BYTES: u64 = 256 << 10;
 
-/// The space that a backup needs at most: a record takes less of it than of memory.
+/// Estimates the space that a backup needs by the memory of its records.
 pub(super) fn backup_bytes(view: &View, omitted_bytes: u64) -> u64 {
     let reports = view.partitions().filter_map(|group| view.facts(group).best);
     CONFIG_BYTES + reports.map(|report| report.bytes).sum::<u64>().saturating_sub(omitted_bytes)

@@ -1,0 +1,48 @@
+//! What the rows count towards the memory limit (docs/internals/records.md#sizes).
+
+use super::Rows;
+use crate::caches::{Load, Weight};
+use crate::split_tree::SplitTree;
+use crate::tables::Table;
+
+impl Rows {
+    #[inline]
+    fn memory_of_tree(&self, tree: &SplitTree) -> u64 {
+        if self.limits.counts_unpacked { tree.size().unpacked() } else { tree.memory() }
+    }
+
+    /// The memory of the user's records, with their deadlines and the heads of their collections.
+    #[inline]
+    pub(crate) fn memory_of_keys(&self) -> u64 {
+        self.memory_of_tree(self.records().tree)
+    }
+
+    /// The memory of [separate](Table::SEPARATE) tables.
+    #[inline]
+    pub(crate) fn memory_of_tables<const N: usize>(&self, tables: [Table; N]) -> u64 {
+        tables.iter().map(|table| self.memory_of_tree(self.table(*table).tree)).sum()
+    }
+
+    /// The memory that packing saves, as far as it is counted.
+    pub(crate) fn saved_memory(&self) -> u64 {
+        let counted = self.trees.iter().filter(|tree| !core::ptr::eq(*tree, self.table(Table::Feeds).tree));
+        counted.map(|tree| tree.size().unpacked() - self.memory_of_tree(tree)).sum()
+    }
+
+    /// Estimates the memory of some keys. Keys share their blocks, so each record is credited with the mean saving of its tree.
+    pub(crate) fn memory_of(&self, Weight { records, rows, schedule, .. }: Weight) -> u64 {
+        let share = |(table, load): (Option<Table>, Load)| {
+            let tree = self.trees.get(table).tree;
+            let whole = Load::of(tree.size());
+            let memory = i128::from(self.memory_of_tree(tree));
+            let unpacked = i128::from(load.unpacked);
+            let saved = (i128::from(whole.unpacked) - memory) * i128::from(load.records)
+                / i128::from(whole.records.max(1));
+            // Short keys among long ones save less than the mean, and must not seem to take no memory.
+            let least = unpacked * memory / i128::from(whole.unpacked.max(1)) / 4 + 1;
+            (unpacked - saved).max(least).min(memory) as u64
+        };
+        let parts = [(None, records), (Some(Table::Rows), rows), (Some(Table::Schedule), schedule)];
+        parts.into_iter().filter(|(_, load)| load.unpacked > 0).map(share).sum()
+    }
+}
