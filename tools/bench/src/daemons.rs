@@ -53,7 +53,7 @@ impl Daemons {
     }
 
     /// Configures and starts the cluster. `resp` is the first daemon's Redis port. The others use the following ports.
-    fn create(
+    pub(crate) fn create(
         nodes: u16,
         parent: &Path,
         settings: &str,

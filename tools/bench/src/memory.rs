@@ -1,5 +1,7 @@
 //! Compares the resident memory of a daemon with that of an unreplicated Valkey or Redis that holds the same records.
 
+mod shapes;
+
 use std::num::NonZeroU32;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
@@ -26,26 +28,35 @@ const IDLE: Duration = Duration::from_secs(2);
 pub(crate) struct Options {
     #[structopt(flatten)]
     variants: Variants,
-    /// Number of records, each with a key of 16 bytes and a value of random bytes
+    /// With --values, the number of records, each with a key of 16 bytes and a value of random bytes
     #[structopt(long, default_value = "1000000")]
     records: NonZeroU32,
-    /// Value sizes in bytes
-    #[structopt(long, default_value = "100,1000", use_delimiter = true)]
+    /// Instead of thirteen typical shapes of data, measure --records records with values of each of these sizes in bytes
+    #[structopt(long, use_delimiter = true)]
     values: Vec<usize>,
-    /// Instead of records, measure one collection of each of these types, with --records elements. Fields and members
+    /// Instead of those, measure one collection of each of these types, with --records elements. Fields and members
     /// have 16 bytes, and values and list elements 100
     #[structopt(long, use_delimiter = true, possible_values = &Kind::ALL.map(|(name, _)| name))]
     types: Vec<String>,
-    /// First of four TCP ports on 127.0.0.1
+    /// First of 26 TCP ports on 127.0.0.1
     #[structopt(long, default_value = "7480")]
     port: u16,
 }
 
-/// Fills one system at a time, and prints the table.
+/// Fills one system at a time, and prints the tables.
 pub(crate) fn run(options: &Options) -> Result<(), String> {
     let over = &*turns::catch_signals()?;
-    let table = if options.types.is_empty() { records(options, over)? } else { elements(options, over)? };
-    print!("{}\n{table}", machine());
+    let tables = if !options.types.is_empty() {
+        vec![elements(options, over)?]
+    } else if !options.values.is_empty() {
+        vec![records(options, over)?]
+    } else {
+        let tables =
+            options.variants.all().into_iter().map(|variant| shapes::measure(options, variant, over));
+        tables.collect::<Result<Vec<_>, _>>()?.into_flattened()
+    };
+    println!("{}", machine());
+    tables.iter().for_each(|table| print!("{table}"));
     Ok(())
 }
 
