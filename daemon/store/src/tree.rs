@@ -57,8 +57,8 @@ pub(super) use view::View;
 /// The longest value that a log entry can set. A longer one is never copied whole, and is hashed only once.
 pub(super) const COPIED_MAX: usize = ROW_BYTES_MAX;
 
-/// A patch leaves a shorter value as a put would. Longer ones lie out of line, where they can keep their [`BlockSum`]. This
-/// affects the digest, so changing it needs a new feature level.
+/// A patch leaves a shorter value as a put would. Longer ones lie out of line, where they can keep their
+/// [`BlockSum`](crate::digest::BlockSum). This affects the digest, so changing it needs a new feature level.
 pub(super) const PATCHED_MIN: usize = 4096;
 const _: () = assert!(PATCHED_MIN > PACKED_BYTES_MAX && PACKED_BYTES_MAX <= entry::LEN_MAX);
 
@@ -198,7 +198,7 @@ impl Tree {
 
     #[inline]
     fn note_position(&mut self, Spot { address, slot, .. }: Spot) {
-        let position = slot.map_or(address.index, |slot| slot as u32);
+        let position = slot.map_or(address.index, u32::from);
         let is_adjacent = position.abs_diff(self.last_position) <= 1 || address == self.last_address;
         self.sequential_run = if is_adjacent { self.sequential_run.saturating_add(1) } else { 0 };
         self.last_position = position;
@@ -262,7 +262,7 @@ impl Tree {
     /// Descends to the leaf of a spot, unless the search has.
     #[inline]
     fn place_of(&mut self, name: Name<'_>, spot: Spot) -> Place {
-        let slot = spot.slot.or_else(|| self.root.leaf_for(name).find(name, &self.heap));
+        let slot = spot.slot.map(usize::from).or_else(|| self.root.leaf_for(name).find(name, &self.heap));
         (slot.expect("the spot's block is in this leaf"), spot.position)
     }
 
@@ -272,7 +272,7 @@ impl Tree {
             let (slot, position) = editor.put(name, place, version, contents)?;
             let new = Spot::at_start(editor.leaf.address(slot), Some(slot));
             // The record begins a block, or else it is in the block that was searched, whose earlier bytes have not changed.
-            Some(if position.at == 0 { new } else { Spot { start: spot?.start, ..new } })
+            Some(if position.at() == 0 { new } else { Spot { start: spot?.start, ..new } })
         });
         if let Some(new) = new.filter(|_| is_on_path) {
             self.finger.adjust(Some(new));

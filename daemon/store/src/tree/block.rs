@@ -16,7 +16,7 @@ pub(super) struct Address {
 pub(super) struct Spot {
     pub(super) address: Address,
     /// The block's slot, if it is in the leaf that [`Node::leaf_for`](super::Node::leaf_for) has returned last.
-    pub(super) slot: Option<usize>,
+    pub(super) slot: Option<u16>,
     pub(super) position: Position,
     /// The position of the first column of the name's key.
     pub(super) start: Position,
@@ -29,6 +29,7 @@ impl Spot {
     }
 
     pub(super) fn at_start(address: Address, slot: Option<usize>) -> Self {
+        let slot = slot.map(|slot| slot as u16);
         Self { address, slot, position: Position::default(), start: Position::default() }
     }
 
@@ -39,6 +40,15 @@ impl Spot {
         let start = packed.seek_from(self.start.sharing(shared), Name::first(name.key));
         let position = if name.column == Column::Main { start } else { packed.seek_from(start, name) };
         Self { position, start, ..self }
+    }
+
+    /// Searches the same block for another column of the same key.
+    #[inline]
+    pub(super) fn with_column(self, block: Block<'_>, name: Name<'_>) -> Self {
+        match block {
+            Block::Packed(packed) => Self { position: packed.seek_from(self.start, name), ..self },
+            Block::Large(_) => Self { position: block.seek(name), ..self },
+        }
     }
 
     /// Whether the block has the name, or has records on both sides of it. No other block can have it then.
@@ -84,7 +94,7 @@ impl<'a> Block<'a> {
     /// Whether the position lies between two records of this block.
     #[inline]
     pub(super) const fn surrounds(self, position: Position) -> bool {
-        matches!(self, Self::Packed(packed) if 0 < position.at && position.at < packed.bytes.len())
+        matches!(self, Self::Packed(packed) if 0 < position.at() && position.at() < packed.bytes.len())
     }
 
     #[inline]
@@ -98,7 +108,7 @@ impl<'a> Block<'a> {
     /// The length of the prefix that the last key has in common with that of a later name.
     pub(super) fn shared_with(self, later: Name<'_>) -> usize {
         match self {
-            Self::Packed(packed) => packed.seek(later).shared,
+            Self::Packed(packed) => packed.seek(later).shared(),
             Self::Large(large) => super::common(&large.key, later.key),
         }
     }

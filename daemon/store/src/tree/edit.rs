@@ -72,7 +72,7 @@ impl Editor<'_> {
         let Some(place @ (slot, position)) = place else { return self.add_block(0, name, version, contents) };
         let block = self.block(slot);
         let is_inside = position.is_found || block.surrounds(position);
-        let following = slot + usize::from(position.at > 0);
+        let following = slot + usize::from(position.at() > 0);
         let packed = block.packed().filter(|_| !self.heap.is_large(name, version, value));
         if is_inside && packed.is_none() {
             self.make_room(name, place);
@@ -97,7 +97,7 @@ impl Editor<'_> {
         match self.block(slot).packed() {
             Some(packed) if !position.is_found => {
                 let bytes = packed.bytes.to_vec();
-                self.divide(slot, &bytes, position.at, self.leaf.counts(slot));
+                self.divide(slot, &bytes, position.at(), self.leaf.counts(slot));
             }
             _ => self.remove(name, place),
         }
@@ -112,7 +112,7 @@ impl Editor<'_> {
             let records = total(self.leaf.counts(slot)) + 1;
             Some(shared == name.key.len() || self.heap.shape.allows(len + added, records, || false))
         };
-        let before = (left.0 < following).then_some(left.1.shared);
+        let before = (left.0 < following).then_some(left.1.shared());
         let after = (following < self.leaf.len())
             .then(|| self.leaf.shared_with_first(following, name.key, self.heap));
         if before >= after && has_room(left.0, before?) == Some(true) {
@@ -167,7 +167,7 @@ impl Editor<'_> {
             self.heap.store_large(name, version, contents)
         } else {
             self.buffer.clear();
-            let stamp = Stamp::new(version, None, self.heap.home);
+            let stamp = Stamp::new(version, self.heap.home);
             write_head(self.buffer, name.column, (0, name.key), &stamp, value.len());
             self.buffer.extend_from_slice(value);
             self.heap.store(self.buffer)

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | 3, or 6 if a length is too large for those | The [`Header`] |
 //! | | The *suffix*: the key without the bytes that it shares with the previous key |
-//! | 0, 4, 8 or 12 | The *stamp*: the version, or nothing if the previous record has the same |
+//! | 0, 4, 8 or 12 | The *stamp*: the version, or nothing if the value is short and the previous record has the same |
 //! | | The value |
 
 use core::ops::Range;
@@ -23,6 +23,8 @@ const SHORT_PART_MAX: usize = 63;
 const LONG_BITS: usize = 12;
 /// The longest entry.
 pub(super) const LEN_MAX: usize = (1 << LONG_BITS) - 1;
+/// A value of this length always has a stamp. That adds little to it, and lets it be overwritten without moving other bytes.
+const STAMPED_MIN: usize = 64;
 /// A stamp of eight bytes has this many bits for the index, and the rest for the group.
 const INDEX_BITS: u32 = 40;
 
@@ -135,12 +137,19 @@ impl Stamp {
     /// Stands for the version of the previous record.
     const REPEATED: Self = Self { bytes: [0; _], len: 0 };
 
-    /// The stamp of a record in a tree of the group `home`, after a record with the version `previous`.
+    /// The stamp of a record with a value of `value` bytes, after a record with the version `previous`.
     #[inline]
-    pub(super) fn new(version: Version, previous: Option<Version>, home: GroupId) -> Self {
-        if previous == Some(version) {
-            return Self::REPEATED;
+    pub(super) fn after(previous: Option<Version>, version: Version, value: usize, home: GroupId) -> Self {
+        if previous == Some(version) && value < STAMPED_MIN {
+            Self::REPEATED
+        } else {
+            Self::new(version, home)
         }
+    }
+
+    /// The stamp of a record in a tree of the group `home`.
+    #[inline]
+    pub(super) fn new(version: Version, home: GroupId) -> Self {
         let Version { group: GroupId(group), index: LogIndex(index) } = version;
         let (bits, len) = if group == home.0 && index <= u32::MAX.into() {
             (index.into(), 4)

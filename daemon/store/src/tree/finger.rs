@@ -46,25 +46,39 @@ impl Finger {
             return None;
         }
         drop(key);
-        let mut block = heap.block(old.address);
-        let mut spot = old.resumed(block, shared, name);
-        if !spot.is_within(block) {
-            // Only the path of the latest write tells which blocks are next.
-            let slot = old.slot.filter(|_| spot.position.at > 0)?;
-            let (leaf, limit) = root.last_leaf_and_limit();
-            if limit.is_some_and(|limit| limit <= name) {
-                return None;
-            }
-            if slot + 1 < leaf.len() && leaf.first(slot + 1, heap) <= name {
-                (spot, block) = leaf.spot(name, heap)?;
-                leaf.prefetch_blocks(spot.slot? + 1..spot.slot? + 3, heap);
-            }
+        let block = heap.block(old.address);
+        let spot =
+            if order.is_eq() { old.with_column(block, name) } else { old.resumed(block, shared, name) };
+        let found =
+            if spot.is_within(block) { (spot, block) } else { beyond(spot, block, name, root, heap)? };
+        if order.is_gt() {
+            self.set(name.key, Some(found.0));
+        } else if found.0.address != old.address {
+            self.adjust(Some(found.0));
         }
-        if order.is_eq() {
-            self.adjust(Some(spot))
-        } else {
-            self.set(name.key, Some(spot))
-        }
-        Some((spot, block))
+        Some(found)
     }
+}
+
+/// Continues a search that has reached the end of its block, but only into the next one.
+fn beyond<'h>(
+    spot: Spot,
+    block: Block<'h>,
+    name: Name<'_>,
+    root: &Node,
+    heap: &'h Heap,
+) -> Option<(Spot, Block<'h>)> {
+    // Only the path of the latest write tells which block is next.
+    let slot = usize::from(spot.slot.filter(|_| spot.position.at() > 0)?) + 1;
+    let (leaf, limit) = root.last_leaf_and_limit();
+    if slot == leaf.len() {
+        return limit.is_none_or(|limit| name < limit).then_some((spot, block));
+    }
+    let next = heap.block(leaf.address(slot));
+    let later = Spot::at_start(leaf.address(slot), Some(slot)).resumed(next, 0, name);
+    if later.is_within(next) {
+        leaf.prefetch_blocks(slot + 1..slot + 2, heap);
+        return Some((later, next));
+    }
+    (later.position.at() == 0).then_some((spot, block))
 }

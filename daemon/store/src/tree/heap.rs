@@ -88,7 +88,7 @@ impl Heap {
     /// Whether a record must be stored out of line. Any other fits into a block of its own.
     #[inline]
     pub(super) fn is_large(&self, name: Name<'_>, version: Version, value: &[u8]) -> bool {
-        let stamp = || Stamp::new(version, None, self.home).len;
+        let stamp = || Stamp::new(version, self.home).len;
         name.key.len() + value.len() + OVERHEAD_MAX > self.shape.packed
             && Header::new(name.column, 0, name.key.len(), stamp(), value.len()).len > self.shape.packed
     }
@@ -132,10 +132,10 @@ impl Heap {
         match (self.block(address), self.is_large(name, version, value)) {
             (Block::Packed(packed), false) => {
                 let len = packed.bytes.len();
-                let stamp = Stamp::new(version, None, self.home);
+                let stamp = Stamp::new(version, self.home);
                 if let Some(header) = packed.overwritable(position, stamp.len, value.len()) {
-                    let entry =
-                        &mut self.slabs[usize::from(address.slab)].resize(address.index, len)[position.at..];
+                    let entry = &mut self.slabs[usize::from(address.slab)].resize(address.index, len)
+                        [position.at()..];
                     entry[header.stamp()].copy_from_slice(stamp.bytes());
                     entry[header.value()].copy_from_slice(value);
                     return true;

@@ -54,7 +54,7 @@ impl<'a> Iter<'a> {
                         iter.cursor.step();
                     }
                 }
-                Block::Large(_) => iter.next = slot + usize::from(position.at > 0 || skips),
+                Block::Large(_) => iter.next = slot + usize::from(position.at() > 0 || skips),
             }
         }
         iter

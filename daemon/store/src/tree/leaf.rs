@@ -22,6 +22,9 @@ const BODY: usize = ADDRESS + Column::ALL.len();
 /// Bytes of a slot.
 pub(super) const SLOT: usize = HEAD + BODY;
 
+/// Among this many blocks with the same head, a binary search is as quick as trying the outermost ones first.
+const TIES_FEW: usize = 3;
+
 /// A leaf.
 #[derive(Debug, Default)]
 pub(super) struct Leaf {
@@ -181,6 +184,14 @@ impl Leaf {
         // Without the prefetch, each step of the search could wait for another cache line.
         prefetch(&*self.buffer);
         let mut slots = self.candidates(name.key);
+        // Many blocks have the same head in a list or a schedule, and those change mostly at their ends.
+        if slots.len() > TIES_FEW {
+            if self.first(slots.end - 1, heap) <= name {
+                return Some(slots.end - 1);
+            }
+            slots.end =
+                if name < self.first(slots.start + 1, heap) { slots.start + 1 } else { slots.end - 1 };
+        }
         while !slots.is_empty() {
             let middle = slots.start.midpoint(slots.end);
             if self.first(middle, heap) <= name { slots.start = middle + 1 } else { slots.end = middle }
@@ -195,13 +206,13 @@ impl Leaf {
         let address = self.address(slot);
         heap.prefetch(address);
         let block = heap.block(address);
-        Some((Spot { slot: Some(slot), ..Spot::new(address, block, name) }, block))
+        Some((Spot::at_start(address, Some(slot)).resumed(block, 0, name), block))
     }
 
     /// The slot and the position of that spot.
     pub(super) fn locate(&self, name: Name<'_>, heap: &Heap) -> Option<(usize, Position)> {
         let (spot, _) = self.spot(name, heap)?;
-        Some((spot.slot?, spot.position))
+        Some((spot.slot?.into(), spot.position))
     }
 
     /// The length of a prefix that the first keys of all blocks have.

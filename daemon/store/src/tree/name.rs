@@ -6,10 +6,9 @@ use smallvec::SmallVec;
 pub(crate) type Key = SmallVec<[u8; 48]>;
 
 /// A tree holds up to one record for each key and column. The records of a key are adjacent, so they share its bytes.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Column {
     /// The only column of most trees.
-    #[default]
     Main,
     Deadline,
     Head,

@@ -15,19 +15,29 @@ use super::{ByColumn, Column, Key, Name, Stored, common};
 /// away from the middle.
 const SHARED_WEIGHT: usize = 32;
 
-/// Where a name is in a block, or where it belongs.
+/// Where a name is in a block, or where it belongs. It is small, because every lookup copies it several times.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Position {
     /// The offset of the first entry that is not below the name.
-    pub(super) at: usize,
+    at: u16,
     /// The bytes that the name's key has in common with the key before that entry.
-    pub(super) shared: usize,
+    shared: u16,
     /// The offset of the last earlier entry that has a stamp.
-    stamped: usize,
+    stamped: u16,
     pub(super) is_found: bool,
 }
 
 impl Position {
+    #[inline(always)]
+    pub(super) const fn at(self) -> usize {
+        self.at as usize
+    }
+
+    #[inline(always)]
+    pub(super) const fn shared(self) -> usize {
+        self.shared as usize
+    }
+
     /// A position in a block of one record, which has this order to the name.
     pub(super) fn beside(order: Ordering) -> Self {
         Self { at: order.is_lt().into(), is_found: order.is_eq(), ..Self::default() }
@@ -36,7 +46,7 @@ impl Position {
     /// Where the search for a later key can begin, if that has this many bytes in common with the key of this position.
     #[inline]
     pub(super) fn sharing(self, shared: usize) -> Self {
-        Self { shared: self.shared.min(shared), ..self }
+        Self { shared: self.shared().min(shared) as u16, ..self }
     }
 }
 
@@ -87,9 +97,9 @@ impl<'a> Packed<'a> {
 
     /// Like [`Self::seek`], for a name above all records before `start`.
     pub(super) fn seek_from(self, start: Position, Name { key, column }: Name<'_>) -> Position {
-        let mut rest = &self.bytes[start.at..];
-        let mut shared = start.shared;
-        let mut stamped = self.bytes.len() - start.stamped;
+        let mut rest = &self.bytes[start.at()..];
+        let mut shared = start.shared();
+        let mut stamped = self.bytes.len() - usize::from(start.stamped);
         let mut is_found = false;
         // The previous key is below `key`, and differs from it first at `shared`. A key that shares more with the previous one
         // has the same byte there, so it is below too. One that shares less exceeds both at an earlier byte.
@@ -110,20 +120,21 @@ impl<'a> Packed<'a> {
             stamped = if header.stamp > 0 { rest.len() } else { stamped };
             rest = &rest[header.len..];
         }
-        Position { at: self.bytes.len() - rest.len(), shared, stamped: self.bytes.len() - stamped, is_found }
+        let offset = |left: usize| (self.bytes.len() - left) as u16;
+        Position { at: offset(rest.len()), shared: shared as u16, stamped: offset(stamped), is_found }
     }
 
     /// The version of the record before a position.
     #[inline]
     fn version_before(self, position: Position) -> Option<Version> {
-        let (header, bytes) = self.entry(position.stamped).filter(|_| position.at > 0)?;
+        let (header, bytes) = self.entry(position.stamped.into()).filter(|_| position.at() > 0)?;
         Stamp::read(&bytes[header.stamp()], self.home)
     }
 
     /// The record at a position, if it was found.
     #[inline]
     pub(super) fn stored(self, position: Position) -> Option<Stored<'a>> {
-        let (header, bytes) = self.entry(position.at).filter(|_| position.is_found)?;
+        let (header, bytes) = self.entry(position.at()).filter(|_| position.is_found)?;
         let version =
             Stamp::read(&bytes[header.stamp()], self.home).or_else(|| self.version_before(position));
         Some(Stored::borrowed(&bytes[header.value()], version?))
@@ -133,8 +144,8 @@ impl<'a> Packed<'a> {
     #[inline]
     pub(super) fn cursor(self, position: Position, key: &[u8]) -> Cursor<'a> {
         Cursor {
-            rest: Self { bytes: &self.bytes[position.at..], ..self },
-            key: Key::from_slice(&key[..position.shared]),
+            rest: Self { bytes: &self.bytes[position.at()..], ..self },
+            key: Key::from_slice(&key[..position.shared()]),
             shared: 0,
             version: self.version_before(position),
         }
@@ -143,9 +154,9 @@ impl<'a> Packed<'a> {
     /// The header of the record at `position`, if a stamp and a value of these lengths can overwrite its own.
     #[inline]
     pub(super) fn overwritable(self, position: Position, stamp: usize, value: usize) -> Option<Header> {
-        let (header, _) = self.entry(position.at)?;
+        let (header, _) = self.entry(position.at())?;
         // A successor without a stamp would get the new version too.
-        let is_inherited = || self.entry(position.at + header.len).is_some_and(|(next, _)| next.stamp == 0);
+        let is_inherited = || self.entry(position.at() + header.len).is_some_and(|(next, _)| next.stamp == 0);
         (header.stamp == stamp && header.value().len() == value && !is_inherited()).then_some(header)
     }
 
@@ -157,9 +168,10 @@ impl<'a> Packed<'a> {
         (version, value): (Version, &[u8]),
         out: &mut Vec<u8>,
     ) -> Range<usize> {
-        let Position { at, shared, .. } = position;
+        let at = position.at();
+        let shared = position.shared();
         let mut previous = self.version_before(position);
-        let stamp = Stamp::new(version, previous, self.home);
+        let stamp = Stamp::after(previous, version, value.len(), self.home);
         write_head(out, column, (shared, &key[shared..]), &stamp, value.len());
         out.extend_from_slice(value);
         let mut end = at;
@@ -172,7 +184,12 @@ impl<'a> Packed<'a> {
             let suffix = &bytes[next.suffix()];
             let more = common(&key[next.shared..], suffix);
             let own = Stamp::read(&bytes[next.stamp()], self.home).or(previous);
-            let stamp = Stamp::new(own.expect("the first entry has a stamp"), Some(version), self.home);
+            let stamp = Stamp::after(
+                Some(version),
+                own.expect("the first entry has a stamp"),
+                next.value().len(),
+                self.home,
+            );
             write_head(out, next.column(), (next.shared + more, &suffix[more..]), &stamp, next.value().len());
             end += next.value().start;
         }
@@ -194,12 +211,12 @@ impl<'a> Packed<'a> {
         while let Some((column, stored)) = cursor.step() {
             shared = shared.min(cursor.shared);
             if !take(Name { key: &cursor.key, column }, stored) {
-                let stamp = Stamp::new(stored.version, previous, self.home);
+                let stamp = Stamp::after(previous, stored.version, stored.value.len(), self.home);
                 write_head(out, column, (shared, &cursor.key[shared..]), &stamp, stored.value.len());
-                return position.at..self.bytes.len() - cursor.rest.bytes.len() - stored.value.len();
+                return position.at()..self.bytes.len() - cursor.rest.bytes.len() - stored.value.len();
             }
         }
-        position.at..self.bytes.len()
+        position.at()..self.bytes.len()
     }
 
     /// Appends the bytes that add the records of the following block to `out`.
@@ -230,7 +247,7 @@ impl<'a> Packed<'a> {
         while let Some((column, stored)) = cursor.step() {
             let end = self.bytes.len() - cursor.rest.bytes.len();
             if end > at {
-                let stamp = Stamp::new(stored.version, None, self.home);
+                let stamp = Stamp::new(stored.version, self.home);
                 write_head(&mut out, column, (0, &cursor.key), &stamp, stored.value.len());
                 out.extend_from_slice(&self.bytes[end - stored.value.len()..]);
                 break;

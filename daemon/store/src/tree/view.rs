@@ -85,8 +85,8 @@ impl<'a> View<'a> {
         };
         let Some((slot, position)) = leaf.locate(name, heap) else { return rank };
         let within = match heap.block(leaf.address(slot)) {
-            Block::Packed(packed) => packed.counts_before(position.at)[self.column as usize],
-            Block::Large(large) => u8::from(position.at > 0 && large.column == self.column),
+            Block::Packed(packed) => packed.counts_before(position.at())[self.column as usize],
+            Block::Large(large) => u8::from(position.at() > 0 && large.column == self.column),
         };
         rank + u64::from(within) + leaf.counts_of(self.column).take(slot).map(u64::from).sum::<u64>()
     }
