@@ -122,12 +122,12 @@ settings! {
     #[serde(deserialize_with = "values::de_boolean")]
     rejoin_if_outdated: Option<bool>,
     /// Memory for the keys, values and sessions of all partitions on this node; beyond it, writes that add data are
-    /// refused [default: the `memory_share` of the daemon's memory, of which at most 8224MiB count unless
-    /// `memory_ceiling` is set]
+    /// refused [default: the `memory_share` of `memory_ceiling`]
     #[structopt(long, value_name = "SIZE")]
     memory_limit: Option<Size>,
     /// Memory for the whole daemon, with its buffers, logs and scripts. `auto` is the RAM or cgroup limit, but at most
-    /// twice `memory_limit` plus 32MiB, or 1GiB if that is more [default: as `auto`]
+    /// twice `memory_limit` plus 32MiB, or 1GiB if that is more [default: as `auto`, but at most 8224MiB unless
+    /// `memory_limit` is set]
     #[structopt(long, value_name = "SIZE")]
     memory_ceiling: Option<Ceiling>,
     /// How much of the daemon's memory holds data unless `memory_limit` is set: `half`, or `most`, which is half of the

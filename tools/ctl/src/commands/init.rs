@@ -99,7 +99,7 @@ fn summary(asked: &Init, files: &Files) -> (String, Value) {
     if let Some(limit) = limit {
         let daemon = if instances > 0 { "each daemon" } else { "the daemon" };
         text += &format!(
-            "\nOn this host, {daemon} stores up to {} of data. `memory_ceiling` caps the whole daemon.",
+            "\nOn this host, {daemon} stores up to {} of data. Set `memory_limit` to change that, and `memory_ceiling` to cap the whole daemon.",
             format_size(limit)
         );
     }
@@ -243,7 +243,7 @@ fn config(asked: &Init, index: u16) -> Result<String, Failure> {
          {partitions}{storage}\n\
          # Memory for the whole daemon. Set a size if other programs need memory here.\n\
          memory_ceiling = \"auto\"\n\
-         # Data gets half of the first 1GiB of that, and 70 % of the rest.\n\
+         # Data gets half of the first 1GiB of that, and 70 % of the rest. \"half\" or a `memory_limit` gives it less.\n\
          memory_share = \"most\"\n\n\
          {caches}\
          # On the Redis port, requeue a popped job that may not have reached its worker. Jobs may then run twice.\n\
