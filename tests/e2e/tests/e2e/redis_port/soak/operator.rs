@@ -72,10 +72,12 @@ impl<'a> Operator<'a> {
         eprintln!("{name} is away");
         *is_up.write().unwrap() = false;
         self.cluster.kill(name);
-        // In steps, since each wait has a time limit.
-        for _ in 0..4 {
-            let goal = self.run.written.load(Ordering::Relaxed) + self.limit / 12;
-            poll("writes", || (self.run.written.load(Ordering::Relaxed) >= goal).then_some(()));
+        // Each wait has a time limit, so it asks only for progress. A large container needs many minutes in all.
+        let written = || self.run.written.load(Ordering::Relaxed);
+        let goal = written() + self.limit / 3;
+        while written() < goal {
+            let step = goal.min(written() + (8 << 20));
+            poll("writes", || (written() >= step).then_some(()));
         }
         self.cluster.start_all();
         self.cluster.order(&["rolling-check", "--wait", "--timeout", "120"]);
