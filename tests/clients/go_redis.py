@@ -69,9 +69,8 @@ class Connection:
         self.socket.sendall(encode(commands))
         deadline, replies = time.monotonic() + timeout, []
         for _ in commands:
-            if (left := deadline - time.monotonic()) <= 0:
-                raise TimeoutError("timed out")
-            self.socket.settimeout(left)
+            # Replies that have arrived still count. Python may parse them much later than go-redis would.
+            self.socket.settimeout(max(deadline - time.monotonic(), 0.001))
             replies.append(self.read())
         return replies
 
