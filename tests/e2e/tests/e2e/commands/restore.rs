@@ -223,10 +223,10 @@ fn a_restore_is_refused_before_it_writes_unless_the_keys_of_every_shape_fit() {
     let elements = |count| Vec::from_iter((0..count).map(|n: u32| n.to_string()));
     let scored = |count| Vec::from_iter((0..count).map(|n: u32| json!([n.to_string(), n])));
     let shapes = [
-        (12_000, json!({ "value": "v".repeat(60), "ttl_ms": 86_400_000 })),
-        (6000, json!({ "type": "set", "elements": elements(10), "ttl_ms": 86_400_000 })),
-        (4000, json!({ "type": "zset", "elements": scored(10) })),
-        (28, json!({ "type": "list", "elements": elements(5000) })),
+        (21_000, json!({ "value": "v".repeat(60), "ttl_ms": 86_400_000 })),
+        (13_000, json!({ "type": "set", "elements": elements(10), "ttl_ms": 86_400_000 })),
+        (6000, json!({ "type": "zset", "elements": scored(10) })),
+        (45, json!({ "type": "list", "elements": elements(5000) })),
     ];
     for (count, mut line) in shapes {
         let source = &Cluster::found(1, &["--partitions=1"]);
@@ -238,8 +238,9 @@ fn a_restore_is_refused_before_it_writes_unless_the_keys_of_every_shape_fit() {
         let file = &backup(source);
         let used = source.ask(&["status"])["nodes"][0]["memory"]["used_bytes"].as_u64().unwrap();
         let target = &Cluster::found(1, &["--partitions=1"]);
-        // The lowest limit that the check accepts must suffice, and add only room for the writes in flight.
-        let mut limits = (96..=124).step_by(2).map(|percent| used * percent / 100);
+        // The lowest limit that the check accepts must suffice. It has room for the writes in flight, and for records that
+        // pack less well when they are written in other batches.
+        let mut limits = (96..=164).step_by(4).map(|percent| used * percent / 100);
         let accepted = limits.find_map(|limit| {
             ok(target, &format!("config set memory_limit {limit}"));
             let output = feed(&mut command(target, "restore -"), file);

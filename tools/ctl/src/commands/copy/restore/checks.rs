@@ -71,8 +71,9 @@ impl Share {
 /// The sizes of a backup's records.
 pub(super) struct Sizes {
     slots: Vec<Share>,
-    /// The key of the previous record. A backup lists the keys of each partition in order.
+    /// The key and the time to live of the previous record. A backup lists the keys of each partition in order.
     last_key: Vec<u8>,
+    last_ttl_ms: Option<u64>,
     /// The number of collections so far. No partition gives one a higher number.
     collections: u64,
     /// The length and key of the longest value.
@@ -93,6 +94,7 @@ impl Sizes {
         Self {
             slots: vec![Share::default(); SLOTS.into()],
             last_key: Vec::new(),
+            last_ttl_ms: None,
             collections: 0,
             longest: Longest::default(),
             longest_row: Longest::default(),
@@ -114,13 +116,14 @@ impl Sizes {
             let size = head.as_ref().map_or(Size::of_record(key.len(), value.len()), |head| {
                 Size::of_collection(key.len(), self.collections, head)
             });
-            slot.add(
-                size,
-                estimate::record(key.len(), shared(&self.last_key, key), value.len(), head.as_ref()),
-            );
+            let shared = shared(&self.last_key, key);
+            slot.add(size, estimate::record(key.len(), shared, value.len(), head.as_ref()));
             if ttl_ms.is_some() {
-                slot.add(Size::of_expiry(key.len()), estimate::expiry(key.len()));
+                // Collections are written one by one, so their deadlines differ.
+                let is_same_time = self.last_ttl_ms == *ttl_ms && part.is_none();
+                slot.add(Size::of_expiry(key.len()), expiry(key.len(), is_same_time.then_some(shared)));
             }
+            self.last_ttl_ms = *ttl_ms;
             key[..].clone_into(&mut self.last_key);
         }
         self.has_groups |= part.as_ref().is_some_and(|part| part.has_groups());
@@ -221,6 +224,16 @@ fn total<'a>(slots: impl IntoIterator<Item = &'a Share>) -> Share {
     let mut total = Share::default();
     slots.into_iter().for_each(|slot| total.add(slot.size, slot.packed));
     total
+}
+
+/// The memory of a time to live. If the previous key has the same one, the two have `shared` bytes in common. They are then
+/// often written in one batch and get the same deadline, so they share those bytes in the expiry schedule too.
+fn expiry(key: usize, shared: Option<usize>) -> u64 {
+    const DEADLINE_BYTES: usize = 8;
+    let scheduled = |shared| estimate::record(DEADLINE_BYTES + key, shared, 0, None);
+    let saved = shared
+        .map_or(0, |shared| scheduled(DEADLINE_BYTES / 2).saturating_sub(scheduled(DEADLINE_BYTES + shared)));
+    estimate::expiry(key) - saved / 2
 }
 
 /// The length of the longest common prefix.
