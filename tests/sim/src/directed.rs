@@ -96,7 +96,7 @@ impl Schedule {
         FoundedAgain => over_seeds(reinstalls::hosts_that_are_reinstalled_from_saved_bundles),
         ServesUninformed => over_seeds(shared::a_node_that_missed_a_revocation),
         ChangeUnsettled => in_both_modes(shared::changes_at_the_same_time),
-        CopyUnpaced => in_both_modes(large::a_repair_under_saturating_writes),
+        CopyUnpaced => over_seeds(large::a_repair_under_saturating_writes),
         TailUnscaled => in_both_modes(large::a_failover_with_a_lagging_follower),
         SplitAtOnce => over_seeds(large::a_split_with_a_straggler),
         SplitLoggedEarly => once(large::a_straggler_that_loses_power),

@@ -82,8 +82,7 @@ fn start_repair(seed: u64, mutations: Mutations) -> Result<Cluster, Violation> {
 
 /// A replica is rebuilt while clients write faster than the snapshot travels. No write may take over a second.
 pub(crate) fn a_repair_under_saturating_writes(seed: u64, mutations: Mutations) -> Check {
-    // The wait of a paced write depends on where the snapshot is divided. With seed 1, it exceeds the second.
-    let mut sim = start_repair(seed + 2, mutations)?;
+    let mut sim = start_repair(seed, mutations)?;
     let first = sim.world.record.history.ops.len();
     let is_repaired =
         sim.run_until(10 * SECONDS, |world| replicas(world).filter(|(_, own)| own.votes()).count() == 3)?;

@@ -47,6 +47,8 @@ const RETRY: Duration = Duration::from_secs(3);
 const LATE: Duration = Duration::from_millis(100);
 /// How long a source is skipped after it was silent or lacked the snapshot.
 const BACKOFF: Duration = Duration::from_secs(1);
+/// The same for the offering source. It learns the progress only from requests, and takes a second without any for a stall.
+const OFFERING_BACKOFF: Duration = Duration::from_millis(100);
 /// The fetch fails after this long without any piece. One piece can take two seconds on a slow link.
 const GIVE_UP: Duration = Duration::from_secs(10);
 
@@ -298,8 +300,9 @@ impl Fetch {
 
     /// Stops requesting parts from a source for a while, and shrinks its window.
     fn leave_out(&mut self, now: Instant, node: NodeId) {
+        let backoff = if node == self.source { OFFERING_BACKOFF } else { BACKOFF };
         for peer in self.sources.iter_mut().filter(|peer| peer.node == node) {
-            peer.skipped_until = now + BACKOFF;
+            peer.skipped_until = now + backoff;
             peer.window = 1;
         }
     }
