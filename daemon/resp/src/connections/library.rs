@@ -105,6 +105,11 @@ impl Library {
         self.timeout != Timeout::Unknown
     }
 
+    /// Whether one timeout covers sending a pipeline's commands and reading all their replies.
+    pub(super) fn times_pipelines(&self) -> bool {
+        self.timeout == Timeout::PerPipeline
+    }
+
     /// When a command that starts `now` must be answered, if the client finished sending its pipeline at `sent_at`.
     pub(super) fn deadline(&self, timeout: Duration, sent_at: Instant, now: Instant) -> Instant {
         let limit = match self.timeout {
@@ -120,7 +125,7 @@ impl Library {
 
     /// Whether the rest of a pipeline must be refused, because the client is about to time out and resend all of it.
     pub(super) fn is_out_of_time(&self, timeout: Duration, sent_at: Instant, now: Instant) -> bool {
-        self.timeout == Timeout::PerPipeline && self.may_be_out_of_time(timeout, sent_at, now)
+        self.times_pipelines() && self.may_be_out_of_time(timeout, sent_at, now)
     }
 
     /// Like [`Self::is_out_of_time`], but also if the library's timeout is unknown.

@@ -262,14 +262,21 @@ impl Connection {
             shared.pool.overdue.write().remove(key);
             Stage::Finished
         };
+        let abandon = || {
+            let key = self.key(self.trace.attempt.head, now);
+            let entry = Entry { until: Some(now + RESEND_DELAY_MAX), refusals_left: 1, ..self.entry() };
+            self.relist(shared, key, entry);
+            Stage::Abandoned(key)
+        };
+        let due = || self.arrival.sent_at + shared.client_timeout();
         match self.trace.stage {
-            Stage::Compared | Stage::Slow(_) if has_given_up && has_written => {
-                let key = self.key(self.trace.attempt.head, now);
-                let entry = Entry { until: Some(now + RESEND_DELAY_MAX), refusals_left: 1, ..self.entry() };
-                self.relist(shared, key, entry);
-                Stage::Abandoned(key)
+            Stage::Compared | Stage::Slow(_) if has_given_up && has_written => abandon(),
+            Stage::Compared if has_ended => {
+                let is_late = self.session.library.times_pipelines() && due() <= now + READING_TIME;
+                if is_late && has_written { Stage::Unread } else { Stage::Finished }
             }
-            Stage::Compared if has_ended => Stage::Finished,
+            // A client that has read its replies keeps the connection, or closes it at a time unrelated to its timeout.
+            Stage::Unread if has_closed && (due()..due() + RESEND_DELAY_MAX).contains(&now) => abandon(),
             Stage::Slow(key) if has_ended && (now + READING_TIME < key.due || !has_written || has_closed) => {
                 unlist(key)
             }

@@ -39,6 +39,8 @@ pub(super) enum Stage {
     Slow(Key),
     /// Still listed, because its last reply may have come too late.
     Late(Key),
+    /// Answered just within a timeout that the daemon knows, and that may still end before the client has read all replies.
+    Unread,
     /// Listed, because its client has closed the connection while it waited.
     Abandoned(Key),
     Finished,

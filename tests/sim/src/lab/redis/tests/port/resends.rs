@@ -137,3 +137,29 @@ fn a_resend_is_refused_despite_pauses_and_other_commands() {
     ];
     assert!(replies.iter().all(|reply| reply.starts_with("-UNCERTAIN")), "{replies:?}");
 }
+
+/// Sends a write of go-redis during a `stall`, and closes the connection after `closed_after`, when the write has been answered.
+/// Returns the reply to the same write on another connection.
+fn reply_after_close(stall: u64, closed_after: u64) -> String {
+    let store = start();
+    let mut connections = workers(&store, "go-redis");
+    check(&mut connections[0], "INCR hits", ":1");
+    [1, 2].into_iter().for_each(|daemon| store.set_paused(daemon, stall > 0));
+    send_all(&mut connections[0], &[words("INCR hits")]);
+    store.pass(stall);
+    [1, 2].into_iter().for_each(|daemon| store.set_paused(daemon, false));
+    store.pass(closed_after - stall);
+    connections.remove(0);
+    store.pass(10 * MILLIS);
+    send_all(&mut connections[0], &[words("INCR hits")]);
+    read(&mut connections[0])
+}
+
+#[test]
+fn a_resend_is_refused_if_go_redis_gives_up_before_it_has_read_a_late_reply() {
+    let reply = reply_after_close(2050 * MILLIS, 3 * SECONDS);
+    assert!(reply.starts_with("-UNCERTAIN"), "{reply}");
+    // A prompt reply was read, and a pool closes an idle connection much later.
+    assert_eq!(reply_after_close(0, 3 * SECONDS), ":3");
+    assert_eq!(reply_after_close(2050 * MILLIS, 10 * SECONDS), ":3");
+}
