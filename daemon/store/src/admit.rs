@@ -1,5 +1,6 @@
 //! Admission control: the leader's checks before it appends a client's command.
 
+mod balance;
 mod calls;
 mod claims;
 mod draining;

@@ -18,7 +18,8 @@ use haystack_wire::message::patch::Patch;
 use haystack_wire::message::rows::EDITED_ROWS_MAX;
 use haystack_wire::slot::slot_of;
 
-use super::edits::{added_by, claim_overhead, move_sources};
+use super::balance::Amount;
+use super::edits::move_sources;
 use super::{Admitted, Admitter, Request, cached_len, record_bytes};
 use crate::keyspace::{Remotes, local_keys, remotes};
 use crate::limits::REPLY_OVERHEAD;
@@ -314,7 +315,11 @@ impl Admitter<'_> {
     /// counters count as 0, so a full partition can still renew locks and expire keys.
     fn growth_of(&self, key: &[u8], action: &Action, is_net: bool) -> u64 {
         if let Action::Edit(edit) = action {
-            return if is_net || Patch::is(edit) { self.net_growth(key, edit) } else { added_by(key, edit) };
+            return if is_net || Patch::is(edit) {
+                self.net_growth(key, edit)
+            } else {
+                Amount::of_edit(key, edit).unpacked()
+            };
         }
         let Some(value) = written_value(action) else { return 0 };
         let old = is_net.then(|| self.keys.rows.records().get(key)).flatten();
@@ -345,12 +350,12 @@ impl Admitter<'_> {
         receipts: u64,
     ) -> bool {
         let (verdict, changes) = self.keys.evaluate(transaction, remotes);
-        let mut added = 0;
-        let mut removed = 0;
+        let mut added = Amount::default();
+        let mut removed = Amount::default();
         let mut cached = verdict.encoded_len() as u64 + receipts;
         let mut claims_added = 0;
         let mut claims_removed = 0;
-        let mut overhead = 0;
+        let mut overhead = Amount::default();
         for (key, change) in changes {
             match (remotes.get(key), &change) {
                 (Some(locked), Change::Delete) => {
@@ -360,29 +365,28 @@ impl Admitter<'_> {
                 (Some(_), _) => cached += (key.len() + change.encoded_len()) as u64,
                 (None, Change::Delete) => removed += self.held_by(key),
                 (None, Change::Put { value, .. }) => {
-                    added += record_bytes(key, value);
+                    added += Amount::of_bytes(record_bytes(key, value));
                     removed += self.held_by(key);
                 }
                 (None, Change::Edit(edit)) => {
                     let (more, less) = self.balance_of(key, edit);
-                    added = added + more + self.moved_by(edit);
+                    added += more + self.moved_by(edit);
                     removed += less;
                     if key.starts_with(CLAIMS_PREFIX.as_bytes()) {
-                        claims_added += more;
-                        claims_removed += less;
-                        overhead += claim_overhead(key, edit);
+                        claims_added += more.unpacked();
+                        claims_removed += less.unpacked();
+                        overhead += Amount::of_claim_headers(key, edit);
                     }
                 }
                 (None, Change::Expire(_) | Change::Touch(_)) => {}
             }
         }
         // Consumers must be able to drain a full partition, although a claim is slightly larger than its popped element.
-        if added - claims_added < removed - claims_removed {
+        if added.unpacked() - claims_added < removed.unpacked() - claims_removed {
             removed += overhead;
         }
-        if reply == 0
-            && added <= removed
-            && self.is_pinned_edit(transaction, matches!(verdict, Verdict::Then(_)))
+        let is_no_larger = self.growth(added, removed) == 0;
+        if reply == 0 && is_no_larger && self.is_pinned_edit(transaction, matches!(verdict, Verdict::Then(_)))
         {
             return true;
         }
@@ -390,9 +394,9 @@ impl Admitter<'_> {
         // moves values into its reply needs none, and therefore works however far the node is over its limit.
         let fits_overdraft = grown + reply <= self.limits().overdraft;
         if grown == 0 {
-            fits_overdraft || added + cached <= removed
+            fits_overdraft || added.unpacked() + cached <= removed.unpacked()
         } else {
-            fits_overdraft && added <= removed
+            fits_overdraft && is_no_larger
         }
     }
 

@@ -265,6 +265,7 @@ fn a_full_store_without_overdraft_admits_edits_that_do_not_grow_it() {
         // The rows would take more unpacked, but take less in their blocks.
         (all([(A, set(&"long".repeat(1000), Expiry::Never))]), Some(Refusal::Full)),
         (all([(A, edit(Base::Empty, 0..1, Some(4000)))]), Some(Refusal::Full)),
+        (read_at(1, all([(A, pop(0..100)), (B, edit(Base::Own, 1..2, Some(4000)))])), Some(Refusal::Full)),
         (read_at(1, all([(A, pop(0..1)), (B, push(1..2))])), None),
         (read_at(0, all([(B, push(1..2))])), None),
         (read_at(1, all([(A, pop(0..1)), (B, push(1..3))])), Some(Refusal::Full)),
@@ -289,6 +290,17 @@ fn a_full_store_without_overdraft_admits_edits_that_do_not_grow_it() {
         None,
         "the home caches a participant's removals"
     );
+}
+
+#[test]
+fn the_bytes_that_rows_share_do_not_pay_for_a_string_in_a_full_store() {
+    let mut log = Log::new();
+    let Action::Edit(mut edit) = push(0..100) else { unreachable!() };
+    edit.rows.iter_mut().for_each(|row| row.subkey = [&[0; 200], &row.subkey[..]].concat().into());
+    log.run(1, &A, Action::Edit(edit));
+    log.store.set_limits(Limits { memory: 0, ..Limits::default() });
+    let refusal = |len| log.refusal_of(all([(A, set(&"v".repeat(len), Expiry::Never))]), Vec::new());
+    assert_eq!([refusal(1000), refusal(10_000)], [None, Some(Refusal::Full)]);
 }
 
 #[test]

@@ -1,0 +1,143 @@
+//! Weighs what a change adds against what it removes, which decides whether a full store admits it.
+
+use std::collections::BTreeSet;
+use std::ops::{Add, AddAssign};
+
+use haystack_wire::codec::VARINT_MAX;
+use haystack_wire::layout::size::Size;
+use haystack_wire::message::patch::Patch;
+use haystack_wire::message::rows::{Base, Edit};
+
+use super::{Admitter, bytes_of, record_bytes};
+use crate::layout::Collection;
+use crate::tables::Table;
+
+/// The most memory of a row apart from its subkey and value.
+const ROW_OVERHEAD: u64 = Size::of_row(VARINT_MAX / 2, 0, 0).unpacked();
+/// The most bytes in a stored head apart from its metadata.
+const HEAD_BYTES: u64 = 35;
+
+/// Some records and rows. Rows are kept apart, because blocks save most of their memory.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Amount {
+    /// The unpacked size of all but the rows.
+    other_bytes: u64,
+    /// The rows, and the bytes of their subkeys and values.
+    rows: Size,
+}
+
+impl Amount {
+    pub(super) fn of_bytes(other_bytes: u64) -> Self {
+        Self { other_bytes, rows: Size::default() }
+    }
+
+    /// A collection without rows.
+    fn of_head(key: &[u8], metadata: &[u8]) -> Self {
+        Self::of_bytes(record_bytes(key, &[]) + record_bytes(key, metadata) + HEAD_BYTES)
+    }
+
+    fn of_row(subkey: &[u8], value: Option<&[u8]>) -> Self {
+        let rows = value.map(|value| Size::of_record(subkey.len(), value.len()));
+        Self { other_bytes: 0, rows: rows.unwrap_or_default() }
+    }
+
+    fn of_rows(collection: &Collection) -> Self {
+        Self { other_bytes: 0, rows: Size { records: collection.rows(), bytes: collection.head.bytes } }
+    }
+
+    /// The most that an edit can add.
+    pub(super) fn of_edit(key: &[u8], edit: &Edit) -> Self {
+        let rows = edit.rows.iter().map(|row| Self::of_row(&row.subkey, row.value.as_deref()));
+        rows.fold(Self::of_head(key, &edit.metadata), Add::add)
+    }
+
+    /// What storing claims takes beyond what their elements took in their queue.
+    pub(super) fn of_claim_headers(key: &[u8], edit: &Edit) -> Self {
+        const HEADER_BYTES_MAX: u64 = 17;
+        let claims = edit.rows.iter().filter(|row| row.value.is_some()).count() as u64;
+        let rows = Size { records: 0, bytes: claims * HEADER_BYTES_MAX };
+        Self { rows, ..Self::of_head(key, &edit.metadata) }
+    }
+
+    pub(super) const fn unpacked(self) -> u64 {
+        self.other_bytes + self.rows.bytes + self.rows.records * ROW_OVERHEAD
+    }
+}
+
+impl Add for Amount {
+    type Output = Self;
+
+    fn add(self, other: Self) -> Self {
+        Self { other_bytes: self.other_bytes + other.other_bytes, rows: self.rows + other.rows }
+    }
+}
+
+impl AddAssign for Amount {
+    fn add_assign(&mut self, other: Self) {
+        *self = *self + other;
+    }
+}
+
+impl Admitter<'_> {
+    /// A low estimate of the memory in blocks. Rows lose their overhead there, and often the common start of their subkeys.
+    fn packed(&self, amount: Amount) -> u64 {
+        let rows = &self.keys.rows;
+        let whole = rows.table(Table::Rows).size().bytes;
+        let memory = rows.memory_of_tables([Table::Rows]);
+        let mut bytes = amount.rows.bytes;
+        if memory < whole {
+            bytes = (u128::from(bytes) * u128::from(memory) / u128::from(whole)) as u64;
+        }
+        amount.other_bytes + bytes
+    }
+
+    /// By how much the store grows if it gains `added` and loses `removed`. Many short rows must not pay for a string or for
+    /// a few long rows, nor the other way round, so the worse of the two scales counts.
+    pub(super) fn growth(&self, added: Amount, removed: Amount) -> u64 {
+        let unpacked = added.unpacked().saturating_sub(removed.unpacked());
+        unpacked.max(self.packed(added).saturating_sub(self.packed(removed)))
+    }
+
+    /// What deleting a key removes.
+    pub(super) fn held_by(&self, key: &[u8]) -> Amount {
+        match self.keys.collections().get(key) {
+            Some(old) => Amount::of_head(key, &old.head.metadata) + Amount::of_rows(&old),
+            None => Amount::of_bytes(bytes_of(key, self.keys.rows.records().get(key))),
+        }
+    }
+
+    /// The memory that replacing a key with a string frees.
+    pub(super) fn freed_by(&self, key: &[u8]) -> u64 {
+        self.packed(self.held_by(key))
+    }
+
+    /// The memory by which an edit may grow its key.
+    pub(super) fn net_growth(&self, key: &[u8], edit: &Edit) -> u64 {
+        let (added, removed) = self.balance_of(key, edit);
+        self.growth(added, removed)
+    }
+
+    /// What an edit adds to its key and removes from it, in the applied state.
+    pub(super) fn balance_of(&self, key: &[u8], edit: &Edit) -> (Amount, Amount) {
+        if let Some(patch) = Patch::of(edit) {
+            return (Amount::of_bytes(patch.growth as u64), Amount::default());
+        }
+        let added = Amount::of_edit(key, edit);
+        let kept = self.keys.collections().get(key);
+        let Some(old) = kept.filter(|old| edit.base == Base::Own && old.head.kind == edit.kind) else {
+            return (added, self.held_by(key));
+        };
+        let rows = self.keys.rows.table(Table::Rows);
+        let distinct: BTreeSet<_> = edit.rows.iter().map(|row| (row.index, &row.subkey)).collect();
+        let replaced = distinct.into_iter().map(|(index, subkey)| {
+            Amount::of_row(subkey, rows.get(&old.id.row_key(index, subkey)).map(|row| row.value))
+        });
+        (added, replaced.fold(Amount::of_head(key, &old.head.metadata), Add::add))
+    }
+
+    /// The rows that an edit takes from another key. Replacing that key does not free them.
+    pub(super) fn moved_by(&self, edit: &Edit) -> Amount {
+        let Base::Moved(source) = &edit.base else { return Amount::default() };
+        self.keys.collections().get(source).as_ref().map(Amount::of_rows).unwrap_or_default()
+    }
+}
