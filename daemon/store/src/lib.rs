@@ -56,8 +56,10 @@
 //! # Memory
 //!
 //! [`Store::bytes`] counts the blocks of records, and sessions and cached replies with a fixed overhead each
-//! ([`SESSION_OVERHEAD`], [`REPLY_OVERHEAD`]). It may differ by a few percent between replicas. At [`Limits::memory`], only writes that grow the state are refused as
-//! `Full`: a longer record, or a CAS whose reply may retain a value. Unapplied entries ([`Pending`]) count with their
+//! ([`SESSION_OVERHEAD`], [`REPLY_OVERHEAD`]). It differs between replicas, as their blocks do.
+//!
+//! At [`Limits::memory`], only writes that grow the state are refused as `Full`: a longer record, or a CAS whose reply may
+//! retain a value. Unapplied entries ([`Pending`]) count with their
 //! worst-case growth, and a request is credited with the replies that it acknowledges. DELETE, fences, and opening and
 //! closing sessions stay allowed: their overhead is bounded by other limits, and they are needed to free memory.
 //! Transactions that delete keys stay allowed too, and those that replace data may use [`Limits::overdraft`].

@@ -267,7 +267,7 @@ impl Rows {
         });
     }
 
-    /// Applies a PUT, CAS or DELETE. Also returns whether the key held a collection that must be retired.
+    /// Applies a PUT, CAS or DELETE. Also returns whether the key may have held a collection that must be retired.
     #[inline]
     pub(super) fn write(&mut self, version: Version, write: &BorrowedChange<'_>) -> (Effect, bool) {
         let key = write.key();
@@ -277,15 +277,16 @@ impl Rows {
             }
             _ => None,
         };
-        let heads = self.table(Table::Heads);
-        let was_collection = heads.len() > 0 && heads.get(key).is_some();
+        // A collection's record has an empty value, which a CAS must not take for an empty string.
+        let is_collection = matches!(write, BorrowedChange::Cas { expect: BorrowedExpect::Value([]), .. })
+            && self.table(Table::Heads).get(key).is_some();
         let mut change = Changing::new(None, key, version, &mut self.overlays);
         let mut old_len = None;
         let effect = self.trees.update(None, key, &mut self.digest, |old, digest| {
             old_len = old.map(|old| old.value.len());
             match &long {
                 Some(long) => (change.put(old, Contents::Shared(long), digest), Effect::Written),
-                None => change.decide(old, was_collection, write, digest),
+                None => change.decide(old, is_collection, write, digest),
             }
         });
         self.stats.writes += 1;
@@ -307,7 +308,7 @@ impl Rows {
             };
             caches.tally.note_record(&self.trees, key, old_len, new_len);
         }
-        let retires = was_collection && !matches!(effect, Effect::Mismatch { .. });
+        let retires = old_len == Some(0) && !matches!(effect, Effect::Mismatch { .. });
         (effect, retires)
     }
 }
@@ -362,9 +363,7 @@ impl<'s> Changing<'s> {
                 (self.put(old, Contents::Copy(value), digest), Effect::Written)
             }
             BorrowedChange::Cas { expect, value, .. } => {
-                if is_as_expected(expect, old.as_ref())
-                    && !(is_collection && matches!(expect, BorrowedExpect::Value(_)))
-                {
+                if is_as_expected(expect, old.as_ref()) && !is_collection {
                     (self.put(old, Contents::Copy(value), digest), Effect::Written)
                 } else {
                     (Change::Keep, Effect::Mismatch { actual: found(old) })

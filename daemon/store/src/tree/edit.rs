@@ -73,8 +73,8 @@ impl Editor<'_> {
         let block = self.block(slot);
         let is_inside = position.is_found || block.surrounds(position);
         let following = slot + usize::from(position.at() > 0);
-        let packed = block.packed().filter(|_| !self.heap.is_large(name, version, value));
-        if is_inside && packed.is_none() {
+        let is_large = self.heap.is_large(name, version, value);
+        if is_inside && (is_large || block.packed().is_none()) {
             self.make_room(name, place);
             self.put(name, self.leaf.locate(name, self.heap), version, contents);
             return None;
@@ -83,9 +83,7 @@ impl Editor<'_> {
             return self.put_packed(name, place, version, value);
         }
         match self.neighbor(name, place, following, value.len()) {
-            Some(place) if !self.heap.is_large(name, version, value) => {
-                self.put_packed(name, place, version, value)
-            }
+            Some(place) if !is_large => self.put_packed(name, place, version, value),
             _ => self.add_block(following, name, version, contents),
         }
     }
