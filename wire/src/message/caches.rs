@@ -268,8 +268,8 @@ pub struct Victim {
     pub is_volatile: bool,
 }
 
-/// What a leader needs to know, beside a [`MemoryReport`](super::memory::MemoryReport), to make room on the sending node.
-/// All figures are bytes.
+/// What a leader needs to know, beside a [`MemoryReport`](super::memory::MemoryReport), to estimate the sending node's
+/// usage and to make room there. All figures are bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CacheReport {
     /// The evictable part of the sender's partitions that the receiver does not replicate.
@@ -282,6 +282,10 @@ pub struct CacheReport {
     pub wanted: u64,
     /// The room that a large write to one of the sender's partitions waits for on the receiver.
     pub asked: u64,
+    /// The unpacked size of the partitions in which both nodes vote.
+    pub unpacked: u64,
+    /// By how much the sender's blocks reduce that size.
+    pub saved: u64,
 }
 
 /// The evictable keys of one rule.
@@ -379,6 +383,8 @@ extensible!(CacheReport {
     3 => incoming: Amount,
     4 => wanted: Amount,
     5 => asked: Amount,
+    6 => unpacked: Amount,
+    7 => saved: Amount,
 });
 extensible!(CacheUsage {
     1 => rules: Many::cut(RULES_MAX, 5, Plain),

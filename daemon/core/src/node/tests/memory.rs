@@ -262,6 +262,29 @@ fn repair_skips_a_node_whose_memory_limit_is_too_small_for_the_replica() {
 }
 
 #[test]
+fn a_leader_with_fuller_blocks_keeps_its_followers_within_their_limits() {
+    let mut cluster = Fixture::new(&[MIB; 3], 1);
+    let mut numbers = (0..).map(|number: u64| number * 7919 % 1_000_003);
+    while cluster.usage(0).used < MIB / 10 * 9 {
+        numbers.by_ref().take(500).for_each(|number| _ = cluster.write(&format!("{number:0100}"), Some(1)));
+        cluster.sim.pass(TURN);
+    }
+    // A snapshot fills the new replica's blocks, while the others were divided as they filled.
+    let old = cluster.sim.nodes[2].take().unwrap().id();
+    let new = cluster.join("n2", MIB, &[old]);
+    cluster.sim.pass(Duration::from_secs(20));
+    cluster.sim.until_whole(3);
+    let group = GroupId(1);
+    let node = cluster.sim.node(new).id();
+    cluster.sim.order(Order::Lead { group, node });
+    cluster.sim.pass(Duration::from_secs(5));
+    assert!(cluster.sim.node(new).worker.group(group).unwrap().leads());
+    assert!(cluster.usage(new).used + MIB / 10 < cluster.usage(0).used, "{:?}", cluster.usage(new));
+    cluster.flood("k");
+    cluster.assert_filled(0);
+}
+
+#[test]
 fn a_full_node_that_is_down_blocks_no_writes() {
     let mut cluster = Fixture::new(&[4 * MIB, 4 * MIB, MIB], 2);
     cluster.flood("k");

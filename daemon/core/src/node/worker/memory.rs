@@ -4,6 +4,7 @@ mod budget;
 mod caches;
 mod ceiling;
 mod limiter;
+mod packing;
 
 use haystack_wire::group_map::GroupMap;
 

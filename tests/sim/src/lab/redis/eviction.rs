@@ -123,8 +123,7 @@ pub(crate) fn an_overflow_on_four_nodes(seed: u64, mutations: Mutations) -> Chec
 }
 
 pub(crate) fn an_overflow_on_five_nodes(seed: u64, mutations: Mutations) -> Check {
-    // With seed 0, a write to a cache is refused for lack of memory.
-    overflow::through_faults(seed + 2, 5, mutations)
+    overflow::through_faults(seed, 5, mutations)
 }
 
 /// In a scattered order. Keys that are changed in turn would all be evicted before their turn comes.

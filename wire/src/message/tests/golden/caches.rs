@@ -12,7 +12,8 @@ pub(super) fn rules() -> CacheRules {
 }
 
 pub(super) fn peers() -> Vec<(PeerMessage, String)> {
-    let report = CacheReport { evictable: 1, freeing: 2, incoming: 3, wanted: 4, asked: 5 };
+    let report =
+        CacheReport { evictable: 1, freeing: 2, incoming: 3, wanted: 4, asked: 5, unpacked: 7, saved: 6 };
     let usage = CacheUsage {
         rules: vec![RuleUsage { rule: "3=allkeys-lfu".parse().unwrap(), keys: 7, bytes: 8 }],
         databases: vec![9],
@@ -22,7 +23,10 @@ pub(super) fn peers() -> Vec<(PeerMessage, String)> {
         evictions: 4,
     };
     vec![
-        (PeerMessage::Caches(report), "2b 01 01 01 02 01 02 03 01 03 04 01 04 05 01 05 00".to_owned()),
+        (
+            PeerMessage::Caches(report),
+            "2b 01 01 01 02 01 02 03 01 03 04 01 04 05 01 05 06 01 07 07 01 06 00".to_owned(),
+        ),
         (
             PeerMessage::CacheUsage(Box::new(usage)),
             "2c 01 06 01 03 00 03 07 08 02 02 01 09 03 01 01 04 01 02 05 01 03 06 01 04 00".to_owned(),

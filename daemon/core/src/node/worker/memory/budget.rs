@@ -7,6 +7,7 @@ use haystack_wire::message::caches::CacheReport;
 use haystack_wire::message::memory::{MemoryReport, MemoryUsage, WRITE_GROWTH_MAX};
 
 use super::caches::{CacheAccount, Requests};
+use super::packing::Packing;
 use super::{Groups, STEPS};
 use crate::group::{Group, Headroom};
 
@@ -32,7 +33,7 @@ impl Account {
         let total = signed(self.usage.limit) - signed(self.usage.used);
         let unreserved = total.saturating_sub(signed(self.reserved));
         Headroom {
-            attainable: total.saturating_add(signed(self.caches.reclaimable())),
+            attainable: total.saturating_add(signed(self.caches.passing())),
             total,
             available: if self.reserved < self.window { unreserved } else { unreserved.min(0) },
             overdraft: (self.usage.limit / OVERDRAFT_DIVISOR).max(Headroom::OVERDRAFT_MIN),
@@ -40,6 +41,15 @@ impl Account {
             is_ceiling_close: self.is_lowered,
         }
     }
+}
+
+/// The sums over this node's replicas of the partitions that one node stores.
+#[derive(Debug, Default)]
+struct Shared {
+    stored: u64,
+    reserved: u64,
+    packing: Packing,
+    caches: CacheAccount,
 }
 
 #[derive(Debug)]
@@ -204,15 +214,19 @@ impl Budget {
 
     #[cold]
     fn recompute(&mut self, groups: &Groups) {
-        let mut shared: BTreeMap<NodeId, (u64, u64, CacheAccount)> = BTreeMap::new();
+        let mut shared: BTreeMap<NodeId, Shared> = BTreeMap::new();
         for group in groups.values().filter(|group| group.id() != GroupId::DIRECTORY) {
             let others = group.holders().filter(|node| *node != self.me && group.votes());
+            let packing = Packing::of(group);
             for node in others.chain([self.me]) {
-                let (stored, reserved, caches) = shared.entry(node).or_default();
-                *stored += group.expected_bytes();
-                *reserved += group.reserved_bytes();
+                let sums = shared.entry(node).or_default();
+                sums.stored += packing.unpacked - packing.saved;
+                sums.reserved += group.reserved_bytes();
+                if group.replicas().contains(&node) {
+                    sums.packing.add(packing);
+                }
                 if self.has_caches {
-                    caches.add_group(group, node);
+                    sums.caches.add_group(group, node);
                 }
             }
         }
@@ -222,13 +236,16 @@ impl Budget {
         let leaders = shared.len() as u64;
         let mut credit = u64::MAX;
         self.accounts.clear();
-        for (node, (stored, reserved, mut caches)) in shared {
+        for (node, Shared { stored, reserved, packing, mut caches }) in shared {
             let (mut usage, withheld) = match self.peers.get(&node) {
                 _ if node == self.me => (
                     MemoryUsage { used: stored, limit: self.limit.saturating_sub(self.withheld) },
                     self.withheld,
                 ),
-                Some(peer) if !peer.is_down => (peer.usage(groups, node, stored), peer.report.withheld()),
+                Some(peer) if !peer.is_down => {
+                    let stored = stored + packing.saved - packing.saved_on(&peer.caches);
+                    (peer.usage(groups, node, stored), peer.report.withheld())
+                }
                 _ => continue,
             };
             if self.has_caches {

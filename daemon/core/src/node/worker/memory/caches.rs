@@ -71,8 +71,14 @@ impl CacheAccount {
         )
     }
 
-    pub(super) const fn reclaimable(&self) -> u64 {
+    const fn reclaimable(&self) -> u64 {
         self.evictable.saturating_add(self.freeing)
+    }
+
+    /// The bytes that may be free soon without anybody deleting data. Those of a copy count, because the evictable part of
+    /// a snapshot is not known until it is whole. Its keys may even be evicted already, by entries that follow it.
+    pub(super) const fn passing(&self) -> u64 {
+        self.reclaimable().saturating_add(if self.learning == 0 { self.incoming } else { 0 })
     }
 
     /// The fraction of their evictable bytes that this node's leaders must still evict for the node. Every leader frees the
@@ -137,7 +143,7 @@ pub(super) fn report_for(groups: &Groups, peer: NodeId) -> CacheReport {
 
 /// Whether a peer that has the report `sent` need not get `report`.
 pub(super) fn is_current(sent: &CacheReport, report: &CacheReport, tolerance: u64) -> bool {
-    let sizes = |it: &CacheReport| [it.evictable, it.freeing, it.incoming];
+    let sizes = |it: &CacheReport| [it.evictable, it.freeing, it.incoming, it.unpacked, it.saved];
     // The last evictable byte decides between waiting and refusing.
     let is_close = |(old, new): (u64, u64)| old.abs_diff(new) <= tolerance && (old == 0) == (new == 0);
     (sent.wanted, sent.asked) == (report.wanted, report.asked)

@@ -16,6 +16,7 @@ use slog::{Logger, info, warn};
 use super::budget::Budget;
 use super::caches;
 use super::ceiling::CeilingGuard;
+use super::packing::Packing;
 use super::{Groups, STEPS};
 use crate::config::Config;
 use crate::group::{Group, Headroom};
@@ -241,10 +242,13 @@ impl MemoryLimiter {
             let is_sent = !is_current && send(*link, &PeerMessage::Memory(report.clone()));
             let Some(known) = is_sent.then_some(report).or(last) else { continue };
             self.sent.insert(*link, known);
-            // Without caches, the report is empty, and is never sent to an earlier release.
-            let mut report = CacheReport::default();
+            // Without caches and blocks, the report is empty, and is never sent to an earlier release.
+            let Packing { unpacked, saved } = Packing::for_peer(groups, *node);
+            let mut report = CacheReport { unpacked, saved, ..CacheReport::default() };
             if self.budget.has_caches {
                 report = CacheReport {
+                    unpacked,
+                    saved,
                     wanted,
                     asked: self.budget.requests.on(*node),
                     ..caches::report_for(groups, *node)
