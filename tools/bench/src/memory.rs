@@ -23,18 +23,20 @@ use crate::{process, turns};
 const CLIENTS: (usize, usize) = (4, 64);
 /// The time that every system gets to release its buffers after the last write.
 const IDLE: Duration = Duration::from_secs(2);
+/// The default value sizes.
+const VALUES: [usize; 2] = [100, 1000];
 
 #[derive(StructOpt)]
 pub(crate) struct Options {
     #[structopt(flatten)]
     variants: Variants,
-    /// With --values, the number of records, each with a key of 16 bytes and a value of random bytes
+    /// Number of records, each with a key of 16 bytes and a value of random bytes
     #[structopt(long, default_value = "1000000")]
     records: NonZeroU32,
-    /// Instead of thirteen typical shapes of data, measure --records records with values of each of these sizes in bytes
+    /// Value sizes in bytes [default: 100,1000, followed by thirteen typical shapes of data]
     #[structopt(long, use_delimiter = true)]
     values: Vec<usize>,
-    /// Instead of those, measure one collection of each of these types, with --records elements. Fields and members
+    /// Instead of records, measure one collection of each of these types, with --records elements. Fields and members
     /// have 16 bytes, and values and list elements 100
     #[structopt(long, use_delimiter = true, possible_values = &Kind::ALL.map(|(name, _)| name))]
     types: Vec<String>,
@@ -46,15 +48,13 @@ pub(crate) struct Options {
 /// Fills one system at a time, and prints the tables.
 pub(crate) fn run(options: &Options) -> Result<(), String> {
     let over = &*turns::catch_signals()?;
-    let tables = if !options.types.is_empty() {
-        vec![elements(options, over)?]
-    } else if !options.values.is_empty() {
-        vec![records(options, over)?]
-    } else {
-        let tables =
-            options.variants.all().into_iter().map(|variant| shapes::measure(options, variant, over));
-        tables.collect::<Result<Vec<_>, _>>()?.into_flattened()
-    };
+    let mut tables =
+        vec![if options.types.is_empty() { records(options, over)? } else { elements(options, over)? }];
+    if options.types.is_empty() && options.values.is_empty() {
+        for variant in options.variants.all() {
+            tables.extend(shapes::measure(options, variant, over)?);
+        }
+    }
     println!("{}", machine());
     tables.iter().for_each(|table| print!("{table}"));
     Ok(())
@@ -65,7 +65,8 @@ fn records(options: &Options, over: &AtomicBool) -> Result<Samples, String> {
     // Replies arrive out of order, so the load runs a little into a second pass over the keys.
     let operations = keys + (CLIENTS.0 * CLIENTS.1) as u64;
     let mut table = Samples::new(format!("Resident memory of the largest process, {keys} records"));
-    for &value in (0..options.variants.runs.get()).flat_map(|_| &options.values) {
+    let values = if options.values.is_empty() { &VALUES[..] } else { &options.values };
+    for &value in (0..options.variants.runs.get()).flat_map(|_| values) {
         let row = format!("Values of {value} B");
         let redis =
             Other::Redis.start(Hosts::Loopback, options.port)?.ok_or("redis-server is not installed")?;
