@@ -222,6 +222,8 @@ fn resuming_with_drop_expired_removes_the_keys_that_the_first_run_revived() {
 fn a_restore_is_refused_before_it_writes_unless_the_keys_of_every_shape_fit() {
     let elements = |count| Vec::from_iter((0..count).map(|n: u32| n.to_string()));
     let scored = |count| Vec::from_iter((0..count).map(|n: u32| json!([n.to_string(), n])));
+    let used_by =
+        |cluster: &Cluster| cluster.ask(&["status"])["nodes"][0]["memory"]["used_bytes"].as_u64().unwrap();
     let shapes = [
         (21_000, json!({ "value": "v".repeat(60), "ttl_ms": 86_400_000 })),
         (13_000, json!({ "type": "set", "elements": elements(10), "ttl_ms": 86_400_000 })),
@@ -236,19 +238,22 @@ fn a_restore_is_refused_before_it_writes_unless_the_keys_of_every_shape_fit() {
         };
         run(source, "load -", (0..count).map(keyed).collect::<String>(), 0);
         let file = &backup(source);
-        let used = source.ask(&["status"])["nodes"][0]["memory"]["used_bytes"].as_u64().unwrap();
+        let used = used_by(source);
         let target = &Cluster::found(1, &["--partitions=1"]);
-        // The lowest limit that the check accepts must suffice. It has room for the writes in flight, and for records that
-        // pack less well when they are written in other batches.
+        // The lowest limit that the check accepts must suffice, and exceed the restored data only by the replies in flight
+        // and the error of its estimate.
         let mut limits = (96..=164).step_by(4).map(|percent| used * percent / 100);
         let accepted = limits.find_map(|limit| {
             ok(target, &format!("config set memory_limit {limit}"));
             let output = feed(&mut command(target, "restore -"), file);
             let is_refused =
                 output.status.code() == Some(3) && text(&output.stderr).contains("`memory_limit`");
-            (!is_refused).then_some(output)
+            (!is_refused).then_some((limit, output))
         });
-        checked(&accepted.unwrap_or_else(|| panic!("always refused: {line}")), 0);
+        let (limit, output) = accepted.unwrap_or_else(|| panic!("always refused: {line}"));
+        checked(&output, 0);
         assert_eq!(keys(target), count);
+        let restored = used_by(target);
+        assert!(limit <= restored * 13 / 10 + (320 << 10), "{restored} bytes need a limit of {limit}");
     }
 }

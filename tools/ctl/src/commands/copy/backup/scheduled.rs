@@ -283,6 +283,7 @@ impl Run<'_> {
                 retention::free(&good, cluster, shortfall).map_err(|error| unwritable(dir, &error))?;
             }
         }
+        // That estimate must not refuse the backup of a store that has shrunk. One that outgrows its room is aborted.
         room.check(bytes)
     }
 

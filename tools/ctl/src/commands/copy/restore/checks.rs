@@ -121,7 +121,12 @@ impl Sizes {
             if ttl_ms.is_some() {
                 // Collections are written one by one, so their deadlines differ.
                 let is_same_time = self.last_ttl_ms == *ttl_ms && part.is_none();
-                slot.add(Size::of_expiry(key.len()), expiry(key.len(), is_same_time.then_some(shared)));
+                let packed = if is_same_time {
+                    estimate::repeated_expiry(key.len(), shared)
+                } else {
+                    estimate::expiry(key.len())
+                };
+                slot.add(Size::of_expiry(key.len()), packed);
             }
             self.last_ttl_ms = *ttl_ms;
             key[..].clone_into(&mut self.last_key);
@@ -224,16 +229,6 @@ fn total<'a>(slots: impl IntoIterator<Item = &'a Share>) -> Share {
     let mut total = Share::default();
     slots.into_iter().for_each(|slot| total.add(slot.size, slot.packed));
     total
-}
-
-/// The memory of a time to live. If the previous key has the same one, the two have `shared` bytes in common. They are then
-/// often written in one batch and get the same deadline, so they share those bytes in the expiry schedule too.
-fn expiry(key: usize, shared: Option<usize>) -> u64 {
-    const DEADLINE_BYTES: usize = 8;
-    let scheduled = |shared| estimate::record(DEADLINE_BYTES + key, shared, 0, None);
-    let saved = shared
-        .map_or(0, |shared| scheduled(DEADLINE_BYTES / 2).saturating_sub(scheduled(DEADLINE_BYTES + shared)));
-    estimate::expiry(key) - saved / 2
 }
 
 /// The length of the longest common prefix.
