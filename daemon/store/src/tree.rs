@@ -267,6 +267,9 @@ impl Tree {
     }
 
     fn put_at(&mut self, name: Name<'_>, spot: Option<Spot>, version: Version, contents: Contents<'_>) {
+        if self.heap.memory() == 0 {
+            self.heap.begin_at(version);
+        }
         let place = spot.map(|spot| self.place_of(name, spot));
         let (new, is_on_path) = self.edit(name, |editor| {
             let (slot, position) = editor.put(name, place, version, contents)?;

@@ -64,10 +64,14 @@ impl Run {
         if is_late || self.ended {
             return Err(Disorder);
         }
+        // Other runs may be filling blocks that the heap does not have yet.
+        if !heap.has_origin {
+            heap.begin_at(version);
+        }
         let name = Name::first(key);
         let value = contents.value();
         let is_large = heap.is_large(name, version, value);
-        let stamp = Stamp::after(self.version, version, value.len(), heap.home);
+        let stamp = Stamp::after(self.version, version, value.len(), heap.origin);
         let len = self.block.len()
             + Header::new(name.column, shared, key.len() - shared, stamp.len, value.len()).len;
         if is_large || !heap.shape.allows(len, usize::from(self.block_records) + 1, || false) {
@@ -82,7 +86,7 @@ impl Run {
             self.filling.push((heap.store_large(name, version, contents), [1, 0, 0]));
         } else {
             let (shared, stamp) =
-                if self.block.is_empty() { (0, Stamp::new(version, heap.home)) } else { (shared, stamp) };
+                if self.block.is_empty() { (0, Stamp::new(version, heap.origin)) } else { (shared, stamp) };
             write_head(&mut self.block, name.column, (shared, &key[shared..]), &stamp, value.len());
             self.block.extend_from_slice(value);
             self.block_records += 1;

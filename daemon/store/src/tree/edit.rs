@@ -40,7 +40,7 @@ fn store_halves(
     counts: ByColumn<u8>,
     add: &mut impl FnMut(&Heap, Address, ByColumn<u8>),
 ) {
-    let whole = Packed { bytes, home: heap.home };
+    let whole = Packed { bytes, origin: heap.origin };
     let left = whole.counts_before(at);
     let right = core::array::from_fn(|column| counts[column] - left[column]);
     for (bytes, counts) in [(&bytes[..at], left), (&whole.tail(at)[..], right)] {
@@ -165,7 +165,7 @@ impl Editor<'_> {
             self.heap.store_large(name, version, contents)
         } else {
             self.buffer.clear();
-            let stamp = Stamp::new(version, self.heap.home);
+            let stamp = Stamp::new(version, self.heap.origin);
             write_head(self.buffer, name.column, (0, name.key), &stamp, value.len());
             self.buffer.extend_from_slice(value);
             self.heap.store(self.buffer)

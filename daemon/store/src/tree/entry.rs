@@ -25,8 +25,12 @@ const LONG_BITS: usize = 12;
 pub(super) const LEN_MAX: usize = (1 << LONG_BITS) - 1;
 /// A value of this length always has a stamp. That adds little to it, and lets it be overwritten without moving other bytes.
 const STAMPED_MIN: usize = 64;
-/// A stamp of eight bytes has this many bits for the index, and the rest for the group.
+/// A stamp of eight bytes with this bit holds any index of the tree's own group.
+const OWN_GROUP: u64 = 1 << 63;
+/// Any other has this many bits for the index's distance from the origin, and the rest for the group.
 const INDEX_BITS: u32 = 40;
+/// An origin's index is a multiple of 2 to this power.
+const ORIGIN_SHIFT: u32 = 31;
 
 /// The lengths of an entry's fields.
 #[derive(Clone, Copy, Debug)]
@@ -126,6 +130,28 @@ impl Header {
     }
 }
 
+/// The version to which a tree's stamps are relative. Indexes exceed 2^52 in a cluster that was restored or recovered, but those
+/// of one tree are usually close to each other.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Origin {
+    /// The group that owns the tree.
+    pub(super) group: GroupId,
+    shifted_index: u32,
+}
+
+impl Origin {
+    /// An origin from which the 2^30 indexes on each side of `index` have the shortest stamps.
+    pub(super) const fn near(group: GroupId, LogIndex(index): LogIndex) -> Self {
+        let lowest = index.saturating_sub(1 << (ORIGIN_SHIFT - 1));
+        Self { group, shifted_index: (lowest >> ORIGIN_SHIFT) as u32 }
+    }
+
+    #[inline(always)]
+    const fn index(self) -> u64 {
+        (self.shifted_index as u64) << ORIGIN_SHIFT
+    }
+}
+
 /// An encoded version.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Stamp {
@@ -139,22 +165,26 @@ impl Stamp {
 
     /// The stamp of a record with a value of `value` bytes, after a record with the version `previous`.
     #[inline]
-    pub(super) fn after(previous: Option<Version>, version: Version, value: usize, home: GroupId) -> Self {
+    pub(super) fn after(previous: Option<Version>, version: Version, value: usize, origin: Origin) -> Self {
         if previous == Some(version) && value < STAMPED_MIN {
             Self::REPEATED
         } else {
-            Self::new(version, home)
+            Self::new(version, origin)
         }
     }
 
-    /// The stamp of a record in a tree of the group `home`.
+    /// The shortest stamp for a version.
     #[inline]
-    pub(super) fn new(version: Version, home: GroupId) -> Self {
+    pub(super) fn new(version: Version, origin: Origin) -> Self {
         let Version { group: GroupId(group), index: LogIndex(index) } = version;
-        let (bits, len) = if group == home.0 && index <= u32::MAX.into() {
-            (index.into(), 4)
-        } else if index >> INDEX_BITS == 0 && group >> (u64::BITS - INDEX_BITS) == 0 {
-            (u128::from(group) << INDEX_BITS | u128::from(index), 8)
+        let distance = index.wrapping_sub(origin.index());
+        let is_own = group == origin.group.0;
+        let (bits, len) = if is_own && distance <= u32::MAX.into() {
+            (distance.into(), 4)
+        } else if is_own && index < OWN_GROUP {
+            ((OWN_GROUP | index).into(), 8)
+        } else if distance >> INDEX_BITS == 0 && u64::from(group) < OWN_GROUP >> INDEX_BITS {
+            (u128::from(group) << INDEX_BITS | u128::from(distance), 8)
         } else {
             (u128::from(group) << u64::BITS | u128::from(index), 12)
         };
@@ -169,11 +199,14 @@ impl Stamp {
 
     /// The version in a stamp, unless it is the previous record's.
     #[inline]
-    pub(super) fn read(stamp: &[u8], home: GroupId) -> Option<Version> {
+    pub(super) fn read(stamp: &[u8], origin: Origin) -> Option<Version> {
         let (group, index) = match stamp.split_first_chunk() {
-            None => (home.0, u32::from_le_bytes(*stamp.first_chunk()?).into()),
+            None => (origin.group.0, origin.index() + u64::from(u32::from_le_bytes(*stamp.first_chunk()?))),
             Some((low, rest)) => match (u64::from_le_bytes(*low), rest.first_chunk()) {
-                (both, None) => ((both >> INDEX_BITS) as u32, both & ((1 << INDEX_BITS) - 1)),
+                (index, None) if index >= OWN_GROUP => (origin.group.0, index - OWN_GROUP),
+                (both, None) => {
+                    ((both >> INDEX_BITS) as u32, origin.index() + (both & ((1 << INDEX_BITS) - 1)))
+                }
                 (index, Some(group)) => (u32::from_le_bytes(*group), index),
             },
         };

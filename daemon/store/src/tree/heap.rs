@@ -2,12 +2,12 @@
 
 use core::ops::Range;
 
-use haystack_wire::ids::{GroupId, Version};
+use haystack_wire::ids::{GroupId, LogIndex, Version};
 use haystack_wire::layout::size::{BLOCK_OVERHEAD, RECORD_OVERHEAD};
 use smallvec::SmallVec;
 
 use super::block::{Address, Block, Spot};
-use super::entry::{Header, OVERHEAD_MAX, Stamp};
+use super::entry::{Header, OVERHEAD_MAX, Origin, Stamp};
 use super::large::Large;
 use super::slab::{self, Slab};
 use super::{Contents, Name, Shape};
@@ -21,8 +21,9 @@ const SLACK: usize = 64;
 /// The blocks of one tree.
 #[derive(Debug)]
 pub(crate) struct Heap {
-    /// The group that owns the tree. Versions written by this group are stored without the group ID.
-    pub(super) home: GroupId,
+    /// The first record chooses it. It must not change while any stamp exists.
+    pub(super) origin: Origin,
+    pub(super) has_origin: bool,
     pub(super) shape: Shape,
     /// The slabs in the order of their first use.
     pub(super) slabs: Vec<Slab>,
@@ -42,9 +43,10 @@ fn memory_of(block: Block<'_>) -> u64 {
 }
 
 impl Heap {
-    pub(crate) const fn new(home: GroupId, shape: Shape) -> Self {
+    pub(crate) const fn new(group: GroupId, shape: Shape) -> Self {
         Self {
-            home,
+            origin: Origin::near(group, LogIndex::ZERO),
+            has_origin: false,
             shape,
             slabs: Vec::new(),
             by_class: Vec::new(),
@@ -53,9 +55,15 @@ impl Heap {
         }
     }
 
+    /// Chooses the origin for a first record with this version.
+    pub(super) const fn begin_at(&mut self, version: Version) {
+        self.origin = Origin::near(self.origin.group, version.index);
+        self.has_origin = true;
+    }
+
     /// Moves the blocks into another heap.
     pub(crate) const fn take(&mut self) -> Self {
-        core::mem::replace(self, Self::new(self.home, self.shape))
+        core::mem::replace(self, Self::new(self.origin.group, self.shape))
     }
 
     /// The memory of the blocks, with their share of the tree's nodes.
@@ -66,7 +74,7 @@ impl Heap {
     /// The block at an address, if there is one.
     #[inline(always)]
     pub(super) fn get(&self, address: Address) -> Option<Block<'_>> {
-        self.slabs.get(usize::from(address.slab))?.get(address.index, self.home)
+        self.slabs.get(usize::from(address.slab))?.get(address.index, self.origin)
     }
 
     /// The block at an address that a leaf holds.
@@ -88,7 +96,7 @@ impl Heap {
     /// Whether a record must be stored out of line. Any other fits into a block of its own.
     #[inline]
     pub(super) fn is_large(&self, name: Name<'_>, version: Version, value: &[u8]) -> bool {
-        let stamp = || Stamp::new(version, self.home).len;
+        let stamp = || Stamp::new(version, self.origin).len;
         name.key.len() + value.len() + OVERHEAD_MAX > self.shape.packed
             && Header::new(name.column, 0, name.key.len(), stamp(), value.len()).len > self.shape.packed
     }
@@ -132,7 +140,7 @@ impl Heap {
         match (self.block(address), self.is_large(name, version, value)) {
             (Block::Packed(packed), false) => {
                 let len = packed.bytes.len();
-                let stamp = Stamp::new(version, self.home);
+                let stamp = Stamp::new(version, self.origin);
                 if let Some(header) = packed.overwritable(position, stamp.len, value.len()) {
                     let entry = &mut self.slabs[usize::from(address.slab)].resize(address.index, len)
                         [position.at()..];
@@ -228,7 +236,7 @@ impl Heap {
                 self.sparse.pop();
                 continue;
             };
-            if let Some(index) = blocks.shrink(self.home) {
+            if let Some(index) = blocks.shrink(self.origin) {
                 return Some((Address { slab, index: last }, Address { slab, index }));
             }
         }

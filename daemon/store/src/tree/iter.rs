@@ -43,7 +43,7 @@ impl<'a> Iter<'a> {
                 }
             }
         };
-        let mut iter = Self { heap, column, path, leaf, next: 0, cursor: Cursor::empty(heap.home) };
+        let mut iter = Self { heap, column, path, leaf, next: 0, cursor: Cursor::empty(heap.origin) };
         if let Some((slot, position)) = leaf.locate(from, heap) {
             let skips = position.is_found && is_exclusive;
             iter.next = slot + 1;
@@ -78,7 +78,7 @@ impl<'a> Iter<'a> {
         };
         let next = pass(leaf.counts_of(column).map(u64::from), &mut rank);
         let mut iter =
-            Self { heap, column: Some(column), path, leaf, next, cursor: Cursor::empty(heap.home) };
+            Self { heap, column: Some(column), path, leaf, next, cursor: Cursor::empty(heap.origin) };
         while rank > 0 && iter.step().is_some() {
             rank -= 1;
         }

@@ -6,9 +6,9 @@
 use core::cmp::Ordering;
 use core::ops::Range;
 
-use haystack_wire::ids::{GroupId, Version};
+use haystack_wire::ids::Version;
 
-use super::entry::{Header, Stamp, write_head};
+use super::entry::{Header, Origin, Stamp, write_head};
 use super::{ByColumn, Column, Key, Name, Stored, common};
 
 /// A block is divided where its halves lose the fewest shared bytes. Each such byte weighs as much as being this many bytes
@@ -50,11 +50,11 @@ impl Position {
     }
 }
 
-/// The entries of a block in a tree of the group `home`.
+/// The entries of a block.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Packed<'a> {
     pub(super) bytes: &'a [u8],
-    pub(super) home: GroupId,
+    pub(super) origin: Origin,
 }
 
 impl<'a> Packed<'a> {
@@ -128,7 +128,7 @@ impl<'a> Packed<'a> {
     #[inline]
     fn version_before(self, position: Position) -> Option<Version> {
         let (header, bytes) = self.entry(position.stamped.into()).filter(|_| position.at() > 0)?;
-        Stamp::read(&bytes[header.stamp()], self.home)
+        Stamp::read(&bytes[header.stamp()], self.origin)
     }
 
     /// The record at a position, if it was found.
@@ -136,7 +136,7 @@ impl<'a> Packed<'a> {
     pub(super) fn stored(self, position: Position) -> Option<Stored<'a>> {
         let (header, bytes) = self.entry(position.at()).filter(|_| position.is_found)?;
         let version =
-            Stamp::read(&bytes[header.stamp()], self.home).or_else(|| self.version_before(position));
+            Stamp::read(&bytes[header.stamp()], self.origin).or_else(|| self.version_before(position));
         Some(Stored::borrowed(&bytes[header.value()], version?))
     }
 
@@ -171,24 +171,24 @@ impl<'a> Packed<'a> {
         let at = position.at();
         let shared = position.shared();
         let mut previous = self.version_before(position);
-        let stamp = Stamp::after(previous, version, value.len(), self.home);
+        let stamp = Stamp::after(previous, version, value.len(), self.origin);
         write_head(out, column, (shared, &key[shared..]), &stamp, value.len());
         out.extend_from_slice(value);
         let mut end = at;
         if let Some((old, bytes)) = self.entry(at).filter(|_| position.is_found) {
-            previous = Stamp::read(&bytes[old.stamp()], self.home).or(previous);
+            previous = Stamp::read(&bytes[old.stamp()], self.origin).or(previous);
             end += old.len;
         }
         if let Some((next, bytes)) = self.entry(end) {
             // `key` lies between the successor and the key before it, so it has all that those two share.
             let suffix = &bytes[next.suffix()];
             let more = common(&key[next.shared..], suffix);
-            let own = Stamp::read(&bytes[next.stamp()], self.home).or(previous);
+            let own = Stamp::read(&bytes[next.stamp()], self.origin).or(previous);
             let stamp = Stamp::after(
                 Some(version),
                 own.expect("the first entry has a stamp"),
                 next.value().len(),
-                self.home,
+                self.origin,
             );
             write_head(out, next.column(), (next.shared + more, &suffix[more..]), &stamp, next.value().len());
             end += next.value().start;
@@ -211,7 +211,7 @@ impl<'a> Packed<'a> {
         while let Some((column, stored)) = cursor.step() {
             shared = shared.min(cursor.shared);
             if !take(Name { key: &cursor.key, column }, stored) {
-                let stamp = Stamp::after(previous, stored.version, stored.value.len(), self.home);
+                let stamp = Stamp::after(previous, stored.version, stored.value.len(), self.origin);
                 write_head(out, column, (shared, &cursor.key[shared..]), &stamp, stored.value.len());
                 return position.at()..self.bytes.len() - cursor.rest.bytes.len() - stored.value.len();
             }
@@ -247,7 +247,7 @@ impl<'a> Packed<'a> {
         while let Some((column, stored)) = cursor.step() {
             let end = self.bytes.len() - cursor.rest.bytes.len();
             if end > at {
-                let stamp = Stamp::new(stored.version, self.home);
+                let stamp = Stamp::new(stored.version, self.origin);
                 write_head(&mut out, column, (0, &cursor.key), &stamp, stored.value.len());
                 out.extend_from_slice(&self.bytes[end - stored.value.len()..]);
                 break;
@@ -270,8 +270,8 @@ pub(super) struct Cursor<'a> {
 
 impl<'a> Cursor<'a> {
     /// A cursor without records.
-    pub(super) fn empty(home: GroupId) -> Self {
-        Self { rest: Packed { bytes: &[], home }, key: Key::new(), shared: 0, version: None }
+    pub(super) fn empty(origin: Origin) -> Self {
+        Self { rest: Packed { bytes: &[], origin }, key: Key::new(), shared: 0, version: None }
     }
 
     #[inline]
@@ -282,7 +282,7 @@ impl<'a> Cursor<'a> {
         self.shared = header.shared;
         self.key.truncate(header.shared);
         self.key.extend_from_slice(&bytes[header.suffix()]);
-        self.version = Stamp::read(&bytes[header.stamp()], self.rest.home).or(self.version);
+        self.version = Stamp::read(&bytes[header.stamp()], self.rest.origin).or(self.version);
         Some((header.column(), Stored::borrowed(&bytes[header.value()], self.version?)))
     }
 }

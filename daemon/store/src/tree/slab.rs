@@ -6,10 +6,10 @@
 //! The first byte of a cell counts the padding at its end, or marks a hole. The bytes in between are a packed block.
 
 use haystack_wire::cache::prefetch;
-use haystack_wire::ids::GroupId;
 
 use super::block::Block;
 use super::cells::Cells;
+use super::entry::Origin;
 use super::large::Large;
 use super::packed::Packed;
 use crate::defrag::Defrag;
@@ -70,13 +70,13 @@ impl Slab {
 
     /// The block at `index`, unless that is a hole or beyond the end.
     #[inline(always)]
-    pub(super) fn get(&self, index: u32, home: GroupId) -> Option<Block<'_>> {
+    pub(super) fn get(&self, index: u32, origin: Origin) -> Option<Block<'_>> {
         match &self.array {
             _ if index >= self.len => None,
             Array::Packed(cells) => {
                 let (&padding, rest) =
                     cells.get(index).split_first().filter(|(first, _)| **first != VACANT)?;
-                Some(Block::Packed(Packed { bytes: &rest[..rest.len() - usize::from(padding)], home }))
+                Some(Block::Packed(Packed { bytes: &rest[..rest.len() - usize::from(padding)], origin }))
             }
             Array::Large(chunks) => large(chunks, index).as_ref().map(Block::Large),
         }
@@ -151,9 +151,9 @@ impl Slab {
 
     /// Drops the last cell of a slab that has holes. If that cell holds a block, the block moves into a hole, whose index
     /// is returned.
-    pub(super) fn shrink(&mut self, home: GroupId) -> Option<u32> {
+    pub(super) fn shrink(&mut self, origin: Origin) -> Option<u32> {
         let last = self.len - 1;
-        let hole = self.get(last, home).is_some().then(|| self.allocate());
+        let hole = self.get(last, origin).is_some().then(|| self.allocate());
         self.hole_count -= u32::from(hole.is_none());
         self.len = last;
         match &mut self.array {

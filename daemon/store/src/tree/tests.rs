@@ -35,7 +35,9 @@ enum Step {
 
 fn version() -> impl Strategy<Value = Version> {
     let group = prop_oneof![9 => Just(3), 1 => 0u32..9, 1 => any::<u32>()];
-    let index = prop_oneof![6 => 0..3u64, 1 => 0..1u64 << 32, 1 => 0..1u64 << 41, 1 => any::<u64>()];
+    let timed = (1u64 << 52)..(1 << 52) + (1 << 33);
+    let index =
+        prop_oneof![6 => 0..3u64, 1 => 0..1u64 << 32, 1 => 0..1u64 << 41, 2 => timed, 1 => any::<u64>()];
     (group, index).prop_map(|(group, index)| Version { group: GroupId(group), index: LogIndex(index) })
 }
 
@@ -389,8 +391,9 @@ fn records_of_every_size_and_header_layout_read_back_unchanged() {
         (3, u32::MAX.into()),
         (3, 1 << 32),
         (0, 0),
-        ((1 << 24) - 1, (1 << 40) - 1),
-        (1 << 24, 1),
+        (3, 1 << 63),
+        ((1 << 23) - 1, (1 << 40) - 1),
+        (1 << 23, 1),
         (9, 1 << 40),
     ];
     for len in 0..PACKED_BYTES_MAX + 2 {

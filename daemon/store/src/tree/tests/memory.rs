@@ -41,6 +41,25 @@ fn memory_overhead_stays_low_after_inserts_and_removals() {
 }
 
 #[test]
+fn the_high_indexes_of_a_restored_cluster_take_no_more_memory() {
+    let memory = |first: u64| {
+        let mut tree = Tree::new(HOME, Shape::DEFAULT);
+        // The tree has been used before.
+        put(&mut tree, b"old", 1, 1);
+        tree.update(Column::Main, b"old", |_| (Change::Remove, ()));
+        let mut heap = Heap::new(HOME, Shape::DEFAULT);
+        let mut run = Run::new(None);
+        for n in 0..5000 {
+            let index = first + (n + 2500) % 5000;
+            put(&mut tree, &number(n), index, 1);
+            run.push(&mut heap, &number(n), at(index), Contents::Copy(b"v")).unwrap();
+        }
+        [tree.memory(), Tree::join(heap, [&mut run]).memory()]
+    };
+    assert_eq!(memory((1 << 52) + (7 << 31) - 100), memory(0));
+}
+
+#[test]
 fn lists_fill_their_blocks_at_both_ends_beside_other_lists() {
     for is_descending in [false, true] {
         let mut tree = Tree::new(HOME, Shape::DEFAULT);
