@@ -10,6 +10,13 @@ pub fn about(bytes: u64) -> String {
     format!("{} {unit}", in_unit(bytes, shift))
 }
 
+/// Like [`about`], but rounds up, so that a user can take the result for a limit that suffices.
+pub fn at_least(bytes: u64) -> String {
+    let (_, shift) = unit_of(bytes);
+    let step = (1_u64 << shift).div_ceil(if bytes >> shift < 100 { 10 } else { 1 });
+    about(bytes.saturating_add(step / 2))
+}
+
 /// Formats a rounded part of a total, such as `120 of 800 MiB`.
 pub fn part(bytes: u64, all: u64) -> String {
     let (unit, shift) = unit_of(all);
@@ -62,6 +69,7 @@ mod tests {
     fn sizes_and_durations_are_rounded_for_display() {
         assert_eq!((about(0), about(999)), ("0 B".to_owned(), "999 B".to_owned()));
         assert_eq!(about(1536), "1.5 KiB");
+        assert_eq!([999, 1540, (120 << 20) + 1].map(at_least), ["999 B", "1.6 KiB", "121 MiB"]);
         assert_eq!(part(120 << 20, 800 << 20), "120 of 800 MiB");
         assert_eq!(part(512, 2048), "0.5 of 2.0 KiB");
         let times = [0.4, 99.0, 600.0, 7200.0].map(|seconds| about_time(Duration::from_secs_f64(seconds)));

@@ -211,7 +211,7 @@ impl Sizes {
             return Some(format!(
                 "{name} needs {}, and its memory limit is {}. Add nodes, or raise `memory_limit` with \
                  `haystackctl config set memory_limit SIZE`",
-                units::about(memory),
+                units::at_least(memory),
                 units::about(usage.limit)
             ));
         }
@@ -219,7 +219,7 @@ impl Sizes {
         let free = counter(status, "storage.free_bytes").filter(|free| !resumed && disk > *free)?;
         Some(format!(
             "{name} needs at least {} of disk space, and has {}. Free some in its `state_dir`, or add nodes",
-            units::about(disk),
+            units::at_least(disk),
             units::about(free)
         ))
     }
