@@ -173,7 +173,7 @@ impl Schedule {
         ParkedPopKept => with_seed_0(executors::a_parked_pop_without_a_push),
         ForwardedPostUnacknowledged => in_both_modes(pubsub::an_unsubscription_behind_a_forwarded_message),
         ChainVersionUnchecked => in_both_modes(chains::a_write_inside_a_chain),
-        ChainListsEarly => in_both_modes(chains::listings_behind_late_commits),
+        ChainListsEarly => over_seeds(chains::listings_behind_late_commits),
         ChainOutlivesFailure => over_seeds(chains::listings_behind_a_failed_chain),
         ChainMixesVersions => in_both_modes(chains::late_verdicts_in_a_chain),
         ChainRepeatsUnresolved => over_seeds(chains::unknown_outcomes_in_a_chain),
