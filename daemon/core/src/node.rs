@@ -199,7 +199,7 @@ impl Node {
         if now >= self.next_measurement {
             self.next_measurement = now + MEASUREMENT_PERIOD;
             self.downloads.set_memory_limit(self.worker.memory_limit());
-            self.worker.note_external_memory(self.endpoint().memory() as u64 + self.downloads.memory());
+            self.worker.shares.note_external(self.endpoint().memory() as u64 + self.downloads.memory());
         }
         loop {
             if self.control.poll_timeout() <= now {
@@ -284,7 +284,7 @@ impl Node {
     /// Sets whether this daemon has an executor for forwarded commands; at first it has none. Commands that were already
     /// taken can be answered either way.
     pub const fn set_executor(&mut self, has_executor: bool) {
-        self.worker.set_executor(has_executor);
+        self.worker.forwards.set_executor(has_executor);
     }
 
     /// Sets whether Redis clients may be sent to this daemon, and how long it may take to answer their writes if it fails.
@@ -320,7 +320,7 @@ impl Node {
     /// The next forwarded command for the executor. Commands arrive in [`Self::handle_datagram`].
     #[inline]
     pub fn poll_forwarded(&mut self) -> Option<Forwarded> {
-        self.worker.poll_forwarded()
+        self.worker.forwards.take()
     }
 
     /// Sends the executor's answer to a command's origin. The command's receipt must be committed, or else the command
@@ -340,7 +340,7 @@ impl Node {
 
     /// Records how many keys this daemon's Redis clients have found and missed, for the status.
     pub const fn note_lookups(&mut self, hits: u64, misses: u64) {
-        self.worker.note_lookups(hits, misses);
+        self.worker.caches.note_lookups(hits, misses);
     }
 
     /// The next question for the Redis port. Questions arrive in [`Self::handle_datagram`].
@@ -383,7 +383,7 @@ impl Node {
     /// Records the wall clock, in milliseconds since 1970. It is used to number new [histories](haystack_wire::history)
     /// and to date a new cluster, and is reported in the status.
     pub const fn note_wall_clock(&mut self, now: Instant, unix_ms: u64) {
-        self.worker.note_wall_clock(now, unix_ms);
+        self.worker.wall_clock.set(now, unix_ms);
     }
 
     /// The next record to write. Groups are flushed first, so the records cover everything that this iteration will send.
@@ -413,7 +413,9 @@ impl Node {
     /// Whether a client's request has left work that must not wait for the next timer: a log write, a forwarded command or a
     /// question for the Redis port. A driver may skip steps 2 and 3 and the events for a client's datagrams otherwise.
     pub fn needs_driver(&self) -> bool {
-        self.has_log_write() || self.worker.has_forwarded() || !self.inspector.for_redis_port.is_empty()
+        self.has_log_write()
+            || self.worker.forwards.has_untaken()
+            || !self.inspector.for_redis_port.is_empty()
     }
 
     /// Whether all log records have been written. It is safe to stop the process even if they have not.

@@ -268,7 +268,7 @@ impl Control {
             AdminRequest::Events { from } => {
                 Some(AdminReply::Events(self.cluster.events().since(cx.now, *from)))
             }
-            AdminRequest::Recover { .. } if cx.worker.is_held() => {
+            AdminRequest::Recover { .. } if cx.worker.durability.is_held() => {
                 Some(AdminReply::Refused(self.cluster.waits_for(cx.transport)))
             }
             AdminRequest::Recover { group, history } => {

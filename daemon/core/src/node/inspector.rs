@@ -107,8 +107,8 @@ impl Inspector {
 }
 
 fn activity(cx: &mut Context<'_>, is_admin: bool) -> Activity {
-    let keys = cx.worker.hot_keys(cx.now);
-    let links = cx.worker.busy_links(cx.now);
+    let keys = cx.worker.load.hot_keys(cx.now);
+    let links = cx.worker.load.busy_links(cx.now);
     let client = |(link, per_minute)| {
         let remote = cx.transport.endpoint().remote(link)?;
         let (user, name) = Default::default();

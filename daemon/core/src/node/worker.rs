@@ -29,6 +29,7 @@ mod shares;
 mod snapshots;
 mod throttle;
 mod timers;
+mod wall_clock;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -51,7 +52,6 @@ use haystack_wire::message::data::{Call, Kind, LEVEL_3_OPERATIONS_MAX, LEVEL_DAT
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::election::{GroupHeartbeat, LEVEL_READS, LeaderCheck, ReadVote};
 use haystack_wire::message::forward::{ForwardRequest, LEVEL_FORWARDING};
-use haystack_wire::message::health::Fitness;
 use haystack_wire::message::large::LargeCall;
 use haystack_wire::message::maintenance::{ClusterMode, LEVEL_BACKUP, LEVEL_DATA, LEVEL_LIMITS};
 use haystack_wire::message::memory::{Footprint, MemoryReport, MemoryUsage};
@@ -75,6 +75,7 @@ use caches::Caches;
 use dirty::Dirty;
 use durability::Durability;
 use forwards::Forwards;
+use handover::Verdicts;
 use integrity::Integrity;
 use lag::Lags;
 use load::LoadMeter;
@@ -86,6 +87,7 @@ use shares::Shares;
 use snapshots::SnapshotScheduler;
 use throttle::Throttle;
 use timers::GroupTimers;
+use wall_clock::WallClock;
 
 /// Whether a node responds.
 type Responds<'a> = &'a dyn Fn(NodeId) -> bool;
@@ -105,7 +107,7 @@ pub(super) struct Worker {
     reclaimer: Reclaimer,
     throttle: Throttle,
     long_writes: LongWrites,
-    forwards: Forwards,
+    pub(super) forwards: Forwards,
     outputs: Sink,
     /// The latest partition map, set by the control component.
     map: Option<Arc<PartitionMap>>,
@@ -117,22 +119,20 @@ pub(super) struct Worker {
     tombstones: BTreeMap<GroupId, (HistoryId, ViewId)>,
     /// The cluster's feature level and restore state, set by the control component.
     mode: ClusterMode,
-    /// The driver's latest reading of the wall clock: when it was taken, and the milliseconds since 1970.
-    wall_clock: Option<(Instant, u64)>,
+    pub(super) wall_clock: WallClock,
     /// `None` in memory mode.
     journal: Option<Box<Journal>>,
-    durability: Durability,
-    /// The verdicts of this node and its peers, set by the control component. Those that are missing are fit.
-    fitness: BTreeMap<NodeId, Fitness>,
-    lags: Lags,
+    pub(super) durability: Durability,
+    pub(super) fitness: Verdicts,
+    pub(super) lags: Lags,
     quarantine: Quarantine,
     integrity: Integrity,
     snapshots: SnapshotScheduler,
     limiter: MemoryLimiter,
-    caches: Caches,
-    shares: Shares,
+    pub(super) caches: Caches,
+    pub(super) shares: Shares,
     allowances: Allowances,
-    load: LoadMeter,
+    pub(super) load: LoadMeter,
     /// An upper bound on the bytes of the frozen states of backups.
     backup_bytes: u64,
     stats: Stats,
@@ -167,10 +167,10 @@ impl Worker {
             remote_views: BTreeMap::new(),
             tombstones: BTreeMap::new(),
             mode: ClusterMode::default(),
-            wall_clock: None,
+            wall_clock: WallClock::default(),
             journal: None,
             durability: Durability::default(),
-            fitness: BTreeMap::new(),
+            fitness: Verdicts::default(),
             lags: Lags::default(),
             quarantine: Quarantine::default(),
             integrity: Integrity::default(),
@@ -360,7 +360,7 @@ impl Worker {
     pub(super) fn takes_votes(&self) -> bool {
         self.mode.level >= LEVEL_READS
             && self.config.read_lease.is_zero()
-            && !self.fitness_of(self.me).is_avoided()
+            && !self.fitness.of(self.me).is_avoided()
     }
 
     /// Handles the vote that came with the request that was just submitted.

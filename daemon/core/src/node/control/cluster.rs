@@ -180,7 +180,7 @@ impl Cluster {
     }
 
     pub(super) fn handle_timeout(&mut self, cx: &mut Context<'_>) {
-        self.bootstrap.set_wall_clock(cx.worker.unix_ms(cx.now));
+        self.bootstrap.set_wall_clock(cx.worker.wall_clock.unix_ms(cx.now));
         let daemons = cx.transport.endpoint().other_keys(cx.now).filter(|(_, is_gossip)| *is_gossip);
         self.bootstrap.set_other_key(daemons.map(|(addr, _)| addr).min());
         if self.bootstrap.poll_timeout().is_some_and(|at| at <= cx.now) {
@@ -245,7 +245,7 @@ impl Cluster {
         }
         let was_withheld = self.vetting.withholds(addr);
         self.vetting.handle_link_up(addr);
-        if was_withheld || cx.worker.is_held() {
+        if was_withheld || cx.worker.durability.is_held() {
             self.apply_vetting(cx);
         }
         self.membership.handle_link_up(cx.now, node);

@@ -263,7 +263,7 @@ fn decide_shared(
         newest: std::cmp::max_by_key(cluster.shared().config(), directory.shared(), |it| it.version),
         keys: cluster.shared().keys(),
         nodes: nodes.into_iter().map(holder).collect(),
-        unix_ms: cx.worker.unix_ms(cx.now),
+        unix_ms: cx.worker.wall_clock.unix_ms(cx.now),
         mutations: cluster.config().mutations,
     };
     match command_for(change, &situation) {

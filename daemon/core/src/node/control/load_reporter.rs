@@ -91,7 +91,7 @@ impl LoadReporter {
             self.period_start = cx.now;
             self.busy_before = self.busy;
             self.is_due = true;
-            cx.worker.end_load_period(cx.now);
+            cx.worker.load.end_period(cx.now);
         }
         if cx.worker.has_backup() {
             self.is_due |= self.backup_until <= cx.now;

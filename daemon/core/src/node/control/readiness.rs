@@ -96,7 +96,7 @@ impl Readiness {
     fn evaluate(&self, cx: &Context<'_>, cluster: &Cluster) -> Result<(), Unready> {
         let map = cluster
             .map()
-            .filter(|_| cluster.phase() == Standing::Member && !cx.worker.is_held())
+            .filter(|_| cluster.phase() == Standing::Member && !cx.worker.durability.is_held())
             .ok_or(Unready::NotMember)?;
         if cluster.is_fenced() {
             return Err(Unready::Fenced);
@@ -121,7 +121,8 @@ impl Readiness {
         // In an all-durable cluster, a restarted node is ready as soon as it has caught up, so that a majority can
         // resume service after a power cut without the other nodes. This is safe because stopping a durable node loses
         // no data.
-        if cx.worker.has_resumed() && map.nodes.iter().all(|record| record.info.node.is_durable()) {
+        if cx.worker.durability.has_resumed() && map.nodes.iter().all(|record| record.info.node.is_durable())
+        {
             let is_current = cx.worker.vacancies().next().is_none()
                 && cx.worker.groups().filter(|own| own.votes()).all(Group::is_current);
             return if is_current { Ok(()) } else { Err(Unready::CatchingUp) };

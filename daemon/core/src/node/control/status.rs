@@ -180,7 +180,9 @@ impl StatusCollector {
         let mut status = assemble(cx.now, cx.transport, cx.worker, cluster, reports);
         let value_limit = cluster.config().value_limit_at(cx.worker.mode().level);
         status.counters.push(("limits.value_bytes".to_owned(), value_limit as u64));
-        status.counters.extend(cx.worker.unix_ms(cx.now).map(|time| (CLOCK_COUNTER.to_owned(), time)));
+        status
+            .counters
+            .extend(cx.worker.wall_clock.unix_ms(cx.now).map(|time| (CLOCK_COUNTER.to_owned(), time)));
         status.counters.extend(cx.worker.mode().settings_to_counters());
         let min_replicas = cluster.map().map(|map| map.settings.min_replicas_for_writes.into());
         status.counters.extend(min_replicas.map(|count| (Settings::MIN_REPLICAS_COUNTER.to_owned(), count)));

@@ -28,7 +28,7 @@ const BATCH_DIVISOR: u64 = 64;
 const BATCH_BYTES_MAX: u64 = 64 << 10;
 
 #[derive(Debug)]
-pub(super) struct Caches {
+pub(in crate::node) struct Caches {
     /// `None` without rules.
     pub(super) rulebook: Option<Arc<Rulebook>>,
     /// Whether no newer rules are known to exist.
@@ -75,6 +75,15 @@ impl Caches {
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
         self.is_awake.then(|| (self.last_round + ROUND_PERIOD).max(self.deferred_until))
     }
+
+    /// Sets whether the rules are the newest that the node can learn of. An outdated rule may cover keys that are protected now.
+    pub(in crate::node) const fn set_rules_current(&mut self, is_current: bool) {
+        self.is_current = is_current;
+    }
+
+    pub(in crate::node) const fn note_lookups(&mut self, hits: u64, misses: u64) {
+        self.lookups = [hits, misses];
+    }
 }
 
 impl Worker {
@@ -85,11 +94,6 @@ impl Worker {
         self.caches.rulebook = (!rules.is_empty()).then(|| Arc::new(Rulebook::new(rules)));
         self.groups.values_mut().for_each(|group| group.change_rules(self.caches.rulebook.as_ref()));
         self.review_caches();
-    }
-
-    /// Sets whether the rules are the newest that the node can learn of. An outdated rule may cover keys that are protected now.
-    pub(in crate::node) const fn set_cache_rules_current(&mut self, is_current: bool) {
-        self.caches.is_current = is_current;
     }
 
     /// A restore must find every key that it has written, so nothing gives way during one.
@@ -168,10 +172,6 @@ impl Worker {
     /// The part of this node's usage that caches would give up.
     pub(in crate::node) fn evictable_bytes(&self) -> u64 {
         self.limiter.reclaimable(&self.groups)
-    }
-
-    pub(in crate::node) const fn note_lookups(&mut self, hits: u64, misses: u64) {
-        self.caches.lookups = [hits, misses];
     }
 
     /// This node's part of the figures in a status. `None` without rules.

@@ -31,7 +31,7 @@ const HAND_OVER_DELAY: Duration = Duration::from_millis(900);
 const FULL_SYNC_MAX: usize = 128 << 10;
 
 #[derive(Debug, Default)]
-pub(super) struct Durability {
+pub(in crate::node) struct Durability {
     /// A restarted node promises no ballot before this time. Granted leases are not stored, so it waits out the longest
     /// possible lease.
     still_until: Instant,
@@ -47,6 +47,25 @@ pub(super) struct Durability {
     had_space_at: Instant,
     /// Linked peers whose disks are not healthy.
     impaired: BTreeMap<NodeId, DiskState>,
+}
+
+impl Durability {
+    /// Whether the node started with replicas from its disk.
+    pub(in crate::node) const fn has_resumed(&self) -> bool {
+        self.resumed
+    }
+
+    pub(in crate::node) const fn set_held(&mut self, is_held: bool) {
+        self.is_held = is_held;
+    }
+
+    pub(in crate::node) const fn is_held(&self) -> bool {
+        self.is_held
+    }
+
+    pub(super) const fn still_until(&self) -> Instant {
+        self.still_until
+    }
 }
 
 /// Whether a follower must drop this message because its disk is full or too far behind. The leader resends the
@@ -183,19 +202,6 @@ impl Worker {
         self.config.volatile_disk
     }
 
-    /// Whether the node started with replicas from its disk.
-    pub(in crate::node) const fn has_resumed(&self) -> bool {
-        self.durability.resumed
-    }
-
-    pub(in crate::node) const fn set_held(&mut self, is_held: bool) {
-        self.durability.is_held = is_held;
-    }
-
-    pub(in crate::node) const fn is_held(&self) -> bool {
-        self.durability.is_held
-    }
-
     pub(in crate::node) fn set_peer_disk(&mut self, peer: NodeId, state: DiskState) {
         let before = match state {
             DiskState::Healthy => self.durability.impaired.remove(&peer),
@@ -235,10 +241,6 @@ impl Worker {
             let lacks_quorum = meets_every_majority(group, |node| disk(node) == Some(&DiskState::Full));
             group.broadcast_mut().set_shortage(Shortage { is_blocked, lacks_quorum, is_slow });
         }
-    }
-
-    pub(super) const fn still_until(&self) -> Instant {
-        self.durability.still_until
     }
 
     /// Refuses a request that the group's disks cannot take now. Returns zero headroom if the leader or a majority is

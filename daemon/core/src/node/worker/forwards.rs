@@ -52,7 +52,7 @@ struct Held {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Forwards {
+pub(in crate::node) struct Forwards {
     has_executor: bool,
     /// By handle, which is also the order of arrival and of the deadlines.
     held: BTreeMap<u64, Held>,
@@ -95,6 +95,26 @@ impl Forwards {
         let overdue = self.held.first_key_value().filter(|(_, held)| held.deadline <= now);
         let untaken = self.held.range(self.taken_below..).next().filter(|_| !self.has_executor);
         overdue.or(untaken).map(|(handle, _)| *handle)
+    }
+
+    pub(in crate::node) const fn set_executor(&mut self, has_executor: bool) {
+        self.has_executor = has_executor;
+    }
+
+    pub(in crate::node) fn has_untaken(&self) -> bool {
+        self.held.last_key_value().is_some_and(|(handle, _)| *handle >= self.taken_below)
+    }
+
+    #[inline]
+    pub(in crate::node) fn take(&mut self) -> Option<Forwarded> {
+        let Self { held, taken_below, next_handle, .. } = self;
+        if taken_below == next_handle {
+            return None;
+        }
+        let (&handle, held) = held.range_mut(*taken_below..).next()?;
+        *taken_below = handle + 1;
+        let payload = std::mem::take(&mut held.payload);
+        Some(Forwarded { handle, group: held.waiter.group, number: held.number, payload })
     }
 }
 
@@ -160,26 +180,6 @@ impl Worker {
         };
         self.reply_to_origin(waiter, outcome);
         Handled::Taken
-    }
-
-    pub(in crate::node) const fn set_executor(&mut self, has_executor: bool) {
-        self.forwards.has_executor = has_executor;
-    }
-
-    pub(in crate::node) fn has_forwarded(&self) -> bool {
-        self.forwards.held.last_key_value().is_some_and(|(handle, _)| *handle >= self.forwards.taken_below)
-    }
-
-    #[inline]
-    pub(in crate::node) fn poll_forwarded(&mut self) -> Option<Forwarded> {
-        let Forwards { held, taken_below, next_handle, .. } = &mut self.forwards;
-        if taken_below == next_handle {
-            return None;
-        }
-        let (&handle, held) = held.range_mut(*taken_below..).next()?;
-        *taken_below = handle + 1;
-        let payload = std::mem::take(&mut held.payload);
-        Some(Forwarded { handle, group: held.waiter.group, number: held.number, payload })
     }
 
     pub(in crate::node) fn answer_forwarded(&mut self, handle: u64, answer: Option<Bytes>) {

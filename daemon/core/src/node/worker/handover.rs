@@ -13,19 +13,25 @@ use super::Worker;
 use crate::broadcast::Shortage;
 use crate::group::Group;
 
+/// The fitness of this node and its peers, as the control component has judged it. Those that are missing are fit.
+#[derive(Debug, Default)]
+pub(in crate::node) struct Verdicts(BTreeMap<NodeId, Fitness>);
+
+impl Verdicts {
+    pub(in crate::node) fn set(&mut self, verdicts: impl Iterator<Item = (NodeId, Fitness)>) {
+        self.0 = verdicts.filter(|(_, fitness)| *fitness != Fitness::Fit).collect();
+    }
+
+    pub(super) fn of(&self, node: NodeId) -> Fitness {
+        self.0.get(&node).copied().unwrap_or_default()
+    }
+}
+
 impl Worker {
-    pub(in crate::node) fn set_fitness(&mut self, verdicts: impl Iterator<Item = (NodeId, Fitness)>) {
-        self.fitness = verdicts.filter(|(_, fitness)| *fitness != Fitness::Fit).collect();
-    }
-
-    pub(super) fn fitness_of(&self, node: NodeId) -> Fitness {
-        self.fitness.get(&node).copied().unwrap_or_default()
-    }
-
     /// Asks other replicas to take over. A request that is lost is repeated at the next tick.
     pub(super) fn hand_over_to_healthy(&mut self, now: Instant) {
         let must_leave = self.has_unusable_disk(now);
-        if !must_leave && !self.fitness_of(self.me).is_avoided() {
+        if !must_leave && !self.fitness.of(self.me).is_avoided() {
             return;
         }
         let mut led: BTreeMap<NodeId, usize> = BTreeMap::new();
@@ -38,13 +44,13 @@ impl Worker {
             // An impaired leader still serves, so its successor must be better, and able to serve at once.
             let log = group.broadcast();
             let is_better = |node: &NodeId| {
-                !self.fitness_of(*node).is_avoided()
+                !self.fitness.of(*node).is_avoided()
                     && (log.accepted_by(*node) >= Some(log.decided()) || group.is_caught_up(now, *node))
             };
             let candidates = self
                 .successors(group)
                 .filter(|node| (must_leave || is_better(node)) && !group.is_held_up_by_disks(now, *node));
-            if let Some(to) = candidates.min_by_key(|node| (self.fitness_of(*node), led.get(node).copied())) {
+            if let Some(to) = candidates.min_by_key(|node| (self.fitness.of(*node), led.get(node).copied())) {
                 *led.entry(to).or_default() += usize::from(group.id() != GroupId::DIRECTORY);
                 moves.push((group.id(), to));
             }

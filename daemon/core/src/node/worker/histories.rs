@@ -11,21 +11,12 @@ use crate::directory::history;
 use crate::group::recover::{alone_after, alone_in};
 
 impl Worker {
-    pub(in crate::node) const fn note_wall_clock(&mut self, now: Instant, unix_ms: u64) {
-        self.wall_clock = Some((now, unix_ms));
-    }
-
-    /// Milliseconds since 1970, if the driver has a wall clock.
-    pub(in crate::node) fn unix_ms(&self, now: Instant) -> Option<u64> {
-        self.wall_clock.map(|(read, unix_ms)| unix_ms + now.saturating_since(read).as_millis() as u64)
-    }
-
     /// The view that follows `old` in a new history, with this node as the only voter. The history ID is based on the
     /// wall clock if the feature level allows that.
     pub(super) fn view_after_loss(&mut self, now: Instant, old: ViewStart) -> ViewStart {
         // The directory issues no key versions, so its history ID need not be based on the clock.
         let is_timed = self.mode.level >= LEVEL_TIMED && old.group != GroupId::DIRECTORY;
-        let Some(unix_ms) = self.unix_ms(now).filter(|_| is_timed) else {
+        let Some(unix_ms) = self.wall_clock.unix_ms(now).filter(|_| is_timed) else {
             return alone_after(old, self.me, &mut self.rng);
         };
         let reached = self.group(old.group).map_or(old.start, |group| group.broadcast().len().max(old.start));

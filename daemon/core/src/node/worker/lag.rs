@@ -7,7 +7,6 @@ use haystack_wire::Instant;
 use haystack_wire::ids::{GroupId, HistoryId, LogIndex};
 use haystack_wire::message::health::{Concern, Finding};
 
-use super::Worker;
 use crate::group::Group;
 
 /// A replica that needs this long to catch up would stall its group beyond the clients' timeouts, if another one failed.
@@ -29,7 +28,7 @@ struct Target {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Lags {
+pub(in crate::node) struct Lags {
     targets: BTreeMap<GroupId, Target>,
     /// The first and the latest time at which some replica had [`LAG_MIN`].
     episode: Option<(Instant, Instant)>,
@@ -69,12 +68,10 @@ impl Lags {
             .max()
             .unwrap_or_default()
     }
-}
 
-impl Worker {
-    pub(in crate::node) fn lag_finding(&self, now: Instant) -> Option<Finding> {
-        let lag = self.lags.longest(now);
-        let persists = self.lags.episode.is_some_and(|(first, _)| first + PERSISTENCE <= now);
+    pub(in crate::node) fn finding(&self, now: Instant) -> Option<Finding> {
+        let lag = self.longest(now);
+        let persists = self.episode.is_some_and(|(first, _)| first + PERSISTENCE <= now);
         (lag >= if persists { LAG_MIN } else { LAG_MAX })
             .then_some(Finding { concern: Concern::Lag, amount: lag.as_secs() })
     }

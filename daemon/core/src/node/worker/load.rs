@@ -39,7 +39,7 @@ const RESAMPLE_AFTER: Duration = Duration::from_secs(60);
 const WATCH_DELAY_MAX: Duration = Duration::from_secs(3);
 
 #[derive(Debug)]
-pub(super) struct LoadMeter {
+pub(in crate::node) struct LoadMeter {
     /// The number of requests until the next sample.
     countdown: u64,
     /// The mean number of requests that the next sample stands for.
@@ -125,6 +125,35 @@ impl LoadMeter {
             self.keys.add(now, key, self.stride * step as u64, || KeyName::of(key));
         }
     }
+
+    /// Turns the sampled requests into rates, and starts a new period.
+    pub(in crate::node) fn end_period(&mut self, now: Instant) {
+        self.samples = 0;
+        self.led.retain(|_, measured| measured.is_reported || !measured.spans.is_empty());
+        for measured in self.led.values_mut() {
+            let spans = std::mem::take(&mut measured.spans);
+            let millis = now.saturating_since(measured.period_start).as_millis() as u64;
+            measured.operations = spans.iter().map(|(_, weight)| weight).sum::<u64>() * 1000 / millis.max(1);
+            measured.distribution.requests = condense(spans, |span| span.first);
+            measured.period_start = now;
+        }
+    }
+
+    /// The most used keys of the partitions that this node leads, with their requests per minute.
+    pub(in crate::node) fn hot_keys(&mut self, now: Instant) -> Vec<(KeyName, u64)> {
+        self.keys.rates(now)
+    }
+
+    /// The links of the busiest clients, with their requests per minute.
+    pub(in crate::node) fn busy_links(&mut self, now: Instant) -> Vec<(LinkId, u64)> {
+        self.links.rates(now)
+    }
+
+    /// The operations per second in the partitions that this node leads, and the number of those partitions.
+    pub(in crate::node) fn led_traffic(&self) -> (u64, u32) {
+        let led = self.led.values().filter(|measured| measured.is_reported);
+        led.fold((0, 0), |(operations, count), measured| (operations + measured.operations, count + 1))
+    }
 }
 
 impl Measured {
@@ -172,19 +201,6 @@ impl Measured {
 }
 
 impl Worker {
-    /// Turns the sampled requests into rates, and starts a new period.
-    pub(in crate::node) fn end_load_period(&mut self, now: Instant) {
-        self.load.samples = 0;
-        self.load.led.retain(|_, measured| measured.is_reported || !measured.spans.is_empty());
-        for measured in self.load.led.values_mut() {
-            let spans = std::mem::take(&mut measured.spans);
-            let millis = now.saturating_since(measured.period_start).as_millis() as u64;
-            measured.operations = spans.iter().map(|(_, weight)| weight).sum::<u64>() * 1000 / millis.max(1);
-            measured.distribution.requests = condense(spans, |span| span.first);
-            measured.period_start = now;
-        }
-    }
-
     /// Follows changes of leadership, and renews outdated samples. Returns whether a report should be sent at once.
     pub(in crate::node) fn survey_partitions(&mut self, now: Instant) -> bool {
         let Self { groups, load: LoadMeter { led, rng, .. }, config, map, mode, .. } = self;
@@ -243,22 +259,6 @@ impl Worker {
             })
         };
         self.load.led.iter().filter(|(_, measured)| measured.is_reported).filter_map(report).collect()
-    }
-
-    /// The most used keys of the partitions that this node leads, with their requests per minute.
-    pub(in crate::node) fn hot_keys(&mut self, now: Instant) -> Vec<(KeyName, u64)> {
-        self.load.keys.rates(now)
-    }
-
-    /// The links of the busiest clients, with their requests per minute.
-    pub(in crate::node) fn busy_links(&mut self, now: Instant) -> Vec<(LinkId, u64)> {
-        self.load.links.rates(now)
-    }
-
-    /// The operations per second in the partitions that this node leads, and the number of those partitions.
-    pub(in crate::node) fn led_traffic(&self) -> (u64, u32) {
-        let led = self.load.led.values().filter(|measured| measured.is_reported);
-        led.fold((0, 0), |(operations, count), measured| (operations + measured.operations, count + 1))
     }
 
     /// Whether `request` starts a watch that should wait for a split. A burst of watches reaches the partition's limit

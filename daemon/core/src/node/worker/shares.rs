@@ -17,7 +17,7 @@ const STEPS: u64 = 64;
 const YIELD_TIME: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
-pub(super) struct Shares {
+pub(in crate::node) struct Shares {
     budget: Budget,
     records: Share,
     passing: Share,
@@ -70,14 +70,14 @@ impl Shares {
         self.drift += bytes;
         self.drift > self.step
     }
+
+    /// Records the bytes that the node's other components hold.
+    pub(in crate::node) const fn note_external(&mut self, bytes: u64) {
+        self.external = bytes;
+    }
 }
 
 impl Worker {
-    /// Records the bytes that the node's other components hold.
-    pub(in crate::node) const fn note_external_memory(&mut self, bytes: u64) {
-        self.shares.external = bytes;
-    }
-
     /// The bytes of the writes that are not in a log yet.
     pub(super) fn waiting_bytes(&self) -> u64 {
         (self.throttle.bytes() + self.long_writes.bytes() + self.forwards.bytes()) as u64

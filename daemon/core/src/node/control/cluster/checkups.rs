@@ -75,7 +75,7 @@ impl Checkups {
     }
 
     pub(super) fn handle_probe(&mut self, cx: &Context<'_>, from: NodeId, probe: &Probe) {
-        self.health.handle_probe(cx.now, cx.worker.unix_ms(cx.now), from, probe);
+        self.health.handle_probe(cx.now, cx.worker.wall_clock.unix_ms(cx.now), from, probe);
     }
 
     pub(super) fn handle_checkup(&mut self, now: Instant, from: NodeId, checkup: Checkup) {
@@ -96,7 +96,7 @@ impl Checkups {
             })
         });
         self.log_verdict(now, before);
-        cx.worker.set_fitness(self.health.unfit_peers().chain([(self.me, self.health.fitness())]));
+        cx.worker.fitness.set(self.health.unfit_peers().chain([(self.me, self.health.fitness())]));
         let has_checkup = sequence.is_multiple_of(PROBES_PER_CHECKUP);
         if has_checkup {
             self.examine(cx);
@@ -107,7 +107,7 @@ impl Checkups {
             // Probes ride on the failure detector's heartbeats, so other peers get none.
             let is_probed = membership.watches(node);
             if is_probed {
-                let probe = self.health.probe(now, cx.worker.unix_ms(now), node);
+                let probe = self.health.probe(now, cx.worker.wall_clock.unix_ms(now), node);
                 cx.transport.send_keepalive(now, node, &PeerMessage::Probe(Box::new(probe)));
             }
             if has_checkup {
@@ -157,7 +157,7 @@ impl Checkups {
         }
         findings.extend(self.health.clock_finding(now));
         findings.extend(self.health.loss_finding());
-        findings.extend(cx.worker.lag_finding(now));
+        findings.extend(cx.worker.lags.finding(now));
         findings.extend(&self.driver_findings);
         for new in findings.iter().filter(|new| self.findings.iter().all(|old| old.concern != new.concern)) {
             warn!(self.log, "this node needs attention; `haystackctl status` has the remedy"; "concern" => new.concern.name());

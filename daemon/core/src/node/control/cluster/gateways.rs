@@ -77,7 +77,7 @@ impl Gateways {
     ) {
         self.next_review = cx.now + REVIEW_PAUSE;
         let Primary { own, is_offered, .. } = &mut self.primary;
-        (own.operations, own.partitions) = if *is_offered { cx.worker.led_traffic() } else { (0, 0) };
+        (own.operations, own.partitions) = if *is_offered { cx.worker.load.led_traffic() } else { (0, 0) };
         let silence = |node| {
             let Some(member) = membership.members().find(|member| member.node == node) else {
                 return Some(Duration::MAX);

@@ -317,7 +317,7 @@ impl Cluster {
             self.events.emit(Event::Configured);
         }
         let is_current = self.shared.is_informed && !is_behind;
-        cx.worker.set_cache_rules_current(is_current || mutated!(self.config, EvictsUninformed));
+        cx.worker.caches.set_rules_current(is_current || mutated!(self.config, EvictsUninformed));
     }
 
     pub(super) fn handle_shared(&mut self, cx: &mut Context<'_>, from: NodeId, message: SharedMessage) {

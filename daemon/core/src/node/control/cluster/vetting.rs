@@ -228,7 +228,7 @@ impl Cluster {
     pub(super) fn apply_vetting(&mut self, cx: &mut Context<'_>) {
         let is_held = self.vetting.is_held();
         cx.transport.set_accepts_peers(!is_held);
-        cx.worker.set_held(is_held);
+        cx.worker.durability.set_held(is_held);
         if let Some(journal) = cx.worker.journal_mut().filter(|_| !is_held) {
             journal.confirm_files();
         }

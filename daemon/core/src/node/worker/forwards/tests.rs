@@ -18,7 +18,7 @@ const SESSION: SessionId = SessionId { group: GROUP, index: LogIndex(1000) };
 
 fn start() -> (Worker, Instant) {
     let (mut worker, now) = leader();
-    worker.set_executor(true);
+    worker.forwards.set_executor(true);
     (worker, now)
 }
 
@@ -128,7 +128,7 @@ fn held_commands_are_bounded_in_count_bytes_and_time() {
         worker.expire_forwards(later);
         assert_eq!(last_reply(&mut worker).unwrap().outcome, Outcome::Abandoned);
         assert_eq!(send(&mut worker, later, Rights::ALL, &extra), None);
-        assert_eq!(worker.poll_forwarded().unwrap().number.seq, count + 1);
+        assert_eq!(worker.forwards.take().unwrap().number.seq, count + 1);
     }
 }
 
@@ -136,7 +136,7 @@ fn held_commands_are_bounded_in_count_bytes_and_time() {
 fn forwards_count_in_the_load_only_through_their_commits() {
     let (mut worker, now) = start();
     (1..=1000).for_each(|seq| drop(send(&mut worker, now, Rights::ALL, &forward(seq, 1))));
-    worker.end_load_period(now + Duration::from_secs(1));
+    worker.load.end_period(now + Duration::from_secs(1));
     assert_eq!(operations(&worker), 0);
 }
 
@@ -148,7 +148,7 @@ fn former_leader_sends_answers_and_never_refuses_a_held_command() {
     {
         let (mut worker, now) = start();
         send(&mut worker, now, Rights::ALL, &forward(1, 1));
-        let handle = worker.poll_forwarded().unwrap().handle;
+        let handle = worker.forwards.take().unwrap().handle;
         worker.groups.remove(&GROUP);
         worker.answer_forwarded(handle, len.map(|len| vec![0; len].into()));
         let hint = Some(RouteHint { epoch: Epoch(0), group: GROUP, leader: None });

@@ -86,8 +86,8 @@ fn measurements_outlast_a_short_loss_of_leadership() {
     worker.survey_partitions(now);
     assert_eq!(worker.partition_reports(), [], "only a leader reports");
     now += Duration::from_secs(1);
-    worker.end_load_period(now);
+    worker.load.end_period(now);
     assert!(operations(&worker) > 500);
-    worker.end_load_period(now + Duration::from_secs(1));
+    worker.load.end_period(now + Duration::from_secs(1));
     assert!(worker.load.led.is_empty());
 }
