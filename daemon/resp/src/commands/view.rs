@@ -2,10 +2,10 @@
 
 mod bounds;
 mod cells;
+mod claim_changes;
 mod collection;
 pub(crate) mod costs;
 mod cuts;
-mod fates;
 mod journal;
 mod listings;
 mod meter;
@@ -33,8 +33,8 @@ use crate::limits::Limits;
 use crate::protocol::reply::{Reply, WRONG_TYPE};
 pub(crate) use bounds::over_limit;
 use cells::Cells;
+pub(crate) use claim_changes::{ClaimChange, ClaimChanges};
 pub(crate) use collection::{Collection, row_bytes};
-pub(crate) use fates::{Fate, Fates};
 pub(crate) use journal::Effects;
 pub(crate) use listings::{Listed, Listing, Listings};
 pub(crate) use meter::{Lender, Meter, STEP_BYTES};
@@ -266,7 +266,7 @@ pub(crate) struct View {
     pub(crate) outbox: Outbox,
     /// With redelivery, what the writes so far mean for the claims on their keys.
     #[serde(skip)]
-    pub(crate) fates: Option<Fates>,
+    pub(crate) claim_changes: Option<ClaimChanges>,
     #[serde(skip)]
     pub(crate) meter: Meter,
     /// The writes of the running script. Only an interpreter's view has a journal.
@@ -457,7 +457,7 @@ impl View {
 
     /// Every change goes through here. It may come from an untrusted interpreter, or follow a wrong guess.
     fn apply(&mut self, key: &Bytes, write: Write) {
-        self.note_fate(key, &write);
+        self.note_claim_change(key, &write);
         if matches!(write, Write::Delete) && self.get(key).is_none() {
             return self.delete_absent(key);
         }

@@ -8,7 +8,7 @@ use haystack_wire::message::shared::Change;
 use super::blocked::Blocked;
 use super::loads::Loads;
 use crate::commands::event_classes::EventClasses;
-use crate::execution::backend::Doubt;
+use crate::execution::backend::UncertainWrite;
 use crate::execution::scan::Walk;
 use crate::execution::unit::Unit;
 use crate::protocol::parser::{Parsed, ProtocolError};
@@ -29,7 +29,7 @@ pub(super) enum Work {
     Reply(Reply),
     Unit(Unit, Form),
     Walk(Box<Walk>),
-    Resolve(Doubt),
+    Resolve(UncertainWrite),
     /// The request needs the partition map.
     Map(Request),
 }
@@ -93,7 +93,7 @@ impl Work {
         match self {
             Self::Unit(unit, Form::Run(_)) => unit.writes(),
             // The commands of a large request are not parsed yet.
-            Self::Unit(unit, _) => unit.cargo().is_some() || unit.writes(),
+            Self::Unit(unit, _) => unit.bulk().is_some() || unit.writes(),
             Self::Walk(walk) => walk.writes(),
             Self::Reply(_) | Self::Resolve(_) | Self::Map(_) => false,
         }

@@ -8,7 +8,7 @@ use haystack_wire::rng::Rng;
 
 use super::users::User;
 use crate::commands::blocking::{Blocking, Progress};
-use crate::execution::backend::Doubt;
+use crate::execution::backend::UncertainWrite;
 use crate::execution::orphans::Orphans;
 use crate::execution::returns::{Popped, Returns};
 use crate::execution::waiters::Place;
@@ -51,7 +51,7 @@ pub(super) struct Blocked {
     /// With redelivery, the number of the latest attempt's first claim.
     pub(super) first_claim: Option<u64>,
     /// The latest attempt's commit, while its outcome is unknown.
-    pub(super) doubt: Option<Doubt>,
+    pub(super) uncertain: Option<UncertainWrite>,
     /// The ID of the connection's earlier uncertain write that is being resolved.
     pub(super) fence: Option<u64>,
 }

@@ -99,7 +99,7 @@ impl Connection {
             interruption: None,
             progress: Default::default(),
             first_claim: None,
-            doubt: None,
+            uncertain: None,
             fence: None,
             original: None,
             command,
@@ -119,7 +119,7 @@ impl Connection {
         let Some(mut blocked) = self.take_blocked() else { return };
         blocked.lingers = is_ahead;
         if blocked.was_empty
-            && blocked.doubt.is_none()
+            && blocked.uncertain.is_none()
             && blocked.timeout_at.is_some_and(|at| at <= shared.now)
         {
             self.end_blocking(shared, blocked);
@@ -138,8 +138,8 @@ impl Connection {
         let now = shared.now;
         let owner = Owner::Connection(self.id);
         let command = &blocked.command;
-        if let Some(doubt) = blocked.doubt.clone() {
-            shared.backend.resolve(now, owner, doubt, self.deadline);
+        if let Some(uncertain) = blocked.uncertain.clone() {
+            shared.backend.resolve(now, owner, uncertain, self.deadline);
             return self.awaited = Some(Awaited::Blocked(blocked));
         }
         if command.pops.is_some() && shared.blocked.returns.bytes() > shared.memory.returned_bytes_max() {
@@ -172,9 +172,9 @@ impl Connection {
             unit.batch_max = 1;
         }
         let work = Work::Unit(unit, Form::Single);
-        if let Some(doubt) = self.doubts.obstacle(shared, &work).cloned() {
-            blocked.fence = Some(doubt.id);
-            shared.backend.resolve(now, owner, doubt, self.deadline);
+        if let Some(uncertain) = self.uncertain_writes.obstacle(shared, &work).cloned() {
+            blocked.fence = Some(uncertain.id);
+            shared.backend.resolve(now, owner, uncertain, self.deadline);
         } else if let Work::Unit(unit, _) = work {
             shared.executor.submit(now, &mut shared.backend, unit);
         }
@@ -191,11 +191,11 @@ impl Connection {
         match (blocked.fence.take(), outcome) {
             (_, Err(failure)) => self.pause(shared, blocked, &failure),
             (Some(id), Ok(_)) => {
-                self.doubts.settle(id);
+                self.uncertain_writes.settle(id);
                 self.attempt(shared, blocked);
             }
             (None, Ok(answer)) => {
-                blocked.doubt = None;
+                blocked.uncertain = None;
                 let failure = match answer {
                     Answer::Executed { .. } => None,
                     Answer::Forwarded(report) if let Some(findings) = report::findings(&report) => {
@@ -217,8 +217,8 @@ impl Connection {
         mut blocked: Box<Blocked>,
         failure: Option<Failure>,
     ) {
-        if let Some(failure @ Failure::Uncertain(Some(doubt))) = &failure {
-            blocked.doubt = (!shared.backend.mutation.is("PopRepeated")).then(|| doubt.clone());
+        if let Some(failure @ Failure::Uncertain(Some(uncertain))) = &failure {
+            blocked.uncertain = (!shared.backend.mutation.is("PopRepeated")).then(|| uncertain.clone());
             return self.pause(shared, blocked, failure);
         }
         let findings = std::mem::take(&mut blocked.progress.write().findings);
@@ -298,12 +298,12 @@ impl Connection {
     /// Waits briefly after a failed request. The client leaves its lines meanwhile, so that it delays no client whose
     /// partitions are all available.
     fn pause(&mut self, shared: &mut Shared, mut blocked: Box<Blocked>, failure: &Failure) {
-        if let Some(original) = blocked.original.take_if(|_| blocked.doubt.is_none()) {
+        if let Some(original) = blocked.original.take_if(|_| blocked.uncertain.is_none()) {
             blocked.command = original;
         }
         let is_overdue = !blocked.was_empty
             && blocked.timeout_at.is_some_and(|at| at + UNAVAILABLE_TIME_MAX <= shared.now);
-        if (self.register(shared, &mut blocked).is_err() || is_overdue) && blocked.doubt.is_none() {
+        if (self.register(shared, &mut blocked).is_err() || is_overdue) && blocked.uncertain.is_none() {
             return self.fail_blocking(shared, blocked, failure);
         }
         shared.executor.waiters.leave(blocked.place);
@@ -381,7 +381,7 @@ impl Connection {
                 .or(blocked.interruption.take());
         }
         let is_withdrawn = shared.contact.withdrawn_at.is_some();
-        if is_withdrawn && blocked.doubt.is_some() && self.is_serving() {
+        if is_withdrawn && blocked.uncertain.is_some() && self.is_serving() {
             // The command outlives its connection, so that it can put a popped element back.
             shared.stats.uncertain += 1;
             self.reply(&Failure::Uncertain(None).reply());
@@ -396,15 +396,15 @@ impl Connection {
             shared.executor.recall(shared.now, &mut shared.backend, self.id);
         }
         let is_undecided =
-            blocked.phase == Phase::Running || blocked.doubt.is_some() && !shared.has_stopped();
+            blocked.phase == Phase::Running || blocked.uncertain.is_some() && !shared.has_stopped();
         if is_undecided || !is_interrupted && shared.stop_at.is_none() && !is_withdrawn {
             return self.awaited = Some(Awaited::Blocked(blocked));
         }
-        let doubt = blocked.doubt.take();
+        let uncertain = blocked.uncertain.take();
         let interruption = blocked.interruption.take();
         self.end_blocking(shared, blocked);
         match interruption {
-            _ if doubt.is_some() => self.fail(shared, &Form::Single, &Failure::Uncertain(doubt)),
+            _ if uncertain.is_some() => self.fail(shared, &Form::Single, &Failure::Uncertain(uncertain)),
             // As in Redis, there is no reply. Workers on ioredis stop by closing their sending side, and would report an error.
             _ if has_left => self.close(None),
             Some(reply) => self.reply(&reply),

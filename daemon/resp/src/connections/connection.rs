@@ -11,7 +11,6 @@ use super::blocked::Deliveries;
 use super::clients::Client;
 use super::command_stats::{CommandStats, Running};
 use super::discovery::Knowledge;
-use super::doubts::Doubts;
 use super::holders::Intake;
 use super::input::Input;
 use super::output::{KEPT_BYTES, Output};
@@ -21,6 +20,7 @@ use super::shared::{Port, Shared};
 use super::stats::Stats;
 use super::trace::Trace;
 use super::tracked::TrackedUnit;
+use super::uncertain_writes::UncertainWrites;
 use crate::execution::backend::ConnectionId;
 use crate::limits::CONNECTION_BYTES_MAX;
 use crate::protocol::limit::{Limit, LimitError};
@@ -79,7 +79,7 @@ pub(super) struct Connection {
     pub(super) deadline: Instant,
     /// Bytes of the running command.
     pub(super) running_bytes: usize,
-    pub(super) doubts: Doubts,
+    pub(super) uncertain_writes: UncertainWrites,
     pub(super) output: Output,
     /// The memory of the output that the kernel has taken, and still holds.
     pub(super) socket_bytes: usize,
@@ -118,7 +118,7 @@ impl Connection {
             started: shared.now,
             deadline: shared.now,
             running_bytes: 0,
-            doubts: Doubts::default(),
+            uncertain_writes: UncertainWrites::default(),
             output: Output::default(),
             socket_bytes: 0,
             is_runnable: false,
@@ -393,7 +393,7 @@ impl Connection {
         let has_more = self.begin_commands(shared);
         self.arrival.held_since = None;
         if !matches!(self.life, Life::Open) || self.has_hung_up || shared.stop_at.is_some() {
-            self.desert(shared);
+            self.note_disconnect(shared);
         }
         has_more
     }

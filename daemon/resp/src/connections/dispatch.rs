@@ -249,7 +249,7 @@ impl Connection {
                 vec![(command, words)],
                 vec![self.session.context(shared)],
             );
-            unit.load().steps = Some(steps);
+            unit.make_bulk().steps = Some(steps);
         } else {
             unit.steps.push(self.session.step(shared, command, &words)?);
         }
@@ -353,8 +353,9 @@ impl Connection {
             }
             Kind::Alone(Alone::Script) => self.script(shared, words),
             Kind::Alone(Alone::Resolve) => {
-                let doubt = integer(&words[1]).ok().and_then(|id| shared.backend.doubt(id.cast_unsigned()));
-                doubt.map(Work::Resolve).ok_or(Reply::error(
+                let uncertain =
+                    integer(&words[1]).ok().and_then(|id| shared.backend.uncertain_write(id.cast_unsigned()));
+                uncertain.map(Work::Resolve).ok_or(Reply::error(
                     "ERR unknown ticket: ask the daemon that issued it, before it restarts",
                 ))
             }
@@ -461,7 +462,7 @@ impl Connection {
         unit.kind = unit::Kind::Atomic(watches.keys.into_values().collect());
         if defers {
             let steps = deferred::defer(Arc::clone(self.session.user()?), queued, contexts);
-            unit.load().steps = Some(steps);
+            unit.make_bulk().steps = Some(steps);
         } else {
             self.running.keep(1, queued.into_iter().map(|(_, words)| words));
         }

@@ -84,9 +84,9 @@ impl Connection {
                     let has_ticket =
                         count == 1 || at < covered && self.run.get(at).is_some_and(Step::is_unconditional);
                     match failure {
-                        Failure::Uncertain(Some(doubt)) if has_ticket && shared.contact.is_silent() => {
+                        Failure::Uncertain(Some(uncertain)) if has_ticket && shared.contact.is_silent() => {
                             // The client is about to move to another daemon.
-                            doubt
+                            uncertain
                                 .reply(&format!("{}, once it serves again,", self.session.client.addresses.0))
                         }
                         _ if has_ticket => failure.reply(),
@@ -110,8 +110,8 @@ impl Connection {
         }
         match failure {
             Failure::Refused(_) | Failure::Skipped => return,
-            Failure::Unsettled => self.doubts.blocks_scripts = true,
-            Failure::Uncertain(doubt) => self.doubts.add(doubt.clone()),
+            Failure::Unsettled => self.uncertain_writes.blocks_scripts = true,
+            Failure::Uncertain(uncertain) => self.uncertain_writes.add(uncertain.clone()),
             _ => {}
         }
         if shared.is_leaving() && !self.has_closed() && self.may_close_unanswered(shared) {

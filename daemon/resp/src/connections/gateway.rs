@@ -48,7 +48,7 @@ use crate::id_map::IdMap;
 use crate::limits::RequestLimits;
 use crate::protocol::limit::{Limit, LimitError};
 use crate::protocol::reply::Reply;
-use lanes::Guest;
+use lanes::BulkUnit;
 pub use lanes::Handover;
 
 /// Connections that one call of [`Gateway::run`] advances.
@@ -82,7 +82,7 @@ pub struct Gateway {
     /// How often the peers have been set. All gateways of a pool get the same sequence of peers.
     peers_version: u64,
     /// In the bulk lane, the units of the other gateways, by their owners here.
-    guests: BTreeMap<ConnectionId, Guest>,
+    bulk_units: BTreeMap<ConnectionId, BulkUnit>,
 }
 
 impl Gateway {
@@ -122,7 +122,7 @@ impl Gateway {
             backend: Backend::new(
                 Client::new(client, now, rng.fork())?,
                 rng,
-                pool.doubts.clone(),
+                pool.tickets.clone(),
                 pool.cursors.clone(),
             ),
             executor: Executor::default(),
@@ -168,7 +168,7 @@ impl Gateway {
             map_request_at: now,
             primaries_epoch: None,
             peers_version: 0,
-            guests: BTreeMap::new(),
+            bulk_units: BTreeMap::new(),
         };
         match lane {
             Some(bulk) => gateway.become_bulk_lane(&bulk),
@@ -283,7 +283,7 @@ impl Gateway {
 
     /// The handle of a forwarded unit and its answer, which the driver passes to the node.
     pub fn poll_report(&mut self) -> Option<(u64, Option<Bytes>)> {
-        self.shared.executor.guests.reports.pop_front()
+        self.shared.executor.remote_units.reports.pop_front()
     }
 
     fn next_map_request(&self) -> Option<Instant> {
@@ -669,7 +669,7 @@ impl Gateway {
             connection.session.stop_tracking(&mut self.shared);
             self.connections.swap_remove(&id);
             self.shared.pool.close_connection(id);
-            self.shared.executor.escalations.deserters.remove(&id);
+            self.shared.executor.escalations.disconnects.remove(&id);
             self.shared.stats.connections = self.connections.len() as u64;
         } else if connection.needs_turn(&self.shared) && !std::mem::replace(&mut connection.is_runnable, true)
         {
@@ -695,7 +695,7 @@ mod tests {
     use super::*;
     use crate::commands::table::Command;
     use crate::connections::awaited::Form;
-    use crate::execution::backend::{Doubt, Failure};
+    use crate::execution::backend::{Failure, UncertainWrite};
     use crate::execution::returns::Popped;
 
     /// Otherwise `enforce_memory_limit` would evict the same connection forever.
@@ -747,7 +747,7 @@ mod tests {
 
         let session = SessionId { group: GroupId(1), index: LogIndex(1) };
         let ticket = Ticket { cluster: ClusterId([1; 16]), session, seq: 1, key: "a".into() };
-        let failure = Failure::Uncertain(Some(Doubt { id: 7, ticket, reach: None }));
+        let failure = Failure::Uncertain(Some(UncertainWrite { id: 7, ticket, reach: None }));
         gateway.update(id, |connection, shared| connection.fail(shared, &Form::Run(4), &failure));
         let replies = str::from_utf8(gateway.output(id)).unwrap().lines();
         let has_ticket: Vec<bool> = replies.map(|reply| reply.ends_with("HAYSTACK.RESOLVE 7")).collect();

@@ -12,7 +12,7 @@ use super::shared::Shared;
 use crate::commands::family::Access;
 use crate::commands::table::{Command, Kind};
 use crate::execution::backend::Failure;
-use crate::execution::executor::{Desertion, WRITTEN_WORD_BYTES};
+use crate::execution::executor::{Disconnect, WRITTEN_WORD_BYTES};
 use crate::execution::reservations::{Wait, no_memory};
 use crate::execution::unit::Unit;
 use crate::limits::{ENCODED_BYTES_MIN, SHARED_BYTES_MIN};
@@ -133,11 +133,11 @@ impl Connection {
 
     /// Sends the unit of a large request to the bulk lane, with the request's reservation.
     #[cold]
-    pub(super) fn load(&mut self, unit: &mut Unit, form: &Form) {
+    pub(super) fn attach_intake(&mut self, unit: &mut Unit, form: &Form) {
         if let Some(intake) = self.intake.take_if(|_| !matches!(form, Form::Lookup(_))) {
-            let cargo = unit.load();
-            cargo.reservation = Some(intake.reservation);
-            cargo.request_bytes = intake.granted;
+            let bulk = unit.make_bulk();
+            bulk.reservation = Some(intake.reservation);
+            bulk.request_bytes = intake.granted;
             self.running_bytes = 0;
         }
     }
@@ -188,7 +188,7 @@ impl Connection {
 
     /// Has the running command cancelled if it is in the bulk lane, now or later, since nobody will wait for it.
     #[cold]
-    pub(super) fn desert(&self, shared: &mut Shared) {
+    pub(super) fn note_disconnect(&self, shared: &mut Shared) {
         let left_at = if self.is_abandoned() || self.session.library.awaits_replies {
             shared.now
         } else {
@@ -200,10 +200,10 @@ impl Connection {
             && !self.is_abandoned()
             && !self.arrival.has_timed_out
             && shared.stop_at.is_none();
-        let deserters = &mut shared.executor.escalations.deserters;
+        let disconnects = &mut shared.executor.escalations.disconnects;
         match at.filter(|_| is_running) {
-            Some(at) => deserters.insert(self.id, Desertion { at, may_read }),
-            None => deserters.remove(&self.id),
+            Some(at) => disconnects.insert(self.id, Disconnect { at, may_read }),
+            None => disconnects.remove(&self.id),
         };
     }
 }

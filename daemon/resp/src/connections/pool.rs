@@ -21,7 +21,7 @@ use super::verifier::{Attempt, Verdict, Verifier};
 use crate::cache::Cache;
 use crate::commands::script::Hash;
 use crate::execution::audience::SharedAudience;
-use crate::execution::backend::{ConnectionId, Doubts};
+use crate::execution::backend::{ConnectionId, Tickets};
 use crate::execution::cursors::Cursors;
 use crate::execution::reservations::Reservations;
 use crate::locked::Locked;
@@ -41,7 +41,7 @@ pub struct Pool {
     /// Script sources by SHA-1 hash.
     pub(super) scripts: Locked<Cache<Hash, Bytes>>,
     pub(super) cursors: Locked<Cursors>,
-    pub(super) doubts: Locked<Doubts>,
+    pub(super) tickets: Locked<Tickets>,
     pub(super) overdue: Locked<Overdue>,
     pub(super) audience: SharedAudience,
     pub(super) primaries: Locked<Primaries>,
@@ -126,7 +126,7 @@ impl Pool {
     pub fn new(gateways: usize) -> Self {
         let stats = Locked::<Vec<Stats>>::default();
         stats.write().resize(gateways + 1, Stats::default());
-        let (scripts, cursors, doubts, primaries, connections) = Default::default();
+        let (scripts, cursors, tickets, primaries, connections) = Default::default();
         let (clients, settings, baseline, node) = Default::default();
         let commands = (0..=gateways).map(|_| Arc::new(CommandStats::new())).collect();
         let memory = Budget::default();
@@ -146,7 +146,7 @@ impl Pool {
             audience: SharedAudience::default(),
             scripts,
             cursors,
-            doubts,
+            tickets,
             primaries,
             clients,
             settings,

@@ -43,7 +43,7 @@ impl Connection {
             return;
         };
         // The steps of a large request are not parsed yet.
-        let is_large = unit.cargo().is_some();
+        let is_large = unit.bulk().is_some();
         let has_reads = tracked.covers_reads() && (is_large || unit.steps.iter().any(Step::may_be_cached));
         let is_unheard = tracked.ignores_own && (is_large || unit.writes());
         if is_unheard {

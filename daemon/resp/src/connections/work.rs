@@ -98,7 +98,7 @@ impl Connection {
             unit.kind = Kind::Pipeline;
         }
         if std::mem::take(&mut self.run.needs_memory) {
-            unit.load();
+            unit.make_bulk();
         }
         if backend.mutation.is("PipelineReordered") {
             unit.steps.reverse();
@@ -112,9 +112,9 @@ impl Connection {
         (self.session.library.multiplexes || !self.is_lone_command())
             && (matches!(work, Work::Unit(unit, _) if unit.lost_key(&shared.backend).is_some())
                 || self
-                    .doubts
+                    .uncertain_writes
                     .obstacle(shared, work)
-                    .is_some_and(|doubt| shared.backend.is_lost(&doubt.ticket.key)))
+                    .is_some_and(|uncertain| shared.backend.is_lost(&uncertain.ticket.key)))
     }
 
     fn start(&mut self, shared: &mut Shared, work: Work) {
@@ -122,13 +122,13 @@ impl Connection {
         let Some(work) = self.unless_resent(shared, work, writes) else { return };
         if shared.backend.health.has_lost() && self.would_obstruct(shared, &work) {
             self.fail(shared, &work.into_form(), &Failure::lost());
-            return self.doubts.blocks_scripts = false;
+            return self.uncertain_writes.blocks_scripts = false;
         }
         let now = shared.now;
         let owner = Owner::Connection(self.id);
-        if let Some(doubt) = self.doubts.obstacle(shared, &work).cloned() {
-            self.awaited = Some(Awaited::Fence(doubt.id, Box::new(work)));
-            return shared.backend.resolve(now, owner, doubt, self.deadline);
+        if let Some(uncertain) = self.uncertain_writes.obstacle(shared, &work).cloned() {
+            self.awaited = Some(Awaited::Fence(uncertain.id, Box::new(work)));
+            return shared.backend.resolve(now, owner, uncertain, self.deadline);
         }
         if self.session.tracked.is_some() && self.waits_for_trackers(shared, &work) {
             return self.awaited = Some(Awaited::Trackers(Box::new(work)));
@@ -141,11 +141,11 @@ impl Connection {
                 if !shared.config.batches {
                     unit.batch_max = 1;
                 }
-                if !self.doubts.is_empty() {
-                    unit.doubted = self.doubts.keys();
+                if !self.uncertain_writes.is_empty() {
+                    unit.uncertain_keys = self.uncertain_writes.keys();
                 }
                 if self.intake.is_some() {
-                    self.load(&mut unit, &form);
+                    self.attach_intake(&mut unit, &form);
                 }
                 if self.session.tracked.is_some() {
                     self.track_unit(shared, &mut unit, &form);
@@ -153,8 +153,8 @@ impl Connection {
                 shared.executor.submit(now, &mut shared.backend, unit);
                 Awaited::Unit(form)
             }
-            Work::Resolve(doubt) => {
-                shared.backend.resolve(now, owner, doubt, self.deadline);
+            Work::Resolve(uncertain) => {
+                shared.backend.resolve(now, owner, uncertain, self.deadline);
                 Awaited::Resolve
             }
             // The native client fetches the partition map before any request, so an arbitrary one will do.
@@ -203,7 +203,7 @@ impl Connection {
         let prefixes = user.prefixes.clone();
         let listing = Listing { words, database: self.session.database, prefixes };
         let mut unit = self.unit(vec![Step::Op(Op::List(Box::new(listing)))]);
-        unit.load();
+        unit.make_bulk();
         self.running_bytes = 0;
         self.start(shared, Work::Unit(unit, Form::Single));
     }
@@ -222,8 +222,8 @@ impl Connection {
                 match handled {
                     Err(failure) if walk.has_deleted() => {
                         // Give the client no ticket, since it would resolve only the write of the last page.
-                        if let Failure::Uncertain(doubt) = failure {
-                            self.doubts.add(doubt);
+                        if let Failure::Uncertain(uncertain) = failure {
+                            self.uncertain_writes.add(uncertain);
                         }
                         self.fail(shared, &Form::Single, &Failure::Uncertain(None));
                     }
@@ -248,12 +248,12 @@ impl Connection {
             }
             (Some(Awaited::Blocked(blocked)), outcome) => self.handle_resolved(shared, blocked, outcome),
             (Some(Awaited::Fence(id, work)), Ok(_)) => {
-                self.doubts.settle(id);
+                self.uncertain_writes.settle(id);
                 self.begin_admitted(shared, *work);
             }
             (Some(Awaited::Fence(_, work)), Err(_)) => {
                 self.fail(shared, &work.into_form(), &Failure::Unsettled);
-                self.doubts.blocks_scripts = false;
+                self.uncertain_writes.blocks_scripts = false;
             }
             (Some(Awaited::Change(change)), outcome) => self.handle_change(shared, change, outcome),
             (Some(Awaited::Level(request)), outcome) => self.handle_level_probe(shared, request, outcome),

@@ -139,9 +139,9 @@ pub(crate) enum Failure {
     Unavailable(String),
     /// Nothing was applied, and an equal attempt would fail too.
     Refused(LimitError),
-    /// The write may have been applied. If there is a [`Doubt`], it may also apply later, and its outcome can be
+    /// The write may have been applied. If there is a [`UncertainWrite`], it may also apply later, and its outcome can be
     /// resolved.
-    Uncertain(Option<Doubt>),
+    Uncertain(Option<UncertainWrite>),
     /// The keys of a query no longer lie in one partition.
     Split,
     /// Nothing was applied, and the merged commands must run separately.
@@ -158,7 +158,7 @@ pub(crate) enum Failure {
 
 /// A write of unknown outcome.
 #[derive(Clone, Debug)]
-pub(crate) struct Doubt {
+pub(crate) struct UncertainWrite {
     /// Random, since resolving a guessed ticket would cancel another connection's write.
     pub(crate) id: u64,
     pub(crate) ticket: Ticket,
@@ -173,7 +173,7 @@ pub(crate) struct Reach {
     pub(crate) may_stray: bool,
 }
 
-impl Doubt {
+impl UncertainWrite {
     pub(crate) fn reply(&self, daemon: &str) -> Reply {
         Reply::error(format!(
             "UNCERTAIN the command may have been applied, or may still be; to find out (1: applied, 0: never), \
@@ -200,7 +200,7 @@ enum Purpose {
     },
     /// A final attempt to learn a write's outcome before the client is answered.
     Settle(Ticket),
-    Resolve(Doubt),
+    Resolve(UncertainWrite),
     /// A change of the shared configuration.
     Configure,
 }
@@ -215,7 +215,7 @@ struct Flight {
 }
 
 /// Uncertain writes by ID, with their resolutions, which the cluster reports only once.
-pub(crate) type Doubts = Cache<u64, (Ticket, Option<Answer>)>;
+pub(crate) type Tickets = Cache<u64, (Ticket, Option<Answer>)>;
 
 pub(crate) struct Backend {
     pub(crate) client: Client,
@@ -245,7 +245,7 @@ pub(crate) struct Backend {
     ended: VecDeque<(Owner, Result<Answer, Failure>)>,
     /// The results of direct commits with messages. They come last, so that their counts reflect the roster pages that arrived with them.
     posted: VecDeque<(Owner, Result<Answer, Failure>)>,
-    doubts: Locked<Doubts>,
+    tickets: Locked<Tickets>,
     pub(super) cursors: Locked<Cursors>,
 }
 
@@ -354,7 +354,7 @@ impl Failure {
             Self::Uncertain(None) => {
                 Reply::error("UNCERTAIN the command may have been applied; read the keys to find out")
             }
-            Self::Uncertain(Some(doubt)) => doubt.reply("this daemon"),
+            Self::Uncertain(Some(uncertain)) => uncertain.reply("this daemon"),
         }
     }
 }
@@ -396,7 +396,7 @@ fn from_admin(outcome: Result<core::Answer, Error>) -> Result<Answer, Failure> {
 }
 
 impl Backend {
-    pub(crate) fn new(client: Client, rng: Rng, doubts: Locked<Doubts>, cursors: Locked<Cursors>) -> Self {
+    pub(crate) fn new(client: Client, rng: Rng, tickets: Locked<Tickets>, cursors: Locked<Cursors>) -> Self {
         Self {
             client,
             rng,
@@ -416,7 +416,7 @@ impl Backend {
             large_edits: LargeEdits::new(),
             ended: VecDeque::new(),
             posted: VecDeque::new(),
-            doubts,
+            tickets,
             cursors,
         }
     }
@@ -646,19 +646,29 @@ impl Backend {
         let _ = self.client.submit_data(now, request, now + TIMEOUT);
     }
 
-    pub(crate) fn doubt(&self, id: u64) -> Option<Doubt> {
-        self.doubts.read().get(&id).map(|(ticket, _)| Doubt { id, ticket: ticket.clone(), reach: None })
+    pub(crate) fn uncertain_write(&self, id: u64) -> Option<UncertainWrite> {
+        self.tickets.read().get(&id).map(|(ticket, _)| UncertainWrite {
+            id,
+            ticket: ticket.clone(),
+            reach: None,
+        })
     }
 
     /// Makes sure that a write has been applied or never will be. The answer has no results.
-    pub(crate) fn resolve(&mut self, now: Instant, owner: Owner, doubt: Doubt, deadline: Instant) {
-        let known = self.doubts.read().get(&doubt.id).and_then(|(_, answer)| answer.clone());
+    pub(crate) fn resolve(
+        &mut self,
+        now: Instant,
+        owner: Owner,
+        uncertain: UncertainWrite,
+        deadline: Instant,
+    ) {
+        let known = self.tickets.read().get(&uncertain.id).and_then(|(_, answer)| answer.clone());
         match known {
             Some(answer) => self.ended.push_back((owner, Ok(answer))),
             None => self.fence(
                 now,
-                doubt.ticket.clone(),
-                Flight { owner, purpose: Purpose::Resolve(doubt), post: None, deadline },
+                uncertain.ticket.clone(),
+                Flight { owner, purpose: Purpose::Resolve(uncertain), post: None, deadline },
             ),
         }
     }
@@ -775,22 +785,24 @@ impl Backend {
             (Purpose::Settle(ticket), Err(_)) => {
                 let ticket = Ticket { key: Bytes::copy_from_slice(&ticket.key), ..ticket };
                 let id = self.rng.below(1 << 53);
-                self.doubts.write().insert(id, (ticket.clone(), None), ticket.key.len());
-                Err(Failure::Uncertain(Some(Doubt { id, ticket, reach: None })))
+                self.tickets.write().insert(id, (ticket.clone(), None), ticket.key.len());
+                Err(Failure::Uncertain(Some(UncertainWrite { id, ticket, reach: None })))
             }
             // Only the first to ask needs the report: a blocked pop shows nobody its ticket.
-            (Purpose::Resolve(doubt), Ok(Answer::Forwarded(report))) => Ok(match Report::decode(&report) {
-                Some(Report::Done(results)) if results.has_written => {
-                    self.remember(doubt, APPLIED);
-                    Answer::Forwarded(report)
-                }
-                Some(_) => self.remember(doubt, Answer::NeverApplies),
-                None => self.remember(doubt, Answer::Expired),
-            }),
-            (Purpose::Resolve(doubt), Ok(answer)) => Ok(self.remember(doubt, answer)),
+            (Purpose::Resolve(uncertain), Ok(Answer::Forwarded(report))) => {
+                Ok(match Report::decode(&report) {
+                    Some(Report::Done(results)) if results.has_written => {
+                        self.remember(uncertain, APPLIED);
+                        Answer::Forwarded(report)
+                    }
+                    Some(_) => self.remember(uncertain, Answer::NeverApplies),
+                    None => self.remember(uncertain, Answer::Expired),
+                })
+            }
+            (Purpose::Resolve(uncertain), Ok(answer)) => Ok(self.remember(uncertain, answer)),
             // A write of an earlier history cannot be applied any more.
-            (Purpose::Resolve(doubt), Err(Error::HistoryForked { .. })) => {
-                Ok(self.remember(doubt, Answer::Expired))
+            (Purpose::Resolve(uncertain), Err(Error::HistoryForked { .. })) => {
+                Ok(self.remember(uncertain, Answer::Expired))
             }
             (_, outcome) => outcome.map_err(Failure::definite),
         };
@@ -802,9 +814,9 @@ impl Backend {
         queue.push_back((owner, outcome));
     }
 
-    fn remember(&mut self, Doubt { id, ticket, .. }: Doubt, answer: Answer) -> Answer {
-        let mut doubts = self.doubts.write();
-        let answer = match (doubts.get(&id), answer) {
+    fn remember(&mut self, UncertainWrite { id, ticket, .. }: UncertainWrite, answer: Answer) -> Answer {
+        let mut tickets = self.tickets.write();
+        let answer = match (tickets.get(&id), answer) {
             (Some((_, Some(known))), _) => known.clone(),
             (_, Answer::Executed { at, verdict: Verdict::Then(_) }) => {
                 Answer::Executed { at, verdict: Verdict::Then(Vec::new()) }
@@ -814,7 +826,7 @@ impl Backend {
             (_, answer) => answer,
         };
         let bytes = ticket.key.len();
-        doubts.insert(id, (ticket, Some(answer.clone())), bytes);
+        tickets.insert(id, (ticket, Some(answer.clone())), bytes);
         answer
     }
 }

@@ -33,10 +33,10 @@ use super::waiters::Waiters;
 use bulk::Bulk;
 pub(crate) use bulk::WRITTEN_WORD_BYTES;
 use escalation::Escalations;
-pub(crate) use escalation::{Desertion, Transfer};
+pub(crate) use escalation::{Disconnect, Transfer};
 use jobs::Jobs;
 use patience::Activity;
-use remote::Guests;
+use remote::RemoteUnits;
 use routing::Stage;
 use scripts::Scripts;
 
@@ -67,7 +67,7 @@ pub(crate) struct Executor {
     pub(crate) reads: Reads,
     pub(crate) jobs: Jobs,
     scripts: Scripts,
-    pub(crate) guests: Guests,
+    pub(crate) remote_units: RemoteUnits,
     pub(crate) waiters: Waiters,
     pub(crate) escalations: Escalations,
     pub(crate) bulk: Bulk,
@@ -90,7 +90,7 @@ impl Executor {
 
     /// Cuts each cache down to this size, and returns their memory.
     pub(crate) fn trim_caches(&mut self, bytes: usize) -> usize {
-        self.guests.sources.trim(bytes)
+        self.remote_units.sources.trim(bytes)
             + self.jobs.contended.trim(bytes)
             + self.routes.trim_caches(bytes)
             + self.waiters.trim_cache(bytes)
@@ -130,7 +130,7 @@ impl Executor {
         if self.states.cancelled.contains(&unit.owner) || unit.remote().is_some_and(|it| it.decline.is_some())
         {
             self.finish(&unit, Err(Failure::cancelled()))
-        } else if unit.rivalry.is_queued && !self.belongs_elsewhere(now, backend, &unit) {
+        } else if unit.contention.is_queued && !self.belongs_elsewhere(now, backend, &unit) {
             self.queues.put_back(&mut self.states, unit)
         } else {
             self.queues.leave(&mut unit);
@@ -145,7 +145,7 @@ impl Executor {
             Failure::Refused(error)
                 if is_own && backend.limits.escalates() && !unit.is_pipeline() && error.escalates() =>
             {
-                unit.load().exceeded = Some(error.limit)
+                unit.make_bulk().exceeded = Some(error.limit)
             }
             Failure::Unavailable(_) if is_own && self.activity.excuses(now, backend, &unit) => {
                 self.activity.extend(now, backend, &mut unit)
@@ -160,7 +160,7 @@ impl Executor {
         self.states.cancelled.remove(&unit.owner);
         self.queues.forget(unit);
         match &unit.route {
-            Route::Guest(remote) => self.guests.report(remote, done.err()),
+            Route::Remote(remote) => self.remote_units.report(remote, done.err()),
             Route::Bulk(_) => self.escalations.outbox.push_back(Transfer::Done(unit.owner, done)),
             Route::Open { .. } | Route::Here => self.done.push_back((unit.owner, done)),
         }
@@ -191,7 +191,7 @@ impl Executor {
         if self.next_sweep <= now {
             self.next_sweep = now + SWEEP_PERIOD;
             self.inquire(now, backend);
-            self.cancel_deserted(now, backend);
+            self.cancel_disconnected(now, backend);
             self.sweep_jobs(now, backend);
             for owner in
                 self.states.owners(|state| matches!(state, State::Queued(unit) if unit.deadline <= now))

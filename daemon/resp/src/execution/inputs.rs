@@ -52,7 +52,7 @@ impl Inputs {
         let mut needs = Needs::new();
         let mut discovered = BTreeSet::new();
         for unit in units {
-            for (key, need) in &unit.rivalry.hot_keys {
+            for (key, need) in &unit.contention.hot_keys {
                 // The unit may have found the key in another lane.
                 let mut need = need.clone();
                 need.allows_parts &= limits.allows_patches;
@@ -119,7 +119,7 @@ impl Inputs {
         if self.limits.escalates() {
             view.meter = Meter::new(ORDINARY_BYTES_MAX);
         }
-        view.fates = self.may_have_claims.then(Default::default);
+        view.claim_changes = self.may_have_claims.then(Default::default);
         view.listings = self.listings.clone();
         view.outbox = self.outbox.emptied();
         for ((key, seen), need) in self.seen.iter().zip(self.needs.values()) {

@@ -209,7 +209,7 @@ impl Job {
 
     /// Whether the job has its keys to itself within this gateway, or is too large to queue. Only then may it take turns.
     fn may_take_turn(&self) -> bool {
-        self.units[0].rivalry.is_queued || self.is_bulk()
+        self.units[0].contention.is_queued || self.is_bulk()
     }
 
     pub(super) fn spans_partitions(&self, backend: &Backend) -> bool {
@@ -318,7 +318,7 @@ impl Job {
     pub(super) fn start(&mut self, cx: &mut Context<'_>) -> Result<Progress, Failure> {
         if self.units.len() > 1 {
             // The mark must not expire while the keys are busy, since new units would then bypass their queues.
-            self.units[0].rivalry.hot_keys.iter().for_each(|(key, _)| cx.mark_contended(key));
+            self.units[0].contention.hot_keys.iter().for_each(|(key, _)| cx.mark_contended(key));
         }
         let may_write = self.units.iter().any(Unit::writes);
         check_key_count(self.inputs.needs.len(), self.inputs.limits.keys)?;
@@ -327,7 +327,7 @@ impl Job {
         }
         match self.inputs.needs.len() {
             0 => self.begin_evaluation(cx, Vec::new(), true),
-            _ if self.is_bulk() && self.units[0].rivalry.is_contested => Ok(self.take_turn(cx)),
+            _ if self.is_bulk() && self.units[0].contention.is_contested => Ok(self.take_turn(cx)),
             _ if self.may_take_turn()
                 && self.inputs.needs.keys().any(|key| is_contended(cx.contended, cx.now, key)) =>
             {
@@ -373,7 +373,7 @@ impl Job {
     /// Whether the job's only unit may still start over in the queues of undeclared keys.
     fn may_requeue(&self) -> bool {
         self.turns == 0
-            && matches!(&self.units[..], [unit] if unit.rivalry.is_queued && unit.rivalry.hot_keys.is_empty())
+            && matches!(&self.units[..], [unit] if unit.contention.is_queued && unit.contention.hot_keys.is_empty())
     }
 
     /// Ends the job without effect. Its units run again.
@@ -389,7 +389,9 @@ impl Job {
         }
         // Sharing a commit with the other writers is far cheaper than taking turns across partitions.
         let may_move = |unit: &Unit| {
-            unit.rivalry.is_queued && !unit.rivalry.is_contested && matches!(unit.route, Route::Open { .. })
+            unit.contention.is_queued
+                && !unit.contention.is_contested
+                && matches!(unit.route, Route::Open { .. })
         };
         if self.units.iter().all(may_move) && self.spans_partitions(cx.backend) {
             // Units that stay after all must take a turn at once if they have no time to lose another commit.
@@ -399,7 +401,7 @@ impl Job {
             {
                 self.inputs.needs.keys().for_each(|key| cx.mark_contended(key));
             }
-            self.units.iter_mut().for_each(|unit| unit.rivalry.is_contested = true);
+            self.units.iter_mut().for_each(|unit| unit.contention.is_contested = true);
             return self.abandon();
         }
         self.release(cx);

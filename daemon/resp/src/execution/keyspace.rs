@@ -125,7 +125,7 @@ impl Keyspace {
     }
 
     /// Whether the key is hidden at feature level 4, which the cluster may have reached without the gateway's knowledge.
-    pub(super) fn is_doubtful(&self, key: &[u8]) -> bool {
+    pub(super) fn depends_on_level(&self, key: &[u8]) -> bool {
         !self.is_level_4 && reserved_prefix(key, true) != reserved_prefix(key, false)
     }
 }

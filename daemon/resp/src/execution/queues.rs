@@ -11,7 +11,7 @@ use super::backend::ConnectionId;
 use super::states::{State, States};
 use super::unit::Unit;
 
-/// Stands in a queue for a job that has just ended. It is no rival: the next unit may be of the same client.
+/// Stands in a queue for a job that has just ended. It does not count as contention: the next unit may be of the same client.
 const HOLDER: ConnectionId = ConnectionId(0);
 
 #[derive(Debug, Default)]
@@ -38,8 +38,8 @@ impl Queues {
             busy_keys |= if queue.iter().nth_back(1).is_some_and(|it| *it != HOLDER) { bit } else { 0 };
             bit <<= 1;
         });
-        unit.rivalry.is_queued = true;
-        unit.rivalry.busy_keys = busy_keys;
+        unit.contention.is_queued = true;
+        unit.contention.busy_keys = busy_keys;
         is_first
     }
 
@@ -58,13 +58,13 @@ impl Queues {
                     queue.push_front(unit.owner);
                 }
             });
-            unit.rivalry.is_queued = true;
+            unit.contention.is_queued = true;
         }
     }
 
     /// Removes a unit that has ended from the queues of its keys.
     pub(super) fn forget(&mut self, unit: &Unit) {
-        if unit.rivalry.is_queued {
+        if unit.contention.is_queued {
             unit.for_each_key(|key, _| self.remove(key, unit.owner));
         }
     }
@@ -72,7 +72,7 @@ impl Queues {
     /// The same for a unit that goes on.
     pub(super) fn leave(&mut self, unit: &mut Unit) {
         self.forget(unit);
-        unit.rivalry.is_queued = false;
+        unit.contention.is_queued = false;
     }
 
     fn remove(&mut self, key: &Bytes, leaver: ConnectionId) {

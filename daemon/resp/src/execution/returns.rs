@@ -9,7 +9,7 @@ use bytes::Bytes;
 use haystack_client_core::data::Answer;
 use haystack_wire::Instant;
 
-use super::backend::{Backend, ConnectionId, Doubt, Failure, Owner};
+use super::backend::{Backend, ConnectionId, Failure, Owner, UncertainWrite};
 use super::executor::Executor;
 use super::unit::{Done, Step, Unit};
 use crate::commands::claims::{Element, Settle, Task, queue_of};
@@ -69,7 +69,7 @@ struct Chore {
     tasks: VecDeque<Task>,
     running: Option<Vec<Task>>,
     /// The running step's commit, while its outcome is unknown.
-    doubt: Option<Doubt>,
+    uncertain: Option<UncertainWrite>,
     batch: usize,
     due: Option<Instant>,
 }
@@ -180,8 +180,8 @@ impl Returns {
         for (_, id) in self.timers.extract_if(..=(now, ConnectionId(u64::MAX)), |_| true) {
             let Some(chore) = self.chores.get_mut(&id) else { continue };
             chore.due = None;
-            if let Some(doubt) = chore.doubt.clone() {
-                backend.resolve(now, Owner::Connection(id), doubt, deadline);
+            if let Some(uncertain) = chore.uncertain.clone() {
+                backend.resolve(now, Owner::Connection(id), uncertain, deadline);
                 continue;
             }
             let claim_key = chore.has_claims.then(|| chore.key.clone());
@@ -206,8 +206,8 @@ impl Returns {
                 chore.batch = BATCH_MAX.min(2 * chore.batch);
                 self.end_step(now, id, true);
             }
-            Err(Failure::Uncertain(doubt @ Some(_))) if !chore.has_claims => {
-                chore.doubt = doubt;
+            Err(Failure::Uncertain(uncertain @ Some(_))) if !chore.has_claims => {
+                chore.uncertain = uncertain;
                 self.timers.insert((now, id));
             }
             // Without redelivery, an element must not be duplicated.
@@ -253,7 +253,7 @@ impl Returns {
                 return;
             }
         };
-        chore.doubt = None;
+        chore.uncertain = None;
         chore.due = Some(now + pause);
         self.timers.insert((now + pause, id));
     }

@@ -65,7 +65,7 @@ fn must_stay(backend: &Backend, unit: &Unit) -> bool {
         || unit.key_uses() == 0 && backend.client.map().is_none_or(|map| map.partitions.len() > 1)
         || backend.mutation.is("UnitNotForwarded")
         || unit.attempt().is_some_and(|it| it.may_claim_several() || it.progress.read().is_cancelled)
-        || !unit.doubted.is_empty()
+        || !unit.uncertain_keys.is_empty()
         || unit.calls().any(|call| call.only_loads)
         || unit.shared_mailbox().is_some()
 }
@@ -134,11 +134,11 @@ impl Routes {
                 anchors.pop().map_or_else(|| home.clone(), |(_, anchor)| anchor)
             } else if anchors.is_empty()
                 && newly_busy.is_empty()
-                && !unit.rivalry.is_contested
+                && !unit.contention.is_contested
                 && !is_scattered
             {
                 // Some reads are remote wherever the unit runs, so it moves only to share a commit. A scattered
-                // script moves at once: a gateway that keeps winning never notices its rivals, which would each need a
+                // script moves at once: a gateway that keeps winning never notices the other writers, which would each need a
                 // turn in all its partitions.
                 return None;
             } else {
@@ -163,7 +163,7 @@ impl Routes {
         self.busy.insert(Bytes::copy_from_slice(key), value, key.len() + anchor.len());
     }
 
-    /// Keeps the [busy keys](super::unit::Rivalry::busy_keys) of a finished unit at its anchor.
+    /// Keeps the [busy keys](super::unit::Contention::busy_keys) of a finished unit at its anchor.
     pub(super) fn renew(&mut self, now: Instant, unit: &Unit, mut busy_keys: u64) {
         let Some(anchor) = unit.anchor().filter(|_| busy_keys != 0) else { return };
         unit.for_each_key(|key, _| {
@@ -181,7 +181,7 @@ impl Routes {
 
     /// Learns from a unit whose job here has spanned partitions, up to this slot.
     pub(super) fn handle_span(&mut self, now: Instant, backend: &Backend, unit: &Unit, last_slot: Slot) {
-        self.renew(now, unit, unit.rivalry.busy_keys);
+        self.renew(now, unit, unit.contention.busy_keys);
         let home = unit.home_key().and_then(|key| backend.client.map()?.partition_of(slot_of(key)));
         if home.is_some_and(|home| home.slots().last < last_slot) {
             self.expect(now, unit, Decline::Spans);

@@ -66,7 +66,7 @@ pub(crate) struct Walk {
     position: Position,
     /// Where the next page starts, if hidden keys follow `position`. A cursor never names a hidden key.
     hidden_until: Option<Bytes>,
-    /// A page with [doubtful](Keyspace::is_doubtful) keys or unknown types, which waits until its leader has revealed
+    /// A page whose keys or types [depend on the level](Keyspace::depends_on_level), which waits until its leader has revealed
     /// the feature level.
     unchecked: Option<(Vec<TypedEntry>, bool)>,
     /// The cursor that the client sent.
@@ -334,11 +334,15 @@ impl Walk {
         }
         match outcome {
             Ok(Answer::Response(Response::Page { entries, more, .. })) => {
-                let is_doubtful = entries
+                let depends_on_level = entries
                     .iter()
-                    .any(|entry| self.type_name.is_some() || self.keyspace.is_doubtful(&entry.key));
+                    .any(|entry| self.type_name.is_some() || self.keyspace.depends_on_level(&entry.key));
                 let entries = entries.into_iter().map(TypedEntry::from).collect();
-                if is_doubtful { self.unchecked = Some((entries, more)) } else { self.on_page(entries, more) }
+                if depends_on_level {
+                    self.unchecked = Some((entries, more))
+                } else {
+                    self.on_page(entries, more)
+                }
             }
             Ok(Answer::Response(Response::TypedPage { entries, more, .. })) => self.on_page(entries, more),
             Ok(Answer::Response(Response::Skipped(key))) => {

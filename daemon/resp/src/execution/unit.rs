@@ -84,7 +84,7 @@ impl fmt::Debug for Deferred {
 
 /// What a unit takes to the bulk lane.
 #[derive(Debug, Default)]
-pub(crate) struct Cargo {
+pub(crate) struct BulkState {
     pub(crate) reservation: Option<Arc<Reservation>>,
     /// The part of the reservation that holds the request.
     pub(crate) request_bytes: usize,
@@ -121,8 +121,8 @@ pub(crate) enum Route {
     },
     Here,
     /// Here, for another gateway.
-    Guest(Box<Remote>),
-    Bulk(Box<Cargo>),
+    Remote(Box<Remote>),
+    Bulk(Box<BulkState>),
 }
 
 /// How a unit runs.
@@ -139,7 +139,7 @@ pub(crate) enum Method {
 
 /// What a unit knows of the other users of its keys.
 #[derive(Debug, Default)]
-pub(super) struct Rivalry {
+pub(super) struct Contention {
     /// Whether the unit is in the queues of its keys.
     pub(super) is_queued: bool,
     /// Whether the unit spans partitions, and has met other writers.
@@ -157,7 +157,7 @@ pub(crate) struct Unit {
     pub(crate) kind: Kind,
     pub(crate) route: Route,
     pub(crate) method: Method,
-    pub(super) rivalry: Rivalry,
+    pub(super) contention: Contention,
     /// When the executor got the unit.
     pub(super) submitted: Instant,
     pub(crate) deadline: Instant,
@@ -168,7 +168,7 @@ pub(crate) struct Unit {
     /// A failure that wrong guesses may have caused. The unit's scripts then run without guesses.
     pub(super) guessed_failure: Option<Box<Failure>>,
     /// A key of each of the connection's writes of unknown outcome. A script must not overtake such a write.
-    pub(crate) doubted: Box<[Bytes]>,
+    pub(crate) uncertain_keys: Box<[Bytes]>,
     /// Set by [`Self::leave_footprint`].
     pub(super) footprint: Option<Locked<Footprint>>,
 }
@@ -265,13 +265,13 @@ impl Unit {
             kind: Kind::Atomic(Vec::new()),
             route: Route::Open { anchor: None, declines: 0 },
             method: Method::Any,
-            rivalry: Rivalry::default(),
+            contention: Contention::default(),
             submitted: deadline,
             deadline,
             extensions: 0,
             batch_max: BATCH_UNITS_MAX,
             guessed_failure: None,
-            doubted: Box::default(),
+            uncertain_keys: Box::default(),
             footprint: None,
         }
     }
@@ -323,20 +323,20 @@ impl Unit {
     }
 
     pub(super) const fn remote(&self) -> Option<&Remote> {
-        if let Route::Guest(remote) = &self.route { Some(remote) } else { None }
+        if let Route::Remote(remote) = &self.route { Some(remote) } else { None }
     }
 
-    pub(crate) const fn cargo(&self) -> Option<&Cargo> {
-        if let Route::Bulk(cargo) = &self.route { Some(cargo) } else { None }
+    pub(crate) const fn bulk(&self) -> Option<&BulkState> {
+        if let Route::Bulk(bulk) = &self.route { Some(bulk) } else { None }
     }
 
-    /// Routes the unit to the bulk lane, and returns its cargo.
-    pub(crate) fn load(&mut self) -> &mut Cargo {
-        if self.cargo().is_none() {
+    /// Routes the unit to the bulk lane, and returns its state there.
+    pub(crate) fn make_bulk(&mut self) -> &mut BulkState {
+        if self.bulk().is_none() {
             self.route = Route::Bulk(Box::default());
         }
-        let Route::Bulk(cargo) = &mut self.route else { unreachable!("the route was just set") };
-        cargo
+        let Route::Bulk(bulk) = &mut self.route else { unreachable!("the route was just set") };
+        bulk
     }
 
     /// Makes a write run in a job if a native transaction would not do.
@@ -355,7 +355,7 @@ impl Unit {
     pub(crate) fn for_each_key<'a>(&'a self, mut visit: impl FnMut(&'a Bytes, bool)) {
         self.watches().iter().for_each(|watch| visit(&watch.key, false));
         self.steps.iter().for_each(|step| step.for_each_key(&mut visit));
-        self.rivalry.hot_keys.iter().for_each(|(key, need)| visit(key, need.value));
+        self.contention.hot_keys.iter().for_each(|(key, need)| visit(key, need.value));
         if let Some(mailbox) = self.shared_mailbox() {
             visit(mailbox, false);
         }
@@ -365,7 +365,7 @@ impl Unit {
     pub(crate) fn for_each_place<'a>(&'a self, mut visit: impl FnMut(&'a Bytes)) {
         self.watches().iter().for_each(|watch| visit(&watch.key));
         self.steps.iter().for_each(|step| step.for_each_place(&mut visit));
-        self.rivalry.hot_keys.iter().for_each(|(key, _)| visit(key));
+        self.contention.hot_keys.iter().for_each(|(key, _)| visit(key));
     }
 
     /// If the unit only publishes one short message, its mailbox. Such units queue for the mailbox as if it were a key, and
@@ -437,7 +437,7 @@ impl Unit {
     }
 
     /// A key whose partition is probably unreachable.
-    pub(super) fn doubtful_key(&self, backend: &Backend) -> Option<&Bytes> {
+    pub(super) fn unreachable_key(&self, backend: &Backend) -> Option<&Bytes> {
         match &backend.health {
             _ if !backend.has_collections => None,
             health if health.is_out_of_touch => self.home_key(),
@@ -451,15 +451,15 @@ impl Unit {
         uses
     }
 
-    /// The reservation and the cargo of a unit in the bulk lane.
-    pub(super) fn reservation(&self) -> Option<(&Reservation, &Cargo)> {
-        let cargo = self.cargo()?;
-        Some((cargo.reservation.as_deref()?, cargo))
+    /// The reservation and the state of a unit in the bulk lane.
+    pub(super) fn reservation(&self) -> Option<(&Reservation, &BulkState)> {
+        let bulk = self.bulk()?;
+        Some((bulk.reservation.as_deref()?, bulk))
     }
 
     /// The memory of the unit's request and steps in the bulk lane.
     pub(super) fn parsed_bytes(&self) -> usize {
-        let request_bytes = self.cargo().map_or(0, |cargo| cargo.request_bytes);
+        let request_bytes = self.bulk().map_or(0, |bulk| bulk.request_bytes);
         request_bytes + self.steps.len() * STEP_BYTES + self.key_uses() * KEY_USE_BYTES
     }
 

@@ -36,7 +36,7 @@ struct Encoding {
 
 /// What the bulk lane keeps for a unit until it has ended.
 #[derive(Debug)]
-pub(super) struct Guest {
+pub(super) struct BulkUnit {
     /// The unit's gateway, and its owner there.
     origin: (usize, ConnectionId),
     encoding: Option<Encoding>,
@@ -55,7 +55,7 @@ impl Connection {
     }
 }
 
-impl Guest {
+impl BulkUnit {
     /// Encodes large replies, and makes the unit's reservation cover them until they are sent.
     fn encode(self, done: Done) -> Done {
         let is_large =
@@ -133,17 +133,17 @@ impl Gateway {
                 let connection = self.connections.get(&unit.owner);
                 encoding = connection.and_then(|it| it.encoding());
                 // A lookup for a large request must not wait for that request's memory.
-                let cargo = unit.load();
+                let bulk = unit.make_bulk();
                 let held = connection.and_then(|it| it.intake.as_ref()).map(|it| Arc::clone(&it.reservation));
-                cargo.reservation = cargo.reservation.take().or(held);
+                bulk.reservation = bulk.reservation.take().or(held);
             }
             Transfer::Cancel(_) => {}
             Transfer::Done(id, done) => {
                 // Once a client has its reply, `INFO` must count the command.
                 self.publish_stats();
-                let guest = self.guests.remove(&id)?;
-                gateway = guest.origin.0;
-                transfer = Transfer::Done(guest.origin.1, done.map(|done| guest.encode(done)));
+                let unit = self.bulk_units.remove(&id)?;
+                gateway = unit.origin.0;
+                transfer = Transfer::Done(unit.origin.1, done.map(|done| unit.encode(done)));
             }
         }
         Some(Handover { gateway, sender: self.shared.index, encoding, transfer })
@@ -154,15 +154,18 @@ impl Gateway {
         match transfer {
             Transfer::Run(mut unit) => {
                 let origin = (sender, unit.owner);
-                let cargo = unit.load();
+                let bulk = unit.make_bulk();
                 let reservation =
-                    Arc::clone(cargo.reservation.get_or_insert_with(|| self.shared.pool.reservations.open()));
-                self.guests
-                    .insert(self.shared.executor.accept(now, *unit), Guest { origin, encoding, reservation });
+                    Arc::clone(bulk.reservation.get_or_insert_with(|| self.shared.pool.reservations.open()));
+                self.bulk_units.insert(
+                    self.shared.executor.accept(now, *unit),
+                    BulkUnit { origin, encoding, reservation },
+                );
             }
             // If the unit has ended, its result is on the way.
             Transfer::Cancel(owner) => {
-                if let Some((id, _)) = self.guests.iter().find(|(_, guest)| guest.origin == (sender, owner)) {
+                if let Some((id, _)) = self.bulk_units.iter().find(|(_, unit)| unit.origin == (sender, owner))
+                {
                     self.shared.executor.cancel(now, &mut self.shared.backend, *id);
                 }
             }

@@ -14,8 +14,8 @@ impl Gateway {
     /// forwarded units. The driver should keep it running then, even without connections.
     pub fn has_undelivered(&self) -> bool {
         !self.connections.is_empty()
-            || !self.guests.is_empty()
-            || self.shared.executor.guests.count > 0
+            || !self.bulk_units.is_empty()
+            || self.shared.executor.remote_units.count > 0
             || !self.shared.blocked.returns.is_idle()
     }
 

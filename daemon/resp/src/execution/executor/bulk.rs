@@ -15,7 +15,7 @@ use crate::execution::backend::{Backend, ConnectionId, Failure, Owner, too_much_
 use crate::execution::job::{check_key_count, removed_keys};
 use crate::execution::reservations::{RETRY_PERIOD, Wait, no_memory};
 use crate::execution::states::State;
-use crate::execution::unit::{Kind, Rivalry, Step, Unit};
+use crate::execution::unit::{Contention, Kind, Step, Unit};
 
 /// The longest time for which a unit tries to commit, however many conflicts it has.
 const UNIT_TIME_MAX: Duration = Duration::from_secs(600);
@@ -71,20 +71,20 @@ fn blind_writes(backend: &mut Backend, unit: &mut Unit) -> Result<Option<Transac
 }
 
 impl Executor {
-    /// Takes a unit from another gateway, and returns its owner in this lane. Its cargo must have a reservation.
+    /// Takes a unit from another gateway, and returns its owner in this lane. It must have a reservation.
     pub(crate) fn accept(&mut self, now: Instant, old: Unit) -> ConnectionId {
         let owner = self.next_owner();
         let unit = Unit {
             kind: if old.lingers_until().is_some() { Kind::Atomic(Vec::new()) } else { old.kind },
             route: old.route,
             submitted: now,
-            doubted: old.doubted,
+            uncertain_keys: old.uncertain_keys,
             footprint: old.footprint,
-            rivalry: Rivalry { is_contested: old.rivalry.busy_keys != 0, ..Rivalry::default() },
+            contention: Contention { is_contested: old.contention.busy_keys != 0, ..Contention::default() },
             ..Unit::new(owner, old.steps, now + UNIT_TIME_MAX)
         };
         // Parsing about doubles the memory of short words.
-        let bytes = unit.reservation().map_or(0, |(it, cargo)| (2 * cargo.request_bytes).min(it.limit() / 2));
+        let bytes = unit.reservation().map_or(0, |(it, bulk)| (2 * bulk.request_bytes).min(it.limit() / 2));
         self.states.set(owner, State::Reserving(unit, bytes));
         self.bulk.retry_at = Some(now);
         owner
@@ -113,8 +113,8 @@ impl Executor {
 
     /// Returns a unit that has not started, if it has got this much memory. Otherwise it waits or fails.
     fn reserve_for_unit(&mut self, now: Instant, unit: Unit, bytes: usize) -> Option<Unit> {
-        let Some((reservation, cargo)) = unit.reservation() else { return Some(unit) };
-        reservation.keep(cargo.request_bytes);
+        let Some((reservation, bulk)) = unit.reservation() else { return Some(unit) };
+        reservation.keep(bulk.request_bytes);
         if let Err(failure) = reservation.check(bytes) {
             self.finish(&unit, Err(failure));
             return None;
@@ -136,7 +136,7 @@ impl Executor {
     }
 
     pub(super) fn admit_bulk(&mut self, now: Instant, backend: &mut Backend, mut unit: Unit) {
-        if let Some(deferred) = unit.load().steps.take() {
+        if let Some(deferred) = unit.make_bulk().steps.take() {
             match deferred.0(std::mem::take(&mut unit.steps)) {
                 Ok(steps) => unit.steps = steps,
                 Err(error) => return self.finish(&unit, Err(error.into())),
@@ -144,7 +144,7 @@ impl Executor {
         }
         unit.review_method(backend);
         let mut bytes = 0;
-        if let Some((reservation, cargo)) = unit.reservation() {
+        if let Some((reservation, bulk)) = unit.reservation() {
             if unit.calls().next().is_some() {
                 // The interpreter needs the memory that the unit would reserve ahead.
                 reservation.expect(0);
@@ -154,7 +154,7 @@ impl Executor {
             bytes = unit.parsed_bytes()
                 + unit.key_uses().min(backend.limits.keys) * WRITTEN_KEY_BYTES
                 + unit.expected_write_bytes().max(answer_bytes);
-            bytes = bytes.max(cargo.needed_bytes);
+            bytes = bytes.max(bulk.needed_bytes);
         }
         let Some(mut unit) = self.reserve_for_unit(now, unit, bytes) else { return };
         match blind_writes(backend, &mut unit) {
@@ -172,13 +172,13 @@ impl Executor {
     /// Reserves the memory for a job's next step, if its unit has a reservation. If that must wait, the job is paused, or starts again later.
     pub(super) fn reserve_for_job(&mut self, now: Instant, backend: &mut Backend, id: u64) {
         let Some((job, mut cx)) = self.jobs.enter(now, backend, id) else { return };
-        let Some((reservation, cargo)) = job.units[0].reservation() else { return };
+        let Some((reservation, bulk)) = job.units[0].reservation() else { return };
         if !job.may_abandon() {
             return reservation.commit(job.final_bytes());
         }
         let answer_bytes = if job.is_reading() { self.bulk.answer_bytes } else { 0 };
         let bytes = job.footprint(answer_bytes);
-        reservation.keep(cargo.request_bytes);
+        reservation.keep(bulk.request_bytes);
         let failure = match reservation.check(bytes) {
             Err(failure) => failure,
             Ok(()) if reservation.try_set(bytes) => return,

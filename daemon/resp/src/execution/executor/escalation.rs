@@ -18,9 +18,9 @@ pub(crate) enum Transfer {
     Done(ConnectionId, Result<Done, Failure>),
 }
 
-/// A client's departure.
+/// A client that has closed its connection while its unit runs.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Desertion {
+pub(crate) struct Disconnect {
     /// The time from which its unit is cancelled if it is in the bulk lane.
     pub(crate) at: Instant,
     /// Whether the client may have closed only its sending side, as `nc` does.
@@ -30,7 +30,7 @@ pub(crate) struct Desertion {
 #[derive(Debug, Default)]
 pub(crate) struct Escalations {
     /// The owners whose clients have left.
-    pub(crate) deserters: BTreeMap<ConnectionId, Desertion>,
+    pub(crate) disconnects: BTreeMap<ConnectionId, Disconnect>,
     pub(crate) outbox: VecDeque<Transfer>,
 }
 
@@ -41,7 +41,7 @@ impl Executor {
         unit.count_receivers(&mut backend.audience);
         self.counts.escalated += 1;
         // Below feature level 5 such a request runs to its end, and shell scripts rely on that.
-        let runs_on = unit.load().request_bytes <= REQUEST_BYTES_MAX && unit.calls().next().is_none();
+        let runs_on = unit.make_bulk().request_bytes <= REQUEST_BYTES_MAX && unit.calls().next().is_none();
         self.states.set(unit.owner, State::Escalated { runs_on });
         self.escalations.outbox.push_back(Transfer::Run(Box::new(unit)));
     }
@@ -52,12 +52,12 @@ impl Executor {
         self.done.push_back((owner, done));
     }
 
-    pub(super) fn cancel_deserted(&mut self, now: Instant, backend: &mut Backend) {
-        let is_due = |owner: &ConnectionId, it: &mut Desertion| {
+    pub(super) fn cancel_disconnected(&mut self, now: Instant, backend: &mut Backend) {
+        let is_due = |owner: &ConnectionId, it: &mut Disconnect| {
             it.at <= now
                 && matches!(self.states.all.get(owner), Some(State::Escalated { runs_on }) if !(*runs_on && it.may_read))
         };
-        for (owner, _) in self.escalations.deserters.extract_if(.., is_due).collect::<Vec<_>>() {
+        for (owner, _) in self.escalations.disconnects.extract_if(.., is_due).collect::<Vec<_>>() {
             self.cancel(now, backend, owner);
         }
     }

@@ -1,4 +1,4 @@
-//! Starts and advances jobs, and gives each unit of an ended job its fate.
+//! Starts and advances jobs, and then finishes or retries each of their units.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -109,7 +109,7 @@ impl Executor {
     ) {
         let mut keys = Vec::new();
         if let Some(unit) =
-            self.jobs.running.get(&id).map(|job| &job.units[0]).filter(|it| it.rivalry.is_queued)
+            self.jobs.running.get(&id).map(|job| &job.units[0]).filter(|it| it.contention.is_queued)
         {
             unit.for_each_key(|key, _| keys.push(key.clone()));
         }
@@ -151,7 +151,7 @@ impl Executor {
                 let Some(mut job) = self.take_job(now, backend, id) else { return };
                 let mut unit = job.units.remove(0);
                 self.queues.leave(&mut unit);
-                unit.rivalry.hot_keys = hot_keys.into_iter().collect();
+                unit.contention.hot_keys = hot_keys.into_iter().collect();
                 self.enqueue(now, backend, unit)
             }
             Ok(_) if has_outgrown_lane => self.end_job(now, backend, id, Some(too_slow(backend.timeout))),

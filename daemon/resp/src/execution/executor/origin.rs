@@ -9,8 +9,8 @@ use super::Executor;
 use super::routing::Stage;
 use crate::commands::op::Op;
 use crate::commands::pubsub::{database_of_mailbox, mailbox};
-use crate::execution::backend::{Backend, ConnectionId, Doubt, Failure, Owner, Reach};
-use crate::execution::parcel::pack;
+use crate::execution::backend::{Backend, ConnectionId, Failure, Owner, Reach, UncertainWrite};
+use crate::execution::payload::pack;
 use crate::execution::report::{Decline, Report, Results, Terms};
 use crate::execution::states::State;
 use crate::execution::unit::{Done, Route, Step, Unit};
@@ -26,7 +26,7 @@ impl Executor {
     pub(super) fn belongs_elsewhere(&mut self, now: Instant, backend: &Backend, unit: &Unit) -> bool {
         let anchor = self
             .routes
-            .anchor(now, backend, unit, |_| unit.rivalry.is_contested || unit.rivalry.busy_keys != 0);
+            .anchor(now, backend, unit, |_| unit.contention.is_contested || unit.contention.busy_keys != 0);
         anchor.and_then(|key| backend.partition(&key)).is_some_and(|group| !backend.leads(group))
     }
 
@@ -81,13 +81,13 @@ impl Executor {
                 Ok(Report::Declined(Decline::Incompatible))
             }
             Ok(_) => Err(Failure::Uncertain(None)),
-            Err(Failure::Uncertain(Some(doubt))) if !backend.mutation.is("ForwardOvertaken") => {
+            Err(Failure::Uncertain(Some(uncertain))) if !backend.mutation.is("ForwardOvertaken") => {
                 let mut reach = Reach { may_stray: terms.may_stray, ..Reach::default() };
                 unit.for_each_place(|key| reach.keys.extend([Bytes::copy_from_slice(key)]));
                 if terms.may_publish && database_of_mailbox(&terms.anchor).is_none() {
                     reach.keys.insert(mailbox(Database::split(&terms.anchor).0).clone());
                 }
-                Err(Failure::Uncertain(Some(Doubt { reach: Some(reach.into()), ..doubt })))
+                Err(Failure::Uncertain(Some(UncertainWrite { reach: Some(reach.into()), ..uncertain })))
             }
             Err(failure) => Err(failure),
         };
@@ -153,7 +153,7 @@ impl Executor {
         if !may_leave || !matches!(reason, Decline::Spans | Decline::Publishes) {
             unit.route = Route::Here;
         }
-        unit.rivalry.is_contested |= reason != Decline::Publishes;
+        unit.contention.is_contested |= reason != Decline::Publishes;
         self.retry(now, backend, unit);
     }
 }

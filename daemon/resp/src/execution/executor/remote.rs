@@ -10,13 +10,13 @@ use super::Executor;
 use crate::cache::Cache;
 use crate::commands::script::Hash;
 use crate::execution::backend::{Backend, Failure};
-use crate::execution::parcel::unpack;
+use crate::execution::payload::unpack;
 use crate::execution::report::{Decline, Report};
 use crate::execution::unit::{Kind, Remote, Route, Unit};
 use crate::protocol::limit::Limit;
 
 #[derive(Debug, Default)]
-pub(crate) struct Guests {
+pub(crate) struct RemoteUnits {
     /// The number of units that run here for other gateways.
     pub(crate) count: usize,
     /// The scripts that those have sent.
@@ -32,8 +32,8 @@ impl Executor {
         backend: &mut Backend,
         Forwarded { handle, number, payload, .. }: Forwarded,
     ) {
-        let unpacked =
-            unpack(now, self.next_owner(), &payload, &mut self.guests.sources).and_then(|(unit, terms)| {
+        let unpacked = unpack(now, self.next_owner(), &payload, &mut self.remote_units.sources).and_then(
+            |(unit, terms)| {
                 if !backend.forwards || terms.redelivers != backend.redelivers {
                     Err(Decline::Incompatible)
                 } else if terms.classes != backend.audience.classes() {
@@ -42,22 +42,25 @@ impl Executor {
                 } else {
                     Ok((unit, terms))
                 }
-            });
+            },
+        );
         match unpacked {
             Ok((mut unit, terms)) => {
                 if let Kind::Atomic(watches) = &mut unit.kind {
                     watches.retain(|_| !backend.mutation.is("WatchForwarded"));
                 }
-                self.guests.count += 1;
+                self.remote_units.count += 1;
                 let remote = Remote { handle, number, terms, report: None, decline: None };
-                self.submit(now, backend, Unit { route: Route::Guest(Box::new(remote)), ..unit });
+                self.submit(now, backend, Unit { route: Route::Remote(Box::new(remote)), ..unit });
             }
-            Err(reason) => self.guests.reports.push_back((handle, Some(Report::Declined(reason).encode()))),
+            Err(reason) => {
+                self.remote_units.reports.push_back((handle, Some(Report::Declined(reason).encode())))
+            }
         }
     }
 }
 
-impl Guests {
+impl RemoteUnits {
     /// Reports the end of a remote unit. Whatever this says without a receipt is final, because no other executor has
     /// the unit, and this one has no commit for it in flight.
     pub(super) fn report(&mut self, remote: &Remote, failure: Option<Failure>) {

@@ -90,7 +90,7 @@ impl Executor {
             }
             silent.into_values().cloned().collect::<Vec<_>>()
         };
-        if let Some(key) = unit.doubtful_key(backend).filter(|_| stage != Stage::Probed) {
+        if let Some(key) = unit.unreachable_key(backend).filter(|_| stage != Stage::Probed) {
             return Next::Probe(Probed::Keys, [silent(unit), vec![key.clone()]].concat());
         }
         if !spans && unit.is_direct() && backend.has_collections && unit.shared_mailbox().is_none() {

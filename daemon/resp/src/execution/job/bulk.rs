@@ -65,7 +65,7 @@ impl Job {
         self.searches_claims = true;
         self.estimate_memory();
         // The ordinary lane has run the script without guesses, so another timeout needs no second run to be final.
-        self.is_suspect = self.units[0].cargo().is_some_and(|it| it.exceeded == Some(Limit::ScriptTime));
+        self.is_suspect = self.units[0].bulk().is_some_and(|it| it.exceeded == Some(Limit::ScriptTime));
     }
 
     /// Reads again, with a turn on all known keys. An earlier turn is kept, so that no writer gets in between.

@@ -14,7 +14,7 @@ use haystack_wire::message::data::{Action, Expiry, Listed, Op, Transaction};
 use haystack_wire::slot::slot_of;
 
 use super::{Context, Job, Phase, Progress, check_key_count};
-use crate::commands::view::Fate;
+use crate::commands::view::ClaimChange;
 use crate::execution::backend::{Failure, Owner, Reader};
 use crate::execution::claim_pages::ClaimPage;
 
@@ -44,13 +44,13 @@ pub(super) struct ClaimSearch {
 }
 
 impl Job {
-    pub(super) fn fated_keys(&self) -> impl Iterator<Item = &Bytes> {
-        self.evaluation.view.fates.iter().flat_map(|fates| fates.keys())
+    pub(super) fn keys_with_claim_changes(&self) -> impl Iterator<Item = &Bytes> {
+        self.evaluation.view.claim_changes.iter().flat_map(|claim_changes| claim_changes.keys())
     }
 
     /// The keys for which the commit is correct only if they have no claims.
     pub(super) fn assumed_unclaimed(&self) -> KeyFilter {
-        self.fated_keys()
+        self.keys_with_claim_changes()
             .filter(|_| !self.searches_claims)
             .fold(KeyFilter::default(), |filter, key| filter.with(key))
     }
@@ -58,8 +58,8 @@ impl Job {
     /// The write that a key of claims still needs. The view has changed the ones that it holds.
     fn claims_action(&self, key: &Bytes) -> Option<Action> {
         let view = &self.evaluation.view;
-        let fate = view.fates.as_ref()?.get(claimed_queue(key)?).filter(|_| !view.has(key))?;
-        Some(if let Fate::Expire(expiry) = *fate { Action::Expire(expiry) } else { Action::Delete })
+        let change = view.claim_changes.as_ref()?.get(claimed_queue(key)?).filter(|_| !view.has(key))?;
+        Some(if let ClaimChange::Expire(expiry) = *change { Action::Expire(expiry) } else { Action::Delete })
     }
 
     /// Finds the claims, and then commits. The queues were read earlier, so a pop or return that the search misses
@@ -73,7 +73,7 @@ impl Job {
         // kept returns out, and checking again after it could go on forever.
         self.is_atomic &= self.turns > 0;
         self.searches_claims = true;
-        let slots = self.fated_keys().map(|key| slot_of(key)).collect();
+        let slots = self.keys_with_claim_changes().map(|key| slot_of(key)).collect();
         self.continue_search(cx, Box::new(ClaimSearch { slots, ..ClaimSearch::default() }))
     }
 

@@ -54,13 +54,13 @@ impl Job {
         if !self.write_reports(cx) {
             return Ok(self.abandon());
         }
-        if self.searches_claims && self.fated_keys().next().is_some() {
+        if self.searches_claims && self.keys_with_claim_changes().next().is_some() {
             return self.search_claims(cx);
         }
         let mut then = self.take_changes();
         cx.backend.mutation.omit_rows(&mut then);
         // Without a commit, no leader would report claims.
-        if then.is_empty() && self.fated_keys().next().is_some() {
+        if then.is_empty() && self.keys_with_claim_changes().next().is_some() {
             return self.search_claims(cx);
         }
         self.commit(cx, then)
@@ -130,7 +130,12 @@ impl Job {
         cx: &mut Context<'_>,
         mut transaction: Transaction,
     ) -> Result<Progress, Failure> {
-        if self.units.iter().flat_map(|unit| &unit.doubted).any(|key| database_of_mailbox(key).is_some()) {
+        if self
+            .units
+            .iter()
+            .flat_map(|unit| &unit.uncertain_keys)
+            .any(|key| database_of_mailbox(key).is_some())
+        {
             return Err(Failure::Unsettled);
         }
         add_post(

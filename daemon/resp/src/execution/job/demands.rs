@@ -30,7 +30,7 @@ impl Job {
         // A listing must not show a key that the script then finds deleted, so its keys are read between passes.
         let is_allowed = !self.is_suspect
             && self.inputs.listings.is_empty()
-            && self.units.iter().all(|unit| unit.doubted.is_empty() && unit.guessed_failure.is_none());
+            && self.units.iter().all(|unit| unit.uncertain_keys.is_empty() && unit.guessed_failure.is_none());
         if is_allowed { DEMANDS_MIN << self.passes.min(DOUBLINGS_MAX) } else { 0 }
     }
 

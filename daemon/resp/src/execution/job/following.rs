@@ -44,7 +44,7 @@ impl Job {
     /// Whether the job reads the chain's writes. A turn waits for those instead, and a listing would not show them.
     fn may_follow(&self, cx: &Context<'_>) -> bool {
         !cx.chain.is_empty()
-            && self.units[0].rivalry.is_queued
+            && self.units[0].contention.is_queued
             && !self.has_turn()
             && self.inputs.listings.is_empty()
             && self.units.iter().any(Unit::writes)
@@ -159,7 +159,7 @@ impl Job {
         let is_last = self.evaluation.results.len() == self.units.len();
         if let Some(op) = op
             && is_last
-            && self.units[0].rivalry.is_queued
+            && self.units[0].contention.is_queued
             && !self.has_turn()
             && !self.searches_claims
             && self.evaluation.view.can_be_laid_over()

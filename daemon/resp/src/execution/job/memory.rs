@@ -49,8 +49,8 @@ impl Job {
         self.memory.request_bytes = unit.parsed_bytes();
         self.memory.selections = self.inputs.needs.values().map(|need| need.selects.len()).sum();
         self.memory.peak = self.input_bytes() + unit.expected_write_bytes();
-        let Some((reservation, cargo)) = unit.reservation() else { return };
-        self.memory.peak = self.memory.peak.max(cargo.needed_bytes);
+        let Some((reservation, bulk)) = unit.reservation() else { return };
+        self.memory.peak = self.memory.peak.max(bulk.needed_bytes);
         // A delivery must fit, since a refusal would stop the consumers of a backlog for good.
         let attainable = reservation.limit() as u64;
         let limits = &mut self.inputs.limits;
@@ -84,18 +84,18 @@ impl Job {
         let limit = self.units[0].reservation().map_or(memory.attainable() as usize, |(it, _)| it.limit());
         let attainable = limit.saturating_sub(self.step_bytes());
         let data_bytes = self.memory.request_bytes + self.read_bytes;
-        let sizing = &mut self.units[0].load().sizing;
+        let sizing = &mut self.units[0].make_bulk().sizing;
         self.allowance = Some(sizing.next(memory, data_bytes, attainable));
     }
 
     /// Notes that the interpreter has ended. Returns whether its scripts should run again with a larger allowance.
     pub(in crate::execution) fn end_allowance(&mut self, is_exceeded: bool) -> bool {
-        self.allowance.take().is_some() && is_exceeded && self.units[0].load().sizing.raise()
+        self.allowance.take().is_some() && is_exceeded && self.units[0].make_bulk().sizing.raise()
     }
 
     /// Whether the job's latest allowance was cut by a passing shortage.
     pub(in crate::execution) fn has_met_shortage(&self) -> bool {
-        self.is_bulk() && self.units[0].cargo().is_some_and(|cargo| cargo.sizing.is_shortage)
+        self.is_bulk() && self.units[0].bulk().is_some_and(|bulk| bulk.sizing.is_shortage)
     }
 
     /// The memory that an evaluated job needs until its reply is encoded.
@@ -109,7 +109,7 @@ impl Job {
             return evaluate(self);
         }
         let input_bytes = self.input_bytes();
-        let reservation = self.units[0].cargo().and_then(|cargo| cargo.reservation.clone());
+        let reservation = self.units[0].bulk().and_then(|bulk| bulk.reservation.clone());
         let meter = &mut self.evaluation.view.meter;
         let reserved = self.memory.peak.saturating_sub(input_bytes).max(meter.used() + STEP_BYTES);
         meter.fund(reserved, Arc::new(Credit { reservation, input_bytes }));
@@ -135,17 +135,17 @@ impl Job {
             // Doubling keeps the repeated work below the useful work.
             reservation.expect(2 * bytes);
         }
-        self.units[0].load().needed_bytes = bytes;
+        self.units[0].make_bulk().needed_bytes = bytes;
         self.abandon()
     }
 
     /// Reserves the memory of the commit and the reply, since neither can wait or fail once the writes are sent. Returns
     /// the job's progress if it cannot go on.
     pub(super) fn reserve_end(&mut self) -> Result<Option<Progress>, Failure> {
-        let Some((reservation, cargo)) = self.units[0].reservation() else { return Ok(None) };
+        let Some((reservation, bulk)) = self.units[0].reservation() else { return Ok(None) };
         let bytes = self.final_bytes();
         reservation.check(bytes)?;
-        let is_reserved = reservation.try_set(bytes.max(cargo.needed_bytes));
+        let is_reserved = reservation.try_set(bytes.max(bulk.needed_bytes));
         Ok((!is_reserved).then(|| self.restart(bytes)))
     }
 }

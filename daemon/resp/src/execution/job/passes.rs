@@ -158,7 +158,7 @@ impl Job {
         let listings = std::mem::take(&mut self.evaluation.view.misses.listings);
         if listings.is_empty() {
             self.read_missed(cx)
-        } else if self.units.iter().any(|unit| !unit.doubted.is_empty()) {
+        } else if self.units.iter().any(|unit| !unit.uncertain_keys.is_empty()) {
             Err(Failure::Unsettled)
         } else {
             self.is_atomic &= self.inputs.needs.is_empty();
@@ -226,8 +226,8 @@ impl Job {
         if self
             .units
             .iter()
-            .flat_map(|unit| &unit.doubted)
-            .any(|doubted| new_keys().any(|key| group(key) == group(doubted)))
+            .flat_map(|unit| &unit.uncertain_keys)
+            .any(|uncertain| new_keys().any(|key| group(key) == group(uncertain)))
         {
             return Err(Failure::Unsettled);
         }

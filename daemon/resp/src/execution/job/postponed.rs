@@ -62,9 +62,9 @@ impl Job {
         if !self.may_postpone_keys() {
             return;
         }
-        let doubted = self.units.iter().flat_map(|unit| &unit.doubted);
+        let uncertain_keys = self.units.iter().flat_map(|unit| &unit.uncertain_keys);
         let mut avoided = self.stalled.clone();
-        avoided.extend(doubted.filter_map(|key| backend.partition(key)));
+        avoided.extend(uncertain_keys.filter_map(|key| backend.partition(key)));
         let is_avoided = |key: &Bytes| backend.partition(key).is_some_and(|group| avoided.contains(&group));
         let misses = &mut self.evaluation.view.misses;
         if !avoided.is_empty() && misses.needs.keys().any(is_avoided) && !misses.needs.keys().all(is_avoided)

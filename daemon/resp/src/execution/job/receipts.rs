@@ -10,7 +10,7 @@ use haystack_wire::message::rows::Type;
 use super::{Context, Job, Progress};
 use crate::commands::pubsub::{Publication, posting_database};
 use crate::execution::audience::Posted;
-use crate::execution::parcel::PARCEL_BYTES_MAX;
+use crate::execution::payload::FORWARDED_BYTES_MAX;
 use crate::execution::report::{Decline, Report, Results, with_position};
 use crate::execution::unit::{Done, Remote, Route};
 
@@ -69,7 +69,7 @@ impl Job {
                     } else {
                         Vec::new()
                     },
-                    busy_keys: if spans { unit.rivalry.busy_keys } else { 0 },
+                    busy_keys: if spans { unit.contention.busy_keys } else { 0 },
                 }))
                 .encode();
                 bytes += report.len();
@@ -87,12 +87,12 @@ impl Job {
                 {
                     // If the origin has given up, it lets the connection's next commands run in those partitions.
                     decline = Some(Decline::Spans);
-                } else if report.len() > PARCEL_BYTES_MAX || bytes > REPORTS_BYTES_MAX {
+                } else if report.len() > FORWARDED_BYTES_MAX || bytes > REPORTS_BYTES_MAX {
                     decline = Some(Decline::Other);
                 }
                 written = Some(report);
             }
-            if let Route::Guest(remote) = &mut unit.route {
+            if let Route::Remote(remote) = &mut unit.route {
                 remote.report = written;
                 remote.decline = decline;
             }
@@ -104,7 +104,7 @@ impl Job {
         self.units
             .iter_mut()
             .filter_map(
-                |unit| if let Route::Guest(remote) = &mut unit.route { Some(&mut **remote) } else { None },
+                |unit| if let Route::Remote(remote) = &mut unit.route { Some(&mut **remote) } else { None },
             )
             .filter(|remote| remote.report.is_some())
     }

@@ -5,53 +5,53 @@ use bytes::Bytes;
 use super::awaited::Work;
 use super::shared::Shared;
 use crate::commands::pubsub::database_of_mailbox;
-use crate::execution::backend::Doubt;
+use crate::execution::backend::UncertainWrite;
 use crate::execution::unit::Step;
 
 #[derive(Debug, Default)]
-pub(super) struct Doubts {
+pub(super) struct UncertainWrites {
     /// At most one per partition.
-    writes: Vec<Doubt>,
+    writes: Vec<UncertainWrite>,
     /// Whether a script has reached the partition of such a write through an undeclared key.
     pub(super) blocks_scripts: bool,
 }
 
-impl Doubts {
+impl UncertainWrites {
     pub(super) const fn is_empty(&self) -> bool {
         self.writes.is_empty()
     }
 
-    pub(super) fn add(&mut self, doubt: Option<Doubt>) {
-        self.writes.extend(doubt);
+    pub(super) fn add(&mut self, uncertain: Option<UncertainWrite>) {
+        self.writes.extend(uncertain);
     }
 
     /// Forgets a write that has been applied, or never will be.
     pub(super) fn settle(&mut self, id: u64) {
-        self.writes.retain(|doubt| doubt.id != id);
+        self.writes.retain(|uncertain| uncertain.id != id);
         self.blocks_scripts &= !self.is_empty();
     }
 
     pub(super) fn keys(&self) -> Box<[Bytes]> {
-        self.writes.iter().flat_map(Doubt::keys).cloned().collect()
+        self.writes.iter().flat_map(UncertainWrite::keys).cloned().collect()
     }
 
     /// A write of unknown outcome that could still be applied after this work.
-    pub(super) fn obstacle(&self, shared: &Shared, work: &Work) -> Option<&Doubt> {
+    pub(super) fn obstacle(&self, shared: &Shared, work: &Work) -> Option<&UncertainWrite> {
         let group = |key: &Bytes| shared.backend.partition(key);
-        self.writes.iter().find(|doubt| match work {
+        self.writes.iter().find(|uncertain| match work {
             // The keys of deferred commands are not known yet.
-            Work::Unit(unit, _) if unit.cargo().is_some() => true,
+            Work::Unit(unit, _) if unit.bulk().is_some() => true,
             Work::Unit(unit, _) => {
-                let home = group(&doubt.ticket.key);
+                let home = group(&uncertain.ticket.key);
                 let mut is_shared = false;
                 unit.for_each_place(|key| is_shared |= group(key) == home);
-                if let Some(reach) = &doubt.reach {
+                if let Some(reach) = &uncertain.reach {
                     is_shared |= reach.may_stray && unit.steps.iter().any(Step::may_miss);
                     unit.for_each_place(|key| is_shared |= reach.may_stray || reach.keys.contains(key));
                 }
                 // No message may overtake an uncertain one, whichever mailbox it uses.
                 let notifies = shared.backend.audience.classes().covers_commands();
-                is_shared |= doubt.keys().any(|key| database_of_mailbox(key).is_some())
+                is_shared |= uncertain.keys().any(|key| database_of_mailbox(key).is_some())
                     && unit.steps.iter().any(|step| step.mailbox().is_some() || notifies && step.writes());
                 is_shared || self.blocks_scripts && unit.steps.iter().any(Step::may_miss)
             }

@@ -20,10 +20,10 @@ use crate::commands::script::{Call, Hash};
 use crate::protocol::reply::Reply;
 
 /// A larger unit or report stays at its origin, where its size costs more than its round trips.
-pub(super) const PARCEL_BYTES_MAX: usize = 256 << 10;
+pub(super) const FORWARDED_BYTES_MAX: usize = 256 << 10;
 /// A longer script travels as its hash, until the executor asks for it.
 const INLINE_SOURCE_BYTES_MAX: usize = 512;
-/// Begins every parcel. Raise the number if the format of parcels or reports changes while the version does not.
+/// Begins every payload. Raise the number if the format of payloads or reports changes while the version does not.
 const RELEASE: &str = concat!(env!("CARGO_PKG_VERSION"), "/3\0");
 
 #[derive(Serialize, Deserialize)]
@@ -37,7 +37,7 @@ enum SentStep<'a> {
 }
 
 #[derive(Serialize, Deserialize)]
-struct Parcel<'a> {
+struct SentUnit<'a> {
     terms: Cow<'a, Terms>,
     steps: Vec<SentStep<'a>>,
     kind: SentKind,
@@ -83,11 +83,11 @@ pub(super) fn pack(now: Instant, unit: &Unit, terms: &Terms, with_sources: bool)
             SentKind::Lingering(at.saturating_since(now).as_millis().try_into().unwrap_or(u8::MAX))
         }
     };
-    let parcel =
-        Parcel { terms: Cow::Borrowed(terms), steps: steps.collect(), kind, batch_max: unit.batch_max };
+    let sent =
+        SentUnit { terms: Cow::Borrowed(terms), steps: steps.collect(), kind, batch_max: unit.batch_max };
     let mut bytes = Vec::with_capacity(256);
     bytes.extend_from_slice(RELEASE.as_bytes());
-    postcard::to_extend(&parcel, bytes).ok().filter(|bytes| bytes.len() <= PARCEL_BYTES_MAX).map(Bytes::from)
+    postcard::to_extend(&sent, bytes).ok().filter(|bytes| bytes.len() <= FORWARDED_BYTES_MAX).map(Bytes::from)
 }
 
 pub(super) fn unpack(
@@ -96,8 +96,8 @@ pub(super) fn unpack(
     payload: &[u8],
     sources: &mut Cache<Hash, Bytes>,
 ) -> Result<(Unit, Terms), Decline> {
-    let parcel = payload.strip_prefix(RELEASE.as_bytes()).and_then(|bytes| postcard::from_bytes(bytes).ok());
-    let Parcel { terms, steps, kind, batch_max } = parcel.ok_or(Decline::Incompatible)?;
+    let sent = payload.strip_prefix(RELEASE.as_bytes()).and_then(|bytes| postcard::from_bytes(bytes).ok());
+    let SentUnit { terms, steps, kind, batch_max } = sent.ok_or(Decline::Incompatible)?;
     let step = |step| {
         Ok(match step {
             SentStep::Op(op) => Step::Op(op.into_owned()),

@@ -12,17 +12,17 @@ use super::{View, Write};
 
 /// What must happen to the claims on a key, if it has any.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Fate {
+pub(crate) enum ClaimChange {
     Delete,
     Expire(Expiry),
 }
 
-pub(crate) type Fates = BTreeMap<Bytes, Fate>;
+pub(crate) type ClaimChanges = BTreeMap<Bytes, ClaimChange>;
 
 impl View {
     /// Call this before the write is applied.
-    pub(super) fn note_fate(&mut self, key: &Bytes, write: &Write) {
-        if self.fates.is_none() {
+    pub(super) fn note_claim_change(&mut self, key: &Bytes, write: &Write) {
+        if self.claim_changes.is_none() {
             return;
         }
         match write {
@@ -35,19 +35,26 @@ impl View {
                     Some(Type::List | Type::SortedSet)
                 ) =>
             {
-                self.set_fate(key, Fate::Expire(*expiry))
+                self.set_claim_change(key, ClaimChange::Expire(*expiry))
             }
-            Write::Delete | Write::Put(..) | Write::Expire(_) => self.set_fate(key, Fate::Delete),
-            Write::Take(from) => [from, key].into_iter().for_each(|key| self.set_fate(key, Fate::Delete)),
+            Write::Delete | Write::Put(..) | Write::Expire(_) => {
+                self.set_claim_change(key, ClaimChange::Delete)
+            }
+            Write::Take(from) => {
+                [from, key].into_iter().for_each(|key| self.set_claim_change(key, ClaimChange::Delete))
+            }
             Write::Patch(..) | Write::Clear(_) | Write::Metadata(_) | Write::Row(..) | Write::Cut(_) => {}
         }
     }
 
-    fn set_fate(&mut self, queue: &Bytes, fate: Fate) {
-        let Some(fates) = self.fates.as_mut().filter(|_| claimed_queue(queue).is_none()) else { return };
-        let known = fates.entry(queue.clone()).or_insert(fate);
-        if *known != Fate::Delete {
-            *known = fate;
+    fn set_claim_change(&mut self, queue: &Bytes, change: ClaimChange) {
+        let Some(claim_changes) = self.claim_changes.as_mut().filter(|_| claimed_queue(queue).is_none())
+        else {
+            return;
+        };
+        let known = claim_changes.entry(queue.clone()).or_insert(change);
+        if *known != ClaimChange::Delete {
+            *known = change;
         }
         // Pops and returns may share this view, so the claims that it holds must change in the order of the commands.
         let prefix = Bytes::from(CLAIMS_PREFIX);
@@ -59,14 +66,14 @@ impl View {
         for key in &held {
             self.apply(
                 key,
-                if let Fate::Expire(expiry) = fate { Write::Expire(expiry) } else { Write::Delete },
+                if let ClaimChange::Expire(expiry) = change { Write::Expire(expiry) } else { Write::Delete },
             );
         }
     }
 
     /// Changes no key. With redelivery it still counts as a write, since the key may be an emptied queue.
     pub(super) fn delete_absent(&mut self, key: &Bytes) {
-        self.writes += u64::from(self.fates.is_some());
+        self.writes += u64::from(self.claim_changes.is_some());
         let has_room = !self.is_exhausted();
         if let Some(journal) = self.journal.as_mut().filter(|_| has_room) {
             self.written_bytes += size_of::<Write>() + key.len();
