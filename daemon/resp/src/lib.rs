@@ -20,6 +20,7 @@ mod commands;
 mod connections;
 mod execution;
 mod id_map;
+mod lane;
 pub mod limits;
 mod locked;
 mod mutation;

@@ -7,6 +7,8 @@ use haystack_wire::message::data::TRANSACTION_BYTES_MAX;
 use haystack_wire::message::rows::EDITED_ROWS_MAX;
 use serde::{Deserialize, Serialize};
 
+pub use crate::lane::{Lane, Policy};
+
 /// The most open connections per daemon.
 pub const CONNECTIONS_MAX: usize = 10_000;
 /// The default time within which a command is answered. It outlasts a 2 s stall, and go-redis resends after 3 s.
@@ -84,17 +86,6 @@ pub const ENCODED_BYTES_MIN: usize = 64 << 10;
 pub const BULK_INTERPRETERS_MAX: usize = 8;
 /// The default CPU time limit of a script in the bulk lane.
 pub const SCRIPT_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// The role of a gateway (docs/internals/bulk-lane.md).
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Lane {
-    /// There is no bulk lane, so a unit that exceeds the limits is refused.
-    Only,
-    /// A unit that exceeds the limits moves to the bulk lane.
-    Ordinary,
-    /// The gateway runs the units that are too large for the others.
-    Bulk,
-}
 
 /// What one command, transaction or script may do in a lane.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -193,14 +184,9 @@ impl Limits {
         }
     }
 
-    /// Whether a unit that exceeds these limits moves to the bulk lane instead of being refused.
-    pub const fn escalates(&self) -> bool {
-        matches!(self.lane, Lane::Ordinary)
-    }
-
-    /// Whether these are the limits of the bulk lane.
-    pub const fn is_bulk(&self) -> bool {
-        matches!(self.lane, Lane::Bulk)
+    /// How the lane that has these limits runs its units.
+    pub const fn policy(&self) -> Policy {
+        self.lane.policy()
     }
 }
 

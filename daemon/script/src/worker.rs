@@ -80,7 +80,11 @@ impl Pipes {
 /// Explains why a script was aborted, given its worker's exit status.
 pub fn explain_exit(status: ExitStatus, limits: &Limits) -> LimitError {
     if status.signal() == Some(TIME_SIGNAL as i32) {
-        let remedy = if limits.is_bulk() { "; shorten it, or raise `resp_script_timeout`" } else { "" };
+        let remedy = if limits.policy().runs_long_scripts {
+            "; shorten it, or raise `resp_script_timeout`"
+        } else {
+            ""
+        };
         Limit::ScriptTime.abort(format!("it ran for more than {} ms{remedy}", limits.script_time.as_millis()))
     } else if status.signal() == Some(Signal::SIGKILL as i32) {
         Limit::Internal
@@ -118,7 +122,7 @@ fn run_batch(
     };
     batch.run(|call| {
         // A bulk batch holds one transaction. Sending its keys again would take longer than preparing each script.
-        if call.scope.limits().is_bulk()
+        if call.scope.limits().policy().runs_long_scripts
             && armed_limit.take().is_some()
             && let Err(error) = interpreter.tidy()
         {

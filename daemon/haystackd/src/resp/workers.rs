@@ -151,7 +151,7 @@ impl Workers {
         if gateway.is_bulk_lane() {
             return if was_new { Err(allowance.exceeded()) } else { Ok(Outcomes::new()) };
         }
-        let lend = |needed| self.allowances.lend(needed, gateway.limits().escalates());
+        let lend = |needed| self.allowances.lend(needed, gateway.limits().policy().escalates);
         let larger = lend(allowance.next());
         // Only a new process can tell that the scripts are at fault, and not what earlier ones have left behind.
         let is_at_fault = was_new && larger.is_none();
@@ -229,20 +229,21 @@ impl Workers {
         let limits = gateway.limits();
         let standing = batch.allowance().unwrap_or(self.allowances.standing());
         // In the bulk lane, the job's reservation replaces an idle worker's loan, so it must cover that process.
-        self.slots[at].take_if(|worker| limits.is_bulk() && worker.process.allowance() > standing);
+        self.slots[at]
+            .take_if(|worker| limits.policy().reserves_memory && worker.process.allowance() > standing);
         let held =
             self.slots[at].as_ref().map_or(standing, |worker| worker.process.allowance().max(standing));
         let mut loan = self.loan.take().filter(|loan| loan.allowance > held);
         let mut allowance = loan.as_ref().map_or(held, |loan| loan.allowance);
         let admits = |len| {
-            if len > allowance.frame_bytes() && !limits.is_bulk() {
-                loan = self.allowances.lend(Allowance::for_frame(len), limits.escalates());
+            if len > allowance.frame_bytes() && !limits.policy().reserves_memory {
+                loan = self.allowances.lend(Allowance::for_frame(len), limits.policy().escalates);
                 allowance = loan.as_ref().map_or(held, |loan| loan.allowance);
             }
             len <= allowance.frame_bytes()
         };
         let frame = haystack_script::encode_batch(&batch, admits).ok_or_else(|| allowance.exceeded())?;
-        while self.standing <= at && !limits.is_bulk() {
+        while self.standing <= at && !limits.policy().reserves_memory {
             self.allowances.add_interpreter();
             self.standing += 1;
         }
@@ -250,7 +251,7 @@ impl Workers {
         let worker =
             worker.map_err(|error| Limit::Internal.abort(format!("cannot start an interpreter: {error}")))?;
         let worker = self.slots[at].insert(worker);
-        worker.loan = loan.or(worker.loan.take()).filter(|_| !limits.is_bulk());
+        worker.loan = loan.or(worker.loan.take()).filter(|_| !limits.policy().reserves_memory);
         let patience = STALL_MAX.max(self.command_timeout).max(limits.script_time * STALL_FACTOR);
         worker.batch = Some((id, now + patience));
         worker.process.allow(allowance);

@@ -299,7 +299,7 @@ impl Request {
         {
             self.words.iter().try_for_each(|word| self.context.check_value(word.len()))?;
         }
-        if self.words.len() > FEW_WORDS_MAX && view.limits.is_bulk() && !view.is_journaled() {
+        if self.words.len() > FEW_WORDS_MAX && view.limits.policy().reads_in_pages && !view.is_journaled() {
             self.prepare_many(view)?;
         }
         let reply = run(self, view)?;

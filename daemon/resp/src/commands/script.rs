@@ -42,7 +42,7 @@ const BATCH_BYTES_MAX: usize = 256 << 10;
 const BULK_BATCH_BYTES_MAX: usize = 32 << 20;
 
 const fn batch_bytes(limits: &Limits) -> usize {
-    if limits.is_bulk() { BULK_BATCH_BYTES_MAX } else { BATCH_BYTES_MAX }
+    if limits.policy().runs_long_scripts { BULK_BATCH_BYTES_MAX } else { BATCH_BYTES_MAX }
 }
 
 /// The SHA-1 hash that identifies a script. It is displayed in lowercase hexadecimal.
@@ -138,7 +138,7 @@ impl Call {
     }
 
     fn input_steps(&self) -> usize {
-        if self.scope.limits().is_bulk() {
+        if self.scope.limits().policy().runs_long_scripts {
             return 0;
         }
         let bytes = self.scope.view.read_bytes()
@@ -233,7 +233,7 @@ impl Batch {
         let mut part = View::journaled(view.limits);
         let mut added = Vec::new();
         part.outbox = view.outbox.emptied();
-        if view.limits.is_bulk() {
+        if view.limits.policy().runs_long_scripts {
             // These are most of the keys, and a view takes keys fastest in ascending order.
             undeclared.by_ref().for_each(|key| _ = part.borrow_key(view, key));
         }
@@ -251,7 +251,7 @@ impl Batch {
         }
         self.bytes += undeclared.map(|key| part.borrow_key(view, key)).sum::<usize>();
         self.bytes += part.borrow_listings(view);
-        if view.limits.is_bulk() {
+        if view.limits.policy().runs_long_scripts {
             // The scripts of other jobs must not wait for these.
             self.bytes = self.bytes.max(BATCH_BYTES_MAX);
         }
@@ -270,7 +270,7 @@ impl Batch {
             for mut call in calls {
                 call.source = self.sources.get(&call.hash).cloned().unwrap_or_default();
                 view.seed = call.scope.seed;
-                if view.limits.is_bulk() {
+                if view.limits.policy().runs_long_scripts {
                     call.scope.guesser.allow_for(view.read_bytes() + words::size_of_words(&call.arguments));
                 }
                 call.scope.view = view;

@@ -151,7 +151,7 @@ impl Connection {
 
     /// Sends a reply that may be large, although the bulk lane has not encoded it.
     pub(super) fn reply_of_any_size(&mut self, shared: &mut Shared, reply: Reply) {
-        if reply.size() < SHARED_BYTES_MIN || !shared.backend.limits.escalates() {
+        if reply.size() < SHARED_BYTES_MIN || !shared.backend.limits.policy().escalates {
             return self.reply(&reply);
         }
         let mut chunks = reply.into_chunks(self.session.protocol);
@@ -166,7 +166,7 @@ impl Connection {
     pub(super) fn lacks_room_for(&self, shared: &Shared, replies: &[Reply]) -> bool {
         let is_repeatable =
             || !self.arrival.is_writing && !self.run.is_empty() && self.session.tracked.is_none();
-        shared.memory.is_tight() && shared.backend.limits.escalates() && is_repeatable() && {
+        shared.memory.is_tight() && shared.backend.limits.policy().escalates && is_repeatable() && {
             let bytes = replies.iter().map(Reply::size).sum();
             // The bulk lane encodes a reply of this size, so no read is repeated twice.
             bytes >= ENCODED_BYTES_MIN && !shared.memory.has_room_for(bytes)
@@ -195,7 +195,8 @@ impl Connection {
             self.arrival.patience_end()
         };
         let at = (self.has_closed() || self.is_abandoned()).then_some(left_at).or(shared.stop_at);
-        let is_running = matches!(self.awaited, Some(Awaited::Unit(_))) && shared.backend.limits.escalates();
+        let is_running =
+            matches!(self.awaited, Some(Awaited::Unit(_))) && shared.backend.limits.policy().escalates;
         let may_read = self.session.library.is_unnamed
             && !self.is_abandoned()
             && !self.arrival.has_timed_out

@@ -171,7 +171,7 @@ impl Shared {
 
     /// What to add to an error about a limit that a higher feature level would raise.
     pub(super) const fn upgrade_advice(&self) -> &'static str {
-        if self.config.bulk.is_some() && !self.backend.limits.escalates() {
+        if self.config.bulk.is_some() && !self.backend.limits.policy().escalates {
             ". The limits rise once all daemons are upgraded and `haystackctl upgrade finalize` has run"
         } else {
             ""

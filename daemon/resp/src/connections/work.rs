@@ -228,8 +228,7 @@ impl Connection {
                         self.fail(shared, &Form::Single, &Failure::Uncertain(None));
                     }
                     Err(Failure::Refused(error))
-                        if error.is_of_lane()
-                            && shared.backend.limits.escalates()
+                        if error.moves_to_bulk_lane(&shared.backend.limits)
                             && self.session.port == Port::Standalone
                             && let Some(pattern) = walk.listed_pattern() =>
                     {

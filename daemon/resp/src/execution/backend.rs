@@ -256,7 +256,7 @@ pub(super) fn too_much_data(limits: &Limits) -> LimitError {
         limits.commit_bytes,
         limits.edited_rows,
         limits.result_bytes,
-        if limits.is_bulk() { "" } else { ", but no more strings per partition than it may write" },
+        if limits.policy().commits_in_parts { "" } else { ", but no more strings per partition than it may write" },
     ))
 }
 
@@ -446,7 +446,7 @@ impl Backend {
 
     /// The time limits of a request that starts now. A unit of the bulk lane has a timeout for each stall.
     fn deadline(&self, now: Instant, of_unit: Deadline) -> Deadline {
-        if self.limits.is_bulk() { (now + self.timeout).into() } else { of_unit }
+        if self.limits.policy().times_each_request { (now + self.timeout).into() } else { of_unit }
     }
 
     /// If one of the absent keys may have been set since its read, the answer is [`Answer::NeverApplies`]. Returns the

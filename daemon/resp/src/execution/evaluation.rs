@@ -135,7 +135,7 @@ impl Evaluation {
         }
         self.publishers.resize(self.view.outbox.publications.len(), self.results.len());
         self.reply_bytes += reply.size();
-        if self.limits.is_bulk() && !self.view.meter.keeps_reply(reply.footprint()) {
+        if self.limits.policy().reserves_memory && !self.view.meter.keeps_reply(reply.footprint()) {
             reply = Reply::Nil;
         }
         let error = match reply {
@@ -143,9 +143,7 @@ impl Evaluation {
                 too_much_data(&self.limits)
             }
             // The command will run in the bulk lane, and the later ones of its pipeline must not overtake it.
-            Reply::Refused(error) if unit.is_pipeline() && self.limits.escalates() && error.is_of_lane() => {
-                error
-            }
+            Reply::Refused(error) if unit.is_pipeline() && error.moves_to_bulk_lane(&self.limits) => error,
             Reply::Refused(error) if has_written || !unit.is_pipeline() && unit.steps.len() > 1 => {
                 error.of_whole_unit()
             }
@@ -170,9 +168,7 @@ impl Evaluation {
         // A pipeline's ticket covers all steps before the first that may miss data, so no commit may end among those.
         let is_covered = start.1 > 0 && !units[start.0].steps[start.1].may_miss();
         // Only a command that runs by itself can move to the bulk lane.
-        if is_covered
-            || start == (0, 0) && units[0].is_pipeline() && self.limits.escalates() && error.is_of_lane()
-        {
+        if is_covered || start == (0, 0) && units[0].is_pipeline() && error.moves_to_bulk_lane(&self.limits) {
             return Err(error);
         }
         *self = Self { end: Some(start), ..Self::new(inputs, self.seed) };

@@ -143,7 +143,10 @@ impl Executor {
         let is_own = unit.remote().is_none() && !self.states.cancelled.contains(&unit.owner);
         match &failure {
             Failure::Refused(error)
-                if is_own && backend.limits.escalates() && !unit.is_pipeline() && error.escalates() =>
+                if is_own
+                    && backend.limits.policy().escalates
+                    && !unit.is_pipeline()
+                    && error.escalates() =>
             {
                 unit.make_bulk().exceeded = Some(error.limit)
             }

@@ -75,7 +75,7 @@ impl Inputs {
                     if needs_value {
                         need.read_value(allows_parts);
                     }
-                    step.prefetch(need, limits.is_bulk());
+                    step.prefetch(need, limits.policy().reads_in_pages);
                 });
             }
         }
@@ -116,7 +116,7 @@ impl Inputs {
 
     pub(super) fn view(&self) -> View {
         let mut view = View::new(self.limits);
-        if self.limits.escalates() {
+        if self.limits.policy().escalates {
             view.meter = Meter::new(ORDINARY_BYTES_MAX);
         }
         view.claim_changes = self.may_have_claims.then(Default::default);

@@ -209,7 +209,7 @@ impl Job {
 
     /// Whether the job has its keys to itself within this gateway, or is too large to queue. Only then may it take turns.
     fn may_take_turn(&self) -> bool {
-        self.units[0].contention.is_queued || self.is_bulk()
+        self.units[0].contention.is_queued || self.policy().renews_turns
     }
 
     pub(super) fn spans_partitions(&self, backend: &Backend) -> bool {
@@ -230,7 +230,8 @@ impl Job {
     /// Whether the job has waited too long for an interpreter or a predecessor. In the other phases, its requests time
     /// out. In the bulk lane they do not, so this bounds the whole job.
     pub(super) fn is_overdue(&self, now: Instant) -> bool {
-        (matches!(self.phase, Phase::Evaluating | Phase::Following) || self.is_bulk() && self.may_abandon())
+        (matches!(self.phase, Phase::Evaluating | Phase::Following)
+            || self.policy().times_each_request && self.may_abandon())
             && self.deadline.attempt <= now
     }
 
@@ -238,7 +239,7 @@ impl Job {
     pub(super) fn has_outgrown_lane(&self, now: Instant) -> bool {
         // The bulk lane reads nothing on demand, so a script that follows a chain of keys would need a pass for each.
         let follows_chain = 2 * self.supplies as usize > self.inputs.needs.len();
-        self.inputs.limits.escalates()
+        self.inputs.limits.policy().escalates
             && self.effort.is_long(now)
             && !follows_chain
             && !self.is_merged()
@@ -267,7 +268,7 @@ impl Job {
     pub(super) fn stop(&mut self, cx: &mut Context<'_>) {
         self.release(cx);
         self.unlink(cx, None);
-        if self.is_bulk() && self.is_reading() {
+        if self.policy().reserves_memory && self.is_reading() {
             // No reservation would cover the answers.
             cx.backend.cancel_reads(cx.now, Reader::Job(self.id));
         }
@@ -276,7 +277,7 @@ impl Job {
     /// Releases the turn if a read of discovered keys is stalled. The read may be waiting for the lock of a transaction
     /// that waits for this turn.
     pub(super) fn tend_turn(&mut self, cx: &mut Context<'_>) {
-        if self.is_bulk() {
+        if self.policy().renews_turns {
             return self.tend_renewable_turn(cx);
         }
         let patience = STALLED_READ_TIME + cx.backend.client.answer_time().smoothed() * 4;
@@ -293,7 +294,7 @@ impl Job {
     fn would_stall(&self, cx: &Context<'_>, key: &Bytes) -> bool {
         let partition = || cx.backend.client.map()?.partition_of(slot_of(key));
         self.has_turn()
-            && !self.is_bulk()
+            && !self.policy().renews_turns
             && !self.inputs.needs.contains_key(key)
             && is_contended(cx.contended, cx.now, key)
             && partition().is_some_and(|it| Some(it.slots().last) < self.last_slot())
@@ -322,12 +323,14 @@ impl Job {
         }
         let may_write = self.units.iter().any(Unit::writes);
         check_key_count(self.inputs.needs.len(), self.inputs.limits.keys)?;
-        if self.is_bulk() {
+        if self.policy().reserves_memory {
             self.prepare_bulk();
         }
         match self.inputs.needs.len() {
             0 => self.begin_evaluation(cx, Vec::new(), true),
-            _ if self.is_bulk() && self.units[0].contention.is_contested => Ok(self.take_turn(cx)),
+            _ if self.policy().renews_turns && self.units[0].contention.is_contested => {
+                Ok(self.take_turn(cx))
+            }
             _ if self.may_take_turn()
                 && self.inputs.needs.keys().any(|key| is_contended(cx.contended, cx.now, key)) =>
             {
@@ -356,7 +359,7 @@ impl Job {
             if let Mode::Turn { turn, .. } | Mode::Renewable { turn } = mode { Some(turn) } else { None };
         self.link = Link::default();
         let mut wants = Wants::from(&self.inputs.needs);
-        if self.has_turn() && self.is_bulk() {
+        if self.has_turn() && self.policy().renews_turns {
             wants.reserve_only(|key| {
                 !self.inputs.discovered.contains(key) || is_contended(cx.contended, cx.now, key)
             });
@@ -384,7 +387,7 @@ impl Job {
 
     fn take_turn(&mut self, cx: &mut Context<'_>) -> Progress {
         self.effort = Effort::default();
-        if self.is_bulk() {
+        if self.policy().renews_turns {
             return self.take_renewable_turn(cx);
         }
         // Sharing a commit with the other writers is far cheaper than taking turns across partitions.
@@ -435,7 +438,7 @@ impl Job {
         {
             return progress;
         }
-        if self.is_bulk() {
+        if self.policy().reserves_memory {
             self.note_bulk_answer(cx, part, &outcome);
         }
         match std::mem::take(&mut self.phase) {
@@ -455,9 +458,7 @@ impl Job {
                 let handled = round.handle_answer(cx.now, cx.backend, part, outcome);
                 handled.and_then(|()| self.on_supplemented(cx, round)).or_else(|failure| match &failure {
                     // The bulk lane can afford to read the keys that wrong guesses have added.
-                    Failure::Refused(error) if self.inputs.limits.escalates() && error.is_of_lane() => {
-                        Err(failure)
-                    }
+                    Failure::Refused(error) if error.moves_to_bulk_lane(&self.inputs.limits) => Err(failure),
                     _ => self.retry_without_guesses(failure),
                 })
             }

@@ -228,7 +228,7 @@ impl Round {
         let seen = vec![Seen::default(); keys.len()];
         let unsent = BTreeMap::new();
         let parts = Vec::new();
-        let pages = backend.limits.is_bulk().then(Box::default);
+        let pages = backend.limits.policy().reads_in_pages.then(Box::default);
         let mut round = Self {
             reader,
             mode,
@@ -307,8 +307,7 @@ impl Round {
             selections
                 .extend((0..).zip(&part).filter_map(|(key, at)| Some(self.pinnings[*at]?.selection(key))));
         }
-        // The bulk lane is not told the feature level, but exists only at one that has dates.
-        if backend.has_dates || backend.limits.is_bulk() {
+        if backend.has_dates {
             selections.push(Selection::DATES);
         }
         let keys = part.iter().map(|at| self.keys[*at].clone()).collect();

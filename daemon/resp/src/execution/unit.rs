@@ -225,9 +225,9 @@ impl Step {
     }
 
     /// Adds the rows that the step will probably read from one of its keys.
-    pub(super) fn prefetch(&self, need: &mut Need, is_bulk: bool) {
+    pub(super) fn prefetch(&self, need: &mut Need, reads_in_pages: bool) {
         match self {
-            Self::Op(Op::Family(request)) if is_bulk && request.many_names().is_some() => {}
+            Self::Op(Op::Family(request)) if reads_in_pages && request.many_names().is_some() => {}
             Self::Op(Op::Family(request)) => request.prefetch(need),
             Self::Script(_) => need.select(Select::Preview, 1),
             Self::Op(_) | Self::Reply(_) => {}

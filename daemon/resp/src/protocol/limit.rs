@@ -4,6 +4,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::limits::Limits;
+
 macro_rules! limits {
     ($($(#[$doc:meta])* $variant:ident = $name:literal,)*) => {
         /// A reason to refuse a request that Redis would have run.
@@ -103,6 +105,11 @@ impl LimitError {
                 self.limit,
                 Keys | Elements | DataSize | ReadRounds | Duration | ScriptTime | ScriptMemory
             )
+    }
+
+    /// Whether a lane with these limits leaves the request to the bulk lane.
+    pub(crate) const fn moves_to_bulk_lane(&self, limits: &Limits) -> bool {
+        limits.policy().escalates && self.is_of_lane()
     }
 
     /// Whether the request may succeed in the bulk lane. The native client refuses a long value in the same way as one

@@ -224,8 +224,11 @@ impl Walk {
             self.window.min(self.limit.min(collection.limits().read_rows + self.skipped) - self.visited);
         if size == 0 {
             // The bulk lane may find a match long before the end, so the ordinary lane's refusal must not be final.
-            let end =
-                if collection.limits().escalates() { self.limit.min(self.visited + 1) } else { self.limit };
+            let end = if collection.limits().policy().escalates {
+                self.limit.min(self.visited + 1)
+            } else {
+                self.limit
+            };
             return collection.check_read(end - self.skipped).map(|()| None);
         }
         let ranks = part(0..collection.len(), self.from, self.visited, size);

@@ -23,7 +23,7 @@ impl Limits {
     /// The bytes of all writes to one view, including those that later ones replace. This bounds the view's memory, and
     /// the time of repeated appends.
     pub const fn written_bytes(&self) -> usize {
-        if !self.is_bulk() {
+        if !self.policy().commits_in_parts {
             return WRITTEN_BYTES_MAX;
         }
         // A write takes about 100 bytes beyond its data. The memory of scripts shows how much the node can spare for that.
@@ -34,7 +34,7 @@ impl Limits {
 
     /// How often rows may be read or written in one view. This bounds the time of an evaluation.
     pub(super) const fn work(&self) -> u64 {
-        let work = self.read_rows * if self.is_bulk() { 20 } else { 5 };
+        let work = self.read_rows * if self.policy().reads_in_pages { 20 } else { 5 };
         if work < WORK_MIN { WORK_MIN } else { work }
     }
 }
@@ -58,7 +58,7 @@ impl View {
 
     /// Refuses a command that would add or remove this many elements, before it reads or changes any.
     pub(crate) fn check_edited(&self, kind: Type, elements: u64) -> Result<(), Reply> {
-        let rows_each = if kind == Type::SortedSet && !self.limits.is_bulk() { 2 } else { 1 };
+        let rows_each = if kind == Type::SortedSet && !self.limits.policy().commits_in_parts { 2 } else { 1 };
         let limit = self.limits.edited_rows / rows_each;
         if elements <= limit {
             return Ok(());
@@ -78,7 +78,7 @@ impl View {
         };
         if count <= self.limits.read_rows {
             Ok(())
-        } else if self.limits.escalates() && count > BULK_READ_ROWS_MAX {
+        } else if self.limits.policy().escalates && count > BULK_READ_ROWS_MAX {
             Err(Limit::Elements.final_error(refusal(Limits::large(Duration::ZERO, 0))))
         } else {
             Err(Limit::Elements.error(refusal(self.limits)))

@@ -70,7 +70,7 @@ impl View {
 
     /// Takes the effects since the last call.
     pub(crate) fn take_effects(&mut self) -> Effects {
-        if self.limits.is_bulk() && self.misses.needs.len() > GUESSED_KEYS_MAX {
+        if self.limits.policy().runs_long_scripts && self.misses.needs.len() > GUESSED_KEYS_MAX {
             self.journal = None;
             self.outbox.publications = Vec::new();
             self.misses.has_interrupted = true;

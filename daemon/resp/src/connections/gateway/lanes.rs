@@ -77,7 +77,7 @@ impl BulkUnit {
 impl Gateway {
     /// Whether this gateway is its pool's bulk lane. It has no connections, and ignores the feature level.
     pub const fn is_bulk_lane(&self) -> bool {
-        self.shared.backend.limits.is_bulk()
+        self.shared.index == self.shared.pool.bulk_lane()
     }
 
     /// The limits of the units that this gateway runs.
@@ -94,8 +94,10 @@ impl Gateway {
     pub(super) fn become_bulk_lane(&mut self, bulk: &Bulk) {
         let answer_bytes = bulk.answer_bytes(self.shared.config.value_limit);
         let shared = &mut self.shared;
-        // A short timeout is meant for the latency of small commands.
         shared.backend.limits = bulk.large;
+        // The lane is not told the feature level, but exists only at one that has dates.
+        shared.backend.has_dates = true;
+        // A short timeout is meant for the latency of small commands.
         shared.backend.timeout = shared.config.timeout.max(TIMEOUT);
         let executor = &mut shared.executor;
         executor.bulk.answer_bytes = answer_bytes;

@@ -105,7 +105,7 @@ impl Gateway {
     pub(super) fn apply_capacity(&mut self) {
         let Shared { memory, config, backend, executor, requests, .. } = &mut self.shared;
         let mut job_bytes = JOB_BYTES_MAX.min(memory.capacity / 2);
-        if let Some(bulk) = config.bulk.filter(|_| backend.limits.escalates()) {
+        if let Some(bulk) = config.bulk.filter(|_| backend.limits.policy().escalates) {
             job_bytes = job_bytes.min(bulk.memory_bytes / JOBS_DIVISOR);
             let request_bytes = if memory.is_tight() { TIGHT_REQUEST_BYTES } else { usize::MAX };
             requests.small_bytes = bulk.requests.small_bytes.min(request_bytes);

@@ -47,7 +47,7 @@ impl Jobs {
     /// Fails if work that holds so many bytes must stop to free memory. A refusal makes it continue in the bulk lane.
     pub(super) fn check_room(&self, backend: &Backend, bytes: usize) -> Result<(), Failure> {
         match self.bytes_max.filter(|max| self.bytes + self.bytes_elsewhere > *max) {
-            Some(_) if !backend.limits.escalates() => Err(Failure::busy()),
+            Some(_) if !backend.limits.policy().escalates => Err(Failure::busy()),
             Some(_) if bytes > LIGHT_JOB_BYTES_MAX => Err(Failure::too_large(&backend.limits)),
             _ => Ok(()),
         }
@@ -161,7 +161,7 @@ impl Executor {
             }
             Ok(Progress::Calls) => {
                 self.update_places(now, backend, id);
-                self.scripts.add(id, is_urgent && !backend.limits.is_bulk());
+                self.scripts.add(id, is_urgent && !backend.limits.policy().runs_long_scripts);
                 self.reserve_for_job(now, backend, id)
             }
         }

@@ -44,7 +44,7 @@ fn is_late(now: Instant, backend: &Backend, unit: &Unit) -> bool {
     // A blocking command tries again by itself.
     unit.submitted + unit.deadline.saturating_since(unit.submitted).min(backend.timeout) / LATE_SHARE <= now
         && unit.remote().is_none()
-        && (backend.limits.is_bulk() || unit.attempt().is_none())
+        && (backend.limits.policy().times_each_request || unit.attempt().is_none())
 }
 
 /// Adds the partitions for which a unit may be waiting, with their first slots. A script may use any.
@@ -53,7 +53,7 @@ fn add_partitions(backend: &Backend, unit: &Unit, partitions: &mut BTreeMap<Grou
     if partitions.len() == map.partitions.len() {
         return;
     }
-    if backend.limits.is_bulk() || unit.calls().next().is_some() {
+    if backend.limits.policy().times_each_request || unit.calls().next().is_some() {
         partitions.extend(map.partitions.iter().map(|it| (it.group, it.first)));
     } else {
         unit.for_each_place(|key| {
@@ -78,7 +78,7 @@ impl Activity {
         if self.answers.is_empty()
             || !is_late(now, backend, unit)
             || backend.timeout * u32::from(unit.extensions) >= WAIT_MAX
-            || backend.limits.is_bulk() && unit.deadline <= now
+            || backend.limits.policy().times_each_request && unit.deadline <= now
         {
             return false;
         }

@@ -64,7 +64,7 @@ impl Executor {
     #[inline]
     fn decide(&mut self, now: Instant, backend: &Backend, unit: &mut Unit, stage: Stage) -> Next {
         if matches!(unit.route, Route::Bulk(_)) {
-            return if backend.limits.is_bulk() { Next::Reserve } else { Next::Escalate };
+            return if backend.limits.policy().reserves_memory { Next::Reserve } else { Next::Escalate };
         }
         let spans = backend.client.map().is_some_and(|map| unit.spans_partitions(map));
         if unit.writes() {

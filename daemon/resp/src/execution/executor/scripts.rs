@@ -61,7 +61,7 @@ impl Executor {
         unix_ms: u64,
     ) -> Option<(BatchId, Batch)> {
         self.scripts.waiting.front()?;
-        let (batch, parts) = if backend.limits.is_bulk() {
+        let (batch, parts) = if backend.limits.policy().runs_long_scripts {
             self.next_bulk_scripts(now, backend, memory, unix_ms)?
         } else {
             self.next_scripts(now, unix_ms)
@@ -171,7 +171,7 @@ impl Executor {
             let own: Vec<_> = outcomes.by_ref().take(count).collect();
             let is_final = self.jobs.running.get(&id).is_some_and(|job| job.is_suspect);
             let is_aborted = |outcome: &Result<_, LimitError>| {
-                outcome.as_ref().is_err_and(|error| !backend.limits.escalates() || !error.is_of_lane())
+                outcome.as_ref().is_err_and(|error| !error.moves_to_bulk_lane(&backend.limits))
             };
             self.counts.scripts_aborted += u64::from(is_final && own.iter().any(is_aborted));
             if !own.is_empty() {

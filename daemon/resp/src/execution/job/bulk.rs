@@ -20,7 +20,7 @@ use crate::execution::backend::{Failure, Owner, Reader};
 use crate::execution::evaluation::Evaluation;
 use crate::execution::snapshot::Mode;
 use crate::execution::unit::Unit;
-use crate::limits::Limits;
+use crate::limits::{Limits, Policy};
 use crate::protocol::limit::Limit;
 
 const RENEWAL_PERIOD: Duration = Duration::from_millis(500);
@@ -56,8 +56,8 @@ pub(super) fn fits_entry(ops: &[Op], limits: &Limits) -> bool {
 }
 
 impl Job {
-    pub(super) const fn is_bulk(&self) -> bool {
-        self.inputs.limits.is_bulk()
+    pub(super) const fn policy(&self) -> Policy {
+        self.inputs.limits.policy()
     }
 
     pub(super) fn prepare_bulk(&mut self) {

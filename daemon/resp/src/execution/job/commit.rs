@@ -17,7 +17,7 @@ use crate::protocol::limit::Limit;
 impl Job {
     /// Ends a pass. Unless it has missed data, commits its writes, or validates its reads if it has no writes.
     pub(super) fn conclude(&mut self, cx: &mut Context<'_>) -> Result<Progress, Failure> {
-        if self.is_bulk() && self.evaluation.view.meter.is_void() {
+        if self.policy().reserves_memory && self.evaluation.view.meter.is_void() {
             return self.restart_with_more();
         }
         if self.needs_decided_predecessors(cx) {
@@ -32,13 +32,12 @@ impl Job {
         self.refusal = self.evaluation.results.first().and_then(|result| result.as_ref().err().cloned());
         // The bulk lane reads the keys again, so this refusal needs no validation.
         if let Some(error) = &self.refusal
-            && self.inputs.limits.escalates()
-            && error.is_of_lane()
+            && error.moves_to_bulk_lane(&self.inputs.limits)
             && !self.is_merged()
         {
             return Err(error.clone().into());
         }
-        if self.is_bulk() && self.moves_between_partitions(cx) {
+        if self.policy().commits_in_parts && self.moves_between_partitions(cx) {
             return self.copy_instead(cx);
         }
         let view = &self.evaluation.view;
@@ -68,7 +67,7 @@ impl Job {
 
     /// The changes to commit. The bulk lane evaluates again before any further commit, so its view need not keep them.
     pub(super) fn take_changes(&mut self) -> Vec<Op> {
-        if !self.is_bulk() {
+        if !self.policy().commits_in_parts {
             return self.changes();
         }
         self.evaluation.view.take_changes(|key| self.inputs.seen[key].item.is_some())
@@ -80,7 +79,7 @@ impl Job {
 
     /// Commits these writes and the job's messages, or validates its reads if there are none.
     pub(super) fn commit(&mut self, cx: &mut Context<'_>, then: Vec<Op>) -> Result<Progress, Failure> {
-        if self.is_bulk()
+        if self.policy().reserves_memory
             && let Some(progress) = self.reserve_end()?
         {
             return Ok(progress);
@@ -101,7 +100,7 @@ impl Job {
             self.phase = Phase::Validating(self.round(cx, Mode::Confirmed, keys));
             return Ok(Progress::Waits);
         }
-        if !self.is_bulk() && !fits_entry(&then, &self.inputs.limits) {
+        if !self.policy().commits_in_parts && !fits_entry(&then, &self.inputs.limits) {
             return Err(Failure::too_large(&self.inputs.limits));
         }
         let mut conditions = self.inputs.conditions();
@@ -186,7 +185,7 @@ impl Job {
         cx: &mut Context<'_>,
         mut transaction: Transaction,
     ) -> Result<Progress, Failure> {
-        if self.is_bulk() && self.needs_large_commit(&transaction) {
+        if self.policy().commits_in_parts && self.needs_large_commit(&transaction) {
             return Ok(self.submit_large(cx, transaction));
         }
         let is_chainable = self.is_chainable(cx, &transaction);
@@ -278,7 +277,7 @@ impl Job {
             }
             Answer::Executed { at, verdict } => {
                 // The commit has ended the turn in every partition, unless it was a large one.
-                self.turn = self.turn.filter(|_| self.is_bulk());
+                self.turn = self.turn.filter(|_| self.policy().renews_turns);
                 let is_compact = std::mem::take(&mut self.is_compact);
                 if let Verdict::Then(results) = verdict {
                     if is_compact {
@@ -302,13 +301,17 @@ impl Job {
             Ok(Progress::Waits)
         } else if !self.note_changes(cx, &round) {
             Ok(Progress::Done)
-        } else if (self.is_bulk() || self.has_turn() && self.absences().is_empty())
+        } else if (self.policy().commits_in_parts || self.has_turn() && self.absences().is_empty())
             && self.inputs.seen.values().map(Seen::version).eq(round.seen.iter().map(Seen::version))
         {
             // An absent key appears changed if it shares a bucket with a deleted one, even during a turn. A commit tests
             // it under a lock, but cannot tell whether a watched key was set and deleted again.
             let test = Transaction { conditions: self.inputs.conditions(), ..Transaction::default() };
-            if self.is_bulk() { Ok(self.submit_large(cx, test)) } else { self.submit(cx, test) }
+            if self.policy().commits_in_parts {
+                Ok(self.submit_large(cx, test))
+            } else {
+                self.submit(cx, test)
+            }
         } else {
             self.on_changed(cx)
         }

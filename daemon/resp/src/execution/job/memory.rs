@@ -95,7 +95,7 @@ impl Job {
 
     /// Whether the job's latest allowance was cut by a passing shortage.
     pub(in crate::execution) fn has_met_shortage(&self) -> bool {
-        self.is_bulk() && self.units[0].bulk().is_some_and(|bulk| bulk.sizing.is_shortage)
+        self.units[0].bulk().is_some_and(|bulk| bulk.sizing.is_shortage)
     }
 
     /// The memory that an evaluated job needs until its reply is encoded.
@@ -105,7 +105,7 @@ impl Job {
 
     /// Evaluates steps with the memory that is reserved, or can be without a wait. Returns whether the pass has ended.
     pub(super) fn metered(&mut self, evaluate: impl FnOnce(&mut Self) -> bool) -> bool {
-        if !self.is_bulk() {
+        if !self.policy().reserves_memory {
             return evaluate(self);
         }
         let input_bytes = self.input_bytes();

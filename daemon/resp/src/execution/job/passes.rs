@@ -242,7 +242,7 @@ impl Job {
         self.is_atomic &= new_keys().next().is_none();
         read_rows_ahead(missed, self.passes, 0);
         self.inputs.earlier_bytes = self.inputs.bytes();
-        if self.inputs.limits.is_bulk() {
+        if self.inputs.limits.policy().reads_in_pages {
             self.inputs.widen(missed);
         }
         if self.inputs.needs.is_empty() && missed.len() <= HOT_KEYS_MAX {
@@ -303,7 +303,7 @@ impl Job {
                 // But a delivery needs no more than it can return, so there is one whenever the bytes have doubled.
                 let delivered_bytes = self.inputs.limits.delivered_bytes;
                 let doublings = |bytes: usize| (bytes as u64 / delivered_bytes).checked_ilog2();
-                if self.inputs.limits.is_bulk()
+                if self.inputs.limits.policy().reads_in_pages
                     && doublings(self.inputs.earlier_bytes) == doublings(self.read_bytes)
                     && let needs = self.inputs.unanswered(&misses.needs)
                     && !needs.is_empty()

@@ -30,7 +30,7 @@ impl Job {
     /// Whether a partly answered read of misses has stalled, and only on keys that the job may not need.
     pub(in crate::execution) fn has_stragglers(&self, now: Instant, backend: &Backend) -> bool {
         let Phase::Supplementing(round) = &self.phase else { return false };
-        !self.is_bulk()
+        !self.policy().reads_in_pages
             && self.last_answer + STRAGGLER_TIME + backend.client.answer_time().smoothed() * 4 <= now
             && self.may_postpone_keys()
             && round.unanswered().count() < round.seen.len()

@@ -152,7 +152,7 @@ impl Trim {
         }
         // An approximate trim may leave entries, but a backlog is better cut at once in the bulk lane.
         let is_backlog =
-            count > rows_max.min(stream.elements_in(2 * BYTES_MAX)) && stream.limits().escalates();
+            count > rows_max.min(stream.elements_in(2 * BYTES_MAX)) && stream.limits().policy().escalates;
         let rows = if self.is_approximate && !is_backlog {
             read_bounded(stream, 0..count.min(rows_max))?
         } else {

@@ -1,0 +1,49 @@
+//! Every way in which the lanes behave differently, apart from their [limits](crate::limits::Limits)
+//! (docs/internals/bulk-lane.md).
+
+use serde::{Deserialize, Serialize};
+
+/// The role of a gateway. Code asks for its [`Policy`], and never compares roles.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Lane {
+    /// There is no bulk lane, so a unit that exceeds the limits is refused.
+    Only,
+    /// A unit that exceeds the limits moves to the bulk lane.
+    Ordinary,
+    /// The gateway runs the units that are too large for the others.
+    Bulk,
+}
+
+/// How a lane runs its units.
+#[derive(Clone, Copy, Debug)]
+pub struct Policy {
+    /// A unit that exceeds the limits moves to the bulk lane instead of being refused.
+    pub escalates: bool,
+    /// Each unit reserves the memory of its reads, writes, replies and interpreter, and may wait for it.
+    pub reserves_memory: bool,
+    /// A read takes as many pages as it needs, and reads far ahead, because a pass may take seconds.
+    pub reads_in_pages: bool,
+    /// Units join no queues. They take renewable turns, which cover any number of keys.
+    pub renews_turns: bool,
+    /// A commit may exceed one log entry. Its limits then count elements instead of rows.
+    pub commits_in_parts: bool,
+    /// The timeout applies to each request, and not to the whole unit.
+    pub times_each_request: bool,
+    /// A job has an interpreter to itself, and its scripts have fixed limits of seconds.
+    pub runs_long_scripts: bool,
+}
+
+impl Lane {
+    pub(crate) const fn policy(self) -> Policy {
+        let is_bulk = matches!(self, Self::Bulk);
+        Policy {
+            escalates: matches!(self, Self::Ordinary),
+            reserves_memory: is_bulk,
+            reads_in_pages: is_bulk,
+            renews_turns: is_bulk,
+            commits_in_parts: is_bulk,
+            times_each_request: is_bulk,
+            runs_long_scripts: is_bulk,
+        }
+    }
+}
