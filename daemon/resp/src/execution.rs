@@ -33,6 +33,7 @@ mod snapshot;
 pub(crate) mod span;
 mod states;
 pub(crate) mod survey;
+pub(crate) mod task;
 pub(crate) mod topics;
 pub(crate) mod tracking;
 pub(crate) mod unit;

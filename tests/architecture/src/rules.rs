@@ -108,7 +108,7 @@ const BANNED: &[(&str, &str)] = &[
     ("getrandom", "draw from the Rng that the driver seeded"),
     ("thread_rng", "draw from the Rng that the driver seeded"),
     ("RandomState", "hash maps of random order make runs differ; use BTreeMap"),
-    ("async fn", "the core is sans-IO: handle_*, poll_*"),
+    ("wake_by_ref", "a task is resumed by its owner, never by a waker"),
 ];
 
 fn sans_io_crates() -> impl Iterator<Item = String> {

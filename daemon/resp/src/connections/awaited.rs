@@ -3,14 +3,15 @@
 use bytes::Bytes;
 use haystack_wire::ids::NodeId;
 use haystack_wire::message::inspection::RedisCommand;
-use haystack_wire::message::shared::Change;
 
 use super::blocked::Blocked;
 use super::loads::Loads;
 use crate::commands::event_classes::EventClasses;
-use crate::execution::backend::UncertainWrite;
-use crate::execution::scan::Walk;
+use crate::execution::backend::{Failure, UncertainWrite};
+use crate::execution::scan::{Status, Walk};
+use crate::execution::task::Task;
 use crate::execution::unit::Unit;
+use crate::locked::Locked;
 use crate::protocol::parser::{Parsed, ProtocolError};
 use crate::protocol::reply::Reply;
 
@@ -22,6 +23,32 @@ pub(super) struct Request {
     pub(super) position: u64,
     /// Whether the request is being dispatched again after waiting for the partition map or a script's source.
     pub(super) is_resumed: bool,
+}
+
+impl Request {
+    pub(super) const fn resumed(words: Vec<Bytes>, position: u64) -> Self {
+        Self { parsed: Ok(Parsed::Request(words)), position, is_resumed: true }
+    }
+}
+
+/// A running walk.
+#[derive(Debug)]
+pub(super) struct Walking {
+    pub(super) task: Task<(Box<Walk>, Result<(), Failure>)>,
+    pub(super) status: Locked<Status>,
+    pub(super) writes: bool,
+    /// Whether the walk leaves the partitions of other primaries to those, and whether it may cover some after all.
+    pub(super) is_partial: bool,
+    pub(super) may_overlap: bool,
+}
+
+/// What a connection does when a timer fires.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Alarm {
+    /// It checks how its client has reacted to a failed `EXEC`.
+    Reaction,
+    /// It continues its command, or its work that waits for further input.
+    Resume,
 }
 
 #[derive(Debug)]
@@ -54,8 +81,9 @@ pub(super) enum Form {
 pub(super) enum Awaited {
     Unit(Form),
     Blocked(Box<Blocked>),
-    Walk(Box<Walk>),
-    Resolve,
+    Walk(Box<Walking>),
+    /// The command is this task, which returns its reply.
+    Task(Task<Result<Reply, Failure>>),
     Map(Request),
     /// The request waits for pub/sub, and is then dispatched again.
     Gate(Request),
@@ -71,8 +99,6 @@ pub(super) enum Awaited {
     Input(Box<Work>),
     /// The command waits for the results of the other daemons.
     Survey(Box<RedisCommand>),
-    /// `CONFIG SET` waits for the coordinator to make this change, or for the time to submit it again.
-    Change(Box<Change>),
     /// The held request for the Sentinel primary waits for an answer from that daemon.
     Ping(NodeId),
     /// `SENTINEL FAILOVER` waits for the primary's answer.

@@ -81,7 +81,7 @@ impl BlockedClients {
         if !redelivers {
             return Self::default();
         }
-        Self { claimant: rng.u64(), orphans: (index == 0).then(Orphans::default), ..Self::default() }
+        Self { claimant: rng.u64(), orphans: (index == 0).then(Orphans::new), ..Self::default() }
     }
 }
 

@@ -103,11 +103,7 @@ impl Connection {
                 self.running.large = Some((command.index, abridge(words)));
             }
             if self.needs_level_probe(shared, command, words) {
-                let request = Request {
-                    parsed: Ok(Parsed::Request(take(words))),
-                    position: origin.0,
-                    is_resumed: true,
-                };
+                let request = Request::resumed(take(words), origin.0);
                 self.start_level_probe(shared, request);
                 return Ok(());
             }
@@ -163,11 +159,7 @@ impl Connection {
             Kind::Alone(alone @ (Alone::Auth | Alone::Hello)) => {
                 let answer = if alone == Alone::Auth { Session::auth } else { Session::hello };
                 let Some(reply) = answer(&mut self.session, shared, words)? else {
-                    self.input.held = Some(Request {
-                        parsed: Ok(Parsed::Request(take(words))),
-                        position: origin.0,
-                        is_resumed: true,
-                    });
+                    self.input.held = Some(Request::resumed(take(words), origin.0));
                     return Ok(());
                 };
                 self.check_subscriptions();
@@ -316,7 +308,7 @@ impl Connection {
         words: &[Bytes],
         position: u64,
     ) -> Option<Work> {
-        let resumed = || Request { parsed: Ok(Parsed::Request(words.to_vec())), position, is_resumed: true };
+        let resumed = || Request::resumed(words.to_vec(), position);
         let needs_map = match command.kind {
             Kind::Data(_) => return None,
             Kind::Local(Local::Cluster) if self.session.port == Port::Standalone => return None,
@@ -364,9 +356,13 @@ impl Connection {
                 check_flush_mode(&words[1..])?;
                 self.session.record_flush(shared, command.name);
                 let databases = if command.name == "flushall" { Keyspace::all } else { Keyspace::selected };
-                Walk::flush(Goal::Delete, databases(context, &user.prefixes), &shared.backend)
-                    .map(Box::new)
-                    .map(Work::Walk)
+                Walk::flush(
+                    Goal::Delete,
+                    databases(context, &user.prefixes),
+                    shared.backend.may_have_claims(),
+                )
+                .map(Box::new)
+                .map(Work::Walk)
             }
             Kind::Alone(listing) => {
                 user.check_right(user.rights.read, command.name)?;

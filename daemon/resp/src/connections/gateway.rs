@@ -27,6 +27,7 @@ use haystack_wire::rng::Rng;
 use haystack_wire::time::earliest;
 
 use super::allowances::Allowances;
+use super::awaited::Alarm;
 use super::blocked::BlockedClients;
 use super::clients::{Action, Interrupt};
 use super::connection::Connection;
@@ -132,9 +133,7 @@ impl Gateway {
             sampler: Sampler::new(),
             node_level: LEVEL_COLLECTIONS,
             interrupts: VecDeque::new(),
-            reactions: Default::default(),
-            comparisons: VecDeque::new(),
-            repeats: VecDeque::new(),
+            alarms: BTreeSet::new(),
             pool,
             index,
             peers: Vec::new(),
@@ -517,9 +516,7 @@ impl Gateway {
             self.shared.tracking.poll_timeout(now),
             self.next_wakeup(now),
             self.delayed.front().map(|(at, _)| *at),
-            self.shared.reactions.front().map(|(at, _)| *at),
-            self.shared.comparisons.front().map(|(at, _)| *at),
-            self.shared.repeats.front().map(|(at, _)| *at),
+            self.shared.alarms.first().map(|(at, ..)| *at),
             self.next_map_request(),
             self.shared.contact.poll_timeout(),
             self.shared.holders.poll_timeout(),
@@ -551,14 +548,12 @@ impl Gateway {
         if self.shared.holders.poll_timeout().is_some_and(|at| at <= now) {
             self.check_holders(now);
         }
-        while let Some((_, id)) = self.shared.reactions.pop_front_if(|(at, _)| *at <= now) {
-            self.update(id, Connection::check_reaction);
-        }
-        while let Some((_, id)) = self.shared.comparisons.pop_front_if(|(at, _)| *at <= now) {
-            self.update(id, Connection::resume_comparison);
-        }
-        while let Some((_, id)) = self.shared.repeats.pop_front_if(|(at, _)| *at <= now) {
-            self.update(id, Connection::repeat_change);
+        while let Some(&(_, id, alarm)) = self.shared.alarms.first().filter(|(at, ..)| *at <= now) {
+            self.shared.alarms.pop_first();
+            self.update(
+                id,
+                if alarm == Alarm::Reaction { Connection::check_reaction } else { Connection::resume },
+            );
         }
         for _ in 0..self.runnable.len().min(CONNECTIONS_BUDGET) {
             let Some(id) = self.runnable.pop_front() else { break };
@@ -609,8 +604,8 @@ impl Gateway {
                 }
             } else {
                 match backend.poll(now) {
-                    Some((Owner::Census, outcome)) => {
-                        for id in key_counter.handle_answer(now, backend, outcome) {
+                    Some((Owner::Part(Reader::Census, tag), outcome)) => {
+                        for id in key_counter.resume(now, backend, Some((tag, outcome))) {
                             self.update(id, Connection::handle_census);
                         }
                     }
@@ -637,9 +632,9 @@ impl Gateway {
                     }
                     Some((Owner::Probe(group), _)) => self.handle_probe(now, group),
                     Some((Owner::Wait(id), outcome)) => executor.waiters.handle_answer(now, id, &outcome),
-                    Some((Owner::Sweep(slots), outcome)) => {
+                    Some((Owner::Part(Reader::Orphans, tag), outcome)) => {
                         if let Some(orphans) = &mut blocked.orphans {
-                            orphans.handle_answer(now, backend, &mut blocked.returns, slots, outcome);
+                            orphans.resume((now, backend), &mut blocked.returns, Some((tag, outcome)));
                         }
                     }
                     Some((Owner::Connection(id), outcome)) if Returns::owns(id) => {

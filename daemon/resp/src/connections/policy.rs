@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use haystack_client_core::data::Answer;
+use haystack_wire::Instant;
 use haystack_wire::message::caches::{NO_EVICTION, Policy, Scope};
 use haystack_wire::message::shared::Change;
 
-use super::awaited::Awaited;
 use super::connection::Connection;
 use super::session::Session;
 use super::shared::Shared;
-use crate::execution::backend::{Failure, Owner};
+use crate::execution::backend::Failure;
+use crate::execution::task::{Call, Io, Task};
 use crate::protocol::reply::{OK, Reply};
 
 /// How long a change waits before it is submitted again, while the coordinator is busy or the nodes store it.
@@ -52,45 +52,27 @@ impl Connection {
         let scope = Scope::of(self.session.database);
         let name = policy.map_or(NO_EVICTION, Policy::name);
         self.session.record_action(shared, &format!("CONFIG SET maxmemory-policy {name} in {scope}"));
-        self.submit_change(shared, Box::new(Change::Cache { scope, policy }));
+        let deadline = self.deadline;
+        self.run_task(shared, Task::new(|io| configure(io, Change::Cache { scope, policy }, deadline)), None);
         Ok(())
     }
+}
 
-    fn submit_change(&mut self, shared: &mut Shared, change: Box<Change>) {
-        shared.backend.configure(
-            shared.now,
-            Owner::Connection(self.id),
-            Change::clone(&change),
-            self.deadline,
-        );
-        self.awaited = Some(Awaited::Change(change));
-    }
-
-    pub(super) fn repeat_change(&mut self, shared: &mut Shared) {
-        if let Some(Awaited::Change(change)) = self.awaited.take_if(|it| matches!(it, Awaited::Change(_))) {
-            self.submit_change(shared, change);
-        }
-    }
-
-    /// Replies only once every daemon follows the new rule, so that no key is evicted after `noeviction` is confirmed.
-    pub(super) fn handle_change(
-        &mut self,
-        shared: &mut Shared,
-        change: Box<Change>,
-        outcome: Result<Answer, Failure>,
-    ) {
-        match outcome {
-            Ok(_) if *change == Change::Confirm => self.reply(&OK),
-            Ok(_) => self.submit_change(shared, Box::new(Change::Confirm)),
-            Err(Failure::Refused(error)) if *change != Change::Confirm => self.reply(&error.into()),
-            // Both changes may be repeated without harm.
-            Err(_) if shared.now + 2 * REPEAT_PAUSE < self.deadline => {
-                shared.repeats.push_back((shared.now + REPEAT_PAUSE, self.id));
-                self.awaited = Some(Awaited::Change(change));
+/// Replies only once every daemon follows the new rule, so that no key is evicted after `noeviction` is confirmed.
+async fn configure(io: Io, change: Change, deadline: Instant) -> Result<Reply, Failure> {
+    for change in [change, Change::Confirm] {
+        // Both changes may be repeated without harm.
+        while let Err(failure) = io.call(Call::Configure(change.clone())).await {
+            if let (Failure::Refused(error), false) = (failure, change == Change::Confirm) {
+                return Ok(error.into());
             }
-            Err(_) => self.reply(&Reply::error(
-                "UNCERTAIN not all nodes have confirmed the policy; see `haystackctl status`, then use `haystackctl cache`",
-            )),
+            if deadline <= io.read().now + 2 * REPEAT_PAUSE {
+                return Ok(Reply::error(
+                    "UNCERTAIN not all nodes have confirmed the policy; see `haystackctl status`, then use `haystackctl cache`",
+                ));
+            }
+            io.sleep(REPEAT_PAUSE).await;
         }
     }
+    Ok(OK)
 }

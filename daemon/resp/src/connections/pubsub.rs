@@ -13,7 +13,6 @@ use crate::execution::backend::Failure;
 use crate::execution::pubsub::{Gate, Setting};
 use crate::execution::unit::Step;
 use crate::limits::SUBSCRIBER_BYTES_MAX;
-use crate::protocol::parser::Parsed;
 use crate::protocol::reply::{OK, Reply};
 
 /// Whether the words of a `CONFIG` command set `notify-keyspace-events` and nothing else.
@@ -69,8 +68,7 @@ impl Connection {
         }) {
             return Ok(false);
         }
-        let request = Request { parsed: Ok(Parsed::Request(words.to_vec())), position, is_resumed: true };
-        self.awaited = Some(Awaited::Gate(request));
+        self.awaited = Some(Awaited::Gate(Request::resumed(words.to_vec(), position)));
         Ok(true)
     }
 

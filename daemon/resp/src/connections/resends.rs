@@ -9,7 +9,7 @@ use std::time::Duration;
 use haystack_wire::Instant;
 
 use super::arrival::{PIECE_BYTES_MIN, PIECE_GAP_MAX};
-use super::awaited::{Awaited, Work};
+use super::awaited::{Alarm, Awaited, Work};
 use super::connection::Connection;
 use super::overdue::{Attempt, Entry, HEAD_BYTES, Head, Key, Match};
 use super::shared::Shared;
@@ -193,7 +193,7 @@ impl Connection {
         self.awaited = Some(Awaited::Input(Box::new(work)));
         if self.trace.review_at <= shared.now {
             self.trace.review_at = shared.now + PIECE_GAP_MAX;
-            shared.comparisons.push_back((self.trace.review_at, self.id));
+            shared.alarms.insert((self.trace.review_at, self.id, Alarm::Resume));
         }
     }
 

@@ -10,6 +10,7 @@ use haystack_wire::database::Database;
 use haystack_wire::ids::NodeId;
 use haystack_wire::message::large::LEVEL_LARGE;
 
+use super::awaited::Alarm;
 use super::blocked::BlockedClients;
 use super::clients::Interrupt;
 use super::flushing_scripts::FlushingScripts;
@@ -113,12 +114,7 @@ pub(super) struct Shared {
     /// The feature level as far as the node knows it.
     pub(super) node_level: u32,
     pub(super) interrupts: VecDeque<Interrupt>,
-    /// The connections with a failed `EXEC` that they may have misread, and when their reaction is checked, in that order.
-    pub(super) reactions: VecDeque<(Instant, ConnectionId)>,
-    /// The connections whose work waits for further input, in the order in which they are due.
-    pub(super) comparisons: VecDeque<(Instant, ConnectionId)>,
-    /// The connections that submit a change of the configuration again, in the order in which they are due.
-    pub(super) repeats: VecDeque<(Instant, ConnectionId)>,
+    pub(super) alarms: BTreeSet<(Instant, ConnectionId, Alarm)>,
     pub(super) blocked: BlockedClients,
     pub(super) pool: Pool,
     /// This gateway's index in the pool.

@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use super::awaited::Alarm;
 use super::connection::Connection;
 use super::session::FailedExec;
 use super::shared::{Port, Shared};
@@ -40,7 +41,7 @@ impl Connection {
         let until = shared.now + REACTION_TIME;
         self.session.failed_exec =
             Some(FailedExec { until, received: self.input.parser.received(), failures });
-        shared.reactions.push_back((until, self.id));
+        shared.alarms.insert((until, self.id, Alarm::Reaction));
         failures >= FAILURES_MAX
     }
 

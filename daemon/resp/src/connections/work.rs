@@ -1,20 +1,18 @@
 //! Tracks a connection's command while it waits for the store, and turns its result into replies.
 
 use bytes::Bytes;
-use haystack_client_core::data::{Answer, Request as Native};
-use haystack_wire::ids::Slot;
-use haystack_wire::message::admin::SlotRange;
-use haystack_wire::message::data::Query;
+use haystack_client_core::data::Answer;
 
-use super::awaited::{Awaited, Form, Work};
+use super::awaited::{Alarm, Awaited, Form, Walking, Work};
 use super::connection::Connection;
 use super::pipeline::Budget;
 use super::shared::{Port, Shared};
 use crate::commands::op::Op;
 use crate::commands::view::Listing;
-use crate::execution::backend::{Failure, Owner};
+use crate::execution::backend::{Failure, Owner, UncertainWrite, map_request};
 use crate::execution::pubsub::Setting;
 use crate::execution::scan::Walk;
+use crate::execution::task::{Call, Io, Outcome, Task};
 use crate::execution::unit::{Done, Kind, Step};
 use crate::protocol::reply::{OK, Reply};
 
@@ -26,6 +24,15 @@ const IDLE_REQUESTS: usize = 16;
 const TIMEOUT_SHARE: u32 = 3;
 /// Stands for the stream offset of commands that were not refused for their place in the input.
 const ADMITTED: u64 = u64::MAX;
+
+/// `HAYSTACK.RESOLVE`.
+async fn resolve(io: Io, write: UncertainWrite) -> Result<Reply, Failure> {
+    Ok(match io.call(Call::Resolve(write)).await? {
+        Answer::Executed { .. } | Answer::Forwarded(_) => Reply::Integer(1),
+        Answer::NeverApplies => Reply::Integer(0),
+        _ => Failure::Uncertain(None).reply(),
+    })
+}
 
 impl Connection {
     /// The reason, if any, why the command at this stream offset must not use the store.
@@ -136,7 +143,7 @@ impl Connection {
         self.arrival.begin_work(writes);
         self.awaited = Some(match work {
             Work::Reply(reply) => return self.reply(&reply),
-            Work::Walk(walk) => return self.walk(shared, walk),
+            Work::Walk(walk) => return self.start_walk(shared, walk),
             Work::Unit(mut unit, form) => {
                 if !shared.config.batches {
                     unit.batch_max = 1;
@@ -153,46 +160,97 @@ impl Connection {
                 shared.executor.submit(now, &mut shared.backend, unit);
                 Awaited::Unit(form)
             }
-            Work::Resolve(uncertain) => {
-                shared.backend.resolve(now, owner, uncertain, self.deadline);
-                Awaited::Resolve
-            }
-            // The native client fetches the partition map before any request, so an arbitrary one will do.
+            Work::Resolve(write) => return self.run_task(shared, Task::new(|io| resolve(io, write)), None),
             Work::Map(request) => {
-                let query = Query::Count {
-                    slots: SlotRange { first: Slot(0), last: Slot(haystack_wire::slot::SLOTS - 1) },
-                };
-                shared.backend.submit(now, owner, Native::Query(query), self.deadline);
+                shared.backend.submit(now, owner, map_request(), self.deadline);
                 Awaited::Map(request)
             }
         });
     }
 
-    /// Each request of a walk has its own timeout, since their number grows with the data.
-    fn walk(&mut self, shared: &mut Shared, mut walk: Box<Walk>) {
-        let Some(topology) = shared.topology() else {
-            return self.fail(shared, &Form::Single, &Failure::no_map());
-        };
-        let is_partial = self.session.port == Port::Cluster && !walk.is_of_scripts();
-        let may_overlap = walk.tolerates_overlap();
-        let primary = is_partial.then(|| topology.shard_primary()).flatten();
-        let includes = |partition: &_| {
-            !is_partial
-                || topology.owner(partition) == primary
-                || may_overlap && self.knowledge.may_overlook(shared, &self.session, partition)
-        };
-        match walk.next_request(topology.map, includes) {
-            Some(request) => {
-                shared.backend.submit(
-                    shared.now,
-                    Owner::Connection(self.id),
-                    request,
-                    shared.now + shared.config.timeout,
-                );
-                self.running_bytes = walk.bytes;
-                self.awaited = Some(Awaited::Walk(walk));
+    /// Continues a command that is a task.
+    pub(super) fn run_task(
+        &mut self,
+        shared: &mut Shared,
+        mut task: Task<Result<Reply, Failure>>,
+        answer: Option<Outcome>,
+    ) {
+        let calls = (|_| Owner::Connection(self.id), self.deadline.into());
+        match task.resume((shared.now, &mut shared.backend), calls, answer.map(|it| (0, it))) {
+            Some(Ok(reply)) => self.reply(&reply),
+            Some(Err(failure)) => self.fail(shared, &Form::Single, &failure),
+            None => {
+                shared.alarms.extend(task.io.read().wakes_at.map(|at| (at, self.id, Alarm::Resume)));
+                self.awaited = Some(Awaited::Task(task));
             }
-            None => self.reply(&walk.finish(&mut shared.pool.cursors.write())),
+        }
+    }
+
+    /// Continues whatever has waited for a time.
+    pub(super) fn resume(&mut self, shared: &mut Shared) {
+        match self.awaited.take_if(|awaited| matches!(awaited, Awaited::Task(_))) {
+            Some(Awaited::Task(task)) => self.run_task(shared, task, None),
+            _ => self.resume_comparison(shared),
+        }
+    }
+
+    fn start_walk(&mut self, shared: &mut Shared, mut walk: Box<Walk>) {
+        let share = self.deadline.saturating_since(self.started) / TIMEOUT_SHARE;
+        walk.status.write().late_from = Some(self.started + share);
+        let walking = Walking {
+            status: walk.status.clone(),
+            writes: walk.writes(),
+            is_partial: self.session.port == Port::Cluster && !walk.is_of_scripts(),
+            may_overlap: walk.tolerates_overlap(),
+            task: Task::new(async move |io| {
+                let result = walk.run(&io).await;
+                (walk, result)
+            }),
+        };
+        self.walk(shared, Box::new(walking), None);
+    }
+
+    /// Each request of a walk has its own timeout, since their number grows with the data.
+    fn walk(&mut self, shared: &mut Shared, mut walking: Box<Walking>, answer: Option<Outcome>) {
+        if let Some(topology) = shared.topology().filter(|_| walking.is_partial) {
+            let primary = topology.shard_primary();
+            let others = topology.map.partitions.iter().filter(|partition| {
+                topology.owner(partition) != primary
+                    && !(walking.may_overlap && self.knowledge.may_overlook(shared, &self.session, partition))
+            });
+            walking.status.write().skipped = others.map(|partition| partition.group).collect();
+        }
+        if answer.is_some() && !walking.writes && self.is_too_costly(shared) {
+            return self.fail(shared, &Form::Single, &Failure::busy());
+        }
+        if self.is_abandoned() && !walking.writes {
+            return;
+        }
+        let calls = (|_| Owner::Connection(self.id), (shared.now + shared.config.timeout).into());
+        match walking.task.resume((shared.now, &mut shared.backend), calls, answer.map(|it| (0, it))) {
+            None => {
+                self.running_bytes = walking.status.read().bytes;
+                self.awaited = Some(Awaited::Walk(walking));
+            }
+            Some((walk, Ok(()))) => self.reply(&walk.finish(&mut shared.pool.cursors.write())),
+            Some((walk, Err(failure))) if walk.has_deleted() => {
+                // Give the client no ticket, since it would resolve only the write of the last page.
+                if let Failure::Uncertain(uncertain) = failure {
+                    self.uncertain_writes.add(uncertain);
+                }
+                self.fail(shared, &Form::Single, &Failure::Uncertain(None));
+            }
+            Some((walk, Err(Failure::Refused(error))))
+                if error.moves_to_bulk_lane(&shared.backend.limits)
+                    && self.session.port == Port::Standalone
+                    && let Some(pattern) = walk.listed_pattern().cloned() =>
+            {
+                self.list_in_bulk(shared, pattern)
+            }
+            Some((_, Err(failure))) => {
+                self.arrival.is_writing = false;
+                self.fail(shared, &Form::Single, &failure)
+            }
         }
     }
 
@@ -211,40 +269,8 @@ impl Connection {
     /// Handles the result of a request that bypassed the executor.
     pub(super) fn handle_answer(&mut self, shared: &mut Shared, outcome: Result<Answer, Failure>) {
         match (self.awaited.take(), outcome) {
-            (Some(Awaited::Walk(mut walk)), outcome) => {
-                let share = self.deadline.saturating_since(self.started) / TIMEOUT_SHARE;
-                // A request that met a split has made no progress, so the scan gets another one.
-                let is_late = self.started + share < shared.now && !matches!(outcome, Err(Failure::Split));
-                let handled = walk.handle_answer(outcome);
-                if is_late {
-                    walk.cut_short();
-                }
-                match handled {
-                    Err(failure) if walk.has_deleted() => {
-                        // Give the client no ticket, since it would resolve only the write of the last page.
-                        if let Failure::Uncertain(uncertain) = failure {
-                            self.uncertain_writes.add(uncertain);
-                        }
-                        self.fail(shared, &Form::Single, &Failure::Uncertain(None));
-                    }
-                    Err(Failure::Refused(error))
-                        if error.moves_to_bulk_lane(&shared.backend.limits)
-                            && self.session.port == Port::Standalone
-                            && let Some(pattern) = walk.listed_pattern() =>
-                    {
-                        self.list_in_bulk(shared, pattern.clone())
-                    }
-                    Err(failure) => {
-                        self.arrival.is_writing = false;
-                        self.fail(shared, &Form::Single, &failure)
-                    }
-                    Ok(()) if self.is_too_costly(shared) && !walk.writes() => {
-                        self.fail(shared, &Form::Single, &Failure::busy())
-                    }
-                    Ok(()) if self.is_abandoned() && !walk.writes() => {}
-                    Ok(()) => self.walk(shared, walk),
-                }
-            }
+            (Some(Awaited::Walk(walking)), outcome) => self.walk(shared, walking, Some(outcome)),
+            (Some(Awaited::Task(task)), outcome) => self.run_task(shared, task, Some(outcome)),
             (Some(Awaited::Blocked(blocked)), outcome) => self.handle_resolved(shared, blocked, outcome),
             (Some(Awaited::Fence(id, work)), Ok(_)) => {
                 self.uncertain_writes.settle(id);
@@ -254,16 +280,12 @@ impl Connection {
                 self.fail(shared, &work.into_form(), &Failure::Unsettled);
                 self.uncertain_writes.blocks_scripts = false;
             }
-            (Some(Awaited::Change(change)), outcome) => self.handle_change(shared, change, outcome),
             (Some(Awaited::Level(request)), outcome) => self.handle_level_probe(shared, request, outcome),
             (Some(Awaited::Map(request)), _) if shared.topology().is_some() => {
                 self.input.held = Some(request)
             }
             (Some(Awaited::Map(_)), _) => self.fail(shared, &Form::Single, &Failure::no_map()),
-            (_, Ok(Answer::Executed { .. } | Answer::Forwarded(_))) => self.reply(&Reply::Integer(1)),
-            (_, Ok(Answer::NeverApplies)) => self.reply(&Reply::Integer(0)),
-            (_, Ok(_)) => self.reply(&Failure::Uncertain(None).reply()),
-            (_, Err(failure)) => self.fail(shared, &Form::Single, &failure),
+            (awaited, _) => self.awaited = awaited,
         }
     }
 

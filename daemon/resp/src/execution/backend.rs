@@ -15,12 +15,13 @@ use haystack_wire::ids::{GroupId, NodeId, Slot};
 use haystack_wire::message::admin::{AdminReply, SlotRange};
 use haystack_wire::message::client::{Refusal, Versioned};
 use haystack_wire::message::data::{
-    Action, Expiry, Feed, Item, Op, OpResult, Transaction, UNCOMMITTED, Verdict,
+    Action, Expiry, Feed, Item, Op, OpResult, Query, Transaction, UNCOMMITTED, Verdict,
 };
+use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::shared::Change;
 use haystack_wire::message::turn::{CommitOptions, TurnRequest};
 use haystack_wire::rng::Rng;
-use haystack_wire::slot::slot_of;
+use haystack_wire::slot::{SLOTS, slot_of};
 
 use super::audience::Audience;
 use super::cursors::Cursors;
@@ -71,8 +72,6 @@ pub struct ConnectionId(pub u64);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Owner {
     Connection(ConnectionId),
-    /// The count of keys for `INFO`.
-    Census,
     /// The connection's commands, as one native transaction.
     Direct(ConnectionId),
     /// The connection's unit, which another daemon runs.
@@ -92,8 +91,6 @@ pub(crate) enum Owner {
     Inquiry(GroupId),
     /// The question whether this partition answers at all.
     Probe(GroupId),
-    /// A search of these slots for expired claims.
-    Sweep(SlotRange),
 }
 
 impl Owner {
@@ -131,6 +128,10 @@ pub(crate) enum Reader {
     Batch(u64),
     /// An owner whose unit waits for its partitions, and the number of that wait.
     Probe(ConnectionId, u64),
+    /// The count of keys for `INFO`.
+    Census,
+    /// The search for expired claims.
+    Orphans,
 }
 
 #[derive(Clone, Debug)]
@@ -219,6 +220,8 @@ pub(crate) type Tickets = Cache<u64, (Ticket, Option<Answer>)>;
 
 pub(crate) struct Backend {
     pub(crate) client: Client,
+    /// The copy of the client's map that tasks share.
+    map: Option<Arc<PartitionMap>>,
     pub(super) rng: Rng,
     pub(crate) mutation: Mutation,
     pub(crate) audience: Audience,
@@ -247,6 +250,11 @@ pub(crate) struct Backend {
     posted: VecDeque<(Owner, Result<Answer, Failure>)>,
     tickets: Locked<Tickets>,
     pub(super) cursors: Locked<Cursors>,
+}
+
+/// A request that makes the native client fetch the partition map, as any other would.
+pub(crate) const fn map_request() -> Request {
+    Request::Query(Query::Count { slots: SlotRange { first: Slot(0), last: Slot(SLOTS - 1) } })
 }
 
 pub(super) fn too_much_data(limits: &Limits) -> LimitError {
@@ -399,6 +407,7 @@ impl Backend {
     pub(crate) fn new(client: Client, rng: Rng, tickets: Locked<Tickets>, cursors: Locked<Cursors>) -> Self {
         Self {
             client,
+            map: None,
             rng,
             mutation: Mutation::default(),
             audience: Audience::default(),
@@ -419,6 +428,13 @@ impl Backend {
             tickets,
             cursors,
         }
+    }
+
+    pub(super) fn shared_map(&mut self) -> Option<Arc<PartitionMap>> {
+        if self.map.as_deref() != self.client.map() {
+            self.map = self.client.map().cloned().map(Arc::new);
+        }
+        self.map.clone()
     }
 
     pub(crate) fn has_results(&self) -> bool {

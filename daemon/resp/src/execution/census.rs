@@ -13,7 +13,8 @@ use haystack_wire::ids::Slot;
 use haystack_wire::message::census::{Census, KeyCounts};
 use haystack_wire::message::data::{Query, Response};
 
-use super::backend::{Backend, ConnectionId, Failure, Owner};
+use super::backend::{Backend, ConnectionId, Owner, Reader};
+use super::task::{Call, Io, Outcome, Task};
 
 /// The time limit of a round. A command waits for at most two rounds, which is less than any library's timeout.
 const ROUND_TIME: Duration = Duration::from_millis(300);
@@ -22,63 +23,61 @@ const ROUND_TIME: Duration = Duration::from_millis(300);
 pub(crate) struct KeyCounter {
     /// The latest answers by their first slot. Their slots do not overlap.
     answers: BTreeMap<Slot, Census>,
-    in_flight: usize,
+    round: Option<Task<Vec<Census>>>,
     /// The connections that wait for the current round.
     current: Vec<ConnectionId>,
     /// The connections that arrived during the current round, which may miss their earlier writes.
     next: Vec<ConnectionId>,
-    /// The number of slots that have answered in the current round, and in the last finished one.
-    answered_slots: u64,
+    /// The number of slots that have answered in the last finished round.
     pub(crate) fresh_slots: u64,
+}
+
+async fn count(io: Io) -> Vec<Census> {
+    // Without a map, the first request makes the native client fetch one.
+    let slots = io.read().map.as_ref().map(|map| map.partitions.iter().map(|it| it.first).collect());
+    let slots: Vec<_> = slots.unwrap_or_else(|| vec![Slot(0)]);
+    slots.iter().for_each(|&slot| io.send(0, Call::Request(Request::Query(Query::Census { slot }))));
+    let mut answers = Vec::new();
+    for _ in slots {
+        if let (_, Ok(Answer::Response(Response::Census(census)))) = io.receive().await {
+            answers.push(census);
+        }
+    }
+    answers
 }
 
 impl KeyCounter {
     /// Lets a connection wait for the next round.
     pub(crate) fn join(&mut self, now: Instant, backend: &mut Backend, id: ConnectionId) {
         self.next.push(id);
-        if self.in_flight == 0 {
-            self.start_round(now, backend);
+        if self.round.is_none() {
+            self.resume(now, backend, None);
         }
     }
 
-    fn start_round(&mut self, now: Instant, backend: &mut Backend) {
-        // Without a map, the first request makes the native client fetch one.
-        let slots = match backend.client.map() {
-            Some(map) => map.partitions.iter().map(|partition| partition.first).collect(),
-            None => vec![Slot(0)],
-        };
-        self.current = std::mem::take(&mut self.next);
-        self.in_flight = slots.len();
-        for slot in slots {
-            backend.submit(now, Owner::Census, Request::Query(Query::Census { slot }), now + ROUND_TIME);
-        }
-    }
-
-    /// Returns the connections whose round this answer ends.
-    pub(crate) fn handle_answer(
+    /// Continues the round, or starts one. Returns the connections whose round has ended.
+    pub(crate) fn resume(
         &mut self,
         now: Instant,
         backend: &mut Backend,
-        outcome: Result<Answer, Failure>,
+        answer: Option<(usize, Outcome)>,
     ) -> Vec<ConnectionId> {
-        if let Ok(Answer::Response(Response::Census(census))) = outcome {
-            let slots = census.slots;
-            while let Some((&first, old)) = self.answers.range(..=slots.last).next_back()
-                && old.slots.last >= slots.first
-            {
-                self.answers.remove(&first);
-            }
+        let round = self.round.get_or_insert_with(|| {
+            self.current = std::mem::take(&mut self.next);
+            Task::new(count)
+        });
+        let calls = (|tag| Owner::Part(Reader::Census, tag), (now + ROUND_TIME).into());
+        let Some(answers) = round.resume((now, backend), calls, answer) else { return Vec::new() };
+        self.fresh_slots = 0;
+        for census @ Census { slots, .. } in answers {
+            self.answers.retain(|first, old| slots.last < *first || old.slots.last < slots.first);
             self.answers.insert(slots.first, census);
-            self.answered_slots += (slots.first.0..=slots.last.0).len() as u64;
+            self.fresh_slots += (slots.first.0..=slots.last.0).len() as u64;
         }
-        self.in_flight -= 1;
-        if self.in_flight > 0 {
-            return Vec::new();
-        }
-        self.fresh_slots = std::mem::take(&mut self.answered_slots);
+        self.round = None;
         let ended = std::mem::take(&mut self.current);
         if !self.next.is_empty() {
-            self.start_round(now, backend);
+            self.resume(now, backend, None);
         }
         ended
     }

@@ -8,6 +8,7 @@ use haystack_wire::message::data::{Listed, Query, Response};
 const PAGE_BYTES: u32 = 64 << 10;
 
 /// Keys in order, without their values.
+#[derive(Default)]
 pub(super) struct ClaimPage {
     pub(super) entries: Vec<Listed>,
     /// The key after which the next page starts, unless this is the last page.

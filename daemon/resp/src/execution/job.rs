@@ -37,6 +37,7 @@ use super::evaluation::Evaluation;
 use super::inputs::Inputs;
 use super::lister::Lister;
 use super::snapshot::{Mode, Round, Seen, Wants, release_turn};
+use super::task::Task;
 use super::unit::{Done, Kind, Method, Route, Unit, Watch};
 use crate::cache::Cache;
 use crate::commands::script::Allowance;
@@ -124,7 +125,7 @@ enum Phase {
     /// The job reads what the last pass has missed.
     Supplementing(Round),
     /// The job reads the listings that the last pass has missed.
-    Listing(Box<Lister>),
+    Listing(Lister, Task<Result<(), Failure>>),
     /// The job looks for claims on the keys that it deletes.
     Searching(Box<ClaimSearch>),
     /// The job has nothing to write, and reads its keys again to check that they are unchanged.
@@ -134,6 +135,13 @@ enum Phase {
     /// The job waits for its predecessors, and then repeats its pass.
     Following,
     Committing,
+}
+
+impl Phase {
+    /// The memory of an unfinished listing.
+    fn listing_bytes(&self) -> usize {
+        if let Self::Listing(lister, _) = self { lister.status.read().bytes } else { 0 }
+    }
 }
 
 #[derive(Debug, Default)]
@@ -202,9 +210,8 @@ impl Job {
     }
 
     /// An upper bound on the memory of the job's reads, writes and replies.
-    pub(super) const fn bytes(&self) -> usize {
-        let listing = if let Phase::Listing(lister) = &self.phase { lister.bytes() } else { 0 };
-        self.read_bytes + listing + self.evaluation.bytes() + self.link.lent_bytes
+    pub(super) fn bytes(&self) -> usize {
+        self.read_bytes + self.phase.listing_bytes() + self.evaluation.bytes() + self.link.lent_bytes
     }
 
     /// Whether the job has its keys to itself within this gateway, or is too large to queue. Only then may it take turns.
@@ -281,7 +288,7 @@ impl Job {
             return self.tend_renewable_turn(cx);
         }
         let patience = STALLED_READ_TIME + cx.backend.client.answer_time().smoothed() * 4;
-        if matches!(self.phase, Phase::Supplementing(_) | Phase::Listing(_) | Phase::Searching(_))
+        if matches!(self.phase, Phase::Supplementing(_) | Phase::Listing(..) | Phase::Searching(_))
             && self.supplement_start + patience <= cx.now
             && self.has_turn()
             && !cx.backend.mutation.is("TurnKeptWhileStalled")
@@ -466,10 +473,9 @@ impl Job {
                 self.on_demand_read(cx, (round, needs), part, outcome);
                 Ok(Progress::Waits)
             }
-            Phase::Listing(mut lister) => {
+            Phase::Listing(lister, task) => {
                 self.effort.end(cx.now);
-                lister.handle_answer(outcome)?;
-                self.list(cx, lister)
+                self.list(cx, (lister, task), Some((part, outcome)))
             }
             Phase::Probing(mut round, transaction) => {
                 round.handle_answer(cx.now, cx.backend, part, outcome)?;

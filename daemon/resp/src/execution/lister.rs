@@ -2,16 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use haystack_client_core::data::{Answer, Request};
-use haystack_wire::ids::Slot;
-use haystack_wire::message::admin::SlotRange;
-use haystack_wire::message::data::Query;
-use haystack_wire::slot::SLOTS;
-
 use super::backend::{Backend, Failure};
+use super::cursors::Cursors;
 use super::keyspace::Keyspace;
-use super::scan::{Goal, Walk};
+use super::scan::{Goal, Status, Walk};
+use super::task::{Io, Task};
 use crate::commands::view::{Listed, Listing, Listings};
+use crate::locked::Locked;
 use crate::protocol::reply::{Reply, SYNTAX};
 use crate::protocol::words::lowercase;
 
@@ -20,28 +17,15 @@ const PAGE_KEYS_MIN: usize = 256;
 /// A script that asks for a second page is probably in a loop. It gets this many more pages for each one read so far.
 const PAGES_AHEAD: usize = 3;
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Lister {
-    waiting: BTreeSet<Listing>,
-    current: Option<(Listing, Walk)>,
-    /// How many pages to read after the current one, once the scan is known to have more.
-    pages_ahead: Option<usize>,
+    /// The job's earlier listings, and the finished ones.
+    pub(super) results: Locked<Listings>,
+    /// The status of the unfinished listing.
+    pub(super) status: Locked<Status>,
+    cursors: Locked<Cursors>,
+    may_have_claims: bool,
     bytes_max: usize,
-}
-
-/// The words are checked again, since they may come from an untrusted interpreter.
-fn walk(Listing { words, database, prefixes }: &Listing, backend: &Backend) -> Result<Walk, Reply> {
-    let keyspace = Keyspace::new(backend.has_collections, [*database].into_iter(), prefixes);
-    let (name, arguments) = words.split_first().ok_or(SYNTAX)?;
-    match (&*lowercase(name), arguments) {
-        (b"dbsize", []) => Walk::new(Goal::Count, keyspace, None),
-        (b"flushdb", []) => Walk::flush(Goal::List, keyspace, backend),
-        (b"keys", [pattern]) => Walk::new(Goal::List, keyspace, Some(pattern.clone())),
-        (b"scan", [_, ..]) => {
-            Ok(Walk::scan(words, keyspace, &backend.cursors.read())?.with_count_min(PAGE_KEYS_MIN))
-        }
-        _ => Err(SYNTAX),
-    }
 }
 
 fn listed(reply: &Reply) -> Result<Listed, Failure> {
@@ -61,77 +45,70 @@ fn listed(reply: &Reply) -> Result<Listed, Failure> {
 }
 
 impl Lister {
-    pub(super) const fn new(waiting: BTreeSet<Listing>, bytes_max: usize) -> Self {
-        Self { waiting, current: None, pages_ahead: None, bytes_max }
-    }
-
-    /// The memory of the unfinished listing.
-    pub(super) const fn bytes(&self) -> usize {
-        if let Some((_, walk)) = &self.current { walk.bytes } else { 0 }
-    }
-
-    /// Adds the finished listings to `results`. Returns the next request, or `None` if all are finished.
-    pub(super) fn next_request(
-        &mut self,
+    pub(super) fn start(
         backend: &Backend,
-        results: &mut Listings,
-    ) -> Result<Option<Request>, Failure> {
-        let Some(map) = backend.client.map() else {
-            // The native client fetches the partition map before any request, so an arbitrary one will do.
-            self.waiting.extend(self.current.take().map(|(listing, _)| listing));
-            return Ok(Some(Request::Query(Query::Count {
-                slots: SlotRange { first: Slot(0), last: Slot(SLOTS - 1) },
-            })));
+        missed: BTreeSet<Listing>,
+        earlier: Listings,
+        bytes_max: usize,
+    ) -> (Self, Task<Result<(), Failure>>) {
+        let lister = Self {
+            results: Locked::new(earlier),
+            status: Locked::default(),
+            cursors: backend.cursors.clone(),
+            may_have_claims: backend.may_have_claims(),
+            bytes_max,
         };
-        loop {
-            if let Some(request) =
-                self.current.as_mut().and_then(|(_, walk)| walk.next_request(map, |_| true))
-            {
-                return Ok(Some(request));
-            }
-            let next = match self.finish_current(backend, results)? {
-                Some(next_page) => next_page,
-                None => {
-                    let Some(listing) = self.waiting.pop_first() else { return Ok(None) };
-                    self.pages_ahead = None;
-                    listing
+        (lister.clone(), Task::new(|io| lister.read_all(io, missed)))
+    }
+
+    async fn read_all(self, io: Io, missed: BTreeSet<Listing>) -> Result<(), Failure> {
+        for mut listing in missed {
+            let mut pages_ahead = None;
+            loop {
+                let result = self.read(&io, &listing).await?;
+                let mut results = self.results.write();
+                let mut next = None;
+                if let Listed::Page { cursor, .. } = &result
+                    && cursor != "0"
+                    && results.bytes < self.bytes_max / 2
+                {
+                    // Counting visits all results, so it must not happen for listings that end without a request.
+                    let ahead = pages_ahead.unwrap_or_else(|| PAGES_AHEAD * results.pages_like(&listing));
+                    pages_ahead = ahead.checked_sub(1);
+                    next = pages_ahead.map(|_| cursor.clone());
                 }
-            };
-            match walk(&next, backend) {
-                Ok(walk) => self.current = Some((next, walk.with_bytes_max(self.bytes_max))),
-                Err(error) => results.insert(next, listed(&error)?),
+                results.insert(listing.clone(), result);
+                let Some(cursor) = next else { break };
+                listing.words[1] = cursor;
             }
         }
+        Ok(())
     }
 
-    /// Stores the result of the finished walk, and returns the following page if that should be read ahead.
-    fn finish_current(
-        &mut self,
-        backend: &Backend,
-        results: &mut Listings,
-    ) -> Result<Option<Listing>, Failure> {
-        let Some((listing, walk)) = self.current.take() else { return Ok(None) };
-        let result = listed(&walk.finish(&mut backend.cursors.write()))?;
-        let next = match &result {
-            Listed::Page { cursor, .. } if cursor != "0" && results.bytes < self.bytes_max / 2 => {
-                // Counting visits all results, so it must not happen for listings that end without a request.
-                let ahead = self.pages_ahead.unwrap_or_else(|| PAGES_AHEAD * results.pages_like(&listing));
-                self.pages_ahead = ahead.checked_sub(1);
-                let mut next = listing.clone();
-                next.words[1] = cursor.clone();
-                (ahead > 0).then_some(next)
-            }
-            _ => None,
+    async fn read(&self, io: &Io, listing: &Listing) -> Result<Listed, Failure> {
+        let is_level_4 = io.read().has_collections;
+        let mut walk = match self.walk(listing, is_level_4) {
+            Ok(walk) => walk.with_bytes_max(self.bytes_max),
+            Err(error) => return listed(&error),
         };
-        results.insert(listing, result);
-        Ok(next)
+        walk.status = self.status.clone();
+        walk.run(io).await?;
+        self.status.write().bytes = 0;
+        listed(&walk.finish(&mut self.cursors.write()))
     }
 
-    pub(super) fn handle_answer(&mut self, outcome: Result<Answer, Failure>) -> Result<(), Failure> {
-        match (&mut self.current, outcome) {
-            (Some((_, walk)), outcome) => walk.handle_answer(outcome),
-            (None, Ok(_) | Err(Failure::Split)) => Ok(()),
-            (None, Err(failure)) => Err(failure),
+    /// The words are checked again, since they may come from an untrusted interpreter.
+    fn walk(&self, Listing { words, database, prefixes }: &Listing, is_level_4: bool) -> Result<Walk, Reply> {
+        let keyspace = Keyspace::new(is_level_4, [*database].into_iter(), prefixes);
+        let (name, arguments) = words.split_first().ok_or(SYNTAX)?;
+        match (&*lowercase(name), arguments) {
+            (b"dbsize", []) => Walk::new(Goal::Count, keyspace, None),
+            (b"flushdb", []) => Walk::flush(Goal::List, keyspace, self.may_have_claims),
+            (b"keys", [pattern]) => Walk::new(Goal::List, keyspace, Some(pattern.clone())),
+            (b"scan", [_, ..]) => {
+                Ok(Walk::scan(words, keyspace, &self.cursors.read())?.with_count_min(PAGE_KEYS_MIN))
+            }
+            _ => Err(SYNTAX),
         }
     }
 }

@@ -3,14 +3,17 @@
 //! A daemon that does not know a [cursor's](super::cursors) key searches the partition for it, over as many commands as
 //! that takes. If the key is gone, the partition starts again: `SCAN` may repeat keys.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use haystack_client_core::data::{Answer, Request};
+use haystack_wire::Instant;
 use haystack_wire::database::SCRIPT_PREFIX;
-use haystack_wire::ids::Slot;
+use haystack_wire::ids::{GroupId, Slot};
 use haystack_wire::internal::claimed_queue;
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::data::{Action, Listed, Op, Query, Response, Transaction, TypedEntry};
-use haystack_wire::message::directory::{Partition, PartitionMap};
+use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::rows::Type;
 use haystack_wire::slot::{SLOTS, slot_of};
 
@@ -19,10 +22,12 @@ use super::cursors::{
     CURSOR_BITS, Cursors, DENSE_KEYS, Position, Search, cursor, is_landmark, slot_of_cursor,
 };
 use super::keyspace::Keyspace;
+use super::task::{Call, Io};
 use crate::commands::context::integer;
 use crate::commands::context::pattern_too_long;
 use crate::commands::glob;
 use crate::limits::{PATTERN_BYTES_MAX, RESULT_BYTES_MAX};
+use crate::locked::Locked;
 use crate::protocol::limit::Limit;
 use crate::protocol::reply::{OK, Reply, SYNTAX};
 use crate::protocol::words::lowercase;
@@ -66,9 +71,6 @@ pub(crate) struct Walk {
     position: Position,
     /// Where the next page starts, if hidden keys follow `position`. A cursor never names a hidden key.
     hidden_until: Option<Bytes>,
-    /// A page whose keys or types [depend on the level](Keyspace::depends_on_level), which waits until its leader has revealed
-    /// the feature level.
-    unchecked: Option<(Vec<TypedEntry>, bool)>,
     /// The cursor that the client sent.
     cursor: u64,
     /// An earlier cursor of this daemon, which the same scan has evidently used on another daemon.
@@ -81,13 +83,33 @@ pub(crate) struct Walk {
     totals_before: (usize, usize, i64),
     /// The names for the reply, or the stored keys that a flush deletes next.
     keys: Vec<Bytes>,
-    pub(crate) bytes: usize,
+    bytes: usize,
+    pub(crate) status: Locked<Status>,
     bytes_max: usize,
     count: i64,
 }
 
+/// What a running walk and its owner tell each other.
+#[derive(Debug, Default)]
+pub(crate) struct Status {
+    /// The memory of the keys so far.
+    pub(crate) bytes: usize,
+    /// The partitions that other daemons walk.
+    pub(crate) skipped: BTreeSet<GroupId>,
+    /// The time from which a scan returns what it has.
+    pub(crate) late_from: Option<Instant>,
+}
+
 fn type_name(kind: Option<Type>) -> &'static str {
     kind.map_or("string", Type::name)
+}
+
+/// Asks the leader of a slot for something that only feature level 4 has.
+async fn is_level_4(io: &Io, slot: Slot) -> Result<bool, Failure> {
+    match io.call(Call::Request(Request::Query(Query::Census { slot }))).await {
+        Err(failure) if failure.is_level_too_low() => Ok(false),
+        outcome => outcome.map(|_| true),
+    }
 }
 
 impl Walk {
@@ -107,7 +129,6 @@ impl Walk {
             slots: SlotRange { first: Slot(0), last: Slot(0) },
             range: 0,
             hidden_until: None,
-            unchecked: None,
             position: Position::default(),
             cursor: 0,
             passed: None,
@@ -116,6 +137,7 @@ impl Walk {
             totals_before: (0, 0, 0),
             keys: Vec::new(),
             bytes: 0,
+            status: Locked::default(),
             bytes_max: RESULT_BYTES_MAX,
             count: 0,
         })
@@ -132,9 +154,9 @@ impl Walk {
     }
 
     /// A walk that deletes these keys and the claims on them, or lists the keys and the queues of those claims.
-    pub(crate) fn flush(goal: Goal, keyspace: Keyspace, backend: &Backend) -> Result<Self, Reply> {
+    pub(crate) fn flush(goal: Goal, keyspace: Keyspace, may_have_claims: bool) -> Result<Self, Reply> {
         let mut walk = Self::new(goal, keyspace, None)?;
-        if backend.may_have_claims() {
+        if may_have_claims {
             walk.keyspace.add_claims();
         }
         Ok(walk)
@@ -214,20 +236,31 @@ impl Walk {
         self.goal == Goal::Count && self.keyspace.is_whole_database()
     }
 
-    /// The next request, or `None` if the walk is over. It covers the partitions that `includes` accepts.
-    pub(crate) fn next_request(
-        &mut self,
-        map: &PartitionMap,
-        includes: impl Fn(&Partition) -> bool,
-    ) -> Option<Request> {
-        if self.goal == Goal::Delete && !self.keys.is_empty() {
-            let then = self.keys.drain(..).map(|key| Op { key, action: Action::Delete }).collect();
-            self.bytes = 0;
-            return Some(Request::Transaction(Transaction { then, ..Transaction::default() }));
+    /// Reads the pages, and deletes their keys if the walk is a flush. A request that meets a split is made again.
+    pub(crate) async fn run(&mut self, io: &Io) -> Result<(), Failure> {
+        while let Some(query) = self.next_query(&*io.map().await?) {
+            match self.read_page(io, query).await {
+                Err(Failure::Split) => continue,
+                result => result?,
+            }
+            self.check_size()?;
+            self.status.write().bytes = self.bytes;
+            let late_from = self.status.read().late_from;
+            if late_from.is_some_and(|at| at < io.read().now) {
+                self.cut_short();
+            }
+            if self.writes() && !self.keys.is_empty() {
+                let then = self.keys.drain(..).map(|key| Op { key, action: Action::Delete }).collect();
+                self.bytes = 0;
+                io.call(Call::Request(Request::Transaction(Transaction { then, ..Transaction::default() })))
+                    .await?;
+            }
         }
-        if self.unchecked.is_some() {
-            return Some(Request::Query(Query::Census { slot: Slot(self.slot) }));
-        }
+        Ok(())
+    }
+
+    /// `None` if the walk is over.
+    fn next_query(&mut self, map: &PartitionMap) -> Option<Query> {
         loop {
             if let Goal::Random { is_from_start, .. } = &mut self.goal {
                 if self.keys.len() >= WINDOW_KEYS {
@@ -250,13 +283,13 @@ impl Walk {
             while self.keyspace.ranges.get(self.range).is_some_and(|range| !range.overlaps(self.slots)) {
                 self.next_range();
             }
-            let query = self.query().filter(|_| includes(partition));
+            let query = self.query().filter(|_| !self.status.read().skipped.contains(&partition.group));
             if let Some(query) = query {
                 // Do not stop at the very start: its cursor is 0, which tells the client that the scan is complete.
                 if self.goal == Goal::Scan(0) && self.next_cursor() == 0 {
                     self.goal = Goal::Scan(1);
                 }
-                return (self.goal != Goal::Scan(0)).then_some(Request::Query(query));
+                return (self.goal != Goal::Scan(0)).then_some(query);
             }
             if self.position.search.is_none() {
                 self.pass_slots(partition.last);
@@ -322,56 +355,51 @@ impl Walk {
         })
     }
 
-    pub(crate) fn handle_answer(&mut self, outcome: Result<Answer, Failure>) -> Result<(), Failure> {
-        let is_level_too_low = outcome.as_ref().is_err_and(Failure::is_level_too_low);
-        if let Some((entries, more)) = self.unchecked.take().filter(|_| outcome.is_ok() || is_level_too_low) {
-            self.keyspace.is_level_4 = outcome.is_ok();
-            // At level 4 the page may have collections, so a filter by type needs it again, with types.
-            if is_level_too_low || self.type_name.is_none() {
-                self.on_page(entries, more);
-            }
-            return self.check_size();
-        }
-        match outcome {
-            Ok(Answer::Response(Response::Page { entries, more, .. })) => {
-                let depends_on_level = entries
-                    .iter()
-                    .any(|entry| self.type_name.is_some() || self.keyspace.depends_on_level(&entry.key));
-                let entries = entries.into_iter().map(TypedEntry::from).collect();
-                if depends_on_level {
-                    self.unchecked = Some((entries, more))
-                } else {
-                    self.on_page(entries, more)
-                }
-            }
-            Ok(Answer::Response(Response::TypedPage { entries, more, .. })) => self.on_page(entries, more),
-            Ok(Answer::Response(Response::Skipped(key))) => {
-                if !self.skip_if_hidden(&key) {
-                    self.position.after = Some(key);
-                }
-            }
-            Ok(Answer::Response(Response::Census(census))) => {
-                self.count = self.count.saturating_add_unsigned(census.of(self.keyspace.database()).keys);
-                self.pass_slots(census.slots.last);
-            }
+    async fn read_page(&mut self, io: &Io, query: Query) -> Result<(), Failure> {
+        let response = match io.call(Call::Request(Request::Query(query))).await {
+            Ok(Answer::Response(response)) => response,
             // The leader has not learned of level 4 yet, so it has only strings in database 0.
-            Err(_)
-                if is_level_too_low
+            Err(failure)
+                if failure.is_level_too_low()
                     && self.keyspace.is_level_4
                     && self.keyspace.database().number() == 0
                     && !self.writes() =>
             {
-                self.keyspace.is_level_4 = false
+                self.keyspace.is_level_4 = false;
+                return Ok(());
             }
-            Ok(Answer::Response(Response::Count(count))) => {
+            outcome => return outcome.and(Err(Failure::unexpected())),
+        };
+        match response {
+            Response::Page { entries, more, .. } => {
+                if entries
+                    .iter()
+                    .any(|it| self.type_name.is_some() || self.keyspace.depends_on_level(&it.key))
+                {
+                    self.keyspace.is_level_4 = is_level_4(io, Slot(self.slot)).await?;
+                }
+                // At level 4 the page may have collections, so a filter by type needs it again, with types.
+                if entries.is_empty() || !self.keyspace.is_level_4 || self.type_name.is_none() {
+                    self.on_page(entries.into_iter().map(TypedEntry::from).collect(), more);
+                }
+            }
+            Response::TypedPage { entries, more, .. } => self.on_page(entries, more),
+            Response::Skipped(key) => {
+                if !self.skip_if_hidden(&key) {
+                    self.position.after = Some(key);
+                }
+            }
+            Response::Census(census) => {
+                self.count = self.count.saturating_add_unsigned(census.of(self.keyspace.database()).keys);
+                self.pass_slots(census.slots.last);
+            }
+            Response::Count(count) => {
                 self.count = self.count.saturating_add_unsigned(count);
                 self.is_counted = true;
             }
-            Ok(Answer::Executed { .. }) | Err(Failure::Split) => {}
-            Ok(_) => return Err(Failure::unexpected()),
-            Err(failure) => return Err(failure),
+            _ => return Err(Failure::unexpected()),
         }
-        self.check_size()
+        Ok(())
     }
 
     fn check_size(&mut self) -> Result<(), Failure> {
@@ -463,9 +491,9 @@ impl Walk {
     }
 
     /// Ends a scan that has taken long enough. If it should end at a landmark, it gets one more request to find one.
-    pub(crate) fn cut_short(&mut self) {
+    fn cut_short(&mut self) {
         // A cursor cannot record progress among hidden keys, so stopping there could repeat the same page forever.
-        if matches!(self.goal, Goal::Scan(1..)) && self.hidden_until.is_none() && self.unchecked.is_none() {
+        if matches!(self.goal, Goal::Scan(1..)) && self.hidden_until.is_none() {
             let needs_landmark = self.position.search.is_none() && self.position.rank > DENSE_KEYS;
             self.goal = Goal::Scan(usize::from(needs_landmark && !self.is_late));
             self.is_late = true;
@@ -497,4 +525,4 @@ impl Walk {
 }
 
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;

@@ -7,7 +7,6 @@ use haystack_wire::time::earliest;
 use super::Gateway;
 use crate::connections::shared::Shared;
 use crate::execution::backend::ConnectionId;
-use crate::execution::orphans::Orphans;
 
 impl Gateway {
     /// Whether a stopping gateway still has to find out about popped elements, to put some back, or to report on
@@ -63,7 +62,7 @@ impl Gateway {
             executor.waiters.poll_timeout(now),
             blocked.timers.first().map(|(at, _)| *at),
             blocked.returns.poll_timeout(),
-            blocked.orphans.as_ref().and_then(Orphans::poll_timeout),
+            blocked.orphans.as_ref().and_then(|orphans| orphans.due),
         ])
     }
 
@@ -90,6 +89,8 @@ impl Gateway {
         let context = self.shared.context(Database::default());
         let Shared { backend, executor, blocked, config, .. } = &mut self.shared;
         blocked.returns.run(now, now + config.timeout, context, executor, backend);
-        blocked.orphans.iter_mut().for_each(|orphans| orphans.run(now, backend));
+        if let Some(orphans) = blocked.orphans.as_mut().filter(|it| it.due.is_some_and(|at| at <= now)) {
+            orphans.resume((now, backend), &mut blocked.returns, None);
+        }
     }
 }

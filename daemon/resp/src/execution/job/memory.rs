@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use haystack_memory::Budget;
 
-use super::{Job, Phase, Progress};
+use super::{Job, Progress};
 use crate::commands::view::{Lender, STEP_BYTES, costs};
 use crate::execution::backend::Failure;
 use crate::execution::reservations::Reservation;
@@ -60,10 +60,9 @@ impl Job {
 
     /// The memory that the job holds between its passes.
     fn input_bytes(&self) -> usize {
-        let listing = if let Phase::Listing(lister) = &self.phase { lister.bytes() } else { 0 };
         self.memory.request_bytes
             + self.read_bytes
-            + listing * LISTING_COPIES
+            + self.phase.listing_bytes() * LISTING_COPIES
             + self.inputs.needs.len() * KEY_BYTES
             + self.memory.selections * costs::SELECTION
             + self.memory.read_rows * costs::STORED_ROW

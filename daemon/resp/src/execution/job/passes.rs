@@ -15,6 +15,7 @@ use crate::execution::evaluation::Evaluation;
 use crate::execution::inputs::Supplement;
 use crate::execution::lister::Lister;
 use crate::execution::snapshot::{Mode, Round, Seen, Wants};
+use crate::execution::task::{self, Task};
 use crate::execution::unit::Unit;
 use crate::protocol::limit::{Limit, LimitError};
 
@@ -162,7 +163,8 @@ impl Job {
             Err(Failure::Unsettled)
         } else {
             self.is_atomic &= self.inputs.needs.is_empty();
-            self.list(cx, Box::new(Lister::new(listings, self.inputs.limits.result_bytes)))
+            let earlier = self.inputs.listings.clone();
+            self.list(cx, Lister::start(cx.backend, listings, earlier, self.inputs.limits.result_bytes), None)
         }
     }
 
@@ -170,20 +172,25 @@ impl Job {
     pub(super) fn list(
         &mut self,
         cx: &mut Context<'_>,
-        mut lister: Box<Lister>,
+        (lister, mut task): (Lister, Task<Result<(), Failure>>),
+        answer: Option<(usize, task::Outcome)>,
     ) -> Result<Progress, Failure> {
-        let before = self.inputs.listings.bytes;
-        let request = lister.next_request(cx.backend, &mut self.inputs.listings)?;
-        self.read_bytes += self.inputs.listings.bytes - before;
-        if self.read_bytes + lister.bytes() > self.inputs.limits.result_bytes {
-            Err(Failure::too_large(&self.inputs.limits))
-        } else if let Some(request) = request {
-            cx.backend.submit(cx.now, Owner::Part(Reader::Job(self.id), 0), request, self.deadline);
+        let before = lister.results.read().bytes;
+        let calls = (|tag| Owner::Part(Reader::Job(self.id), tag), self.deadline);
+        let ended = task.resume((cx.now, cx.backend), calls, answer).transpose()?;
+        self.read_bytes += lister.results.read().bytes - before;
+        if self.read_bytes + lister.status.read().bytes > self.inputs.limits.result_bytes {
+            cx.backend.cancel_reads(cx.now, Reader::Job(self.id));
+            return Err(Failure::too_large(&self.inputs.limits));
+        }
+        if ended.is_none() {
             self.effort.begin_read(cx.now);
-            self.phase = Phase::Listing(lister);
+            self.phase = Phase::Listing(lister, task);
             self.supplement_start = cx.now;
-            Ok(Progress::Waits)
-        } else if self.evaluation.view.misses.is_empty() {
+            return Ok(Progress::Waits);
+        }
+        self.inputs.listings = std::mem::take(&mut lister.results.write());
+        if self.evaluation.view.misses.is_empty() {
             self.evaluation.repeat(&self.inputs, self.passes >= SHARED_PASSES_MAX);
             self.evaluate(cx)
         } else {

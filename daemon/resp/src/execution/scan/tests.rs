@@ -5,11 +5,12 @@ use std::collections::BTreeSet;
 use haystack_wire::database::Database;
 use haystack_wire::ids::{ClusterId, Epoch, GroupId, HistoryId, ViewId};
 use haystack_wire::message::census::Census;
-use haystack_wire::message::data::{Item, UNCOMMITTED};
-use haystack_wire::message::directory::GroupView;
+use haystack_wire::message::data::{Item, UNCOMMITTED, Verdict};
+use haystack_wire::message::directory::{GroupView, Partition};
 
 use super::*;
 use crate::commands::context::Context;
+use crate::execution::task::{Outcome, Task};
 
 struct Store {
     keys: Vec<Bytes>,
@@ -37,6 +38,38 @@ fn map() -> PartitionMap {
     }
 }
 
+/// Runs a task to its end. `map` gets the number of requests so far.
+pub(in crate::execution) fn drive<T>(
+    mut task: Task<T>,
+    map: impl Fn(usize) -> PartitionMap,
+    mut answer: impl FnMut(Request) -> Outcome,
+) -> T {
+    task.io.write().now = Instant::from_nanos(1);
+    let mut requests = 0;
+    loop {
+        task.io.write().map = Some(map(requests).into());
+        if let Some(result) = task.poll() {
+            return result;
+        }
+        let (tag, Call::Request(request)) = task.io.write().calls.remove(0) else { panic!("no request") };
+        task.io.write().answer = Some((tag, answer(request)));
+        requests += 1;
+    }
+}
+
+/// Runs a walk that is out of time from its start.
+fn run(mut walk: Walk, map: impl Fn(usize) -> PartitionMap, answer: impl FnMut(Request) -> Outcome) -> Walk {
+    walk.status.write().late_from = Some(Instant::ZERO);
+    drive(Task::new(async move |io| walk.run(&io).await.map(|()| walk)), map, answer).unwrap()
+}
+
+fn page<'a>(mut keys: impl Iterator<Item = &'a Bytes>, count: usize) -> Outcome {
+    let item = Item { value: Bytes::new(), version: UNCOMMITTED, ttl_ms: None, date: None };
+    let entries =
+        keys.by_ref().take(count).map(|key| Listed { key: key.clone(), item: item.clone() }).collect();
+    Ok(Answer::Response(Response::Page { at: UNCOMMITTED.index, entries, more: keys.next().is_some() }))
+}
+
 impl Store {
     fn new() -> Self {
         Self { keys: (0..10 * DENSE_KEYS).map(|n| format!("{n:08}").into()).collect(), requests: 0 }
@@ -44,17 +77,17 @@ impl Store {
 
     /// Runs one `SCAN` that is out of time after its first request. Returns the next cursor and the keys.
     fn scan(&mut self, daemon: &mut Cursors, cursor: u64) -> (u64, Vec<Bytes>) {
-        let mut walk = Walk::scan(&["SCAN".into(), cursor.to_string().into()], all_keys(), daemon).unwrap();
-        while let Some(Request::Query(Query::List { after, limit, .. })) = walk.next_request(&map(), |_| true)
-        {
-            self.requests += 1;
-            let rest = &self.keys[self.keys.partition_point(|key| Some(key) <= after.as_ref())..];
-            let count = (limit as usize / 16).max(1);
-            let item = Item { value: Bytes::new(), version: UNCOMMITTED, ttl_ms: None, date: None };
-            let page = rest.iter().take(count).map(|key| Listed { key: key.clone(), item: item.clone() });
-            walk.on_page(page.map(Into::into).collect(), rest.len() > count);
-            walk.cut_short();
-        }
+        let walk = Walk::scan(&["SCAN".into(), cursor.to_string().into()], all_keys(), daemon).unwrap();
+        let walk = run(
+            walk,
+            |_| map(),
+            |request| {
+                let Request::Query(Query::List { after, limit, .. }) = request else { panic!("no listing") };
+                self.requests += 1;
+                let rest = &self.keys[self.keys.partition_point(|key| Some(key) <= after.as_ref())..];
+                page(rest.iter(), (limit as usize / 16).max(1))
+            },
+        );
         let result = (walk.next_cursor(), walk.keys.clone());
         walk.finish(daemon);
         result
@@ -121,7 +154,7 @@ fn scan_that_alternates_between_daemons_returns_each_key_once_without_long_searc
 }
 
 /// A map with this many partitions of equal size.
-fn split_map(count: u16) -> PartitionMap {
+pub(in crate::execution) fn split_map(count: u16) -> PartitionMap {
     let part = |at: u16| Partition {
         group: GroupId((at + 1).into()),
         first: Slot(SLOTS / count * at),
@@ -133,26 +166,18 @@ fn split_map(count: u16) -> PartitionMap {
 
 /// Runs a walk with one key per page. Both partitions split after `split_after` requests.
 fn walk_across_splits(goal: Goal, keys: &[Bytes], split_after: usize) -> Walk {
-    let mut walk = Walk::new(goal, all_keys(), None).unwrap();
     let keys_in =
         |slots: SlotRange| keys.iter().filter(move |key| (slots.first..=slots.last).contains(&slot_of(key)));
-    for requests in 0.. {
-        match walk.next_request(&split_map(if requests < split_after { 2 } else { 4 }), |_| true) {
-            Some(Request::Query(Query::Count { slots })) => {
-                let count = Response::Count(keys_in(slots).count() as u64);
-                walk.handle_answer(Ok(Answer::Response(count))).unwrap();
-            }
-            Some(Request::Query(Query::List { slots, prefix, after, .. })) => {
-                let mut rest =
-                    keys_in(slots).filter(|key| key.starts_with(&prefix) && Some(*key) > after.as_ref());
-                let item = Item { value: Bytes::new(), version: UNCOMMITTED, ttl_ms: None, date: None };
-                let page = Vec::from_iter(rest.next().map(|key| Listed { key: key.clone(), item }.into()));
-                walk.on_page(page, rest.next().is_some());
-            }
-            _ => break,
+    let map = |requests| split_map(if requests < split_after { 2 } else { 4 });
+    run(Walk::new(goal, all_keys(), None).unwrap(), map, |request| match request {
+        Request::Query(Query::Count { slots }) => {
+            Ok(Answer::Response(Response::Count(keys_in(slots).count() as u64)))
         }
-    }
-    walk
+        Request::Query(Query::List { slots, prefix, after, .. }) => {
+            page(keys_in(slots).filter(|key| key.starts_with(&prefix) && Some(*key) > after.as_ref()), 1)
+        }
+        other => panic!("{other:?}"),
+    })
 }
 
 #[test]
@@ -166,34 +191,27 @@ fn keys_and_dbsize_cover_each_key_once_whenever_a_partition_splits() {
     }
 }
 
-/// Runs a walk of one partition at this feature level, with two keys per page. Returns the number of requests.
-fn walk_at_level(walk: &mut Walk, is_level_4: bool, keys: &mut BTreeSet<Bytes>) -> usize {
+/// Runs a walk of one partition at this feature level, with two keys per page. Also returns the number of requests.
+fn walk_at_level(walk: Walk, is_level_4: bool, keys: &mut BTreeSet<Bytes>) -> (Walk, usize) {
     let mut requests = 0;
-    while let Some(request) = walk.next_request(&map(), |_| true) {
+    let answer = |request| {
         requests += 1;
-        let response = match request {
+        let slots = map().partitions[0].slots();
+        match request {
             Request::Query(Query::List { prefix, after, .. }) => {
-                let item = Item { value: Bytes::new(), version: UNCOMMITTED, ttl_ms: None, date: None };
-                let mut rest =
-                    keys.iter().filter(|key| key.starts_with(&prefix) && Some(*key) > after.as_ref());
-                let entries = rest
-                    .by_ref()
-                    .take(2)
-                    .map(|key| Listed { key: key.clone(), item: item.clone() })
-                    .collect();
-                Ok(Response::Page { at: UNCOMMITTED.index, entries, more: rest.next().is_some() })
+                page(keys.iter().filter(|key| key.starts_with(&prefix) && Some(*key) > after.as_ref()), 2)
             }
             Request::Transaction(deletes) => {
                 keys.retain(|key| deletes.then.iter().all(|op| op.key != key));
-                continue;
+                Ok(Answer::Executed { at: UNCOMMITTED, verdict: Verdict::Then(Vec::new()) })
             }
-            _ if is_level_4 => Ok(Response::Census(Census { slots: walk.slots, databases: Vec::new() })),
+            _ if is_level_4 => {
+                Ok(Answer::Response(Response::Census(Census { slots, databases: Vec::new() })))
+            }
             _ => Err(Failure::Refused(Failure::level_error())),
-        };
-        walk.handle_answer(response.map(Answer::Response)).unwrap();
-        walk.cut_short();
-    }
-    requests
+        }
+    };
+    (run(walk, |_| map(), answer), requests)
 }
 
 /// A thousand keys in databases 1 to 15, and a key of database 0 on either side of them.
@@ -205,8 +223,9 @@ fn keys_of_all_databases() -> BTreeSet<Bytes> {
 #[test]
 fn scan_of_database_0_passes_the_other_databases_in_one_request_even_when_it_is_late() {
     let keyspace = Keyspace { is_level_4: true, ..all_keys() };
-    let mut walk = Walk::new(Goal::Scan(10), keyspace, None).unwrap();
-    assert_eq!(walk_at_level(&mut walk, true, &mut keys_of_all_databases()), 2);
+    let walk = Walk::new(Goal::Scan(10), keyspace, None).unwrap();
+    let (walk, requests) = walk_at_level(walk, true, &mut keys_of_all_databases());
+    assert_eq!(requests, 2);
     assert_eq!((walk.next_cursor(), walk.keys), (0, vec!["a".into(), "~".into()]));
 }
 
@@ -214,7 +233,7 @@ fn scan_of_database_0_passes_the_other_databases_in_one_request_even_when_it_is_
 fn flush_by_a_gateway_that_assumes_level_3_spares_other_databases_only_if_they_exist() {
     for (is_level_4, remaining) in [(true, 1000), (false, 0)] {
         let mut keys = keys_of_all_databases();
-        walk_at_level(&mut Walk::new(Goal::Delete, all_keys(), None).unwrap(), is_level_4, &mut keys);
+        walk_at_level(Walk::new(Goal::Delete, all_keys(), None).unwrap(), is_level_4, &mut keys);
         assert_eq!(keys.len(), remaining);
     }
 }

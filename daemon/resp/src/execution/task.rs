@@ -1,0 +1,126 @@
+//! Runs an `async fn` that waits for the cluster, without I/O or a runtime (docs/internals/redis.md#tasks).
+
+use std::fmt;
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use haystack_client_core::data::{Answer, Request};
+use haystack_wire::Instant;
+use haystack_wire::message::directory::PartitionMap;
+use haystack_wire::message::shared::Change;
+
+use super::backend::{Backend, Deadline, Failure, Owner, UncertainWrite, map_request};
+use crate::locked::Locked;
+
+pub(crate) type Outcome = Result<Answer, Failure>;
+
+/// What a task asks of the cluster.
+#[derive(Debug)]
+pub(crate) enum Call {
+    Request(Request),
+    Resolve(UncertainWrite),
+    Configure(Change),
+}
+
+/// What a task and its owner tell each other.
+#[derive(Debug, Default)]
+pub(crate) struct Exchange {
+    pub(crate) now: Instant,
+    pub(super) map: Option<Arc<PartitionMap>>,
+    pub(super) has_collections: bool,
+    pub(super) calls: Vec<(usize, Call)>,
+    pub(super) answer: Option<(usize, Outcome)>,
+    pub(crate) wakes_at: Option<Instant>,
+}
+
+/// A task's only access to the cluster and the clock.
+pub(crate) type Io = Locked<Exchange>;
+
+impl Io {
+    /// Starts a call. [`Self::receive`] returns its outcome with the same tag.
+    pub(super) fn send(&self, tag: usize, call: Call) {
+        self.write().calls.push((tag, call));
+    }
+
+    pub(super) async fn receive(&self) -> (usize, Outcome) {
+        poll_fn(|_| self.write().answer.take().map_or(Poll::Pending, Poll::Ready)).await
+    }
+
+    /// Makes a call while no other is in flight.
+    pub(crate) async fn call(&self, call: Call) -> Outcome {
+        self.send(0, call);
+        self.receive().await.1
+    }
+
+    pub(crate) async fn sleep(&self, time: Duration) {
+        let until = self.read().now + time;
+        let poll = |_: &mut Context<'_>| {
+            let mut exchange = self.write();
+            exchange.wakes_at = (exchange.now < until).then_some(until);
+            if exchange.wakes_at.is_some() { Poll::Pending } else { Poll::Ready(()) }
+        };
+        poll_fn(poll).await
+    }
+
+    /// The latest partition map, which this fetches if there is none yet.
+    pub(super) async fn map(&self) -> Result<Arc<PartitionMap>, Failure> {
+        let known = || self.read().map.clone();
+        loop {
+            if let Some(map) = known() {
+                return Ok(map);
+            }
+            match self.call(Call::Request(map_request())).await {
+                Ok(_) | Err(Failure::Split) => {}
+                Err(failure) => return known().ok_or(failure),
+            }
+        }
+    }
+}
+
+/// A suspended `async fn`. Its owner resumes it with each answer, and when its sleep ends.
+pub(crate) struct Task<T> {
+    pub(crate) io: Io,
+    future: Pin<Box<dyn Future<Output = T> + Send>>,
+}
+
+impl<T> fmt::Debug for Task<T> {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("Task")
+    }
+}
+
+impl<T> Task<T> {
+    pub(crate) fn new<F: Future<Output = T> + Send + 'static>(start: impl FnOnce(Io) -> F) -> Self {
+        let io = Io::default();
+        Self { future: Box::pin(start(io.clone())), io }
+    }
+
+    /// Runs the task until it waits, and sends its calls with this deadline. Returns its result once it has ended.
+    pub(crate) fn resume(
+        &mut self,
+        (now, backend): (Instant, &mut Backend),
+        (owner, deadline): (impl Fn(usize) -> Owner, Deadline),
+        answer: Option<(usize, Outcome)>,
+    ) -> Option<T> {
+        let has_collections = backend.has_collections;
+        *self.io.write() =
+            Exchange { now, map: backend.shared_map(), has_collections, answer, ..Exchange::default() };
+        let result = self.poll();
+        for (tag, call) in std::mem::take(&mut self.io.write().calls) {
+            match call {
+                Call::Request(request) => backend.submit(now, owner(tag), request, deadline),
+                Call::Resolve(write) => backend.resolve(now, owner(tag), write, deadline.attempt),
+                Call::Configure(change) => backend.configure(now, owner(tag), change, deadline.attempt),
+            }
+        }
+        result
+    }
+
+    pub(super) fn poll(&mut self) -> Option<T> {
+        let poll = self.future.as_mut().poll(&mut Context::from_waker(Waker::noop()));
+        if let Poll::Ready(result) = poll { Some(result) } else { None }
+    }
+}
