@@ -1,6 +1,7 @@
 //! Layer 4: client connections, with their buffers, users, transactions and pipelines.
 
 mod accounting;
+mod admission;
 pub(crate) mod allowances;
 mod arrival;
 mod audit;
@@ -58,6 +59,7 @@ mod trace;
 mod tracked;
 mod tracking;
 mod tracking_command;
+mod transaction;
 mod uncertain_writes;
 pub(crate) mod users;
 pub(crate) mod verifier;

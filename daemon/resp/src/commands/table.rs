@@ -394,6 +394,14 @@ impl Command {
         fields.extend(std::iter::repeat_n(Reply::Array(Vec::new()), 4));
         Reply::Array(fields)
     }
+
+    /// Whether the command waits for `EXEC` within a transaction, instead of controlling that transaction.
+    pub(crate) const fn is_queued(&self) -> bool {
+        !matches!(
+            self.kind,
+            Kind::Multi | Kind::Exec | Kind::Discard | Kind::Watch | Kind::Quit | Kind::Reset
+        )
+    }
 }
 
 #[cfg(test)]

@@ -14,6 +14,7 @@ use super::connection::Connection;
 use super::overdue::{Attempt, Entry, HEAD_BYTES, Head, Key, Match};
 use super::shared::Shared;
 use super::trace::{Resend, Stage, Trace};
+use super::work::ADMITTED;
 use crate::execution::backend::Failure;
 
 /// A resend follows this soon after the client's timeout. Redisson pauses for up to 2 s.
@@ -207,7 +208,7 @@ impl Connection {
         if self.trace.is_resent(self.input.parser.position().saturating_sub(1)) {
             self.fail(shared, &work.into_form(), &Failure::Resent);
         } else {
-            self.begin_admitted(shared, *work);
+            self.begin(shared, *work, ADMITTED);
         }
     }
 

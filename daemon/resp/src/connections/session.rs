@@ -15,12 +15,12 @@ use super::subscriber::Subscriber;
 use super::tracked::Tracked;
 use super::users::User;
 use super::verifier::Key;
-use crate::commands::table::Command;
+use crate::commands::table::{Command, Kind};
 use crate::execution::backend::Failure;
 use crate::execution::unit::Watch;
 use crate::limits::{KEYS_MAX, REQUEST_BYTES_MAX, RequestLimits};
 use crate::protocol::limit::Limit;
-use crate::protocol::reply::{Protocol, Reply};
+use crate::protocol::reply::{OK, Protocol, Reply};
 use crate::protocol::words::size_of_words;
 
 /// The memory of a queued command, in addition to that of its words.
@@ -125,14 +125,26 @@ impl Session {
         }
     }
 
-    /// `RESET`.
-    pub(super) fn reset(&mut self, shared: &mut Shared) {
+    /// `MULTI`, `DISCARD` or `RESET`.
+    pub(super) fn control(&mut self, shared: &mut Shared, kind: Kind) -> Result<Reply, Reply> {
+        match (kind, self.is_in_transaction()) {
+            (Kind::Multi, true) => return Err(Reply::error("ERR MULTI calls can not be nested")),
+            (Kind::Multi, false) => self.multi = Some(Multi::default()),
+            (Kind::Discard, false) => return Err(Reply::error("ERR DISCARD without MULTI")),
+            (Kind::Discard, true) => drop(self.end_transaction()),
+            _ => return Ok(self.reset(shared)),
+        }
+        Ok(OK)
+    }
+
+    fn reset(&mut self, shared: &mut Shared) -> Reply {
         self.unsubscribe_all(shared);
         self.stop_tracking(shared);
         let old = std::mem::replace(self, Self::new(self.port, Arc::clone(&self.client), shared));
         self.library_info = old.library_info;
         self.library = old.library;
         self.subscriber = old.subscriber;
+        Reply::Status("RESET".into())
     }
 
     /// The memory of the watches, and of the queued commands unless a reservation covers them.
@@ -169,10 +181,6 @@ impl Session {
         if let Some(multi) = &mut self.multi {
             multi.is_pipelined = true;
         }
-    }
-
-    pub(super) fn begin_transaction(&mut self) {
-        self.multi = Some(Multi::default());
     }
 
     /// Returns whether the transaction is large.

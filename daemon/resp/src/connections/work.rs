@@ -23,7 +23,7 @@ const IDLE_REQUESTS: usize = 16;
 /// One `SCAN` may use the timeout divided by this.
 const TIMEOUT_SHARE: u32 = 3;
 /// Stands for the stream offset of commands that were not refused for their place in the input.
-const ADMITTED: u64 = u64::MAX;
+pub(super) const ADMITTED: u64 = u64::MAX;
 
 /// `HAYSTACK.RESOLVE`.
 async fn resolve(io: Io, write: UncertainWrite) -> Result<Reply, Failure> {
@@ -79,11 +79,6 @@ impl Connection {
         }
     }
 
-    /// Like [`Self::begin`], for work whose place in the input was checked before.
-    pub(super) fn begin_admitted(&mut self, shared: &mut Shared, work: Work) {
-        self.begin(shared, work, ADMITTED);
-    }
-
     pub(super) fn start_run(&mut self, shared: &mut Shared) {
         let Shared { backend, config, executor, now, .. } = &*shared;
         let budget = Budget {
@@ -110,7 +105,7 @@ impl Connection {
         if backend.mutation.is("PipelineReordered") {
             unit.steps.reverse();
         }
-        self.begin_admitted(shared, Work::Unit(unit, Form::Run(count)));
+        self.begin(shared, Work::Unit(unit, Form::Run(count)), ADMITTED);
     }
 
     /// Whether work would wait for a lost partition, and so delay other commands of its connection.
@@ -274,7 +269,7 @@ impl Connection {
             (Some(Awaited::Blocked(blocked)), outcome) => self.handle_resolved(shared, blocked, outcome),
             (Some(Awaited::Fence(id, work)), Ok(_)) => {
                 self.uncertain_writes.settle(id);
-                self.begin_admitted(shared, *work);
+                self.begin(shared, *work, ADMITTED);
             }
             (Some(Awaited::Fence(_, work)), Err(_)) => {
                 self.fail(shared, &work.into_form(), &Failure::Unsettled);
@@ -291,7 +286,7 @@ impl Connection {
 
     pub(super) fn handle_trackers(&mut self, shared: &mut Shared) {
         match self.awaited.take_if(|awaited| matches!(awaited, Awaited::Prefixes | Awaited::Trackers(_))) {
-            Some(Awaited::Trackers(work)) => self.begin_admitted(shared, *work),
+            Some(Awaited::Trackers(work)) => self.begin(shared, *work, ADMITTED),
             Some(_) => self.reply(&OK),
             None => {}
         }

@@ -1,0 +1,110 @@
+//! Queues the commands of a transaction, and turns them into a unit at `EXEC`.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::awaited::{Form, Work};
+use super::connection::Connection;
+use super::deferred::{self, check_op, deferrable};
+use super::loads::Loads;
+use super::scripts;
+use super::session::Multi;
+use super::shared::Shared;
+use crate::commands::op::Op;
+use crate::commands::table::{Alone, Command, Kind, Local};
+use crate::execution::unit::{self, Step};
+use crate::limits::RESULT_BYTES_MAX;
+use crate::protocol::limit::Limit;
+use crate::protocol::reply::Reply;
+
+impl Connection {
+    /// As in Redis, wrong arguments fail only their own command, when the transaction runs.
+    pub(super) fn queue(
+        &mut self,
+        shared: &mut Shared,
+        command: &'static Command,
+        words: Vec<Bytes>,
+    ) -> Result<(), Reply> {
+        match command.kind {
+            Kind::Alone(Alone::Script) if !scripts::is_flush(&words) => {}
+            Kind::Alone(alone) if alone.is_listing() => drop(self.session.listing(command, &words)?),
+            Kind::Alone(Alone::Flush) => self.session.check_flush(command)?,
+            Kind::Alone(_) => {
+                return Err(Limit::Unsupported.error("ERR Command not allowed inside a transaction"));
+            }
+            Kind::PubSub(verb) => self.session.check_pubsub(command, verb, &words)?,
+            Kind::Data(definition) => {
+                if let Ok(op) = Op::parse(definition, &words, self.session.context(shared)) {
+                    check_op(self.session.user()?, definition, &op)?;
+                }
+            }
+            _ => {}
+        }
+        if self.session.queue(command, words, &shared.requests)? && self.intake.is_none() {
+            self.reserve(shared);
+        }
+        Ok(())
+    }
+
+    pub(super) fn execute(&mut self, shared: &mut Shared) -> Result<Work, Reply> {
+        self.session.multi().ok_or(Reply::error("ERR EXEC without MULTI"))?;
+        let (multi, watches) = self.session.end_transaction();
+        if let Some(Multi { failure: Some(failure), .. }) = &multi {
+            return Err(failure.reply());
+        }
+        let Some(Multi { queued, bytes, is_aborted: false, .. }) = multi else {
+            return Err(Reply::error("EXECABORT Transaction discarded because of previous errors."));
+        };
+        if watches.is_broken {
+            return Ok(Work::Reply(Reply::NilArray));
+        }
+        self.running_bytes = bytes + watches.bytes;
+        let defers = self.intake.is_some();
+        let mut steps = Vec::with_capacity(if defers { 0 } else { queued.len() });
+        let mut reply_bytes = 0;
+        let mut loads = Loads::default();
+        let mut contexts = Vec::from_iter(defers.then(|| self.session.context(shared)));
+        for (at, (command, words)) in queued.iter().enumerate() {
+            self.running.push(command, Vec::new());
+            let step = match command.kind {
+                _ if defers && deferrable(command).is_some() => continue,
+                Kind::Local(local) => self.session.local(shared, local, words).map(Step::Reply),
+                Kind::PubSub(verb) => self.pubsub(shared, command, verb, words).map(Step::Reply),
+                Kind::Alone(Alone::Script) => self.session.script_step(shared, words, &mut loads, at),
+                Kind::Alone(alone) if alone.is_listing() => {
+                    self.session.listing(command, words).map(|listing| Step::Op(Op::List(Box::new(listing))))
+                }
+                Kind::Alone(Alone::Flush) => self.session.flush(shared, command, words),
+                Kind::Eval { .. } => self.session.eval(shared, command, words, &mut loads, at),
+                _ => self.session.step(shared, command, words),
+            };
+            contexts.extend(defers.then(|| self.session.context(shared)));
+            let step = step.unwrap_or_else(Step::Reply);
+            if let Step::Reply(Reply::Refused(error)) = step {
+                return Err(error.of_whole_unit().into());
+            }
+            reply_bytes += if let Step::Reply(reply) = &step { reply.size() } else { 0 };
+            if command.kind == Kind::Local(Local::Client) {
+                // CLIENT may examine every connection for a short reply, so this bounds its time too.
+                reply_bytes += shared.pool.open_connections() * size_of::<usize>();
+            }
+            if reply_bytes > RESULT_BYTES_MAX + bytes {
+                return Err(Limit::DataSize.error(format!(
+                    "ERR the replies of the transaction's commands without keys exceed {RESULT_BYTES_MAX} bytes; split it"
+                )));
+            }
+            steps.push(step);
+        }
+        self.running_bytes += reply_bytes;
+        let mut unit = self.unit(steps);
+        unit.kind = unit::Kind::Atomic(watches.keys.into_values().collect());
+        if defers {
+            let steps = deferred::defer(Arc::clone(self.session.user()?), queued, contexts);
+            unit.make_bulk().steps = Some(steps);
+        } else {
+            self.running.keep(1, queued.into_iter().map(|(_, words)| words));
+        }
+        Ok(Work::Unit(unit, Form::Exec(loads)))
+    }
+}
