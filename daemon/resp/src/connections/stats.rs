@@ -4,9 +4,31 @@ use haystack_wire::link::Counter;
 
 use crate::execution::lookups::Lookups;
 
-/// A gateway's counters and gauges.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Stats {
+/// Declares [`Stats`] with these figures, which add up across gateways.
+macro_rules! stats {
+    ($($(#[$doc:meta])* $visibility:vis $name:ident: $type:ty,)*) => {
+        /// A gateway's counters and gauges.
+        #[derive(Clone, Copy, Debug, Default)]
+        pub struct Stats {
+            $($(#[$doc])* $visibility $name: $type,)*
+            pub(super) lookups: Lookups,
+            pub(super) users: u64,
+        }
+
+        impl Stats {
+            /// Combines the statistics of two gateways, which have the same users.
+            pub(super) fn plus(self, other: &Self) -> Self {
+                Self {
+                    $($name: self.$name + other.$name,)*
+                    lookups: self.lookups.plus(other.lookups),
+                    users: self.users.max(other.users),
+                }
+            }
+        }
+    };
+}
+
+stats! {
     /// The number of open connections.
     pub connections: u64,
     pub(super) buffered_bytes: u64,
@@ -20,12 +42,10 @@ pub struct Stats {
     pub(super) commands: u64,
     pub(super) input_bytes: u64,
     pub(super) output_bytes: u64,
-    pub(super) lookups: Lookups,
     pub(super) protocol_errors: u64,
     pub(super) auth_failures: u64,
     pub(super) password_hashes: u64,
     pub(super) tls_failures: u64,
-    pub(super) users: u64,
     pub(super) unavailable: u64,
     pub(super) uncertain: u64,
     pub(super) conflicts: u64,
@@ -48,46 +68,6 @@ pub struct Stats {
 }
 
 impl Stats {
-    /// Combines the statistics of two gateways, which have the same users.
-    pub(super) fn plus(self, other: &Self) -> Self {
-        Self {
-            connections: self.connections + other.connections,
-            buffered_bytes: self.buffered_bytes + other.buffered_bytes,
-            running_bytes: self.running_bytes + other.running_bytes,
-            job_bytes: self.job_bytes + other.job_bytes,
-            accepted: self.accepted + other.accepted,
-            rejected: self.rejected + other.rejected,
-            evicted: self.evicted + other.evicted,
-            commands: self.commands + other.commands,
-            input_bytes: self.input_bytes + other.input_bytes,
-            output_bytes: self.output_bytes + other.output_bytes,
-            lookups: self.lookups.plus(other.lookups),
-            protocol_errors: self.protocol_errors + other.protocol_errors,
-            auth_failures: self.auth_failures + other.auth_failures,
-            password_hashes: self.password_hashes + other.password_hashes,
-            tls_failures: self.tls_failures + other.tls_failures,
-            unavailable: self.unavailable + other.unavailable,
-            uncertain: self.uncertain + other.uncertain,
-            blocked: self.blocked + other.blocked,
-            requeued: self.requeued + other.requeued,
-            conflicts: self.conflicts + other.conflicts,
-            forwarded: self.forwarded + other.forwarded,
-            scripts_aborted: self.scripts_aborted + other.scripts_aborted,
-            subscribers: self.subscribers + other.subscribers,
-            subscribers_interrupted: self.subscribers_interrupted + other.subscribers_interrupted,
-            messages_published: self.messages_published + other.messages_published,
-            messages_delivered: self.messages_delivered + other.messages_delivered,
-            tracking_clients: self.tracking_clients + other.tracking_clients,
-            tracked_keys: self.tracked_keys + other.tracked_keys,
-            caches_flushed: self.caches_flushed + other.caches_flushed,
-            bulk_units: self.bulk_units + other.bulk_units,
-            extensions: self.extensions + other.extensions,
-            bulk_bytes: self.bulk_bytes + other.bulk_bytes,
-            bulk_waiting: self.bulk_waiting + other.bulk_waiting,
-            users: self.users.max(other.users),
-        }
-    }
-
     /// How many keys commands have found, and how many they have missed.
     pub const fn hits_and_misses(&self) -> (u64, u64) {
         (self.lookups.hits, self.lookups.misses)
