@@ -27,6 +27,7 @@ mod input;
 mod large;
 mod level;
 mod library;
+mod life;
 pub(crate) mod load;
 mod loads;
 mod local;

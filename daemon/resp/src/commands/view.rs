@@ -33,7 +33,7 @@ use crate::limits::Limits;
 use crate::protocol::reply::{Reply, WRONG_TYPE};
 pub(crate) use bounds::over_limit;
 use cells::Cells;
-pub(crate) use claim_changes::{ClaimChange, ClaimChanges};
+pub(crate) use claim_changes::ClaimChanges;
 pub(crate) use collection::{Collection, row_bytes};
 pub(crate) use journal::Effects;
 pub(crate) use listings::{Listed, Listing, Listings};

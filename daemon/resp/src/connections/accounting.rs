@@ -3,8 +3,9 @@
 use bytes::Bytes;
 use haystack_wire::message::inspection::SlowCommand;
 
-use super::command_stats::Begun;
+use super::command_stats::{Begun, Running};
 use super::connection::Connection;
+use super::session::Session;
 use super::shared::Shared;
 use super::slow_log::abridge;
 use crate::commands::table::{Alone, Kind};
@@ -51,26 +52,23 @@ impl Connection {
         let count = self.running.answered().len();
         let nanos = shared.now.as_nanos().saturating_sub(self.running.since.as_nanos());
         if nanos / 1000 >= shared.pool.slow_log.threshold_us() {
-            self.log_slow(shared, nanos / 1000);
+            self.running.log_slow(&self.session, shared, nanos / 1000);
         }
         if !shared.sampler.skips(shared.now, count) {
-            self.sample(shared);
+            self.running.sample(&self.session, shared);
         }
         self.running.finish(&self.command_stats, nanos, self.run.is_empty());
         self.running.since = shared.now;
     }
+}
 
-    fn user_name(&self) -> &str {
-        self.session.user.as_ref().map_or("", |user| &user.name)
-    }
-
+impl Running {
     #[cold]
-    fn sample(&self, shared: &mut Shared) {
+    fn sample(&self, session: &Session, shared: &mut Shared) {
         let now = shared.now;
-        let session = &self.session;
         let mut recent = shared.pool.recent.write();
-        shared.sampler.choose(now, self.running.answered(), |Begun { command, words }, weight| {
-            recent.add_client(now, session.client.addresses.1, (self.user_name(), &session.name), weight);
+        shared.sampler.choose(now, self.answered(), |Begun { command, words }, weight| {
+            recent.add_client(now, session.client.addresses.1, (session.user_name(), &session.name), weight);
             if !words.is_empty() {
                 for name in command.keys(words).take(SAMPLED_KEYS_MAX) {
                     recent.add_key(now, &session.database.key(name), weight);
@@ -80,11 +78,11 @@ impl Connection {
     }
 
     #[cold]
-    fn log_slow(&self, shared: &Shared, micros: u64) {
+    fn log_slow(&self, session: &Session, shared: &Shared, micros: u64) {
         // A password is slow to verify by design. A transaction is logged as its commands, as in Redis.
         let is_logged =
             |it: &&Begun| !matches!(it.command.kind, Kind::Exec | Kind::Alone(Alone::Auth | Alone::Hello));
-        let mut commands: Vec<&Begun> = self.running.answered().iter().filter(is_logged).collect();
+        let mut commands: Vec<&Begun> = self.answered().iter().filter(is_logged).collect();
         let log = &shared.pool.slow_log;
         let mut others = 0;
         if log.threshold_us() > 0 {
@@ -92,7 +90,7 @@ impl Connection {
             commands = suspects(commands);
         }
         for Begun { command, words } in &commands[commands.len().saturating_sub(log.length())..] {
-            let mut words = match (&words[..], &self.running.large) {
+            let mut words = match (&words[..], &self.large) {
                 ([], Some((large, abridged))) if *large == command.index => abridged.clone(),
                 ([], _) => vec![Bytes::from(command.name)],
                 (words, _) => abridge(words),
@@ -103,9 +101,9 @@ impl Connection {
                 unix_s: shared.unix_ms / 1000,
                 micros,
                 words,
-                addr: self.session.client.addresses.1,
-                user: self.user_name().to_owned(),
-                name: self.session.name.clone(),
+                addr: session.client.addresses.1,
+                user: session.user_name().to_owned(),
+                name: session.name.clone(),
             });
         }
     }

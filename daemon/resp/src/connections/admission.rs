@@ -72,7 +72,7 @@ impl Connection {
                     first.map_or((command, &words[..]), |(command, words)| (*command, &words[..]));
                 self.running.large = Some((command.index, abridge(words)));
             }
-            if self.needs_level_probe(shared, command, words) {
+            if self.session.needs_level_probe(shared, command, words) {
                 self.start_level_probe(shared, Request::resumed(std::mem::take(words), position));
                 return Ok(true);
             }
@@ -81,7 +81,7 @@ impl Connection {
                 return Ok(true);
             }
         }
-        self.check_database(shared, command)?;
+        self.session.check_database(shared, command)?;
         let involves_pubsub = self.session.subscriber.is_subscribed()
             || command.publishes()
             || matches!(command.kind, Kind::PubSub(_) | Kind::Exec);

@@ -356,7 +356,7 @@ impl Connection {
     fn has_left(&self, blocked: &Blocked) -> bool {
         let may_be_tool =
             blocked.charge.is_none() && self.session.library.is_unnamed && !self.arrival.has_timed_out;
-        !self.is_serving() || self.has_closed() && !may_be_tool
+        !self.life.is_serving() || self.life.has_closed() && !may_be_tool
     }
 
     /// Ends the command if it must not wait any longer, and settles popped elements. This runs after every event.
@@ -366,7 +366,7 @@ impl Connection {
             self.review(shared, blocked);
         }
         if !self.deliveries.is_empty() {
-            let is_closed = self.is_abandoned();
+            let is_closed = self.life.is_abandoned();
             self.deliveries.settle(shared.now, &mut shared.blocked.returns, is_closed);
         }
     }
@@ -381,7 +381,7 @@ impl Connection {
                 .or(blocked.interruption.take());
         }
         let is_withdrawn = shared.contact.withdrawn_at.is_some();
-        if is_withdrawn && blocked.uncertain.is_some() && self.is_serving() {
+        if is_withdrawn && blocked.uncertain.is_some() && self.life.is_serving() {
             // The command outlives its connection, so that it can put a popped element back.
             shared.stats.uncertain += 1;
             self.reply(&Failure::Uncertain(None).reply());

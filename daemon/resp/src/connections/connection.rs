@@ -13,6 +13,7 @@ use super::command_stats::{CommandStats, Running};
 use super::discovery::Knowledge;
 use super::holders::Intake;
 use super::input::Input;
+use super::life::{Life, Stage};
 use super::output::{KEPT_BYTES, Output};
 use super::pipeline::Run;
 use super::session::Session;
@@ -41,21 +42,6 @@ const FLUSH_BYTES: usize = 4096;
 /// Connections with less than this are never evicted, since that would free nothing.
 pub(super) const EVICTABLE_BYTES_MIN: usize = 4 * KEPT_BYTES;
 
-#[derive(Debug, Default)]
-enum Life {
-    #[default]
-    Open,
-    /// The client has closed its sending side. Commands already received still run, unless the client has timed out.
-    Ended,
-    /// No further command starts. The error, if any, is sent after the reply to the running command.
-    Closing(Option<Reply>),
-    /// The connection closes once its output is sent. The running command ends unanswered.
-    Detached,
-    /// No further output is sent to the client.
-    Dropped,
-    Disconnected,
-}
-
 #[derive(Debug)]
 pub(super) struct Connection {
     pub(super) id: ConnectionId,
@@ -65,9 +51,7 @@ pub(super) struct Connection {
     pub(super) arrival: Arrival,
     pub(super) trace: Trace,
     pub(super) knowledge: Knowledge,
-    life: Life,
-    /// Whether the client has closed the connection. Input that it sent earlier may still be unread.
-    pub(super) has_hung_up: bool,
+    pub(super) life: Life,
     pub(super) input: Input,
     pub(super) intake: Option<Box<Intake>>,
     pub(super) run: Run,
@@ -107,8 +91,7 @@ impl Connection {
             arrival: Arrival::default(),
             trace: Trace::default(),
             knowledge: Knowledge::new(shared.pool.primaries.read().generation),
-            life: Life::Open,
-            has_hung_up: false,
+            life: Life::default(),
             input: Input::new(),
             intake: None,
             run: Run::default(),
@@ -130,15 +113,6 @@ impl Connection {
         self.session.user.is_none() && matches!(self.awaited, None | Some(Awaited::Ping(_)))
     }
 
-    /// Whether the client has closed at least its sending side.
-    pub(super) const fn has_closed(&self) -> bool {
-        self.has_hung_up || matches!(self.life, Life::Ended)
-    }
-
-    pub(super) const fn is_serving(&self) -> bool {
-        matches!(self.life, Life::Open | Life::Ended)
-    }
-
     /// The bytes that may be buffered in each direction. The limit is lower before authentication.
     const fn buffer_limit(&self) -> usize {
         if self.session.user.is_some() { CONNECTION_BYTES_MAX } else { READ_AHEAD_BYTES }
@@ -151,7 +125,7 @@ impl Connection {
             (false, true) => READ_ON_BYTES,
             (false, false) => READ_AHEAD_BYTES,
         };
-        matches!(self.life, Life::Open)
+        matches!(self.life.stage, Stage::Open)
             && (!self.waits_for_memory() || self.is_blocked())
             && (self.input.parser.buffered() < limit
                 || self.input.is_starved && !self.input.parser.needs_memory())
@@ -162,12 +136,12 @@ impl Connection {
     }
 
     pub(super) fn handle_input(&mut self, shared: &Shared, bytes: &[u8]) {
-        match (&self.life, bytes) {
-            (Life::Open, []) => {
-                self.life = Life::Ended;
+        match (&self.life.stage, bytes) {
+            (Stage::Open, []) => {
+                self.life.stage = Stage::Ended;
                 self.arrival.handle_close();
             }
-            (Life::Open, _) => {
+            (Stage::Open, _) => {
                 if self.is_answered() {
                     self.restart_trace(shared);
                     self.arrival.restart(shared.now);
@@ -230,13 +204,13 @@ impl Connection {
             self.session.muted_replies -= 1;
             return false;
         }
-        !self.is_abandoned() && !matches!(self.life, Life::Detached)
+        !self.life.is_abandoned() && !matches!(self.life.stage, Stage::Detached)
     }
 
     /// Starts no further command, and closes the connection once the running command is answered.
     pub(super) fn close(&mut self, error: Option<Reply>) {
-        if self.is_serving() {
-            self.life = Life::Closing(error);
+        if self.life.is_serving() {
+            self.life.stage = Stage::Closing(error);
         }
         self.input.parser = Parser::default();
         self.intake = None;
@@ -249,14 +223,14 @@ impl Connection {
     /// Closes the connection without waiting for the running command.
     pub(super) fn detach(&mut self) {
         self.close(None);
-        if !self.is_abandoned() {
-            self.life = Life::Detached;
+        if !self.life.is_abandoned() {
+            self.life.stage = Stage::Detached;
         }
     }
 
-    fn drop_output(&mut self, life: Life) {
+    fn drop_output(&mut self, stage: Stage) {
         self.close(None);
-        self.life = life;
+        self.life.stage = stage;
         self.output = Output::default();
         self.socket_bytes = 0;
     }
@@ -264,14 +238,14 @@ impl Connection {
     /// Closes the connection for `CLIENT KILL`, without waiting for a client that does not read its replies.
     pub(super) fn kill(&mut self) {
         let is_reading = self.output.len() < FLUSH_BYTES && self.socket_bytes == 0;
-        if is_reading { self.close(None) } else { self.drop_output(Life::Dropped) }
+        if is_reading { self.close(None) } else { self.drop_output(Stage::Dropped) }
     }
 
     pub(super) fn disconnect(&mut self) {
         self.arrival.handle_close();
         // These hold nothing, and their connection must make room at once.
         self.awaited.take_if(|awaited| matches!(awaited, Awaited::Ping(_) | Awaited::Input(_)));
-        self.drop_output(Life::Disconnected);
+        self.drop_output(Stage::Disconnected);
     }
 
     /// Frees the buffers. A client that reads still gets the reply to its running command, and the reason.
@@ -283,7 +257,7 @@ impl Connection {
         let output_bytes = self.output.memory() + self.output.reserved_bytes() + self.socket_bytes;
         if output_bytes + self.deliveries.bytes >= EVICTABLE_BYTES_MIN {
             self.note_refusal(&error);
-            self.drop_output(Life::Dropped);
+            self.drop_output(Stage::Dropped);
         } else {
             self.close(Some(error.into()));
         }
@@ -303,21 +277,16 @@ impl Connection {
     }
 
     pub(super) fn is_finished(&self) -> bool {
-        match self.life {
-            Life::Open | Life::Ended | Life::Closing(Some(_)) => false,
-            Life::Closing(None) => self.awaited.is_none() && self.output.is_empty(),
-            Life::Detached => self.output.is_empty(),
-            Life::Dropped | Life::Disconnected => true,
+        match self.life.stage {
+            Stage::Open | Stage::Ended | Stage::Closing(Some(_)) => false,
+            Stage::Closing(None) => self.awaited.is_none() && self.output.is_empty(),
+            Stage::Detached => self.output.is_empty(),
+            Stage::Dropped | Stage::Disconnected => true,
         }
     }
 
-    /// Whether no reply can reach the client.
-    pub(super) const fn is_abandoned(&self) -> bool {
-        matches!(self.life, Life::Dropped | Life::Disconnected)
-    }
-
     pub(super) const fn is_gone(&self) -> bool {
-        matches!(self.life, Life::Disconnected) && self.awaited.is_none()
+        matches!(self.life.stage, Stage::Disconnected) && self.awaited.is_none()
     }
 
     const fn freeable_bytes(&self) -> usize {
@@ -353,8 +322,8 @@ impl Connection {
         let is_large = self.intake.is_some() || self.input.parser.needs_memory();
         has_work
             || !self.output.is_empty()
-            || !matches!(self.life, Life::Open)
-            || self.has_hung_up
+            || !matches!(self.life.stage, Stage::Open)
+            || self.life.has_hung_up
             || is_large
             || self.has_unaccounted_commands()
     }
@@ -392,7 +361,7 @@ impl Connection {
         self.resume_comparison(shared);
         let has_more = self.begin_commands(shared);
         self.arrival.held_since = None;
-        if !matches!(self.life, Life::Open) || self.has_hung_up || shared.stop_at.is_some() {
+        if !matches!(self.life.stage, Stage::Open) || self.life.has_hung_up || shared.stop_at.is_some() {
             self.note_disconnect(shared);
         }
         has_more
@@ -420,15 +389,17 @@ impl Connection {
                 && self.session.port == Port::Sentinel
                 && shared.sentinel.is_choosing()
             {
-                if !self.has_closed() && !shared.drains(Port::Sentinel) {
+                if !self.life.has_closed() && !shared.drains(Port::Sentinel) {
                     return false;
                 }
                 self.close(None);
             }
-            if let Life::Closing(error) = &mut self.life {
+            if let Stage::Closing(error) = &mut self.life.stage {
                 error.take().inspect(|error| self.reply(error));
             }
-            if !self.is_serving() || self.is_blocked() && self.input.parser.buffered() < self.buffer_limit() {
+            if !self.life.is_serving()
+                || self.is_blocked() && self.input.parser.buffered() < self.buffer_limit()
+            {
                 return false;
             }
             if self.output.len() - self.output.shared_bytes() >= self.buffer_limit() {
@@ -443,7 +414,7 @@ impl Connection {
                 }
             } else {
                 let is_idle = self.input.parser.is_empty() && !self.session.is_in_transaction();
-                if matches!(self.life, Life::Ended) || is_idle && shared.drains(self.session.port) {
+                if matches!(self.life.stage, Stage::Ended) || is_idle && shared.drains(self.session.port) {
                     self.close(None);
                 }
                 return false;

@@ -172,7 +172,7 @@ impl Connection {
             .admit(shared, words)
             .ok()
             .filter(|it| matches!(it.kind, Kind::Data(_) | Kind::Eval { .. }))?;
-        if self.needs_level_probe(shared, command, words) {
+        if self.session.needs_level_probe(shared, command, words) {
             return None;
         }
         let step = self.session.step(shared, command, words).ok()?;

@@ -24,7 +24,7 @@ impl Connection {
         match failure {
             Failure::Uncertain(_) | Failure::Resent => self.arrival.begin_work(true),
             Failure::Refused(_) | Failure::Skipped => {}
-            _ if self.has_closed() => {}
+            _ if self.life.has_closed() => {}
             // Libraries reconnect after a close, whereas an error ends some workers.
             _ if shared.is_leaving() && self.may_close_unanswered(shared) => {
                 shared.stats.unavailable += 1;
@@ -114,7 +114,7 @@ impl Connection {
             Failure::Uncertain(uncertain) => self.uncertain_writes.add(uncertain.clone()),
             _ => {}
         }
-        if shared.is_leaving() && !self.has_closed() && self.may_close_unanswered(shared) {
+        if shared.is_leaving() && !self.life.has_closed() && self.may_close_unanswered(shared) {
             self.close(None);
         } else if !goes_on {
             self.input.refuse_pipeline();
@@ -161,7 +161,7 @@ impl Connection {
             && self.session.port == Port::Standalone
             && (health.is_out_of_touch || health.has_recent_failure(shared.now))
             && self.is_lone_unit()
-            && !self.has_closed()
+            && !self.life.has_closed()
     }
 
     /// The start of the error for a command that had no effect, if the client may resend its pipeline.

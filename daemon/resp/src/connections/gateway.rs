@@ -438,7 +438,7 @@ impl Gateway {
     /// Notes that a client has closed its connection, before the driver reads the remaining input. After a stall of this
     /// daemon, that input may hold commands that the client has since sent elsewhere.
     pub fn handle_hangup(&mut self, id: ConnectionId) {
-        self.update(id, |connection, _| connection.has_hung_up = true);
+        self.update(id, |connection, _| connection.life.has_hung_up = true);
     }
 
     /// The next bytes to send on a connection. More may follow once these are [sent](Self::handle_sent).
@@ -459,7 +459,7 @@ impl Gateway {
 
     /// Whether the driver must close the connection at once, discarding buffered output.
     pub fn is_abandoned(&self, id: ConnectionId) -> bool {
-        self.connections.get(&id).is_none_or(|connection| connection.is_abandoned())
+        self.connections.get(&id).is_none_or(|connection| connection.life.is_abandoned())
     }
 
     /// Handles a closed connection. Its running command counts against the limits until it ends.

@@ -189,16 +189,16 @@ impl Connection {
     /// Has the running command cancelled if it is in the bulk lane, now or later, since nobody will wait for it.
     #[cold]
     pub(super) fn note_disconnect(&self, shared: &mut Shared) {
-        let left_at = if self.is_abandoned() || self.session.library.awaits_replies {
+        let left_at = if self.life.is_abandoned() || self.session.library.awaits_replies {
             shared.now
         } else {
             self.arrival.patience_end()
         };
-        let at = (self.has_closed() || self.is_abandoned()).then_some(left_at).or(shared.stop_at);
+        let at = (self.life.has_closed() || self.life.is_abandoned()).then_some(left_at).or(shared.stop_at);
         let is_running =
             matches!(self.awaited, Some(Awaited::Unit(_))) && shared.backend.limits.policy().escalates;
         let may_read = self.session.library.is_unnamed
-            && !self.is_abandoned()
+            && !self.life.is_abandoned()
             && !self.arrival.has_timed_out
             && shared.stop_at.is_none();
         let disconnects = &mut shared.executor.escalations.disconnects;

@@ -10,6 +10,7 @@ use haystack_wire::message::maintenance::LEVEL_DATA;
 use super::awaited::{Awaited, Form, Request};
 use super::connection::Connection;
 use super::pubsub::sets_event_classes;
+use super::session::Session;
 use super::shared::Shared;
 use crate::commands::context::Context;
 use crate::commands::family;
@@ -30,7 +31,7 @@ const fn uses_store(command: &Command) -> bool {
     )
 }
 
-impl Connection {
+impl Session {
     /// Whether the gateway must ask a leader for the level first. A node that has just started reports level 1.
     #[inline]
     pub(super) fn needs_level_probe(&self, shared: &Shared, command: &Command, words: &[Bytes]) -> bool {
@@ -41,7 +42,7 @@ impl Connection {
             Kind::Local(Local::Select) => words[1] != "0",
             Kind::Local(Local::Config) => sets_event_classes(words),
             Kind::Data(definition) => {
-                !matches!(definition.form, family::Form::Native(_)) || self.session.database.number() != 0
+                !matches!(definition.form, family::Form::Native(_)) || self.database.number() != 0
             }
             _ => uses_store(command),
         }
@@ -50,13 +51,15 @@ impl Connection {
     /// Refuses a command in a database that was selected while the level was unknown, and has turned out not to exist.
     #[inline]
     pub(super) fn check_database(&mut self, shared: &Shared, command: &Command) -> Result<(), Reply> {
-        if shared.backend.has_collections || self.session.database.number() == 0 || !uses_store(command) {
+        if shared.backend.has_collections || self.database.number() == 0 || !uses_store(command) {
             return Ok(());
         }
-        self.session.end_transaction();
-        self.session.context(shared).check_level()
+        self.end_transaction();
+        self.context(shared).check_level()
     }
+}
 
+impl Connection {
     /// Sends a query that only a leader at level 4 accepts. The request keeps a third of its time.
     pub(super) fn start_level_probe(&mut self, shared: &mut Shared, request: Request) {
         if let Some(failure) = self.refusal(shared, request.position) {
@@ -84,7 +87,7 @@ impl Connection {
         shared.backend.has_collections |= outcome.is_ok();
         match outcome
             .err()
-            .filter(|it| !it.is_level_too_low() && self.needs_level_probe(shared, command, words))
+            .filter(|it| !it.is_level_too_low() && self.session.needs_level_probe(shared, command, words))
         {
             // Some libraries ignore a failed SELECT, and would then write to database 0.
             Some(_) if command.kind == Kind::Local(Local::Select) => {

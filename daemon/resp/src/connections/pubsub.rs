@@ -151,7 +151,7 @@ impl Connection {
 
     #[inline(never)]
     fn update_subscriber(&mut self, shared: &mut Shared) {
-        if self.is_serving() && !self.awaited.as_ref().is_some_and(Awaited::is_work) {
+        if self.life.is_serving() && !self.awaited.as_ref().is_some_and(Awaited::is_work) {
             if self.session.subscriber.is_provisional {
                 self.close(Some(Reply::error(
                     "ERR a transaction that changed subscriptions has failed; connect again",
@@ -161,7 +161,7 @@ impl Connection {
                 self.output.buffer().extend(deferred);
             }
         }
-        if !self.is_serving() {
+        if !self.life.is_serving() {
             shared.stats.subscribers -= u64::from(self.session.subscriber.is_subscribed());
             let topics = std::mem::take(&mut self.session.subscriber).into_topics();
             shared.pubsub.depart(&shared.backend.audience, self.id, topics);

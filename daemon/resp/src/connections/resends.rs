@@ -28,22 +28,40 @@ const SILENCE_MIN: Duration = Duration::from_secs(1);
 /// What libraries send on a timer of their own. It is not resent with the pipeline that it follows.
 const KEEP_ALIVE: &[u8] = b"*1\r\n$4\r\nPING\r\n";
 
-impl Connection {
-    const fn is_guarded(&self, shared: &Shared) -> bool {
-        shared.config.guards_resends && self.session.library.may_resend
-    }
-
-    fn key(&self, head: Head, due: Instant) -> Key {
-        Key { host: self.session.client.addresses.1.ip(), head, due, connection: self.id }
-    }
-
+impl Trace {
     fn pipeline_bytes(&self) -> u64 {
-        self.trace.received - self.trace.start
+        self.received - self.start
     }
 
     fn entry(&self) -> Entry {
         let bytes = self.pipeline_bytes();
-        Entry::running(self.trace.attempt, self.trace.lone_bytes == Some(bytes), bytes)
+        Entry::running(self.attempt, self.lone_bytes == Some(bytes), bytes)
+    }
+
+    fn relist(&self, shared: &Shared, key: Key, entry: Entry) {
+        let mut overdue = shared.pool.overdue.write();
+        if let Stage::Slow(old) = self.stage {
+            overdue.remove(old);
+        }
+        overdue.insert(shared.now, key, entry);
+    }
+
+    fn note_late_end(&self, shared: &Shared, key: Key) {
+        let mut overdue = shared.pool.overdue.write();
+        let Some(entry) = overdue.get_mut(key) else { return };
+        // The client's timer started no later than its last input was read.
+        let resent_by = self.input_at + shared.client_timeout() + RESEND_DELAY_MAX;
+        entry.until = Some(resent_by.max(shared.now + RESEND_DELAY_MAX));
+        // A client that got its errors in time may retry on purpose.
+        if key.due + LATENESS_MAX < shared.now {
+            entry.own_until = resent_by;
+        }
+    }
+}
+
+impl Connection {
+    fn key(&self, head: Head, due: Instant) -> Key {
+        Key { host: self.session.client.addresses.1.ip(), head, due, connection: self.id }
     }
 
     /// Begins a new trace, because input has arrived after all commands were answered.
@@ -69,7 +87,7 @@ impl Connection {
     /// Notes input that the parser has just received.
     pub(super) fn trace_input(&mut self, shared: &Shared, bytes: &[u8]) {
         let start = std::mem::replace(&mut self.trace.received, self.input.parser.received());
-        if !self.is_guarded(shared) {
+        if !self.session.is_guarded(shared) {
             return;
         }
         let trace = &mut self.trace;
@@ -101,7 +119,7 @@ impl Connection {
         if let Stage::Slow(key) = self.trace.stage
             && let Some(entry) = shared.pool.overdue.write().get_mut(key)
         {
-            let Entry { content, is_lone, bytes, .. } = self.entry();
+            let Entry { content, is_lone, bytes, .. } = self.trace.entry();
             *entry = Entry { content, is_lone, bytes, ..*entry };
         }
     }
@@ -148,7 +166,7 @@ impl Connection {
         if self.wants_input() {
             let may_continue = self.trace.is_cut_short || shared.now < self.trace.input_at + PIECE_GAP_MAX;
             if may_continue { Match::Undecided } else { Match::None }
-        } else if self.has_closed() && !self.trace.is_cut_short {
+        } else if self.life.has_closed() && !self.trace.is_cut_short {
             Match::None
         } else {
             self.compare(shared, attempt, start, true)
@@ -158,7 +176,7 @@ impl Connection {
     /// Returns work that is about to begin, unless it is the start of a resend, or must wait for the input that tells.
     #[inline]
     pub(super) fn unless_resent(&mut self, shared: &mut Shared, work: Work, writes: bool) -> Option<Work> {
-        if !self.is_guarded(shared) {
+        if !self.session.is_guarded(shared) {
             return Some(work);
         }
         let Trace { attempt, start, stage, .. } = self.trace;
@@ -168,7 +186,7 @@ impl Connection {
             found = self.compare_at_start(shared, attempt, start);
             if !matches!(found, Match::Undecided) {
                 self.trace.stage = Stage::Compared;
-                self.trace.lone_bytes = self.is_lone_unit().then(|| self.pipeline_bytes());
+                self.trace.lone_bytes = self.is_lone_unit().then(|| self.trace.pipeline_bytes());
                 self.trace.reads_on = false;
             }
         } else if let Some((start, later)) = self.trace.later.filter(|it| it.0 < self.input.parser.position())
@@ -217,26 +235,20 @@ impl Connection {
         let key = self.key(self.trace.attempt.head, self.arrival.sent_at + shared.client_timeout());
         let is_changed = match self.trace.stage {
             // The deadline of a large request is extended while it makes progress.
-            Stage::Compared => key.due < self.deadline || self.pipeline_bytes() >= PIECE_BYTES_MIN as u64,
+            Stage::Compared => {
+                key.due < self.deadline || self.trace.pipeline_bytes() >= PIECE_BYTES_MIN as u64
+            }
             // Only the pipeline's own input postpones its timeout.
             Stage::Slow(old) => old != key && shared.now < old.due && !self.trace.is_sent,
             _ => false,
         };
         if is_changed {
-            self.relist(shared, key, self.entry());
+            self.trace.relist(shared, key, self.trace.entry());
             self.trace.stage = Stage::Slow(key);
         }
         if let Stage::Slow(key) = self.trace.stage {
             self.trace.reads_on = key.due <= shared.now + READING_TIME && has_spare_memory(shared);
         }
-    }
-
-    fn relist(&self, shared: &Shared, key: Key, entry: Entry) {
-        let mut overdue = shared.pool.overdue.write();
-        if let Stage::Slow(old) = self.trace.stage {
-            overdue.remove(old);
-        }
-        overdue.insert(shared.now, key, entry);
     }
 
     /// Follows the end of the pipeline and of the connection. This runs after every event.
@@ -252,9 +264,9 @@ impl Connection {
 
     fn next_stage(&self, shared: &Shared) -> Stage {
         let now = shared.now;
-        let has_closed = self.has_closed() || self.is_abandoned();
+        let has_closed = self.life.has_closed() || self.life.is_abandoned();
         let has_given_up =
-            self.arrival.has_timed_out || self.is_abandoned() && self.arrival.patience_end() <= now;
+            self.arrival.has_timed_out || self.life.is_abandoned() && self.arrival.patience_end() <= now;
         // A client waits for a blocking command by choice.
         let has_ended =
             self.is_answered() || self.is_gone() || matches!(self.awaited, Some(Awaited::Blocked(_)));
@@ -265,8 +277,8 @@ impl Connection {
         };
         let abandon = || {
             let key = self.key(self.trace.attempt.head, now);
-            let entry = Entry { until: Some(now + RESEND_DELAY_MAX), refusals_left: 1, ..self.entry() };
-            self.relist(shared, key, entry);
+            let entry = Entry { until: Some(now + RESEND_DELAY_MAX), refusals_left: 1, ..self.trace.entry() };
+            self.trace.relist(shared, key, entry);
             Stage::Abandoned(key)
         };
         let due = || self.arrival.sent_at + shared.client_timeout();
@@ -282,7 +294,7 @@ impl Connection {
                 unlist(key)
             }
             Stage::Slow(key) if has_ended => {
-                self.note_late_end(shared, key);
+                self.trace.note_late_end(shared, key);
                 Stage::Late(key)
             }
             // A client that closes after the last reply has waited for it.
@@ -290,18 +302,6 @@ impl Connection {
             // The write was cancelled in time, so a resend applies it for the first time.
             Stage::Abandoned(key) if !has_written => unlist(key),
             stage => stage,
-        }
-    }
-
-    fn note_late_end(&self, shared: &Shared, key: Key) {
-        let mut overdue = shared.pool.overdue.write();
-        let Some(entry) = overdue.get_mut(key) else { return };
-        // The client's timer started no later than its last input was read.
-        let resent_by = self.trace.input_at + shared.client_timeout() + RESEND_DELAY_MAX;
-        entry.until = Some(resent_by.max(shared.now + RESEND_DELAY_MAX));
-        // A client that got its errors in time may retry on purpose.
-        if key.due + LATENESS_MAX < shared.now {
-            entry.own_until = resent_by;
         }
     }
 }

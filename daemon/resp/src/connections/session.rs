@@ -246,4 +246,22 @@ impl Session {
     pub(super) fn break_watches(&mut self) {
         self.watches = Watches { is_broken: true, ..Watches::default() };
     }
+
+    /// Makes the changes to the session last that a successful `EXEC` has made.
+    pub(super) fn finish_transaction(&mut self) {
+        self.subscriber.is_provisional = false;
+        self.failed_exec = None;
+        if let Some(exec) = self.exec.filter(|exec| exec.database != self.database) {
+            self.database = exec.database;
+            self.publish_profile();
+        }
+    }
+
+    pub(super) fn user_name(&self) -> &str {
+        self.user.as_ref().map_or("", |user| &user.name)
+    }
+
+    pub(super) const fn is_guarded(&self, shared: &Shared) -> bool {
+        shared.config.guards_resends && self.library.may_resend
+    }
 }

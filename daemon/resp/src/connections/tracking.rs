@@ -135,7 +135,7 @@ impl Connection {
 
     /// A client that falls too far behind loses its connection, which makes it drop its cache.
     fn push_notice(&mut self, shared: &mut Shared, notice: Vec<Reply>) {
-        if self.is_serving() {
+        if self.life.is_serving() {
             push(self.output.buffer(), self.session.protocol, &Reply::Array(notice));
             if self.output.len() - self.output.shared_bytes() > SUBSCRIBER_BYTES_MAX {
                 self.evict(shared);

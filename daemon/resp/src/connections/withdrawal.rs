@@ -46,7 +46,7 @@ impl Connection {
         if let Some(Awaited::Unit(form)) = &self.awaited
             && shared.contact.withdrawn_at.is_some_and(|since| since + WRITE_PATIENCE <= shared.now)
             && self.arrival.is_writing
-            && self.is_serving()
+            && self.life.is_serving()
             && self.input.is_empty()
         {
             let form = if let Form::Run(count) = form { Form::Run(*count) } else { Form::Single };

@@ -47,9 +47,9 @@ impl Connection {
             return Some(Failure::busy());
         }
         // A command that has waited for a fence may have lost its connection since, and its client may have resent it.
-        if !self.is_serving()
+        if !self.life.is_serving()
             || self.arrival.has_timed_out
-            || self.has_hung_up && self.session.library.awaits_replies
+            || self.life.has_hung_up && self.session.library.awaits_replies
         {
             return Some(Failure::cancelled());
         }
@@ -218,7 +218,7 @@ impl Connection {
         if answer.is_some() && !walking.writes && self.is_too_costly(shared) {
             return self.fail(shared, &Form::Single, &Failure::busy());
         }
-        if self.is_abandoned() && !walking.writes {
+        if self.life.is_abandoned() && !walking.writes {
             return;
         }
         let calls = (|_| Owner::Connection(self.id), (shared.now + shared.config.timeout).into());
@@ -298,16 +298,6 @@ impl Connection {
         }
     }
 
-    /// Makes the changes to the session last that a successful `EXEC` has made.
-    fn finish_transaction(&mut self) {
-        self.session.subscriber.is_provisional = false;
-        self.session.failed_exec = None;
-        if let Some(exec) = self.session.exec.filter(|exec| exec.database != self.session.database) {
-            self.session.database = exec.database;
-            self.session.publish_profile();
-        }
-    }
-
     /// Handles the result of a unit.
     pub(super) fn handle_done(&mut self, shared: &mut Shared, done: Result<Done, Failure>) {
         let form = match self.awaited.take() {
@@ -333,7 +323,7 @@ impl Connection {
                 self.run.divide(count, matches!(failure, Failure::Unavailable(_)))
             }
             // The refusal of a merged unit may not apply to any one of its commands, so it must not be logged as theirs.
-            (Form::Run(2..), Err(Failure::Refused(_))) if self.is_abandoned() => {}
+            (Form::Run(2..), Err(Failure::Refused(_))) if self.life.is_abandoned() => {}
             (form, Err(failure)) => self.fail(shared, &form, &failure),
             (_, Ok(Done::Aborted)) => self.reply(&Reply::NilArray),
             (_, Ok(Done::Watches(watches))) => {
@@ -346,7 +336,7 @@ impl Connection {
             }
             (form, Ok(Done::Encoded(chunks))) => {
                 match form {
-                    Form::Exec(_) => self.finish_transaction(),
+                    Form::Exec(_) => self.session.finish_transaction(),
                     Form::Run(count) => self.run.remove(count),
                     _ => {}
                 }
@@ -354,7 +344,7 @@ impl Connection {
                 self.reply_in_chunks(chunks);
             }
             (Form::Exec(loads), Ok(Done::Replies(replies))) => {
-                self.finish_transaction();
+                self.session.finish_transaction();
                 // The bulk lane has encoded any other large reply.
                 let may_be_large = !loads.sources.is_empty();
                 let reply = Reply::Array(loads.finish(shared, replies));

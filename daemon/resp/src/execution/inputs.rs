@@ -6,9 +6,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use haystack_wire::ids::Slot;
 use haystack_wire::message::data::{Action, Condition, Op, Test};
-use haystack_wire::message::rows::{Base, Index, RowState, Select, Type};
+use haystack_wire::message::rows::{Base, Index, Pinning, RowState, Select, Type};
+use haystack_wire::slot::slot_of;
 
+use super::backend::Backend;
 use super::snapshot::Seen;
 use super::unit::{Step, Unit};
 use crate::commands::view::{Listings, Meter, Misses, Need, Needs, Outbox, View};
@@ -228,5 +231,22 @@ impl Inputs {
             test: seen.version().map_or(Test::Absent, Test::Version),
         };
         self.seen.iter().map(condition).collect()
+    }
+
+    pub(super) fn spans_partitions(&self, backend: &Backend) -> bool {
+        let mut groups = self.needs.keys().map(|key| backend.partition(key));
+        backend.client.map().is_some_and(|map| map.partitions.len() > 1)
+            && groups.next().is_some_and(|first| groups.any(|group| group != first))
+    }
+
+    /// The highest slot among the keys that the job has read.
+    pub(super) fn last_slot(&self) -> Option<Slot> {
+        self.needs.keys().map(|key| slot_of(key)).max()
+    }
+
+    /// How to read further rows of a key.
+    pub(super) fn pinning_of(&self, key: &Bytes) -> Option<Pinning> {
+        let seen = self.seen.get(key).filter(|seen| seen.collection.is_some())?;
+        Some(Pinning::AsOf(seen.version()?.index))
     }
 }

@@ -19,6 +19,7 @@ mod pins;
 mod postponed;
 mod read_ahead;
 mod receipts;
+mod turn;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -26,7 +27,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use haystack_client_core::data::Answer;
 use haystack_wire::Instant;
-use haystack_wire::ids::{GroupId, Slot};
+use haystack_wire::ids::GroupId;
 use haystack_wire::message::data::Transaction;
 use haystack_wire::message::rows::Pinning;
 use haystack_wire::slot::slot_of;
@@ -44,12 +45,12 @@ use crate::commands::script::Allowance;
 use crate::commands::view::{Needs, Supply};
 use crate::limits::Limits;
 use crate::protocol::limit::{Limit, LimitError};
-use bulk::Renewals;
 use claims::ClaimSearch;
 pub(super) use claims::removed_keys;
 use effort::Effort;
 use following::Link;
 use memory::Memory;
+use turn::Turn;
 
 /// After a conflict on a key, jobs that use it take a turn at once for this long.
 const CONTENDED_TIME: Duration = Duration::from_secs(1);
@@ -112,7 +113,7 @@ pub(super) enum Progress {
 }
 
 #[derive(Debug, Default)]
-enum Phase {
+pub(super) enum Phase {
     Reading(Round),
     /// The job reads its keys again, to check that the pinned states existed together.
     CheckingPins(Round, Vec<Seen>),
@@ -142,20 +143,30 @@ impl Phase {
     fn listing_bytes(&self) -> usize {
         if let Self::Listing(lister, _) = self { lister.status.read().bytes } else { 0 }
     }
+
+    /// Whether no write of this job can still be applied.
+    pub(super) const fn may_abandon(&self) -> bool {
+        !matches!(self, Self::Committing)
+    }
+
+    /// Whether the job waits for the answer to a read.
+    pub(super) const fn is_reading(&self) -> bool {
+        !matches!(self, Self::Evaluating | Self::Committing)
+    }
+
+    pub(super) const fn is_supplying(&self) -> bool {
+        matches!(self, Self::Supplying(..))
+    }
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Job {
     id: u64,
     pub(super) units: Vec<Unit>,
-    inputs: Inputs,
+    pub(super) inputs: Inputs,
     deadline: Deadline,
-    phase: Phase,
-    /// The turn that the job holds or waits for.
-    turn: Option<u64>,
-    /// The number of turns taken so far. Each is held longer than the one before.
-    turns: u32,
-    renewals: Renewals,
+    pub(super) phase: Phase,
+    pub(super) turn: Turn,
     link: Link,
     memory: Memory,
     /// In the bulk lane, the memory that the job's reservation must cover for its interpreter.
@@ -219,26 +230,11 @@ impl Job {
         self.units[0].contention.is_queued || self.policy().renews_turns
     }
 
-    pub(super) fn spans_partitions(&self, backend: &Backend) -> bool {
-        let mut groups = self.inputs.needs.keys().map(|key| backend.partition(key));
-        backend.client.map().is_some_and(|map| map.partitions.len() > 1)
-            && groups.next().is_some_and(|first| groups.any(|group| group != first))
-    }
-
-    /// The highest slot among the keys that the job has read.
-    pub(super) fn last_slot(&self) -> Option<Slot> {
-        self.inputs.needs.keys().map(|key| slot_of(key)).max()
-    }
-
-    pub(super) const fn has_turn(&self) -> bool {
-        self.turn.is_some()
-    }
-
     /// Whether the job has waited too long for an interpreter or a predecessor. In the other phases, its requests time
     /// out. In the bulk lane they do not, so this bounds the whole job.
     pub(super) fn is_overdue(&self, now: Instant) -> bool {
         (matches!(self.phase, Phase::Evaluating | Phase::Following)
-            || self.policy().times_each_request && self.may_abandon())
+            || self.policy().times_each_request && self.phase.may_abandon())
             && self.deadline.attempt <= now
     }
 
@@ -250,7 +246,7 @@ impl Job {
             && self.effort.is_long(now)
             && !follows_chain
             && !self.is_merged()
-            && self.may_abandon()
+            && self.phase.may_abandon()
     }
 
     /// Replaces a timeout with a refusal if the job's only command would fail again.
@@ -266,16 +262,11 @@ impl Job {
         }
     }
 
-    /// Whether no write of this job can still be applied.
-    pub(super) const fn may_abandon(&self) -> bool {
-        !matches!(self.phase, Phase::Committing)
-    }
-
     /// Releases the job's turn before it ends.
     pub(super) fn stop(&mut self, cx: &mut Context<'_>) {
         self.release(cx);
         self.unlink(cx, None);
-        if self.policy().reserves_memory && self.is_reading() {
+        if self.policy().reserves_memory && self.phase.is_reading() {
             // No reservation would cover the answers.
             cx.backend.cancel_reads(cx.now, Reader::Job(self.id));
         }
@@ -285,12 +276,13 @@ impl Job {
     /// that waits for this turn.
     pub(super) fn tend_turn(&mut self, cx: &mut Context<'_>) {
         if self.policy().renews_turns {
-            return self.tend_renewable_turn(cx);
+            let has_stalled = self.turn.has_stalled(cx.now, self.phase.is_reading());
+            return if has_stalled { self.yield_turn(cx) } else { self.turn.renew(cx) };
         }
         let patience = STALLED_READ_TIME + cx.backend.client.answer_time().smoothed() * 4;
         if matches!(self.phase, Phase::Supplementing(_) | Phase::Listing(..) | Phase::Searching(_))
             && self.supplement_start + patience <= cx.now
-            && self.has_turn()
+            && self.turn.is_held()
             && !cx.backend.mutation.is("TurnKeptWhileStalled")
         {
             self.yield_turn(cx);
@@ -300,22 +292,21 @@ impl Job {
     /// Whether reading this key would probably stall the turn. Writers lock partitions in slot order.
     fn would_stall(&self, cx: &Context<'_>, key: &Bytes) -> bool {
         let partition = || cx.backend.client.map()?.partition_of(slot_of(key));
-        self.has_turn()
+        self.turn.is_held()
             && !self.policy().renews_turns
             && !self.inputs.needs.contains_key(key)
             && is_contended(cx.contended, cx.now, key)
-            && partition().is_some_and(|it| Some(it.slots().last) < self.last_slot())
+            && partition().is_some_and(|it| Some(it.slots().last) < self.inputs.last_slot())
     }
 
     /// Releases the turn. The next one includes the discovered keys, since it would otherwise stall too.
     pub(super) fn yield_turn(&mut self, cx: &mut Context<'_>) {
-        self.turns = self.turns.max(NARROW_TURNS);
+        self.turn.count = self.turn.count.max(NARROW_TURNS);
         self.release(cx);
     }
 
     fn release(&mut self, cx: &mut Context<'_>) {
-        if let Some(turn) = self.turn.take() {
-            self.renewals = Renewals::default();
+        if let Some(turn) = self.turn.end() {
             if let Phase::Reading(round) = &mut self.phase {
                 round.forgo_turn();
             }
@@ -362,15 +353,15 @@ impl Job {
 
     fn read(&mut self, cx: &mut Context<'_>, mode: Mode) -> Progress {
         let mode = if cx.backend.has_collections { mode } else { Mode::Confirmed };
-        self.turn =
+        self.turn.id =
             if let Mode::Turn { turn, .. } | Mode::Renewable { turn } = mode { Some(turn) } else { None };
         self.link = Link::default();
         let mut wants = Wants::from(&self.inputs.needs);
-        if self.has_turn() && self.policy().renews_turns {
+        if self.turn.is_held() && self.policy().renews_turns {
             wants.reserve_only(|key| {
                 !self.inputs.discovered.contains(key) || is_contended(cx.contended, cx.now, key)
             });
-        } else if self.has_turn() && self.turns <= NARROW_TURNS {
+        } else if self.turn.is_held() && self.turn.count <= NARROW_TURNS {
             wants.reserve_only(|key| is_contended(cx.contended, cx.now, key));
         }
         if self.is_pinned {
@@ -382,7 +373,7 @@ impl Job {
 
     /// Whether the job's only unit may still start over in the queues of undeclared keys.
     fn may_requeue(&self) -> bool {
-        self.turns == 0
+        self.turn.count == 0
             && matches!(&self.units[..], [unit] if unit.contention.is_queued && unit.contention.hot_keys.is_empty())
     }
 
@@ -403,7 +394,7 @@ impl Job {
                 && !unit.contention.is_contested
                 && matches!(unit.route, Route::Open { .. })
         };
-        if self.units.iter().all(may_move) && self.spans_partitions(cx.backend) {
+        if self.units.iter().all(may_move) && self.inputs.spans_partitions(cx.backend) {
             // Units that stay after all must take a turn at once if they have no time to lose another commit.
             let Unit { submitted, deadline, .. } = self.units[0];
             if cx.now > submitted + deadline.saturating_since(submitted) / SLOW_CONFLICT_SHARE
@@ -422,14 +413,15 @@ impl Job {
         }
         // Discovered keys often derive from the changed key, such as the next ID from a counter. The current holder of
         // the counter's turn needs them then, and reserving them here would make that holder fail.
-        if self.turns < NARROW_TURNS && (1..=FORGOTTEN_KEYS_MAX).contains(&self.inputs.discovered.len()) {
+        if self.turn.count < NARROW_TURNS && (1..=FORGOTTEN_KEYS_MAX).contains(&self.inputs.discovered.len())
+        {
             self.inputs.forget_discovered(&self.units);
         }
         if cx.backend.mutation.is("TurnNotTaken") {
             return self.read(cx, Mode::Confirmed);
         }
-        let mode = Mode::Turn { turn: cx.backend.rng.below(u64::MAX), lost: self.turns };
-        self.turns += 1;
+        let mode = Mode::Turn { turn: cx.backend.rng.below(u64::MAX), lost: self.turn.count };
+        self.turn.count += 1;
         self.read(cx, mode)
     }
 
@@ -440,7 +432,7 @@ impl Job {
         outcome: Result<Answer, Failure>,
     ) -> Result<Progress, Failure> {
         self.last_answer = cx.now;
-        if !self.may_abandon()
+        if !self.phase.may_abandon()
             && let Some(progress) = self.end_link(cx, &outcome)
         {
             return progress;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use haystack_wire::database::CLAIMS_PREFIX;
 use haystack_wire::internal::claimed_queue;
-use haystack_wire::message::data::Expiry;
+use haystack_wire::message::data::{Action, Expiry};
 use haystack_wire::message::rows::Type;
 
 use super::{View, Write};
@@ -79,5 +79,15 @@ impl View {
             self.written_bytes += size_of::<Write>() + key.len();
             journal.push((key.clone(), Write::Delete));
         }
+    }
+
+    pub(crate) fn keys_with_claim_changes(&self) -> impl Iterator<Item = &Bytes> {
+        self.claim_changes.iter().flat_map(|changes| changes.keys())
+    }
+
+    /// The write that a key of claims still needs. The view has changed the ones that it holds.
+    pub(crate) fn claims_action(&self, key: &Bytes) -> Option<Action> {
+        let change = self.claim_changes.as_ref()?.get(claimed_queue(key)?).filter(|_| !self.has(key))?;
+        Some(if let ClaimChange::Expire(expiry) = *change { Action::Expire(expiry) } else { Action::Delete })
     }
 }

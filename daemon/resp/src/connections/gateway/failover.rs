@@ -49,7 +49,7 @@ impl Gateway {
         let names = self.shared.pool.sentinel_names.read().with(&self.shared.config.sentinel_names);
         let events = self.shared.sentinel.update(primary, daemons);
         let listeners =
-            self.connections.values().filter(|it| it.session.port == Port::Sentinel && it.is_serving());
+            self.connections.values().filter(|it| it.session.port == Port::Sentinel && it.life.is_serving());
         for id in listeners.map(|it| it.id).collect::<Vec<_>>() {
             self.update(id, |connection, _| {
                 connection.session.announce(&events, &names, connection.output.buffer());

@@ -29,7 +29,7 @@ impl Gateway {
     /// Sets the memory of the output that the kernel holds for a connection. Closing it must free that memory.
     pub fn set_socket_bytes(&mut self, id: ConnectionId, bytes: usize) {
         self.update(id, |connection, _| {
-            connection.socket_bytes = if connection.is_abandoned() { 0 } else { bytes }
+            connection.socket_bytes = if connection.life.is_abandoned() { 0 } else { bytes }
         });
         self.enforce_memory_limit();
     }

@@ -173,10 +173,10 @@ impl Executor {
     pub(super) fn reserve_for_job(&mut self, now: Instant, backend: &mut Backend, id: u64) {
         let Some((job, mut cx)) = self.jobs.enter(now, backend, id) else { return };
         let Some((reservation, bulk)) = job.units[0].reservation() else { return };
-        if !job.may_abandon() {
+        if !job.phase.may_abandon() {
             return reservation.commit(job.final_bytes());
         }
-        let answer_bytes = if job.is_reading() { self.bulk.answer_bytes } else { 0 };
+        let answer_bytes = if job.phase.is_reading() { self.bulk.answer_bytes } else { 0 };
         let bytes = job.footprint(answer_bytes);
         reservation.keep(bulk.request_bytes);
         let failure = match reservation.check(bytes) {
@@ -185,7 +185,7 @@ impl Executor {
             Ok(()) => match reservation.review(now) {
                 // A read is in flight already, so its job may pause only with room for the answer.
                 Wait::Continues
-                    if !job.is_reading() || job.footprint(answer_bytes / 2) <= reservation.bytes() =>
+                    if !job.phase.is_reading() || job.footprint(answer_bytes / 2) <= reservation.bytes() =>
                 {
                     // The unit that will free memory may be waiting for this job's keys.
                     job.yield_turn(&mut cx);

@@ -78,7 +78,9 @@ impl Executor {
 
     pub(super) fn cancel_job(&mut self, now: Instant, backend: &mut Backend, id: u64) {
         match self.jobs.running.get(&id) {
-            Some(job) if job.may_abandon() => self.end_job(now, backend, id, Some(Failure::cancelled())),
+            Some(job) if job.phase.may_abandon() => {
+                self.end_job(now, backend, id, Some(Failure::cancelled()))
+            }
             Some(job) if job.units.len() == 1 => backend.give_up(now, Owner::Part(Reader::Job(id), 0)),
             _ => {}
         }
@@ -133,15 +135,15 @@ impl Executor {
     ) {
         let Some(job) = self.jobs.running.get(&id) else { return };
         let before = job.bytes();
-        let room = if job.may_abandon() { self.jobs.check_room(backend, before) } else { Ok(()) };
+        let room = if job.phase.may_abandon() { self.jobs.check_room(backend, before) } else { Ok(()) };
         let Some((job, mut cx)) = self.jobs.enter(now, backend, id) else { return };
         let progress = room.and_then(|()| step(job, &mut cx));
         self.counts.conflicts += std::mem::take(&mut job.conflicts);
-        let is_cancelled =
-            job.may_abandon() && job.units.iter().any(|unit| self.states.cancelled.contains(&unit.owner));
+        let is_cancelled = job.phase.may_abandon()
+            && job.units.iter().any(|unit| self.states.cancelled.contains(&unit.owner));
         let has_outgrown_lane = job.has_outgrown_lane(now);
         // Other gateways wait for a job that has a turn, so its scripts run first.
-        let is_urgent = job.has_turn();
+        let is_urgent = job.turn.is_held();
         self.jobs.bytes = job.bytes() + self.jobs.bytes - before;
         match progress {
             Ok(Progress::Done) => self.end_job(now, backend, id, None),
@@ -236,7 +238,7 @@ impl Executor {
     pub(super) fn end_job(&mut self, now: Instant, backend: &mut Backend, id: u64, failure: Option<Failure>) {
         let Some(job) = self.take_job(now, backend, id) else { return };
         let failure = failure.map(|failure| job.explain(now, failure));
-        let last_slot = job.spans_partitions(backend).then(|| job.last_slot()).flatten();
+        let last_slot = job.inputs.spans_partitions(backend).then(|| job.inputs.last_slot()).flatten();
         let Job { units, evaluation: Evaluation { results, writers, view, lookups, .. }, .. } = *job;
         if failure.is_none() {
             let own = lookups.into_iter().zip(&units).filter(|(_, unit)| unit.remote().is_none());

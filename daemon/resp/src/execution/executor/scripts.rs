@@ -212,7 +212,7 @@ impl Executor {
         BatchId(batch): BatchId,
     ) -> Option<Supply> {
         if let Some((job, deadline)) = self.scripts.running.get(&batch).and_then(|batch| batch.reading)
-            && self.jobs.running.get(&job).is_some_and(|job| job.is_supplying())
+            && self.jobs.running.get(&job).is_some_and(|job| job.phase.is_supplying())
         {
             if now < deadline {
                 return None;

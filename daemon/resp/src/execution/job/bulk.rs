@@ -1,19 +1,12 @@
 //! What a job does differently in the bulk lane: its turn and its commit (docs/internals/bulk-lane.md).
 
-use std::collections::BTreeMap;
-use std::time::Duration;
-
-use bytes::Bytes;
 use haystack_client_core::data::{Answer, LargeCommit, Request};
-use haystack_wire::Instant;
 use haystack_wire::codec::Encode as _;
-use haystack_wire::ids::GroupId;
 use haystack_wire::message::client::VALUE_LIMIT;
-use haystack_wire::message::data::{Action, Op, Response, Transaction, Wanted};
+use haystack_wire::message::data::{Action, Op, Response, Transaction};
 use haystack_wire::message::large::STAGED_BYTES_MAX;
 use haystack_wire::message::patch::{PATCHED_BYTES_MAX, Patch};
 use haystack_wire::message::rows::{Found, ROW_BYTES_MAX};
-use haystack_wire::message::turn::{HOLD_RENEWABLE, TurnRequest};
 
 use super::{Context, Job, Phase, Progress};
 use crate::execution::backend::{Failure, Owner, Reader};
@@ -22,20 +15,6 @@ use crate::execution::snapshot::Mode;
 use crate::execution::unit::Unit;
 use crate::limits::{Limits, Policy};
 use crate::protocol::limit::Limit;
-
-const RENEWAL_PERIOD: Duration = Duration::from_millis(500);
-/// A job gives up its turn if a read gets no answer for this long. The read may wait for a writer that waits for the turn.
-const STALLED_TIME: Duration = Duration::from_secs(1);
-
-/// The partitions that have granted a renewable turn.
-#[derive(Debug, Default)]
-pub(super) struct Renewals {
-    /// A key of the turn in each partition.
-    keys: BTreeMap<Option<GroupId>, Bytes>,
-    due: Instant,
-    /// Since when the job has been reading without an answer.
-    silent_since: Option<Instant>,
-}
 
 /// Whether one log entry may carry these writes. The native client checks their total size.
 pub(super) fn fits_entry(ops: &[Op], limits: &Limits) -> bool {
@@ -70,12 +49,12 @@ impl Job {
 
     /// Reads again, with a turn on all known keys. An earlier turn is kept, so that no writer gets in between.
     pub(super) fn take_renewable_turn(&mut self, cx: &mut Context<'_>) -> Progress {
-        let turn = self.turn.unwrap_or_else(|| cx.backend.rng.below(u64::MAX));
+        let turn = self.turn.id.unwrap_or_else(|| cx.backend.rng.below(u64::MAX));
         self.evaluation = Evaluation::default();
         self.memory.read_rows = 0;
         // If pins do not suffice, the next turn lasts until the job ends.
-        self.is_pinned = self.turns == 0 && !self.units.iter().any(Unit::writes);
-        self.turns += 1;
+        self.is_pinned = self.turn.count == 0 && !self.units.iter().any(Unit::writes);
+        self.turn.count += 1;
         self.read(cx, Mode::Renewable { turn })
     }
 
@@ -85,40 +64,16 @@ impl Job {
         part: usize,
         outcome: &Result<Answer, Failure>,
     ) {
-        self.renewals.silent_since = None;
+        self.turn.silent_since = None;
         if let Ok(Answer::Response(Response::Fetched { excerpts, .. })) = outcome {
             let rows = |found: &Found| if let Found::Rows { rows, .. } = found { rows.len() } else { 1 };
             self.memory.read_rows += excerpts.iter().flat_map(|it| &it.found).map(rows).sum::<usize>();
         }
         if let (Phase::Reading(round), Ok(_)) = (&self.phase, outcome)
-            && let Some(key) = round.key_of(part).filter(|_| self.turn.is_some())
+            && let Some(key) = round.key_of(part).filter(|_| self.turn.is_held())
         {
-            self.renewals.keys.entry(cx.backend.partition(key)).or_insert_with(|| key.clone());
+            self.turn.granted.entry(cx.backend.partition(key)).or_insert_with(|| key.clone());
         }
-    }
-
-    /// Renews the turn when that is due, or gives it up if it may be part of a deadlock.
-    pub(super) fn tend_renewable_turn(&mut self, cx: &mut Context<'_>) {
-        let Some(turn) = self.turn.filter(|_| !self.renewals.keys.is_empty()) else { return };
-        if !self.is_reading() {
-            self.renewals.silent_since = None;
-        } else if *self.renewals.silent_since.get_or_insert(cx.now) + STALLED_TIME <= cx.now {
-            return self.yield_turn(cx);
-        }
-        if self.renewals.due <= cx.now {
-            self.renewals.due = cx.now + RENEWAL_PERIOD;
-            for key in self.renewals.keys.values().cloned() {
-                let keys = vec![Wanted { key, needs_value: false }];
-                let take = TurnRequest::Take { turn, hold_ms: HOLD_RENEWABLE, keys, selections: Vec::new() };
-                // A turn outlasts several lost renewals, and safety never depends on it.
-                let _ = cx.backend.client.submit_data(cx.now, Request::Turn(take), self.renewals.due);
-            }
-        }
-    }
-
-    /// Whether the job waits for the answer to a read.
-    pub(in crate::execution) const fn is_reading(&self) -> bool {
-        !matches!(self.phase, Phase::Evaluating | Phase::Committing)
     }
 
     pub(super) fn moves_between_partitions(&self, cx: &Context<'_>) -> bool {
@@ -134,7 +89,7 @@ impl Job {
 
     /// A renewable turn may share keys with another. Only large commits ignore turns, so that one of the two succeeds.
     pub(super) fn needs_large_commit(&self, transaction: &Transaction) -> bool {
-        self.has_turn()
+        self.turn.is_held()
             || self.evaluation.view.needs_large_commit()
             || transaction.conditions.len() + transaction.then.len() > Limits::SMALL.keys
             || !fits_entry(&transaction.then, &Limits::SMALL)

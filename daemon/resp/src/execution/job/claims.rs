@@ -7,14 +7,12 @@ use haystack_client_core::data::Answer;
 use haystack_wire::claims::claims_tag;
 use haystack_wire::database::CLAIMS_PREFIX;
 use haystack_wire::ids::Slot;
-use haystack_wire::internal::claimed_queue;
 use haystack_wire::key_filter::KeyFilter;
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::data::{Action, Expiry, Listed, Op, Transaction};
 use haystack_wire::slot::slot_of;
 
 use super::{Context, Job, Phase, Progress, check_key_count};
-use crate::commands::view::ClaimChange;
 use crate::execution::backend::{Failure, Owner, Reader};
 use crate::execution::claim_pages::ClaimPage;
 
@@ -34,7 +32,7 @@ pub(in crate::execution) fn removed_keys(transaction: &Transaction) -> KeyFilter
 
 /// A listing of claim keys, one partition at a time.
 #[derive(Debug, Default)]
-pub(super) struct ClaimSearch {
+pub(in crate::execution) struct ClaimSearch {
     /// The slots that are still to be searched.
     slots: BTreeSet<Slot>,
     /// The partition of the latest request, and the key after which its next page starts.
@@ -44,36 +42,27 @@ pub(super) struct ClaimSearch {
 }
 
 impl Job {
-    pub(super) fn keys_with_claim_changes(&self) -> impl Iterator<Item = &Bytes> {
-        self.evaluation.view.claim_changes.iter().flat_map(|claim_changes| claim_changes.keys())
-    }
-
     /// The keys for which the commit is correct only if they have no claims.
     pub(super) fn assumed_unclaimed(&self) -> KeyFilter {
-        self.keys_with_claim_changes()
+        self.evaluation
+            .view
+            .keys_with_claim_changes()
             .filter(|_| !self.searches_claims)
             .fold(KeyFilter::default(), |filter, key| filter.with(key))
-    }
-
-    /// The write that a key of claims still needs. The view has changed the ones that it holds.
-    fn claims_action(&self, key: &Bytes) -> Option<Action> {
-        let view = &self.evaluation.view;
-        let change = view.claim_changes.as_ref()?.get(claimed_queue(key)?).filter(|_| !view.has(key))?;
-        Some(if let ClaimChange::Expire(expiry) = *change { Action::Expire(expiry) } else { Action::Delete })
     }
 
     /// Finds the claims, and then commits. The queues were read earlier, so a pop or return that the search misses
     /// changes a version that the commit tests.
     pub(super) fn search_claims(&mut self, cx: &mut Context<'_>) -> Result<Progress, Failure> {
         // Unlike the leader's check of a commit, a search does not see pending entries.
-        if self.has_predecessors() {
+        if self.link.has_predecessors() {
             return self.await_predecessors(cx);
         }
         // If nothing is found, the job must still check that no element has returned since its read. A turn has
         // kept returns out, and checking again after it could go on forever.
-        self.is_atomic &= self.turns > 0;
+        self.is_atomic &= self.turn.count > 0;
         self.searches_claims = true;
-        let slots = self.keys_with_claim_changes().map(|key| slot_of(key)).collect();
+        let slots = self.evaluation.view.keys_with_claim_changes().map(|key| slot_of(key)).collect();
         self.continue_search(cx, Box::new(ClaimSearch { slots, ..ClaimSearch::default() }))
     }
 
@@ -88,7 +77,7 @@ impl Job {
                 search
                     .found
                     .into_iter()
-                    .filter_map(|key| Some(Op { action: self.claims_action(&key)?, key })),
+                    .filter_map(|key| Some(Op { action: self.evaluation.view.claims_action(&key)?, key })),
             );
             return self.commit(cx, then);
         };
@@ -121,7 +110,9 @@ impl Job {
         match outcome {
             Ok(answer) => {
                 let ClaimPage { entries, next } = ClaimPage::of(answer).ok_or_else(Failure::unexpected)?;
-                for Listed { key, .. } in entries.iter().filter(|it| self.claims_action(&it.key).is_some()) {
+                for Listed { key, .. } in
+                    entries.iter().filter(|it| self.evaluation.view.claims_action(&it.key).is_some())
+                {
                     search.found.insert(Bytes::copy_from_slice(key));
                 }
                 check_key_count(

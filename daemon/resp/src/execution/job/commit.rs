@@ -6,6 +6,7 @@ use haystack_wire::message::data::{Op, Test, Transaction, UNCOMMITTED, Verdict, 
 use haystack_wire::message::turn::CommitOptions;
 
 use super::bulk::fits_entry;
+use super::receipts::receipts;
 use super::{Context, Job, Phase, Progress};
 use crate::commands::pubsub::{add_post, database_of_mailbox};
 use crate::execution::backend::{Failure, Owner, Reader};
@@ -53,13 +54,13 @@ impl Job {
         if !self.write_reports(cx) {
             return Ok(self.abandon());
         }
-        if self.searches_claims && self.keys_with_claim_changes().next().is_some() {
+        if self.searches_claims && self.evaluation.view.keys_with_claim_changes().next().is_some() {
             return self.search_claims(cx);
         }
         let mut then = self.take_changes();
         cx.backend.mutation.omit_rows(&mut then);
         // Without a commit, no leader would report claims.
-        if then.is_empty() && self.keys_with_claim_changes().next().is_some() {
+        if then.is_empty() && self.evaluation.view.keys_with_claim_changes().next().is_some() {
             return self.search_claims(cx);
         }
         self.commit(cx, then)
@@ -86,7 +87,7 @@ impl Job {
         }
         let seen = &self.inputs.seen;
         let publishes = !self.evaluation.view.outbox.publications.is_empty();
-        let answers_early = self.has_predecessors() && cx.backend.mutation.is("ChainAnswersEarly");
+        let answers_early = self.link.has_predecessors() && cx.backend.mutation.is("ChainAnswersEarly");
         // A parked pop answers nobody, and runs again if its keys are not empty after all.
         let is_silent =
             self.units.iter().all(Unit::must_park) && self.evaluation.results.len() == self.units.len();
@@ -94,7 +95,7 @@ impl Job {
             return Ok(Progress::Done);
         }
         // Behind predecessors, a commit of the conditions alone validates the reads, and lets the next job start.
-        if then.is_empty() && !publishes && !self.has_predecessors() {
+        if then.is_empty() && !publishes && !self.link.has_predecessors() {
             let keys: Vec<_> =
                 seen.keys().map(|key| Wanted { key: key.clone(), needs_value: false }).collect();
             self.phase = Phase::Validating(self.round(cx, Mode::Confirmed, keys));
@@ -104,7 +105,7 @@ impl Job {
             return Err(Failure::too_large(&self.inputs.limits));
         }
         let mut conditions = self.inputs.conditions();
-        if self.has_turn() && cx.backend.mutation.is("TurnReplacesValidation") {
+        if self.turn.is_held() && cx.backend.mutation.is("TurnReplacesValidation") {
             conditions.clear();
         } else if cx.backend.mutation.is("DiscoveredKeyUnchecked") {
             conditions.retain(|condition| !self.inputs.discovered.contains(&condition.key));
@@ -160,7 +161,7 @@ impl Job {
             && let Some(home) = cx.backend.silent_partition(cx.now, mailbox)
             && self.inputs.needs.keys().any(|key| group(key) != Some(home))
         {
-            if self.has_predecessors() {
+            if self.link.has_predecessors() {
                 return self.await_predecessors(cx);
             }
             let keys = vec![Wanted { key: mailbox.clone(), needs_value: false }];
@@ -189,11 +190,11 @@ impl Job {
             return Ok(self.submit_large(cx, transaction));
         }
         let is_chainable = self.is_chainable(cx, &transaction);
-        let Some(after) = self.name_predecessors(cx, is_chainable) else {
+        let Some(after) = self.link.name_predecessors(cx, is_chainable) else {
             return self.await_predecessors(cx);
         };
         let options = CommitOptions {
-            turn: self.turn,
+            turn: self.turn.id,
             is_merged: self.evaluation.writers.len() > 1,
             // A full store refuses a merged commit that grows. Its commands then run alone, and only consumers succeed.
             is_draining: self.evaluation.writers.len() == 1
@@ -205,7 +206,9 @@ impl Job {
             ..CommitOptions::default()
         };
         let is_unguarded = self.is_unguarded || cx.backend.mutation.is("WatchUnguarded");
-        let Some(receipts) = self.receipts(cx, &mut transaction) else { return Ok(self.abandon()) };
+        let Some(receipts) = receipts(&mut self.units, cx, &mut transaction) else {
+            return Ok(self.abandon());
+        };
         let mut riders = Riders::default();
         riders.after = after;
         riders.absences = if is_unguarded { Absences::new() } else { self.absences() };
@@ -255,7 +258,9 @@ impl Job {
         match outcome? {
             // Leaders refuse a merged commit like a failed guard, which is unlikely during a turn.
             Answer::NeverApplies
-                if self.has_turn() && self.evaluation.writers.len() > 1 && !self.absences().is_empty() =>
+                if self.turn.is_held()
+                    && self.evaluation.writers.len() > 1
+                    && !self.absences().is_empty() =>
             {
                 Err(Failure::Unmergeable)
             }
@@ -277,7 +282,7 @@ impl Job {
             }
             Answer::Executed { at, verdict } => {
                 // The commit has ended the turn in every partition, unless it was a large one.
-                self.turn = self.turn.filter(|_| self.policy().renews_turns);
+                self.turn.id = self.turn.id.filter(|_| self.policy().renews_turns);
                 let is_compact = std::mem::take(&mut self.is_compact);
                 if let Verdict::Then(results) = verdict {
                     if is_compact {
@@ -301,7 +306,7 @@ impl Job {
             Ok(Progress::Waits)
         } else if !self.note_changes(cx, &round) {
             Ok(Progress::Done)
-        } else if (self.policy().commits_in_parts || self.has_turn() && self.absences().is_empty())
+        } else if (self.policy().commits_in_parts || self.turn.is_held() && self.absences().is_empty())
             && self.inputs.seen.values().map(Seen::version).eq(round.seen.iter().map(Seen::version))
         {
             // An absent key appears changed if it shares a bucket with a deleted one, even during a turn. A commit tests

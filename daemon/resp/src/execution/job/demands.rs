@@ -107,13 +107,9 @@ impl Job {
         self.supplies += 1;
     }
 
-    pub(in crate::execution) const fn is_supplying(&self) -> bool {
-        matches!(self.phase, Phase::Supplying(..))
-    }
-
     /// Ends a suspension. A read that is still in flight is given up.
     pub(in crate::execution) fn take_supply(&mut self, now: Instant, backend: &mut Backend) -> Supply {
-        if self.is_supplying() {
+        if self.phase.is_supplying() {
             backend.cancel_reads(now, Reader::Job(self.id));
         }
         // The first scripts read for the later ones. If that used up the job's time, the next job would repeat the reads.

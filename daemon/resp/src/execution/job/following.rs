@@ -30,6 +30,19 @@ pub(super) struct Link {
     pub(super) lent_bytes: usize,
 }
 
+impl Link {
+    pub(super) fn has_predecessors(&self) -> bool {
+        !self.predecessors.is_empty()
+    }
+
+    /// The predecessors of a commit, or `None` if it must wait for them.
+    pub(super) fn name_predecessors(&self, cx: &Context<'_>, is_chainable: bool) -> Option<Vec<Predecessor>> {
+        let fits = is_chainable && self.predecessors.len() <= PREDECESSORS_MAX;
+        let name = |job: &u64| cx.chain.name(&cx.backend.client, *job).filter(|_| fits);
+        self.predecessors.iter().map(name).collect()
+    }
+}
+
 /// What a job's commit in flight depends on.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Dependence {
@@ -45,7 +58,7 @@ impl Job {
     fn may_follow(&self, cx: &Context<'_>) -> bool {
         !cx.chain.is_empty()
             && self.units[0].contention.is_queued
-            && !self.has_turn()
+            && !self.turn.is_held()
             && self.inputs.listings.is_empty()
             && self.units.iter().any(Unit::writes)
     }
@@ -82,22 +95,18 @@ impl Job {
         has_writes
     }
 
-    pub(super) fn has_predecessors(&self) -> bool {
-        !self.link.predecessors.is_empty()
-    }
-
     /// Whether the finished pass needs something that exists only once the predecessors are applied: their versions as
     /// fencing tokens, or their keys in a listing.
     pub(super) fn needs_decided_predecessors(&self, cx: &Context<'_>) -> bool {
         let view = &self.evaluation.view;
         let lists = !view.misses.listings.is_empty() && !cx.backend.mutation.is("ChainListsEarly");
         let is_stuck = !view.misses.is_empty() && self.passes >= PASSES_AHEAD_MAX;
-        self.link.has_placeholders && view.lacks_token || self.has_predecessors() && (lists || is_stuck)
+        self.link.has_placeholders && view.lacks_token || self.link.has_predecessors() && (lists || is_stuck)
     }
 
     /// Repeats the pass once all predecessors have succeeded.
     pub(super) fn await_predecessors(&mut self, cx: &mut Context<'_>) -> Result<Progress, Failure> {
-        if self.has_predecessors() {
+        if self.link.has_predecessors() {
             self.phase = Phase::Following;
             return Ok(Progress::Waits);
         }
@@ -118,7 +127,7 @@ impl Job {
             return Ok(Progress::Waits);
         }
         let Some(version) = version else {
-            if self.may_abandon() || cx.backend.mutation.is("ChainRepeatsUnresolved") {
+            if self.phase.may_abandon() || cx.backend.mutation.is("ChainRepeatsUnresolved") {
                 return Ok(self.abandon());
             }
             // A predecessor of unknown outcome may have applied, and then so may this commit.
@@ -145,22 +154,16 @@ impl Job {
             .is_some_and(|first| cx.backend.leads(first) && groups.all(|it| it == Some(first)))
     }
 
-    /// The predecessors of a commit, or `None` if it must wait for them.
-    pub(super) fn name_predecessors(&self, cx: &Context<'_>, is_chainable: bool) -> Option<Vec<Predecessor>> {
-        let fits = is_chainable && self.link.predecessors.len() <= PREDECESSORS_MAX;
-        let name = |job: &u64| cx.chain.name(&cx.backend.client, *job).filter(|_| fits);
-        self.link.predecessors.iter().map(name).collect()
-    }
-
     /// Notes that a commit was sent, and adds it to the chain if it is [chainable](Self::is_chainable).
     pub(super) fn lead(&mut self, cx: &mut Context<'_>, op: Option<OpId>) {
-        self.link.commit = if self.has_predecessors() { Dependence::Predecessors } else { Dependence::None };
+        self.link.commit =
+            if self.link.has_predecessors() { Dependence::Predecessors } else { Dependence::None };
         // A unit that goes on after the commit keeps its place in the queues.
         let is_last = self.evaluation.results.len() == self.units.len();
         if let Some(op) = op
             && is_last
             && self.units[0].contention.is_queued
-            && !self.has_turn()
+            && !self.turn.is_held()
             && !self.searches_claims
             && self.evaluation.view.can_be_laid_over()
             && !cx.backend.mutation.is("ChainUnused")

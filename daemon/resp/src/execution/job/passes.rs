@@ -264,7 +264,7 @@ impl Job {
         self.effort.begin_read(cx.now);
         let mut wants = Wants::from(&self.evaluation.view.misses.needs);
         if self.is_pinned {
-            wants.pin(|key| self.pinning_of(key));
+            wants.pin(|key| self.inputs.pinning_of(key));
         }
         self.phase = Phase::Supplementing(self.round(cx, mode, wants));
         Progress::Waits

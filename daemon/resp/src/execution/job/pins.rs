@@ -1,21 +1,13 @@
 //! Lets a long read give up its turn at once, and read pinned versions of its collections
 //! (docs/internals/collections.md#pins).
 
-use bytes::Bytes;
 use haystack_wire::message::data::Wanted;
-use haystack_wire::message::rows::Pinning;
 
 use super::{Context, Job, Phase, Progress};
 use crate::execution::backend::Failure;
 use crate::execution::snapshot::{Mode, Round, Seen};
 
 impl Job {
-    /// How to read further rows of a key.
-    pub(super) fn pinning_of(&self, key: &Bytes) -> Option<Pinning> {
-        let seen = self.inputs.seen.get(key).filter(|seen| seen.collection.is_some())?;
-        Some(Pinning::AsOf(seen.version()?.index))
-    }
-
     /// Continues after the round that has asked for the pins. Its versions must have existed together, and only now can
     /// that be checked, since the writers are about to go on.
     pub(super) fn on_pinned(&mut self, cx: &mut Context<'_>, round: Round) -> Result<Progress, Failure> {

@@ -12,7 +12,7 @@ use crate::commands::pubsub::{Publication, posting_database};
 use crate::execution::audience::Posted;
 use crate::execution::payload::FORWARDED_BYTES_MAX;
 use crate::execution::report::{Decline, Report, Results, with_position};
-use crate::execution::unit::{Done, Remote, Route};
+use crate::execution::unit::{Done, Remote, Route, Unit};
 
 /// The bytes of all reports in one commit.
 const REPORTS_BYTES_MAX: usize = 1 << 20;
@@ -25,7 +25,7 @@ impl Job {
         if self.units.iter().all(|unit| unit.remote().is_none()) {
             return true;
         }
-        let spans = self.spans_partitions(cx.backend);
+        let spans = self.inputs.spans_partitions(cx.backend);
         let evaluation = &self.evaluation;
         let mut bytes = 0;
         let queues = evaluation
@@ -97,60 +97,60 @@ impl Job {
                 remote.decline = decline;
             }
         }
-        self.reported().all(|remote| remote.decline.is_none())
-    }
-
-    fn reported(&mut self) -> impl Iterator<Item = &mut Remote> {
-        self.units
-            .iter_mut()
-            .filter_map(
-                |unit| if let Route::Remote(remote) = &mut unit.route { Some(&mut **remote) } else { None },
-            )
-            .filter(|remote| remote.report.is_some())
+        reported(&mut self.units).all(|remote| remote.decline.is_none())
     }
 
     /// Tells the origins where the applied commit has posted its messages.
     pub(super) fn position_reports(&mut self, index: LogIndex) {
         if !self.evaluation.publishers.is_empty() {
-            self.reported()
+            reported(&mut self.units)
                 .for_each(|it| it.report = it.report.as_ref().map(|report| with_position(report, index)));
         }
     }
 
-    /// The receipts for a commit, which this makes their partition decide. Returns `None` if that partition cannot.
-    pub(super) fn receipts(
-        &mut self,
-        cx: &Context<'_>,
-        transaction: &mut Transaction,
-    ) -> Option<Vec<Receipt>> {
-        // A commit that changes nothing may apply any number of times.
-        let first = self.reported().next().filter(|_| !transaction.then.is_empty());
-        let Some(anchor) = first.map(|remote| remote.terms.anchor.clone()) else {
-            return Some(Vec::new());
-        };
-        let is_home = |transaction: &Transaction| {
-            transaction.home().and_then(|(key, _)| cx.backend.partition(key)) == cx.backend.partition(&anchor)
-        };
-        // The highest slot decides. A post must stay in that partition, so its transaction cannot be extended.
-        if !is_home(transaction) && transaction.post().is_none() {
-            transaction.then.push(Op { key: anchor.clone(), action: Action::Inspect });
-        }
-        if !is_home(transaction) {
-            self.reported().for_each(|remote| remote.decline = Some(Decline::Spans));
-            return None;
-        }
-        let is_omitted = cx.backend.mutation.is("ReceiptOmitted");
-        self.reported()
-            .filter(|_| !is_omitted)
-            .map(|remote| Some(Receipt { number: remote.number, reply: remote.report.clone()? }))
-            .collect()
-    }
-
     /// Ends a job whose commit has failed because the receipts with these indexes were fenced.
     pub(super) fn on_fenced(&mut self, indexes: &[OpResult]) -> Progress {
-        for (index, remote) in (0..).zip(self.reported()) {
+        for (index, remote) in (0..).zip(reported(&mut self.units)) {
             remote.decline = indexes.contains(&OpResult::Number(index)).then_some(Decline::Other);
         }
         self.abandon()
     }
+}
+
+fn reported(units: &mut [Unit]) -> impl Iterator<Item = &mut Remote> {
+    units
+        .iter_mut()
+        .filter_map(
+            |unit| if let Route::Remote(remote) = &mut unit.route { Some(&mut **remote) } else { None },
+        )
+        .filter(|remote| remote.report.is_some())
+}
+
+/// The receipts for a commit, which this makes their partition decide. Returns `None` if that partition cannot.
+pub(super) fn receipts(
+    units: &mut [Unit],
+    cx: &Context<'_>,
+    transaction: &mut Transaction,
+) -> Option<Vec<Receipt>> {
+    // A commit that changes nothing may apply any number of times.
+    let first = reported(units).next().filter(|_| !transaction.then.is_empty());
+    let Some(anchor) = first.map(|remote| remote.terms.anchor.clone()) else {
+        return Some(Vec::new());
+    };
+    let is_home = |transaction: &Transaction| {
+        transaction.home().and_then(|(key, _)| cx.backend.partition(key)) == cx.backend.partition(&anchor)
+    };
+    // The highest slot decides. A post must stay in that partition, so its transaction cannot be extended.
+    if !is_home(transaction) && transaction.post().is_none() {
+        transaction.then.push(Op { key: anchor.clone(), action: Action::Inspect });
+    }
+    if !is_home(transaction) {
+        reported(units).for_each(|remote| remote.decline = Some(Decline::Spans));
+        return None;
+    }
+    let is_omitted = cx.backend.mutation.is("ReceiptOmitted");
+    reported(units)
+        .filter(|_| !is_omitted)
+        .map(|remote| Some(Receipt { number: remote.number, reply: remote.report.clone()? }))
+        .collect()
 }

@@ -1,0 +1,61 @@
+//! A job's turn on its keys (docs/internals/operations.md#turns). Safety never depends on it.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use haystack_client_core::data::Request;
+use haystack_wire::Instant;
+use haystack_wire::ids::GroupId;
+use haystack_wire::message::data::Wanted;
+use haystack_wire::message::turn::{HOLD_RENEWABLE, TurnRequest};
+
+use super::Context;
+
+const RENEWAL_PERIOD: Duration = Duration::from_millis(500);
+/// A job gives up its turn if a read gets no answer for this long. The read may wait for a writer that waits for the turn.
+const STALLED_TIME: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Default)]
+pub(in crate::execution) struct Turn {
+    /// The turn that the job holds or waits for.
+    pub(super) id: Option<u64>,
+    /// The number of turns taken so far. Each is held longer than the one before.
+    pub(super) count: u32,
+    /// If the turn is renewable, one of its keys in each partition that has granted it.
+    pub(super) granted: BTreeMap<Option<GroupId>, Bytes>,
+    renew_at: Instant,
+    /// Since when the job has been reading without an answer.
+    pub(super) silent_since: Option<Instant>,
+}
+
+impl Turn {
+    pub(in crate::execution) const fn is_held(&self) -> bool {
+        self.id.is_some()
+    }
+
+    /// Forgets the current turn, and returns it.
+    pub(super) fn end(&mut self) -> Option<u64> {
+        self.id.take().inspect(|_| *self = Self { count: self.count, ..Self::default() })
+    }
+
+    /// Whether a renewable turn may be part of a deadlock.
+    pub(super) fn has_stalled(&mut self, now: Instant, is_reading: bool) -> bool {
+        let is_waiting = is_reading && self.is_held() && !self.granted.is_empty();
+        self.silent_since = self.silent_since.or(Some(now)).filter(|_| is_waiting);
+        self.silent_since.is_some_and(|since| since + STALLED_TIME <= now)
+    }
+
+    /// Renews a renewable turn if that is due. A turn outlasts several lost renewals.
+    pub(super) fn renew(&mut self, cx: &mut Context<'_>) {
+        let Some(turn) = self.id.filter(|_| !self.granted.is_empty() && self.renew_at <= cx.now) else {
+            return;
+        };
+        self.renew_at = cx.now + RENEWAL_PERIOD;
+        for key in self.granted.values().cloned() {
+            let keys = vec![Wanted { key, needs_value: false }];
+            let take = TurnRequest::Take { turn, hold_ms: HOLD_RENEWABLE, keys, selections: Vec::new() };
+            let _ = cx.backend.client.submit_data(cx.now, Request::Turn(take), self.renew_at);
+        }
+    }
+}
