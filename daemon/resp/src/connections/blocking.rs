@@ -139,7 +139,7 @@ impl Connection {
         let owner = Owner::Connection(self.id);
         let command = &blocked.command;
         if let Some(uncertain) = blocked.uncertain.clone() {
-            shared.backend.resolve(now, owner, uncertain, self.deadline);
+            shared.backend.resolve(owner, uncertain, self.deadline);
             return self.awaited = Some(Awaited::Blocked(blocked));
         }
         if command.pops.is_some() && shared.blocked.returns.bytes() > shared.memory.returned_bytes_max() {
@@ -174,9 +174,9 @@ impl Connection {
         let work = Work::Unit(unit, Form::Single);
         if let Some(uncertain) = self.uncertain_writes.obstacle(shared, &work).cloned() {
             blocked.fence = Some(uncertain.id);
-            shared.backend.resolve(now, owner, uncertain, self.deadline);
+            shared.backend.resolve(owner, uncertain, self.deadline);
         } else if let Work::Unit(unit, _) = work {
-            shared.executor.submit(now, &mut shared.backend, unit);
+            shared.executor.submit(&mut shared.backend, unit);
         }
         self.awaited = Some(Awaited::Blocked(blocked));
     }
@@ -393,7 +393,7 @@ impl Connection {
         let has_left = self.has_left(&blocked);
         let is_interrupted = has_left || blocked.interruption.is_some();
         if is_interrupted && !std::mem::replace(&mut blocked.progress.write().is_cancelled, true) {
-            shared.executor.recall(shared.now, &mut shared.backend, self.id);
+            shared.executor.recall(&mut shared.backend, self.id);
         }
         let is_undecided =
             blocked.phase == Phase::Running || blocked.uncertain.is_some() && !shared.has_stopped();

@@ -348,7 +348,7 @@ impl Connection {
         if self.arrival.stamp(shared.now) {
             self.review_trace(shared);
             if matches!(self.awaited, Some(Awaited::Unit(_))) {
-                shared.executor.cancel(shared.now, &mut shared.backend, self.id);
+                shared.executor.cancel(&mut shared.backend, self.id);
             }
         }
         if self.awaited.is_none() && shared.executor.waiters.holds(self.id) {

@@ -65,7 +65,7 @@ impl Connection {
     ) -> Result<Option<Reply>, Reply> {
         match command.kind {
             Kind::Local(Local::Info) if self.session.needs_census(shared, &words[1..]) => {
-                shared.key_counter.join(shared.now, &mut shared.backend, self.id);
+                shared.key_counter.join(&mut shared.backend, self.id);
                 self.awaited = Some(Awaited::Census(words[1..].to_vec()));
             }
             Kind::PubSub(verb) => return self.pubsub(shared, command, verb, words).map(Some),

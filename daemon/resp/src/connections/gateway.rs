@@ -277,7 +277,8 @@ impl Gateway {
 
     /// Runs a unit that another gateway has forwarded to this daemon's node.
     pub fn handle_forwarded(&mut self, now: Instant, forwarded: Forwarded) {
-        self.shared.executor.handle_forwarded(now, &mut self.shared.backend, forwarded);
+        self.shared.backend.now = now;
+        self.shared.executor.handle_forwarded(&mut self.shared.backend, forwarded);
     }
 
     /// The handle of a forwarded unit and its answer, which the driver passes to the node.
@@ -319,6 +320,7 @@ impl Gateway {
     /// Sets the time at which the next connections are opened, since the gateway may have slept for long.
     pub const fn set_time(&mut self, now: Instant) {
         self.shared.now = now;
+        self.shared.backend.now = now;
     }
 
     /// A request that the driver must pass to [`handle_interrupt`](Self::handle_interrupt) of the gateway that it names.
@@ -474,8 +476,8 @@ impl Gateway {
 
     /// The next scripts to run. Take them only when an interpreter is free.
     pub fn poll_scripts(&mut self) -> Option<(BatchId, Batch)> {
-        let Shared { executor, backend, pool, now, unix_ms, .. } = &mut self.shared;
-        executor.poll_scripts(*now, backend, &pool.memory, *unix_ms)
+        let Shared { executor, backend, pool, unix_ms, .. } = &mut self.shared;
+        executor.poll_scripts(backend, &pool.memory, *unix_ms)
     }
 
     /// Whether a job still waits for this batch. If not, nothing covers the batch's [allowance](Batch::allowance).
@@ -490,17 +492,20 @@ impl Gateway {
 
     /// Takes the demand for which a batch is suspended. [`poll_supply`](Self::poll_supply) has the answer.
     pub fn handle_demand(&mut self, now: Instant, id: BatchId, demand: Demand) {
-        self.shared.executor.handle_demand(now, &mut self.shared.backend, id, demand);
+        self.shared.backend.now = now;
+        self.shared.executor.handle_demand(&mut self.shared.backend, id, demand);
     }
 
     /// The answer to a suspended batch, once it is ready. Ask after each [`run`](Self::run).
     pub fn poll_supply(&mut self, now: Instant, id: BatchId) -> Option<Supply> {
-        self.shared.executor.poll_supply(now, &mut self.shared.backend, id)
+        self.shared.backend.now = now;
+        self.shared.executor.poll_supply(&mut self.shared.backend, id)
     }
 
     /// Takes the outcomes of a batch, or the reason why its interpreter ended.
     pub fn handle_scripts(&mut self, now: Instant, id: BatchId, outcomes: Result<Outcomes, LimitError>) {
-        self.shared.executor.handle_scripts(now, &mut self.shared.backend, id, outcomes);
+        self.shared.backend.now = now;
+        self.shared.executor.handle_scripts(&mut self.shared.backend, id, outcomes);
     }
 
     /// The gateway's next deadline, until which the driver may sleep.
@@ -512,7 +517,7 @@ impl Gateway {
             backend.client.poll_wakeup(now),
             backend.next_large_edit(),
             executor.poll_timeout(),
-            self.shared.pubsub.poll_timeout(now, backend),
+            self.shared.pubsub.poll_timeout(backend),
             self.shared.tracking.poll_timeout(now),
             self.next_wakeup(now),
             self.delayed.front().map(|(at, _)| *at),
@@ -526,23 +531,23 @@ impl Gateway {
 
     /// Processes pending input and timers, up to a work budget. `unix_ms` is the wall clock.
     pub fn run(&mut self, now: Instant, unix_ms: u64) {
+        self.set_time(now);
         self.update_topology(now);
         self.exchange_stats();
         if self.shared.memory.review_at <= now {
             self.review_memory(now);
         }
         let shared = &mut self.shared;
-        shared.now = now;
         shared.unix_ms = unix_ms;
         shared.backend.audience.renew_budget();
         if shared.backend.client.poll_timeout().is_some_and(|at| at <= now) {
             shared.backend.client.handle_timeout(now);
         }
-        shared.backend.start_large_edits(now);
-        shared.executor.handle_timeout(now, &mut shared.backend);
+        shared.backend.start_large_edits();
+        shared.executor.handle_timeout(&mut shared.backend);
         self.deliver(now);
         if self.shared.contact.poll_timeout().is_some_and(|at| at <= now) {
-            self.check_contact(now);
+            self.check_contact();
         }
         self.run_wakeups(now);
         if self.shared.holders.poll_timeout().is_some_and(|at| at <= now) {
@@ -574,7 +579,7 @@ impl Gateway {
                 self.enforce_memory_limit();
             }
         }
-        self.shared.executor.flush(now, &mut self.shared.backend);
+        self.shared.executor.flush(&mut self.shared.backend);
         self.deliver(now);
         self.run_pubsub(now);
         if !self.shared.tracking.is_idle() {
@@ -603,38 +608,38 @@ impl Gateway {
                     self.update(id, |connection, shared| connection.handle_done(shared, done));
                 }
             } else {
-                match backend.poll(now) {
+                match backend.poll() {
                     Some((Owner::Part(Reader::Census, tag), outcome)) => {
-                        for id in key_counter.resume(now, backend, Some((tag, outcome))) {
+                        for id in key_counter.resume(backend, Some((tag, outcome))) {
                             self.update(id, Connection::handle_census);
                         }
                     }
-                    Some((Owner::Forward(id), outcome)) => executor.handle_report(now, backend, id, outcome),
-                    Some((Owner::Decided(id), outcome)) => executor.handle_decided(now, backend, id, outcome),
-                    Some((Owner::Unlocked(id), _)) => executor.handle_unlocked(now, backend, id),
-                    Some((Owner::Parking(id), _)) => executor.handle_parking(now, backend, id),
-                    Some((Owner::Direct(id), outcome)) => executor.handle_direct(now, backend, id, outcome),
+                    Some((Owner::Forward(id), outcome)) => executor.handle_report(backend, id, outcome),
+                    Some((Owner::Decided(id), outcome)) => executor.handle_decided(backend, id, outcome),
+                    Some((Owner::Unlocked(id), _)) => executor.handle_unlocked(backend, id),
+                    Some((Owner::Parking(id), _)) => executor.handle_parking(backend, id),
+                    Some((Owner::Direct(id), outcome)) => executor.handle_direct(backend, id, outcome),
                     Some((Owner::Part(Reader::Batch(id), part), outcome)) => {
-                        executor.handle_reads(now, backend, (id, part), outcome)
+                        executor.handle_reads(backend, (id, part), outcome)
                     }
                     Some((Owner::Part(Reader::Job(id), part), outcome)) => {
-                        executor.handle_job(now, backend, (id, part), outcome)
+                        executor.handle_job(backend, (id, part), outcome)
                     }
                     Some((Owner::Part(Reader::Probe(owner, id), part), outcome)) => {
-                        executor.handle_probe(now, backend, (owner, id, part), outcome)
+                        executor.handle_probe(backend, (owner, id, part), outcome)
                     }
                     Some((Owner::PubSub(request), outcome)) => {
-                        pubsub.handle_answer(now, backend, request, outcome)
+                        pubsub.handle_answer(backend, request, outcome)
                     }
                     Some((Owner::Tracker(request), outcome)) => tracking.handle_answer(now, request, outcome),
                     Some((Owner::Inquiry(group), outcome)) => {
                         executor.activity.handle_answer(now, group, &outcome)
                     }
-                    Some((Owner::Probe(group), _)) => self.handle_probe(now, group),
+                    Some((Owner::Probe(group), _)) => self.handle_probe(group),
                     Some((Owner::Wait(id), outcome)) => executor.waiters.handle_answer(now, id, &outcome),
                     Some((Owner::Part(Reader::Orphans, tag), outcome)) => {
                         if let Some(orphans) = &mut blocked.orphans {
-                            orphans.resume((now, backend), &mut blocked.returns, Some((tag, outcome)));
+                            orphans.resume(backend, &mut blocked.returns, Some((tag, outcome)));
                         }
                     }
                     Some((Owner::Connection(id), outcome)) if Returns::owns(id) => {

@@ -67,12 +67,7 @@ impl Connection {
         }
         let query = Query::Census { slot: Slot(0) };
         let spare = self.deadline.saturating_since(shared.now) / 3;
-        shared.backend.submit(
-            shared.now,
-            Owner::Connection(self.id),
-            Native::Query(query),
-            self.deadline - spare,
-        );
+        shared.backend.submit(Owner::Connection(self.id), Native::Query(query), self.deadline - spare);
         self.awaited = Some(Awaited::Level(request));
     }
 

@@ -63,9 +63,7 @@ impl Connection {
             // Taken before the wait, since some clients publish without waiting for the reply to `SUBSCRIBE`.
             self.session.subscriber.horizon = shared.pubsub.horizon(&shared.backend.audience);
         }
-        if gate.is_none_or(|gate| {
-            shared.pubsub.pass(shared.now, &mut shared.backend, self.id, gate, self.deadline)
-        }) {
+        if gate.is_none_or(|gate| shared.pubsub.pass(&mut shared.backend, self.id, gate, self.deadline)) {
             return Ok(false);
         }
         self.awaited = Some(Awaited::Gate(Request::resumed(words.to_vec(), position)));

@@ -65,6 +65,6 @@ impl Connection {
         if is_harmless && self.may_close_unanswered(shared) {
             self.detach();
         }
-        shared.executor.cancel(shared.now, &mut shared.backend, self.id);
+        shared.executor.cancel(&mut shared.backend, self.id);
     }
 }

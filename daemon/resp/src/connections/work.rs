@@ -126,11 +126,10 @@ impl Connection {
             self.fail(shared, &work.into_form(), &Failure::lost());
             return self.uncertain_writes.blocks_scripts = false;
         }
-        let now = shared.now;
         let owner = Owner::Connection(self.id);
         if let Some(uncertain) = self.uncertain_writes.obstacle(shared, &work).cloned() {
             self.awaited = Some(Awaited::Fence(uncertain.id, Box::new(work)));
-            return shared.backend.resolve(now, owner, uncertain, self.deadline);
+            return shared.backend.resolve(owner, uncertain, self.deadline);
         }
         if self.session.tracked.is_some() && self.waits_for_trackers(shared, &work) {
             return self.awaited = Some(Awaited::Trackers(Box::new(work)));
@@ -152,12 +151,12 @@ impl Connection {
                 if self.session.tracked.is_some() {
                     self.track_unit(shared, &mut unit, &form);
                 }
-                shared.executor.submit(now, &mut shared.backend, unit);
+                shared.executor.submit(&mut shared.backend, unit);
                 Awaited::Unit(form)
             }
             Work::Resolve(write) => return self.run_task(shared, Task::new(|io| resolve(io, write)), None),
             Work::Map(request) => {
-                shared.backend.submit(now, owner, map_request(), self.deadline);
+                shared.backend.submit(owner, map_request(), self.deadline);
                 Awaited::Map(request)
             }
         });
@@ -171,7 +170,7 @@ impl Connection {
         answer: Option<Outcome>,
     ) {
         let calls = (|_| Owner::Connection(self.id), self.deadline.into());
-        match task.resume((shared.now, &mut shared.backend), calls, answer.map(|it| (0, it))) {
+        match task.resume(&mut shared.backend, calls, answer.map(|it| (0, it))) {
             Some(Ok(reply)) => self.reply(&reply),
             Some(Err(failure)) => self.fail(shared, &Form::Single, &failure),
             None => {
@@ -222,7 +221,7 @@ impl Connection {
             return;
         }
         let calls = (|_| Owner::Connection(self.id), (shared.now + shared.config.timeout).into());
-        match walking.task.resume((shared.now, &mut shared.backend), calls, answer.map(|it| (0, it))) {
+        match walking.task.resume(&mut shared.backend, calls, answer.map(|it| (0, it))) {
             None => {
                 self.running_bytes = walking.status.read().bytes;
                 self.awaited = Some(Awaited::Walk(walking));

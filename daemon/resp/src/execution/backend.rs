@@ -219,6 +219,8 @@ struct Flight {
 pub(crate) type Tickets = Cache<u64, (Ticket, Option<Answer>)>;
 
 pub(crate) struct Backend {
+    /// The time of the event that the gateway is handling.
+    pub(crate) now: Instant,
     pub(crate) client: Client,
     /// The copy of the client's map that tasks share.
     map: Option<Arc<PartitionMap>>,
@@ -406,6 +408,7 @@ fn from_admin(outcome: Result<core::Answer, Error>) -> Result<Answer, Failure> {
 impl Backend {
     pub(crate) fn new(client: Client, rng: Rng, tickets: Locked<Tickets>, cursors: Locked<Cursors>) -> Self {
         Self {
+            now: Instant::ZERO,
             client,
             map: None,
             rng,
@@ -451,9 +454,9 @@ impl Backend {
     }
 
     /// The key's partition, unless it has recently proved that it is available.
-    pub(super) fn silent_partition(&self, now: Instant, key: &[u8]) -> Option<GroupId> {
+    pub(super) fn silent_partition(&self, key: &[u8]) -> Option<GroupId> {
         let group = self.partition(key)?;
-        self.health.is_silent(now, group).then_some(group)
+        self.health.is_silent(self.now, group).then_some(group)
     }
 
     pub(crate) fn is_lost(&self, key: &[u8]) -> bool {
@@ -461,25 +464,24 @@ impl Backend {
     }
 
     /// The time limits of a request that starts now. A unit of the bulk lane has a timeout for each stall.
-    fn deadline(&self, now: Instant, of_unit: Deadline) -> Deadline {
-        if self.limits.policy().times_each_request { (now + self.timeout).into() } else { of_unit }
+    fn deadline(&self, of_unit: Deadline) -> Deadline {
+        if self.limits.policy().times_each_request { (self.now + self.timeout).into() } else { of_unit }
     }
 
     /// If one of the absent keys may have been set since its read, the answer is [`Answer::NeverApplies`]. Returns the
     /// client's operation if it has started at once.
     pub(super) fn commit(
         &mut self,
-        now: Instant,
         owner: Owner,
         transaction: Transaction,
         (mut options, is_overwrite): (CommitOptions, bool),
         riders: Option<Box<Riders>>,
         deadline: Deadline,
     ) -> Option<OpId> {
-        let deadline = self.deadline(now, deadline);
+        let deadline = self.deadline(deadline);
         options.is_merged &= !self.mutation.is("MergeIgnoresWatchers");
         let rows: usize = transaction.then.iter().map(|op| op.action.edited_rows()).sum();
-        let is_large = rows >= LARGE_ROWS_MIN && now < deadline.attempt;
+        let is_large = rows >= LARGE_ROWS_MIN && self.now < deadline.attempt;
         let home = self.client.map().filter(|_| is_large).and_then(|map| map.group_of(transaction.home()?.1));
         let is_plain = options == CommitOptions::default();
         let request = match riders {
@@ -488,23 +490,23 @@ impl Backend {
             None => Request::Commit(transaction, options),
         };
         if !is_large {
-            return self.submit_as(now, owner, request, is_overwrite, deadline);
+            return self.submit_as(owner, request, is_overwrite, deadline);
         }
         // A commit that started just before its deadline would probably end with an unknown outcome.
-        let until = deadline.attempt - deadline.attempt.saturating_since(now) / 3;
+        let until = deadline.attempt - deadline.attempt.saturating_since(self.now) / 3;
         self.large_edits.push(owner, home, rows, until, (request, is_overwrite, deadline));
-        self.start_large_edits(now);
+        self.start_large_edits();
         None
     }
 
     /// Sends the large commits for which there is room, and fails those that have waited too long.
-    pub(crate) fn start_large_edits(&mut self, now: Instant) {
+    pub(crate) fn start_large_edits(&mut self) {
         while self.large_edits.has_waiting()
-            && let Some((owner, ready)) = self.large_edits.poll(now)
+            && let Some((owner, ready)) = self.large_edits.poll(self.now)
         {
             match ready {
                 Some((request, is_overwrite, deadline)) => {
-                    self.submit_as(now, owner, request, is_overwrite, deadline);
+                    self.submit_as(owner, request, is_overwrite, deadline);
                 }
                 None => self
                     .ended
@@ -518,25 +520,19 @@ impl Backend {
         self.large_edits.poll_timeout()
     }
 
-    pub(crate) fn submit(
-        &mut self,
-        now: Instant,
-        owner: Owner,
-        request: Request,
-        deadline: impl Into<Deadline>,
-    ) {
-        self.submit_as(now, owner, request, false, deadline.into());
+    pub(crate) fn submit(&mut self, owner: Owner, request: Request, deadline: impl Into<Deadline>) {
+        self.submit_as(owner, request, false, deadline.into());
     }
 
     fn submit_as(
         &mut self,
-        now: Instant,
         owner: Owner,
         mut request: Request,
         is_overwrite: bool,
         deadline: Deadline,
     ) -> Option<OpId> {
-        let Deadline { attempt, outcome: deadline } = self.deadline(now, deadline);
+        let now = self.now;
+        let Deadline { attempt, outcome: deadline } = self.deadline(deadline);
         if attempt <= now {
             self.ended
                 .push_back((owner, Err(Failure::timeout("its keys were busy or unavailable for too long"))));
@@ -600,8 +596,8 @@ impl Backend {
     }
 
     /// Asks the coordinator for a change of the shared configuration.
-    pub(crate) fn configure(&mut self, now: Instant, owner: Owner, change: Change, deadline: Instant) {
-        match self.client.submit_configure(now, AdminTarget::Any, change, deadline) {
+    pub(crate) fn configure(&mut self, owner: Owner, change: Change, deadline: Instant) {
+        match self.client.submit_configure(self.now, AdminTarget::Any, change, deadline) {
             Ok(op) => self.track(op, Flight { owner, purpose: Purpose::Configure, post: None, deadline }),
             Err(error) => self.ended.push_back((owner, from_admin(Err(error)))),
         }
@@ -613,33 +609,33 @@ impl Backend {
     }
 
     /// Stops retrying an owner's write. If the write may have reached a leader, it is then fenced as after a timeout.
-    pub(super) fn give_up(&mut self, now: Instant, owner: Owner) {
+    pub(super) fn give_up(&mut self, owner: Owner) {
         if self.large_edits.cancel(owner) {
             return self.ended.push_back((owner, Err(Failure::cancelled())));
         }
         let is_its_write =
             |flight: &Flight| flight.owner == owner && matches!(flight.purpose, Purpose::Write { .. });
         if let Some((op, _)) = self.flights.iter().find(|(_, flight)| is_its_write(flight)) {
-            self.client.give_up(now, *op);
+            self.client.give_up(self.now, *op);
         }
     }
 
     /// Stops waiting for all writes. Each is fenced first, so a second call ends it as uncertain.
-    pub(crate) fn give_up_writes(&mut self, now: Instant) {
+    pub(crate) fn give_up_writes(&mut self) {
         for (op, flight) in &self.flights {
             if matches!(flight.purpose, Purpose::Write { .. } | Purpose::Settle(_)) {
-                self.client.give_up(now, *op);
+                self.client.give_up(self.now, *op);
             }
         }
     }
 
     /// Cancels a reader's requests, which must all be reads. None of their results is reported.
-    pub(super) fn cancel_reads(&mut self, now: Instant, reader: Reader) {
+    pub(super) fn cancel_reads(&mut self, reader: Reader) {
         let is_its = |owner: Owner| matches!(owner, Owner::Part(it, _) if it == reader);
         self.ended.retain(|(owner, _)| !is_its(*owner));
         self.flights.retain(|op, flight| {
             if is_its(flight.owner) {
-                self.client.give_up(now, *op);
+                self.client.give_up(self.now, *op);
             }
             !is_its(flight.owner)
         });
@@ -657,9 +653,9 @@ impl Backend {
 
     /// Lets the key's partition drop the replies that it has cached for this gateway. Only a later write acknowledges
     /// them, so this sends one that changes nothing. If it fails, the next write has the same effect.
-    pub(super) fn acknowledge(&mut self, now: Instant, key: Bytes) {
+    pub(super) fn acknowledge(&mut self, key: Bytes) {
         let request = Request::Transaction(Transaction::single(key, Action::Expire(Expiry::Keep)));
-        let _ = self.client.submit_data(now, request, now + TIMEOUT);
+        let _ = self.client.submit_data(self.now, request, self.now + TIMEOUT);
     }
 
     pub(crate) fn uncertain_write(&self, id: u64) -> Option<UncertainWrite> {
@@ -671,33 +667,26 @@ impl Backend {
     }
 
     /// Makes sure that a write has been applied or never will be. The answer has no results.
-    pub(crate) fn resolve(
-        &mut self,
-        now: Instant,
-        owner: Owner,
-        uncertain: UncertainWrite,
-        deadline: Instant,
-    ) {
+    pub(crate) fn resolve(&mut self, owner: Owner, uncertain: UncertainWrite, deadline: Instant) {
         let known = self.tickets.read().get(&uncertain.id).and_then(|(_, answer)| answer.clone());
         match known {
             Some(answer) => self.ended.push_back((owner, Ok(answer))),
             None => self.fence(
-                now,
                 uncertain.ticket.clone(),
                 Flight { owner, purpose: Purpose::Resolve(uncertain), post: None, deadline },
             ),
         }
     }
 
-    fn fence(&mut self, now: Instant, ticket: Ticket, flight: Flight) {
-        match self.client.submit_data(now, Request::Resolve(ticket), flight.deadline) {
+    fn fence(&mut self, ticket: Ticket, flight: Flight) {
+        match self.client.submit_data(self.now, Request::Resolve(ticket), flight.deadline) {
             Ok(op) => self.track(op, flight),
-            Err(error) => self.end(now, flight, Err(error)),
+            Err(error) => self.end(flight, Err(error)),
         }
     }
 
     /// Returns the result of a finished request.
-    pub(crate) fn poll(&mut self, now: Instant) -> Option<(Owner, Result<Answer, Failure>)> {
+    pub(crate) fn poll(&mut self) -> Option<(Owner, Result<Answer, Failure>)> {
         while self.ended.is_empty() {
             let (op, group, outcome) = match self.client.poll_completion() {
                 Some(core::Completion { op, group: GroupId::DIRECTORY, outcome, .. })
@@ -720,7 +709,7 @@ impl Backend {
                         };
                         (completion.op, completion.group, outcome)
                     }
-                    None => return self.poll_decided(now).or_else(|| self.posted.pop_front()),
+                    None => return self.poll_decided().or_else(|| self.posted.pop_front()),
                 },
             };
             if let Some(flight) = self.flights.swap_remove(&op) {
@@ -729,20 +718,20 @@ impl Backend {
                     // An executor can answer without a majority.
                     Ok(Answer::Forwarded(_)) => {}
                     Ok(_) if !matches!(flight.purpose, Purpose::Peek) => {
-                        self.health.handle_answer(now, group)
+                        self.health.handle_answer(self.now, group)
                     }
                     Err(
                         Error::Timeout(_)
                         | Error::Unreachable(_)
                         | Error::Unknown(_)
                         | Error::Refused(Refusal::NotLeader | Refusal::NotReady),
-                    ) => self.health.handle_timeout(now, group),
+                    ) => self.health.handle_timeout(self.now, group),
                     _ => {}
                 }
                 if self.large_edits.finish(flight.owner) {
-                    self.start_large_edits(now);
+                    self.start_large_edits();
                 }
-                self.end(now, flight, outcome);
+                self.end(flight, outcome);
             }
         }
         self.ended.pop_front()
@@ -750,7 +739,7 @@ impl Backend {
 
     /// A job's commit that is decided, but whose participants have not applied it. Its replies may leave, since reads of
     /// its keys wait for the locks. A commit with messages must wait for its log position.
-    fn poll_decided(&mut self, now: Instant) -> Option<(Owner, Result<Answer, Failure>)> {
+    fn poll_decided(&mut self) -> Option<(Owner, Result<Answer, Failure>)> {
         loop {
             let op = self.client.poll_decided()?;
             if let Some(flight) = self.flights.get_mut(&op).filter(|flight| flight.post.is_none())
@@ -759,18 +748,13 @@ impl Backend {
                 flight.owner = Owner::Unlocked(id);
                 flight.purpose = Purpose::Read;
                 self.large_edits.finish(owner);
-                self.start_large_edits(now);
+                self.start_large_edits();
                 return Some((Owner::Decided(id), Ok(APPLIED)));
             }
         }
     }
 
-    fn end(
-        &mut self,
-        now: Instant,
-        Flight { owner, purpose, post, deadline }: Flight,
-        outcome: Result<Answer, Error>,
-    ) {
+    fn end(&mut self, Flight { owner, purpose, post, deadline }: Flight, outcome: Result<Answer, Error>) {
         if let (Some(post), Ok(Answer::Executed { at, verdict: Verdict::Then(_) })) = (&post, &outcome)
             && let Some(map) = self.client.map()
         {
@@ -786,9 +770,8 @@ impl Backend {
                 Ok(Answer::NeverApplies)
             }
             (Purpose::Write { .. }, Err(Error::Unknown(ticket))) => {
-                let deadline = self.deadline(now, deadline.into()).outcome;
+                let deadline = self.deadline(deadline.into()).outcome;
                 return self.fence(
-                    now,
                     ticket.clone(),
                     Flight { owner, purpose: Purpose::Settle(ticket), post, deadline },
                 );

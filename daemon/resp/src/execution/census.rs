@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use haystack_client_core::data::{Answer, Request};
-use haystack_wire::Instant;
 use haystack_wire::database::Database;
 use haystack_wire::ids::Slot;
 use haystack_wire::message::census::{Census, KeyCounts};
@@ -48,17 +47,16 @@ async fn count(io: Io) -> Vec<Census> {
 
 impl KeyCounter {
     /// Lets a connection wait for the next round.
-    pub(crate) fn join(&mut self, now: Instant, backend: &mut Backend, id: ConnectionId) {
+    pub(crate) fn join(&mut self, backend: &mut Backend, id: ConnectionId) {
         self.next.push(id);
         if self.round.is_none() {
-            self.resume(now, backend, None);
+            self.resume(backend, None);
         }
     }
 
     /// Continues the round, or starts one. Returns the connections whose round has ended.
     pub(crate) fn resume(
         &mut self,
-        now: Instant,
         backend: &mut Backend,
         answer: Option<(usize, Outcome)>,
     ) -> Vec<ConnectionId> {
@@ -66,8 +64,8 @@ impl KeyCounter {
             self.current = std::mem::take(&mut self.next);
             Task::new(count)
         });
-        let calls = (|tag| Owner::Part(Reader::Census, tag), (now + ROUND_TIME).into());
-        let Some(answers) = round.resume((now, backend), calls, answer) else { return Vec::new() };
+        let calls = (|tag| Owner::Part(Reader::Census, tag), (backend.now + ROUND_TIME).into());
+        let Some(answers) = round.resume(backend, calls, answer) else { return Vec::new() };
         self.fresh_slots = 0;
         for census @ Census { slots, .. } in answers {
             self.answers.retain(|first, old| slots.last < *first || old.slots.last < slots.first);
@@ -77,7 +75,7 @@ impl KeyCounter {
         self.round = None;
         let ended = std::mem::take(&mut self.current);
         if !self.next.is_empty() {
-            self.resume(now, backend, None);
+            self.resume(backend, None);
         }
         ended
     }

@@ -90,33 +90,29 @@ impl Contact {
         }
     }
 
-    pub(crate) fn handle_tick(&mut self, now: Instant, backend: &mut Backend, knows_level: bool) {
+    pub(crate) fn handle_tick(&mut self, backend: &mut Backend, knows_level: bool) {
+        let now = backend.now;
         let lateness = now.saturating_since(self.next_tick.replace(now + TICK).unwrap_or(now));
         self.silence += TICK_MAX.min(TICK + lateness);
-        self.review(now, backend, knows_level);
-        self.probe(now, backend);
+        self.review(backend, knows_level);
+        self.probe(backend);
     }
 
     /// Notes the end of a probe. The backend has recorded its outcome.
-    pub(crate) fn handle_probe(
-        &mut self,
-        now: Instant,
-        backend: &mut Backend,
-        group: GroupId,
-        knows_level: bool,
-    ) {
+    pub(crate) fn handle_probe(&mut self, backend: &mut Backend, group: GroupId, knows_level: bool) {
         let Some(sent) = self.probes.remove(&group) else { return };
         // The loss is this partition's own only if others have answered throughout, and this daemon has not stalled.
         if backend.health.is_down(group)
             && self.answered_since.is_some_and(|since| since <= sent)
-            && (LOSS_TIME..LOSS_TIME + TICK_MAX).contains(&now.saturating_since(sent))
+            && (LOSS_TIME..LOSS_TIME + TICK_MAX).contains(&backend.now.saturating_since(sent))
         {
             backend.health.lost.insert(group);
         }
-        self.review(now, backend, knows_level);
+        self.review(backend, knows_level);
     }
 
-    fn review(&mut self, now: Instant, backend: &mut Backend, knows_level: bool) {
+    fn review(&mut self, backend: &mut Backend, knows_level: bool) {
+        let now = backend.now;
         let slack = (backend.client.answer_time().smoothed() * 4).min(TOUCH_TIME);
         if let Some(group) = backend.health.news.take() {
             self.latest = Some(group);
@@ -143,10 +139,10 @@ impl Contact {
         }
     }
 
-    fn probe(&mut self, now: Instant, backend: &mut Backend) {
+    fn probe(&mut self, backend: &mut Backend) {
         let Some(map) = backend.client.map() else {
             // Any request makes the client fetch the map.
-            return self.send(now, backend, GroupId::DIRECTORY, Slot(0));
+            return self.send(backend, GroupId::DIRECTORY, Slot(0));
         };
         let mut groups: Vec<_> = backend.health.down().chain(self.suspects.iter().copied()).collect();
         groups.extend(self.latest.filter(|_| self.silence >= IDLE_TIME || self.service != Service::Serving));
@@ -158,16 +154,16 @@ impl Contact {
         groups.retain(|group| !self.probes.contains_key(group));
         let chosen = map.partitions.iter().filter(|partition| groups.contains(&partition.group));
         for (group, slot) in chosen.map(|partition| (partition.group, partition.first)).collect::<Vec<_>>() {
-            self.send(now, backend, group, slot);
+            self.send(backend, group, slot);
         }
     }
 
     /// Reads a reserved key that no transaction locks. The leader needs its majority to answer.
-    fn send(&mut self, now: Instant, backend: &mut Backend, group: GroupId, slot: Slot) {
+    fn send(&mut self, backend: &mut Backend, group: GroupId, slot: Slot) {
         if self.probes.contains_key(&group) {
             return;
         }
-        self.probes.insert(group, now);
+        self.probes.insert(group, backend.now);
         let key = Bytes::copy_from_slice(&claims_tag(slot));
         let request = if backend.has_collections {
             let keys = vec![Wanted { key, needs_value: false }];
@@ -175,6 +171,6 @@ impl Contact {
         } else {
             Request::Transaction(Transaction::single(key, Action::Get))
         };
-        backend.submit(now, Owner::Probe(group), request, now + LOSS_TIME);
+        backend.submit(Owner::Probe(group), request, backend.now + LOSS_TIME);
     }
 }

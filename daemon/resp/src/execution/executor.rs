@@ -96,25 +96,25 @@ impl Executor {
             + self.waiters.trim_cache(bytes)
     }
 
-    pub(crate) fn submit(&mut self, now: Instant, backend: &mut Backend, mut unit: Unit) {
-        unit.submitted = now;
-        self.route(now, backend, unit, Stage::New);
-        self.resume(now, backend);
+    pub(crate) fn submit(&mut self, backend: &mut Backend, mut unit: Unit) {
+        unit.submitted = backend.now;
+        self.route(backend, unit, Stage::New);
+        self.resume(backend);
     }
 
     /// Keeps an owner's unit from taking effect, if that is still possible. A commit that it shares runs on.
-    pub(crate) fn cancel(&mut self, now: Instant, backend: &mut Backend, owner: ConnectionId) {
+    pub(crate) fn cancel(&mut self, backend: &mut Backend, owner: ConnectionId) {
         match self.states.all.get(&owner) {
             None | Some(State::Reading) => {}
             Some(State::Escalated { .. }) => self.escalations.outbox.push_back(Transfer::Cancel(owner)),
-            Some(State::Forwarded(..)) => self.recall(now, backend, owner),
+            Some(State::Forwarded(..)) => self.recall(backend, owner),
             Some(State::Direct(_)) => {
                 self.states.cancelled.insert(owner);
-                backend.give_up(now, Owner::Direct(owner));
+                backend.give_up(Owner::Direct(owner));
             }
             Some(&State::InJob(id)) => {
                 self.states.cancelled.insert(owner);
-                self.cancel_job(now, backend, id);
+                self.cancel_job(backend, id);
             }
             Some(_) => {
                 let unit =
@@ -122,24 +122,24 @@ impl Executor {
                 unit.inspect(|unit| self.finish(unit, Err(Failure::cancelled())));
             }
         }
-        self.resume(now, backend);
+        self.resume(backend);
     }
 
     /// Runs a unit again that has had no effect. It keeps its place in the queues unless it belongs elsewhere.
-    fn retry(&mut self, now: Instant, backend: &mut Backend, mut unit: Unit) {
+    fn retry(&mut self, backend: &mut Backend, mut unit: Unit) {
         if self.states.cancelled.contains(&unit.owner) || unit.remote().is_some_and(|it| it.decline.is_some())
         {
             self.finish(&unit, Err(Failure::cancelled()))
-        } else if unit.contention.is_queued && !self.belongs_elsewhere(now, backend, &unit) {
+        } else if unit.contention.is_queued && !self.belongs_elsewhere(backend, &unit) {
             self.queues.put_back(&mut self.states, unit)
         } else {
             self.queues.leave(&mut unit);
-            self.route(now, backend, unit, Stage::Again)
+            self.route(backend, unit, Stage::Again)
         }
     }
 
     /// Ends a unit with a failure, unless it can still succeed in the bulk lane or after the bulk work that delays it.
-    fn fail(&mut self, now: Instant, backend: &mut Backend, mut unit: Unit, failure: Failure) {
+    fn fail(&mut self, backend: &mut Backend, mut unit: Unit, failure: Failure) {
         let is_own = unit.remote().is_none() && !self.states.cancelled.contains(&unit.owner);
         match &failure {
             Failure::Refused(error)
@@ -150,13 +150,13 @@ impl Executor {
             {
                 unit.make_bulk().exceeded = Some(error.limit)
             }
-            Failure::Unavailable(_) if is_own && self.activity.excuses(now, backend, &unit) => {
-                self.activity.extend(now, backend, &mut unit)
+            Failure::Unavailable(_) if is_own && self.activity.excuses(backend, &unit) => {
+                self.activity.extend(backend, &mut unit)
             }
             _ => return self.finish(&unit, Err(failure)),
         }
         self.queues.leave(&mut unit);
-        self.route(now, backend, unit, Stage::Again);
+        self.route(backend, unit, Stage::Again);
     }
 
     fn finish(&mut self, unit: &Unit, done: Result<Done, Failure>) {
@@ -183,27 +183,28 @@ impl Executor {
     }
 
     /// Fails overdue work that has no request in flight. Requests have their own timeouts.
-    pub(crate) fn handle_timeout(&mut self, now: Instant, backend: &mut Backend) {
+    pub(crate) fn handle_timeout(&mut self, backend: &mut Backend) {
+        let now = backend.now;
         if self.poll_timeout().is_none_or(|at| now < at) {
             return;
         }
         while let Some(unit) = self.parking.take_overdue(&mut self.states, now) {
             self.unpark(unit);
         }
-        self.retry_reservations(now, backend);
+        self.retry_reservations(backend);
         if self.next_sweep <= now {
             self.next_sweep = now + SWEEP_PERIOD;
-            self.inquire(now, backend);
-            self.cancel_disconnected(now, backend);
-            self.sweep_jobs(now, backend);
+            self.inquire(backend);
+            self.cancel_disconnected(backend);
+            self.sweep_jobs(backend);
             for owner in
                 self.states.owners(|state| matches!(state, State::Queued(unit) if unit.deadline <= now))
             {
                 if let Some(unit) = self.states.take_waiting(owner) {
-                    self.fail(now, backend, unit, Failure::timeout("it waited too long for a busy key"));
+                    self.fail(backend, unit, Failure::timeout("it waited too long for a busy key"));
                 }
             }
         }
-        self.resume(now, backend);
+        self.resume(backend);
     }
 }

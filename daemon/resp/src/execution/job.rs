@@ -268,7 +268,7 @@ impl Job {
         self.unlink(cx, None);
         if self.policy().reserves_memory && self.phase.is_reading() {
             // No reservation would cover the answers.
-            cx.backend.cancel_reads(cx.now, Reader::Job(self.id));
+            cx.backend.cancel_reads(Reader::Job(self.id));
         }
     }
 
@@ -310,7 +310,7 @@ impl Job {
             if let Phase::Reading(round) = &mut self.phase {
                 round.forgo_turn();
             }
-            release_turn(cx.now, cx.backend, turn, self.inputs.needs.keys());
+            release_turn(cx.backend, turn, self.inputs.needs.keys());
         }
     }
 
@@ -348,7 +348,7 @@ impl Job {
     fn round(&self, cx: &mut Context<'_>, mode: Mode, wants: impl Into<Wants>) -> Round {
         let mut wants = wants.into();
         self.widen(cx, &mut wants);
-        Round::start(cx.now, cx.backend, Reader::Job(self.id), mode, wants, self.deadline)
+        Round::start(cx.backend, Reader::Job(self.id), mode, wants, self.deadline)
     }
 
     fn read(&mut self, cx: &mut Context<'_>, mode: Mode) -> Progress {
@@ -442,19 +442,19 @@ impl Job {
         }
         match std::mem::take(&mut self.phase) {
             Phase::Reading(mut round) => {
-                round.handle_answer(cx.now, cx.backend, part, outcome)?;
+                round.handle_answer(cx.backend, part, outcome)?;
                 self.on_read(cx, round)
             }
             Phase::CheckingPins(mut round, seen) => {
-                round.handle_answer(cx.now, cx.backend, part, outcome)?;
+                round.handle_answer(cx.backend, part, outcome)?;
                 self.on_pins_checked(cx, round, seen)
             }
             Phase::Validating(mut round) => {
-                round.handle_answer(cx.now, cx.backend, part, outcome)?;
+                round.handle_answer(cx.backend, part, outcome)?;
                 self.on_validated(cx, round)
             }
             Phase::Supplementing(mut round) => {
-                let handled = round.handle_answer(cx.now, cx.backend, part, outcome);
+                let handled = round.handle_answer(cx.backend, part, outcome);
                 handled.and_then(|()| self.on_supplemented(cx, round)).or_else(|failure| match &failure {
                     // The bulk lane can afford to read the keys that wrong guesses have added.
                     Failure::Refused(error) if error.moves_to_bulk_lane(&self.inputs.limits) => Err(failure),
@@ -470,7 +470,7 @@ impl Job {
                 self.list(cx, (lister, task), Some((part, outcome)))
             }
             Phase::Probing(mut round, transaction) => {
-                round.handle_answer(cx.now, cx.backend, part, outcome)?;
+                round.handle_answer(cx.backend, part, outcome)?;
                 if round.is_complete() {
                     return self.submit(cx, transaction);
                 }

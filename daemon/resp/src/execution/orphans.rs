@@ -78,14 +78,14 @@ impl Orphans {
 
     pub(crate) fn resume(
         &mut self,
-        (now, backend): (Instant, &mut Backend),
+        backend: &mut Backend,
         returns: &mut Returns,
         answer: Option<(usize, Outcome)>,
     ) {
-        let calls = (|tag| Owner::Part(Reader::Orphans, tag), (now + SWEEP_PERIOD).into());
-        self.task.resume((now, backend), calls, answer);
+        let calls = (|tag| Owner::Part(Reader::Orphans, tag), (backend.now + SWEEP_PERIOD).into());
+        self.task.resume(backend, calls, answer);
         self.due = self.task.io.read().wakes_at;
-        self.expired.write().drain(..).for_each(|key| returns.recover(now, &key));
+        self.expired.write().drain(..).for_each(|key| returns.recover(backend.now, &key));
     }
 }
 

@@ -39,7 +39,7 @@ impl Parking {
     }
 
     /// Holds an attempt until [`Unit::lingers_until`].
-    pub(super) fn park(&mut self, now: Instant, backend: &mut Backend, states: &mut States, unit: Unit) {
+    pub(super) fn park(&mut self, backend: &mut Backend, states: &mut States, unit: Unit) {
         self.last_id += 1;
         let place = (unit.submitted, self.last_id, unit.owner);
         for key in awaited(&unit) {
@@ -48,7 +48,11 @@ impl Parking {
                 let query =
                     Query::Wait { keys: vec![AwaitedKey { key: key.clone(), seen: None }], wait_ms: WAIT_MS };
                 self.last_id += 1;
-                backend.submit(now, Owner::Parking(self.last_id), Request::Query(query), now + QUERY_TIMEOUT);
+                backend.submit(
+                    Owner::Parking(self.last_id),
+                    Request::Query(query),
+                    backend.now + QUERY_TIMEOUT,
+                );
                 self.queries.insert(self.last_id, key.clone());
                 self.lines.insert(key, BTreeSet::new());
             }

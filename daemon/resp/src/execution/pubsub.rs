@@ -107,16 +107,16 @@ impl PubSub {
         !self.subscriptions.subscribers.all().is_empty()
     }
 
-    fn use_roster(&mut self, now: Instant, backend: &mut Backend) {
-        self.roster_until = now + LINGER_TIME;
-        self.roster.start(now, backend);
+    fn use_roster(&mut self, backend: &mut Backend) {
+        self.roster_until = backend.now + LINGER_TIME;
+        self.roster.start(backend);
     }
 
-    fn use_messages(&mut self, now: Instant, backend: &mut Backend) {
-        self.use_roster(now, backend);
+    fn use_messages(&mut self, backend: &mut Backend) {
+        self.use_roster(backend);
         self.messages_until = self.roster_until;
-        self.messages.set_running(now, true);
-        self.expiries.set_running(now, backend.audience.classes().covers_expiry());
+        self.messages.set_running(backend.now, true);
+        self.expiries.set_running(backend.now, backend.audience.classes().covers_expiry());
     }
 
     pub(crate) const fn count_gate(&mut self) -> Gate {
@@ -131,15 +131,15 @@ impl PubSub {
     /// Returns whether a gate is open. If not, [`Self::take_released`] returns the connection by the deadline.
     pub(crate) fn pass(
         &mut self,
-        now: Instant,
         backend: &mut Backend,
         connection: ConnectionId,
         gate: Gate,
         deadline: Instant,
     ) -> bool {
+        let now = backend.now;
         match gate {
-            Gate::Subscribe(_) => self.use_messages(now, backend),
-            Gate::Count(_) | Gate::Publish => self.use_roster(now, backend),
+            Gate::Subscribe(_) => self.use_messages(backend),
+            Gate::Count(_) | Gate::Publish => self.use_roster(backend),
             Gate::Delivery(_) => {}
         }
         let is_open = self.is_open(now, &gate);
@@ -286,32 +286,32 @@ impl PubSub {
         self.subscriptions.clear();
     }
 
-    fn handle_gap(&mut self, now: Instant, backend: &mut Backend) {
+    fn handle_gap(&mut self, backend: &mut Backend) {
         self.has_gap = true;
-        self.stop_messages(now);
-        self.use_messages(now, backend);
+        self.stop_messages(backend.now);
+        self.use_messages(backend);
     }
 
     pub(crate) fn handle_answer(
         &mut self,
-        now: Instant,
         backend: &mut Backend,
         request: PubSubRequest,
         outcome: Result<Answer, Failure>,
     ) {
+        let now = backend.now;
         let result = match request {
             PubSubRequest::Setting(changes) => {
                 return self.setting.handle_answer(now, &backend.audience, changes, outcome);
             }
             PubSubRequest::Announcement => return self.roster.handle_announced(now, outcome.is_ok()),
             PubSubRequest::Poll(Feed::Roster, id) => {
-                return self.roster.handle_page(now, backend, &self.subscriptions.subscribers, (id, outcome));
+                return self.roster.handle_page(backend, &self.subscriptions.subscribers, (id, outcome));
             }
             PubSubRequest::Poll(Feed::Messages, id) => self.messages.handle_answer(now, id, outcome),
             PubSubRequest::Poll(Feed::Expiries, id) => self.expiries.handle_answer(now, id, outcome),
         };
         match (result, request) {
-            (Err(Gap), _) => self.handle_gap(now, backend),
+            (Err(Gap), _) => self.handle_gap(backend),
             (Ok(None), _) => {}
             (Ok(Some(page)), PubSubRequest::Poll(Feed::Expiries, _)) => {
                 self.subscriptions.add_expiries(page, backend.audience.classes())
@@ -325,10 +325,11 @@ impl PubSub {
     }
 
     /// Starts and stops following the feeds, and sends the requests that are due.
-    pub(crate) fn run(&mut self, now: Instant, backend: &mut Backend) {
-        self.setting.run(now, backend);
+    pub(crate) fn run(&mut self, backend: &mut Backend) {
+        let now = backend.now;
+        self.setting.run(backend);
         if std::mem::take(&mut backend.audience.is_remote_used) {
-            self.use_roster(now, backend);
+            self.use_roster(backend);
         }
         backend.audience.knows_remote = self.roster.complete_at.is_some_and(|at| at <= now);
         if self.is_unannounced && (self.roster.has_announced_all() || !self.is_active()) {
@@ -340,23 +341,23 @@ impl PubSub {
         }
         self.remove_departed(&backend.audience, REMOVALS_BUDGET);
         if self.has_subscribers() {
-            self.use_messages(now, backend);
+            self.use_messages(backend);
         } else if self.messages_until <= now && self.messages.is_running() {
             self.stop_messages(now);
         }
         if self.subscriptions.has_room()
-            && self.messages.poll(now, backend).and_then(|()| self.expiries.poll(now, backend)).is_err()
+            && self.messages.poll(backend).and_then(|()| self.expiries.poll(backend)).is_err()
         {
-            self.handle_gap(now, backend);
+            self.handle_gap(backend);
         }
         if self.roster_until <= now && self.waiters.is_empty() {
-            self.roster.stop(now, backend);
+            self.roster.stop(backend);
         } else {
-            self.roster.run(now, backend, &self.subscriptions.subscribers);
+            self.roster.run(backend, &self.subscriptions.subscribers);
         }
     }
 
-    pub(crate) fn poll_timeout(&self, now: Instant, backend: &Backend) -> Option<Instant> {
+    pub(crate) fn poll_timeout(&self, backend: &Backend) -> Option<Instant> {
         let setting = self.setting.due.filter(|_| backend.has_collections);
         if !self.is_active() {
             return setting;
@@ -365,9 +366,9 @@ impl PubSub {
             self.has_gap || !self.departed.is_empty() || self.subscriptions.has_work() && self.may_deliver();
         earliest([
             setting,
-            has_work.then_some(now),
+            has_work.then_some(backend.now),
             self.held.front().map(|(.., until)| *until),
-            (!self.waiters.is_empty()).then(|| now + WAIT_CHECK_PERIOD),
+            (!self.waiters.is_empty()).then(|| backend.now + WAIT_CHECK_PERIOD),
             earliest([self.messages.due, self.expiries.due]).filter(|_| self.subscriptions.has_room()),
             self.roster.poll_timeout(),
         ])

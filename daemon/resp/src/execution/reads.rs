@@ -67,15 +67,15 @@ impl Reads {
     }
 
     /// Starts a pipeline within one partition, and adds any other to the next shared batch.
-    pub(super) fn add(&mut self, now: Instant, backend: &mut Backend, unit: Unit) {
+    pub(super) fn add(&mut self, backend: &mut Backend, unit: Unit) {
         if !backend.client.map().is_some_and(|map| unit.spans_partitions(map)) {
-            let deadline = Deadline::new(now, unit.deadline, true);
-            return self.start(now, backend, vec![unit], deadline, false);
+            let deadline = Deadline::new(backend.now, unit.deadline, true);
+            return self.start(backend, vec![unit], deadline, false);
         }
         self.waiting_keys += unit.steps.len();
         self.waiting.push(unit);
         if self.waiting_keys >= BATCH_KEYS_MAX {
-            self.start_shared(now, backend);
+            self.start_shared(backend);
         }
     }
 
@@ -85,34 +85,26 @@ impl Reads {
     }
 
     /// Starts the waiting pipelines as one batch.
-    pub(super) fn start_shared(&mut self, now: Instant, backend: &mut Backend) {
+    pub(super) fn start_shared(&mut self, backend: &mut Backend) {
         let units = std::mem::take(&mut self.waiting);
-        let limit = now + SHARED_TIME_MAX + backend.client.answer_time().smoothed() * 8;
-        let ends = units.iter().map(|unit| Deadline::new(now, unit.deadline, true).attempt);
+        let limit = backend.now + SHARED_TIME_MAX + backend.client.answer_time().smoothed() * 8;
+        let ends = units.iter().map(|unit| Deadline::new(backend.now, unit.deadline, true).attempt);
         let deadline = ends.fold(limit, Instant::min).into();
         self.waiting_keys = 0;
         self.shared_batches += 1;
-        self.start(now, backend, units, deadline, true);
+        self.start(backend, units, deadline, true);
     }
 
-    fn start(
-        &mut self,
-        now: Instant,
-        backend: &mut Backend,
-        units: Vec<Unit>,
-        deadline: Deadline,
-        is_shared: bool,
-    ) {
+    fn start(&mut self, backend: &mut Backend, units: Vec<Unit>, deadline: Deadline, is_shared: bool) {
         self.last_id += 1;
         let owner = Reader::Batch(self.last_id);
-        let values = Round::start(now, backend, owner, Mode::Confirmed, wanted(&units, true), deadline);
+        let values = Round::start(backend, owner, Mode::Confirmed, wanted(&units, true), deadline);
         self.batches
             .insert(self.last_id, Box::new(Batch { units, is_shared, deadline, values, validation: None }));
     }
 
     pub(super) fn handle_answer(
         &mut self,
-        now: Instant,
         backend: &mut Backend,
         (id, part): (u64, usize),
         outcome: Result<Answer, Failure>,
@@ -121,22 +113,21 @@ impl Reads {
         let Some(batch) = self.batches.get_mut(&id) else { return Ended::new() };
         let others = self.bytes - batch.values.bytes;
         let round = batch.validation.as_mut().unwrap_or(&mut batch.values);
-        let handled = round.handle_answer(now, backend, part, outcome).map(|()| round.is_complete());
+        let handled = round.handle_answer(backend, part, outcome).map(|()| round.is_complete());
         self.bytes = others + batch.values.bytes;
         let needs_validation = batch.validation.is_none()
             && !batch.values.is_atomic()
             && !backend.mutation.is("PipelinedReadsUnvalidated");
         match handled {
-            Err(failure) => self.fail(now, id, &failure),
+            Err(failure) => self.fail(backend.now, id, &failure),
             Ok(_) if batch.values.bytes > backend.limits.result_bytes => {
-                self.fail(now, id, &Failure::too_large(&backend.limits))
+                self.fail(backend.now, id, &Failure::too_large(&backend.limits))
             }
             Ok(false) => Ended::new(),
             Ok(true) if needs_validation => {
                 let owner = Reader::Batch(id);
                 let keys = wanted(&batch.units, false);
-                batch.validation =
-                    Some(Round::start(now, backend, owner, Mode::Confirmed, keys, batch.deadline));
+                batch.validation = Some(Round::start(backend, owner, Mode::Confirmed, keys, batch.deadline));
                 Ended::new()
             }
             Ok(true) => self.finish(id, lookups),

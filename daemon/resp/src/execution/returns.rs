@@ -181,7 +181,7 @@ impl Returns {
             let Some(chore) = self.chores.get_mut(&id) else { continue };
             chore.due = None;
             if let Some(uncertain) = chore.uncertain.clone() {
-                backend.resolve(now, Owner::Connection(id), uncertain, deadline);
+                backend.resolve(Owner::Connection(id), uncertain, deadline);
                 continue;
             }
             let claim_key = chore.has_claims.then(|| chore.key.clone());
@@ -192,7 +192,7 @@ impl Returns {
                 orphans: if chore.is_orphaned { chore.batch as u64 } else { 0 },
             };
             chore.running = Some(settle.tasks.clone());
-            executor.submit(now, backend, Unit::new(id, vec![Step::Op(settle.into_op(context))], deadline));
+            executor.submit(backend, Unit::new(id, vec![Step::Op(settle.into_op(context))], deadline));
         }
     }
 

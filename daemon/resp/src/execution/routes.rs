@@ -81,38 +81,31 @@ impl Routes {
     }
 
     /// Whether a unit will probably publish or notify.
-    pub(super) fn expects_post(&self, now: Instant, backend: &Backend, unit: &Unit) -> bool {
+    pub(super) fn expects_post(&self, backend: &Backend, unit: &Unit) -> bool {
         unit.publications(backend.audience.classes()).is_none_or(|all| !all.is_empty())
-            || self.expects(now, unit, Decline::Publishes)
+            || self.expects(backend.now, unit, Decline::Publishes)
     }
 
     /// Gives an open unit its anchor, or decides that it stays here.
-    pub(super) fn choose(
-        &mut self,
-        now: Instant,
-        backend: &Backend,
-        unit: &mut Unit,
-        is_busy: impl Fn(&Bytes) -> bool,
-    ) {
-        let would_miscount =
-            self.expects(now, unit, Decline::Counts) && backend.audience.local().read().unannounced > 0;
+    pub(super) fn choose(&mut self, backend: &Backend, unit: &mut Unit, is_busy: impl Fn(&Bytes) -> bool) {
+        let would_miscount = self.expects(backend.now, unit, Decline::Counts)
+            && backend.audience.local().read().unannounced > 0;
         if matches!(unit.route, Route::Open { .. }) && (must_stay(backend, unit) || would_miscount) {
             unit.route = Route::Here;
         }
         if let Route::Open { declines, .. } = unit.route {
-            unit.route =
-                Route::Open { anchor: self.anchor(now, backend, unit, is_busy).map(Box::new), declines };
+            unit.route = Route::Open { anchor: self.anchor(backend, unit, is_busy).map(Box::new), declines };
         }
     }
 
     /// A key of the partition whose leader should run this unit, or `None` if it should run here.
     pub(super) fn anchor(
         &mut self,
-        now: Instant,
         backend: &Backend,
         unit: &Unit,
         is_busy: impl Fn(&Bytes) -> bool,
     ) -> Option<Bytes> {
+        let now = backend.now;
         let map = backend.client.map().filter(|_| matches!(unit.route, Route::Open { .. }))?;
         let anchor = if map.partitions.len() == 1 {
             last_key().clone()
@@ -120,7 +113,7 @@ impl Routes {
             let is_scattered =
                 unit.calls().next().is_some() && unit.partition_switches(map) >= SCATTERED_SWITCHES;
             let own = unit.home_key()?;
-            let posts_elsewhere = self.expects_post(now, backend, unit)
+            let posts_elsewhere = self.expects_post(backend, unit)
                 && backend.partition(mailbox(Database::split(own).0)) != backend.partition(own);
             let strays = is_scattered || posts_elsewhere || self.expects(now, unit, Decline::Spans);
             let home = if strays { last_key() } else { own };
@@ -147,7 +140,7 @@ impl Routes {
                 let anchor = if agree { home } else { last_key() };
                 let moved = anchors.iter().filter(|(_, old)| !agree && old != anchor).map(|(key, _)| *key);
                 // Units on healthy partitions must not follow these keys to an anchor that may be down.
-                if backend.silent_partition(now, anchor).is_none() {
+                if backend.silent_partition(anchor).is_none() {
                     moved.chain(newly_busy).for_each(|key| self.mark(now, key, anchor));
                 }
                 anchor.clone()
@@ -180,11 +173,11 @@ impl Routes {
     }
 
     /// Learns from a unit whose job here has spanned partitions, up to this slot.
-    pub(super) fn handle_span(&mut self, now: Instant, backend: &Backend, unit: &Unit, last_slot: Slot) {
-        self.renew(now, unit, unit.contention.busy_keys);
+    pub(super) fn handle_span(&mut self, backend: &Backend, unit: &Unit, last_slot: Slot) {
+        self.renew(backend.now, unit, unit.contention.busy_keys);
         let home = unit.home_key().and_then(|key| backend.client.map()?.partition_of(slot_of(key)));
         if home.is_some_and(|home| home.slots().last < last_slot) {
-            self.expect(now, unit, Decline::Spans);
+            self.expect(backend.now, unit, Decline::Spans);
         }
     }
 

@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use haystack_client_core::data::{Answer, Request};
-use haystack_wire::Instant;
 use haystack_wire::codec::Encode as _;
 use haystack_wire::ids::{LogIndex, Slot, Version};
 use haystack_wire::message::chain::placeholder;
@@ -132,16 +131,14 @@ fn selections_of(all: &[Selection], at: usize) -> &[Selection] {
 }
 
 /// Ends a turn in the partitions of these keys. If a request is lost, the turn times out.
-pub(super) fn release_turn<'a>(
-    now: Instant,
-    backend: &mut Backend,
-    turn: u64,
-    keys: impl Iterator<Item = &'a Bytes>,
-) {
+pub(super) fn release_turn<'a>(backend: &mut Backend, turn: u64, keys: impl Iterator<Item = &'a Bytes>) {
     let partitions: BTreeMap<_, _> = keys.map(|key| (first_slot(backend, key), key)).collect();
     for key in partitions.into_values().cloned() {
-        let _ =
-            backend.client.submit_data(now, Request::Turn(TurnRequest::Release { turn, key }), now + HOLD);
+        let _ = backend.client.submit_data(
+            backend.now,
+            Request::Turn(TurnRequest::Release { turn, key }),
+            backend.now + HOLD,
+        );
     }
 }
 
@@ -217,7 +214,6 @@ impl From<&Needs> for Wants {
 
 impl Round {
     pub(super) fn start(
-        now: Instant,
         backend: &mut Backend,
         reader: Reader,
         mode: Mode,
@@ -253,10 +249,10 @@ impl Round {
                 round.unsent.extract_if(.., |_, part| part.iter().all(|at| optional[*at])).collect();
             for (_, part) in free {
                 let selections = round.selections(&part);
-                round.request(now, backend, Mode::Peek, (part, selections));
+                round.request(backend, Mode::Peek, (part, selections));
             }
         }
-        round.send(now, backend);
+        round.send(backend);
         round
     }
 
@@ -284,21 +280,20 @@ impl Round {
         all.take(SELECTIONS_MAX - 1).take_while(fits).collect()
     }
 
-    fn send(&mut self, now: Instant, backend: &mut Backend) {
+    fn send(&mut self, backend: &mut Backend) {
         if self.pages.is_some() {
-            return self.send_pages(now, backend);
+            return self.send_pages(backend);
         }
         while (self.in_flight == 0 || !matches!(self.mode, Mode::Turn { .. }))
             && let Some((_, part)) = self.unsent.pop_first()
         {
             let selections = self.selections(&part);
-            self.request(now, backend, self.mode, (part, selections));
+            self.request(backend, self.mode, (part, selections));
         }
     }
 
     fn request(
         &mut self,
-        now: Instant,
         backend: &mut Backend,
         mode: Mode,
         (part, mut selections): (Vec<usize>, Vec<Selection>),
@@ -324,14 +319,13 @@ impl Round {
                 Request::Turn(TurnRequest::Take { turn, hold_ms: HOLD_RENEWABLE, keys, selections })
             }
         };
-        backend.submit(now, Owner::Part(self.reader, self.parts.len()), request, self.deadline);
+        backend.submit(Owner::Part(self.reader, self.parts.len()), request, self.deadline);
         self.parts.push(part);
         self.in_flight += 1;
     }
 
     pub(super) fn handle_answer(
         &mut self,
-        now: Instant,
         backend: &mut Backend,
         part: usize,
         outcome: Result<Answer, Failure>,
@@ -358,7 +352,7 @@ impl Round {
             Err(Failure::Split) => self.plan(backend, positions),
             Err(failure) => return Err(failure),
         }
-        self.send(now, backend);
+        self.send(backend);
         Ok(())
     }
 

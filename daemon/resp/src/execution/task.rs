@@ -101,19 +101,20 @@ impl<T> Task<T> {
     /// Runs the task until it waits, and sends its calls with this deadline. Returns its result once it has ended.
     pub(crate) fn resume(
         &mut self,
-        (now, backend): (Instant, &mut Backend),
+        backend: &mut Backend,
         (owner, deadline): (impl Fn(usize) -> Owner, Deadline),
         answer: Option<(usize, Outcome)>,
     ) -> Option<T> {
+        let now = backend.now;
         let has_collections = backend.has_collections;
         *self.io.write() =
             Exchange { now, map: backend.shared_map(), has_collections, answer, ..Exchange::default() };
         let result = self.poll();
         for (tag, call) in std::mem::take(&mut self.io.write().calls) {
             match call {
-                Call::Request(request) => backend.submit(now, owner(tag), request, deadline),
-                Call::Resolve(write) => backend.resolve(now, owner(tag), write, deadline.attempt),
-                Call::Configure(change) => backend.configure(now, owner(tag), change, deadline.attempt),
+                Call::Request(request) => backend.submit(owner(tag), request, deadline),
+                Call::Resolve(write) => backend.resolve(owner(tag), write, deadline.attempt),
+                Call::Configure(change) => backend.configure(owner(tag), change, deadline.attempt),
             }
         }
         result

@@ -308,7 +308,7 @@ impl Tracking {
 
     /// Handles the trackers' news, and sends the requests that are due. Call this only once all earlier news is delivered,
     /// so that any backlog forms at the leaders, where it is bounded.
-    pub(crate) fn run(&mut self, now: Instant, backend: &mut Backend) {
+    pub(crate) fn run(&mut self, backend: &mut Backend) {
         while let Some(news) = self.followers.news.pop_front() {
             match news {
                 News::Changed(changes) => self.spread(changes),
@@ -321,7 +321,7 @@ impl Tracking {
                     self.flush_broadcasting(&(0..=u64::MAX));
                 }
                 News::Covered(_) if backend.mutation.is("PrefixGapIgnored") => {}
-                // Until now, these clients could cache keys of that partition without being told of changes.
+                // Until backend.now, these clients could cache keys of that partition without being told of changes.
                 News::Covered(generations) => self.flush_broadcasting(&generations),
                 News::Quiet(slots) if self.holds.range(holdings_in(slots)).next().is_none() => {
                     self.followers.release(slots)
@@ -329,7 +329,7 @@ impl Tracking {
                 News::Quiet(_) => {}
             }
         }
-        self.followers.run(now, backend, self.prefixes.all());
+        self.followers.run(backend, self.prefixes.all());
     }
 
     /// Flushes the clients in broadcasting mode that may rely on one of these generations.

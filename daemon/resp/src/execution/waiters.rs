@@ -282,10 +282,10 @@ impl Waiters {
 
     /// Returns the clients that must try again, each with whether its element is still to come.
     /// Sends queries for the keys of the others.
-    pub(crate) fn wake(&mut self, now: Instant, backend: &mut Backend) -> BTreeMap<Place, bool> {
+    pub(crate) fn wake(&mut self, backend: &mut Backend) -> BTreeMap<Place, bool> {
         let mut changed = std::mem::take(&mut self.changed);
         let mut woken = BTreeMap::new();
-        if let Some((_, failed)) = self.failed.take_if(|(at, _)| *at <= now) {
+        if let Some((_, failed)) = self.failed.take_if(|(at, _)| *at <= backend.now) {
             changed.extend(failed);
         }
         for id in &changed {
@@ -322,11 +322,11 @@ impl Waiters {
         by_partition
             .values()
             .flat_map(|ids| ids.chunks(WAIT_KEYS_MAX))
-            .for_each(|ids| self.query(now, backend, ids));
+            .for_each(|ids| self.query(backend, ids));
         woken
     }
 
-    fn query(&mut self, now: Instant, backend: &mut Backend, ids: &[LineId]) {
+    fn query(&mut self, backend: &mut Backend, ids: &[LineId]) {
         self.last_query += 1;
         let keys = ids.iter().filter_map(|id| {
             let line = self.lines.get_mut(id)?;
@@ -337,7 +337,7 @@ impl Waiters {
             keys: keys.collect(),
             wait_ms: (WAIT_MS + self.line_bytes / BYTES_PER_WAIT_MS) as u32,
         };
-        backend.submit(now, Owner::Wait(self.last_query), Request::Query(query), now + QUERY_TIMEOUT);
+        backend.submit(Owner::Wait(self.last_query), Request::Query(query), backend.now + QUERY_TIMEOUT);
         self.queries.insert(self.last_query, ids.to_vec());
     }
 

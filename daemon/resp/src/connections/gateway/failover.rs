@@ -81,19 +81,19 @@ impl Gateway {
         }
     }
 
-    pub(super) fn handle_probe(&mut self, now: Instant, group: GroupId) {
+    pub(super) fn handle_probe(&mut self, group: GroupId) {
         let Shared { contact, backend, node_level, .. } = &mut self.shared;
-        contact.handle_probe(now, backend, group, *node_level > LEVEL_MIN);
+        contact.handle_probe(backend, group, *node_level > LEVEL_MIN);
     }
 
     #[cold]
-    pub(super) fn check_contact(&mut self, now: Instant) {
+    pub(super) fn check_contact(&mut self) {
         let Shared { contact, backend, node_level, .. } = &mut self.shared;
         let was_withdrawn = contact.withdrawn_at.is_some();
-        contact.handle_tick(now, backend, *node_level > LEVEL_MIN);
+        contact.handle_tick(backend, *node_level > LEVEL_MIN);
         if contact.withdrawn_at.is_some() {
             // Clients must have their `UNCERTAIN` before the Sentinels send them elsewhere.
-            backend.give_up_writes(now);
+            backend.give_up_writes();
             self.for_each(if was_withdrawn { Connection::abandon_write } else { Connection::withdraw });
         }
     }

@@ -22,7 +22,7 @@ impl Gateway {
                 self.update(id, |connection, shared| connection.handle_gate(shared, may_run));
             }
         }
-        self.shared.pubsub.run(now, &mut self.shared.backend);
+        self.shared.pubsub.run(&mut self.shared.backend);
     }
 
     fn disconnect_subscribers(&mut self) {

@@ -16,7 +16,7 @@ impl Gateway {
         let mut budget = DELIVERY_BUDGET;
         self.deliver_invalidations(&mut budget);
         if budget > 0 {
-            self.shared.tracking.run(now, &mut self.shared.backend);
+            self.shared.tracking.run(&mut self.shared.backend);
             self.deliver_invalidations(&mut budget);
         }
         for id in self.shared.tracking.take_released(now) {

@@ -153,6 +153,7 @@ impl Gateway {
 
     /// Takes a message from another gateway of the pool.
     pub fn handle_handover(&mut self, now: Instant, Handover { sender, encoding, transfer, .. }: Handover) {
+        self.shared.backend.now = now;
         match transfer {
             Transfer::Run(mut unit) => {
                 let origin = (sender, unit.owner);
@@ -168,7 +169,7 @@ impl Gateway {
             Transfer::Cancel(owner) => {
                 if let Some((id, _)) = self.bulk_units.iter().find(|(_, unit)| unit.origin == (sender, owner))
                 {
-                    self.shared.executor.cancel(now, &mut self.shared.backend, *id);
+                    self.shared.executor.cancel(&mut self.shared.backend, *id);
                 }
             }
             Transfer::Done(owner, done) => self.shared.executor.handle_bulk_result(owner, done),

@@ -79,10 +79,10 @@ impl Gateway {
             self.shared.executor.waiters.leave(place);
             self.update(place.1, |connection, shared| connection.wake(shared, false));
         }
-        for ((_, id), is_ahead) in self.shared.executor.waiters.wake(now, &mut self.shared.backend) {
+        for ((_, id), is_ahead) in self.shared.executor.waiters.wake(&mut self.shared.backend) {
             self.update(id, |connection, shared| connection.wake(shared, is_ahead));
         }
-        self.shared.executor.admit_pushes(now, &mut self.shared.backend);
+        self.shared.executor.admit_pushes(&mut self.shared.backend);
         for id in self.shared.executor.waiters.release(now) {
             self.update(id, |_, _| {});
         }
@@ -90,7 +90,7 @@ impl Gateway {
         let Shared { backend, executor, blocked, config, .. } = &mut self.shared;
         blocked.returns.run(now, now + config.timeout, context, executor, backend);
         if let Some(orphans) = blocked.orphans.as_mut().filter(|it| it.due.is_some_and(|at| at <= now)) {
-            orphans.resume((now, backend), &mut blocked.returns, None);
+            orphans.resume(backend, &mut blocked.returns, None);
         }
     }
 }

@@ -25,7 +25,7 @@ struct Batch {
 
 impl Batch {
     /// Adds a unit if it fits, which the first always does.
-    fn add(&mut self, now: Instant, backend: &Backend, unit: &Unit) -> bool {
+    fn add(&mut self, backend: &Backend, unit: &Unit) -> bool {
         let anchor = unit.remote().and_then(|remote| backend.partition(&remote.terms.anchor));
         let own_max =
             if backend.client.map().is_none() || !backend.has_collections { 1 } else { unit.batch_max };
@@ -39,7 +39,7 @@ impl Batch {
             deadline: Some(deadline),
         };
         // A job has the earliest deadline of its units, which must not take much time from the others.
-        let [first, own] = [deadline, unit.deadline].map(|at| at.saturating_since(now));
+        let [first, own] = [deadline, unit.deadline].map(|at| at.saturating_since(backend.now));
         // Across partitions, a commit of its own would cost a unit more time than the earlier deadline does.
         let is_in_time = first.abs_diff(own) <= first.max(own) / DEADLINE_SPREAD_SHARE
             || first.max(own) <= 2 * first.min(own)
@@ -58,25 +58,27 @@ impl Batch {
 
 impl Executor {
     /// The next waiting units whose keys are free. All their partitions have answered before they queued.
-    pub(super) fn next_batch(&mut self, now: Instant, backend: &Backend) -> Option<Vec<Unit>> {
+    pub(super) fn next_batch(&mut self, backend: &Backend) -> Option<Vec<Unit>> {
         let mut batch = Batch::default();
-        self.queues.next_batch(&mut self.states, |unit| batch.add(now, backend, unit))
+        self.queues.next_batch(&mut self.states, |unit| batch.add(backend, unit))
     }
 
     /// Puts parked pops directly behind the pushes that will serve them. They need no place in the queues: the push
     /// holds the contended key, and the commit validates any others.
-    pub(super) fn with_parked(&mut self, now: Instant, backend: &Backend, units: Vec<Unit>) -> Vec<Unit> {
+    pub(super) fn with_parked(&mut self, backend: &Backend, units: Vec<Unit>) -> Vec<Unit> {
         let mut batch = Batch::default();
-        if self.parking.is_empty() || !units.iter().all(|unit| batch.add(now, backend, unit)) {
+        if self.parking.is_empty() || !units.iter().all(|unit| batch.add(backend, unit)) {
             return units;
         }
         let mut all = Vec::with_capacity(2 * units.len());
         let mut pops = Vec::new();
         for unit in units {
             unit.for_each_push(|key, count| {
-                pops.extend((0..count).map_while(|_| {
-                    self.parking.take(&mut self.states, key, |pop| batch.add(now, backend, pop))
-                }))
+                pops.extend(
+                    (0..count).map_while(|_| {
+                        self.parking.take(&mut self.states, key, |pop| batch.add(backend, pop))
+                    }),
+                )
             });
             all.push(unit);
             all.append(&mut pops);

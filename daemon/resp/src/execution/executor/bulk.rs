@@ -91,22 +91,20 @@ impl Executor {
     }
 
     /// Starts the units, and continues the jobs, whose memory is available. Ends the waits that must end.
-    pub(super) fn retry_reservations(&mut self, now: Instant, backend: &mut Backend) {
-        if self.bulk.retry_at.take_if(|at| *at <= now).is_none() {
+    pub(super) fn retry_reservations(&mut self, backend: &mut Backend) {
+        if self.bulk.retry_at.take_if(|at| *at <= backend.now).is_none() {
             return;
         }
         for id in self.bulk.paused.keys().copied().collect::<Vec<_>>() {
             let answers = self.bulk.paused.remove(&id).unwrap_or_default();
-            self.reserve_for_job(now, backend, id);
-            answers
-                .into_iter()
-                .for_each(|(part, outcome)| self.handle_job(now, backend, (id, part), outcome));
+            self.reserve_for_job(backend, id);
+            answers.into_iter().for_each(|(part, outcome)| self.handle_job(backend, (id, part), outcome));
         }
         for owner in self.states.owners(|state| matches!(state, State::Reserving(..))) {
             if let Some(State::Reserving(unit, bytes)) = self.states.take(owner)
-                && let Some(unit) = self.reserve_for_unit(now, unit, bytes)
+                && let Some(unit) = self.reserve_for_unit(backend.now, unit, bytes)
             {
-                self.admit_bulk(now, backend, unit);
+                self.admit_bulk(backend, unit);
             }
         }
     }
@@ -135,7 +133,7 @@ impl Executor {
         None
     }
 
-    pub(super) fn admit_bulk(&mut self, now: Instant, backend: &mut Backend, mut unit: Unit) {
+    pub(super) fn admit_bulk(&mut self, backend: &mut Backend, mut unit: Unit) {
         if let Some(deferred) = unit.make_bulk().steps.take() {
             match deferred.0(std::mem::take(&mut unit.steps)) {
                 Ok(steps) => unit.steps = steps,
@@ -156,22 +154,22 @@ impl Executor {
                 + unit.expected_write_bytes().max(answer_bytes);
             bytes = bytes.max(bulk.needed_bytes);
         }
-        let Some(mut unit) = self.reserve_for_unit(now, unit, bytes) else { return };
+        let Some(mut unit) = self.reserve_for_unit(backend.now, unit, bytes) else { return };
         match blind_writes(backend, &mut unit) {
             Ok(Some(transaction)) => {
                 unit.reservation().inspect(|(it, _)| it.commit(bytes));
                 let request = Request::Large(Box::new(LargeCommit { transaction, ..LargeCommit::default() }));
-                backend.submit(now, Owner::Direct(unit.owner), request, unit.deadline);
+                backend.submit(Owner::Direct(unit.owner), request, unit.deadline);
                 self.states.set(unit.owner, State::Direct(unit));
             }
-            Ok(None) => self.start_job(now, backend, vec![unit]),
+            Ok(None) => self.start_job(backend, vec![unit]),
             Err(failure) => self.finish(&unit, Err(failure)),
         }
     }
 
     /// Reserves the memory for a job's next step, if its unit has a reservation. If that must wait, the job is paused, or starts again later.
-    pub(super) fn reserve_for_job(&mut self, now: Instant, backend: &mut Backend, id: u64) {
-        let Some((job, mut cx)) = self.jobs.enter(now, backend, id) else { return };
+    pub(super) fn reserve_for_job(&mut self, backend: &mut Backend, id: u64) {
+        let Some((job, mut cx)) = self.jobs.enter(backend, id) else { return };
         let Some((reservation, bulk)) = job.units[0].reservation() else { return };
         if !job.phase.may_abandon() {
             return reservation.commit(job.final_bytes());
@@ -182,25 +180,25 @@ impl Executor {
         let failure = match reservation.check(bytes) {
             Err(failure) => failure,
             Ok(()) if reservation.try_set(bytes) => return,
-            Ok(()) => match reservation.review(now) {
+            Ok(()) => match reservation.review(cx.now) {
                 // A read is in flight already, so its job may pause only with room for the answer.
                 Wait::Continues
                     if !job.phase.is_reading() || job.footprint(answer_bytes / 2) <= reservation.bytes() =>
                 {
                     // The unit that will free memory may be waiting for this job's keys.
                     job.yield_turn(&mut cx);
-                    self.bulk.retry_at.get_or_insert(now + RETRY_PERIOD);
+                    self.bulk.retry_at.get_or_insert(cx.now + RETRY_PERIOD);
                     self.bulk.paused.entry(id).or_default();
                     return;
                 }
                 Wait::Continues | Wait::Yields => {
-                    return self.advance(now, backend, id, |job, _| Ok(job.restart(bytes)));
+                    return self.advance(backend, id, |job, _| Ok(job.restart(bytes)));
                 }
                 Wait::Ends => no_memory(),
             },
         };
         // Bulk work that makes progress must not extend a wait for memory.
         self.states.cancelled.insert(job.units[0].owner);
-        self.end_job(now, backend, id, Some(failure));
+        self.end_job(backend, id, Some(failure));
     }
 }

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use haystack_client_core::data::Answer;
-use haystack_wire::Instant;
 use haystack_wire::codec::Encode as _;
 use haystack_wire::message::data::{Action, Verdict};
 use haystack_wire::message::turn::CommitOptions;
@@ -18,15 +17,15 @@ use crate::execution::unit::{Method, Unit};
 const IDLE_REPLY_BYTES_MAX: usize = 8 << 10;
 
 impl Executor {
-    pub(super) fn start_direct(&mut self, now: Instant, backend: &mut Backend, mut unit: Unit) {
+    pub(super) fn start_direct(&mut self, backend: &mut Backend, mut unit: Unit) {
         let mut transaction = match unit.transaction(backend) {
             Ok(transaction) => transaction,
-            Err(error) => return self.fail(now, backend, unit, error.into()),
+            Err(error) => return self.fail(backend, unit, error.into()),
         };
         if transaction.then.len() > backend.limits.keys {
             let keys: BTreeSet<_> = transaction.keys().map(|(key, _)| key).collect();
             if let Err(failure) = check_key_count(keys.len(), backend.limits.keys) {
-                return self.fail(now, backend, unit, failure);
+                return self.fail(backend, unit, failure);
             }
         }
         if unit.writes() {
@@ -38,14 +37,13 @@ impl Executor {
         let unclaimed =
             if backend.may_have_claims() { removed_keys(&transaction) } else { Default::default() };
         let options = CommitOptions { is_merged, unclaimed, ..CommitOptions::default() };
-        let deadline = Deadline::new(now, unit.deadline, unit.is_pipeline());
-        backend.commit(now, Owner::Direct(unit.owner), transaction, (options, false), None, deadline);
+        let deadline = Deadline::new(backend.now, unit.deadline, unit.is_pipeline());
+        backend.commit(Owner::Direct(unit.owner), transaction, (options, false), None, deadline);
         self.states.set(unit.owner, State::Direct(unit));
     }
 
     pub(crate) fn handle_direct(
         &mut self,
-        now: Instant,
         backend: &mut Backend,
         owner: ConnectionId,
         outcome: Result<Answer, Failure>,
@@ -56,7 +54,7 @@ impl Executor {
         if matches!(&outcome, Ok(Answer::Executed { verdict, .. }) if unit.writes() && verdict.encoded_len() > IDLE_REPLY_BYTES_MAX)
             && let Some(key) = unit.home_key()
         {
-            backend.acknowledge(now, key.clone());
+            backend.acknowledge(key.clone());
         }
         if let Ok(Answer::Executed { at, verdict: Verdict::Then(_) | Verdict::Otherwise(_) }) = outcome {
             unit.record_commit(at);
@@ -75,41 +73,40 @@ impl Executor {
             }
             // Only a job learns the type of an empty value. A failed increment has discarded the whole transaction, but in
             // Redis the other commands take effect. One that was too large may fit a job's commit, which has no old values.
-            Ok(Answer::Executed { .. }) | Err(Failure::Claimed) => self.retry(now, backend, unit.for_job()),
+            Ok(Answer::Executed { .. }) | Err(Failure::Claimed) => self.retry(backend, unit.for_job()),
             // The leader may learn of feature level 4 after this gateway. A job on strings does not need that level.
             Err(it) if backend.has_collections && it.is_level_too_low() => {
-                self.retry(now, backend, unit.for_job())
+                self.retry(backend, unit.for_job())
             }
             Ok(_) => self.finish(&unit, Err(Failure::Uncertain(None))),
-            Err(failure) => self.fail(now, backend, unit, failure),
+            Err(failure) => self.fail(backend, unit, failure),
         }
-        self.resume(now, backend);
+        self.resume(backend);
     }
 
     /// Starts the next shared batch of pipelined reads, if one is due.
-    pub(crate) fn flush(&mut self, now: Instant, backend: &mut Backend) {
+    pub(crate) fn flush(&mut self, backend: &mut Backend) {
         if self.reads.has_batch() {
-            self.reads.start_shared(now, backend);
+            self.reads.start_shared(backend);
         }
     }
 
     pub(crate) fn handle_reads(
         &mut self,
-        now: Instant,
         backend: &mut Backend,
         request: (u64, usize),
         outcome: Result<Answer, Failure>,
     ) {
         let before = self.reads.bytes;
         let outcome = self.jobs.check_room(backend, before).and(outcome);
-        let ended = self.reads.handle_answer(now, backend, request, outcome, &mut self.counts.lookups);
+        let ended = self.reads.handle_answer(backend, request, outcome, &mut self.counts.lookups);
         self.jobs.bytes = self.jobs.bytes - before + self.reads.bytes;
         for (unit, result) in ended {
             self.states.take(unit.owner);
             match result {
                 Some(Ok(done)) => self.finish(&unit, Ok(done)),
-                Some(Err(failure)) => self.fail(now, backend, unit, failure),
-                None => self.retry(now, backend, unit),
+                Some(Err(failure)) => self.fail(backend, unit, failure),
+                None => self.retry(backend, unit),
             }
         }
     }

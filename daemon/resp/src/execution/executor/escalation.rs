@@ -52,13 +52,13 @@ impl Executor {
         self.done.push_back((owner, done));
     }
 
-    pub(super) fn cancel_disconnected(&mut self, now: Instant, backend: &mut Backend) {
+    pub(super) fn cancel_disconnected(&mut self, backend: &mut Backend) {
         let is_due = |owner: &ConnectionId, it: &mut Disconnect| {
-            it.at <= now
+            it.at <= backend.now
                 && matches!(self.states.all.get(owner), Some(State::Escalated { runs_on }) if !(*runs_on && it.may_read))
         };
         for (owner, _) in self.escalations.disconnects.extract_if(.., is_due).collect::<Vec<_>>() {
-            self.cancel(now, backend, owner);
+            self.cancel(backend, owner);
         }
     }
 }

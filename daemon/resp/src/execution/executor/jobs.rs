@@ -56,10 +56,10 @@ impl Jobs {
     /// A running job, with what it needs to take a step.
     pub(super) fn enter<'a>(
         &'a mut self,
-        now: Instant,
         backend: &'a mut Backend,
         id: u64,
     ) -> Option<(&'a mut Job, Context<'a>)> {
+        let now = backend.now;
         Some((
             self.running.get_mut(&id)?,
             Context { now, backend, contended: &mut self.contended, chain: &mut self.chain },
@@ -68,27 +68,24 @@ impl Jobs {
 }
 
 impl Executor {
-    pub(super) fn start_job(&mut self, now: Instant, backend: &mut Backend, units: Vec<Unit>) {
+    pub(super) fn start_job(&mut self, backend: &mut Backend, units: Vec<Unit>) {
         let id = self.next_id();
-        let units = self.with_parked(now, backend, units);
+        let units = self.with_parked(backend, units);
         units.iter().for_each(|unit| self.states.set(unit.owner, State::InJob(id)));
-        self.jobs.running.insert(id, Box::new(Job::new(id, now, units, backend.limits)));
-        self.advance(now, backend, id, Job::start);
+        self.jobs.running.insert(id, Box::new(Job::new(id, backend.now, units, backend.limits)));
+        self.advance(backend, id, Job::start);
     }
 
-    pub(super) fn cancel_job(&mut self, now: Instant, backend: &mut Backend, id: u64) {
+    pub(super) fn cancel_job(&mut self, backend: &mut Backend, id: u64) {
         match self.jobs.running.get(&id) {
-            Some(job) if job.phase.may_abandon() => {
-                self.end_job(now, backend, id, Some(Failure::cancelled()))
-            }
-            Some(job) if job.units.len() == 1 => backend.give_up(now, Owner::Part(Reader::Job(id), 0)),
+            Some(job) if job.phase.may_abandon() => self.end_job(backend, id, Some(Failure::cancelled())),
+            Some(job) if job.units.len() == 1 => backend.give_up(Owner::Part(Reader::Job(id), 0)),
             _ => {}
         }
     }
 
     pub(crate) fn handle_job(
         &mut self,
-        now: Instant,
         backend: &mut Backend,
         (id, part): (u64, usize),
         outcome: Result<Answer, Failure>,
@@ -96,15 +93,14 @@ impl Executor {
         if let Some(answers) = self.bulk.paused.get_mut(&id) {
             return answers.push((part, outcome));
         }
-        self.advance(now, backend, id, |job, cx| job.handle_answer(cx, part, outcome));
-        self.resume(now, backend);
+        self.advance(backend, id, |job, cx| job.handle_answer(cx, part, outcome));
+        self.resume(backend);
     }
 
     /// Ends a job at its commit point. Its first unit's keys stay busy until they are unlocked, since the next job would
     /// only wait for that. Meanwhile the answered clients return, and join that job instead of the one after it.
     pub(crate) fn handle_decided(
         &mut self,
-        now: Instant,
         backend: &mut Backend,
         id: u64,
         outcome: Result<Answer, Failure>,
@@ -117,18 +113,17 @@ impl Executor {
         }
         keys.iter().for_each(|key| self.queues.hold(key));
         self.jobs.unlocking.insert(id, keys);
-        self.handle_job(now, backend, (id, 0), outcome);
+        self.handle_job(backend, (id, 0), outcome);
     }
 
-    pub(crate) fn handle_unlocked(&mut self, now: Instant, backend: &mut Backend, id: u64) {
+    pub(crate) fn handle_unlocked(&mut self, backend: &mut Backend, id: u64) {
         self.jobs.unlocking.swap_remove(&id).iter().flatten().for_each(|key| self.queues.release(key));
-        self.resume(now, backend);
+        self.resume(backend);
     }
 
     /// Lets a job take a step, unless the jobs hold too much memory already.
     pub(super) fn advance(
         &mut self,
-        now: Instant,
         backend: &mut Backend,
         id: u64,
         step: impl FnOnce(&mut Job, &mut Context<'_>) -> Result<Progress, Failure>,
@@ -136,41 +131,41 @@ impl Executor {
         let Some(job) = self.jobs.running.get(&id) else { return };
         let before = job.bytes();
         let room = if job.phase.may_abandon() { self.jobs.check_room(backend, before) } else { Ok(()) };
-        let Some((job, mut cx)) = self.jobs.enter(now, backend, id) else { return };
+        let Some((job, mut cx)) = self.jobs.enter(backend, id) else { return };
         let progress = room.and_then(|()| step(job, &mut cx));
         self.counts.conflicts += std::mem::take(&mut job.conflicts);
         let is_cancelled = job.phase.may_abandon()
             && job.units.iter().any(|unit| self.states.cancelled.contains(&unit.owner));
-        let has_outgrown_lane = job.has_outgrown_lane(now);
+        let has_outgrown_lane = job.has_outgrown_lane(cx.now);
         // Other gateways wait for a job that has a turn, so its scripts run first.
         let is_urgent = job.turn.is_held();
         self.jobs.bytes = job.bytes() + self.jobs.bytes - before;
         match progress {
-            Ok(Progress::Done) => self.end_job(now, backend, id, None),
-            Err(failure) => self.end_job(now, backend, id, Some(failure)),
-            Ok(_) if is_cancelled => self.end_job(now, backend, id, Some(Failure::cancelled())),
+            Ok(Progress::Done) => self.end_job(backend, id, None),
+            Err(failure) => self.end_job(backend, id, Some(failure)),
+            Ok(_) if is_cancelled => self.end_job(backend, id, Some(Failure::cancelled())),
             Ok(Progress::Requeues(hot_keys)) => {
-                let Some(mut job) = self.take_job(now, backend, id) else { return };
+                let Some(mut job) = self.take_job(backend, id) else { return };
                 let mut unit = job.units.remove(0);
                 self.queues.leave(&mut unit);
                 unit.contention.hot_keys = hot_keys.into_iter().collect();
-                self.enqueue(now, backend, unit)
+                self.enqueue(backend, unit)
             }
-            Ok(_) if has_outgrown_lane => self.end_job(now, backend, id, Some(too_slow(backend.timeout))),
+            Ok(_) if has_outgrown_lane => self.end_job(backend, id, Some(too_slow(backend.timeout))),
             Ok(Progress::Waits) => {
-                self.update_places(now, backend, id);
-                self.reserve_for_job(now, backend, id)
+                self.update_places(backend, id);
+                self.reserve_for_job(backend, id)
             }
             Ok(Progress::Calls) => {
-                self.update_places(now, backend, id);
+                self.update_places(backend, id);
                 self.scripts.add(id, is_urgent && !backend.limits.policy().runs_long_scripts);
-                self.reserve_for_job(now, backend, id)
+                self.reserve_for_job(backend, id)
             }
         }
     }
 
     /// Lets the next job on a job's keys start while its commit is in the chain, and keeps it back if that has failed.
-    fn update_places(&mut self, now: Instant, backend: &mut Backend, id: u64) {
+    fn update_places(&mut self, backend: &mut Backend, id: u64) {
         let Jobs { running, chain, followed, unfollowed, .. } = &mut self.jobs;
         let Some(job) = running.get_mut(&id) else { return };
         match chain.has_room_after(id) {
@@ -182,7 +177,7 @@ impl Executor {
                     if self.states.cancelled.contains(&unit.owner) {
                         self.finish(&unit, Err(Failure::cancelled()));
                     } else {
-                        self.parking.park(now, backend, &mut self.states, unit);
+                        self.parking.park(backend, &mut self.states, unit);
                     }
                 }
             }
@@ -192,39 +187,36 @@ impl Executor {
     }
 
     /// Tells jobs how their predecessors have ended.
-    pub(super) fn spread_news(&mut self, now: Instant, backend: &mut Backend) {
+    pub(super) fn spread_news(&mut self, backend: &mut Backend) {
         if self.jobs.chain.news.is_empty() {
             return;
         }
         while let Some(news) = self.jobs.chain.news.pop_front() {
-            self.advance(now, backend, news.job, |job, cx| job.handle_news(cx, news));
+            self.advance(backend, news.job, |job, cx| job.handle_news(cx, news));
         }
-        std::mem::take(&mut self.jobs.unfollowed)
-            .into_iter()
-            .for_each(|id| self.update_places(now, backend, id));
+        std::mem::take(&mut self.jobs.unfollowed).into_iter().for_each(|id| self.update_places(backend, id));
     }
 
     /// Tends the jobs' turns, and ends the waits that have no timeout of their own.
-    pub(super) fn sweep_jobs(&mut self, now: Instant, backend: &mut Backend) {
+    pub(super) fn sweep_jobs(&mut self, backend: &mut Backend) {
         for id in self.jobs.running.keys().copied().collect::<Vec<_>>() {
-            let Some((job, mut cx)) = self.jobs.enter(now, backend, id) else { continue };
+            let Some((job, mut cx)) = self.jobs.enter(backend, id) else { continue };
             job.tend_turn(&mut cx);
-            if job.is_overdue(now) {
+            if job.is_overdue(cx.now) {
                 self.end_job(
-                    now,
                     backend,
                     id,
                     Some(Failure::timeout("it waited too long for scripts or earlier writes to finish")),
                 );
-            } else if job.has_stragglers(now, cx.backend) {
-                self.advance(now, backend, id, Job::skip_stragglers);
+            } else if job.has_stragglers(cx.backend) {
+                self.advance(backend, id, Job::skip_stragglers);
             }
         }
         self.scripts.waiting.retain(|id| self.jobs.running.contains_key(id));
     }
 
-    fn take_job(&mut self, now: Instant, backend: &mut Backend, id: u64) -> Option<Box<Job>> {
-        let (job, mut cx) = self.jobs.enter(now, backend, id)?;
+    fn take_job(&mut self, backend: &mut Backend, id: u64) -> Option<Box<Job>> {
+        let (job, mut cx) = self.jobs.enter(backend, id)?;
         job.stop(&mut cx);
         let job = self.jobs.running.remove(&id)?;
         self.jobs.bytes -= job.bytes();
@@ -235,8 +227,9 @@ impl Executor {
         Some(job)
     }
 
-    pub(super) fn end_job(&mut self, now: Instant, backend: &mut Backend, id: u64, failure: Option<Failure>) {
-        let Some(job) = self.take_job(now, backend, id) else { return };
+    pub(super) fn end_job(&mut self, backend: &mut Backend, id: u64, failure: Option<Failure>) {
+        let now = backend.now;
+        let Some(job) = self.take_job(backend, id) else { return };
         let failure = failure.map(|failure| job.explain(now, failure));
         let last_slot = job.inputs.spans_partitions(backend).then(|| job.inputs.last_slot()).flatten();
         let Job { units, evaluation: Evaluation { results, writers, view, lookups, .. }, .. } = *job;
@@ -262,13 +255,13 @@ impl Executor {
         let batch_max = if stays_shared { units.len().div_ceil(BATCH_DIVISOR) as u16 } else { 1 };
         for (at, mut unit) in units.into_iter().enumerate() {
             if let Some(slot) = last_slot.filter(|_| unit.remote().is_none()) {
-                self.routes.handle_span(now, backend, &unit, slot);
+                self.routes.handle_span(backend, &unit, slot);
             }
             let has_receipt = unit.remote().is_some_and(|remote| remote.report.is_some());
             match (&failure, results.next()) {
                 (None, Some(Ok(_))) if unit.must_park() => {
                     self.queues.leave(&mut unit);
-                    self.parking.park(now, backend, &mut self.states, unit)
+                    self.parking.park(backend, &mut self.states, unit)
                 }
                 (Some(Failure::Uncertain(_)), _)
                     if has_receipt && backend.mutation.is("UncertainUnitDeclined") =>
@@ -276,23 +269,23 @@ impl Executor {
                     self.finish(&unit, Err(Failure::Split))
                 }
                 (None, Some(Ok(done))) => self.finish(&unit, Ok(done)),
-                (None, Some(Err(error))) => self.fail(now, backend, unit, error.into()),
-                (None, None) => self.retry(now, backend, unit),
+                (None, Some(Err(error))) => self.fail(backend, unit, error.into()),
+                (None, None) => self.retry(backend, unit),
                 // Only units that wrote get the ticket. A failed SET NX or aborted EXEC would mistake the job's commit
                 // for its own success.
                 (Some(failure @ Failure::Uncertain(_)), _) if has_receipt || writers.contains(&at) => {
                     self.finish(&unit, Err(failure.clone()))
                 }
                 // One unit must neither fail the others nor shorten their timeouts.
-                (Some(_), _) if is_shared => self.retry(now, backend, Unit { batch_max, ..unit }),
+                (Some(_), _) if is_shared => self.retry(backend, Unit { batch_max, ..unit }),
                 // Leaders refuse a job's read below feature level 3, which proves that an empty value was a string.
                 (Some(failure), _) if failure.is_level_too_low() && unit.has_read_empty_value() => {
                     let empty = Item { value: Bytes::new(), version: UNCOMMITTED, ttl_ms: None, date: None };
                     self.finish(&unit, Ok(unit.replies(true, &[OpResult::Got(Some(empty))])))
                 }
                 // A client may need a script to release a lock in a full store, so `SCRIPT LOAD` must work there.
-                (Some(Failure::Refused(_)), _) if unit.make_loads_local() => self.retry(now, backend, unit),
-                (Some(failure), _) => self.fail(now, backend, unit, failure.clone()),
+                (Some(Failure::Refused(_)), _) if unit.make_loads_local() => self.retry(backend, unit),
+                (Some(failure), _) => self.fail(backend, unit, failure.clone()),
             }
         }
     }

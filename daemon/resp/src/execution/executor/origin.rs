@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use haystack_client_core::data::{Answer, Request};
-use haystack_wire::Instant;
 use haystack_wire::database::Database;
 
 use super::Executor;
@@ -23,23 +22,24 @@ const DECLINES_MAX: u8 = 4;
 
 impl Executor {
     /// Whether a queued unit has turned out to belong to another daemon.
-    pub(super) fn belongs_elsewhere(&mut self, now: Instant, backend: &Backend, unit: &Unit) -> bool {
+    pub(super) fn belongs_elsewhere(&mut self, backend: &Backend, unit: &Unit) -> bool {
         let anchor = self
             .routes
-            .anchor(now, backend, unit, |_| unit.contention.is_contested || unit.contention.busy_keys != 0);
+            .anchor(backend, unit, |_| unit.contention.is_contested || unit.contention.busy_keys != 0);
         anchor.and_then(|key| backend.partition(&key)).is_some_and(|group| !backend.leads(group))
     }
 
     /// Fences an owner's unit if it was forwarded, which is the only way to stop it.
-    pub(crate) fn recall(&mut self, now: Instant, backend: &mut Backend, owner: ConnectionId) {
+    pub(crate) fn recall(&mut self, backend: &mut Backend, owner: ConnectionId) {
         if matches!(self.states.all.get(&owner), Some(State::Forwarded(..))) {
             self.states.cancelled.insert(owner);
-            backend.give_up(now, Owner::Forward(owner));
+            backend.give_up(Owner::Forward(owner));
         }
     }
 
     /// Sends a unit to the leader of its anchor.
-    pub(super) fn forward(&mut self, now: Instant, backend: &mut Backend, unit: Unit, with_sources: bool) {
+    pub(super) fn forward(&mut self, backend: &mut Backend, unit: Unit, with_sources: bool) {
+        let now = backend.now;
         let key = unit.anchor().cloned().unwrap_or_default();
         let mut may_stray = self.routes.expects(now, &unit, Decline::Spans);
         if unit.calls().next().is_some() {
@@ -52,23 +52,22 @@ impl Executor {
             timeout_ms: (timeout - timeout / RETURN_SHARE).as_millis().try_into().unwrap_or(u16::MAX),
             redelivers: backend.redelivers,
             may_stray,
-            may_publish: database_of_mailbox(&key).is_some() || self.routes.expects_post(now, backend, &unit),
+            may_publish: database_of_mailbox(&key).is_some() || self.routes.expects_post(backend, &unit),
             has_announced: unit.calls().next().is_none() || backend.audience.local().read().unannounced == 0,
             classes: backend.audience.classes(),
             wants_lengths: self.waiters.has_lines(),
         };
         let Some(payload) = pack(now, &unit, &terms, with_sources) else {
-            return self.route(now, backend, Unit { route: Route::Here, ..unit }, Stage::Again);
+            return self.route(backend, Unit { route: Route::Here, ..unit }, Stage::Again);
         };
         // The executor returns a pipeline in time to be divided. Recalling it earlier would cost it its place in the queues.
-        backend.submit(now, Owner::Forward(unit.owner), Request::Forward { key, payload }, unit.deadline);
+        backend.submit(Owner::Forward(unit.owner), Request::Forward { key, payload }, unit.deadline);
         self.counts.forwarded += 1;
         self.states.set(unit.owner, State::Forwarded(unit, Box::new(terms)));
     }
 
     pub(crate) fn handle_report(
         &mut self,
-        now: Instant,
         backend: &mut Backend,
         owner: ConnectionId,
         outcome: Result<Answer, Failure>,
@@ -92,17 +91,18 @@ impl Executor {
             Err(failure) => Err(failure),
         };
         match report {
-            Ok(Report::Done(results)) => self.on_results(now, backend, &unit, *results),
-            Ok(Report::Declined(reason)) => self.on_declined(now, backend, unit, reason),
-            Ok(Report::Refused(error)) => self.fail(now, backend, unit, error.into()),
-            Ok(Report::Unavailable(reason)) => self.fail(now, backend, unit, Failure::Unavailable(reason)),
+            Ok(Report::Done(results)) => self.on_results(backend, &unit, *results),
+            Ok(Report::Declined(reason)) => self.on_declined(backend, unit, reason),
+            Ok(Report::Refused(error)) => self.fail(backend, unit, error.into()),
+            Ok(Report::Unavailable(reason)) => self.fail(backend, unit, Failure::Unavailable(reason)),
             Ok(Report::Unmergeable) => self.finish(&unit, Err(Failure::Unmergeable)),
-            Err(failure) => self.fail(now, backend, unit, failure),
+            Err(failure) => self.fail(backend, unit, failure),
         }
-        self.resume(now, backend);
+        self.resume(backend);
     }
 
-    fn on_results(&mut self, now: Instant, backend: &mut Backend, unit: &Unit, results: Results) {
+    fn on_results(&mut self, backend: &mut Backend, unit: &Unit, results: Results) {
+        let now = backend.now;
         let Results { mut replies, posted, position, findings, has_written, lookups, lengths, busy_keys } =
             results;
         self.counts.lookups = self.counts.lookups.plus(lookups);
@@ -134,7 +134,7 @@ impl Executor {
     }
 
     /// Continues with a unit that has had no effect, and whose number no executor holds any more.
-    fn on_declined(&mut self, now: Instant, backend: &mut Backend, mut unit: Unit, reason: Decline) {
+    fn on_declined(&mut self, backend: &mut Backend, mut unit: Unit, reason: Decline) {
         let Route::Open { declines, .. } = &mut unit.route else {
             unreachable!("only an open unit is forwarded")
         };
@@ -142,18 +142,20 @@ impl Executor {
         let may_leave = *declines < DECLINES_MAX;
         match reason {
             Decline::NeedsSource if may_leave && !self.states.cancelled.contains(&unit.owner) => {
-                return self.forward(now, backend, unit, true);
+                return self.forward(backend, unit, true);
             }
             Decline::Incompatible => {
-                self.routes.avoid(now, unit.anchor().and_then(|key| backend.partition(key)))
+                self.routes.avoid(backend.now, unit.anchor().and_then(|key| backend.partition(key)))
             }
-            Decline::Spans | Decline::Publishes | Decline::Counts => self.routes.expect(now, &unit, reason),
+            Decline::Spans | Decline::Publishes | Decline::Counts => {
+                self.routes.expect(backend.now, &unit, reason)
+            }
             Decline::NeedsSource | Decline::Other => {}
         }
         if !may_leave || !matches!(reason, Decline::Spans | Decline::Publishes) {
             unit.route = Route::Here;
         }
         unit.contention.is_contested |= reason != Decline::Publishes;
-        self.retry(now, backend, unit);
+        self.retry(backend, unit);
     }
 }

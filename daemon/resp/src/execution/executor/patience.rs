@@ -40,9 +40,10 @@ pub(crate) struct Activity {
     pub(crate) extensions: u64,
 }
 
-fn is_late(now: Instant, backend: &Backend, unit: &Unit) -> bool {
+fn is_late(backend: &Backend, unit: &Unit) -> bool {
     // A blocking command tries again by itself.
-    unit.submitted + unit.deadline.saturating_since(unit.submitted).min(backend.timeout) / LATE_SHARE <= now
+    unit.submitted + unit.deadline.saturating_since(unit.submitted).min(backend.timeout) / LATE_SHARE
+        <= backend.now
         && unit.remote().is_none()
         && (backend.limits.policy().times_each_request || unit.attempt().is_none())
 }
@@ -74,9 +75,10 @@ impl Activity {
     }
 
     /// Whether bulk work, and no failure of a partition, may have caused a unit's timeout.
-    pub(super) fn excuses(&self, now: Instant, backend: &Backend, unit: &Unit) -> bool {
+    pub(super) fn excuses(&self, backend: &Backend, unit: &Unit) -> bool {
+        let now = backend.now;
         if self.answers.is_empty()
-            || !is_late(now, backend, unit)
+            || !is_late(backend, unit)
             || backend.timeout * u32::from(unit.extensions) >= WAIT_MAX
             || backend.limits.policy().times_each_request && unit.deadline <= now
         {
@@ -88,17 +90,18 @@ impl Activity {
         answers.clone().all(|(until, _)| now < until) && answers.into_iter().any(|(_, until)| now < until)
     }
 
-    pub(super) fn extend(&mut self, now: Instant, backend: &Backend, unit: &mut Unit) {
+    pub(super) fn extend(&mut self, backend: &Backend, unit: &mut Unit) {
         self.extensions += 1;
         unit.extensions += 1;
-        unit.submitted = now;
-        unit.deadline = unit.deadline.max(now + backend.timeout);
+        unit.submitted = backend.now;
+        unit.deadline = unit.deadline.max(backend.now + backend.timeout);
     }
 }
 
 impl Executor {
     /// Asks the leaders of the late units' partitions.
-    pub(super) fn inquire(&mut self, now: Instant, backend: &mut Backend) {
+    pub(super) fn inquire(&mut self, backend: &mut Backend) {
+        let now = backend.now;
         if !self.activity.is_enabled || now < self.activity.next_inquiry {
             return;
         }
@@ -106,7 +109,7 @@ impl Executor {
         let running = self.jobs.running.values().flat_map(|job| &job.units).chain(self.reads.units());
         let mut partitions = BTreeMap::new();
         for unit in running.chain(self.states.all.values().filter_map(State::unit)) {
-            if is_late(now, backend, unit) {
+            if is_late(backend, unit) {
                 add_partitions(backend, unit, &mut partitions);
             }
         }
@@ -117,7 +120,7 @@ impl Executor {
                 turn: PROGRESS_INQUIRY,
                 key: Bytes::copy_from_slice(&claims_tag(slot)),
             };
-            backend.submit(now, Owner::Inquiry(group), Request::Turn(inquiry), now + ANSWER_TIME);
+            backend.submit(Owner::Inquiry(group), Request::Turn(inquiry), now + ANSWER_TIME);
         }
     }
 }

@@ -3,7 +3,6 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use haystack_wire::Instant;
 use haystack_wire::message::forward::Forwarded;
 
 use super::Executor;
@@ -28,12 +27,11 @@ pub(crate) struct RemoteUnits {
 impl Executor {
     pub(crate) fn handle_forwarded(
         &mut self,
-        now: Instant,
         backend: &mut Backend,
         Forwarded { handle, number, payload, .. }: Forwarded,
     ) {
-        let unpacked = unpack(now, self.next_owner(), &payload, &mut self.remote_units.sources).and_then(
-            |(unit, terms)| {
+        let unpacked = unpack(backend.now, self.next_owner(), &payload, &mut self.remote_units.sources)
+            .and_then(|(unit, terms)| {
                 if !backend.forwards || terms.redelivers != backend.redelivers {
                     Err(Decline::Incompatible)
                 } else if terms.classes != backend.audience.classes() {
@@ -42,8 +40,7 @@ impl Executor {
                 } else {
                     Ok((unit, terms))
                 }
-            },
-        );
+            });
         match unpacked {
             Ok((mut unit, terms)) => {
                 if let Kind::Atomic(watches) = &mut unit.kind {
@@ -51,7 +48,7 @@ impl Executor {
                 }
                 self.remote_units.count += 1;
                 let remote = Remote { handle, number, terms, report: None, decline: None };
-                self.submit(now, backend, Unit { route: Route::Remote(Box::new(remote)), ..unit });
+                self.submit(backend, Unit { route: Route::Remote(Box::new(remote)), ..unit });
             }
             Err(reason) => {
                 self.remote_units.reports.push_back((handle, Some(Report::Declined(reason).encode())))

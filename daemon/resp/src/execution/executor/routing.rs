@@ -42,27 +42,28 @@ enum Next {
 impl Executor {
     /// Moves a unit that has had no effect, and is in no queue, to its next state.
     #[inline]
-    pub(super) fn route(&mut self, now: Instant, backend: &mut Backend, mut unit: Unit, stage: Stage) {
-        match self.decide(now, backend, &mut unit, stage) {
-            Next::Reserve => self.admit_bulk(now, backend, unit),
+    pub(super) fn route(&mut self, backend: &mut Backend, mut unit: Unit, stage: Stage) {
+        match self.decide(backend, &mut unit, stage) {
+            Next::Reserve => self.admit_bulk(backend, unit),
             Next::Escalate => self.escalate(backend, unit),
             Next::Read => {
                 self.states.set(unit.owner, State::Reading);
-                self.reads.add(now, backend, unit)
+                self.reads.add(backend, unit)
             }
             Next::Defer => {
                 self.pushes.push(unit.owner);
                 self.states.set(unit.owner, State::Deferred(unit))
             }
-            Next::Probe(probed, keys) => self.probe(now, backend, unit, probed, keys),
-            Next::Forward => self.forward(now, backend, unit, false),
-            Next::Queue => self.enqueue(now, backend, unit),
-            Next::Start => self.start(now, backend, unit),
+            Next::Probe(probed, keys) => self.probe(backend, unit, probed, keys),
+            Next::Forward => self.forward(backend, unit, false),
+            Next::Queue => self.enqueue(backend, unit),
+            Next::Start => self.start(backend, unit),
         }
     }
 
     #[inline]
-    fn decide(&mut self, now: Instant, backend: &Backend, unit: &mut Unit, stage: Stage) -> Next {
+    fn decide(&mut self, backend: &Backend, unit: &mut Unit, stage: Stage) -> Next {
+        let now = backend.now;
         if matches!(unit.route, Route::Bulk(_)) {
             return if backend.limits.policy().reserves_memory { Next::Reserve } else { Next::Escalate };
         }
@@ -86,7 +87,7 @@ impl Executor {
         let silent = |unit: &Unit| {
             let mut silent = BTreeMap::new();
             if spans && stage != Stage::Probed && !backend.mutation.is("PartitionsNotProbed") {
-                unit.for_each_place(|key| silent.extend(backend.silent_partition(now, key).zip(Some(key))));
+                unit.for_each_place(|key| silent.extend(backend.silent_partition(key).zip(Some(key))));
             }
             silent.into_values().cloned().collect::<Vec<_>>()
         };
@@ -102,7 +103,7 @@ impl Executor {
                 || self.jobs.chain.writes(key)
                 || is_contended(&self.jobs.contended, now, key)
         };
-        self.routes.choose(now, backend, unit, is_busy);
+        self.routes.choose(backend, unit, is_busy);
         if let Some((key, group)) = unit.anchor().and_then(|key| Some((key, backend.partition(key)?)))
             && !backend.leads(group)
         {
@@ -129,32 +130,31 @@ impl Executor {
     }
 
     /// Starts the pushes for which clients were woken. Those clients' attempts have been submitted.
-    pub(crate) fn admit_pushes(&mut self, now: Instant, backend: &mut Backend) {
+    pub(crate) fn admit_pushes(&mut self, backend: &mut Backend) {
         for owner in std::mem::take(&mut self.pushes) {
             if matches!(self.states.all.get(&owner), Some(State::Deferred(_)))
                 && let Some(unit) = self.states.take_waiting(owner)
             {
-                self.route(now, backend, unit, Stage::Again);
+                self.route(backend, unit, Stage::Again);
             }
         }
-        self.resume(now, backend);
+        self.resume(backend);
     }
 
-    fn probe(&mut self, now: Instant, backend: &mut Backend, unit: Unit, probed: Probed, keys: Vec<Bytes>) {
+    fn probe(&mut self, backend: &mut Backend, unit: Unit, probed: Probed, keys: Vec<Bytes>) {
         let patience = ANCHOR_PATIENCE + backend.client.answer_time().smoothed() * 4;
         let deadline = match probed {
-            Probed::Anchor => unit.deadline.min(now + patience).into(),
-            Probed::Keys => Deadline::new(now, unit.deadline, unit.is_pipeline()),
+            Probed::Anchor => unit.deadline.min(backend.now + patience).into(),
+            Probed::Keys => Deadline::new(backend.now, unit.deadline, unit.is_pipeline()),
         };
         let keys: Vec<_> = keys.into_iter().map(|key| Wanted { key, needs_value: false }).collect();
         let reader = Reader::Probe(unit.owner, self.next_id());
-        let round = Round::start(now, backend, reader, Mode::Confirmed, keys, deadline);
+        let round = Round::start(backend, reader, Mode::Confirmed, keys, deadline);
         self.states.set(unit.owner, State::Probing(unit, probed, Box::new(round)));
     }
 
     pub(crate) fn handle_probe(
         &mut self,
-        now: Instant,
         backend: &mut Backend,
         (owner, id, part): (ConnectionId, u64, usize),
         outcome: Result<Answer, Failure>,
@@ -164,42 +164,42 @@ impl Executor {
             return;
         }
         let probed = *probed;
-        let result = round.handle_answer(now, backend, part, outcome);
+        let result = round.handle_answer(backend, part, outcome);
         if result.is_ok() && !round.is_complete() {
             return;
         }
         let Some(unit) = self.states.take_waiting(owner) else { return };
         match (probed, result) {
-            (Probed::Keys, Ok(())) => self.route(now, backend, unit, Stage::Probed),
-            (Probed::Keys, Err(failure)) => self.fail(now, backend, unit, failure),
-            (Probed::Anchor, Ok(())) => self.route(now, backend, unit, Stage::Again),
+            (Probed::Keys, Ok(())) => self.route(backend, unit, Stage::Probed),
+            (Probed::Keys, Err(failure)) => self.fail(backend, unit, failure),
+            (Probed::Anchor, Ok(())) => self.route(backend, unit, Stage::Again),
             (Probed::Anchor, Err(_)) => {
-                self.route(now, backend, Unit { route: Route::Here, ..unit }, Stage::Again)
+                self.route(backend, Unit { route: Route::Here, ..unit }, Stage::Again)
             }
         }
-        self.resume(now, backend);
+        self.resume(backend);
     }
 
-    pub(super) fn enqueue(&mut self, now: Instant, backend: &mut Backend, mut unit: Unit) {
-        if unit.deadline <= now {
+    pub(super) fn enqueue(&mut self, backend: &mut Backend, mut unit: Unit) {
+        if unit.deadline <= backend.now {
             // The first command of a pipeline that has timed out must not wait for another sweep.
-            self.fail(now, backend, unit, Failure::timeout("its keys were busy or unavailable for too long"));
+            self.fail(backend, unit, Failure::timeout("its keys were busy or unavailable for too long"));
         } else if unit.lingers_until().is_some() && unit.attempt().is_some_and(|attempt| attempt.has_waited) {
             // The client has found its keys empty, and the parking's query notices if that has changed.
-            self.parking.park(now, backend, &mut self.states, unit);
+            self.parking.park(backend, &mut self.states, unit);
         } else if self.queues.enter(&mut unit) {
-            self.start(now, backend, unit);
+            self.start(backend, unit);
         } else {
             self.states.set(unit.owner, State::Queued(unit));
         }
     }
 
     /// Runs the parked pops whose query has ended.
-    pub(crate) fn handle_parking(&mut self, now: Instant, backend: &mut Backend, query: u64) {
+    pub(crate) fn handle_parking(&mut self, backend: &mut Backend, query: u64) {
         for unit in self.parking.handle_answer(&mut self.states, query) {
             self.unpark(unit);
         }
-        self.resume(now, backend);
+        self.resume(backend);
     }
 
     /// Queues a parked pop without starting it, so that all those of one key share a job.
@@ -210,22 +210,18 @@ impl Executor {
     }
 
     /// Starts the waiting units whose keys have become free.
-    pub(super) fn resume(&mut self, now: Instant, backend: &mut Backend) {
-        self.spread_news(now, backend);
-        while let Some(units) = self.next_batch(now, backend) {
+    pub(super) fn resume(&mut self, backend: &mut Backend) {
+        self.spread_news(backend);
+        while let Some(units) = self.next_batch(backend) {
             match <[Unit; 1]>::try_from(units) {
-                Ok([unit]) => self.start(now, backend, unit),
-                Err(units) => self.start_job(now, backend, units),
+                Ok([unit]) => self.start(backend, unit),
+                Err(units) => self.start_job(backend, units),
             }
         }
     }
 
     #[inline]
-    fn start(&mut self, now: Instant, backend: &mut Backend, unit: Unit) {
-        if unit.is_direct() {
-            self.start_direct(now, backend, unit)
-        } else {
-            self.start_job(now, backend, vec![unit])
-        }
+    fn start(&mut self, backend: &mut Backend, unit: Unit) {
+        if unit.is_direct() { self.start_direct(backend, unit) } else { self.start_job(backend, vec![unit]) }
     }
 }

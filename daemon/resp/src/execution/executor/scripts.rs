@@ -55,16 +55,15 @@ impl Executor {
     /// The next scripts to run.
     pub(crate) fn poll_scripts(
         &mut self,
-        now: Instant,
         backend: &mut Backend,
         memory: &Budget,
         unix_ms: u64,
     ) -> Option<(BatchId, Batch)> {
         self.scripts.waiting.front()?;
         let (batch, parts) = if backend.limits.policy().runs_long_scripts {
-            self.next_bulk_scripts(now, backend, memory, unix_ms)?
+            self.next_bulk_scripts(backend, memory, unix_ms)?
         } else {
-            self.next_scripts(now, unix_ms)
+            self.next_scripts(backend.now, unix_ms)
         };
         let id = (!parts.is_empty()).then(|| self.next_id())?;
         self.scripts.running.insert(id, Running { parts, ..Running::default() });
@@ -97,7 +96,6 @@ impl Executor {
     /// (docs/internals/memory.md#scripts).
     fn next_bulk_scripts(
         &mut self,
-        now: Instant,
         backend: &mut Backend,
         memory: &Budget,
         unix_ms: u64,
@@ -118,12 +116,12 @@ impl Executor {
             let job = self.jobs.running.get_mut(&id)?;
             if let Some(allowance) = job.allowance {
                 let mut batch = Batch::within(allowance);
-                let count = job.add_scripts(&mut batch, now, unix_ms, false);
+                let count = job.add_scripts(&mut batch, backend.now, unix_ms, false);
                 waiting.remove(at);
                 return Some((batch, vec![(id, count)]));
             }
             job.size_allowance(memory);
-            self.reserve_for_job(now, backend, id);
+            self.reserve_for_job(backend, id);
         }
     }
 
@@ -134,13 +132,12 @@ impl Executor {
 
     pub(crate) fn handle_scripts(
         &mut self,
-        now: Instant,
         backend: &mut Backend,
         BatchId(id): BatchId,
         outcomes: Result<Outcomes, LimitError>,
     ) {
         // The interpreter may have died while it was suspended.
-        self.take_supply(now, backend, id);
+        self.take_supply(backend, id);
         let Some(Running { parts, .. }) = self.scripts.running.remove(&id) else { return };
         let is_exceeded = outcomes.as_ref().is_err_and(|reason| reason.limit == Limit::ScriptMemory);
         let gets_more =
@@ -150,13 +147,13 @@ impl Executor {
             && let Some(job) = self.jobs.running.get(&parts[0].0).filter(|job| job.has_met_shortage())
         {
             self.states.cancelled.insert(job.units[0].owner);
-            self.end_job(now, backend, parts[0].0, Some(no_memory()));
-            return self.resume(now, backend);
+            self.end_job(backend, parts[0].0, Some(no_memory()));
+            return self.resume(backend);
         }
         if !outcomes.as_ref().is_ok_and(|outcomes| !outcomes.is_empty()) {
             // Jobs that kept their allowances while they wait for larger ones would wait for each other. A recalled one
             // must be given back too.
-            self.reserve_for_job(now, backend, parts[0].0);
+            self.reserve_for_job(backend, parts[0].0);
         }
         let (outcomes, is_suspect) = match outcomes {
             Ok(outcomes) => (outcomes, false),
@@ -175,56 +172,46 @@ impl Executor {
             };
             self.counts.scripts_aborted += u64::from(is_final && own.iter().any(is_aborted));
             if !own.is_empty() {
-                self.advance(now, backend, id, |job, cx| job.handle_scripts(cx, own));
+                self.advance(backend, id, |job, cx| job.handle_scripts(cx, own));
             } else if let Some(job) = self.jobs.running.get_mut(&id) {
                 job.is_suspect |= is_suspect;
                 unstarted.push(id);
             }
         }
         unstarted.into_iter().rev().for_each(|id| self.scripts.add(id, true));
-        self.resume(now, backend);
+        self.resume(backend);
     }
 
-    pub(crate) fn handle_demand(
-        &mut self,
-        now: Instant,
-        backend: &mut Backend,
-        BatchId(batch): BatchId,
-        demand: Demand,
-    ) {
+    pub(crate) fn handle_demand(&mut self, backend: &mut Backend, BatchId(batch): BatchId, demand: Demand) {
+        let now = backend.now;
         if let Some(batch) = self.scripts.running.get_mut(&batch).filter(|batch| batch.reading.is_none())
             && batch.parts.iter().any(|(job, scripts)| *job == demand.job && demand.script < *scripts)
             && now < *batch.first_demand.get_or_insert(now) + DEMANDING_TIME
         {
             batch.reading = Some((demand.job, now + READ_TIME_MAX));
-            self.advance(now, backend, demand.job, |job, cx| {
+            self.advance(backend, demand.job, |job, cx| {
                 job.handle_demand(cx, demand);
                 Ok(Progress::Waits)
             });
-            self.resume(now, backend);
+            self.resume(backend);
         }
     }
 
-    pub(crate) fn poll_supply(
-        &mut self,
-        now: Instant,
-        backend: &mut Backend,
-        BatchId(batch): BatchId,
-    ) -> Option<Supply> {
+    pub(crate) fn poll_supply(&mut self, backend: &mut Backend, BatchId(batch): BatchId) -> Option<Supply> {
         if let Some((job, deadline)) = self.scripts.running.get(&batch).and_then(|batch| batch.reading)
             && self.jobs.running.get(&job).is_some_and(|job| job.phase.is_supplying())
         {
-            if now < deadline {
+            if backend.now < deadline {
                 return None;
             }
-            self.scripts.demands_paused_until = now + PAUSE;
+            self.scripts.demands_paused_until = backend.now + PAUSE;
         }
-        Some(self.take_supply(now, backend, batch))
+        Some(self.take_supply(backend, batch))
     }
 
-    fn take_supply(&mut self, now: Instant, backend: &mut Backend, batch: u64) -> Supply {
+    fn take_supply(&mut self, backend: &mut Backend, batch: u64) -> Supply {
         let reading = self.scripts.running.get_mut(&batch).and_then(|batch| batch.reading.take());
         let job = reading.and_then(|(job, _)| self.jobs.running.get_mut(&job));
-        job.map(|job| job.take_supply(now, backend)).unwrap_or_default()
+        job.map(|job| job.take_supply(backend)).unwrap_or_default()
     }
 }

@@ -65,40 +65,40 @@ fn expect(executor: &Executor, name: &str) {
 #[test]
 fn a_direct_read_of_an_empty_value_continues_in_a_job() {
     let (executor, backend) = &mut start(Limits::SMALL);
-    executor.submit(NOW, backend, unit("GET k"));
+    executor.submit(backend, unit("GET k"));
     expect(executor, "Direct");
     let empty = Item { value: Bytes::new(), version: UNCOMMITTED, ttl_ms: None, date: None };
-    executor.handle_direct(NOW, backend, OWNER, executed(vec![OpResult::Got(Some(empty))]));
+    executor.handle_direct(backend, OWNER, executed(vec![OpResult::Got(Some(empty))]));
     expect(executor, "InJob");
-    executor.handle_job(NOW, backend, (1, 0), Err(Failure::level_error().into()));
+    executor.handle_job(backend, (1, 0), Err(Failure::level_error().into()));
     expect(executor, "Ok(Replies([Bulk(b\"\")]))");
-    executor.submit(NOW, backend, unit("GET a; GET b"));
+    executor.submit(backend, unit("GET a; GET b"));
     expect(executor, "Reading");
-    executor.handle_reads(NOW, backend, (1, 0), absent(2));
+    executor.handle_reads(backend, (1, 0), absent(2));
     expect(executor, "Ok(Replies([Nil, Nil]))");
 }
 
 #[test]
 fn a_write_probes_queues_runs_in_a_job_and_escalates() {
     let (executor, backend) = &mut start(Limits::SMALL);
-    executor.submit(NOW, backend, Unit { owner: ConnectionId(2), ..unit("HSET k a 1") });
+    executor.submit(backend, Unit { owner: ConnectionId(2), ..unit("HSET k a 1") });
     backend.health.is_out_of_touch = true;
-    executor.submit(NOW, backend, unit("HSET k b 1"));
+    executor.submit(backend, unit("HSET k b 1"));
     expect(executor, "Probing");
-    executor.handle_probe(NOW, backend, (OWNER, 2, 0), absent(1));
+    executor.handle_probe(backend, (OWNER, 2, 0), absent(1));
     expect(executor, "Queued");
-    executor.cancel(NOW, backend, ConnectionId(2));
+    executor.cancel(backend, ConnectionId(2));
     expect(executor, "InJob");
-    executor.handle_job(NOW, backend, (3, 0), Err(Failure::too_large(&backend.limits)));
+    executor.handle_job(backend, (3, 0), Err(Failure::too_large(&backend.limits)));
     expect(executor, "Escalated");
 
     let (lane, lane_backend) = &mut start(Limits::large(TIMEOUT, 1 << 20));
     let Some(Transfer::Run(unit)) = executor.escalations.outbox.pop_front() else { panic!("no transfer") };
     let owner = lane.accept(NOW, *unit);
     assert!(matches!(lane.states.all[&owner], State::Reserving(..)));
-    lane.handle_timeout(NOW, lane_backend);
-    lane.handle_job(NOW, lane_backend, (2, 0), absent(1));
-    lane.handle_job(NOW, lane_backend, (2, 0), executed(Vec::new()));
+    lane.handle_timeout(lane_backend);
+    lane.handle_job(lane_backend, (2, 0), absent(1));
+    lane.handle_job(lane_backend, (2, 0), executed(Vec::new()));
     let Some(Transfer::Done(_, done)) = lane.escalations.outbox.pop_front() else { panic!("no result") };
     executor.handle_bulk_result(OWNER, done);
     expect(executor, "Ok(Replies([Integer(1)]))");
@@ -107,16 +107,11 @@ fn a_write_probes_queues_runs_in_a_job_and_escalates() {
 #[test]
 fn a_declined_unit_runs_here_and_an_overdue_one_does_not_queue() {
     let (executor, backend) = &mut start(Limits::SMALL);
-    executor.forward(NOW, backend, unit("HSET k a 1"), false);
+    executor.forward(backend, unit("HSET k a 1"), false);
     expect(executor, "Forwarded");
-    executor.handle_report(
-        NOW,
-        backend,
-        OWNER,
-        Ok(Answer::Forwarded(Report::Declined(Decline::Other).encode())),
-    );
+    executor.handle_report(backend, OWNER, Ok(Answer::Forwarded(Report::Declined(Decline::Other).encode())));
     expect(executor, "InJob");
-    executor.submit(NOW, backend, Unit { owner: ConnectionId(2), deadline: NOW, ..unit("HSET k b 1") });
+    executor.submit(backend, Unit { owner: ConnectionId(2), deadline: NOW, ..unit("HSET k b 1") });
     assert!(matches!(executor.done.pop_front(), Some((ConnectionId(2), Err(Failure::Unavailable(_))))));
 }
 
@@ -128,15 +123,15 @@ fn a_push_waits_until_the_pop_that_it_wakes_is_parked() {
     let push = ConnectionId(2);
     let place = executor.waiters.arrive(OWNER);
     executor.waiters.sleep(place, &command, &[KeyState { len: 0, token: None }]);
-    executor.submit(NOW, backend, Unit { owner: push, ..unit("RPUSH q 1") });
+    executor.submit(backend, Unit { owner: push, ..unit("RPUSH q 1") });
     assert!(matches!(executor.states.all[&push], State::Deferred(_)));
     let (reserved, claim_keys, progress) = Default::default();
     let attempt = Attempt { command, has_waited: true, reserved, claim_keys, first_claim: 0, progress };
     let pop = Unit::new(OWNER, vec![Step::Op(attempt.into_op())], NOW + TIMEOUT);
-    executor.submit(NOW, backend, Unit { kind: Kind::Lingering(NOW + TIMEOUT), ..pop });
+    executor.submit(backend, Unit { kind: Kind::Lingering(NOW + TIMEOUT), ..pop });
     expect(executor, "Parked");
-    executor.admit_pushes(NOW, backend);
+    executor.admit_pushes(backend);
     assert!(matches!(executor.states.all[&push], State::InJob(1)));
-    executor.handle_parking(NOW, backend, 2);
+    executor.handle_parking(backend, 2);
     expect(executor, "Queued");
 }

@@ -109,7 +109,7 @@ impl Job {
         let is_draining = !cuts.is_empty() || transaction.then.iter().any(|op| self.inputs.is_drained_by(op));
         let commit = LargeCommit { transaction, cuts, absences: self.absences(), is_draining };
         let owner = Owner::Part(Reader::Job(self.id), 0);
-        cx.backend.submit(cx.now, owner, Request::Large(Box::new(commit)), self.deadline);
+        cx.backend.submit(owner, Request::Large(Box::new(commit)), self.deadline);
         self.phase = Phase::Committing;
         Progress::Waits
     }

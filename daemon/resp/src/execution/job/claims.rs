@@ -95,7 +95,7 @@ impl Job {
             None => Bytes::copy_from_slice(&claims_tag(first)),
         };
         let request = ClaimPage::request(slots, prefix, after);
-        cx.backend.submit(cx.now, Owner::Part(Reader::Job(self.id), 0), request, self.deadline);
+        cx.backend.submit(Owner::Part(Reader::Job(self.id), 0), request, self.deadline);
         self.phase = Phase::Searching(search);
         self.supplement_start = cx.now;
         Ok(Progress::Waits)

@@ -158,7 +158,7 @@ impl Job {
         }
         let group = |key: &Bytes| cx.backend.partition(key);
         if let Some((mailbox, ..)) = transaction.post()
-            && let Some(home) = cx.backend.silent_partition(cx.now, mailbox)
+            && let Some(home) = cx.backend.silent_partition(mailbox)
             && self.inputs.needs.keys().any(|key| group(key) != Some(home))
         {
             if self.link.has_predecessors() {
@@ -218,8 +218,7 @@ impl Job {
         let owner = Owner::Part(Reader::Job(self.id), 0);
         let is_overwrite = self.found_store_full && self.inputs.only_overwrites(&transaction.then);
         let riders = (riders != Riders::default()).then(|| Box::new(riders));
-        let op =
-            cx.backend.commit(cx.now, owner, transaction, (options, is_overwrite), riders, self.deadline);
+        let op = cx.backend.commit(owner, transaction, (options, is_overwrite), riders, self.deadline);
         self.phase = Phase::Committing;
         self.lead(cx, op.filter(|_| is_chainable));
         Ok(Progress::Waits)

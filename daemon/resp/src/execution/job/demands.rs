@@ -4,7 +4,6 @@
 
 use bytes::Bytes;
 use haystack_client_core::data::Answer;
-use haystack_wire::Instant;
 
 use super::passes::read_rows_ahead;
 use super::read_ahead::keys_ahead;
@@ -71,10 +70,10 @@ impl Job {
         part: usize,
         outcome: Result<Answer, Failure>,
     ) {
-        if round.handle_answer(cx.now, cx.backend, part, outcome).is_err()
+        if round.handle_answer(cx.backend, part, outcome).is_err()
             || self.read_bytes + round.bytes > self.inputs.limits.result_bytes
         {
-            return cx.backend.cancel_reads(cx.now, Reader::Job(self.id));
+            return cx.backend.cancel_reads(Reader::Job(self.id));
         }
         if round.is_complete() {
             self.follow(cx, needs.keys().zip(&mut round.seen));
@@ -108,13 +107,13 @@ impl Job {
     }
 
     /// Ends a suspension. A read that is still in flight is given up.
-    pub(in crate::execution) fn take_supply(&mut self, now: Instant, backend: &mut Backend) -> Supply {
+    pub(in crate::execution) fn take_supply(&mut self, backend: &mut Backend) -> Supply {
         if self.phase.is_supplying() {
-            backend.cancel_reads(now, Reader::Job(self.id));
+            backend.cancel_reads(Reader::Job(self.id));
         }
         // The first scripts read for the later ones. If that used up the job's time, the next job would repeat the reads.
         if self.evaluation.position() == (0, 0) {
-            self.evaluation_start = now;
+            self.evaluation_start = backend.now;
         }
         if let Phase::Supplied(supply) = std::mem::take(&mut self.phase) { supply } else { Supply::default() }
     }

@@ -177,10 +177,10 @@ impl Job {
     ) -> Result<Progress, Failure> {
         let before = lister.results.read().bytes;
         let calls = (|tag| Owner::Part(Reader::Job(self.id), tag), self.deadline);
-        let ended = task.resume((cx.now, cx.backend), calls, answer).transpose()?;
+        let ended = task.resume(cx.backend, calls, answer).transpose()?;
         self.read_bytes += lister.results.read().bytes - before;
         if self.read_bytes + lister.status.read().bytes > self.inputs.limits.result_bytes {
-            cx.backend.cancel_reads(cx.now, Reader::Job(self.id));
+            cx.backend.cancel_reads(Reader::Job(self.id));
             return Err(Failure::too_large(&self.inputs.limits));
         }
         if ended.is_none() {

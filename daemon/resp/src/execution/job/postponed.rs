@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use haystack_wire::Instant;
 
 use super::{Context, Job, Phase, Progress};
 use crate::execution::backend::{Backend, Failure, Reader};
@@ -28,10 +27,10 @@ impl Job {
     }
 
     /// Whether a partly answered read of misses has stalled, and only on keys that the job may not need.
-    pub(in crate::execution) fn has_stragglers(&self, now: Instant, backend: &Backend) -> bool {
+    pub(in crate::execution) fn has_stragglers(&self, backend: &Backend) -> bool {
         let Phase::Supplementing(round) = &self.phase else { return false };
         !self.policy().reads_in_pages
-            && self.last_answer + STRAGGLER_TIME + backend.client.answer_time().smoothed() * 4 <= now
+            && self.last_answer + STRAGGLER_TIME + backend.client.answer_time().smoothed() * 4 <= backend.now
             && self.may_postpone_keys()
             && round.unanswered().count() < round.seen.len()
             && round.unanswered().all(|key| !self.inputs.needs.contains_key(key))
@@ -45,7 +44,7 @@ impl Job {
         let Phase::Supplementing(round) = std::mem::take(&mut self.phase) else {
             unreachable!("the job has stragglers")
         };
-        cx.backend.cancel_reads(cx.now, Reader::Job(self.id));
+        cx.backend.cancel_reads(Reader::Job(self.id));
         let skipped: BTreeSet<Bytes> = round.unanswered().cloned().collect();
         let misses = &mut self.evaluation.view.misses;
         let answered = misses.needs.keys().zip(round.seen).filter(|(key, _)| !skipped.contains(*key));

@@ -99,7 +99,8 @@ impl Follower {
     }
 
     /// Sends the polls that are due.
-    pub(super) fn poll(&mut self, now: Instant, backend: &mut Backend) -> Result<(), Gap> {
+    pub(super) fn poll(&mut self, backend: &mut Backend) -> Result<(), Gap> {
+        let now = backend.now;
         if self.due.is_none_or(|due| now < due) {
             return Ok(());
         }
@@ -138,7 +139,7 @@ impl Follower {
             self.last_request += 1;
             self.cursors.push(Cursor { request: Some(self.last_request), ..cursor });
             let owner = Owner::PubSub(PubSubRequest::Poll(self.feed, self.last_request));
-            backend.submit(now, owner, Request::Query(query), now + POLL_TIMEOUT);
+            backend.submit(owner, Request::Query(query), now + POLL_TIMEOUT);
         }
         self.due =
             self.cursors.iter().filter(|cursor| cursor.request.is_none()).map(|cursor| cursor.due).min();

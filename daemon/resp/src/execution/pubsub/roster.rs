@@ -145,17 +145,17 @@ impl Default for Roster {
 }
 
 impl Roster {
-    pub(super) fn start(&mut self, now: Instant, backend: &mut Backend) {
+    pub(super) fn start(&mut self, backend: &mut Backend) {
         if self.own.gateway == 0 {
             self.own.gateway = backend.rng.below(VARINT_MAX) | 1;
             self.own.daemon = *backend.audience.local().write().daemon.get_or_insert(self.own.gateway);
         }
         self.is_urgent |= !self.follower.is_running();
-        self.follower.set_running(now, true);
+        self.follower.set_running(backend.now, true);
     }
 
-    pub(super) fn stop(&mut self, now: Instant, backend: &mut Backend) {
-        self.follower.set_running(now, false);
+    pub(super) fn stop(&mut self, backend: &mut Backend) {
+        self.follower.set_running(backend.now, false);
         (self.members, backend.audience.remote, self.complete_at) = Default::default();
     }
 
@@ -197,7 +197,8 @@ impl Roster {
         earliest([self.follower.due, self.announcement_due(), Some(self.heartbeat_at)])
     }
 
-    pub(super) fn run(&mut self, now: Instant, backend: &mut Backend, subscribers: &Subscribers) {
+    pub(super) fn run(&mut self, backend: &mut Backend, subscribers: &Subscribers) {
+        let now = backend.now;
         if self.heartbeat_at <= now {
             self.heartbeat_at = now + HEARTBEAT_PERIOD;
             self.is_urgent |= self.is_incomplete || !subscribers.all().is_empty();
@@ -213,19 +214,20 @@ impl Roster {
             subscribers.all().keys().for_each(|topic| self.note_change(topic));
         }
         if self.announcement_due().is_some_and(|due| due <= now) {
-            self.announce(now, backend, subscribers);
+            self.announce(backend, subscribers);
         }
-        if self.follower.poll(now, backend).is_err() {
-            self.restart(now, backend);
+        if self.follower.poll(backend).is_err() {
+            self.restart(backend);
         }
     }
 
-    fn restart(&mut self, now: Instant, backend: &mut Backend) {
-        self.stop(now, backend);
-        self.start(now, backend);
+    fn restart(&mut self, backend: &mut Backend) {
+        self.stop(backend);
+        self.start(backend);
     }
 
-    fn announce(&mut self, now: Instant, backend: &mut Backend, subscribers: &Subscribers) {
+    fn announce(&mut self, backend: &mut Backend, subscribers: &Subscribers) {
+        let now = backend.now;
         let mut body = Vec::new();
         let mut topics = Vec::new();
         while body.len() < ANNOUNCEMENT_BYTES
@@ -246,7 +248,7 @@ impl Roster {
         self.sent_at = now;
         let post = Action::Post { feed: Feed::Roster, payload: [self.own.encode(), body].concat().into() };
         let request = Request::Transaction(Transaction::single(mailbox(Database::default()).clone(), post));
-        backend.submit(now, Owner::PubSub(PubSubRequest::Announcement), request, now + TIMEOUT);
+        backend.submit(Owner::PubSub(PubSubRequest::Announcement), request, now + TIMEOUT);
     }
 
     pub(super) fn handle_announced(&mut self, now: Instant, is_committed: bool) {
@@ -259,14 +261,14 @@ impl Roster {
 
     pub(super) fn handle_page(
         &mut self,
-        now: Instant,
         backend: &mut Backend,
         subscribers: &Subscribers,
         (request, outcome): (u64, Result<Answer, Failure>),
     ) {
+        let now = backend.now;
         let events = match self.follower.handle_answer(now, request, outcome) {
             Ok(page) => page.into_iter().flat_map(|page| page.events),
-            Err(Gap) => return self.restart(now, backend),
+            Err(Gap) => return self.restart(backend),
         };
         let mut is_called = false;
         for event in events.filter(|event| database_of_mailbox(&event.key).is_some()) {

@@ -40,13 +40,17 @@ impl Setting {
         audience.set_classes(classes);
     }
 
-    pub(super) fn run(&mut self, now: Instant, backend: &mut Backend) {
-        if backend.has_collections && self.due.take_if(|due| *due <= now).is_some() {
+    pub(super) fn run(&mut self, backend: &mut Backend) {
+        if backend.has_collections && self.due.take_if(|due| *due <= backend.now).is_some() {
             // A peek involves only the leader, so it does not keep an idle partition's replicas busy.
             let keys = vec![Wanted { key: KEY, needs_value: true }];
             let request = Request::Turn(TurnRequest::Fetch { is_peek: true, keys, selections: Vec::new() });
             let changes = backend.audience.local().read().setting_changes;
-            backend.submit(now, Owner::PubSub(PubSubRequest::Setting(changes)), request, now + READ_TIMEOUT);
+            backend.submit(
+                Owner::PubSub(PubSubRequest::Setting(changes)),
+                request,
+                backend.now + READ_TIMEOUT,
+            );
         }
     }
 

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use haystack_wire::Instant;
 use haystack_wire::codec::Encode as _;
 use haystack_wire::message::data::Observed;
 use haystack_wire::message::rows::{Excerpt, Selection};
@@ -53,7 +52,7 @@ impl Pages {
 }
 
 impl Round {
-    pub(super) fn send_pages(&mut self, now: Instant, backend: &mut Backend) {
+    pub(super) fn send_pages(&mut self, backend: &mut Backend) {
         // A turn must visit the partitions in slot order, and can grow only once it is granted.
         let window = match &self.pages {
             Some(pages) if !matches!(self.mode, Mode::Renewable { .. }) => pages.window,
@@ -62,7 +61,7 @@ impl Round {
         while self.in_flight < window
             && let Some(page) = self.next_page()
         {
-            self.request(now, backend, self.mode, page);
+            self.request(backend, self.mode, page);
         }
     }
 

@@ -77,10 +77,10 @@ impl Follower {
         batch
     }
 
-    fn send(&self, now: Instant, backend: &mut Backend, step: Step, addition: Option<u64>) {
+    fn send(&self, backend: &mut Backend, step: Step, addition: Option<u64>) {
         let owner = Owner::Tracker(TrackerRequest { follower: (self.slots.first, self.id), addition });
         let request = Request::Track(Box::new(TrackRequest { step, slots: self.slots }));
-        backend.submit(now, owner, request, now + REQUEST_TIMEOUT);
+        backend.submit(owner, request, backend.now + REQUEST_TIMEOUT);
     }
 }
 
@@ -198,15 +198,10 @@ impl Followers {
     }
 
     /// Sends the requests that are due.
-    pub(super) fn run<'p>(
-        &mut self,
-        now: Instant,
-        backend: &mut Backend,
-        prefixes: impl Iterator<Item = &'p Bytes>,
-    ) {
-        if self.cover_at.is_some_and(|at| at <= now) {
+    pub(super) fn run<'p>(&mut self, backend: &mut Backend, prefixes: impl Iterator<Item = &'p Bytes>) {
+        if self.cover_at.is_some_and(|at| at <= backend.now) {
             self.prefixes.list = prefixes.cloned().collect();
-            self.cover(now, backend);
+            self.cover(backend);
         }
         while let Some(first) = self.due.pop_first() {
             let Some(follower) = self.all.get_mut(&first) else { continue };
@@ -215,7 +210,7 @@ impl Followers {
                     Some(token) => Step::Poll { token, from: follower.received, wait_ms: WAIT_MS },
                     None => Step::Open { nonce: backend.rng.below(u64::MAX) },
                 };
-                follower.send(now, backend, step, None);
+                follower.send(backend, step, None);
             }
             while let Some(token) = follower.token
                 && follower.additions.len() < ADDITIONS_MAX
@@ -230,20 +225,20 @@ impl Followers {
                 let number = follower.sent;
                 follower.sent += keys.len().max(1) as u64;
                 follower.additions.insert(number, generation);
-                follower.send(now, backend, Step::Add { token, number, keys, prefixes }, Some(number));
+                follower.send(backend, Step::Add { token, number, keys, prefixes }, Some(number));
             }
         }
     }
 
     /// Makes all followers send the current prefixes, and starts those that are missing.
-    fn cover(&mut self, now: Instant, backend: &mut Backend) {
+    fn cover(&mut self, backend: &mut Backend) {
         self.due.extend(self.all.keys());
         match backend.client.map() {
             _ if self.prefixes.list.is_empty() => {}
             Some(map) => map.partitions.iter().for_each(|partition| _ = self.follow(partition.slots())),
             None => {
-                backend.client.refresh_map(now);
-                return self.cover_at = Some(now + RETRY_PAUSE);
+                backend.client.refresh_map(backend.now);
+                return self.cover_at = Some(backend.now + RETRY_PAUSE);
             }
         }
         self.cover_at = None;
