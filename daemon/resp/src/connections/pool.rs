@@ -31,7 +31,7 @@ use crate::protocol::limit::Limit;
 const ID_BASES: u64 = 1 << 46;
 
 /// The state that all gateways of one daemon share. Clones refer to the same state.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub struct Pool {
     /// The number of gateways, apart from the bulk lane.
     pub(super) gateways: usize,
@@ -124,38 +124,9 @@ impl Pool {
 
     /// A pool for this many gateways, and for a bulk lane.
     pub fn new(gateways: usize) -> Self {
-        let stats = Locked::<Vec<Stats>>::default();
-        stats.write().resize(gateways + 1, Stats::default());
-        let (scripts, cursors, tickets, primaries, connections) = Default::default();
-        let (clients, settings, baseline, node) = Default::default();
+        let stats = Locked::new(vec![Stats::default(); gateways + 1]);
         let commands = (0..=gateways).map(|_| Arc::new(CommandStats::new())).collect();
-        let memory = Budget::default();
-        Self {
-            gateways,
-            reservations: Reservations::new(&memory),
-            memory,
-            id_base: 0,
-            native_ids: Locked::default(),
-            slow_log: Arc::default(),
-            recent: Locked::default(),
-            cache_rules: Locked::default(),
-            actions: Locked::default(),
-            overdue: Locked::default(),
-            sentinel_names: Locked::default(),
-            verifier: Locked::default(),
-            audience: SharedAudience::default(),
-            scripts,
-            cursors,
-            tickets,
-            primaries,
-            clients,
-            settings,
-            commands,
-            baseline,
-            node,
-            connections,
-            stats,
-        }
+        Self { gateways, commands, stats, ..Self::default() }.with_memory(Budget::default())
     }
 
     /// Makes the gateways draw on this budget. Without one, their memory is not limited.

@@ -132,45 +132,26 @@ impl Stats {
     }
 
     /// The gauges, for export as metrics.
-    pub const fn gauges(&self) -> [Counter; 9] {
+    pub fn gauges(&self) -> [Counter; 9] {
         [
-            Counter { name: "connections", about: "Open Redis connections.", count: self.connections },
-            Counter {
-                name: "buffered_bytes",
-                about: "Memory of the Redis connections' buffers.",
-                count: self.buffered_bytes + self.running_bytes,
-            },
-            Counter {
-                name: "blocked_clients",
-                about: "Redis clients that wait in a blocking command.",
-                count: self.blocked,
-            },
-            Counter {
-                name: "subscribers",
-                about: "Redis connections with subscriptions.",
-                count: self.subscribers,
-            },
-            Counter {
-                name: "tracking_clients",
-                about: "Redis connections with client-side caching.",
-                count: self.tracking_clients,
-            },
-            Counter {
-                name: "tracked_keys",
-                about: "Keys that Redis clients cache, counted once for each connection.",
-                count: self.tracked_keys,
-            },
-            Counter {
-                name: "bulk_bytes",
-                about: "Memory reserved for large requests and replies.",
-                count: self.bulk_bytes as u64,
-            },
-            Counter {
-                name: "bulk_waiting",
-                about: "Large requests that wait for memory.",
-                count: self.bulk_waiting as u64,
-            },
-            Counter { name: "users", about: "Users that the Redis port has loaded.", count: self.users },
+            ("connections", "Open Redis connections.", self.connections),
+            (
+                "buffered_bytes",
+                "Memory of the Redis connections' buffers.",
+                self.buffered_bytes + self.running_bytes,
+            ),
+            ("blocked_clients", "Redis clients that wait in a blocking command.", self.blocked),
+            ("subscribers", "Redis connections with subscriptions.", self.subscribers),
+            ("tracking_clients", "Redis connections with client-side caching.", self.tracking_clients),
+            (
+                "tracked_keys",
+                "Keys that Redis clients cache, counted once for each connection.",
+                self.tracked_keys,
+            ),
+            ("bulk_bytes", "Memory reserved for large requests and replies.", self.bulk_bytes as u64),
+            ("bulk_waiting", "Large requests that wait for memory.", self.bulk_waiting as u64),
+            ("users", "Users that the Redis port has loaded.", self.users),
         ]
+        .map(|(name, about, count)| Counter { name, about, count })
     }
 }

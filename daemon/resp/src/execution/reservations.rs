@@ -34,6 +34,12 @@ pub(crate) fn no_memory() -> Failure {
 #[derive(Clone, Debug)]
 pub(crate) struct Reservations(Locked<Ledger>);
 
+impl Default for Reservations {
+    fn default() -> Self {
+        Self::new(&Budget::default())
+    }
+}
+
 /// One command's memory. Dropping it frees the memory.
 #[derive(Debug)]
 pub(crate) struct Reservation {
