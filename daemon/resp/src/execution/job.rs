@@ -112,27 +112,34 @@ pub(super) enum Progress {
     Done,
 }
 
+/// Why a job reads.
+#[derive(Debug)]
+pub(super) enum Purpose {
+    /// An attempt begins.
+    Start,
+    /// To check that these pinned states existed together.
+    CheckPins(Vec<Seen>),
+    /// The last pass has missed data.
+    Supplement,
+    /// The job has nothing to write, and checks that its keys are unchanged.
+    Validate,
+    /// To check that the partition of its mailbox is available, before this commit locks keys elsewhere.
+    Probe(Transaction),
+}
+
 #[derive(Debug, Default)]
 pub(super) enum Phase {
-    Reading(Round),
-    /// The job reads its keys again, to check that the pinned states existed together.
-    CheckingPins(Round, Vec<Seen>),
+    Reading(Round, Purpose),
     #[default]
     Evaluating,
     /// The job reads what a suspended script has demanded.
     Supplying(Round, Needs),
     /// The suspended script has yet to get this data.
     Supplied(Supply),
-    /// The job reads what the last pass has missed.
-    Supplementing(Round),
     /// The job reads the listings that the last pass has missed.
     Listing(Lister, Task<Result<(), Failure>>),
     /// The job looks for claims on the keys that it deletes.
     Searching(Box<ClaimSearch>),
-    /// The job has nothing to write, and reads its keys again to check that they are unchanged.
-    Validating(Round),
-    /// The job checks that the partition of its mailbox is available, before this commit locks keys elsewhere.
-    Probing(Round, Transaction),
     /// The job waits for its predecessors, and then repeats its pass.
     Following,
     Committing,
@@ -280,8 +287,10 @@ impl Job {
             return if has_stalled { self.yield_turn(cx) } else { self.turn.renew(cx) };
         }
         let patience = STALLED_READ_TIME + cx.backend.client.answer_time().smoothed() * 4;
-        if matches!(self.phase, Phase::Supplementing(_) | Phase::Listing(..) | Phase::Searching(_))
-            && self.supplement_start + patience <= cx.now
+        if matches!(
+            self.phase,
+            Phase::Reading(_, Purpose::Supplement) | Phase::Listing(..) | Phase::Searching(_)
+        ) && self.supplement_start + patience <= cx.now
             && self.turn.is_held()
             && !cx.backend.mutation.is("TurnKeptWhileStalled")
         {
@@ -307,7 +316,7 @@ impl Job {
 
     fn release(&mut self, cx: &mut Context<'_>) {
         if let Some(turn) = self.turn.end() {
-            if let Phase::Reading(round) = &mut self.phase {
+            if let Phase::Reading(round, _) = &mut self.phase {
                 round.forgo_turn();
             }
             release_turn(cx.backend, turn, self.inputs.needs.keys());
@@ -347,8 +356,15 @@ impl Job {
 
     fn round(&self, cx: &mut Context<'_>, mode: Mode, wants: impl Into<Wants>) -> Round {
         let mut wants = wants.into();
-        self.widen(cx, &mut wants);
+        if self.may_follow(cx) {
+            wants.for_each_selection(|key, selection| cx.chain.widen(key, selection));
+        }
         Round::start(cx.backend, Reader::Job(self.id), mode, wants, self.deadline)
+    }
+
+    fn begin_round(&mut self, cx: &mut Context<'_>, mode: Mode, wants: Wants, purpose: Purpose) -> Progress {
+        self.phase = Phase::Reading(self.round(cx, mode, wants), purpose);
+        Progress::Waits
     }
 
     fn read(&mut self, cx: &mut Context<'_>, mode: Mode) -> Progress {
@@ -367,8 +383,7 @@ impl Job {
         if self.is_pinned {
             wants.pin(|_| Some(Pinning::Keep));
         }
-        self.phase = Phase::Reading(self.round(cx, mode, wants));
-        Progress::Waits
+        self.begin_round(cx, mode, wants, Purpose::Start)
     }
 
     /// Whether the job's only unit may still start over in the queues of undeclared keys.
@@ -440,27 +455,11 @@ impl Job {
         if self.policy().reserves_memory {
             self.note_bulk_answer(cx, part, &outcome);
         }
+        if let Phase::Reading(round, _) = &mut self.phase {
+            let handled = round.handle_answer(cx.backend, part, outcome);
+            return self.on_read(cx, handled);
+        }
         match std::mem::take(&mut self.phase) {
-            Phase::Reading(mut round) => {
-                round.handle_answer(cx.backend, part, outcome)?;
-                self.on_read(cx, round)
-            }
-            Phase::CheckingPins(mut round, seen) => {
-                round.handle_answer(cx.backend, part, outcome)?;
-                self.on_pins_checked(cx, round, seen)
-            }
-            Phase::Validating(mut round) => {
-                round.handle_answer(cx.backend, part, outcome)?;
-                self.on_validated(cx, round)
-            }
-            Phase::Supplementing(mut round) => {
-                let handled = round.handle_answer(cx.backend, part, outcome);
-                handled.and_then(|()| self.on_supplemented(cx, round)).or_else(|failure| match &failure {
-                    // The bulk lane can afford to read the keys that wrong guesses have added.
-                    Failure::Refused(error) if error.moves_to_bulk_lane(&self.inputs.limits) => Err(failure),
-                    _ => self.retry_without_guesses(failure),
-                })
-            }
             Phase::Supplying(round, needs) => {
                 self.on_demand_read(cx, (round, needs), part, outcome);
                 Ok(Progress::Waits)
@@ -469,22 +468,12 @@ impl Job {
                 self.effort.end(cx.now);
                 self.list(cx, (lister, task), Some((part, outcome)))
             }
-            Phase::Probing(mut round, transaction) => {
-                round.handle_answer(cx.backend, part, outcome)?;
-                if round.is_complete() {
-                    return self.submit(cx, transaction);
-                }
-                self.phase = Phase::Probing(round, transaction);
-                Ok(Progress::Waits)
-            }
             Phase::Searching(search) => self.on_claims(cx, search, outcome),
             Phase::Committing if matches!(outcome, Err(Failure::Claimed)) => {
                 self.release(cx);
                 self.search_claims(cx)
             }
-            Phase::Committing | Phase::Evaluating | Phase::Supplied(_) | Phase::Following => {
-                self.on_committed(cx, outcome)
-            }
+            _ => self.on_committed(cx, outcome),
         }
     }
 
@@ -500,14 +489,39 @@ impl Job {
         has_changes
     }
 
-    fn on_read(&mut self, cx: &mut Context<'_>, round: Round) -> Result<Progress, Failure> {
-        self.read_bytes = round.bytes;
-        if round.bytes > self.inputs.limits.result_bytes {
-            Err(Failure::too_large(&self.inputs.limits))
-        } else if !round.is_complete() {
-            self.phase = Phase::Reading(round);
-            Ok(Progress::Waits)
-        } else if matches!(self.units[0].kind, Kind::Watch) {
+    /// Continues after an answer to the current round.
+    fn on_read(&mut self, cx: &mut Context<'_>, handled: Result<(), Failure>) -> Result<Progress, Failure> {
+        let Phase::Reading(round, purpose) = std::mem::take(&mut self.phase) else {
+            unreachable!("the job reads")
+        };
+        match purpose {
+            Purpose::Start => self.read_bytes = round.bytes,
+            Purpose::Supplement => self.read_bytes = self.inputs.earlier_bytes + round.bytes,
+            _ => {}
+        }
+        let limits = self.inputs.limits;
+        let is_too_large =
+            matches!(purpose, Purpose::Start | Purpose::Supplement) && self.read_bytes > limits.result_bytes;
+        let handled =
+            handled.and_then(|()| if is_too_large { Err(Failure::too_large(&limits)) } else { Ok(()) });
+        match purpose {
+            _ if handled.is_ok() && !round.is_complete() => {
+                self.phase = Phase::Reading(round, purpose);
+                Ok(Progress::Waits)
+            }
+            Purpose::Supplement => handled
+                .and_then(|()| self.add_missed(cx, round.into_seen()))
+                .or_else(|it| self.retry_without_guesses(it)),
+            _ if let Err(failure) = handled => Err(failure),
+            Purpose::Start => self.on_started(cx, round),
+            Purpose::CheckPins(seen) => self.on_pins_checked(cx, &round, seen),
+            Purpose::Validate => self.on_validated(cx, &round),
+            Purpose::Probe(transaction) => self.submit(cx, transaction),
+        }
+    }
+
+    fn on_started(&mut self, cx: &mut Context<'_>, round: Round) -> Result<Progress, Failure> {
+        if matches!(self.units[0].kind, Kind::Watch) {
             let watch = |(key, seen): (&Bytes, Seen)| Watch {
                 key: Bytes::copy_from_slice(key),
                 version: seen.version(),

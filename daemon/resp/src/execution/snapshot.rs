@@ -148,11 +148,7 @@ pub(super) struct Round {
     pub(super) reader: Reader,
     mode: Mode,
     deadline: Deadline,
-    keys: Vec<Wanted>,
-    /// The rows to read, in the order of their keys.
-    selections: Vec<Selection>,
-    /// The pinning of each key, which all its requests repeat. Empty if no key has one.
-    pinnings: Vec<Option<Pinning>>,
+    wants: Wants,
     /// The state read for each key.
     pub(super) seen: Vec<Seen>,
     /// The indexes of the keys that are not requested yet, by the first slot of their partition.
@@ -169,13 +165,19 @@ pub(super) struct Round {
 #[derive(Debug, Default)]
 pub(super) struct Wants {
     keys: Vec<Wanted>,
+    /// The rows to read, in the order of their keys.
     selections: Vec<Selection>,
     /// For each key, whether a turn can do without reserving it. Empty if it reserves all.
     optional: Vec<bool>,
+    /// The pinning of each key, which all its requests repeat. Empty if no key has one.
     pinnings: Vec<Option<Pinning>>,
 }
 
 impl Wants {
+    pub(super) fn versions_of<'a>(keys: impl IntoIterator<Item = &'a Bytes>) -> Self {
+        Vec::from_iter(keys.into_iter().map(|key| Wanted { key: key.clone(), needs_value: false })).into()
+    }
+
     pub(super) fn for_each_selection(&mut self, mut visit: impl FnMut(&Bytes, &mut Selection)) {
         self.selections
             .iter_mut()
@@ -220,26 +222,14 @@ impl Round {
         wants: impl Into<Wants>,
         deadline: Deadline,
     ) -> Self {
-        let Wants { keys, selections, optional, pinnings } = wants.into();
-        let seen = vec![Seen::default(); keys.len()];
-        let unsent = BTreeMap::new();
-        let parts = Vec::new();
+        let mut wants = wants.into();
+        let optional = std::mem::take(&mut wants.optional);
+        let seen = vec![Seen::default(); wants.keys.len()];
+        let (unsent, parts) = Default::default();
         let pages = backend.limits.policy().reads_in_pages.then(Box::default);
-        let mut round = Self {
-            reader,
-            mode,
-            deadline,
-            keys,
-            selections,
-            pinnings,
-            seen,
-            unsent,
-            parts,
-            in_flight: 0,
-            pages,
-            bytes: 0,
-        };
-        round.plan(backend, 0..round.keys.len());
+        let mut round =
+            Self { reader, mode, deadline, wants, seen, unsent, parts, in_flight: 0, pages, bytes: 0 };
+        round.plan(backend, 0..round.wants.keys.len());
         if !optional.is_empty() && round.pages.is_some() {
             // Only a partition's first page, which is taken from the end, waits for the earlier writers of its keys.
             round.unsent.values_mut().for_each(|part| part.sort_by_key(|at| !optional[*at]));
@@ -259,17 +249,17 @@ impl Round {
     /// Groups keys by partition. Without a map, all go into one request, which waits for the map and is then split.
     fn plan(&mut self, backend: &Backend, positions: impl IntoIterator<Item = usize>) {
         for at in positions {
-            self.unsent.entry(first_slot(backend, &self.keys[at].key)).or_default().push(at);
+            self.unsent.entry(first_slot(backend, &self.wants.keys[at].key)).or_default().push(at);
         }
     }
 
     /// The selections for a request that reads the keys with these indexes.
     fn selections(&self, part: &[usize]) -> Vec<Selection> {
-        if self.selections.is_empty() {
+        if self.wants.selections.is_empty() {
             return Vec::new();
         }
         let all = (0..).zip(part).flat_map(|(key, at)| {
-            selections_of(&self.selections, *at).iter().map(move |it| Selection { key, ..it.clone() })
+            selections_of(&self.wants.selections, *at).iter().map(move |it| Selection { key, ..it.clone() })
         });
         let mut bytes = 0;
         let fits = |selection: &Selection| {
@@ -298,14 +288,15 @@ impl Round {
         mode: Mode,
         (part, mut selections): (Vec<usize>, Vec<Selection>),
     ) {
-        if !self.pinnings.is_empty() {
-            selections
-                .extend((0..).zip(&part).filter_map(|(key, at)| Some(self.pinnings[*at]?.selection(key))));
+        if !self.wants.pinnings.is_empty() {
+            selections.extend(
+                (0..).zip(&part).filter_map(|(key, at)| Some(self.wants.pinnings[*at]?.selection(key))),
+            );
         }
         if backend.has_dates {
             selections.push(Selection::DATES);
         }
-        let keys = part.iter().map(|at| self.keys[*at].clone()).collect();
+        let keys = part.iter().map(|at| self.wants.keys[*at].clone()).collect();
         let request = match mode {
             Mode::Confirmed if !backend.has_collections => Request::Query(Query::Observe { keys }),
             Mode::Confirmed => Request::Turn(TurnRequest::Fetch { is_peek: false, keys, selections }),
@@ -403,12 +394,12 @@ impl Round {
 
     /// A key of a request in flight.
     pub(super) fn key_of(&self, part: usize) -> Option<&Bytes> {
-        Some(&self.keys[*self.parts.get(part)?.first()?].key)
+        Some(&self.wants.keys[*self.parts.get(part)?.first()?].key)
     }
 
     /// The keys of the requests in flight.
     pub(super) fn unanswered(&self) -> impl Iterator<Item = &Bytes> {
-        self.parts.iter().flatten().map(|at| &self.keys[*at].key)
+        self.parts.iter().flatten().map(|at| &self.wants.keys[*at].key)
     }
 
     /// Frees the requests, which may be large, and returns the results.

@@ -6,12 +6,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use haystack_client_core::data::Answer;
 use haystack_wire::Instant;
-use haystack_wire::message::data::Wanted;
 
 use super::Executor;
 use crate::execution::backend::{Backend, ConnectionId, Deadline, Failure, Reader};
 use crate::execution::job::is_contended;
-use crate::execution::snapshot::{Mode, Round};
+use crate::execution::snapshot::{Mode, Round, Wants};
 use crate::execution::states::{Probed, State};
 use crate::execution::unit::{Kind, Method, Route, Unit};
 
@@ -147,9 +146,8 @@ impl Executor {
             Probed::Anchor => unit.deadline.min(backend.now + patience).into(),
             Probed::Keys => Deadline::new(backend.now, unit.deadline, unit.is_pipeline()),
         };
-        let keys: Vec<_> = keys.into_iter().map(|key| Wanted { key, needs_value: false }).collect();
         let reader = Reader::Probe(unit.owner, self.next_id());
-        let round = Round::start(backend, reader, Mode::Confirmed, keys, deadline);
+        let round = Round::start(backend, reader, Mode::Confirmed, Wants::versions_of(&keys), deadline);
         self.states.set(unit.owner, State::Probing(unit, probed, Box::new(round)));
     }
 

@@ -8,7 +8,7 @@ use haystack_wire::message::large::STAGED_BYTES_MAX;
 use haystack_wire::message::patch::{PATCHED_BYTES_MAX, Patch};
 use haystack_wire::message::rows::{Found, ROW_BYTES_MAX};
 
-use super::{Context, Job, Phase, Progress};
+use super::{Context, Job, Phase, Progress, Purpose};
 use crate::execution::backend::{Failure, Owner, Reader};
 use crate::execution::evaluation::Evaluation;
 use crate::execution::snapshot::Mode;
@@ -69,7 +69,7 @@ impl Job {
             let rows = |found: &Found| if let Found::Rows { rows, .. } = found { rows.len() } else { 1 };
             self.memory.read_rows += excerpts.iter().flat_map(|it| &it.found).map(rows).sum::<usize>();
         }
-        if let (Phase::Reading(round), Ok(_)) = (&self.phase, outcome)
+        if let (Phase::Reading(round, Purpose::Start), Ok(_)) = (&self.phase, outcome)
             && let Some(key) = round.key_of(part).filter(|_| self.turn.is_held())
         {
             self.turn.granted.entry(cx.backend.partition(key)).or_insert_with(|| key.clone());

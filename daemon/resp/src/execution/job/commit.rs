@@ -2,15 +2,15 @@
 
 use bytes::Bytes;
 use haystack_client_core::data::{Absences, Answer, Request, Riders};
-use haystack_wire::message::data::{Op, Test, Transaction, UNCOMMITTED, Verdict, Wanted};
+use haystack_wire::message::data::{Op, Test, Transaction, UNCOMMITTED, Verdict};
 use haystack_wire::message::turn::CommitOptions;
 
 use super::bulk::fits_entry;
 use super::receipts::receipts;
-use super::{Context, Job, Phase, Progress};
+use super::{Context, Job, Phase, Progress, Purpose};
 use crate::commands::pubsub::{add_post, database_of_mailbox};
 use crate::execution::backend::{Failure, Owner, Reader};
-use crate::execution::snapshot::{Mode, Round, Seen};
+use crate::execution::snapshot::{Mode, Round, Seen, Wants};
 use crate::execution::unit::{Done, Unit};
 use crate::limits::DELIVERED_ENTRIES_WHEN_FULL;
 use crate::protocol::limit::Limit;
@@ -85,7 +85,6 @@ impl Job {
         {
             return Ok(progress);
         }
-        let seen = &self.inputs.seen;
         let publishes = !self.evaluation.view.outbox.publications.is_empty();
         let answers_early = self.link.has_predecessors() && cx.backend.mutation.is("ChainAnswersEarly");
         // A parked pop answers nobody, and runs again if its keys are not empty after all.
@@ -96,10 +95,12 @@ impl Job {
         }
         // Behind predecessors, a commit of the conditions alone validates the reads, and lets the next job start.
         if then.is_empty() && !publishes && !self.link.has_predecessors() {
-            let keys: Vec<_> =
-                seen.keys().map(|key| Wanted { key: key.clone(), needs_value: false }).collect();
-            self.phase = Phase::Validating(self.round(cx, Mode::Confirmed, keys));
-            return Ok(Progress::Waits);
+            return Ok(self.begin_round(
+                cx,
+                Mode::Confirmed,
+                Wants::versions_of(self.inputs.seen.keys()),
+                Purpose::Validate,
+            ));
         }
         if !self.policy().commits_in_parts && !fits_entry(&then, &self.inputs.limits) {
             return Err(Failure::too_large(&self.inputs.limits));
@@ -164,9 +165,12 @@ impl Job {
             if self.link.has_predecessors() {
                 return self.await_predecessors(cx);
             }
-            let keys = vec![Wanted { key: mailbox.clone(), needs_value: false }];
-            self.phase = Phase::Probing(self.round(cx, Mode::Confirmed, keys), transaction);
-            return Ok(Progress::Waits);
+            return Ok(self.begin_round(
+                cx,
+                Mode::Confirmed,
+                Wants::versions_of([mailbox]),
+                Purpose::Probe(transaction),
+            ));
         }
         self.submit(cx, transaction)
     }
@@ -299,11 +303,8 @@ impl Job {
         }
     }
 
-    pub(super) fn on_validated(&mut self, cx: &mut Context<'_>, round: Round) -> Result<Progress, Failure> {
-        if !round.is_complete() {
-            self.phase = Phase::Validating(round);
-            Ok(Progress::Waits)
-        } else if !self.note_changes(cx, &round) {
+    pub(super) fn on_validated(&mut self, cx: &mut Context<'_>, round: &Round) -> Result<Progress, Failure> {
+        if !self.note_changes(cx, round) {
             Ok(Progress::Done)
         } else if (self.policy().commits_in_parts || self.turn.is_held() && self.absences().is_empty())
             && self.inputs.seen.values().map(Seen::version).eq(round.seen.iter().map(Seen::version))

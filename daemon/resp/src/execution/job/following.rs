@@ -12,7 +12,7 @@ use haystack_wire::message::data::{Transaction, UNCOMMITTED, Verdict};
 use super::{Context, Job, Phase, Progress};
 use crate::execution::backend::Failure;
 use crate::execution::chain::News;
-use crate::execution::snapshot::{Seen, Wants};
+use crate::execution::snapshot::Seen;
 use crate::execution::unit::Unit;
 
 /// A job that still misses data after this many passes waits for its predecessors, whose writes may be what hides it.
@@ -55,18 +55,12 @@ enum Dependence {
 
 impl Job {
     /// Whether the job reads the chain's writes. A turn waits for those instead, and a listing would not show them.
-    fn may_follow(&self, cx: &Context<'_>) -> bool {
+    pub(super) fn may_follow(&self, cx: &Context<'_>) -> bool {
         !cx.chain.is_empty()
             && self.units[0].contention.is_queued
             && !self.turn.is_held()
             && self.inputs.listings.is_empty()
             && self.units.iter().any(Unit::writes)
-    }
-
-    pub(super) fn widen(&self, cx: &Context<'_>, wants: &mut Wants) {
-        if self.may_follow(cx) {
-            wants.for_each_selection(|key, selection| cx.chain.widen(key, selection));
-        }
     }
 
     /// Lays the chain's writes over a read. Returns whether it had any.

@@ -7,14 +7,14 @@ use bytes::Bytes;
 use haystack_wire::Instant;
 use haystack_wire::message::rows::Select;
 
-use super::{Context, Job, Phase, Progress, check_key_count, is_contended};
+use super::{Context, Job, Phase, Progress, Purpose, check_key_count, is_contended};
 use crate::commands::script::{Batch, Call, Guessing, Outcome, Quota};
 use crate::commands::view::{Misses, Needs};
 use crate::execution::backend::{Failure, Owner, Reader};
 use crate::execution::evaluation::Evaluation;
 use crate::execution::inputs::Supplement;
 use crate::execution::lister::Lister;
-use crate::execution::snapshot::{Mode, Round, Seen, Wants};
+use crate::execution::snapshot::{Mode, Seen, Wants};
 use crate::execution::task::{self, Task};
 use crate::execution::unit::Unit;
 use crate::protocol::limit::{Limit, LimitError};
@@ -201,6 +201,8 @@ impl Job {
     /// Runs a script again in a new job if it has exceeded a limit, since guesses make it read keys that it may not need.
     pub(super) fn retry_without_guesses(&mut self, failure: Failure) -> Result<Progress, Failure> {
         match (&mut self.units[..], &failure) {
+            // The bulk lane can afford to read the keys that wrong guesses have added.
+            (_, Failure::Refused(error)) if error.moves_to_bulk_lane(&self.inputs.limits) => Err(failure),
             ([unit @ Unit { guessed_failure: None, .. }], Failure::Refused(_))
                 if !unit.is_pipeline() && unit.calls().next().is_some() =>
             {
@@ -266,24 +268,7 @@ impl Job {
         if self.is_pinned {
             wants.pin(|key| self.inputs.pinning_of(key));
         }
-        self.phase = Phase::Supplementing(self.round(cx, mode, wants));
-        Progress::Waits
-    }
-
-    pub(super) fn on_supplemented(
-        &mut self,
-        cx: &mut Context<'_>,
-        round: Round,
-    ) -> Result<Progress, Failure> {
-        self.read_bytes = self.inputs.earlier_bytes + round.bytes;
-        if self.read_bytes > self.inputs.limits.result_bytes {
-            return Err(Failure::too_large(&self.inputs.limits));
-        }
-        if !round.is_complete() {
-            self.phase = Phase::Supplementing(round);
-            return Ok(Progress::Waits);
-        }
-        self.add_missed(cx, round.into_seen())
+        self.begin_round(cx, mode, wants, Purpose::Supplement)
     }
 
     /// Continues with the state that was read for each missed key.

@@ -1,11 +1,9 @@
 //! Lets a long read give up its turn at once, and read pinned versions of its collections
 //! (docs/internals/collections.md#pins).
 
-use haystack_wire::message::data::Wanted;
-
-use super::{Context, Job, Phase, Progress};
+use super::{Context, Job, Progress, Purpose};
 use crate::execution::backend::Failure;
-use crate::execution::snapshot::{Mode, Round, Seen};
+use crate::execution::snapshot::{Mode, Round, Seen, Wants};
 
 impl Job {
     /// Continues after the round that has asked for the pins. Its versions must have existed together, and only now can
@@ -14,22 +12,17 @@ impl Job {
         if round.is_atomic() {
             return self.evaluate_pinned(cx, round.into_seen());
         }
-        let keys = self.inputs.needs.keys().map(|key| Wanted { key: key.clone(), needs_value: false });
-        let check = self.round(cx, Mode::Confirmed, keys.collect::<Vec<_>>());
-        self.phase = Phase::CheckingPins(check, round.into_seen());
-        Ok(Progress::Waits)
+        let wants = Wants::versions_of(self.inputs.needs.keys());
+        Ok(self.begin_round(cx, Mode::Confirmed, wants, Purpose::CheckPins(round.into_seen())))
     }
 
     pub(super) fn on_pins_checked(
         &mut self,
         cx: &mut Context<'_>,
-        check: Round,
+        check: &Round,
         seen: Vec<Seen>,
     ) -> Result<Progress, Failure> {
-        if !check.is_complete() {
-            self.phase = Phase::CheckingPins(check, seen);
-            Ok(Progress::Waits)
-        } else if check.seen.iter().zip(&seen).all(|(new, old)| new.is_unchanged_since(old)) {
+        if check.seen.iter().zip(&seen).all(|(new, old)| new.is_unchanged_since(old)) {
             self.evaluate_pinned(cx, seen)
         } else {
             // The job keeps its turn, and validates its reads at the end like any other.

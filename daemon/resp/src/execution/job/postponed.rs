@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::{Context, Job, Phase, Progress};
+use super::{Context, Job, Phase, Progress, Purpose};
 use crate::execution::backend::{Backend, Failure, Reader};
 use crate::limits::KEYS_MAX;
 
@@ -28,7 +28,7 @@ impl Job {
 
     /// Whether a partly answered read of misses has stalled, and only on keys that the job may not need.
     pub(in crate::execution) fn has_stragglers(&self, backend: &Backend) -> bool {
-        let Phase::Supplementing(round) = &self.phase else { return false };
+        let Phase::Reading(round, Purpose::Supplement) = &self.phase else { return false };
         !self.policy().reads_in_pages
             && self.last_answer + STRAGGLER_TIME + backend.client.answer_time().smoothed() * 4 <= backend.now
             && self.may_postpone_keys()
@@ -41,7 +41,7 @@ impl Job {
         &mut self,
         cx: &mut Context<'_>,
     ) -> Result<Progress, Failure> {
-        let Phase::Supplementing(round) = std::mem::take(&mut self.phase) else {
+        let Phase::Reading(round, Purpose::Supplement) = std::mem::take(&mut self.phase) else {
             unreachable!("the job has stragglers")
         };
         cx.backend.cancel_reads(Reader::Job(self.id));

@@ -75,13 +75,13 @@ impl Round {
         while part.len() < pages.keys
             && let Some(&at) = unsent.get().last()
         {
-            let own = selections_of(&self.selections, at);
+            let own = selections_of(&self.wants.selections, at);
             let requested = pages.requested.get(&at).copied();
             // Further rows are of no use if an earlier page has found no collection.
             let seen = &self.seen[at];
             let is_useless = seen.at != Default::default() && seen.collection.is_none();
             let own = if is_useless { &[] } else { &own[requested.unwrap_or(0)..] };
-            bytes += self.keys[at].key.len();
+            bytes += self.wants.keys[at].key.len();
             let fits = |selection: &&Selection| {
                 bytes += selection.encoded_len();
                 bytes <= SELECTION_BYTES_MAX
