@@ -201,8 +201,10 @@ impl Data {
                 Self::Transaction(commit(transaction, options).with(Some(receipts), Vec::new()))
             }
             Request::CommitWith(transaction, options, riders) => {
-                let Riders { absences, receipts, after } = *riders;
-                Self::Transaction(Coordinator::new(transaction, options, absences).with(receipts, after))
+                let Riders { absences, receipts, after, is_tentative } = *riders;
+                let mut coordinator = Coordinator::new(transaction, options, absences).with(receipts, after);
+                coordinator.options.is_immediate = is_tentative;
+                Self::Transaction(coordinator)
             }
             Request::Forward { key, payload } => {
                 Self::Forward(Forward { key, payload, is_inquiring: false, is_resent })

@@ -96,6 +96,8 @@ pub struct CommitOptions {
     pub is_merged: bool,
     /// Whether the call is refused as `Overloaded` instead of waiting for a lock or for another client's turn. A call
     /// that never waits cannot deadlock, so it may be sent out of slot order.
+    ///
+    /// An `Execute` is refused as `Forbidden` instead, and also if a version that it tests has changed, or is about to.
     pub is_immediate: bool,
     /// Whether the transaction takes elements out of a collection. It may then use up to half of a full node's overdraft, so
     /// that consumers can move or record what they take.

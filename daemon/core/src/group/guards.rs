@@ -1,4 +1,5 @@
-//! Checks that keys have stayed absent from a client's read to its commit (docs/internals/operations.md#guards).
+//! Checks that keys have stayed as a client has read them, before its commit is appended
+//! (docs/internals/operations.md#guards).
 //!
 //! An entry is decided only together with the entries that preceded it in its leader's log. The leader can therefore
 //! check a guard before it appends the call, from its applied state and its unapplied entries.
@@ -9,7 +10,7 @@ use bytes::Bytes;
 use haystack_wire::codec::decode_whole;
 use haystack_wire::ids::{LogIndex, SessionId};
 use haystack_wire::message::client::{BorrowedWrite, Refusal};
-use haystack_wire::message::data::{Call, Observed, unstamp};
+use haystack_wire::message::data::{Call, Condition, Observed, Test, unstamp};
 use haystack_wire::message::turn::Guard;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -59,6 +60,42 @@ impl Guards {
                 _ => return Err(Refusal::Forbidden),
             };
         }
+        self.check_unwritten(replica, writer, &hashes)
+    }
+
+    /// Refuses an `Execute` that would probably fail its tests of versions. Safety does not depend on this, since the
+    /// replicas test them again.
+    pub(super) fn check_versions(&mut self, replica: &Replica, call: &Bytes) -> Result<(), Refusal> {
+        let store = replica.store().ok_or(Refusal::NotReady)?;
+        let Ok(
+            Call::Execute { session, seq, transaction, .. }
+            | Call::ExecuteFor { session, seq, transaction, .. },
+        ) = decode_whole(call, "call")
+        else {
+            return Err(Refusal::Malformed);
+        };
+        let mut hashes = BTreeSet::new();
+        for Condition { key, test } in &transaction.conditions {
+            let has_changed = match (test, store.keys().observe(key, false, store.clock())) {
+                (Test::Version(version), Observed::Present(item)) => item.version != *version,
+                (Test::Version(_), _) | (Test::Absent, Observed::Present(_)) => true,
+                _ => false,
+            };
+            if has_changed {
+                return Err(Refusal::Forbidden);
+            }
+            hashes.insert(xxh3_64(key));
+        }
+        self.check_unwritten(replica, (session, seq), &hashes)
+    }
+
+    /// Refuses a call if an unapplied entry may write a key with one of these hashes.
+    fn check_unwritten(
+        &mut self,
+        replica: &Replica,
+        writer: (SessionId, u64),
+        hashes: &BTreeSet<u64>,
+    ) -> Result<(), Refusal> {
         self.catch_up(replica);
         // An earlier attempt of the same call is no conflict: at most one of them takes effect.
         let conflicts = |it: &Written| it.writer != writer && hashes.contains(&it.key_hash);

@@ -412,7 +412,9 @@ impl Requests {
                 Ok(Admitted::Answer(_)) | Err(_) => false,
             };
             if turns.is_obsolete(writer) || is_blocked && options.is_immediate {
-                verdict = Err(Refusal::Overloaded);
+                // The client would repeat an `Execute` after `Overloaded`, and so wait after all.
+                let is_final = options.is_immediate && Call::is_execute(command);
+                verdict = Err(if is_final { Refusal::Forbidden } else { Refusal::Overloaded });
             } else if is_blocked {
                 // The turn does not cover all keys of this commit. Holding some while waiting for others could deadlock.
                 if let Some(turn) = options.turn {
@@ -466,6 +468,9 @@ impl Requests {
         }
         if let Some(guard) = guard {
             self.guards.get_or_insert_default().check(cx.replica, guard, command)?;
+        }
+        if options.is_immediate && Call::is_execute(command) {
+            self.guards.get_or_insert_default().check_versions(cx.replica, command)?;
         }
         let proposed = if needs_stamp(cx.replica, command) {
             if Call::is_execute_for(command) {

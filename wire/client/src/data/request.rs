@@ -94,6 +94,9 @@ pub struct Riders {
     /// partition. Otherwise the verdict is `Otherwise`. They need feature level 6 and all rights, and a full partition
     /// refuses them as `Forbidden`.
     pub after: Vec<Predecessor>,
+    /// Whether the leader refuses the commit as `Forbidden` if it would wait for a key, or would probably find a tested
+    /// version changed. A conflict then takes no round of consensus. Leaders before version 0.5.0 may let it wait or fail.
+    pub is_tentative: bool,
 }
 
 /// A transaction that need not fit one log entry (docs/internals/large-commits.md).

@@ -60,6 +60,28 @@ fn options_hold_whether_a_call_meets_a_lock_at_admission_or_when_applied() {
 }
 
 #[test]
+fn immediate_execute_is_refused_for_good_if_it_would_wait_or_find_a_version_changed() {
+    for (key, expected) in [("a", Some(Refusal::Forbidden)), ("b", None)] {
+        let others = |leader: &Leader| {
+            let write = encode_whole(&leader.put(1, key));
+            let [lock, turn] = [encode_whole(&prepare(1, key)), encode_whole(&take(1, key))];
+            [(write.clone(), false), (write, true), (lock, true), (turn, true)]
+        };
+        for (other, is_applied) in others(&Leader::new()) {
+            let mut leader = Leader::new();
+            let mut transaction = Transaction::single("a".into(), Action::Increment(1));
+            transaction.conditions.push(Condition { key: "a".into(), test: Test::Absent });
+            leader.submit(other.clone());
+            if is_applied {
+                leader.settle();
+            }
+            let call = leader.transact(2, transaction);
+            assert_eq!(leader.commit(IMMEDIATE, &call), expected, "{other:?}, applied: {is_applied}");
+        }
+    }
+}
+
+#[test]
 fn immediate_call_is_refused_during_another_turn_but_not_during_its_own() {
     let mut leader = Leader::new();
     leader.send(&take(1, "a"));
