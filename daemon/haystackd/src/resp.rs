@@ -361,6 +361,7 @@ impl RedisPort {
         if let Some(first) = node.poll_forwarded() {
             let units = std::iter::successors(Some(first), |_| node.poll_forwarded());
             self.threads.execute(
+                &self.pool,
                 units.map(|unit| Forwarded { handle: unit.handle ^ self.generation, ..unit }).collect(),
             );
         }

@@ -31,7 +31,7 @@ pub const CONNECTION_BYTES_MAX: usize = 64 << 20;
 pub const JOB_BYTES_MAX: usize = 256 << 20;
 /// The limit on keys per command, transaction or script, and on watches per connection.
 pub const KEYS_MAX: usize = haystack_wire::message::data::KEYS_MAX;
-/// The most bytes in the blocked commands of one daemon. Its threads get equal shares.
+/// The most bytes in the blocked commands of one daemon.
 pub const BLOCKED_BYTES_MAX: usize = 64 << 20;
 /// The bytes that each awaited key adds to a blocked command.
 pub const BLOCKED_KEY_BYTES: usize = 512;
@@ -94,6 +94,8 @@ pub struct Limits {
     pub keys: usize,
     /// The most keys that a unit uses, including those that a script only looks for.
     pub probed_keys: usize,
+    /// The most keys that a unit writes in one log entry. In the bulk lane, more take a large commit.
+    pub entry_keys: usize,
     /// The most elements of a collection that one command reads.
     pub read_rows: u64,
     /// The most elements of a list that one command searches. Other writers of the list may wait meanwhile.
@@ -131,6 +133,7 @@ impl Limits {
     pub const ONE_ENTRY: Self = Self {
         keys: KEYS_MAX,
         probed_keys: KEYS_MAX,
+        entry_keys: KEYS_MAX,
         read_rows: 200_000,
         searched_rows: 2_000_000,
         edited_rows: EDITED_ROWS_MAX as u64,
@@ -165,6 +168,8 @@ impl Limits {
             keys: BULK_ITEMS_MAX,
             // Queue libraries delete up to eight optional keys for each job.
             probed_keys: 8 * BULK_ITEMS_MAX,
+            // Each key may need a condition too.
+            entry_keys: KEYS_MAX / 2,
             read_rows: BULK_READ_ROWS_MAX,
             searched_rows: 20_000_000,
             edited_rows: BULK_ITEMS_MAX as u64,

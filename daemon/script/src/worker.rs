@@ -12,7 +12,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use haystack_resp::limits::Limits;
-use haystack_resp::script::{Batch, Demand, Outcomes, Supply};
+use haystack_resp::script::{Batch, Demand, Outcomes, Sources, Supply};
 use haystack_resp::{Limit, LimitError};
 use nix::libc;
 use nix::sys::signal::{SigEvent, SigSet, SigevNotify, Signal};
@@ -169,7 +169,9 @@ pub fn serve() -> io::Result<()> {
     let supplier = Rc::new(move |demand| shared.borrow_mut().demand(demand));
     let mut interpreter = confined.and_then(|()| Interpreter::new(supplier));
     let next_batch = || pipes.borrow_mut().receive();
-    while let Some(batch) = next_batch()? {
+    let mut sources = Sources::default();
+    while let Some(mut batch) = next_batch()? {
+        sources.restore(&mut batch);
         let outcomes = match &mut interpreter {
             Ok(interpreter) => Ok(run_batch(interpreter, batch, &mut set_timer)),
             Err(reason) => Err(reason.clone()),

@@ -416,6 +416,32 @@ mutations! {
         ChainRepeatsUnresolved,
         /// An origin does not learn the position of the messages that its forwarded unit has posted.
         ForwardedPostUnacknowledged,
+        /// Units on separate keys never share a commit.
+        CommitsUnshared,
+        /// A commit that separate keys share is appended, or waits, although one of them is busy.
+        SharedCommitWaits,
+        /// A read that separate keys share waits for the lock on one of them.
+        SharedReadWaits,
+        /// A connection's next unit always waits for the previous reply.
+        ConnectionSerialized,
+        /// A unit that starts before the previous reply does not name the previous commit.
+        EarlyUnitUnchained,
+        /// Such a unit runs although the previous one has run only some of its commands.
+        EarlyUnitSkipsCommands,
+        /// Such a unit runs although the previous one was forwarded, has no receipt, and so may run again.
+        EarlyUnitTrustsReport,
+        /// Such a unit takes the failure of the previous commit for that of its own condition.
+        EarlyUnitMisreadsFailure,
+        /// Such a unit is reported as skipped when the previous one is uncertain.
+        EarlyUnitReportedSkipped,
+        /// Each thread of a daemon runs its own clients' optimistic writes.
+        UnitNotDelegated,
+        /// A client blocks on the thread that has accepted it.
+        BlockedClientStays,
+        /// A push for blocked clients runs on another thread than theirs.
+        PusherStays,
+        /// A pipeline is compared with those that were given up before the other threads have seen their closes.
+        ResendOutrunsClose,
     }
     /// Mutations of caches.
     CACHES {

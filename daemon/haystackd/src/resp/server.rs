@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use haystack_memory::Budget;
-use haystack_resp::{ConnectionId, Gateway, IdMap, Port, Service};
+use haystack_resp::{ConnectionId, Gateway, Handover, IdMap, Port, Service};
 use haystack_socket::{Intake, Outflow, Socket};
 use haystack_wire::Instant;
 use haystack_wire::time::earliest;
@@ -67,6 +67,7 @@ pub(super) struct Server {
     /// Whether visits apply writes, which a partition in memory mode does at once if it has one replica.
     stores_records: bool,
     is_stopping: bool,
+    may_exit: bool,
     /// Until the users are known to be current, new connections wait in the listeners' queues.
     is_informed: bool,
     /// Only the first thread has listeners, until the daemon stops.
@@ -130,6 +131,7 @@ impl Server {
             has_local_input: false,
             stores_records: false,
             is_stopping: false,
+            may_exit: false,
             is_informed: false,
             listeners,
             accept_at: None,
@@ -155,11 +157,17 @@ impl Server {
         let mut janitor_at = self.clock.now();
         let mut janitor = Janitor::new(memory, janitor_at);
         let mut events = Events::with_capacity(1024);
-        while !self.is_stopping
-            || !self.streams.is_empty()
-            || !self.lingering.is_empty()
-            || self.gateway.has_undelivered()
-        {
+        loop {
+            if self.is_stopping
+                && self.streams.is_empty()
+                && self.lingering.is_empty()
+                && !self.gateway.has_undelivered()
+            {
+                mailbox.set_drained();
+                if self.may_exit {
+                    break;
+                }
+            }
             let timeout = self.timeout(janitor_at);
             self.clock.begin_sleep();
             match self.poll.poll(&mut events, timeout) {
@@ -185,13 +193,7 @@ impl Server {
             if !self.readable.is_empty() {
                 footprint::note_work();
             }
-            self.step(now, &mailbox);
-            while let Some(interrupt) = self.gateway.poll_interrupt() {
-                mailbox.interrupt(interrupt);
-            }
-            while let Some(handover) = self.gateway.poll_handover() {
-                mailbox.hand_over_unit(handover);
-            }
+            self.step(now, &mut mailbox);
             self.gateway.publish_stats();
             if self.stores_records {
                 janitor = janitor.with_records();
@@ -269,10 +271,7 @@ impl Server {
             match message {
                 Message::Order(order) => self.handle_order(now, order),
                 Message::Interrupt(interrupt) => self.gateway.handle_interrupt(interrupt),
-                Message::Handover(handover) => {
-                    footprint::note_work();
-                    self.gateway.handle_handover(now, handover);
-                }
+                Message::Handover(handover, stream) => self.handle_handover(now, handover, stream),
                 Message::Forwarded(units) => {
                     units.into_iter().for_each(|unit| self.gateway.handle_forwarded(now, unit))
                 }
@@ -307,6 +306,7 @@ impl Server {
             Order::Level(level) => self.gateway.set_level(level),
             Order::Node(node) => self.gateway.set_node(node),
             Order::Resign(is_resigning) => self.gateway.set_resigning(now, is_resigning),
+            Order::Exit => self.may_exit = true,
             Order::Stop => {
                 self.is_stopping = true;
                 self.listeners.clear();
@@ -331,7 +331,7 @@ impl Server {
         self.schedule_read(id);
     }
 
-    fn step(&mut self, now: Instant, mailbox: &Mailbox) {
+    fn step(&mut self, now: Instant, mailbox: &mut Mailbox) {
         self.receive(now, mailbox);
         for _ in 0..self.readable.len().min(READS_BUDGET) {
             self.readable.pop_front().into_iter().for_each(|id| self.read(id));
@@ -363,6 +363,7 @@ impl Server {
             self.refusals.limit(&self.log, now, refused);
         }
         self.workers.run(now, &mut self.gateway);
+        self.hand_over(mailbox);
         self.transmit(mailbox);
         while let Some(id) = self.gateway.poll_ready() {
             self.flush(id);
@@ -382,6 +383,41 @@ impl Server {
             let sockets =
                 self.streams.iter().map(|(id, stream)| (*id, &stream.socket, self.gateway.is_worker(*id)));
             self.liveness.check(now, sockets).into_iter().for_each(|id| self.close(id, false));
+        }
+    }
+
+    /// Sends the gateway's messages to the other threads.
+    fn hand_over(&mut self, mailbox: &mut Mailbox) {
+        while let Some(interrupt) = self.gateway.poll_interrupt() {
+            mailbox.interrupt(interrupt);
+        }
+        while let Some(handover) = self.gateway.poll_handover() {
+            let stream = handover.connection().and_then(|id| {
+                self.kernel_buffers.forget(id);
+                let mut stream = self.streams.swap_remove(&id)?;
+                // This fails only for a socket that is not registered.
+                let _ = self.poll.registry().deregister(&mut stream.socket);
+                Some(stream)
+            });
+            mailbox.pass(handover, stream);
+        }
+        mailbox.wake_recipients();
+    }
+
+    fn handle_handover(&mut self, now: Instant, handover: Handover, stream: Option<Box<Stream>>) {
+        footprint::note_work();
+        let moved = handover.connection();
+        self.gateway.handle_handover(now, handover);
+        let Some(id) = moved else { return };
+        // The registration reports whatever the socket is ready for.
+        let interest = Interest::READABLE | Interest::WRITABLE;
+        if let Some(mut stream) = stream
+            && self.poll.registry().register(&mut stream.socket, Token(id.0 as usize), interest).is_ok()
+        {
+            stream.is_scheduled = false;
+            self.streams.insert(id, stream);
+        } else {
+            self.gateway.handle_disconnect(id);
         }
     }
 

@@ -1,10 +1,11 @@
 //! Messages to the Redis threads, including the connections that the first thread deals out.
 
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::Ordering::{AcqRel, Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, mpsc};
 
 use haystack_core::node::{Asker, Inspection};
-use haystack_resp::{Handover, Interrupt, Port, Users};
+use haystack_resp::{Handover, Interrupt, Pool, Port, Users};
 use haystack_wire::ids::{Epoch, NodeId};
 use haystack_wire::keys::KeyRing;
 use haystack_wire::message::forward::Forwarded;
@@ -14,6 +15,7 @@ use mio::net::TcpStream;
 use rustls::ServerConfig;
 
 use super::peers::Peers;
+use super::stream::Stream;
 use crate::local::{Channel, NODE};
 
 /// Accepting pauses while this many connections wait for their threads, since each holds a file descriptor.
@@ -39,6 +41,8 @@ pub(super) enum Order {
     /// Begins or ends the draining of all ports but the Sentinel port.
     Resign(bool),
     Stop,
+    /// All threads have drained, so none sends this one further work.
+    Exit,
 }
 
 /// An accepted connection that no gateway has admitted yet.
@@ -54,7 +58,8 @@ pub(super) enum Message {
     Order(Order),
     Connection(Accepted),
     Interrupt(Interrupt),
-    Handover(Handover),
+    /// With the socket of the connection that it moves, if any.
+    Handover(Handover, Option<Box<Stream>>),
     Forwarded(Vec<Forwarded>),
     Inspection(Box<Inspection>, mpsc::Sender<(Asker, Findings)>),
 }
@@ -65,7 +70,8 @@ pub(super) struct Threads {
     in_transit: AtomicUsize,
     /// Whether the first thread accepts connections.
     is_serving: AtomicBool,
-    /// The number of threads that have ended.
+    /// The number of threads that have no connections left after a stop, and of those that have ended.
+    drained: AtomicUsize,
     ended: AtomicUsize,
     pub(super) channel: Arc<Channel>,
 }
@@ -78,6 +84,9 @@ pub(super) struct Mailbox {
     /// The thread that gets the next accepted connection.
     next: usize,
     passwords: mpsc::SyncSender<()>,
+    is_drained: bool,
+    /// One bit for each thread that has got a handover, and was not woken yet.
+    unwoken: u64,
 }
 
 /// The inbox of a thread in the local channel.
@@ -87,8 +96,8 @@ const fn inbox_of(index: usize) -> usize {
 
 impl Threads {
     pub(super) fn new(channel: Arc<Channel>) -> Self {
-        let (in_transit, is_serving, ended) = Default::default();
-        Self { queues: Vec::new(), in_transit, is_serving, ended, channel }
+        let (in_transit, is_serving, drained, ended) = Default::default();
+        Self { queues: Vec::new(), in_transit, is_serving, drained, ended, channel }
     }
 
     /// Adds the queue of a thread.
@@ -114,7 +123,7 @@ impl Threads {
 
     /// The bulk lane has no connections to drain, and stops only once no other thread needs it.
     pub(super) fn broadcast(&self, order: &Order) {
-        for index in 0..if matches!(order, Order::Stop | Order::Resign(_)) {
+        for index in 0..if matches!(order, Order::Stop | Order::Exit | Order::Resign(_)) {
             self.serving()
         } else {
             self.queues.len()
@@ -124,8 +133,8 @@ impl Threads {
     }
 
     /// Gives all units of one partition to the same thread, where they can share commits.
-    pub(super) fn execute(&self, mut units: Vec<Forwarded>) {
-        let thread = |unit: &Forwarded| unit.group.0 as usize % self.serving();
+    pub(super) fn execute(&self, pool: &Pool, mut units: Vec<Forwarded>) {
+        let thread = |unit: &Forwarded| pool.gateway_of(unit.group);
         while let Some(index) = units.first().map(thread) {
             self.send(
                 index,
@@ -149,8 +158,10 @@ impl Threads {
 
 impl Drop for Mailbox {
     fn drop(&mut self) {
+        self.set_drained();
         if self.threads.ended.fetch_add(1, Relaxed) + 1 == self.threads.serving() {
             self.threads.send(self.threads.serving(), Message::Order(Order::Stop));
+            self.threads.send(self.threads.serving(), Message::Order(Order::Exit));
         }
     }
 }
@@ -162,7 +173,7 @@ impl Mailbox {
         index: usize,
         passwords: mpsc::SyncSender<()>,
     ) -> Self {
-        Self { threads, inbox, index, next: 0, passwords }
+        Self { threads, inbox, index, next: 0, passwords, is_drained: false, unwoken: 0 }
     }
 
     pub(super) fn wake_password_thread(&self) {
@@ -182,8 +193,26 @@ impl Mailbox {
         self.threads.send(interrupt.gateway, Message::Interrupt(interrupt));
     }
 
-    pub(super) fn hand_over_unit(&self, handover: Handover) {
-        self.threads.send(handover.gateway, Message::Handover(handover));
+    /// Queues a handover. [`Self::wake_recipients`] must follow.
+    pub(super) fn pass(&mut self, handover: Handover, stream: Option<Box<Stream>>) {
+        self.unwoken |= 1 << handover.gateway;
+        // This fails only if the thread has failed, which the daemon reports.
+        let _ = self.threads.queues[handover.gateway].send(Message::Handover(handover, stream));
+    }
+
+    pub(super) fn wake_recipients(&mut self) {
+        while self.unwoken != 0 {
+            self.threads.channel.wake(inbox_of(self.unwoken.trailing_zeros() as usize));
+            self.unwoken &= self.unwoken - 1;
+        }
+    }
+
+    /// Notes that this thread has no work of its own left. It must still serve the others until they have none either.
+    pub(super) fn set_drained(&mut self) {
+        let is_new = !std::mem::replace(&mut self.is_drained, true) && self.index < self.threads.serving();
+        if is_new && self.threads.drained.fetch_add(1, AcqRel) + 1 == self.threads.serving() {
+            self.threads.broadcast(&Order::Exit);
+        }
     }
 
     /// The local channel, and this thread's inbox in it.

@@ -8,7 +8,7 @@ use std::io;
 use std::time::Duration;
 
 use haystack_resp::limits::BULK_INTERPRETERS_MAX;
-use haystack_resp::script::{Allowance, Batch, BatchId, Outcomes};
+use haystack_resp::script::{Allowance, Batch, BatchId, Outcomes, Sources};
 use haystack_resp::{Allowances, Gateway, Limit, LimitError, Loan};
 use haystack_script::Report;
 use haystack_wire::Instant;
@@ -38,6 +38,7 @@ struct Worker {
     idle_since: Option<Instant>,
     /// Whether the batch waits for a supply.
     is_suspended: bool,
+    sources: Sources,
 }
 
 impl Worker {
@@ -215,7 +216,14 @@ impl Workers {
 
     fn start(&self, at: usize) -> io::Result<Worker> {
         let process = Process::start(&self.registry, Token(self.first_token + at))?;
-        Ok(Worker { process, loan: None, batch: None, idle_since: None, is_suspended: false })
+        Ok(Worker {
+            process,
+            loan: None,
+            batch: None,
+            idle_since: None,
+            is_suspended: false,
+            sources: Sources::default(),
+        })
     }
 
     /// Gives a batch to the idle or new worker of a slot.
@@ -223,7 +231,7 @@ impl Workers {
         &mut self,
         now: Instant,
         at: usize,
-        (id, batch): (BatchId, Batch),
+        (id, mut batch): (BatchId, Batch),
         gateway: &Gateway,
     ) -> Result<(), LimitError> {
         let limits = gateway.limits();
@@ -235,6 +243,8 @@ impl Workers {
             self.slots[at].as_ref().map_or(standing, |worker| worker.process.allowance().max(standing));
         let mut loan = self.loan.take().filter(|loan| loan.allowance > held);
         let mut allowance = loan.as_ref().map_or(held, |loan| loan.allowance);
+        let none = Sources::default();
+        let sources = self.slots[at].as_ref().map_or(&none, |worker| &worker.sources).omit_from(&mut batch);
         let admits = |len| {
             if len > allowance.frame_bytes() && !limits.policy().reserves_memory {
                 loan = self.allowances.lend(Allowance::for_frame(len), limits.policy().escalates);
@@ -256,6 +266,7 @@ impl Workers {
         worker.batch = Some((id, now + patience));
         worker.process.allow(allowance);
         worker.process.request(frame);
+        worker.sources.note_sent(sources);
         Ok(())
     }
 }

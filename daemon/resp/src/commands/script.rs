@@ -6,6 +6,7 @@
 mod allowance;
 mod demands;
 mod guesses;
+mod sources;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -35,6 +36,7 @@ pub(crate) use demands::Quota;
 pub use demands::{Demand, Supplier};
 pub(crate) use guesses::Guessing;
 use guesses::{Guess, Guesser};
+pub use sources::{SourceList, Sources};
 
 /// A batch stops growing at this size, and stops running once its outcomes have this size.
 const BATCH_BYTES_MAX: usize = 256 << 10;
@@ -197,7 +199,7 @@ pub struct BatchId(pub(crate) u64);
 /// Scripts that travel to an interpreter together.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Batch {
-    /// The sources by hash. The calls travel without them.
+    /// The sources by hash. The calls travel without them, and so does a batch whose interpreter [has](Sources) them.
     sources: BTreeMap<Hash, Bytes>,
     /// Independent sequences of calls, each with the initial state of its keys. A call sees the writes of the earlier
     /// calls in its sequence.
@@ -459,7 +461,7 @@ impl Scope {
 mod tests {
     use super::*;
 
-    fn call(argument_bytes: usize) -> Call {
+    pub(super) fn call(argument_bytes: usize) -> Call {
         let context = Context {
             unix_ms: 0,
             value_limit: 1 << 20,

@@ -6,7 +6,7 @@ use haystack_wire::Instant;
 
 /// A client that closes its connection after waiting this long has timed out. One that closes it sooner may only have
 /// finished sending, as `nc` does, and expects its commands to run.
-const CLIENT_TIMEOUT_MIN: Duration = Duration::from_millis(400);
+pub(super) const CLIENT_TIMEOUT_MIN: Duration = Duration::from_millis(400);
 /// Libraries send a long pipeline in pieces of at least this size, which may end with a command. The next piece follows
 /// within this time.
 pub(super) const PIECE_BYTES_MIN: usize = 4096;

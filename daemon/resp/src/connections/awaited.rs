@@ -6,6 +6,7 @@ use haystack_wire::message::inspection::RedisCommand;
 
 use super::blocked::Blocked;
 use super::loads::Loads;
+use crate::commands::blocking::Blocking;
 use crate::commands::event_classes::EventClasses;
 use crate::execution::backend::{Failure, UncertainWrite};
 use crate::execution::scan::{Status, Walk};
@@ -56,6 +57,7 @@ pub(super) enum Work {
     Reply(Reply),
     Unit(Unit, Form),
     Walk(Box<Walk>),
+    Blocking(Box<Blocking>),
     Resolve(UncertainWrite),
     /// The request needs the partition map.
     Map(Request),
@@ -97,6 +99,8 @@ pub(super) enum Awaited {
     Trackers(Box<Work>),
     /// The work waits for further input, which tells whether its pipeline is a resend.
     Input(Box<Work>),
+    /// The work begins once the connection has moved to another thread.
+    Move(Box<Work>),
     /// The command waits for the results of the other daemons.
     Survey(Box<RedisCommand>),
     /// The held request for the Sentinel primary waits for an answer from that daemon.
@@ -110,7 +114,7 @@ pub(super) enum Awaited {
 impl Awaited {
     /// Whether a unit is running, or about to.
     pub(super) const fn is_work(&self) -> bool {
-        matches!(self, Self::Unit(_) | Self::Fence(..) | Self::Trackers(_) | Self::Input(_))
+        matches!(self, Self::Unit(_) | Self::Fence(..) | Self::Trackers(_) | Self::Input(_) | Self::Move(_))
     }
 }
 
@@ -121,7 +125,7 @@ impl Work {
             // The commands of a large request are not parsed yet.
             Self::Unit(unit, _) => unit.bulk().is_some() || unit.writes(),
             Self::Walk(walk) => walk.writes(),
-            Self::Reply(_) | Self::Resolve(_) | Self::Map(_) => false,
+            Self::Reply(_) | Self::Blocking(_) | Self::Resolve(_) | Self::Map(_) => false,
         }
     }
 

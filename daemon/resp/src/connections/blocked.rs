@@ -11,6 +11,7 @@ use crate::commands::blocking::{Blocking, Progress};
 use crate::execution::backend::UncertainWrite;
 use crate::execution::orphans::Orphans;
 use crate::execution::returns::{Popped, Returns};
+use crate::execution::threads::Thread;
 use crate::execution::waiters::Place;
 use crate::locked::Locked;
 use crate::protocol::reply::Reply;
@@ -76,12 +77,12 @@ pub(super) struct BlockedClients {
 }
 
 impl BlockedClients {
-    /// The state of the gateway with this index in its pool.
-    pub(super) fn new(redelivers: bool, index: usize, rng: &mut Rng) -> Self {
+    pub(super) fn new(redelivers: bool, thread: Thread, rng: &mut Rng) -> Self {
+        let blocked = Self { returns: Returns::new(thread), ..Self::default() };
         if !redelivers {
-            return Self::default();
+            return blocked;
         }
-        Self { claimant: rng.u64(), orphans: (index == 0).then(Orphans::new), ..Self::default() }
+        Self { claimant: rng.u64(), orphans: (thread.index == 0).then(Orphans::new), ..blocked }
     }
 }
 

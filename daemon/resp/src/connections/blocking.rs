@@ -24,6 +24,7 @@ use crate::commands::family::Access;
 use crate::execution::backend::{Failure, Owner};
 use crate::execution::report;
 use crate::execution::returns::Popped;
+use crate::execution::threads::BLOCKING_THREAD;
 use crate::execution::unit::{Kind, Method, Step};
 use crate::execution::waiters::LINGER_TIME;
 use crate::limits::BLOCKED_KEY_BYTES;
@@ -274,7 +275,7 @@ impl Connection {
                 let unsent =
                     if shared.backend.mutation.is("ClaimClearedEarly") { 0 } else { self.output.len() };
                 popped.into_iter().for_each(|popped| self.deliveries.push(unsent, popped));
-                self.deliveries.failures = shared.stats.uncertain + shared.stats.unavailable;
+                self.deliveries.failures = shared.failures();
             }
         }
     }
@@ -320,7 +321,9 @@ impl Connection {
         }
         let bytes = self.running_bytes + blocked.command.keys().len() * BLOCKED_KEY_BYTES;
         let bytes_max = shared.memory.blocked_bytes_max();
-        if shared.blocked.bytes + bytes > bytes_max / shared.pool.gateways {
+        // Only a connection that cannot move blocks on another thread.
+        let divisor = if shared.index == BLOCKING_THREAD { 1 } else { shared.pool.gateways };
+        if shared.blocked.bytes + bytes > bytes_max / divisor {
             return Err(Limit::Connections.error(format!(
                 "ERR the blocked commands of this daemon would exceed {bytes_max} bytes, where each key adds \
                  {BLOCKED_KEY_BYTES} bytes; wait for fewer keys, or use another daemon"

@@ -15,6 +15,7 @@ use super::users::User;
 use crate::commands::context::integer;
 use crate::commands::table::{COMMANDS, Command};
 use crate::execution::backend::ConnectionId;
+use crate::execution::threads::BLOCKING_THREAD;
 use crate::execution::tracking::Invalidation;
 use crate::locked::Locked;
 use crate::protocol::reply::{Reply, SYNTAX, echoed};
@@ -27,6 +28,26 @@ pub struct Interrupt {
     pub gateway: usize,
     pub(super) id: ConnectionId,
     pub(super) action: Action,
+    /// The connection's own gateway, and how often the request has been passed between that and the one for blocked clients.
+    home: usize,
+    hops: u8,
+}
+
+impl Interrupt {
+    pub(super) const fn new(client: &Client, action: Action) -> Self {
+        Self { gateway: client.gateway, id: client.id, action, home: client.gateway, hops: 0 }
+    }
+
+    /// The request for the other gateway that may have the connection. It arrives there after a connection that is moving.
+    pub(super) fn passed_on(self) -> Option<Self> {
+        const HOPS_MAX: u8 = 3;
+        let gateway = if self.gateway == self.home { BLOCKING_THREAD } else { self.home };
+        (gateway != self.gateway && self.hops < HOPS_MAX).then_some(Self {
+            gateway,
+            hops: self.hops + 1,
+            ..self
+        })
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -67,7 +88,7 @@ pub(super) struct Client {
     pub(super) id: ConnectionId,
     /// The ID that clients see, which is unique in the cluster.
     pub(super) number: u64,
-    /// The index of the connection's gateway in the pool.
+    /// The index of the gateway that has accepted the connection. It may [move](super::moves) from there for a while.
     pub(super) gateway: usize,
     /// The local and the remote address.
     pub(super) addresses: (SocketAddr, SocketAddr),

@@ -153,11 +153,7 @@ impl Shared {
         let clients: Vec<_> = self.clients(command, filters).filter(|it| Some(it.number) != spared).collect();
         for client in &clients {
             self.pool.clients.write().remove(&client.id);
-            self.interrupts.push_back(Interrupt {
-                gateway: client.gateway,
-                id: client.id,
-                action: Action::Kill,
-            });
+            self.interrupts.push_back(Interrupt::new(client, Action::Kill));
         }
         clients.len()
     }
@@ -180,11 +176,7 @@ impl Shared {
             Task::Unblock(id, action) => {
                 let client = self.clients(command, &[]).find(|it| it.number == *id);
                 let client = client.filter(|it| it.is_blocked.swap(false, Relaxed));
-                self.interrupts.extend(client.iter().map(|it| Interrupt {
-                    gateway: it.gateway,
-                    id: it.id,
-                    action: action.clone(),
-                }));
+                self.interrupts.extend(client.iter().map(|it| Interrupt::new(it, action.clone())));
                 client.iter().count()
             }
             Task::GetEntries(count) => {

@@ -184,6 +184,11 @@ impl Running {
             self.large = None;
             self.commands.clear();
             self.commands.shrink_to(KEPT_COMMANDS);
+        } else if 2 * self.finished >= self.commands.len() {
+            // The run of a shared connection may never end.
+            self.commands.drain(..self.finished);
+            self.finished = 0;
+            self.answered = 0;
         }
     }
 }

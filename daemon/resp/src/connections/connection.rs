@@ -11,6 +11,7 @@ use super::blocked::Deliveries;
 use super::clients::Client;
 use super::command_stats::{CommandStats, Running};
 use super::discovery::Knowledge;
+use super::early::Flights;
 use super::holders::Intake;
 use super::input::Input;
 use super::life::{Life, Stage};
@@ -56,6 +57,9 @@ pub(super) struct Connection {
     pub(super) intake: Option<Box<Intake>>,
     pub(super) run: Run,
     pub(super) awaited: Option<Awaited>,
+    pub(super) flights: Flights,
+    /// How many units in a row have not needed the thread for blocked clients.
+    pub(super) units_away: u32,
     pub(super) tracked_unit: Option<Box<TrackedUnit>>,
     pub(super) deliveries: Deliveries,
     /// When the current command started, and when it must be answered.
@@ -96,6 +100,8 @@ impl Connection {
             intake: None,
             run: Run::default(),
             awaited: None,
+            flights: Flights::default(),
+            units_away: 0,
             tracked_unit: None,
             deliveries: Deliveries::default(),
             started: shared.now,
@@ -131,7 +137,7 @@ impl Connection {
                 || self.input.is_starved && !self.input.parser.needs_memory())
     }
 
-    fn is_blocked(&self) -> bool {
+    pub(super) fn is_blocked(&self) -> bool {
         self.output.len() >= OUTPUT_PAUSE_BYTES.min(self.buffer_limit())
     }
 
@@ -145,6 +151,10 @@ impl Connection {
                 if self.is_answered() {
                     self.restart_trace(shared);
                     self.arrival.restart(shared.now);
+                }
+                if matches!(self.awaited, Some(Awaited::Unit(Form::Run(_)))) && self.input.is_empty() {
+                    self.flights.is_shared = true;
+                    self.output.is_urgent = true;
                 }
                 self.input.parser.push(bytes);
                 self.trace_input(shared, bytes);
@@ -183,6 +193,7 @@ impl Connection {
         self.output.advance(bytes);
         self.deliveries.handle_sent(bytes);
         self.output.flush_at = None;
+        self.output.is_urgent = self.flights.has_early();
         self.input.is_paused |= !self.wants_input();
     }
 
@@ -303,6 +314,13 @@ impl Connection {
         if self.freeable_bytes() < 2 * EVICTABLE_BYTES_MIN { 0 } else { self.freeable_bytes() }
     }
 
+    /// Takes back what the connection has charged to the gateway that it leaves.
+    pub(super) fn discharge(&mut self, stats: &mut Stats) {
+        let [buffered, running] = std::mem::take(&mut self.charged);
+        stats.buffered_bytes -= buffered;
+        stats.running_bytes -= running;
+    }
+
     pub(super) fn charge(&mut self, stats: &mut Stats) {
         let running = if self.awaited.is_some() { self.running_bytes } else { 0 };
         let charges =
@@ -332,6 +350,7 @@ impl Connection {
     pub(super) fn may_delay_output(&self) -> bool {
         let is_exec = matches!(self.awaited, Some(Awaited::Unit(Form::Exec(_))));
         (is_exec || self.awaited.is_some() && !self.run.is_empty())
+            && !self.output.is_urgent
             && (1..FLUSH_BYTES).contains(&self.output.len())
     }
 
@@ -348,7 +367,7 @@ impl Connection {
         if self.arrival.stamp(shared.now) {
             self.review_trace(shared);
             if matches!(self.awaited, Some(Awaited::Unit(_))) {
-                shared.executor.cancel(&mut shared.backend, self.id);
+                self.flights.cancel(shared, self.id);
             }
         }
         if self.awaited.is_none() && shared.executor.waiters.holds(self.id) {
@@ -371,6 +390,7 @@ impl Connection {
         for _ in 0..COMMANDS_BUDGET {
             self.finish_commands(shared);
             if self.intake.is_some() && !self.review_intake(shared) || self.awaited.is_some() {
+                self.start_early(shared);
                 return false;
             }
             if let Some(since) = shared.contact.withdrawn_at

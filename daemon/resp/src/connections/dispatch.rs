@@ -142,10 +142,15 @@ impl Connection {
             return self.fail(shared, &Form::Single, &failure);
         }
         if let Some(command) = as_blocking(&step) {
-            return self.begin_blocking(shared, command);
+            return self.start_blocking(shared, command);
         }
         self.run.push(step, self.running_bytes);
         self.run.has_deadline = true;
+        self.extend_run(shared);
+    }
+
+    /// Adds the commands that follow in the input to the run.
+    pub(super) fn extend_run(&mut self, shared: &mut Shared) {
         // While a slot is redirected, each command must be checked for that slot.
         while self.run.has_room()
             && self.knowledge.redirected_slot(shared.now).is_none()

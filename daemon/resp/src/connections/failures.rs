@@ -114,14 +114,22 @@ impl Connection {
             Failure::Uncertain(uncertain) => self.uncertain_writes.add(uncertain.clone()),
             _ => {}
         }
-        if shared.is_leaving() && !self.life.has_closed() && self.may_close_unanswered(shared) {
+        if !goes_on {
+            self.input.refuse_pipeline();
+        }
+        if self.flights.has_early() {
+            // These follow an uncertain write, and may have been applied with it. They get their own replies first.
+            self.flights.refuses_rest |= !goes_on;
+        } else if shared.is_leaving() && !self.life.has_closed() && self.may_close_unanswered(shared) {
             self.close(None);
         } else if !goes_on {
-            self.input.refuse_pipeline();
-            if !self.run.is_empty() {
-                let rest = if is_resent { Failure::Resent } else { Failure::Skipped };
-                self.answer_failure(shared, &Form::Run(self.run.len()), &rest);
-            }
+            self.refuse_run(shared, if is_resent { &Failure::Resent } else { &Failure::Skipped });
+        }
+    }
+
+    pub(super) fn refuse_run(&mut self, shared: &mut Shared, failure: &Failure) {
+        if !self.run.is_empty() {
+            self.answer_failure(shared, &Form::Run(self.run.len()), failure);
         }
     }
 

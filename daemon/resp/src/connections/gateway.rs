@@ -2,6 +2,7 @@
 
 mod failover;
 mod fan_out;
+mod handovers;
 mod inspection;
 mod invalidations;
 mod lanes;
@@ -33,6 +34,7 @@ use super::clients::{Action, Interrupt};
 use super::connection::Connection;
 use super::memory::Memory;
 use super::pool::Pool;
+use super::progress::Progress;
 use super::recent::Sampler;
 use super::refusals::Refused;
 use super::shared::{Config, Port, Shared};
@@ -42,15 +44,16 @@ use super::users::{User, Users};
 use crate::commands::script::{Batch, BatchId, Demand, Outcomes, Supply};
 use crate::execution::backend::{Backend, ConnectionId, Owner, Reader};
 use crate::execution::contact::Contact;
-use crate::execution::executor::{Counts, Executor};
+use crate::execution::executor::{Counts, Ended, Executor};
 use crate::execution::pubsub::PubSub;
 use crate::execution::returns::Returns;
+use crate::execution::threads::{BLOCKING_THREAD, Thread};
 use crate::id_map::IdMap;
 use crate::limits::RequestLimits;
 use crate::protocol::limit::{Limit, LimitError};
 use crate::protocol::reply::Reply;
+pub use handovers::Handover;
 use lanes::BulkUnit;
-pub use lanes::Handover;
 
 /// Connections that one call of [`Gateway::run`] advances.
 const CONNECTIONS_BUDGET: usize = 256;
@@ -111,14 +114,17 @@ impl Gateway {
         // The gateway's memory already covers the client's operations and bytes.
         client.limits = Limits { operations: OPERATIONS_LIMIT, bytes: usize::MAX, ..client.limits };
         let lane = config.bulk.filter(|_| index == pool.bulk_lane());
+        let thread = Thread { index, delegates_among: 0 };
         let mut shared = Shared {
+            departures: VecDeque::new(),
+            progress: Progress::new(Arc::clone(&pool.marks), index),
             requests: RequestLimits::ONE_ENTRY,
             memory: Memory::new(&pool.memory),
             holders: Default::default(),
             contact: Contact::new(now, config.withdraws && lane.is_none()),
             sentinel: Default::default(),
             pubsub: PubSub::new(now, config.timeout, index == 0),
-            blocked: BlockedClients::new(config.redelivers, index, &mut rng),
+            blocked: BlockedClients::new(config.redelivers, thread, &mut rng),
             config,
             backend: Backend::new(
                 Client::new(client, now, rng.fork())?,
@@ -154,6 +160,9 @@ impl Gateway {
             is_resigning: false,
         };
         shared.pool.native_ids.write().push(shared.backend.client.id());
+        shared.backend.thread = thread;
+        let has_other_threads = index == BLOCKING_THREAD && shared.pool.gateways > 1;
+        shared.executor.waiters.published = has_other_threads.then(|| shared.pool.awaited_keys.clone());
         shared.backend.redelivers = shared.config.redelivers;
         shared.backend.audience.shared = shared.pool.audience.clone();
         shared.backend.timeout = shared.config.timeout;
@@ -330,6 +339,9 @@ impl Gateway {
 
     /// Closes a connection once its running command is answered, ends its blocked command, or sends it a message.
     pub fn handle_interrupt(&mut self, interrupt: Interrupt) {
+        if !self.connections.contains_key(&interrupt.id) {
+            return self.shared.interrupts.extend(interrupt.passed_on());
+        }
         self.update(interrupt.id, |connection, shared| match interrupt.action {
             Action::Invalidate(invalidation, user) => {
                 connection.handle_redirected(shared, invalidation, &user)
@@ -511,7 +523,10 @@ impl Gateway {
     /// The gateway's next deadline, until which the driver may sleep.
     pub fn poll_timeout(&self, now: Instant) -> Option<Instant> {
         let Shared { backend, executor, .. } = &self.shared;
-        let has_work = !self.runnable.is_empty() || executor.has_work() || backend.has_results();
+        let has_work = !self.runnable.is_empty()
+            || executor.has_work()
+            || backend.has_results()
+            || !self.shared.departures.is_empty();
         earliest([
             has_work.then_some(now),
             backend.client.poll_wakeup(now),
@@ -539,6 +554,9 @@ impl Gateway {
         }
         let shared = &mut self.shared;
         shared.unix_ms = unix_ms;
+        // A gateway that is stopping may outlive the others.
+        let delegates = shared.stop_at.is_none() && !shared.backend.mutation.is("UnitNotDelegated");
+        shared.backend.thread.delegates_among = if delegates { shared.pool.gateways } else { 0 };
         shared.backend.audience.renew_budget();
         if shared.backend.client.poll_timeout().is_some_and(|at| at <= now) {
             shared.backend.client.handle_timeout(now);
@@ -593,6 +611,10 @@ impl Gateway {
                 self.connections.get_mut(&id).and_then(|it| it.output.flush_at.take_if(|due| *due == at));
             self.ready.extend(is_due.map(|_| id));
         }
+        if self.shared.progress.end_iteration(now) {
+            let writes = self.connections.values().filter_map(|it| it.open_write(&self.shared));
+            self.shared.progress.set_oldest_write(writes.min());
+        }
         // Once a client has its reply, `INFO` on any gateway must count the command.
         self.exchange_stats();
     }
@@ -601,11 +623,11 @@ impl Gateway {
     fn deliver(&mut self, now: Instant) {
         loop {
             let Shared { backend, executor, key_counter, blocked, pubsub, tracking, .. } = &mut self.shared;
-            if let Some((id, done)) = executor.done.pop_front() {
-                if Returns::owns(id) {
-                    blocked.returns.handle_done(now, id, done);
+            if let Some(Ended { client, owner, result }) = executor.done.pop_front() {
+                if Returns::owns(client) {
+                    blocked.returns.handle_done(now, client, result);
                 } else {
-                    self.update(id, |connection, shared| connection.handle_done(shared, done));
+                    self.update(client, |connection, shared| connection.handle_ended(shared, owner, result));
                 }
             } else {
                 match backend.poll() {
@@ -616,6 +638,7 @@ impl Gateway {
                     }
                     Some((Owner::Forward(id), outcome)) => executor.handle_report(backend, id, outcome),
                     Some((Owner::Decided(id), outcome)) => executor.handle_decided(backend, id, outcome),
+                    Some((Owner::Marker(id, round), _)) => executor.handle_marker(backend, id, round),
                     Some((Owner::Unlocked(id), _)) => executor.handle_unlocked(backend, id),
                     Some((Owner::Parking(id), _)) => executor.handle_parking(backend, id),
                     Some((Owner::Direct(id), outcome)) => executor.handle_direct(backend, id, outcome),

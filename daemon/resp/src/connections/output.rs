@@ -22,6 +22,8 @@ pub(super) struct Output {
     sent: usize,
     /// When the output must be sent, if it waits for the replies to the rest of a pipeline.
     pub(super) flush_at: Option<Instant>,
+    /// Whether the next replies may be for other callers than the following commands, and so must not wait for those.
+    pub(super) is_urgent: bool,
 }
 
 impl Output {

@@ -1,8 +1,9 @@
 //! Consecutive commands of a pipeline, and how many of them run as one unit (docs/internals/redis.md#pipelines).
 //!
-//! A connection has one unit in flight, so no retry can reorder its commands. A longer unit saves round trips.
+//! A longer unit saves round trips. The commands stay in the run until they are answered.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::ops::RangeBounds;
 
 use haystack_wire::message::directory::PartitionMap;
 
@@ -34,7 +35,8 @@ pub(super) struct Budget<'a> {
 
 #[derive(Debug, Default)]
 pub(super) struct Run {
-    steps: VecDeque<Step>,
+    /// Each command, with the bytes of its request.
+    steps: VecDeque<(Step, usize)>,
     keys: usize,
     bytes: usize,
     /// Whether merging across partitions was found not to pay for this run.
@@ -58,7 +60,11 @@ impl Run {
     }
 
     pub(super) fn get(&self, at: usize) -> Option<&Step> {
-        self.steps.get(at)
+        self.steps.get(at).map(|(step, _)| step)
+    }
+
+    pub(super) fn range(&self, range: impl RangeBounds<usize>) -> impl Iterator<Item = &Step> {
+        self.steps.range(range).map(|(step, _)| step)
     }
 
     pub(super) const fn bytes(&self) -> usize {
@@ -72,7 +78,8 @@ impl Run {
     pub(super) fn push(&mut self, step: Step, bytes: usize) {
         step.for_each_key(|_, _| self.keys += 1);
         self.bytes += bytes;
-        self.steps.push_back(step);
+        self.is_by_partition = false;
+        self.steps.push_back((step, bytes));
     }
 
     pub(super) fn clear(&mut self) {
@@ -81,15 +88,20 @@ impl Run {
 
     /// Removes commands that have been answered.
     pub(super) fn remove(&mut self, count: usize) {
-        self.steps.drain(..count.min(self.len()));
+        for (step, bytes) in self.steps.drain(..count.min(self.len())) {
+            step.for_each_key(|_, _| self.keys -= 1);
+            self.bytes -= bytes;
+        }
         self.divisions.retain(|(following, _)| *following < self.steps.len());
         self.has_deadline = false;
         if self.is_empty() {
-            self.keys = 0;
-            self.bytes = 0;
-            self.is_by_partition = false;
             self.steps.shrink_to(KEPT_STEPS);
         }
+    }
+
+    /// Whether a failed unit is being retried in parts.
+    pub(super) const fn is_divided(&self) -> bool {
+        !self.divisions.is_empty()
     }
 
     /// Retries the first `count` commands in smaller units, since one of them may have made the others fail. After a
@@ -109,10 +121,10 @@ impl Run {
         let mut limit =
             self.divisions.last().map_or(self.len(), |(following, len)| (self.len() - following).min(*len));
         if !budget.merges_writes {
-            limit = self.steps.range(..limit).take_while(|step| !step.writes()).count();
+            limit = self.range(..limit).take_while(|step| !step.writes()).count();
         }
         let count = map.filter(|_| limit > 1).map_or(1, |map| self.unit_len(map, limit, budget));
-        self.steps.range(..count)
+        self.range(..count)
     }
 
     fn unit_len(&mut self, map: &PartitionMap, limit: usize, budget: Budget<'_>) -> usize {
@@ -125,12 +137,12 @@ impl Run {
             step.for_each_place(|key| span.add(map, key));
             span.switches == 0
         };
-        self.steps.range(..limit).take_while(stays).count().max(1)
+        self.range(..limit).take_while(stays).count().max(1)
     }
 
     /// Whether the first `count` commands should form one unit, whatever their partitions.
     fn is_worth_merging(&self, map: &PartitionMap, count: usize, budget: Budget<'_>) -> bool {
-        let are_reads = || self.steps.range(..count).all(|step| step.as_read().is_some());
+        let are_reads = || self.range(..count).all(|step| step.as_read().is_some());
         let has_lost = budget.health.has_lost();
         if map.partitions.len() == 1
             || !has_lost && budget.shares_reads && count > READ_SWITCHES_MIN && are_reads()
@@ -140,7 +152,7 @@ impl Run {
         let mut span = Span::default();
         let mut partitions = BTreeSet::new();
         let mut writes = false;
-        for step in self.steps.range(..count) {
+        for step in self.range(..count) {
             writes |= step.writes();
             step.for_each_place(|key| {
                 span.add(map, key);

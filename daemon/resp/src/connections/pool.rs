@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use haystack_memory::Budget;
-use haystack_wire::ids::NodeId;
+use haystack_wire::ids::{GroupId, NodeId};
 use haystack_wire::message::actions::Action;
 use haystack_wire::message::caches::CacheRules;
 
@@ -13,6 +13,7 @@ use super::clients::Client;
 use super::command_stats::CommandStats;
 use super::discovery::Primaries;
 use super::overdue::Overdue;
+use super::progress::Marks;
 use super::recent::Recent;
 use super::sentinel::Names;
 use super::slow_log::SlowLog;
@@ -24,6 +25,7 @@ use crate::execution::audience::SharedAudience;
 use crate::execution::backend::{ConnectionId, Tickets};
 use crate::execution::cursors::Cursors;
 use crate::execution::reservations::Reservations;
+use crate::execution::threads::{AwaitedKeys, thread_of};
 use crate::locked::Locked;
 use crate::protocol::limit::Limit;
 
@@ -43,6 +45,8 @@ pub struct Pool {
     pub(super) cursors: Locked<Cursors>,
     pub(super) tickets: Locked<Tickets>,
     pub(super) overdue: Locked<Overdue>,
+    pub(super) awaited_keys: AwaitedKeys,
+    pub(super) marks: Arc<[Marks]>,
     pub(super) audience: SharedAudience,
     pub(super) primaries: Locked<Primaries>,
     pub(super) sentinel_names: Locked<Names>,
@@ -122,11 +126,17 @@ impl Pool {
         self.gateways
     }
 
+    /// The index of the gateway that must get the units which other daemons forward to this partition.
+    pub const fn gateway_of(&self, group: GroupId) -> usize {
+        thread_of(group, self.gateways)
+    }
+
     /// A pool for this many gateways, and for a bulk lane.
     pub fn new(gateways: usize) -> Self {
         let stats = Locked::new(vec![Stats::default(); gateways + 1]);
         let commands = (0..=gateways).map(|_| Arc::new(CommandStats::new())).collect();
-        Self { gateways, commands, stats, ..Self::default() }.with_memory(Budget::default())
+        let marks = (0..gateways).map(|_| Marks::default()).collect();
+        Self { gateways, commands, marks, stats, ..Self::default() }.with_memory(Budget::default())
     }
 
     /// Makes the gateways draw on this budget. Without one, their memory is not limited.

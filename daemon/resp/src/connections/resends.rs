@@ -25,6 +25,9 @@ const READING_TIME: Duration = Duration::from_millis(700);
 const LATENESS_MAX: Duration = Duration::from_millis(100);
 /// Input that follows such a silence may begin a new pipeline, although the earlier one still runs.
 const SILENCE_MIN: Duration = Duration::from_secs(1);
+/// A pipeline waits for the other threads for at most the timeout divided by this, and asks them this often.
+const THREADS_WAIT_SHARE: u32 = 3;
+const THREADS_POLL_PERIOD: Duration = Duration::from_millis(1);
 /// What libraries send on a timer of their own. It is not resent with the pipeline that it follows.
 const KEEP_ALIVE: &[u8] = b"*1\r\n$4\r\nPING\r\n";
 
@@ -153,7 +156,16 @@ impl Connection {
     }
 
     /// Like [`Self::compare`], for input whose first command is about to run. It is undecided only while more may arrive.
-    fn compare_at_start(&mut self, shared: &Shared, attempt: Attempt, start: u64) -> Match {
+    fn compare_at_start(&mut self, shared: &mut Shared, attempt: Attempt, start: u64) -> Match {
+        if shared.pool.gateways > 1 && !shared.backend.mutation.is("ResendOutrunsClose") {
+            let since = *self.trace.awaits_threads_since.get_or_insert(shared.now);
+            if shared.now < since + shared.config.timeout / THREADS_WAIT_SHARE
+                && !shared.progress.have_others_reached(since)
+            {
+                shared.alarms.insert((shared.now + THREADS_POLL_PERIOD, self.id, Alarm::Resume));
+                return Match::Undecided;
+            }
+        }
         let found = self.compare(shared, attempt, start, false);
         if !matches!(found, Match::Undecided) {
             return found;
@@ -194,9 +206,10 @@ impl Connection {
             found = self.compare_at_start(shared, later, start);
             self.trace.later.take_if(|_| !matches!(found, Match::Undecided));
         }
+        self.trace.awaits_threads_since.take_if(|_| !matches!(found, Match::Undecided));
         match found {
             Match::None => {
-                if (writes || self.arrival.may_have_written()) && !self.session.library.is_known() {
+                if writes || self.arrival.may_have_written() {
                     self.list_if_slow(shared);
                 }
                 return Some(work);
@@ -231,7 +244,11 @@ impl Connection {
     }
 
     /// Lists the pipeline if the work that begins now may end after the timeout of an unknown library.
-    fn list_if_slow(&mut self, shared: &Shared) {
+    pub(super) fn list_if_slow(&mut self, shared: &Shared) {
+        shared.progress.note_write(self.arrival.sent_at);
+        if self.session.library.is_known() || !self.session.is_guarded(shared) {
+            return;
+        }
         let key = self.key(self.trace.attempt.head, self.arrival.sent_at + shared.client_timeout());
         let is_changed = match self.trace.stage {
             // The deadline of a large request is extended while it makes progress.
@@ -249,6 +266,17 @@ impl Connection {
         if let Stage::Slow(key) = self.trace.stage {
             self.trace.reads_on = key.due <= shared.now + READING_TIME && has_spare_memory(shared);
         }
+    }
+
+    /// When the client sent a pipeline that would be listed if it closed the connection now.
+    pub(super) fn open_write(&self, shared: &Shared) -> Option<Instant> {
+        let sent_at = self.arrival.sent_at;
+        match self.trace.stage {
+            Stage::Compared | Stage::Slow(_) => self.arrival.may_have_written(),
+            Stage::Unread => shared.now < sent_at + shared.client_timeout() + RESEND_DELAY_MAX,
+            _ => false,
+        }
+        .then_some(sent_at)
     }
 
     /// Follows the end of the pipeline and of the connection. This runs after every event.

@@ -17,6 +17,7 @@ use super::flushing_scripts::FlushingScripts;
 use super::holders::Holders;
 use super::memory::Memory;
 use super::pool::Pool;
+use super::progress::Progress;
 use super::recent::Sampler;
 use super::sentinel::Sentinel;
 use super::stats::Stats;
@@ -114,6 +115,9 @@ pub(super) struct Shared {
     /// The feature level as far as the node knows it.
     pub(super) node_level: u32,
     pub(super) interrupts: VecDeque<Interrupt>,
+    /// The connections that move to another thread, each with that thread.
+    pub(super) departures: VecDeque<(ConnectionId, usize)>,
+    pub(super) progress: Progress,
     pub(super) alarms: BTreeSet<(Instant, ConnectionId, Alarm)>,
     pub(super) blocked: BlockedClients,
     pub(super) pool: Pool,
@@ -202,6 +206,11 @@ impl Shared {
     /// Whether a command that has failed here would fare better on another daemon.
     pub(super) fn is_leaving(&self) -> bool {
         self.stop_at.is_some() || self.contact.is_silent()
+    }
+
+    /// How many commands of all threads have failed.
+    pub(super) const fn failures(&self) -> u64 {
+        self.stats.uncertain + self.stats.unavailable + self.others.uncertain + self.others.unavailable
     }
 
     /// The user of a connection that has not authenticated.

@@ -25,6 +25,8 @@ pub(super) struct Trace {
     pub(super) is_sent: bool,
     /// Whether the gateway reads on to the end of the pipeline. A silence does not show in input that waits in the kernel.
     pub(super) reads_on: bool,
+    /// Since when its comparison has waited for the [progress](super::progress) of other threads.
+    pub(super) awaits_threads_since: Option<Instant>,
     pub(super) stage: Stage,
     pub(super) resend: Option<Resend>,
 }

@@ -102,7 +102,7 @@ impl Connection {
         if shared.pool.clients.read().contains_key(&target.id) {
             let action =
                 target.backlog.admit(invalidation).map(|it| Action::Invalidate(it, user.name.clone()));
-            let interrupt = action.map(|action| Interrupt { gateway: target.gateway, id: target.id, action });
+            let interrupt = action.map(|action| Interrupt::new(target, action));
             return shared.interrupts.extend(interrupt);
         }
         tracked.is_redirect_broken = true;

@@ -10,7 +10,7 @@ use crate::execution::unit::Step;
 
 #[derive(Debug, Default)]
 pub(super) struct UncertainWrites {
-    /// At most one per partition.
+    /// Per partition, at most those of the units that were in flight together.
     writes: Vec<UncertainWrite>,
     /// Whether a script has reached the partition of such a write through an undeclared key.
     pub(super) blocks_scripts: bool,
@@ -56,7 +56,7 @@ impl UncertainWrites {
                 is_shared || self.blocks_scripts && unit.steps.iter().any(Step::may_miss)
             }
             Work::Walk(_) => true,
-            Work::Reply(_) | Work::Resolve(_) | Work::Map(_) => false,
+            Work::Reply(_) | Work::Blocking(_) | Work::Resolve(_) | Work::Map(_) => false,
         })
     }
 }

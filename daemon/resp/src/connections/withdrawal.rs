@@ -49,7 +49,12 @@ impl Connection {
             && self.life.is_serving()
             && self.input.is_empty()
         {
-            let form = if let Form::Run(count) = form { Form::Run(*count) } else { Form::Single };
+            let form = if let Form::Run(count) = form {
+                Form::Run(count + self.flights.early_commands())
+            } else {
+                Form::Single
+            };
+            self.flights.discard(shared);
             self.fail(shared, &form, &Failure::Uncertain(None));
             self.detach();
         }
@@ -65,6 +70,6 @@ impl Connection {
         if is_harmless && self.may_close_unanswered(shared) {
             self.detach();
         }
-        shared.executor.cancel(&mut shared.backend, self.id);
+        self.flights.cancel(shared, self.id);
     }
 }

@@ -7,6 +7,7 @@ use super::awaited::{Alarm, Awaited, Form, Walking, Work};
 use super::connection::Connection;
 use super::pipeline::Budget;
 use super::shared::{Port, Shared};
+use crate::commands::blocking::Blocking;
 use crate::commands::op::Op;
 use crate::commands::view::Listing;
 use crate::execution::backend::{Failure, Owner, UncertainWrite, map_request};
@@ -119,8 +120,17 @@ impl Connection {
                     .is_some_and(|uncertain| shared.backend.is_lost(&uncertain.ticket.key)))
     }
 
+    /// Starts a blocking command that has been admitted.
+    pub(super) fn start_blocking(&mut self, shared: &mut Shared, command: Blocking) {
+        self.start(shared, Work::Blocking(Box::new(command)));
+    }
+
     fn start(&mut self, shared: &mut Shared, work: Work) {
         let writes = work.may_write();
+        let Some(work) = self.unless_moving(shared, work) else { return };
+        if let Work::Blocking(command) = work {
+            return self.begin_blocking(shared, *command);
+        }
         let Some(work) = self.unless_resent(shared, work, writes) else { return };
         if shared.backend.health.has_lost() && self.would_obstruct(shared, &work) {
             self.fail(shared, &work.into_form(), &Failure::lost());
@@ -137,6 +147,7 @@ impl Connection {
         self.arrival.begin_work(writes);
         self.awaited = Some(match work {
             Work::Reply(reply) => return self.reply(&reply),
+            Work::Blocking(_) => unreachable!("it has begun above"),
             Work::Walk(walk) => return self.start_walk(shared, walk),
             Work::Unit(mut unit, form) => {
                 if !shared.config.batches {
@@ -150,6 +161,9 @@ impl Connection {
                 }
                 if self.session.tracked.is_some() {
                     self.track_unit(shared, &mut unit, &form);
+                }
+                if self.flights.is_shared && matches!(form, Form::Run(_)) {
+                    self.flights.name(shared, &mut unit);
                 }
                 shared.executor.submit(&mut shared.backend, unit);
                 Awaited::Unit(form)

@@ -28,6 +28,7 @@ use super::cursors::Cursors;
 use super::health::Health;
 use super::large_edits::{LARGE_ROWS_MIN, LargeEdits};
 use super::report::{Report, with_position};
+use super::threads::Thread;
 use crate::cache::Cache;
 use crate::id_map::IdMap;
 use crate::limits::{Limits, TIMEOUT};
@@ -87,6 +88,8 @@ pub(crate) enum Owner {
     Tracker(TrackerRequest),
     /// The ID of a query that waits for the keys of blocked clients.
     Wait(u64),
+    /// A read that follows a job's round with this number, to tell whether that round waits for a key.
+    Marker(u64, u32),
     /// The question whether bulk work is making progress in this partition.
     Inquiry(GroupId),
     /// The question whether this partition answers at all.
@@ -236,6 +239,7 @@ pub(crate) struct Backend {
     pub(crate) has_dates: bool,
     /// Whether the feature level allows a commit to have predecessors.
     pub(crate) has_chains: bool,
+    pub(crate) thread: Thread,
     /// The node of this daemon.
     pub(crate) node: Option<NodeId>,
     /// Whether the cluster's feature level allows collections. Until then, leaders may lack turns and merged commits.
@@ -419,6 +423,7 @@ impl Backend {
             forwards: false,
             has_dates: false,
             has_chains: false,
+            thread: Thread::default(),
             node: None,
             has_collections: true,
             redelivers: false,
@@ -561,7 +566,7 @@ impl Backend {
             Request::Turn(TurnRequest::Fetch { is_peek: true, .. }) => (Purpose::Peek, attempt),
             _ if matches!(
                 owner,
-                Owner::Wait(_) | Owner::Parking(_) | Owner::PubSub(_) | Owner::Tracker(_) | Owner::Inquiry(_)
+                Owner::Wait(_) | Owner::Parking(_) | Owner::PubSub(_) | Owner::Tracker(_) | Owner::Inquiry(_) | Owner::Marker(..)
             ) =>
             {
                 (Purpose::Peek, attempt)
@@ -644,6 +649,11 @@ impl Backend {
     /// Whether this daemon is believed to lead a partition.
     pub(crate) fn leads(&self, group: GroupId) -> bool {
         self.node.is_some() && self.client.leader(group) == self.node
+    }
+
+    /// Whether this gateway is where the optimistic writes of a partition belong.
+    pub(super) fn executes(&self, group: GroupId) -> bool {
+        self.leads(group) && self.thread.delegate_for(group).is_none()
     }
 
     /// The key's partition, if the map is known.

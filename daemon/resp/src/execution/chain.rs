@@ -10,6 +10,7 @@ use haystack_wire::message::data::UNCOMMITTED;
 use haystack_wire::message::rows::{Index, Select, Selection};
 
 use super::snapshot::Seen;
+use super::unit::Name;
 use crate::IdMap;
 use crate::commands::view::View;
 
@@ -23,6 +24,8 @@ struct Commit {
     /// The job's writes.
     view: View,
     successors: BTreeSet<u64>,
+    /// The named units that are completed if the commit succeeds.
+    completes: Vec<Name>,
 }
 
 /// Tells a job how one of its predecessors has ended.
@@ -40,6 +43,7 @@ pub(super) struct Chain {
     commits: IdMap<u64, Commit>,
     /// For each key, the commits that write it, oldest first. Each has the version of the key that it has read.
     writers: BTreeMap<Bytes, Vec<(u64, Option<Version>)>>,
+    completions: IdMap<Name, u64>,
     pub(super) news: VecDeque<News>,
 }
 
@@ -48,19 +52,24 @@ impl Chain {
         &mut self,
         client: &Client,
         (job, op): (u64, OpId),
-        view: View,
+        (view, completes): (View, Vec<Name>),
         read: impl Fn(&Bytes) -> Option<Version>,
     ) {
         for key in view.written_keys() {
             // The entry may outlive the request that has the key.
             self.writers.entry(Bytes::copy_from_slice(key)).or_default().push((job, read(key)));
         }
-        self.commits.insert(job, Commit { op, number: client.number(op), view, successors: BTreeSet::new() });
+        self.completions.extend(completes.iter().map(|name| (*name, job)));
+        self.commits.insert(
+            job,
+            Commit { op, number: client.number(op), view, successors: BTreeSet::new(), completes },
+        );
     }
 
     /// Ends a commit, and returns its view. See [`News::version`].
     pub(super) fn remove(&mut self, job: u64, version: Option<Version>) -> Option<View> {
-        let Commit { view, successors, .. } = self.commits.swap_remove(&job)?;
+        let Commit { view, successors, completes, .. } = self.commits.swap_remove(&job)?;
+        completes.iter().for_each(|name| _ = self.completions.swap_remove(name));
         for key in view.written_keys() {
             let Some(writers) = self.writers.get_mut(key) else { continue };
             writers.retain(|(writer, _)| *writer != job);
@@ -74,6 +83,18 @@ impl Chain {
         }
         self.news.extend(successors.into_iter().map(|it| News { job: it, predecessor: job, version }));
         Some(view)
+    }
+
+    /// Whether a commit in flight completes this unit.
+    pub(super) fn completes(&self, name: Name) -> bool {
+        self.completions.contains_key(&name)
+    }
+
+    /// Makes a job a successor of the commit that completes this unit, and returns that commit.
+    pub(super) fn follow_unit(&mut self, name: Name, job: u64) -> Option<u64> {
+        let predecessor = *self.completions.get(&name)?;
+        self.commits.get_mut(&predecessor)?.successors.insert(job);
+        Some(predecessor)
     }
 
     pub(super) fn is_empty(&self) -> bool {

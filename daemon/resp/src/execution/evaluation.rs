@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use haystack_wire::message::rows::Type;
 
 use super::backend::too_much_data;
 use super::inputs::Inputs;
@@ -16,6 +17,9 @@ use crate::protocol::reply::Reply;
 
 /// A pass ends once this many commands of a transaction wait for searches, since one answer rarely serves more.
 const SEARCHES_MAX: u32 = 8;
+
+/// The most lengths that an origin is told. The leader's `Wait` queries cover any further keys.
+const LENGTHS_MAX: usize = 16;
 
 /// The index of a unit, and of a step in it.
 type Position = (usize, usize);
@@ -74,6 +78,13 @@ impl Evaluation {
     /// An upper bound on the memory of the writes, misses and replies.
     pub(super) const fn bytes(&self) -> usize {
         self.view.written_bytes() + self.view.meter.used() + self.view.misses.bytes() + self.reply_bytes
+    }
+
+    /// The lengths of the written collections for which clients may be blocked.
+    pub(super) fn queue_lengths(&self) -> Vec<(Bytes, Type, u64)> {
+        let queues =
+            self.view.written_collections().filter(|(_, kind, _)| !matches!(kind, Type::Hash | Type::Set));
+        queues.take(LENGTHS_MAX).map(|(key, kind, len)| (key.clone(), kind, len)).collect()
     }
 
     /// Evaluates steps until a script must run. Returns whether the pass has ended.

@@ -4,9 +4,13 @@
 
 mod batches;
 mod bulk;
+mod delegation;
 mod direct;
+mod early;
 mod escalation;
+mod gathering;
 mod jobs;
+mod markers;
 mod origin;
 mod patience;
 mod remote;
@@ -27,14 +31,18 @@ use super::parking::Parking;
 use super::queues::Queues;
 use super::reads::Reads;
 use super::routes::Routes;
+use super::sequences::completes;
 use super::states::{State, States};
 use super::unit::{Done, Route, Unit};
 use super::waiters::Waiters;
 use bulk::Bulk;
 pub(crate) use bulk::WRITTEN_WORD_BYTES;
+pub(crate) use delegation::Delegation;
 use escalation::Escalations;
 pub(crate) use escalation::{Disconnect, Transfer};
+use gathering::Gathering;
 use jobs::Jobs;
+use markers::Markers;
 use patience::Activity;
 use remote::RemoteUnits;
 use routing::Stage;
@@ -56,6 +64,14 @@ pub(crate) struct Counts {
     pub(crate) lookups: Lookups,
 }
 
+/// The result of a unit. See [`Unit::owner`].
+#[derive(Debug)]
+pub(crate) struct Ended {
+    pub(crate) client: ConnectionId,
+    pub(crate) owner: ConnectionId,
+    pub(crate) result: Result<Done, Failure>,
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Executor {
     states: States,
@@ -67,13 +83,17 @@ pub(crate) struct Executor {
     pub(crate) reads: Reads,
     pub(crate) jobs: Jobs,
     scripts: Scripts,
+    gathering: Gathering,
+    markers: Markers,
+    /// The messages to the daemon's other threads, by their indexes.
+    pub(crate) delegations: VecDeque<(usize, Delegation)>,
     pub(crate) remote_units: RemoteUnits,
     pub(crate) waiters: Waiters,
     pub(crate) escalations: Escalations,
     pub(crate) bulk: Bulk,
     pub(crate) activity: Activity,
     pub(crate) counts: Counts,
-    pub(crate) done: VecDeque<(ConnectionId, Result<Done, Failure>)>,
+    pub(crate) done: VecDeque<Ended>,
     last_id: u64,
     next_sweep: Instant,
 }
@@ -84,20 +104,29 @@ impl Executor {
         self.last_id
     }
 
-    const fn next_owner(&mut self) -> ConnectionId {
-        ConnectionId(FIRST_INTERNAL_OWNER + self.next_id())
+    pub(crate) const fn next_owner(&mut self, backend: &Backend) -> ConnectionId {
+        ConnectionId(FIRST_INTERNAL_OWNER + backend.thread.first_id() + self.next_id())
     }
 
     /// Cuts each cache down to this size, and returns their memory.
     pub(crate) fn trim_caches(&mut self, bytes: usize) -> usize {
         self.remote_units.sources.trim(bytes)
             + self.jobs.contended.trim(bytes)
+            + self.jobs.sequences.completed.trim(bytes)
             + self.routes.trim_caches(bytes)
             + self.waiters.trim_cache(bytes)
     }
 
     pub(crate) fn submit(&mut self, backend: &mut Backend, mut unit: Unit) {
         unit.submitted = backend.now;
+        self.admit(backend, unit);
+    }
+
+    /// Takes a unit from a connection, from another thread or from another daemon.
+    fn admit(&mut self, backend: &mut Backend, unit: Unit) {
+        if let Some(name) = unit.order.name {
+            self.jobs.sequences.begin(name, unit.owner, unit.sole_partition(backend));
+        }
         self.route(backend, unit, Stage::New);
         self.resume(backend);
     }
@@ -108,7 +137,11 @@ impl Executor {
             None | Some(State::Reading) => {}
             Some(State::Escalated { .. }) => self.escalations.outbox.push_back(Transfer::Cancel(owner)),
             Some(State::Forwarded(..)) => self.recall(backend, owner),
-            Some(State::Direct(_)) => {
+            Some(&State::Delegated(thread, _)) => {
+                self.states.cancelled.insert(owner);
+                self.delegations.push_back((thread, Delegation::Cancel(owner)));
+            }
+            Some(State::Direct(..)) => {
                 self.states.cancelled.insert(owner);
                 backend.give_up(Owner::Direct(owner));
             }
@@ -119,7 +152,7 @@ impl Executor {
             Some(_) => {
                 let unit =
                     self.parking.remove(&mut self.states, owner).or_else(|| self.states.take_waiting(owner));
-                unit.inspect(|unit| self.finish(unit, Err(Failure::cancelled())));
+                unit.into_iter().for_each(|unit| self.finish(backend, unit, Err(Failure::cancelled())));
             }
         }
         self.resume(backend);
@@ -129,8 +162,11 @@ impl Executor {
     fn retry(&mut self, backend: &mut Backend, mut unit: Unit) {
         if self.states.cancelled.contains(&unit.owner) || unit.remote().is_some_and(|it| it.decline.is_some())
         {
-            self.finish(&unit, Err(Failure::cancelled()))
-        } else if unit.contention.is_queued && !self.belongs_elsewhere(backend, &unit) {
+            self.finish(backend, unit, Err(Failure::cancelled()))
+        } else if unit.contention.is_queued
+            && unit.order.after.is_none()
+            && !self.belongs_elsewhere(backend, &unit)
+        {
             self.queues.put_back(&mut self.states, unit)
         } else {
             self.queues.leave(&mut unit);
@@ -140,37 +176,63 @@ impl Executor {
 
     /// Ends a unit with a failure, unless it can still succeed in the bulk lane or after the bulk work that delays it.
     fn fail(&mut self, backend: &mut Backend, mut unit: Unit, failure: Failure) {
-        let is_own = unit.remote().is_none() && !self.states.cancelled.contains(&unit.owner);
+        // The connection of a unit that has started early runs its commands again by itself.
+        let may_go_on = unit.remote().is_none()
+            && unit.owner == unit.client
+            && !self.states.cancelled.contains(&unit.owner);
         match &failure {
             Failure::Refused(error)
-                if is_own
+                if may_go_on
+                    && unit.is_own()
                     && backend.limits.policy().escalates
                     && !unit.is_pipeline()
                     && error.escalates() =>
             {
                 unit.make_bulk().exceeded = Some(error.limit)
             }
-            Failure::Unavailable(_) if is_own && self.activity.excuses(backend, &unit) => {
+            Failure::Unavailable(_) if may_go_on && self.activity.excuses(backend, &unit) => {
                 self.activity.extend(backend, &mut unit)
             }
-            _ => return self.finish(&unit, Err(failure)),
+            _ => return self.finish(backend, unit, Err(failure)),
         }
         self.queues.leave(&mut unit);
         self.route(backend, unit, Stage::Again);
     }
 
-    fn finish(&mut self, unit: &Unit, done: Result<Done, Failure>) {
+    fn finish(&mut self, backend: &Backend, mut unit: Unit, result: Result<Done, Failure>) {
         self.states.cancelled.remove(&unit.owner);
-        self.queues.forget(unit);
+        self.queues.leave(&mut unit);
+        if let Some(name) = unit.order.name {
+            self.jobs.sequences.end(name, result.as_ref().is_ok_and(|done| completes(backend, &unit, done)));
+        }
         match &unit.route {
-            Route::Remote(remote) => self.remote_units.report(remote, done.err()),
-            Route::Bulk(_) => self.escalations.outbox.push_back(Transfer::Done(unit.owner, done)),
-            Route::Open { .. } | Route::Here => self.done.push_back((unit.owner, done)),
+            Route::Remote(remote) => self.remote_units.report(remote, result.err()),
+            &Route::Delegated { origin, .. } => {
+                self.delegations.push_back((origin, Delegation::Return(Box::new((unit, result)))))
+            }
+            Route::Bulk(_) => self.escalations.outbox.push_back(Transfer::Done(unit.owner, result)),
+            Route::Open { .. } | Route::Here => {
+                self.done.push_back(Ended { client: unit.client, owner: unit.owner, result })
+            }
         }
     }
 
     pub(crate) fn has_work(&self) -> bool {
-        !self.done.is_empty() || self.reads.has_batch() || !self.escalations.outbox.is_empty()
+        !self.done.is_empty()
+            || self.reads.has_batch()
+            || !self.escalations.outbox.is_empty()
+            || !self.delegations.is_empty()
+            || !self.jobs.sequences.woken.is_empty()
+    }
+
+    /// Starts what has waited for the end of the loop iteration, in order to share requests.
+    pub(crate) fn flush(&mut self, backend: &mut Backend) {
+        if self.reads.has_batch() {
+            self.reads.start_shared(backend);
+        }
+        self.markers.prune(&self.jobs);
+        self.start_gathered(backend);
+        self.resume(backend);
     }
 
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
@@ -179,6 +241,8 @@ impl Executor {
             self.bulk.retry_at,
             self.parking.poll_timeout(),
             self.scripts.poll_timeout(),
+            self.gathering.poll_timeout(&self.jobs),
+            self.markers.poll_timeout(),
         ])
     }
 
@@ -192,14 +256,15 @@ impl Executor {
             self.unpark(unit);
         }
         self.retry_reservations(backend);
+        self.markers.send_due(backend, &self.jobs);
         if self.next_sweep <= now {
             self.next_sweep = now + SWEEP_PERIOD;
             self.inquire(backend);
             self.cancel_disconnected(backend);
             self.sweep_jobs(backend);
-            for owner in
-                self.states.owners(|state| matches!(state, State::Queued(unit) if unit.deadline <= now))
-            {
+            for owner in self.states.owners(
+                |state| matches!(state, State::Queued(unit) | State::Following(unit) if unit.deadline <= now),
+            ) {
                 if let Some(unit) = self.states.take_waiting(owner) {
                     self.fail(backend, unit, Failure::timeout("it waited too long for a busy key"));
                 }

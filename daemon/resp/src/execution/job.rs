@@ -37,6 +37,7 @@ use super::chain::Chain;
 use super::evaluation::Evaluation;
 use super::inputs::Inputs;
 use super::lister::Lister;
+use super::sequences::Sequences;
 use super::snapshot::{Mode, Round, Seen, Wants, release_turn};
 use super::task::Task;
 use super::unit::{Done, Kind, Method, Route, Unit, Watch};
@@ -45,6 +46,7 @@ use crate::commands::script::Allowance;
 use crate::commands::view::{Needs, Supply};
 use crate::limits::Limits;
 use crate::protocol::limit::{Limit, LimitError};
+pub(super) use bulk::fits_bulk_entry;
 use claims::ClaimSearch;
 pub(super) use claims::removed_keys;
 use effort::Effort;
@@ -72,6 +74,7 @@ pub(super) struct Context<'a> {
     /// The keys that caused conflicts, each with the time until which it counts as contended.
     pub(super) contended: &'a mut Cache<Bytes, Instant>,
     pub(super) chain: &'a mut Chain,
+    pub(super) sequences: &'a Sequences,
 }
 
 impl Context<'_> {
@@ -164,6 +167,11 @@ impl Phase {
     pub(super) const fn is_supplying(&self) -> bool {
         matches!(self, Self::Supplying(..))
     }
+
+    /// The round of reads in flight.
+    pub(in crate::execution) const fn round(&self) -> Option<&Round> {
+        if let Self::Reading(round, _) | Self::Supplying(round, _) = self { Some(round) } else { None }
+    }
 }
 
 #[derive(Debug, Default)]
@@ -171,6 +179,10 @@ pub(super) struct Job {
     id: u64,
     pub(super) units: Vec<Unit>,
     pub(super) inputs: Inputs,
+    /// Whether the units have separate keys, and share the job only to save commits.
+    pub(super) is_gathered: bool,
+    /// How many rounds of reads the job has begun.
+    pub(super) rounds: u32,
     deadline: Deadline,
     pub(super) phase: Phase,
     pub(super) turn: Turn,
@@ -193,6 +205,8 @@ pub(super) struct Job {
     read_bytes: usize,
     pub(super) evaluation: Evaluation,
     evaluation_start: Instant,
+    /// How often an interpreter has returned this pass's scripts before it had run them all.
+    interruptions: u32,
     supplement_start: Instant,
     last_answer: Instant,
     /// The partitions that have not answered their last read of missed keys.
@@ -334,7 +348,8 @@ impl Job {
             self.prepare_bulk();
         }
         match self.inputs.needs.len() {
-            0 => self.begin_evaluation(cx, Vec::new(), true),
+            0 if self.follow_earlier_units(cx) => self.begin_evaluation(cx, Vec::new(), true),
+            0 => Ok(self.abandon()),
             _ if self.policy().renews_turns && self.units[0].contention.is_contested => {
                 Ok(self.take_turn(cx))
             }
@@ -354,7 +369,8 @@ impl Job {
         }
     }
 
-    fn round(&self, cx: &mut Context<'_>, mode: Mode, wants: impl Into<Wants>) -> Round {
+    fn round(&mut self, cx: &mut Context<'_>, mode: Mode, wants: impl Into<Wants>) -> Round {
+        self.rounds += 1;
         let mut wants = wants.into();
         if self.may_follow(cx) {
             wants.for_each_selection(|key, selection| cx.chain.widen(key, selection));
@@ -368,10 +384,13 @@ impl Job {
     }
 
     fn read(&mut self, cx: &mut Context<'_>, mode: Mode) -> Progress {
+        self.link = Link::default();
+        if !self.follow_earlier_units(cx) {
+            return self.abandon();
+        }
         let mode = if cx.backend.has_collections { mode } else { Mode::Confirmed };
         self.turn.id =
             if let Mode::Turn { turn, .. } | Mode::Renewable { turn } = mode { Some(turn) } else { None };
-        self.link = Link::default();
         let mut wants = Wants::from(&self.inputs.needs);
         if self.turn.is_held() && self.policy().renews_turns {
             wants.reserve_only(|key| {
@@ -399,6 +418,9 @@ impl Job {
     }
 
     fn take_turn(&mut self, cx: &mut Context<'_>) -> Progress {
+        if self.is_gathered && !cx.backend.mutation.is("SharedCommitWaits") {
+            return self.abandon();
+        }
         self.effort = Effort::default();
         if self.policy().renews_turns {
             return self.take_renewable_turn(cx);

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::backend::ConnectionId;
 use super::report::{Decline, Terms};
-use super::unit::{Kind, Method, Step, Unit, Watch};
+use super::unit::{Kind, Method, Order, Step, Unit, Watch};
 use crate::cache::Cache;
 use crate::commands::blocking::Attempt;
 use crate::commands::claims::Settle;
@@ -24,7 +24,7 @@ pub(super) const FORWARDED_BYTES_MAX: usize = 256 << 10;
 /// A longer script travels as its hash, until the executor asks for it.
 const INLINE_SOURCE_BYTES_MAX: usize = 512;
 /// Begins every payload. Raise the number if the format of payloads or reports changes while the version does not.
-const RELEASE: &str = concat!(env!("CARGO_PKG_VERSION"), "/3\0");
+const RELEASE: &str = concat!(env!("CARGO_PKG_VERSION"), "/4\0");
 
 #[derive(Serialize, Deserialize)]
 enum SentStep<'a> {
@@ -42,6 +42,7 @@ struct SentUnit<'a> {
     steps: Vec<SentStep<'a>>,
     kind: SentKind,
     batch_max: u16,
+    order: Order,
 }
 
 /// A [`Watch`], with its version as a group and an index.
@@ -83,8 +84,13 @@ pub(super) fn pack(now: Instant, unit: &Unit, terms: &Terms, with_sources: bool)
             SentKind::Lingering(at.saturating_since(now).as_millis().try_into().unwrap_or(u8::MAX))
         }
     };
-    let sent =
-        SentUnit { terms: Cow::Borrowed(terms), steps: steps.collect(), kind, batch_max: unit.batch_max };
+    let sent = SentUnit {
+        terms: Cow::Borrowed(terms),
+        steps: steps.collect(),
+        kind,
+        batch_max: unit.batch_max,
+        order: unit.order,
+    };
     let mut bytes = Vec::with_capacity(256);
     bytes.extend_from_slice(RELEASE.as_bytes());
     postcard::to_extend(&sent, bytes).ok().filter(|bytes| bytes.len() <= FORWARDED_BYTES_MAX).map(Bytes::from)
@@ -97,7 +103,7 @@ pub(super) fn unpack(
     sources: &mut Cache<Hash, Bytes>,
 ) -> Result<(Unit, Terms), Decline> {
     let sent = payload.strip_prefix(RELEASE.as_bytes()).and_then(|bytes| postcard::from_bytes(bytes).ok());
-    let SentUnit { terms, steps, kind, batch_max } = sent.ok_or(Decline::Incompatible)?;
+    let SentUnit { terms, steps, kind, batch_max, order } = sent.ok_or(Decline::Incompatible)?;
     let step = |step| {
         Ok(match step {
             SentStep::Op(op) => Step::Op(op.into_owned()),
@@ -129,7 +135,12 @@ pub(super) fn unpack(
     };
     let steps = steps.into_iter().map(step).collect::<Result<_, _>>()?;
     // Only a job's commit carries receipts.
-    let unit =
-        Unit { kind, method: Method::Job, batch_max, ..Unit::new(owner, steps, after(terms.timeout_ms)) };
+    let unit = Unit {
+        kind,
+        method: Method::Job,
+        batch_max,
+        order,
+        ..Unit::new(owner, steps, after(terms.timeout_ms))
+    };
     if unit.writes() { Ok((unit, terms.into_owned())) } else { Err(Decline::Other) }
 }

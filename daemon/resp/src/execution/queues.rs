@@ -62,17 +62,11 @@ impl Queues {
         }
     }
 
-    /// Removes a unit that has ended from the queues of its keys.
-    pub(super) fn forget(&mut self, unit: &Unit) {
-        if unit.contention.is_queued {
+    /// Removes a unit from the queues of its keys.
+    pub(super) fn leave(&mut self, unit: &mut Unit) {
+        if std::mem::take(&mut unit.contention.is_queued) {
             unit.for_each_key(|key, _| self.remove(key, unit.owner));
         }
-    }
-
-    /// The same for a unit that goes on.
-    pub(super) fn leave(&mut self, unit: &mut Unit) {
-        self.forget(unit);
-        unit.contention.is_queued = false;
     }
 
     fn remove(&mut self, key: &Bytes, leaver: ConnectionId) {
@@ -163,9 +157,9 @@ mod tests {
 
     #[test]
     fn a_rejected_follower_is_checked_once_however_many_keys_it_shares() {
-        let (mut queues, mut states, running) = filled(&["a", "a b c d", "a c", "b d"]);
+        let (mut queues, mut states, mut running) = filled(&["a", "a b c d", "a c", "b d"]);
         let mut checks = 0;
-        queues.forget(&running[0]);
+        queues.leave(&mut running[0]);
         let batch = queues.next_batch(&mut states, |_| {
             checks += 1;
             checks == 1
@@ -175,13 +169,13 @@ mod tests {
 
     #[test]
     fn later_units_join_a_multi_key_unit_instead_of_overtaking_it() {
-        let (mut queues, mut states, running) = filled(&["a", "c", "a b a", "b", "b c", "b"]);
-        for (ended, expected) in running.iter().zip([[3, 4], [5, 6]]) {
+        let (mut queues, mut states, mut running) = filled(&["a", "c", "a b a", "b", "b c", "b"]);
+        for (ended, expected) in running.iter_mut().zip([[3, 4], [5, 6]]) {
             assert!(queues.next_batch(&mut states, |_| true).is_none());
-            queues.forget(ended);
+            queues.leave(ended);
             let batch = queues.next_batch(&mut states, |_| true).unwrap();
             assert_eq!(batch.iter().map(|unit| unit.owner.0).collect::<Vec<_>>(), expected);
-            batch.iter().for_each(|unit| queues.forget(unit));
+            batch.into_iter().for_each(|mut unit| queues.leave(&mut unit));
         }
         assert!(queues.keys.is_empty() && states.all.is_empty());
     }

@@ -11,6 +11,7 @@ use haystack_wire::Instant;
 
 use super::backend::{Backend, ConnectionId, Failure, Owner, UncertainWrite};
 use super::executor::Executor;
+use super::threads::Thread;
 use super::unit::{Done, Step, Unit};
 use crate::commands::claims::{Element, Settle, Task, queue_of};
 use crate::commands::context::Context;
@@ -92,6 +93,10 @@ pub(crate) struct Returns {
 }
 
 impl Returns {
+    pub(crate) fn new(thread: Thread) -> Self {
+        Self { chores_created: thread.first_id(), ..Self::default() }
+    }
+
     pub(crate) fn owns(id: ConnectionId) -> bool {
         OWNERS.contains(&id.0)
     }

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use haystack_client_core::data::{Answer, Request};
+use haystack_wire::claims::claims_tag;
 use haystack_wire::codec::Encode as _;
 use haystack_wire::ids::{LogIndex, Slot, Version};
 use haystack_wire::message::chain::placeholder;
@@ -390,6 +391,18 @@ impl Round {
         if matches!(self.mode, Mode::Renewable { .. }) {
             self.mode = Mode::Confirmed;
         }
+    }
+
+    /// A read that no key can delay, and that the leader otherwise answers right after this round's first request.
+    pub(super) fn marker(&self) -> Option<Request> {
+        // No transaction locks the tag of a slot's claims.
+        let key = Bytes::copy_from_slice(&claims_tag(slot_of(self.unanswered().next()?)));
+        let keys = vec![Wanted { key, needs_value: false }];
+        Some(Request::Turn(TurnRequest::Fetch {
+            is_peek: matches!(self.mode, Mode::Peek),
+            keys,
+            selections: Vec::new(),
+        }))
     }
 
     /// A key of a request in flight.

@@ -2,10 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use haystack_client_core::OpId;
+
 use super::backend::ConnectionId;
 use super::report::Terms;
 use super::snapshot::Round;
-use super::unit::Unit;
+use super::unit::{Route, Unit};
 use crate::IdMap;
 
 #[derive(Debug)]
@@ -14,14 +16,20 @@ pub(super) enum State {
     Deferred(Unit),
     /// The unit waits for partitions to answer a read, before it is sent or holds any key.
     Probing(Unit, Probed, Box<Round>),
+    /// The unit waits until its connection's previous unit has sent its commit.
+    Following(Unit),
+    /// The unit has its keys, and waits for the end of the loop iteration to share a job with others.
+    Gathering(Unit),
     /// The unit waits in the queues of its keys.
     Queued(Unit),
     /// A blocking pop that waits for a push, with its order of arrival.
     Parked(Unit, u64),
     /// In the bulk lane, the unit waits for this much memory.
     Reserving(Unit, usize),
-    /// The unit is one native request.
-    Direct(Unit),
+    /// The unit is one native request, with this operation if that has started.
+    Direct(Unit, Option<OpId>),
+    /// This other thread of the daemon owns the unit, which had this route here.
+    Delegated(usize, Route),
     /// Another daemon runs the unit.
     Forwarded(Unit, Box<Terms>),
     /// A batch of pipelined reads owns the unit.
@@ -42,13 +50,13 @@ pub(super) enum Probed {
 
 impl State {
     pub(super) const fn unit(&self) -> Option<&Unit> {
-        use State::{Deferred, Direct, Forwarded, Parked, Probing, Queued, Reserving};
+        use State::{Deferred, Direct, Following, Forwarded, Gathering, Parked, Probing, Queued, Reserving};
         match self {
             Deferred(unit) | Probing(unit, ..) | Queued(unit) | Parked(unit, _) | Reserving(unit, _) => {
                 Some(unit)
             }
-            Direct(unit) | Forwarded(unit, _) => Some(unit),
-            Self::Reading | Self::InJob(_) | Self::Escalated { .. } => None,
+            Following(unit) | Gathering(unit) | Direct(unit, _) | Forwarded(unit, _) => Some(unit),
+            Self::Reading | Self::InJob(_) | Self::Delegated(..) | Self::Escalated { .. } => None,
         }
     }
 }
@@ -75,11 +83,12 @@ impl States {
 
     /// Takes a unit that has no request in flight that could take effect.
     pub(super) fn take_waiting(&mut self, owner: ConnectionId) -> Option<Unit> {
-        use State::{Deferred, Parked, Probing, Queued, Reserving};
+        use State::{Deferred, Following, Gathering, Parked, Probing, Queued, Reserving};
         match self.take(owner)? {
             Deferred(unit) | Probing(unit, ..) | Queued(unit) | Parked(unit, _) | Reserving(unit, _) => {
                 Some(unit)
             }
+            Following(unit) | Gathering(unit) => Some(unit),
             running => {
                 self.set(owner, running);
                 None

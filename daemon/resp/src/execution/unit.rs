@@ -2,17 +2,19 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use haystack_wire::Instant;
 use haystack_wire::database::Database;
-use haystack_wire::ids::{LogIndex, Version};
+use haystack_wire::ids::{GroupId, LogIndex, Version};
 use haystack_wire::message::data::{OpResult, Transaction, UNCOMMITTED};
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::forward::Number;
 use haystack_wire::message::rows::Select;
 use haystack_wire::slot::slot_of;
+use serde::{Deserialize, Serialize};
 
 use super::audience::Audience;
 use super::backend::{Backend, ConnectionId, Failure};
@@ -67,6 +69,8 @@ pub(crate) struct Remote {
     pub(super) terms: Terms,
     /// The report on the latest evaluation. A commit of that evaluation stores it under the unit's number.
     pub(super) report: Option<Bytes>,
+    /// Whether the commit of that evaluation has the unit's receipt. One that changes nothing has none.
+    pub(super) has_receipt: bool,
     /// Why the unit must return to its origin instead of running again.
     pub(super) decline: Option<Decline>,
 }
@@ -122,7 +126,25 @@ pub(crate) enum Route {
     Here,
     /// Here, for another gateway.
     Remote(Box<Remote>),
+    /// Here, for another thread of this daemon.
+    Delegated {
+        origin: usize,
+        /// Whether the origin has blocked clients that the unit's writes may wake.
+        wants_lengths: bool,
+    },
     Bulk(Box<BulkState>),
+}
+
+/// Identifies one submission of a unit, in all daemons.
+pub(crate) type Name = NonZeroU64;
+
+/// A unit's place among those that its connection has in flight (docs/internals/chains.md#early-units).
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Order {
+    /// Set if another unit may follow this one.
+    pub(crate) name: Option<Name>,
+    /// The unit that must have run to its end, with success, before this one takes effect.
+    pub(crate) after: Option<Name>,
 }
 
 /// How a unit runs.
@@ -152,7 +174,10 @@ pub(super) struct Contention {
 
 #[derive(Debug)]
 pub(crate) struct Unit {
+    /// Identifies the unit in an executor. It is the ID of `client`, unless the unit has started early.
     pub(crate) owner: ConnectionId,
+    pub(crate) client: ConnectionId,
+    pub(crate) order: Order,
     pub(crate) steps: Vec<Step>,
     pub(crate) kind: Kind,
     pub(crate) route: Route,
@@ -261,6 +286,8 @@ impl Unit {
     pub(crate) fn new(owner: ConnectionId, steps: Vec<Step>, deadline: Instant) -> Self {
         Self {
             owner,
+            client: owner,
+            order: Order::default(),
             steps,
             kind: Kind::Atomic(Vec::new()),
             route: Route::Open { anchor: None, declines: 0 },
@@ -470,6 +497,21 @@ impl Unit {
             .sum()
     }
 
+    /// The partition of all the unit's keys, if there is one.
+    pub(super) fn sole_partition(&self, backend: &Backend) -> Option<GroupId> {
+        let map = backend.client.map()?;
+        match &map.partitions[..] {
+            [only] => Some(only.group),
+            _ if self.spans_partitions(map) => None,
+            _ => backend.partition(self.home_key()?),
+        }
+    }
+
+    /// Whether a result has the replies to all the unit's commands.
+    pub(super) const fn is_completed_by(&self, done: &Done) -> bool {
+        matches!(done, Done::Replies(replies) if replies.len() == self.steps.len())
+    }
+
     pub(super) fn spans_partitions(&self, map: &PartitionMap) -> bool {
         self.partition_switches(map) > 0
     }
@@ -498,6 +540,11 @@ impl Unit {
             }
         }
         would_store
+    }
+
+    /// Whether the unit's result goes to a connection of this gateway.
+    pub(super) const fn is_own(&self) -> bool {
+        !matches!(self.route, Route::Remote(_) | Route::Delegated { .. })
     }
 
     pub(super) fn calls(&self) -> impl Iterator<Item = &Call> {

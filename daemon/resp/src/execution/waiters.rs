@@ -15,6 +15,7 @@ use haystack_wire::message::rows::Type;
 use haystack_wire::time::earliest;
 
 use super::backend::{Backend, ConnectionId, Failure, Owner};
+use super::threads::AwaitedKeys;
 use crate::cache::Cache;
 use crate::commands::blocking::{Blocking, KeyState};
 use crate::id_map::IdMap;
@@ -89,6 +90,8 @@ struct Hold {
 pub(crate) struct Waiters {
     lines: BTreeMap<LineId, Line>,
     line_bytes: usize,
+    /// Tells the daemon's other threads the keys of the lines, if this is the thread for blocked clients.
+    pub(crate) published: Option<AwaitedKeys>,
     /// The lines of each sleeping or trying client.
     members: IdMap<ConnectionId, Vec<LineId>>,
     /// The lines that may need an attempt, a query or removal.
@@ -169,6 +172,7 @@ impl Waiters {
         for (id, state) in ids.iter().zip(states) {
             let line = self.lines.entry(id.clone()).or_insert_with(|| {
                 self.line_bytes += BLOCKED_KEY_BYTES + id.0.len();
+                self.published.iter().for_each(|keys| keys.insert(&id.0));
                 Line::default()
             });
             if command.only_reads() {
@@ -313,6 +317,7 @@ impl Waiters {
             let Some((own, line)) = self.lines.get_key_value(&id) else { continue };
             if line.sleeping.is_empty() && line.trying.is_empty() {
                 self.line_bytes -= BLOCKED_KEY_BYTES + id.0.len();
+                self.published.iter().for_each(|keys| keys.remove(&id.0));
                 self.lines.remove(&id);
             } else if !line.sleeping.is_empty() && line.supply == 0 && line.query.is_none() {
                 let group = backend.partition(&id.0);

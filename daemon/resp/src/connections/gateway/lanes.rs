@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use haystack_client_core::DOWNLOAD_LIMIT;
-use haystack_wire::Instant;
 use haystack_wire::message::rows::ROW_BYTES_MAX;
 
 use super::Gateway;
@@ -16,11 +15,9 @@ use crate::execution::unit::Done;
 use crate::limits::{Bulk, ENCODED_BYTES_MIN, Limits, RequestLimits, TIMEOUT};
 use crate::protocol::reply::{Protocol, Reply};
 
-/// A message that the driver must pass to [`Gateway::handle_handover`]. Those to one gateway must stay in order.
+/// A message to or from the bulk lane.
 #[derive(Debug)]
-pub struct Handover {
-    /// The recipient's index in the pool.
-    pub gateway: usize,
+pub(super) struct BulkMessage {
     sender: usize,
     encoding: Option<Encoding>,
     transfer: Transfer,
@@ -119,15 +116,9 @@ impl Gateway {
         self.apply_capacity();
     }
 
-    /// The next message to or from the bulk lane. Ask after each [`run`](Self::run).
-    #[inline]
-    pub fn poll_handover(&mut self) -> Option<Handover> {
-        let transfer = self.shared.executor.escalations.outbox.pop_front()?;
-        self.address(transfer)
-    }
-
+    /// Returns the message, and the index of its recipient.
     #[cold]
-    fn address(&mut self, mut transfer: Transfer) -> Option<Handover> {
+    pub(super) fn address(&mut self, mut transfer: Transfer) -> Option<(usize, BulkMessage)> {
         let mut gateway = self.shared.pool.bulk_lane();
         let mut encoding = None;
         match transfer {
@@ -148,12 +139,10 @@ impl Gateway {
                 transfer = Transfer::Done(unit.origin.1, done.map(|done| unit.encode(done)));
             }
         }
-        Some(Handover { gateway, sender: self.shared.index, encoding, transfer })
+        Some((gateway, BulkMessage { sender: self.shared.index, encoding, transfer }))
     }
 
-    /// Takes a message from another gateway of the pool.
-    pub fn handle_handover(&mut self, now: Instant, Handover { sender, encoding, transfer, .. }: Handover) {
-        self.shared.backend.now = now;
+    pub(super) fn handle_bulk_message(&mut self, BulkMessage { sender, encoding, transfer }: BulkMessage) {
         match transfer {
             Transfer::Run(mut unit) => {
                 let origin = (sender, unit.owner);
@@ -161,7 +150,7 @@ impl Gateway {
                 let reservation =
                     Arc::clone(bulk.reservation.get_or_insert_with(|| self.shared.pool.reservations.open()));
                 self.bulk_units.insert(
-                    self.shared.executor.accept(now, *unit),
+                    self.shared.executor.accept(&self.shared.backend, *unit),
                     BulkUnit { origin, encoding, reservation },
                 );
             }

@@ -32,9 +32,8 @@ impl Gateway {
     pub fn handle_receipt(&mut self, id: ConnectionId) {
         self.update(id, |connection, shared| {
             // A worker may close because the store has failed it: Celery drops a task that it cannot record over its second
-            // connection. That one may belong to another thread's gateway.
-            let has_failed =
-                shared.stats.uncertain + shared.stats.unavailable > connection.deliveries.failures;
+            // connection.
+            let has_failed = shared.failures() > connection.deliveries.failures;
             if !has_failed && !shared.backend.health.is_out_of_touch && !shared.is_leaving() {
                 connection.deliveries.confirm();
             }

@@ -14,7 +14,7 @@ const DEADLINE_SPREAD_SHARE: u32 = 4;
 
 /// What the units of a growing batch require of further ones.
 #[derive(Clone, Copy, Default)]
-struct Batch {
+pub(super) struct Batch {
     units: u16,
     units_max: Option<u16>,
     key_uses: usize,
@@ -25,7 +25,7 @@ struct Batch {
 
 impl Batch {
     /// Adds a unit if it fits, which the first always does.
-    fn add(&mut self, backend: &Backend, unit: &Unit) -> bool {
+    pub(super) fn add(&mut self, backend: &Backend, unit: &Unit) -> bool {
         let anchor = unit.remote().and_then(|remote| backend.partition(&remote.terms.anchor));
         let own_max =
             if backend.client.map().is_none() || !backend.has_collections { 1 } else { unit.batch_max };

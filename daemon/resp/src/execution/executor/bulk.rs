@@ -12,7 +12,7 @@ use haystack_wire::message::data::{Action, Expiry, Op, Transaction};
 use super::Executor;
 use crate::commands::view::costs;
 use crate::execution::backend::{Backend, ConnectionId, Failure, Owner, too_much_data};
-use crate::execution::job::{check_key_count, removed_keys};
+use crate::execution::job::{check_key_count, fits_bulk_entry, removed_keys};
 use crate::execution::reservations::{RETRY_PERIOD, Wait, no_memory};
 use crate::execution::states::State;
 use crate::execution::unit::{Contention, Kind, Step, Unit};
@@ -37,12 +37,23 @@ pub(crate) struct Bulk {
     pub(super) retry_at: Option<Instant>,
 }
 
-/// The unit's transaction, if it only overwrites keys and posts messages. It then needs no read, and cannot conflict.
-fn blind_writes(backend: &mut Backend, unit: &mut Unit) -> Result<Option<Transaction>, Failure> {
+/// How a unit that needs no read is committed.
+enum Blind {
+    /// As a native transaction, which costs a fifth as much for each key as a large commit.
+    Entry,
+    Large(Transaction),
+}
+
+/// `None` unless the unit only overwrites keys and posts messages, or deletes keys within one entry. It cannot conflict.
+fn blind_writes(backend: &mut Backend, unit: &mut Unit) -> Result<Option<Blind>, Failure> {
     if !unit.is_direct() || !unit.writes() || !unit.steps.iter().all(Step::is_unconditional) {
         return Ok(None);
     }
     let mut transaction = unit.transaction(backend)?;
+    let returns_no_value = |op: &Op| matches!(op.action, Action::Put { .. } | Action::Delete);
+    if transaction.then.iter().all(returns_no_value) && fits_bulk_entry(&transaction, &backend.limits) {
+        return Ok(Some(Blind::Entry));
+    }
     let mut bytes = 0;
     let is_blind = |op: &Op| match &op.action {
         Action::Put { value, expiry } => {
@@ -66,14 +77,15 @@ fn blind_writes(backend: &mut Backend, unit: &mut Unit) -> Result<Option<Transac
     if bytes > backend.limits.commit_bytes {
         Err(too_much_data(&backend.limits).into())
     } else {
-        Ok(Some(transaction))
+        Ok(Some(Blind::Large(transaction)))
     }
 }
 
 impl Executor {
     /// Takes a unit from another gateway, and returns its owner in this lane. It must have a reservation.
-    pub(crate) fn accept(&mut self, now: Instant, old: Unit) -> ConnectionId {
-        let owner = self.next_owner();
+    pub(crate) fn accept(&mut self, backend: &Backend, old: Unit) -> ConnectionId {
+        let now = backend.now;
+        let owner = self.next_owner(backend);
         let unit = Unit {
             kind: if old.lingers_until().is_some() { Kind::Atomic(Vec::new()) } else { old.kind },
             route: old.route,
@@ -102,7 +114,7 @@ impl Executor {
         }
         for owner in self.states.owners(|state| matches!(state, State::Reserving(..))) {
             if let Some(State::Reserving(unit, bytes)) = self.states.take(owner)
-                && let Some(unit) = self.reserve_for_unit(backend.now, unit, bytes)
+                && let Some(unit) = self.reserve_for_unit(backend, unit, bytes)
             {
                 self.admit_bulk(backend, unit);
             }
@@ -110,11 +122,12 @@ impl Executor {
     }
 
     /// Returns a unit that has not started, if it has got this much memory. Otherwise it waits or fails.
-    fn reserve_for_unit(&mut self, now: Instant, unit: Unit, bytes: usize) -> Option<Unit> {
+    fn reserve_for_unit(&mut self, backend: &Backend, unit: Unit, bytes: usize) -> Option<Unit> {
+        let now = backend.now;
         let Some((reservation, bulk)) = unit.reservation() else { return Some(unit) };
         reservation.keep(bulk.request_bytes);
         if let Err(failure) = reservation.check(bytes) {
-            self.finish(&unit, Err(failure));
+            self.finish(backend, unit, Err(failure));
             return None;
         }
         if reservation.try_set(bytes) {
@@ -124,7 +137,7 @@ impl Executor {
             Wait::Continues => {}
             Wait::Yields => reservation.release_spare(),
             Wait::Ends => {
-                self.finish(&unit, Err(no_memory()));
+                self.finish(backend, unit, Err(no_memory()));
                 return None;
             }
         }
@@ -137,7 +150,7 @@ impl Executor {
         if let Some(deferred) = unit.make_bulk().steps.take() {
             match deferred.0(std::mem::take(&mut unit.steps)) {
                 Ok(steps) => unit.steps = steps,
-                Err(error) => return self.finish(&unit, Err(error.into())),
+                Err(error) => return self.finish(backend, unit, Err(error.into())),
             }
         }
         unit.review_method(backend);
@@ -154,16 +167,20 @@ impl Executor {
                 + unit.expected_write_bytes().max(answer_bytes);
             bytes = bytes.max(bulk.needed_bytes);
         }
-        let Some(mut unit) = self.reserve_for_unit(backend.now, unit, bytes) else { return };
+        let Some(mut unit) = self.reserve_for_unit(backend, unit, bytes) else { return };
         match blind_writes(backend, &mut unit) {
-            Ok(Some(transaction)) => {
+            Ok(Some(Blind::Entry)) => {
+                unit.reservation().inspect(|(it, _)| it.commit(bytes));
+                self.start_direct(backend, unit);
+            }
+            Ok(Some(Blind::Large(transaction))) => {
                 unit.reservation().inspect(|(it, _)| it.commit(bytes));
                 let request = Request::Large(Box::new(LargeCommit { transaction, ..LargeCommit::default() }));
                 backend.submit(Owner::Direct(unit.owner), request, unit.deadline);
-                self.states.set(unit.owner, State::Direct(unit));
+                self.states.set(unit.owner, State::Direct(unit, None));
             }
-            Ok(None) => self.start_job(backend, vec![unit]),
-            Err(failure) => self.finish(&unit, Err(failure)),
+            Ok(None) => drop(self.start_job(backend, vec![unit], false)),
+            Err(failure) => self.finish(backend, unit, Err(failure)),
         }
     }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use haystack_client_core::data::Answer;
+use haystack_client_core::data::{Answer, Riders};
 use haystack_wire::codec::Encode as _;
 use haystack_wire::message::data::{Action, Verdict};
 use haystack_wire::message::turn::CommitOptions;
@@ -38,8 +38,18 @@ impl Executor {
             if backend.may_have_claims() { removed_keys(&transaction) } else { Default::default() };
         let options = CommitOptions { is_merged, unclaimed, ..CommitOptions::default() };
         let deadline = Deadline::new(backend.now, unit.deadline, unit.is_pipeline());
-        backend.commit(Owner::Direct(unit.owner), transaction, (options, false), None, deadline);
-        self.states.set(unit.owner, State::Direct(unit));
+        let earlier = unit.order.after.filter(|_| !backend.mutation.is("EarlyUnitUnchained"));
+        let riders = earlier.map(|earlier| {
+            let mut riders = Box::<Riders>::default();
+            riders
+                .after
+                .push(self.direct_predecessor(backend, earlier).expect("routing has found its number"));
+            riders
+        });
+        // A plain PUT leaves no verdict that a follower could refer to, and a commit with riders is never sent as one.
+        let riders = riders.or_else(|| unit.order.name.map(|_| Box::default()));
+        let op = backend.commit(Owner::Direct(unit.owner), transaction, (options, false), riders, deadline);
+        self.states.set(unit.owner, State::Direct(unit, op));
     }
 
     pub(crate) fn handle_direct(
@@ -48,7 +58,7 @@ impl Executor {
         owner: ConnectionId,
         outcome: Result<Answer, Failure>,
     ) {
-        let Some(State::Direct(mut unit)) = self.states.take(owner) else { return };
+        let Some(State::Direct(mut unit, _)) = self.states.take(owner) else { return };
         // News of a subscriber on another daemon may have arrived during the commit.
         unit.count_receivers(&mut backend.audience);
         if matches!(&outcome, Ok(Answer::Executed { verdict, .. }) if unit.writes() && verdict.encoded_len() > IDLE_REPLY_BYTES_MAX)
@@ -60,16 +70,25 @@ impl Executor {
             unit.record_commit(at);
         }
         match outcome {
+            // A failed predecessor has the same verdict as a failed condition, and neither has changed anything.
+            Ok(Answer::Executed { verdict: Verdict::Otherwise(_) | Verdict::Failed(_), .. })
+            | Err(Failure::Claimed)
+                if unit.order.after.is_some() && !backend.mutation.is("EarlyUnitMisreadsFailure") =>
+            {
+                self.finish(backend, unit, Err(Failure::Skipped))
+            }
             // Before a locking read, a job has found no collection. Another job would only be invalidated again.
             Ok(Answer::Executed { verdict: Verdict::Then(results), .. })
                 if !unit.may_have_read_collection(&results)
                     || unit.method == Method::Locking && !backend.has_collections =>
             {
                 self.counts.lookups.note_results(&results);
-                self.finish(&unit, Ok(unit.replies(true, &results)))
+                let done = unit.replies(true, &results);
+                self.finish(backend, unit, Ok(done))
             }
             Ok(Answer::Executed { verdict: Verdict::Otherwise(results), .. }) => {
-                self.finish(&unit, Ok(unit.replies(false, &results)))
+                let done = unit.replies(false, &results);
+                self.finish(backend, unit, Ok(done))
             }
             // Only a job learns the type of an empty value. A failed increment has discarded the whole transaction, but in
             // Redis the other commands take effect. One that was too large may fit a job's commit, which has no old values.
@@ -78,17 +97,10 @@ impl Executor {
             Err(it) if backend.has_collections && it.is_level_too_low() => {
                 self.retry(backend, unit.for_job())
             }
-            Ok(_) => self.finish(&unit, Err(Failure::Uncertain(None))),
+            Ok(_) => self.finish(backend, unit, Err(Failure::Uncertain(None))),
             Err(failure) => self.fail(backend, unit, failure),
         }
         self.resume(backend);
-    }
-
-    /// Starts the next shared batch of pipelined reads, if one is due.
-    pub(crate) fn flush(&mut self, backend: &mut Backend) {
-        if self.reads.has_batch() {
-            self.reads.start_shared(backend);
-        }
     }
 
     pub(crate) fn handle_reads(
@@ -104,7 +116,7 @@ impl Executor {
         for (unit, result) in ended {
             self.states.take(unit.owner);
             match result {
-                Some(Ok(done)) => self.finish(&unit, Ok(done)),
+                Some(Ok(done)) => self.finish(backend, unit, Ok(done)),
                 Some(Err(failure)) => self.fail(backend, unit, failure),
                 None => self.retry(backend, unit),
             }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use haystack_wire::Instant;
 
-use super::Executor;
+use super::{Ended, Executor};
 use crate::execution::backend::{Backend, ConnectionId, Failure};
 use crate::execution::states::State;
 use crate::execution::unit::{Done, Unit};
@@ -40,6 +40,8 @@ impl Executor {
         // This gateway has waited for the subscriptions of other daemons, and the bulk lane has not.
         unit.count_receivers(&mut backend.audience);
         self.counts.escalated += 1;
+        // No unit follows one in the bulk lane.
+        unit.order.name.take().into_iter().for_each(|name| self.jobs.sequences.end(name, false));
         // Below feature level 5 such a request runs to its end, and shell scripts rely on that.
         let runs_on = unit.make_bulk().request_bytes <= REQUEST_BYTES_MAX && unit.calls().next().is_none();
         self.states.set(unit.owner, State::Escalated { runs_on });
@@ -49,7 +51,7 @@ impl Executor {
     /// Takes the result of a unit that has run in the bulk lane.
     pub(crate) fn handle_bulk_result(&mut self, owner: ConnectionId, done: Result<Done, Failure>) {
         self.states.take(owner);
-        self.done.push_back((owner, done));
+        self.done.push_back(Ended { client: owner, owner, result: done });
     }
 
     pub(super) fn cancel_disconnected(&mut self, backend: &mut Backend) {

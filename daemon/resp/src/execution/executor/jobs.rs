@@ -7,15 +7,16 @@ use haystack_client_core::data::Answer;
 use haystack_wire::Instant;
 use haystack_wire::message::data::{Item, OpResult, UNCOMMITTED};
 
-use super::Executor;
+use super::{Delegation, Executor};
 use crate::IdMap;
 use crate::cache::Cache;
 use crate::execution::backend::{Backend, Failure, Owner, Reader};
 use crate::execution::chain::Chain;
 use crate::execution::evaluation::Evaluation;
 use crate::execution::job::{Context, Job, Progress, too_slow};
+use crate::execution::sequences::Sequences;
 use crate::execution::states::State;
-use crate::execution::unit::Unit;
+use crate::execution::unit::{Route, Unit};
 use crate::protocol::limit::Limit;
 
 /// After a shared job has failed, its units run in batches that are this many times smaller.
@@ -29,6 +30,7 @@ pub(crate) struct Jobs {
     /// See [`Context::contended`].
     pub(super) contended: Cache<Bytes, Instant>,
     pub(super) chain: Chain,
+    pub(super) sequences: Sequences,
     /// The jobs whose commits are in the chain, and whose units have left the queues.
     followed: BTreeSet<u64>,
     /// The jobs whose commits are in the chain, and which keep their places because it is full.
@@ -62,18 +64,28 @@ impl Jobs {
         let now = backend.now;
         Some((
             self.running.get_mut(&id)?,
-            Context { now, backend, contended: &mut self.contended, chain: &mut self.chain },
+            Context {
+                now,
+                backend,
+                contended: &mut self.contended,
+                chain: &mut self.chain,
+                sequences: &self.sequences,
+            },
         ))
     }
 }
 
 impl Executor {
-    pub(super) fn start_job(&mut self, backend: &mut Backend, units: Vec<Unit>) {
+    /// Returns the job's ID.
+    pub(super) fn start_job(&mut self, backend: &mut Backend, units: Vec<Unit>, is_gathered: bool) -> u64 {
         let id = self.next_id();
-        let units = self.with_parked(backend, units);
+        let units = if is_gathered { units } else { self.with_parked(backend, units) };
         units.iter().for_each(|unit| self.states.set(unit.owner, State::InJob(id)));
-        self.jobs.running.insert(id, Box::new(Job::new(id, backend.now, units, backend.limits)));
+        let mut job = Box::new(Job::new(id, backend.now, units, backend.limits));
+        job.is_gathered = is_gathered;
+        self.jobs.running.insert(id, job);
         self.advance(backend, id, Job::start);
+        id
     }
 
     pub(super) fn cancel_job(&mut self, backend: &mut Backend, id: u64) {
@@ -132,7 +144,11 @@ impl Executor {
         let before = job.bytes();
         let room = if job.phase.may_abandon() { self.jobs.check_room(backend, before) } else { Ok(()) };
         let Some((job, mut cx)) = self.jobs.enter(backend, id) else { return };
+        let rounds = job.rounds;
         let progress = room.and_then(|()| step(job, &mut cx));
+        if job.rounds != rounds {
+            self.markers.plan(cx.now, id, job);
+        }
         self.counts.conflicts += std::mem::take(&mut job.conflicts);
         let is_cancelled = job.phase.may_abandon()
             && job.units.iter().any(|unit| self.states.cancelled.contains(&unit.owner));
@@ -166,8 +182,10 @@ impl Executor {
 
     /// Lets the next job on a job's keys start while its commit is in the chain, and keeps it back if that has failed.
     fn update_places(&mut self, backend: &mut Backend, id: u64) {
-        let Jobs { running, chain, followed, unfollowed, .. } = &mut self.jobs;
+        let Jobs { running, chain, sequences, followed, unfollowed, .. } = &mut self.jobs;
         let Some(job) = running.get_mut(&id) else { return };
+        let names = job.units.iter().filter_map(|unit| unit.order.name);
+        names.filter(|name| chain.completes(*name)).for_each(|name| sequences.wake_follower(name));
         match chain.has_room_after(id) {
             None if followed.remove(&id) => self.queues.rejoin(&mut job.units),
             Some(true) if followed.insert(id) => {
@@ -175,7 +193,7 @@ impl Executor {
                 for unit in job.take_parked() {
                     self.states.take(unit.owner);
                     if self.states.cancelled.contains(&unit.owner) {
-                        self.finish(&unit, Err(Failure::cancelled()));
+                        self.finish(backend, unit, Err(Failure::cancelled()));
                     } else {
                         self.parking.park(backend, &mut self.states, unit);
                     }
@@ -227,23 +245,35 @@ impl Executor {
         Some(job)
     }
 
+    /// Counts a finished job's lookups, and wakes the clients that are blocked on what it has written.
+    fn note_effects(&mut self, now: Instant, units: &[Unit], evaluation: &Evaluation) {
+        let counted = evaluation.lookups.iter().zip(units).filter(|(_, unit)| unit.remote().is_none());
+        self.counts.lookups = counted.fold(self.counts.lookups, |sum, (lookups, _)| sum.plus(*lookups));
+        let writers = evaluation.writers.iter().map(|at| &units[*at]);
+        let own = writers.clone().filter(|unit| unit.is_own()).map(|unit| unit.client);
+        self.waiters.handle_commit(now, units[0].deadline, evaluation.view.written_collections(), own);
+        // A pipeline is listed once for each of its writes.
+        for at in evaluation.writers.chunk_by(|a, b| a == b).map(|same| same[0]) {
+            if let Route::Delegated { origin, wants_lengths: true } = units[at].route {
+                self.delegations
+                    .push_back((origin, Delegation::Lengths(units[at].client, evaluation.queue_lengths())));
+            }
+        }
+    }
+
     pub(super) fn end_job(&mut self, backend: &mut Backend, id: u64, failure: Option<Failure>) {
         let now = backend.now;
         let Some(job) = self.take_job(backend, id) else { return };
         let failure = failure.map(|failure| job.explain(now, failure));
         let last_slot = job.inputs.spans_partitions(backend).then(|| job.inputs.last_slot()).flatten();
-        let Job { units, evaluation: Evaluation { results, writers, view, lookups, .. }, .. } = *job;
-        if failure.is_none() {
-            let own = lookups.into_iter().zip(&units).filter(|(_, unit)| unit.remote().is_none());
-            self.counts.lookups = own.fold(self.counts.lookups, |sum, (lookups, _)| sum.plus(lookups));
-            let own = writers.iter().map(|at| &units[*at]).filter(|unit| unit.remote().is_none());
-            self.waiters.handle_commit(
-                now,
-                units[0].deadline,
-                view.written_collections(),
-                own.map(|it| it.owner),
-            );
+        let Job { units, evaluation, is_gathered, .. } = *job;
+        if is_gathered && (failure.is_some() || evaluation.results.is_empty()) {
+            self.gathering.pause(backend.now);
         }
+        if failure.is_none() {
+            self.note_effects(backend.now, &units, &evaluation);
+        }
+        let Evaluation { results, writers, .. } = evaluation;
         let is_shared = units.len() > 1;
         let mut results = results.into_iter();
         // Running each unit alone would deepen an overload. It is needed only to isolate those that cannot succeed.
@@ -266,22 +296,23 @@ impl Executor {
                 (Some(Failure::Uncertain(_)), _)
                     if has_receipt && backend.mutation.is("UncertainUnitDeclined") =>
                 {
-                    self.finish(&unit, Err(Failure::Split))
+                    self.finish(backend, unit, Err(Failure::Split))
                 }
-                (None, Some(Ok(done))) => self.finish(&unit, Ok(done)),
+                (None, Some(Ok(done))) => self.finish(backend, unit, Ok(done)),
                 (None, Some(Err(error))) => self.fail(backend, unit, error.into()),
                 (None, None) => self.retry(backend, unit),
                 // Only units that wrote get the ticket. A failed SET NX or aborted EXEC would mistake the job's commit
                 // for its own success.
                 (Some(failure @ Failure::Uncertain(_)), _) if has_receipt || writers.contains(&at) => {
-                    self.finish(&unit, Err(failure.clone()))
+                    self.finish(backend, unit, Err(failure.clone()))
                 }
                 // One unit must neither fail the others nor shorten their timeouts.
                 (Some(_), _) if is_shared => self.retry(backend, Unit { batch_max, ..unit }),
                 // Leaders refuse a job's read below feature level 3, which proves that an empty value was a string.
                 (Some(failure), _) if failure.is_level_too_low() && unit.has_read_empty_value() => {
                     let empty = Item { value: Bytes::new(), version: UNCOMMITTED, ttl_ms: None, date: None };
-                    self.finish(&unit, Ok(unit.replies(true, &[OpResult::Got(Some(empty))])))
+                    let done = unit.replies(true, &[OpResult::Got(Some(empty))]);
+                    self.finish(backend, unit, Ok(done))
                 }
                 // A client may need a script to release a lock in a full store, so `SCRIPT LOAD` must work there.
                 (Some(Failure::Refused(_)), _) if unit.make_loads_local() => self.retry(backend, unit),

@@ -26,7 +26,7 @@ impl Executor {
         let anchor = self
             .routes
             .anchor(backend, unit, |_| unit.contention.is_contested || unit.contention.busy_keys != 0);
-        anchor.and_then(|key| backend.partition(&key)).is_some_and(|group| !backend.leads(group))
+        anchor.and_then(|key| backend.partition(&key)).is_some_and(|group| !backend.executes(group))
     }
 
     /// Fences an owner's unit if it was forwarded, which is the only way to stop it.
@@ -91,17 +91,20 @@ impl Executor {
             Err(failure) => Err(failure),
         };
         match report {
-            Ok(Report::Done(results)) => self.on_results(backend, &unit, *results),
+            Ok(Report::Done(results)) => self.on_results(backend, unit, *results),
+            Ok(Report::Declined(_)) if unit.order.after.is_some() => {
+                self.finish(backend, unit, Err(Failure::Skipped))
+            }
             Ok(Report::Declined(reason)) => self.on_declined(backend, unit, reason),
             Ok(Report::Refused(error)) => self.fail(backend, unit, error.into()),
             Ok(Report::Unavailable(reason)) => self.fail(backend, unit, Failure::Unavailable(reason)),
-            Ok(Report::Unmergeable) => self.finish(&unit, Err(Failure::Unmergeable)),
+            Ok(Report::Unmergeable) => self.finish(backend, unit, Err(Failure::Unmergeable)),
             Err(failure) => self.fail(backend, unit, failure),
         }
         self.resume(backend);
     }
 
-    fn on_results(&mut self, backend: &mut Backend, unit: &Unit, results: Results) {
+    fn on_results(&mut self, backend: &mut Backend, unit: Unit, results: Results) {
         let now = backend.now;
         let Results { mut replies, posted, position, findings, has_written, lookups, lengths, busy_keys } =
             results;
@@ -128,9 +131,9 @@ impl Executor {
             backend.health.handle_answer(now, group);
         }
         let lengths = lengths.iter().map(|(key, kind, len)| (key, *kind, *len));
-        self.waiters.handle_commit(now, unit.deadline, lengths, [unit.owner].into_iter());
-        self.routes.renew(now, unit, busy_keys);
-        self.finish(unit, Ok(replies.map_or(Done::Aborted, Done::Replies)));
+        self.waiters.handle_commit(now, unit.deadline, lengths, [unit.client].into_iter());
+        self.routes.renew(now, &unit, busy_keys);
+        self.finish(backend, unit, Ok(replies.map_or(Done::Aborted, Done::Replies)));
     }
 
     /// Continues with a unit that has had no effect, and whose number no executor holds any more.

@@ -30,24 +30,27 @@ impl Executor {
         backend: &mut Backend,
         Forwarded { handle, number, payload, .. }: Forwarded,
     ) {
-        let unpacked = unpack(backend.now, self.next_owner(), &payload, &mut self.remote_units.sources)
-            .and_then(|(unit, terms)| {
-                if !backend.forwards || terms.redelivers != backend.redelivers {
-                    Err(Decline::Incompatible)
-                } else if terms.classes != backend.audience.classes() {
-                    // One of the daemons has not read the new setting yet.
-                    Err(Decline::Other)
-                } else {
-                    Ok((unit, terms))
-                }
-            });
+        let unpacked =
+            unpack(backend.now, self.next_owner(backend), &payload, &mut self.remote_units.sources).and_then(
+                |(unit, terms)| {
+                    if !backend.forwards || terms.redelivers != backend.redelivers {
+                        Err(Decline::Incompatible)
+                    } else if terms.classes != backend.audience.classes() {
+                        // One of the daemons has not read the new setting yet.
+                        Err(Decline::Other)
+                    } else {
+                        Ok((unit, terms))
+                    }
+                },
+            );
         match unpacked {
             Ok((mut unit, terms)) => {
                 if let Kind::Atomic(watches) = &mut unit.kind {
                     watches.retain(|_| !backend.mutation.is("WatchForwarded"));
                 }
                 self.remote_units.count += 1;
-                let remote = Remote { handle, number, terms, report: None, decline: None };
+                let remote =
+                    Remote { handle, number, terms, report: None, has_receipt: false, decline: None };
                 self.submit(backend, Unit { route: Route::Remote(Box::new(remote)), ..unit });
             }
             Err(reason) => {

@@ -12,7 +12,7 @@ use crate::execution::backend::{Backend, ConnectionId, Deadline, Failure, Reader
 use crate::execution::job::is_contended;
 use crate::execution::snapshot::{Mode, Round, Wants};
 use crate::execution::states::{Probed, State};
-use crate::execution::unit::{Kind, Method, Route, Unit};
+use crate::execution::unit::{Kind, Method, Name, Route, Unit};
 
 /// How much longer than usual a unit waits for its anchor to answer, before it runs here instead.
 const ANCHOR_PATIENCE: Duration = Duration::from_millis(200);
@@ -27,7 +27,11 @@ pub(super) enum Stage {
 }
 
 #[derive(Debug)]
-enum Next {
+pub(super) enum Next {
+    /// The unit cannot keep its place behind its connection's previous one.
+    Skip,
+    Follow(Name),
+    Delegate(usize),
     Reserve,
     Escalate,
     Read,
@@ -43,6 +47,12 @@ impl Executor {
     #[inline]
     pub(super) fn route(&mut self, backend: &mut Backend, mut unit: Unit, stage: Stage) {
         match self.decide(backend, &mut unit, stage) {
+            Next::Skip => self.finish(backend, unit, Err(Failure::Skipped)),
+            Next::Follow(earlier) => {
+                self.jobs.sequences.wait_for(earlier, unit.owner);
+                self.states.set(unit.owner, State::Following(unit))
+            }
+            Next::Delegate(thread) => self.delegate(backend, unit, thread),
             Next::Reserve => self.admit_bulk(backend, unit),
             Next::Escalate => self.escalate(backend, unit),
             Next::Read => {
@@ -65,6 +75,9 @@ impl Executor {
         let now = backend.now;
         if matches!(unit.route, Route::Bulk(_)) {
             return if backend.limits.policy().reserves_memory { Next::Reserve } else { Next::Escalate };
+        }
+        if let Some(next) = unit.order.after.and_then(|earlier| self.follow(backend, unit, earlier)) {
+            return next;
         }
         let spans = backend.client.map().is_some_and(|map| unit.spans_partitions(map));
         if unit.writes() {
@@ -104,8 +117,11 @@ impl Executor {
         };
         self.routes.choose(backend, unit, is_busy);
         if let Some((key, group)) = unit.anchor().and_then(|key| Some((key, backend.partition(key)?)))
-            && !backend.leads(group)
+            && !backend.executes(group)
         {
+            if let Some(thread) = backend.thread.delegate_for(group).filter(|_| backend.leads(group)) {
+                return Next::Delegate(thread);
+            }
             let is_own = !spans && unit.home_key().is_none_or(|key| backend.partition(key) == Some(group));
             // A lost anchor would leave the outcome on the other partitions unknown.
             let is_safe = is_own || !backend.health.is_silent(now, group);
@@ -186,7 +202,10 @@ impl Executor {
             // The client has found its keys empty, and the parking's query notices if that has changed.
             self.parking.park(backend, &mut self.states, unit);
         } else if self.queues.enter(&mut unit) {
-            self.start(backend, unit);
+            match self.gathers_in(backend, &unit) {
+                Some(group) => self.gather(unit, group),
+                None => self.start(backend, unit),
+            }
         } else {
             self.states.set(unit.owner, State::Queued(unit));
         }
@@ -209,17 +228,26 @@ impl Executor {
 
     /// Starts the waiting units whose keys have become free.
     pub(super) fn resume(&mut self, backend: &mut Backend) {
-        self.spread_news(backend);
-        while let Some(units) = self.next_batch(backend) {
-            match <[Unit; 1]>::try_from(units) {
-                Ok([unit]) => self.start(backend, unit),
-                Err(units) => self.start_job(backend, units),
+        loop {
+            self.spread_news(backend);
+            if let Some(owner) = self.jobs.sequences.woken.pop_front() {
+                self.release_follower(backend, owner);
+                continue;
+            }
+            match self.next_batch(backend).map(<[Unit; 1]>::try_from) {
+                Some(Ok([unit])) => self.start(backend, unit),
+                Some(Err(units)) => drop(self.start_job(backend, units, false)),
+                None => return,
             }
         }
     }
 
     #[inline]
     fn start(&mut self, backend: &mut Backend, unit: Unit) {
-        if unit.is_direct() { self.start_direct(backend, unit) } else { self.start_job(backend, vec![unit]) }
+        if unit.is_direct() {
+            self.start_direct(backend, unit)
+        } else {
+            self.start_job(backend, vec![unit], false);
+        }
     }
 }

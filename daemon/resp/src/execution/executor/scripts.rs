@@ -14,10 +14,10 @@ use crate::execution::job::Progress;
 use crate::execution::reservations::no_memory;
 use crate::protocol::limit::{Limit, LimitError};
 
-/// A batch may make demands for this long after its first one.
-const DEMANDING_TIME: Duration = Duration::from_millis(20);
-/// A local read that takes longer is waiting for a lock or a leader.
-const READ_TIME_MAX: Duration = Duration::from_millis(20);
+/// The most demands of one batch, whose other scripts wait meanwhile. They take about 20 ms on an idle host.
+const DEMANDS_MAX: u32 = 512;
+/// A read for a demand is given up once a [marker](super::markers) shows that it waits for a key, or else after this time.
+const READ_TIME_MAX: Duration = Duration::from_millis(250);
 /// After such a read, no script is suspended for this long, since many may need the same key.
 const PAUSE: Duration = Duration::from_millis(200);
 /// Only the first jobs of a batch make demands. A crowd of jobs is served faster by reading their misses in parallel.
@@ -28,7 +28,7 @@ const DEMANDING_JOBS_MAX: usize = 4;
 struct Running {
     /// Its jobs, and their numbers of scripts.
     parts: Vec<(u64, usize)>,
-    first_demand: Option<Instant>,
+    demands: u32,
     /// While the batch is suspended, the job that reads for it, and the deadline of that read.
     reading: Option<(u64, Instant)>,
 }
@@ -44,6 +44,12 @@ pub(super) struct Scripts {
 impl Scripts {
     pub(super) fn add(&mut self, job: u64, is_urgent: bool) {
         if is_urgent { self.waiting.push_front(job) } else { self.waiting.push_back(job) }
+    }
+
+    /// Ends the wait of the batch for which this job reads.
+    pub(super) fn end_suspension(&mut self, now: Instant, job: u64) {
+        let readings = self.running.values_mut().filter_map(|batch| batch.reading.as_mut());
+        readings.filter(|(reader, _)| *reader == job).for_each(|(_, deadline)| *deadline = now);
     }
 
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
@@ -172,7 +178,7 @@ impl Executor {
             };
             self.counts.scripts_aborted += u64::from(is_final && own.iter().any(is_aborted));
             if !own.is_empty() {
-                self.advance(backend, id, |job, cx| job.handle_scripts(cx, own));
+                self.advance(backend, id, |job, cx| job.handle_scripts(cx, own, count));
             } else if let Some(job) = self.jobs.running.get_mut(&id) {
                 job.is_suspect |= is_suspect;
                 unstarted.push(id);
@@ -186,8 +192,9 @@ impl Executor {
         let now = backend.now;
         if let Some(batch) = self.scripts.running.get_mut(&batch).filter(|batch| batch.reading.is_none())
             && batch.parts.iter().any(|(job, scripts)| *job == demand.job && demand.script < *scripts)
-            && now < *batch.first_demand.get_or_insert(now) + DEMANDING_TIME
+            && batch.demands < DEMANDS_MAX
         {
+            batch.demands += 1;
             batch.reading = Some((demand.job, now + READ_TIME_MAX));
             self.advance(backend, demand.job, |job, cx| {
                 job.handle_demand(cx, demand);

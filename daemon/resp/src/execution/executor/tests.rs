@@ -53,12 +53,12 @@ fn start(limits: Limits) -> (Executor, Backend) {
 /// Checks the name of the owner's state, or of its result.
 #[track_caller]
 fn expect(executor: &Executor, name: &str) {
-    let done = executor.done.iter().rfind(|(owner, _)| *owner == OWNER);
+    let done = executor.done.iter().rfind(|ended| ended.owner == OWNER);
     let found = executor
         .states
         .all
         .get(&OWNER)
-        .map_or_else(|| format!("{:?}", done.unwrap().1), |it| format!("{it:?}"));
+        .map_or_else(|| format!("{:?}", done.unwrap().result), |it| format!("{it:?}"));
     assert!(found.starts_with(name), "{found}");
 }
 
@@ -94,7 +94,7 @@ fn a_write_probes_queues_runs_in_a_job_and_escalates() {
 
     let (lane, lane_backend) = &mut start(Limits::large(TIMEOUT, 1 << 20));
     let Some(Transfer::Run(unit)) = executor.escalations.outbox.pop_front() else { panic!("no transfer") };
-    let owner = lane.accept(NOW, *unit);
+    let owner = lane.accept(lane_backend, *unit);
     assert!(matches!(lane.states.all[&owner], State::Reserving(..)));
     lane.handle_timeout(lane_backend);
     lane.handle_job(lane_backend, (2, 0), absent(1));
@@ -112,7 +112,10 @@ fn a_declined_unit_runs_here_and_an_overdue_one_does_not_queue() {
     executor.handle_report(backend, OWNER, Ok(Answer::Forwarded(Report::Declined(Decline::Other).encode())));
     expect(executor, "InJob");
     executor.submit(backend, Unit { owner: ConnectionId(2), deadline: NOW, ..unit("HSET k b 1") });
-    assert!(matches!(executor.done.pop_front(), Some((ConnectionId(2), Err(Failure::Unavailable(_))))));
+    assert!(matches!(
+        executor.done.pop_front(),
+        Some(Ended { owner: ConnectionId(2), result: Err(Failure::Unavailable(_)), .. })
+    ));
 }
 
 #[test]

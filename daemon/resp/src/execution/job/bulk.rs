@@ -4,7 +4,6 @@ use haystack_client_core::data::{Answer, LargeCommit, Request};
 use haystack_wire::codec::Encode as _;
 use haystack_wire::message::client::VALUE_LIMIT;
 use haystack_wire::message::data::{Action, Op, Response, Transaction};
-use haystack_wire::message::large::STAGED_BYTES_MAX;
 use haystack_wire::message::patch::{PATCHED_BYTES_MAX, Patch};
 use haystack_wire::message::rows::{Found, ROW_BYTES_MAX};
 
@@ -15,6 +14,9 @@ use crate::execution::snapshot::Mode;
 use crate::execution::unit::Unit;
 use crate::limits::{Limits, Policy};
 use crate::protocol::limit::Limit;
+
+/// The most bytes in an ordinary commit of the bulk lane. The rest of a log entry is left for the states of other partitions' keys.
+const ENTRY_BYTES_MAX: usize = 2 << 20;
 
 /// Whether one log entry may carry these writes. The native client checks their total size.
 pub(super) fn fits_entry(ops: &[Op], limits: &Limits) -> bool {
@@ -32,6 +34,13 @@ pub(super) fn fits_entry(ops: &[Op], limits: &Limits) -> bool {
     ops.iter().all(is_short)
         && rows <= limits.edited_rows
         && (patched.len() < 2 || patched.iter().sum::<usize>() <= PATCHED_BYTES_MAX)
+}
+
+/// Whether the bulk lane sends a transaction as one entry, which a leader applies without a pause.
+pub(in crate::execution) fn fits_bulk_entry(transaction: &Transaction, limits: &Limits) -> bool {
+    transaction.conditions.len().max(transaction.then.len()) <= limits.entry_keys
+        && fits_entry(&transaction.then, &Limits::SMALL)
+        && transaction.encoded_len() <= ENTRY_BYTES_MAX
 }
 
 impl Job {
@@ -91,9 +100,7 @@ impl Job {
     pub(super) fn needs_large_commit(&self, transaction: &Transaction) -> bool {
         self.turn.is_held()
             || self.evaluation.view.needs_large_commit()
-            || transaction.conditions.len() + transaction.then.len() > Limits::SMALL.keys
-            || !fits_entry(&transaction.then, &Limits::SMALL)
-            || transaction.encoded_len() > STAGED_BYTES_MAX
+            || !fits_bulk_entry(transaction, &self.inputs.limits)
     }
 
     pub(super) fn submit_large(&mut self, cx: &mut Context<'_>, mut transaction: Transaction) -> Progress {

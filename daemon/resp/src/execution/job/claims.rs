@@ -54,6 +54,9 @@ impl Job {
     /// Finds the claims, and then commits. The queues were read earlier, so a pop or return that the search misses
     /// changes a version that the commit tests.
     pub(super) fn search_claims(&mut self, cx: &mut Context<'_>) -> Result<Progress, Failure> {
+        if self.is_gathered {
+            return Ok(self.abandon());
+        }
         // Unlike the leader's check of a commit, a search does not see pending entries.
         if self.link.has_predecessors() {
             return self.await_predecessors(cx);

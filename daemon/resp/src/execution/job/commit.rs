@@ -194,6 +194,9 @@ impl Job {
             return Ok(self.submit_large(cx, transaction));
         }
         let is_chainable = self.is_chainable(cx, &transaction);
+        if self.is_gathered && (!is_chainable || self.link.has_predecessors()) {
+            return Ok(self.abandon());
+        }
         let Some(after) = self.link.name_predecessors(cx, is_chainable) else {
             return self.await_predecessors(cx);
         };
@@ -215,6 +218,7 @@ impl Job {
         };
         let mut riders = Riders::default();
         riders.after = after;
+        riders.is_tentative = self.is_gathered && !cx.backend.mutation.is("SharedCommitWaits");
         riders.absences = if is_unguarded { Absences::new() } else { self.absences() };
         // With a list of receipts, the commit does not wait for other partitions' keys, and the job takes a turn instead.
         let may_yield = cx.backend.forwards && riders.absences.is_empty();

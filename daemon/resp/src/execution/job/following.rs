@@ -12,6 +12,7 @@ use haystack_wire::message::data::{Transaction, UNCOMMITTED, Verdict};
 use super::{Context, Job, Phase, Progress};
 use crate::execution::backend::Failure;
 use crate::execution::chain::News;
+use crate::execution::sequences::{Standing, completes};
 use crate::execution::snapshot::Seen;
 use crate::execution::unit::Unit;
 
@@ -25,6 +26,8 @@ pub(super) struct Link {
     predecessors: BTreeSet<u64>,
     /// Whether the view may have such writes, even if they are decided by now.
     has_placeholders: bool,
+    /// Whether the job has read while an earlier unit of one of its connections was undecided.
+    pub(super) is_early: bool,
     commit: Dependence,
     /// The memory of the view, while the chain has it.
     pub(super) lent_bytes: usize,
@@ -61,6 +64,23 @@ impl Job {
             && !self.turn.is_held()
             && self.inputs.listings.is_empty()
             && self.units.iter().any(Unit::writes)
+    }
+
+    /// Makes the attempt a successor of the commits that complete its connections' earlier units. Returns false if one of
+    /// those units has neither such a commit nor its result.
+    pub(super) fn follow_earlier_units(&mut self, cx: &mut Context<'_>) -> bool {
+        for earlier in self.units.iter().filter_map(|unit| unit.order.after) {
+            if cx.chain.completes(earlier) && cx.backend.mutation.is("EarlyUnitUnchained") {
+                continue;
+            }
+            if let Some(predecessor) = cx.chain.follow_unit(earlier, self.id) {
+                self.link.predecessors.insert(predecessor);
+                self.link.is_early = true;
+            } else if !matches!(cx.sequences.standing(earlier), Standing::Completed) {
+                return false;
+            }
+        }
+        true
     }
 
     /// Lays the chain's writes over a read. Returns whether it had any.
@@ -165,7 +185,15 @@ impl Job {
             let before = self.evaluation.bytes();
             let view = std::mem::take(&mut self.evaluation.view);
             self.link.lent_bytes = before - self.evaluation.bytes();
-            cx.chain.add(&cx.backend.client, (self.id, op), view, |key| self.inputs.seen[key].version());
+            let evaluated = self.units.iter().zip(&self.evaluation.results);
+            let completes = evaluated.filter_map(|(unit, result)| {
+                unit.order
+                    .name
+                    .filter(|_| result.as_ref().is_ok_and(|done| completes(cx.backend, unit, done)))
+            });
+            cx.chain.add(&cx.backend.client, (self.id, op), (view, completes.collect()), |key| {
+                self.inputs.seen[key].version()
+            });
         }
     }
 

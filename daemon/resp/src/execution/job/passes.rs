@@ -19,8 +19,13 @@ use crate::execution::task::{self, Task};
 use crate::execution::unit::Unit;
 use crate::protocol::limit::{Limit, LimitError};
 
-/// A job whose scripts have taken this long commits its finished commands, so that it does not outlast its turn.
-const EVALUATION_TIME_MAX: Duration = Duration::from_millis(20);
+/// A job commits its finished commands once interpreters have interrupted a pass this often. They do so after 5 ms of
+/// processor time, so unlike a limit on the elapsed time, this does not shrink the jobs of an overloaded host.
+const INTERRUPTIONS_MAX: u32 = 8;
+/// It also does so after this time, so that it does not outlast its turn.
+const EVALUATION_TIME_MAX: Duration = Duration::from_millis(150);
+/// A gathered job gives up after this many passes, since one of its units is then delaying the others.
+const GATHERED_PASSES_MAX: u32 = 2;
 /// After this many passes, a job commits the commands that miss no data, so that they do not wait for the others.
 const SHARED_PASSES_MAX: u32 = 6;
 /// After this many passes, scripts [imitate](Guessing::Imitation) earlier replies.
@@ -52,7 +57,8 @@ impl Job {
         self.inputs.may_have_claims = cx.backend.may_have_claims();
         self.inputs.outbox.classes = cx.backend.audience.classes();
         self.evaluation = Evaluation::new(&self.inputs, cx.backend.rng.u64());
-        self.is_atomic = is_atomic;
+        // A read that may precede the connection's earlier write must be validated after it.
+        self.is_atomic = is_atomic && !self.link.is_early;
         self.passes = 0;
         self.supplies = 0;
         self.unix_ms = None;
@@ -61,6 +67,7 @@ impl Job {
 
     pub(super) fn evaluate(&mut self, cx: &mut Context<'_>) -> Result<Progress, Failure> {
         self.evaluation_start = cx.now;
+        self.interruptions = 0;
         if self.metered(|job| job.evaluation.advance(&job.units, &job.inputs)) {
             self.conclude(cx)
         } else {
@@ -112,9 +119,12 @@ impl Job {
         &mut self,
         cx: &mut Context<'_>,
         outcomes: Vec<Result<Outcome, LimitError>>,
+        sent: usize,
     ) -> Result<Progress, Failure> {
         self.effort.end(cx.now);
-        let may_stop = self.evaluation_start + EVALUATION_TIME_MAX <= cx.now;
+        self.interruptions += u32::from(outcomes.len() < sent);
+        let may_stop =
+            self.interruptions >= INTERRUPTIONS_MAX || self.evaluation_start + EVALUATION_TIME_MAX <= cx.now;
         for outcome in outcomes {
             if outcome.is_err() && !std::mem::replace(&mut self.is_suspect, true) {
                 return Ok(Progress::Calls);
@@ -138,6 +148,9 @@ impl Job {
     /// Reads what the finished pass has missed.
     pub(super) fn supplement(&mut self, cx: &mut Context<'_>) -> Result<Progress, Failure> {
         self.passes += 1;
+        if self.is_gathered && self.passes > GATHERED_PASSES_MAX {
+            return Ok(self.abandon());
+        }
         let passes_max = self.inputs.limits.passes;
         if self.passes > passes_max {
             return Err(Limit::ReadRounds.error(format!(

@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use haystack_wire::ids::LogIndex;
 use haystack_wire::message::data::{Action, Op, OpResult, Transaction};
 use haystack_wire::message::forward::Receipt;
-use haystack_wire::message::rows::Type;
 
 use super::{Context, Job, Progress};
 use crate::commands::pubsub::{Publication, posting_database};
@@ -16,8 +15,6 @@ use crate::execution::unit::{Done, Remote, Route, Unit};
 
 /// The bytes of all reports in one commit.
 const REPORTS_BYTES_MAX: usize = 1 << 20;
-/// The most lengths in one report. The leader's `Wait` queries cover any further keys.
-const LENGTHS_MAX: usize = 16;
 
 impl Job {
     /// Writes the reports for the finished evaluation. Returns false if a unit must be declined instead.
@@ -28,12 +25,7 @@ impl Job {
         let spans = self.inputs.spans_partitions(cx.backend);
         let evaluation = &self.evaluation;
         let mut bytes = 0;
-        let queues = evaluation
-            .view
-            .written_collections()
-            .filter(|(_, kind, _)| !matches!(kind, Type::Hash | Type::Set));
-        let lengths: Vec<_> =
-            queues.take(LENGTHS_MAX).map(|(key, kind, len)| (key.clone(), kind, len)).collect();
+        let lengths = evaluation.queue_lengths();
         // A script can use the keys that the job's other scripts have declared, without missing them.
         let declared = self.units.iter().flat_map(|unit| unit.calls()).flat_map(|call| &call.keys);
         let anchor = self.units.iter().find_map(|unit| cx.backend.partition(&unit.remote()?.terms.anchor));
@@ -94,6 +86,7 @@ impl Job {
             }
             if let Route::Remote(remote) = &mut unit.route {
                 remote.report = written;
+                remote.has_receipt = false;
                 remote.decline = decline;
             }
         }
@@ -148,6 +141,7 @@ pub(super) fn receipts(
         reported(units).for_each(|remote| remote.decline = Some(Decline::Spans));
         return None;
     }
+    reported(units).for_each(|remote| remote.has_receipt = true);
     let is_omitted = cx.backend.mutation.is("ReceiptOmitted");
     reported(units)
         .filter(|_| !is_omitted)

@@ -1,0 +1,242 @@
+//! Starts the commands that arrive while a write commits, without waiting for its reply
+//! (docs/internals/chains.md#early-units).
+//!
+//! A unit that starts *early* takes effect only if the previous one has completed. So whenever a unit fails for certain,
+//! all later ones have no effect, and their commands are handled as if they had never started.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use haystack_wire::Instant;
+
+use super::awaited::{Alarm, Awaited, Form};
+use super::connection::Connection;
+use super::shared::Shared;
+use super::work::ADMITTED;
+use crate::execution::backend::{ConnectionId, Failure};
+use crate::execution::executor::Executor;
+use crate::execution::unit::{Done, Kind, Name, Order, Step, Unit};
+
+/// The most early units of one connection.
+const EARLY_MAX: usize = 7;
+/// Units start at intervals of at least their latency divided by this. Otherwise a burst would use up all places, and
+/// leave the next commands to wait for a whole commit.
+const STARTS_PER_LATENCY: u32 = 6;
+/// If writes take this many times as long as the connection's fastest, they wait for processors rather than for commits.
+/// Scripts then do not start early, because they cost much less in large batches.
+const SLOWDOWN_MAX: u32 = 3;
+
+#[derive(Debug)]
+struct Early {
+    owner: ConnectionId,
+    commands: usize,
+    started: Instant,
+    result: Option<Result<Done, Failure>>,
+}
+
+/// The units that a connection has in flight.
+#[derive(Debug, Default)]
+pub(super) struct Flights {
+    /// Whether the client has ever sent a command while it waited for a reply. Only then do its units get names.
+    pub(super) is_shared: bool,
+    /// The owner of the awaited unit, if that has started early.
+    first: Option<ConnectionId>,
+    /// The units behind the awaited one, in order.
+    early: VecDeque<Early>,
+    /// The name and the start of the last unit, if another may follow it.
+    last: Option<(Name, Instant)>,
+    /// When the awaited unit started, if it writes.
+    started: Option<Instant>,
+    /// How long the previous unit that writes took, and how long the fastest one.
+    latency: Duration,
+    latency_min: Option<Duration>,
+    /// Whether the commands behind the early units must be refused, because an earlier one has failed.
+    pub(super) refuses_rest: bool,
+}
+
+impl Flights {
+    pub(super) fn has_early(&self) -> bool {
+        !self.early.is_empty()
+    }
+
+    /// The number of commands in the early units.
+    pub(super) fn early_commands(&self) -> usize {
+        self.early.iter().map(|early| early.commands).sum()
+    }
+
+    /// Lets another unit follow one that starts now, if that is of use.
+    pub(super) fn name(&mut self, shared: &mut Shared, unit: &mut Unit) {
+        // A message's receivers are counted when it is answered, and a read has no commit to follow.
+        let writes = unit.writes();
+        if self.is_shared
+            && shared.backend.has_chains
+            && writes
+            && unit.steps.iter().all(|it| it.mailbox().is_none())
+        {
+            unit.order.name = Executor::new_name(&mut shared.backend);
+        }
+        self.last = unit.order.name.map(|name| (name, shared.now));
+        if !self.has_early() {
+            self.started = writes.then_some(shared.now);
+        }
+    }
+
+    /// Notes that the awaited unit has ended.
+    fn measure(&mut self, now: Instant) {
+        if let Some(started) = self.started.take() {
+            self.latency = now.saturating_since(started);
+            self.latency_min = Some(self.latency_min.map_or(self.latency, |it| it.min(self.latency)));
+        }
+    }
+
+    fn waits_for_processors(&self) -> bool {
+        self.latency_min.is_some_and(|least| self.latency > SLOWDOWN_MAX * least)
+    }
+
+    /// Cancels the early units, and ignores their results.
+    pub(super) fn discard(&mut self, shared: &mut Shared) {
+        self.early.drain(..).rev().for_each(|early| shared.executor.cancel(&mut shared.backend, early.owner));
+        self.last = None;
+    }
+
+    /// Keeps the units from taking effect, as far as that is still possible.
+    pub(super) fn cancel(&self, shared: &mut Shared, client: ConnectionId) {
+        let owners = self.early.iter().rev().map(|early| early.owner).chain([self.first.unwrap_or(client)]);
+        owners.for_each(|owner| shared.executor.cancel(&mut shared.backend, owner));
+    }
+}
+
+impl Connection {
+    /// Starts the commands that have arrived since the last unit started, if they can follow it.
+    pub(super) fn start_early(&mut self, shared: &mut Shared) {
+        let (Some((earlier, started)), Some(Awaited::Unit(Form::Run(count)))) =
+            (self.flights.last, &self.awaited)
+        else {
+            return;
+        };
+        let sent = count + self.flights.early_commands();
+        if self.run.len() <= sent && self.input.is_empty() || !self.may_start_early(shared) {
+            return;
+        }
+        let due = started + self.flights.latency / STARTS_PER_LATENCY;
+        if shared.now < due {
+            shared.alarms.insert((due, self.id, Alarm::Resume));
+            return;
+        }
+        self.extend_run(shared);
+        // Reads alone would have to be logged, in order to follow a commit.
+        if !self.run.range(sent..).any(Step::writes)
+            || self.run.range(sent..).any(|step| step.mailbox().is_some())
+            || self.flights.waits_for_processors()
+                && self.run.range(sent..).any(|step| matches!(step, Step::Script(_)))
+        {
+            return;
+        }
+        let commands = self.run.len() - sent;
+        let deadline = self.session.library.deadline(shared.config.timeout, self.arrival.sent_at, shared.now);
+        let mut unit = Unit::new(self.id, self.run.range(sent..).cloned().collect(), deadline);
+        if commands > 1 {
+            unit.kind = Kind::Pipeline;
+        }
+        if shared.executor.may_follow(&shared.backend, earlier, &mut unit) {
+            unit.owner = shared.executor.next_owner(&shared.backend);
+            unit.order = Order { name: None, after: Some(earlier) };
+            self.flights.early.push_back(Early {
+                owner: unit.owner,
+                commands,
+                started: shared.now,
+                result: None,
+            });
+            self.flights.name(shared, &mut unit);
+            self.running_bytes = self.run.bytes();
+            shared.executor.submit(&mut shared.backend, unit);
+        }
+    }
+
+    /// Whether nothing could keep the next commands from running, once the earlier ones have succeeded.
+    fn may_start_early(&self, shared: &Shared) -> bool {
+        self.flights.early.len() < EARLY_MAX
+            && !self.flights.refuses_rest
+            && !self.run.is_divided()
+            && self.uncertain_writes.is_empty()
+            && self.session.tracked.is_none()
+            && !self.session.subscriber.is_subscribed()
+            && self.intake.is_none()
+            && self.trace.later.is_none()
+            && !self.input.is_refused(self.input.parser.position())
+            && !self.is_blocked()
+            && self.refusal(shared, ADMITTED).is_none()
+            && !shared.executor.waiters.holds(self.id)
+            && shared.config.batches
+            && !shared.is_leaving()
+            && !shared.backend.health.has_lost()
+            && !shared.backend.mutation.is("ConnectionSerialized")
+    }
+
+    /// Handles the result of one of the connection's units. They are answered in their order.
+    #[inline]
+    pub(super) fn handle_ended(
+        &mut self,
+        shared: &mut Shared,
+        owner: ConnectionId,
+        result: Result<Done, Failure>,
+    ) {
+        if !self.flights.is_shared {
+            self.flights.measure(shared.now);
+            return self.handle_done(shared, result);
+        }
+        if owner != self.flights.first.unwrap_or(self.id) {
+            // The unit is not listed if it was discarded.
+            if let Some(early) = self.flights.early.iter_mut().find(|early| early.owner == owner) {
+                early.result = Some(result);
+            }
+            return;
+        }
+        let mut next = Some(result);
+        while let Some(result) = next {
+            self.end_first(shared, result);
+            next = self.await_next_early(shared);
+        }
+    }
+
+    fn end_first(&mut self, shared: &mut Shared, result: Result<Done, Failure>) {
+        let may_have_completed = match (&self.awaited, &result) {
+            (Some(Awaited::Unit(Form::Run(count))), Ok(Done::Replies(replies))) => replies.len() == *count,
+            (_, result) => matches!(result, Err(Failure::Uncertain(_))),
+        };
+        if !may_have_completed || !self.flights.has_early() {
+            self.flights.discard(shared);
+        } else if result.is_err() && shared.backend.mutation.is("EarlyUnitReportedSkipped") {
+            self.flights.early.clear();
+        }
+        self.flights.measure(shared.now);
+        if self.flights.first.take().is_some() && result.is_err() && !may_have_completed {
+            // Its failure may be due to its early start, so its commands get the usual attempts.
+            self.awaited = None;
+            self.arrival.is_writing = false;
+            self.run.has_deadline = true;
+        } else {
+            self.handle_done(shared, result);
+        }
+    }
+
+    /// Makes the first early unit the awaited one, and returns its result if that has arrived.
+    fn await_next_early(&mut self, shared: &mut Shared) -> Option<Result<Done, Failure>> {
+        let Some(Early { owner, commands, started, result }) = self.flights.early.pop_front() else {
+            if std::mem::take(&mut self.flights.refuses_rest) {
+                self.refuse_run(shared, &Failure::Skipped);
+            }
+            return None;
+        };
+        self.finish_commands(shared);
+        self.start_timeout(shared);
+        self.running.since = started;
+        self.running_bytes = self.run.bytes();
+        self.arrival.begin_work(true);
+        self.list_if_slow(shared);
+        self.flights.first = Some(owner);
+        self.flights.started = Some(started);
+        self.awaited = Some(Awaited::Unit(Form::Run(commands)));
+        result
+    }
+}

@@ -1,0 +1,77 @@
+//! Moves a connection to the thread that has the daemon's blocked clients, and back (docs/internals/redis.md#threads).
+
+use std::sync::Arc;
+
+use super::awaited::{Alarm, Awaited, Work};
+use super::connection::Connection;
+use super::shared::Shared;
+use super::work::ADMITTED;
+use crate::execution::threads::BLOCKING_THREAD;
+
+/// A connection returns to its own thread after this many units that could have run there.
+const UNITS_AWAY_MAX: u32 = 256;
+
+/// Whether work blocks, or may wake a blocked client.
+fn involves_blocked_clients(shared: &Shared, work: &Work) -> bool {
+    match work {
+        Work::Blocking(_) => !shared.backend.mutation.is("BlockedClientStays"),
+        Work::Unit(unit, _) if unit.writes() && !shared.backend.mutation.is("PusherStays") => {
+            let mut is_awaited = false;
+            unit.for_each_key(|key, _| is_awaited = is_awaited || shared.pool.awaited_keys.may_contain(key));
+            is_awaited
+        }
+        _ => false,
+    }
+}
+
+impl Connection {
+    /// Returns work that is about to begin, unless the connection takes it to another thread.
+    #[inline]
+    pub(super) fn unless_moving(&mut self, shared: &mut Shared, work: Work) -> Option<Work> {
+        if shared.pool.gateways == 1 {
+            return Some(work);
+        }
+        let is_drawn = involves_blocked_clients(shared, &work);
+        self.units_away = if is_drawn { 0 } else { self.units_away.saturating_add(1) };
+        let thread = match self.units_away {
+            0 => BLOCKING_THREAD,
+            UNITS_AWAY_MAX.. => self.session.client.gateway,
+            _ => shared.index,
+        };
+        if thread == shared.index || !self.may_move(shared) {
+            return Some(work);
+        }
+        shared.departures.push_back((self.id, thread));
+        self.awaited = Some(Awaited::Move(Box::new(work)));
+        None
+    }
+
+    /// Whether the gateway holds nothing for the connection that it could not pass on.
+    fn may_move(&self, shared: &Shared) -> bool {
+        !self.session.subscriber.is_subscribed()
+            && !self.session.subscriber.is_provisional
+            && self.session.tracked.is_none()
+            && self.intake.is_none()
+            && self.deliveries.is_empty()
+            && self.output.reserved_bytes() == 0
+            && self.socket_bytes == 0
+            && self.life.is_serving()
+            && shared.stop_at.is_none()
+    }
+
+    /// Continues on another thread.
+    pub(super) fn arrive(&mut self, shared: &mut Shared) {
+        self.command_stats = Arc::clone(&shared.pool.commands[shared.index]);
+        self.is_runnable = false;
+        self.output.flush_at = None;
+        shared.alarms.extend(self.session.failed_exec.map(|failed| (failed.until, self.id, Alarm::Reaction)));
+        shared.progress.note_write(self.arrival.sent_at);
+        // The users may have changed while neither thread had the connection.
+        if shared.config.users.is_some() {
+            self.renew_user(shared);
+        }
+        if let Some(Awaited::Move(work)) = self.awaited.take() {
+            self.begin(shared, *work, ADMITTED);
+        }
+    }
+}

@@ -1,0 +1,89 @@
+//! Starts a connection's unit before the previous one has its reply (docs/internals/chains.md#early-units).
+//!
+//! The unit takes the same way as the previous one, and its commit names that one's commit. If the previous unit does
+//! not complete, this one therefore has no effect.
+
+use haystack_wire::message::chain::Predecessor;
+
+use super::Executor;
+use super::routing::{Next, Stage};
+use crate::execution::backend::{Backend, ConnectionId};
+use crate::execution::sequences::Standing;
+use crate::execution::states::State;
+use crate::execution::unit::{Method, Name, Route, Unit};
+
+/// A direct unit has no condition on a version, so its predecessor needs no particular label.
+const DIRECT_LABEL: u64 = 1;
+
+impl Executor {
+    /// A name that no other unit of the cluster has.
+    pub(crate) fn new_name(backend: &mut Backend) -> Option<Name> {
+        Name::new(backend.rng.u64())
+    }
+
+    /// The state of a running unit, and whether `unit` lies in the same single partition.
+    fn state_of(&self, backend: &Backend, name: Name, unit: &Unit) -> Option<(&State, bool)> {
+        let Standing::Running(owner, partition) = self.jobs.sequences.standing(name) else { return None };
+        Some((self.states.all.get(&owner)?, partition.is_some() && partition == unit.sole_partition(backend)))
+    }
+
+    /// Whether a unit would gain from starting behind an earlier one. Otherwise it should wait, and grow.
+    pub(crate) fn may_follow(&self, backend: &Backend, earlier: Name, unit: &mut Unit) -> bool {
+        unit.review_method(backend);
+        match self.state_of(backend, earlier, unit) {
+            Some((State::Direct(..), true)) => {
+                unit.is_direct() && self.direct_predecessor(backend, earlier).is_some()
+            }
+            Some((State::Forwarded(..) | State::Delegated(..), true)) => true,
+            Some((State::Gathering(_) | State::Queued(_) | State::InJob(_), true)) => {
+                unit.sole_partition(backend).is_some_and(|group| backend.leads(group))
+            }
+            _ => false,
+        }
+    }
+
+    /// How a commit refers to a unit that is in flight as a native transaction.
+    pub(super) fn direct_predecessor(&self, backend: &Backend, name: Name) -> Option<Predecessor> {
+        let Standing::Running(owner, _) = self.jobs.sequences.standing(name) else { return None };
+        let State::Direct(_, op) = self.states.all.get(&owner)? else { return None };
+        Some(Predecessor::new(DIRECT_LABEL, backend.client.number((*op)?)?))
+    }
+
+    /// The next state of a unit that must follow an earlier one. `None` once that has completed.
+    pub(super) fn follow(&self, backend: &Backend, unit: &mut Unit, earlier: Name) -> Option<Next> {
+        match self.jobs.sequences.standing(earlier) {
+            Standing::Running(..) => {}
+            Standing::Unknown => return Some(Next::Skip),
+            Standing::Completed => {
+                unit.order.after = None;
+                return None;
+            }
+        }
+        let is_open = matches!(unit.route, Route::Open { .. });
+        Some(match self.state_of(backend, earlier, unit) {
+            Some((State::Direct(..), true))
+                if unit.is_direct() && self.direct_predecessor(backend, earlier).is_some() =>
+            {
+                Next::Start
+            }
+            Some((State::Forwarded(_, terms), _)) if is_open => {
+                unit.route = Route::Open { anchor: Some(Box::new(terms.anchor.clone())), declines: 0 };
+                Next::Forward
+            }
+            Some((&State::Delegated(thread, _), _)) if is_open => Next::Delegate(thread),
+            _ if self.jobs.chain.completes(earlier) => {
+                unit.method = Method::Job;
+                Next::Queue
+            }
+            _ => Next::Follow(earlier),
+        })
+    }
+
+    pub(super) fn release_follower(&mut self, backend: &mut Backend, owner: ConnectionId) {
+        if matches!(self.states.all.get(&owner), Some(State::Following(_)))
+            && let Some(unit) = self.states.take_waiting(owner)
+        {
+            self.route(backend, unit, Stage::Again);
+        }
+    }
+}
