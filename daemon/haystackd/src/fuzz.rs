@@ -21,6 +21,7 @@ fn host() -> Host {
         owns: |ip| ip == IpAddr::from([10, 0, 0, 1]),
         source_for: |_| Some([10, 0, 0, 1].into()),
         memory: |daemons| (16 << 30) / daemons,
+        cores: || 6,
         name: || "thishost".to_owned(),
         members: |_| None,
     }

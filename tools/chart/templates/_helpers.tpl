@@ -109,6 +109,7 @@ insecure_resp_without_tls: "{{ if not $tls }}yes-i-know{{ end }}"
 {{- define "haystack.defaults" -}}
 zone: $(NODE_ZONE)
 partitions: auto
+resp_threads: auto
 rejoin_if_outdated: true
 resp_redeliver: unread
 {{- if .Values.tls.existingSecret }}

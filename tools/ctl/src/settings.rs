@@ -187,9 +187,12 @@ pub(crate) fn find(name: &str) -> Result<&'static Setting, Failure> {
             "partitions" => "`partitions` applies only at bootstrap. To let this cluster split automatically, run \
                              `haystackctl config set auto_split yes`"
                 .to_owned(),
-            "memory_share" | "memory_ceiling" => {
-                format!("`{name}` is set in each daemon's config file. Then run `systemctl reload haystackd`")
+            "memory_share" => {
+                "`memory_share` is set in each daemon's config file. Then run `systemctl reload haystackd`".to_owned()
             }
+            "memory_ceiling" => "`memory_ceiling` is set in each daemon's config file. A higher one applies after \
+                                 `systemctl reload haystackd`, and a lower one after a restart"
+                .to_owned(),
             "maxmemory" => "Redis's `maxmemory` is the setting `memory_limit`".to_owned(),
             "maxmemory-policy" | "maxmemory_policy" | "cache" | "caches" => {
                 "eviction is set for each database or prefix: see `haystackctl cache add --help`".to_owned()

@@ -1,4 +1,4 @@
-//! What the configuration depends on besides its settings: DNS, routes, memory and the state directory.
+//! What the configuration depends on besides its settings: DNS, routes, memory, cores and the state directory.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
@@ -18,6 +18,8 @@ pub(crate) struct Host {
     pub(crate) source_for: fn(SocketAddr) -> Option<IpAddr>,
     /// Bytes of memory that each of this many daemons may use.
     pub(crate) memory: fn(u64) -> u64,
+    /// The number of cores that the process may use, within its affinity and the quota of its cgroup.
+    pub(crate) cores: fn() -> u64,
     /// The host's name.
     pub(crate) name: fn() -> String,
     /// The members that the daemon with this state directory remembers, if it belongs to a cluster already.
@@ -31,6 +33,7 @@ impl Host {
             owns: is_local,
             source_for,
             memory: footprint::share_of_memory,
+            cores: || std::thread::available_parallelism().map_or(1, |cores| cores.get() as u64),
             name: || rustix::system::uname().nodename().to_string_lossy().into_owned(),
             members: identity_file::members,
         }

@@ -21,7 +21,9 @@ use haystack_wire::message::large::LARGE_VALUE_LIMIT;
 use super::dns::{self, Answers};
 use super::host::Host;
 use super::places::Places;
+use super::resp::auto_threads;
 use super::secret::read_keys;
+use super::values::Threads;
 use super::{INSECURE_WORDS, METRICS_PORT, Partitions, Resolved, Settings, Size, mandate};
 use crate::error::{Failure, Problem, Problems};
 
@@ -46,7 +48,7 @@ pub(crate) fn resolve_on(
     let answers =
         Answers::fetch(host.lookup, texts.into_iter().flatten().chain(&settings.advertise), dns::TIMEOUT);
     let mut check = Check { host, answers, places: &places, problems, transient: 0, absent: Vec::new() };
-    let resp = check.resp(&settings, password);
+    let mut resp = check.resp(&settings, password);
     let listen = check.listen(settings.listen.as_deref());
     let state_dir =
         settings.state_dir.as_ref().map_or("/var/lib/haystack".into(), |dir| check.path("state_dir", dir));
@@ -56,7 +58,11 @@ pub(crate) fn resolve_on(
     let keys = key_file.as_deref().and_then(|path| check.file("key_file", read_keys(path)));
     check.exposure(listen, keys.as_ref(), settings.insecure_listen_without_key.as_deref());
     let instance = settings.instance.as_deref().and_then(|text| check.instance(text));
-    let ceilings = check.memory(&settings, instance.map_or(1, |(_, count)| count), &mut node);
+    let daemons = instance.map_or(1, |(_, count)| count);
+    let ceilings = check.memory(&settings, daemons, &mut node);
+    if let (Some(resp), Some(Threads::Auto)) = (&mut resp, settings.resp_threads) {
+        resp.threads = auto_threads((host.cores)() / daemons, node.memory.ceiling());
+    }
     let host_label = settings.host.or_else(|| instance.map(|_| (host.name)())).unwrap_or_default();
     let name = settings
         .name

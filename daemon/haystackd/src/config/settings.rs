@@ -8,7 +8,7 @@ use haystack_wire::message::caches::CacheRule;
 use serde::Deserialize;
 use structopt::StructOpt;
 
-use super::values::{self, Ceiling, MemoryShare, Partitions, Redelivery, Size};
+use super::values::{self, Ceiling, MemoryShare, Partitions, Redelivery, Size, Threads};
 
 /// Generates [`Settings`] and [`KEYS`]. Each type is an `Option` or a `Vec`, which is empty if the key is not set.
 macro_rules! settings {
@@ -207,10 +207,9 @@ settings! {
     #[structopt(long, value_name = "DURATION", parse(try_from_str = values::millis))]
     #[serde(deserialize_with = "values::de_millis")]
     resp_script_timeout: Option<u32>,
-    /// Threads that serve Redis clients, 1 to 32; each connection is served by one of them [default: 1]
+    /// Threads that serve Redis clients, 1 to 32, or `auto` for one per two cores, up to four [default: 1]
     #[structopt(long, value_name = "COUNT")]
-    #[serde(deserialize_with = "values::de_count")]
-    resp_threads: Option<u32>,
+    resp_threads: Option<Threads>,
     /// Requeue the element of a blocking pop if its client or daemon fails. Jobs may then run twice. With `unread`, a
     /// further command or a clean close consumes the element; with `true`, only a command does [default: false]
     #[structopt(long, value_name = "MODE")]

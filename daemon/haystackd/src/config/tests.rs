@@ -31,6 +31,7 @@ fn host() -> Host {
         owns: |ip| ip == IpAddr::from([10, 0, 0, 2]) || ip.is_loopback(),
         source_for: |peer| Some(if peer.ip().is_loopback() { [127, 0, 0, 1] } else { [10, 0, 0, 2] }.into()),
         memory: |daemons| (16 << 30) / daemons,
+        cores: || 6,
         name: || "thishost".to_owned(),
         members: |state_dir| state_dir.ends_with("member").then(Vec::new),
     }
@@ -68,6 +69,17 @@ fn reload_lists_changed_keys_that_need_a_restart() {
     assert_eq!(later("zone = \"z\"\nmemory_limit = \"1GiB\""), ["zone"]);
     let shown = load_text(&format!("{text}zone = \"a # 1\"")).unwrap().to_string();
     assert_eq!(load_text(&format!("{text}zone = \"a # 2\"")).unwrap().keys_needing_restart(&shown), ["zone"]);
+}
+
+#[test]
+fn automatic_threads_follow_the_cores_and_the_memory_of_one_daemon() {
+    let threads = |cores: fn() -> u64, more: &str| {
+        let text = format!("founders = ['127.0.0.1']\nresp = '127.0.0.1'\nresp_threads = 'auto'\n{more}");
+        let (settings, places) = parse(Path::new("h.toml"), &text).unwrap();
+        resolve_on(&Host { cores, ..host() }, settings, places).unwrap().resp.unwrap().threads
+    };
+    assert_eq!([threads(|| 1, ""), threads(|| 3, ""), threads(|| 6, ""), threads(|| 64, "")], [1, 1, 3, 4]);
+    assert_eq!(threads(|| 64, "memory_ceiling = '512MiB'"), 2);
 }
 
 #[test]

@@ -246,6 +246,8 @@ fn config(asked: &Init, index: u16) -> Result<String, Failure> {
          # Data gets half of the first 1GiB of that, and 70 % of the rest. \"half\" or a `memory_limit` gives it less.\n\
          memory_share = \"most\"\n\n\
          {caches}\
+         # Threads for Redis clients: one for every two cores, up to four.\n\
+         resp_threads = \"auto\"\n\n\
          # On the Redis port, requeue a popped job that may not have reached its worker. Jobs may then run twice.\n\
          resp_redeliver = \"unread\"\n\n\
          # Status page, metrics, /readyz for restarts, /servingz for load balancers. Loopback hides them from other hosts.\n\

@@ -219,7 +219,7 @@ fn a_new_bundle_has_the_current_files_without_the_settings_of_one_host() {
     let key = hosts.read("a/cluster.key") + &hosts.run("key new").1;
     hosts.write("a/cluster.key", &key);
     hosts.write("a/users", "# All revoked.\n");
-    hosts.write("a/haystackd.toml", &(hosts.read("a/haystackd.toml") + "zone = 'east'\nresp_threads = 2"));
+    hosts.write("a/haystackd.toml", &(hosts.read("a/haystackd.toml") + "zone = 'east'\nresp_timeout = '2s'"));
     hosts.succeeds("certificate --tls-name redis.example --dir a");
     assert!(hosts.accepts("a", "redis.example") && hosts.accepts("a", "n1.example"));
     hosts.succeeds("bundle --dir a");
@@ -227,7 +227,7 @@ fn a_new_bundle_has_the_current_files_without_the_settings_of_one_host() {
     assert_eq!([hosts.read("b/cluster.key"), hosts.read("b/users")], [&key, "# All revoked.\n"]);
     let config: toml::Table = hosts.read("b/haystackd.toml").parse().unwrap();
     assert_eq!(
-        ["resp_threads", "zone", "resp_announce"].map(|key| config.contains_key(key)),
+        ["resp_timeout", "zone", "resp_announce"].map(|key| config.contains_key(key)),
         [true, false, false]
     );
     assert!(hosts.accepts("b", "redis.example") && !hosts.accepts("b", "n1.example"));
