@@ -14,8 +14,8 @@ use haystack_core::mutation::{Mutation, Mutations};
 use crate::check::{Check, Violation};
 use crate::lab::operations::{self, backups, large_commits};
 use crate::lab::redis::{
-    batching, blocking, chains, eviction, executors, progress, pubsub, resends, scripts, tracking, watches,
-    withdrawal, zones,
+    batching, blocking, chains, eviction, executors, multiplexing, progress, pubsub, resends, scripts,
+    separate_keys, threads, tracking, watches, withdrawal, zones,
 };
 use crate::lab::{
     copies, durable, emptying, forwarding, health, large, placement, reinstalls, shared, splits,
@@ -180,6 +180,19 @@ impl Schedule {
         ChainAnswersEarly => over_seeds(chains::a_leader_change_in_a_chain),
         ChainPredecessorUnchecked => in_both_modes(chains::a_split_in_a_chain),
         ChainExceedsLimit => in_both_modes(chains::a_chain_into_a_full_store),
+        CommitsUnshared => in_both_modes(separate_keys::writes_to_separate_keys),
+        SharedCommitWaits => in_both_modes(separate_keys::a_locked_key_in_a_shared_job),
+        SharedReadWaits => in_both_modes(separate_keys::a_locked_key_in_a_shared_job),
+        ConnectionSerialized => in_both_modes(multiplexing::callers_on_one_connection),
+        EarlyUnitUnchained => over_seeds(multiplexing::early_units_that_overtake),
+        EarlyUnitMisreadsFailure => in_both_modes(multiplexing::early_units_that_overtake),
+        EarlyUnitReportedSkipped => over_seeds(multiplexing::early_units_with_unknown_outcomes),
+        EarlyUnitSkipsCommands => over_seeds(multiplexing::early_units_behind_a_partial_commit),
+        EarlyUnitTrustsReport => over_seeds(multiplexing::early_units_behind_a_lost_report),
+        UnitNotDelegated => in_both_modes(threads::a_hot_key_on_several_threads),
+        BlockedClientStays => in_both_modes(threads::blocked_clients_on_several_threads),
+        PusherStays => in_both_modes(threads::blocked_clients_on_several_threads),
+        ResendOutrunsClose => over_seeds(resends::slow_pipelines_on_several_threads),
         ChainUnused => once(zones::round_trips_in_three_zones),
         UnitNotForwarded => once(zones::round_trips_in_three_zones),
         UnitNotForwarded => once(zones::handoffs_in_three_zones),

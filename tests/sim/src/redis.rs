@@ -1,6 +1,5 @@
 //! Redis gateways on the clients' hosts, with their workloads and checkers (docs/internals/testing.md#redis-gateways).
 
-mod bulk;
 mod caches;
 mod call;
 pub(crate) mod connection;
@@ -19,6 +18,7 @@ pub(crate) mod replies;
 mod roles;
 mod sequences;
 mod socket;
+mod threads;
 mod units;
 pub(crate) mod wakeups;
 pub(crate) mod workloads;

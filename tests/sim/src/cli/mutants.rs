@@ -27,8 +27,12 @@ const fn out_of_reach(mutation: Mutation) -> Option<&'static str> {
         Mutation::WithdrawalHidesWrite | Mutation::WithdrawalImpatient | Mutation::LossFailsPipeline => {
             Some("the workloads accept any close or error under faults")
         }
-        Mutation::ResendInvited | Mutation::ResendApplied | Mutation::FailedExecMisread => {
-            Some("the workloads resend nothing by themselves")
+        Mutation::ResendInvited
+        | Mutation::ResendApplied
+        | Mutation::ResendOutrunsClose
+        | Mutation::FailedExecMisread => Some("the workloads resend nothing by themselves"),
+        Mutation::BlockedClientStays | Mutation::PusherStays => {
+            Some("no workload checks the order of blocked clients")
         }
         Mutation::BallotReused => Some("an election always picks a ballot above all known ones"),
         Mutation::WatchUnguarded => Some("no workload orders `EXEC` against a key that comes and goes"),
@@ -37,6 +41,11 @@ const fn out_of_reach(mutation: Mutation) -> Option<&'static str> {
         }
         Mutation::ParkedPopKept
         | Mutation::UnitNotForwarded
+        | Mutation::UnitNotDelegated
+        | Mutation::CommitsUnshared
+        | Mutation::SharedCommitWaits
+        | Mutation::SharedReadWaits
+        | Mutation::ConnectionSerialized
         | Mutation::ChainUnused
         | Mutation::ChainOutlivesFailure => Some("random faults may delay any command"),
         Mutation::TurnNotTaken

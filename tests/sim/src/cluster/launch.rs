@@ -242,8 +242,9 @@ fn new_gateway(world: &mut World, host: usize, settings: Gateways, mut rng: Rng)
         ..defaults
     };
     let local = world.hosts[host].clock.at(world.now());
-    let pool = Pool::new(1).with_memory(settings.memory_ceiling.map(Budget::new).unwrap_or_default());
-    let gateways = [0, pool.bulk_lane()].map(|index| {
+    let pool = Pool::new(1 + settings.further_threads)
+        .with_memory(settings.memory_ceiling.map(Budget::new).unwrap_or_default());
+    let gateways = (0..=pool.bulk_lane()).map(|index| {
         let mut gateway =
             Gateway::in_pool(pool.clone(), index, config.clone(), client.clone(), local, rng.fork())
                 .expect("there are addresses");
@@ -253,6 +254,7 @@ fn new_gateway(world: &mut World, host: usize, settings: Gateways, mut rng: Rng)
         }
         gateway
     });
+    let gateways = gateways.collect();
     let mut driver = Driver::new(pool, gateways, settings, world.dice.fork(), Rc::clone(&world.record.redis));
     driver.start_clients();
     driver

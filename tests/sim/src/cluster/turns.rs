@@ -3,8 +3,6 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use haystack_client::core::Client;
-
 use super::Cluster;
 use super::disks::{begin_identity_write, drive_disk, store_shared};
 use crate::actor::Actor;
@@ -165,14 +163,14 @@ impl Cluster {
         let clock = world.hosts[at].clock;
         let local = clock.at(now);
         let mut datagrams = world.read_sockets(at, |socket, from, bytes| {
-            gateway_client(driver, socket).handle_datagram(local, from, bytes)
+            driver.threads.gateway(socket.0.into()).client().handle_datagram(local, from, bytes)
         });
         let level = world.record.references.directory().mode().level;
-        driver.gateway.set_level(driver.settings.assumed_level.unwrap_or(level));
+        let level = driver.settings.assumed_level.unwrap_or(level);
+        (0..driver.threads.count()).for_each(|thread| driver.threads.gateway(thread).set_level(level));
         driver.pool.set_cache_rules(world.record.references.directory().shared().caches());
         if let Some(node) = world.id_at(at - world.gateway_hosts().start) {
-            driver.gateway.set_node(node);
-            driver.bulk.gateway.set_node(node);
+            driver.threads.gateways().for_each(|gateway| gateway.set_node(node));
         }
         executors::start_units(driver, local);
         let has_begun = driver.turn(now, clock, !injector.calm)?;
@@ -184,20 +182,11 @@ impl Cluster {
             world.queue.push(when, Event::Ambush { host: at as u16, fault });
         }
         let when = now + world.scenario.cpu.turn + world.scenario.cpu.datagram * datagrams;
-        for socket in [Socket::Main, Socket::Bulk] {
-            datagrams += world.write_socket((at, socket), when, |buf| {
-                Some(gateway_client(driver, socket).poll_transmit(local, buf)?.to)
-            });
+        for (socket, gateway) in Socket::all().zip(driver.threads.gateways()) {
+            datagrams += world
+                .write_socket((at, socket), when, |buf| Some(gateway.client().poll_transmit(local, buf)?.to));
         }
         Ok((datagrams, driver.sleep(now, clock)?))
-    }
-}
-
-/// The native client that uses a socket of a gateway's host.
-const fn gateway_client(driver: &mut Driver, socket: Socket) -> &mut Client {
-    match socket {
-        Socket::Main => driver.gateway.client(),
-        Socket::Bulk => driver.bulk.gateway.client(),
     }
 }
 

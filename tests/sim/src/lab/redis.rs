@@ -6,12 +6,15 @@ pub(crate) mod chains;
 pub(crate) mod eviction;
 pub(crate) mod executors;
 mod faults;
+pub(crate) mod multiplexing;
 pub(crate) mod progress;
 pub(crate) mod pubsub;
 pub(crate) mod resends;
 pub(crate) mod scripts;
+pub(crate) mod separate_keys;
 #[cfg(test)]
 mod tests;
+pub(crate) mod threads;
 pub(crate) mod tracking;
 pub(crate) mod watches;
 pub(crate) mod withdrawal;

@@ -111,7 +111,7 @@ impl Connection {
     }
 
     /// Sends commands without waiting for their replies.
-    pub(super) fn send(&self, commands: Vec<Command>) {
+    pub(crate) fn send(&self, commands: Vec<Command>) {
         let mut bytes = Vec::new();
         let mut ends = Vec::new();
         for command in &commands {
@@ -127,12 +127,12 @@ impl Connection {
         socket.unsent.extend(bytes);
     }
 
-    pub(super) fn unanswered(&self) -> usize {
+    pub(crate) fn unanswered(&self) -> usize {
         self.socket.borrow().pending.len()
     }
 
     /// The replies that have arrived since the last call.
-    pub(super) fn take_replies(&self) -> Vec<Reply> {
+    pub(crate) fn take_replies(&self) -> Vec<Reply> {
         std::mem::take(&mut self.socket.borrow_mut().replies)
     }
 

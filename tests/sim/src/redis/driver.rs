@@ -13,11 +13,10 @@ use haystack_resp::{ConnectionId, Gateway, Pool, Port, Reply, Service};
 use haystack_wire::Instant;
 use haystack_wire::message::forward::Forwarded;
 
-use super::bulk::BulkLane;
 use super::connection::{Connection, decode, may_block, reply_within};
-use super::interpreters::Interpreters;
 use super::roles::{self, Role, Task};
 use super::socket::{Life, Socket};
+use super::threads::Threads;
 use super::{Gateways, Ledger};
 use crate::check::{Check, Violation, ensure};
 use crate::clock::Clock;
@@ -42,6 +41,8 @@ pub(crate) struct Inbox {
 }
 
 struct Link {
+    /// The thread that serves the connection, unless it is moving to another.
+    thread: Option<usize>,
     task: Option<Task>,
     /// The role of the connection that replaces this one after a disconnect.
     role: Option<Role>,
@@ -60,8 +61,7 @@ impl Drop for Link {
 }
 
 pub(crate) struct Driver {
-    pub(crate) gateway: Gateway,
-    pub(crate) bulk: BulkLane,
+    pub(crate) threads: Threads,
     pub(crate) pool: Pool,
     pub(crate) settings: Gateways,
     pub(crate) inbox: Inbox,
@@ -72,7 +72,8 @@ pub(crate) struct Driver {
     refused: Vec<Role>,
     /// The number of connections that the gateway has closed.
     pub(crate) withdrawn: usize,
-    interpreters: Interpreters,
+    /// The number of connections that were dealt out to the threads.
+    accepted: usize,
     /// The wake-up time that the gateway last requested.
     alarm: Option<Instant>,
     life: Life,
@@ -89,23 +90,21 @@ impl std::fmt::Debug for Driver {
 impl Driver {
     pub(crate) fn new(
         pool: Pool,
-        [gateway, bulk]: [Gateway; 2],
+        gateways: Vec<Gateway>,
         settings: Gateways,
         dice: Dice,
         ledger: Rc<RefCell<Ledger>>,
     ) -> Self {
         let links = BTreeMap::new();
-        let interpreters = Interpreters::default();
         Self {
-            gateway,
-            bulk: BulkLane::new(bulk),
+            threads: Threads::new(gateways, &settings),
             pool,
             settings,
             inbox: Inbox::default(),
             dice,
             ledger,
             links,
-            interpreters,
+            accepted: 0,
             refused: Vec::new(),
             withdrawn: 0,
             alarm: None,
@@ -130,10 +129,15 @@ impl Driver {
     }
 
     fn reconnect(&mut self, id: ConnectionId) {
-        self.gateway.handle_disconnect(id);
-        if let Some(role) = self.links.remove(&id).and_then(|link| link.role) {
+        if let Some(role) = self.disconnect(id).and_then(|link| link.role) {
             self.start(role);
         }
+    }
+
+    /// Ends a connection, unless it is between two threads.
+    fn disconnect(&mut self, id: ConnectionId) -> Option<Link> {
+        self.threads.gateway(self.links.get(&id)?.thread?).handle_disconnect(id);
+        self.links.remove(&id)
     }
 
     /// Opens a connection, whose task starts in the next loop iteration.
@@ -146,7 +150,10 @@ impl Driver {
 
     fn open(&mut self, role: Option<Role>, task: impl FnOnce(Connection) -> Task) {
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 6379));
-        let id = self.gateway.handle_connect(Port::Standalone, address, address).expect("there is room");
+        let thread = self.accepted % self.threads.count();
+        self.accepted += 1;
+        let id = self.threads.gateway(thread).handle_connect(Port::Standalone, address, address);
+        let id = id.expect("there is room");
         let socket = Rc::default();
         let ledger = Rc::clone(&self.ledger);
         let connection = Connection {
@@ -157,11 +164,19 @@ impl Driver {
             gateway_death: Rc::clone(&self.life.0),
         };
         let task = Some(task(connection));
-        self.links.insert(id, Link { task, role, socket, sends_at: 0, received: Vec::new(), turn: None });
+        self.links.insert(
+            id,
+            Link { thread: Some(thread), task, role, socket, sends_at: 0, received: Vec::new(), turn: None },
+        );
+    }
+
+    /// Whether all threads are in this state.
+    pub(crate) fn is(&self, service: Service) -> bool {
+        self.threads.serving().all(|gateway| gateway.service() == service)
     }
 
     pub(crate) fn is_idle(&self) -> bool {
-        self.gateway.service() == Service::Serving
+        self.is(Service::Serving)
             && self.refused.is_empty()
             && self.links.values().all(|link| link.task.is_none())
     }
@@ -172,19 +187,25 @@ impl Driver {
         if self.alarm.is_some_and(|alarm| alarm + OVERSLEEP < local) {
             self.links.values_mut().for_each(|link| link.turn = None);
         }
-        self.interpreters.report((now, local), &mut self.gateway, &mut self.dice, self.settings.has_faults);
-        if self.gateway.service() == Service::Serving {
+        let has_faults = self.settings.has_faults;
+        self.threads.report_scripts((now, local), &mut self.dice, has_faults);
+        if self.is(Service::Serving) {
             std::mem::take(&mut self.refused).into_iter().for_each(|role| self.start(role));
         }
         let has_begun = self.poll_tasks(now, is_active)?;
-        self.send(now, is_active && self.settings.has_faults);
-        self.bulk.turn((now, local), &mut self.gateway, &mut self.dice, self.settings.has_faults);
-        self.gateway.run(local, now / MILLIS);
-        self.interpreters.run((now, local), &mut self.gateway, &mut self.dice, self.settings.has_faults);
-        while let Some(id) = self.gateway.poll_ready() {
-            self.receive(id)?;
+        for (id, thread) in self.threads.deliver((now, local)) {
+            self.links.get_mut(&id).expect("a moving connection stays open").thread = Some(thread);
         }
-        self.bulk.collect(now, &mut self.gateway, &mut self.dice, self.settings.has_faults);
+        self.send(now, is_active && has_faults);
+        self.threads.run((now, local), &mut self.dice, has_faults);
+        for id in self.threads.collect(now, &mut self.dice, has_faults) {
+            self.links.get_mut(&id).expect("only an open connection moves").thread = None;
+        }
+        for thread in self.threads.running(now) {
+            while let Some(id) = self.threads.gateway(thread).poll_ready() {
+                self.receive(id, thread)?;
+            }
+        }
         Ok(has_begun)
     }
 
@@ -211,9 +232,13 @@ impl Driver {
     fn send(&mut self, now: u64, may_disconnect: bool) {
         let mut leaver = None;
         for (id, link) in &mut self.links {
+            let Some(thread) = link.thread.filter(|it| self.threads.running(now).contains(it)) else {
+                continue;
+            };
+            let gateway = self.threads.gateway(thread);
             if std::mem::take(&mut link.socket.borrow_mut().is_closing) {
-                self.gateway.handle_hangup(*id);
-                self.gateway.handle_input(*id, &[]);
+                gateway.handle_hangup(*id);
+                gateway.handle_input(*id, &[]);
             }
             let unsent = &mut link.socket.borrow_mut().unsent;
             if !unsent.is_empty() && link.sends_at <= now {
@@ -222,7 +247,7 @@ impl Driver {
                 } else {
                     1 + self.dice.index(unsent.len())
                 };
-                self.gateway.handle_input(*id, unsent.drain(..len).as_slice());
+                gateway.handle_input(*id, unsent.drain(..len).as_slice());
                 link.sends_at =
                     if unsent.is_empty() { 0 } else { now + self.dice.magnitude(MICROS, 20 * MILLIS) };
                 leaver = leaver.or((may_disconnect && self.dice.chance(DISCONNECTS)).then_some(*id));
@@ -237,10 +262,13 @@ impl Driver {
         }
     }
 
-    fn receive(&mut self, id: ConnectionId) -> Check {
-        let Some(link) = self.links.get_mut(&id) else { return Ok(()) };
+    fn receive(&mut self, id: ConnectionId, thread: usize) -> Check {
+        let Some(link) = self.links.get_mut(&id).filter(|link| link.thread == Some(thread)) else {
+            return Ok(());
+        };
+        let gateway = self.threads.gateway(thread);
         // A gateway closes a subscriber for which it may have missed messages.
-        if self.gateway.is_finished(id)
+        if gateway.is_finished(id)
             && self.settings.has_faults
             && !self.settings.withdraws
             && link.socket.borrow().messages.is_some()
@@ -250,15 +278,15 @@ impl Driver {
             return Ok(());
         }
         ensure!(
-            self.settings.withdraws || !self.gateway.is_finished(id),
+            self.settings.withdraws || !gateway.is_finished(id),
             Integrity,
             "a gateway closed {:?}",
             link.socket
         );
-        while let output @ [_, ..] = self.gateway.output(id) {
+        while let output @ [_, ..] = gateway.output(id) {
             let len = 1 + self.dice.index(output.len());
             link.received.extend_from_slice(&output[..len]);
-            self.gateway.handle_sent(id, len);
+            gateway.handle_sent(id, len);
         }
         let mut socket = link.socket.borrow_mut();
         let mut rest = &link.received[..];
@@ -301,13 +329,12 @@ impl Driver {
         }
         link.received.clear();
         drop(socket);
-        if self.gateway.is_finished(id) { self.handle_withdrawal(id) } else { Ok(()) }
+        if gateway.is_finished(id) { self.handle_withdrawal(id) } else { Ok(()) }
     }
 
     /// Ends a connection that the gateway has closed. Its task still gets the replies that preceded the close.
     fn handle_withdrawal(&mut self, id: ConnectionId) -> Check {
-        self.gateway.handle_disconnect(id);
-        let Some(mut link) = self.links.remove(&id) else { return Ok(()) };
+        let Some(mut link) = self.disconnect(id) else { return Ok(()) };
         self.ledger.borrow_mut().count("connections_withdrawn");
         self.refused.extend(link.role);
         let is_answered = link.socket.borrow().wakes == 0;
@@ -327,13 +354,15 @@ impl Driver {
     /// Returns the time of the next loop iteration, and checks that the gateway does not sleep past a reply's deadline.
     pub(crate) fn sleep(&mut self, now: u64, clock: Clock) -> Result<Option<u64>, Violation> {
         let local = clock.at(now);
-        let due = self.gateway.poll_timeout(local).map(|due| due.max(local));
-        let mut wakes = due.map_or(u64::MAX, |due| clock.when(due));
-        let is_lifted = self.bulk.lifts_deadlines(&self.gateway);
+        let due = self.threads.deadline(now, clock);
+        let mut wakes = self.threads.wakes(now, clock);
+        let is_lifted = self.threads.lifts_deadlines();
         for link in self.links.values_mut() {
             link.turn.take_if(|_| is_lifted);
             let socket = link.socket.borrow();
-            wakes = wakes.min(if socket.unsent.is_empty() { socket.wakes } else { link.sends_at });
+            let sends_at =
+                link.thread.map_or(u64::MAX, |it| self.threads.runs_from(it, link.sends_at.max(now)));
+            wakes = wakes.min(if socket.unsent.is_empty() { socket.wakes } else { sends_at });
             if let Some((command, following)) = socket.pending.front()
                 && socket.unsent.len() <= *following
                 && !may_block(command)
@@ -349,31 +378,27 @@ impl Driver {
                 );
             }
         }
-        let lane = self.bulk.gateway.poll_timeout(local).map(|due| clock.when(due.max(local)));
-        let wakes = self
-            .interpreters
-            .due_times()
-            .chain(self.bulk.due_times())
-            .chain(lane)
-            .fold(wakes, u64::min)
-            .max(now);
-        let wakes = (wakes < u64::MAX).then_some(wakes);
+        let wakes = (wakes < u64::MAX).then_some(wakes.max(now));
         self.alarm = wakes.map(|wakes| clock.at(wakes));
         Ok(wakes)
     }
 
     /// Closes the idle connections, and checks that their memory was within its limit and is freed.
     pub(crate) fn close(&mut self) -> Check {
-        let [connections, bytes, ..] = self.gateway.stats().gauges().map(|gauge| gauge.count);
+        let usage = |threads: &Threads| {
+            let gauges = threads.serving().map(|gateway| gateway.stats().gauges());
+            gauges.fold([0, 0], |[connections, bytes], it| [connections + it[0].count, bytes + it[1].count])
+        };
+        let [connections, bytes] = usage(&self.threads);
         ensure!(
             bytes <= connections * IDLE_BYTES,
             Memory,
             "{connections} idle connections hold {bytes} bytes"
         );
-        std::mem::take(&mut self.links).into_keys().for_each(|id| self.gateway.handle_disconnect(id));
-        let left = self.gateway.stats().gauges().map(|gauge| gauge.count);
+        Vec::from_iter(self.links.keys().copied()).into_iter().for_each(|id| drop(self.disconnect(id)));
+        let left = usage(&self.threads);
         ensure!(
-            left[..2] == [0, 0],
+            left == [0, 0],
             Memory,
             "connections and bytes remain in a gateway without clients: {left:?}"
         );
@@ -399,6 +424,7 @@ impl Driver {
             "bulk_units",
             "timeouts_extended",
         ];
-        coverage.add_all("redis", self.gateway.stats().counters().filter(|it| reachable.contains(&it.name)));
+        let counters = self.threads.serving().flat_map(|gateway| gateway.stats().counters());
+        coverage.add_all("redis", counters.filter(|it| reachable.contains(&it.name)));
     }
 }

@@ -66,6 +66,10 @@ pub(crate) struct Gateways {
     pub(crate) batches: bool,
     /// How many of the first daemons have a gateway as their executor.
     pub(crate) executors: usize,
+    /// The threads that serve connections, besides the first.
+    pub(crate) further_threads: usize,
+    /// If positive, the first thread stands still in every other period of this many nanoseconds.
+    pub(crate) thread_stall: u64,
     /// Whether an isolated gateway closes its connections. If not, its clients keep meeting errors.
     pub(crate) withdraws: bool,
     /// Whether blocking pops store claims.
@@ -102,6 +106,8 @@ impl Gateways {
 pub(crate) fn add_gateways(seed: u64, scenario: &mut Scenario, enabled: &impl Fn(&str) -> bool) {
     let dice = &mut Dice::new(seed, "redis");
     let lanes = tiny_bulk(seed).filter(|_| enabled("large"));
+    let further_threads =
+        Dice::new(seed, "threads").pick(&[0, 0, 1, 3]).filter(|_| enabled("threads")).unwrap_or(0);
     let gateways = dice.range(2, 3);
     let connections = dice.range(2, 6);
     scenario.load.clients = 1 + gateways as usize;
@@ -124,6 +130,8 @@ pub(crate) fn add_gateways(seed: u64, scenario: &mut Scenario, enabled: &impl Fn
         batches: true,
         withdraws: Dice::new(seed, "withdrawal").coin(),
         executors: Dice::new(seed, "executors").pick(&[1, 3, 3, 3]).unwrap_or(0),
+        further_threads,
+        thread_stall: if further_threads > 0 && seed.is_multiple_of(2) { 2 * MILLIS } else { 0 },
         bulk: lanes.map(|(bulk, _)| bulk),
         memory_ceiling: lanes.and_then(|(_, ceiling)| ceiling),
         ..Gateways::default()
@@ -163,7 +171,11 @@ fn tiny_bulk(seed: u64) -> Option<(Bulk, Option<u64>)> {
     requests.small_bytes = lower(requests.small_bytes, 256, 4 << 10);
     // Such a ceiling leaves 41 to 66 MiB for commands, and each read reserves 32 MiB.
     let ceiling = dice.coin().then(|| (84 << 20) + 32 * dice.magnitude(1 << 10, 1 << 20));
-    dice.coin().then_some((bulk, ceiling))
+    let is_tiny = dice.coin();
+    if dice.coin() {
+        bulk.large.entry_keys = bulk.small.keys;
+    }
+    is_tiny.then_some((bulk, ceiling))
 }
 
 fn choose_workloads(seed: u64, dice: &mut Dice, scenario: &mut Scenario, enabled: &impl Fn(&str) -> bool) {

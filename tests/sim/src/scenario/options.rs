@@ -65,6 +65,7 @@ pub fn faults() -> impl Iterator<Item = &'static str> {
         "rolling",
         "conversion",
         "interrupts",
+        "threads",
         "bulk",
         "reference",
     ];

@@ -40,12 +40,15 @@ pub(crate) fn exchange(world: &mut World, at: usize, now: Instant, daemon: &mut 
 }
 
 pub(crate) fn start_units(driver: &mut Driver, now: Instant) {
-    driver.inbox.unread.drain(..).for_each(|unit| driver.gateway.handle_forwarded(now, unit));
+    for unit in driver.inbox.unread.drain(..) {
+        driver.threads.gateway(driver.pool.gateway_of(unit.group)).handle_forwarded(now, unit);
+    }
 }
 
 pub(crate) fn send_reports(world: &mut World, at: usize, driver: &mut Driver) -> Check {
     let Some((host, _)) = pairs(world).find(|(_, gateway)| *gateway == at) else { return Ok(()) };
-    while let Some((handle, report)) = driver.gateway.poll_report() {
+    let reports = driver.threads.gateways().flat_map(|gateway| std::iter::from_fn(|| gateway.poll_report()));
+    for (handle, report) in reports {
         ensure!(driver.inbox.unanswered.remove(&handle), Integrity, "a forwarded unit was answered twice");
         world.coverage.add("redis", if report.is_some() { "units_reported" } else { "units_abandoned" }, 1);
         if let Some(daemon) = world.hosts[host].daemon_mut() {

@@ -33,24 +33,24 @@ pub(crate) fn moved(home: SocketAddr, moves: usize) -> SocketAddr {
     addr
 }
 
-/// One of a host's sockets.
+/// One of a host's sockets. A gateway has one for each thread, and other processes have only the first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Socket {
-    #[default]
-    Main,
-    /// The socket of a gateway's bulk lane.
-    Bulk,
-}
+pub(crate) struct Socket(pub(crate) u8);
 
 impl Socket {
+    pub(crate) const MAIN: Self = Self(0);
+    const COUNT: u8 = 8;
+
+    pub(crate) fn all() -> impl Iterator<Item = Self> {
+        (0..Self::COUNT).map(Self)
+    }
+
     /// The socket's address on a host with the address `main`. The port identifies the host, so the IP address differs.
     pub(crate) fn address(self, mut main: SocketAddr) -> SocketAddr {
-        if self == Self::Bulk {
-            main.set_ip(match main.ip() {
-                IpAddr::V4(ip) => Ipv4Addr::from_bits(ip.to_bits() | 1 << 16).into(),
-                IpAddr::V6(ip) => Ipv6Addr::from_bits(ip.to_bits() | 1 << 16).into(),
-            });
-        }
+        main.set_ip(match main.ip() {
+            IpAddr::V4(ip) => Ipv4Addr::from_bits(ip.to_bits() | u32::from(self.0) << 16).into(),
+            IpAddr::V6(ip) => Ipv6Addr::from_bits(ip.to_bits() | u128::from(self.0) << 16).into(),
+        });
         main
     }
 }
@@ -191,7 +191,7 @@ impl Host {
         match &mut self.process {
             Process::Client(actor) => Some(&mut actor.core),
             Process::Admin(admin) => Some(&mut admin.core),
-            Process::Gateway(driver) => Some(driver.gateway.client()),
+            Process::Gateway(driver) => Some(driver.threads.gateway(0).client()),
             Process::None | Process::Daemon(_) => None,
         }
     }

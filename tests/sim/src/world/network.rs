@@ -44,14 +44,15 @@ impl World {
     fn host_at(&mut self, addr: SocketAddr) -> Option<(usize, Socket)> {
         let at = resident(addr);
         let ghost = self.unused_host();
+        let socket =
+            self.hosts.get(at).and_then(|host| Socket::all().find(|it| it.address(host.addr) == addr));
         match self.hosts.get_mut(at) {
-            Some(host) if host.addr == addr => Some((at, Socket::Main)),
-            Some(host) if Socket::Bulk.address(host.addr) == addr => Some((at, Socket::Bulk)),
+            Some(_) if socket.is_some() => socket.map(|socket| (at, socket)),
             Some(host) if at != ghost => {
                 host.impact.missed += 1;
                 None
             }
-            _ => Some((ghost, Socket::Main)),
+            _ => Some((ghost, Socket::MAIN)),
         }
     }
 
@@ -97,7 +98,7 @@ impl World {
         when: u64,
         give: impl FnMut(&mut Vec<u8>) -> Option<SocketAddr>,
     ) -> u64 {
-        self.write_socket((at, Socket::Main), when, give)
+        self.write_socket((at, Socket::MAIN), when, give)
     }
 
     pub(crate) fn write_socket(

@@ -236,7 +236,8 @@ pub(crate) fn a_forwarded_pop_that_is_forgotten(seed: u64, mutations: Mutations)
     for_each_gateway(&mut sim, |driver| {
         ensure!(driver.is_idle(), Progress, "the element stays claimed");
         requeued += driver
-            .gateway
+            .threads
+            .gateway(0)
             .stats()
             .counters()
             .filter(|it| it.name.contains("requeued"))

@@ -30,6 +30,9 @@ const LEAD: u64 = 200 * MILLIS;
 /// The connections of a client to each of two daemons.
 const POOL: usize = 3;
 
+/// From this seed on, daemons have two threads.
+const THREADED_SEEDS: u64 = 1 << 32;
+
 /// What a client sends. It increments each of its keys once.
 #[derive(Clone, Copy, Debug)]
 enum Shape {
@@ -137,6 +140,11 @@ fn play(seed: u64, fault: Fault, shapes: &[Shape], mutations: Mutations) -> Resu
     let mut scenario =
         withdrawing_scenario(seed, if is_replicated { 1 } else { 3 }, is_replicated, mutations);
     scenario.network.link_delay = (DELAY, DELAY);
+    // A thread that stands still sees a client's close only after another has seen the resend.
+    for gateways in scenario.redis.iter_mut().filter(|_| seed >= THREADED_SEEDS) {
+        gateways.further_threads = 1;
+        gateways.thread_stall = (100 + 13 * (seed - THREADED_SEEDS)) * MILLIS;
+    }
     let mut sim = lab::start(seed, scenario, mutations)?;
     await_gateways(&mut sim, "the first probes")?;
     let zone = (sim.world.leading_host() + usize::from(seed & 2 == 0)) % GATEWAYS;
@@ -217,4 +225,9 @@ pub(crate) fn slow_pipelines_of_all_libraries(seed: u64, mutations: Mutations) -
         "the pipelines that failed are those of {failed:?}"
     );
     Ok(())
+}
+
+/// The same when a resend and the close before it reach different threads.
+pub(crate) fn slow_pipelines_on_several_threads(seed: u64, mutations: Mutations) -> Check {
+    play(THREADED_SEEDS + seed, Fault::None, &[Shape::Pipeline(150)], mutations).map(drop)
 }

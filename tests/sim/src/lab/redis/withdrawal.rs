@@ -105,12 +105,10 @@ pub(crate) fn a_gateway_that_is_cut_off(seed: u64, mutations: Mutations) -> Chec
     cut.iter().for_each(|[from, to]| sim.world.net.inject(from.1, to.1, LinkFault::Cut));
     sim.require(4 * SECONDS, "the gateway closes all connections", |world| {
         let driver = driver(world, zone);
-        driver.gateway.service() == Service::Isolated && driver.withdrawn == WRITERS + 2
+        driver.is(Service::Isolated) && driver.withdrawn == WRITERS + 2
     })?;
     cut.iter().for_each(|[from, to]| sim.world.net.revert(from.1, to.1, LinkFault::Cut));
-    sim.require(5 * SECONDS, "the gateway returns", |world| {
-        driver(world, zone).gateway.service() == Service::Serving
-    })?;
+    sim.require(5 * SECONDS, "the gateway returns", |world| driver(world, zone).is(Service::Serving))?;
     connect(&mut sim, zone, move |mut io| async move {
         for (writer, [least, most]) in counts.take().into_iter().enumerate() {
             let stored = number(&succeed(&mut io, vec![command(&format!("HINCRBY n{writer} n 0"))]).await?)?;

@@ -41,7 +41,7 @@ fn publish(sim: &mut Cluster, database: u8, payload: &str) {
 fn subscribers_per_gateway(sim: &mut Cluster) -> Vec<u64> {
     let mut counts = Vec::new();
     for_each_gateway(sim, |driver| {
-        let gauges = driver.gateway.stats().gauges();
+        let gauges = driver.threads.gateway(0).stats().gauges();
         counts.extend(gauges.iter().filter(|it| it.name == "subscribers").map(|it| it.count));
         Ok(())
     })

@@ -28,9 +28,11 @@ fn isolate_at_next_commit(sim: &mut Cluster) {
         sim.pass(5 * MICROS).unwrap();
     }
     sim.world.daemons().for_each(|daemon| sim.world.net.cut(daemon, gateway));
-    sim.require(5 * SECONDS, "the gateway withdraws", |world| {
-        matches!(&world.hosts[gateway].process, Process::Gateway(it) if it.gateway.service() == Service::Isolated)
-    })
+    sim.require(
+        5 * SECONDS,
+        "the gateway withdraws",
+        |world| matches!(&world.hosts[gateway].process, Process::Gateway(it) if it.is(Service::Isolated)),
+    )
     .unwrap();
     sim.pass(2 * SECONDS).unwrap();
     sim.heal(|_| true);

@@ -127,8 +127,8 @@ impl Lab {
             match &mut host.process {
                 Process::Gateway(_) if host.pauses > 0 => {}
                 Process::Gateway(driver) if host.boot == socket.boot => {
-                    driver.gateway.set_time(host.clock.at(now));
-                    if socket.exchange(&mut driver.gateway, self.sends_receipts) {
+                    driver.threads.gateway(0).set_time(host.clock.at(now));
+                    if socket.exchange(driver.threads.gateway(0), self.sends_receipts) {
                         host.idle_turns = 0;
                         world.schedule_turn(socket.host);
                         is_moving = true;
@@ -175,7 +175,7 @@ impl Pipe {
         let [local, remote] = [6379, port].map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
         let boot = lab.sim.world.hosts[host].boot;
         let now = lab.sim.world.hosts[host].clock.at(lab.sim.world.now());
-        let gateway = &mut lab.driver(host).gateway;
+        let gateway = lab.driver(host).threads.gateway(0);
         gateway.set_time(now);
         let id = Some(gateway.handle_connect(Port::Standalone, local, remote).expect("there is room"));
         let (unsent, received) = Default::default();

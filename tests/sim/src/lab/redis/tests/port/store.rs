@@ -160,7 +160,7 @@ impl Store {
 
     fn serves(&self, daemon: usize) -> bool {
         self.inspect(|world| match &world.hosts[self.gateway_host(daemon)].process {
-            Process::Gateway(driver) => driver.gateway.service() == Service::Serving,
+            Process::Gateway(driver) => driver.is(Service::Serving),
             _ => false,
         })
     }
@@ -192,8 +192,7 @@ impl Store {
         let users = Users::parse(&lines.concat()).unwrap();
         for daemon in 0..self.daemons {
             self.with_gateway(daemon, |driver| {
-                driver.gateway.set_users(users.clone());
-                driver.bulk.gateway.set_users(users.clone());
+                driver.threads.gateways().for_each(|gateway| gateway.set_users(users.clone()));
             });
         }
     }
@@ -263,8 +262,7 @@ impl Store {
     /// A counter or gauge of a daemon's Redis port, by the name of its metric.
     pub(super) fn metric(&self, daemon: usize, name: &str) -> u64 {
         let stats = self.with_gateway(daemon, |driver| {
-            driver.gateway.publish_stats();
-            driver.bulk.gateway.publish_stats();
+            driver.threads.gateways().for_each(|gateway| gateway.publish_stats());
             driver.pool.stats()
         });
         stats.counters().chain(stats.gauges()).find(|it| it.name == name).expect(name).count

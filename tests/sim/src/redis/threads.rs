@@ -1,0 +1,179 @@
+//! Simulates the threads of a Redis port, the last of which is the bulk lane, and the channels between them.
+
+use std::collections::VecDeque;
+
+use haystack_kit::Dice;
+use haystack_resp::{ConnectionId, Gateway, Handover, Interrupt};
+use haystack_wire::Instant;
+
+use super::Gateways;
+use super::interpreters::Interpreters;
+use crate::clock::Clock;
+use crate::scenario::{MICROS, MILLIS};
+
+enum Message {
+    Handover { handover: Handover, is_from_lane: bool },
+    Interrupt(Interrupt),
+}
+
+struct Thread {
+    gateway: Gateway,
+    interpreters: Interpreters,
+    /// The messages to this thread, each with the time from which it may arrive. None overtakes another.
+    inbox: VecDeque<(u64, Message)>,
+}
+
+pub(crate) struct Threads {
+    all: Vec<Thread>,
+    /// See [`Gateways::thread_stall`].
+    stall: u64,
+    /// The number of units whose results have come back from the bulk lane.
+    returned: u64,
+    /// The number of timeouts that had been extended at the last look.
+    extensions: u64,
+}
+
+impl Threads {
+    pub(super) fn new(gateways: Vec<Gateway>, settings: &Gateways) -> Self {
+        let thread =
+            |gateway| Thread { gateway, interpreters: Interpreters::default(), inbox: VecDeque::new() };
+        let all = gateways.into_iter().map(thread).collect();
+        Self { all, stall: settings.thread_stall, returned: 0, extensions: 0 }
+    }
+
+    /// The number of threads that serve connections, which is also the index of the bulk lane.
+    pub(crate) const fn count(&self) -> usize {
+        self.all.len() - 1
+    }
+
+    pub(crate) fn gateway(&mut self, index: usize) -> &mut Gateway {
+        &mut self.all[index].gateway
+    }
+
+    pub(crate) fn gateways(&mut self) -> impl Iterator<Item = &mut Gateway> {
+        self.all.iter_mut().map(|thread| &mut thread.gateway)
+    }
+
+    /// The gateways that serve connections.
+    pub(crate) fn serving(&self) -> impl Iterator<Item = &Gateway> {
+        self.all[..self.count()].iter().map(|thread| &thread.gateway)
+    }
+
+    /// The sum of a counter or gauge over the serving gateways.
+    pub(crate) fn metric(&self, name: &str) -> u64 {
+        let of = |gateway: &Gateway| {
+            let stats = gateway.stats();
+            stats
+                .counters()
+                .chain(stats.gauges())
+                .find(|it| it.name == name)
+                .expect("the metric exists")
+                .count
+        };
+        self.serving().map(of).sum()
+    }
+
+    /// The first time from `at` on at which a thread runs.
+    pub(super) const fn runs_from(&self, index: usize, at: u64) -> u64 {
+        let is_stalled = index == 0 && self.stall > 0 && at < u64::MAX && at / self.stall % 2 == 1;
+        if is_stalled { (at / self.stall + 1) * self.stall } else { at }
+    }
+
+    /// The indices of the serving threads that are not stalled.
+    pub(super) fn running(&self, now: u64) -> std::ops::Range<usize> {
+        usize::from(self.runs_from(0, now) > now)..self.count()
+    }
+
+    /// Hands the scripts' reports that are due to the serving gateways.
+    pub(super) fn report_scripts(&mut self, time: (u64, Instant), dice: &mut Dice, has_faults: bool) {
+        for index in self.running(time.0) {
+            let Thread { gateway, interpreters, .. } = &mut self.all[index];
+            interpreters.report(time, gateway, dice, has_faults);
+        }
+    }
+
+    /// Delivers the messages that are due. Returns the connections that have moved, with their new threads.
+    pub(super) fn deliver(&mut self, (now, local): (u64, Instant)) -> Vec<(ConnectionId, usize)> {
+        let mut arrivals = Vec::new();
+        for index in self.running(now).chain([self.count()]) {
+            let Thread { gateway, inbox, .. } = &mut self.all[index];
+            while let Some((_, message)) = inbox.pop_front_if(|(at, _)| *at <= now) {
+                match message {
+                    Message::Interrupt(interrupt) => gateway.handle_interrupt(interrupt),
+                    Message::Handover { handover, is_from_lane } => {
+                        self.returned += u64::from(is_from_lane);
+                        arrivals.extend(handover.connection().map(|id| (id, index)));
+                        gateway.handle_handover(local, handover);
+                    }
+                }
+            }
+        }
+        arrivals
+    }
+
+    /// Runs one iteration of each thread's event loop.
+    pub(super) fn run(&mut self, (now, local): (u64, Instant), dice: &mut Dice, has_faults: bool) {
+        let lane = self.count();
+        for index in [lane].into_iter().chain(self.running(now)) {
+            let Thread { gateway, interpreters, .. } = &mut self.all[index];
+            if index == lane {
+                interpreters.report((now, local), gateway, dice, has_faults);
+            }
+            gateway.run(local, now / MILLIS);
+            interpreters.run((now, local), gateway, dice, has_faults);
+        }
+    }
+
+    /// Takes the messages that the gateways want to send. Returns the connections that leave their threads.
+    pub(super) fn collect(&mut self, now: u64, dice: &mut Dice, has_faults: bool) -> Vec<ConnectionId> {
+        let lane = self.count();
+        let mut departures = Vec::new();
+        for index in 0..=lane {
+            while let Some(interrupt) = self.all[index].gateway.poll_interrupt() {
+                self.all[interrupt.gateway].inbox.push_back((now, Message::Interrupt(interrupt)));
+            }
+            while let Some(handover) = self.all[index].gateway.poll_handover() {
+                let (to, is_from_lane) = (handover.gateway, index == lane);
+                // The delays between serving threads count towards a command's deadline.
+                let longest = if is_from_lane || to == lane { 20 * MILLIS } else { 3 * MILLIS };
+                let delay = dice.magnitude(MICROS, if has_faults { longest } else { 100 * MICROS });
+                departures.extend(handover.connection());
+                self.all[to].inbox.push_back((now + delay, Message::Handover { handover, is_from_lane }));
+            }
+        }
+        departures
+    }
+
+    /// Whether commands may take longer than the timeout: one is in the lane, or has just been allowed to keep waiting.
+    pub(super) fn lifts_deadlines(&mut self) -> bool {
+        let extensions = self.metric("timeouts_extended");
+        std::mem::replace(&mut self.extensions, extensions) < extensions
+            || self.returned < self.metric("bulk_units")
+    }
+
+    /// When a serving thread next acts by itself, or on the message of another.
+    pub(super) fn deadline(&mut self, now: u64, clock: Clock) -> Option<Instant> {
+        let (local, count) = (clock.at(now), self.count());
+        let of = |thread: &mut Thread| {
+            let message = thread.inbox.front().filter(|_| count > 1).map(|(at, _)| clock.at(*at));
+            thread.gateway.poll_timeout(local).into_iter().chain(message).min()
+        };
+        self.all[..count].iter_mut().filter_map(of).min().map(|due| due.max(local))
+    }
+
+    /// When any thread must run next, or `u64::MAX`.
+    pub(super) fn wakes(&mut self, now: u64, clock: Clock) -> u64 {
+        let local = clock.at(now);
+        let mut wakes = u64::MAX;
+        for index in 0..self.all.len() {
+            let Thread { gateway, interpreters, inbox } = &mut self.all[index];
+            let timeout = gateway.poll_timeout(local).map(|due| clock.when(due.max(local)));
+            let due = interpreters.due_times().chain(inbox.front().map(|(at, _)| *at)).chain(timeout).min();
+            // A stalled thread may have got input meanwhile.
+            let is_stalled = self.runs_from(index, now) > now;
+            let due = if is_stalled { now } else { due.unwrap_or(u64::MAX).max(now) };
+            wakes = wakes.min(self.runs_from(index, due));
+        }
+        wakes
+    }
+}
