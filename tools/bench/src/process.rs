@@ -75,17 +75,17 @@ pub(crate) fn memory(process: u32, field: &str) -> Result<f64, String> {
     Ok(kib * 1024.0 / 1e6)
 }
 
-/// The resident memory of a process and its children, in MB. A process that has exited has none.
-pub(crate) fn family_resident(process: u32) -> f64 {
+/// The IDs of a process and its children.
+pub(crate) fn family(process: u32) -> Vec<u32> {
     let tasks = std::fs::read_dir(format!("/proc/{process}/task")).into_iter().flatten().flatten();
     let children: String =
         tasks.flat_map(|task| std::fs::read_to_string(task.path().join("children"))).collect();
-    children
-        .split_whitespace()
-        .flat_map(str::parse)
-        .chain([process])
-        .flat_map(|pid| memory(pid, "VmRSS:"))
-        .sum()
+    children.split_whitespace().flat_map(str::parse).chain([process]).collect()
+}
+
+/// The resident memory of a process and its children, in MB. A process that has exited has none.
+pub(crate) fn family_resident(process: u32) -> f64 {
+    family(process).into_iter().flat_map(|pid| memory(pid, "VmRSS:")).sum()
 }
 
 /// The CPU time of all threads of a process.

@@ -3,6 +3,7 @@
 mod bulk;
 mod collections;
 mod comparison;
+mod costs;
 mod queues;
 mod strings;
 mod tool;
@@ -21,7 +22,7 @@ use comparison::Comparison;
 pub(crate) struct Options {
     #[structopt(flatten)]
     variants: Variants,
-    /// Workloads to measure [default: all but set-100k, which needs up to 10 GB of disk, and celery and bullmq, which install their libraries]
+    /// Workloads to measure [default: all but set-100k, which needs up to 10 GB of disk, and celery, bullmq and costs, which install their libraries]
     #[structopt(long, use_delimiter = true, possible_values = &workload_names())]
     workloads: Vec<String>,
     /// Database for the queue libraries
@@ -40,7 +41,7 @@ fn workload_names() -> Vec<&'static str> {
         &strings::WORKLOADS.map(|(name, _)| name)[..],
         &collections::WORKLOADS.map(|(name, _)| name),
         &queues::WORKLOADS.map(|(name, _)| name),
-        &[bulk::NAME],
+        &[bulk::NAME, costs::NAME],
     ]
     .concat()
 }
@@ -50,11 +51,14 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
     let names = &options.workloads;
     let over = turns::catch_signals()?;
     let mut tables = String::new();
-    if names.is_empty() || names.iter().any(|name| name != bulk::NAME) {
+    if names.is_empty() || names.iter().any(|name| name != bulk::NAME && name != costs::NAME) {
         tables += &compare(options, &over)?;
     }
     if names.iter().any(|name| name == bulk::NAME) {
         tables += &bulk::run(options, &over)?.to_string();
+    }
+    if names.iter().any(|name| name == costs::NAME) {
+        tables += &costs::run(options, &over)?.to_string();
     }
     print!("{}\n{tables}", machine());
     Ok(())

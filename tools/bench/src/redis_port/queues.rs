@@ -18,16 +18,18 @@ pub(super) struct Workload {
     jobs: f64,
 }
 
+pub(super) const BULLMQ: Workload = Workload { library: "bullmq", concurrency: 64, jobs: 8000.0 };
+
 /// Every workload, with its name on the command line.
 pub(super) const WORKLOADS: [(&str, Workload); 3] = [
     ("celery", Workload { library: "celery", concurrency: 8, jobs: 1000.0 }),
-    ("bullmq", Workload { library: "bullmq", concurrency: 64, jobs: 8000.0 }),
+    ("bullmq", BULLMQ),
     ("bullmq-c1", Workload { library: "bullmq", concurrency: 1, jobs: 2000.0 }),
 ];
 
 impl Workload {
     /// The numbers of jobs enqueued and processed per second.
-    fn rates(self, url: &str, seconds: f64) -> Result<[f64; 2], String> {
+    pub(super) fn rates(self, url: &str, seconds: f64) -> Result<[f64; 2], String> {
         let jobs = (self.jobs * seconds).max(10.0);
         let arguments = format!("{} {url} {jobs:.0} {}", self.library, self.concurrency);
         let output = Command::new(PROGRAM).args(arguments.split(' ')).output();
