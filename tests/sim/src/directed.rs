@@ -192,7 +192,7 @@ impl Schedule {
         UnitNotDelegated => in_both_modes(threads::a_hot_key_on_several_threads),
         BlockedClientStays => in_both_modes(threads::blocked_clients_on_several_threads),
         PusherStays => in_both_modes(threads::blocked_clients_on_several_threads),
-        ResendOutrunsClose => over_seeds(resends::slow_pipelines_on_several_threads),
+        ResendOutrunsClose => in_both_modes(resends::a_resend_to_another_thread),
         ChainUnused => once(zones::round_trips_in_three_zones),
         UnitNotForwarded => once(zones::round_trips_in_three_zones),
         UnitNotForwarded => once(zones::handoffs_in_three_zones),

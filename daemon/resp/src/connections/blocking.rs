@@ -76,6 +76,10 @@ fn check_rights(user: &User, Blocking { request, .. }: &Blocking) -> Result<(), 
 
 impl Connection {
     pub(super) fn begin_blocking(&mut self, shared: &mut Shared, command: Blocking) {
+        // The rights may have changed since the command was admitted, while the connection moved to this thread.
+        if let Some(Err(error)) = self.session.user.as_ref().map(|user| check_rights(user, &command)) {
+            return self.reply(&error);
+        }
         let key_limit = KEY_LIMIT - CLAIM_KEY_OVERHEAD;
         if shared.config.redelivers
             && command.pops.is_some()

@@ -137,7 +137,7 @@ impl Connection {
     }
 
     /// Closes the connection, as a client does after its timeout.
-    pub(super) fn close(self) {
+    pub(crate) fn close(self) {
         self.socket.borrow_mut().is_closing = true;
     }
 

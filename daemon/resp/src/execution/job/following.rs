@@ -185,8 +185,12 @@ impl Job {
             let before = self.evaluation.bytes();
             let view = std::mem::take(&mut self.evaluation.view);
             self.link.lent_bytes = before - self.evaluation.bytes();
-            let evaluated = self.units.iter().zip(&self.evaluation.results);
-            let completes = evaluated.filter_map(|(unit, result)| {
+            // If the commit's outcome is unknown, a unit that has written nothing runs again or fails for certain.
+            // Its follower must then have no effect, and so cannot depend on the commit.
+            let is_final =
+                |at| self.evaluation.writers.contains(&at) || cx.backend.mutation.is("EarlyUnitTrustsReport");
+            let evaluated = self.units.iter().zip(&self.evaluation.results).enumerate();
+            let completes = evaluated.filter(|(at, _)| is_final(*at)).filter_map(|(_, (unit, result))| {
                 unit.order
                     .name
                     .filter(|_| result.as_ref().is_ok_and(|done| completes(cx.backend, unit, done)))

@@ -21,6 +21,8 @@ use crate::scenario::{MICROS, MILLIS, SECONDS};
 
 const ROUND_TRIP: u64 = 20 * MILLIS;
 const CALLERS: usize = 16;
+/// One in this many uneven pushes is large.
+const UNEVEN_PERIOD: usize = 23;
 /// How often a client looks for replies.
 const STEP: u64 = MILLIS;
 
@@ -33,6 +35,8 @@ enum Shape {
     Pushes,
     /// Each push follows a removal of its number, which changes nothing unless it runs late.
     RemovalsAndPushes,
+    /// Pushes, among which some commands to another list have three elements.
+    UnevenPushes,
 }
 
 impl Shape {
@@ -40,6 +44,7 @@ impl Shape {
         command(&match self {
             Self::Swaps => format!("SET last{client} {at} GET"),
             Self::RemovalsAndPushes if at % 2 == 1 => format!("LREM log{client} 0 {}", at + 1),
+            Self::UnevenPushes if at.is_multiple_of(UNEVEN_PERIOD) => format!("RPUSH other{client} 1 2 3"),
             _ => format!("RPUSH log{client} {at}"),
         })
     }
@@ -162,6 +167,7 @@ fn check_log(shape: Shape, log: &[i64], replies: &[Reply]) -> Check {
                 ensure!(len == 0, Definite, "push {at} was refused, but has applied")
             }
             Reply::Error(_) => {}
+            _ if shape == Shape::UnevenPushes && (at as usize).is_multiple_of(UNEVEN_PERIOD) => {}
             _ if is_removal => {
                 ensure!(number(reply)? == 0, Linearizable, "removal {at} ran after the next push")
             }
@@ -198,18 +204,20 @@ pub(crate) fn early_units_that_overtake(seed: u64, mutations: Mutations) -> Chec
 
 /// The gateways hear nothing for longer than the timeout, while their commits apply.
 pub(crate) fn early_units_with_unknown_outcomes(seed: u64, mutations: Mutations) -> Check {
-    [Shape::Swaps, Shape::Pushes].into_iter().try_for_each(|shape| {
+    [Shape::RemovalsAndPushes, Shape::Swaps, Shape::Pushes].into_iter().try_for_each(|shape| {
         let mut shared = Shared::new(seed, (shape, ROUND_TRIP / 4), |_| {}, mutations)?;
         shared.disturb(LinkFault::Cut, true, 2 * SECONDS)?;
         shared.finish()
     })
 }
 
-/// A commit has room for only the first commands of a unit, so the next unit must not follow it.
+/// A unit commits only the commands before one that must go to the bulk lane, so the next unit must not follow it.
 pub(crate) fn early_units_behind_a_partial_commit(seed: u64, mutations: Mutations) -> Check {
     let mut bulk = default_bulk();
-    bulk.small.edited_rows = 4;
-    let shared = Shared::new(seed, (Shape::Pushes, ROUND_TRIP / 16), |it| it.bulk = Some(bulk), mutations)?;
+    bulk.small.edited_rows = 2;
+    let load = (Shape::UnevenPushes, ROUND_TRIP / 8);
+    let mut shared = Shared::new(seed, load, |it| it.bulk = Some(bulk), mutations)?;
+    shared.sim.pass(2 * SECONDS)?;
     shared.finish()
 }
 

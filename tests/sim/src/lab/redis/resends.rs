@@ -30,9 +30,6 @@ const LEAD: u64 = 200 * MILLIS;
 /// The connections of a client to each of two daemons.
 const POOL: usize = 3;
 
-/// From this seed on, daemons have two threads.
-const THREADED_SEEDS: u64 = 1 << 32;
-
 /// What a client sends. It increments each of its keys once.
 #[derive(Clone, Copy, Debug)]
 enum Shape {
@@ -140,11 +137,6 @@ fn play(seed: u64, fault: Fault, shapes: &[Shape], mutations: Mutations) -> Resu
     let mut scenario =
         withdrawing_scenario(seed, if is_replicated { 1 } else { 3 }, is_replicated, mutations);
     scenario.network.link_delay = (DELAY, DELAY);
-    // A thread that stands still sees a client's close only after another has seen the resend.
-    for gateways in scenario.redis.iter_mut().filter(|_| seed >= THREADED_SEEDS) {
-        gateways.further_threads = 1;
-        gateways.thread_stall = (100 + 13 * (seed - THREADED_SEEDS)) * MILLIS;
-    }
     let mut sim = lab::start(seed, scenario, mutations)?;
     await_gateways(&mut sim, "the first probes")?;
     let zone = (sim.world.leading_host() + usize::from(seed & 2 == 0)) % GATEWAYS;
@@ -227,7 +219,39 @@ pub(crate) fn slow_pipelines_of_all_libraries(seed: u64, mutations: Mutations) -
     Ok(())
 }
 
-/// The same when a resend and the close before it reach different threads.
-pub(crate) fn slow_pipelines_on_several_threads(seed: u64, mutations: Mutations) -> Check {
-    play(THREADED_SEEDS + seed, Fault::None, &[Shape::Pipeline(150)], mutations).map(drop)
+/// An impatient client closes its connection while that thread stands still, and its resend reaches another thread.
+pub(crate) fn a_resend_to_another_thread(seed: u64, mutations: Mutations) -> Check {
+    const STALL: u64 = 200 * MILLIS;
+    let mut scenario = withdrawing_scenario(seed, 1, true, mutations);
+    scenario.network.link_delay = (DELAY, DELAY);
+    for gateways in scenario.redis.iter_mut() {
+        gateways.further_threads = 1;
+        gateways.thread_stall = STALL;
+    }
+    let mut sim = lab::start(seed, scenario, mutations)?;
+    await_gateways(&mut sim, "the first probes")?;
+    let keys: Vec<String> = (0..40).map(|at| format!("count{at}")).collect();
+    let pipeline: Vec<Command> =
+        keys.iter().flat_map(|key| [command(&format!("INCR {key}")), command("PING")]).collect();
+    // The first thread stands still in the second half of each period.
+    let start = (time() + STALL).next_multiple_of(2 * STALL);
+    let timeout = start + 3 * STALL + STALL / 10;
+    let resend = pipeline.clone();
+    connect(&mut sim, 0, move |io| async move {
+        io.sleep(start - io.now()).await;
+        io.send(pipeline);
+        io.sleep(timeout - io.now()).await;
+        io.close();
+        Ok(())
+    });
+    connect(&mut sim, 0, move |io| async move {
+        io.sleep(timeout + MILLIS - io.now()).await;
+        io.send(resend);
+        Ok(())
+    });
+    await_gateways(&mut sim, "the resend")?;
+    sim.pass(5 * SECONDS)?;
+    let keys = keys.into_iter().map(|key| (key, None)).collect();
+    audit(&mut sim, &Report { client: "an impatient client".to_owned(), keys });
+    await_gateways(&mut sim, "the audit")
 }

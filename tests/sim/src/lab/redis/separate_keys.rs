@@ -65,6 +65,12 @@ pub(crate) fn a_locked_key_in_a_shared_job(seed: u64, mutations: Mutations) -> C
         (0..GATEWAYS).find(|it| ![writer, other_leader].contains(it)).expect("one daemon leads nothing");
     let locker = sim.world.gateway_hosts().start + bystander;
     for trial in 0..16 {
+        // A gateway locks keys only in partitions that have just answered it.
+        connect(&mut sim, bystander, |mut io| async move {
+            let keys = TAGS.map(|tag| format!("{{{tag}}}warm")).join(" ");
+            succeed(&mut io, vec![command(&format!("MGET {keys}"))]).await.map(drop)
+        });
+        sim.pass(20 * DELAY)?;
         sim.world.daemons().for_each(|daemon| sim.world.net.cut(daemon, locker));
         connect(&mut sim, bystander, move |mut io| async move {
             io.sleep(trial * DELAY).await;
