@@ -35,7 +35,7 @@ enum Shape {
     Pushes,
     /// Each push follows a removal of its number, which changes nothing unless it runs late.
     RemovalsAndPushes,
-    /// Pushes, among which some commands to another list have three elements.
+    /// Pushes, among which some commands copy a set of three members.
     UnevenPushes,
 }
 
@@ -44,7 +44,9 @@ impl Shape {
         command(&match self {
             Self::Swaps => format!("SET last{client} {at} GET"),
             Self::RemovalsAndPushes if at % 2 == 1 => format!("LREM log{client} 0 {}", at + 1),
-            Self::UnevenPushes if at.is_multiple_of(UNEVEN_PERIOD) => format!("RPUSH other{client} 1 2 3"),
+            Self::UnevenPushes if at.is_multiple_of(UNEVEN_PERIOD) => {
+                format!("SUNIONSTORE other{client} three")
+            }
             _ => format!("RPUSH log{client} {at}"),
         })
     }
@@ -217,6 +219,9 @@ pub(crate) fn early_units_behind_a_partial_commit(seed: u64, mutations: Mutation
     bulk.small.edited_rows = 2;
     let load = (Shape::UnevenPushes, ROUND_TRIP / 8);
     let mut shared = Shared::new(seed, load, |it| it.bulk = Some(bulk), mutations)?;
+    connect(&mut shared.sim, 0, |mut io| async move {
+        succeed(&mut io, vec![command("SADD three 1 2 3")]).await.map(drop)
+    });
     shared.sim.pass(2 * SECONDS)?;
     shared.finish()
 }
