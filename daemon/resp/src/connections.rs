@@ -20,6 +20,7 @@ mod discovery;
 mod dispatch;
 mod early;
 mod failures;
+mod flights;
 mod flushing_scripts;
 pub(crate) mod gateway;
 mod holders;

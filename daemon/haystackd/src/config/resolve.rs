@@ -21,9 +21,8 @@ use haystack_wire::message::large::LARGE_VALUE_LIMIT;
 use super::dns::{self, Answers};
 use super::host::Host;
 use super::places::Places;
-use super::resp::auto_threads;
 use super::secret::read_keys;
-use super::values::Threads;
+use super::values::{Threads, auto_threads};
 use super::{INSECURE_WORDS, METRICS_PORT, Partitions, Resolved, Settings, Size, mandate};
 use crate::error::{Failure, Problem, Problems};
 

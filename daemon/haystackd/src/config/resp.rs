@@ -16,7 +16,7 @@ use super::resolve::Check;
 use super::secret::{Others, read, read_password};
 use super::sentinel::Sentinel;
 use super::tls::{self, Invalid, Tls};
-use super::values::Threads;
+use super::values::{THREADS_MAX, Threads};
 use super::{INSECURE_WORDS, Redelivery, Settings, quoted};
 
 /// The default ports.
@@ -27,16 +27,6 @@ const TIMEOUT_MIN_MS: u64 = 100;
 const TIMEOUT_MAX_MS: u64 = 5000;
 /// The largest `resp_script_timeout`. A script may have to run twice within one turn on its keys.
 const SCRIPT_TIMEOUT_MAX_MS: u64 = 60_000;
-pub(super) const THREADS_MAX: u64 = 32;
-/// More threads than these would wait for the node's thread, which does at least a fifth of the work.
-const AUTO_THREADS_MAX: u64 = 4;
-/// The memory ceiling that justifies a thread's buffers and interpreters.
-const CEILING_PER_THREAD: u64 = 256 << 20;
-
-/// What `resp_threads = "auto"` means. Half of the cores are left to the node, the disk and the kernel's network stack.
-pub(super) fn auto_threads(cores: u64, ceiling: u64) -> usize {
-    (cores / 2).min(ceiling / CEILING_PER_THREAD).clamp(1, AUTO_THREADS_MAX) as usize
-}
 /// How long before a certificate expires the daemon warns of it.
 pub(crate) const RENEWAL: Duration = Duration::from_secs(14 * 86_400);
 

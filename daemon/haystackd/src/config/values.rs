@@ -11,8 +11,6 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
 use toml::Value;
 
-use super::resp::THREADS_MAX;
-
 /// A number of bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Size(pub(crate) u64);
@@ -125,6 +123,18 @@ impl<'de> Deserialize<'de> for Partitions {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         scalar(deserializer, str::parse)
     }
+}
+
+/// The largest `resp_threads`.
+pub(super) const THREADS_MAX: u64 = 32;
+/// More threads than these would wait for the node's thread, which does at least a fifth of the work.
+const AUTO_THREADS_MAX: u64 = 4;
+/// The memory ceiling that justifies a thread's buffers and interpreters.
+const CEILING_PER_THREAD: u64 = 256 << 20;
+
+/// What `resp_threads = "auto"` means. Half of the cores are left to the node, the disk and the kernel's network stack.
+pub(super) fn auto_threads(cores: u64, ceiling: u64) -> usize {
+    (cores / 2).min(ceiling / CEILING_PER_THREAD).clamp(1, AUTO_THREADS_MAX) as usize
 }
 
 /// The setting `resp_threads`.

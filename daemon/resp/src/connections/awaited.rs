@@ -43,15 +43,6 @@ pub(super) struct Walking {
     pub(super) may_overlap: bool,
 }
 
-/// What a connection does when a timer fires.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Alarm {
-    /// It checks how its client has reacted to a failed `EXEC`.
-    Reaction,
-    /// It continues its command, or its work that waits for further input.
-    Resume,
-}
-
 #[derive(Debug)]
 pub(super) enum Work {
     Reply(Reply),

@@ -11,7 +11,7 @@ use super::blocked::Deliveries;
 use super::clients::Client;
 use super::command_stats::{CommandStats, Running};
 use super::discovery::Knowledge;
-use super::early::Flights;
+use super::flights::Flights;
 use super::holders::Intake;
 use super::input::Input;
 use super::life::{Life, Stage};

@@ -28,7 +28,6 @@ use haystack_wire::rng::Rng;
 use haystack_wire::time::earliest;
 
 use super::allowances::Allowances;
-use super::awaited::Alarm;
 use super::blocked::BlockedClients;
 use super::clients::{Action, Interrupt};
 use super::connection::Connection;
@@ -37,7 +36,7 @@ use super::pool::Pool;
 use super::progress::Progress;
 use super::recent::Sampler;
 use super::refusals::Refused;
-use super::shared::{Config, Port, Shared};
+use super::shared::{Alarm, Config, Port, Shared};
 use super::stats::Stats;
 use super::topology::{Peer, Topology};
 use super::users::{User, Users};

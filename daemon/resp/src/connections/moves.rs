@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use super::awaited::{Alarm, Awaited, Work};
+use super::awaited::{Awaited, Work};
 use super::connection::Connection;
-use super::shared::Shared;
+use super::shared::{Alarm, Shared};
 use super::work::ADMITTED;
 use crate::execution::threads::BLOCKING_THREAD;
 

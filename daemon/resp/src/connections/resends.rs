@@ -9,10 +9,10 @@ use std::time::Duration;
 use haystack_wire::Instant;
 
 use super::arrival::{PIECE_BYTES_MIN, PIECE_GAP_MAX};
-use super::awaited::{Alarm, Awaited, Work};
+use super::awaited::{Awaited, Work};
 use super::connection::Connection;
 use super::overdue::{Attempt, Entry, HEAD_BYTES, Head, Key, Match};
-use super::shared::Shared;
+use super::shared::{Alarm, Shared};
 use super::trace::{Resend, Stage, Trace};
 use super::work::ADMITTED;
 use crate::execution::backend::Failure;

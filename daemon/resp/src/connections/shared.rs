@@ -10,7 +10,6 @@ use haystack_wire::database::Database;
 use haystack_wire::ids::NodeId;
 use haystack_wire::message::large::LEVEL_LARGE;
 
-use super::awaited::Alarm;
 use super::blocked::BlockedClients;
 use super::clients::Interrupt;
 use super::flushing_scripts::FlushingScripts;
@@ -94,6 +93,15 @@ pub enum Port {
     Cluster,
     /// Clients see a Redis Sentinel, and no data.
     Sentinel,
+}
+
+/// What a connection does when a timer fires.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Alarm {
+    /// It checks how its client has reacted to a failed `EXEC`.
+    Reaction,
+    /// It continues its command, or its work that waits for further input.
+    Resume,
 }
 
 /// State shared by all connections of one gateway.

@@ -6,10 +6,9 @@
 
 use std::time::Duration;
 
-use super::awaited::Alarm;
 use super::connection::Connection;
 use super::session::FailedExec;
-use super::shared::{Port, Shared};
+use super::shared::{Alarm, Port, Shared};
 use crate::execution::backend::Failure;
 use crate::protocol::reply::Protocol;
 

@@ -3,10 +3,10 @@
 use bytes::Bytes;
 use haystack_client_core::data::Answer;
 
-use super::awaited::{Alarm, Awaited, Form, Walking, Work};
+use super::awaited::{Awaited, Form, Walking, Work};
 use super::connection::Connection;
 use super::pipeline::Budget;
-use super::shared::{Port, Shared};
+use super::shared::{Alarm, Port, Shared};
 use crate::commands::blocking::Blocking;
 use crate::commands::op::Op;
 use crate::commands::view::Listing;

@@ -133,7 +133,8 @@ impl Threads {
                 self.all[interrupt.gateway].inbox.push_back((now, Message::Interrupt(interrupt)));
             }
             while let Some(handover) = self.all[index].gateway.poll_handover() {
-                let (to, is_from_lane) = (handover.gateway, index == lane);
+                let to = handover.gateway;
+                let is_from_lane = index == lane;
                 // The delays between serving threads count towards a command's deadline.
                 let longest = if is_from_lane || to == lane { 20 * MILLIS } else { 3 * MILLIS };
                 let delay = dice.magnitude(MICROS, if has_faults { longest } else { 100 * MICROS });
@@ -153,7 +154,8 @@ impl Threads {
 
     /// When a serving thread next acts by itself, or on the message of another.
     pub(super) fn deadline(&mut self, now: u64, clock: Clock) -> Option<Instant> {
-        let (local, count) = (clock.at(now), self.count());
+        let local = clock.at(now);
+        let count = self.count();
         let of = |thread: &mut Thread| {
             let message = thread.inbox.front().filter(|_| count > 1).map(|(at, _)| clock.at(*at));
             thread.gateway.poll_timeout(local).into_iter().chain(message).min()

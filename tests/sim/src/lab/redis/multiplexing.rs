@@ -56,7 +56,8 @@ impl Shape {
 type Replies = Rc<RefCell<Vec<(Reply, u64)>>>;
 
 async fn multiplex(mut io: Connection, client: usize, shape: Shape, pause: u64, replies: Replies) -> Check {
-    let (mut sent_at, mut next) = (Vec::new(), 0);
+    let mut sent_at = Vec::new();
+    let mut next = 0;
     while io.sleep(STEP).await || io.unanswered() > 0 {
         for reply in io.take_replies() {
             let took = io.now() - sent_at[replies.borrow().len()];

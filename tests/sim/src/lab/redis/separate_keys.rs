@@ -41,7 +41,8 @@ pub(crate) fn writes_to_separate_keys(seed: u64, mutations: Mutations) -> Check 
     const CLIENTS: u64 = 32;
     let mut sim = start(seed, 1, mutations)?;
     let applied = |sim: &Cluster| sim.world.stores().map(|store| store.applied().0).max().unwrap_or(0);
-    let (leader, before) = (sim.world.leading_host(), applied(&sim));
+    let leader = sim.world.leading_host();
+    let before = applied(&sim);
     for client in 0..CLIENTS {
         connect(&mut sim, leader, move |mut io| async move {
             succeed(&mut io, vec![command(&format!("HSET user{client} visits 1"))]).await.map(drop)
