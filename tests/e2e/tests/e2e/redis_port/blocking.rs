@@ -65,6 +65,6 @@ fn claims_in_a_backup_are_requeued_after_its_restore() {
 #[test]
 fn blocked_commands_beyond_the_memory_limit_are_refused() {
     let store = Store::start(&["--resp-threads", "8"]);
-    let reply = ask(&mut store.raw(0), &format!("BLPOP {}0", "q ".repeat(140_000)));
+    let reply = store.raw(0).ask(&[&["BLPOP"][..], &vec!["q"; 140_000], &["0"]].concat());
     assert!(reply.starts_with("-ERR the blocked commands"), "{reply}");
 }
