@@ -58,6 +58,39 @@ fn passes() -> MutexGuard<'static, Vec<Pass>> {
     PASSES.lock().expect("nothing panics under this lock")
 }
 
+/// Releases memory as soon as the connections' buffers have changed much. A buffer that grows or ends leaves its block
+/// behind, which no budget counts, and many can do so within one iteration of an event loop.
+pub(crate) struct BufferWatch {
+    memory: Budget,
+    /// The memory of connections at the last release.
+    held: u64,
+}
+
+impl BufferWatch {
+    /// Only reads of at least this size fill buffers faster than the [`Janitor`] looks.
+    const READ_BYTES_MIN: usize = 4096;
+    /// While connections hold less than one part in this many of the ceiling, their old blocks can wait for the janitor.
+    const HELD_DIVISOR: u64 = 8;
+
+    pub(crate) const fn new(memory: Budget) -> Self {
+        Self { memory, held: 0 }
+    }
+
+    #[inline]
+    pub(crate) fn note_read(&mut self, bytes: usize) {
+        if bytes >= Self::READ_BYTES_MIN {
+            let held = self.memory.held(Use::Connections);
+            let ceiling = self.memory.ceiling();
+            if held.abs_diff(self.held) >= ceiling / RELEASE_DIVISOR
+                && held.max(self.held) >= ceiling / Self::HELD_DIVISOR
+            {
+                self.held = held;
+                haystack_allocator::release();
+            }
+        }
+    }
+}
+
 /// Looks after the heap of the thread that runs it.
 pub(crate) struct Janitor {
     memory: Budget,

@@ -212,7 +212,8 @@ impl Listeners {
             gateway.set_level(LEVEL_MIN);
             let listeners = std::mem::take(&mut sockets);
             let (server, waker) =
-                Server::new(gateway, clock, socket, listeners, &config, log.clone()).map_err(failure())?;
+                Server::new(gateway, clock, socket, listeners, pool.memory(), &config, log.clone())
+                    .map_err(failure())?;
             servers.push((server, threads.add(waker)));
         }
         let threads = Arc::new(threads);

@@ -28,7 +28,7 @@ use crate::clock::{self, Clock, ThreadClock};
 use crate::config::Redelivery;
 use crate::config::resp::Resp;
 use crate::footprint::{self, process_bytes};
-use crate::heap::Janitor;
+use crate::heap::{BufferWatch, Janitor};
 use crate::local::NODE;
 
 /// The first reserved poll token. Connections use their IDs as tokens, which stay far below it.
@@ -66,6 +66,7 @@ pub(super) struct Server {
     has_local_input: bool,
     /// Whether visits apply writes, which a partition in memory mode does at once if it has one replica.
     stores_records: bool,
+    buffer_watch: BufferWatch,
     is_stopping: bool,
     may_exit: bool,
     /// Until the users are known to be current, new connections wait in the listeners' queues.
@@ -103,6 +104,7 @@ impl Server {
         clock: Clock,
         mut socket: Socket,
         mut listeners: Vec<Listener>,
+        memory: &Budget,
         config: &Resp,
         log: Logger,
     ) -> io::Result<(Self, Waker)> {
@@ -130,6 +132,7 @@ impl Server {
             has_unsent: true,
             has_local_input: false,
             stores_records: false,
+            buffer_watch: BufferWatch::new(memory.clone()),
             is_stopping: false,
             may_exit: false,
             is_informed: false,
@@ -534,6 +537,7 @@ impl Server {
             Ok(len) => {
                 stream.has_ended = len == 0;
                 self.gateway.handle_input(id, &self.buffer[..len]);
+                self.buffer_watch.note_read(len);
                 self.kernel_buffers.note_transfer(id, stream, len, &mut self.gateway);
             }
             Err(error) if error.kind() == ErrorKind::WouldBlock => {}
