@@ -94,7 +94,6 @@ impl Connection {
         result: Result<Done, Failure>,
     ) {
         if !self.flights.is_shared {
-            self.flights.measure(shared.now);
             return self.handle_done(shared, result);
         }
         if owner != self.flights.first.unwrap_or(self.id) {
