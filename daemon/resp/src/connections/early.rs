@@ -115,6 +115,8 @@ impl Connection {
             (Some(Awaited::Unit(Form::Run(count))), Ok(Done::Replies(replies))) => replies.len() == *count,
             (_, result) => matches!(result, Err(Failure::Uncertain(_))),
         };
+        // Each early unit depends on the commit of the one before. So if this one has certainly not completed, none of them
+        // can apply, and their results can be ignored. Otherwise each must report its own outcome.
         if !may_have_completed || !self.flights.has_early() {
             self.flights.discard(shared);
         } else if result.is_err() && shared.backend.mutation.is("EarlyUnitReportedSkipped") {

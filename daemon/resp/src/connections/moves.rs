@@ -31,8 +31,8 @@ impl Connection {
         if shared.pool.gateways == 1 {
             return Some(work);
         }
-        let is_drawn = involves_blocked_clients(shared, &work);
-        self.units_away = if is_drawn { 0 } else { self.units_away.saturating_add(1) };
+        let needs_blocking_thread = involves_blocked_clients(shared, &work);
+        self.units_away = if needs_blocking_thread { 0 } else { self.units_away.saturating_add(1) };
         let thread = match self.units_away {
             0 => BLOCKING_THREAD,
             UNITS_AWAY_MAX.. => self.session.client.gateway,

@@ -157,6 +157,8 @@ impl Connection {
 
     /// Like [`Self::compare`], for input whose first command is about to run. It is undecided only while more may arrive.
     fn compare_at_start(&mut self, shared: &mut Shared, attempt: Attempt, start: u64) -> Match {
+        // Another thread may not have seen the close of the original yet. The wait is bounded, so that a stalled thread
+        // cannot make this pipeline time out.
         if shared.pool.gateways > 1 && !shared.backend.mutation.is("ResendOutrunsClose") {
             let since = *self.trace.awaits_threads_since.get_or_insert(shared.now);
             if shared.now < since + shared.config.timeout / THREADS_WAIT_SHARE

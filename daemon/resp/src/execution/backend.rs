@@ -143,7 +143,7 @@ pub(crate) enum Failure {
     Unavailable(String),
     /// Nothing was applied, and an equal attempt would fail too.
     Refused(LimitError),
-    /// The write may have been applied. If there is a [`UncertainWrite`], it may also apply later, and its outcome can be
+    /// The write may have been applied. If there is an [`UncertainWrite`], it may also apply later, and its outcome can be
     /// resolved.
     Uncertain(Option<UncertainWrite>),
     /// The keys of a query no longer lie in one partition.

@@ -321,7 +321,7 @@ impl Tracking {
                     self.flush_broadcasting(&(0..=u64::MAX));
                 }
                 News::Covered(_) if backend.mutation.is("PrefixGapIgnored") => {}
-                // Until backend.now, these clients could cache keys of that partition without being told of changes.
+                // Until now, these clients could cache keys of that partition without being told of changes.
                 News::Covered(generations) => self.flush_broadcasting(&generations),
                 News::Quiet(slots) if self.holds.range(holdings_in(slots)).next().is_none() => {
                     self.followers.release(slots)

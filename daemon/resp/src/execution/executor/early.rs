@@ -16,7 +16,7 @@ use crate::execution::unit::{Method, Name, Route, Unit};
 const DIRECT_LABEL: u64 = 1;
 
 impl Executor {
-    /// A name that no other unit of the cluster has.
+    /// A random name. Its 64 bits keep it apart from those of other daemons' units.
     pub(crate) fn new_name(backend: &mut Backend) -> Option<Name> {
         Name::new(backend.rng.u64())
     }
