@@ -43,6 +43,8 @@ pub struct Holder<'a> {
     pub name: String,
     /// `None` if it does not answer.
     pub holding: Option<&'a Holding>,
+    /// Whether gossip has it as alive. After its restart, gossip can say so before this node has a link to it.
+    pub is_alive: bool,
 }
 
 /// The command that makes a change.
@@ -229,6 +231,9 @@ fn next_ring(shared: Option<&Ring>, keys: &KeyRing, seed: &[u8; KEY_BYTES]) -> R
 fn check_nodes(situation: &Situation<'_>, ring: &Ring, skips_absent: bool) -> Result<(), AdminReply> {
     let absent = names(situation, |holding| holding.is_none());
     if !absent.is_empty() && !skips_absent {
+        if situation.nodes.iter().all(|node| node.holding.is_some() || node.is_alive) {
+            return Err(AdminReply::Again(format!("no answer from {absent} yet")));
+        }
         return Err(AdminReply::Refused(format!(
             "no answer from {absent}, which this step could cut off. Start or remove each such node, and repeat the \
              command. With --skip-absent, it cannot return until it has the new key file"
@@ -263,4 +268,34 @@ fn names(situation: &Situation<'_>, is_meant: impl Fn(Option<&Holding>) -> bool)
     names.sort_unstable();
     names.dedup();
     names.join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use haystack_wire::keys::new_cluster_key;
+
+    use super::*;
+
+    /// The verdict on the first step of a rotation, while nodes with these states in gossip have reported nothing.
+    fn check_with_unlinked(alive: &[bool], skips_absent: bool) -> Result<(), AdminReply> {
+        let keys = KeyRing::from_file_text(&new_cluster_key([1; KEY_BYTES])).unwrap();
+        let holder = |&is_alive| Holder { name: "n4".to_owned(), holding: None, is_alive };
+        let situation = Situation {
+            directory: &DirectoryMachine::default(),
+            is_settled: true,
+            newest: &SharedConfig::default(),
+            keys: &keys,
+            nodes: alive.iter().map(holder).collect(),
+            unix_ms: None,
+            mutations: Mutations::default(),
+        };
+        check_nodes(&situation, &next_ring(None, &keys, &[2; KEY_BYTES]).unwrap(), skips_absent)
+    }
+
+    #[test]
+    fn a_rotation_waits_for_the_link_to_a_live_node_and_refuses_to_cut_off_a_dead_one() {
+        assert!(matches!(check_with_unlinked(&[true], false), Err(AdminReply::Again(_))));
+        assert!(matches!(check_with_unlinked(&[true, false], false), Err(AdminReply::Refused(_))));
+        assert!(check_with_unlinked(&[true, false], true).is_ok());
+    }
 }

@@ -256,6 +256,7 @@ fn decide_shared(
     let holder = |node| Holder {
         name: cluster.name_of(node),
         holding: cluster.shared().holding_of(node).filter(|_| peers.responds(node)),
+        is_alive: cluster.membership().member(node).is_some_and(|it| it.state == MemberState::Alive),
     };
     let situation = Situation {
         directory,
