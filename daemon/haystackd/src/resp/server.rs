@@ -62,6 +62,8 @@ pub(super) struct Server {
     intake: Intake,
     outflow: Outflow,
     has_unsent: bool,
+    /// Whether the latest iteration has left its output to the next one, which does not sleep first and must send it.
+    has_deferred: bool,
     /// Whether a visit to the node has left datagrams for this thread.
     has_local_input: bool,
     /// Whether visits apply writes, which a partition in memory mode does at once if it has one replica.
@@ -130,6 +132,7 @@ impl Server {
             intake: Intake::default(),
             outflow: Outflow::default(),
             has_unsent: true,
+            has_deferred: false,
             has_local_input: false,
             stores_records: false,
             buffer_watch: BufferWatch::new(memory.clone()),
@@ -367,7 +370,12 @@ impl Server {
         }
         self.workers.run(now, &mut self.gateway);
         self.hand_over(mailbox);
-        self.transmit(mailbox);
+        self.has_deferred = !self.has_deferred && self.gateway.expects_larger_batch();
+        if self.has_deferred {
+            self.has_unsent = true;
+        } else {
+            self.transmit(mailbox);
+        }
         while let Some(id) = self.gateway.poll_ready() {
             self.flush(id);
             self.schedule_read(id);

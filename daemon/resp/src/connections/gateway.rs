@@ -480,6 +480,12 @@ impl Gateway {
         self.update(id, |connection, _| connection.disconnect());
     }
 
+    /// Whether this is one of several threads, and has several busy connections. Their next commands are then worth a look
+    /// before a batch is sent, because the node pays for each thread's batch separately.
+    pub fn expects_larger_batch(&self) -> bool {
+        self.shared.pool.gateways > 1 && self.ready.len() > 1
+    }
+
     /// A connection that may have output, want input again, or be finished.
     pub fn poll_ready(&mut self) -> Option<ConnectionId> {
         self.ready.pop_front()
