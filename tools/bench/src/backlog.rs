@@ -23,7 +23,7 @@ use crate::samples::{Samples, Unit};
 use crate::turns;
 use crate::variants::{Partitions, Variant, seconds, select};
 
-const VARIANT: Variant = Variant { partitions: Partitions::Auto, durable: true };
+const VARIANT: Variant = Variant { partitions: Partitions::Auto, durable: true, binaries: None };
 const VALUE_BYTES: usize = 16 << 20;
 /// The memory of each daemon in the `limits` workload.
 const DAEMON_BYTES: u64 = 1 << 30;
@@ -87,7 +87,7 @@ enum System {
 impl System {
     fn start(options: &Options, is_cluster: bool, over: &AtomicBool) -> Result<Self, String> {
         if is_cluster {
-            let daemons = Daemons::with_redis_ports(&options.dir, &VARIANT.settings(), options.port, over)?;
+            let daemons = Daemons::with_redis_ports(VARIANT, &options.dir, "", options.port, over)?;
             return Ok(Self::Cluster(Box::new(daemons)));
         }
         Ok(Self::Redis(
@@ -264,7 +264,7 @@ fn values(options: &Options, over: &AtomicBool, table: &mut Samples) -> Result<(
 fn limits(options: &Options, over: &AtomicBool, table: &mut Samples) -> Result<(), String> {
     let caps = (0..HOSTS).map(|number| Cgroup::with_memory(options.cgroup.as_deref(), number, DAEMON_BYTES));
     let caps = caps.collect::<Result<Vec<_>, _>>()?;
-    let mut daemons = Daemons::with_redis_ports(&options.dir, &VARIANT.settings(), options.port, over)?;
+    let mut daemons = Daemons::with_redis_ports(VARIANT, &options.dir, "", options.port, over)?;
     daemons.restart_wrapped(caps.iter().map(Cgroup::wrapper), over)?;
     let mut client = Client::new(options.port);
     let list = Request::new("RPUSH list").with(1_000_000, 8);

@@ -46,8 +46,8 @@ impl Options {
     /// Starts a cluster whose database 0 is a cache, or is not.
     fn start(&self, variant: Variant, limit_mib: u64, is_cache: bool, over: &AtomicBool) -> Outcome<Daemons> {
         let caches = if is_cache { "caches = ['0']" } else { "" };
-        let settings = format!("{}memory_limit = '{limit_mib}MiB'\n{caches}", variant.settings());
-        let daemons = Daemons::with_redis_ports(&self.variants.dir, &settings, self.port + 1, over)?;
+        let settings = format!("memory_limit = '{limit_mib}MiB'\n{caches}");
+        let daemons = Daemons::with_redis_ports(variant, &self.variants.dir, &settings, self.port + 1, over)?;
         if is_cache {
             // This returns once every daemon follows the rule.
             daemons.ctl(&["cache", "add", "--db", "0"])?;

@@ -37,31 +37,33 @@ pub(crate) struct Daemons {
 }
 
 impl Daemons {
-    /// Bootstraps a cluster with these lines in its configuration file, and Redis ports starting at `first`.
+    /// Bootstraps a cluster with these further lines in its configuration file, and Redis ports starting at `first`.
     pub(crate) fn with_redis_ports(
+        variant: Variant,
         parent: &Path,
         settings: &str,
         first: u16,
         over: &AtomicBool,
     ) -> Result<Self, String> {
-        Self::create(HOSTS, parent, settings, Some(first), over)
+        Self::create(variant, HOSTS, parent, settings, Some(first), over)
     }
 
     /// Bootstraps a cluster of `nodes` daemons on loopback.
     pub(crate) fn of(variant: Variant, nodes: u16, parent: &Path, over: &AtomicBool) -> Result<Self, String> {
-        Self::create(nodes, parent, &variant.settings(), None, over)
+        Self::create(variant, nodes, parent, "", None, over)
     }
 
     /// Configures and starts the cluster. `resp` is the first daemon's Redis port. The others use the following ports.
     pub(crate) fn create(
+        variant: Variant,
         nodes: u16,
         parent: &Path,
         settings: &str,
         resp: Option<u16>,
         over: &AtomicBool,
     ) -> Result<Self, String> {
-        let program = program_in(None, "haystackd")?;
-        let mut daemons = Self::configure(program, nodes, parent, settings)
+        let program = program_in(variant.binaries, "haystackd")?;
+        let mut daemons = Self::configure(program, nodes, parent, &(variant.settings() + settings))
             .map_err(|error| format!("{}: {error}", parent.display()))?;
         if let Some(first) = resp {
             for (name, port) in daemons.names.iter().zip(first..) {

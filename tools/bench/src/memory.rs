@@ -110,7 +110,7 @@ fn elements(options: &Options, over: &AtomicBool) -> Result<Samples, String> {
         drop(redis);
         for variant in options.variants.all() {
             let port = options.port + 1;
-            let daemons = Daemons::with_redis_ports(&options.variants.dir, &variant.settings(), port, over)?;
+            let daemons = Daemons::with_redis_ports(variant, &options.variants.dir, "", port, over)?;
             let bytes = growth(port, &|| daemons.resident())?;
             table.add(&row, variant, Unit::Number, bytes.round());
             table.add(format!("{row}, ratio"), variant, Unit::Ratio, bytes / baseline);

@@ -182,8 +182,11 @@ impl Cluster {
         let parent = options.cgroup.as_deref();
         let cgroups = (0..nodes).map(|node| Cgroup::for_cpu(parent, node)).collect::<Result<Vec<_>, _>>()?;
         let count = options.partitions_per_node.map(|each| u32::from(each.get()) * u32::from(nodes));
-        let variant =
-            Variant { partitions: count.map_or(Partitions::Auto, Partitions::Count), durable: false };
+        let variant = Variant {
+            partitions: count.map_or(Partitions::Auto, Partitions::Count),
+            durable: false,
+            binaries: None,
+        };
         let daemons = Daemons::of(variant, nodes, &std::env::temp_dir(), over)?;
         cgroups.iter().zip(daemons.pids()).try_for_each(|(cgroup, process)| cgroup.add(process))?;
         Ok(Self { daemons, cgroups })

@@ -2,7 +2,7 @@
 
 use std::fmt::{self, Display};
 use std::num::NonZeroU32;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::time::Duration;
 
@@ -44,6 +44,9 @@ pub(crate) struct Variant {
     /// Use durable mode instead of memory mode
     #[structopt(long)]
     pub(crate) durable: bool,
+    /// The directory of another release's daemon.
+    #[structopt(skip)]
+    pub(crate) binaries: Option<&'static Path>,
 }
 
 impl Variant {
@@ -56,7 +59,8 @@ impl Variant {
 
 impl Display for Variant {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}, {}", if self.durable { "durable" } else { "memory" }, self.partitions)
+        write!(f, "{}, {}", if self.durable { "durable" } else { "memory" }, self.partitions)?;
+        self.binaries.map_or(Ok(()), |dir| write!(f, "@{}", dir.display()))
     }
 }
 
@@ -68,6 +72,9 @@ pub(crate) struct Variants {
     /// Storage modes to measure [default: both]
     #[structopt(long, use_delimiter = true, possible_values = &["memory", "durable"])]
     modes: Vec<String>,
+    /// Directory with another release's haystackd, to measure in the same run
+    #[structopt(long, parse(from_os_str = |dir| &*PathBuf::from(dir).leak()))]
+    against: Option<&'static Path>,
     /// Repetitions of each measurement; the tables show medians
     #[structopt(long, default_value = "1")]
     pub(crate) runs: NonZeroU32,
@@ -77,11 +84,17 @@ pub(crate) struct Variants {
 }
 
 impl Variants {
-    /// Every selected combination of storage mode and partition count. There is at least one.
+    /// Every selected combination of storage mode, partition count and release. There is at least one.
     pub(crate) fn all(&self) -> Vec<Variant> {
-        let in_mode =
-            |durable| self.partitions.iter().map(move |&partitions| Variant { partitions, durable });
-        select(&[("memory", false), ("durable", true)], &self.modes).into_iter().flat_map(in_mode).collect()
+        let mut all = Vec::new();
+        for durable in select(&[("memory", false), ("durable", true)], &self.modes) {
+            for &partitions in &self.partitions {
+                let own = Variant { partitions, durable, binaries: None };
+                all.push(own);
+                all.extend(self.against.map(|dir| Variant { binaries: Some(dir), ..own }));
+            }
+        }
+        all
     }
 }
 

@@ -177,7 +177,7 @@ impl Pair {
         over: &AtomicBool,
     ) -> Result<Self, String> {
         let other = Other::Redis.start(Hosts::Loopback, port)?.ok_or("valkey-server is not installed")?;
-        let daemon = Daemons::create(1, &options.variants.dir, &variant.settings(), Some(port + 1), over)?;
+        let daemon = Daemons::create(variant, 1, &options.variants.dir, "", Some(port + 1), over)?;
         let mut pair = Self { shape, port, daemon, other, base: [0.0; _] };
         let first = 0..pair.measured().start;
         pair.send(shape.fill(first), over)?;

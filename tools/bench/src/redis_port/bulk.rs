@@ -60,7 +60,7 @@ fn compare(
     let dir = &options.variants.dir;
     let running = Other::Replicated.start_in(Hosts::Loopback, dir, options.port, variant.durable)?;
     let running = running.ok_or("redis-server is not installed")?;
-    let _daemons = Daemons::with_redis_ports(dir, &variant.settings(), options.port + HOSTS, over)?;
+    let _daemons = Daemons::with_redis_ports(variant, dir, "", options.port + HOSTS, over)?;
     let cluster = System::warmed_up(variant.to_string(), options.port + HOSTS, CLUSTER_WARM_UP)?;
     let redis = System::warmed_up(running.version.clone(), options.port, REDIS_WARM_UP)?;
     let most = if variant.durable { DURABLE_TURN_MAX } else { u64::MAX };

@@ -40,7 +40,7 @@ impl<'a> Comparison<'a> {
         for (variant, port) in
             options.variants.all().into_iter().zip((options.port + HOSTS..).step_by(HOSTS.into()))
         {
-            let daemons = Daemons::with_redis_ports(&options.variants.dir, &variant.settings(), port, over)?;
+            let daemons = Daemons::with_redis_ports(variant, &options.variants.dir, "", port, over)?;
             clusters.push(Cluster { variant, port, daemons });
         }
         Ok(Self {

@@ -61,30 +61,45 @@ impl Servers {
     }
 }
 
-/// Measures every selected variant, one at a time.
+/// A variant with one thread for the Redis port, and with several.
+struct Pair {
+    variant: Variant,
+    one: Servers,
+    several: Servers,
+}
+
+/// Measures every selected variant, one storage mode at a time.
 pub(super) fn run(options: &Options, over: &AtomicBool) -> Result<Samples, String> {
     let mut table = Samples::new("Processor time of all servers");
-    options.variants.all().into_iter().try_for_each(|variant| compare(options, variant, over, &mut table))?;
+    for variants in options.variants.all().chunk_by(|a, b| a.durable == b.durable) {
+        compare(options, variants, over, &mut table)?;
+    }
     Ok(table)
 }
 
 fn compare(
     options: &Options,
-    variant: Variant,
+    selected: &[Variant],
     over: &AtomicBool,
     table: &mut Samples,
 ) -> Result<(), String> {
     let Options { port, variants, duration, .. } = options;
-    let redis = Other::Replicated.start_in(Hosts::Loopback, &variants.dir, *port, variant.durable)?;
+    let redis = Other::Replicated.start_in(Hosts::Loopback, &variants.dir, *port, selected[0].durable)?;
     let redis = redis.ok_or("redis-server is not installed")?;
     let theirs = Servers { pids: redis.processes.iter().map(|it| it.0.id()).collect(), ports: vec![*port] };
-    let start = |threads: u16, first_port: u16| {
-        let settings = format!("{}resp_threads = {threads}\n", variant.settings());
-        let daemons = Daemons::with_redis_ports(&variants.dir, &settings, first_port, over)?;
-        Ok::<_, String>((Servers::of(&daemons, first_port), daemons))
+    let mut clusters = Vec::new();
+    let mut start = |variant: Variant, threads: u16| {
+        let first_port = port + HOSTS * (1 + clusters.len() as u16);
+        let settings = format!("resp_threads = {threads}\n");
+        let daemons = Daemons::with_redis_ports(variant, &variants.dir, &settings, first_port, over)?;
+        let servers = Servers::of(&daemons, first_port);
+        clusters.push(daemons);
+        Ok::<_, String>(servers)
     };
-    let (one, _daemons) = start(1, port + HOSTS)?;
-    let (several, _daemons) = start(THREADS, port + 2 * HOSTS)?;
+    let mut pairs = Vec::new();
+    for &variant in selected {
+        pairs.push(Pair { variant, one: start(variant, 1)?, several: start(variant, THREADS)? });
+    }
 
     let commands = (COMMANDS_PER_S * duration.as_secs_f64()).max(1000.0) as u64;
     let value = "v".repeat(VALUE);
@@ -96,18 +111,29 @@ fn compare(
         let url = |port| format!("redis://127.0.0.1:{port}/{}", options.database);
         servers.cost(|port| queues::BULLMQ.rates(&url(port), duration.as_secs_f64() / 2.0).map(drop))
     };
+    // The variants take turns within each row, so that they meet the same load on the host.
+    let mut add = |row: String, ratio: &dyn Fn(&Pair) -> Result<f64, String>| {
+        pairs.iter().try_for_each(|pair| ratio(pair).map(|it| table.add(&row, pair.variant, Unit::Ratio, it)))
+    };
     for _ in 0..variants.runs.get() {
-        let mut add = |row: String, ratio: f64| table.add(row, variant, Unit::Ratio, ratio);
         let separate = ["HSET", "hash:__rand_int__", "field", &value];
-        let ratio = cost(&one, &separate)?.total / cost(&theirs, &separate)?.total;
-        add(format!("HSET on separate keys, to {}", redis.version), ratio);
-        add(format!("A BullMQ job, to {}", redis.version), jobs(&one)?.total / jobs(&theirs)?.total);
+        add(format!("HSET on separate keys, to {}", redis.version), &|pair| {
+            Ok(cost(&pair.one, &separate)?.total / cost(&theirs, &separate)?.total)
+        })?;
+        add(format!("A BullMQ job, to {}", redis.version), &|pair| {
+            Ok(jobs(&pair.one)?.total / jobs(&theirs)?.total)
+        })?;
         let hot = ["HSET", "hot", "__rand_int__", &value];
-        let ratio = cost(&several, &hot)?.total / cost(&one, &hot)?.total;
-        add(format!("HSET on one key with {THREADS} threads, to one thread"), ratio);
+        add(format!("HSET on one key with {THREADS} threads, to one thread"), &|pair| {
+            Ok(cost(&pair.several, &hot)?.total / cost(&pair.one, &hot)?.total)
+        })?;
         for words in [&["SET", "key:__rand_int__", &value][..], &["GET", "key:__rand_int__"]] {
-            let ratio = cost(&several, words)?.busiest_thread / cost(&one, words)?.busiest_thread;
-            add(format!("{} with {THREADS} threads: the busiest thread, to one thread", words[0]), ratio);
+            add(
+                format!("{} with {THREADS} threads: the busiest thread, to one thread", words[0]),
+                &|pair| {
+                    Ok(cost(&pair.several, words)?.busiest_thread / cost(&pair.one, words)?.busiest_thread)
+                },
+            )?;
         }
     }
     Ok(())
