@@ -1,4 +1,39 @@
-//! The coordinator's checks of a change of the shared configuration (docs/internals/shared-config.md).
+//! The coordinator's checks of a change of the shared configuration.
+//!
+//! `daemon/core/src/node/control/cluster/shared.rs` describes the record, and how it reaches the nodes.
+//!
+//! # Changes
+//!
+//! A change names the value that it replaces. The coordinator checks that value only while the directory has applied its
+//! whole log, and then proposes the complete next version. Two concurrent changes therefore cannot undo each other: the
+//! later one is told to read again. A removed user keeps an entry, because an old file could otherwise bring that user
+//! back.
+//!
+//! # Key rotation
+//!
+//! A rotation adds a key, makes it primary, and removes the old one. Before each step, the coordinator checks that every
+//! node has the previous step on disk, and that its keys fit the next step in both directions. The nodes may then take the
+//! step in any order, and restart at any time.
+//!
+//! The new key is derived from the old one and a random seed. It therefore never crosses a client's link, and an
+//! administrator's client key cannot be turned into a cluster key. The record lists the retired keys. A key file with a key
+//! that the record has never seen is newer than the record, and applies unless it also has a retired key.
+//!
+//! # Scheduled backups
+//!
+//! Every run of `backup --scheduled` reports its host's schedule, whether the host has a `copy` command, and which of its
+//! backups still exist. The command itself stays on the host, so no client key can make a host run a program. A run holds a
+//! lease while it takes a backup. It then adds the place, the copy or the failure to a *ledger* of the last 64 backups.
+//!
+//! `wire/src/message/shared/verdict.rs` derives from the ledger which backup counts, and when the next is overdue. The runs
+//! use that verdict too, so a backup that stops counting is taken again.
+//!
+//! - A backup counts if it was copied. If no copy is required, it also counts if it existed at its host's last run and that
+//!   host responds under the same node ID. A host with a new ID may have lost its disks, until its next run says otherwise.
+//! - The schedule and the need for a copy outlast the only host that had them. Otherwise the removal of that host would end
+//!   the backups silently.
+//! - Until a host reports, a daemon that has a `backup.conf` beside its config presumes the default schedule, counted from
+//!   the bootstrap. A timer that never runs is thus noticed.
 
 use std::sync::Arc;
 

@@ -3,6 +3,21 @@
 //!
 //! Each iteration reads a bounded amount of input, fires the node's timers, submits its disk writes, and sends its
 //! output. No output waits for a batching timer, and datagrams need no allocation except during a flood.
+//!
+//! # Nothing may block the loop
+//!
+//! | What can stall | What the daemon does | Bound |
+//! |---|---|---|
+//! | A dead client or peer, whose datagrams fill the send buffer | Continues on a new socket (`socket::spill`) | One extra socket |
+//! | A client that sends faster than the loop reads | Queues clients fairly | 8 MiB each for clients and unknown senders |
+//! | The disk | Other threads write the data and the identity file. Votes wait; heartbeats and reads do not | 64 MiB queued, then `Overloaded`, or less if memory is short; exit after 60 s |
+//! | Logs and systemd's notifications | Each is written by a thread, from a queue that drops when full | 1,024 entries; 2 s each at exit |
+//! | HTTP clients | Closes the oldest connection at a limit | 256 connections, 5 s each, 16 MiB of responses |
+//!
+//! Peers and clients still share the kernel's receive buffer and the network device. The links retransmit what is lost
+//! there.
+//!
+//! The loop resets the systemd watchdog itself, since a separate thread would keep resetting it while the loop hangs.
 
 mod checkup;
 mod durable;

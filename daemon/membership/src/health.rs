@@ -1,7 +1,32 @@
-//! Judges whether this node is *impaired*: running, but clearly worse than its peers (docs/internals/health.md).
+//! Judges whether this node is *impaired*: running, but clearly worse than its peers
+//! (docs/internals/membership.md#health).
 //!
 //! Each node judges only itself, and tells its peers. Every role thus follows the same verdict, and a node with a bad
 //! network cannot accuse the others. A wrong verdict costs a transfer of leadership, and never affects safety.
+//!
+//! # Measurements
+//!
+//! Each heartbeat of the failure detector carries a *probe*, ten times per second. Once per second, a *checkup* follows in
+//! a datagram of 1,200 bytes, the size that every path must carry.
+//!
+//! A node is impaired if it has one of these symptoms for 1.5 s (0.3 s for `pauses`), and at least half of the peers that
+//! it hears are clearly better:
+//!
+//! | Symptom | Threshold | What does not count |
+//! |---|---|---|
+//! | `packet_loss` | 10 % of the last 100 probes, on most links | The longest run of losses, since one outage is no reason to move |
+//! | `delay` | The shortest round trip of 3 s is 50 ms above the usual one, on most links; 150 ms between zones | Distance, which is the shortest round trip of the last 12 to 24 hours. A queue of the node's own traffic, which would follow its roles |
+//! | `cut` | Probes pass in at most one direction, to a peer that runs | A node that is cut off from all peers, which elections deal with |
+//! | `mtu` | Probes arrive, but five checkups in a row do not | Links with loss |
+//! | `pauses` | The process stood still for 0.8 s of the last 15 s | The longest pause, and time spent working |
+//! | `processor` | For 4 s, the process uses 85 % of its cgroup's quota, or waits for a core for three quarters of the time | Exhaustion while most peers cannot get twice as much |
+//!
+//! A peer is clearly better if its worst figure of the last 8 to 16 s is at most a quarter of this node's, or half for
+//! broken links. No node is therefore impaired when all hosts are equally bad, or when the load is more than any host could
+//! bear. Both ends of a cut are impaired if a third node reaches them. A sudden rise of all round trips by an election
+//! timeout can still cause an election.
+//!
+//! `health/verdict.rs` turns the symptoms into a verdict.
 
 mod host;
 mod path;

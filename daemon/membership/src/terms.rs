@@ -1,4 +1,19 @@
-//! Compares the settings on which clients depend with those of the peers (docs/internals/health.md#terms).
+//! Compares the settings on which clients depend with those of the peers.
+//!
+//! A daemon that no client uses yet can differ from the others unnoticed, until a failover. So each checkup carries the
+//! node's *terms*: those settings, or digests of them.
+//!
+//! | Concern | Reported for the node that has |
+//! |---|---|
+//! | `keys`, `users`, `tls`, `sentinel` | Other cluster keys, users, use of TLS or Sentinel settings than most. In a tie, both sides are reported |
+//! | `value_limit`, `connections` | A lower limit than a peer, or under half of its connections |
+//! | `redis_port` | No Redis port that other hosts can reach, while all others have one |
+//! | `certificate_issuer` | Another authority than most |
+//! | `certificate_name` | No entry for a name that all other certificates share |
+//! | `certificate_address` | A certificate without the address that Sentinel gives for it, unlike a peer |
+//!
+//! The digest of the users has only 20 bits, and travels only between nodes. It covers the hashes in the users file, which
+//! are salted. The same password therefore counts as a difference if it was set separately on two hosts.
 
 use std::collections::BTreeSet;
 

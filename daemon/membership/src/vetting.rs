@@ -1,8 +1,44 @@
-//! Keeps a copy of a state directory away from the cluster that it was copied from (docs/internals/copies.md).
+//! Keeps a copy of a state directory away from the cluster that it was copied from.
 //!
 //! A copied disk looks the same as a disk that has moved to another host; only the cluster knows whether the original
 //! still runs or has written more. So a node that restarts with its stored ID first *vets* each address: it sends an
 //! [`Inquiry`], and connects only if the answer shows no sign that the node is a copy.
+//!
+//! A link or a single gossip message from a copy would already do harm. Its higher boot number would displace the original,
+//! and its witness records would make healthy nodes give up their IDs. An inquiry changes nothing at the receiver, and
+//! costs one round trip per start.
+//!
+//! # Witnesses
+//!
+//! Each peer lazily stores the newest boot and batch number that it has heard from a node, and is then a *witness* of that
+//! node. A node reports these numbers every 300 ms, and gets them back in answers to its inquiries and on each new link. If
+//! its disk lacks that batch, the disk was rolled back. This is also the only defence against a disk that silently drops
+//! its last write, which looks like a torn write.
+//!
+//! If a rolled-back majority passes unnoticed, a newer replica later meets a ballot whose log lacks its decided entries. It
+//! reports that, saves its state in quarantine, and is rebuilt.
+//!
+//! # Answers
+//!
+//! | The answer shows | The node |
+//! |---|---|
+//! | Nothing against it | Contacts the address |
+//! | A duplicate that the peer keeps hearing, later writes from another address, or its own ID if it has moved | Marks its directory as a copy, and exits. Once it has had a link, it only ignores the address |
+//! | Later writes from its own address | Rejoins under a new ID |
+//! | Its own ID if it has not moved, or a peer that lacks a boot seen elsewhere | Ignores the address |
+//!
+//! - Only configured addresses and those in the map can stop a node. Otherwise booting a retired host would stop a cluster
+//!   that has moved.
+//! - A node at a new address is *held* for 2 s: it accepts no peers and serves nothing. It also removes unvetted addresses
+//!   from the maps that it hands out, since clients would follow them to the original.
+//! - A peer that makes contact has vetted this node, and is trusted. So are the members that its gossip names.
+//! - A node with a new ID has no witnesses. If its configuration names none of the addresses that it remembers, it does not
+//!   use them.
+//! - Version 0.1.0 does not vet itself, so receivers also ignore a second process of a node while the first responds. As a
+//!   peer, that version answers an inquiry with its identity alone, which still exposes a running original.
+//!
+//! If a process was silent when a later boot of its node linked, it gets that boot's number in answer to its pings. It then
+//! reopens its directory, and is vetted like any other.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;

@@ -278,10 +278,10 @@ fn structopt_color_feature_is_disabled() {
     assert!(structopt.get("features").is_none(), "its color feature drags in unmaintained crates");
 }
 
-/// Every test, fault, mutation, schedule and drill named in the tables of `docs/internals/faults.md` must exist in the
-/// source.
+/// Every test, fault, mutation, schedule and drill named in the tables of the fault catalog must exist in the source.
 #[test]
 fn names_in_the_fault_catalog_exist() {
+    const CATALOG: &str = "tests/sim/src/faults.rs";
     let mut known = BTreeSet::new();
     for dir in ["wire", "daemon", "tools", "tests"] {
         for path in sources(&root().join(dir)) {
@@ -295,11 +295,13 @@ fn names_in_the_fault_catalog_exist() {
             }
         }
     }
-    let document = fs::read_to_string(root().join("docs/internals/faults.md")).unwrap();
+    let document = fs::read_to_string(root().join(CATALOG)).unwrap();
+    let rows: Vec<&str> = document.lines().filter(|line| line.starts_with("//! |")).collect();
+    assert!(!rows.is_empty(), "{CATALOG} has no tables in its module comment");
     let mut breaches = Vec::new();
-    for row in document.lines().filter(|line| line.starts_with('|')) {
+    for row in rows {
         for name in row.split('`').skip(1).step_by(2).filter(|name| !known.contains(*name)) {
-            breaches.push(format!("docs/internals/faults.md: there is no {name}"));
+            breaches.push(format!("{CATALOG}: there is no {name}"));
         }
     }
     report(&breaches);

@@ -12,6 +12,20 @@
 //! # Where to start
 //!
 //! `scenarios.rs`, then `stage.rs`.
+//!
+//! # Scenarios
+//!
+//! Each daemon runs with encryption. `tc netem` shapes both directions of every host, including the clients', so "20 %
+//! loss" drops 36 % end to end. Every scenario requires linearizable histories, no client errors, a bounded outage per key,
+//! and unaided recovery. `--list` describes the scenarios, and the logs of failed runs are in `target/netem/`. If the
+//! kernel lacks `sch_netem` or namespaces, the script runs in User Mode Linux.
+//!
+//! The `sick-*` scenarios make one host slow or lossy. Within 15 s, its roles must have moved, and native and Sentinel
+//! clients must have 0.8 of their former rate. Each takes half a minute, so all but `sick-loss` run only by name or with
+//! `--all`.
+//!
+//! `cargo test --workspace --bin haystack-netem -- --ignored` uses the same hosts without netem, to test dead neighbors,
+//! firewalls, several addresses and a kernel without IPv6. It needs user and network namespaces.
 #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 mod goodput;

@@ -1,4 +1,78 @@
 //! The fault injector: starts faults at random or at critical protocol steps, and ends them.
+//!
+//! A test in `tests/architecture` checks that every name in the following tables exists in the source.
+//!
+//! # Simulated faults
+//!
+//! | Target | Faults |
+//! |---|---|
+//! | every datagram | `loss`, `burst` (up to 1 s), `duplication`, `reordering`, `corruption`, `truncation`, `mtu`, `bandwidth` |
+//! | one direction | `cut_one_way`, `lossy`, `slow`, `clog`, `squeeze` |
+//! | many directions | `cut_both_ways`, `deafen`, `mute`, `isolate_peers`, `isolate`, `split`, `bridge`, `chain`, `star`, `random_cuts`, `slow_host`, `slow_news`, `cut_client`, `drop_replies` |
+//! | around leaders | `depose`, `ambush`, `constrained`, `stall_source`, `zombie`, `carousel` |
+//! | an attacker | `replay`, `forge`, `spoof` |
+//! | processes | `crash`, `crash_leader`, `crash_coordinator`, `crash_newcomer`, `crash_and_wipe`, `stop`, `crash_client`, `pause`, `pause_all`, `pause_client`, `slow_cpu`, `small_buffer`, `early_wakeups` |
+//! | hosts | `drift`, `clock_jump` (on daemons, only while no replica uses leases), `client_moves`, `daemon_moves`, `slow_disk` |
+//! | durable daemons | `power_cut`, `blackout`, `aimed_cut`, `failed_sync`, `full_disk`, `rot`, `conversion` |
+//! | releases | `versions`: some daemons also support a later wire version; `unknown_frames` |
+//! | changes | `joiners`, `turnover`, `meddle`: an admin request during a reconfiguration; `lease_changes`: read leases are turned on, off, or to another length |
+//! | inside a node | `message_lost`, `message_repeated`, `message_held`, `piece_lost`, `piece_repeated`; `answer_forgotten`: a write is appended again despite a cached reply; `large_call_refused`: a step of a large commit is refused |
+//!
+//! Links hide loss and duplication from the layers above, so `daemon/core/src/faults.rs` injects the last row's faults
+//! above the links. It is behind the `fault-injection` feature, which only the simulator enables.
+//!
+//! # Bug classes
+//!
+//! This table maps bugs known from similar systems to the tests, faults and mutations that would expose them here.
+//!
+//! | # | Bug | Covered by |
+//! |---|---|---|
+//! | 1 | Entry of an old ballot counted as decided | `AckWithoutBallot`, `rule_7_entries_of_earlier_rounds_are_decided_only_by_acks_in_current_ballot` |
+//! | 2 | New leader reads before it knows the decided index | `ReadBeforeFloor`, `VoteBeforeFloor` |
+//! | 3 | Late responses confirm the wrong read round | `ReadNonceReused`, `LaterRoundsConfirmed`, `VoteServesOthers`, `responses_to_earlier_read_round_do_not_confirm_a_later_round`, `zombie` |
+//! | 4 | Lease read after a clock jump | `LeaseFromAnswer`, `LeaseWithoutDrift`, `LeaseCheckedEarly`, `PromiseWhileLent`, `LeaseGivenBackKept`, `LeaseLengthened`, `lease_changes`, `pause`, `drift`, `ReadUnconfirmed` |
+//! | 5 | Decided index lost on restart | `crash`, `power_cut`, `ViewUnlogged`, `TombstoneUnlogged` |
+//! | 6 | Disagreement about a stop-sign | `an_entry_behind_a_stop_sign`, `ClosedUndecided` |
+//! | 7 | Stop-sign decision never delivered | `rule_9_stop_sign_decision_is_resent_until_followers_know_it`, `message_lost` |
+//! | 8 | Stale promises after reconnecting | `rule_1_late_prepare_or_promise_resets_no_state`, `cut_both_ways` |
+//! | 9 | New view starts at index 0 | `ViewDropsTail`, `ViewKeepsTail` |
+//! | 10 | Concurrent reconfigurations create two majorities | `group_has_at_most_one_plan_and_plan_ids_are_not_reused`, `meddle` |
+//! | 11 | Old message revives a removed member | `removed_node_is_never_readmitted`, `replica_retired_by_the_map_never_votes_in_its_view_again`, `replay` |
+//! | 12 | Member ID reused | `copied_state_directory_is_reported_while_both_nodes_run` |
+//! | 13 | Snapshot leaves entries of an old view | `SnapshotOutsideSync`, `rule_4_sync_below_decided_index_is_rejected` |
+//! | 14 | Gap between snapshot and log | `follower_behind_compaction_gets_snapshot_then_remaining_entries`, `crash` |
+//! | 15 | Duplicate snapshot stalls a follower | `piece_repeated`, `freeze_returns_the_existing_snapshot_until_it_is_thawed` |
+//! | 16 | Crash during a snapshot write prevents startup | `a_single_node_survives_a_power_cut_at_every_step`, `CheckpointUnsynced`, `identity_file_round_trips_and_rejects_damage` |
+//! | 17 | Applied index not atomic with the state | `CheckpointOffByOne`, `store_matches_the_model_on_random_logs` |
+//! | 18 | Split brain and lost updates | `split`, `crash`, `pause`, `joiners` |
+//! | 19 | Observed value later lost | `crash_leader`, `split` |
+//! | 20 | Retry applied twice after failover | `DuplicateApplied`, `drop_replies` |
+//! | 21 | Deduplication lost in a snapshot or redirect | `a_retry_gets_the_original_reply_whatever_happened_since`, `a_retry_after_a_split_gets_the_original_reply_of_the_old_group` |
+//! | 22 | Applied write reported as failed | `AppendedToldFailed`, `a_refusal_is_reported_only_if_every_attempt_was_refused` |
+//! | 23 | Stale read from one replica | `ReadUnconfirmed`, `CheckIgnoresBallot`, `ReadAfterStop` |
+//! | 24 | Wiped node keeps its ID | `checker_catches_a_replica_that_restarts_with_its_old_id_and_no_state`, `crash_and_wipe` |
+//! | 25 | Vote repeated after restart | `bootstrap_under_random_faults_forms_exactly_one_cluster`, `slow_disk` |
+//! | 26 | Acknowledgement before fsync | `AcceptUnsynced`, `PromiseUnsynced`, `OwnVoteUnsynced`, `blackout` |
+//! | 27 | Failed fsync trusted on retry | `SyncRetried`, `LastBatchNotCopied`, `failed_sync` |
+//! | 28 | Torn write read as an entry | `TwoBatchesUnsynced`, `DamageCutAsTorn`, `aimed_cut` |
+//! | 29 | Full disk leaves partial state | `full_disk`, `full_disks_refuse_writes_until_there_is_space` |
+//! | 30 | Corruption spreads from a minority | `rot`, `cluster_repairs_any_file_corruption_on_one_node`, `corruption`, `corrupted_snapshot_is_rejected_or_restores_the_same_state`, `rule_5_conflicting_accept_in_same_ballot_panics` |
+//! | 31 | Vote persisted without its truncation | `SyncNotAtomic` |
+//! | 32 | Partial partition leaves no leader | `quorum_loss`, `constrained`, `chained_three`, `chained_five`, `leader_emerges_under_random_cuts_if_any_replica_reaches_quorum` |
+//! | 33 | Candidates block each other | `successive_leader_crashes_fail_over_while_majority_remains`, `crash_leader` |
+//! | 34 | Returning node deposes a healthy leader | `an_isolated_replica_returns_without_deposing_the_leader`, `isolate` |
+//! | 35 | Lagging replica never catches up | `pace_returns_the_decided_index_of_the_previous_sample`, `slow_cpu` |
+//! | 36 | One slow node slows the group | `full_window_blocks_only_the_slow_follower`, `slow_host`, `SymptomIgnored`, `SlowDisksDepose` |
+//! | 37 | Redundant retransmission | `high_latency_causes_no_entry_retransmission`, `probe_detects_lost_entries_and_leader_resends_them_once`, `repeated_pull_is_ignored_while_reply_is_in_flight` |
+//! | 38 | Slow observer suspects healthy peers | `local_pause_causes_no_suspicion`, `follower_stalls_cause_no_takeover`, `paused_node_declares_no_deaths_and_rejoins` |
+//! | 39 | Slow peer exhausts memory | `bookkeeping_memory_is_bounded_on_a_dead_path`, `proposal_over_inflight_limit_is_refused_without_appending` |
+//! | 40 | Oversized catch-up message | `rule_10_messages_are_bounded_unless_they_carry_one_entry`, `largest_log_entry_and_snapshot_piece_each_fit_in_a_message` |
+//! | 41 | Count overflows at 255 | `partition_map_with_maximum_nodes_and_groups_fits_in_a_message`, `idle_traffic_per_node_is_constant_up_to_512_nodes` |
+//! | 42 | Malformed packet crashes the daemon | `endpoint_survives_arbitrary_datagrams`, `random_bytes_are_rejected_or_round_trip_in_every_decoder`, `forge` |
+//! | 43 | Decompression bomb | Messages are not compressed; `list_count_exceeding_the_input_is_rejected_before_allocating` |
+//! | 44 | Reflection attack | `spoof`, `reply_to_unknown_sender_is_no_larger_than_request`, `resets_are_rate_limited_and_smaller_than_their_trigger` |
+//! | 45 | Unauthenticated index used | `protocol_violation_ends_the_session_and_a_new_one_is_established`, `forge` |
+//! | 46 | Tests never reach the case | The coverage report; `safety_and_liveness_hold_under_random_faults` |
 
 mod disks;
 mod forgery;

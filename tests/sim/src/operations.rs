@@ -1,5 +1,12 @@
 //! Workloads and checkers for expiry, counters, transactions, prefixes, watches, named locks, backups and large
-//! commits (docs/internals/testing.md#operations).
+//! commits.
+//!
+//! `--operations` runs them. Each workload has its own checker, and every answer is also compared with the reference log.
+//! Most seeds split partitions, and crash, stall or cut off clients in the middle of transactions. The reference log does
+//! not model the slices of a large commit. It requires the commit's outcome from the entry that unlocks each key.
+//!
+//! No seed loses a majority for good, because forced recovery voids these guarantees. The checks of expiry and named locks
+//! allow for a drift beyond 500 ppm and for jumps of a daemon's monotonic clock, which the design does not tolerate.
 
 pub(crate) mod appends;
 pub(crate) mod backups;

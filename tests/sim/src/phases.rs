@@ -1,5 +1,16 @@
 //! The phases of a random run, in order: the bootstrap, the fault phase (called the storm), healing a set of hosts that
 //! includes a majority of each group (called the core), and healing all hosts.
+//!
+//! 1. Bootstrap 1 to 9 nodes with 1 to 16 partitions, with or without encryption.
+//! 2. Run 1 to 6 clients for about 50 s under a random half of the faults, each at its own rate.
+//! 3. Heal enough hosts for a majority. Require leaders within 2 s, and replies and equal replicas within 10 s, with
+//!    allowances for long round trips and large values.
+//! 4. Heal everything, and require all logs to converge.
+//! 5. Force the recovery of groups that lost their majority, and check the surviving data and the rejection of old
+//!    sessions.
+//!
+//! Some durable seeds lose a group's other replicas as soon as one has freed its state to make room for a snapshot. Phase 5
+//! then compares what that replica reads from its disk with the reference log.
 
 pub(crate) mod bootstrap;
 mod deadlines;

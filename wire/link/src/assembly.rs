@@ -1,4 +1,8 @@
 //! Reassembly of fragmented messages.
+//!
+//! A log entry of 64 KiB or more travels in a message of its own, which each follower's log keeps as it was reassembled. A
+//! value that fills such an entry stays in that buffer when it is stored. The link therefore copies a message whose buffer
+//! is over 3 % too long.
 
 use std::collections::BTreeMap;
 

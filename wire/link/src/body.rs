@@ -1,4 +1,6 @@
 //! The bytes of a message that waits to be sent or acknowledged.
+//!
+//! A message shares its values and log entries of 16 KiB or more with their owner, and copies them only into datagrams.
 
 use core::ops::Range;
 use std::sync::Arc;

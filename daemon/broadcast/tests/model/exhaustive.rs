@@ -1,4 +1,9 @@
-//! The bounds within which the unmodified broadcast is safe (docs/internals/model-checking.md#bounds).
+//! The bounds within which the unmodified broadcast is safe.
+//!
+//! Unless a feature adds more, there are three voters: A, B and C. `A:xy B:!` allows two ballots. In the first, A may
+//! propose `x` and `y`, and in the second, B may propose a stop-sign. `>BC` begins a next view with the voters B and C.
+//! Ballots start in any order, and a leader may step down at any time. With disks, every replica may restart at any time
+//! and any number of times, and loses what it has not synced.
 
 use haystack_instrument::mutation::Mutations;
 

@@ -2,6 +2,19 @@
 //!
 //! A cluster's ID records its creation. Every release sends the ID in all gossip, so the decision needs no help from the
 //! other cluster.
+//!
+//! Only a cluster that was created because a search found no other can *yield*, that is, stop serving. It does not yield
+//! after a restore or a forced recovery. On gossip from another cluster that has a map, each node decides as follows:
+//!
+//! | The other cluster's ID | An initial member yields | A later member yields |
+//! |---|---|---|
+//! | Is older | Always | If the other's epoch is higher |
+//! | Is younger | Never | Never |
+//! | Has no time (before 0.3.0), or lies further in the future than this cluster's ID lies in the past | If the other's epoch is higher | Never |
+//!
+//! A second bootstrap needs all initial members to be wiped, so the original cluster has only later members, and a wrong
+//! clock alone cannot stop it. If that clock dated the second cluster before the first and was corrected before contact,
+//! the second is not fenced, and the conflict is only reported.
 
 use haystack_wire::ids::{ClusterId, Epoch};
 use haystack_wire::message::maintenance::Mandate;

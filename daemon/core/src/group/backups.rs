@@ -3,6 +3,15 @@
 //! During a *hold*, a leader keeps appending and replicating, but decides nothing. No client and no other partition can
 //! learn of an undecided entry, so the applied state stays current unless another leader takes over. When the client
 //! releases the hold, a read round confirms that no other leader has.
+//!
+//! A hold delays decisions rather than appends. It therefore waits for no commit, which a full or slow disk would prevent,
+//! and needs no queue: writes are replicated and synced meanwhile, and are acknowledged at the release. Reads continue
+//! unless they wait for a tick or a locked key. A cluster with one partition is not held at all.
+//!
+//! The client reads the frozen pages from the node that froze them, even if it no longer leads. Times to live count from
+//! the hold. A large collection ends its page, and the client reads its remaining rows before it acknowledges that key. The
+//! collection of a locked key stays frozen until the backup ends, so that the client can merge a committed edit into its
+//! rows. `get` and `dump` read a large collection as a backup of one key, which needs no hold.
 
 use std::time::Duration;
 

@@ -1,6 +1,11 @@
 //! The stamp: a file that records its own inode and birth time, and so exposes a file-level copy.
 //!
 //! Inode numbers alone repeat on a fresh file system and after a deletion, but no copying tool can set a birth time.
+//!
+//! The manifest records the inode number of `data`, and each start writes a new stamp. The directory is a copy, and the
+//! start is refused, if the inode of `data` differs, or if both the stamp and the birth time of `data` differ. If only the
+//! stamp differs, files were copied back in place, and the node waits for all its witnesses
+//! (`daemon/membership/src/vetting.rs`).
 
 use haystack_wire::storage::Stamp;
 

@@ -1,4 +1,8 @@
-//! The token by which `storage_moved` names one copy of one state of a node (docs/internals/copies.md#labels).
+//! The token by which `storage_moved` names one copy of one state of a node.
+//!
+//! The setting leaves no marker, since a restore would roll that back too. Instead, the token is a hash of the node's ID,
+//! last boot and log length, and of the inodes and birth times of `data` and the stamp. `storage claim` replaces the stamp,
+//! and so invalidates the token. On a file system without birth times, a second restore of the same state may match again.
 
 use haystack_wire::storage::Manifest;
 use xxhash_rust::xxh3::Xxh3;

@@ -1,4 +1,11 @@
 //! Turns symptoms into a verdict that changes rarely.
+//!
+//! A node is impaired until 3 s after its symptom has ended. It is then recovering for a *probation* of 90 s, or unstable
+//! if the impairment was a relapse within an hour. A relapse after a completed probation makes the next one four times as
+//! long, up to an hour.
+//!
+//! After the symptom `processor`, the probation lasts for as long as most peers can get twice as much processor time, and
+//! `status` keeps reporting that cause. A restart ends a probation.
 
 use std::time::Duration;
 

@@ -1,4 +1,7 @@
 //! Checks that every vote a durable node has sent can be recovered by replaying only its synced bytes.
+//!
+//! The checker replays a node's disk at each start, for its first vote in each view and round, and for a sample of the
+//! other acknowledgements, decisions and writes.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,8 @@
 //! The read leases of a run whose administrators may change them.
+//!
+//! In a quarter of the seeds, administrators turn leases on and off and change their length during the fault phase. A
+//! confirmed change must be in the directory's log, and every replica must follow the last one after all hosts are healed.
+//! Elections get extra time only for the leases that are requested or still granted.
 
 use std::time::Duration;
 

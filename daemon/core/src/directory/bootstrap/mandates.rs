@@ -2,6 +2,13 @@
 //!
 //! No search can prove that there is no cluster: it may be cut off, or have another key by now. So a host whose files say
 //! that its cluster may exist never begins a bootstrap, unless an operator orders one.
+//!
+//! `init` leaves a mandate only on its own host. The mandate is withdrawn once that host is a member: by the daemon if it
+//! may write there, and otherwise by `refresh`. A host that is installed from a bundle follows.
+//!
+//! Two kinds of saved files can still repeat a bootstrap. One is a copy of the first host's config directory from before
+//! the bootstrap. The other, for one day, is the bundle of a machine that is no initial member, because it must carry that
+//! machine's mandate.
 
 use std::net::SocketAddr;
 

@@ -1,4 +1,11 @@
 //! Reports the status of pending bootstrap proposals, and aborts them.
+//!
+//! A grant is released only when the proposal is declared dead by its proposer, by a listed node that never granted it, or
+//! by a successor of either. That node never grants the proposal afterwards. An administrator can also make a node abandon
+//! its grant. If the proposal succeeded anyway, that node has no vote and must be restarted.
+//!
+//! While a node holds one grant, it stays silent about other proposals. A refusal is permanent, and would reject proposals
+//! that could succeed later.
 
 use haystack_wire::Instant;
 use haystack_wire::ids::NodeId;

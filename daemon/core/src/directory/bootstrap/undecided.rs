@@ -1,4 +1,23 @@
-//! Decides whether a node that was asked to fork its cluster does so (docs/internals/copies.md#labels).
+//! Decides whether a node that was asked to fork its cluster does so.
+//!
+//! The state directory records each `storage_fork` label that it has applied. A new label does not show whether the disk
+//! was restored or the cluster is being updated. The daemon therefore leaves the directory closed, and runs an *undecided*
+//! node: an empty one with a temporary ID, which searches for a cluster as any initial member does. It persists nothing, so
+//! it never proposes, grants or joins.
+//!
+//! The node also asks the members in its stored map, but only if it has its old address and is configured with no new one.
+//! A restore drill therefore never contacts the original cluster.
+//!
+//! | It finds | Decision |
+//! |---|---|
+//! | A member of the directory's cluster | Record the label, and start as usual |
+//! | A member of another cluster at an address in `founders` or `seeds`, and is an initial member itself | Fork, and join that cluster: the others have forked already |
+//! | All initial members without a cluster, enough copies among them, and no member during the bootstrap delay | Fork |
+//!
+//! While no row applies, the node waits. Undecided nodes send an empty inventory, so that their peers can count the copies.
+//! The initial members must have one copy for each durable node with replicas in the stored map, and no other node that
+//! makes contact may have one. `storage fork` takes the same path, without that count, if the directory was forked before
+//! and is not a detectable copy.
 
 use haystack_wire::ids::{ClusterId, Epoch, HistoryId, NodeId};
 use haystack_wire::message::copies::Inventory;

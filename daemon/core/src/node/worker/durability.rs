@@ -1,4 +1,20 @@
 //! Connects the replicas to the journal: resumes them, delivers their synced votes, and reacts to full and slow disks.
+//!
+//! # A full disk
+//!
+//! On a copy-on-write file system, writing or syncing a batch can fail for lack of space. The node then keeps writing the
+//! same bytes to the same place, so any mixture of attempts is a torn or a whole batch. Nothing else is logged, and no vote
+//! counts, until an attempt succeeds.
+//!
+//! Reads need a leader but no log, so groups avoid elections that they might not finish:
+//!
+//! - A node whose log is blocked does not campaign.
+//! - While half of the voters are full, the leader refuses writes, and is not deposed for deciding nothing. If it fails,
+//!   full followers still take a short Sync from its successor.
+//! - A leader that runs out of space hands over only if its peers have room.
+//!
+//! A voter cannot save a snapshot that is larger than its free space. The node reports a full disk, and the other replicas
+//! carry on until an operator adds space.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

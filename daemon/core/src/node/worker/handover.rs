@@ -1,6 +1,9 @@
 //! Moves leaderships away from this node while it is impaired or its disk is unusable.
 //!
 //! The coordinator is the directory's leader, so it moves in the same way, and no move depends on it.
+//!
+//! The successor must have caught up, have a healthy disk, and be neither impaired nor unstable. Without such a replica,
+//! the node keeps leading. `transfer-leader` also refuses an impaired or unstable target.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,12 @@
 //! Chooses the ID of the new history that a restore or a forced recovery starts.
+//!
+//! A restored cluster knows nothing of what happened after its backup, so a counter cannot put its history above that of an
+//! earlier restore. From feature level 4, a partition's new history is therefore *timed*. Its number is also its first log
+//! index: 2^52, plus 4,096 for each millisecond since 2024 by the leader's wall clock.
+//!
+//! If the clock has not passed the highest index that the node knows of, the history begins far above that index. A slow
+//! clock can therefore repeat indexes only if it points between the highest known index and the highest lost one. That span
+//! is a quarter of a second per million lost entries.
 
 use haystack_wire::Instant;
 use haystack_wire::history::{LEVEL_TIMED, RANDOM_BITS, position_at};

@@ -3,6 +3,8 @@
 //! A voter that discards its replica, because it diverged or its checkpoint is damaged, has forgotten its promises and
 //! may not vote in that view again. It counts as *vacant* until the leader starts a new view, which the voter joins
 //! with an empty replica.
+//!
+//! If a voter of the group may run the first release, the node takes a new ID instead, as it does for a damaged log.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,4 +1,8 @@
 //! Forced recovery: an administrator declares a majority lost, and this node continues the group alone in a new history.
+//!
+//! A recovered directory may have an older map. A node's absence from that map does not prove that it exited, so unknown
+//! replicas are recorded as suspect, with port 0, until they are seen. Such a directory can also forget a removal and admit
+//! the node again. A coordinator therefore stops announcing removals once it hears of a recovery of the directory.
 
 use haystack_wire::Instant;
 use haystack_wire::ids::{GroupId, HistoryId, NodeId, Slot};

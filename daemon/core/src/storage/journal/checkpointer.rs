@@ -1,4 +1,10 @@
 //! Writes checkpoints. Only one is in progress at a time, and at most one piece of it is written per loop iteration.
+//!
+//! A snapshot, split or removal cancels the replica's checkpoint. A split's child depends on its parent's checkpoint and
+//! log until it has its own, even if the parent is removed.
+//!
+//! When the log must shrink, a replica that has not changed gets a new base but keeps its file. Only bases may exceed the
+//! limit at which appends stop, by 8 KiB for each checkpoint that is due or has failed.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::mem::discriminant;

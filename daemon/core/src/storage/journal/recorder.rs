@@ -2,6 +2,9 @@
 //!
 //! A replica whose state was replaced is *detached*: its new stream has no committed base. The disk keeps the old stream, and
 //! the replica casts no vote until a checkpoint is committed. That makes the replacement atomic, however large it is.
+//!
+//! The decided index and the map are written along with other records. The stored index never passes a stop-sign that the
+//! replica has not applied, since a replay would then split without a replica for the child.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,19 @@
-//! Exchanges probes and checkups with the linked peers, and collects each node's findings (docs/internals/health.md).
+//! Exchanges probes and checkups with the linked peers, and collects each node's findings.
+//!
+//! A checkup lists all of a node's *findings*. `status` shows them with their remedies, and the metric `haystack_attention`
+//! exports them. The symptoms in `daemon/membership/src/health.rs` make a node give its roles away. The following findings
+//! move no role, and neither do those of `daemon/membership/src/terms.rs`:
+//!
+//! | Concern | Condition |
+//! |---|---|
+//! | `clock_ahead`, `clock_behind` | The wall clock differs from most peers' by over 1 s, beyond what the round trip explains |
+//! | `shared_loss` | The node loses 10 % of its packets, but its peers are no better |
+//! | `lag` | A voter needs over 5 s to store and apply what was decided, or has needed over 1 s for 10 s |
+//! | `not_serving` | The Redis port has refused clients for 5 s, although the node is ready and reaches a majority of some partition |
+//! | `certificate_invalid`, `certificate_expiring` | The certificate is not valid now, or expires within 14 days |
+//! | `reload_failed`, `restart_pending` | The latest reload has failed, or has found changes that need a restart |
+//! | `ignored_users`, `ignored_keys`, `ignored_memory_limit`, `ignored_caches` | The shared configuration overrides an edit of the host's files |
+//! | `memory_limit` | The cluster's limit does not fit into this daemon's memory |
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,4 +1,8 @@
 //! Stops a cluster that was created while an older one was out of reach (docs/internals/membership.md#fencing).
+//!
+//! A node that yields refuses clients, records the *cluster fence* in its identity file, and notifies the other members. It
+//! introduces itself as standby, so that no node joins through it. Under its next ID, it forgets the fenced cluster, and
+//! joins another but never bootstraps one.
 
 use std::time::Duration;
 

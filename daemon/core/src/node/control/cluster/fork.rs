@@ -1,5 +1,17 @@
 //! Bootstraps a new cluster from copied disks (a *fork*): exchanges each node's list of copied replicas (its
 //! *inventory*), proposes the first map, and loads the partitions assigned to this node.
+//!
+//! Disk snapshots from different times are not a valid state of a consensus group: an older majority could overwrite what a
+//! newer replica has decided. A fork therefore keeps the data and nothing else.
+//!
+//! 1. `storage fork` creates a marker. The next start puts `data` into quarantine and writes an empty identity file.
+//! 2. The nodes bootstrap as usual. Each first sends its peers an inventory of its quarantined replicas.
+//! 3. The first map has every split that any inventory shows. It marks each partition as lost, and names the copy with the
+//!    highest history, view, ballot and log length. That copy has every entry that any other knows to be decided.
+//! 4. The node with that copy runs a forced recovery from it. Ordinary repair then replicates the partition.
+//! 5. The marker is deleted once the map shows all partitions loaded. Until then, each step can be repeated after a crash.
+//!
+//! `haystackctl recover` uses step 4 for quarantined replicas too.
 
 use haystack_wire::frame::Class;
 use haystack_wire::ids::NodeId;

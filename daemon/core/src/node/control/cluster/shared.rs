@@ -1,10 +1,34 @@
-//! This node's copy of the shared configuration (docs/internals/shared-config.md).
+//! This node's copy of the shared configuration.
 //!
 //! Replicas of the directory read new versions from their log. All linked nodes tell each other which version they hold,
 //! and pull a newer one. A version therefore spreads without the directory's majority, and no node goes back to an older one.
 //!
 //! Versions compare only within one cluster. A node that enters another one drops its copy, unless an operator has ordered
 //! that cluster as the successor of the old one.
+//!
+//! # Contents
+//!
+//! The directory holds one versioned record with the users, the cluster keys, `memory_limit` and the state of the scheduled
+//! backups. The record needs feature level 6. From level 7, it also names its cluster, and holds the cache rules and named
+//! settings, which only their readers interpret. `daemon/coordinator/src/shared.rs` checks the changes.
+//!
+//! # Starts and outages
+//!
+//! Every node stores its copy in its state directory, also in memory mode, so logins need no majority. A starting daemon
+//! accepts no Redis connection until it has heard from a majority of the directory, or has waited 3 s for that. It also
+//! first fetches the newest version that any peer has announced. A node that was only cut off gets that version within two
+//! round trips of regaining a link, and then closes the connections whose password was revoked.
+//!
+//! After a forced recovery, a fork, or a restart of a whole cluster in memory mode, the coordinator proposes the newest
+//! copy to the new directory. Versions count by the wall clock, so a change after a recovery also outranks a copy that the
+//! recovery has missed.
+//!
+//! # Copies from another cluster
+//!
+//! A copy from another cluster is dropped or ignored, because a higher version from a cluster that existed by accident
+//! could bring back a revoked password. The initial members of an ordered successor do bring their copies. So do later
+//! members whose copy is from the proposer's former cluster and is older than the new cluster. They leave out the record of
+//! the old cluster's backups.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
