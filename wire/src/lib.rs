@@ -17,6 +17,30 @@
 //!
 //! `message.rs` lists the messages by sender and receiver. `message/format.rs` has the macros that derive a type's size,
 //! encoder and decoder from one declaration.
+//!
+//! # Terms
+//!
+//! docs/concepts/glossary.md has the terms that users meet. The messages and records also use these:
+//!
+//! | Term | Meaning |
+//! |---|---|
+//! | Accepted round | The ballot that a replica's log belongs to |
+//! | Boot | One run of a durable node |
+//! | Chain hash | A hash of all log entries below an index. Logs with equal hashes agree up to there |
+//! | Fence | A log entry that settles a write's sequence number: it returns the write's reply, or ensures that the write never applies |
+//! | Home | The partition that owns a transaction's highest slot, and decides the transaction |
+//! | Large commit | A commit that need not fit one log entry |
+//! | Lock | A transaction's replicated hold on a key. Reads, writes and expiry of the key wait for it |
+//! | Named lock | A key with a time to live that applications use for mutual exclusion |
+//! | Participant | A partition of a transaction other than its home |
+//! | Promise | A replica's commitment to reject lower ballots |
+//! | Read round | The exchange by which a majority confirms a leader for the reads that arrived before it |
+//! | Round | One exchange of heartbeats in a group |
+//! | Stop-sign | The last log entry of a view, which names the next view's replicas |
+//! | Sync | The message that makes a follower's log equal to its new leader's |
+//! | Tombstone | The record that a node must never vote in a view again |
+//! | Turn | A leader's grant of some keys to one client, from its read to its commit. It is not logged, and safety does not depend on it |
+//! | Watch history | The recent changes that a partition keeps for its watchers |
 
 pub mod address;
 pub mod claims;

@@ -1,4 +1,93 @@
 //! Messages between daemons and clients. Links carry one message per MSG frame, or a [batch](crate::batch).
+//!
+//! Together with docs/reference/protocol.md, which specifies datagrams and frames, this module and its submodules specify
+//! the protocol. The roles of a link's two ends determine the type of a message: `PeerMessage`, `ClientMessage` or
+//! `ServerMessage`. A receiver drops and counts a malformed message. It refuses a request above the cluster's feature level
+//! as `Malformed`. A message's *class* is the flow-control class of its MSG frames, and a *fair-loss* message travels in one
+//! DGRAM frame.
+//!
+//! # Reading a layout
+//!
+//! A declaration in the source gives the bytes of each type. It stands at the end of the type's file, or in a `codec.rs`
+//! beside it. Fields are encoded in the order of that declaration, which may differ from their order in the Rust type.
+//!
+//! | Declaration | Bytes |
+//! |---|---|
+//! | `record!` | The fields |
+//! | `tagged!` | The variant's tag as one byte, then its fields |
+//! | `extensible!` | For each field that differs from its default: a tag byte, a varint length and the value. Then a zero byte. Readers skip the fields that they do not know |
+//!
+//! Each field names its format. Fixed-width integers are big-endian, and varints are those of RFC 9000, section 16.
+//!
+//! | Format | Bytes |
+//! |---|---|
+//! | `Plain`, `Boxed` | The encoding of the field's own type |
+//! | `Counter` | A varint of at most 2^60, which leaves room to increment it |
+//! | `Mark` | A varint that the receiver only echoes |
+//! | `Amount` | A varint that fits the field's type |
+//! | `Fixed` | The 8 or 16 bytes of a `u64` or `u128` |
+//! | `Flag` | One byte, 0 or 1 |
+//! | `Blob(max)`, `Shared(max)`, `Text(max)` | A varint length, then that many bytes. Text is UTF-8 |
+//! | `Maybe(F)` | A flag, then the value if the flag is 1 |
+//! | `Many::of(max, _, F)`, `Many::cut(max, _, F)` | A varint count, then that many values. With `cut`, the sender truncates a longer list |
+//! | `Pair(F, G)` | Both values |
+//! | `ByNode` | A varint count, then that many node IDs, each followed by its value |
+//! | `Addr` | The byte 4 or 6, an IP address of 4 or 16 bytes, and a port of 2 bytes |
+//!
+//! | Identifier | Bytes |
+//! |---|---|
+//! | `NodeId`, `ClusterId` | 16 bytes |
+//! | `GroupId`, `ViewId` | An `Amount` below 2^32 |
+//! | `Epoch`, `HistoryId`, `LogIndex`, `Boot`, `PlanId` | A `Counter` |
+//! | `Slot` | 2 bytes, below 16,384 |
+//! | `Ballot` | Its number as a `Counter`, its priority as an `Amount`, and its node |
+//! | `SessionId`, `Version` | A group, then a log index |
+//!
+//! These are a request, its reply, and the bytes of a command:
+//!
+//! ```text
+//! 01 404d 05 00 02 03 6b6579 01        Request: id 77, group 5, history 0, Get "key", stale
+//! 01 404d 01 02 05 01 bbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbb 08 01
+//!                                      Reply: id 77, hint (epoch 2, group 5, leader bb..), Refused: NotLeader
+//! 02 05 40c8 4046 06 01 03 6b6579 01 76
+//!                                      Command: Write, session 5.200, seq 70, ack_below 6, Put "key" = "v"
+//! ```
+//!
+//! # What a receiver must support
+//!
+//! A sender uses these messages only if both ends of the link advertise the feature, or if the feature level allows them:
+//!
+//! | Messages | Requirement |
+//! |---|---|
+//! | Batches between a client and a daemon | Link feature `0x01` |
+//! | `MapDelta` | Link feature `0x04` |
+//! | Batches between peers | Link feature `0x08` |
+//! | `CheckLeader`, `LeaderConfirmed` | Link feature `0x10` |
+//! | `Footprint` | Link feature `0x20` |
+//! | `VotedForward`, `TakesVotes` | Link feature `0x80` |
+//! | `Probe`, `Checkup` | Link feature `0x100` |
+//! | `Shared` | Link feature `0x200` |
+//! | `Mandate`, `Action`, `Details`, `ReadActions`, `DeletesPrefix` | Link feature `0x400` |
+//! | `Gateway`, `Inspect`, `RedisLoad` | The receiver supports level 5 |
+//! | `Caches`, `CacheUsage` | The cluster is at level 7 |
+//!
+//! # Batches
+//!
+//! A batch has up to 16 KiB, and consists of a zero byte followed by one or more messages. A client may batch only requests.
+//! Peers may batch messages of class 1, and do so for `Accept` and `Accepted` messages below 1 KiB. This batch reads the
+//! keys `a` and `b`:
+//!
+//! ```text
+//! 00  01 05 01 00 02 01 61 00  01 06 01 00 02 01 62 00
+//! ```
+//!
+//! - A batch is one message for the link's sequencing and credit, but it is not atomic. The receiver handles its messages
+//!   independently, up to the first malformed one.
+//! - A sender extends its last message while that is unsent and fits one datagram. It never delays a message, and omits the
+//!   zero byte for a single one.
+//! - In one loop iteration, a daemon processes at most 128 KiB more batch data than has just arrived, and at most 256 more
+//!   map requests and admin queries than datagrams. Administrative changes are exempt. The daemon drops the excess, and
+//!   counts it as `node.drop_excess`.
 
 pub mod actions;
 pub mod admin;
@@ -92,10 +181,14 @@ pub enum PeerMessage {
         message: BroadcastMessage,
     },
     /// The election and read heartbeats of all groups that the two nodes share. Class 0.
+    ///
+    /// It is normally fair-loss. An empty list is a keepalive.
     Heartbeats(Vec<GroupHeartbeat>),
     /// The read rounds that the sender has started in one loop iteration. Class 0.
     CheckLeader(Vec<LeaderCheck>),
     /// The checks of a [`Self::CheckLeader`] that the sender confirms. Class 0.
+    ///
+    /// The sender confirms a check if it votes in that view, and is promised to the receiver's ballot of that number.
     LeaderConfirmed(Vec<LeaderCheck>),
     /// Asks for a part of a frozen snapshot. Class 3.
     SnapshotPull {
@@ -181,6 +274,8 @@ pub enum PeerMessage {
         exiting: bool,
     },
     /// A membership gossip message. Class 0.
+    ///
+    /// It is normally fair-loss. If there is no link, or the link is full, it travels with its tag in a GOSSIP datagram.
     Gossip(Box<Gossip>),
     /// A heartbeat of the failure detector. Class 0, fair-loss.
     Beat(Beat),
@@ -203,6 +298,8 @@ pub enum PeerMessage {
     /// The sender's memory limit and usage. Class 1: each report replaces the previous one.
     Memory(MemoryReport),
     /// What the sender supports, and the state of its disk. Class 1: the first message on a link, repeated on changes.
+    ///
+    /// A node sends changes only to peers that have sent a profile too, which the first release never does.
     Profile(Box<Profile>),
     /// Requests or reports a state digest, to compare replicas. Class 1, so that the request arrives before the log
     /// entries beyond `index`.
@@ -238,7 +335,7 @@ pub enum PeerMessage {
     /// introduction.
     Inventory(Box<Inventory>),
     /// Tells a node that its traffic arrives, but that its advertised address is unreachable from the sender. Class 0,
-    /// fair-loss, repeated until the problem is resolved.
+    /// fair-loss, repeated every 300 ms until the problem is resolved.
     Misaddressed {
         /// The unreachable advertised address.
         addr: SocketAddr,
@@ -255,6 +352,8 @@ pub enum PeerMessage {
     /// The partitions that the coordinator cannot split, if there are any. Class 2: it precedes [`Self::Report`].
     Oversized(Vec<Oversized>),
     /// The state of the sender's Redis port. Class 1: each report replaces the previous one.
+    ///
+    /// It travels as a datagram while the sender does not hear the receiver.
     Gateway(GatewayReport),
     /// A client's question to the receiver. The sender has checked the client's rights. Class 2.
     Inspect {
@@ -283,6 +382,8 @@ pub enum PeerMessage {
     /// A measurement of the path. Class 0, fair-loss.
     Probe(Box<Probe>),
     /// The sender's health and settings. Class 0, fair-loss.
+    ///
+    /// It is padded to 1,200 bytes if it has a sequence number.
     Checkup(Box<Checkup>),
     /// Spreads the shared configuration. Class 1.
     Shared(Box<SharedMessage>),
@@ -345,6 +446,8 @@ pub enum ClientMessage {
         request: Maintenance,
     },
     /// Asks for the replicas in the receiver's quarantine. The answer is a status whose groups list only those.
+    ///
+    /// It needs the right to administer. The answer is `AdminReply::Again` while the receiver reads the files.
     ReadQuarantine {
         /// The request ID.
         id: u64,
@@ -380,6 +483,8 @@ pub enum ClientMessage {
     },
     /// Asks for the actions that the receiver remembers. Answered by [`ServerMessage::Actions`], or refused by
     /// [`ServerMessage::Admin`].
+    ///
+    /// It needs the right to administer.
     ReadActions {
         /// The request ID, echoed in the reply.
         id: u64,

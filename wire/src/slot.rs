@@ -2,6 +2,9 @@
 //!
 //! The mapping is the same as Redis Cluster's, including hash tags, so keys that share a slot in Redis also share one
 //! here.
+//!
+//! A key's slot is its CRC-16/XMODEM modulo 16,384. If the text between the first `{` and the next `}` is not empty, only
+//! that text is hashed.
 
 use crate::ids::Slot;
 

@@ -74,6 +74,10 @@ pub use answer::{CasOutcome, Deleted, Page, Resolved, StaleRead};
 ///
 /// Dropping a connection closes its sessions so that the nodes can free their cached replies. This takes at most
 /// 200 ms. A session with a write of unknown outcome stays open until it expires, so that the ticket can be resolved.
+///
+/// # When to use it
+///
+/// A connection saves the two thread switches that each call of a `Client` costs. Pipelined operations also share datagrams.
 pub struct Connection {
     shared: Arc<Shared>,
     keeper: Option<JoinHandle<()>>,

@@ -70,7 +70,8 @@ const TASK_GRACE: Duration = Duration::from_millis(50);
 ///
 /// # Backpressure
 ///
-/// Once [`Limits`](crate::Limits) are reached, further calls wait for their turn. The wait counts towards their timeout.
+/// Once [`Limits`](crate::Limits) are reached, which by default allow 4,096 calls and 64 MiB, further calls wait for their
+/// turn. The wait counts towards their timeout, after which they fail with `ClientError::Backlog`.
 /// Watches, listings and locks do not count towards the limits.
 ///
 /// # Cancellation

@@ -35,6 +35,57 @@
 //!
 //! To use the crate, read [`Client`]. To change it, read `event_loop.rs`, which both drivers run, and then `handle.rs` or
 //! `blocking.rs`.
+//!
+//! # Using the crate
+//!
+//! The crate is not on crates.io, so depend on a checkout:
+//!
+//! ```toml
+//! [dependencies]
+//! haystack-client = { path = "../stormy-haystack/tools/client" }
+//! ```
+//!
+//! One reachable address is enough to connect. For a cluster with a key, read the key file with `KeyRing::from_file_text`,
+//! and pass the result to `Options::keys`. Every interface follows leader changes and retries until its timeout, which is
+//! 5 s by default. docs/concepts/consistency.md states the guarantees, and docs/reference/limits.md the limits.
+//!
+//! Calling a write again is a new write, so repeat one only if its error `is_definite`. `Connection` returns `Error`. The
+//! other clients wrap it in `ClientError::Request`, the only variant after which a write's outcome can be unknown.
+//!
+//! `tools/client/examples` has the programs `leader_election`, `config_watcher`, `transfer` and `tour`. With `tools/dev`
+//! running, start one like this:
+//!
+//! ```text
+//! cargo run -p haystack-client --example transfer -- 127.0.0.1:7400
+//! ```
+//!
+//! # Long values and large transactions
+//!
+//! A value above 1.5 MiB, or a transaction that exceeds one log entry (see `Txn`), is still written atomically. The timeout
+//! then limits each period without progress instead of the whole call. A large transaction reads its keys and then commits
+//! if none has changed, so it differs in these ways:
+//!
+//! - It needs the rights to read and to write. So does any write of a long value other than a plain `put`.
+//! - If other writers keep changing its keys until the timeout, it is refused as `Overloaded`.
+//! - `TxnOutcome::at` is the new value's version only if the transaction writes exactly one key.
+//! - `resolve` reports it without results. An unknown outcome of its `otherwise` operations is an `Error::Io`, without a
+//!   ticket.
+//!
+//! # Collections of the Redis port
+//!
+//! `get` and watches show a hash, list or other collection as an empty value, and `scan` is refused as `Forbidden` if its
+//! page holds one. A listing with values ends with `ClientError::Collection`, unless you set
+//! `ListOptions::with_collections`.
+//!
+//! # Compatibility
+//!
+//! A program that compiles against 0.3.0 or a later release also compiles against the next. That covers the types of
+//! `haystack-wire` that this crate's signatures and fields lead to, but not items that the documentation hides. New enums,
+//! and new structs with only public fields, are `#[non_exhaustive]`.
+//!
+//! Outside Linux, the library uses a portable socket and clock, which the feature `portable` also selects on Linux. They are
+//! tested only on Linux. The system may then fragment datagrams. The clock may also stop during suspend, so that
+//! `LockGuard::is_held` stays true until the next renewal after waking. `LockGuard::fence` is not affected.
 
 mod blocking;
 pub mod core;

@@ -1,4 +1,35 @@
 //! Admin requests and replies, cluster events and status.
+//!
+//! Any daemon accepts an `AdminRequest`, and forwards `Order`, `Plans` and `Settings` to the coordinator. An order is
+//! answered by `Done`, `Refused` or `Unknown`, a dry run by `Plans` or `Refused`, and `Recover` by `Done` or `Refused`. A
+//! forwarded request may also get `Again`, for example during the coordinator's election.
+//!
+//! # Counters
+//!
+//! A `Status` ends with named counters, and a longer list than `COUNTERS_LIMIT` is truncated. Below, `ID` is a node ID. The
+//! counters with one serve clients that cannot read `details::Details`.
+//!
+//! | Counter | Value |
+//! |---|---|
+//! | `COMPONENT.NAME` | The responder's own counters and gauges, such as `storage.free_bytes` |
+//! | `settings.auto_split`, `settings.partition_size` | The split settings. A size of 0 stands for the default |
+//! | `settings.min_replicas_for_writes` | That setting |
+//! | `settings.read_lease_ms` | The cluster's read lease. It is absent for the default |
+//! | `split.PLAN.REASON` | 1 for each of the last 64 splits that the responder saw planned |
+//! | `oversized.GROUP.slot` | The slot that keeps a partition above `partition_size` |
+//! | `latency.read.BOUND`, `latency.write.BOUND` | The responder's latency histograms: see `LATENCY_COUNTERS` |
+//! | `limits.value_bytes` | Its `value_limit`, as far as the cluster's feature level allows |
+//! | `clock.unix_ms` | Its wall clock, in milliseconds since 1970 |
+//! | `restore.history` | The backup's highest history, while a restore is unfinished |
+//! | `peer.ID.silence_ms` | The time since anything arrived from an unreachable peer, for up to 128 peers |
+//! | `peer.ID.misaddressed` | 1 if a running node, possibly the responder, does not answer at its advertised address, for up to 128 nodes |
+//! | `condition.ID.FIELD` | From a node's profile: `level_max`, `disk_low`, `disk_full`, `disk_stalled`, `volatile`, `halted`, `vacant` and `quarantined`. Zeros are omitted |
+//! | `finding.ID.CONCERN` | The amount of a node's `health::Finding`, for up to 128 findings |
+//! | `usage.ID.used_bytes`, `usage.ID.limit_bytes` | A node's memory usage and limit |
+//! | `usage.ID.resident_bytes`, `usage.ID.ceiling_bytes`, `usage.ID.near_ceiling` | A node's `memory::Footprint`. Zeros are omitted |
+//! | `resp.ID.port`, `resp_cluster.ID.port`, `resp_sentinel.ID.port` | A node's Redis ports |
+//! | `resp_sentinel.ID.primary` | Present for the Sentinel primary |
+//! | `redis.ID.FIELD` | A node's `inspection::RedisLoad` |
 
 use std::net::SocketAddr;
 

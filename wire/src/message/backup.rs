@@ -27,6 +27,8 @@ const SUBKEY: Blob = Blob(SUBKEY_BYTES_MAX);
 const PAGE: Many<Plain> = Many::of(MESSAGE_LIMIT / 3, 3, Plain);
 
 /// One step of a backup in one partition. It needs the right to read, and may be repeated.
+///
+/// `Probe`, `Hold` and `HoldWithout` also need the right to administer. Any step may be answered by `BackupReply::Lost`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BackupRequest {
     /// The backup step to perform.

@@ -1,5 +1,12 @@
 //! Uniform total order broadcast: Sequence Paxos, re-specified so that safety never depends on the links.
 //! Every message may be lost, repeated, late or reordered.
+//!
+//! The *chain* of a log is the XXH3-64 of each entry's body, seeded with the previous chain value, which is initially 0.
+//! Logs with equal chains agree up to that index. A list of entries is a varint count followed by the entries. Each entry is
+//! a varint that holds its length times 8 plus its `EntryKind`, followed by its body.
+//!
+//! While at least 16 KiB of entries are in flight, a replica also sends `Prepare`, `Promise` and `Nack` as fair-loss
+//! messages. Otherwise an election on a slow link would time out behind the entries. `Decided` is always fair-loss.
 
 mod entries;
 
@@ -34,6 +41,8 @@ pub enum BroadcastMessage {
         decided: LogIndex,
     },
     /// The candidate asks a promiser for entries of the promised log.
+    ///
+    /// A follower asks its leader for a snapshot with a `from` of 2^60.
     Pull {
         /// The candidate's ballot.
         ballot: Ballot,

@@ -16,6 +16,8 @@ pub(super) const MARK: u8 = u8::MAX;
 const LIST: Many<Plain> = Many::of(PREDECESSORS_MAX, 4, Plain);
 
 /// A transaction that must have been applied, with the verdict `Then`, before the one that names it.
+///
+/// A `Call::ExecuteFor` with predecessors begins with the byte 255 and their list. Without any, it has neither.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Predecessor {

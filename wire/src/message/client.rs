@@ -1,6 +1,26 @@
 //! Client requests and replies, and the log commands for their writes.
 //!
 //! A write is sent as an encoded [`Command`], which the leader appends without re-encoding.
+//!
+//! Reads need the right to read, and a `Command` needs the right to write. Only leaders may propose
+//! `Command::ExpireSessions`. A refusal guarantees that this attempt has no effect. A page of a scan holds at most 1 MiB, or
+//! one pair.
+//!
+//! The first byte of a `RequestBody::Command` says what it holds:
+//!
+//! | First byte | Contents |
+//! |---|---|
+//! | 1 to 5 | A `Command` |
+//! | 6 | Only in the log: a time stamp, then a command or call. See `data::stamp` |
+//! | 16 to 24, 26 | A `data::Call` |
+//! | 25 | A `large::LargeCall` follows |
+//! | 30, 31 | A `turn::Envelope`, within which 29 marks a filter |
+//! | 32 to 36, 47 to 50 | A `data::Query` |
+//! | 37 to 39 | A `turn::TurnRequest` |
+//! | 40 to 46, 52 to 54 | A `backup::BackupRequest` |
+//! | 56 | A `forward::ForwardRequest` follows |
+//! | 57 to 59 | A `download::DownloadRequest` |
+//! | 60 to 62 | A `tracking::TrackRequest` |
 
 mod borrowed;
 mod codec;

@@ -21,6 +21,9 @@ const INQUIRY_PADDING: u16 = 700;
 ///
 /// An inquiry is sent as an anonymous join request without a cluster, which version 0.1.0 answers with its
 /// own member record.
+///
+/// That `Join` comes from the all-zero ID. It has the inquirer's ID in `succeeds`, the token in `founders_hash`, and at
+/// least 700 bytes of padding. Both the inquiry and its answer travel outside any link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Inquiry {
     /// The sender's real ID.

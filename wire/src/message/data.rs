@@ -3,6 +3,13 @@
 //! A [`Call`] or a [`Query`] travels as the bytes of a [`RequestBody::Command`](super::client::RequestBody::Command),
 //! with tags that no [`Command`](super::client::Command) has. Older releases therefore refuse it as `Malformed`. This
 //! release does the same while the cluster is below feature level 3.
+//!
+//! A call needs the right to write. It also needs the right to read if it is a `Recover`, or has a `Get`, an `Inspect` or a
+//! key with `needs_value`. Only leaders make the calls `Subscribe`, `Tick`, `EndSession`, `TrimHistory` and `Evict`.
+//!
+//! A leader appends every call behind the byte 6 and a varint with the time in microseconds. While the partition has
+//! deadlines, it stamps `Write::Delete` and `Write::Cas` in the same way. The declarations of the layouts are in
+//! `data/codec.rs`.
 
 mod codec;
 mod transaction;
@@ -48,6 +55,9 @@ pub const PATTERN_BYTES_MAX: usize = 1024 * 1024;
 pub const UNCOMMITTED: Version = Version { group: GroupId::DIRECTORY, index: LogIndex::ZERO };
 
 /// A stored value.
+///
+/// It is encoded as the value, the version, and a byte that counts the optional fields: 1 if `ttl_ms` follows as a varint,
+/// and 2 if `date` then follows as 8 bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Item {
     /// The value; empty if it was not asked for.

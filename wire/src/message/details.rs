@@ -1,4 +1,5 @@
-//! The part of a status that grows from release to release (docs/reference/messages.md#status-details).
+//! The part of a status that grows from release to release. New facts go here, since a reader skips those that
+//! it does not know.
 //!
 //! Earlier releases send and read the facts about nodes only as named counters, of which a status has a limited number. The
 //! two conversions here are all that knows of those.

@@ -1,4 +1,15 @@
 //! Messages for introductions, bootstrap and the partition map.
+//!
+//! The messages from `Propose` to `Status` implement bootstrap. Two hashes identify what the initial members must agree on:
+//!
+//! - A `ListId` is the XXH3-64 of the proposer's ID, the cluster ID and the initial members' node IDs.
+//! - `founders_hash` is the XXH3-64 of the configured addresses, sorted as text, each followed by a line feed.
+//!
+//! A `PartitionMap` is encoded as its fields in order, with the degree as one byte. A receiver rejects a map that fails
+//! `PartitionMap::validate`.
+//!
+//! The entries of the directory's log are `DirectoryCommand`s, whose tags and fields are in
+//! `daemon/coordinator/src/command.rs`. An entry that changes the map increments the epoch. Plans are not part of the map.
 
 mod codec;
 mod map;

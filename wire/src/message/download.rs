@@ -2,6 +2,9 @@
 //!
 //! The answering node *detaches* an answer's values, and keeps them for a short time. The client fetches their
 //! concatenation in pieces, and puts them back.
+//!
+//! Only `Wrapped` needs rights, namely those of the request in it. Without `Wrapped`, an answer with a value above 1.5 MiB
+//! becomes `TooLarge`.
 
 use std::ops::Range;
 use std::time::Duration;

@@ -87,6 +87,20 @@ pub const LEASE_MIN: u16 = 200;
 pub const LEASE_MAX: u16 = 1_000;
 
 /// A heartbeat request or reply, or a notice from a leader that steps down.
+///
+/// The encoding begins with a type byte, whose low two bits select the body:
+///
+/// | Type byte | Body | Fields |
+/// |---|---|---|
+/// | 1 | `Ask` | `nonce` (8 bytes), `ballot`, `len`, `decided` |
+/// | 1 + `0x04` | `Ask` with a lease | The same, then `lease` (2 bytes, 1 to 1,000) |
+/// | 2 + flags | `Answer` | `nonce` (8 bytes), `promised`, `accepted_round`, `leader`, `len`, `decided` |
+/// | 3 | `HandOver` | `ballot` |
+/// | 3 + `0x04` | `ReleaseLease` | `ballot` |
+///
+/// The flags of an answer are `0x04` for `quorum_connected`, `0x08` for `happy`, `0x40` for `grants_lease` and `0x80` for
+/// `is_disk_slow`. With `0x10`, `accepted_round` is omitted, and with `0x20`, `leader` is. An omitted ballot equals
+/// `promised`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HeartbeatBody {
     /// A heartbeat request.

@@ -61,6 +61,12 @@ pub struct Forwarded {
 }
 
 /// An origin's request. It travels like a [`Query`](super::data::Query), and needs all rights.
+///
+/// It is encoded behind the byte 56. An inquiry does not need feature level 5. The answer is one of the outcomes `Executed`,
+/// `NeverApplies`, `SessionExpired`, `Held` and `Abandoned`. `Executed` holds two zero bytes and the reply in place of a
+/// decision, also in answer to a `Command::Resolve`. Its version is zero if the reply comes directly from the executor.
+///
+/// The executor commits with `Call::ExecuteFor`, which needs all rights too.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ForwardRequest {
     /// See [`Number::session`].

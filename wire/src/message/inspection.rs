@@ -1,4 +1,4 @@
-//! Questions about one daemon's keys and clients, for diagnosis (docs/reference/messages.md#inspection).
+//! Questions about one daemon's keys and clients, for diagnosis.
 //!
 //! They bypass the log, so a node answers them even without a majority.
 

@@ -192,6 +192,9 @@ pub struct CommitRecord {
 }
 
 /// A command for the log. It travels like a [`Call`](super::data::Call), and is answered by a [`LargeReply`].
+///
+/// It is encoded behind the byte 25, needs the right to write, and holds at most 1 MiB. A commit's ID has the sequence
+/// number 0.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LargeCall {
     /// Creates a commit's record in its home. Answered by [`LargeReply::Opened`].

@@ -29,6 +29,9 @@ pub const LEVEL_MAX: u32 = 7;
 
 /// Admin requests added after the first release. They are a separate type because adding variants to `AdminRequest`
 /// would break the client's public API.
+///
+/// The answer is `Done`, `Refused`, `Unknown` or `Again`. The first release drops these requests. Any daemon forwards them
+/// to the coordinator, except for `NewHistory`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Maintenance {
     /// Raise the cluster's feature level. Every node must support it.
@@ -50,6 +53,9 @@ pub enum Maintenance {
         group: GroupId,
     },
     /// End the restore and serve all clients again.
+    ///
+    /// A cluster that awaits a restore keeps waiting if this one has written nothing. `AdminRequest::AbandonOldData` ends
+    /// that wait too.
     EndRestore,
 }
 
@@ -182,6 +188,8 @@ pub struct Profile {
     /// rollback of its own disk.
     pub synced: Option<SyncMark>,
     /// The receiver's sync position as the sender knew it when the link came up.
+    ///
+    /// A receiver whose disk lacks this position was rolled back, and gives up its ID.
     pub witnessed: Option<SyncMark>,
 }
 

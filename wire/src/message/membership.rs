@@ -1,4 +1,33 @@
 //! Membership by gossip (SWIM), and the heartbeats of the failure detector.
+//!
+//! # Gossip
+//!
+//! A gossip message has at most 1,087 bytes, and a `Join` is padded to that size. A process without a cluster ID may send
+//! only `Join`, and learns the ID from the response, which is a `Digest` with the responder's own record. A joining node
+//! retries until a known member sends it `Ping`, `Digest`, `Buckets`, `Entries` or `Pull`.
+//!
+//! The hash of a bucket is the XOR, over its alive and suspect members including the sender, of the XXH3-64 of the member's
+//! ID, boot (8 bytes) and incarnation (8 bytes). The digest is the XXH3-64 of the 64 bucket hashes. In `Entries`, the lowest
+//! bit of `parts` stands for bucket 0. A `Pull` is answered by `Delta` messages.
+//!
+//! Of two conflicting records, the one with the higher boot wins. Within a boot, `Left` wins, then the higher incarnation,
+//! and then `Dead` over `Suspect` over `Alive`. Only a member raises its own incarnation: to at most 2^48, and by at most
+//! 2^16 in response to one message.
+//!
+//! # Unknown senders
+//!
+//! An unknown sender gets an `Ack` for a `Ping`. It gets an empty `Pull` for `Digest`, `Buckets`, `Entries`, `Pull` and
+//! `PingReq`, and for a `Delta` that has updates but lacks the sender's own record. A node answers an empty `Pull` only from
+//! a member. Responses to other senders carry an empty beacon, to prevent amplification. A node that is marked `Left` is
+//! told so when it sends `Ping` or `Join`.
+//!
+//! # Announcements
+//!
+//! A `Nack` with sequence 0 and the sender's own record announces the cluster. A node that has a map sends it twice a second
+//! to the seeds and remembered addresses that have no live member. A process without a cluster then connects to the sender.
+//! A member of another cluster reports the conflict and responds with sequence 1, which is never answered. Both use the
+//! address in the record, and never the datagram's source, which a replay can forge. Sequence 2 tells a member of the
+//! sender's own cluster that the cluster is fenced.
 
 use core::cmp::Ordering;
 use core::net::SocketAddr;

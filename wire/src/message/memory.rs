@@ -15,6 +15,8 @@ pub struct MemoryReport {
     /// The sender's memory limit in bytes.
     pub limit: u64,
     /// The sender's partitions that the receiver does not replicate.
+    ///
+    /// A first entry for group 2^32 - 1 is the part of the limit that the sender withholds.
     pub unshared: Vec<PartitionSize>,
 }
 

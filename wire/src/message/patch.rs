@@ -2,6 +2,19 @@
 //!
 //! The client's API allows no new variant of [`Action`](super::data::Action) or [`Found`]. A [`Patch`] therefore travels as
 //! an [`Edit`], and [`Parts`] as an [`Excerpt`], with metadata that no collection can have.
+//!
+//! On the wire, that metadata is the bytes `bf ff ff ff`, followed by the string's length and growth as varints. The type is
+//! `List`.
+//!
+//! - A patch is an edit with `Base::Own`. Each row is in `Index::Order`, has an offset of 4 bytes as its subkey, and holds
+//!   the bytes to write there.
+//! - A read asks for parts with `Select::Dates` and one row to read ahead, for a key whose value it requests. The key's
+//!   `Select::Range` selections then count bytes, up to 1 MiB each.
+//! - For a string above 16 KiB, the answer has an empty value and an excerpt. Each range in it has an offset as its first
+//!   rank, and one row with an empty subkey.
+//!
+//! A leader refuses a patch as `Malformed` if its key has another operation, or if it is part of a large commit. The patches
+//! of one transaction may add 3.5 MiB.
 
 use bytes::Bytes;
 

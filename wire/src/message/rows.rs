@@ -1,6 +1,12 @@
 //! Collections as the replicas see them: keys that own ordered rows (docs/internals/collections.md).
 //!
 //! The replicas do not interpret rows or metadata. [`layout`](crate::layout) defines how each Redis type uses them.
+//!
+//! A leader refuses an edit as `Malformed` unless it is the only write to its key. It refuses a scan, or a `Query::List`
+//! with values, as `Forbidden` if the page holds a collection.
+//!
+//! The byte 255 precedes the head of a stream with consumer groups in an `Excerpt`, and a backup's `RowPage` with the rows
+//! of such groups. Clients that do not know consumer groups then fail instead of misreading the stream.
 
 use bytes::{BufMut, Bytes};
 
@@ -235,6 +241,9 @@ impl Selection {
 /// (docs/internals/collections.md#pins).
 ///
 /// It travels as an empty range beyond all rows, so a leader of an earlier release ignores it.
+///
+/// The range is in `Index::Names` and has a count of 0. `Keep` skips `2^62 - 1` rows from the front, and `AsOf(i)`
+/// skips `2^62 - 1 - i` from the back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Pinning {
     /// Asks the leader to keep the version that this read finds.

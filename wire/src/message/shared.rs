@@ -1,6 +1,9 @@
 //! The configuration that all nodes share: users, cluster keys and settings (docs/internals/shared-config.md).
 //!
 //! What it sets takes precedence over a host's own files, and everything else comes from those.
+//!
+//! These messages need feature level 6. The `Extension`, and the changes `Setting`, `Ledger` and `Cache`, need level 7. A
+//! key ID has 4 bytes, and a seed has 32. The declarations of the layouts are in `shared/codec.rs`.
 
 mod codec;
 #[cfg(test)]

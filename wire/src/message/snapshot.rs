@@ -1,4 +1,8 @@
 //! The parts in which a frozen state is copied.
+//!
+//! The tables are numbered: 0 deadlines, 1 schedule, 2 locks and 3 history are read with `Part::Table`. `Part::Range` reads
+//! 4 heads, 5 rows, 6 garbage, 7 feeds, 8 parts, 9 long changes and 10 long posts. `daemon/store/src/frozen.rs` specifies
+//! the encoding of the data.
 
 use bytes::Bytes;
 

@@ -65,6 +65,8 @@ impl TrackRequest {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
     /// Creates a tracker. Answered by a [`Response::Count`](super::data::Response::Count) that holds its token.
+    ///
+    /// The answer is `Response::TooManyWatchers` if the leader has no room for another tracker.
     Open {
         /// A random number, from which the leader derives the token.
         nonce: u64,

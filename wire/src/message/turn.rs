@@ -27,6 +27,8 @@ const KEYS: Many<Plain> = Many::of(KEYS_MAX, 1, Plain);
 const SELECTIONS: Many<Plain> = Many::of(SELECTIONS_MAX, 3, Plain);
 
 /// A request about keys of one partition. It travels like a [`Query`](super::data::Query), and may be repeated.
+///
+/// `Fetch` needs the right to read, `Release` the right to write, and `Take` both.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TurnRequest {
     /// Like [`Query::Observe`](super::data::Query::Observe), but if any key holds a collection, the answer is
@@ -136,6 +138,14 @@ impl Guard {
 }
 
 /// A call with options. The leader appends only the call.
+///
+/// An envelope has the rights and the answer of its call. It consists of these parts:
+///
+/// - the byte 31, or the byte 30 and a `Guard`, whose positions ascend;
+/// - an optional `turn` of 8 bytes, and the flags `is_merged`, `is_immediate` and `is_draining`;
+/// - unless `unclaimed` is empty, the byte 29 and that filter as 8 bytes, in which each key sets two bits, whose
+///   positions are the lowest and the highest six bits of the key's XXH3-64;
+/// - a `Prepare`, an `Execute` or an `ExecuteFor`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Envelope {
     /// The options for admitting the call.

@@ -151,6 +151,8 @@ pub enum ViewMessage {
         division: Division,
     },
     /// A leader asks its followers to keep the entries that a lagging voter lacks.
+    ///
+    /// A follower keeps them for 10 s.
     Retain {
         /// The replication group.
         group: GroupId,
