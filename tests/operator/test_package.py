@@ -16,7 +16,8 @@ def test_every_alert_fires_and_has_a_section():
     alerts = re.findall(r"- alert: (\w+)", RULES)
     assert len(alerts) > 10
     assert re.findall(r'alertname="(\w+)"', (HERE / "alerts.test.yml").read_text()) == alerts
-    assert re.findall(r"^## (\w+)", (HERE / "../../docs/operations/alerts.md").read_text(), re.MULTILINE) == alerts
+    sections = (HERE / "../../docs/operations/runbook.md").read_text().split("\n## Alerts\n")[1]
+    assert re.findall(r"^#+ (\w+)", sections, re.MULTILINE) == alerts
 
 
 @pytest.mark.parametrize(

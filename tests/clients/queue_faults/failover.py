@@ -13,7 +13,7 @@ from daemons import HOST, background, run
 from queue_faults.load import LIBRARIES, Load, drain
 from queue_faults.systems import HOSTS, NODES, SERVER, dropping, primary, through_sentinels
 
-MANUAL = Path(__file__).parents[3] / "docs/operations/high-availability.md"
+MANUAL = Path(__file__).parents[3] / "docs/operations/applications.md"
 # Jobs per second and application. A pause is measured to within one job.
 RATE = 4
 # A cut-off Valkey primary still works for a while, so only jobs that are offered after this time show a recovery.
