@@ -1,4 +1,16 @@
 //! Host separation: no host may hold a majority of a group's replicas, provided that the cluster has enough hosts.
+//!
+//! No plan creates or enlarges such a majority if there are at least three hosts and three replicas, and the hosts have
+//! enough nodes to avoid it. That count includes nodes that are down, and draining nodes that still hold replicas. A
+//! memory-mode node that is gone counts until the membership has been stable for a minute, because its reboot looks like
+//! a permanent exit. Separate zones, and separate hosts in smaller clusters, are only a preference.
+//!
+//! Drains and replacements are an exception: if the reachable nodes that remain cannot be separated, a group that needs
+//! no repair moves anyway. The coordinator also accepts a replication factor that the hosts cannot separate.
+//!
+//! The directory has up to three replicas, or five if there are at least five nodes and the hosts can separate them.
+//! Bootstrap does not check that separation, because every release must derive the same first voters. Later plans correct
+//! it.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;

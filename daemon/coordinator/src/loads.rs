@@ -2,6 +2,13 @@
 //!
 //! The table is not replicated. A new coordinator starts with an empty one, and nodes report only from feature level 4.
 //! A missing entry may therefore postpone a split or a balancing move, but must never postpone a repair.
+//!
+//! A report has the node's memory limit, its processor use, and the partitions that it leads. Processor use is the share
+//! of time in which the event loop works or is late for lack of a processor, as under a CPU quota.
+//!
+//! While `auto_split` is on, a report also has samples of the operations, bytes and watches by slot. A transaction or
+//! script is sampled as its commit, with all its keys, because the reads that prepare it would look like independent
+//! operations. The sample of bytes can miss a few very large values among many small ones.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -4,6 +4,14 @@
 //! replication factor changes follow, and rebalancing is last. Each plan is one minimal view change of one group, and
 //! the planner's next run continues from its result. Only rebalancing carries a [`Goal`] from run to run, and a new
 //! coordinator can do without its predecessor's.
+//!
+//! Live replicas that are in both the old and the new view must form a majority of the new one, so that the group
+//! survives even if every learner fails. Groups of one or two replicas therefore grow before they shrink. If half of the
+//! nodes are silent without proof that they have exited, the coordinator suspects its own network and moves nothing.
+//!
+//! A group has at most one plan, and a repair aborts the group's split. The directory records whichever view the group
+//! decides, planned or not. If a learner fails or its copy stalls for 30 s, the plan is aborted and another node is
+//! tried. A learner that has finished its copy gets longer to catch up.
 
 mod balance;
 mod balancing;

@@ -2,6 +2,22 @@
 //!
 //! A split cannot be undone, so most conditions must last for a while. This file keeps those timers, `triggers` chooses
 //! the partition, and `cut` chooses the slot. None of the state is replicated: a new coordinator restarts the timers.
+//!
+//! The coordinator proposes one split at a time, and only if all replicas are healthy. A cut for size halves the sampled
+//! bytes, and a slot that is too large by itself gets a cut on each side. The cuts for load are chosen together, because
+//! repeated halving cannot give nine nodes equal shares. The timer for load restarts when nodes join or leave, but not
+//! after an election or a false suspicion, which overload itself can cause.
+//!
+//! # Compatibility
+//!
+//! The client library's `Settings` and events cannot gain fields without breaking older programs. `auto_split` and
+//! `partition_size` are therefore part of the cluster mode, which every node stores, so they survive a forced recovery
+//! and a fork. The reason for a split is part of the directory's log entry. The tools receive both as status counters.
+//!
+//! With `partitions = "auto"`, releases up to feature level 4 bootstrap one partition per initial member if the members
+//! outnumber the replicas, and refuse any other proposal. A current node therefore grants either count, and proposes the
+//! older one after three refusals. While such a release runs the coordinator, it also splits for new nodes, with the
+//! reason `nodes`.
 
 mod cut;
 mod triggers;

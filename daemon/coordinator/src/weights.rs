@@ -1,4 +1,8 @@
 //! Derives the weights that placement evens out from the load reports (docs/internals/placement.md#weights).
+//!
+//! A small or idle cluster is balanced by the number of replicas and leaders on each node. From feature level 4, a
+//! cluster with enough data balances its replicas by bytes, relative to each node's `memory_limit`. A cluster that has
+//! been busy for a minute balances its leaders by their median traffic.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;

@@ -2,6 +2,9 @@
 //!
 //! The loop lends its node while it sleeps. A Redis thread can then *visit* the node: it delivers its own datagrams and
 //! sends the node's output, which saves two wake-ups per request.
+//!
+//! A lone read thus wakes no other thread. The visitor wakes the loop for any work that is left, such as a write to the
+//! disk. A loop that wakes during a visit waits for its end, so a visitor that loses its core delays heartbeats too.
 
 use std::net::{IpAddr, SocketAddr};
 use std::ops::{Deref, DerefMut};

@@ -1,5 +1,21 @@
 //! Every way in which the lanes behave differently, apart from their [limits](crate::limits::Limits)
 //! (docs/internals/bulk-lane.md).
+//!
+//! From feature level 5, each daemon with a Redis port has one more gateway, the *bulk lane*, on the thread `resp-bulk`.
+//! It has no connections, but its own native client and interpreters. It runs the units that would keep an ordinary
+//! gateway or a leader busy for long. A unit moves there, before it has any effect, when it exceeds one of these limits:
+//!
+//! | Subject | Limit of the ordinary lane |
+//! |---|---|
+//! | Request or queued transaction | 1.5 MiB, or 8,192 words in one request |
+//! | Keys | 4,096 |
+//! | Rows | 32,768 read by one command, or 8,192 changed |
+//! | Data | 4 MiB read, one log entry written, or a value above 1.5 MiB |
+//! | Script | 100 ms and 32 MiB, or up to 1,124 ms and 96 MiB with a large input; its interpreter's allowance of memory |
+//! | Work on scripts and their reads | 500 ms, unless they read most keys on demand, which the bulk lane does not do |
+//!
+//! A pipeline is divided until the large command runs alone, and a forwarded unit first returns to its origin. Units also
+//! move while memory is short, since only the bulk lane can wait for it.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,11 @@
 //! The Lua interpreter, which reuses one Lua state for successive scripts.
+//!
+//! The scripts of all users share that state, so none may leave a trace in it. The libraries are read-only, and bytecode
+//! is refused. The table of globals is replaced after any script that has used `_G`. `math.random` is seeded anew on its
+//! first use in each script, and the settings of `cjson` are reset.
+//!
+//! The gateway does not trust the interpreter: it checks every write, missed key and listing against the caller's rights
+//! again.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;

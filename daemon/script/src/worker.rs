@@ -1,5 +1,12 @@
 //! The script worker process. It reads length-prefixed batches and supplies from standard input, and answers each with
 //! a report on standard output.
+//!
+//! The process has none of the daemon's environment, and no file but its pipes. A seccomp filter allows it only to read,
+//! write and allocate, and the kernel limits its processor time and its memory.
+//!
+//! The process starts a script of a batch only if that can still have its full time and memory, and the gateway sends the
+//! rest again. If the process dies, each script of the batch runs again alone and without guesses, so that only the one
+//! at fault fails.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

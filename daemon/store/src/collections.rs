@@ -2,6 +2,38 @@
 //!
 //! A collection is an empty record, a row of [`Table::Heads`] under the same key, and any number of rows in
 //! [`Table::Rows`]. The head holds the collection's ID, with which the keys of its rows begin.
+//!
+//! Collections need feature level 4. Every edit rewrites the empty record, so versions, locks, deadlines and watches work
+//! as for strings. The tables share the records' digest, snapshots and splits, and a split never divides a collection.
+//!
+//! | Table | Key | Value |
+//! |---|---|---|
+//! | Heads | The user's key | ID, type, metadata, row counts, bytes |
+//! | Rows | Slot, ID and index (3 to 6 bytes for the first 500 million collections), then the subkey | Bytes |
+//! | Garbage | Slot and ID of a deleted collection | |
+//!
+//! IDs come from a counter in the partition's state. Rows do not contain the user's key, so a rename within a slot moves
+//! only the head.
+//!
+//! | Native operation on a collection | Result |
+//! |---|---|
+//! | Read, watch | An empty value. The watch history records the type, which a watcher gets by repeating the page with `ChangesTyped` |
+//! | Put, delete, CAS by version | Replaces the collection |
+//! | Increment; test of the value in a CAS or a transaction | Fails |
+//! | `Expire`, `Touch` | Keeps the rows. A participant marks its lock, so that the home knows that the key is a collection |
+//! | Scan, listing with values | `Forbidden`, so that no old tool omits a collection silently |
+//!
+//! # Indexes
+//!
+//! A collection has two *indexes*, each sorted by subkey. `wire/src/layout` defines their bytes for each Redis type, and
+//! those formats are permanent. `Names` holds the fields of a hash, and the members of a set or sorted set. Its subkeys
+//! begin with a 32-bit hash, which gives scans a numeric cursor. `Order` holds a list by position, a sorted set by score,
+//! and a stream by ID.
+//!
+//! A stream's `Names` holds its consumer groups, consumers and pending entries. They share the stream's version, so a
+//! delivery is one edit. Each pending entry has a second row under its consumer, and every count is a difference of two
+//! ranks. Deleting a group or a consumer cuts the range of those second rows, and the replicas remove the first ones with
+//! them. Backups and dumps hold these rows before the entries, and omit the second rows (`wire/src/layout/part.rs`).
 
 mod edit;
 mod fetch;

@@ -1,6 +1,25 @@
 //! The keys' deadlines and the expiry schedule. Times are microseconds on the partition's clock.
 //!
 //! The row of a deadline that was given as a date has that date in eight more bytes.
+//!
+//! Expiry never consults a wall clock: such a date is stored only to be returned to clients.
+//!
+//! # The partition's clock
+//!
+//! The clock counts elapsed time. The leader's part is in `daemon/core/src/group/clock.rs`.
+//!
+//! 1. A leader stamps each call as it appends it. Applying an entry advances the clock to its stamp.
+//! 2. A new leader stamps nothing until it has applied its predecessors' entries. It continues from the last stamp, plus
+//!    the monotonic time since it applied that entry, less 500 ppm for drift. Two stamps therefore never differ by more
+//!    than the real time between them, and no key expires early.
+//! 3. Only a decided stamp expires a key. A read that finds a key overdue by the leader's time waits for a `Tick` entry,
+//!    so a later leader cannot revive the key.
+//! 4. While a partition has deadlines, locks or watches, its leader appends a `Tick` every 5 s. A replica that starts
+//!    from a split, a snapshot or its disk cannot tell the age of the last stamp. If it leads before it sees a newer one,
+//!    the clock loses up to that period, plus the time without a leader.
+//!
+//! An expired key is invisible at once, and later ticks free it at a limited pace. Each write of a deadline also frees
+//! two expired keys, so freeing always keeps up with writing.
 
 use haystack_wire::message::data::{Date, Expiry};
 

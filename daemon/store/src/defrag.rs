@@ -1,6 +1,14 @@
 //! Moves a store's allocations out of sparse pages of the allocator, in bounded steps (docs/internals/memory.md#records).
 //!
 //! Only addresses change, so replicas need not agree on when this runs.
+//!
+//! The allocator, mimalloc, divides memory into *pages* of equally sized blocks. A page stays resident while any of its
+//! blocks is in use. When partly used pages waste too much, the daemon (`daemon/haystackd/src/heap.rs`) starts a *pass*.
+//! The pass walks the trees of all replicas in steps of about a millisecond, and reallocates whatever lies in the
+//! sparsest pages. A value stays in place while a reply or a frozen state shares it.
+//!
+//! The daemon returns empty pages to the kernel periodically, and not after each value, so that steady traffic reuses its
+//! buffers without page faults.
 
 use core::ops::Range;
 

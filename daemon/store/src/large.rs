@@ -8,6 +8,41 @@
 //!
 //! An ID ends with its home slot, so each row follows its slot in a split. A part's row is written once, and its version
 //! therefore tells when the part was staged.
+//!
+//! # The protocol
+//!
+//! The *home* is the partition of the commit's highest slot. `wire/src/message/large.rs` defines the messages.
+//!
+//! ```text
+//!  client                      home                                 every partition with keys
+//!    | Open -------------------> record: open
+//!    | Stage, Stage, ... ----------------------------------------->  test and lock keys, store parts
+//!    | Decide -----------------> record: committed
+//!    |                             | Slice, Slice, ... ----------->  apply parts, unlock their keys
+//!    | <------------- Executed   Forget
+//! ```
+//!
+//! The client cuts the changes into *pieces*, and groups the pieces of a slot into *parts*. A piece tests a key, changes
+//! it, carries a fragment of a long value, or cuts or moves rows. Once the commit is decided, each *slice* applies as
+//! many parts as a work budget allows. The locks are those of ordinary transactions. Both locks and parts follow their
+//! keys through splits and snapshots.
+//!
+//! # Safety
+//!
+//! | Rule | Reason |
+//! |---|---|
+//! | A key is tested by the entry that locks it, and stays locked until its last piece is applied. Only a stream's hidden rows may be freed later | All conditions hold at the decision, and no reader sees a partly applied commit |
+//! | Only an open commit can be decided | The parts of an aborted one may have been discarded |
+//! | The decision names a log index for each partition, and parts that were staged later are discarded | A delayed copy of a `Stage` must not be applied again |
+//! | The home keeps a committed record until no slot's owner has parts left | Parts without a record count as aborted |
+//! | A backup waits while a home has a committed record, and delays new decisions meanwhile | A backup ignores parts, which is right only for undecided ones |
+//! | A partition does not split while it has a staged move | The rows would end up in another partition |
+//!
+//! # Progress
+//!
+//! The home's leader sends the slices (`daemon/core/src/group/large.rs`). It also aborts a commit that its client has not
+//! renewed for 5 s. A partition reports old parts to their home, which has them discarded if it has no record of the
+//! commit. The home can therefore forget an aborted commit whose partition does not answer.
 
 use std::collections::BTreeMap;
 

@@ -1,6 +1,10 @@
 //! Keeps versions of collections readable while they change, so that a long read holds up no writer
 //! (docs/internals/collections.md#pins).
 //!
+//! A *pin* holds the old value of each row that has changed since the pinned version. It ends when it is idle, at a
+//! split, or if its old rows take too much memory. A stream with hidden rows is not pinned, and leaders before 0.5.0 pin
+//! nothing.
+//!
 //! Pins are local to a leader, and may be dropped at any time. A reader that misses its pin sees a newer version, and
 //! starts again.
 

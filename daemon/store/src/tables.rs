@@ -3,6 +3,9 @@
 //!
 //! A row's key contains a slot or a user's key, which decides where the row goes in a split. Its version is the entry
 //! that wrote it. Numbers are big-endian, so that rows sort by them.
+//!
+//! The tables share the records' snapshots, checkpoints, splits and digest. A partition that has never used an operation of
+//! feature level 3 or later has the state and the snapshot format of the first release.
 
 use haystack_instrument::mutation::mutated;
 use haystack_wire::ids::GroupId;

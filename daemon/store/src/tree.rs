@@ -2,10 +2,30 @@
 //!
 //! It is a B+tree whose leaves hold only the addresses of *blocks*. A block packs neighboring records, which share the common
 //! bytes of their keys and versions. The blocks lie in a [`Heap`], sorted by size, so they need no allocations of their own.
-//! A large record is a block by itself, and is stored out of line in buffers that readers share. See
-//! docs/internals/records.md.
+//! A large record is a block by itself, and is stored out of line in buffers that readers share.
 //!
 //! The tree's shape may depend on the order of changes. Only [`Tree::memory`] shows it.
+//!
+//! # Blocks
+//!
+//! A block packs up to 32 records into 512 bytes (`tree/entry.rs` has their layout). A collection's row thus pays nothing
+//! for the collection's ID at the start of its key, and small collections share a block. Versions are stored relative to
+//! the tree's first one, so the high log indexes of a restored cluster take no more room. A full block is divided near
+//! its middle, where neighboring keys share least. This layout affects no file, message or digest.
+//!
+//! A record above 2 KiB is large. It takes about 120 bytes more than the buffers of its key and value, which the
+//! allocator rounds up to one of four sizes per doubling.
+//!
+//! Packed blocks lie in *slabs*, one dense array for each size class. That avoids the allocator's coarse size classes,
+//! and the holes that freed blocks would leave. Beyond its first 32 MiB, a slab asks the kernel for transparent huge
+//! pages.
+//!
+//! # Columns
+//!
+//! A key's deadline and the head of its collection are further *columns* of the records' tree. They follow the record in
+//! its block, which may then have up to 2 KiB, so they do not repeat the key. Inner nodes count the records of each
+//! column, which makes a rank cost O(log n). A snapshot has each column as a separate table, and its receiver asks for
+//! those once it has all records.
 
 mod block;
 mod build;

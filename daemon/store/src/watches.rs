@@ -1,4 +1,16 @@
 //! What watchers read: the subscriptions, the history of watched keys, and the feeds.
+//!
+//! A watch first logs its pattern. From then on, every replica records the matching changes in its state, so the history
+//! survives failovers, moves, splits and power cuts. Unwatched keys cost nothing.
+//!
+//! A watcher holds one log position per partition, and asks for the changes from there. The leader answers at once, or
+//! when a change is applied. Decided entries are final, so the leader need not confirm its leadership first. It keeps
+//! nothing per watcher but the waiting request, and a slow watcher merely asks later. After a split, a position is valid
+//! in both halves.
+//!
+//! The history is limited in age and size, and a leader trims it before it refuses a write as `Full`. Dropping a change
+//! raises the oldest valid position of exactly the patterns that it matches, and older positions get `HistoryLost`. A
+//! pattern is dropped once its watchers have stopped asking.
 
 mod feeds;
 mod history;

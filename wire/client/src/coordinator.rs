@@ -9,6 +9,38 @@
 //! - Locks are released without a decision only if that `Execute` can never apply.
 //! - A sequence number is acknowledged only when no participant can still need its decision. If that is uncertain, the
 //!   session is abandoned: it is neither used nor closed, and the servers finish the transaction.
+//!
+//! # The protocol
+//!
+//! The home is the partition that owns the transaction's highest slot. If it owns all keys, the transaction is one
+//! `Execute` entry, or one `Read` query if it writes nothing. Otherwise:
+//!
+//! 1. The client reserves a sequence number in its session with the home. That number identifies the transaction.
+//! 2. It sends `Prepare` to each participant, which locks its keys, reserves memory for their updates, and returns their
+//!    state.
+//! 3. It sends `Execute` with those states, under the reserved number. The home evaluates the transaction, applies its
+//!    own changes, and stores the participants' updates in the session's cached reply. This entry is the commit point.
+//!    The home takes no locks.
+//! 4. It sends `Finish` to the participants, which apply their updates and unlock, even when they are full.
+//! 5. Only then does it acknowledge the reply, which lets the home drop the decision.
+//!
+//! Reads, writes and expiry of a locked key wait. A leader holds a waiting request for 50 ms and then refuses it as
+//! `Overloaded`, which every client retries. A decided commit may already have created or deleted a locked key, so a page
+//! of a listing ends before that key. A count of keys waits up to 2 s for the locks that existed when its read round
+//! began.
+//!
+//! # Faults
+//!
+//! | Fault | What happens |
+//! |---|---|
+//! | `Execute` is unanswered at the deadline | The outcome is reported as unknown. The client fences the number in the background, and sends `Finish` as soon as that fence or the caller's `Resolve` is answered |
+//! | The client dies or stalls | When a lock is overdue, its leader sends `Recover` to the home. That fences the number, so it returns the decision or ensures that there will be none. The leader then finishes its own keys |
+//! | A participant is down for longer than a session lives | A session with unacknowledged updates does not expire. The home's leader sends `Finish` itself, and ends the session when all participants have answered |
+//! | A delayed `Prepare` arrives after `Finish` | It takes a new lock, which the client or `Recover` releases. Updates name the entry that took their lock, so they are not applied again |
+//! | A participant splits | Locks follow their keys. The client regroups the keys by the new map |
+//! | The home splits | The reply follows the highest slot. The client fences its number, and starts again if it never applied |
+//! | The home has no majority | The locked keys stay blocked until it has one |
+//! | A forced recovery loses a decision or a lock | The transaction may be applied in part |
 
 use std::collections::BTreeMap;
 use std::time::Duration;

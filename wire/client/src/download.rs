@@ -1,5 +1,11 @@
 //! Fetches the values of answers that exceed one message (docs/internals/large-commits.md#reading-long-values).
 //!
+//! A message carries values of up to 1.5 MiB. A request whose answer would hold a longer one, or exceed a message, gets
+//! `TooLarge` and has no effect. Older clients take that as final. For a *wrapped* request, the node instead keeps the
+//! values of that instant under a random token. The client fetches them in pieces, so that other replies pass in between.
+//! If the node has dropped an idle download, the client repeats the read. Watches, feeds and backups fetch long values in
+//! the same way.
+//!
 //! An operation's first attempts are plain, so they cost nothing extra and work with every release. After a `TooLarge`,
 //! its attempts are wrapped. A download changes no state, so the operation can be sent again at any time.
 

@@ -1,6 +1,22 @@
 //! The origin's side of a forwarded command (docs/internals/forwarding.md).
 //!
 //! The payload is sent again only if every earlier attempt was refused, so it reaches at most one executor.
+//!
+//! The leader's node *holds* the command while its executor runs it, and never refuses an attempt that it has held. An
+//! answer that changes nothing therefore needs no log entry. The node sends the executor's answer even if it no longer
+//! leads. A node without a Redis port answers `NeverApplies`.
+//!
+//! Every other retry is an *inquiry*, which has no payload:
+//!
+//! | Receiver of an inquiry | Action |
+//! |---|---|
+//! | A node that does not lead | Passes it on or refuses it, like a write |
+//! | A leader that holds the number | Answers `Held`, or with the cached reply. The origin inquires again after 100 ms |
+//! | Any other leader | Treats it as `Resolve`: returns the reply that was committed for the number, or fences the number |
+//!
+//! A slow executor thus causes no fence and no change of route, while a dead leader is noticed as for any write. If an
+//! answer that was not logged is lost, the result is `NeverApplies`. After 10 s, or if the executor cannot tell the
+//! outcome, the node proposes a fence and answers `Abandoned`.
 
 use bytes::Bytes;
 use haystack_wire::arena::detached;

@@ -2,6 +2,18 @@
 //!
 //! The caller's operation waits while its steps open the commit and stage the parts, and then sends the decision
 //! itself. Until then it has no sequence number, so every failure is definite.
+//!
+//! `Decide` uses a sequence number of the client's session, so retries and `Resolve` work as for any write. Its cached
+//! reply names the last slice that wrote in the home slot, which is the new version if there is a single key.
+//!
+//! If a partition splits before the decision, the client starts again, because the decision's one log index for that
+//! partition would not bound both halves. A partition that begins a new history may have lost parts. The commit then
+//! fails with `HistoryForked`, or starts again if it has staged none.
+//!
+//! The client stages one partition after another in slot order, as ordinary transactions lock them. A `Stage` that meets
+//! an ordinary lock waits in the leader's queue, so later writers cannot starve it. When two large commits meet, the one
+//! with the higher ID aborts and starts again, unless it has no locks yet. Waiting therefore cannot deadlock. A commit
+//! times out once its attempts have got no further for 10 minutes.
 
 mod parts;
 

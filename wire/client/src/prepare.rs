@@ -3,6 +3,14 @@
 //! A try waits for a lock only while it holds none in a later partition, so transactions cannot deadlock. It never
 //! unlocks a key and locks it again: it restarts under a new ID instead, so a delayed `Finish` cannot release a lock
 //! that is in use.
+//!
+//! The first try sends all its `Prepare` calls at once, marked so that a leader refuses them instead of waiting for a
+//! lock. Any number of partitions then takes three rounds of consensus. If a participant refuses, splits or is silent,
+//! the client continues one partition at a time in slot order, and waits for locks. If it may hold a lock out of that
+//! order, it first releases all locks and restarts.
+//!
+//! A lock has a *patience* of 1 s plus three round trips per partition, after which its leader treats it as abandoned. A
+//! try that has nearly used up the patience releases its locks, and starts again with twice as much.
 
 use std::time::Duration;
 

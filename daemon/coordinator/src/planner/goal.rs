@@ -2,6 +2,19 @@
 //!
 //! Planning the whole placement before moving anything avoids copying a replica twice, and lets a swap finish although
 //! its first half makes the balance worse.
+//!
+//! The search in `layout.rs` simulates moves from full nodes to emptier ones, and never reduces the separation of
+//! replicas. Its result becomes the *goal*, which the planner reaches by ordinary plans as the target nodes have room.
+//! Rebalancing waits for a limited time during a backup and after a split.
+//!
+//! A goal is adopted only if the gap between the highest and the lowest node exceeds a tolerance, and only if the goal
+//! gains enough or takes a partition off a nearly full node. A change of the cluster halves these thresholds. They keep
+//! noise from moving replicas. A waiting time for each partition would do that too, but would leave a growing cluster
+//! uneven. A cluster's only partition stays where it is when equal nodes join, unless a move improves its separation.
+//!
+//! A partition's first replica is its intended leader, and its owner on the Redis cluster port. The planner changes both
+//! with a view change that only reorders the voters, and `coordinator/leaders.rs` then requests the transfer of
+//! leadership. This also spreads the two halves of a split, which inherit the same order.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,26 @@
 //! Frees a replica's old state if the snapshot that replaces it does not fit beside it
 //! (docs/internals/memory.md#catching-up-moves-and-splits).
+//!
+//! Incoming snapshots, and states that wait to be freed, count as records in the daemon's budget. A copy waits while
+//! records take seven eighths of the ceiling, or while the budget is overdrawn. If a snapshot beside the old state would
+//! leave too little memory free, the replica is *emptied*: it frees its state before it restores the first piece. It
+//! keeps its promise, its log, its vote and its files.
+//!
+//! This is safe because the replica has checked, by the chain hash, that its log lacks entries which the snapshot covers.
+//! Those entries are decided, so no candidate adopts that log, and no peer needs that state. If the log does have them
+//! all, the replica applies them and fetches nothing.
+//!
+//! Until it installs a snapshot, an emptied replica is restricted:
+//!
+//! - It accepts no entries, so its log remains one that no candidate adopts. It answers them by asking the leader for a
+//!   snapshot. A leader before 0.4.0 sends one only when its log tail no longer suffices.
+//! - It does not lead, serve stale reads or take part in a comparison of digests.
+//! - It writes no checkpoint, so the disk keeps the old one and the log since then. If the log fills up meanwhile, the
+//!   node hands over its leaderships, and its other replicas wait.
+//!
+//! A durable node that restarts therefore has the old state again. The node reopens its state directory by itself when it
+//! needs that state: for a forced recovery, to save it in quarantine, or after 30 s without a snapshot while the log is
+//! full or the group has a leader. In memory mode the state is gone, so a forced recovery ranks the replica as empty.
 
 use std::time::Duration;
 

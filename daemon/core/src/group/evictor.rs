@@ -1,4 +1,14 @@
 //! A leader's evictions of cached keys, from its choice until they are applied (docs/internals/caches.md).
+//!
+//! An `Evict` entry names up to 1,024 keys with their versions. The leader chooses them while earlier entries may still
+//! be unapplied. Applying the entry therefore spares a key that has been written since, is locked, or has lost the time
+//! to live that a volatile rule requires.
+//!
+//! Once the removal of a cache rule is confirmed to the operator, no key may be evicted under it. Two rules ensure that:
+//!
+//! - A node reports a new version of the shared configuration as stored only when its evictions under earlier rules are
+//!   applied.
+//! - A node evicts nothing until it has asked its peers for newer rules, or while it knows that there are some.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -2,6 +2,16 @@
 //! (docs/internals/large-partitions.md#copies).
 //!
 //! The result is a rate, not a quota that the peer's progress refills. Writes therefore keep flowing when a peer stalls.
+//!
+//! A copy restarts if the log since its snapshot exceeds the transfer budget, or if the snapshot's *overlay* (the old
+//! values of records that have changed since) does. The leader therefore limits writes to the unused budget, divided by
+//! the time that the copy still needs. It also slows writes for a learner that is catching up, and for a voter that is
+//! far behind, which keeps a failover short. Reads are never delayed.
+//!
+//! With the default budget, the rate is at least 512 KiB/s. A group that has all its voters keeps 8 MiB/s while
+//! `snapshot_rate` caps a move, so that move may not finish until the writes ease or the cap is raised.
+//!
+//! A backup never slows writes. It fails instead, if they overwrite more unread data than its budget holds.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

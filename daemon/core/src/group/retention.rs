@@ -1,5 +1,13 @@
 //! Decides when followers keep extra log for a lagging voter, and when an idle replica's tail shrinks
 //! (docs/internals/large-partitions.md#log-tails).
+//!
+//! If the leader fails, its successor needs the entries that a lagging voter lacks, or that voter needs a snapshot. So
+//! when a voter is half a tail behind, in a partition that keeps more than the shortest tail, the leader sends `Retain`,
+//! and its followers keep those entries too. The message needs feature level 4, and safety does not depend on it.
+//!
+//! An idle replica keeps the shortest tail, plus the entries that a peer still needs.
+//!
+//! A follower that catches up applies a long `Sync` in steps, and serves no stale reads meanwhile.
 
 use std::time::Duration;
 

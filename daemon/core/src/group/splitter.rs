@@ -1,5 +1,17 @@
 //! Prepares a split in bounded steps, and undoes the preparation if the split is abandoned
 //! (docs/internals/large-partitions.md#splits).
+//!
+//! A replica *prepares* by moving the departing records to a second tree. The leader appends the split's stop-sign once
+//! it and a majority are prepared, after a limited wait for the other followers. A replica that meets the stop-sign
+//! unprepared continues in steps, while the majority serves clients:
+//!
+//! - If its log ends with the stop-sign, it enters the next view only when it is prepared. The view and the split then
+//!   reach its disk together.
+//! - If it receives the stop-sign in a later view, it stops applying there. It neither campaigns nor serves stale reads
+//!   until it has split.
+//!
+//! The replay at a start and a forced recovery perform a split in one step, whose time grows with the partition. So does
+//! a replica that is already a candidate or the leader when it learns that an earlier view has decided a split.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

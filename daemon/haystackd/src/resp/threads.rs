@@ -1,4 +1,7 @@
 //! Messages to the Redis threads, including the connections that the first thread deals out.
+//!
+//! The first thread accepts all connections. `SO_REUSEPORT` would spread a small connection pool unevenly, and would let
+//! a second daemon bind the same port unnoticed.
 
 use std::sync::atomic::Ordering::{AcqRel, Relaxed};
 use std::sync::atomic::{AtomicBool, AtomicUsize};

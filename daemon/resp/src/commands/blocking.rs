@@ -2,6 +2,9 @@
 //!
 //! The families define these commands as they run in a transaction, where they return nil instead of waiting. An
 //! [`Attempt`] runs that definition, and records what the gateway needs to make the client wait.
+//!
+//! If the outcome of an attempt's commit is unknown, the connection resolves its ticket. It then sends the recorded
+//! reply, or tries again.
 
 use std::ops::Range;
 use std::sync::Arc;

@@ -1,4 +1,32 @@
 //! The steps that put popped elements back, and the stored claims of redelivery (docs/internals/blocking.md#claims).
+//!
+//! With redelivery, a pop also stores its element as a *claim*, so that the element can return to its queue if the client
+//! or the gateway dies.
+//!
+//! # Format
+//!
+//! A gateway's claims on a queue are the rows of a list, whose key is `{haystack.claims.TAG}GATEWAY` followed by the
+//! queue's key. The five letters of `TAG` put the list into the queue's slot, so a claim adds no partition to a pop.
+//! `GATEWAY` is 16 random hexadecimal digits, chosen at each start.
+//!
+//! A row's subkey is a 64-bit number that the gateway never reuses. Its value begins with 1 for a list's front, 2 for its
+//! back, or 3 and a score of 8 bytes. A varint with the queue's time to live in milliseconds, or 0, and the element
+//! follow. New rows store 0 there, because the list has its queue's expiry.
+//!
+//! # A full store
+//!
+//! A full partition admits a claim's small overhead if the same commit shrinks other keys. A participant of a transaction
+//! cannot see that, so a refused pop runs again on the one key that had an element.
+//!
+//! # Restored claims
+//!
+//! The gateway of a restored claim may still run, and would renew its lease forever. `haystackctl restore` and `load`
+//! therefore replace `GATEWAY` with six zeros and a hash, except in a full restore into another cluster.
+//!
+//! `restore --prefix` writes claims after all queues. Without `--overwrite`, it skips the claims on a queue that exists,
+//! and its JSON counts them as `kept`. It first writes a temporary marker key for each absent queue that has claims, and
+//! deletes the markers when it is complete. If an interrupted restore is repeated within 7 days, the marked queues still
+//! get their claims. An element may then return twice.
 
 use std::sync::Arc;
 

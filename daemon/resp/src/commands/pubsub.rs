@@ -1,4 +1,17 @@
 //! Channels, patterns, and the messages that travel through the store (docs/internals/pubsub.md).
+//!
+//! A message is a `Post` to a feed. The post's key, its *mailbox*, only selects the partition. Each of databases 1 to 15
+//! has a mailbox in its own slot, so its commits stay in one partition. The mailbox of database 0 lies in the highest
+//! slot. A mailbox is thus always in the partition that decides the transaction, and takes no lock, turn or condition.
+//!
+//! `PUBLISH` needs no read, so it runs as a native transaction, also together with other such commands. Single short
+//! messages queue for their mailbox within a gateway, and then share a commit. In a job, messages collect in the view's
+//! outbox (`view/outbox.rs`). The outbox guesses that a channel has no receivers, and the job repeats its pass with the
+//! real count if that was wrong.
+//!
+//! While keyspace notifications are on, a write remains a native transaction if it causes none, or if they follow from
+//! the command alone and go to the partition of its keys. Any other write runs in a job, which finds its notifications
+//! and puts them into the outbox.
 
 use std::sync::LazyLock;
 

@@ -2,6 +2,8 @@
 //!
 //! Cluster clients forget a daemon that is down, and most fetch the topology again only after an error. Every daemon
 //! serves every key, so the gateway must provoke that fetch.
+//!
+//! The `MOVED` redirects that do so begin and end only between pipelines, since a client may resend a whole pipeline.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -1,5 +1,12 @@
 //! Finds out whether the cluster is at feature level 4, before a command that may need it
 //! (docs/internals/redis.md#feature-levels).
+//!
+//! A node starts at level 1, and may learn of a higher level only after other daemons have written collections. A gateway
+//! whose node reports a level below 4 therefore asks a leader, and reads the type of any empty value, which may be a
+//! collection.
+//!
+//! Below level 4, a leader may know neither turns nor merged commits. A gateway then commits each write separately and
+//! retries conflicts. A read that keeps conflicting locks its keys in a native transaction.
 
 use bytes::Bytes;
 use haystack_client_core::data::{Answer, Request as Native};

@@ -1,4 +1,9 @@
 //! The pipelines that have written, and that their clients may have given up on (docs/internals/redis.md#resends).
+//!
+//! Pipelines are listed by a checksum of their first KiB, and compared by their length and a checksum of all bytes. A
+//! pipeline that begins like a longer listed one does not start until its further input tells them apart, or its client
+//! has sent nothing for 0.5 s after a line. If the gateway lacks the memory to read that far, the equal beginning counts
+//! as a resend.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

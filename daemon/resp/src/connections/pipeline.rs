@@ -1,6 +1,14 @@
 //! Consecutive commands of a pipeline, and how many of them run as one unit (docs/internals/redis.md#pipelines).
 //!
 //! A longer unit saves round trips. The commands stay in the run until they are answered.
+//!
+//! Consecutive commands and scripts share a unit if they lie in one partition. A unit across partitions costs two
+//! requests per partition. It is used if that makes fewer requests, or if the gateway is nearly idle and it saves round
+//! trips.
+//!
+//! Short replies wait up to 3 ms for the rest of their pipeline, since a TCP write per reply would take a third of the
+//! processor time. A reply does not wait if further commands arrived while its own ran, because those may come from other
+//! callers who share the connection.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::RangeBounds;

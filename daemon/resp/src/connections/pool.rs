@@ -1,4 +1,7 @@
 //! The state that makes several gateways appear as one server (docs/internals/redis.md#threads).
+//!
+//! Whatever a client can carry from one connection to another is here, such as scripts, cursors and tickets. The limits
+//! on connections and memory apply to the pool's totals.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

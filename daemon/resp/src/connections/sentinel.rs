@@ -1,4 +1,15 @@
 //! The cluster as Sentinel clients see it: one primary, and the other daemons (docs/reference/redis.md#sentinel-clients).
+//!
+//! Some behavior exists only because a client library needs it:
+//!
+//! | Library | What it does | What the daemon therefore does |
+//! |---|---|---|
+//! | node-redis 5 | Asks `SENTINEL MASTER` as soon as its connection breaks, and dials an unflagged address forever | That command pings the primary |
+//! | node-redis, Lettuce | Take a Sentinel back only after an event | Sentinels that return are announced |
+//! | StackExchange.Redis | Rebuilds its connections for a primary that it does not know. Two threads can do that at once, and both subscribe | `SENTINEL REPLICAS` lists all other daemons |
+//! | StackExchange.Redis | Ignores a switch to a known address until a server changes its role | After a switch, each daemon sends a message on the library's configuration channel |
+//! | StackExchange.Redis | Keeps a server that answers `PING`, and queues a `SUBSCRIBE` for it, which is sent when that server returns | `PING` fails on the remaining connections of a daemon that has withdrawn |
+//! | Predis | Fails a read if a connected replica reports the role `master` | Those replicas are flagged `disconnected` |
 
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt::Display;

@@ -1,5 +1,8 @@
 //! The cluster as Redis Cluster clients see it. Daemons without slots appear as replicas, because some clients
 //! forget every daemon that `CLUSTER SLOTS` does not name.
+//!
+//! Daemons gossip their cluster ports. A partition belongs to the first of its replicas that has a cluster port and is
+//! offered to clients (`daemon/haystackd/src/resp/peers.rs`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;

@@ -1,4 +1,12 @@
 //! A connection's writes of unknown outcome, which its later commands must not overtake.
+//!
+//! If a write's outcome is unknown after five sixths of the timeout, the gateway fences it with `Resolve`. If that gets
+//! no answer either, the reply is `UNCERTAIN`, and the connection keeps the write's ticket.
+//!
+//! A forwarded unit of unknown outcome may not have locked its keys yet. The connection therefore fences it before it
+//! uses any of those keys, or the partition to which the unit was sent. If the unit is a script that was expected to span
+//! partitions, the connection fences it before it uses any key. An executor declines any other script that discovers a
+//! key outside its partition.
 
 use bytes::Bytes;
 

@@ -1,6 +1,17 @@
 //! Closes the connections of an isolated gateway (docs/internals/failover.md#closing-connections).
 //!
 //! Libraries answer a lost connection by resending. So either a pipeline gets all its replies, or none of it has written.
+//!
+//! | State of the connection | When it is closed |
+//! |---|---|
+//! | Idle, subscribed, reading, or blocked without a pop in flight | At once |
+//! | A pop in flight | At once if a claim would return its element, and otherwise after `UNCERTAIN`. The gateway still resolves the pop when it is back in contact |
+//! | A write that was never sent | Without a reply, unless an earlier command of its pipeline has written |
+//! | A write of unknown outcome | After `UNCERTAIN`, and `NOTAPPLIED` for the rest of its pipeline |
+//! | After `WATCH` or `MULTI` | After `EXEC` has failed, or after a pause of 2 s. Some libraries would continue the transaction on a new connection |
+//!
+//! The protocol does not mark the end of a pipeline, so the gateway infers it from the timing of the input
+//! (`arrival.rs`).
 
 use std::time::Duration;
 

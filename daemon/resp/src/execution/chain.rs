@@ -1,4 +1,30 @@
 //! The commits in flight on which later jobs may build (docs/internals/chains.md).
+//!
+//! From feature level 6, a job starts as soon as the previous job on its keys, its *predecessor*, has sent its commit. It
+//! reads the applied state, and lays the predecessor's writes over it (`commands/view/overlay.rs`). Lengths and ranks
+//! stay exact, because a view knows whether each changed row existed. The replicas fail the commit unless its
+//! predecessors have applied (`daemon/store/src/machine/chain.rs`).
+//!
+//! ```text
+//! job 1   read  evaluate  commit ------------------> applied  replies
+//! job 2                   read  evaluate  commit after 1 ------------> applied  replies
+//! job 3                                   read  evaluate  commit after 2 ------------> applied  replies
+//! ```
+//!
+//! A failed commit has no effect, and its units run again. The job at the start of the chain returns to the front of its
+//! queues, and takes a turn.
+//!
+//! | Rule | Reason |
+//! |---|---|
+//! | A job that writes nothing commits its conditions before it answers | Its replies may show writes that never apply |
+//! | A job is discarded when a predecessor fails or has an unknown outcome, unless its own commit is in flight | That commit may apply, so the job must learn its own outcome |
+//! | A job waits for its predecessors before it lists keys, searches for claims or returns a fencing token | Those come from the applied state |
+//! | A leader whose store is full refuses a chained commit. The job waits, and commits again | Beyond the limit, a leader admits only what a trial on the applied state shows to be harmless |
+//! | A commit's writes are laid only over the version that it has read | A later read may include them already |
+//!
+//! No job builds on a commit whose job has a turn, has searched for claims, has unfinished units, patches a long string,
+//! or cuts or moves a collection's rows. The next job then waits for that commit's outcome. In all other cases, blocking
+//! pops that have found nothing leave the job at once, and are parked for the next one.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

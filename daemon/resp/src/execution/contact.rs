@@ -1,5 +1,26 @@
 //! Probes the partitions, to tell whether this gateway is isolated, and which partitions are lost
 //! (docs/internals/failover.md#withdrawal). Safety depends on none of these timers.
+//!
+//! # Withdrawal
+//!
+//! Any answer that needed a partition's majority shows that the gateway is in contact. After 0.2 s without one, it probes
+//! partitions with linearizable reads. Probes test the path that commands take, which the node's own failure detector
+//! does not.
+//!
+//! After 0.5 s, the gateway holds new writes until their partition answers, since a write that was never sent has a known
+//! outcome. After `resp_timeout`, and at least 2.7 s, it *withdraws*: it closes its connections, and its listening
+//! sockets refuse new ones but stay bound. They listen again once a partition answers or the node finds a leader, and
+//! accept after partitions have answered for a second. Each Redis thread withdraws by itself, and the sockets follow the
+//! first thread.
+//!
+//! A starting daemon refuses connections while it replays its log. It then lets them wait for the first answer and the
+//! feature level, or for the same timeout.
+//!
+//! # Lost partitions
+//!
+//! A gateway also probes each partition that has timed out, or whose majority the node suspects. The partition is *lost*
+//! if it ignores a probe for 2 s while others answer. Until it answers, its commands fail at once if they would delay
+//! others on their connection. Otherwise they wait without being sent.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

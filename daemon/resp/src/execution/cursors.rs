@@ -3,6 +3,10 @@
 //! A cursor must be a number that JavaScript keeps exact, so it cannot hold a key. It holds the first slot of a partition,
 //! and a hash of the last key returned. A collision with a later key would skip keys, so a cursor is compared with as
 //! few keys as possible, both in the cache and in a search.
+//!
+//! The daemon that issues a cursor caches its key, and any other daemon searches the partition for the hash. If the key
+//! is gone, the partition is scanned again, unless a collision makes the scan skip keys. With 10 million keys, that
+//! chance is 0.7 in a million for each uncached cursor whose key was deleted.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -1,4 +1,11 @@
 //! Evaluates a batch of units in order, on one reading of their keys.
+//!
+//! An error that Redis does not have, such as an exceeded limit, is a `LimitError`, and ends the job's pass. If other
+//! commands precede the refused unit, they commit without it, and it runs first in the next job. Otherwise its writes are
+//! discarded, and it moves to the bulk lane if that has a higher limit. A final refusal is validated like a read.
+//!
+//! A timeout becomes a refusal if the unit's own scripts and reads have used two thirds of the time (`job/effort.rs`),
+//! since a retry would end in the same way.
 
 use std::collections::BTreeSet;
 

@@ -4,6 +4,15 @@
 //!
 //! No reply leaves a job before the values that it was computed from are known to have existed together. After a
 //! conflict the job takes a turn on its keys, so that its next attempt succeeds. Safety never depends on the turn.
+//!
+//! If a unit may write, the leaders answer its reads without consulting a majority, since the result is validated anyway:
+//!
+//! - A job that has written commits on condition that every version is unchanged.
+//! - Any other job reads again, unless it has made a single linearizable read. Equal states prove that all values existed
+//!   at one moment. A script's error or abort is validated in the same way, since a state that never existed may have
+//!   caused it.
+//!
+//! A job answers its clients as soon as its commit is decided, while its keys in other partitions may still be locked.
 
 mod bulk;
 mod claims;

@@ -1,4 +1,11 @@
 //! The stored keys that a listing covers (docs/internals/redis.md#databases).
+//!
+//! Databases 1 to 15 are key prefixes (`wire/src/database.rs`). Each prefix is a hash tag, which overrides the tags in
+//! the names and puts the database into its own sixteenth of the slots. Commands get the prefix when they are parsed, so
+//! the executor and the replicas handle only stored keys, and a `WATCH` survives a `SELECT`.
+//!
+//! A listing of database 0 skips these prefixes. A count needs neither a listing nor a counter: a leader subtracts the
+//! ranks of a prefix's two ends in its trees of records and deadlines.
 
 use bytes::Bytes;
 use haystack_wire::claims::claims_prefix;

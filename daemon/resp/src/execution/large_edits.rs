@@ -1,6 +1,10 @@
 //! Paces the commits that change many rows (docs/internals/collections.md#large-edits).
 //!
 //! Sent together, such commits would delay all other requests on their links, and time out with unknown outcomes.
+//!
+//! A leader protects itself too: it refuses such commits as `Overloaded` while it has many unapplied rows. It also bounds
+//! each answer to 1 MiB or 16,384 rows, and large reads share a work budget in each iteration of its loop. It searches a
+//! long list within that budget, so that the gateway need not read the list.
 
 use std::collections::VecDeque;
 use std::time::Duration;

@@ -1,4 +1,9 @@
 //! Holds blocked pops briefly, so that the next push serves them in its own commit (docs/internals/blocking.md#parking).
+//!
+//! An attempt to pop stays *parked* for 25 ms in the gateway that executes it, which may be in another daemon than its
+//! client. A job puts parked attempts directly behind a push to their key. A gateway parks its sleeping clients just
+//! before a push, and while a key is busy. It does not park them for their whole wait, because the executor would then
+//! keep popping for a daemon that has died.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,4 +1,19 @@
 //! The receiving side of pub/sub in one gateway (docs/internals/pubsub.md).
+//!
+//! A gateway with subscribers polls the feed of each partition that has a mailbox (`commands/pubsub.rs`), and filters the
+//! messages itself. It continues for five minutes after the last subscriber leaves, so `SUBSCRIBE` normally takes effect
+//! at once.
+//!
+//! The gateways of a daemon record the log position of each message that they acknowledge to a publisher, by a hash of
+//! its channel. `UNSUBSCRIBE` waits until the posts up to that position are delivered.
+//!
+//! When `SUBSCRIBE` arrives, and before any wait, the gateway notes its *horizon*: the posts that its daemon has
+//! acknowledged, and all messages that it has received. The subscription skips those. Asking the leaders for their
+//! positions would be more exact, but could lose the first messages of clients that publish without waiting for the reply
+//! to `SUBSCRIBE`.
+//!
+//! The first `SUBSCRIBE` waits for the mailbox of its own database, but only briefly for the others. If one of those
+//! answers later, a publisher may have reached it first, so the gateway disconnects its subscribers.
 
 mod follower;
 mod roster;

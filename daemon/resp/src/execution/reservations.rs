@@ -2,6 +2,23 @@
 //! (docs/internals/memory.md#large-commands).
 //!
 //! A command has one [`Reservation`] from its request to its reply. `ledger.rs` decides which one may grow.
+//!
+//! | Stage | What is reserved | Without memory |
+//! |---|---|---|
+//! | Request | What its headers announce, and up to two thirds of the memory for what it will probably need | The connection is not read |
+//! | Unit in the bulk lane | Its data so far, and the answer to one read | The job pauses, or frees its data and starts again |
+//! | Before the commit | The commit and the reply, so that no write fails for memory once it has had an effect | The job starts again |
+//! | Reply | The chunks that are not sent yet | |
+//!
+//! A command is refused as soon as it is known to need more than the records and the guarantees leave. The rest of its
+//! request is discarded as it arrives. The error is final only if the command would not fit even without the *passing*
+//! records: those that are being copied, staged or freed. A wait for memory has a deadline, after which the command fails
+//! without effect.
+//!
+//! A client that transfers less than a fifth of its reserved memory per second is *slow*, unless the gateway has held
+//! back its input. It loses what it has reserved ahead. Slow clients are closed, largest first, when a waiting command or
+//! a deficit of the budget needs their memory. Messages to subscribers and the replies of blocked commands cannot wait,
+//! so they may cause such a deficit.
 
 mod ledger;
 #[cfg(test)]

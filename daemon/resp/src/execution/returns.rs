@@ -1,5 +1,12 @@
 //! Background work on popped elements: puts back the undelivered ones, and clears and renews claims
 //! (docs/internals/blocking.md#claims).
+//!
+//! Claims are cleared and requeued in batches per queue. Both steps act only on rows that still exist, so they can be
+//! repeated, and can race with each other.
+//!
+//! The gateway's *claim lease* is the version of the key that holds its claims, which it changes every 3 s. Any daemon
+//! requeues the claims whose version has not changed for 10 s (`orphans.rs`). Unlike a key with a time to live, such a
+//! lease needs no memory in a full store, and no second partition. A lease that expires wrongly causes only duplicates.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;

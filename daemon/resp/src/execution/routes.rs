@@ -1,4 +1,20 @@
 //! Chooses the partition whose leader runs a unit (docs/internals/forwarding.md#routing). The choice affects only speed.
+//!
+//! That partition is the unit's *anchor*. The unit gets its sequence number in the session with the anchor, so the anchor
+//! must decide the commit, and no key may lie in a later partition. A unit without an anchor runs in the gateway that
+//! received it.
+//!
+//! | Optimistic write | Anchor |
+//! |---|---|
+//! | Within one partition | That partition |
+//! | Across partitions, without other writers | None, since some reads are remote wherever it runs |
+//! | On a key for which units across partitions have queued in the last second | The highest partition of those units if they agree on it, and otherwise the last partition. It must have just answered |
+//! | A script whose declared keys are scattered over partitions | The last partition, since its undeclared keys may lie anywhere, and a turn on so many partitions would be slow |
+//! | Expected to publish or notify | As if its mailbox (`commands/pubsub.rs`) were one of its keys |
+//! | A single `PUBLISH` | None, since it needs no read |
+//! | With `SCRIPT LOAD`, or after an uncertain write of its connection | None, since it depends on its gateway's state |
+//! | `BLMPOP` or `BZMPOP` with redelivery | None. If the outcome is forgotten, its gateway must know how many claims to requeue |
+//! | With a request or reply above 256 KiB | None |
 
 use std::time::Duration;
 

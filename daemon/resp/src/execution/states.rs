@@ -1,4 +1,31 @@
-//! The state of each unit in an executor. docs/internals/redis.md#the-life-of-a-unit shows the transitions.
+//! The state of each unit in an executor.
+//!
+//! One function, `decide` in `executor/routing.rs`, chooses a unit's next state from its `Route`, its `Kind` and its
+//! `Method`.
+//!
+//! ```text
+//! submitted
+//!     |      +<------------------------------- had no effect, and may run again ---------------------------+
+//!     v      v                                                                                             |
+//!   [ decide ] -- a push for blocked clients --> Deferred -- they are parked ----------------------------->+
+//!     |  |  |  -- a partition may be down -----> Probing --- it has answered ----------------------------->+
+//!     |  |  |  -- the anchor is elsewhere -----> Forwarded - declined ------------------------------------>+
+//!     |  |  |  -- another thread's partition --> Delegated                                                 |
+//!     |  |  |  -- it has started early --------> Following - the previous unit has sent its commit ------->+
+//!     |  |  |  -- a short write to free keys --> Gathering - its shared job has ended without effect ----->+
+//!     |  |  |  -- a pipeline of reads ---------> Reading --- its shared batch has failed ----------------->+
+//!     |  |  |  -- too large for this lane -----> Escalated                                                 |
+//!     |  |  +---- in the bulk lane ------------> Reserving -+                                              |
+//!     |  +------- it cannot conflict -----------------------+--> Direct - needs a read ------------------->+
+//!     |                                                     |                                              |
+//!     +---------- it can --> Queued -- its keys are free ---+--> InJob -- no result ---------------------->+
+//!                     |        ^                                  |  ^
+//!                     |        +-- its time is up, or news --+    |  | a push takes it along
+//!                     +-- a pop of empty keys -------------> Parked <+ (from InJob: it has found nothing)
+//! ```
+//!
+//! Every state can end the unit with its replies or a failure, except that `Deferred` and `Parked` end it only by
+//! cancellation.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,31 @@
 //! Decides which of a gateway's clients must drop which cached keys (docs/internals/tracking.md).
+//!
+//! A gateway or leader that cannot prove that it has seen every change makes its clients drop their caches. All state of
+//! tracking can therefore be volatile, and be dropped at any time. Watches would not fit this job: their subscriptions
+//! are log entries, and they store each change on every replica. A tracked read would cost a commit, and every write
+//! would pay for the history.
+//!
+//! # Reads
+//!
+//! A tracked read runs as a job on its own daemon, and leaves a *footprint*: each key's version, and the log position of
+//! the read. The client gets its reply at once. Only then does the gateway add the keys to their leaders' trackers
+//! (`tracking/followers.rs`), so a read takes no further round trip, and no invalidation can overtake its reply. The
+//! leader compares each added key with its current state, and reports one that has changed in between.
+//!
+//! The gateway keeps a *hold* for each client and key, and ignores changes that precede the client's read.
+//!
+//! With `NOLOOP`, a write gets its own commit, so a change at that log position is the client's own. Other changes wait
+//! until the position is known. A key that had changed before it was added to the tracker is always reported, since the
+//! leader cannot tell who changed it.
+//!
+//! # Prefixes
+//!
+//! In broadcasting mode, reads leave no footprint. Instead, a connection's invalidations wait while it has a unit
+//! running, so that none overtakes the reply of a read that it concerns.
+//!
+//! Each tracker gets all prefixes of its gateway, as a list with a generation number. `CLIENT TRACKING ON BCAST` waits up
+//! to a second for all partitions to confirm that generation. If a partition confirms it only after the reply, as it does
+//! after a failover, the client must drop its cache: it may have cached keys that no leader was tracking.
 
 mod followers;
 mod prefixes;

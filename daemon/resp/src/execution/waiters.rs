@@ -2,6 +2,23 @@
 //!
 //! No wake-up is lost, because a line with sleeping clients always has an attempt or a `Wait` query in flight, and the
 //! leader compares that query with the key's current state.
+//!
+//! # Lines
+//!
+//! A *line* holds the sleeping clients of one key and type, with an estimate of the key's length. The gateway wakes as
+//! many clients as there are elements. Their attempts share a job, and correct the estimate. All readers of a stream wake
+//! together, but each consumer group has its own line, whose estimate is its undelivered entries. A client whose attempt
+//! fails leaves its lines until it retries, so that its unavailable partition does not delay others.
+//!
+//! # The `Wait` query
+//!
+//! A gateway learns of other gateways' writes from `Wait` queries. Each names some keys of one partition, with the
+//! versions in which the gateway has found nothing to pop. The leader (`daemon/core/src/group/waits.rs`) answers at once
+//! if a key is not as the gateway saw it. Otherwise it answers when one of the keys is edited, or a stream is deleted.
+//!
+//! Nothing is logged. A change of leader or view refuses the held queries, and the gateway sends them again. A query also
+//! ends after about 500 ms. The leader confirms that answer like a read, so a deposed leader stays silent, and the native
+//! client tries another daemon.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,4 +1,14 @@
 //! Weighs what a change adds against what it removes, which decides whether a full store admits it.
+//!
+//! A full store admits any transaction that grows no key, or that moves elements within a partition without net growth.
+//! The comparison is made twice, with unpacked sizes and with rows at their mean packed size, and the larger growth
+//! counts. A large commit is judged piece by piece.
+//!
+//! A participant of a transaction does not see the edits. After a refusal, the gateway therefore compares them with the
+//! rows that it has read, and announces no growth if they add nothing.
+//!
+//! A transaction that shrinks or deletes a collection, or changes a consumer group (`draining.rs`), may use up to half of
+//! the overdraft. Any other growth is refused, and the client retries only while the partition is freeing garbage.
 
 use std::collections::BTreeSet;
 use std::ops::{Add, AddAssign};

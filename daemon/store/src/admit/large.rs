@@ -1,4 +1,11 @@
 //! Admission control for the calls of large commits (docs/internals/large-commits.md#memory).
+//!
+//! Parts and locks count towards `memory_limit`. Each `Stage` announces the commit's whole growth in its partition. A
+//! commit that does not fit therefore usually gets `Full` early, at its first piece that is larger than what it replaces.
+//! Cuts and small deletions always work, and a commit that shrinks a collection may use eight overdrafts, up to 256 MiB.
+//!
+//! Parts may exceed the limit by 256 MiB, or by a quarter of the leader's ceiling if that is less. If the parts of
+//! several commits do not fit together, only the commit with the lowest ID proceeds.
 
 use bytes::Bytes;
 use haystack_wire::ids::SessionId;

@@ -1,5 +1,9 @@
 //! Frees the rows of deleted collections in bounded steps. These constants affect the replicated state, so changing one
 //! needs a new feature level.
+//!
+//! The entry that deletes a small collection frees it at once. A larger one becomes *garbage* in constant time, and later
+//! ticks and edits free it. Ticks pause while a backup may still read the rows, or while the leader holds many old values
+//! for frozen states.
 
 use haystack_wire::message::rows::Type;
 

@@ -1,6 +1,20 @@
 //! The rows that a cut has taken from a stream, and that its slices have yet to free
 //! (docs/internals/collections.md#hidden-rows).
 //!
+//! Freeing a million rows takes a thousand slices of a large commit, and a stream's writers should not wait for those.
+//! From feature level 6, a cut of a stream that outlasts its first slice is therefore recorded in the head. That slice
+//! also applies the key's last edit and unlocks it. Later slices free the rows without changing the version, and the
+//! command is answered after the last. Reads leave the hidden rows out of their results, ranks and counts.
+//!
+//! | Until the rows are freed | Reason |
+//! |---|---|
+//! | An edit of a hidden row is refused as `Overloaded`, and so is a rename | The cut would remove the new row, or look under the old key |
+//! | The key cannot be locked | A participant or a slice must be able to apply any edit |
+//! | A backup waits, as for any large commit | It reads the stored rows |
+//! | Renewable turns on the key end | The command's own turn would last until its reply |
+//!
+//! A cut keeps its lock instead if its own commit writes hidden rows, or has more than one further part for the key.
+//!
 //! A *position* counts all rows of the table, and a *rank* only the visible ones. A native client can store rows of groups
 //! that do not match each other. Reads may then be wrong until the cut ends, but they stay within their collection.
 

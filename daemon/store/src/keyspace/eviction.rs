@@ -1,4 +1,16 @@
 //! Chooses the keys to evict, and evicts those that a log entry names (docs/internals/caches.md).
+//!
+//! A rule's keys are ranges of ranks in the tree of records, or for a volatile rule in the table of deadlines. The leader
+//! samples candidates evenly across these ranges, and takes the least recently used. Ages are counted in log entries, so
+//! they need no clock.
+//!
+//! A record's version tells its last write. Its last read is in a four-way associative table of hash tags and log indexes
+//! (`caches/recency.rs`). Records thus need no further field, and a read needs no log entry. Only the leader has that
+//! table, and loses it with its leadership.
+//!
+//! Large collections are spared while a backup or checkpoint keeps their rows from being freed. After a change of the
+//! rules, a split or a restart, a replica counts its evictable keys again. It takes uncounted keys to be evictable
+//! meanwhile, so that writes wait instead of failing.
 
 use bytes::Bytes;
 use haystack_instrument::mutation::mutated;

@@ -1,4 +1,18 @@
 //! Ties a transaction to its predecessors (docs/internals/chains.md).
+//!
+//! A gateway may evaluate a transaction on the writes of an earlier one that is still in flight, its *predecessor*. The
+//! version of those writes is not known yet, so the keys get a *placeholder* version, which no stored value has. The
+//! successor tests placeholders like any other version, and names each predecessor by its session and sequence number.
+//!
+//! A replica looks for the predecessor's cached reply. If that shows that its conditions held, the replica replaces the
+//! placeholder with the predecessor's log position. Otherwise the successor's conditions fail. Safety therefore rests on
+//! the log alone, and not on the order of messages, the leader or the gateway's guesses:
+//!
+//! | Event | Why the successor fails |
+//! |---|---|
+//! | The predecessor fails, is lost in a change of leader, or is overtaken by its successor | There is no such reply |
+//! | Another write lands between the two | The key lacks the predecessor's version |
+//! | A split separates the keys | The other partition knows no placeholder |
 
 use haystack_instrument::mutation::mutated;
 use haystack_wire::message::chain::{Predecessor, placeholder};

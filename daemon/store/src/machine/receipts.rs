@@ -1,4 +1,17 @@
 //! Commits the receipts of forwarded commands with a transaction (docs/internals/forwarding.md#receipts).
+//!
+//! A *receipt* is the sequence number of a forwarded command in its origin's session, and the command's reply. Receipts
+//! travel in the call that decides a transaction. The home partition must own each receipt's slot, know its session, and
+//! find its number unused and within the window. One unusable receipt fails the whole commit. Otherwise, if the
+//! transaction's conditions hold, the same entry caches each reply.
+//!
+//! The reply is cached like a decision without updates, so snapshots, splits and memory accounting treat it the same way.
+//! Replies of up to 256 bytes never make a full partition refuse a commit. Forwarded commands, inquiries and receipts
+//! keep a session from expiring.
+//!
+//! An answer without a log entry advances the origin's window of sequence numbers, but not the stored one. The stored
+//! window catches up by the acknowledgement in a receipt, or by a fence, which moves it just far enough to include its
+//! number. Neither can pass an unresolved number, because that number holds back the origin's own window.
 
 use std::collections::{BTreeMap, BTreeSet};
 

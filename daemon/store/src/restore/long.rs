@@ -1,4 +1,8 @@
 //! Joins the pieces of long values.
+//!
+//! A value that no log entry could hold (above 3 MiB) has one buffer, which readers, frozen states and the watch history
+//! share. It is hashed once, when it is stored, and the digest covers that hash. Snapshots and checkpoints carry such a
+//! value in pieces of its own.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,18 @@
 //! What the rows count towards the memory limit (docs/internals/records.md#sizes).
+//!
+//! | Size | Definition | Used for |
+//! |---|---|---|
+//! | Counted | The bytes in the tree's blocks, and 56 more for each block. At most the unpacked size | `memory_limit`, status, placement and splits |
+//! | Unpacked | Keys and values, and 34 more bytes for each record | The growth that admission expects, disk space, and the limits of the watch history and the feeds |
+//! | Estimated | A model of the blocks (`wire/src/layout/size/estimate.rs`) | `restore`, `MEMORY USAGE` and the list of the largest keys |
+//!
+//! The counted size depends on the order of writes, so it differs between replicas, and no replicated state may depend on
+//! it. The size of a database or a cache is its unpacked size, less the mean saving per record that packing achieves in
+//! its trees.
+//!
+//! A leader estimates a peer's replicas from its own, and corrects that by the saving that the peer reports. Below
+//! feature level 7, every node counts the unpacked size, because its peers may run a release without blocks, or return to
+//! one.
 
 use super::Rows;
 use crate::caches::{Load, Weight};

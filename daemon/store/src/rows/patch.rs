@@ -1,4 +1,14 @@
 //! Changes parts of a string in place (docs/internals/records.md#long-strings).
+//!
+//! From feature level 6, commands such as `SETBIT` and `APPEND` read and write only parts of a string above 16 KiB. Their
+//! commit carries a *patch*: the new length, and bytes at offsets (`wire/src/message/patch.rs`). The string remains one
+//! record with one buffer, so every other reader sees an ordinary value. A full store admits a patch that does not
+//! lengthen its string.
+//!
+//! A patched value of 4 KiB or more enters the digest as the sum of the hashes of its 128-byte blocks. The first patch
+//! hashes all blocks, and later ones only those that they change. Whether a value is patched is therefore replicated
+//! state: a put clears it, and snapshots and checkpoints carry it as a bit of the value's length. Other values keep the
+//! hashes of earlier releases.
 
 use std::collections::BTreeSet;
 

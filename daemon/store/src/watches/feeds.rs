@@ -1,5 +1,17 @@
 //! The recent entries of the feeds: posts, and the names of expired and evicted keys (docs/internals/pubsub.md#feeds).
 //!
+//! A *feed* is a sequence of short-lived entries in a partition's replicated state. It is read by an ordinary watch with
+//! a pattern of its own, and recorded only while it is watched. Positions therefore stay valid through failovers, moves
+//! and splits, and a reader that has missed an entry gets `HistoryLost`. There are three feeds: for messages and keyspace
+//! notifications, for the gateways' counts of subscribers, and for the names of expired keys.
+//!
+//! The operation `Post` adds an entry if its transaction's conditions hold. Writing messages to a watched key would need
+//! no new operation, but that key would appear in listings and backups, fail in a full store, and displace the history of
+//! native watchers.
+//!
+//! Entries stay for 30 s, or less while the table is large. A leader refuses posts as `Overloaded` instead of dropping
+//! young entries, so fast publishers cannot outrun healthy gateways.
+//!
 //! Feeds have their own table and limits, so they take room neither from records nor from the history of watched keys.
 
 use bytes::Bytes;

@@ -3,6 +3,9 @@
 //! Such an event has an ordinary row without a value, and a row with the same key in a second table. That table shares the
 //! value's buffer and has its own limits, so a long event displaces no short one. Events may be dropped in any order,
 //! because dropping one invalidates every position before it for the subscriptions that it matches.
+//!
+//! The watch history keeps such a value for 60 s, or until memory is short, and a feed keeps it for 5 s. The values count
+//! towards `memory_limit`.
 
 use bytes::Bytes;
 

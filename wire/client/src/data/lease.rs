@@ -1,4 +1,8 @@
 //! A named lock: a key with a time to live (docs/internals/operations.md#named-locks).
+//!
+//! A transaction creates the key if it is absent, and the log index of that write is the fencing token. The holder renews
+//! the deadline on condition that the version is unchanged. It counts the time to live from when it *sent* the last
+//! successful renewal, so its own view of the lock ends first. Waiters watch the key.
 
 use std::time::Duration;
 

@@ -2,6 +2,23 @@
 //!
 //! Writes on their way to the disk come first, then copies, and log tails get the rest. Every figure only lowers a limit
 //! that also applies when memory is plentiful.
+//!
+//! The node's *allowance* is the guarantee for replication, plus half of the memory that nothing else uses (`shares.rs`).
+//! Just after the daemon's budget has refused another holder, the allowance is only the guarantee.
+//!
+//! | Holder | When it exceeds its part |
+//! |---|---|
+//! | Unapplied entries, and the journal's queue | Leaders delay writes. Followers drop entries, which the leader resends |
+//! | Waiting writes and forwarded commands | Clients retry |
+//! | Pieces of snapshots | The copy waits |
+//! | A checkpoint's old values | The log pauses, so that the checkpoint catches up |
+//! | Backups' old values | The largest backup starts again |
+//! | Feeds of published messages | Publishers wait |
+//! | *History*: log tails, and snapshots' old values | The longest tails are cut, and the peers that needed them get snapshots |
+//!
+//! The parts add up to more than the allowance, because they rarely fill together. If they do, the node's share of the
+//! budget grows, and large commands wait. Staged entries, links and downloads are charged to that share too, and so
+//! shorten the history. A download counts only for values that the store no longer holds.
 
 /// Enough for a few pieces of a snapshot.
 const PIECES_MIN: u64 = 512 << 10;

@@ -1,5 +1,14 @@
 //! Gives each replica its limits: those that suit its size (docs/internals/large-partitions.md#log-tails), lowered to
 //! the node's allowances.
+//!
+//! A *tail* is the applied entries that a replica keeps, so that a lagging peer can catch up without a snapshot. A
+//! partition's *share* is its fraction of all slots or of the node's bytes, whichever is larger.
+//!
+//! | Log that is kept | At least | Grows to | But at most |
+//! |---|---|---|---|
+//! | While the group takes writes | 128 KiB | Its share of 8 MiB | 1/64 of the partition |
+//! | For a lagging peer that has responded within 10 s | 16 MiB | Its share of 256 MiB, or of an eighth of `memory_limit` if that is less | The partition's size |
+//! | During a copy (the *transfer budget*) | 256 MiB | Half of the partition, from feature level 4 | 512 MiB, and an eighth of `memory_limit` |
 
 use haystack_wire::Instant;
 use haystack_wire::message::maintenance::LEVEL_PROGRESS;

@@ -3,6 +3,9 @@
 //!
 //! All groups share the node's links and write-ahead log, which are FIFO. A short write therefore waits for every byte that
 //! any leader has appended before it.
+//!
+//! Commands of 32 KiB or more are therefore appended at a pace that delays shorter ones by only about 10 ms. They also
+//! wait while a checkpoint, or the preparation of the log's next segment, is behind.
 
 use std::collections::VecDeque;
 use std::time::Duration;

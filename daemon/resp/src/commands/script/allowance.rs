@@ -1,4 +1,27 @@
 //! The memory that is reserved for one interpreter (docs/internals/memory.md#scripts).
+//!
+//! A quarter of an *allowance* is for the frame that the daemon sends or receives. The rest is for the process: Lua's
+//! heap, the view, the replies of `redis.call` and the libraries' buffers. The kernel enforces that part as
+//! `RLIMIT_DATA`, so the process's allocator maps memory only on demand. A process that exceeds the limit ends, and its
+//! scripts run again with more.
+//!
+//! | Lane | First allowance | After exceeding it |
+//! |---|---|---|
+//! | Ordinary | 1/128 of the thread's part of the ceiling, from 6 to 64 MiB. It stays reserved from the interpreter's first start, so small scripts never wait | A *loan* of a quarter of the free memory, up to 512 MiB, until others wait or the process is idle for 2 s. Then the bulk lane |
+//! | Ordinary, below feature level 5 | The same | Loans of up to all free memory. Then the refusal `script_memory` |
+//! | Bulk | Part of the job's reservation while its scripts run: 16 MiB plus four times their data, or an eighth of the free memory if that is more | At least twice as much, up to seven eighths of what a command can get. Then the refusal `script_memory` |
+//!
+//! In the bulk lane, a process with a large allowance ends before its report is decoded. If a script fails while a
+//! quarter of the commands' memory is only temporarily in other use, it gets `NOTAPPLIED` instead of `script_memory`.
+//!
+//! Records may grow after an allowance was granted. The budget is *overdrawn* if commands must give back more than 1/64
+//! of the ceiling. Loans and the bulk lane's allowances are then recalled even from running scripts, which have had no
+//! effect and start again.
+//!
+//! The limit excludes the stack, of which a deeply recursive pattern can use up to `ulimit -s`. Interpreters therefore
+//! set their `oom_score_adj` to 1000, so that the kernel kills them before the daemon. That does not help in a cgroup
+//! with `memory.oom.group`, where the kernel kills all processes together. Kubernetes sets that option under cgroup v2,
+//! unless the kubelet has `singleProcessOOMKill`.
 
 use crate::protocol::limit::{Limit, LimitError};
 

@@ -1,6 +1,14 @@
 //! Decides how a script continues after a command has missed data (docs/internals/scripts.md#guesses).
 //!
 //! The further a script runs, the more of its keys one pass discovers. A poor guess costs only time.
+//!
+//! At first, the script assumes that a missed key or row is absent, and its result stands if the read confirms that. But
+//! a line such as `sum = sum + redis.call('GET', key)` fails on an absent key. Later passes therefore imitate the reply
+//! to a similar earlier command. Such a pass only discovers keys, and its result is discarded. Every pass has the same
+//! time and random seed.
+//!
+//! The errors of a wrong guess are discarded with the pass, a limit on misses ends its loops, and a script that is
+//! aborted runs again without guesses.
 
 use std::collections::VecDeque;
 

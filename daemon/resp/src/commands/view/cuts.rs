@@ -1,6 +1,10 @@
 //! The changes that replicas make without the view having read the rows: cuts, and moves between slots
 //! (docs/internals/collections.md#cuts-and-moves).
 //!
+//! Only the bulk lane makes these changes, and a large commit applies them in slices. A *cut* removes a range, as `LTRIM`
+//! does, and reads only its first and last row. A *move* renames a collection between the slots of one partition, and
+//! reads only the head. Between partitions, the job copies the rows instead.
+//!
 //! A cut replaces a draft's stored rows with those that remain, and renumbers them. The rest of the view therefore needs
 //! no notion of cuts, except that a miss must name ranks of the version that the replicas hold.
 

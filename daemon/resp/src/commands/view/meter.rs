@@ -1,4 +1,11 @@
 //! Counts the memory of an evaluation before it is allocated (docs/internals/memory.md#large-commands).
+//!
+//! The *meter* counts rows, values, misses and replies at the prices in `costs.rs`.
+//!
+//! - In the ordinary lane, an evaluation that needs more than 12 MiB moves to the bulk lane.
+//! - In the bulk lane, the meter enlarges the job's reservation. If that would need a wait, the job starts again with a
+//!   larger reservation, or is refused.
+//! - A missed range counts before it is read, so a collection that can never fit is refused after its first page.
 
 use std::fmt::Debug;
 use std::sync::Arc;

@@ -1,5 +1,23 @@
 //! Keeps a gateway's connections within the daemon's budget, and takes memory back from slow clients
 //! (docs/internals/memory.md#connections).
+//!
+//! The connections' *capacity* is the memory that they hold and could still get, and at least their guarantee. The
+//! gateway responds in steps as they fill it:
+//!
+//! | Connections hold | Response |
+//! |---|---|
+//! | More than half of the capacity | Requests above 128 KiB count as large, so they are not read until they have memory. Beyond the guarantee, the gateway's caches shrink |
+//! | Half of the capacity in jobs, or a sixteenth of the ceiling, or 256 MiB | Jobs above 16 KiB move to the bulk lane |
+//! | Three quarters of the capacity in buffers | Of the subscribers that have fallen behind, the one with the largest buffers is closed |
+//! | More than the capacity | Slow clients are closed. Beyond one more guarantee, a read with a reply of 64 KiB or more runs again in the bulk lane, where it waits for memory |
+//! | More than the capacity and twice the guarantee | Connections are closed at once, unless all buffers fit into half of the guarantee: first those that have fallen behind, then the largest |
+//!
+//! A client may write a whole pipeline before it reads, so a gateway cannot stop reading from one whose replies pile up.
+//! Open connections, subscriptions and blocked commands last for any time. Their limits therefore follow from the memory
+//! that the records leave, and do not vary with the running commands.
+//!
+//! Some uses have only a fixed limit, and no share of the budget: the walks of `KEYS` and `SCAN`, the queues of reads, a
+//! leader's trackers, other daemons' subscriptions, and the part of a download that exceeds its job's reservation.
 
 use std::time::Duration;
 

@@ -1,4 +1,13 @@
 //! Decides which units share a job (docs/internals/redis.md#batching).
+//!
+//! A *merged* commit has the writes of independent commands. These rules keep it from changing their results:
+//!
+//! | Risk | Rule |
+//! |---|---|
+//! | A native watcher sees only the net change | Leaders refuse a merged commit of a watched key. The commands then commit one by one, each with its own version |
+//! | One command makes the others fail | A merged attempt gets half the timeout. After a timeout, it is retried in quarters, so that overload does not end batching. Units run alone only after a refusal, or while a partition is down |
+//! | A fencing token needs a committed write | A batch that asks for the token of its own write is divided |
+//! | A lost partition blocks keys of healthy ones | Before a write across partitions queues or locks, each partition must have answered within the last 100 ms, or answer a read |
 
 use haystack_wire::Instant;
 use haystack_wire::ids::GroupId;

@@ -1,4 +1,7 @@
 //! Runs the units that need no job: native transactions, and pipelines of reads.
+//!
+//! The results of a native transaction tell what its keys held before, and the replies are computed on a view of those
+//! values.
 
 use std::collections::BTreeSet;
 

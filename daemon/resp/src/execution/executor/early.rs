@@ -1,7 +1,21 @@
 //! Starts a connection's unit before the previous one has its reply (docs/internals/chains.md#early-units).
 //!
+//! Many libraries send the commands of independent callers over one connection. The commands that arrive while a write
+//! commits form the next unit, which starts *early* if it writes too and lies in the same partition. A connection has up
+//! to eight units in flight, whose starts are spread over the time of a commit. Replies keep the order of the commands.
+//!
 //! The unit takes the same way as the previous one, and its commit names that one's commit. If the previous unit does
 //! not complete, this one therefore has no effect.
+//!
+//! | The previous unit | The early unit |
+//! |---|---|
+//! | Has failed for certain, or has run only some of its commands | Has no effect. Its commands are handled as if they had never started |
+//! | Has an unknown outcome | Learns its own outcome, since it may have applied |
+//! | Has written nothing, and so runs again if its commit's outcome is unknown | Waits until that unit has ended |
+//! | Was forwarded and has no receipt, so its origin may run it again | Has no effect, and runs again after the reply |
+//!
+//! Units that only read or that publish do not start early. Nor do the units of a connection that tracks keys, or has a
+//! write of unknown outcome. Scripts also wait while the connection's writes are slow (`connections/flights.rs`).
 
 use haystack_wire::message::chain::Predecessor;
 

@@ -1,4 +1,17 @@
 //! Lets units on separate keys of one partition share a job (docs/internals/redis.md#separate-keys).
+//!
+//! This applies to short optimistic writes in the leader's daemon, from feature level 6. A unit waits for others only
+//! while the previous shared job reads, and for at most 1 ms. Scripts, watched transactions and units on keys that have
+//! recently conflicted get jobs of their own.
+//!
+//! A shared job never waits for a key, since that would delay its unrelated units:
+//!
+//! - Its commit is *tentative*. The leader refuses it before appending it if it would wait for a lock or a turn, if a
+//!   version that it tests has changed, or if an unapplied entry may write a tested key. This check only saves a round of
+//!   consensus, since the replicas test the versions again.
+//! - If its read takes over 2 ms, a marker (`markers.rs`) tells whether the read waits for a lock.
+//!
+//! In both cases each unit runs again alone, and gathering pauses briefly.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

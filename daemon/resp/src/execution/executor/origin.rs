@@ -1,4 +1,23 @@
 //! Sends this gateway's units to the daemons that lead their partitions (docs/internals/forwarding.md).
+//!
+//! This gateway is the *origin* of such a unit, and the gateway that runs it is its *executor*. The unit runs with its
+//! user's rights and database. A transaction takes its watched keys along, each with the version and the log position
+//! that `WATCH` has found, and the executor compares them as the origin would.
+//!
+//! An executor *declines* a unit, without effect, in these cases:
+//!
+//! - Its release, `resp_redeliver` or `notify-keyspace-events` differs from the origin's.
+//! - It lacks a script's source.
+//! - The unit unexpectedly publishes, or uses a key beyond the partition to which it was sent.
+//!
+//! The origin then sends the source, chooses another partition, or runs the unit itself. It also runs a unit itself once
+//! the unit's sequence number has been fenced, so that a command that crashes one leader cannot crash the next.
+//!
+//! A unit's messages are posted with its commit. The executor's report names their channels, and is followed by the
+//! commit's log position, so the origin can order the messages with its own subscriptions. The origin counts the
+//! receivers of a `PUBLISH` itself. A script needs that count while it runs, and gets it from the roster
+//! (`pubsub/roster.rs`). It therefore runs at its origin while that has unannounced subscriptions, or while the executor
+//! has not read the roster.
 
 use bytes::Bytes;
 use haystack_client_core::data::{Answer, Request};

@@ -1,4 +1,14 @@
 //! Makes a commit delete or expire the claims on a queue with the queue (docs/internals/blocking.md#deleted-queues).
+//!
+//! A commit that deletes, replaces or renames a queue, or changes its expiry, must do the same to the queue's claim keys.
+//! An emptied queue is an absent key, so any key may have claims. A search by the gateway would double the cost of `DEL`,
+//! so the leaders check instead:
+//!
+//! 1. The commit's envelope has a 64-bit Bloom filter of the affected keys. A plain `SET` has none, since no element
+//!    returns to a string.
+//! 2. A leader refuses the commit if a matching key has claims, or gets some from an unapplied entry. The refused commit
+//!    does not enter the log.
+//! 3. The unit then runs as a job, which lists the claim keys, adds them to its writes, and commits without a filter.
 
 use std::collections::BTreeSet;
 

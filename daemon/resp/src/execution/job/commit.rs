@@ -1,4 +1,23 @@
 //! Ends a job: commits its writes and messages, or validates its reads.
+//!
+//! A commit tests the version of each key that the job has read. Two additions to the native protocol close the gaps in
+//! that test. `Touch` changes an expiry and the version together, so that the version covers both. `Observe` reports
+//! since when a key has been absent, and a guard extends that check up to the commit.
+//!
+//! # Guards
+//!
+//! An absent key has no version, so no condition can tell that it was set and deleted again between a read and a commit.
+//! `WATCH` must notice that. A *guard* on a `Prepare` or `Execute` names such keys, and the log position of their read.
+//! Just before the leader appends the call (`daemon/core/src/group/guards.rs`), it refuses the call as `Forbidden` in
+//! these cases:
+//!
+//! - A key exists, or a record of it that was written since that position has been removed.
+//! - An unapplied entry of another write or transaction may set a key.
+//!
+//! The guard is not logged, yet it holds through a change of leader, because an entry is decided only together with those
+//! before it. After a refusal, the job takes a turn and reads again, and that read decides whether `EXEC` aborts.
+//! Replicas remember removals in hash buckets (`daemon/store/src/removals.rs`), so an untouched key can appear changed
+//! after a collision, or after the leader has loaded a snapshot or checkpoint.
 
 use bytes::Bytes;
 use haystack_client_core::data::{Absences, Answer, Request, Riders};

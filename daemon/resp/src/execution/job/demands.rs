@@ -1,5 +1,15 @@
 //! Reads local data for a suspended script (docs/internals/scripts.md#reads-on-demand).
 //!
+//! When `redis.call` misses data, the interpreter writes a *demand* to its pipe, and blocks until the job answers with a
+//! *supply*. The command then runs again. A write cannot be undone, so its unknown keys are demanded beforehand. Supplied
+//! keys are validated like any others, further rows must have the version that the job read first, and a supply never
+//! replaces a key that the job has written.
+//!
+//! A demand costs up to four context switches, whereas guessing costs one round trip and one run of the script for all
+//! misses of a pass. The job therefore declines a demand if another daemon leads the key's partition, or after many
+//! demands. It also declines one that waits for a locked key, since the batch's other scripts would wait with it. A
+//! marker (`executor/markers.rs`) tells such a read from one that a busy host delays.
+//!
 //! Whatever is unusual about a demand, the job declines it. The script then guesses, and the end of the pass handles the miss.
 
 use bytes::Bytes;

@@ -1,4 +1,10 @@
 //! Evaluates a job in passes: runs its scripts, and reads what each pass has missed.
+//!
+//! A script that misses a contended key starts over in that key's queue, and then shares jobs and turns as if it had
+//! declared the key. After a conflict, a script without declared keys does the same for the keys that it missed first.
+//!
+//! A job's first two turns omit its other discovered keys. Those often derive from the contended key, as the key of a
+//! queue's next task does from a counter. A waiter that reserved them would block the holder of the counter.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

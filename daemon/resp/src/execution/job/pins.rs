@@ -1,5 +1,10 @@
 //! Lets a long read give up its turn at once, and read pinned versions of its collections
 //! (docs/internals/collections.md#pins).
+//!
+//! A long read of a collection that keeps changing would conflict forever, and a turn for all its pages would stop the
+//! writers. So after its first conflict, a job that only reads holds its turn for one round of reads. In that round it
+//! asks the leaders to pin the versions that it finds, and it reads the further pages as of those versions. Every page
+//! states its version, so a lost pin is an ordinary conflict, after which the job keeps its turn until it ends.
 
 use super::{Context, Job, Progress, Purpose};
 use crate::execution::backend::Failure;

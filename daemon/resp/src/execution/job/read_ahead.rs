@@ -1,4 +1,8 @@
 //! Widens one script's demand to the later calls of that script in its job (docs/internals/scripts.md#batches).
+//!
+//! Suspending a script costs about as much as a whole run of a job queue's script. At first, therefore, only a job's
+//! first call of each script makes demands. The other calls guess, and most of them miss no key, because the job reads
+//! ahead for the names that they will probably build.
 
 use bytes::Bytes;
 use haystack_wire::database::Database;

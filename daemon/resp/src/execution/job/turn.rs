@@ -1,4 +1,19 @@
 //! A job's turn on its keys (docs/internals/operations.md#turns). Safety never depends on it.
+//!
+//! A job commits on condition that the keys which it has read are unchanged, so it could lose to other writers forever. A
+//! *turn* reserves the keys at their leaders from the read to the commit. Turns are not logged, and a change of leader or
+//! view drops them. A lost turn costs only a retry.
+//!
+//! The request `Take` reserves and reads the keys, and other writes to them wait. Reads, fences, `Finish`, `Recover`,
+//! large commits and expiry ignore turns. A *renewable* turn, which the bulk lane uses, lasts longer and can gain keys.
+//! `wire/src/message/turn.rs` defines the requests.
+//!
+//! At the leader, plain writes, `Execute`, `Prepare` and `Take` share one queue (`daemon/core/src/group/turns.rs`), and
+//! get each key in order of arrival. A request that is refused as `Overloaded` keeps its place for its keys if it is
+//! retried within 1 s.
+//!
+//! A job takes its turns in slot order, as transactions take locks. If it needs a busy key outside its turn, it gives the
+//! turn up, so waiting cannot deadlock.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,6 +1,9 @@
 //! Tells other daemons how many subscribers this gateway has, and learns theirs (docs/internals/pubsub.md#the-roster).
 //!
 //! Only counts depend on the roster. Delivery never does.
+//!
+//! Each gateway announces its changed counts in the roster feed, and is forgotten when its heartbeats stop. `PUBSUB`
+//! posts an announcement and waits to read it back, so it sees all earlier ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

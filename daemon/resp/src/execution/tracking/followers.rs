@@ -1,4 +1,13 @@
 //! Keeps a tracker at the leader of each partition that has cached keys, and polls it for changes.
+//!
+//! A *tracker* is a set of keys and prefixes in the leader's memory (`daemon/core/src/group/trackers.rs`). The leader
+//! chooses its token, and forgets it when it stops leading its view. The gateway adds keys and prefixes, and keeps one
+//! long poll waiting. The leader reports a changed key once, and then stops tracking it. Changes are numbered, and stay
+//! queued until a poll acknowledges them. Other replicas do nothing.
+//!
+//! A poll that finds no change ends after a second, and the leader confirms that answer like a read. A deposed leader
+//! thus cannot keep a gateway waiting. After any failed request, the gateway gives up the tracker, and makes the clients
+//! that depend on it drop their caches.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;

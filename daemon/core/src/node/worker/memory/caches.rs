@@ -1,4 +1,18 @@
 //! What caches can free on each node, and how much room they must make there (docs/internals/caches.md#making-room).
+//!
+//! Only a leader can evict, but the node that is short of memory may be its follower. Beside its memory report, a node
+//! therefore tells its peers how much of its other partitions is evictable. Every leader then knows each node's evictable
+//! bytes, and its excess over the limit less a reserve. The leader evicts that fraction of its own caches. Together the
+//! leaders free the excess without coordinating, and large caches give more.
+//!
+//! Evictions are appended beside writes, and share their sync. A leader that has no writes, or too many keys to evict at
+//! once, uses a timer of one millisecond instead. To keep entries few, a partition that owes a tenth of a batch evicts a
+//! whole batch in one round out of ten.
+//!
+//! Admission distinguishes the free bytes from the *attainable* ones, which evictions could free too. A write that needs
+//! more than the attainable bytes is refused as `Full`. A write between the two is refused as `Overloaded`, which clients
+//! retry. Its leader then asks the partition's nodes for that much room, and they pass the request on to all leaders.
+//! Concurrent writes that crowd each other out ask for room too, up to a third of the attainable bytes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,4 +1,20 @@
 //! Lowers a node's memory limit while its daemon is short of memory (docs/internals/memory.md#the-last-defence).
+//!
+//! The daemon's measurement (`daemon/haystackd/src/footprint.rs`) covers its resident memory, that of its script
+//! interpreters, and the kernel's buffers of busy sockets. It also reads the charge of each limited cgroup, less the page
+//! cache and reclaimable slabs, or `MemAvailable` in an LXC container. The daemon counts as at least as close to its
+//! ceiling as the tightest of these is to its limit, whichever process uses the memory.
+//!
+//! The node *withholds* the part of its `memory_limit` for which the daemon has no memory, and tells its leaders in its
+//! `Memory` report. They enforce the lowered limit like any other. Status and placement keep using the configured one.
+//!
+//! | State | Records may grow to |
+//! |---|---|
+//! | Ordinarily | About two thirds of the ceiling, or further while the budget has room. Commands give way to them, apart from a reserve of 1/16 of the ceiling, up to 256 MiB |
+//! | From 31/32 of the ceiling, until memory falls below 15/16 | The smallest size that they have had in this state |
+//!
+//! The first row affects only a `memory_limit` that is too large for its ceiling. It lets leaders slow down in time,
+//! whereas the second acts only after the memory has been measured and reported.
 
 use std::time::Duration;
 
