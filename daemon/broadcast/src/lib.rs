@@ -16,6 +16,13 @@
 //! # Where to start
 //!
 //! `paxos.rs` lists the numbered rules and where each is implemented. Then read `paxos/follower.rs`.
+//!
+//! # Terms
+//!
+//! | Term | Meaning |
+//! |---|---|
+//! | Quiescence | The reduced heartbeat rate of a healthy group |
+//! | Total order broadcast | Delivery of the same commands in the same order to all replicas of a group, here by Sequence Paxos |
 
 pub mod digest;
 pub mod election;

@@ -16,6 +16,17 @@
 //! # Where to start
 //!
 //! `node.rs` has the driver's contract and the components. Then read `group.rs`.
+//!
+//! # Terms
+//!
+//! | Term | Meaning |
+//! |---|---|
+//! | Cluster fence | The mark that stops the younger of two clusters with one name. Such a cluster is *fenced* |
+//! | Disk job, disk lane | Blocking file work; the thread that runs it |
+//! | Disk sync | Making written data durable |
+//! | Key reservation | A request's place in a leader's queue for one key, as its holder or as a waiter |
+//! | Overdraft | The memory beyond a node's limit that writes may use briefly while they replace data |
+//! | Succession | A process's announcement that it replaces the earlier ones in its state directory |
 
 pub mod config;
 pub mod directory;

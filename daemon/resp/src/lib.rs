@@ -14,6 +14,22 @@
 //! # Where to start
 //!
 //! `connections/gateway.rs` is the interface to the driver. `commands/families/hash.rs` shows how commands are defined.
+//!
+//! # Terms
+//!
+//! | Term | Meaning |
+//! |---|---|
+//! | Claim | The stored copy of a popped element, which returns to its queue unless the client consumes it |
+//! | Claim lease | The version of a gateway's list of claims, which it keeps changing to show that it runs |
+//! | Consumer group | Redis's group of readers of a stream |
+//! | Early unit | A unit that starts before the previous one of its connection has its reply |
+//! | Executor | The part of a gateway that runs units |
+//! | Gateway | The state machine that turns Redis commands into requests of the native client. Each Redis thread has one |
+//! | Job | The optimistic execution of a batch of units: read, evaluate, then commit or validate |
+//! | Lane | Where a unit runs: in the *ordinary lane* of the gateways with connections, or in the *bulk lane*, a further gateway for large units |
+//! | Partial view | A job's private copy of some keys and rows, on which it evaluates commands. `View` in `daemon/resp` |
+//! | Queue job | An application's task in a queue. The guides say *job* |
+//! | Unit | Commands of one connection that take effect together: one command, a transaction, a script or a part of a pipeline |
 
 mod cache;
 mod commands;

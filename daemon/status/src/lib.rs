@@ -12,6 +12,12 @@
 //! # Where to start
 //!
 //! `view.rs`, then `health.rs`.
+//!
+//! # Terms
+//!
+//! | Term | Meaning |
+//! |---|---|
+//! | Status view | The statuses of several daemons, merged into one |
 
 #[cfg(test)]
 extern crate self as haystack_status;

@@ -75,6 +75,12 @@
 //! can be requested in any order, from any replica that froze the same state. Only one snapshot is frozen at a time:
 //! `freeze` returns the existing one until [`Store::thaw`]. A split, or an overlay above [`Limits::overlay`] bytes,
 //! discards the snapshot ([`Chunk::Gone`]). [`Restore`] rebuilds a store from the chunks.
+//!
+//! # Terms
+//!
+//! | Term | Meaning |
+//! |---|---|
+//! | Fence keys | The bounds of a B+tree node's key range |
 
 mod activity;
 mod admit;

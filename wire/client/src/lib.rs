@@ -27,6 +27,13 @@
 //! | `coordinator`, `transactions`, `prepare`, `finish` | Transactions; `coordinator.rs` opens with their rules |
 //! | `large`, `oversized`, `download` | Writes and answers that exceed one log entry |
 //! | [`data`] | The requests of feature level 3, and the tasks that run on top of a client |
+//!
+//! # Terms
+//!
+//! | Term | Meaning |
+//! |---|---|
+//! | Lock lease | The client's state for acquiring and renewing a named lock: `Lease` in its API |
+//! | Transaction coordinator | The client that runs a transaction across partitions |
 
 mod answers;
 mod calls;

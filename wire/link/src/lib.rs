@@ -62,6 +62,13 @@
 //!
 //! Links between peers end only by [`Endpoint::gone`] or [`Endpoint::close`], or when the other end breaks the
 //! rules: a timeout would break PL1 between correct processes. Links of clients end after five idle minutes.
+//!
+//! # Terms
+//!
+//! | Term | Meaning |
+//! |---|---|
+//! | Perfect link | A channel that delivers each message exactly once while both ends run |
+//! | Link session | The message sequence state of a perfect link |
 
 pub mod arena;
 pub mod batch;
