@@ -1,4 +1,4 @@
-# See docs/operations/kubernetes.md.
+# See docs/operations/containers.md#kubernetes.
 
 image:
   # No image is published: build one with tools/image/build, and push it to your registry.

@@ -1,5 +1,5 @@
 //! How the Redis types are stored as [rows](crate::message::rows). The formats are permanent
-//! (docs/internals/collections.md#layout).
+//! (daemon/store/src/collections.rs).
 //!
 //! A native client can write arbitrary rows, so decoding never fails or panics: missing bytes read as empty or zero.
 

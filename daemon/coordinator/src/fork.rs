@@ -1,5 +1,5 @@
 //! The first map of a fork: a cluster that is bootstrapped from copies of another cluster's disks
-//! (docs/internals/copies.md#forks).
+//! (daemon/core/src/node/control/cluster/fork.rs).
 //!
 //! Every partition starts as lost, with a placeholder as its only replica. The placeholder identifies the initial
 //! member with the best copy, which then recovers the partition. Recording the choice in the map makes it final.

@@ -1,5 +1,5 @@
 //! The directory, which records where each partition lives, and the coordinator, which changes it
-//! (docs/internals/placement.md).
+//! (docs/internals/partitions.md#placement).
 //!
 //! # Contract
 //!

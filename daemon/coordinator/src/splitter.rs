@@ -1,4 +1,4 @@
-//! Decides when the coordinator splits a partition (docs/internals/splitting.md).
+//! Decides when the coordinator splits a partition (docs/internals/partitions.md#splits).
 //!
 //! A split cannot be undone, so most conditions must last for a while. This file keeps those timers, `triggers` chooses
 //! the partition, and `cut` chooses the slot. None of the state is replicated: a new coordinator restarts the timers.

@@ -1,4 +1,4 @@
-//! Derives the weights that placement evens out from the load reports (docs/internals/placement.md#weights).
+//! Derives the weights that placement evens out from the load reports.
 //!
 //! A small or idle cluster is balanced by the number of replicas and leaders on each node. From feature level 4, a
 //! cluster with enough data balances its replicas by bytes, relative to each node's `memory_limit`. A cluster that has

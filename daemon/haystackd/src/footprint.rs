@@ -1,4 +1,4 @@
-//! Measures the memory of this process, its script interpreters and its cgroup (docs/internals/memory.md#the-last-defence).
+//! Measures the memory of this process, its script interpreters and its cgroup (daemon/core/src/node/worker/memory/ceiling.rs).
 
 mod limits;
 

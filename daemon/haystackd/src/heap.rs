@@ -1,4 +1,4 @@
-//! Returns free memory to the kernel, and defragments the records (docs/internals/memory.md#records).
+//! Returns free memory to the kernel, and defragments the records (daemon/store/src/defrag.rs).
 //!
 //! The allocator has a heap for each thread, and returns nothing while that thread sleeps. So every thread that allocates
 //! much runs a [`Janitor`].

@@ -1,4 +1,4 @@
-//! Carries datagrams between the node and the Redis threads within the process (docs/internals/redis.md#the-local-channel).
+//! Carries datagrams between the node and the Redis threads within the process.
 //!
 //! The loop lends its node while it sleeps. A Redis thread can then *visit* the node: it delivers its own datagrams and
 //! sends the node's output, which saves two wake-ups per request.

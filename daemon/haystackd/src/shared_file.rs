@@ -1,4 +1,4 @@
-//! The node's copy of the shared configuration, `state_dir/shared` (docs/internals/shared-config.md).
+//! The node's copy of the shared configuration, `state_dir/shared` (docs/internals/membership.md#shared-configuration).
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};

@@ -1,4 +1,4 @@
-//! Chooses the daemon that Sentinel ports name as the primary (docs/internals/failover.md#the-sentinel-primary).
+//! Chooses the daemon that Sentinel ports name as the primary (daemon/resp/src/connections/gateway/failover.rs).
 //!
 //! Every daemon serves every key, so a stale or divided choice is safe, and it needs no consensus. Only the coordinator
 //! chooses, so two nodes that cannot hear each other do not keep deposing each other.

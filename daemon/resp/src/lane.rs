@@ -1,5 +1,5 @@
 //! Every way in which the lanes behave differently, apart from their [limits](crate::limits::Limits)
-//! (docs/internals/bulk-lane.md).
+//! (docs/internals/redis.md#the-bulk-lane).
 //!
 //! From feature level 5, each daemon with a Redis port has one more gateway, the *bulk lane*, on the thread `resp-bulk`.
 //! It has no connections, but its own native client and interpreters. It runs the units that would keep an ordinary

@@ -1,4 +1,4 @@
-//! The cache rules, and the memory by rule and by database (docs/operations/caches.md).
+//! The cache rules, and the memory by rule and by database (docs/operations/applications.md#caches).
 
 use haystack_wire::message::caches::{CacheRules, CacheUsage, RuleUsage};
 use serde_json::{Value, json};

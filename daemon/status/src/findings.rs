@@ -1,4 +1,4 @@
-//! Describes what the nodes have found about themselves, each with its remedy (docs/internals/health.md).
+//! Describes what the nodes have found about themselves, each with its remedy (docs/internals/membership.md#health).
 
 use std::time::Duration;
 

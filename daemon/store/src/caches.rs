@@ -1,4 +1,4 @@
-//! What a replica knows about its cached keys (docs/internals/caches.md). None of it is replicated, and applying an entry
+//! What a replica knows about its cached keys (docs/internals/partitions.md#caches). None of it is replicated, and applying an entry
 //! never depends on it.
 
 mod recency;

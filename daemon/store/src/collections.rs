@@ -1,4 +1,4 @@
-//! Keys that own ordered rows (docs/internals/collections.md).
+//! Keys that own ordered rows (docs/internals/partitions.md#records-and-collections).
 //!
 //! A collection is an empty record, a row of [`Table::Heads`] under the same key, and any number of rows in
 //! [`Table::Rows`]. The head holds the collection's ID, with which the keys of its rows begin.

@@ -1,4 +1,4 @@
-//! Moves a store's allocations out of sparse pages of the allocator, in bounded steps (docs/internals/memory.md#records).
+//! Moves a store's allocations out of sparse pages of the allocator, in bounded steps.
 //!
 //! Only addresses change, so replicas need not agree on when this runs.
 //!

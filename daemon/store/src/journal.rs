@@ -1,4 +1,4 @@
-//! Lists the keys that applied entries have changed, while a leader has trackers (docs/internals/tracking.md).
+//! Lists the keys that applied entries have changed, while a leader has trackers (docs/internals/redis.md#client-side-caching).
 
 use haystack_wire::ids::LogIndex;
 use xxhash_rust::xxh3::xxh3_128;

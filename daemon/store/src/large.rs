@@ -1,4 +1,4 @@
-//! The records and the staged parts of large commits (docs/internals/large-commits.md).
+//! The records and the staged parts of large commits (docs/internals/partitions.md#large-commits).
 //!
 //! | Row of [`Table::Parts`] | Key | Value |
 //! |---|---|---|

@@ -51,7 +51,7 @@
 //! close is refused, so that the operation can still be resolved. Attempts that arrive after a close find no session.
 //!
 //! A transaction is answered like a write. A write or call that meets a key which another transaction has locked has no
-//! effect, and is `Refused(Overloaded)`. Deadlines, locks and watches are described in docs/internals/operations.md.
+//! effect, and is `Refused(Overloaded)`. Deadlines, locks and watches are described in docs/internals/partitions.md#transactions.
 //!
 //! # Memory
 //!

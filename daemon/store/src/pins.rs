@@ -1,5 +1,4 @@
-//! Keeps versions of collections readable while they change, so that a long read holds up no writer
-//! (docs/internals/collections.md#pins).
+//! Keeps versions of collections readable while they change, so that a long read holds up no writer.
 //!
 //! A *pin* holds the old value of each row that has changed since the pinned version. It ends when it is idle, at a
 //! split, or if its old rows take too much memory. A stream with hidden rows is not pinned, and leaders before 0.5.0 pin

@@ -1,5 +1,5 @@
-//! A store's auxiliary tables: deadlines, expiry schedule, locks and watch history (docs/internals/operations.md),
-//! collections (docs/internals/collections.md), feeds, and the parts of large commits (docs/internals/large-commits.md).
+//! A store's auxiliary tables: deadlines, expiry schedule, locks and watch history (docs/internals/partitions.md#transactions),
+//! collections (docs/internals/partitions.md#records-and-collections), feeds, and the parts of large commits (docs/internals/partitions.md#large-commits).
 //!
 //! A row's key contains a slot or a user's key, which decides where the row goes in a split. Its version is the entry
 //! that wrote it. Numbers are big-endian, so that rows sort by them.

@@ -60,6 +60,10 @@ fn citations(line: &str) -> impl Iterator<Item = &str> {
         .filter(|path| *path != "copyright")
 }
 
+fn is_source(word: &&str) -> bool {
+    ["wire/", "daemon/", "tools/", "tests/"].iter().any(|dir| word.starts_with(dir))
+}
+
 #[test]
 fn relative_links_resolve() {
     let mut checked = 0;
@@ -107,8 +111,6 @@ fn source_paths_in_the_manual_exist() {
     let mut broken = Vec::new();
     for (path, text) in text_files(&root().join("docs")) {
         let quoted = prose(&text).flat_map(|line| line.split('`').skip(1).step_by(2));
-        let is_source =
-            |word: &&str| ["wire/", "daemon/", "tools/", "tests/"].iter().any(|dir| word.starts_with(dir));
         // Capitals and asterisks mark placeholders.
         let is_literal = |word: &&str| !word.contains(|c: char| c.is_uppercase() || c == '*');
         for source in quoted.filter_map(|code| code.split(' ').next()).filter(is_source).filter(is_literal) {
@@ -117,6 +119,27 @@ fn source_paths_in_the_manual_exist() {
             }
         }
     }
+    assert!(broken.is_empty(), "not in the repository:\n{}", broken.join("\n"));
+}
+
+#[test]
+fn source_files_cited_in_comments_exist() {
+    let mut checked = 0;
+    let mut broken = Vec::new();
+    for (path, text) in text_files(&root()) {
+        let comments = text.lines().filter(|line| line.trim_start().starts_with("//"));
+        let words =
+            comments.flat_map(|line| line.split(|c: char| !c.is_ascii_alphanumeric() && !"/._-".contains(c)));
+        for cited in words.map(|word| word.trim_end_matches('.')).filter(is_source) {
+            if cited.ends_with(".rs") {
+                checked += 1;
+                if !root().join(cited).exists() {
+                    broken.push(format!("{}: {cited}", path.display()));
+                }
+            }
+        }
+    }
+    assert!(checked > 0, "found no citations");
     assert!(broken.is_empty(), "not in the repository:\n{}", broken.join("\n"));
 }
 

@@ -3,7 +3,7 @@
 With --failover, the applications' own server fails and stays so, and the table gives their longest pauses in seconds.
 The exit status is 1 if an application on stormy-haystack loses an acknowledged job, exits or is stuck, or if a
 consumer group delivers an entry after its XACK.
-See docs/operations/queues.md and docs/operations/high-availability.md.
+See docs/operations/applications.md#job-queues and docs/operations/applications.md#failover.
 """
 
 import argparse

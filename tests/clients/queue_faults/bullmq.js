@@ -3,7 +3,7 @@ const { createInterface } = require("node:readline");
 const { setTimeout } = require("node:timers/promises");
 const { Queue, Worker } = require("bullmq");
 
-// The options of docs/operations/high-availability.md.
+// The options of docs/operations/applications.md#failover.
 const options = (values) => (process.env.QUEUE_DEFAULTS ? {} : values);
 const timeouts = { failoverDetector: true, connectTimeout: 1000, socketTimeout: 8000 };
 const connection = { ...JSON.parse(process.env.QUEUE_ADDRESS), ...options(timeouts) };

@@ -1,4 +1,4 @@
-"""The connections of the programs that use redis-py, with the options of docs/operations/high-availability.md."""
+"""The connections of the programs that use redis-py, with the options of docs/operations/applications.md#failover."""
 
 import json
 import os

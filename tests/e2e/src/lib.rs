@@ -12,7 +12,7 @@
 //!
 //! # Where to start
 //!
-//! `tests/e2e/smoke.rs`, then `load.rs`.
+//! `tests/e2e/tests/e2e/smoke.rs`, then `load.rs`.
 #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 pub mod load;

@@ -1,4 +1,4 @@
-//! The directory of one scheduled backup (docs/reference/backup-format.md).
+//! The directory of one scheduled backup (docs/reference/files.md#backup-format).
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Read as _, Write as _};

@@ -1,4 +1,4 @@
-//! The coordinator of a transaction (docs/internals/operations.md#transactions).
+//! The coordinator of a transaction (docs/internals/partitions.md#transactions).
 //!
 //! Each *try* of a transaction is one operation, routed to the *home* partition, which decides the transaction. A try
 //! reserves a sequence number, waits for the [participants](crate::participants) to lock their keys, and sends

@@ -1,4 +1,4 @@
-//! Expiry, transactions, prefixes, watches and named locks, without I/O (docs/internals/operations.md).
+//! Expiry, transactions, prefixes, watches and named locks, without I/O (docs/internals/partitions.md#transactions).
 //!
 //! [`Client::submit_data`](super::Client::submit_data) runs one [`Request`]. [`Lister`], [`Watcher`], [`Lease`] and
 //! [`Backup`] are *tasks*: state machines that need many requests. A driver runs each of them in the same way:

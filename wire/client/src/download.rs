@@ -1,4 +1,4 @@
-//! Fetches the values of answers that exceed one message (docs/internals/large-commits.md#reading-long-values).
+//! Fetches the values of answers that exceed one message.
 //!
 //! A message carries values of up to 1.5 MiB. A request whose answer would hold a longer one, or exceed a message, gets
 //! `TooLarge` and has no effect. Older clients take that as final. For a *wrapped* request, the node instead keeps the

@@ -1,4 +1,4 @@
-//! The origin's side of a forwarded command (docs/internals/forwarding.md).
+//! The origin's side of a forwarded command (docs/internals/redis.md#forwarding).
 //!
 //! The payload is sent again only if every earlier attempt was refused, so it reaches at most one executor.
 //!

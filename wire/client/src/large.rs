@@ -1,4 +1,4 @@
-//! The client's side of a large commit (docs/internals/large-commits.md).
+//! The client's side of a large commit (docs/internals/partitions.md#large-commits).
 //!
 //! The caller's operation waits while its steps open the commit and stage the parts, and then sends the decision
 //! itself. Until then it has no sequence number, so every failure is definite.

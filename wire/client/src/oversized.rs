@@ -1,4 +1,4 @@
-//! Runs writes and transactions that exceed one log entry (docs/internals/large-commits.md#native-writes).
+//! Runs writes and transactions that exceed one log entry.
 //!
 //! A large commit can only test versions and apply changes. So the client reads the keys, evaluates the transaction
 //! itself, and commits the changes if no key has changed since. Otherwise it starts again. The commit holds all locks at

@@ -1,4 +1,4 @@
-//! Locks the keys of a transaction's participants (docs/internals/operations.md#transactions).
+//! Locks the keys of a transaction's participants (docs/internals/partitions.md#transactions).
 //!
 //! A try waits for a lock only while it holds none in a later partition, so transactions cannot deadlock. It never
 //! unlocks a key and locks it again: it restarts under a new ID instead, so a delayed `Finish` cannot release a lock

@@ -1,4 +1,4 @@
-//! What records count towards `memory_limit` (docs/internals/records.md#sizes).
+//! What records count towards `memory_limit` (daemon/store/src/rows/memory.rs).
 //!
 //! A replica counts its packed blocks, which depend on the order of its writes. Whatever must be known in advance, or must be
 //! equal on all replicas, goes by the [unpacked](Size::unpacked) size, which is never less.

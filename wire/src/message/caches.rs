@@ -1,4 +1,4 @@
-//! Cache rules, and what nodes tell each other about caches (docs/internals/caches.md).
+//! Cache rules, and what nodes tell each other about caches (docs/internals/partitions.md#caches).
 
 #[cfg(test)]
 mod tests;

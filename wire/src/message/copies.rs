@@ -1,4 +1,4 @@
-//! Messages about copies of state directories (docs/internals/copies.md).
+//! Messages about copies of state directories (docs/internals/storage.md#copies-of-disks).
 
 use core::net::SocketAddr;
 

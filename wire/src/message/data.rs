@@ -1,4 +1,4 @@
-//! The operations of feature level 3: expiry, counters, transactions, prefixes and watches (docs/internals/operations.md).
+//! The operations of feature level 3: expiry, counters, transactions, prefixes and watches (docs/internals/partitions.md#transactions).
 //!
 //! A [`Call`] or a [`Query`] travels as the bytes of a [`RequestBody::Command`](super::client::RequestBody::Command),
 //! with tags that no [`Command`](super::client::Command) has. Older releases therefore refuse it as `Malformed`. This
@@ -164,7 +164,7 @@ pub struct Decision {
 }
 
 /// A sequence of short-lived entries that a partition records while the sequence is watched
-/// (docs/internals/pubsub.md#feeds). The numbers are stored, and therefore permanent.
+/// (daemon/store/src/watches/feeds.rs). The numbers are stored, and therefore permanent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Feed {
     /// Posts with the messages of pub/sub.

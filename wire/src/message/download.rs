@@ -1,4 +1,4 @@
-//! Answers that exceed one message (docs/internals/large-commits.md#reading-long-values).
+//! Answers that exceed one message (wire/client/src/download.rs).
 //!
 //! The answering node *detaches* an answer's values, and keeps them for a short time. The client fetches their
 //! concatenation in pieces, and puts them back.

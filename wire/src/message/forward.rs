@@ -1,5 +1,5 @@
 //! Commands that a gateway, their *origin*, forwards to an *executor* in the daemon of a partition's leader
-//! (docs/internals/forwarding.md). Payloads and replies are opaque here.
+//! (docs/internals/redis.md#forwarding). Payloads and replies are opaque here.
 
 use bytes::Bytes;
 

@@ -1,4 +1,4 @@
-//! What nodes tell each other about their Redis ports (docs/internals/failover.md#the-sentinel-primary).
+//! What nodes tell each other about their Redis ports (daemon/resp/src/connections/gateway/failover.rs).
 
 use super::format::{Amount, Counter, Flag, Maybe, Plain, record};
 use crate::ids::NodeId;

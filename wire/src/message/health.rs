@@ -1,4 +1,4 @@
-//! What nodes tell each other about their health (docs/internals/health.md).
+//! What nodes tell each other about their health (docs/internals/membership.md#health).
 
 use super::admin::Status;
 use super::format::{Amount, Counter, Fixed, Flag, Many, Maybe, Plain, record, tagged};

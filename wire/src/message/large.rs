@@ -1,4 +1,4 @@
-//! Commits that exceed one log entry (docs/internals/large-commits.md).
+//! Commits that exceed one log entry (docs/internals/partitions.md#large-commits).
 
 use bytes::{BufMut as _, Bytes};
 

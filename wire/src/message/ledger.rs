@@ -1,4 +1,4 @@
-//! What the directory records about the scheduled backups (docs/internals/shared-config.md#backups).
+//! What the directory records about the scheduled backups (daemon/coordinator/src/shared.rs).
 
 use super::directory::{NAME_LIMIT, NODES_LIMIT};
 use super::format::{Amount, Flag, Many, Maybe, Plain, Text, extensible, record};

@@ -1,4 +1,4 @@
-//! Reads and writes parts of long strings (docs/internals/records.md#long-strings).
+//! Reads and writes parts of long strings (daemon/store/src/rows/patch.rs).
 //!
 //! The client's API allows no new variant of [`Action`](super::data::Action) or [`Found`]. A [`Patch`] therefore travels as
 //! an [`Edit`], and [`Parts`] as an [`Excerpt`], with metadata that no collection can have.

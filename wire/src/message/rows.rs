@@ -1,4 +1,4 @@
-//! Collections as the replicas see them: keys that own ordered rows (docs/internals/collections.md).
+//! Collections as the replicas see them: keys that own ordered rows (docs/internals/partitions.md#records-and-collections).
 //!
 //! The replicas do not interpret rows or metadata. [`layout`](crate::layout) defines how each Redis type uses them.
 //!
@@ -238,7 +238,7 @@ impl Selection {
 }
 
 /// Lets a client read one version of a collection in many requests, while others write it
-/// (docs/internals/collections.md#pins).
+/// (daemon/store/src/pins.rs).
 ///
 /// It travels as an empty range beyond all rows, so a leader of an earlier release ignores it.
 ///

@@ -1,4 +1,4 @@
-//! The configuration that all nodes share: users, cluster keys and settings (docs/internals/shared-config.md).
+//! The configuration that all nodes share: users, cluster keys and settings (docs/internals/membership.md#shared-configuration).
 //!
 //! What it sets takes precedence over a host's own files, and everything else comes from those.
 //!

@@ -1,4 +1,4 @@
-//! Tells a Redis gateway of changes to the keys that its clients cache (docs/internals/tracking.md).
+//! Tells a Redis gateway of changes to the keys that its clients cache (docs/internals/redis.md#client-side-caching).
 //!
 //! A *tracker* is volatile state of one leader. A request that names an unknown one is answered by
 //! [`Response::HistoryLost`](super::data::Response::HistoryLost), since changes may then have been missed. The other

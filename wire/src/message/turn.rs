@@ -1,5 +1,5 @@
 //! Requests for clients that read keys, compute, and then commit on condition that the keys are unchanged
-//! (docs/internals/operations.md#turns).
+//! (docs/internals/partitions.md#turns).
 //!
 //! None of this enters the log, so it needs only the feature level of transactions. A leader of version 0.1.0 refuses
 //! it as `Malformed`.
@@ -118,7 +118,7 @@ struct Header {
 }
 
 /// Asks a leader to refuse a call as `Forbidden` unless some of its keys have been absent ever since a read
-/// (docs/internals/operations.md#guards). Leaders before version 0.3.0 refuse a guarded call as `Malformed`.
+/// (daemon/resp/src/execution/job/commit.rs). Leaders before version 0.3.0 refuse a guarded call as `Malformed`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Guard {
     /// No entry at or after this index may have set the keys.

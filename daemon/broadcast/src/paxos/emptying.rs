@@ -1,4 +1,4 @@
-//! Lets a replica free its state machine to make room for a snapshot (docs/internals/memory.md#catching-up-moves-and-splits).
+//! Lets a replica free its state machine to make room for a snapshot (daemon/core/src/group/emptying.rs).
 //!
 //! An *emptied* replica keeps its promise and its log, and reports both truthfully. Until it installs a snapshot, it takes no
 //! entries and learns no decisions, which to rules 1 to 10 is only message loss. Its log lacks decided entries, so no

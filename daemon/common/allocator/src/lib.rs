@@ -1,4 +1,4 @@
-//! The daemon's allocator, and the calls that make it return memory to the kernel (docs/internals/memory.md#records). The
+//! The daemon's allocator, and the calls that make it return memory to the kernel (daemon/store/src/defrag.rs). The
 //! call that measures a socket's memory is here too, since it has no safe form either.
 //!
 //! # Contract

@@ -1,5 +1,5 @@
 //! The memory of one daemon: its ceiling, and the budget on which everything that can grow draws
-//! (docs/internals/memory.md).
+//! (docs/internals/partitions.md#memory).
 //!
 //! # Contract
 //!

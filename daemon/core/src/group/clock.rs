@@ -1,4 +1,4 @@
-//! A replica's estimate of its partition's clock, and the leader's time stamps (docs/internals/operations.md#time).
+//! A replica's estimate of its partition's clock, and the leader's time stamps (docs/internals/partitions.md#time).
 
 use std::time::Duration;
 

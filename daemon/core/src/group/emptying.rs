@@ -1,5 +1,4 @@
-//! Frees a replica's old state if the snapshot that replaces it does not fit beside it
-//! (docs/internals/memory.md#catching-up-moves-and-splits).
+//! Frees a replica's old state if the snapshot that replaces it does not fit beside it.
 //!
 //! Incoming snapshots, and states that wait to be freed, count as records in the daemon's budget. A copy waits while
 //! records take seven eighths of the ceiling, or while the budget is overdrawn. If a snapshot beside the old state would

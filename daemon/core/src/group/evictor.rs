@@ -1,4 +1,4 @@
-//! A leader's evictions of cached keys, from its choice until they are applied (docs/internals/caches.md).
+//! A leader's evictions of cached keys, from its choice until they are applied (docs/internals/partitions.md#caches).
 //!
 //! An `Evict` entry names up to 1,024 keys with their versions. The leader chooses them while earlier entries may still
 //! be unapplied. Applying the entry therefore spares a key that has been written since, is locked, or has lost the time

@@ -1,4 +1,4 @@
-//! A leader's part in large commits (docs/internals/large-commits.md#progress).
+//! A leader's part in large commits (daemon/store/src/large.rs).
 //!
 //! None of this state is replicated. A new leader starts again from the records and parts in its store, and every call
 //! that it sends may be repeated.

@@ -1,5 +1,4 @@
-//! Computes the write rate at which a leader's lagging peers can still catch up
-//! (docs/internals/large-partitions.md#copies).
+//! Computes the write rate at which a leader's lagging peers can still catch up.
 //!
 //! The result is a rate, not a quota that the peer's progress refills. Writes therefore keep flowing when a peer stalls.
 //!

@@ -1,4 +1,4 @@
-//! A leader finishes the transactions that their clients have left unfinished (docs/internals/operations.md#transactions).
+//! A leader finishes the transactions that their clients have left unfinished (docs/internals/partitions.md#transactions).
 //!
 //! Calls to other partitions are retried. Responses are self-contained, so a later leader can use them too.
 

@@ -1,5 +1,5 @@
 //! Decides when followers keep extra log for a lagging voter, and when an idle replica's tail shrinks
-//! (docs/internals/large-partitions.md#log-tails).
+//! (daemon/core/src/node/worker/budgets.rs).
 //!
 //! If the leader fails, its successor needs the entries that a lagging voter lacks, or that voter needs a snapshot. So
 //! when a voter is half a tail behind, in a partition that keeps more than the shortest tail, the leader sends `Retain`,

@@ -1,5 +1,4 @@
-//! Prepares a split in bounded steps, and undoes the preparation if the split is abandoned
-//! (docs/internals/large-partitions.md#splits).
+//! Prepares a split in bounded steps, and undoes the preparation if the split is abandoned.
 //!
 //! A replica *prepares* by moving the departing records to a second tree. The leader appends the split's stop-sign once
 //! it and a majority are prepared, after a limited wait for the other followers. A replica that meets the stop-sign

@@ -1,5 +1,5 @@
 //! A leader's trackers: the keys that gateways' clients cache, and their unreported changes
-//! (docs/internals/tracking.md#trackers).
+//! (daemon/resp/src/execution/tracking/followers.rs).
 //!
 //! Dropping a tracker is always safe, because its gateway then tells its clients to drop their caches.
 

@@ -1,4 +1,4 @@
-//! A leader's queue of the writers that hold or wait for keys (docs/internals/operations.md#turns).
+//! A leader's queue of the writers that hold or wait for keys (docs/internals/partitions.md#turns).
 //!
 //! The queue only delays requests, and safety never depends on it. A request gets all its keys in a partition at once,
 //! and waits only for holders and earlier arrivals. Waiting therefore cannot deadlock while clients visit partitions

@@ -1,4 +1,4 @@
-//! `Wait` queries that a leader holds until a collection is edited (docs/internals/blocking.md#the-wait-query).
+//! `Wait` queries that a leader holds until a collection is edited (daemon/resp/src/execution/waiters.rs).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Watch requests that wait at the leader for a change (docs/internals/operations.md#watches).
+//! Watch requests that wait at the leader for a change (docs/internals/partitions.md#watches).
 
 use std::time::Duration;
 

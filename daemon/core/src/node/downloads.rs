@@ -1,5 +1,5 @@
 //! Keeps the values of answers that exceed one message, until their clients have fetched them
-//! (docs/internals/large-commits.md#reading-long-values).
+//! (wire/client/src/download.rs).
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;

@@ -1,5 +1,5 @@
 //! Settings that stand in for an operator's commands on a state directory, and can stay in a configuration
-//! (docs/internals/copies.md#labels).
+//! (daemon/core/src/directory/bootstrap/undecided.rs).
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;

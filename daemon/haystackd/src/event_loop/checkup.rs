@@ -1,4 +1,4 @@
-//! Gives the node what it cannot observe about its own health (docs/internals/health.md).
+//! Gives the node what it cannot observe about its own health (docs/internals/membership.md#health).
 
 use std::time::Duration;
 

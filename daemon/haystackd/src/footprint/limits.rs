@@ -1,4 +1,4 @@
-//! The limits that the host, a container and cgroups put on this process's memory (docs/operations/tune.md#size-memory).
+//! The limits that the host, a container and cgroups put on this process's memory (docs/operations/sizing.md#size-memory).
 
 use std::fs::File;
 use std::io;

@@ -1,4 +1,4 @@
-//! Counts the kernel's buffers of the connections that hold much (docs/internals/memory.md#connections).
+//! Counts the kernel's buffers of the connections that hold much (daemon/resp/src/connections/gateway/memory.rs).
 //!
 //! `TCP_NOTSENT_LOWAT` limits a socket's unsent output to about 256 KiB, and busy sockets are measured with `SO_MEMINFO`.
 //! A connection that is closed for its memory is reset, which frees that output at once.

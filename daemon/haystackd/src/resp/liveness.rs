@@ -1,4 +1,4 @@
-//! Ends the connections of queue workers whose hosts have vanished (docs/internals/blocking.md#vanished-workers).
+//! Ends the connections of queue workers whose hosts have vanished.
 //!
 //! Connections that hold claims get frequent keepalives and a `TCP_USER_TIMEOUT`. So do those that wait in a pop, or a
 //! returned element would visit each connection of a dead host in turn.

@@ -1,4 +1,4 @@
-//! Finds out whether a client that has closed its connection had read all replies (docs/internals/blocking.md#clean-closes).
+//! Finds out whether a client that has closed its connection had read all replies.
 //!
 //! The end of its input does not tell, since it may have crossed a reply. But the client's kernel resets the connection if
 //! a closed socket has or gets unread data (RFC 1122, section 4.2.2.13), and otherwise acknowledges this side's close.

@@ -1,5 +1,5 @@
 //! What would make this daemon's Redis port refuse a client that the other daemons accept
-//! (docs/internals/health.md#terms).
+//! (daemon/membership/src/terms.rs).
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! One attempt of a blocking command (docs/internals/blocking.md).
+//! One attempt of a blocking command (docs/internals/redis.md#blocking-commands).
 //!
 //! The families define these commands as they run in a transaction, where they return nil instead of waiting. An
 //! [`Attempt`] runs that definition, and records what the gateway needs to make the client wait.

@@ -1,4 +1,4 @@
-//! The steps that put popped elements back, and the stored claims of redelivery (docs/internals/blocking.md#claims).
+//! The steps that put popped elements back, and the stored claims of redelivery.
 //!
 //! With redelivery, a pop also stores its element as a *claim*, so that the element can return to its queue if the client
 //! or the gateway dies.

@@ -1,4 +1,4 @@
-//! Channels, patterns, and the messages that travel through the store (docs/internals/pubsub.md).
+//! Channels, patterns, and the messages that travel through the store (docs/internals/redis.md#pubsub).
 //!
 //! A message is a `Post` to a feed. The post's key, its *mailbox*, only selects the partition. Each of databases 1 to 15
 //! has a mailbox in its own slot, so its commits stay in one partition. The mailbox of database 0 lies in the highest

@@ -1,4 +1,4 @@
-//! A private, partial copy of the store, on which commands are evaluated (docs/internals/collections.md#partial-views).
+//! A private, partial copy of the store, on which commands are evaluated.
 //!
 //! A job reads the heads of its keys, and the rows that each command's definition predicts. Whatever else a command asks
 //! for is a *miss*. The job reads all misses together, and evaluates its commands again in another *pass*. Rows that were

@@ -1,4 +1,4 @@
-//! The memory of an ordinary gateway's interpreters (docs/internals/memory.md#scripts).
+//! The memory of an ordinary gateway's interpreters (daemon/resp/src/commands/script/allowance.rs).
 
 use haystack_memory::{Share, Use};
 

@@ -1,4 +1,4 @@
-//! Runs a connection's blocking command from its first attempt to its reply (docs/reference/redis-blocking.md).
+//! Runs a connection's blocking command from its first attempt to its reply (docs/reference/redis.md#blocking-commands).
 //!
 //! Each handler takes the command out of [`Connection::awaited`], and then puts it back or finishes it.
 

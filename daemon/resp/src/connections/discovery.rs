@@ -1,4 +1,4 @@
-//! Tracks which primaries a cluster client may not know (docs/internals/redis.md#cursors-and-topology).
+//! Tracks which primaries a cluster client may not know (daemon/resp/src/execution/cursors.rs).
 //!
 //! Cluster clients forget a daemon that is down, and most fetch the topology again only after an error. Every daemon
 //! serves every key, so the gateway must provoke that fetch.

@@ -1,5 +1,5 @@
 //! Starts the commands that arrive while a write commits, without waiting for its reply
-//! (docs/internals/chains.md#early-units).
+//! (daemon/resp/src/execution/executor/early.rs).
 //!
 //! A unit that starts *early* takes effect only if the previous one has completed. So whenever a unit fails for certain,
 //! all later ones have no effect, and their commands are handled as if they had never started.

@@ -1,4 +1,4 @@
-//! The units that one connection has in flight, and how long they take (docs/internals/chains.md#early-units).
+//! The units that one connection has in flight, and how long they take (daemon/resp/src/execution/executor/early.rs).
 
 use std::collections::VecDeque;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The `INFO` and `ROLE` commands (docs/reference/redis-monitoring.md).
+//! The `INFO` and `ROLE` commands (docs/reference/redis.md#monitoring).
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

@@ -1,4 +1,4 @@
-//! A connection's large requests and replies (docs/internals/memory.md#large-commands).
+//! A connection's large requests and replies (daemon/resp/src/execution/reservations.rs).
 //!
 //! A connection reserves memory only while it runs no command. Otherwise that command could wait for the reservation.
 

@@ -1,5 +1,4 @@
-//! Finds out whether the cluster is at feature level 4, before a command that may need it
-//! (docs/internals/redis.md#feature-levels).
+//! Finds out whether the cluster is at feature level 4, before a command that may need it.
 //!
 //! A node starts at level 1, and may learn of a higher level only after other daemons have written collections. A gateway
 //! whose node reports a level below 4 therefore asks a leader, and reads the type of any empty value, which may be a

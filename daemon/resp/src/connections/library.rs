@@ -1,4 +1,4 @@
-//! What the gateway knows about client libraries that name themselves (docs/operations/redis.md#client-libraries).
+//! What the gateway knows about client libraries that name themselves (docs/operations/applications.md#client-libraries).
 //!
 //! The replies are safe without this table. A row only lets the gateway answer sooner, or in a form that serves better.
 

@@ -1,5 +1,5 @@
 //! A gateway's share of the memory for connections, and the limits that follow from the daemon's budget
-//! (docs/internals/memory.md#connections).
+//! (daemon/resp/src/connections/gateway/memory.rs).
 
 use haystack_memory::{Budget, Share, Use};
 use haystack_wire::Instant;

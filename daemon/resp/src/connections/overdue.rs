@@ -1,4 +1,4 @@
-//! The pipelines that have written, and that their clients may have given up on (docs/internals/redis.md#resends).
+//! The pipelines that have written, and that their clients may have given up on (docs/internals/redis.md#pipelines-and-resends).
 //!
 //! Pipelines are listed by a checksum of their first KiB, and compared by their length and a checksum of all bytes. A
 //! pipeline that begins like a longer listed one does not start until its further input tells them apart, or its client

@@ -1,4 +1,4 @@
-//! Consecutive commands of a pipeline, and how many of them run as one unit (docs/internals/redis.md#pipelines).
+//! Consecutive commands of a pipeline, and how many of them run as one unit.
 //!
 //! A longer unit saves round trips. The commands stay in the run until they are answered.
 //!

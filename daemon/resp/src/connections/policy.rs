@@ -1,4 +1,4 @@
-//! `maxmemory-policy`, which is the cache rule of the connection's whole database (docs/operations/caches.md).
+//! `maxmemory-policy`, which is the cache rule of the connection's whole database (docs/operations/applications.md#caches).
 
 use std::time::Duration;
 

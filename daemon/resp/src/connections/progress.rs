@@ -1,4 +1,4 @@
-//! Tells whether another thread may have yet to see that a client has given up (docs/internals/redis.md#resends).
+//! Tells whether another thread may have yet to see that a client has given up (docs/internals/redis.md#pipelines-and-resends).
 //!
 //! A client closes its connection before it resends. One thread therefore sees the close first. With several, the thread of
 //! a possible resend waits until those with old, unanswered writes have handled all that arrived before it.

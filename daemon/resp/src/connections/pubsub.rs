@@ -1,4 +1,4 @@
-//! The commands of subscribers (docs/reference/redis-pubsub.md).
+//! The commands of subscribers (docs/reference/redis.md#pubsub).
 
 use bytes::Bytes;
 

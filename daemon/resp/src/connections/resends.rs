@@ -1,4 +1,4 @@
-//! Refuses a pipeline that its client resends after its own timeout (docs/internals/redis.md#resends).
+//! Refuses a pipeline that its client resends after its own timeout (docs/internals/redis.md#pipelines-and-resends).
 //!
 //! No reply can prevent such a resend, and refusing every slow pipeline would break the clients that wait. So a connection
 //! [lists](super::overdue) each pipeline that has written and that its client may give up on, and the daemon refuses the

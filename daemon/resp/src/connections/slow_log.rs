@@ -1,4 +1,4 @@
-//! A daemon's log of slow commands (docs/reference/redis-monitoring.md#slow-log).
+//! A daemon's log of slow commands (docs/reference/redis.md#connections-and-the-slow-log).
 
 use std::cmp::Reverse;
 use std::collections::VecDeque;

@@ -1,4 +1,4 @@
-//! What a connection knows about its current pipeline, in order to recognize resends (docs/internals/redis.md#resends).
+//! What a connection knows about its current pipeline, in order to recognize resends (docs/internals/redis.md#pipelines-and-resends).
 
 use haystack_wire::Instant;
 

@@ -1,4 +1,4 @@
-//! Tracks a connection's commands, and sends it invalidations (docs/internals/tracking.md).
+//! Tracks a connection's commands, and sends it invalidations (docs/internals/redis.md#client-side-caching).
 
 use super::awaited::{Form, Work};
 use super::clients::{Action, Interrupt};

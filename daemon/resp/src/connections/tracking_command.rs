@@ -1,4 +1,4 @@
-//! `CLIENT TRACKING` and its related commands (docs/reference/redis-caching.md).
+//! `CLIENT TRACKING` and its related commands (docs/reference/redis.md#client-side-caching).
 
 use std::collections::BTreeSet;
 use std::ops::Bound::{Excluded, Unbounded};

@@ -1,4 +1,4 @@
-//! The passwords that wait for their slow hash, and the remembered results (docs/internals/redis.md#logins).
+//! The passwords that wait for their slow hash, and the remembered results (daemon/resp/src/connections/login.rs).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv6Addr};

@@ -1,4 +1,4 @@
-//! Closes the connections of an isolated gateway (docs/internals/failover.md#closing-connections).
+//! Closes the connections of an isolated gateway.
 //!
 //! Libraries answer a lost connection by resending. So either a pipeline gets all its replies, or none of it has written.
 //!

@@ -1,4 +1,4 @@
-//! The commits in flight on which later jobs may build (docs/internals/chains.md).
+//! The commits in flight on which later jobs may build (docs/internals/redis.md#chains).
 //!
 //! From feature level 6, a job starts as soon as the previous job on its keys, its *predecessor*, has sent its commit. It
 //! reads the applied state, and lays the predecessor's writes over it (`commands/view/overlay.rs`). Lengths and ranks

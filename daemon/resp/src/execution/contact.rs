@@ -1,5 +1,5 @@
-//! Probes the partitions, to tell whether this gateway is isolated, and which partitions are lost
-//! (docs/internals/failover.md#withdrawal). Safety depends on none of these timers.
+//! Probes the partitions, to tell whether this gateway is isolated, and which partitions are lost.
+//! Safety depends on none of these timers.
 //!
 //! # Withdrawal
 //!

@@ -1,4 +1,4 @@
-//! The cursors of `SCAN` (docs/internals/redis.md#cursors-and-topology).
+//! The cursors of `SCAN`.
 //!
 //! A cursor must be a number that JavaScript keeps exact, so it cannot hold a key. It holds the first slot of a partition,
 //! and a hash of the last key returned. A collision with a later key would skip keys, so a cursor is compared with as

@@ -1,4 +1,4 @@
-//! Schedules units, and reports their results (docs/internals/redis.md#the-life-of-a-unit).
+//! Schedules units, and reports their results (daemon/resp/src/execution/states.rs).
 //!
 //! A unit is always in one [`State`], and [`routing`] alone chooses the next. It ends in [`Executor::finish`].
 

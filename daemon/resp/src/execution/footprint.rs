@@ -1,4 +1,4 @@
-//! What a unit of a tracking connection has read, and where it has committed (docs/internals/tracking.md#reads).
+//! What a unit of a tracking connection has read, and where it has committed (daemon/resp/src/execution/tracking.rs).
 
 use haystack_wire::ids::Version;
 use haystack_wire::message::tracking::CachedKey;

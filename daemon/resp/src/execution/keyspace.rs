@@ -1,4 +1,4 @@
-//! The stored keys that a listing covers (docs/internals/redis.md#databases).
+//! The stored keys that a listing covers.
 //!
 //! Databases 1 to 15 are key prefixes (`wire/src/database.rs`). Each prefix is a hash tag, which overrides the tags in
 //! the names and puts the database into its own sixteenth of the slots. Commands get the prefix when they are parsed, so

@@ -1,4 +1,4 @@
-//! Paces the commits that change many rows (docs/internals/collections.md#large-edits).
+//! Paces the commits that change many rows.
 //!
 //! Sent together, such commits would delay all other requests on their links, and time out with unknown outcomes.
 //!

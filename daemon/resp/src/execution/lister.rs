@@ -1,4 +1,4 @@
-//! Reads the listings that a job's pass has missed, one request at a time (docs/internals/scripts.md#listings).
+//! Reads the listings that a job's pass has missed, one request at a time.
 //!
 //! Partitions have no version for their set of keys, so a commit does not validate a listing. After a conflict the job
 //! keeps its listings, since new ones could bring keys that its turn does not cover, and conflict again. It repeats them

@@ -1,4 +1,4 @@
-//! Finds the claims of gateways that have died (docs/internals/blocking.md#claims).
+//! Finds the claims of gateways that have died (daemon/resp/src/commands/claims.rs).
 //!
 //! A gateway's claim lease is the version of the key that holds its claims. It has expired once several consecutive
 //! sweeps have found the same version. A sweep that cannot reach a partition restarts the count, since the owner could

@@ -1,4 +1,4 @@
-//! Holds blocked pops briefly, so that the next push serves them in its own commit (docs/internals/blocking.md#parking).
+//! Holds blocked pops briefly, so that the next push serves them in its own commit.
 //!
 //! An attempt to pop stays *parked* for 25 ms in the gateway that executes it, which may be in another daemon than its
 //! client. A job puts parked attempts directly behind a push to their key. A gateway parks its sleeping clients just

@@ -1,4 +1,4 @@
-//! Encodes a forwarded unit (docs/internals/forwarding.md). Only the same release decodes it, so the format may change.
+//! Encodes a forwarded unit (docs/internals/redis.md#forwarding). Only the same release decodes it, so the format may change.
 
 use std::borrow::Cow;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The receiving side of pub/sub in one gateway (docs/internals/pubsub.md).
+//! The receiving side of pub/sub in one gateway (docs/internals/redis.md#pubsub).
 //!
 //! A gateway with subscribers polls the feed of each partition that has a mailbox (`commands/pubsub.rs`), and filters the
 //! messages itself. It continues for five minutes after the last subscriber leaves, so `SUBSCRIBE` normally takes effect

@@ -1,4 +1,4 @@
-//! Runs pipelines that consist only of single-key reads (docs/internals/redis.md#pipelines).
+//! Runs pipelines that consist only of single-key reads (daemon/resp/src/connections/pipeline.rs).
 //!
 //! A pipeline within one partition is one linearizable read. A pipeline across partitions reads them all at once, and
 //! then again to prove that its values existed together, which preserves the order of its commands. Such pipelines of

@@ -1,4 +1,4 @@
-//! The terms of a forwarded unit, and the executor's report on it (docs/internals/forwarding.md).
+//! The terms of a forwarded unit, and the executor's report on it (docs/internals/redis.md#forwarding).
 //!
 //! A report is logged, but only the gateway that sent the unit ever reads it, so the format may change.
 

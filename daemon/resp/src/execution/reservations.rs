@@ -1,5 +1,4 @@
-//! Divides the daemon's memory among large requests, bulk units and large replies
-//! (docs/internals/memory.md#large-commands).
+//! Divides the daemon's memory among large requests, bulk units and large replies.
 //!
 //! A command has one [`Reservation`] from its request to its reply. `ledger.rs` decides which one may grow.
 //!

@@ -1,5 +1,5 @@
 //! Background work on popped elements: puts back the undelivered ones, and clears and renews claims
-//! (docs/internals/blocking.md#claims).
+//! (daemon/resp/src/commands/claims.rs).
 //!
 //! Claims are cleared and requeued in batches per queue. Both steps act only on rows that still exist, so they can be
 //! repeated, and can race with each other.

@@ -1,4 +1,4 @@
-//! Chooses the partition whose leader runs a unit (docs/internals/forwarding.md#routing). The choice affects only speed.
+//! Chooses the partition whose leader runs a unit. The choice affects only speed.
 //!
 //! That partition is the unit's *anchor*. The unit gets its sequence number in the session with the anchor, so the anchor
 //! must decide the commit, and no key may lie in a later partition. A unit without an anchor runs in the gateway that

@@ -1,4 +1,4 @@
-//! Keeps the units that one connection has in flight in their order (docs/internals/chains.md#early-units).
+//! Keeps the units that one connection has in flight in their order (daemon/resp/src/execution/executor/early.rs).
 
 use std::collections::VecDeque;
 

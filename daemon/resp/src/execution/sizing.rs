@@ -1,4 +1,4 @@
-//! Chooses the memory of a bulk unit's interpreter (docs/internals/memory.md#scripts).
+//! Chooses the memory of a bulk unit's interpreter (daemon/resp/src/commands/script/allowance.rs).
 
 use haystack_memory::{Budget, Use};
 

@@ -1,4 +1,4 @@
-//! Runs an `async fn` that waits for the cluster, without I/O or a runtime (docs/internals/redis.md#tasks).
+//! Runs an `async fn` that waits for the cluster, without I/O or a runtime.
 //!
 //! Work that takes several requests, such as a `SCAN` or a count of keys, is such a *task*. Its owner sends the calls
 //! that the task has made, and resumes it with each answer. A job is an explicit state machine instead, because the

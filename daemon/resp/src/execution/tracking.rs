@@ -1,4 +1,4 @@
-//! Decides which of a gateway's clients must drop which cached keys (docs/internals/tracking.md).
+//! Decides which of a gateway's clients must drop which cached keys (docs/internals/redis.md#client-side-caching).
 //!
 //! A gateway or leader that cannot prove that it has seen every change makes its clients drop their caches. All state of
 //! tracking can therefore be volatile, and be dropped at any time. Watches would not fit this job: their subscriptions

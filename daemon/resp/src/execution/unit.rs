@@ -138,7 +138,7 @@ pub(crate) enum Route {
 /// Identifies one submission of a unit, in all daemons.
 pub(crate) type Name = NonZeroU64;
 
-/// A unit's place among those that its connection has in flight (docs/internals/chains.md#early-units).
+/// A unit's place among those that its connection has in flight (daemon/resp/src/execution/executor/early.rs).
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Order {
     /// Set if another unit may follow this one.

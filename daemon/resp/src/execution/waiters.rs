@@ -1,4 +1,4 @@
-//! Decides when blocked clients try their commands again (docs/internals/blocking.md#waking).
+//! Decides when blocked clients try their commands again.
 //!
 //! No wake-up is lost, because a line with sleeping clients always has an attempt or a `Wait` query in flight, and the
 //! leader compares that query with the key's current state.

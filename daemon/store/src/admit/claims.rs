@@ -1,4 +1,4 @@
-//! Tells a gateway that a key which it deletes is a queue with claims (docs/internals/blocking.md#deleted-queues).
+//! Tells a gateway that a key which it deletes is a queue with claims (daemon/resp/src/execution/job/claims.rs).
 
 use bytes::Bytes;
 use haystack_wire::claims::{CLAIM_KEY_OVERHEAD, claims_tag};

@@ -1,4 +1,4 @@
-//! How far consumers may grow a full store (docs/internals/collections.md#a-full-store).
+//! How far consumers may grow a full store (daemon/store/src/admit/balance.rs).
 //!
 //! A delivery to a consumer group takes memory until it is acknowledged, which may never happen. The more entries are
 //! unacknowledged, the earlier deliveries therefore stop, so that a stuck consumer leaves room for all others.

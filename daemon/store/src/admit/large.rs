@@ -1,4 +1,4 @@
-//! Admission control for the calls of large commits (docs/internals/large-commits.md#memory).
+//! Admission control for the calls of large commits.
 //!
 //! Parts and locks count towards `memory_limit`. Each `Stage` announces the commit's whole growth in its partition. A
 //! commit that does not fit therefore usually gets `Full` early, at its first piece that is larger than what it replaces.

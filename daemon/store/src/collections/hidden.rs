@@ -1,5 +1,4 @@
-//! The rows that a cut has taken from a stream, and that its slices have yet to free
-//! (docs/internals/collections.md#hidden-rows).
+//! The rows that a cut has taken from a stream, and that its slices have yet to free.
 //!
 //! Freeing a million rows takes a thousand slices of a large commit, and a stream's writers should not wait for those.
 //! From feature level 6, a cut of a stream that outlasts its first slice is therefore recorded in the head. That slice

@@ -1,4 +1,4 @@
-//! Chooses the keys to evict, and evicts those that a log entry names (docs/internals/caches.md).
+//! Chooses the keys to evict, and evicts those that a log entry names (docs/internals/partitions.md#caches).
 //!
 //! A rule's keys are ranges of ranks in the tree of records, or for a volatile rule in the table of deadlines. The leader
 //! samples candidates evenly across these ranges, and takes the least recently used. Ages are counted in log entries, so

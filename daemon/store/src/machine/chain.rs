@@ -1,4 +1,4 @@
-//! Ties a transaction to its predecessors (docs/internals/chains.md).
+//! Ties a transaction to its predecessors (docs/internals/redis.md#chains).
 //!
 //! A gateway may evaluate a transaction on the writes of an earlier one that is still in flight, its *predecessor*. The
 //! version of those writes is not known yet, so the keys get a *placeholder* version, which no stored value has. The

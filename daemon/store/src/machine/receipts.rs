@@ -1,4 +1,4 @@
-//! Commits the receipts of forwarded commands with a transaction (docs/internals/forwarding.md#receipts).
+//! Commits the receipts of forwarded commands with a transaction.
 //!
 //! A *receipt* is the sequence number of a forwarded command in its origin's session, and the command's reply. Receipts
 //! travel in the call that decides a transaction. The home partition must own each receipt's slot, know its session, and

@@ -1,4 +1,4 @@
-//! What the rows count towards the memory limit (docs/internals/records.md#sizes).
+//! What the rows count towards the memory limit.
 //!
 //! | Size | Definition | Used for |
 //! |---|---|---|

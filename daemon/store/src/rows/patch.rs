@@ -1,4 +1,4 @@
-//! Changes parts of a string in place (docs/internals/records.md#long-strings).
+//! Changes parts of a string in place.
 //!
 //! From feature level 6, commands such as `SETBIT` and `APPEND` read and write only parts of a string above 16 KiB. Their
 //! commit carries a *patch*: the new length, and bytes at offsets (`wire/src/message/patch.rs`). The string remains one

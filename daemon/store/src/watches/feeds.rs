@@ -1,4 +1,4 @@
-//! The recent entries of the feeds: posts, and the names of expired and evicted keys (docs/internals/pubsub.md#feeds).
+//! The recent entries of the feeds: posts, and the names of expired and evicted keys.
 //!
 //! A *feed* is a sequence of short-lived entries in a partition's replicated state. It is read by an ordinary watch with
 //! a pattern of its own, and recorded only while it is watched. Positions therefore stay valid through failovers, moves

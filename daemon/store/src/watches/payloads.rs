@@ -1,4 +1,4 @@
-//! The values of changes and posts that exceed a message (docs/internals/large-commits.md#long-records).
+//! The values of changes and posts that exceed a message (daemon/store/src/restore/long.rs).
 //!
 //! Such an event has an ordinary row without a value, and a row with the same key in a second table. That table shares the
 //! value's buffer and has its own limits, so a long event displaces no short one. Events may be dropped in any order,

@@ -1,4 +1,4 @@
-//! Hosts that half work (docs/internals/health.md). An odd seed makes the cluster durable.
+//! Hosts that half work (docs/internals/membership.md#health). An odd seed makes the cluster durable.
 
 use haystack_client::core::{Answer, Operation};
 use haystack_core::mutation::Mutations;

@@ -1,4 +1,4 @@
-//! Large commits on collections and long values: edits, cuts, moves, swaps and posts (docs/internals/large-commits.md).
+//! Large commits on collections and long values: edits, cuts, moves, swaps and posts (docs/internals/partitions.md#large-commits).
 //!
 //! A commit is conditional on what its client has read, so the client knows the resulting rows. It stores their digest in
 //! the metadata, and every reader verifies it.

@@ -36,7 +36,7 @@ pub(super) fn reply_within(command: &[String], timeout: Duration) -> Duration {
     match &*command[0] {
         // Each of its requests to the cluster has its own timeout, and the last request is repeated after a split.
         "SCAN" => 3 * timeout,
-        // It waits for the partitions to confirm its prefixes (docs/internals/tracking.md#prefixes).
+        // It waits for the partitions to confirm its prefixes (daemon/resp/src/execution/tracking.rs).
         "CLIENT" if command.iter().any(|word| word == "BCAST") => Duration::from_secs(1),
         _ => timeout,
     }

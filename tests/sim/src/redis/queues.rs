@@ -1,5 +1,5 @@
 //! Job queues with blocking pops and moves. A job may be lost, repeated or overtaken only in the cases that
-//! docs/reference/redis-blocking.md lists.
+//! docs/reference/redis.md#blocking-commands lists.
 
 use std::rc::Rc;
 

@@ -1,4 +1,4 @@
-//! `cache`: changes and lists the cache rules (docs/operations/caches.md).
+//! `cache`: changes and lists the cache rules (docs/operations/applications.md#caches).
 
 use haystack_status::caches;
 use haystack_wire::message::caches::{Policy, Scope};

@@ -1,5 +1,5 @@
 //! `kubernetes`: the init container, sidecar and preStop hook of the Helm chart
-//! (docs/operations/kubernetes.md#scale).
+//! (docs/operations/containers.md#scale).
 //!
 //! All three take the number of pods from the API server, so it does not matter which tool changed it.
 

@@ -1,4 +1,4 @@
-//! Reads and changes the cluster's shared configuration (docs/internals/shared-config.md).
+//! Reads and changes the cluster's shared configuration (docs/internals/membership.md#shared-configuration).
 
 use haystack_client::{AdminReply, AdminTarget, Connection};
 use haystack_status::{Levels, View};

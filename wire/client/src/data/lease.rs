@@ -1,4 +1,4 @@
-//! A named lock: a key with a time to live (docs/internals/operations.md#named-locks).
+//! A named lock: a key with a time to live.
 //!
 //! A transaction creates the key if it is absent, and the log index of that write is the fencing token. The holder renews
 //! the deadline on condition that the version is unchanged. It counts the time to live from when it *sent* the last

@@ -99,7 +99,7 @@ pub struct Riders {
     pub is_tentative: bool,
 }
 
-/// A transaction that need not fit one log entry (docs/internals/large-commits.md).
+/// A transaction that need not fit one log entry (docs/internals/partitions.md#large-commits).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LargeCommit {
     /// Has only conditions on versions and absence, no `otherwise`, no reads or increments, and at most one operation per

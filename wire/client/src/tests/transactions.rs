@@ -1,4 +1,4 @@
-//! The rules of the transaction coordinator, and the routing of queries (docs/internals/operations.md).
+//! The rules of the transaction coordinator, and the routing of queries (docs/internals/partitions.md#transactions).
 
 mod forwarding;
 

@@ -1,4 +1,4 @@
-//! Divides the memory that the node may hold beside its records (docs/internals/memory.md#replication).
+//! Divides the memory that the node may hold beside its records.
 //!
 //! Writes on their way to the disk come first, then copies, and log tails get the rest. Every figure only lowers a limit
 //! that also applies when memory is plentiful.

@@ -1,4 +1,4 @@
-//! Gives each replica its limits: those that suit its size (docs/internals/large-partitions.md#log-tails), lowered to
+//! Gives each replica its limits: those that suit its size, lowered to
 //! the node's allowances.
 //!
 //! A *tail* is the applied entries that a replica keeps, so that a lagging peer can catch up without a snapshot. A

@@ -1,4 +1,4 @@
-//! Gives the replicas the cache rules, and paces counting and eviction across them (docs/internals/caches.md).
+//! Gives the replicas the cache rules, and paces counting and eviction across them (docs/internals/partitions.md#caches).
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Holds forwarded commands while this daemon's executor runs them (docs/internals/forwarding.md).
+//! Holds forwarded commands while this daemon's executor runs them (docs/internals/redis.md#forwarding).
 //!
 //! An attempt whose payload is held is never refused afterwards, because its origin would send the payload again.
 

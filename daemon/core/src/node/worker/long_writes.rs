@@ -1,5 +1,4 @@
-//! Keeps long writes in a queue ahead of the log, where short ones can overtake them
-//! (docs/internals/large-commits.md#long-writes).
+//! Keeps long writes in a queue ahead of the log, where short ones can overtake them.
 //!
 //! All groups share the node's links and write-ahead log, which are FIFO. A short write therefore waits for every byte that
 //! any leader has appended before it.

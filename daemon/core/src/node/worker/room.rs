@@ -1,4 +1,4 @@
-//! Finds memory for the snapshots that the replicas fetch (docs/internals/memory.md#catching-up-moves-and-splits).
+//! Finds memory for the snapshots that the replicas fetch (daemon/core/src/group/emptying.rs).
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
 //! Measures what the node holds, and keeps its shares of the daemon's budget at that size
-//! (docs/internals/memory.md#replication).
+//! (daemon/core/src/node/worker/allowances.rs).
 
 use std::time::Duration;
 

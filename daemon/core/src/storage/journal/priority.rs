@@ -13,7 +13,7 @@ use haystack_wire::Instant;
 const FACTOR: u64 = 3;
 /// The longest pause, which is well below the time after which a leader counts as stalled.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
-/// A command of at least this many bytes is a long write (docs/internals/large-commits.md#long-writes).
+/// A command of at least this many bytes is a long write (daemon/core/src/node/worker/long_writes.rs).
 pub(crate) const LONG_WRITE_BYTES: usize = 32 << 10;
 /// The bytes of checkpoint for each byte of long writes. At this rate, checkpoints end before pauses begin.
 const LONG_FACTOR: u64 = 2;

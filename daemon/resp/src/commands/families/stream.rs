@@ -1,4 +1,4 @@
-//! Streams and their consumer groups (docs/internals/collections.md#consumer-groups).
+//! Streams and their consumer groups (daemon/store/src/collections.rs).
 
 mod claim;
 mod group;

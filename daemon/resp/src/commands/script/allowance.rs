@@ -1,4 +1,4 @@
-//! The memory that is reserved for one interpreter (docs/internals/memory.md#scripts).
+//! The memory that is reserved for one interpreter.
 //!
 //! A quarter of an *allowance* is for the frame that the daemon sends or receives. The rest is for the process: Lua's
 //! heap, the view, the replies of `redis.call` and the libraries' buffers. The kernel enforces that part as

@@ -1,4 +1,4 @@
-//! The interpreter's side of reads on demand (docs/internals/scripts.md#reads-on-demand).
+//! The interpreter's side of reads on demand (daemon/resp/src/execution/job/demands.rs).
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,4 @@
-//! Decides how a script continues after a command has missed data (docs/internals/scripts.md#guesses).
+//! Decides how a script continues after a command has missed data.
 //!
 //! The further a script runs, the more of its keys one pass discovers. A poor guess costs only time.
 //!

@@ -1,4 +1,4 @@
-//! What a view's writes mean for the claims on their keys (docs/internals/blocking.md#deleted-queues).
+//! What a view's writes mean for the claims on their keys (daemon/resp/src/execution/job/claims.rs).
 
 use std::collections::BTreeMap;
 

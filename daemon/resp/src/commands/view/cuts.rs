@@ -1,5 +1,4 @@
-//! The changes that replicas make without the view having read the rows: cuts, and moves between slots
-//! (docs/internals/collections.md#cuts-and-moves).
+//! The changes that replicas make without the view having read the rows: cuts, and moves between slots.
 //!
 //! Only the bulk lane makes these changes, and a large commit applies them in slices. A *cut* removes a range, as `LTRIM`
 //! does, and reads only its first and last row. A *move* renames a collection between the slots of one partition, and

@@ -1,4 +1,4 @@
-//! Counts the memory of an evaluation before it is allocated (docs/internals/memory.md#large-commands).
+//! Counts the memory of an evaluation before it is allocated (daemon/resp/src/execution/reservations.rs).
 //!
 //! The *meter* counts rows, values, misses and replies at the prices in `costs.rs`.
 //!

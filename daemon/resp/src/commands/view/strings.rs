@@ -1,4 +1,4 @@
-//! The interface through which commands use parts of a string (docs/internals/records.md#long-strings).
+//! The interface through which commands use parts of a string (daemon/store/src/rows/patch.rs).
 //!
 //! A job reads a long string's length, and the bytes that its commands name. The view holds those bytes and the commands'
 //! writes (`sparse.rs`), and any other byte is a miss. The job reads the whole value instead if a command needs it, if

@@ -1,4 +1,4 @@
-//! Adds data to a view while a script runs on it (docs/internals/scripts.md#reads-on-demand).
+//! Adds data to a view while a script runs on it (daemon/resp/src/execution/job/demands.rs).
 
 use std::sync::{Arc, OnceLock};
 

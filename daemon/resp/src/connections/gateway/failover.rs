@@ -1,4 +1,4 @@
-//! Moves clients to other daemons: by withdrawing, and through the Sentinel port (docs/internals/failover.md).
+//! Moves clients to other daemons: by withdrawing, and through the Sentinel port (docs/internals/redis.md#failover).
 //!
 //! # The Sentinel primary
 //!

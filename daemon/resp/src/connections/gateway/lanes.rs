@@ -1,4 +1,4 @@
-//! Passes units between the gateways of a pool and its bulk lane (docs/internals/bulk-lane.md).
+//! Passes units between the gateways of a pool and its bulk lane (docs/internals/redis.md#the-bulk-lane).
 
 use std::sync::Arc;
 

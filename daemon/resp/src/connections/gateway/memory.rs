@@ -1,5 +1,4 @@
-//! Keeps a gateway's connections within the daemon's budget, and takes memory back from slow clients
-//! (docs/internals/memory.md#connections).
+//! Keeps a gateway's connections within the daemon's budget, and takes memory back from slow clients.
 //!
 //! The connections' *capacity* is the memory that they hold and could still get, and at least their guarantee. The
 //! gateway responds in steps as they fill it:

@@ -1,4 +1,4 @@
-//! Decides which units share a job (docs/internals/redis.md#batching).
+//! Decides which units share a job.
 //!
 //! A *merged* commit has the writes of independent commands. These rules keep it from changing their results:
 //!

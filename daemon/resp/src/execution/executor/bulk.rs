@@ -1,4 +1,4 @@
-//! Runs units in the bulk lane (docs/internals/bulk-lane.md).
+//! Runs units in the bulk lane (docs/internals/redis.md#the-bulk-lane).
 //!
 //! Each unit runs alone, and in no queue of keys: a unit that waits for memory must not delay one that could free some.
 //!

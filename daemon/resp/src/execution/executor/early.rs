@@ -1,4 +1,4 @@
-//! Starts a connection's unit before the previous one has its reply (docs/internals/chains.md#early-units).
+//! Starts a connection's unit before the previous one has its reply.
 //!
 //! Many libraries send the commands of independent callers over one connection. The commands that arrive while a write
 //! commits form the next unit, which starts *early* if it writes too and lies in the same partition. A connection has up

@@ -1,4 +1,4 @@
-//! Hands the units that are too large for the ordinary lane to the bulk lane (docs/internals/bulk-lane.md).
+//! Hands the units that are too large for the ordinary lane to the bulk lane (docs/internals/redis.md#the-bulk-lane).
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -1,4 +1,4 @@
-//! Lets units on separate keys of one partition share a job (docs/internals/redis.md#separate-keys).
+//! Lets units on separate keys of one partition share a job.
 //!
 //! This applies to short optimistic writes in the leader's daemon, from feature level 6. A unit waits for others only
 //! while the previous shared job reads, and for at most 1 ms. Scripts, watched transactions and units on keys that have

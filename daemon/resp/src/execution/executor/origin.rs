@@ -1,4 +1,4 @@
-//! Sends this gateway's units to the daemons that lead their partitions (docs/internals/forwarding.md).
+//! Sends this gateway's units to the daemons that lead their partitions (docs/internals/redis.md#forwarding).
 //!
 //! This gateway is the *origin* of such a unit, and the gateway that runs it is its *executor*. The unit runs with its
 //! user's rights and database. A transaction takes its watched keys along, each with the version and the log position

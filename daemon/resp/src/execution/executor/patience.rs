@@ -1,5 +1,4 @@
-//! Lets units keep waiting for keys that bulk work holds, while that work makes progress
-//! (docs/internals/bulk-lane.md#waiting).
+//! Lets units keep waiting for keys that bulk work holds, while that work makes progress.
 //!
 //! The leaders are asked while a unit is still waiting, so that a unit whose partition is down fails without delay.
 //!

@@ -1,4 +1,4 @@
-//! Takes the units that other gateways have forwarded, and reports on them (docs/internals/forwarding.md).
+//! Takes the units that other gateways have forwarded, and reports on them (docs/internals/redis.md#forwarding).
 
 use std::collections::VecDeque;
 

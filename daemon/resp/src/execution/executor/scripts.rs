@@ -1,5 +1,5 @@
 //! Gives the jobs' scripts to interpreters, and bounds the time for which suspended scripts occupy those
-//! (docs/internals/scripts.md#reads-on-demand).
+//! (daemon/resp/src/execution/job/demands.rs).
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -99,7 +99,7 @@ impl Executor {
     /// Each job has an interpreter to itself, and makes no demands: guesses find many keys faster.
     ///
     /// A job reserves its allowance only here, when an interpreter is free, so a queue of slow scripts holds no memory
-    /// (docs/internals/memory.md#scripts).
+    /// (daemon/resp/src/commands/script/allowance.rs).
     fn next_bulk_scripts(
         &mut self,
         backend: &mut Backend,

@@ -1,4 +1,4 @@
-//! Plans the reads of the bulk lane, where a pass costs far more than a read (docs/internals/scripts.md#large-scripts).
+//! Plans the reads of the bulk lane, where a pass costs far more than a read.
 //!
 //! A pass can take seconds there, so the job reads far ahead. A script's loop over a list discovers all its keys in one
 //! pass, and a loop of pops takes a logarithmic number of passes.

@@ -1,4 +1,4 @@
-//! What a job does differently in the bulk lane: its turn and its commit (docs/internals/bulk-lane.md).
+//! What a job does differently in the bulk lane: its turn and its commit (docs/internals/redis.md#the-bulk-lane).
 
 use haystack_client_core::data::{Answer, LargeCommit, Request};
 use haystack_wire::codec::Encode as _;

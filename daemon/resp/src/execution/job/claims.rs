@@ -1,4 +1,4 @@
-//! Makes a commit delete or expire the claims on a queue with the queue (docs/internals/blocking.md#deleted-queues).
+//! Makes a commit delete or expire the claims on a queue with the queue.
 //!
 //! A commit that deletes, replaces or renames a queue, or changes its expiry, must do the same to the queue's claim keys.
 //! An emptied queue is an absent key, so any key may have claims. A search by the gateway would double the cost of `DEL`,

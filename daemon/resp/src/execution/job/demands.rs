@@ -1,4 +1,4 @@
-//! Reads local data for a suspended script (docs/internals/scripts.md#reads-on-demand).
+//! Reads local data for a suspended script.
 //!
 //! When `redis.call` misses data, the interpreter writes a *demand* to its pipe, and blocks until the job answers with a
 //! *supply*. The command then runs again. A write cannot be undone, so its unknown keys are demanded beforehand. Supplied

@@ -1,4 +1,4 @@
-//! Lets a job build on commits in flight, and lets later jobs build on its own (docs/internals/chains.md).
+//! Lets a job build on commits in flight, and lets later jobs build on its own (docs/internals/redis.md#chains).
 
 use std::collections::BTreeSet;
 

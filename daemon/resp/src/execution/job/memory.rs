@@ -1,4 +1,4 @@
-//! The memory of a job in the bulk lane (docs/internals/memory.md#large-commands).
+//! The memory of a job in the bulk lane (daemon/resp/src/execution/reservations.rs).
 
 use std::sync::Arc;
 

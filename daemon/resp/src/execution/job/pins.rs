@@ -1,5 +1,5 @@
 //! Lets a long read give up its turn at once, and read pinned versions of its collections
-//! (docs/internals/collections.md#pins).
+//! (daemon/store/src/pins.rs).
 //!
 //! A long read of a collection that keeps changing would conflict forever, and a turn for all its pages would stop the
 //! writers. So after its first conflict, a job that only reads holds its turn for one round of reads. In that round it

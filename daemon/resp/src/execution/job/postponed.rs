@@ -1,5 +1,5 @@
 //! Postpones reads from partitions that may be unavailable, since only a wrong guess may have asked for them
-//! (docs/internals/scripts.md#guesses).
+//! (daemon/resp/src/commands/script/guesses.rs).
 //!
 //! The next pass misses a postponed key again if it still uses it. The job waits for it once nothing else is missing.
 

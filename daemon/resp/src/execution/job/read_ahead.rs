@@ -1,4 +1,4 @@
-//! Widens one script's demand to the later calls of that script in its job (docs/internals/scripts.md#batches).
+//! Widens one script's demand to the later calls of that script in its job.
 //!
 //! Suspending a script costs about as much as a whole run of a job queue's script. At first, therefore, only a job's
 //! first call of each script makes demands. The other calls guess, and most of them miss no key, because the job reads

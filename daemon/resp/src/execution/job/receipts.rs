@@ -1,4 +1,4 @@
-//! Ties a job's commit to the numbers of its remote units (docs/internals/forwarding.md#receipts).
+//! Ties a job's commit to the numbers of its remote units (daemon/store/src/machine/receipts.rs).
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! A job's turn on its keys (docs/internals/operations.md#turns). Safety never depends on it.
+//! A job's turn on its keys (docs/internals/partitions.md#turns). Safety never depends on it.
 //!
 //! A job commits on condition that the keys which it has read are unchanged, so it could lose to other writers forever. A
 //! *turn* reserves the keys at their leaders from the read to the commit. Turns are not logged, and a change of leader or

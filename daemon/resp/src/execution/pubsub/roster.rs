@@ -1,4 +1,4 @@
-//! Tells other daemons how many subscribers this gateway has, and learns theirs (docs/internals/pubsub.md#the-roster).
+//! Tells other daemons how many subscribers this gateway has, and learns theirs.
 //!
 //! Only counts depend on the roster. Delivery never does.
 //!

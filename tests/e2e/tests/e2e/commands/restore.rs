@@ -18,7 +18,7 @@ pub(super) fn backup(cluster: &Cluster) -> Vec<u8> {
     output.stdout
 }
 
-/// Returns a copy of `backup` with its creation time shifted by `hours`. See `docs/reference/backup-format.md` for the
+/// Returns a copy of `backup` with its creation time shifted by `hours`. See `docs/reference/files.md#backup-format` for the
 /// layout.
 pub(super) fn redated(backup: &[u8], hours: i64) -> Vec<u8> {
     const FIRST_BLOCK: usize = 28;

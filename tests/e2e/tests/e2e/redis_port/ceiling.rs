@@ -1,4 +1,4 @@
-//! Daemons stay below their memory ceiling (docs/internals/memory.md).
+//! Daemons stay below their memory ceiling (docs/internals/partitions.md#memory).
 //!
 //! These tests set the ceiling by a flag and measure resident memory, so they need no cgroup.
 

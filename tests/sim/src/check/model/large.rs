@@ -1,4 +1,4 @@
-//! Models what a large commit means, not how its slices divide the work (docs/internals/large-commits.md).
+//! Models what a large commit means, not how its slices divide the work (docs/internals/partitions.md#large-commits).
 //!
 //! The decision fixes the outcome of every key. The store may unlock a key in any later entry, and must then show that
 //! outcome. Unlocking a key without an outcome must change nothing.

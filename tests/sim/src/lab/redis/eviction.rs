@@ -1,4 +1,4 @@
-//! Directed schedules for caches (docs/internals/caches.md). Every replica is also compared with the reference log.
+//! Directed schedules for caches (docs/internals/partitions.md#caches). Every replica is also compared with the reference log.
 
 mod overflow;
 

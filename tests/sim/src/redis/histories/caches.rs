@@ -7,7 +7,7 @@ use crate::redis::call::WriteOutcome;
 use crate::scenario::{MILLIS, SECONDS};
 
 /// A gateway flushes its clients' caches when a leader has not answered for this long
-/// (docs/reference/redis-caching.md#guarantees).
+/// (docs/reference/redis.md#client-side-caching).
 const SILENCE_MAX: u64 = 3 * SECONDS;
 /// How long a cached value may be stale. A leader's last answer may predate the write, and take almost [`SILENCE_MAX`] to
 /// arrive; only then does the silence begin. The rest covers the 200 ms before a lost tracker is replaced, and drift.

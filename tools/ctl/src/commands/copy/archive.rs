@@ -1,4 +1,4 @@
-//! The format of backup files: see `docs/reference/backup-format.md`.
+//! The format of backup files: see `docs/reference/files.md#backup-format`.
 
 pub(crate) mod record;
 

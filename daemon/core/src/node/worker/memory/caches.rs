@@ -1,4 +1,4 @@
-//! What caches can free on each node, and how much room they must make there (docs/internals/caches.md#making-room).
+//! What caches can free on each node, and how much room they must make there.
 //!
 //! Only a leader can evict, but the node that is short of memory may be its follower. Beside its memory report, a node
 //! therefore tells its peers how much of its other partitions is evictable. Every leader then knows each node's evictable

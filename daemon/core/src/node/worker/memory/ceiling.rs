@@ -1,4 +1,4 @@
-//! Lowers a node's memory limit while its daemon is short of memory (docs/internals/memory.md#the-last-defence).
+//! Lowers a node's memory limit while its daemon is short of memory.
 //!
 //! The daemon's measurement (`daemon/haystackd/src/footprint.rs`) covers its resident memory, that of its script
 //! interpreters, and the kernel's buffers of busy sockets. It also reads the charge of each limited cgroup, less the page

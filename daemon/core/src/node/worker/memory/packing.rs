@@ -1,4 +1,4 @@
-//! Estimates a peer's replicas from this node's own, although their blocks differ (docs/internals/records.md#sizes).
+//! Estimates a peer's replicas from this node's own, although their blocks differ (daemon/store/src/rows/memory.rs).
 
 use haystack_wire::ids::NodeId;
 use haystack_wire::message::caches::CacheReport;

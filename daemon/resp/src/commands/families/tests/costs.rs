@@ -51,7 +51,7 @@ const LINEAR: &str = "\
     copy h new; get v; getdel v; getex v; getset v 1; delifeq v 1; haystack.token v 1; bitcount v; bitpos v 0; bitop not new v;
     hgetall h; hkeys h; hvals h; lrem l 0 #; smembers s; sunion s few; zunion 2 z zfew; xpending x g idle 5000 - + 3 a";
 
-/// The commands that are linear only here. docs/reference/redis-types.md#costs lists them.
+/// The commands that are linear only here. docs/reference/redis.md#costs lists them.
 const LINEAR_HERE: &str = "\
     rename h new; move h 1; rename v new";
 

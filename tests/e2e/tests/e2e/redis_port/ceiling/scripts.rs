@@ -1,4 +1,4 @@
-//! Scripts and their interpreters stay below the ceiling (docs/internals/memory.md#scripts).
+//! Scripts and their interpreters stay below the ceiling (daemon/resp/src/commands/script/allowance.rs).
 
 use std::fs;
 use std::thread;

@@ -1,4 +1,4 @@
-//! Keeps the claims on a queue consistent with the queue (docs/internals/blocking.md#restored-claims).
+//! Keeps the claims on a queue consistent with the queue (daemon/resp/src/commands/claims.rs).
 
 use std::collections::HashMap;
 

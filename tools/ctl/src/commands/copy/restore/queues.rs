@@ -1,4 +1,4 @@
-//! Decides whose claims a restore without `--overwrite` brings back (docs/internals/blocking.md#restored-claims).
+//! Decides whose claims a restore without `--overwrite` brings back (daemon/resp/src/commands/claims.rs).
 
 use std::collections::HashSet;
 

@@ -13,7 +13,7 @@ use haystack_wire::slot::SLOTS;
 use super::checks::Sizes;
 use crate::commands::status::View;
 
-/// The largest default of `partition_size` (docs/operations/partitions.md#automatic-splits).
+/// The largest default of `partition_size` (docs/operations/sizing.md#automatic-splits).
 const DEFAULT_SIZE_MAX: u64 = 1 << 30;
 /// A partition with less than the backup's size divided by this is never split. The coordinator can continue later.
 const PIECES_MAX: u64 = 128;
