@@ -30,7 +30,10 @@ pub(crate) enum Cli {
     #[structopt(usage = "haystackd run [--config FILE] [OPTIONS]")]
     Run(Box<Run>),
     /// Run a local development cluster until Ctrl-C; without --data-dir, its data is discarded on exit
-    #[structopt(usage = "haystackd dev [OPTIONS]")]
+    #[structopt(
+        usage = "haystackd dev [OPTIONS]",
+        after_help = "It reads no config file and no HAYSTACK_* variables"
+    )]
     Dev(Box<Dev>),
     /// Validate a config file and the HAYSTACK_* variables for this host, and print the effective settings
     CheckConfig {

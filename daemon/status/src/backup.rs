@@ -187,13 +187,30 @@ pub(crate) fn json(view: &View) -> Value {
     let Some(state) = State::of(view) else { return Value::Null };
     let failure = state.ledger.failure.as_ref();
     json!({
+        // JSON of ScheduledBackups.
+        // (boolean) Whether a schedule is active.
         "scheduled": state.verdict.overdue_ms > 0,
+        // (boolean) Whether a backup is overdue.
         "overdue": state.is_overdue(),
+        // (integer or null) The age of the last good backup.
         "age_s": state.age().map(|age| age.as_secs()),
+        // (string or null) Where that backup is.
         "place": Some(&state.verdict.place).filter(|place| !place.is_empty()),
+        // (boolean or null) Whether that backup was copied off its host.
         "copied": state.good().map(|record| record.is_copied),
+        // (boolean) Whether a backup counts only once it is copied.
         "requires_copy": state.verdict.requires_copy,
+        // (integer or null) The time between backups.
         "every_s": state.verdict.schedule.map(|schedule| schedule.every_ms / 1000),
-        "last_failure": failure.map(|it| json!({ "age_s": state.since(it.at_ms).as_secs(), "host": it.host, "message": it.message })),
+        // (BackupFailure or null) The latest failed attempt.
+        "last_failure": failure.map(|it| json!({
+            // JSON of BackupFailure.
+            // (integer) The time since it failed.
+            "age_s": state.since(it.at_ms).as_secs(),
+            // (string) The host that made it.
+            "host": it.host,
+            // (string) The cause.
+            "message": it.message,
+        })),
     })
 }

@@ -85,19 +85,37 @@ pub(crate) fn notes(view: &View) -> Vec<String> {
 pub fn json(view: &View) -> Value {
     let rule = |RuleUsage { rule, keys, bytes }: &RuleUsage| {
         json!({
+            // JSON of CacheRule.
+            // (integer) The database.
             "db": rule.scope.database.number(),
+            // (string) The prefix; empty for the whole database.
             "prefix": String::from_utf8_lossy(&rule.scope.prefix),
+            // (string) The eviction policy.
             "policy": rule.policy.name(),
+            // (integer) The number of evictable keys.
             "keys": keys,
+            // (integer) Their size in one replica.
             "bytes": bytes,
         })
     };
     usage(view).map_or(Value::Null, |usage| {
         json!({
+            // JSON of Caches, `cache list`. Without rules, the command prints only the empty `rules`.
+            // (array of CacheRule) The cache rules.
             "rules": Vec::from_iter(usage.rules.iter().map(rule)),
-            "databases": Vec::from_iter(databases(usage).map(|(number, bytes)| json!({ "db": number, "bytes": bytes }))),
+            // (array of DatabaseSize) The sizes of the databases.
+            "databases": Vec::from_iter(databases(usage).map(|(number, bytes)| json!({
+                // JSON of DatabaseSize.
+                // (integer) The database.
+                "db": number,
+                // (integer) Its size in one replica.
+                "bytes": bytes,
+            }))),
+            // (integer) The keys that Redis commands have read and found.
             "keyspace_hits": usage.hits,
+            // (integer) The keys that Redis commands have read and not found.
             "keyspace_misses": usage.misses,
+            // (integer) The keys that were evicted.
             "evicted_keys": usage.evictions,
         })
     })

@@ -37,9 +37,14 @@ pub(crate) fn json(view: &View) -> Value {
     let Some(plans) = &view.plans else { return Value::Null };
     let (copied, bytes) = sum(view, plans);
     json!({
+        // JSON of PlanTotals.
+        // (integer) The number of open plans.
         "open": plans.plans.len(),
+        // (integer) The bytes that have been copied so far.
         "copied": copied,
+        // (integer) The bytes to copy.
         "bytes": bytes,
+        // (string or null) Why progress is blocked.
         "held_up": view.held_up(),
     })
 }

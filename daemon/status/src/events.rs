@@ -63,8 +63,16 @@ pub fn action_text(record: &ActionRecord, time: &str) -> String {
 pub fn action_json(record: &ActionRecord, time: &str, seen_by: &str) -> Value {
     let Action { actor, addr, description } = &record.action;
     json!({
-        "number": record.after_event, "time": time, "seen_by": seen_by, "event": ACTION, "action": description,
-        "actor": actor, "client": addr.to_string(), "via": record.via,
+        "number": record.after_event, "time": time, "seen_by": seen_by, "event": ACTION,
+        // JSON of `events`.
+        // (string) In `action`: what the client did.
+        "action": description,
+        // (string) In `action`: the user or key that did it.
+        "actor": actor,
+        // (string) In `action`: the client's address.
+        "client": addr.to_string(),
+        // (string) In `action`: the node that the client used.
+        "via": record.via,
     })
 }
 
@@ -114,20 +122,53 @@ pub fn json(
     names: &BTreeMap<NodeId, String>,
 ) -> Value {
     let mut object = Map::new();
+    // JSON of `events`. The command prints one object for each event. `alive`: a node joined or returned. `suspect` and
+    // `restore`: the failure detector lost or regained a peer. `dead` and `left`: gossip declared a node dead, or it
+    // exited. `decided`: the directory changed the state of a node. `leader`: a local group changed or lost its leader.
+    // `view`: a group changed its replicas. `coordinator` and `map`: the coordinator or the partition map changed.
+    // `conflict`: two processes contradict each other. `planned`, `done` and `aborted`: a plan was opened, completed or
+    // abandoned, which only replicas of the directory record. `action`: a client administered or flushed the cluster.
+    // (integer) The number of the event on this node. An `action` has that of the preceding event.
     object.insert("number".into(), record.number.into());
+    // (string) The time in UTC, such as `2026-01-31T12:34:56.789Z`.
     object.insert("time".into(), time.into());
+    // (string) The name of the reporting node.
     object.insert("seen_by".into(), seen_by.into());
+    // (string) The kind of event.
     object.insert("event".into(), record.event.name().into());
-    let node = |node: NodeId| json!({ "id": node.to_string(), "name": names.get(&node) });
-    let leader = |ballot: &Ballot| json!({ "id": ballot.node.to_string(), "name": names.get(&ballot.node), "ballot": ballot.n });
+    let node = |node: NodeId| {
+        json!({
+            // JSON of EventNode.
+            // (string) The ID of the node.
+            "id": node.to_string(),
+            // (string or null) The name of the node.
+            "name": names.get(&node),
+        })
+    };
+    let leader = |ballot: &Ballot| {
+        json!({
+            // JSON of EventLeader.
+            // (string) The ID of the node.
+            "id": ballot.node.to_string(),
+            // (string or null) The name of the node.
+            "name": names.get(&ballot.node),
+            // (integer) The ballot with which it leads.
+            "ballot": ballot.n,
+        })
+    };
     let fields = match &record.event {
         ClusterEvent::Alive { info } => vec![
+            // (EventNode) In `alive`, `suspect`, `restore`, `dead`, `left` and `decided`: the node.
             ("node", node(info.node)),
+            // (string) In `alive`: the node's address.
             ("address", info.addr.to_string().into()),
+            // (string) In `alive`: the node's zone.
             ("zone", info.zone.clone().into()),
+            // (string) In `alive`: the node's host label.
             ("host", info.host.clone().into()),
         ],
         ClusterEvent::Decided { node: about, state } => {
+            // (state: string) In `decided`: the node's new state.
             vec![("node", node(*about)), ("state", state_word(*state).into())]
         }
         ClusterEvent::Suspect { node: about }
@@ -137,14 +178,22 @@ pub fn json(
         ClusterEvent::Leader { group, leader: led } => {
             vec![("group", group.0.into()), ("leader", led.as_ref().map_or(Value::Null, leader))]
         }
+        // (view: integer) In `view`: the new view.
         ClusterEvent::View { group, view } => vec![("group", group.0.into()), ("view", view.0.into())],
+        // (EventLeader or null) In `leader` and `coordinator`: the new leader.
         ClusterEvent::Coordinator { leader: ballot } => vec![("leader", leader(ballot))],
+        // (integer) In `map`: the new version of the partition map.
         ClusterEvent::Map { epoch } => vec![("epoch", epoch.0.into())],
+        // (string) In `conflict`: the contradiction.
         ClusterEvent::Conflict(what) => vec![("message", what.clone().into())],
         ClusterEvent::Planned { plan, group, purpose, replicas } => vec![
+            // (integer) In `planned`, `done` and `aborted`: the number of the plan.
             ("plan", plan.0.into()),
+            // (integer) In `leader`, `view` and the events of plans: the group.
             ("group", group.0.into()),
+            // (string) In `planned`: the purpose, as in `plans`.
             ("purpose", purpose_word(*purpose).into()),
+            // (array of EventNode) In `planned`: the final replicas.
             ("replicas", replicas.iter().map(|about| node(*about)).collect()),
         ],
         ClusterEvent::Done { plan, group } | ClusterEvent::Aborted { plan, group } => {
@@ -152,6 +201,7 @@ pub fn json(
         }
     };
     object.extend(fields.into_iter().map(|(name, value)| (name.to_owned(), value)));
+    // (string) In `planned`, for the last 64 splits: `manual`, `size`, `nodes`, `load`, `watchers` or `balance`.
     object.extend(reason.map(|reason| ("reason".to_owned(), reason.name().into())));
     Value::Object(object)
 }

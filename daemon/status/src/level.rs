@@ -79,8 +79,13 @@ pub(crate) fn line(view: &View) -> Option<String> {
 /// The `feature_level` field of the JSON status.
 pub(crate) fn json(view: &View) -> Value {
     let levels = Levels::of(view).filter(|_| !view.groups.is_empty());
-    levels.map_or(
-        Value::Null,
-        |levels| json!({"current": levels.current, "can_raise_to": raisable(view, levels)}),
-    )
+    levels.map_or(Value::Null, |levels| {
+        json!({
+            // JSON of FeatureLevel.
+            // (integer) The level in force.
+            "current": levels.current,
+            // (integer or null) The higher level that `upgrade finalize` would set.
+            "can_raise_to": raisable(view, levels),
+        })
+    })
 }

@@ -117,12 +117,20 @@ pub(crate) fn json(view: &View, node: &NodeStatus) -> Value {
     let footprint = footprint(view, node);
     usage(view, node.node).zip(protected(view, node.node)).map_or(Value::Null, |(usage, protected)| {
         json!({
+            // JSON of Memory.
+            // (integer) The bytes that count towards the memory limit.
             "used_bytes": usage.used,
+            // (integer) The memory limit.
             "limit_bytes": usage.limit,
+            // (integer) The part of `used_bytes` that caches would give up.
             "evictable_bytes": usage.used - protected.used,
+            // (boolean) Whether the memory limit is reached, even without the evictable bytes.
             "full": protected.pressure() == Pressure::Full,
+            // (integer or null) The resident memory of the daemon.
             "resident_bytes": footprint.map(|it| it.resident),
+            // (integer or null) The memory that the daemon must stay below.
             "ceiling_bytes": footprint.map(|it| it.ceiling),
+            // (boolean or null) Whether the daemon refuses new data because of that ceiling.
             "near_ceiling": footprint.map(|it| it.is_near_ceiling),
         })
     })

@@ -114,29 +114,54 @@ pub fn shape(view: &View, plans: &Plans, dry: bool) -> Value {
     let nodes = |nodes: Vec<NodeId>| -> Vec<Value> {
         nodes
             .into_iter()
-            .map(|node| json!({ "id": node.to_string(), "name": view.known_name(node) }))
+            .map(|node| {
+                json!({
+                    // JSON of PlanNode.
+                    // (string) The ID of the node.
+                    "id": node.to_string(),
+                    // (string or null) The name of the node.
+                    "name": view.known_name(node),
+                })
+            })
             .collect()
     };
     let one = |status: &PlanStatus| {
         let Plan { id, group, replicas, purpose: why, split, .. } = &status.plan;
         json!({
+            // JSON of Plan.
+            // (integer or null) The number of the plan, or null in a preview with `--plan`.
             "plan": (!dry).then_some(id.0),
+            // (integer) The group that it changes.
             "group": group.0,
+            // (string) `repair`, `drain`, `replace`, `degree`, `balance` or `split`.
             "purpose": purpose(*why),
+            // (array of PlanNode) The departing replicas.
             "from": nodes(leavers(status).collect()),
+            // (array of PlanNode) The arriving replicas.
             "to": nodes(learners(status).collect()),
+            // (array of PlanNode) The final replicas.
             "replicas": nodes(replicas.clone()),
+            // (NewPartition or null) The partition that a split creates.
             "split": split.as_ref().map(|new| json!({
+                // JSON of NewPartition.
+                // (integer) Its number.
                 "group": new.group.0,
+                // (array of integer) Its first and last slot.
                 "slots": [new.first.0, new.last.0],
             })),
+            // (integer) The bytes that have been copied so far.
             "copied": status.copied,
+            // (integer or null) The bytes to copy, or null if nothing is copied.
             "bytes": bytes(view, status),
+            // (integer or null) The time since the current coordinator learned of the plan, or null in a preview.
             "age_ms": (!dry).then_some(status.age_ms),
         })
     };
     json!({
+        // JSON of `plans`.
+        // (array of Plan) The open plans.
         "plans": plans.plans.iter().map(one).collect::<Vec<_>>(),
+        // (string or null) Why a needed change is not planned, or cannot finish.
         "held_up": (!plans.held_up.is_empty()).then_some(&plans.held_up),
     })
 }

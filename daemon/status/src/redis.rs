@@ -43,10 +43,16 @@ pub(crate) fn json(view: &View, node: &NodeStatus) -> Value {
     load(view, node).map_or(Value::Null, |load| {
         let [p50, p99] = latencies(load);
         json!({
+            // JSON of RedisLoad.
+            // (integer) The number of open connections.
             "connections": load.connections,
+            // (number) The rate of commands over the last 5 s.
             "commands_per_s": per_second(load.commands_per_minute),
+            // (number) The rate of errors over the last 5 s.
             "errors_per_s": per_second(load.errors_per_minute),
+            // (integer or null) The median latency over the last 5 s.
             "p50_us": p50,
+            // (integer or null) The 99th percentile of the latency over the last 5 s.
             "p99_us": p99,
         })
     })

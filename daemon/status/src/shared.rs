@@ -42,10 +42,16 @@ pub(crate) fn warnings(view: &View) -> impl Iterator<Item = String> {
 pub(crate) fn json(view: &View) -> Value {
     Summary::from_status(&view.base).map_or(Value::Null, |summary| {
         json!({
+            // JSON of Shared.
+            // (integer) The number of users that the cluster sets or removes.
             "users": summary.users,
+            // (integer) The number of those that have two passwords.
             "users_with_two_passwords": summary.changing_users,
+            // (boolean) Whether the cluster sets the cluster keys, as after `key rotate`.
             "has_keys": summary.has_keys,
+            // (integer) The steps that an unfinished key rotation has taken, of three.
             "rotation_steps": summary.rotation_steps,
+            // (integer or null) The cluster-wide memory limit in bytes.
             "memory_limit": summary.memory_limit,
         })
     })

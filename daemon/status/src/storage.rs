@@ -96,7 +96,14 @@ pub(crate) fn json(view: &View) -> Value {
         Some(Guarantee::Memory) => ("memory", Vec::new()),
         Some(Guarantee::Mixed(names)) => ("mixed", names),
     };
-    json!({"mode": mode, "to_convert": to_convert})
+    json!({
+        // JSON of Storage.
+        // (string) `durable`, which alone survives a power cut; `memory`; `mixed`; or `volatile` if a durable voter keeps
+        // its files on tmpfs.
+        "mode": mode,
+        // (array of string) In the modes `mixed` and `volatile`, the nodes that keep the cluster from being durable.
+        "to_convert": to_convert,
+    })
 }
 
 /// Warnings about nodes with quarantined files, and about memory-mode nodes in a durable cluster, which would stop
@@ -207,10 +214,16 @@ pub(crate) fn condition_json(view: &View, node: &NodeStatus) -> Value {
         DiskState::Stalled => "stalled",
     };
     json!({
+        // JSON of Condition.
+        // (integer) The highest feature level of its release.
         "feature_level_max": condition.supported,
+        // (string or null) `ok`, `low`, `full` or `stalled`; null in memory mode.
         "disk": node.node.is_some_and(|node| node.is_durable()).then_some(disk),
+        // (integer) The replicas that a command of a newer release has stopped.
         "halted_replicas": condition.halted,
+        // (integer) The damaged or diverged replicas that wait to be rebuilt.
         "rebuilding_replicas": condition.vacant,
+        // (integer) The files and directories in quarantine.
         "quarantined": condition.quarantined,
     })
 }

@@ -240,6 +240,8 @@ pub(crate) struct Status {
 
 /// Arguments of `top`.
 #[derive(Debug, StructOpt)]
+#[structopt(after_help = "TIMEOUT:
+    `top` waits 3 s for each answer, or for --timeout if that is given")]
 pub(crate) struct Top {
     /// Rows of each table, 1 to 100
     #[structopt(long, value_name = "N", default_value = "10", parse(try_from_str = rows), allow_hyphen_values = true)]
@@ -272,6 +274,8 @@ pub(crate) struct Where {
 
 /// Arguments of `events`.
 #[derive(Debug, StructOpt)]
+#[structopt(after_help = "RETENTION:
+    A node keeps its latest 1,024 events. With the admin right, the output also has the audit trail")]
 pub(crate) struct Events {
     /// Keep printing new events until interrupted
     #[structopt(long)]
@@ -295,7 +299,8 @@ pub(crate) struct Events {
 #[derive(Debug, StructOpt)]
 #[structopt(usage = "haystackctl wait --ready [OPTIONS]", group = ArgGroup::with_name("until").required(true))]
 pub(crate) struct Wait {
-    /// Wait until every partition has a leader and its replicas, and all initial members are up
+    /// Wait until every partition has a leader and its replicas, all initial members are up or were removed, and no
+    /// restore is unfinished
     #[structopt(long = "ready", group = "until")]
     _ready: bool,
     #[structopt(flatten)]

@@ -17,7 +17,17 @@ pub(crate) const EXIT_STATUS: &str = "EXIT STATUS:
     4  outcome unknown: the write or admin request may have been applied
     5  unreachable: no node or leader responded in time, and nothing was changed; `status`: unavailable
 
-Put `--` before keys and values that may start with `-`: haystackctl put -- -5 minus";
+Put `--` before keys and values that may start with `-`: haystackctl put -- -5 minus
+
+SIGNALS:
+    Ctrl-C, SIGTERM and SIGHUP end a command with the status 128 plus the signal. These commands clean up first:
+    watch                     prints its resume token, and exits 0
+    load                      finishes the records in flight, and prints where to resume
+    backup                    removes its temporary file, and exits 1
+    restore, delete --prefix  say what is left, and exit 1; so does --wait after Ctrl-C
+    events --follow           exits 0 after Ctrl-C
+    verify                    removes its keys, and reports its result
+    A second signal skips the cleanup, except in `backup`";
 
 /// The advice when the cluster does not serve a request.
 const SEE_STATUS: &str = "see `haystackctl status`";
@@ -126,14 +136,23 @@ impl Failure {
     /// The object that `--json` prints.
     pub(crate) fn to_json(&self) -> Value {
         let mut error = Map::new();
+        // JSON of Error.
+        // (string) `usage`, `refused`, `unknown` or `unreachable`, matching the exit status.
         error.insert("kind".into(), self.exit.word().into());
+        // (string) The message that standard error also shows.
         error.insert("message".into(), self.message.clone().into());
         if let Some(ticket) = &self.ticket {
             let session = format!("{}.{}", ticket.session.group, ticket.session.index);
+            // (string) Only for a write of unknown outcome: its session.
             error.insert("session".into(), session.into());
+            // (integer) Only for a write of unknown outcome: its number in that session.
             error.insert("number".into(), ticket.seq.into());
         }
-        json!({ "error": error })
+        json!({
+            // JSON of Failure. Any command prints this object when it fails, unless its command line is invalid.
+            // (Error) The failure.
+            "error": error,
+        })
     }
 }
 

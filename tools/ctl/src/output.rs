@@ -86,7 +86,10 @@ pub(crate) fn about(key: &[u8]) -> Map<String, Value> {
 pub(crate) fn stored(found: Option<&Versioned>) -> Value {
     found.map_or(Value::Null, |found| {
         let mut object = Map::new();
+        // JSON of `get`, Actual.
+        // (bytes) The value of an existing string.
         insert(&mut object, "value", &found.value);
+        // (string) The version of an existing key.
         object.insert("version".into(), found.version.to_string().into());
         Value::Object(object)
     })

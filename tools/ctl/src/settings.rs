@@ -73,7 +73,8 @@ pub(crate) static ALL: [Setting; 12] = [
         kind: Kind::Duration { min_ms: 1000 },
         level: LEVEL_MIN,
         home: Home::Map { get: |map| map.repair_after_ms, set: |map, value| map.repair_after_ms = value },
-        help: "The delay before an unreachable node is replaced. The default is in the coordinator's config file",
+        help: "The delay before an unreachable node is replaced. A node in memory mode that is known to have exited \
+               is replaced at once. The default is in the coordinator's config file",
     },
     Setting {
         name: "max_concurrent_repairs",
@@ -83,7 +84,7 @@ pub(crate) static ALL: [Setting; 12] = [
             get: |map| Some(map.max_concurrent_repairs.into()),
             set: |map, value| map.max_concurrent_repairs = value.unwrap_or(0) as u32,
         },
-        help: "How many partitions are repaired or moved at once",
+        help: "How many partitions are repaired or moved at once, not counting splits",
     },
     Setting {
         name: "snapshot_rate",
@@ -103,7 +104,7 @@ pub(crate) static ALL: [Setting; 12] = [
             get: |map| Some(map.pause_repairs.into()),
             set: |map, value| map.pause_repairs = value == Some(1),
         },
-        help: "Do not replace unreachable nodes until they are removed",
+        help: "Do not replace unreachable nodes until they are removed, as during network maintenance",
     },
     Setting {
         name: AUTO_SPLIT,
@@ -113,7 +114,7 @@ pub(crate) static ALL: [Setting; 12] = [
             get: |mode| Some(mode.splitting.auto_split.into()),
             change: |value| SplitSetting::AutoSplit(value == Some(1)),
         },
-        help: "Split partitions automatically",
+        help: "Split partitions automatically. A bootstrap with `partitions = \"auto\"` turns this on",
     },
     Setting {
         name: "partition_size",
@@ -130,8 +131,8 @@ pub(crate) static ALL: [Setting; 12] = [
             get: |mode| mode.read_lease_ms.map(u64::from),
             change: |value| SplitSetting::ReadLease(value.map(|millis| millis as u16)),
         },
-        help: "Let leaders serve reads alone, although one whose clock stops can then return stale data. The default is \
-               in each node's config file",
+        help: "Let leaders serve reads alone, although one whose clock stops can then return stale data. `on` is \
+               400ms. The default is in each node's config file",
     },
     Setting {
         name: MEMORY_LIMIT,
@@ -139,7 +140,9 @@ pub(crate) static ALL: [Setting; 12] = [
         kind: Kind::Size { min: MEMORY_LIMIT_MIN, max: 1 << 50 },
         level: LEVEL_SHARED,
         home: Home::MemoryLimit,
-        help: "The data that each node stores at most; needs no restart. The default is in each node's config file",
+        help: "The data that each node stores at most; needs no restart. It must be more than any node stores now. A \
+               host's `memory_ceiling` rises with it, up to the host's memory, unless it is set to a size. The default \
+               is in each node's config file",
     },
     Setting {
         name: BACKUP_EVERY,
@@ -164,10 +167,22 @@ pub(crate) static ALL: [Setting; 12] = [
     },
 ];
 
-/// The list of settings for `--help`.
+/// The list of settings for `--help`, from which docs/reference/config.md is generated.
 pub(crate) fn help() -> &'static str {
     static TEXT: LazyLock<String> = LazyLock::new(|| {
-        let entry = |it: &Setting| format!("\n    {}: {}\n        {}", it.name, it.kind.accepted(), it.help);
+        let entry = |it: &Setting| {
+            let mut help = it.help.to_owned();
+            help.extend(it.initial().map(|value| format!(". The default is `{}`", it.format(Some(value)))));
+            help.extend(
+                (it.level > LEVEL_MIN).then(|| format!(". A change needs feature level {}", it.level)),
+            );
+            format!(
+                "\n    {}: {}\n        {}",
+                it.name,
+                it.kind.accepted(),
+                help.replace(". ", ".\n        ")
+            )
+        };
         format!("SETTINGS:{}", ALL.iter().map(entry).collect::<String>())
     });
     &TEXT
@@ -222,6 +237,10 @@ impl Setting {
 
     /// The name and the value of its field in JSON (docs/reference/json.md).
     pub(crate) fn to_json(&self, value: Value) -> (String, serde_json::Value) {
+        // JSON of `config get`, `config set`.
+        // (NAME: integer or boolean or null) One field for each cluster setting, even if the command names one. Durations
+        // and times of day are milliseconds, and add `_ms` to the name; sizes are bytes. `default` is null, and
+        // `unlimited`, `never` and a lease that is `off` are 0.
         match self.kind {
             Kind::Duration { .. } | Kind::Lease | Kind::Interval | Kind::TimeOfDay => {
                 (format!("{}_ms", self.name), value.into())

@@ -1,4 +1,4 @@
-//! The command table. docs/reference/redis.md lists the same commands.
+//! The command table. `tools/references` generates docs/reference/redis-commands.md from it.
 
 use std::sync::LazyLock;
 
@@ -416,17 +416,10 @@ mod tests {
     }
 
     #[test]
-    fn the_reference_lists_exactly_these_commands() {
-        let page = include_str!("../../../../docs/reference/redis.md");
-        let section = page.split("\n## ").find(|section| section.starts_with("Commands")).unwrap();
-        let cells = section.lines().filter_map(|row| row.strip_prefix('|')?.split('|').next());
-        let quoted = cells.flat_map(|cell| cell.split('`').skip(1).step_by(2));
-        let mut listed: Vec<String> = quoted.map(str::to_lowercase).collect();
-        listed.sort();
-        assert_eq!(listed, command_names().collect::<Vec<_>>());
-        let differences = include_str!("../../../../docs/reference/redis-differences.md").to_lowercase();
+    fn the_reference_names_every_unsupported_feature() {
+        let page = include_str!("../../../../docs/reference/redis.md").to_lowercase();
         for (feature, _) in UNSUPPORTED {
-            assert!(differences.contains(&feature.to_lowercase()), "{feature}");
+            assert!(page.contains(&feature.to_lowercase()), "{feature}");
         }
     }
 }

@@ -33,6 +33,8 @@ pub(crate) struct Leave {
 
 /// Arguments of `remove`.
 #[derive(Debug, StructOpt)]
+#[structopt(after_help = "NAMES:
+    If a dead and a live node share a name, `remove` and the OLD of `replace` select the dead one")]
 pub(crate) struct Remove {
     /// Node name, address or ID prefix
     #[structopt(value_name = "NODE")]
@@ -111,6 +113,8 @@ pub(crate) struct SetReplicas {
 
 /// Arguments of `split`.
 #[derive(Debug, StructOpt)]
+#[structopt(after_help = "REPEATING:
+    Unlike the other changes of nodes and partitions, `split` is not idempotent: a repeated command splits again")]
 pub(crate) struct Split {
     /// Partition number, as listed by `partitions`
     #[structopt(value_name = "PARTITION", parse(try_from_str = partition), allow_hyphen_values = true)]
@@ -218,6 +222,8 @@ pub(crate) struct ConfigSet {
 
 /// Arguments of `rolling-check`.
 #[derive(Debug, StructOpt)]
+#[structopt(after_help = "WARNINGS:
+    The check warns of impaired hosts, differing keys and failed reloads, but does not wait for them")]
 pub(crate) struct RollingCheck {
     /// Check that all daemons of a host may restart together: of any one host, or of the host with this name or IP address
     #[structopt(long, value_name = "HOST")]

@@ -25,7 +25,7 @@ pub(crate) enum CacheCommand {
     ///
     /// Where rules overlap, the longest prefix decides. All caches share the memory that other keys leave of `memory_limit`.
     Add(Add),
-    /// Remove a rule. Its keys stay, and are no longer evicted
+    /// Remove a rule. Its keys stay, and are no longer evicted; exit 1 if there is no such rule
     Remove(Keys),
     /// List the rules with their keys and memory
     List(Plain),

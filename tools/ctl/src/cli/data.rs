@@ -43,9 +43,14 @@ pub(super) fn database(text: &str) -> Result<Database, String> {
         .ok_or_else(|| format!("invalid database `{text}`: use a number from 0 to 15"))
 }
 
-const GET_HELP: &str = "COLLECTIONS:
+const GET_HELP: &str = "OUTPUT:
+    A value is printed unchanged, with a final newline only on a terminal
+
+COLLECTIONS:
     A hash, list, set, sorted set or stream is printed as it was at one instant, with one element per line and tabs
-    within an element. An element that is binary, has control characters or would be ambiguous is printed as JSON";
+    within an element. An element that is binary, has control characters or would be ambiguous is printed as JSON.
+    Reading a collection needs the leader, even with --stale. `put`, `delete` and `cas --version` replace or delete a
+    whole collection, whereas `incr` and tests of the value fail";
 
 /// Arguments of `get`.
 #[derive(Debug, StructOpt)]
@@ -92,7 +97,7 @@ pub(crate) struct Delete {
     /// Key; if it starts with `-`, put `--` before it
     #[structopt(value_name = "KEY", parse(from_os_str), group = "keys")]
     pub(crate) key: Option<OsString>,
-    /// Delete all keys that start with PREFIX, and print their number. Not atomic
+    /// Delete all keys that start with PREFIX, and print their number. Not atomic: repeat it if it is interrupted
     #[structopt(long, value_name = "PREFIX", parse(from_os_str), group = "keys")]
     pub(crate) prefix: Option<OsString>,
     /// Do not ask for confirmation of an empty prefix, which deletes every key of the database
@@ -176,7 +181,7 @@ pub(crate) struct Incr {
     /// Key; if it starts with `-`, put `--` before it
     #[structopt(value_name = "KEY", parse(from_os_str))]
     pub(crate) key: OsString,
-    /// Amount to add; may be negative
+    /// Amount to add; may be negative. An absent key counts as 0
     #[structopt(value_name = "BY", default_value = "1", parse(try_from_str = amount))]
     pub(crate) by: i64,
     /// If this creates the key, delete it after this time, as for a fixed-window rate limit. An existing key keeps its
@@ -192,7 +197,7 @@ pub(crate) struct Incr {
 const LIST_HELP: &str = r#"OUTPUT:
     One key per line. A key that is blank, binary, has control characters or looks like JSON is printed as JSON, such as
     {"key":"a\nb"}. Scripts should use -0 or --json, which also gives the type of a collection.
-    Without --db, only database 0 is listed"#;
+    Without --db, only database 0 is listed. A prefix that begins with `{haystack.` shows internal keys"#;
 
 /// Arguments of `list`.
 #[derive(Debug, StructOpt)]

@@ -13,9 +13,12 @@ use super::Options;
 
 const INSTANCES_MAX: u16 = 32;
 
+const INIT_HELP: &str = "FILES:
+    For a new cluster, `init` writes haystackd.toml, backup.conf, cluster.key and admin.key. It never overwrites them";
+
 /// Arguments of `init`.
 #[derive(Debug, StructOpt)]
-#[structopt(usage = "haystackctl init [--redis | --join] <HOST>... [OPTIONS]")]
+#[structopt(usage = "haystackctl init [--redis | --join] <HOST>... [OPTIONS]", after_help = INIT_HELP)]
 pub(crate) struct Init {
     /// All initial members or, with --join, some current members: HOST or HOST:PORT
     #[structopt(value_name = "HOST", required = true, use_delimiter = true, parse(try_from_str = host))]

@@ -51,6 +51,8 @@ pub(crate) struct KeyClient {
 
 /// Arguments of `key rotate`.
 #[derive(Debug, StructOpt)]
+#[structopt(after_help = "KEY FILE:
+    --key-file must hold the cluster key, and is rewritten with the new one")]
 pub(crate) struct KeyRotate {
     /// Stop while the old key still works, so that native clients can get new keys. Repeat the command without this flag
     #[structopt(long)]
@@ -71,7 +73,7 @@ pub(crate) struct KeyChange {
     /// File containing exactly one cluster key
     #[structopt(value_name = "FILE", parse(from_os_str))]
     pub(crate) key: PathBuf,
-    /// The `key_file` to modify. Reload the daemon to apply the change
+    /// The `key_file` to modify, which keeps its owner and mode but not its ACL. Reload the daemon to apply the change
     #[structopt(long, value_name = "FILE", default_value = "/etc/haystack/cluster.key", parse(from_os_str))]
     pub(crate) ring: PathBuf,
     #[structopt(flatten)]

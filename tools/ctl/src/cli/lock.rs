@@ -13,6 +13,16 @@ const TTL_MIN: Duration = Duration::from_secs(1);
 const HELP: &str = "ENVIRONMENT OF THE COMMAND:
     HAYSTACK_FENCING_TOKEN  A number that is higher for each later holder of this lock
 
+LOSS OF THE LOCK:
+    The lock is renewed after each third of --ttl, which must be several seconds to survive a failover. If renewals
+    fail, the command and its descendants get SIGTERM a quarter of --ttl (at most 7.5 s) before the lock can expire,
+    and SIGKILL a sixth of --ttl (at most 5 s) later. A supervising process does this even if haystackctl is suspended
+    or killed. It cannot kill the processes of other users, as under sudo. If the supervisor is killed too, Linux
+    kills the command but not its children, and other systems kill neither
+
+SIGNALS:
+    The command shares the terminal. SIGTERM, SIGINT, SIGHUP, SIGQUIT, SIGUSR1 and SIGUSR2 are passed on to it
+
 EXIT STATUS:
     any       that of the command, or 128 plus the signal that ended it
     1         the lock is held, with --no-wait or after --timeout; the command did not run. See --conflict-exit-code
@@ -24,7 +34,7 @@ EXIT STATUS:
 #[derive(Debug, StructOpt)]
 #[structopt(usage = "haystackctl lock NAME [OPTIONS] -- COMMAND [ARGUMENT...]", after_help = HELP)]
 pub(crate) struct Lock {
-    /// Name of the lock, which is the key that holds it
+    /// Name of the lock, which is the key that holds it. Use a name that holds no data
     #[structopt(value_name = "NAME", parse(from_os_str))]
     pub(crate) name: OsString,
     /// Time after which the lock of a dead or disconnected holder expires; at least 1s. The time pauses while all

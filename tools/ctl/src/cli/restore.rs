@@ -12,7 +12,10 @@ const HELP: &str = "EXPIRY:
     Without --drop-expired, a key or a held lock returns with the time to live that it had left in the backup
 
 DATABASES:
-    A prefix applies to database 0, or to that of --db. An empty prefix without --db matches the keys of all databases";
+    A prefix applies to database 0, or to that of --db. An empty prefix without --db matches the keys of all databases
+
+TIMEOUT:
+    A full restore gives up after 60 s without progress, or after --timeout if that is given";
 
 /// Arguments of `restore`.
 #[derive(Debug, StructOpt)]

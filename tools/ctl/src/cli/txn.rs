@@ -27,6 +27,8 @@ INPUT:
     then, else  Operations. Each has `op` and `key`: get, put (`value`, optional `ttl`), delete,
                 incr (optional `by`), ttl, expire (`ttl`) or persist. Each sees the earlier ones
     key_b64, value_b64  Binary data in base64, instead of `key` and `value`
+    ttl_ms      A number of milliseconds, instead of `ttl`
+    Each list is optional. As in etcd, the lists may also be named `compare`, `success` and `failure`
 
 OUTPUT:
     standard output  One line for each get, incr and ttl: the key, a tab and the result, as in a dump. For a

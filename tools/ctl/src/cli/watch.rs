@@ -29,7 +29,8 @@ pub(crate) struct Watch {
     /// Watch all keys that start with PREFIX
     #[structopt(long, value_name = "PREFIX", parse(from_os_str), group = "keys")]
     pub(crate) prefix: Option<OsString>,
-    /// Continue an earlier watch of the same keys, from the token that it printed. Changes are kept for up to 5 minutes
+    /// Continue an earlier watch of the same keys, from the token that it printed. Changes are kept for up to 5 minutes.
+    /// If the token is too old, exit 3: then start a new watch, and read the keys again
     #[structopt(long, value_name = "TOKEN", allow_hyphen_values = true)]
     pub(crate) resume: Option<String>,
     #[structopt(flatten)]

@@ -91,7 +91,18 @@ pub(crate) fn addresses(context: &Context) -> Result<Exit, Failure> {
     let master_name = config.as_ref().filter(|_| !sentinels.is_empty()).map(Config::master_name);
     if context.json {
         let shape = json!({
-            "url": url, "redis": redis, "sentinels": sentinels, "master_name": master_name, "native": native
+            // JSON of `addresses`.
+            // (string or null) A URL for Redis clients, without a password. It needs this host's config, so it is null
+            // with `--connect`.
+            "url": url,
+            // (array of string) The addresses of the Redis ports.
+            "redis": redis,
+            // (array of string) The addresses of the Sentinel ports.
+            "sentinels": sentinels,
+            // (string or null) The master name for Sentinel clients; null with `--connect`.
+            "master_name": master_name,
+            // (array of string) The addresses for native clients and `--connect`.
+            "native": native,
         });
         return output::json(&shape).map(|()| Exit::Done);
     }

@@ -70,9 +70,14 @@ fn change(scope: Scope, policy: Option<Policy>, context: &Context) -> Result<Exi
     });
     if context.json {
         output::json(&json!({
+            // JSON of `cache add`, `cache remove`.
+            // (integer) The database.
             "db": scope.database.number(),
+            // (string) The prefix; empty for the whole database.
             "prefix": String::from_utf8_lossy(&scope.prefix),
+            // (string or null) The new policy, or null if the rule was removed.
             "policy": policy.map(Policy::name),
+            // (string or null) The earlier policy, or null if there was no rule.
             "previous": previous.map(Policy::name),
         }))?;
     }

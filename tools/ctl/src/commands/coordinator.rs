@@ -41,9 +41,14 @@ fn text(view: &View) -> String {
 
 fn shape(view: &View) -> Value {
     json!({
+        // JSON of `coordinator`.
+        // (string or null) The ID of the cluster.
         "cluster": view.base.cluster.map(|cluster| cluster.to_string()),
+        // (integer) The version of the partition map.
         "epoch": view.base.epoch.0,
+        // (string) The name of the reporting node.
         "seen_by": view.base.name,
+        // (Coordinator or null) The leader of the directory.
         "coordinator": coordinator_json(view),
     })
 }

@@ -207,10 +207,25 @@ fn shape(answers: &[(&String, &Response)], exit: Exit) -> Value {
                 Response::Refused(why) => ("refused", why),
                 Response::Silent(why) => ("unreachable", why),
             };
-            json!({ "address": address, "result": result, "message": message })
+            json!({
+                // JSON of FoundingAnswer.
+                // (string) The address of the daemon.
+                "address": address,
+                // (string) `done`, `refused` or `unreachable`. After `unreachable`, the request may have taken effect
+                // unless the message says otherwise.
+                "result": result,
+                // (string) Its answer, or why there is none.
+                "message": message,
+            })
         })
         .collect();
-    json!({ "result": exit.word(), "daemons": daemons })
+    json!({
+        // JSON of `found`.
+        // (string) The overall result, such as `done` or `refused`, matching the exit status.
+        "result": exit.word(),
+        // (array of FoundingAnswer) One entry for each initial member.
+        "daemons": daemons,
+    })
 }
 
 #[cfg(test)]

@@ -83,6 +83,10 @@ fn is_collection_now(connection: &mut Connection, key: &Bytes, context: &Context
 fn print_part(key: &[u8], part: &Part, version: Version, json: bool, length: &mut u64) -> io::Result<()> {
     let mut text = Vec::new();
     if json {
+        // JSON of `get`. For a collection, the command prints one object for each part.
+        // (type: string) Only for a collection: its type.
+        // (elements: array) Only for a collection: its elements. Large collections and streams have [further
+        // fields](load-dump.md#collections).
         let mut object = json!(Typed::new(Database::default(), Some(part)));
         output::about(key).into_iter().for_each(|(name, value)| object[name] = value);
         object["found"] = true.into();
@@ -115,14 +119,29 @@ fn age(read: &StaleRead) -> String {
 }
 
 fn shape(key: &[u8], found: Option<&Versioned>, stale: Option<&StaleRead>) -> Value {
+    // JSON of `get`.
+    // (key: bytes) The key.
     let mut object = output::about(key);
+    // (boolean) Whether the key exists.
     object.insert("found".into(), found.is_some().into());
     if let Value::Object(stored) = output::stored(found) {
         object.extend(stored);
     }
     if let Some(read) = stale {
         let view = read.view.map(|view| view.0);
-        object.insert("stale".into(), json!({ "age_ms": read.age_ms, "at": read.at.0, "view": view }));
+        // (Staleness) Only with `--stale`, for a string: how old the answer may be.
+        object.insert(
+            "stale".into(),
+            json!({
+                // JSON of Staleness.
+                // (integer) The time since the replica heard from a leader.
+                "age_ms": read.age_ms,
+                // (integer) Its position in the log.
+                "at": read.at.0,
+                // (integer or null) Its view, or null if the leader answered.
+                "view": view,
+            }),
+        );
     }
     Value::Object(object)
 }

@@ -108,6 +108,8 @@ fn summary(asked: &Init, files: &Files) -> (String, Value) {
             "\nThe service takes a backup every night. To copy it elsewhere, set `copy` in {BACKUP}."
         );
     }
+    // JSON of `init`.
+    // (integer or null) The memory limit of a daemon on this host.
     json["memory_limit_bytes"] = limit.into();
     (text, json)
 }

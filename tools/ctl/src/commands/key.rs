@@ -29,7 +29,11 @@ pub(crate) fn key(command: &KeyCommand, context: &Context) -> Result<Exit, Failu
         KeyCommand::Remove(asked) => return ring::change(Step::Remove, asked, context),
     };
     if context.json {
-        output::json(&json!({ "key": text.trim_end() }))?;
+        output::json(&json!({
+            // JSON of `key new`, `key client`.
+            // (string) The key, as a line of a key file.
+            "key": text.trim_end(),
+        }))?;
     } else {
         output::write(text.as_bytes())?;
     }

@@ -55,7 +55,10 @@ fn text(view: &View, group: &GroupStatus, slot: Slot) -> String {
 }
 
 fn shape(view: &View, group: &GroupStatus, key: &[u8], slot: Slot) -> Value {
+    // JSON of `where`.
+    // (key: bytes) The key.
     let mut object = output::about(key);
+    // (integer) The slot of the key.
     object.insert("slot".into(), slot.0.into());
     if let Value::Object(group) = group_json(view, group) {
         object.extend(group);

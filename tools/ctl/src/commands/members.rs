@@ -79,22 +79,37 @@ fn shape(view: &View) -> Value {
         .iter()
         .map(|row| {
             json!({
+                // JSON of Member.
+                // (string or null) The ID of the node.
                 "id": row.node.map(|node| node.to_string()),
+                // (string) The name of the node.
                 "name": row.name,
+                // (string) The address that it advertises.
                 "address": row.addr.to_string(),
+                // (string or null) Its state in gossip: `alive`, `suspect`, `dead` or `left`.
                 "member": row.member.map(member_word),
+                // (string or null) Its state in the directory: `joining`, `up`, `suspect`, `down`, `draining` or `gone`.
                 "state": node_state(row),
+                // (string or null) Its phase: `founding`, `member` or `standby`.
                 "standing": row.standing.map(standing_word),
+                // (string) Its zone; empty if unset.
                 "zone": row.zone,
+                // (string) Its host label; empty if unset.
                 "host": row.host,
+                // (string or null) The version of its daemon.
                 "version": version(view, row),
             })
         })
         .collect();
     json!({
+        // JSON of `members`.
+        // (string or null) The ID of the cluster.
         "cluster": view.base.cluster.map(|cluster| cluster.to_string()),
+        // (string) The name of the reporting node.
         "seen_by": view.base.name,
+        // (string) What the reporting node is waiting for; empty if nothing.
         "waits_for": view.base.waits_for,
+        // (array of Member) The members that it knows.
         "members": members,
     })
 }

@@ -211,9 +211,14 @@ impl<'a> Admin<'a> {
         say(&next);
         let waited = how.wait.then(|| wait(goal, &mut self.connection, context)).transpose()?;
         if context.json {
+            // JSON of `abort`, `drain`, `keep`, `rebalance`, `remove`, `replace`, `set replicas`, `split`,
+            // `transfer-leader`. Commands that take `--plan` then print the object of `plans` instead.
+            // (complete: boolean or null) Whether the change is complete, or null without `--wait`.
+            // (missing: array of string) With `--wait`, the conditions that are still unmet.
             let mut shape = waited
                 .as_ref()
                 .map_or_else(|| json!({ "complete": null, "missing": [] }), |waited| waited.to_json());
+            // (string) The coordinator's reply.
             shape["message"] = next.into();
             output::json(&shape)?;
         }

@@ -91,9 +91,14 @@ pub(crate) fn replicas(view: &View, group: &GroupStatus) -> String {
 
 fn shape(view: &View, shown: &[&GroupStatus]) -> Value {
     json!({
+        // JSON of `partitions`.
+        // (integer) The version of the partition map.
         "epoch": view.base.epoch.0,
+        // (integer) The replication factor.
         "degree": view.base.degree,
+        // (string) The name of the reporting node.
         "seen_by": view.base.name,
+        // (array of Group) The listed groups.
         "groups": shown.iter().map(|group| group_json(view, group)).collect::<Vec<_>>(),
     })
 }

@@ -92,9 +92,14 @@ fn suggest_database(client: &BlockingClient) {
 }
 
 fn shape(entry: &Entry) -> Value {
+    // JSON of `list`. The command prints one object for each key.
+    // (key: bytes) The key.
     let mut object = output::about(&entry.key);
+    // (string) The version.
     object.insert("version".into(), entry.version.to_string().into());
+    // (integer or null) The remaining time to live, or null without expiry.
     object.insert("ttl_ms".into(), output::millis(entry.ttl).into());
+    // (string) Only for a collection: its type.
     object.extend(entry.collection.map(|kind| ("type".into(), kind.name().into())));
     Value::Object(object)
 }
@@ -156,7 +161,10 @@ pub(crate) fn delete(prefix: &OsStr, db: Db, is_confirmed: bool, context: &Conte
         warn_of_glob(prefix.as_bytes());
     }
     let mut object = serde_json::Map::new();
+    // JSON of `delete --prefix`.
+    // (bytes) The prefix.
     output::insert(&mut object, "prefix", prefix.as_bytes());
+    // (integer) The number of deleted keys.
     object.insert("deleted".into(), deleted.into());
     let printed =
         if context.json { output::json(&Value::Object(object)) } else { output::line(&deleted.to_string()) };

@@ -359,32 +359,53 @@ fn shape(view: &View, lost: &[Lost<'_>], told: &[Attempt]) -> Value {
     let one = |lost: &Lost<'_>| {
         let left = lost.left.iter().map(|(node, report)| {
             json!({
+                // JSON of Survivor.
+                // (string) The name of its node.
                 "node": view.name_of(*node),
+                // (integer) Its history number.
                 "history": report.history.0,
+                // (integer) Its view.
                 "view": report.view.0,
+                // (integer) The length of its log.
                 "len": report.len.0,
+                // (integer) The number of decided log entries.
                 "decided": report.decided.0,
+                // (integer) The number of its keys.
                 "keys": report.keys,
+                // (boolean) Whether it consists of quarantined files, and is not running.
                 "quarantined": lost.is_quarantined(*node),
             })
         });
         json!({
+            // JSON of LostGroup.
+            // (integer) The number of the group.
             "group": lost.group.group.0,
+            // (array of string) The unreachable replicas.
             "silent": silent(view, lost.group),
+            // (array of Survivor) The surviving replicas, best first.
             "left": left.collect::<Vec<_>>(),
+            // (string) The node from which the group continues.
             "goes_on": view.name_of(lost.survivor),
         })
     };
     let result = |told: &Attempt| {
         json!({
+            // JSON of Recovery.
+            // (integer) The number of the group.
             "group": told.group.0,
+            // (string) The node that was asked to continue it.
             "node": told.node,
+            // (string) `done`, `refused` or `unknown`.
             "result": told.exit.word(),
+            // (string) The node's answer, or why there is none.
             "message": told.message,
         })
     };
     json!({
+        // JSON of `recover`.
+        // (array of LostGroup) The groups that have lost their majority.
         "lost": lost.iter().map(one).collect::<Vec<_>>(),
+        // (array of Recovery) With `--apply`, one entry for each of those groups.
         "results": told.iter().map(result).collect::<Vec<_>>(),
     })
 }

@@ -54,5 +54,11 @@ fn text(goal: &Goal, waited: &Waited) -> String {
 
 fn shape(waited: &Waited) -> Value {
     let missing: &[String] = if let Waited::Open(missing) = waited { missing } else { &[] };
-    json!({ "ready": *waited == Waited::Reached, "missing": missing })
+    json!({
+        // JSON of `rolling-check`.
+        // (boolean) Whether it is safe to restart the next node.
+        "ready": *waited == Waited::Reached,
+        // (array of string) The conditions that are still unmet.
+        "missing": missing,
+    })
 }

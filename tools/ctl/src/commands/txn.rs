@@ -40,7 +40,15 @@ pub(crate) fn txn(db: Db, context: &Context) -> Result<Exit, Failure> {
     let results = ops.iter().zip(&results).zip(collection_types(ops, &results, db, context));
     let printed = if context.json {
         let results: Vec<Value> = results.map(|((op, result), kind)| shape(op, result, kind)).collect();
-        output::json(&json!({ "succeeded": succeeded, "branch": branch, "results": results }))
+        output::json(&json!({
+            // JSON of `txn`.
+            // (boolean) Whether all conditions held.
+            "succeeded": succeeded,
+            // (string) The branch that ran: `then` or `else`.
+            "branch": branch,
+            // (array of Operation) One entry for each operation of that branch.
+            "results": results,
+        }))
     } else {
         if !succeeded {
             say(if ops.is_empty() {
@@ -113,24 +121,35 @@ fn shape(op: &Op, result: &OpResult, kind: Option<Type>) -> Value {
         Action::Edit(_) => "edit",
     };
     let mut object = fields(op, result);
+    // JSON of Operation.
+    // (string) The operation, as in the input.
     object.insert("op".into(), name.into());
+    // (string) For `get` of a collection: its type.
     object.extend(kind.map(|kind| ("type".into(), kind.name().into())));
     Value::Object(object)
 }
 
 fn fields(Op { key, action }: &Op, result: &OpResult) -> Map<String, Value> {
+    // JSON of Operation.
+    // (key: bytes) The key.
     let mut object = output::about(key);
     let (name, value): (_, Value) = match (result, action) {
+        // (bytes or integer) For `get` of an existing key, its value. For `incr`, the new number.
         (OpResult::Number(number), _) => ("value", (*number).into()),
+        // (boolean) For `put`: whether the key is new.
         (OpResult::Done { previous }, Action::Put { .. }) => ("created", previous.is_none().into()),
+        // (boolean) For `delete`: whether the key existed.
         (OpResult::Done { previous }, Action::Delete) => ("deleted", previous.is_some().into()),
+        // (boolean) For `get`, `ttl`, `expire` and `persist`: whether the key exists.
         (OpResult::Done { previous }, _) => ("found", previous.is_some().into()),
         (result, _) => ("found", result.record().is_some().into()),
     };
     object.insert(name.into(), value);
     if let Some(found) = result.record() {
         let version = (found.version != UNCOMMITTED).then(|| found.version.to_string());
+        // (string or null) For `get` and `ttl` of an existing key: its version, or null if this transaction wrote it.
         object.insert("version".into(), version.into());
+        // (integer or null) For `get` and `ttl` of an existing key: its time to live, or null without expiry.
         object.insert("ttl_ms".into(), output::millis(found.ttl).into());
         if *action == Action::Get {
             output::insert(&mut object, "value", &found.value);
@@ -154,6 +173,9 @@ pub(crate) fn incr(asked: &Incr, context: &Context) -> Result<Exit, Failure> {
             otherwise: vec![add.clone()],
         },
     };
+    // JSON of `incr`.
+    // (key: bytes) The key.
+    // (value: integer) The new value, which may exceed the 53 bits of some JSON parsers.
     let (result, object) = first_result(in_database(transaction, asked.db), &add, context)?;
     let OpResult::Number(number) = result else { return Err(out_of_turn()) };
     let printed = if context.json { output::json(&object) } else { output::line(&number.to_string()) };
@@ -167,6 +189,9 @@ pub(crate) fn incr(asked: &Incr, context: &Context) -> Result<Exit, Failure> {
 /// If the request is refused, or its outcome is unknown.
 pub(crate) fn expire(key: &OsStr, db: Db, expiry: Expiry, context: &Context) -> Result<Exit, Failure> {
     let op = Op { key: Bytes::copy_from_slice(key.as_bytes()), action: Action::Expire(expiry) };
+    // JSON of `expire`, `persist`.
+    // (key: bytes) The key.
+    // (found: boolean) Whether the key exists.
     let (result, object) = first_result(Transaction::single(db.key(key), op.action.clone()), &op, context)?;
     let exists = result != OpResult::Done { previous: None };
     if context.json {
@@ -192,8 +217,12 @@ pub(crate) fn ttl(asked: &OneKey, context: &Context) -> Result<Exit, Failure> {
         other => (other != Ttl::Absent, None),
     };
     if context.json {
+        // JSON of `ttl`.
+        // (key: bytes) The key.
         let mut object = output::about(key);
+        // (boolean) Whether the key exists.
         object.insert("found".into(), exists.into());
+        // (integer or null) Only if the key exists: its remaining time to live, or null without expiry.
         object.extend(exists.then(|| ("ttl_ms".into(), output::millis(ttl).into())));
         output::json(&Value::Object(object))?;
     } else if exists {

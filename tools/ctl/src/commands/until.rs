@@ -49,7 +49,13 @@ impl Waited {
     /// The result as JSON (docs/reference/json.md).
     pub(crate) fn to_json(&self) -> Value {
         let missing: &[String] = if let Self::Open(missing) = self { missing } else { &[] };
-        json!({ "complete": *self == Self::Reached, "missing": missing })
+        json!({
+            // JSON of `plans --wait`.
+            // (boolean) Whether all plans are complete.
+            "complete": *self == Self::Reached,
+            // (array of string) The conditions that are still unmet.
+            "missing": missing,
+        })
     }
 }
 

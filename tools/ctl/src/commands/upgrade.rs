@@ -41,7 +41,15 @@ pub(crate) fn finalize(context: &Context) -> Result<Exit, Failure> {
         .map_err(|denial| denial.failure_of_order(context))?;
     await_level(&view, &mut connection, level, context);
     if context.json {
-        output::json(&json!({"level": level, "previous_level": levels.current, "message": message}))?;
+        output::json(&json!({
+            // JSON of `upgrade finalize`.
+            // (integer) The feature level after the command.
+            "level": level,
+            // (integer) The feature level before it.
+            "previous_level": levels.current,
+            // (string) What the command did.
+            "message": message,
+        }))?;
     } else {
         output::line(&message)?;
     }

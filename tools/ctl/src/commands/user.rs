@@ -161,7 +161,13 @@ fn apply(
         );
     }
     if context.json {
-        output::json(&json!({ "name": name, "token": token }))?;
+        output::json(&json!({
+            // JSON of `user add`, `user passwd`, `user remove`, `user reset`, `user revoke`, `user rights`.
+            // (string) The name of the user.
+            "name": name,
+            // (string or null) The new token, if the command made one.
+            "token": token,
+        }))?;
     } else if let Some(token) = token {
         say("this token is its password, and is shown only once:");
         output::line(&token)?;
@@ -261,13 +267,30 @@ fn list(reading: &Reading, logins: &Logins, context: &Context) -> Result<Exit, F
             let prefixes: Vec<_> =
                 user.prefixes.iter().map(|prefix| String::from_utf8_lossy(prefix)).collect();
             json!({
-                "name": user.name, "rights": user.rights.to_words(), "prefixes": prefixes,
-                "passwords": user.hashes.len(), "source": source(user), "ignores_file": is_ignored(user),
+                // JSON of User.
+                // (string) The name of the user.
+                "name": user.name,
+                // (string) Any of `read`, `write` and `admin`, with commas.
+                "rights": user.rights.to_words(),
+                // (array of string) The prefixes of the keys that it may use; empty for all keys.
+                "prefixes": prefixes,
+                // (integer) The number of its passwords; 0 for a removed user.
+                "passwords": user.hashes.len(),
+                // (string) Where it is defined: `cluster` or `file`.
+                "source": source(user),
+                // (boolean) Whether the host's file has an edit of this user that has no effect.
+                "ignores_file": is_ignored(user),
+                // (array of integer or null) The number of connections for each password, or null unless every node has
+                // answered.
                 "connections": logins.is_complete().then(|| connections(user)),
             })
         };
-        return output::json(&json!({ "users": users.iter().map(shape).collect::<Vec<Value>>() }))
-            .map(|()| Exit::Done);
+        return output::json(&json!({
+            // JSON of `user list`.
+            // (array of User) The users.
+            "users": users.iter().map(shape).collect::<Vec<Value>>(),
+        }))
+        .map(|()| Exit::Done);
     }
     let row = |user: &&User| {
         let note = if is_ignored(user) { "; the edit of this host's file is ignored" } else { "" };

@@ -86,17 +86,24 @@ fn print(event: &Event, key: Bytes, token: &ResumeToken, json: bool) -> io::Resu
         EventKind::Expired => "expire",
         _ => "delete",
     };
+    // JSON of `watch`. The command prints one object for each change.
     let about = || {
+        // (key: bytes) The key.
         let mut object = output::about(&key);
+        // (string) Only for the `put` of a collection: its type.
         object.extend(event.collection.map(|kind| ("type".into(), kind.name().into())));
         object
     };
     let line = if json {
         let mut object = about();
+        // (string) `put`, `delete` or `expire`.
         object.insert("event".into(), name.into());
+        // (string) The version of the change.
         object.insert("version".into(), event.version.to_string().into());
+        // (string) The token with which `--resume` continues after this change.
         object.insert("resume_token".into(), token.to_string().into());
         if let Some(value) = event.value() {
+            // (bytes) Only for `put`: the new value, which is empty for a collection.
             output::insert(&mut object, "value", value);
         }
         format!("{}\n", Value::Object(object)).into_bytes()

@@ -34,7 +34,10 @@ pub(crate) fn put(asked: &Put, context: &Context) -> Result<Exit, Failure> {
     let value = argument(&asked.value)?;
     let (at, _) = write(Write::Put { key: asked.db.get().key(&key), value }, asked.ttl, context)?;
     if context.json {
+        // JSON of `put`.
+        // (key: bytes) The key.
         let mut object = output::about(&key);
+        // (string) The new version.
         object.insert("version".into(), at.to_string().into());
         output::json(&Value::Object(object)).map_err(applied(at))?;
     } else {
@@ -85,6 +88,8 @@ pub(crate) fn cas(asked: &Cas, context: &Context) -> Result<Exit, Failure> {
             let kind = empty.and_then(|_| explain(&asked.db.key(&asked.key), context));
             if context.json {
                 let mut object = mismatch(&key, actual.as_ref());
+                // JSON of Actual.
+                // (type: string) Only for a collection: its type.
                 kind.inspect(|kind| object["actual"]["type"] = kind.name().into());
                 output::json(&object)?;
             } else if let Some((kind, Versioned { version, .. })) = kind.zip(empty) {
@@ -115,17 +120,32 @@ fn applied(at: Version) -> impl FnOnce(Failure) -> Failure {
 }
 
 fn deleted(key: &[u8], at: Version, previous: Option<Version>) -> Value {
+    // JSON of `delete`.
+    // (key: bytes) The key.
     let mut object = output::about(key);
+    // (boolean) Whether the key existed.
     object.insert("deleted".into(), previous.is_some().into());
+    // (string) The position of the delete among the versions.
     object.insert("version".into(), at.to_string().into());
-    let previous = previous.map_or(Value::Null, |version| json!({ "version": version.to_string() }));
+    let previous = previous.map_or(Value::Null, |version| {
+        json!({
+            // JSON of Previous.
+            // (string) Its version.
+            "version": version.to_string(),
+        })
+    });
+    // (Previous or null) The deleted record.
     object.insert("previous".into(), previous);
     Value::Object(object)
 }
 
 fn swapped(key: &[u8], at: Version) -> Value {
+    // JSON of `cas`.
+    // (key: bytes) The key.
     let mut object = output::about(key);
+    // (boolean) Whether the condition held, so that the value was written.
     object.insert("swapped".into(), true.into());
+    // (string) Only if swapped: the new version.
     object.insert("version".into(), at.to_string().into());
     Value::Object(object)
 }
@@ -133,6 +153,8 @@ fn swapped(key: &[u8], at: Version) -> Value {
 fn mismatch(key: &[u8], actual: Option<&Versioned>) -> Value {
     let mut object = output::about(key);
     object.insert("swapped".into(), false.into());
+    // JSON of `cas`.
+    // (Actual or null) Only if not swapped: what the key holds, or null if it is absent.
     object.insert("actual".into(), output::stored(actual));
     Value::Object(object)
 }

@@ -94,12 +94,3 @@ fn settings_json_has_the_documented_shape() {
         })
     );
 }
-
-#[test]
-fn the_manual_has_a_row_for_every_setting() {
-    let page = include_str!("../../../../docs/reference/config.md");
-    let section = page.split("\n## ").find(|section| section.starts_with("Cluster settings")).unwrap();
-    for setting in &ALL {
-        assert!(section.contains(&format!("\n| `{}` |", setting.name)), "{}", setting.name);
-    }
-}

@@ -289,13 +289,22 @@ fn created(summary: &Summary) -> String {
 /// The JSON object of `backup` and `restore`.
 pub(super) fn shape(summary: &Summary, elapsed: Duration) -> Value {
     json!({
+        // JSON of `backup`, `restore`, `restore --prefix`.
+        // (string) The ID of the backup.
         "id": format!("{:016x}", summary.id),
+        // (string) The ID of the cluster from which it was taken.
         "cluster": summary.header.cluster.to_string(),
+        // (string) When it was taken, in UTC.
         "created": created(summary),
+        // (boolean) Whether it is a point-in-time copy.
         "consistent": summary.is_consistent,
+        // (integer) The number of its keys.
         "keys": summary.totals.records,
+        // (integer) The size of its keys and values.
         "bytes": summary.totals.bytes,
+        // (integer) The size of its file.
         "file_bytes": summary.file_bytes,
+        // (number) The time that the command took.
         "seconds": elapsed.as_secs_f64(),
     })
 }

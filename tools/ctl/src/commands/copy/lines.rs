@@ -182,18 +182,27 @@ struct Fields<'a> {
 
 #[derive(Serialize)]
 struct Written<'a> {
+    // JSON of `dump`. The command prints one object for each string, and one or more for each collection.
+    // (key: bytes) The key.
     #[serde(skip_serializing_if = "Option::is_none")]
     key: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     key_b64: Option<String>,
+    // (db: integer) The database, unless it is 0.
+    // (type: string) Only for a collection: its type.
+    // (elements: array) Only for a collection: its elements. Large collections and streams have [further
+    // fields](load-dump.md#collections).
     #[serde(flatten)]
     typed: Typed,
+    // (value: bytes) The value of a string.
     #[serde(skip_serializing_if = "Option::is_none")]
     value: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     value_b64: Option<String>,
+    // (version: string) The version.
     #[serde(skip_serializing_if = "Option::is_none")]
     version: Option<String>,
+    // (ttl_ms: integer) The remaining time to live, if the key expires.
     #[serde(skip_serializing_if = "Option::is_none")]
     ttl_ms: Option<u64>,
 }

@@ -123,7 +123,10 @@ pub(crate) fn restore(asked: &Restore, context: &Context) -> Result<Exit, Failur
     let mut shape = shape(&summary, elapsed);
     selection.report(expiries, &mut shape);
     if context.json {
+        // JSON of `restore`.
+        // (boolean) Whether the command continued an unfinished restore.
         shape["resumed"] = resumed.into();
+        // (integer) The number of keys written.
         shape["restored"] = written.records.into();
         output::json(&shape)?;
     }

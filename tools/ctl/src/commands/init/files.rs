@@ -146,7 +146,14 @@ pub(super) fn written<'a>(dir: &Path, names: impl IntoIterator<Item = &'a str>) 
         [] => format!("{} has this cluster's files already", dir.display()),
         _ => format!("wrote {} in {}", names.join(", "), dir.display()),
     };
-    (text, json!({ "written": paths }))
+    (
+        text,
+        json!({
+            // JSON of `init`, `install`, `bundle`, `certificate`, `refresh`.
+            // (array of string) The paths of the written files.
+            "written": paths,
+        }),
+    )
 }
 
 pub(super) fn names(files: &Files) -> impl Iterator<Item = &str> {

@@ -124,9 +124,14 @@ pub(super) fn init(asked: &Init, shared: Files, context: &Context) -> Result<Exi
         sentinels.join(","),
         ca_cert.as_deref().map_or("CA_FILE".to_owned(), |path| shell_word(path).to_string()),
     );
+    // JSON of `init`.
+    // (string) With `--redis`: the URL for applications. It has `PASSWORD` in place of a password that you chose.
     json["url"] = json!(url);
+    // (string or null) With `--redis`: the path of the CA certificate, or null with your own certificate.
     json["ca_cert"] = json!(ca_cert);
+    // (array of string) With `--redis`: the addresses of the Sentinel ports.
     json["sentinels"] = json!(sentinels);
+    // (string) With `--redis`: the master name for Sentinel clients.
     json["master_name"] = json!(master_name);
     report(context, &text, &json)
 }

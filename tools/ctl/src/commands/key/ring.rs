@@ -74,7 +74,15 @@ pub(super) fn change(step: Step, asked: &KeyChange, context: &Context) -> Result
     }
     let hears: Vec<String> = after.iter().map(|(_, id)| id.to_string()).collect();
     if context.json {
-        output::json(&json!({ "changed": changed, "speaks": hears[0], "hears": hears }))?;
+        output::json(&json!({
+            // JSON of `key add`, `key use`, `key remove`.
+            // (boolean) Whether the key file changed.
+            "changed": changed,
+            // (string) The ID of the primary key.
+            "speaks": hears[0],
+            // (array of string) The IDs of all accepted keys.
+            "hears": hears,
+        }))?;
     } else {
         let how = if changed { "" } else { " (unchanged)" };
         output::line(&format!("primary key {}, accepted keys {}{how}", hears[0], hears.join(" ")))?;

@@ -125,7 +125,15 @@ fn report(keys: &[KeyId], file: &Path, context: &Context) -> Result<Exit, Failur
     );
     let hears: Vec<String> = keys.iter().map(KeyId::to_string).collect();
     if context.json {
-        output::json(&json!({ "changed": true, "speaks": hears[0], "hears": hears }))?;
+        output::json(&json!({
+            // JSON of `key rotate`.
+            // (boolean) Always true.
+            "changed": true,
+            // (string) The ID of the primary key.
+            "speaks": hears[0],
+            // (array of string) The IDs of all accepted keys.
+            "hears": hears,
+        }))?;
     } else {
         output::line(&format!("primary key {}, accepted keys {}", hears[0], hears.join(" ")))?;
     }

@@ -124,8 +124,12 @@ pub(super) fn text(rankings: &Rankings<'_>, gathered: &Gathered) -> String {
 /// An object with these fields, and with the fields that name a key.
 fn with_key(key: &KeyName, mut fields: Value) -> Value {
     let (database, name) = Database::split(&key.start);
+    // JSON of HotKey, LargeKey.
+    // (integer) The database.
     fields["db"] = database.number().into();
+    // (boolean) Whether the key is longer than the 512 bytes that are shown.
     fields["truncated"] = (key.len > key.start.len() as u64).into();
+    // (key: bytes) The key.
     output::about(name).into_iter().for_each(|(field, value)| fields[field] = value);
     fields
 }
@@ -134,42 +138,88 @@ pub(super) fn json(rankings: &Rankings<'_>, gathered: &Gathered) -> Value {
     let hottest = rankings.hottest.iter().map(|(key, heat)| {
         with_key(
             key,
-            json!({"commands_per_s": per_second(heat.commands), "requests_per_s": per_second(heat.requests)}),
+            json!({
+                // JSON of HotKey.
+                // (number) The rate of Redis commands on the key.
+                "commands_per_s": per_second(heat.commands),
+                // (number) The rate of requests for the key that reach its leader.
+                "requests_per_s": per_second(heat.requests),
+            }),
         )
     });
     let largest = rankings.largest.iter().map(|size| {
-        with_key(&size.key, json!({"bytes": size.bytes, "type": type_name(size), "elements": size.kind.map(|_| size.elements)}))
+        with_key(
+            &size.key,
+            json!({
+                // JSON of LargeKey.
+                // (integer) Its size.
+                "bytes": size.bytes,
+                // (string) Its type.
+                "type": type_name(size),
+                // (integer or null) The number of its elements, or null for a string.
+                "elements": size.kind.map(|_| size.elements),
+            }),
+        )
     });
     let slowest = rankings.slowest.iter().map(|Slow { node, entry, count }| {
         json!({
+            // JSON of SlowCommand.
+            // (integer) The time that the command took.
             "duration_us": entry.micros,
+            // (integer) The number of slow log entries that this entry stands for.
             "count": count,
+            // (integer) When it ran, in Unix time.
             "unix_s": entry.unix_s,
+            // (string) The node that served it.
             "node": node,
+            // (string) The client's address.
             "address": entry.addr.to_string(),
+            // (string) The client's user.
             "user": entry.user,
+            // (string) The name that the client has set.
             "name": entry.name,
+            // (array of string) The words of the command.
             "command": Vec::from_iter(entry.words.iter().map(|word| String::from_utf8_lossy(word))),
         })
     });
     let busiest = rankings.busiest.as_ref().map(|clients| {
         Vec::from_iter(clients.iter().map(|(client, nodes)| {
             json!({
+                // JSON of BusyClient.
+                // (number) The rate of its requests.
                 "requests_per_s": per_second(client.per_minute),
+                // (string) `redis` or `native`.
                 "protocol": protocol(client),
+                // (string) Its address, without a port if it has several connections.
                 "address": address(client),
+                // (string) Its user.
                 "user": client.user,
+                // (string) The name that it has set.
                 "name": client.name,
+                // (array of string) The nodes that it uses.
                 "nodes": nodes,
             })
         }))
     });
     json!({
+        // JSON of `top`.
+        // (array of HotKey) The most used keys.
         "hottest_keys": Vec::from_iter(hottest),
+        // (array of LargeKey) The largest keys.
         "largest_keys": Vec::from_iter(largest),
+        // (array of SlowCommand) The slowest Redis commands.
         "slowest_commands": Vec::from_iter(slowest),
+        // (array of BusyClient or null) The clients with the most requests, or null without the admin right.
         "busiest_clients": busiest,
-        "missing_nodes": Vec::from_iter(gathered.missing_nodes.iter().map(|(name, reason)| json!({"name": name, "reason": reason}))),
+        // (array of MissingNode) The nodes that the rankings do not cover.
+        "missing_nodes": Vec::from_iter(gathered.missing_nodes.iter().map(|(name, reason)| json!({
+            // JSON of MissingNode.
+            // (string) The name of the node.
+            "name": name,
+            // (string) Why it is missing.
+            "reason": reason,
+        }))),
+        // (array of integer) The partitions that the rankings do not cover.
         "missing_partitions": Vec::from_iter(gathered.missing_partitions.iter().map(|group| group.0)),
     })
 }

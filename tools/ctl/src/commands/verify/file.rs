@@ -44,28 +44,40 @@ impl HistoryFile {
 
     pub(super) fn write(&mut self, plan: &Plan, record: &Record) -> Result<(), Failure> {
         let key = &plan.keys[record.key];
+        // JSON of `verify --history`. The file has one object for each operation, in about the order of their ends.
         let mut line = json!({
+            // (integer) When the operation began, since the start of the run.
             "begin_ns": record.begun.as_nanos() as u64,
+            // (integer) When it ended, since the start of the run.
             "end_ns": record.ended.as_nanos() as u64,
+            // (integer) The client, from 1 to 4, or 0 for the final reads.
             "client": record.client,
+            // (string) The key.
             "key": String::from_utf8_lossy(&key.name),
+            // (integer) Its partition.
             "partition": key.partition.0,
+            // (string) `get`, `put` or `cas`.
             "op": KINDS[kind(record.action)],
         });
         let text = |value: Option<u64>| Value::from(value.map(|value| value.to_string()));
         match record.action {
+            // (string) For `put` and `cas`: the value to write.
             Action::Put(new) => line["value"] = text(Some(new)),
             Action::Cas { expect, new } => {
+                // (string or null) For `cas`: the expected value, or null for an absent key.
                 line["expect"] = text(expect);
                 line["value"] = text(Some(new));
             }
             Action::Get | Action::Delete => {}
         }
         match &record.outcome {
+            // (string or null) The value that was seen, or null for an absent key.
             Ok(Answer::Found(value) | Answer::Kept(value)) => line["found"] = text(*value),
             Ok(_) => {}
+            // (string) With the outcomes `failed` and `unknown`: the error.
             Err(error) => line["error"] = error.to_string().into(),
         }
+        // (string) `ok`, `mismatch`, `failed` (no effect) or `unknown` (may take effect at any later time).
         line["outcome"] = Value::from(match &record.outcome {
             Ok(Answer::Kept(_)) => "mismatch",
             Ok(_) => "ok",

@@ -166,44 +166,81 @@ impl<'a> Report<'a> {
     pub(super) fn json(&self) -> Value {
         let partition = |key: &usize| self.plan.keys[*key].partition.0;
         let tally = |(kind, tally): (&&str, &Tally)| {
-            let mut fields = json!({"answered": tally.latencies_us.len(), "failed": tally.failed, "unknown": tally.unknown});
+            let mut fields = json!({
+                // JSON of Tally.
+                // (integer) The number that were answered.
+                "answered": tally.latencies_us.len(),
+                // (integer) The number that failed without effect.
+                "failed": tally.failed,
+                // (integer) The number whose outcome is unknown.
+                "unknown": tally.unknown,
+            });
+            // JSON of Tally.
+            // (p50_us: integer or null) The median latency.
+            // (p99_us: integer or null) The 99th percentile of the latency.
+            // (max_us: integer or null) The highest latency.
             for (name, share) in QUANTILES {
                 fields[format!("{name}_us")] = quantile(tally, share).into();
             }
+            // JSON of Tallies.
+            // (NAME: Tally) The operations of one kind: `get`, `put` or `cas`.
             ((*kind).to_owned(), fields)
         };
         let window = |window: &Window| {
             json!({
+                // JSON of Window.
+                // (string) When it began, in UTC.
                 "start": time(self.started + window.begun, 0),
+                // (integer) When it began, since the start of the run.
                 "at_ms": window.begun.as_millis() as u64,
+                // (integer) How long it lasted.
                 "duration_ms": (window.ended - window.begun).as_millis() as u64,
+                // (array of integer) The affected partitions.
                 "partitions": window.keys.iter().map(partition).collect::<Vec<_>>(),
             })
         };
         let violation = |(key, violation): &(usize, Box<Violation>)| {
             json!({
+                // JSON of Violation.
+                // (integer) The partition.
                 "partition": partition(key),
+                // (string) The key.
                 "key": String::from_utf8_lossy(&self.plan.keys[*key].name),
+                // (integer) When the offending operation began, as in the file of `--history`.
                 "begin_ns": violation.operation.begun.as_nanos() as u64,
+                // (string) The explanation.
                 "message": explain(violation),
             })
         };
         json!({
+            // JSON of `verify`.
+            // (string) `passed`, `violation` or `inconclusive`.
             "result": match self.exit() {
                 Exit::No => "violation",
                 Exit::Unreachable => "inconclusive",
                 _ => "passed",
             },
+            // (boolean) Whether no violation was found.
             "linearizable": self.violations.is_empty(),
+            // (array of Violation) The first violation of each key.
             "violations": self.violations.iter().map(violation).collect::<Vec<_>>(),
+            // (array of integer) The partitions that acknowledged no write or no final read.
             "untested": self.untested.iter().map(partition).collect::<Vec<_>>(),
+            // (integer) The number of tested partitions.
             "partitions": self.plan.keys.len(),
+            // (integer) The length of the run.
             "duration_ms": self.duration.as_millis() as u64,
+            // (boolean) Whether a signal ended the run.
             "interrupted": self.is_interrupted,
+            // (Tallies) The counts and latencies of the operations.
             "operations": KINDS.iter().zip(&self.tallies).map(tally).collect::<Map<_, _>>(),
+            // (array of Window) The periods in which partitions did not answer.
             "unavailable": self.windows.iter().map(window).collect::<Vec<_>>(),
+            // (string or null) The first error of an operation.
             "first_error": self.first_error.as_ref().map(Error::to_string),
+            // (string) The prefix of the test's keys.
             "prefix": self.plan.prefix,
+            // (integer) How many of those keys may remain.
             "keys_left": self.left,
         })
     }

@@ -355,7 +355,13 @@ fn unwritable(dir: &Path, error: &io::Error) -> Failure {
 fn report(context: &Context, text: &str, path: Option<&Path>) -> Result<Exit, Failure> {
     say(text);
     if context.json {
-        output::json(&json!({ "path": path.map(Path::to_string_lossy), "message": text }))?;
+        output::json(&json!({
+            // JSON of `backup --scheduled`.
+            // (string or null) The new backup, or null if this run took none.
+            "path": path.map(Path::to_string_lossy),
+            // (string) What the run did.
+            "message": text,
+        }))?;
     }
     Ok(Exit::Done)
 }

@@ -158,29 +158,60 @@ impl Report {
 
     /// The report as JSON (docs/reference/json.md).
     pub(crate) fn to_json(&self, stop: Option<&Failure>, exit: Exit) -> Value {
-        let stopped = stop.zip(self.stop.as_ref()).map(
-            |(stop, at)| json!({ "line": at.number, "kind": stop.exit.word(), "message": stop.message }),
-        );
+        let stopped = stop.zip(self.stop.as_ref()).map(|(stop, at)| {
+            json!({
+                // JSON of LoadStop.
+                // (integer or null) The line at which the command stopped.
+                "line": at.number,
+                // (string) The kind of failure, named as in `result`.
+                "kind": stop.exit.word(),
+                // (string) The cause.
+                "message": stop.message,
+            })
+        });
         let interrupted = self.is_interrupted.then(
             || json!({ "line": self.first_missing, "kind": Exit::No.word(), "message": "interrupted" }),
         );
         json!({
+            // JSON of `load`.
+            // (string) `done`, `no`, `usage`, `refused`, `unknown` or `unreachable`, matching the exit status.
             "result": exit.word(),
+            // (integer) The number of records written.
             "lines": self.lines,
+            // (integer) The number of those that have a time to live.
             "expiring": self.expiring,
+            // (integer) The size of their keys and values.
             "bytes": self.bytes,
+            // (number) The time that the command took.
             "seconds": self.elapsed.as_secs_f64(),
+            // (integer) The number of repeated attempts.
             "retries": self.retries,
+            // (integer) The number of requests that resolved an unknown outcome.
             "settled": self.settled,
+            // (integer) The longest wait without an acknowledgement.
             "longest_silence_ms": self.longest_silence.as_millis() as u64,
+            // (integer) The number of skipped blank lines.
             "blank_lines": self.blank,
+            // (integer) The number of invalid lines.
             "bad_lines": self.malformed + self.refused,
-            "problems": self.bad.iter().map(|(line, problem)| json!({ "line": line, "message": problem }))
+            // (array of BadLine) The first 100 invalid lines.
+            "problems": self.bad.iter().map(|(line, problem)| json!({
+                // JSON of BadLine.
+                // (integer) The number of the line.
+                "line": line,
+                // (string) What is wrong with it.
+                "message": problem,
+            }))
                 .collect::<Vec<_>>(),
+            // (integer) The number of lines that were in flight, and definitely not written.
             "missing_lines": self.missing,
+            // (array of UnknownLine) The lines that may have been written.
             "unknown_lines": self.unknown.iter().map(unknown_json).collect::<Vec<_>>(),
+            // (integer or null) The line at which to resume. All earlier valid lines are loaded.
             "first_missing": self.first_missing,
+            // (LoadStop or null) The reason for an early stop.
             "stopped": stopped.or(interrupted),
+            // (string or null) The error that ended the input.
             "unreadable": self.unreadable,
         })
     }
@@ -189,8 +220,12 @@ impl Report {
 fn unknown_json(unknown: &UnknownLine) -> Value {
     let session = |ticket: &Ticket| format!("{}.{}", ticket.session.group, ticket.session.index);
     json!({
+        // JSON of UnknownLine.
+        // (integer) The number of the line.
         "line": unknown.number,
+        // (string or null) The session of its write.
         "session": unknown.ticket.as_ref().map(session),
+        // (integer or null) The number of its write in that session.
         "number": unknown.ticket.as_ref().map(|ticket| ticket.seq),
     })
 }

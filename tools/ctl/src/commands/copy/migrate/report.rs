@@ -174,12 +174,22 @@ impl Affected {
 
     fn to_json(&self) -> Value {
         let example = |Example { database, name, detail }: &Example| {
+            // JSON of Example.
+            // (key: bytes) The key. It is absent if the entry concerns a whole database.
             let mut object = Value::Object(name.as_deref().map(output::about).unwrap_or_default());
+            // (integer) The database.
             object["db"] = json!(database);
+            // (string or null) Further detail on this key.
             object["detail"] = json!(detail);
             object
         };
-        json!({ "keys": self.keys, "examples": Vec::from_iter(self.examples.iter().map(example)) })
+        json!({
+            // JSON of ExtraKeys, CopyProblem.
+            // (integer) The number of such keys.
+            "keys": self.keys,
+            // (array of Example) Up to 100 of them.
+            "examples": Vec::from_iter(self.examples.iter().map(example)),
+        })
     }
 }
 
@@ -327,23 +337,48 @@ impl Report {
         let problem = |(cause, affected): (&Cause, &Affected)| {
             let mut object = affected.to_json();
             let (kind, message) = cause.describe(self.direction);
+            // JSON of CopyProblem.
+            // (string) The kind of problem.
             object["kind"] = kind.into();
+            // (string) Its description and remedy.
             object["message"] = message.into();
             object
         };
         json!({
+            // JSON of `import`, `export`.
+            // (string) `done`, `no`, `usage`, `refused`, `unknown` or `unreachable`, matching the exit status.
             "result": self.exit().word(),
+            // (source: string) For `import`: the address of Redis.
+            // (destination: string) For `export`: the address of Redis.
             self.direction.pick("source", "destination"): redis,
+            // (integer) The number of keys in the source at the start.
             "source_keys": self.total,
+            // (integer) The number of keys written. This count, `overwritten` and `kept` include keys that the source's
+            // `SCAN` repeated.
             "copied": self.copied,
+            // (integer) The number of written keys that already existed.
             "overwritten": self.overwritten,
+            // (integer) The number of existing keys that were left alone.
             "kept": self.kept,
+            // (integer) The number of keys that `--mirror` deleted.
             "deleted": self.deleted,
+            // (integer) The number of keys that were equal on both sides.
             "verified": self.verified,
+            // (number) The time that the command took.
             "seconds": self.elapsed.as_secs_f64(),
-            "left_behind": { "function_libraries": self.libraries, "scripts": self.scripts },
+            // (LeftBehind) What the source has besides keys, which is not copied.
+            "left_behind": {
+                // JSON of LeftBehind.
+                // (integer) The number of function libraries.
+                "function_libraries": self.libraries,
+                // (integer) The number of cached scripts.
+                "scripts": self.scripts,
+            },
+            // (ExtraKeys) The keys that only the destination has, and that were kept.
             "extra": self.extra.to_json(),
+            // (array of CopyProblem) The keys that differ or cannot be copied, by kind of problem.
             "problems": Vec::from_iter(self.problems.iter().map(problem)),
+            // (Error or null) Why the command stopped early.
             "error": self.stop.as_ref().map(|stop| stop.to_json()["error"].take()),
         })
     }

@@ -101,13 +101,22 @@ pub(super) fn restore(
     let mut object = shape(&summary, elapsed);
     selection.report(expiries, &mut object);
     let fields = object.as_object_mut().expect("the shape is an object");
+    // JSON of `restore --prefix`.
+    // (bytes) The prefix.
     output::insert(fields, "prefix", selection.prefix);
     let counts = [
+        // (integer) The number of the backup's keys with the prefix: the sum of `restored`, `dropped`, `kept`, `unknown`
+        // and `remaining`.
         ("matched", matched),
+        // (integer) The number of keys written.
         ("restored", restored),
+        // (integer) The number of written keys that already existed.
         ("overwritten", overwritten),
+        // (integer) The number of existing keys that were left alone.
         ("kept", kept + skipped),
+        // (integer) The number of keys that may have been written.
         ("unknown", unknown),
+        // (integer) The number of keys that were not written.
         ("remaining", remaining),
     ];
     fields.extend(counts.map(|(field, count)| (field.to_owned(), count.into())));
@@ -118,6 +127,7 @@ pub(super) fn restore(
     let failure = failure.map(|cause| unfinished(&cause, &tally, remaining));
     if let Some(failure) = &failure {
         say(&failure.message);
+        // (Error) Only if the restore is unfinished: the cause.
         object["error"] = failure.to_json()["error"].take();
     }
     if context.json {

@@ -105,9 +105,14 @@ impl<'a> Selection<'a> {
             let advice = if expired > 0 { "; --drop-expired leaves such keys out" } else { "" };
             say(&format!("{keys} would have expired in the {age} since the backup{advice}"));
         }
+        // JSON of `restore`, `restore --prefix`.
+        // (number) The age of the backup.
         object["age_seconds"] = self.age.as_secs_f64().into();
+        // (integer) The number of written keys that have a time to live.
         object["expiring"] = expiring.into();
+        // (integer) The number of written or dropped keys that would have expired by now.
         object["expired"] = expired.into();
+        // (integer) The number of keys that `--drop-expired` left out.
         object["dropped"] = if self.drops_expired { expired } else { 0 }.into();
     }
 }
