@@ -19,6 +19,7 @@ mod operations;
 mod readme;
 mod redis_port;
 mod redundancy;
+mod references;
 mod rolling_restart;
 mod second_cluster;
 mod smoke;

@@ -129,7 +129,7 @@ fn shape(key: &[u8], found: Option<&Versioned>, stale: Option<&StaleRead>) -> Va
     }
     if let Some(read) = stale {
         let view = read.view.map(|view| view.0);
-        // (Staleness) Only with `--stale`, for a string: how old the answer may be.
+        // (stale: Staleness) Only with `--stale`, for a string: how old the answer may be.
         object.insert(
             "stale".into(),
             json!({

@@ -289,20 +289,20 @@ fn created(summary: &Summary) -> String {
 /// The JSON object of `backup` and `restore`.
 pub(super) fn shape(summary: &Summary, elapsed: Duration) -> Value {
     json!({
-        // JSON of `backup`, `restore`, `restore --prefix`.
+        // JSON of `backup`, `backup --verify`, `restore`, `restore --prefix`.
         // (string) The ID of the backup.
         "id": format!("{:016x}", summary.id),
-        // (string) The ID of the cluster from which it was taken.
+        // (string) The ID of the cluster from which the backup was taken.
         "cluster": summary.header.cluster.to_string(),
-        // (string) When it was taken, in UTC.
+        // (string) When the backup was taken, in UTC.
         "created": created(summary),
-        // (boolean) Whether it is a point-in-time copy.
+        // (boolean) Whether the backup is a point-in-time copy.
         "consistent": summary.is_consistent,
-        // (integer) The number of its keys.
+        // (integer) The number of keys in the backup.
         "keys": summary.totals.records,
-        // (integer) The size of its keys and values.
+        // (integer) The size of the keys and values in the backup.
         "bytes": summary.totals.bytes,
-        // (integer) The size of its file.
+        // (integer) The size of the backup file.
         "file_bytes": summary.file_bytes,
         // (number) The time that the command took.
         "seconds": elapsed.as_secs_f64(),

@@ -166,7 +166,7 @@ pub(super) fn json(rankings: &Rankings<'_>, gathered: &Gathered) -> Value {
             // JSON of SlowCommand.
             // (integer) The time that the command took.
             "duration_us": entry.micros,
-            // (integer) The number of slow log entries that this entry stands for.
+            // (integer) The number of logged commands with this name and first argument, of which this is the slowest.
             "count": count,
             // (integer) When it ran, in Unix time.
             "unix_s": entry.unix_s,
