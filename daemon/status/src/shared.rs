@@ -1,4 +1,4 @@
-//! The shared configuration in `status` (docs/reference/config.md#precedence).
+//! The shared configuration in `status` (docs/reference/settings.md#precedence).
 
 use haystack_wire::message::shared::Summary;
 use serde_json::{Value, json};

@@ -332,7 +332,7 @@ impl Report {
         }
     }
 
-    /// The report as JSON (docs/reference/json.md#import-and-export).
+    /// The report as JSON (docs/reference/json.md#export).
     pub(super) fn to_json(&self, redis: &str) -> Value {
         let problem = |(cause, affected): (&Cause, &Affected)| {
             let mut object = affected.to_json();
