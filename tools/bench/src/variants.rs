@@ -1,5 +1,6 @@
 //! The cluster configurations that are measured side by side, and the flags that select them.
 
+use std::ffi::OsStr;
 use std::fmt::{self, Display};
 use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
@@ -73,7 +74,7 @@ pub(crate) struct Variants {
     #[structopt(long, use_delimiter = true, possible_values = &["memory", "durable"])]
     modes: Vec<String>,
     /// Directory with another release's haystackd, to measure in the same run
-    #[structopt(long, parse(from_os_str = |dir| &*PathBuf::from(dir).leak()))]
+    #[structopt(long, parse(from_os_str = leak))]
     against: Option<&'static Path>,
     /// Repetitions of each measurement; the tables show medians
     #[structopt(long, default_value = "1")]
@@ -96,6 +97,11 @@ impl Variants {
         }
         all
     }
+}
+
+/// Keeps a path for the life of the program, so that a [`Variant`] can be copied.
+fn leak(path: &OsStr) -> &'static Path {
+    PathBuf::from(path).leak()
 }
 
 /// The choices that a flag names, or all choices if the flag was not given.
