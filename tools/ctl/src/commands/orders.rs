@@ -212,8 +212,7 @@ impl<'a> Admin<'a> {
         let waited = how.wait.then(|| wait(goal, &mut self.connection, context)).transpose()?;
         if context.json {
             // JSON of `abort`, `drain`, `keep`, `rebalance`, `remove`, `replace`, `set replicas`, `split`,
-            // `transfer-leader`. If a command takes `--plan` and it is given, the output
-            // is that of `plans`.
+            // `transfer-leader`. If a command takes `--plan` and it is given, the output is that of `plans`.
             // (complete: boolean or null) Whether the change is complete, or null without `--wait`.
             // (missing: array of string) With `--wait`, the conditions that are still unmet.
             let mut shape = waited

@@ -116,7 +116,7 @@ fn check_fields(objects: &Objects, value: &Value, owner: &str) {
 #[test]
 fn commands_print_the_described_fields_and_types() {
     let objects = objects();
-    let flags = ["--partitions=2", "--durable=true", "--resp", &ports::address()];
+    let flags = ["--partitions=2", "--replicas=1", "--durable=true", "--resp", &ports::address()];
     let cluster = Cluster::bootstrap_keyed(binary("haystackd"), 1, &flags);
     let dir = tempfile::tempdir().unwrap();
     let check = |name: &str, lines: &str| {
