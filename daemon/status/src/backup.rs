@@ -86,13 +86,29 @@ impl<'a> State<'a> {
                  with `haystackctl config set backup_every never`. "
                     .to_owned()
             }
+            None if self.verdict.schedule.is_some() && self.failure().is_none() => {
+                "No run has reported a failure, so check that `systemctl list-timers haystack-backup.timer` lists the timer. "
+                    .to_owned()
+            }
             None => String::new(),
         };
         self.is_overdue().then(|| {
             format!(
-                "the scheduled backup has failed or is overdue, and {last}. {cause}See `journalctl --unit haystack-backup` \
+                "the scheduled backup is overdue, and {last}. {cause}See `journalctl --unit haystack-backup` \
                  on each host, or the log of the CronJob"
             )
+        })
+    }
+
+    /// Why no backup is expected, or when the first one is.
+    fn outlook(&self) -> Option<String> {
+        let is_off = self.settings.iter().any(|(name, value)| name == BACKUP_EVERY && *value == 0);
+        Some(match self.verdict.overdue_ms {
+            0 if is_off => "backups are off, because the setting `backup_every` is never".to_owned(),
+            0 if self.ledger.hosts.is_empty() => "no host has reported a backup schedule".to_owned(),
+            0 => "backups are off, because each host's backup.conf has `every = \"never\"`".to_owned(),
+            _ if self.is_overdue() || self.age().is_some() => return None,
+            at => format!("one is expected within {}", about_time(Duration::from_millis(at - self.now))),
         })
     }
 
@@ -161,8 +177,8 @@ pub(crate) fn line(view: &View) -> Option<String> {
         Some(record) if !record.host.is_empty() => format!(", only on {}", record.host),
         _ => String::new(),
     };
-    let schedule = if state.verdict.overdue_ms > 0 { "" } else { "; no schedule is active" };
-    Some(format!("last good backup: {age}{place}{schedule}"))
+    let outlook = state.outlook().map_or_else(String::new, |outlook| format!("; {outlook}"));
+    Some(format!("last good backup: {age}{place}{outlook}"))
 }
 
 pub(crate) fn warnings(view: &View) -> Vec<String> {

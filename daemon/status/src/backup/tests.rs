@@ -64,5 +64,32 @@ fn each_way_to_lose_backups_is_a_warning_that_names_the_host() {
         verdict.overdue_ms = 1;
         ledger.hosts.clear();
     });
-    assert!(idle.contains("list-timers"), "{idle}");
+    assert!(idle.contains("No host has looked") && idle.contains("list-timers"), "{idle}");
+    let stopped = warned(|verdict, _| verdict.overdue_ms = 1);
+    assert!(
+        stopped.contains("No run has reported a failure") && stopped.contains("list-timers"),
+        "{stopped}"
+    );
+    let failed = warned(|verdict, ledger| {
+        verdict.overdue_ms = 1;
+        ledger.failure = Some(failure.clone());
+    });
+    assert!(failed.contains("no room") && !failed.contains("list-timers"), "{failed}");
+}
+
+#[test]
+fn the_line_says_when_the_first_backup_is_expected_or_why_none_is() {
+    assert_eq!(line(&counted(0, 12_000)).unwrap(), "last good backup: none yet; one is expected within 3 s");
+    assert_eq!(line(&counted(0, 9000)).unwrap(), "last good backup: none yet");
+    let unscheduled = |details| {
+        let mut view = counted(0, 0);
+        view.details.insert(node(1), details);
+        line(&view).unwrap()
+    };
+    assert!(unscheduled(Details::default()).ends_with("; no host has reported a backup schedule"));
+    let settings = Some(vec![(BACKUP_EVERY.to_owned(), 0)]);
+    assert!(unscheduled(Details { settings, ..Details::default() }).ends_with("`backup_every` is never"));
+    let never = HostReport { host: "n1".to_owned(), schedule: None, has_copy: false, problem: String::new() };
+    let ledger = Ledger { hosts: vec![never], ..Ledger::default() };
+    assert!(unscheduled(Details { ledger, ..Details::default() }).contains("each host's backup.conf"));
 }
