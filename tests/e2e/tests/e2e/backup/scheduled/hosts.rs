@@ -88,4 +88,30 @@ fn a_host_that_copies_makes_up_for_those_that_do_not() {
     hosts.until(&[("every_s", 86_400.into())], Some("says otherwise on n3"));
     hosts.cluster.order(&["config", "set", "backup_every", "3d"]);
     hosts.until(&[("every_s", (3 * 86_400).into())], None);
+    hosts.cluster.until_logged("n1", "changed: backup_every");
+    assert_eq!(hosts.cluster.log("n1").matches("shared configuration changed").count(), 1);
+    hosts.cluster.until_logged("n1", "primary_key: ");
+}
+
+#[test]
+fn the_failed_copy_of_a_forced_backup_is_reported_until_a_later_run_has_made_it() {
+    let hosts = Hosts::start();
+    let [old, new] = ["old", "new"].map(|name| hosts.dir.path().join(name));
+    let copy = |remote: &Path| format!("copy = ['cp', '-r', '{{path}}', '{}/{{name}}']", remote.display());
+    fs::create_dir(&old).unwrap();
+    assert!(hosts.run("n1", &copy(&old)).contains("backed up"));
+    assert!(hosts.run("n1", &copy(&new)).contains("no backup is due"));
+
+    let file = hosts.dir.path().join("n1/backup.conf");
+    let forced =
+        hosts.cluster.ctl(&["backup", "--scheduled", "--force", file.to_str().unwrap(), "--timeout", "60"]);
+    assert_fails(&forced, 2, &["did not copy", "the next run tries again"]);
+    hosts.until(&[("overdue", false.into())], Some("a backup failed on n1"));
+    assert!(hosts.run("n1", &copy(&new)).contains("did not copy"));
+
+    fs::create_dir(&new).unwrap();
+    assert!(hosts.run("n1", &copy(&new)).contains("backed up"));
+    hosts.until(&[("copied", true.into()), ("last_failure", Value::Null)], None);
+    assert!(hosts.run("n1", &copy(&new)).contains("no backup is due"));
+    assert_eq!([&new, &hosts.backups("n1")].map(|dir| fs::read_dir(dir).unwrap().count()), [1, 2]);
 }

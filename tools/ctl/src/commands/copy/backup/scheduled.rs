@@ -82,9 +82,12 @@ pub(super) fn run(asked: &Backup, context: &Context) -> Result<Exit, Failure> {
     );
     // A host that copies makes up for one that does not. One that does not takes a backup only if there is none at all.
     let current = |shared: &SharedConfig| {
-        shared
-            .good_backup(has_copy, &live)
-            .filter(|(began_ms, _)| !asked.force && !lease::is_due(*began_ms, period, now))
+        let awaits_copy = |good_ms| {
+            has_copy && host.as_ref().is_some_and(|it| it.has_uncopied(&shared.extension.ledger, good_ms))
+        };
+        shared.good_backup(has_copy, &live).filter(|(began_ms, _)| {
+            !asked.force && !lease::is_due(*began_ms, period, now) && !awaits_copy(*began_ms)
+        })
     };
     let mut lease = Lease::starting(now);
     let state =
@@ -98,7 +101,8 @@ pub(super) fn run(asked: &Backup, context: &Context) -> Result<Exit, Failure> {
         };
     }
     let omitted = if settings.includes_caches { CacheRules::default() } else { state.caches() };
-    let run = Run { asked, settings: &settings, omitted: &omitted, period, context };
+    let is_retried = !asked.force || host.is_some();
+    let run = Run { asked, settings: &settings, omitted: &omitted, period, is_retried, context };
     let (taken, finished) = with_lease(&mut editor, &mut lease, || run.take_and_copy());
     let is_copied = has_copy && finished.is_ok();
     let counts = finished.is_ok() && (is_copied || !state.requires_copy());
@@ -208,6 +212,8 @@ struct Run<'a> {
     settings: &'a Settings,
     omitted: &'a CacheRules,
     period: Period,
+    /// Whether the next run repeats a copy that fails. Only the ledger remembers that of a forced backup.
+    is_retried: bool,
     context: &'a Context,
 }
 
@@ -303,7 +309,7 @@ impl Run<'_> {
         if !self.omitted.is_empty() && shared.caches() != *self.omitted {
             return Err(Failure::new(
                 Exit::Refused,
-                "the cache rules have changed during the backup. The next run tries again",
+                "the cache rules have changed during the backup, so it must be taken again",
             ));
         }
         backup_folder::add_config(partial, config_dir, &shared, &settings).map_err(|error| {
@@ -339,7 +345,7 @@ impl Run<'_> {
             "{} is intact, but `{program}` did not copy it: {problem}. Check `copy` in {}; {}",
             path.display(),
             self.asked.file.display(),
-            if self.asked.force { "then repeat this command" } else { "the next run tries again" }
+            if self.is_retried { "the next run tries again" } else { "then repeat this command" }
         )))
     }
 }

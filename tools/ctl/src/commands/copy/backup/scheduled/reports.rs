@@ -91,6 +91,12 @@ impl Host {
         next
     }
 
+    /// Whether this host still has a backup that is newer than the good one from `good_ms`, and was not copied.
+    pub(super) fn has_uncopied(&self, ledger: &Ledger, good_ms: u64) -> bool {
+        let mut newer = ledger.records.iter().take_while(|record| record.began_ms > good_ms);
+        newer.any(|record| record.host == self.name && record.is_present && !record.is_copied)
+    }
+
     /// A backup that this run has verified.
     pub(super) fn record(&self, began_ms: u64, path: &Path, is_copied: bool) -> Record {
         let path = path.to_string_lossy().into_owned();
