@@ -186,9 +186,8 @@ fn a_backup_sets_up_hosts_and_restores_the_keys_users_and_settings() {
 
     let adapted = Cluster::found(1, &[]);
     adapted.order(&["config", "set", "memory_limit", "200MiB"]);
-    assert!(
-        adapted.order(&["restore", backup.to_str().unwrap()]).contains("keeping this cluster's memory_limit")
-    );
+    let said = adapted.order(&["restore", backup.to_str().unwrap()]);
+    assert!(said.contains("keeping this cluster's memory_limit") && !said.contains("not restored"), "{said}");
     assert_eq!(state(&adapted)[1], expected[1].replace("99MiB", "200MiB"));
 }
 
@@ -207,6 +206,14 @@ fn a_backup_without_checksums_and_settings_passes_only_with_all_that_new_hosts_n
     let [keys, settings] = state(&succeed(&backup));
     assert_eq!(keys, state(&source.cluster)[0]);
     assert!(settings.contains("memory_limit = 99MiB"), "{settings}");
+
+    let restore = |path: &Path| Cluster::found(1, &[]).order(&["restore", path.to_str().unwrap()]);
+    let said = restore(&backup);
+    assert!(said.contains("not restored: min_replicas_for_writes, repair_after,"), "{said}");
+    assert!(said.contains("read_lease, backup_every"), "{said}");
+    let file = source.dir.path().join("file");
+    source.cluster.order(&["backup", file.to_str().unwrap()]);
+    assert!(restore(&file).contains("no users, cache rules or cluster settings were restored"));
 }
 
 #[test]

@@ -33,7 +33,7 @@ use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
 use crate::output;
 use checks::Sizes;
-use saved::Saved;
+use saved::{Saved, say_unrestored};
 use selection::Selection;
 use target::Target;
 
@@ -117,6 +117,7 @@ pub(crate) fn restore(asked: &Restore, context: &Context) -> Result<Exit, Failur
 
     let elapsed = now() - start;
     say(&format!("restored {} from {name} in {:.2} s", describe(written), elapsed.as_secs_f64()));
+    say_unrestored(saved.as_ref());
     if has_claims {
         say(JOBS_RETURN);
     }

@@ -9,7 +9,7 @@ use crate::commands::config;
 use crate::commands::shared::{CATCHES_UP, Editor};
 use crate::context::{Context, say};
 use crate::failure::Failure;
-use crate::settings::{AUTO_SPLIT, Home, Records, Setting, Value};
+use crate::settings::{ALL, AUTO_SPLIT, Home, Records, Setting, Value};
 
 pub(super) struct Saved {
     shared: SharedConfig,
@@ -89,6 +89,24 @@ impl Saved {
         }
         editor.confirm(CATCHES_UP);
         Ok(())
+    }
+}
+
+/// Names what the backup did not hold. Only a scheduled backup has a `saved` part.
+pub(super) fn say_unrestored(saved: Option<&Saved>) {
+    let Some(saved) = saved else {
+        return say(
+            "a backup file holds only data, so no users, cache rules or cluster settings were restored. Check them with \
+             `haystackctl user list`, `cache list` and `config get`",
+        );
+    };
+    let is_missing = |name: &&str| saved.settings.iter().all(|(setting, _)| setting.name != *name);
+    let missing = Vec::from_iter(ALL.iter().map(|setting| setting.name).filter(is_missing));
+    if !missing.is_empty() {
+        say(&format!(
+            "the backup lacks these settings, so they were not restored: {}. Check them with `haystackctl config get`",
+            missing.join(", ")
+        ));
     }
 }
 
