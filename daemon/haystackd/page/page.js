@@ -260,12 +260,12 @@ function drawMoves() {
 
 function drawEvents() {
   const age = (seconds) => (seconds < 120 ? `${seconds} s` : seconds < 7200 ? `${Math.floor(seconds / 60)} min` : `${Math.floor(seconds / 3600)} h`);
-  const row = ({ age_ms, event, subject, count }) =>
+  const row = ({ age_ms, label, subject, count }) =>
     html(
       "tr",
       {},
       html("td", { class: "nowrap muted" }, `${age(Math.floor(age_ms / 1000))} ago`),
-      html("td", { class: "nowrap" }, html("b", {}, event)),
+      html("td", { class: "nowrap" }, html("b", {}, label)),
       html("td", {}, subject, count > 1 && html("small", {}, ` and ${count - 1} more`)),
     );
   show("events", cluster.events.length > 0 ? html("table", {}, cluster.events.map(row)) : muted("None yet."));

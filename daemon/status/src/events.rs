@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime};
 use haystack_wire::ids::{Ballot, NodeId};
 use haystack_wire::message::actions::{Action, ActionRecord};
 use haystack_wire::message::admin::{ClusterEvent, EventRecord};
+use haystack_wire::message::directory::NodeState;
 use haystack_wire::message::splitting::SplitReason;
 use serde_json::{Map, Value, json};
 use time::OffsetDateTime;
@@ -45,7 +46,7 @@ pub fn text(
     format!(
         "{time} {:>6} {:<11} {}",
         record.number,
-        record.event.name(),
+        label(&record.event),
         subject(&record.event, reason, names)
     )
 }
@@ -68,6 +69,16 @@ pub fn action_json(record: &ActionRecord, time: &str, seen_by: &str) -> Value {
     })
 }
 
+/// The kind of an event, for people. JSON keeps the names of the protocol, some of which mean something else to an operator.
+pub(crate) const fn label(event: &ClusterEvent) -> &'static str {
+    match event {
+        ClusterEvent::Restore { .. } => "reachable",
+        ClusterEvent::Dead { .. } => "unreachable",
+        ClusterEvent::Decided { .. } => "state",
+        _ => event.name(),
+    }
+}
+
 /// Describes the node or group that an event concerns.
 pub(crate) fn subject(
     event: &ClusterEvent,
@@ -78,17 +89,24 @@ pub(crate) fn subject(
     let leader = |ballot: &Ballot| format!("{} (ballot {})", name(&ballot.node), ballot.n);
     match event {
         ClusterEvent::Alive { info } => format!("{} ({})", name(&info.node), info.addr),
-        ClusterEvent::Suspect { node }
-        | ClusterEvent::Restore { node }
-        | ClusterEvent::Dead { node }
-        | ClusterEvent::Left { node } => name(node),
-        ClusterEvent::Decided { node, state } => format!("{}: {}", name(node), state_word(*state)),
+        ClusterEvent::Suspect { node } => format!("{} has stopped answering this node", name(node)),
+        ClusterEvent::Restore { node } => format!("{} answers this node again", name(node)),
+        ClusterEvent::Dead { node } => format!("{} has stopped answering its peers", name(node)),
+        ClusterEvent::Left { node } => name(node),
+        ClusterEvent::Decided { node, state } => {
+            let effect = match state {
+                NodeState::Suspect => ", and waits for it to return",
+                NodeState::Down => ", and no longer waits for it to return",
+                _ => "",
+            };
+            format!("the coordinator has marked {} as {}{effect}", name(node), state_word(*state))
+        }
         ClusterEvent::Leader { group, leader: led } => {
             format!("{}: {}", group_name(*group), led.as_ref().map_or_else(|| "NONE".to_owned(), leader))
         }
         ClusterEvent::View { group, view } => format!("{}: view {view}", group_name(*group)),
         ClusterEvent::Coordinator { leader: ballot } => leader(ballot),
-        ClusterEvent::Map { epoch } => format!("epoch {epoch}"),
+        ClusterEvent::Map { epoch } => format!("the partition map has changed (epoch {epoch})"),
         ClusterEvent::Conflict(what) => what.clone(),
         ClusterEvent::Planned { plan, group, purpose, replicas } => {
             let replicas: Vec<String> = replicas.iter().map(name).collect();

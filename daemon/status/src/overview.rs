@@ -234,7 +234,8 @@ fn events_json(view: &View, records: &[EventRecord]) -> Vec<Value> {
     }
     let row = |(record, _, count): (&EventRecord, u64, u64)| {
         let subject = events::subject(&record.event, reasons.of(&record.event), &names);
-        json!({"age_ms": record.age_ms, "event": record.event.name(), "subject": subject, "count": count})
+        let label = events::label(&record.event);
+        json!({"age_ms": record.age_ms, "event": record.event.name(), "label": label, "subject": subject, "count": count})
     };
     // Older splits stay listed, because the moves that follow a split would soon displace it.
     let shown = rows

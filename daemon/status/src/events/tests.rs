@@ -1,5 +1,5 @@
 use haystack_wire::ids::{Epoch, GroupId, ViewId};
-use haystack_wire::message::directory::{NodeInfo, NodeState};
+use haystack_wire::message::directory::NodeInfo;
 use haystack_wire::message::plan::{PlanId, Purpose};
 
 use super::*;
@@ -43,16 +43,16 @@ fn names() -> BTreeMap<NodeId, String> {
 fn event_text_shows_time_sequence_number_kind_and_node_names() {
     let expected = [
         "alive       n2 (127.0.0.2:7400)",
-        "suspect     n2",
-        "restore     n2",
-        "dead        09090909",
+        "suspect     n2 has stopped answering this node",
+        "reachable   n2 answers this node again",
+        "unreachable 09090909 has stopped answering its peers",
         "left        n2",
-        "decided     n2: down",
+        "state       the coordinator has marked n2 as down, and no longer waits for it to return",
         "leader      partition 5: n2 (ballot 7)",
         "leader      the directory: NONE",
         "view        partition 5: view 2",
         "coordinator n2 (ballot 4)",
-        "map         epoch 3",
+        "map         the partition map has changed (epoch 3)",
         "conflict    two daemons are called `n1`",
         "planned     plan 7: partition 5 to n2, 09090909 (repair)",
         "done        plan 7: partition 5",

@@ -107,5 +107,6 @@ fn a_burst_of_leader_events_is_merged_so_that_the_earlier_failure_stays_listed()
         .map(|(number, event)| EventRecord { number, age_ms: 1000 - number, event })
         .collect();
     let page = render(&mut Overview::default(), 0, &[status_of(1)], &records);
-    assert_eq!((&page["events"][0]["count"], &page["events"][1]["subject"]), (&json!(500), &json!("n3")));
+    assert_eq!((&page["events"][0]["count"], &page["events"][1]["label"]), (&json!(500), &json!("suspect")));
+    assert_eq!(page["events"][1]["subject"], "n3 has stopped answering this node");
 }
