@@ -317,6 +317,11 @@ impl Node {
         self.control.cluster().withdrawn_peers()
     }
 
+    /// Which of this node and its linked peers have a disk that is low on space, or full.
+    pub fn nodes_short_of_space(&self) -> impl Iterator<Item = NodeId> {
+        self.worker.nodes_short_of_space()
+    }
+
     /// The next forwarded command for the executor. Commands arrive in [`Self::handle_datagram`].
     #[inline]
     pub fn poll_forwarded(&mut self) -> Option<Forwarded> {

@@ -27,7 +27,7 @@ use std::time::{Duration, SystemTime};
 use haystack_core::config::Config;
 use haystack_core::node::{Event, Node};
 use haystack_resp::limits::{Bulk, CONNECTIONS_MAX, TIMEOUT};
-use haystack_resp::{Gateway, Limit, Pool, Stats, Users};
+use haystack_resp::{Gateway, Limit, Obstacles, Pool, Stats, Users};
 use haystack_socket::Socket;
 use haystack_wire::Instant;
 use haystack_wire::ids::{ClusterId, Epoch, NodeId};
@@ -93,6 +93,7 @@ pub(crate) struct RedisPort {
     /// The epoch of the partition map and the feature level that were last sent to the Redis threads.
     epoch: Epoch,
     level: u32,
+    obstacles: Obstacles,
     node: Option<NodeId>,
     /// Counts the replacements of the node, in the bits of a handle that no node reaches.
     generation: u64,
@@ -233,10 +234,11 @@ impl Listeners {
             let name = if index == pool.bulk_lane() { "resp-bulk" } else { "resp" };
             thread::Builder::new().name(name.to_owned()).spawn(run).map_err(failure())?;
         }
-        let shown = |addr: Option<SocketAddr>| addr.map(|addr| addr.to_string());
+        let shown = |addr: Option<SocketAddr>| addr.map_or_else(|| "off".to_owned(), |addr| addr.to_string());
         info!(log, "serving the Redis protocol"; "addr" => shown(config.addr), "cluster_addr" => shown(config.cluster),
             "sentinel_addr" => shown(config.sentinel.addr),
-            "users" => config.users.as_ref().map(Users::count), "tls" => config.tls.is_some(), "threads" => config.threads);
+            "login" => config.users.is_some(), "users" => config.users.as_ref().map_or(0, Users::count),
+            "tls" => config.tls.is_some(), "threads" => config.threads);
         config.warnings(&node.keys, unix_millis()).for_each(|warning| warn!(log, "{}", warning));
         Ok(RedisPort {
             threads,
@@ -254,6 +256,7 @@ impl Listeners {
             drain_until: Instant::ZERO,
             epoch: Epoch(0),
             level: LEVEL_MIN,
+            obstacles: Obstacles::default(),
             node: None,
             generation: 0,
             inspections: Inspections::default(),
@@ -377,11 +380,19 @@ impl RedisPort {
         }
     }
 
-    /// Tells the Redis threads if the node has a new partition map, feature level, peers or statistics.
+    /// Tells the Redis threads if the node has a new partition map, feature level, obstacles, peers or statistics.
     pub(crate) fn update(&mut self, now: Instant, node: &mut Node) {
         if node.mode().level != self.level {
             self.level = node.mode().level;
             self.threads.broadcast(&Order::Level(self.level));
+        }
+        let needs_restore = node.mode().awaits_restore || node.mode().restore.is_some();
+        if needs_restore != self.obstacles.needs_restore
+            || !node.nodes_short_of_space().eq(self.obstacles.short_of_space.iter().copied())
+        {
+            self.obstacles =
+                Obstacles { needs_restore, short_of_space: node.nodes_short_of_space().collect() };
+            self.threads.broadcast(&Order::Obstacles(self.obstacles.clone()));
         }
         if let Some(peers) = self.observer.poll(node) {
             if let Some(new) = peers.primary.as_ref().filter(|_| self.config.sentinel.addr.is_some())

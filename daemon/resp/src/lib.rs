@@ -42,6 +42,7 @@ pub use connections::users::{User, Users};
 pub use connections::verifier::{Attempt, Verdict};
 pub use execution::backend::ConnectionId;
 pub use execution::contact::Service;
+pub use execution::obstacles::Obstacles;
 pub use id_map::IdMap;
 pub use protocol::entry::StreamEntry;
 pub use protocol::limit::{Limit, LimitError};

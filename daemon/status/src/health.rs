@@ -7,6 +7,7 @@ use haystack_wire::address::DEFAULT_PORT;
 use haystack_wire::ids::GroupId;
 use haystack_wire::message::admin::{GroupStatus, NodeStatus};
 use haystack_wire::message::directory::{NodeState, Standing};
+use haystack_wire::message::maintenance::DiskState;
 use haystack_wire::message::membership::MemberState;
 use haystack_wire::message::plan::Plans;
 
@@ -16,10 +17,15 @@ use crate::roster::{Row, rows};
 use crate::service::{Service, spare_replicas, writers_needed};
 use crate::text::count;
 use crate::view::{View, awaits_restore, founding, group_name, is_fenced, is_restoring, no_cluster, who};
-use crate::{findings, storage};
+use crate::{findings, memory, storage};
 
 /// The maximum number of ranges of partition numbers that a message lists. A longer list is abbreviated.
 const RUNS_MAX: usize = 6;
+
+const LOSES_DATA: &str = "one more node failure would lose data";
+const HAS_ONE_DISK: &str = "only one replica is left, so the loss of its disk would lose all its data";
+const INTERRUPTS: &str = "one more node failure would interrupt service";
+const AWAITS_RESTORE: &str = "this cluster awaits `haystackctl restore`. To start empty instead, run `haystackctl found --without-restore`";
 
 /// The overall health of a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -66,14 +72,12 @@ pub fn judge(view: &View) -> Report {
     problems.extend(findings::problems(view).into_iter().map(|problem| (Health::Degraded, problem)));
     problems.extend(strangers(view).map(|problem| (Health::Degraded, problem)));
     problems.extend(to_settle(view).map(|problem| (Health::Degraded, problem)));
-    problems.extend(crate::memory::problems(view).map(|problem| (Health::Degraded, problem)));
+    problems.extend(memory::problems(view).map(|problem| (Health::Degraded, problem)));
     problems.extend(storage::problems(view, |_| true).map(|problem| (Health::Degraded, problem)));
     problems.extend(why_closed(view).map(|problem| (Health::Unavailable, problem)));
     if awaits_restore(&view.base) && is_restoring(view) != Some(true) {
         // This does not keep the cluster from being ready, since the restore itself waits for that.
-        let problem = "this cluster awaits `haystackctl restore`. To start empty instead, run `haystackctl found \
-                       --without-restore`";
-        problems.push((Health::Unavailable, problem.to_owned()));
+        problems.push((Health::Unavailable, AWAITS_RESTORE.to_owned()));
     }
     problems.sort_by_key(|(health, _)| std::cmp::Reverse(*health));
     let health = problems.first().map_or(Health::Ok, |(health, _)| *health);
@@ -116,6 +120,21 @@ pub fn missing(view: &View) -> Vec<String> {
     missing.extend(short.map(|names| format!("{names}: under-replicated")));
     missing.extend(why_closed(view));
     missing
+}
+
+/// Why requests are refused as not ready, unless the cause is a partition without a leader.
+pub fn why_not_ready(view: &View) -> Option<String> {
+    let awaited = || awaits_restore(&view.base).then(|| AWAITS_RESTORE.to_owned());
+    founding(view).or_else(|| why_closed(view)).or_else(awaited)
+}
+
+/// Why a write was refused for lack of room, with the remedy.
+pub fn why_full(view: &View) -> String {
+    // One disk that is short of space refuses nothing while a majority has room.
+    let is_refusing = Service::of_cluster(view) < Service::Writes;
+    let disks = storage::problems(view, |it| matches!(it.disk, DiskState::Low | DiskState::Full));
+    let cause = memory::problems(view).chain(disks.filter(|_| is_refusing)).next();
+    cause.unwrap_or_else(|| format!("the write would exceed the memory limit of a node: {}", memory::REMEDY))
 }
 
 /// Why the cluster refuses clients, even if its groups are healthy.
@@ -299,14 +318,23 @@ pub(crate) fn of_groups(view: &View) -> Vec<(Health, String)> {
         |group: &GroupStatus| view.plan_of(group.group).is_some_and(|plan| learners(plan).next().is_some());
     for (said, repaired) in [("under-replicated", false), ("under-replicated, being repaired", true)] {
         let is_such = |group: &GroupStatus| is_degraded(group) && is_repaired(group) == repaired;
-        for (durable, harm) in [(false, "lose data"), (true, "interrupt service")] {
-            tell(Health::Degraded, &format!("{said}; one more node failure would {harm}"), &|group| {
-                is_such(group) && is_last(group) && storage::is_durable(group) == durable
+        for risk in [LOSES_DATA, HAS_ONE_DISK, INTERRUPTS] {
+            tell(Health::Degraded, &format!("{said}; {risk}"), &|group| {
+                is_such(group) && is_last(group) && risk_of(group) == risk
             });
         }
         tell(Health::Degraded, said, &|group| is_such(group) && !is_last(group));
     }
     problems
+}
+
+/// What the next failure would do to a group that has no replica to spare.
+fn risk_of(group: &GroupStatus) -> &'static str {
+    match group.replicas.len() {
+        _ if !storage::is_durable(group) => LOSES_DATA,
+        1 => HAS_ONE_DISK,
+        _ => INTERRUPTS,
+    }
 }
 
 /// The problems of individual nodes.
@@ -328,9 +356,12 @@ pub(crate) fn cause(view: &View, row: &Row<'_>) -> Option<String> {
             && !view.has_other_key(row.current)
             && !findings::is_cut_off(view, row.current)
     };
-    let advice =
-        if row.current.node.is_some_and(is_stopped) { "; its data is on its disk: start it" } else { "" };
-    conflict.or_else(|| of_node(view, row.current).map(|problem| problem + advice))
+    let advice = match view.nodes.iter().find(|other| other.up && other.addr == row.current.addr) {
+        _ if !row.current.node.is_some_and(is_stopped) => String::new(),
+        Some(other) => format!("; {} now runs at its address, without its data", other.name),
+        None => "; if its disk still has its data, start it".to_owned(),
+    };
+    conflict.or_else(|| of_node(view, row.current).map(|problem| problem + &advice))
 }
 
 fn of_node(view: &View, node: &NodeStatus) -> Option<String> {

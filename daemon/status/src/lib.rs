@@ -46,7 +46,9 @@ mod view;
 
 pub use backup::time_of_day;
 pub use facts::{Facts, lag};
-pub use health::{Health, Report, before_restart, judge, missing, names, names_of, restart_risks};
+pub use health::{
+    Health, Report, before_restart, judge, missing, names, names_of, restart_risks, why_full, why_not_ready,
+};
 pub use hosts::share_host;
 pub use level::Levels;
 pub use overview::Overview;

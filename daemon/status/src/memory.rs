@@ -10,7 +10,7 @@ use crate::plans::learners;
 use crate::view::{View, group_name, who};
 use crate::{caches, units};
 
-const REMEDY: &str =
+pub(crate) const REMEDY: &str =
     "delete keys, add nodes, or raise `memory_limit` with `haystackctl config set memory_limit SIZE`";
 
 const CEILING_REMEDY: &str =

@@ -9,6 +9,7 @@ use std::time::Duration;
 use haystack_client::{
     BlockingClient, ClientError, Connection, DEFAULT_CLUSTER_NAME, Error, KeyRing, SendErrors, Timeouts,
 };
+use haystack_status::{Survey, View};
 
 use crate::cli::{Addresses, Options};
 use crate::failure::{Exit, Failure, RequestDetails};
@@ -22,6 +23,8 @@ pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The wait for a status before another daemon is tried: twice the 400 ms that a daemon waits for its peers.
 const STATUS_RETRY: Duration = Duration::from_millis(800);
+/// How long an error message waits for the status that explains a refusal.
+const GLANCE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The global options, with defaults applied.
 #[derive(Clone, Debug)]
@@ -153,11 +156,22 @@ impl Context {
             cluster: self.cluster.clone(),
             timeout: self.timeout,
         };
-        let mut failure = Failure::of(error, &circumstance);
+        let mut failure = Failure::of(error, &circumstance, || self.glance());
         if let (Exit::Unreachable | Exit::Unknown, Some(cause)) = (failure.exit, self.send_errors.last()) {
             failure.message += &format!("\nlast local error: {cause}");
         }
         failure
+    }
+
+    /// One daemon's status, if it answers soon.
+    fn glance(&self) -> Option<View> {
+        let mut connection = self.open_for_status().ok()?;
+        connection.set_timeout(GLANCE_TIMEOUT);
+        let status = connection.status().ok()?;
+        let details = connection.details_of(status.node);
+        let mut survey = Survey::default();
+        survey.add(String::new(), status, details);
+        View::of(survey).ok()
     }
 }
 

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use haystack_client::{Error, Refusal, Ticket, Usage, Wait};
-use haystack_status::NotBootstrapped;
+use haystack_status::{NotBootstrapped, View, why_full, why_not_ready};
 use serde_json::{Map, Value, json};
 
 /// The exit statuses, for `--help`.
@@ -101,19 +101,21 @@ impl Failure {
         Self { message: format!("{context}: {}", self.message), ..self }
     }
 
-    /// Converts a client error.
-    pub(crate) fn of(error: &Error, how: &RequestDetails) -> Self {
+    /// Converts a client error. Where a refusal has several possible causes, the `status` tells which one applies.
+    pub(crate) fn of(error: &Error, how: &RequestDetails, status: impl FnOnce() -> Option<View>) -> Self {
         let exit = exit_of(error, how.is_write);
         let asked = || format!("(contacted {}, timeout {:?})", how.addresses.join(", "), how.timeout);
+        let no_leader = || format!("no leader of the partition answered in time {}; {SEE_STATUS}", asked());
         let message = match error {
             Error::Unreachable(Wait::Connection) => nobody(how),
-            Error::Refused(Refusal::NotLeader) => {
-                format!("no leader of the partition answered in time {}; {SEE_STATUS}", asked())
+            Error::Refused(Refusal::NotLeader) => no_leader(),
+            Error::Refused(Refusal::NotReady) => match status() {
+                Some(view) => why_not_ready(&view).unwrap_or_else(no_leader),
+                None => format!("the partition was not ready in time {}; {SEE_STATUS}", asked()),
+            },
+            Error::Refused(Refusal::Full) => {
+                status().map_or_else(|| error.to_string(), |view| format!("refused: {}", why_full(&view)))
             }
-            Error::Refused(Refusal::NotReady) => format!(
-                "no leader of the partition answered in time, or a restore is unfinished or awaited {}; {SEE_STATUS}",
-                asked()
-            ),
             Error::Unreachable(_) | Error::Timeout(_) => format!("{error} {}; {SEE_STATUS}", asked()),
             Error::Usage(Usage::KeyTooLong { .. } | Usage::ValueTooLong { .. }) => {
                 format!("refused: {error}")

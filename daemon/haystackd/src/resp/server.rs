@@ -79,6 +79,7 @@ pub(super) struct Server {
     service: Service,
     is_listening_resigned: bool,
     logged: Service,
+    needs_restore: bool,
     tls: Option<Arc<ServerConfig>>,
     sentinel_needs_tls: bool,
     streams: IdMap<ConnectionId, Box<Stream>>,
@@ -123,6 +124,7 @@ impl Server {
             service: Service::Isolated,
             is_listening_resigned: false,
             logged: Service::Pending,
+            needs_restore: false,
             refusals: Refusals::default(),
             clock,
             poll,
@@ -239,9 +241,15 @@ impl Server {
             (_, Service::Pending, _) => {
                 info!(self.log, "refusing Redis and Sentinel clients until a partition answers")
             }
+            _ if self.needs_restore => {
+                warn!(
+                    self.log,
+                    "closing and refusing Redis and Sentinel connections until the restore completes"
+                )
+            }
             _ => warn!(
                 self.log,
-                "isolated: cannot reach a majority of any partition, or a restore is in progress; closing and refusing Redis and Sentinel connections"
+                "isolated: cannot reach a majority of any partition; closing and refusing Redis and Sentinel connections"
             ),
         }
     }
@@ -302,6 +310,10 @@ impl Server {
             Order::Peers(peers) => {
                 self.gateway.set_peers(peers.cluster, peers.live);
                 self.gateway.set_sentinels(peers.primary, peers.daemons);
+            }
+            Order::Obstacles(obstacles) => {
+                self.needs_restore = obstacles.needs_restore;
+                self.gateway.set_obstacles(obstacles);
             }
             Order::ExpectService => self.gateway.expect_service(now),
             Order::ResumeLogins => self.gateway.resume_logins(),

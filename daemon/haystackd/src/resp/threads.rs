@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, mpsc};
 
 use haystack_core::node::{Asker, Inspection};
-use haystack_resp::{Handover, Interrupt, Pool, Port, Users};
+use haystack_resp::{Handover, Interrupt, Obstacles, Pool, Port, Users};
 use haystack_wire::ids::{Epoch, NodeId};
 use haystack_wire::keys::KeyRing;
 use haystack_wire::message::forward::Forwarded;
@@ -33,6 +33,7 @@ pub(super) enum Order {
         is_informed: bool,
     },
     Peers(Peers),
+    Obstacles(Obstacles),
     ExpectService,
     ResumeLogins,
     Epoch(Epoch),

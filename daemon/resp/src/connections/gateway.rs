@@ -44,6 +44,7 @@ use crate::commands::script::{Batch, BatchId, Demand, Outcomes, Supply};
 use crate::execution::backend::{Backend, ConnectionId, Owner, Reader};
 use crate::execution::contact::Contact;
 use crate::execution::executor::{Counts, Ended, Executor};
+use crate::execution::obstacles::Obstacles;
 use crate::execution::pubsub::PubSub;
 use crate::execution::returns::Returns;
 use crate::execution::threads::{BLOCKING_THREAD, Thread};
@@ -275,6 +276,11 @@ impl Gateway {
     /// Sets the node of this daemon.
     pub const fn set_node(&mut self, node: NodeId) {
         self.shared.backend.node = Some(node);
+    }
+
+    /// Sets what error replies name as the cause of a refusal.
+    pub fn set_obstacles(&mut self, obstacles: Obstacles) {
+        self.shared.backend.obstacles = obstacles;
     }
 
     /// Whether this daemon is in memory mode, and a partition has a single replica.

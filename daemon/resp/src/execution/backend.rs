@@ -27,6 +27,7 @@ use super::audience::Audience;
 use super::cursors::Cursors;
 use super::health::Health;
 use super::large_edits::{LARGE_ROWS_MIN, LargeEdits};
+use super::obstacles::Obstacles;
 use super::report::{Report, with_position};
 use super::threads::Thread;
 use crate::cache::Cache;
@@ -242,6 +243,7 @@ pub(crate) struct Backend {
     pub(crate) thread: Thread,
     /// The node of this daemon.
     pub(crate) node: Option<NodeId>,
+    pub(crate) obstacles: Obstacles,
     /// Whether the cluster's feature level allows collections. Until then, leaders may lack turns and merged commits.
     pub(crate) has_collections: bool,
     pub(crate) redelivers: bool,
@@ -319,13 +321,12 @@ impl Failure {
     }
 
     /// Converts the error of a request that definitely wrote nothing.
-    fn definite(error: Error) -> Self {
+    fn definite(error: Error, obstacles: &Obstacles, map: Option<&PartitionMap>) -> Self {
         let refused = |limit: Limit| limit.error(format!("ERR {error}"));
         match error {
             Error::Usage(Usage::NoPartition { .. }) => Self::Split,
-            Error::Refused(Refusal::Full) => Limit::StoreFull.error(format!(
-                "OOM command not allowed when used memory > 'maxmemory'. The write was {error}"
-            )),
+            Error::Refused(Refusal::Full) => Limit::StoreFull.error(obstacles.full(map)),
+            Error::Refused(Refusal::NotReady) => Self::timeout(obstacles.not_ready()),
             Error::Refused(Refusal::Malformed) => Self::Refused(Self::level_error()),
             Error::Refused(Refusal::TooLarge { .. }) | Error::Usage(Usage::ValueTooLong { .. }) => {
                 refused(Limit::ValueSize)
@@ -425,6 +426,7 @@ impl Backend {
             has_chains: false,
             thread: Thread::default(),
             node: None,
+            obstacles: Obstacles::default(),
             has_collections: true,
             redelivers: false,
             limits: Limits::ONE_ENTRY,
@@ -594,7 +596,8 @@ impl Backend {
             }
             Err(error) => {
                 self.large_edits.finish(owner);
-                self.ended.push_back((owner, Err(Failure::definite(error))));
+                self.ended
+                    .push_back((owner, Err(Failure::definite(error, &self.obstacles, self.client.map()))));
                 None
             }
         }
@@ -813,7 +816,9 @@ impl Backend {
             (Purpose::Resolve(uncertain), Err(Error::HistoryForked { .. })) => {
                 Ok(self.remember(uncertain, Answer::Expired))
             }
-            (_, outcome) => outcome.map_err(Failure::definite),
+            (_, outcome) => {
+                outcome.map_err(|error| Failure::definite(error, &self.obstacles, self.client.map()))
+            }
         };
         let queue = if post.is_some() && matches!(owner, Owner::Direct(_)) {
             &mut self.posted

@@ -2,7 +2,7 @@ use haystack_wire::message::admin::Status;
 use haystack_wire::message::maintenance::{LEVEL_MAX, LEVEL_MIN};
 use haystack_wire::message::plan::Plans;
 
-use super::super::health::{Health, before_restart, judge, missing};
+use super::super::health::{Health, before_restart, judge, missing, why_full, why_not_ready};
 use super::super::show;
 use super::*;
 use crate::fixtures::{durable, node, status_of, view_of, without};
@@ -49,7 +49,7 @@ fn the_cluster_is_durable_only_when_all_voters_are() {
 fn the_advice_for_a_stopped_durable_node_is_to_start_it_not_to_recover() {
     let problems = |status| judge(&view_of([status])).problems.join("\n");
     let one = problems(durable(without(status_of(1), 3), &[1, 2, 3]));
-    assert!(one.contains("its data is on its disk: start it") && !one.contains("lose data"), "{one}");
+    assert!(one.contains("if its disk still has its data, start it") && !one.contains("lose data"), "{one}");
     let two = || without(without(status_of(1), 3), 2);
     let stopped = problems(durable(two(), &[1, 2, 3]));
     assert!(
@@ -60,6 +60,64 @@ fn the_advice_for_a_stopped_durable_node_is_to_start_it_not_to_recover() {
     let mut removed = durable(two(), &[1, 2, 3]);
     removed.nodes[1..].iter_mut().for_each(|row| row.state = Some(NodeState::Gone));
     assert!(problems(removed).contains("haystackctl recover"));
+}
+
+#[test]
+fn a_node_whose_host_was_reinstalled_under_another_name_is_not_to_be_started() {
+    let mut status = durable(without(status_of(1), 3), &[1, 2, 3]);
+    let addr = status.nodes[2].addr;
+    status.nodes.push(NodeStatus {
+        node: Some(node(4)),
+        name: "n4".to_owned(),
+        addr,
+        ..status.nodes[0].clone()
+    });
+    let said = judge(&view_of([status])).problems.join("\n");
+    assert!(
+        said.contains("n4 now runs at its address, without its data") && !said.contains("start it"),
+        "{said}"
+    );
+}
+
+#[test]
+fn a_sole_durable_replica_is_a_risk_of_data_loss() {
+    let mut status = durable(status_of(1), &[1, 2, 3]);
+    status.groups[1].replicas.truncate(1);
+    change(&mut status.groups[1], |report| report.live = 1);
+    status.groups[2].replicas.truncate(2);
+    change(&mut status.groups[2], |report| report.live = 2);
+    assert_eq!(
+        judge(&view_of([status])).problems,
+        [
+            "partition 1: under-replicated; only one replica is left, so the loss of its disk would lose all its data",
+            "partition 2: under-replicated; one more node failure would interrupt service",
+        ]
+    );
+}
+
+#[test]
+fn a_refused_write_is_blamed_on_disks_only_if_a_majority_lacks_space() {
+    let healthy = Condition::healthy(2);
+    let low = Condition { disk: DiskState::Low, ..healthy };
+    let disks = why_full(&with(2, &[healthy, low, low]));
+    assert!(
+        disks.starts_with("n2 (127.0.0.2:7400): disk space is low") && !disks.contains("memory"),
+        "{disks}"
+    );
+    let memory = why_full(&with(2, &[healthy, low, healthy]));
+    assert!(memory.contains("raise `memory_limit`") && !memory.contains("disk"), "{memory}");
+}
+
+#[test]
+fn a_refused_request_is_blamed_on_a_restore_only_if_there_is_one() {
+    let with_counter = |name: &str| {
+        let mut status = status_of(1);
+        status.counters.push((name.to_owned(), 1));
+        why_not_ready(&view_of([status])).unwrap()
+    };
+    assert_eq!(with_counter("cluster.restoring"), RESTORING);
+    assert!(with_counter("cluster.awaiting_restore").contains("--without-restore"));
+    assert_eq!(why_not_ready(&view_of([without(status_of(1), 2)])), None);
 }
 
 #[test]

@@ -38,6 +38,7 @@ fn fill_and_recover(cluster: &Cluster, when_full: impl Fn()) {
     assert!(problems.contains("memory is full") && problems.contains("raise `memory_limit`"), "{problems}");
     let put = cluster.ctl(&["put", &key(167), &data, "--timeout", "60"]);
     assert!(!put.status.success() && text(&put.stderr).contains("raise `memory_limit`"), "{put:?}");
+    assert!(!text(&put.stderr).contains("disk"), "{put:?}");
     cluster.poll_json(&["status"], |_| cluster.order(&["partitions"]).contains("MiB"));
     await_log(cluster, "n1", "memory is full");
     when_full();

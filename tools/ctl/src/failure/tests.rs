@@ -51,27 +51,27 @@ fn exit_status_of_each_error_shows_whether_the_request_may_have_been_applied() {
         (io(), Exit::Unknown),
     ];
     for (error, exit) in cases {
-        assert_eq!(Failure::of(&error, &how(true)).exit, exit, "{error:?}");
+        assert_eq!(Failure::of(&error, &how(true), || None).exit, exit, "{error:?}");
         // `Timeout` is the exception: the client library never calls it definite, because only the caller knows whether
         // the request could change anything.
         let is_silence = matches!(error, Error::Timeout(_));
         assert_eq!(error.is_definite(), exit != Exit::Unknown && !is_silence, "{error:?}");
     }
-    assert_eq!(Failure::of(&io(), &how(false)).exit, Exit::Unreachable);
-    assert_eq!(Failure::of(&Error::Protocol("x".into()), &how(false)).exit, Exit::Unreachable);
+    assert_eq!(Failure::of(&io(), &how(false), || None).exit, Exit::Unreachable);
+    assert_eq!(Failure::of(&Error::Protocol("x".into()), &how(false), || None).exit, Exit::Unreachable);
 }
 
 #[test]
 fn timeout_messages_name_the_addresses_and_the_cause() {
-    let said = Failure::of(&Error::Unreachable(Wait::Connection), &how(false)).message;
+    let said = Failure::of(&Error::Unreachable(Wait::Connection), &how(false), || None).message;
     for word in ["127.0.0.1:9, store:7400", "3s", "`orders`", "--key-file"] {
         assert!(said.contains(word), "{word}: {said}");
     }
-    let said = Failure::of(&Error::Refused(Refusal::NotLeader), &how(true)).message;
+    let said = Failure::of(&Error::Refused(Refusal::NotLeader), &how(true), || None).message;
     for word in ["no leader", "store:7400", "3s", "haystackctl status"] {
         assert!(said.contains(word), "{word}: {said}");
     }
-    let said = Failure::of(&Error::Unreachable(Wait::Map), &how(false)).message;
+    let said = Failure::of(&Error::Unreachable(Wait::Map), &how(false), || None).message;
     for word in ["partition map", "store:7400", "3s", "haystackctl status"] {
         assert!(said.contains(word), "{word}: {said}");
     }
@@ -79,7 +79,7 @@ fn timeout_messages_name_the_addresses_and_the_cause() {
 
 #[test]
 fn unknown_outcome_error_includes_the_session_and_sequence_number() {
-    let failure = Failure::of(&Error::Unknown(ticket()), &how(true));
+    let failure = Failure::of(&Error::Unknown(ticket()), &how(true), || None);
     assert!(failure.message.contains("session 2.9, number 4"), "{}", failure.message);
     let json = failure.to_json();
     assert_eq!(json["error"]["kind"], "unknown");

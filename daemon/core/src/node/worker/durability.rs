@@ -226,6 +226,11 @@ impl Worker {
         matches!(self.disk_of(node), DiskState::Low | DiskState::Full)
     }
 
+    pub(in crate::node) fn nodes_short_of_space(&self) -> impl Iterator<Item = NodeId> {
+        let impaired = self.durability.impaired.keys().copied();
+        std::iter::once(self.me).chain(impaired).filter(|node| self.lacks_space(*node))
+    }
+
     /// Whether every majority of a group includes a node that lacks space.
     pub(super) fn is_short(&self, group: &Group) -> bool {
         meets_every_majority(group, |node| self.lacks_space(node))

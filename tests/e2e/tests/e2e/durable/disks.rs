@@ -9,6 +9,7 @@ use haystack_e2e::metrics::{get, value};
 use haystack_e2e::{Cluster, feed, poll, ports, signal, text};
 
 use super::{FIRST_SEGMENT, FLAGS, assert_holds, assert_refuses, load, until_repaired};
+use crate::redis_port::raw;
 
 /// Gives the next start of `n1` an empty file system of this size, in a mount namespace of its own.
 fn use_tmpfs(cluster: &mut Cluster, size: &str) {
@@ -101,6 +102,8 @@ fn node_with_a_full_disk_refuses_writes_until_space_is_freed() {
     assert_refuses(&mut cluster, "n1", 74, &["No space left", "Free up space"]);
 
     use_tmpfs(&mut cluster, "100m");
+    let redis = ports::address();
+    cluster.add_flags("n1", &["--resp", &redis]);
     let metrics = enable_metrics(&mut cluster);
     cluster.start_all();
     cluster.until_logged("n1", "will not survive a reboot");
@@ -113,11 +116,17 @@ fn node_with_a_full_disk_refuses_writes_until_space_is_freed() {
     let mut file = fs::File::create(&ballast).unwrap();
     while file.write_all(&vec![0; 1 << 20]).is_ok() {}
     drop(file);
-    cluster.until_logged("n1", "refusing");
-    assert_eq!(cluster.ctl(&["put", "data-refused", "x"]).status.code(), Some(3));
+    cluster.until_logged("n1", "or enlarge it");
+    let put = cluster.ctl(&["put", "data-refused", "x"]);
+    assert_eq!(put.status.code(), Some(3));
+    let reply = raw::open(redis.parse().unwrap()).ask(&["SET", "data-refused", "x"]);
+    assert!(
+        reply.starts_with("-OOM command not allowed") && reply.contains("n1 is out of disk space"),
+        "{reply}"
+    );
     assert_holds(&cluster, &records);
     // The advice must not suggest deleting keys, since an unrelated file fills the disk.
-    for advice in [text(&cluster.ctl(&["status"]).stdout), cluster.log("n1")] {
+    for advice in [text(&put.stderr), text(&cluster.ctl(&["status"]).stdout), cluster.log("n1")] {
         assert!(advice.contains("or enlarge it") && !advice.contains("delete keys"), "{advice}");
     }
     cluster.order(&["backup", "--consistent", "/dev/null"]);

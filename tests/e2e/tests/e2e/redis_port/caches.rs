@@ -57,7 +57,11 @@ fn a_full_cache_is_healthy_and_its_figures_are_shown() {
 
     cluster.order(&["cache", "remove", "--prefix", "page:"]);
     assert_eq!(cluster.ctl(&["cache", "remove", "--prefix", "page:"]).status.code(), Some(1));
-    assert!(write(redis, "page:new", 8, 100_000).iter().any(|error| error.starts_with("-OOM")));
+    assert!(
+        write(redis, "page:new", 8, 100_000)
+            .iter()
+            .any(|error| error.starts_with("-OOM") && error.contains("no memory for more data"))
+    );
 }
 
 #[test]
