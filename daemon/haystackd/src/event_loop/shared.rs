@@ -1,8 +1,10 @@
 //! Puts the node's shared configuration into effect in the rest of the daemon, and stores it.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use haystack_wire::Instant;
+use haystack_wire::message::shared::SharedConfig;
 use slog::info;
 
 use super::{EventLoop, Parts};
@@ -13,13 +15,16 @@ impl EventLoop {
         let Parts { node, config, ceilings, redis, log, .. } = &mut self.parts;
         let keys: Vec<String> = node.keys().cluster_keys().map(|key| key.to_string()).collect();
         if keys != self.logged_keys {
-            info!(log, "cluster keys loaded"; "speaks" => keys.first(), "hears" => keys.join(" "));
+            info!(log, "cluster keys loaded"; "primary_key" => keys.first(), "accepted_keys" => keys.join(" "));
             self.logged_keys = keys;
         }
         let shared = node.shared();
         if !Arc::ptr_eq(shared, &config.shared) {
-            info!(log, "shared configuration changed"; "version" => shared.version, "users" => shared.users.len(),
-                "memory_limit_bytes" => node.memory_limit());
+            let changed = changed_parts(&config.shared, shared);
+            if !changed.is_empty() {
+                info!(log, "shared configuration changed"; "changed" => changed.join(", "), "version" => shared.version,
+                    "memory_limit_bytes" => node.memory_limit());
+            }
             // A node that rejoins within this process starts from it.
             config.shared = Arc::clone(shared);
         }
@@ -35,4 +40,20 @@ impl EventLoop {
             self.parts.node.handle_shared_stored(now, self.shared_writer.stored.version);
         }
     }
+}
+
+/// Names what an operator has changed. The records of scheduled backups change by themselves, so they are left out.
+fn changed_parts(old: &SharedConfig, new: &SharedConfig) -> Vec<String> {
+    let users = BTreeSet::from_iter(old.users.iter().chain(&new.users).map(|entry| &entry.user.name));
+    let users = users.into_iter().filter(|name| old.entry(name) != new.entry(name));
+    let settings = old.extension.settings.iter().chain(&new.extension.settings);
+    let settings = BTreeSet::from_iter(settings.map(|(name, _)| name));
+    let settings = settings.into_iter().filter(|name| old.setting(name) != new.setting(name));
+    let others = [
+        ("memory_limit", old.memory_limit != new.memory_limit),
+        ("cache rules", old.extension.caches != new.extension.caches),
+        ("cluster keys", old.ring != new.ring),
+    ];
+    let others = others.into_iter().filter(|(_, differs)| *differs).map(|(name, _)| name.to_owned());
+    users.map(|name| format!("user {name}")).chain(settings.cloned()).chain(others).collect()
 }
