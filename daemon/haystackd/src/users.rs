@@ -1,7 +1,7 @@
 //! `haystackd user`: edits the users file of the Redis port, and keeps its comments, owner and mode.
 
 use std::fs::{self, File, Permissions};
-use std::io::{self, Write as _};
+use std::io::{self, IsTerminal as _, Write as _};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown};
 use std::path::Path;
 
@@ -99,7 +99,9 @@ fn new_secret(password_file: Option<&Path>) -> Result<(Credential, Option<String
 /// Reports a user's new secret. Standard output gets only the token.
 fn announce(change: &str, name: &str, file: &Path, token: Option<String>) -> Result<(), Failure> {
     let shown = file.display();
-    let note = if token.is_some() {
+    let note = if token.is_some() && !io::stdout().is_terminal() {
+        "\nIts password is the token on standard output. Keep it, since it cannot be shown again.".to_owned()
+    } else if token.is_some() {
         format!(
             "\nThis token is its password, as in `redis-cli --user {name} --askpass`, and is shown only once:"
         )

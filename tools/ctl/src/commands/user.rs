@@ -2,6 +2,7 @@
 
 mod logins;
 
+use std::io::{self, IsTerminal as _};
 use std::path::Path;
 
 use bytes::Bytes;
@@ -163,7 +164,11 @@ fn apply(
     if context.json {
         output::json(&json!({ "name": name, "token": token }))?;
     } else if let Some(token) = token {
-        say("this token is its password, and is shown only once:");
+        say(if io::stdout().is_terminal() {
+            "this token is its password, and is shown only once:"
+        } else {
+            "its password is the token on standard output. Keep it, since it cannot be shown again"
+        });
         output::line(&token)?;
     }
     Ok(Exit::Done)
@@ -180,8 +185,9 @@ fn with_password(mut user: User, hash: &str, revokes_old: bool) -> Edited {
         format!("{name} has a new password, and the earlier ones are revoked")
     } else if user.hashes.len() > 1 {
         return Err(format!(
-            "{name} has two passwords already. First run `haystackctl user revoke {name}` for the older one, or add --new \
-             to that for the newer one"
+            "{name} has two passwords already, and both still work. If the newer one is lost, as when a redirection has just \
+             emptied its file, run `haystackctl user revoke --new {name}`. If all applications use the newer one, run \
+             `haystackctl user revoke {name}`. Then repeat this command"
         ));
     } else {
         format!(

@@ -3,7 +3,7 @@
 use std::fs;
 
 use haystack_e2e::process::haystackd;
-use haystack_e2e::{feed, metrics, ports, text};
+use haystack_e2e::{feed, metrics, poll, ports, text};
 use tempfile::TempDir;
 
 use super::raw::{self, Raw};
@@ -69,7 +69,8 @@ fn password_costs_one_hash_for_all_threads_and_ports_and_can_be_replaced() {
 #[test]
 fn misplaced_password_gets_the_remedy_and_is_not_repeated() {
     let (_dir, file) = users_file();
-    assert_eq!(user(&file, "add web", "").0, 0);
+    let (code, _, said) = user(&file, "add web", "");
+    assert!(code == 0 && said.contains("the token on standard output"), "{said}");
     let before = fs::read(&file).unwrap();
     for (words, remedy) in [
         ("add app --password hunter2", "--password-file FILE"),
@@ -90,4 +91,24 @@ fn misplaced_password_gets_the_remedy_and_is_not_repeated() {
         );
     }
     assert_eq!(fs::read(&file).unwrap(), before);
+}
+
+#[test]
+fn a_repeated_passwd_says_how_to_replace_the_lost_token_while_the_old_one_works() {
+    let (_dir, file) = users_file();
+    let old = user(&file, "add web", "").1;
+    let store = Store::start_with(1, &["--resp-users", &file], |_| {});
+    let passwd = || store.cluster.ctl(&["user", "passwd", "web", "--timeout", "60"]);
+    let lost = passwd();
+    assert!(text(&lost.stderr).contains("the token on standard output"), "{lost:?}");
+    store.cluster.until_logged("n1", "changed: user web");
+    let refused = passwd();
+    assert_eq!(refused.status.code(), Some(3));
+    assert!(text(&refused.stderr).contains("`haystackctl user revoke --new web`"), "{refused:?}");
+
+    store.cluster.order(&["user", "revoke", "--new", "web"]);
+    for token in [text(&passwd().stdout), old] {
+        poll("a login", || (store.raw(0).ask(&["AUTH", "web", token.trim()]) == "+OK").then_some(()));
+    }
+    store.cluster.until_logged("n1", "cluster_addr: off");
 }
