@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use haystack_client::{AdminTarget, Connection, Error, Maintenance, NodeStatus, Refusal, SlotRange};
 use haystack_wire::database::LEVEL_4_PREFIXES;
+use haystack_wire::message::maintenance::LEVEL_MAX;
 use haystack_wire::message::rows::LEVEL_COLLECTIONS;
 use serde_json::json;
 
@@ -32,6 +33,13 @@ pub(crate) fn finalize(context: &Context) -> Result<Exit, Failure> {
     let level = levels.common.max(levels.current);
     if level == levels.current && levels.newest > level {
         return Err(behind(&view, levels));
+    }
+    if level < LEVEL_MAX {
+        say(&format!(
+            "warning: the upgrade is not complete. This haystackctl supports feature level {LEVEL_MAX}, but an older release \
+             runs on {}. Install the new one there, restart one daemon at a time, and run this command again",
+            supporting_at_most(&view, LEVEL_MAX - 1)
+        ));
     }
     connection.set_timeout(context.timeout);
     if levels.current < LEVEL_COLLECTIONS && level >= LEVEL_COLLECTIONS {
@@ -123,11 +131,16 @@ fn first_key_from(
 /// Builds the error that names the nodes that do not support the next feature level. It is built here because a
 /// coordinator on an older release cannot name them.
 fn behind(view: &View, levels: Levels) -> Failure {
-    let is_behind =
-        |row: &&NodeStatus| view.condition(row.node).is_some_and(|node| node.supported <= levels.current);
-    let names: Vec<&str> = view.members().filter(is_behind).map(|row| row.name.as_str()).collect();
-    let reason = format!("feature level {} is not supported by {}", levels.current + 1, names.join(", "));
+    let names = supporting_at_most(view, levels.current);
+    let reason = format!("feature level {} is not supported by {names}", levels.current + 1);
     Failure::new(Exit::Refused, format!("refused: {reason}: upgrade all nodes first"))
+}
+
+/// The names of the members whose release supports no feature level above `level`.
+fn supporting_at_most(view: &View, level: u32) -> String {
+    let is_behind = |row: &&NodeStatus| view.condition(row.node).is_some_and(|node| node.supported <= level);
+    let names: Vec<&str> = view.members().filter(is_behind).map(|row| row.name.as_str()).collect();
+    names.join(", ")
 }
 
 /// Builds the error that names the nodes whose release predates feature levels. Such a daemon drops maintenance

@@ -316,7 +316,7 @@ fn rolling_check_fails_while_a_node_is_joining_or_partitions_are_under_replicate
     let daemon = cluster();
     assert_eq!(
         ctl(&daemon, "rolling-check"),
-        (0, "the next daemon may be restarted\n".to_owned(), String::new())
+        (0, "all nodes are up and all replicas are in place, so one daemon at a time can be restarted safely\n".to_owned(), String::new())
     );
     assert_eq!(json(&daemon, "rolling-check"), (0, json!({ "ready": true, "missing": [] })));
     daemon.script(|cluster| cluster.set_state(4, NodeState::Joining));
@@ -396,4 +396,16 @@ fn upgrade_finalize_is_refused_and_names_the_nodes_on_an_older_release() {
     });
     let (status, _, said) = ctl(&daemon, "upgrade finalize");
     assert!(status == 3 && said.contains("level 2 is not supported by n2, n4:"), "{status}: {said}");
+}
+
+#[test]
+fn upgrade_finalize_warns_if_no_daemon_was_restarted_with_this_release() {
+    let daemon = cluster();
+    daemon.script(|cluster| {
+        let counters = &mut cluster.status.counters;
+        counters.push(("cluster.feature_level".to_owned(), 5));
+        counters.extend((1..=4).flat_map(|number| Condition::healthy(5).to_counters(node(number))));
+    });
+    let (_, _, said) = ctl(&daemon, "upgrade finalize --timeout 2");
+    assert!(said.contains("an older release runs on n1, n2, n3, n4.") && said.contains("restart"), "{said}");
 }

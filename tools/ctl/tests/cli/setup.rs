@@ -174,10 +174,8 @@ fn a_member_behind_nat_advertises_its_announced_address() {
         assert_eq!(hosts.read(path).parse::<toml::Table>().unwrap()["advertise"].as_str(), Some(address));
     }
     let (_, _, said) = hosts.run("install a/cluster.bundle --announce 198.51.100.4 --dir c");
-    assert!(
-        said.contains("`advertise`") && !hosts.read("c/instance-1.toml").contains("advertise ="),
-        "{said}"
-    );
+    assert!(said.contains("will join the cluster through 198.51.100.1, ") && !said.contains("NAT"), "{said}");
+    assert!(!hosts.read("c/instance-1.toml").contains("advertise ="));
 }
 
 #[test]

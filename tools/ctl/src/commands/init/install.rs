@@ -130,10 +130,7 @@ pub(super) fn files_of_host(
     )?;
     if host.entry.is_none() && translated.is_none() {
         say(&format!(
-            "this host ({address}) is not an initial member: it will join the cluster once that has started. Behind NAT, \
-             set `advertise` in its config to the address at which the other hosts reach it. If none of {} is still a \
-             member, or the key was rotated since, this bundle is outdated: delete the files written here, and install a \
-             new one from `haystackctl bundle`",
+            "this host ({address}) will join the cluster through {}. If it cannot, the daemon's log says what to do",
             without_ports(&members).join(", ")
         ));
     }
