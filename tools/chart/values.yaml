@@ -54,6 +54,14 @@ restore:
   # The VolumeSnapshots of all pods, from which those volumes are created.
   snapshots: []
 
+monitoring:
+  # A PodMonitor and a PrometheusRule: true, false, or `auto` for wherever the Prometheus Operator's CRDs are installed.
+  prometheusOperator: auto
+  # A ConfigMap with the dashboard. It has the label `grafana_dashboard: "1"`, which Grafana's sidecar looks for.
+  dashboard: true
+  # Further labels for all three. kube-prometheus-stack selects only those with `release: ITS_RELEASE_NAME`.
+  labels: {}
+
 # Further keys of the daemon's config, such as `log_level: debug`, or `caches: ["1"]` to make database 1 a cache.
 config: {}
 
