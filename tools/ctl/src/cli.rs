@@ -44,7 +44,9 @@ pub(crate) use backup::Backup;
 pub(crate) use cache::{Cache, CacheCommand};
 pub(crate) use data::{Cas, Db, Delete, Dump, Expire, Get, Incr, List, OneKey, Put, ttl_ms};
 use groups::COMMANDS;
-pub(crate) use init::{Bundle, Certificate, Init, Install, OwnCertificate};
+pub(crate) use init::{
+    Bundle, Certificate, Init, Install, METRICS_PORT, OwnCertificate, Site, metrics_address,
+};
 pub(crate) use key::{KeyChange, KeyClient, KeyCommand, KeyRotate};
 pub(crate) use kubernetes::{Kubernetes, KubernetesCommand, Pod};
 pub(crate) use load::{Format, Load};
@@ -458,7 +460,7 @@ fn subcommands(message: &str) -> &'static [&'static str] {
 }
 
 /// The flags that can be suggested for a mistyped one.
-const FLAGS: [&str; 51] = [
+const FLAGS: [&str; 53] = [
     "--connect",
     "--key-file",
     "--cluster",
@@ -510,6 +512,8 @@ const FLAGS: [&str; 51] = [
     "--scheduled",
     "--policy",
     "--cache",
+    "--zone",
+    "--metrics",
 ];
 
 impl Command {

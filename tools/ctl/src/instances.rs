@@ -28,7 +28,7 @@ pub(crate) const MEMBERS: &str = "members";
 pub(crate) const BACKUP_TEMPLATE: &str = include_str!("../../../systemd/backup.conf");
 /// The name under which Sentinel clients look for the cluster by default.
 pub(crate) const MASTER_NAME: &str = "mymaster";
-const DEFAULT_STATE_DIR: &str = "/var/lib/haystack";
+pub(crate) const DEFAULT_STATE_DIR: &str = "/var/lib/haystack";
 
 /// The contents of [`MEMBERS`].
 #[derive(Deserialize)]
@@ -127,8 +127,12 @@ pub(crate) fn file_name(number: u16) -> String {
 }
 
 pub(crate) fn is_file_name(name: &str) -> bool {
-    let number = name.strip_prefix("instance-").and_then(|rest| rest.strip_suffix(".toml"));
-    number.is_some_and(|number| number.parse::<u16>().is_ok())
+    number_of(name).is_some()
+}
+
+/// The number of the instance whose config has this name.
+pub(crate) fn number_of(name: &str) -> Option<u16> {
+    name.strip_prefix("instance-")?.strip_suffix(".toml")?.parse().ok()
 }
 
 /// The names of the instances' config files in `dir`, sorted.

@@ -1,10 +1,11 @@
 //! Arguments of `init` and the other commands that write a host's config directory.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
 use haystack_wire::address::Address;
 use haystack_wire::message::caches::CacheRule;
+use haystack_wire::message::directory::NAME_LIMIT;
 use haystack_wire::message::membership::META_TEXT_LIMIT;
 use rustls::pki_types::DnsName;
 use structopt::StructOpt;
@@ -12,6 +13,8 @@ use structopt::StructOpt;
 use super::Options;
 
 const INSTANCES_MAX: u16 = 32;
+/// The default port of the `metrics` setting.
+pub(crate) const METRICS_PORT: u16 = 9742;
 
 /// Arguments of `init`.
 #[derive(Debug, StructOpt)]
@@ -59,6 +62,8 @@ pub(crate) struct Init {
     /// `haystackd.target` starts them
     #[structopt(long, value_name = "COUNT", parse(try_from_str = instances))]
     pub(crate) instances: Option<u16>,
+    #[structopt(flatten)]
+    pub(crate) site: Site,
     /// Output directory
     #[structopt(long, value_name = "DIR", default_value = "/etc/haystack", parse(from_os_str))]
     pub(crate) dir: PathBuf,
@@ -79,6 +84,8 @@ pub(crate) struct Install {
     /// address]
     #[structopt(long, value_name = "NAME", parse(try_from_str = client_facing))]
     pub(crate) announce: Option<String>,
+    #[structopt(flatten)]
+    pub(crate) site: Site,
     #[structopt(flatten)]
     pub(crate) certificate: OwnCertificate,
     /// Output directory
@@ -122,6 +129,40 @@ pub(crate) struct OwnCertificate {
     /// PEM file with its private key [default: the file of --tls-cert]
     #[structopt(long, value_name = "FILE", requires = "tls-cert", parse(from_os_str))]
     pub(crate) tls_key: Option<PathBuf>,
+}
+
+// A doc comment here would replace the description of the commands.
+#[derive(Debug, StructOpt)]
+pub(crate) struct Site {
+    /// This host's failure domain, such as a rack or an availability zone. Replicas are spread across zones
+    #[structopt(long, value_name = "NAME", parse(try_from_str = zone))]
+    pub(crate) zone: Option<String>,
+    /// Address for metrics and the status page, which have no authentication. The bundle passes 0.0.0.0 or [::] on to the
+    /// other hosts, but not one host's own address [default: that of the bundle, or 127.0.0.1:9742]
+    #[structopt(long, value_name = "IP[:PORT]", parse(try_from_str = metrics))]
+    pub(crate) metrics: Option<SocketAddr>,
+}
+
+fn zone(text: &str) -> Result<String, String> {
+    if text.is_empty() || text.len() > NAME_LIMIT || text.contains(char::is_control) {
+        return Err(format!("expected a name of 1 to {NAME_LIMIT} bytes, without control characters"));
+    }
+    Ok(text.to_owned())
+}
+
+/// Parses the `IP[:PORT]` of the `metrics` setting.
+pub(crate) fn metrics_address(text: &str) -> Option<SocketAddr> {
+    text.parse()
+        .ok()
+        .or_else(|| Some(SocketAddr::new(text.trim_matches(['[', ']']).parse().ok()?, METRICS_PORT)))
+}
+
+fn metrics(text: &str) -> Result<SocketAddr, String> {
+    metrics_address(text).filter(|addr| addr.port() != 0 && !addr.ip().is_multicast()).ok_or_else(|| {
+        format!(
+            "expected an IP address with an optional port, such as 0.0.0.0 or 10.0.0.1:9742, found `{text}`"
+        )
+    })
 }
 
 /// Checks that a certificate can hold a name or IP address, and that Sentinel can announce it with a port.

@@ -8,6 +8,7 @@ mod layout;
 mod mandate;
 mod redis;
 mod refresh;
+mod site;
 mod statements;
 mod successor;
 mod tls;
@@ -26,7 +27,7 @@ use haystack_wire::message::directory::FOUNDERS_LIMIT;
 use serde_json::Value;
 
 use super::key::random;
-use crate::cli::Init;
+use crate::cli::{Init, METRICS_PORT};
 use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
 use crate::instances::{self, BACKUP_TEMPLATE, CONFIG_DIR};
@@ -34,7 +35,7 @@ use crate::{output, platform};
 use files::{ADMIN_KEY, BACKUP, BOOTSTRAP, CLUSTER_KEY, CONFIG, Files};
 use host::own_address;
 pub(crate) use install::{certificate, install};
-use layout::{METRICS_PORT, RESP_PORT, RESP_SENTINEL_PORT, shared_port};
+use layout::{RESP_PORT, RESP_SENTINEL_PORT, shared_port};
 pub(crate) use refresh::{bundle, refresh};
 pub(crate) use successor::check_backup;
 
@@ -46,6 +47,7 @@ pub(crate) use successor::check_backup;
 pub(crate) fn init(asked: &Init, context: &Context) -> Result<Exit, Failure> {
     check(&asked.hosts, asked.join)?;
     check_redis(asked)?;
+    site::check(asked)?;
     let key = asked.dir.join(CLUSTER_KEY);
     if asked.join && !key.exists() {
         let host = &asked.hosts[0];
@@ -82,6 +84,7 @@ pub(crate) fn init(asked: &Init, context: &Context) -> Result<Exit, Failure> {
     if asked.redis {
         return redis::init(asked, files, context);
     }
+    let files = site::apply(&asked.site, files)?;
     create_cluster_files(&asked.dir, &files)?;
     if !asked.join && shared_port(&asked.hosts).is_none() {
         say("the hosts use different ports: on each host, add its port to `listen`, as in \"[::]:7401\"");

@@ -53,6 +53,12 @@ impl Hosts {
         fs::read_to_string(self.0.path().join(path)).unwrap()
     }
 
+    /// The zone and the metrics address in a config.
+    fn site(&self, path: &str) -> [String; 2] {
+        let config: toml::Table = self.read(path).parse().unwrap();
+        ["zone", "metrics"].map(|key| config.get(key).map_or("", |it| it.as_str().unwrap()).to_owned())
+    }
+
     fn write(&self, path: &str, text: &str) {
         fs::write(self.0.path().join(path), text).unwrap();
     }
@@ -210,6 +216,63 @@ fn install_completes_its_own_cluster_and_changes_no_existing_file() {
         hosts.write("wrong", text);
         hosts.refuses("d", "install wrong", why);
     }
+}
+
+#[test]
+fn each_host_has_its_own_zone_and_inherits_a_metrics_address_that_suits_it() {
+    let hosts = Hosts::new();
+    hosts.succeeds("init --redis 127.0.0.1 --instances 2 --zone east --metrics 0.0.0.0:9000 --dir a");
+    hosts.succeeds("install a/cluster.bundle --zone \"west\\ --dir b");
+    hosts.succeeds("install a/cluster.bundle --zone north --metrics 192.0.2.3 --dir c");
+    assert_eq!(hosts.site("a/instance-1.toml"), ["east", "0.0.0.0:9000"]);
+    assert_eq!(hosts.site("b/instance-2.toml"), ["\"west\\", "0.0.0.0:9001"]);
+    assert_eq!(hosts.site("c/instance-2.toml"), ["north", "192.0.2.3:9743"]);
+
+    // No bundle has one host's address, whether `init` or `bundle` writes it.
+    hosts.succeeds("bundle --dir c");
+    hosts.succeeds("init --redis 127.0.0.1 --metrics 192.0.2.1 --dir own");
+    assert_eq!(hosts.site("own/haystackd.toml"), ["", "192.0.2.1:9742"]);
+    for (from, name, has_zones) in [("c", "instance-1.toml", true), ("own", "haystackd.toml", false)] {
+        let (_, _, said) = hosts.run(&format!("install {from}/cluster.bundle --dir after-{from}"));
+        assert_eq!(said.contains("--zone"), has_zones, "{said}");
+        assert_eq!(hosts.site(&format!("after-{from}/{name}")), ["", "127.0.0.1:9742"]);
+    }
+}
+
+#[test]
+fn a_repeated_install_changes_only_the_settings_that_it_is_given() {
+    let hosts = Hosts::new();
+    hosts.succeeds("init --redis 127.0.0.1 --zone east --dir a");
+    hosts.succeeds("install a/cluster.bundle --zone west --dir b");
+    let mut expected = hosts.files("b");
+    for flags in ["", " --zone west"] {
+        let (status, _, said) = hosts.run(&format!("install a/cluster.bundle --dir b{flags}"));
+        assert_eq!((status, said.as_str(), &hosts.files("b")), (0, "", &expected));
+    }
+    let edited = hosts.read("b/haystackd.toml") + "resp_timeout = '2s'\n";
+    hosts.write("b/haystackd.toml", &edited);
+    let (_, out, said) = hosts.run("install a/cluster.bundle --metrics [::] --dir b");
+    assert!(out.contains("wrote haystackd.toml") && said.contains("needs a restart"), "{out}{said}");
+    hosts.succeeds("install a/cluster.bundle --zone north --dir b");
+    let config = edited.replace("west", "north").replace("127.0.0.1:9742", "[::]:9742");
+    expected.insert("haystackd.toml".to_owned(), config);
+    assert_eq!(hosts.files("b"), expected);
+}
+
+#[test]
+fn a_zone_or_metrics_address_that_cannot_work_is_refused() {
+    let hosts = Hosts::new();
+    for (args, why) in [
+        ("192.0.2.1 192.0.2.2 --zone east", "the same zone"),
+        ("192.0.2.1 192.0.2.2 --metrics 192.0.2.1", "--metrics 0.0.0.0"),
+        ("127.0.0.1 --metrics 9742", "expected an IP address"),
+        ("127.0.0.1 --metrics 0.0.0.0:65535 --instances 2", "exceed 65535"),
+        ("127.0.0.1 --zone a\nb", "control characters"),
+    ] {
+        hosts.refuses("a", &format!("init {args}"), why);
+    }
+    hosts.succeeds("init 192.0.2.1 192.0.2.2 --metrics 0.0.0.0 --dir a");
+    assert_eq!(hosts.site("a/haystackd.toml"), ["", "0.0.0.0:9742"]);
 }
 
 #[test]

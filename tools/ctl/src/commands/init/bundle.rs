@@ -11,7 +11,7 @@ use super::files::{
 };
 use super::host::without_ports;
 use super::tls::Authority;
-use super::{mandate, statements};
+use super::{mandate, site, statements};
 use crate::clock::unix_ms;
 use crate::failure::Failure;
 use crate::instances::{self, Config};
@@ -106,7 +106,11 @@ impl Bundle {
             let (name, text) = read(&name)?;
             let config =
                 Config::parse(&text).map_err(|problem| Failure::usage(format!("{name}: {problem}")))?;
-            let (mut text, omitted) = statements::without(&text, &HOST_SETTINGS);
+            let (mut text, mut omitted) = statements::without(&text, &HOST_SETTINGS);
+            if let Some(shared) = site::without_own_metrics(&text) {
+                text = shared;
+                omitted.push("metrics");
+            }
             // A cluster that has only its initial host has nobody to join.
             let configured = without_ports(&config.members());
             let has_others = |members: &Vec<String>| match &without_ports(members)[..] {

@@ -13,14 +13,15 @@ use super::files::{
 };
 use super::host::{Host, without_ports};
 use super::tls::{Authority, Identity, subject_name};
-use super::{mandate, report, start_command, unit};
+use super::{mandate, report, site, start_command, unit};
 use crate::cli::{Certificate, Install};
 use crate::clock::unix_ms;
 use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
 use crate::instances::Config;
 
-/// Writes the files that this host lacks. It never changes an existing one, so repeating it is harmless.
+/// Writes the files that this host lacks. In existing ones it changes only what `--zone` and `--metrics` ask for,
+/// so repeating it is harmless.
 ///
 /// # Errors
 /// If the bundle is invalid, the directory has files of another cluster, or a file cannot be written.
@@ -38,7 +39,7 @@ pub(crate) fn install(asked: &Install, context: &Context) -> Result<Exit, Failur
     }
     let supplied = Identity::supplied(&asked.certificate)?;
     let is_supplied = supplied.is_some();
-    let mut wanted = files_of_host(&bundle, asked.announce.as_deref(), supplied)?;
+    let mut wanted = site::apply(&asked.site, files_of_host(&bundle, asked.announce.as_deref(), supplied)?)?;
 
     let existing = |name: &str| files::is_taken(dir, name).then(|| files::read(&dir.join(name))).transpose();
     // During a key rotation, one side has a second key.
@@ -52,6 +53,9 @@ pub(crate) fn install(asked: &Install, context: &Context) -> Result<Exit, Failur
             Some(own) if own != *text && !is_member && name != BACKUP => {
                 return Err(files::in_the_way(dir, name));
             }
+            Some(own)
+                if bundle.configs().any(|(it, _)| it == name)
+                    && site::agrees(&asked.site, name, &own, text) => {}
             // Each issued certificate is different.
             Some(own) if own != *text && (name != TLS || is_supplied || bundle.get(TLS).is_some()) => {
                 say(&format!(
@@ -77,7 +81,15 @@ pub(crate) fn install(asked: &Install, context: &Context) -> Result<Exit, Failur
         wanted.insert(0, (BOOTSTRAP.to_owned(), permit.map_or_else(mandate::follow, str::to_owned)));
     }
     files::create(dir, &wanted)?;
-    let (text, json) = files::written(dir, files::names(&wanted));
+    let changed = site::update(&asked.site, dir)?;
+    if !changed.is_empty() {
+        say(&format!(
+            "a running daemon needs a restart for the new settings: haystackctl rolling-check --wait --host && systemctl \
+             restart {}",
+            unit(bundle.get(CONFIG).is_none())
+        ));
+    }
+    let (text, json) = files::written(dir, files::names(&wanted).chain(changed.iter().map(String::as_str)));
     report(context, &format!("{text}\nThen run: {}", start_command(dir, bundle.get(CONFIG).is_none())), &json)
 }
 

@@ -13,7 +13,6 @@ use crate::failure::Failure;
 use crate::instances::MASTER_NAME;
 
 /// The TCP ports of a host's first daemon.
-pub(super) const METRICS_PORT: u16 = 9742;
 pub(super) const RESP_PORT: u16 = 6379;
 const RESP_CLUSTER_PORT: u16 = 7379;
 pub(super) const RESP_SENTINEL_PORT: u16 = 26379;

@@ -13,7 +13,7 @@ use super::host::{Host, without_ports};
 use super::install::files_of_host;
 use super::layout::{RESP_PORT, RESP_SENTINEL_PORT, loopback_of};
 use super::tls::{Authority, Identity, subject_name};
-use super::{create_cluster_files, mandate, report, start_command, summary};
+use super::{create_cluster_files, mandate, report, site, start_command, summary};
 use crate::cli::Init;
 use crate::clock::unix_ms;
 use crate::commands::key::random;
@@ -27,7 +27,7 @@ const PLACEHOLDER: &str = "PASSWORD";
 
 /// Completes the cluster key and the configs in `shared` with a user and TLS, unless it has those of a lost cluster.
 pub(super) fn init(asked: &Init, shared: Files, context: &Context) -> Result<Exit, Failure> {
-    let mut shared: BTreeMap<String, String> = shared.into_iter().collect();
+    let mut shared: BTreeMap<String, String> = site::share(&asked.site, shared)?.into_iter().collect();
     files::check_no_former_cluster(&asked.dir, "")?;
     let hosts = without_ports(&asked.hosts);
     let names: Vec<&str> = asked.tls_name.iter().chain(&hosts).map(String::as_str).collect();
@@ -72,7 +72,7 @@ pub(super) fn init(asked: &Init, shared: Files, context: &Context) -> Result<Exi
     shared.extend(mandate.clone().filter(|_| !is_founder));
 
     let bundle = Bundle::new(shared)?;
-    let mut files = files_of_host(&bundle, asked.announce.as_deref(), None)?;
+    let mut files = site::apply(&asked.site, files_of_host(&bundle, asked.announce.as_deref(), None)?)?;
     files.retain(|(name, _)| name != BACKUP || !has_backup_settings);
     files.splice(..0, [(BUNDLE.to_owned(), bundle.to_text())].into_iter().chain(mandate));
     create_cluster_files(&asked.dir, &files)?;
@@ -102,9 +102,10 @@ pub(super) fn init(asked: &Init, shared: Files, context: &Context) -> Result<Exi
     } else if hosts.len() == 1 {
         format!("The Redis ports listen on all addresses of this host.\nThen run: {start}")
     } else {
+        let zone = if asked.site.zone.is_some() { " --zone ZONE" } else { "" };
         format!(
             "Copy the bundle, which holds the cluster's keys, to each other host:\n  scp {} root@HOST:\n\
-             Run there: haystackctl install {BUNDLE}\nThen, on every host: {start}",
+             Run there: haystackctl install {BUNDLE}{zone}\nThen, on every host: {start}",
             shell_word(&path(BUNDLE))
         )
     };

@@ -8,6 +8,17 @@ pub(super) const SEEDS_COMMENT: &str = "# Members of the existing cluster to joi
 
 /// A config without the statements that set these keys, and the keys that it had.
 pub(super) fn without<'a>(config: &str, keys: &[&'a str]) -> (String, Vec<&'a str>) {
+    replacing(config, keys, "")
+}
+
+/// A config in which `key` has this value, given as TOML. An existing statement keeps its place.
+pub(super) fn with(config: &str, key: &str, value: &str) -> String {
+    let statement = format!("{key} = {value}\n");
+    let (text, replaced) = replacing(config, &[key], &statement);
+    if replaced.is_empty() { text + &statement } else { text }
+}
+
+fn replacing<'a>(config: &str, keys: &[&'a str], replacement: &str) -> (String, Vec<&'a str>) {
     let mut text = String::new();
     let mut omitted = Vec::new();
     let mut statement = String::new();
@@ -16,7 +27,10 @@ pub(super) fn without<'a>(config: &str, keys: &[&'a str]) -> (String, Vec<&'a st
         // A list may span several lines.
         let Ok(table) = statement.parse::<toml::Table>() else { continue };
         match keys.iter().find(|key| table.contains_key(**key)) {
-            Some(key) => omitted.push(*key),
+            Some(key) => {
+                omitted.push(*key);
+                text += replacement;
+            }
             None => text += &statement,
         }
         statement.clear();
