@@ -2,6 +2,7 @@
 
 mod admin;
 mod backup;
+mod bug_report;
 mod cache;
 mod data;
 mod groups;
@@ -41,6 +42,7 @@ pub(crate) use admin::{
     Set, SetCommand, Split, TransferLeader, Upgrade,
 };
 pub(crate) use backup::Backup;
+pub(crate) use bug_report::BugReport;
 pub(crate) use cache::{Cache, CacheCommand};
 pub(crate) use data::{Cas, Db, Delete, Dump, Expire, Get, Incr, List, OneKey, Put, ttl_ms};
 use groups::COMMANDS;
@@ -157,6 +159,8 @@ pub(crate) enum Command {
     Wait(Wait),
     /// Test a live cluster for linearizability while you cause faults; exit 1 on a violation
     Verify(Verify),
+    /// Collect what a bug report needs into one file, without secrets or stored data
+    BugReport(BugReport),
     /// Import records from a dump, TSV, CSV, JSON, or a Consul or etcd export
     Load(Load),
     /// Copy the keys of a running Redis or Valkey, and verify the copy; exit 1 if any differ
@@ -579,6 +583,7 @@ impl Command {
             | Self::Lock(Lock { options, .. })
             | Self::Wait(Wait { options, .. })
             | Self::Verify(Verify { options, .. })
+            | Self::BugReport(BugReport { options, .. })
             | Self::Import(Migration { options, .. })
             | Self::Export(Migration { options, .. })
             | Self::Load(Load { options, .. })

@@ -2,6 +2,7 @@
 
 mod addresses;
 mod ask;
+pub(crate) mod bug_report;
 mod cache;
 mod config;
 mod coordinator;
@@ -73,6 +74,7 @@ pub(crate) fn run(command: &Command, context: &Context) -> Result<Exit, Failure>
         Command::Events(asked) => events::events(asked, context),
         Command::Wait(_) => status::wait_ready(context),
         Command::Verify(asked) => verify::verify(asked, context),
+        Command::BugReport(asked) => bug_report::bug_report(asked, context),
         Command::Load(asked) => load::load(asked, context),
         Command::Import(asked) => migrate::migrate(migrate::Direction::Import, asked, context),
         Command::Export(asked) => migrate::migrate(migrate::Direction::Export, asked, context),

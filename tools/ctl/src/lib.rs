@@ -57,6 +57,9 @@ pub fn main() -> ExitCode {
                     Command::Backup(asked) if asked.scheduled => {
                         instances::of_host(options.over(outer), asked.config_dir())
                     }
+                    Command::BugReport(asked) => {
+                        commands::bug_report::options(options.over(outer), &asked.dir)
+                    }
                     _ => instances::complete(options.over(outer), instances::CONFIG_DIR.as_ref()),
                 })
             };

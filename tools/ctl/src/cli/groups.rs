@@ -22,6 +22,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
             "events",
             "wait",
             "verify",
+            "bug-report",
         ],
     ),
     ("Manage users, keys and settings", &["user", "key", "config", "cache"]),

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use haystack_client::{AdminTarget, Connection, Error, NodeId, Status};
 use haystack_status::events::{self as show, time};
-use haystack_wire::message::actions::ActionRecord;
+use haystack_wire::message::actions::{Action, ActionRecord};
 use haystack_wire::message::admin::EventRecord;
 
 use crate::cli::Events;
@@ -44,6 +44,29 @@ pub(crate) fn events(asked: &Events, context: &Context) -> Result<Exit, Failure>
         }
         source.connection.set_timeout(context.timeout.min(PATIENCE));
     }
+}
+
+/// The events that the first reachable daemon retains, as text, with each action as `edit` returns it.
+///
+/// # Errors
+/// If no daemon answers.
+pub(super) fn retained(context: &Context, edit: fn(Action) -> Action) -> Result<String, Failure> {
+    let mut source = Live { connection: context.open_for_status()?, start: now() };
+    source.connection.set_timeout(context.timeout);
+    let mut follower = Follower::new(0);
+    let updates = follower.poll(&mut source).map_err(|error| context.failure(&error, false))?;
+    let line = |update| match update {
+        Update::Event { record, .. } => {
+            let reason = follower.reasons().of(&record.event);
+            show::text(&record, reason, &time(wall(), record.age_ms), follower.names())
+        }
+        Update::Action { mut record, .. } => {
+            record.action = edit(record.action);
+            show::action_text(&record, &time(wall(), record.age_ms))
+        }
+        other => notice(&other),
+    };
+    Ok(Vec::from_iter(updates.into_iter().map(line)).join("\n"))
 }
 
 fn tell(told: &Update, follower: &Follower, as_json: bool) -> Result<(), Failure> {
