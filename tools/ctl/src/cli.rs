@@ -2,6 +2,7 @@
 
 mod admin;
 mod backup;
+mod bug_report;
 mod cache;
 mod data;
 mod groups;
@@ -41,10 +42,13 @@ pub(crate) use admin::{
     Set, SetCommand, Split, TransferLeader, Upgrade,
 };
 pub(crate) use backup::Backup;
+pub(crate) use bug_report::BugReport;
 pub(crate) use cache::{Cache, CacheCommand};
 pub(crate) use data::{Cas, Db, Delete, Dump, Expire, Get, Incr, List, OneKey, Put, ttl_ms};
 use groups::COMMANDS;
-pub(crate) use init::{Bundle, Certificate, Init, Install, OwnCertificate};
+pub(crate) use init::{
+    Bundle, Certificate, Init, Install, METRICS_PORT, OwnCertificate, Site, metrics_address,
+};
 pub(crate) use key::{KeyChange, KeyClient, KeyCommand, KeyRotate};
 pub(crate) use kubernetes::{Kubernetes, KubernetesCommand, Pod};
 pub(crate) use load::{Format, Load};
@@ -155,6 +159,8 @@ pub(crate) enum Command {
     Wait(Wait),
     /// Test a live cluster for linearizability while you cause faults; exit 1 on a violation
     Verify(Verify),
+    /// Collect what a bug report needs into one file, without secrets or stored data
+    BugReport(BugReport),
     /// Import records from a dump, TSV, CSV, JSON, or a Consul or etcd export
     Load(Load),
     /// Copy the keys of a running Redis or Valkey, and verify the copy; exit 1 if any differ
@@ -463,7 +469,7 @@ fn subcommands(message: &str) -> &'static [&'static str] {
 }
 
 /// The flags that can be suggested for a mistyped one.
-const FLAGS: [&str; 51] = [
+const FLAGS: [&str; 53] = [
     "--connect",
     "--key-file",
     "--cluster",
@@ -515,6 +521,8 @@ const FLAGS: [&str; 51] = [
     "--scheduled",
     "--policy",
     "--cache",
+    "--zone",
+    "--metrics",
 ];
 
 impl Command {
@@ -580,6 +588,7 @@ impl Command {
             | Self::Lock(Lock { options, .. })
             | Self::Wait(Wait { options, .. })
             | Self::Verify(Verify { options, .. })
+            | Self::BugReport(BugReport { options, .. })
             | Self::Import(Migration { options, .. })
             | Self::Export(Migration { options, .. })
             | Self::Load(Load { options, .. })
