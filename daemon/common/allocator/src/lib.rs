@@ -47,12 +47,14 @@ struct Area {
 
 type Visitor = unsafe extern "C" fn(*const c_void, *const Area, *mut c_void, usize, *mut c_void) -> bool;
 
-// SAFETY: The signatures are those of mimalloc.h and madvise(2). The functions marked safe have no preconditions.
+// SAFETY: The signatures are those of mimalloc.h, getpagesize(2) and madvise(2). The functions marked safe have no
+// preconditions.
 unsafe extern "C" {
     safe fn mi_version() -> c_int;
     safe fn mi_collect(force: bool);
     safe fn mi_heap_get_default() -> *mut c_void;
     fn mi_heap_visit_blocks(heap: *const c_void, blocks: bool, visitor: Visitor, arg: *mut c_void) -> bool;
+    safe fn getpagesize() -> c_int;
     fn madvise(start: *mut c_void, len: usize, advice: c_int) -> c_int;
 }
 
@@ -111,8 +113,13 @@ pub fn pages() -> Vec<Page> {
     pages
 }
 
+/// Bytes of the kernel's pages: 4, 16 or 64 KiB on Arm.
+fn kernel_page() -> usize {
+    getpagesize() as usize
+}
+
 impl Area {
-    /// The end of the page that holds no block. Its end is a multiple of [`SLICE`].
+    /// The end of the page that holds no block. It starts at one of the kernel's pages, and ends at a multiple of [`SLICE`].
     fn slack(&self) -> Range<usize> {
         let start = self.blocks.addr();
         let len = match self.block_size {
@@ -120,7 +127,7 @@ impl Area {
             size if size <= LONG_STEP => size.next_multiple_of(SLICE),
             size => size.next_multiple_of(LONG_STEP),
         };
-        (start + self.committed).next_multiple_of(4096)..(start + len) / SLICE * SLICE
+        (start + self.committed).next_multiple_of(kernel_page())..(start + len) / SLICE * SLICE
     }
 }
 
@@ -137,8 +144,8 @@ pub fn trim(numbers: Range<usize>) -> usize {
         }
         if numbers.contains(&count) {
             // SAFETY: The range lies within the page and behind its last block. Only this thread can free the page or put more
-            // blocks into service, and neither expects any contents but zeros. The kernel rounds nothing: it refuses a start
-            // that is not aligned to its own page size, and the end is aligned.
+            // blocks into service, and neither expects any contents but zeros. The kernel rounds nothing, since both
+            // ends are aligned to its pages.
             unsafe { madvise(area.blocks.with_addr(slack.start), slack.len(), MADV_DONTNEED) };
         }
         count += 1;

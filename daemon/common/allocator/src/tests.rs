@@ -13,10 +13,10 @@ fn addresses(block: &[u8]) -> Range<usize> {
     block.as_ptr().addr()..block.as_ptr().addr() + block.len()
 }
 
-/// Whether any 4 KiB page that starts in the range is resident (proc_pid_pagemap(5)).
+/// Whether any of the kernel's pages that starts in the range is resident (proc_pid_pagemap(5)).
 fn is_resident(range: Range<usize>) -> bool {
     let map = File::open("/proc/self/pagemap").unwrap();
-    (range.start.div_ceil(4096)..range.end.div_ceil(4096)).any(|page| {
+    (range.start.div_ceil(kernel_page())..range.end.div_ceil(kernel_page())).any(|page| {
         let mut entry = [0; 8];
         map.read_exact_at(&mut entry, 8 * page as u64).unwrap();
         u64::from_ne_bytes(entry) >> 63 == 1
@@ -74,4 +74,18 @@ fn trimming_returns_the_ends_of_reused_pages_and_spares_all_blocks() {
         let Range { start, end } = addresses(block);
         assert!(!is_resident(end..start + page));
     }
+}
+
+#[test]
+fn trimming_starts_at_the_kernels_next_page_whatever_its_size() {
+    // The page of this block has 512 KiB, and only its first 10 KiB are in service.
+    let block = vec![1_u8; 10 << 10];
+    let page = pages().into_iter().find(|page| page.addresses.contains(&block.as_ptr().addr())).unwrap();
+    let unused = page.addresses.end..page.addresses.start + (256 << 10);
+    // SAFETY: The range lies within this thread's page and behind its last block, and zeros are valid contents.
+    unsafe { block.as_ptr().cast_mut().with_addr(unused.start).write_bytes(0, unused.len()) };
+    assert!(is_resident(unused.clone()));
+    trim(0..usize::MAX);
+    assert!(!is_resident(unused));
+    assert!(block.iter().all(|byte| *byte == 1));
 }
