@@ -11,7 +11,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} cannot be scraped"
-          runbook: /usr/share/doc/stormy-haystack/operations/alerts.md#haystacknodedown
+          runbook: /usr/share/doc/stormy-haystack/operations/runbook.md#haystacknodedown
       - alert: HaystackClusterGone
         # With service discovery, targets vanish or change their addresses, so this must not depend on `instance`.
         expr: count by (job) (max_over_time(haystack_build_info[1d])) unless count by (job) (haystack_build_info)
@@ -19,14 +19,14 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "No node of {{ $labels.job }} can be scraped"
-          runbook: /usr/share/doc/stormy-haystack/operations/alerts.md#haystackclustergone
+          runbook: /usr/share/doc/stormy-haystack/operations/runbook.md#haystackclustergone
       - alert: HaystackNotReady
         expr: haystack_ready == 0
         for: 2m
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} is not ready"
-          runbook: /usr/share/doc/stormy-haystack/operations/alerts.md#haystacknotready
+          runbook: /usr/share/doc/stormy-haystack/operations/runbook.md#haystacknotready
       - alert: HaystackUnderReplicated
         expr: |
           count by (job) (
@@ -41,7 +41,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $value }} partitions of {{ $labels.job }} lack replicas"
-          runbook: /usr/share/doc/stormy-haystack/operations/alerts.md#haystackunderreplicated
+          runbook: /usr/share/doc/stormy-haystack/operations/runbook.md#haystackunderreplicated
       - alert: HaystackReplicaLagging
         expr: |
           max by (job, instance) (min_over_time(haystack_group_lag_entries[5m])) > 10000
@@ -50,28 +50,28 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "A replica on {{ $labels.instance }} stays far behind"
-          runbook: /usr/share/doc/stormy-haystack/operations/alerts.md#haystackreplicalagging
+          runbook: /usr/share/doc/stormy-haystack/operations/runbook.md#haystackreplicalagging
       - alert: HaystackReplicaHalted
         expr: haystack_node_replicas_halted > 0
         for: 1m
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} needs a newer release"
-          runbook: /usr/share/doc/stormy-haystack/operations/alerts.md#haystackreplicahalted
+          runbook: /usr/share/doc/stormy-haystack/operations/runbook.md#haystackreplicahalted
       - alert: HaystackReplicaDiverged
         expr: increase(haystack_node_replicas_diverged_total[1h]) > 0 or increase(haystack_node_digest_disagreements_total[1h]) > 0
         for: 1m
         labels: {severity: critical}
         annotations:
           summary: "Replicas differed on {{ $labels.instance }}"
-          runbook: /usr/share/doc/stormy-haystack/operations/alerts.md#haystackreplicadiverged
+          runbook: /usr/share/doc/stormy-haystack/operations/runbook.md#haystackreplicadiverged
       - alert: HaystackTransactionsBlocked
         expr: haystack_store_overdue_transactions > 0
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "Keys on {{ $labels.instance }} stay locked"
-          runbook: /usr/share/doc/stormy-haystack/operations/alerts.md#haystacktransactionsblocked
+          runbook: /usr/share/doc/stormy-haystack/operations/runbook.md#haystacktransactionsblocked
       - alert: HaystackMemoryHigh
         # Daemons of earlier releases report no evictable bytes.
         expr: >-
@@ -81,49 +81,49 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its memory limit"
-          runbook: /usr/share/doc/stormy-haystack/operations/alerts.md#haystackmemoryhigh
+          runbook: /usr/share/doc/stormy-haystack/operations/runbook.md#haystackmemoryhigh
       - alert: HaystackMemoryFull
         expr: haystack_memory_full == 1 or rate(haystack_node_writes_refused_full_total[5m]) > 0
         for: 1m
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} refuses writes for lack of memory"
-          runbook: /usr/share/doc/stormy-haystack/operations/alerts.md#haystackmemoryfull
+          runbook: /usr/share/doc/stormy-haystack/operations/runbook.md#haystackmemoryfull
       - alert: HaystackMemoryNearCeiling
         expr: haystack_memory_measured_bytes / haystack_memory_ceiling_bytes > 0.9 or haystack_memory_near_ceiling == 1
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "The resident memory of {{ $labels.instance }} is near its ceiling"
-          runbook: /usr/share/doc/stormy-haystack/operations/alerts.md#haystackmemorynearceiling
+          runbook: /usr/share/doc/stormy-haystack/operations/runbook.md#haystackmemorynearceiling
       - alert: HaystackDiskFilling
         expr: haystack_storage_free_bytes < 2 * haystack_storage_needed_bytes
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: "The disk of {{ $labels.instance }} will soon be too full"
-          runbook: /usr/share/doc/stormy-haystack/operations/alerts.md#haystackdiskfilling
+          runbook: /usr/share/doc/stormy-haystack/operations/runbook.md#haystackdiskfilling
       - alert: HaystackDiskUnusable
         expr: haystack_storage_disk_low + haystack_storage_disk_full + haystack_storage_disk_stalled > 0
         for: 1m
         labels: {severity: critical}
         annotations:
           summary: "The disk of {{ $labels.instance }} is low, full or stalled"
-          runbook: /usr/share/doc/stormy-haystack/operations/alerts.md#haystackdiskunusable
+          runbook: /usr/share/doc/stormy-haystack/operations/runbook.md#haystackdiskunusable
       - alert: HaystackSlowSyncs
         expr: histogram_quantile(0.99, rate(haystack_storage_sync_duration_seconds_bucket[5m])) > 0.1
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: "Syncs on {{ $labels.instance }} take {{ $value | humanizeDuration }}"
-          runbook: /usr/share/doc/stormy-haystack/operations/alerts.md#haystackslowsyncs
+          runbook: /usr/share/doc/stormy-haystack/operations/runbook.md#haystackslowsyncs
       - alert: HaystackFilesQuarantined
         expr: haystack_storage_quarantined > 0
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has files in quarantine"
-          runbook: /usr/share/doc/stormy-haystack/operations/alerts.md#haystackfilesquarantined
+          runbook: /usr/share/doc/stormy-haystack/operations/runbook.md#haystackfilesquarantined
       - alert: HaystackPeerUnreachable
         expr: |
           max by (job, instance, peer) (label_replace(haystack_peer_up, "peer", "$1", "exported_peer", "(.+)")) == 0
@@ -132,14 +132,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} does not reach {{ $labels.peer }}"
-          runbook: /usr/share/doc/stormy-haystack/operations/alerts.md#haystackpeerunreachable
+          runbook: /usr/share/doc/stormy-haystack/operations/runbook.md#haystackpeerunreachable
       - alert: HaystackPacketLoss
         expr: label_replace(haystack_peer_loss_ratio > 0.05 and haystack_peer_up == 1, "peer", "$1", "exported_peer", "(.+)")
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} loses {{ $value | humanizePercentage }} of the packets from {{ $labels.peer }}"
-          runbook: /usr/share/doc/stormy-haystack/operations/alerts.md#haystackpacketloss
+          runbook: /usr/share/doc/stormy-haystack/operations/runbook.md#haystackpacketloss
       - alert: HaystackWrongKey
         expr: |
           sum by (job, instance) (
@@ -150,52 +150,52 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} drops packets that fail authentication"
-          runbook: /usr/share/doc/stormy-haystack/operations/alerts.md#haystackwrongkey
+          runbook: /usr/share/doc/stormy-haystack/operations/runbook.md#haystackwrongkey
       - alert: HaystackHostImpaired
         expr: haystack_attention{concern=~"packet_loss|delay|cut|mtu|pauses|processor|unstable"} == 1
         for: 2m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} is impaired: {{ $labels.concern }}"
-          runbook: /usr/share/doc/stormy-haystack/operations/alerts.md#haystackhostimpaired
+          runbook: /usr/share/doc/stormy-haystack/operations/runbook.md#haystackhostimpaired
       - alert: HaystackClockSkewed
         expr: haystack_attention{concern=~"clock_ahead|clock_behind"} == 1
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: "The clock of {{ $labels.instance }} differs from the others"
-          runbook: /usr/share/doc/stormy-haystack/operations/alerts.md#haystackclockskewed
+          runbook: /usr/share/doc/stormy-haystack/operations/runbook.md#haystackclockskewed
       - alert: HaystackClientsWouldFail
         expr: haystack_attention{concern=~"keys|value_limit|redis_port|not_serving|connections|users|tls|sentinel|certificate_(invalid|issuer|name|address)"} == 1
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: "Clients can fail on {{ $labels.instance }}: {{ $labels.concern }}"
-          runbook: /usr/share/doc/stormy-haystack/operations/alerts.md#haystackclientswouldfail
+          runbook: /usr/share/doc/stormy-haystack/operations/runbook.md#haystackclientswouldfail
       - alert: HaystackReloadFailed
         expr: haystack_config_reload_failed == 1
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} could not reload its configuration"
-          runbook: /usr/share/doc/stormy-haystack/operations/alerts.md#haystackreloadfailed
+          runbook: /usr/share/doc/stormy-haystack/operations/runbook.md#haystackreloadfailed
       - alert: HaystackCertificateExpiring
         expr: haystack_resp_certificate_expiry_seconds - time() < 14 * 86400
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: "The Redis certificate of {{ $labels.instance }} expires within 14 days"
-          runbook: /usr/share/doc/stormy-haystack/operations/alerts.md#haystackcertificateexpiring
+          runbook: /usr/share/doc/stormy-haystack/operations/runbook.md#haystackcertificateexpiring
       - alert: HaystackBackupOverdue
         expr: (max by (job) (haystack_backup_overdue_seconds) > 0) < time()
         for: 20m
         labels: {severity: warning}
         annotations:
           summary: "The scheduled backup of {{ $labels.job }} has failed or is overdue"
-          runbook: /usr/share/doc/stormy-haystack/operations/alerts.md#haystackbackupoverdue
+          runbook: /usr/share/doc/stormy-haystack/operations/runbook.md#haystackbackupoverdue
       - alert: HaystackRedisRequestsRefused
         expr: increase(haystack_resp_refused_total{limit!="subcommand"}[15m]) > 0
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} refuses Redis requests at the limit {{ $labels.limit }}"
-          runbook: /usr/share/doc/stormy-haystack/operations/alerts.md#haystackredisrequestsrefused
+          runbook: /usr/share/doc/stormy-haystack/operations/runbook.md#haystackredisrequestsrefused

@@ -90,7 +90,13 @@ pub(crate) fn bug_report(asked: &BugReport, context: &Context) -> Result<Exit, F
     let (text, unavailable) = collect(&asked.dir, &now, context);
     file.write_all(text.as_bytes()).map_err(cannot_write)?;
     if context.json {
-        output::json(&json!({ "written": [path.to_string_lossy()], "unavailable": unavailable }))?;
+        output::json(&json!({
+            // JSON of `bug-report`.
+            // (array of string) The path of the report.
+            "written": [path.to_string_lossy()],
+            // (array of string) The titles of the parts that could not be collected.
+            "unavailable": unavailable,
+        }))?;
     } else {
         output::line(&format!(
             "wrote {}\nIt has host names, addresses and paths, but no secrets or stored data. Read it before you share it.",
