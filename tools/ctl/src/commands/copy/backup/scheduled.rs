@@ -83,7 +83,8 @@ pub(super) fn run(asked: &Backup, context: &Context) -> Result<Exit, Failure> {
     // A host that copies makes up for one that does not. One that does not takes a backup only if there is none at all.
     let current = |shared: &SharedConfig| {
         let awaits_copy = |good_ms| {
-            has_copy && host.as_ref().is_some_and(|it| it.has_uncopied(&shared.extension.ledger, good_ms))
+            has_copy
+                && host.as_ref().is_some_and(|it| it.has_uncopied(&shared.extension.ledger, good_ms, now))
         };
         shared.good_backup(has_copy, &live).filter(|(began_ms, _)| {
             !asked.force && !lease::is_due(*began_ms, period, now) && !awaits_copy(*began_ms)

@@ -91,9 +91,10 @@ impl Host {
         next
     }
 
-    /// Whether this host still has a backup that is newer than the good one from `good_ms`, and was not copied.
-    pub(super) fn has_uncopied(&self, ledger: &Ledger, good_ms: u64) -> bool {
-        let mut newer = ledger.records.iter().take_while(|record| record.began_ms > good_ms);
+    /// Whether this host still has a backup that is newer than the good one from `good_ms`, and was not copied. One
+    /// with a date in the future does not count: no new backup could supersede it, so every run would take another.
+    pub(super) fn has_uncopied(&self, ledger: &Ledger, good_ms: u64, now_ms: u64) -> bool {
+        let mut newer = ledger.records.iter().filter(|it| good_ms < it.began_ms && it.began_ms <= now_ms);
         newer.any(|record| record.host == self.name && record.is_present && !record.is_copied)
     }
 
@@ -182,6 +183,16 @@ mod tests {
         assert_eq!((broken.hosts[0].schedule, broken.failure.is_some()), (Some(Schedule::DEFAULT), true));
         assert_eq!(host("n1").begin(&broken, Err(&typo), &[], 2), broken);
         assert_eq!(host("n1").begin(&broken, Ok(&settings(&[])), &[], 3).failure, None);
+    }
+
+    #[test]
+    fn only_an_own_backup_between_the_good_one_and_now_awaits_its_copy() {
+        let ledger =
+            end(&Ledger::default(), Some(&host("n1").record(20, Path::new("/b"), false)), None, false);
+        assert!(host("n1").has_uncopied(&ledger, 10, 30));
+        assert!(!host("n2").has_uncopied(&ledger, 10, 30));
+        assert!(!host("n1").has_uncopied(&ledger, 25, 30));
+        assert!(!host("n1").has_uncopied(&ledger, 10, 15));
     }
 
     #[test]
