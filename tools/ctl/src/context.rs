@@ -24,7 +24,7 @@ pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The wait for a status before another daemon is tried: twice the 400 ms that a daemon waits for its peers.
 const STATUS_RETRY: Duration = Duration::from_millis(800);
 /// How long an error message waits for the status that explains a refusal.
-const GLANCE_TIMEOUT: Duration = Duration::from_secs(1);
+const GLANCE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The global options, with defaults applied.
 #[derive(Clone, Debug)]

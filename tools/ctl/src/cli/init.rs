@@ -140,7 +140,7 @@ pub(crate) struct Site {
     /// This host's failure domain, such as a rack or an availability zone. Replicas are spread across zones
     #[structopt(long, value_name = "NAME", parse(try_from_str = zone))]
     pub(crate) zone: Option<String>,
-    /// Address for metrics and the status page, which have no authentication. The bundle passes 0.0.0.0 or [::] on to the
+    /// Address for metrics and the status page, which have no authentication. The bundle passes `0.0.0.0` or `[::]` on to the
     /// other hosts, but not one host's own address [default: that of the bundle, or 127.0.0.1:9742]
     #[structopt(long, value_name = "IP[:PORT]", parse(try_from_str = metrics))]
     pub(crate) metrics: Option<SocketAddr>,

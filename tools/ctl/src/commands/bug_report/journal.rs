@@ -14,7 +14,7 @@ use super::{Found, OMITTED, output_of};
 const SHOWN_FIELDS: &str = "addr advertise cause client cluster cluster_addr command component concern coordinator dir \
     evidence founders from hint host id keys leader level limit master_names name new_id node old_id original path peer \
     peer_id primary purpose reason remedy replica replicas sentinel_addr signal state state_dir stored_name target to ts \
-    version waits_for warning what why";
+    primary_key accepted_keys version waits_for warning what why";
 /// The most entries of each kind.
 const LINES: &str = "--lines=2000";
 
