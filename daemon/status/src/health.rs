@@ -133,7 +133,8 @@ pub fn why_full(view: &View) -> String {
     // One disk that is short of space refuses nothing while a majority has room.
     let is_refusing = Service::of_cluster(view) < Service::Writes;
     let disks = storage::problems(view, |it| matches!(it.disk, DiskState::Low | DiskState::Full));
-    let cause = memory::problems(view).chain(disks.filter(|_| is_refusing)).next();
+    let memory = memory::problems(view).map(|problem| format!("the memory limit is reached on {problem}"));
+    let cause = memory.chain(disks.filter(|_| is_refusing)).next();
     cause.unwrap_or_else(|| format!("the write would exceed the memory limit of a node: {}", memory::REMEDY))
 }
 
