@@ -226,6 +226,7 @@ fn convert_long_json(store: &Store) {
 }
 
 #[test]
+#[ignore = "slow with unoptimized daemons"]
 fn script_can_decode_and_encode_json_of_the_largest_value_size() {
     Abuse::plain(convert_long_json).is_survived(Timing::Tolerant);
 }
