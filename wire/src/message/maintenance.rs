@@ -54,7 +54,7 @@ pub enum Maintenance {
     },
     /// End the restore and serve all clients again.
     ///
-    /// A cluster that awaits a restore keeps waiting if this one has written nothing. `AdminRequest::AbandonOldData` ends
+    /// A cluster that awaits a restore keeps waiting if this one has written nothing. `Change::SkipRestore` ends
     /// that wait too.
     EndRestore,
 }

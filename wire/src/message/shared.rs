@@ -2,7 +2,7 @@
 //!
 //! What it sets takes precedence over a host's own files, and everything else comes from those.
 //!
-//! These messages need feature level 6. The `Extension`, and the changes `Setting`, `Ledger` and `Cache`, need level 7. A
+//! These messages need feature level 6. The `Extension`, and the changes from `Setting` on, need level 7. A
 //! key ID has 4 bytes, and a seed has 32. The declarations of the layouts are in `shared/codec.rs`.
 
 mod codec;
@@ -195,13 +195,15 @@ pub enum Change {
         /// The new policy.
         policy: Option<Policy>,
     },
+    /// Lets a cluster that awaits a restore serve clients without one. It is refused once a restore has begun.
+    SkipRestore,
 }
 
 impl Change {
     /// The feature level that the change needs.
     pub const fn level(&self) -> u32 {
         match self {
-            Self::Setting { .. } | Self::Ledger { .. } => LEVEL_IDENTITY,
+            Self::Setting { .. } | Self::Ledger { .. } | Self::SkipRestore => LEVEL_IDENTITY,
             Self::Cache { .. } => LEVEL_CACHES,
             _ => LEVEL_SHARED,
         }

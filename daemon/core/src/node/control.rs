@@ -20,7 +20,6 @@ use haystack_wire::Instant;
 use haystack_wire::ids::{Epoch, GroupId, NodeId};
 use haystack_wire::link::{Features, LinkId};
 use haystack_wire::message::admin::{AdminReply, AdminRequest, ClusterEvent, ReplicaStatus, Status};
-use haystack_wire::message::directory::Standing;
 use haystack_wire::message::gateways::Failover;
 use haystack_wire::message::health::{Finding, Term};
 use haystack_wire::message::inspection::{LEVEL_INSPECTION, RedisLoad};
@@ -251,11 +250,8 @@ impl Control {
                 self.status.handle_request(cx, &self.cluster, link, id);
                 None
             }
-            AdminRequest::AbandonOldData if !self.awaits_restore(cx) => to_reply(self.cluster.abandon(cx)),
-            AdminRequest::AbandonOldData
-            | AdminRequest::Order { .. }
-            | AdminRequest::Plans
-            | AdminRequest::Settings => {
+            AdminRequest::AbandonOldData => to_reply(self.cluster.abandon(cx)),
+            AdminRequest::Order { .. } | AdminRequest::Plans | AdminRequest::Settings => {
                 self.admin.handle_request(
                     cx,
                     &self.cluster,
@@ -283,11 +279,6 @@ impl Control {
         }
         self.settle(cx);
         reply
-    }
-
-    /// Whether the backup that this node's cluster awaits is all the old data that an operator could abandon.
-    fn awaits_restore(&self, cx: &Context<'_>) -> bool {
-        cx.worker.mode().awaits_restore && self.cluster.phase() == Standing::Member
     }
 
     /// Records what the native client on `link` has done.

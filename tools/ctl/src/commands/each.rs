@@ -19,6 +19,17 @@ pub(crate) fn ask_each(
     request: &AdminRequest,
     limit: Duration,
 ) -> Receiver<Reply> {
+    let request = request.clone();
+    ask_each_with(context, addresses, |connection, target| connection.admin(target, request), limit)
+}
+
+/// Like [`ask_each`], for a request that is not an [`AdminRequest`].
+pub(crate) fn ask_each_with(
+    context: &Context,
+    addresses: &[String],
+    request: impl FnOnce(&mut Connection, AdminTarget) -> Result<AdminReply, Error> + Clone + Send + 'static,
+    limit: Duration,
+) -> Receiver<Reply> {
     let (sender, receiver) = channel();
     for (place, address) in addresses.iter().enumerate() {
         let options = context.options(std::slice::from_ref(address)).timeout(limit);
@@ -33,7 +44,7 @@ pub(crate) fn ask_each(
 /// Sends a request to the configured daemon only, never to another node from its map.
 fn ask(
     options: haystack_client::Options,
-    request: AdminRequest,
+    request: impl FnOnce(&mut Connection, AdminTarget) -> Result<AdminReply, Error>,
     limit: Duration,
 ) -> Result<AdminReply, Error> {
     let limit = Limit::of(limit);
@@ -41,5 +52,5 @@ fn ask(
     let first = connection.connected().into_iter().next();
     let (node, _) = first.ok_or(Error::Unreachable(Wait::Connection))?;
     connection.set_timeout(limit.left());
-    connection.admin(AdminTarget::Node(node), request)
+    request(&mut connection, AdminTarget::Node(node))
 }

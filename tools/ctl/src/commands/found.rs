@@ -8,9 +8,10 @@ use std::time::Duration;
 use haystack_client::{AdminReply, AdminRequest, ClusterConflict, Error, Status, Wait};
 use haystack_status::awaits_restore;
 use haystack_wire::message::directory::Standing;
+use haystack_wire::message::shared::Change;
 use serde_json::{Value, json};
 
-use super::each::ask_each;
+use super::each::{ask_each, ask_each_with};
 use crate::cli::Found;
 use crate::clock::Limit;
 use crate::context::{self, Context, say};
@@ -20,9 +21,6 @@ use crate::output;
 /// How long to wait for the other daemons after the first answer. It exceeds the 400 ms that a daemon waits for its
 /// peers.
 const GRACE: Duration = Duration::from_secs(1);
-
-const AWAITS_RESTORE: &str = "the new cluster exists, and awaits `haystackctl restore`. To start empty instead, run \
-                              `haystackctl found --without-restore`";
 
 /// A daemon's response to the request to abandon its cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -56,17 +54,14 @@ pub(crate) fn found(asked: &Found, context: &Context) -> Result<Exit, Failure> {
     let is_safe = |status: &Status| {
         running.is_some_and(|running| status.standing == Standing::Member || status.cluster != running)
     };
-    // A member that awaits a restore takes the request as the order to start empty, which a repeated command must not give.
     let awaiting = members().find(|(_, status)| awaits_restore(status));
     let safe = known.iter().filter(|(_, status)| is_safe(status));
-    let safe = safe.filter(|(_, status)| awaiting.is_none() || status.standing != Standing::Member);
     let addresses = match (awaiting, Vec::from_iter(safe.map(|(address, _)| address.clone()))) {
         (Some((address, _)), _) if asked.without_restore => vec![address.clone()],
         (None, _) if asked.without_restore => {
             return Err(Failure::new(Exit::Refused, "no cluster awaits a restore: see `haystackctl status`"));
         }
-        (Some(_), safe) if safe.is_empty() => return Err(Failure::new(Exit::Refused, AWAITS_RESTORE)),
-        (None, safe) if safe.is_empty() => recipients(&context.addresses, &known),
+        (_, safe) if safe.is_empty() => recipients(&context.addresses, &known),
         (_, safe) => safe,
     };
     // The time spent at the confirmation prompt does not count towards the timeout.
@@ -78,7 +73,17 @@ pub(crate) fn found(asked: &Found, context: &Context) -> Result<Exit, Failure> {
     }
     let mut said: Vec<Response> =
         vec![Response::Silent(silence(&Error::Unreachable(Wait::Connection))); addresses.len()];
-    for (place, answer) in ask_each(context, &addresses, &AdminRequest::AbandonOldData, left) {
+    let replies = if asked.without_restore {
+        ask_each_with(
+            context,
+            &addresses,
+            |connection, target| connection.configure(target, Change::SkipRestore),
+            left,
+        )
+    } else {
+        ask_each(context, &addresses, &AdminRequest::AbandonOldData, left)
+    };
+    for (place, answer) in replies {
         said[place] = match answer {
             Ok(AdminReply::Done(what)) => Response::Done(what),
             Ok(AdminReply::Unknown(why)) => Response::Silent(format!("SENT, outcome unknown: {why}")),

@@ -137,4 +137,5 @@ tagged!(Change {
     7 => Setting { name: Text(NAME_LIMIT), value: Maybe(Amount) },
     8 => Ledger { expected: Plain, new: Plain },
     9 => Cache { scope: Plain, policy: Maybe(Plain) },
+    10 => SkipRestore,
 });

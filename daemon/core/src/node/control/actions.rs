@@ -55,6 +55,7 @@ pub(super) fn describe(cluster: &Cluster, request: Request<'_>) -> Option<String
             Some(policy) => format!("cache add {scope} ({})", policy.name()),
             None => format!("cache remove {scope}"),
         },
+        Request::Configure(Change::SkipRestore) => "found --without-restore".to_owned(),
         Request::Configure(_) => return None,
     })
 }

@@ -175,11 +175,11 @@ impl CoordinatorRole {
             Request::SetSplitting(setting) => {
                 return decide_mode(directory, mode_with_setting(directory.mode(), setting));
             }
-            Request::Configure(change) => return Some(decide_shared(cx, cluster, directory, change)),
-            Request::Admin(AdminRequest::Order { order, dry }) => (order, *dry),
-            Request::Admin(AdminRequest::AbandonOldData) => {
+            Request::Configure(Change::SkipRestore) => {
                 return decide_mode(directory, mode_without_restore(directory.mode()));
             }
+            Request::Configure(change) => return Some(decide_shared(cx, cluster, directory, change)),
+            Request::Admin(AdminRequest::Order { order, dry }) => (order, *dry),
             Request::Admin(AdminRequest::Settings) => {
                 return Some(Decision::Reply(AdminReply::Settings(directory.map()?.settings)));
             }

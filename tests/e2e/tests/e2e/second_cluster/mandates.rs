@@ -75,9 +75,10 @@ fn a_cluster_for_a_restore_refuses_clients_until_it_is_restored_or_opened() {
     source.order(&["put", "order", "paid"]);
     let backup = source.state_dir("backup").display().to_string();
     source.order(&["backup", &backup]);
-    for (order, read) in
-        [(&["restore", &backup][..], Some(0)), (&["found", "--without-restore", "--yes"], Some(1))]
-    {
+    for (order, action, read) in [
+        (&["restore", &backup][..], "end the restore", Some(0)),
+        (&["found", "--without-restore", "--yes"], "found --without-restore", Some(1)),
+    ] {
         let mut cluster = Cluster::unstarted(3, &["--partitions=2", "--durable=true"]);
         let port = ports::address();
         cluster.add_flags("n1", &["--resp", &port]);
@@ -102,6 +103,7 @@ fn a_cluster_for_a_restore_refuses_clients_until_it_is_restored_or_opened() {
         // An operator may repeat the command that has founded the cluster.
         assert!(text(&cluster.ctl(&ABANDON).stderr).contains("--without-restore"));
         cluster.order(order);
+        poll("the action in the events", || cluster.order(&["events"]).contains(action).then_some(()));
         assert_eq!(cluster.ctl(&["get", "order", "--timeout", "60"]).status.code(), read);
         cluster.until_logged("n1", "accepting Redis clients");
         assert!(cluster.json_at("n1", &["addresses"]).to_string().contains(&port));

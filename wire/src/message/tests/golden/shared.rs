@@ -74,6 +74,7 @@ fn changes_and_readings_match_golden_bytes() {
             "05 00*4 01 01 68 02 03".to_owned(),
         ),
         (Change::Confirm, "06".to_owned()),
+        (Change::SkipRestore, "0a".to_owned()),
         (Change::Setting { name: "s".to_owned(), value: Some(9) }, "07 01 73 01 09".to_owned()),
         (Change::Ledger { expected: Ledger::default(), new: Ledger::default() }, "08 00 00".to_owned()),
         (

@@ -82,6 +82,9 @@ impl Cluster {
         if self.is_fenced() {
             return self.lift_fence(cx.now);
         }
+        if cx.worker.mode().awaits_restore && self.phase() == Standing::Member {
+            return Err(AWAITS_RESTORE.to_owned());
+        }
         if cx.worker.journal().is_some() && cx.worker.groups().next().is_some() {
             return Err("this daemon has replicas on disk. Start the other daemons, or run `haystackctl recover` if their disks are \
                  lost. To discard all data, stop every daemon and empty its state directory".to_owned());
