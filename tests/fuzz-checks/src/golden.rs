@@ -8,6 +8,10 @@
 //! `format-1-level-5` is that of a single daemon of 0.3.0 with `storage_fork = "install"`. It wrote a stream with consumer
 //! groups, a long value and an expiry date under `{a}`, split them off into a checkpoint, and wrote the same under `{b}`,
 //! which is only in the log. Checkpoints and segments are compressed, the latter without their trailing blank sectors.
+//!
+//! 0.4.0 wrote `format-1-level-6`, and 0.5.0 `format-1-level-7`, in the same way. Under each tag, they have a long string
+//! that was patched twice, and a hash that eight clients incremented. The user `earlier` is in their shared configuration.
+//! At level 7, the log ends with 14 writes to a cache that has room for seven of them.
 
 use std::collections::BTreeMap;
 use std::io::Read as _;
@@ -16,6 +20,7 @@ use flate2::read::GzDecoder;
 use haystack_core::directory::identity_file::IdentityRecord;
 use haystack_core::storage::{self, Claim, IDENTITY};
 use haystack_wire::message::rows::Index;
+use haystack_wire::message::shared::SharedConfig;
 
 use crate::disk::MemoryDisk;
 use crate::state_dir::{open, repair};
@@ -120,4 +125,61 @@ fn golden_state_directory_of_level_5_opens_with_groups_long_values_and_dates() {
         (2, 27, 0x367ef699b275135cab9877bc509296b6),
     ];
     assert_eq!(replicas, golden);
+}
+
+/// Checks what the directories of levels 6 and 7 have in common. Returns the shared configuration, the number of cached
+/// keys, and the digest of each group.
+fn open_patched(level: u32) -> (SharedConfig, usize, Vec<u128>) {
+    let mut disk = MemoryDisk::read_golden(&format!("format-1-level-{level}"));
+    unpack(&mut disk);
+    let shared = SharedConfig::from_file(&disk.files["shared"]).unwrap();
+    assert!(shared.entry("earlier").is_some() && shared.backups.good_ms > 0);
+    assert!(storage::claim(&mut disk, Claim::Moved).unwrap());
+    let opened = open(&mut disk, 0).unwrap();
+    assert_eq!(opened.notices, []);
+    assert_eq!(opened.stored.metadata().peers.mode.level, level);
+
+    let mut patched = "0123456789".repeat(10_000) + "end";
+    patched.replace_range(50_000..50_006, "middle");
+    let mut cached = 0;
+    let mut digests = Vec::new();
+    for mut image in opened.stored.replicas {
+        image.apply_all();
+        digests.push(image.machine.digest());
+        let Some(store) = image.machine.store() else { continue };
+        let tag = if image.view.group.0 == 1 { "{b}" } else { "{a}" };
+        assert!(store.keys().get(format!("{tag}patched").as_bytes()).unwrap().value == patched);
+        assert_eq!(store.collections().rows_of(format!("{tag}hot").as_bytes(), Index::Names).count(), 1);
+        cached +=
+            (1..=14).filter_map(|number| store.keys().get(format!("cache/{tag}{number}").as_bytes())).count();
+    }
+    (shared, cached, digests)
+}
+
+#[test]
+fn golden_state_directory_of_level_6_opens_with_patches_and_users() {
+    let (_, _, digests) = open_patched(6);
+    assert_eq!(
+        digests,
+        [
+            0x7a239a451d6f81a18046cfc52bbaf8b6,
+            0x425d0d4cc63e755866cc4f72b0cbbcc2,
+            0x71faf53ad5e5496d8da84fc1ce740bcd
+        ]
+    );
+}
+
+#[test]
+fn golden_state_directory_of_level_7_opens_with_caches_evictions_and_settings() {
+    let (shared, cached, digests) = open_patched(7);
+    assert_eq!((shared.caches().len(), cached), (1, 7));
+    assert_eq!((shared.extension.settings.len(), shared.extension.ledger.records.len()), (1, 1));
+    assert_eq!(
+        digests,
+        [
+            0xb47f00b82e0f17a3d51588b550356e53,
+            0xaedd7d1d5b69b98064bd59f7479474ca,
+            0xe033a45101d29abd4dcc996f526b0eeb
+        ]
+    );
 }

@@ -18,17 +18,33 @@ fn a_cluster_of_the_fifth_release_keeps_its_files_and_is_then_run_from_one_place
     check_shared_configuration(&FIFTH);
 }
 
-/// Sets up a new cluster from the earliest backup in `dir`, and restores that.
-fn check_successor(dir: &Path) {
-    let backup = fs::read_dir(dir.join("backups")).unwrap().map(|entry| entry.unwrap().path()).min().unwrap();
+/// 0.4.0 and 0.5.0 wrote these directories, so never regenerate them. Their keys protect nothing.
+#[test]
+fn the_golden_backup_directories_set_up_new_clusters() {
+    for level in [6, 7] {
+        let dir = tempfile::tempdir().unwrap();
+        let backup = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("golden/backup-level-{level}"));
+        let successor = check_successor(dir.path(), &backup, &backup.join("config/ca.crt"));
+        if level == 7 {
+            assert!(successor.order(&["cache", "list"]).contains("cache/"));
+            assert!(successor.order(&["config", "get"]).contains("repair_after = 7min"));
+        }
+    }
+}
+
+/// Sets up a new cluster in `dir` from a scheduled backup, and restores that. Applications trust `ca`.
+fn check_successor(dir: &Path, backup: &Path, ca: &Path) -> Cluster {
+    // The arguments of `write_files` cannot have spaces, but the checkout's path can.
+    std::os::unix::fs::symlink(backup, dir.join("backup")).unwrap();
     let backup = backup.to_str().unwrap();
-    write_files(&binary("haystackctl"), dir, &format!("init --redis --from {backup} --dir new 127.0.0.1"));
+    write_files(&binary("haystackctl"), dir, "init --redis --from backup --dir new 127.0.0.1");
     let mut successor = cluster(binary("haystackd"), 1, &dir.join("new"), &[]);
-    let host = Host::new(&mut successor, "n1", &dir.join("new"), &dir.join("n1/ca.crt"));
+    let host = Host::new(&mut successor, "n1", &dir.join("new"), ca);
     successor.start_all();
     successor.order(&["restore", backup]);
     assert_eq!(query(&mut host.login(), "GET kept"), Ok("value".to_owned()));
     assert!(successor.order(&["user", "list"]).contains("earlier"));
+    successor
 }
 
 fn check_shared_configuration(from: &Release) {
@@ -103,7 +119,8 @@ fn check_shared_configuration(from: &Release) {
         assert_eq!(backups()["overdue"], false);
         ctl("user remove earlier");
         ctl("user reset earlier --yes");
-        check_successor(dir);
+        let earliest = fs::read_dir(dir.join("backups")).unwrap().map(|entry| entry.unwrap().path()).min();
+        check_successor(dir, &earliest.unwrap(), &dir.join("n1/ca.crt"));
     }
 
     // Concurrent changes all take effect.
