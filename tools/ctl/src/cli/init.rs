@@ -150,6 +150,11 @@ fn zone(text: &str) -> Result<String, String> {
     if text.is_empty() || text.len() > NAME_LIMIT || text.contains(char::is_control) {
         return Err(format!("expected a name of 1 to {NAME_LIMIT} bytes, without control characters"));
     }
+    if text.contains(',') {
+        return Err(
+            "expected the zone of this host alone: each other host passes its own to `install`".to_owned()
+        );
+    }
     Ok(text.to_owned())
 }
 

@@ -227,7 +227,7 @@ fn each_host_has_its_own_zone_and_inherits_a_metrics_address_that_suits_it() {
     assert_eq!(hosts.site("c/instance-2.toml"), ["north", "192.0.2.3:9743"]);
 
     // No bundle has one host's address, whether `init` or `bundle` writes it.
-    hosts.succeeds("bundle --dir c");
+    assert!(hosts.run("bundle --dir c").1.contains("install cluster.bundle --zone ZONE"));
     hosts.succeeds("init --redis 127.0.0.1 --metrics 192.0.2.1 --dir own");
     assert_eq!(hosts.site("own/haystackd.toml"), ["", "192.0.2.1:9742"]);
     for (from, name, has_zones) in [("c", "instance-1.toml", true), ("own", "haystackd.toml", false)] {
@@ -249,12 +249,20 @@ fn a_repeated_install_changes_only_the_settings_that_it_is_given() {
     }
     let edited = hosts.read("b/haystackd.toml") + "resp_timeout = '2s'\n";
     hosts.write("b/haystackd.toml", &edited);
+    let path = hosts.0.path().join("b/haystackd.toml");
+    fs::set_permissions(&path, fs::Permissions::from_mode(0o640)).unwrap();
     let (_, out, said) = hosts.run("install a/cluster.bundle --metrics [::] --dir b");
+    assert!(!said.contains("warning"), "{said}");
+    assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o640);
     assert!(out.contains("wrote haystackd.toml") && said.contains("needs a restart"), "{out}{said}");
     hosts.succeeds("install a/cluster.bundle --zone north --dir b");
     let config = edited.replace("west", "north").replace("127.0.0.1:9742", "[::]:9742");
     expected.insert("haystackd.toml".to_owned(), config);
     assert_eq!(hosts.files("b"), expected);
+
+    fs::rename(&path, hosts.0.path().join("managed.toml")).unwrap();
+    std::os::unix::fs::symlink("../managed.toml", &path).unwrap();
+    hosts.refuses("b", "install a/cluster.bundle --zone south", "symbolic link");
 }
 
 #[test]
@@ -265,6 +273,9 @@ fn a_zone_or_metrics_address_that_cannot_work_is_refused() {
         ("192.0.2.1 192.0.2.2 --metrics 192.0.2.1", "--metrics 0.0.0.0"),
         ("127.0.0.1 --metrics 9742", "expected an IP address"),
         ("127.0.0.1 --metrics 0.0.0.0:65535 --instances 2", "exceed 65535"),
+        ("--redis 127.0.0.1 --metrics 0.0.0.0:6379", "`resp` already uses port 6379"),
+        ("--redis 127.0.0.1 --metrics 0.0.0.0:26378 --instances 2", "`resp_sentinel` already uses"),
+        ("127.0.0.1 --zone a,b,c", "this host alone"),
         ("127.0.0.1 --zone a\nb", "control characters"),
     ] {
         hosts.refuses("a", &format!("init {args}"), why);

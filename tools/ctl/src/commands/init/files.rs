@@ -1,6 +1,6 @@
 //! The files in a host's config directory: their names, their modes, and how they are written.
 
-use std::fs::{self, File, OpenOptions, Permissions};
+use std::fs::{self, File, Metadata, OpenOptions, Permissions};
 use std::io::{self, Write as _};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, fchown};
 use std::path::Path;
@@ -109,15 +109,17 @@ pub(super) fn lock(dir: &Path) -> Result<File, Failure> {
     File::open(dir).and_then(|file| file.lock().map(|()| file)).map_err(|error| cannot("lock", dir, &error))
 }
 
-/// Writes a file that may exist, under the [`lock`]. It keeps its owner and group, so that the daemon can still read it.
+/// Writes a file that may exist, under the [`lock`]. It keeps its owner and group, so that the daemon can still read it,
+/// and gains no permission.
 pub(super) fn replace(dir: &Path, name: &str, text: &str) -> Result<(), Failure> {
     // What a crash has left must not stop the renewals for good.
     drop(fs::remove_file(dir.join(name).with_extension("next")));
-    write(dir, name, text, fs::metadata(dir.join(name)).ok().map(|old| (old.uid(), old.gid())))
+    write(dir, name, text, fs::metadata(dir.join(name)).ok().as_ref())
 }
 
 /// Writes a file atomically and durably. It never has wider permissions than its mode.
-fn write(dir: &Path, name: &str, text: &str, owner: Option<(u32, u32)>) -> Result<(), Failure> {
+fn write(dir: &Path, name: &str, text: &str, old: Option<&Metadata>) -> Result<(), Failure> {
+    let mode = mode(name) & old.map_or(u32::MAX, Metadata::mode);
     let path = dir.join(name);
     let next = path.with_extension("next");
     let opened = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&next);
@@ -130,8 +132,8 @@ fn write(dir: &Path, name: &str, text: &str, owner: Option<(u32, u32)>) -> Resul
     })?;
     let written = file
         .write_all(text.as_bytes())
-        .and_then(|()| owner.map_or(Ok(()), |(user, group)| fchown(&file, Some(user), Some(group))))
-        .and_then(|()| file.set_permissions(Permissions::from_mode(mode(name))))
+        .and_then(|()| old.map_or(Ok(()), |old| fchown(&file, Some(old.uid()), Some(old.gid()))))
+        .and_then(|()| file.set_permissions(Permissions::from_mode(mode)))
         .and_then(|()| file.sync_all())
         .and_then(|()| fs::rename(&next, &path))
         .and_then(|()| File::open(dir)?.sync_all());

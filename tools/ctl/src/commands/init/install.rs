@@ -55,7 +55,7 @@ pub(crate) fn install(asked: &Install, context: &Context) -> Result<Exit, Failur
             }
             Some(own)
                 if bundle.configs().any(|(it, _)| it == name)
-                    && site::agrees(&asked.site, name, &own, text) => {}
+                    && site::is_expected(&asked.site, &own, text) => {}
             // Each issued certificate is different.
             Some(own) if own != *text && (name != TLS || is_supplied || bundle.get(TLS).is_some()) => {
                 say(&format!(

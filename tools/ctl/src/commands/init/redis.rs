@@ -86,6 +86,7 @@ pub(super) fn init(asked: &Init, shared: Files, context: &Context) -> Result<Exi
         say("warning: two hosts stop serving when either fails; three tolerate one failure");
     }
     let path = |name| asked.dir.join(name).display().to_string();
+    site::warn_of_missing_zone(&files, "set `zone` in that file");
     let url = format!(
         "rediss://default:{}@{}",
         token.as_deref().unwrap_or(PLACEHOLDER),
@@ -102,10 +103,10 @@ pub(super) fn init(asked: &Init, shared: Files, context: &Context) -> Result<Exi
     } else if hosts.len() == 1 {
         format!("The Redis ports listen on all addresses of this host.\nThen run: {start}")
     } else {
-        let zone = if asked.site.zone.is_some() { " --zone ZONE" } else { "" };
+        let install = site::install_command(bundle.configs());
         format!(
             "Copy the bundle, which holds the cluster's keys, to each other host:\n  scp {} root@HOST:\n\
-             Run there: haystackctl install {BUNDLE}{zone}\nThen, on every host: {start}",
+             Run there: {install}\nThen, on every host: {start}",
             shell_word(&path(BUNDLE))
         )
     };

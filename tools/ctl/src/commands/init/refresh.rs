@@ -11,7 +11,7 @@ use haystack_wire::message::directory::{FOUNDERS_LIMIT, Standing};
 
 use super::bundle::{Bundle, authority_in, installed_configs};
 use super::files::{self, ADMIN_KEY, BOOTSTRAP, BUNDLE, CLUSTER_KEY, TLS, TLS_NAMES};
-use super::{mandate, report, statements};
+use super::{mandate, report, site, statements};
 use crate::cli::{self, Options};
 use crate::commands::addresses::Names;
 use crate::commands::status;
@@ -82,7 +82,10 @@ pub(crate) fn bundle(asked: &cli::Bundle, context: &Context) -> Result<Exit, Fai
     let (text, json) = files::written(dir, [BUNDLE]);
     report(
         context,
-        &format!("{text}\nCopy it to the new host, and run there: haystackctl install {BUNDLE}"),
+        &format!(
+            "{text}\nCopy it to the new host, and run there: {}",
+            site::install_command(bundle.configs())
+        ),
         &json,
     )
 }

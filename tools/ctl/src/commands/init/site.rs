@@ -9,7 +9,7 @@ use std::path::Path;
 use haystack_input::routes::is_local;
 use serde_json::Value;
 
-use super::files::{self, CONFIG, Files};
+use super::files::{self, BUNDLE, CONFIG, Files};
 use super::statements;
 use crate::cli::{Init, Site, metrics_address};
 use crate::context::say;
@@ -21,6 +21,15 @@ const ZONES_COMMENT: &str = "# Each host of this cluster has a `zone`.\n";
 
 fn suits_all_hosts(ip: IpAddr) -> bool {
     ip.is_unspecified() || ip.is_loopback()
+}
+
+fn is_config(name: &str) -> bool {
+    name == CONFIG || instances::is_file_name(name)
+}
+
+/// The text that a config has under `key`.
+fn setting(config: &str, key: &str) -> Option<String> {
+    Some(config.parse::<toml::Table>().ok()?.get(key)?.as_str()?.to_owned())
 }
 
 /// Refuses the settings of one host for files that all hosts will copy.
@@ -54,6 +63,26 @@ fn with_settings(site: &Site, name: &str, text: &str) -> Result<String, Failure>
     Ok(text)
 }
 
+/// The files with these settings. Refuses a metrics port that one of the host's daemons uses for Redis clients.
+fn all_with_settings(site: &Site, files: &Files) -> Result<Files, Failure> {
+    let edit = |(name, text): &(String, String)| Ok((name.clone(), with_settings(site, name, text)?));
+    let files: Files = files.iter().map(edit).collect::<Result<_, Failure>>()?;
+    let configs = || files.iter().filter(|(name, _)| is_config(name));
+    let ports = |key| {
+        configs().filter_map(move |(_, text)| Some(setting(text, key)?.parse::<SocketAddr>().ok()?.port()))
+    };
+    for key in ["resp", "resp_sentinel", "resp_cluster"] {
+        if site.metrics.is_some()
+            && let Some(port) = ports(key).find(|port| ports("metrics").any(|other| other == *port))
+        {
+            return Err(Failure::usage(format!(
+                "--metrics: `{key}` already uses port {port}: choose another, or omit the port"
+            )));
+        }
+    }
+    Ok(files)
+}
+
 /// Writes the settings to the configs among this host's files.
 pub(super) fn apply(site: &Site, files: Files) -> Result<Files, Failure> {
     if let Some(ip) = site.metrics.map(|addr| addr.ip()).filter(|ip| !suits_all_hosts(*ip) && !is_local(*ip))
@@ -63,7 +92,7 @@ pub(super) fn apply(site: &Site, files: Files) -> Result<Files, Failure> {
              own, or 0.0.0.0 for all of them"
         ));
     }
-    files.into_iter().map(|(name, text)| with_settings(site, &name, &text).map(|text| (name, text))).collect()
+    all_with_settings(site, &files)
 }
 
 /// Writes what suits all hosts to the configs among a new bundle's files.
@@ -71,8 +100,7 @@ pub(super) fn share(site: &Site, files: Files) -> Result<Files, Failure> {
     let shared = Site { zone: None, metrics: site.metrics.filter(|addr| suits_all_hosts(addr.ip())) };
     let mut files = apply(&shared, files)?;
     for (name, text) in &mut files {
-        let is_config = name == CONFIG || instances::is_file_name(name);
-        if is_config && site.zone.is_some() && !text.contains(ZONES_COMMENT) {
+        if is_config(name) && site.zone.is_some() && !text.contains(ZONES_COMMENT) {
             text.extend(["\n", ZONES_COMMENT]);
         }
     }
@@ -81,35 +109,49 @@ pub(super) fn share(site: &Site, files: Files) -> Result<Files, Failure> {
 
 /// A config for other hosts, if this one's metrics address would not suit them. They serve metrics on loopback.
 pub(super) fn without_own_metrics(config: &str) -> Option<String> {
-    let table: toml::Table = config.parse().ok()?;
-    let own = metrics_address(table.get("metrics")?.as_str()?).filter(|addr| !suits_all_hosts(addr.ip()))?;
+    let own = metrics_address(&setting(config, "metrics")?).filter(|addr| !suits_all_hosts(addr.ip()))?;
     let loopback = SocketAddr::from((Ipv4Addr::LOCALHOST, own.port()));
     Some(statements::with(config, "metrics", &format!("\"{loopback}\"")))
 }
 
-/// Whether an existing file equals the `wanted` one, once it has these settings. A host keeps its zone.
-pub(super) fn agrees(site: &Site, name: &str, existing: &str, wanted: &str) -> bool {
+/// Whether `install` has no reason to warn that an existing config differs from the `wanted` one. A host keeps its zone,
+/// and an operator who passes a setting means to edit the existing config.
+pub(super) fn is_expected(site: &Site, existing: &str, wanted: &str) -> bool {
     let without_zone = |text: &str| statements::without(text, &["zone"]).0;
-    with_settings(site, name, existing).is_ok_and(|own| without_zone(&own) == without_zone(wanted))
+    site.zone.is_some() || site.metrics.is_some() || without_zone(existing) == without_zone(wanted)
+}
+
+/// The command that sets up another host from a bundle with these configs.
+pub(super) fn install_command<'a>(mut configs: impl Iterator<Item = (&'a String, &'a String)>) -> String {
+    let has_zones = configs.any(|(_, text)| text.contains(ZONES_COMMENT));
+    format!("haystackctl install {BUNDLE}{}", if has_zones { " --zone ZONE" } else { "" })
+}
+
+/// Warns if the cluster uses zones, and a config among this host's files has none. `remedy` sets it.
+pub(super) fn warn_of_missing_zone(files: &Files, remedy: &str) {
+    for (name, text) in files {
+        if is_config(name) && text.contains(ZONES_COMMENT) && setting(text, "zone").is_none() {
+            say(&format!(
+                "warning: the cluster uses zones, but {name} has none: {remedy} before you start the daemon"
+            ));
+        }
+    }
 }
 
 /// Writes the settings to the existing configs in `dir`, and returns the names of those that have changed.
 pub(super) fn update(site: &Site, dir: &Path) -> Result<Vec<String>, Failure> {
     let _lock = files::lock(dir)?;
-    let mut changed = Vec::new();
-    for name in files::configs_in(dir) {
-        let old = files::read(&dir.join(&name))?;
-        let new = with_settings(site, &name, &old)?;
-        if new.contains(ZONES_COMMENT) && statements::without(&new, &["zone"]).1.is_empty() {
-            say(&format!(
-                "warning: the cluster uses zones, but {name} has none: repeat this command with --zone before you start \
-                 the daemon"
-            ));
-        }
-        if new != old {
-            files::replace(dir, &name, &new)?;
-            changed.push(name);
-        }
+    let read = |name: String| files::read(&dir.join(&name)).map(|text| (name, text));
+    let old: Files = files::configs_in(dir).into_iter().map(read).collect::<Result<_, _>>()?;
+    let mut new = all_with_settings(site, &old)?;
+    warn_of_missing_zone(&new, "repeat this command with --zone");
+    new.retain(|file| !old.contains(file));
+    // Replacing a link would detach the config from whatever manages its target.
+    if let Some(link) = files::names(&new).map(|name| dir.join(name)).find(|path| path.is_symlink()) {
+        return Err(Failure::usage(format!(
+            "{} is a symbolic link: set `zone` or `metrics` in its target",
+            link.display()
+        )));
     }
-    Ok(changed)
+    new.into_iter().map(|(name, text)| files::replace(dir, &name, &text).map(|()| name)).collect()
 }
