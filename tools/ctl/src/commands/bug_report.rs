@@ -62,7 +62,10 @@ impl<T: Send + 'static> Pending<T> {
 pub(crate) fn options(given: Options, dir: &Path) -> Options {
     let mut options = instances::of_host(given, dir);
     if let Some(Err(failure)) = options.key_file.as_deref().map(read_keys) {
-        say(&format!("warning: {}", failure.message));
+        say(&format!(
+            "warning: {}. The daemons will not answer without their key: run this as root, or pass --key-file",
+            failure.message
+        ));
         options.key_file = None;
     }
     options

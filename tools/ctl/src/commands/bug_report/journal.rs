@@ -1,7 +1,7 @@
 //! Recent entries of the journal.
 //!
 //! A daemon's log record is a fixed message with fields. The report has the message, numbers, and the text of listed fields.
-//! Any other output may quote a config file or data, so only its time is kept.
+//! Any other output may quote a config file or data, so only its time and any error of the operating system are kept.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -22,7 +22,12 @@ type Entry = Map<String, Value>;
 
 /// The log of this host's daemons.
 pub(super) fn of_daemons() -> Found {
-    read(&["--identifier=haystackd"], |entry| Some(record(entry).unwrap_or_else(|| OMITTED.to_owned())))
+    read(&["--identifier=haystackd"], |entry| Some(daemon_output(entry)))
+}
+
+fn daemon_output(entry: &Entry) -> String {
+    record(entry)
+        .unwrap_or_else(|| redacted(entry.get("MESSAGE").and_then(Value::as_str).unwrap_or_default()))
 }
 
 /// The starts, exits and failures of the package's units. Those have an ID, unlike messages that quote a unit's file.
@@ -68,7 +73,7 @@ fn record(entry: &Entry) -> Option<String> {
         (fields.remove("msg")?.as_str()?.to_owned(), fields)
     };
     // The message of a fatal error is not fixed.
-    let message = if fields.contains_key("exit_code") { OMITTED.to_owned() } else { message };
+    let message = if fields.contains_key("exit_code") { redacted(&message) } else { message };
     Some(fields.iter().fold(message, |text, (name, value)| format!("{text}, {name}: {}", field(name, value))))
 }
 
@@ -82,12 +87,16 @@ fn field(name: &str, value: &Value) -> String {
     if is_listed || text.parse::<u64>().is_ok() || text.parse::<bool>().is_ok() {
         return text.clone();
     }
-    let part = match name {
+    match text.lines().next() {
         // The first line has the place in the source, and the others may have data.
-        "panic" => text.lines().next().map(str::to_owned),
-        _ => os_error(text),
-    };
-    part.map_or_else(|| OMITTED.to_owned(), |part| format!("{part} {OMITTED}"))
+        Some(place) if name == "panic" => format!("{place} {OMITTED}"),
+        _ => redacted(text),
+    }
+}
+
+/// What the report may have of an arbitrary text.
+fn redacted(text: &str) -> String {
+    os_error(text).map_or_else(|| OMITTED.to_owned(), |error| format!("{error} {OMITTED}"))
 }
 
 /// The operating system's error that a text mentions.
@@ -121,6 +130,15 @@ mod tests {
             shown(&json!({ "MESSAGE": line.to_string() })).unwrap(),
             "failed, error: No such file or directory (os error 2) (omitted), panic: panicked at a.rs:1:2: (omitted)"
         );
+    }
+
+    #[test]
+    fn a_failed_start_keeps_the_error_of_the_operating_system() {
+        let failure = "cannot read secret: secret (os error 2)";
+        for message in [failure.to_owned(), json!({ "msg": failure, "exit_code": 69 }).to_string()] {
+            let text = daemon_output(json!({ "MESSAGE": message }).as_object().unwrap());
+            assert!(text.starts_with("No such file") && !text.contains("secret"), "{text}");
+        }
     }
 
     #[test]
