@@ -251,9 +251,9 @@ enum UpgradeCommand {
     /// Raise the feature level to the highest that all nodes support. Older releases cannot join afterwards. Level 2
     /// enables `restore`; level 3 enables expiry, counters, transactions, prefixes, watches and locks; level 4 enables
     /// point-in-time backups, automatic splits, larger transactions, longer times to live, and Redis's databases, data
-    /// types and pub/sub; level 5 lets Redis commands run on their partition's leader; level 6 enables `user`, `key
-    /// rotate`, a cluster-wide memory_limit and scheduled backups, and speeds up writes to hot keys, long strings and streams
-    /// that are being trimmed; level 7 ties users and keys to their cluster, and has it keep track of its backups
+    /// types and pub/sub; level 5 enables consumer groups and large values; level 6 enables `user`, `key rotate`, a
+    /// cluster-wide memory_limit, scheduled backups and client-side caching; level 7 enables caches, and one backup schedule
+    /// for all hosts
     Finalize(Plain),
 }
 

@@ -2,6 +2,7 @@
 //! old cluster in their identity files and wait for it. This command makes them abandon it. It is also the order
 //! that founders without a mandate wait for. `found --without-restore` opens a cluster that awaits a restore.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -55,7 +56,9 @@ pub(crate) fn found(asked: &Found, context: &Context) -> Result<Exit, Failure> {
         running.is_some_and(|running| status.standing == Standing::Member || status.cluster != running)
     };
     let awaiting = members().find(|(_, status)| awaits_restore(status));
-    let safe = known.iter().filter(|(_, status)| is_safe(status));
+    // A daemon may have answered at several addresses.
+    let mut seen = BTreeSet::new();
+    let safe = known.iter().filter(|(_, status)| is_safe(status) && seen.insert(status.node));
     let addresses = match (awaiting, Vec::from_iter(safe.map(|(address, _)| address.clone()))) {
         (Some((address, _)), _) if asked.without_restore => vec![address.clone()],
         (None, _) if asked.without_restore => {
@@ -69,7 +72,9 @@ pub(crate) fn found(asked: &Found, context: &Context) -> Result<Exit, Failure> {
     if !asked.without_restore {
         confirm(asked.yes, &addresses)?;
     } else if !asked.yes {
-        context::confirm("this lets clients use the empty cluster, after which a full restore is refused")?;
+        context::confirm(
+            "this lets clients use the empty cluster. Once they have written to it, a full restore is refused",
+        )?;
     }
     let mut said: Vec<Response> =
         vec![Response::Silent(silence(&Error::Unreachable(Wait::Connection))); addresses.len()];

@@ -101,7 +101,9 @@ fn a_cluster_for_a_restore_refuses_clients_until_it_is_restored_or_opened() {
 
         cluster.coordinator();
         // An operator may repeat the command that has founded the cluster.
-        assert!(text(&cluster.ctl(&ABANDON).stderr).contains("--without-restore"));
+        assert!(
+            text(&cluster.ctl(&ABANDON).stderr).contains("REFUSED: this cluster was set up for a restore")
+        );
         cluster.order(order);
         poll("the action in the events", || cluster.order(&["events"]).contains(action).then_some(()));
         assert_eq!(cluster.ctl(&["get", "order", "--timeout", "60"]).status.code(), read);

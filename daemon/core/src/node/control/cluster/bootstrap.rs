@@ -85,11 +85,16 @@ impl Cluster {
         if cx.worker.mode().awaits_restore && self.phase() == Standing::Member {
             return Err(AWAITS_RESTORE.to_owned());
         }
-        if cx.worker.journal().is_some() && cx.worker.groups().next().is_some() {
-            return Err("this daemon has replicas on disk. Start the other daemons, or run `haystackctl recover` if their disks are \
-                 lost. To discard all data, stop every daemon and empty its state directory".to_owned());
-        }
         let lost = cx.worker.groups().filter(|group| 2 * group.live() <= group.replicas().len()).count();
+        if cx.worker.journal().is_some() && cx.worker.groups().next().is_some() {
+            let advice = match lost {
+                0 => "",
+                _ => " Start the other daemons, or run `haystackctl recover` if their disks are lost.",
+            };
+            return Err(format!(
+                "this daemon has replicas on disk.{advice} To discard all data, stop every daemon and empty its state directory"
+            ));
+        }
         if lost > 0 {
             return Err(format!(
                 "this daemon still holds data, and {lost} of its {} groups have no reachable majority. If the other \

@@ -137,6 +137,9 @@ pub(super) fn run(asked: &Backup, context: &Context) -> Result<Exit, Failure> {
             asked.file.display()
         );
     }
+    if is_copied {
+        text += "\nthe `copy` command succeeded";
+    }
     report(context, &text, Some(&path))
 }
 
