@@ -17,6 +17,7 @@ TIMEOUTS = {
     "socket_keepalive": True,
     "socket_keepalive_options": {socket.TCP_KEEPIDLE: 1, socket.TCP_KEEPINTVL: 1, socket.TCP_USER_TIMEOUT: 4000},
 }
+RETRIES = {"retry": Retry(ConstantBackoff(0.5), -1), "retry_on_error": [redis.ConnectionError]}
 
 
 class Rediscovering(redis.SentinelManagedConnection):
@@ -36,7 +37,7 @@ def perform(number):
 
 
 def connect():
-    options = {**TIMEOUTS, "retry": Retry(ConstantBackoff(0.5), -1)} if HAS_OPTIONS else {}
+    options = {**TIMEOUTS, **RETRIES} if HAS_OPTIONS else {}
     if "sentinels" not in ADDRESS:
         return redis.Redis(**ADDRESS, **options)
     sentinels = [(sentinel["host"], sentinel["port"]) for sentinel in ADDRESS["sentinels"]]
