@@ -74,16 +74,16 @@ fn changes_and_readings_match_golden_bytes() {
             "05 00*4 01 01 68 02 03".to_owned(),
         ),
         (Change::Confirm, "06".to_owned()),
-        (Change::SkipRestore, "0a".to_owned()),
         (Change::Setting { name: "s".to_owned(), value: Some(9) }, "07 01 73 01 09".to_owned()),
         (Change::Ledger { expected: Ledger::default(), new: Ledger::default() }, "08 00 00".to_owned()),
         (
             Change::Cache { scope: caches::rules()[0].scope.clone(), policy: None },
             "09 00 01 'p' 00".to_owned(),
         ),
+        (Change::SkipRestore, "0a".to_owned()),
     ]);
     check(&changes);
-    has_all_kinds(&changes, 0, 9);
+    has_all_kinds(&changes, 0, 10);
     let local = LocalConfig { users: Some(vec![user()]), memory_limit: None };
     let reading = Box::new(Reading { shared: config(), local, keys: Vec::new() });
     check(&borrowed(vec![(
