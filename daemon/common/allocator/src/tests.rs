@@ -64,7 +64,9 @@ fn trimming_returns_the_ends_of_reused_pages_and_spares_all_blocks() {
         blocks.push(vec![2_u8; after]);
     }
     blocks.push(vec![2; 17 << 20]);
-    assert!(trim(0..usize::MAX) >= 20);
+    // Behind each of the ten blocks of 68 KiB, less than a kernel page of 64 KiB is unused.
+    let trimmable = if kernel_page() < 64 << 10 { 20 } else { 10 };
+    assert!(trim(0..usize::MAX) >= trimmable);
     for block in &blocks {
         assert!(*block == vec![2; block.len()]);
     }
