@@ -152,7 +152,8 @@ fn zone(text: &str) -> Result<String, String> {
     }
     if text.contains(',') {
         return Err(
-            "expected the zone of this host alone: each other host passes its own to `install`".to_owned()
+            "expected one zone for this host alone, without commas: pass the other zones to `install`"
+                .to_owned(),
         );
     }
     Ok(text.to_owned())

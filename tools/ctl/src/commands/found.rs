@@ -56,9 +56,10 @@ pub(crate) fn found(asked: &Found, context: &Context) -> Result<Exit, Failure> {
         running.is_some_and(|running| status.standing == Standing::Member || status.cluster != running)
     };
     let awaiting = members().find(|(_, status)| awaits_restore(status));
-    // A daemon may have answered at several addresses.
+    // A daemon may have answered at several addresses. Its ID alone is not enough, since a copied disk has the same.
     let mut seen = BTreeSet::new();
-    let safe = known.iter().filter(|(_, status)| is_safe(status) && seen.insert(status.node));
+    let safe =
+        known.iter().filter(|(_, status)| is_safe(status) && seen.insert((status.node, own_address(status))));
     let addresses = match (awaiting, Vec::from_iter(safe.map(|(address, _)| address.clone()))) {
         (Some((address, _)), _) if asked.without_restore => vec![address.clone()],
         (None, _) if asked.without_restore => {
