@@ -1,10 +1,11 @@
 //! The client that keeps the store nearly full while the size of its values changes, and that knows what each key holds.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use haystack_wire::rng::Rng;
-use redis::{Commands as _, Connection, RedisError};
+use redis::{Commands as _, Connection, FromRedisValue, RedisError};
 
 use super::{Run, is_emulated, pause};
 
@@ -68,11 +69,8 @@ impl<'a> Churn<'a> {
             let len = SIZES[self.rng.below(SIZES.len() as u64) as usize];
             for _ in (0..50).take_while(|_| self.run.goes_on()) {
                 let ended = self.take_some();
-                let keys: Vec<String> = ended.iter().map(Record::key).collect();
                 // The outcome may be unknown. Repeating a deletion is harmless, and nobody uses these keys again.
-                haystack_e2e::poll("a deletion", || {
-                    self.connection.del::<_, usize>(&keys).map_err(|error| self.reconnects(&error)).ok()
-                });
+                self.repeat::<usize>("DEL", &ended);
                 while self.add(len) {}
                 let old = self.take_some();
                 self.check(&old);
@@ -152,10 +150,23 @@ impl<'a> Churn<'a> {
     }
 
     fn read(&mut self, records: &[Record]) -> Vec<Option<Vec<u8>>> {
-        let mut command = redis::cmd("MGET");
+        self.repeat("MGET", records)
+    }
+
+    /// Sends a command with the records' keys until it succeeds. Prints each distinct error, to explain a timeout.
+    fn repeat<T: FromRedisValue>(&mut self, name: &str, records: &[Record]) -> T {
+        let mut command = redis::cmd(name);
         command.arg(records.iter().map(Record::key).collect::<Vec<_>>());
-        haystack_e2e::poll("a read", || {
-            command.query(&mut self.connection).map_err(|error| self.reconnects(&error)).ok()
+        let mut errors = BTreeSet::new();
+        haystack_e2e::poll(name, || match command.query(&mut self.connection) {
+            Ok(reply) => Some(reply),
+            Err(error) => {
+                if errors.insert(error.to_string()) {
+                    eprintln!("{name} of {} keys: {error}", records.len());
+                }
+                self.reconnects(&error);
+                None
+            }
         })
     }
 
