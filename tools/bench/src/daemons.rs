@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
@@ -33,6 +33,7 @@ pub(crate) struct Daemons {
     names: Vec<String>,
     /// The addresses of the initial members.
     addresses: Vec<SocketAddr>,
+    redis_ports: Vec<u16>,
     keys: KeyRing,
 }
 
@@ -68,6 +69,7 @@ impl Daemons {
         if let Some(first) = resp {
             for (name, port) in daemons.names.iter().zip(first..) {
                 daemons.cluster.add_flags(name, &[&format!("--resp=127.0.0.1:{port}")]);
+                daemons.redis_ports.push(port);
             }
         }
         daemons.start(over)?;
@@ -92,16 +94,17 @@ impl Daemons {
             cluster.add_flags(name, &[&config]);
             addresses.push(cluster.address(name).parse().map_err(io::Error::other)?);
         }
-        Ok(Self { cluster, names, addresses, keys })
+        Ok(Self { cluster, names, addresses, redis_ports: Vec::new(), keys })
     }
 
-    /// Starts all daemons, and returns once every partition has served a linearizable read.
+    /// Starts all daemons, and returns once every partition has served a linearizable read and every Redis port is open.
     pub(crate) fn start(&mut self, over: &AtomicBool) -> Result<(), String> {
         self.names.iter().for_each(|name| self.cluster.start(name));
         let options = self.cluster.client().timeout(ATTEMPT);
+        let is_open = |port: &u16| TcpStream::connect((Ipv4Addr::LOCALHOST, *port)).is_ok();
         let mut serves = false;
         until(PATIENCE, || {
-            serves = reads_all(&options);
+            serves = reads_all(&options) && self.redis_ports.iter().all(is_open);
             serves || turns::check(over).is_err() || self.check().is_err()
         });
         turns::check(over)?;
