@@ -1,5 +1,9 @@
 //! Whole clusters under faults: the first few seeds of `haystack-sim --seeds N`.
 
+use std::num::NonZero;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::thread;
+
 use crate::{Coverage, Options, Profile, Schedule, first_seeds, run, views_soak};
 
 #[test]
@@ -136,13 +140,27 @@ fn safety_and_liveness_hold_across_random_view_changes() {
     assert!(never.is_empty(), "never reached: {never:?}");
 }
 
+/// Checks the directed schedules on all cores. On one core, they would outlast the other simulations by minutes.
+fn for_each_schedule(check: impl Fn(&Schedule) + Sync) {
+    let next = AtomicUsize::new(0);
+    thread::scope(|scope| {
+        for _ in 0..thread::available_parallelism().map_or(1, NonZero::get) {
+            scope.spawn(|| {
+                while let Some(schedule) = Schedule::ALL.get(next.fetch_add(1, Ordering::Relaxed)) {
+                    check(schedule);
+                }
+            });
+        }
+    });
+}
+
 #[test]
 #[ignore = "slow without optimization: run tests/simulate"]
 fn directed_schedules_pass_without_mutations() {
-    for schedule in Schedule::ALL {
+    for_each_schedule(|schedule| {
         let violation = schedule.play(haystack_core::mutation::Mutations::none());
         assert!(violation.is_none(), "{}: {violation:?}", schedule.name);
-    }
+    });
 }
 
 /// Random seeds rarely or never catch these mutations.
@@ -151,7 +169,7 @@ fn directed_schedules_pass_without_mutations() {
 fn directed_schedules_catch_their_mutations() {
     use crate::check::Property;
     use haystack_core::mutation::Mutations;
-    for schedule in Schedule::ALL {
+    for_each_schedule(|schedule| {
         let violation = schedule.play(Mutations::only(schedule.shows));
         let property = violation.as_ref().map(|violation| violation.property);
         assert!(
@@ -159,7 +177,7 @@ fn directed_schedules_catch_their_mutations() {
             "{}: {violation:?}",
             schedule.name
         );
-    }
+    });
 }
 
 /// Covers the mutations that a few seeds catch. `haystack-sim --mutations` covers all.
