@@ -7,6 +7,9 @@
 //! replicas. Its result becomes the *goal*, which the planner reaches by ordinary plans as the target nodes have room.
 //! Rebalancing waits for a limited time during a backup and after a split.
 //!
+//! A goal contains only moves for which the nodes will have room. Otherwise its small moves would be made for a gain that
+//! depends on impossible large ones, and each new goal could undo the moves of the last.
+//!
 //! A goal is adopted only if the gap between the highest and the lowest node exceeds a tolerance, and only if the goal
 //! gains enough or takes a partition off a nearly full node. A change of the cluster halves these thresholds. They keep
 //! noise from moving replicas. A waiting time for each partition would do that too, but would leave a growing cluster
@@ -53,8 +56,11 @@ pub(super) fn for_replicas(survey: &Survey<'_>, free: &[&Present]) -> Goal {
     }
     let mut better = present.clone();
     let is_finished = better.improve(tolerance);
-    if is_finished && survey.is_by_bytes() {
-        better.perturb(tolerance);
+    if survey.is_by_bytes() {
+        better.limit_to_reachable(&present);
+        if is_finished {
+            better.perturb(&present, tolerance);
+        }
     }
     // A search that ran out of work has found only part of the gain, so its result is not held to the tolerance.
     // Neither is one that takes a partition off the full nodes, which refuse its writes however small it is.

@@ -56,8 +56,8 @@ impl Layout<'_> {
     }
 
     /// Tries to leave an uneven local optimum, which a few large partitions can cause, by searching again after some
-    /// random moves. The seed is fixed, so equal inputs give equal results.
-    pub(super) fn perturb(&mut self, tolerance: Tolerance) {
+    /// random moves. The seed is fixed, so equal inputs give equal results. The result is reachable from `present`.
+    pub(super) fn perturb(&mut self, present: &Self, tolerance: Tolerance) {
         let mut best = self.clone();
         let mut rng = Rng::from_u64(0);
         let mut work = 0;
@@ -79,6 +79,9 @@ impl Layout<'_> {
                 }
             }
             work = trial.descend(tolerance, work + self.groups.len() * CHECK_COST);
+            if trial.cost() < best.cost() {
+                work += trial.limit_to_reachable(present);
+            }
             if trial.cost() < best.cost() && trial.sorted_fills().last() <= self.sorted_fills().last() {
                 best = trial;
             }
@@ -86,6 +89,74 @@ impl Layout<'_> {
         if best.beats(self, tolerance) {
             *self = best;
         }
+    }
+
+    /// Takes back the replica moves from `present` that might never find room, and all moves if the remaining ones gain
+    /// nothing. Returns the work done.
+    ///
+    /// The planner makes each move as soon as it fits, so a small replica could take the room that a large one waits for.
+    /// A node's room therefore includes only what leaves it before its first arrival. All arrivals fit into that room
+    /// together, so their order does not matter.
+    pub(super) fn limit_to_reachable(&mut self, present: &Self) -> usize {
+        let mut reached = present.clone();
+        let mut fills = reached.fills();
+        let mut peaks = fills.clone();
+        let mut has_received = vec![false; fills.len()];
+        let mut work = 0;
+        let mut has_moved = true;
+        while has_moved && work < WORK_MAX {
+            has_moved = false;
+            for (group, wanted) in self.groups.iter().enumerate() {
+                work += CHECK_COST;
+                if let Some((from, to)) = reached.next_move(&fills, &peaks, group, wanted) {
+                    self.kind.shift(&mut reached.groups[group], from, to);
+                    fills[from] -= self.share(group, from);
+                    fills[to] += self.share(group, to);
+                    if !has_received[from] {
+                        peaks[from] = fills[from];
+                    }
+                    peaks[to] += self.share(group, to);
+                    has_received[to] = true;
+                    has_moved = true;
+                }
+            }
+        }
+        for (wanted, replicas) in self.groups.iter_mut().zip(reached.groups) {
+            // A group that has arrived keeps its wanted order, which names the leader.
+            if !wanted.iter().all(|at| replicas.contains(at)) {
+                *wanted = replicas;
+            }
+        }
+        if self.cost() >= present.cost() {
+            self.groups.clone_from(&present.groups);
+        }
+        work
+    }
+
+    /// A move of `group` toward `wanted` that fits on top of `peaks`. Like the planner, it prefers a full source and an
+    /// empty target.
+    fn next_move(
+        &self,
+        fills: &[f64],
+        peaks: &[f64],
+        group: usize,
+        wanted: &[usize],
+    ) -> Option<(usize, usize)> {
+        let replicas = &self.groups[group];
+        let leaving = replicas.iter().filter(|at| !wanted.contains(at));
+        leaving
+            .flat_map(|from| wanted.iter().map(|to| (*from, *to)))
+            .filter(|(from, to)| self.fits(peaks, group, *to) && self.kind.may_move(replicas, *from, *to))
+            .max_by(|a, b| fills[a.0].total_cmp(&fills[b.0]).then(fills[b.1].total_cmp(&fills[a.1])))
+    }
+
+    /// The fill that `group` adds to a node.
+    fn share(&self, group: usize, at: usize) -> f64 {
+        self.weights[group] / self.capacities[at]
+    }
+
+    fn fits(&self, fills: &[f64], group: usize, at: usize) -> bool {
+        fills[at] + self.share(group, at) <= self.fill_max
     }
 
     /// Takes steps while `work` is below the limit, and returns its new value.
@@ -246,7 +317,7 @@ impl LocalSearch<'_, '_> {
     }
 
     fn fits(&self, group: usize, at: usize) -> bool {
-        self.fills[at] + self.layout.weights[group] / self.layout.capacities[at] <= self.layout.fill_max
+        self.layout.fits(&self.fills, group, at)
     }
 
     /// How much shifting `weight` lowers the cost. `None` unless the two fills end closer together, with the target

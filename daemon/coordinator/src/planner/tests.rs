@@ -447,3 +447,28 @@ fn draining_node_loses_its_directory_replica_even_if_no_replacement_is_available
     model.settle();
     assert!(!model.map().directory.replicas.contains(&directory[0]), "{}", model.intent().held_up);
 }
+
+/// On full nodes, the small moves of a goal are possible while the large ones that justify them are not.
+#[test]
+fn rebalancing_ends_although_nodes_lack_room_for_some_moves() {
+    for seed in 0..150 {
+        let mut rng = Rng::from_u64(seed);
+        let mut draw = |least: u64, most: u64| least + rng.below(most - least + 1);
+        let nodes = draw(4, 7);
+        let degree = [1, 2, 3, 3, 3][draw(0, 4) as usize];
+        let mut model =
+            Model::new(nodes as u8, [0, 0, 2, 3][draw(0, 3) as usize], draw(4, 12) as u32, degree);
+        let map = model.map().clone();
+        let weights = &mut model.balancing.weights;
+        weights.bytes =
+            map.partitions.iter().map(|part| (part.group, draw(100, 200) << draw(0, 7))).collect();
+        let mean = weights.bytes.values().sum::<u64>() * u64::from(degree) / nodes;
+        weights.limits = map.nodes.iter().map(|row| (row.info.node, draw(mean / 3, mean * 2))).collect();
+        model.balancing.search = Search::Thorough;
+        let has_ended = (0..60).any(|_| {
+            model.carry_out_all();
+            !model.judge()
+        });
+        assert!(has_ended, "seed {seed} still pursues {:?}", model.balancing.goal);
+    }
+}
