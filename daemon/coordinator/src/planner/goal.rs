@@ -55,9 +55,12 @@ pub(super) fn for_replicas(survey: &Survey<'_>, free: &[&Present]) -> Goal {
         return Goal::new();
     }
     let mut better = present.clone();
-    let is_finished = better.improve(tolerance);
+    let mut is_finished = better.improve(tolerance);
     if survey.is_by_bytes() {
+        let found = better.groups.clone();
         better.limit_to_reachable(&present);
+        // If room limits the goal, more work would not find more gain.
+        is_finished |= better.groups != found;
         if is_finished {
             better.perturb(&present, tolerance);
         }

@@ -15,6 +15,8 @@ const CHECK_COST: usize = 20;
 const NEARLY_BEST: f64 = 0.9;
 /// The share of the highest allowed fill from which a node is about to refuse writes.
 const NEARLY_FULL: f64 = 0.8;
+/// A relative difference in cost that may be a rounding error.
+const ROUNDING: f64 = 1e-12;
 
 /// A local optimum whose gap exceeds this is perturbed. Perturbing breaks up replica sets, so smaller gaps are kept.
 const PERTURB_ABOVE: f64 = 0.12;
@@ -56,7 +58,7 @@ impl Layout<'_> {
     }
 
     /// Tries to leave an uneven local optimum, which a few large partitions can cause, by searching again after some
-    /// random moves. The seed is fixed, so equal inputs give equal results. The result is reachable from `present`.
+    /// random moves. The seed is fixed, so equal inputs give equal results. Accepts only what is reachable from `present`.
     pub(super) fn perturb(&mut self, present: &Self, tolerance: Tolerance) {
         let mut best = self.clone();
         let mut rng = Rng::from_u64(0);
@@ -91,62 +93,77 @@ impl Layout<'_> {
         }
     }
 
-    /// Takes back the replica moves from `present` that might never find room, and all moves if the remaining ones gain
-    /// nothing. Returns the work done.
+    /// Keeps this layout if all of its replica moves from `present` will find room. Otherwise replaces it with the cheapest
+    /// layout on the way that does not raise the highest fill, which may be `present`. Returns the work done.
+    pub(super) fn limit_to_reachable(&mut self, present: &Self) -> usize {
+        let mut work = 0;
+        let moves = present.assured_moves(&self.groups, &mut work);
+        let pairs = self.groups.iter().zip(&present.groups);
+        let arrivals = pairs.flat_map(|(wanted, replicas)| wanted.iter().filter(|at| !replicas.contains(at)));
+        if moves.len() == arrivals.count() {
+            return work;
+        }
+        let mut fills = present.fills();
+        let highest = fills.iter().copied().fold(0.0, f64::max);
+        let mut best_cost = self.cost_of(&fills);
+        let mut best_count = 0;
+        for (count, &(group, from, to)) in (1..).zip(&moves) {
+            fills[from] -= self.share(group, from);
+            fills[to] += self.share(group, to);
+            let cost = self.cost_of(&fills);
+            if cost < best_cost * (1.0 - ROUNDING) && fills.iter().all(|fill| *fill <= highest) {
+                best_cost = cost;
+                best_count = count;
+            }
+        }
+        self.groups.clone_from(&present.groups);
+        for &(group, from, to) in &moves[..best_count] {
+            self.kind.shift(&mut self.groups[group], from, to);
+        }
+        work + moves.len() * fills.len()
+    }
+
+    /// The moves toward `goal` that will find room, each as a group, a source and a target. None depends on a later one.
     ///
     /// The planner makes each move as soon as it fits, so a small replica could take the room that a large one waits for.
     /// A node's room therefore includes only what leaves it before its first arrival. All arrivals fit into that room
     /// together, so their order does not matter.
-    pub(super) fn limit_to_reachable(&mut self, present: &Self) -> usize {
-        let mut reached = present.clone();
-        let mut fills = reached.fills();
-        let mut peaks = fills.clone();
-        let mut has_received = vec![false; fills.len()];
-        let mut work = 0;
-        let mut has_moved = true;
-        while has_moved && work < WORK_MAX {
-            has_moved = false;
-            for (group, wanted) in self.groups.iter().enumerate() {
-                work += CHECK_COST;
-                if let Some((from, to)) = reached.next_move(&fills, &peaks, group, wanted) {
-                    self.kind.shift(&mut reached.groups[group], from, to);
-                    fills[from] -= self.share(group, from);
-                    fills[to] += self.share(group, to);
-                    if !has_received[from] {
-                        peaks[from] = fills[from];
+    fn assured_moves(&self, goal: &[Vec<usize>], work: &mut usize) -> Vec<(usize, usize, usize)> {
+        let mut reached = self.clone();
+        let mut peaks = self.fills();
+        let mut has_received = vec![false; peaks.len()];
+        let mut moves = Vec::new();
+        loop {
+            let count = moves.len();
+            for (group, wanted) in goal.iter().enumerate() {
+                let Some((from, to)) = reached.next_move(&peaks, group, wanted) else { continue };
+                self.kind.shift(&mut reached.groups[group], from, to);
+                moves.push((group, from, to));
+                peaks[to] += self.share(group, to);
+                has_received[to] = true;
+                // The planner may move a group's replicas in another order, so they free room only once all have moved.
+                if wanted.iter().all(|at| reached.groups[group].contains(at)) {
+                    for &at in
+                        self.groups[group].iter().filter(|at| !wanted.contains(at) && !has_received[**at])
+                    {
+                        peaks[at] -= self.share(group, at);
                     }
-                    peaks[to] += self.share(group, to);
-                    has_received[to] = true;
-                    has_moved = true;
                 }
             }
-        }
-        for (wanted, replicas) in self.groups.iter_mut().zip(reached.groups) {
-            // A group that has arrived keeps its wanted order, which names the leader.
-            if !wanted.iter().all(|at| replicas.contains(at)) {
-                *wanted = replicas;
+            *work += goal.len() * CHECK_COST;
+            if moves.len() == count || *work >= WORK_MAX {
+                return moves;
             }
         }
-        if self.cost() >= present.cost() {
-            self.groups.clone_from(&present.groups);
-        }
-        work
     }
 
-    /// A move of `group` toward `wanted` that fits on top of `peaks`. Like the planner, it prefers a full source and an
-    /// empty target.
-    fn next_move(
-        &self,
-        fills: &[f64],
-        peaks: &[f64],
-        group: usize,
-        wanted: &[usize],
-    ) -> Option<(usize, usize)> {
+    /// A move of `group` toward `wanted` that fits on top of `fills`. Prefers a full source and an empty target.
+    fn next_move(&self, fills: &[f64], group: usize, wanted: &[usize]) -> Option<(usize, usize)> {
         let replicas = &self.groups[group];
         let leaving = replicas.iter().filter(|at| !wanted.contains(at));
         leaving
             .flat_map(|from| wanted.iter().map(|to| (*from, *to)))
-            .filter(|(from, to)| self.fits(peaks, group, *to) && self.kind.may_move(replicas, *from, *to))
+            .filter(|(from, to)| self.fits(fills, group, *to) && self.kind.may_move(replicas, *from, *to))
             .max_by(|a, b| fills[a.0].total_cmp(&fills[b.0]).then(fills[b.1].total_cmp(&fills[a.1])))
     }
 
@@ -195,7 +212,11 @@ impl Layout<'_> {
     }
 
     fn cost(&self) -> f64 {
-        self.fills().iter().zip(&self.capacities).map(|(fill, capacity)| fill * fill * capacity).sum()
+        self.cost_of(&self.fills())
+    }
+
+    fn cost_of(&self, fills: &[f64]) -> f64 {
+        fills.iter().zip(&self.capacities).map(|(fill, capacity)| fill * fill * capacity).sum()
     }
 
     /// The number of groups with a replica on a nearly full node.

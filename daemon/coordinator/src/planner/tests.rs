@@ -472,3 +472,30 @@ fn rebalancing_ends_although_nodes_lack_room_for_some_moves() {
         assert!(has_ended, "seed {seed} still pursues {:?}", model.balancing.goal);
     }
 }
+
+/// Settles single replicas on nodes with a limit of 102, and returns each node's bytes. A founder starts with four
+/// partitions of its size, and a joiner with none.
+fn rebalanced_bytes(sizes: &[u64], joiners: u8) -> Vec<u64> {
+    let founders = sizes.len() as u8;
+    let mut model = Model::new(founders, 0, 4 * u32::from(founders), 1);
+    let size: BTreeMap<NodeId, u64> = (1..=founders).map(id).zip(sizes.iter().copied()).collect();
+    let bytes: BTreeMap<GroupId, u64> =
+        model.map().partitions.iter().map(|part| (part.group, size[&part.replicas[0]])).collect();
+    let nodes: Vec<NodeId> = size.keys().copied().chain((0..joiners).map(|_| model.join())).collect();
+    model.balancing.weights.bytes = bytes.clone();
+    model.balancing.weights.limits = nodes.iter().map(|node| (*node, 102)).collect();
+    model.balancing.search = Search::Thorough;
+    model.settle();
+    let held = |node| model.map().partitions.iter().filter(move |part| part.replicas == [node]);
+    nodes.iter().map(|node| held(*node).map(|part| bytes[&part.group]).sum()).collect()
+}
+
+#[test]
+fn nodes_with_room_for_only_one_swap_at_a_time_become_even() {
+    assert_eq!(rebalanced_bytes(&[22, 17], 0), [78, 78]);
+}
+
+#[test]
+fn full_nodes_share_their_data_with_a_new_node() {
+    assert_eq!(rebalanced_bytes(&[25, 25, 25], 1), [75; 4]);
+}
