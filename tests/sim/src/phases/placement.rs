@@ -16,6 +16,9 @@ use crate::world::{LiveNodes, World};
 /// stuck plan (30 s), the back-off before a failed target is retried (300 s), and the delay before a group without
 /// spare nodes shrinks (60 s).
 const PLACED_WITHIN: u64 = 460 * SECONDS;
+/// The most map changes that convergence may take. A planner that undoes its own moves exceeds this long before
+/// `PLACED_WITHIN`, and also in runs that do not check liveness.
+const MAP_CHANGES_MAX: u64 = 5_000;
 /// The polling interval.
 const STEP: u64 = 100 * MILLIS;
 /// The minimum number of directory replicas, given enough nodes.
@@ -27,7 +30,10 @@ pub(crate) fn await_placement(sim: &mut Cluster) -> Check {
     if !are_all_live(&sim.world) {
         return Ok(());
     }
+    let epoch = |world: &World| world.record.references.map().map_or(0, |map| map.epoch.0);
+    let epoch_max = epoch(&sim.world) + MAP_CHANGES_MAX;
     while let Some(wrong) = placement_problem(&sim.world) {
+        ensure!(epoch(&sim.world) <= epoch_max, Settle, "after {MAP_CHANGES_MAX} map changes, {wrong}");
         if sim.world.now() >= healed_at + PLACED_WITHIN && looks_cut_off(&sim.world) {
             return Ok(());
         }
