@@ -7,8 +7,8 @@
 //! replicas. Its result becomes the *goal*, which the planner reaches by ordinary plans as the target nodes have room.
 //! Rebalancing waits for a limited time during a backup and after a split.
 //!
-//! A goal contains only moves for which the nodes will have room. Otherwise its small moves would be made for a gain that
-//! depends on impossible large ones, and each new goal could undo the moves of the last.
+//! A goal contains only moves for which the nodes will have room at the partitions' present sizes. Otherwise the planner
+//! would make small moves to prepare impossible large ones, and each new goal could undo the moves of the last.
 //!
 //! A goal is adopted only if the gap between the highest and the lowest node exceeds a tolerance, and only if the goal
 //! gains enough or takes a partition off a nearly full node. A change of the cluster halves these thresholds. They keep
@@ -59,7 +59,7 @@ pub(super) fn for_replicas(survey: &Survey<'_>, free: &[&Present]) -> Goal {
     if survey.is_by_bytes() {
         let found = better.groups.clone();
         better.limit_to_reachable(&present);
-        // If room limits the goal, more work would not find more gain.
+        // A goal that was cut short must meet the tolerance, or noise could keep causing its few moves.
         is_finished |= better.groups != found;
         if is_finished {
             better.perturb(&present, tolerance);

@@ -81,6 +81,7 @@ impl Layout<'_> {
                 }
             }
             work = trial.descend(tolerance, work + self.groups.len() * CHECK_COST);
+            // The random moves ignore room. Only a promising trial is worth checking, which may raise its cost again.
             if trial.cost() < best.cost() {
                 work += trial.limit_to_reachable(present);
             }

@@ -16,8 +16,8 @@ use crate::world::{LiveNodes, World};
 /// stuck plan (30 s), the back-off before a failed target is retried (300 s), and the delay before a group without
 /// spare nodes shrinks (60 s).
 const PLACED_WITHIN: u64 = 460 * SECONDS;
-/// The most map changes that convergence may take. A planner that undoes its own moves exceeds this long before
-/// `PLACED_WITHIN`, and also in runs that do not check liveness.
+/// The most map changes that convergence may take. Unlike `PLACED_WITHIN`, this limit also applies to runs that do not
+/// check liveness.
 const MAP_CHANGES_MAX: u64 = 5_000;
 /// The polling interval.
 const STEP: u64 = 100 * MILLIS;
