@@ -12,9 +12,8 @@ use crate::placement::{Load, nearness};
 impl Planner<'_> {
     /// Plans the next steps of rebalancing, provided that all nodes with replicas are healthy.
     pub(super) fn rebalance(&mut self, groups: &[Present]) {
-        let room = self.room();
         let balancing = self.situation.balancing;
-        if room == 0
+        if self.room() == 0
             || balancing.is_paused
             || !self.survey.all_fit(groups.iter().flat_map(|now| &now.replicas))
         {
@@ -41,9 +40,7 @@ impl Planner<'_> {
             return;
         }
         if !self.survey.is_by_bytes() {
-            for (now, from, to) in moves_by_count(&self.survey, &free, room) {
-                self.propose(now, &self.survey.swap(&now.replicas, from, to), Purpose::Balance);
-            }
+            self.level_counts(&free);
         }
         if searches && self.intent.open.is_empty() {
             self.intent.is_balanced = !self.pursue(&free, goal::for_leaders(&self.survey, &free));
@@ -61,6 +58,25 @@ impl Planner<'_> {
             }
         }
         !self.intent.open.is_empty()
+    }
+
+    /// Plans moves that even out the replica counts.
+    ///
+    /// A group of one or two replicas grows first, and a later plan shrinks it. The goal tells that plan which replica to drop.
+    /// The counts cannot, because a move within a chain need not improve them, and dropping the new replica would restart the
+    /// chain forever. Further moves wait for the goal, which takes little time in a cluster with so little data.
+    fn level_counts(&mut self, free: &[&Present]) {
+        let mut goal = Goal::new();
+        for (now, from, to) in moves_by_count(&self.survey, free, self.room()) {
+            let next = self.survey.swap(&now.replicas, from, to);
+            if next.contains(&from) {
+                let staying: Vec<usize> = next.iter().copied().filter(|at| *at != from).collect();
+                let wanted = self.survey.arrange(now.group, &now.replicas, &staying);
+                goal.insert(now.group, wanted.iter().map(|at| self.survey.infos[*at].node).collect());
+            }
+            self.propose(now, &next, Purpose::Balance);
+        }
+        self.intent.goal = Some(goal);
     }
 
     /// Plans the steps toward `goal` that are possible now. Returns whether there are any, and if so keeps the goal.

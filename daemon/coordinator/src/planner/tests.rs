@@ -71,6 +71,10 @@ impl Model {
 
     fn join(&mut self) -> NodeId {
         let info = self.make();
+        self.admit(info)
+    }
+
+    fn admit(&mut self, info: NodeInfo) -> NodeId {
         let node = info.node;
         assert!(self.run(DirectoryCommand::Admit(info)));
         assert!(self.decide(node, NodeState::Up));
@@ -174,6 +178,12 @@ impl Model {
         groups.into_iter().for_each(|group| self.carry_out(group));
     }
 
+    /// Completes each open plan with the given probability.
+    fn carry_out_some(&mut self, rng: &mut Rng, chance: f64) {
+        let groups: Vec<GroupId> = self.directory.plans().keys().copied().collect();
+        groups.into_iter().filter(|_| rng.chance(chance)).for_each(|group| self.carry_out(group));
+    }
+
     /// Plans and completes changes until none is left.
     fn settle(&mut self) -> usize {
         for round in 0..2000 {
@@ -244,12 +254,7 @@ fn placement_converges_after_random_disturbances() {
             disturb(&mut model, &mut rng);
             model.calm = [Calm::None, Calm::Short, Calm::Long][rng.below(3) as usize];
             model.judge();
-            let groups: Vec<GroupId> = model.directory.plans().keys().copied().collect();
-            for group in groups {
-                if rng.chance(0.4) {
-                    model.carry_out(group);
-                }
-            }
+            model.carry_out_some(&mut rng, 0.4);
         }
         // Finally remove the nodes that never returned.
         let silent: Vec<NodeId> = model.health.keys().copied().filter(|node| !model.alive(*node)).collect();
@@ -470,6 +475,38 @@ fn rebalancing_ends_although_nodes_lack_room_for_some_moves() {
             !model.judge()
         });
         assert!(has_ended, "seed {seed} still pursues {:?}", model.balancing.goal);
+    }
+}
+
+/// Uneven failure domains force chains of moves, and a group of one or two replicas needs two plans for each move.
+#[test]
+fn rebalancing_ends_with_any_failure_domains_and_concurrency_limit() {
+    for seed in 0..60 {
+        let mut rng = Rng::from_u64(seed);
+        let mut draw = |least: u64, most: u64| least + rng.below(most - least + 1);
+        let degree = [1, 2, 2, 2, 3, 4, 5][draw(0, 6) as usize];
+        let mut model = Model::new(draw(1, 4) as u8, draw(0, 3) as u8, draw(2, 40) as u32, degree);
+        let max_concurrent_repairs = [1, 2, 8][draw(0, 2) as usize];
+        model.run(DirectoryCommand::Set(Settings { max_concurrent_repairs, ..model.map().settings }));
+        if draw(0, 3) == 0 {
+            let groups: Vec<GroupId> = model.map().partitions.iter().map(|part| part.group).collect();
+            let weights = &mut model.balancing.weights;
+            weights.bytes = groups.iter().map(|group| (*group, draw(100, 200) << draw(0, 4))).collect();
+            weights.operations = groups.iter().map(|group| (*group, draw(1, 1000))).collect();
+            let total: u64 = weights.bytes.values().sum();
+            weights.limits = (1..=10).map(|number| (id(number), draw(total / 3, total * 2))).collect();
+        }
+        let chance = [0.5, 1.0][draw(0, 1) as usize];
+        for port in 7401..=7406 {
+            let addr = SocketAddr::from(([10, 0, 0, 1 + rng.below(6) as u8], port));
+            let info = NodeInfo { addr, ..model.make() };
+            model.admit(info);
+            let has_ended = (0..600).any(|_| {
+                model.carry_out_some(&mut rng, chance);
+                !model.judge() && model.directory.plans().is_empty()
+            });
+            assert!(has_ended, "seed {seed} still plans {:?}", model.directory.plans());
+        }
     }
 }
 
