@@ -55,15 +55,10 @@ pub(super) fn for_replicas(survey: &Survey<'_>, free: &[&Present]) -> Goal {
         return Goal::new();
     }
     let mut better = present.clone();
-    let mut is_finished = better.improve(tolerance);
-    if survey.is_by_bytes() {
-        let found = better.groups.clone();
-        better.limit_to_reachable(&present);
-        // A goal that was cut short must meet the tolerance, or noise could keep causing its few moves.
-        is_finished |= better.groups != found;
-        if is_finished {
-            better.perturb(&present, tolerance);
-        }
+    let is_finished =
+        if survey.is_by_bytes() { better.improve_within_room(tolerance) } else { better.improve(tolerance) };
+    if is_finished && survey.is_by_bytes() {
+        better.perturb(&present, tolerance);
     }
     // A search that ran out of work has found only part of the gain, so its result is not held to the tolerance.
     // Neither is one that takes a partition off the full nodes, which refuse its writes however small it is.

@@ -54,7 +54,31 @@ pub(super) struct Layout<'a> {
 impl Layout<'_> {
     /// Improves the layout until no step is left or the work limit is reached. Returns false in the latter case.
     pub(super) fn improve(&mut self, tolerance: Tolerance) -> bool {
-        self.descend(tolerance, 0) < WORK_MAX
+        self.descend(tolerance, 0, usize::MAX).work < WORK_MAX
+    }
+
+    /// Like [`Self::improve`], but keeps only replica moves that will find room. Also returns true if that forfeits most of the
+    /// gain, since the result is then limited by room and not by work.
+    pub(super) fn improve_within_room(&mut self, tolerance: Tolerance) -> bool {
+        let present = self.clone();
+        let mut trial = self.clone();
+        let Effort { work, mut steps } = trial.descend(tolerance, 0, usize::MAX);
+        let full_gain = present.cost() - trial.cost();
+        while steps > 0 {
+            let found = trial.groups.clone();
+            trial.limit_to_reachable(&present);
+            if trial.cost() < self.cost() {
+                self.groups.clone_from(&trial.groups);
+            }
+            if trial.groups == found {
+                break;
+            }
+            // A cut can separate the halves of swaps, and so lose their gain. A shorter search needs less room.
+            steps /= 2;
+            trial = present.clone();
+            trial.descend(tolerance, 0, steps);
+        }
+        work < WORK_MAX || present.cost() - self.cost() < full_gain / 2.0
     }
 
     /// Tries to leave an uneven local optimum, which a few large partitions can cause, by searching again after some
@@ -80,7 +104,7 @@ impl Layout<'_> {
                     self.kind.shift(replicas, from, to);
                 }
             }
-            work = trial.descend(tolerance, work + self.groups.len() * CHECK_COST);
+            work = trial.descend(tolerance, work + self.groups.len() * CHECK_COST, usize::MAX).work;
             // The random moves ignore room. Only a promising trial is worth checking, which may raise its cost again.
             if trial.cost() < best.cost() {
                 work += trial.limit_to_reachable(present);
@@ -96,7 +120,7 @@ impl Layout<'_> {
 
     /// Keeps this layout if all of its replica moves from `present` will find room. Otherwise replaces it with the cheapest
     /// layout on the way that does not raise the highest fill, which may be `present`. Returns the work done.
-    pub(super) fn limit_to_reachable(&mut self, present: &Self) -> usize {
+    fn limit_to_reachable(&mut self, present: &Self) -> usize {
         let mut work = 0;
         let moves = present.assured_moves(&self.groups, &mut work);
         let pairs = self.groups.iter().zip(&present.groups);
@@ -177,8 +201,8 @@ impl Layout<'_> {
         fills[at] + self.share(group, at) <= self.fill_max
     }
 
-    /// Takes steps while `work` is below the limit, and returns its new value.
-    fn descend(&mut self, tolerance: Tolerance, work: usize) -> usize {
+    /// Takes up to `steps_max` steps while the work, which starts at `work`, is below the limit.
+    fn descend(&mut self, tolerance: Tolerance, work: usize, steps_max: usize) -> Effort {
         let nodes = self.capacities.len();
         let mut carried = vec![Vec::new(); nodes];
         for (group, replicas) in self.groups.iter().enumerate() {
@@ -193,9 +217,12 @@ impl Layout<'_> {
             tolerance,
             work,
         };
+        let mut steps = 0;
         // A swap copies twice as much as a move, so swaps are the last resort.
-        while search.step(Tried::Moves) || search.step(Tried::Swaps) {}
-        search.work
+        while steps < steps_max && (search.step(Tried::Moves) || search.step(Tried::Swaps)) {
+            steps += 1;
+        }
+        Effort { work: search.work, steps }
     }
 
     fn fills(&self) -> Vec<f64> {
@@ -245,6 +272,14 @@ impl Layout<'_> {
         let saving_min = tolerance.step * capacity * changes().map(|change| change * change).sum::<f64>();
         self.cost() + saving_min < other.cost() && changes().any(|change| change > least)
     }
+}
+
+/// What a search has done.
+struct Effort {
+    /// In comparisons.
+    work: usize,
+    /// Moves and swaps.
+    steps: usize,
 }
 
 /// The kinds of steps that have failed for a pair of nodes since either node last changed.

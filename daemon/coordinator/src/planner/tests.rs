@@ -529,7 +529,9 @@ fn rebalanced_bytes(sizes: &[u64], joiners: u8) -> Vec<u64> {
 
 #[test]
 fn nodes_with_room_for_only_one_swap_at_a_time_become_even() {
-    assert_eq!(rebalanced_bytes(&[22, 17], 0), [78, 78]);
+    for pairs in [1, 4, 16] {
+        assert_eq!(rebalanced_bytes(&[22, 17].repeat(pairs), 0), [78, 78].repeat(pairs));
+    }
 }
 
 #[test]
