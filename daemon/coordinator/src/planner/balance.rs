@@ -64,7 +64,7 @@ impl Planner<'_> {
     ///
     /// A group of one or two replicas grows first, and a later plan shrinks it. The goal tells that plan which replica to drop.
     /// The counts cannot, because a move within a chain need not improve them, and dropping the new replica would restart the
-    /// chain forever. Further moves wait for the goal, which takes little time in a cluster with so little data.
+    /// chain forever. Further moves wait until the goal is reached.
     fn level_counts(&mut self, free: &[&Present]) {
         let mut goal = Goal::new();
         for (now, from, to) in moves_by_count(&self.survey, free, self.room()) {
