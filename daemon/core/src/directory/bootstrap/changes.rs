@@ -10,8 +10,8 @@ use super::{Bootstrap, Output, Phase, announced, founders_hash};
 
 impl Bootstrap {
     /// Whether there is a cluster or proposal to [`abandon`](Self::abandon).
-    pub const fn has_old_data(&self) -> bool {
-        matches!(self.phase, Phase::Granted { .. } | Phase::Standby { .. })
+    pub fn has_old_data(&self) -> bool {
+        matches!(self.phase, Phase::Granted { .. } | Phase::Standby { .. }) && !self.is_bootstrapping()
     }
 
     /// Whether this process withdrew its grant for `cluster`. If so, it may have reported the proposal as aborted, and

@@ -2,7 +2,7 @@
 //!
 //! A grant is released only when the proposal is declared dead by its proposer, by a listed node that never granted it, or
 //! by a successor of either. That node never grants the proposal afterwards. An administrator can also make a node abandon
-//! its grant. If the proposal succeeded anyway, that node has no vote and must be restarted.
+//! its grant if it cannot learn the outcome. If the proposal succeeded anyway, that node has no vote and must be restarted.
 //!
 //! While a node holds one grant, it stays silent about other proposals. A refusal is permanent, and would reject proposals
 //! that could succeed later.
@@ -120,12 +120,33 @@ impl Bootstrap {
         Ok(done)
     }
 
+    /// Whether this process has given a grant whose outcome it can learn, but has not announced yet.
+    pub(super) fn is_bootstrapping(&self) -> bool {
+        match &self.phase {
+            // Queries go to the listed addresses. The proposer knows the outcome, and so does a founder in the cluster.
+            Phase::Granted { list } => list.founders.iter().any(|founder| {
+                self.seen_at(founder.addr).is_some_and(|seen| {
+                    seen.up
+                        && seen.info.node == founder.node
+                        && (founder.node == list.proposer || seen.cluster == Some(list.cluster))
+                })
+            }),
+            Phase::Member { .. } => self.cluster().is_none(),
+            Phase::Seeking | Phase::Counting { .. } | Phase::Standby { .. } => false,
+        }
+    }
+
     fn leave_old_cluster(&mut self) -> Result<String, String> {
         let was_rejoining = self.intent == Intent::Rejoin;
         if was_rejoining {
             self.intent = Intent::Any;
         }
         match &self.phase {
+            // The same order may have reached another founder first, and started this bootstrap. Withdrawing the grant
+            // would cost this process its vote, while keeping a grant is always safe.
+            _ if self.is_bootstrapping() => {
+                Ok("there is no old data here; bootstrap has already started".to_owned())
+            }
             Phase::Seeking if was_rejoining => {
                 Ok("abandoned the old cluster; bootstrap starts once all founders are ready".to_owned())
             }

@@ -1,6 +1,7 @@
 //! Under crashes, loss and reordering, a bootstrap never forms two clusters, and forms one once the faults end.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::mem::discriminant;
 
 use haystack_kit::{Envelope, Faults, Network};
 use haystack_wire::message::directory::ListId;
@@ -336,6 +337,55 @@ fn full_restart_does_not_bootstrap_an_empty_cluster() {
         (0..100).for_each(|_| sim.turn());
     }
     assert_eq!(sim.members.len(), 6, "{:?}", sim.standings());
+}
+
+/// The order to one founder can start a bootstrap before the same order reaches the others.
+#[test]
+fn late_order_does_not_disturb_a_bootstrap_and_is_refused_only_once_the_cluster_is_reported() {
+    let mut phases = BTreeSet::new();
+    for seed in 0..10 {
+        for (delay, late) in (0..20).flat_map(|delay| (0..3).map(move |late| (delay, late))) {
+            let mut sim = BootstrapSim::new(seed, 3);
+            (0..3).for_each(|at| sim.start(at));
+            (0..delay).for_each(|_| sim.turn());
+            let process = sim.hosts[late].process.as_mut().unwrap();
+            phases.insert((format!("{:?}", discriminant(&process.phase)), process.cluster().is_some()));
+            let is_refused = process.abandon(sim.now).is_err();
+            assert_eq!(is_refused, process.cluster().is_some(), "seed {seed}, delay {delay}");
+            (0..300).for_each(|_| sim.turn());
+            assert_eq!(sim.members.len(), 3, "seed {seed}, delay {delay}: {:?}", sim.standings());
+        }
+    }
+    assert_eq!(phases.len(), 5, "seeking, counting, granted, and a member before and after the disk write");
+}
+
+#[test]
+fn order_withdraws_a_grant_only_if_its_outcome_cannot_be_learned() {
+    for (has_moved, third_is_member) in [(false, false), (true, false), (false, true)] {
+        let mut sim = BootstrapSim::new(4, 3);
+        (0..3).for_each(|at| sim.start(at));
+        let grant = (0..300).find_map(|_| {
+            sim.turn();
+            sim.hosts.iter().enumerate().find_map(|(at, host)| match &host.process.as_ref()?.phase {
+                Phase::Granted { list } => Some((at, list.clone())),
+                _ => None,
+            })
+        });
+        let (granter, list) = grant.unwrap();
+        let process = sim.hosts[granter].process.as_mut().unwrap();
+        for (node, seen) in &mut process.seen {
+            if *node != list.proposer {
+                seen.cluster = third_is_member.then_some(list.cluster);
+            } else if has_moved {
+                seen.at.set_port(1);
+                seen.info.addr = seen.at;
+            } else {
+                seen.up = false;
+            }
+        }
+        process.abandon(sim.now).unwrap();
+        assert_eq!(process.phase, if third_is_member { Phase::Granted { list } } else { Phase::Seeking });
+    }
 }
 
 #[test]
