@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use haystack_client::{AdminReply, AdminRequest, ClusterConflict, Error, Status, Wait};
 use haystack_status::awaits_restore;
+use haystack_wire::ids::ClusterId;
 use haystack_wire::message::directory::Standing;
 use haystack_wire::message::shared::Change;
 use serde_json::{Value, json};
@@ -77,6 +78,7 @@ pub(crate) fn found(asked: &Found, context: &Context) -> Result<Exit, Failure> {
             "this lets clients use the empty cluster. Once they have written to it, a full restore is refused",
         )?;
     }
+    let limit = Limit::of(left);
     let mut said: Vec<Response> =
         vec![Response::Silent(silence(&Error::Unreachable(Wait::Connection))); addresses.len()];
     let replies = if asked.without_restore {
@@ -98,6 +100,7 @@ pub(crate) fn found(asked: &Found, context: &Context) -> Result<Exit, Failure> {
             Err(error) => Response::Silent(silence(&error)),
         };
     }
+    accept_new_members(context, &addresses, &known, &mut said, limit);
     let answers: Vec<(&String, &Response)> = addresses.iter().zip(&said).collect();
     for (address, said) in &answers {
         say(&match said {
@@ -116,6 +119,49 @@ pub(crate) fn found(asked: &Found, context: &Context) -> Result<Exit, Failure> {
         say("run `haystackctl wait --ready` to wait for the new cluster");
     }
     Ok(exit)
+}
+
+/// Counts a refusal as success if that daemon is now in a cluster that was founded after the `earlier` statuses.
+///
+/// The first daemon to accept the order can complete a bootstrap before the order reaches the others. They then refuse to
+/// abandon the new cluster, although the command has done its job.
+fn accept_new_members(
+    context: &Context,
+    addresses: &[String],
+    earlier: &[(String, Status)],
+    said: &mut [Response],
+    limit: Limit,
+) {
+    if !said.iter().any(|said| matches!(said, Response::Done(_))) {
+        return;
+    }
+    let (refusers, mut responses): (Vec<String>, Vec<&mut Response>) =
+        addresses.iter().cloned().zip(said).filter(|(_, said)| matches!(said, Response::Refused(_))).unzip();
+    // A silent daemon may have used up the time limit.
+    for (place, answer) in ask_each(context, &refusers, &AdminRequest::Status, limit.left().max(GRACE)) {
+        if let Ok(AdminReply::Status(status)) = answer
+            && let Some(cluster) = new_cluster(&status, earlier)
+        {
+            *responses[place] =
+                Response::Done(format!("has already joined the new cluster {}", cluster.short()));
+        }
+    }
+}
+
+/// The cluster in `status`, if all its members were outside it in the `earlier` statuses. An old cluster that has become
+/// reachable again has a member for which that does not hold.
+fn new_cluster(status: &Status, earlier: &[(String, Status)]) -> Option<ClusterId> {
+    let was_outside = |node| {
+        earlier.iter().flat_map(|(_, before)| &before.nodes).any(|row| {
+            row.node == node && row.up && matches!(row.standing, Some(Standing::Founding | Standing::Standby))
+        })
+    };
+    let members =
+        || status.nodes.iter().filter(|row| row.state.is_some() || row.standing == Some(Standing::Member));
+    let is_new = earlier.iter().all(|(_, before)| before.cluster != status.cluster)
+        && members().next().is_some()
+        && members().all(|row| was_outside(row.node));
+    status.cluster.filter(|_| is_new)
 }
 
 /// The given addresses, followed by those of the initial members and standby daemons listed in the `known` statuses.

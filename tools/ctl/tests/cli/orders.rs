@@ -1,6 +1,7 @@
 //! Runs the admin commands of `haystackctl` against a scripted daemon.
 
 mod cluster;
+mod found;
 mod recover;
 
 use std::io::{BufRead as _, BufReader, Read as _};
@@ -9,7 +10,7 @@ use std::process::{Command, Output, Stdio};
 use std::sync::{Arc, Mutex};
 
 use cluster::{Cluster, node};
-use haystack_fake::Daemon;
+use haystack_fake::{Daemon, Script};
 use haystack_wire::ids::{GroupId, NodeId};
 use haystack_wire::link::Features;
 use haystack_wire::message::directory::{NodeState, Standing};
@@ -19,7 +20,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
 /// Starts a daemon that offers no link features, as the oldest release does.
-fn start(node: NodeId, script: Arc<Mutex<Cluster>>) -> Daemon<Cluster> {
+fn start<S: Script>(node: NodeId, script: Arc<Mutex<S>>) -> Daemon<S> {
     let mut config = haystack_fake::config(node);
     config.limits.features = Features::NONE;
     Daemon::start(UdpSocket::bind("127.0.0.1:0").unwrap(), config, script)
