@@ -74,6 +74,7 @@ impl Layout<'_> {
                 break;
             }
             // A cut can separate the halves of swaps, and so lose their gain. A shorter search needs less room.
+            // Each round has its own work limit, but halving keeps the number of rounds logarithmic.
             steps /= 2;
             trial = present.clone();
             trial.descend(tolerance, 0, steps);
