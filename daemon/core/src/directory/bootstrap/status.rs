@@ -226,7 +226,7 @@ impl Bootstrap {
             }
             match self.seen_at(*addr) {
                 Some(seen) if seen.up && seen.standing != Standing::Founding => {
-                    missing.push(format!("{name} (already belongs to a cluster)"));
+                    missing.push(format!("{name} (already belongs to a cluster: see its status)"));
                 }
                 Some(seen) if seen.up && seen.founders_hash != self.founders_hash => {
                     let own = &self.config.founder_names;

@@ -25,6 +25,8 @@ fn founders_that_follow_wait_for_one_with_a_mandate_or_for_an_order() {
         }
         cluster.start_all();
         cluster.order(&["cas", "lock", "--absent", "first"]);
+        let repeated = text(&cluster.ctl(&ABANDON).stderr);
+        assert!(repeated.contains("REFUSED") && repeated.contains("nothing to abandon"), "{repeated}");
         cluster.kill_all();
         NAMES.iter().for_each(|name| cluster.lose_disk(name));
     }

@@ -88,7 +88,7 @@ impl Cluster {
         let lost = cx.worker.groups().filter(|group| 2 * group.live() <= group.replicas().len()).count();
         if cx.worker.journal().is_some() && cx.worker.groups().next().is_some() {
             let advice = match lost {
-                0 => "",
+                0 => " Its cluster is running, so there is nothing to abandon.",
                 _ => " Start the other daemons, or run `haystackctl recover` if their disks are lost.",
             };
             return Err(format!(
