@@ -156,8 +156,7 @@ fn new_cluster(status: &Status, earlier: &[(String, Status)]) -> Option<ClusterI
             row.node == node && row.up && matches!(row.standing, Some(Standing::Founding | Standing::Standby))
         })
     };
-    let members =
-        || status.nodes.iter().filter(|row| row.state.is_some() || row.standing == Some(Standing::Member));
+    let members = || status.nodes.iter().filter(|row| row.standing == Some(Standing::Member));
     let is_new = earlier.iter().all(|(_, before)| before.cluster != status.cluster)
         && members().next().is_some()
         && members().all(|row| was_outside(row.node));

@@ -120,7 +120,7 @@ impl Bootstrap {
         Ok(done)
     }
 
-    /// Whether this process has given a grant whose outcome it can learn, but has not announced yet.
+    /// Whether this process is waiting for a reachable peer to confirm a proposal, or for its disk to record the commit.
     pub(super) fn is_bootstrapping(&self) -> bool {
         match &self.phase {
             // Queries go to the listed addresses. The proposer knows the outcome, and so does a founder in the cluster.

@@ -25,8 +25,12 @@ fn founders_that_follow_wait_for_one_with_a_mandate_or_for_an_order() {
         }
         cluster.start_all();
         cluster.order(&["cas", "lock", "--absent", "first"]);
-        let repeated = text(&cluster.ctl(&ABANDON).stderr);
-        assert!(repeated.contains("REFUSED") && repeated.contains("nothing to abandon"), "{repeated}");
+        // The order is always refused, but the advice depends on which peers answered the last heartbeat.
+        poll("a member that hears its peers", || {
+            let repeated = cluster.ctl(&[&ABANDON[..], &["--timeout", "60"]].concat());
+            assert_eq!(repeated.status.code(), Some(3), "{repeated:?}");
+            text(&repeated.stderr).contains("nothing to abandon").then_some(())
+        });
         cluster.kill_all();
         NAMES.iter().for_each(|name| cluster.lose_disk(name));
     }

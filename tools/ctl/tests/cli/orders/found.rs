@@ -6,7 +6,7 @@ use haystack_wire::message::{ClientMessage, ServerMessage};
 
 use super::*;
 
-/// A daemon's standing, and how many nodes it sees with that standing.
+/// A daemon's standing, and how many nodes it lists. A member lists members, and any other daemon lists founding nodes.
 type Outlook = (Standing, usize);
 
 #[derive(Clone, Copy, Debug)]
@@ -30,7 +30,7 @@ impl Script for Founder {
             let mut status = Status { node, cluster, standing, ..Cluster::new().status };
             status.nodes.truncate(count);
             for row in &mut status.nodes {
-                row.standing = Some(standing);
+                row.standing = Some(if standing == Standing::Member { standing } else { Standing::Founding });
                 row.state = None;
             }
             AdminReply::Status(Box::new(status))
@@ -54,6 +54,7 @@ fn a_refusal_counts_as_success_only_from_a_daemon_that_has_just_joined_a_new_clu
             3,
         ),
         ("the old cluster has returned", [first, Founder { next: (Member, 3), ..late }], 3),
+        ("a cluster that was known before", [Founder { outlook: Some((Standby, 2)), ..first }, silent], 3),
         ("a cluster without known members", [first, Founder { next: (Standby, 2), ..late }], 3),
         ("another reason to refuse", [first, Founder { next: (Founding, 2), ..late }], 3),
         ("no daemon took the order", [late, late], 3),
