@@ -45,7 +45,6 @@
 pub mod address;
 pub mod claims;
 pub mod database;
-pub mod group_map;
 pub mod history;
 pub mod ids;
 pub mod internal;
@@ -53,6 +52,7 @@ pub mod key_filter;
 pub mod layout;
 pub mod message;
 pub mod slot;
+pub mod sorted;
 pub mod storage;
 pub mod tally;
 

@@ -3,11 +3,10 @@
 //! Only node health is checked here. The directory checks the rest when it applies the command, so
 //! concurrent requests are safe.
 
-use std::collections::BTreeMap;
-
 use haystack_wire::ids::{GroupId, NodeId, Slot};
 use haystack_wire::message::directory::{NodeRecord, NodeState, PartitionMap};
 use haystack_wire::message::plan::{Order, Purpose};
+use haystack_wire::sorted::SortedMap;
 
 use crate::health::Health;
 use crate::machine::{DirectoryCommand, DirectoryMachine, Proposal, Rejection, named};
@@ -41,7 +40,7 @@ pub enum Action {
 pub fn action_for(
     order: &Order,
     directory: &DirectoryMachine,
-    health: &BTreeMap<NodeId, Health>,
+    health: &SortedMap<NodeId, Health>,
 ) -> Result<Action, String> {
     let map = directory.map().ok_or_else(|| Rejection::Founding.to_string())?;
     let desk = Desk { map, directory, health };
@@ -103,7 +102,7 @@ pub fn action_for(
 struct Desk<'a> {
     map: &'a PartitionMap,
     directory: &'a DirectoryMachine,
-    health: &'a BTreeMap<NodeId, Health>,
+    health: &'a SortedMap<NodeId, Health>,
 }
 
 impl Desk<'_> {

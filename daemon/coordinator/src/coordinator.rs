@@ -10,7 +10,7 @@ mod leaders;
 mod pending;
 mod rebalancer;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use haystack_instrument::mutation::Mutations;
@@ -20,6 +20,7 @@ use haystack_wire::message::directory::{NODES_LIMIT, NodeInfo, NodeRecord, NodeS
 use haystack_wire::message::plan::{PlanId, Plans, Purpose};
 use haystack_wire::message::splitting::{LoadReport, Oversized, PartitionReport};
 use haystack_wire::message::view::{GroupReport, ViewMessage};
+use haystack_wire::sorted::{SortedMap, SortedSet};
 
 use crate::health::{Health, MemberStatus};
 use crate::limits::SplitLimits;
@@ -59,9 +60,9 @@ pub struct Coordinator {
     hold_down: Duration,
     durable_hold_down: Duration,
     /// Whether each node is silent, and when that last changed.
-    since: BTreeMap<NodeId, (bool, Instant)>,
+    since: SortedMap<NodeId, (bool, Instant)>,
     /// The silent nodes that are not marked down yet, with the rest of their hold-down at the latest review.
-    holding_down: BTreeMap<NodeId, Duration>,
+    holding_down: SortedMap<NodeId, Duration>,
     proposed: BTreeMap<Subject, (DirectoryCommand, Instant)>,
     rebalancer: Rebalancer,
     changes: Changes,
@@ -77,8 +78,8 @@ impl Coordinator {
         Self {
             hold_down,
             durable_hold_down: hold_down,
-            since: BTreeMap::new(),
-            holding_down: BTreeMap::new(),
+            since: SortedMap::new(),
+            holding_down: SortedMap::new(),
             proposed: BTreeMap::new(),
             rebalancer: Rebalancer::default(),
             changes: Changes::default(),
@@ -116,7 +117,7 @@ impl Coordinator {
         &mut self,
         now: Instant,
         directory: &DirectoryMachine,
-        members: &BTreeMap<NodeId, MemberStatus>,
+        members: &SortedMap<NodeId, MemberStatus>,
     ) -> Vec<(GroupId, NodeId)> {
         let is_by_load = self.balances_leaders_by_load();
         directory.map().map_or_else(Vec::new, |map| self.leaders.poll(now, map, members, is_by_load))
@@ -188,7 +189,7 @@ impl Coordinator {
     pub fn foresee(
         &self,
         directory: &DirectoryMachine,
-        health: &BTreeMap<NodeId, Health>,
+        health: &SortedMap<NodeId, Health>,
         command: Option<&DirectoryCommand>,
     ) -> Result<Plans, Rejection> {
         self.changes.foresee(directory, health, &self.rebalancer.for_preview(), command)
@@ -215,7 +216,7 @@ impl Coordinator {
         &mut self,
         now: Instant,
         directory: &DirectoryMachine,
-        members: &BTreeMap<NodeId, MemberStatus>,
+        members: &SortedMap<NodeId, MemberStatus>,
     ) -> Vec<DirectoryCommand> {
         let Some(map) = directory.map() else { return Vec::new() };
         let mut wanted = self.changes.views(directory);
@@ -369,7 +370,7 @@ impl Coordinator {
 /// Empty if the directory's history is older than `latest`, since the recovered directory may have admitted them again.
 pub fn removed_members(
     directory: &DirectoryMachine,
-    members: &BTreeMap<NodeId, MemberStatus>,
+    members: &SortedMap<NodeId, MemberStatus>,
     latest: HistoryId,
 ) -> Vec<NodeId> {
     let Some(map) = directory.map().filter(|map| map.history >= latest) else { return Vec::new() };
@@ -380,7 +381,7 @@ pub fn removed_members(
 /// and either have its address too or were never seen running beside it.
 fn replacements<'a>(
     old: &'a NodeInfo,
-    members: &'a BTreeMap<NodeId, MemberStatus>,
+    members: &'a SortedMap<NodeId, MemberStatus>,
 ) -> impl Iterator<Item = &'a NodeInfo> {
     let replaces = move |new: &&MemberStatus| {
         new.health == Health::Alive
@@ -395,7 +396,7 @@ fn replacements<'a>(
 fn successors<'a>(
     map: &'a PartitionMap,
     old: &'a NodeInfo,
-    members: &'a BTreeMap<NodeId, MemberStatus>,
+    members: &'a SortedMap<NodeId, MemberStatus>,
 ) -> impl Iterator<Item = &'a NodeInfo> {
     replacements(old, members)
         .filter(|new| map.record(new.node).is_some_and(|row| row.state == NodeState::Up))
@@ -403,16 +404,16 @@ fn successors<'a>(
 
 /// The nodes that hold no replicas and are no longer needed: drained nodes, and down nodes with a successor. Each restart
 /// with an empty state directory leaves such a down node, so they would otherwise fill the node table.
-fn retired(map: &PartitionMap, members: &BTreeMap<NodeId, MemberStatus>) -> BTreeSet<NodeId> {
+fn retired(map: &PartitionMap, members: &SortedMap<NodeId, MemberStatus>) -> SortedSet<NodeId> {
     let leaving = map.nodes.iter().filter(|record| {
         record.state == NodeState::Draining
             || record.state == NodeState::Down && successors(map, &record.info, members).next().is_some()
     });
-    let leaving: BTreeSet<NodeId> = leaving.map(|record| record.info.node).collect();
+    let leaving: SortedSet<NodeId> = leaving.map(|record| record.info.node).collect();
     if leaving.is_empty() {
         return leaving;
     }
-    let named: BTreeSet<NodeId> = named(map).collect();
+    let named: SortedSet<NodeId> = named(map).collect();
     leaving.difference(&named).copied().collect()
 }
 

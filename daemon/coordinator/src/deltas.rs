@@ -4,11 +4,10 @@
 //! made and undone in between. The receiver therefore verifies a checksum of the resulting map, and fetches the whole
 //! map on a mismatch.
 
-use std::collections::BTreeMap;
-
 use haystack_wire::codec::encode_whole;
 use haystack_wire::ids::{Epoch, GroupId, NodeId};
 use haystack_wire::message::directory::{MapDelta, NODES_LIMIT, PartitionMap};
+use haystack_wire::sorted::SortedMap;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// When the rows of a node's current map last changed.
@@ -17,8 +16,8 @@ pub struct Changes {
     /// Changes up to this epoch are unknown.
     since: Epoch,
     /// The epoch of each node row's last change, including the node's removal.
-    nodes: BTreeMap<NodeId, Epoch>,
-    partitions: BTreeMap<GroupId, Epoch>,
+    nodes: SortedMap<NodeId, Epoch>,
+    partitions: SortedMap<GroupId, Epoch>,
 }
 
 impl Changes {
@@ -63,10 +62,10 @@ impl Changes {
 /// Applies a delta to `base`. `None` if the result is invalid or fails the sender's checksum.
 pub fn apply(base: &PartitionMap, delta: MapDelta) -> Option<PartitionMap> {
     let MapDelta { epoch, degree, settings, directory, nodes, removed, partitions, checksum } = delta;
-    let mut nodes: BTreeMap<_, _> =
+    let mut nodes: SortedMap<_, _> =
         base.nodes.iter().cloned().chain(nodes).map(|it| (it.info.node, it)).collect();
     removed.iter().for_each(|node| drop(nodes.remove(node)));
-    let partitions: BTreeMap<_, _> =
+    let partitions: SortedMap<_, _> =
         base.partitions.iter().cloned().chain(partitions).map(|part| (part.group, part)).collect();
     let nodes = nodes.into_values().collect();
     let partitions = partitions.into_values().collect();

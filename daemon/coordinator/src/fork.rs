@@ -6,7 +6,7 @@
 //! Otherwise a member that restarts with an outdated map, and receives fewer inventories, could choose a different
 //! copy.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use haystack_wire::history::covering;
 use haystack_wire::ids::{GroupId, NodeId, Slot, ViewId};
@@ -15,11 +15,12 @@ use haystack_wire::message::directory::{
     BootstrapProposal, NodeInfo, NodeRecord, NodeState, Partition, PartitionMap,
 };
 use haystack_wire::slot::SLOTS;
+use haystack_wire::sorted::{SortedMap, SortedSet};
 
 use crate::placement::bootstrap_map;
 
 /// The inventories of the initial members.
-pub type Inventories = BTreeMap<NodeId, Inventory>;
+pub type Inventories = SortedMap<NodeId, Inventory>;
 
 const PLACEHOLDER_PREFIX: [u8; 4] = *b"fork";
 /// The view number of a partition that is not loaded yet. It is not 0, because nodes start a partition in view 0 as
@@ -62,7 +63,7 @@ pub fn first_map(list: &BootstrapProposal, inventories: &Inventories) -> Partiti
         Partition { replicas: vec![placeholder(source)], ..partition }
     });
     let mut map = PartitionMap { partitions: partitions.collect(), ..bootstrap_map(list) };
-    let placeholders: BTreeSet<NodeId> =
+    let placeholders: SortedSet<NodeId> =
         map.partitions.iter().map(|partition| partition.replicas[0]).collect();
     map.nodes.extend(placeholders.into_iter().map(|node| NodeRecord {
         info: NodeInfo::new(node, "original-cluster", NodeInfo::UNLOCATED),

@@ -10,13 +10,13 @@
 //! script is sampled as its commit, with all its keys, because the reads that prepare it would look like independent
 //! operations. The sample of bytes can miss a few very large values among many small ones.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use haystack_wire::Instant;
 use haystack_wire::ids::{GroupId, NodeId};
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::directory::{NodeState, PartitionMap};
+use haystack_wire::sorted::SortedMap;
 
 /// How long a report stays in the table. A node repeats an unchanged report well within this time.
 pub const FRESH_FOR: Duration = Duration::from_secs(150);
@@ -48,8 +48,8 @@ pub struct PartitionLoad {
 /// The latest report on each node and partition, with the time of its arrival.
 #[derive(Clone, Debug, Default)]
 pub struct Loads {
-    nodes: BTreeMap<NodeId, (NodeLoad, Instant)>,
-    partitions: BTreeMap<GroupId, (PartitionLoad, Instant)>,
+    nodes: SortedMap<NodeId, (NodeLoad, Instant)>,
+    partitions: SortedMap<GroupId, (PartitionLoad, Instant)>,
 }
 
 impl Loads {
@@ -82,7 +82,7 @@ impl Loads {
     /// Drops the figures that are too old or do not match `map`. Call it before planning.
     pub fn refresh(&mut self, now: Instant, map: &PartitionMap) {
         let is_fresh = |at: Instant| now.saturating_since(at) < FRESH_FOR;
-        let slots: BTreeMap<GroupId, SlotRange> =
+        let slots: SortedMap<GroupId, SlotRange> =
             map.partitions.iter().map(|partition| (partition.group, partition.slots())).collect();
         self.nodes.retain(|node, (_, at)| is_fresh(*at) && map.record(*node).is_some());
         self.partitions.retain(|group, (load, at)| is_fresh(*at) && slots.get(group) == Some(&load.slots));

@@ -5,7 +5,6 @@
 
 mod changes;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
@@ -16,6 +15,7 @@ use haystack_wire::message::maintenance::ClusterMode;
 use haystack_wire::message::plan::{PLANS_LIMIT, Plan, PlanId};
 use haystack_wire::message::shared::SharedConfig;
 use haystack_wire::message::splitting::SplitReason;
+use haystack_wire::sorted::{SortedMap, SortedSet};
 use xxhash_rust::xxh3::xxh3_128;
 
 pub use super::command::{DirectoryCommand, Proposal};
@@ -47,7 +47,7 @@ pub struct Effect {
     /// The plans whose status changed.
     pub news: Vec<News>,
     /// The reason for each automatic split that was opened.
-    pub split_reasons: BTreeMap<PlanId, SplitReason>,
+    pub split_reasons: SortedMap<PlanId, SplitReason>,
 }
 
 /// The directory's replicated state.
@@ -57,11 +57,11 @@ pub struct DirectoryMachine {
     /// Processes that are gone and no longer in the table, oldest first.
     gone: Vec<NodeId>,
     /// Open plans by group.
-    plans: BTreeMap<GroupId, Plan>,
+    plans: SortedMap<GroupId, Plan>,
     /// Aborted split plans. A group that already received the request may still perform the split until its view ends.
-    loose: BTreeMap<GroupId, Plan>,
+    loose: SortedMap<GroupId, Plan>,
     /// The replacement of each draining node.
-    heirs: BTreeMap<NodeId, NodeId>,
+    heirs: SortedMap<NodeId, NodeId>,
     /// The highest plan ID issued.
     last_plan: u64,
     /// The highest group ID issued.
@@ -90,12 +90,12 @@ impl DirectoryMachine {
     }
 
     /// The open plans, at most one for a group.
-    pub const fn plans(&self) -> &BTreeMap<GroupId, Plan> {
+    pub const fn plans(&self) -> &SortedMap<GroupId, Plan> {
         &self.plans
     }
 
     /// The replacements that an administrator chose for draining nodes.
-    pub const fn heirs(&self) -> &BTreeMap<NodeId, NodeId> {
+    pub const fn heirs(&self) -> &SortedMap<NodeId, NodeId> {
         &self.heirs
     }
 
@@ -116,7 +116,7 @@ impl DirectoryMachine {
             map: false,
             verdict: Err(Rejection::Unreadable),
             news: Vec::new(),
-            split_reasons: BTreeMap::new(),
+            split_reasons: SortedMap::new(),
         };
         let Ok(command) = decode_whole::<DirectoryCommand>(body, "directory command") else { return effect };
         let commands = match command {
@@ -162,7 +162,7 @@ impl DirectoryMachine {
             map: first,
             verdict: if first { Ok(None) } else { Err(Rejection::Founding) },
             news: Vec::new(),
-            split_reasons: BTreeMap::new(),
+            split_reasons: SortedMap::new(),
         }
     }
 
@@ -273,7 +273,7 @@ impl DirectoryMachine {
     /// Drops `Gone` nodes that are in no group, and the references to them.
     fn tidy(&mut self) {
         let Some(map) = &mut self.map else { return };
-        let named: BTreeSet<NodeId> = named(map).collect();
+        let named: SortedSet<NodeId> = named(map).collect();
         let gone = &mut self.gone;
         map.nodes.retain(|record| {
             let leaves = record.state == NodeState::Gone && !named.contains(&record.info.node);
@@ -331,7 +331,7 @@ impl DirectoryMachine {
         let map = PartitionMap::decode(&mut reader)?;
         let count = reader.size(GONE_KEPT, "gone")?;
         let gone = (0..count).map(|_| NodeId::decode(&mut reader)).collect::<Result<_, _>>()?;
-        let mut read_plans = || -> Result<BTreeMap<GroupId, Plan>, DecodeError> {
+        let mut read_plans = || -> Result<SortedMap<GroupId, Plan>, DecodeError> {
             let count = reader.size(PLANS_LIMIT, "plans")?;
             (0..count).map(|_| Plan::decode(&mut reader).map(|plan| (plan.group, plan))).collect()
         };

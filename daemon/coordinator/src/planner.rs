@@ -20,10 +20,9 @@ mod layout;
 mod status;
 mod survey;
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use haystack_wire::ids::{GroupId, NodeId, ViewId};
 use haystack_wire::message::plan::{Plan, PlanId, Purpose};
+use haystack_wire::sorted::{SortedMap, SortedSet};
 
 use crate::health::Health;
 use crate::hosts::{excess, labelled};
@@ -40,11 +39,11 @@ pub struct Situation<'a> {
     /// The directory's state.
     pub directory: &'a DirectoryMachine,
     /// Node health. A node without an entry counts as silent.
-    pub health: &'a BTreeMap<NodeId, Health>,
+    pub health: &'a SortedMap<NodeId, Health>,
     /// Open plans that make no progress.
-    pub stuck: &'a BTreeSet<PlanId>,
+    pub stuck: &'a SortedSet<PlanId>,
     /// The target nodes of each group's recently stuck plans. These groups are planned last.
-    pub avoided: &'a BTreeMap<GroupId, BTreeSet<NodeId>>,
+    pub avoided: &'a SortedMap<GroupId, SortedSet<NodeId>>,
     /// How long membership has been stable.
     pub calm: Calm,
     /// The weights, and the state of rebalancing.
@@ -96,7 +95,7 @@ pub fn plan(situation: &Situation<'_>) -> Intent {
         return intent;
     }
     let groups = present(&survey);
-    let mut open: BTreeMap<GroupId, &Plan> = BTreeMap::new();
+    let mut open: SortedMap<GroupId, &Plan> = SortedMap::new();
     for (group, plan) in situation.directory.plans() {
         let now = groups.iter().find(|now| now.group == *group);
         if now.is_none_or(|now| is_over(situation, &survey, now, plan)) {
@@ -176,7 +175,7 @@ fn is_over(situation: &Situation<'_>, survey: &Survey<'_>, now: &Present, plan: 
 struct Planner<'a> {
     situation: &'a Situation<'a>,
     survey: Survey<'a>,
-    open: BTreeMap<GroupId, &'a Plan>,
+    open: SortedMap<GroupId, &'a Plan>,
     intent: Intent,
     blocked: Blocked,
 }

@@ -22,7 +22,7 @@
 mod cut;
 mod triggers;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use haystack_instrument::mutation::Mutations;
@@ -30,6 +30,7 @@ use haystack_wire::Instant;
 use haystack_wire::ids::{GroupId, NodeId, Slot};
 use haystack_wire::message::directory::{NodeState, Partition, PartitionMap};
 use haystack_wire::message::splitting::{Distribution, Oversized};
+use haystack_wire::sorted::{SortedMap, SortedSet};
 
 use crate::health::Health;
 use crate::limits::SplitLimits;
@@ -52,11 +53,11 @@ pub(super) struct Splitter {
     pub(super) limits: SplitLimits,
     pub(super) mutations: Mutations,
     /// The samples of each partition's latest report. They are valid as long as [`Loads`] has that report.
-    distributions: BTreeMap<GroupId, Distribution>,
+    distributions: SortedMap<GroupId, Distribution>,
     /// The nodes that are up, and since when no node has come or gone.
     members: (Vec<NodeId>, Instant),
     /// For how long each partition has had a load that a split would relieve, and when that was last updated.
-    strain: BTreeMap<GroupId, Duration>,
+    strain: SortedMap<GroupId, Duration>,
     strain_updated: Instant,
     /// The cuts for load that are chosen but not made yet.
     cuts: BTreeSet<Slot>,
@@ -64,7 +65,7 @@ pub(super) struct Splitter {
     next_balance_check: Instant,
     /// The group of the last proposed split, until its plan is open or the given time has come.
     proposed: Option<(GroupId, Instant)>,
-    postponed_until: BTreeMap<GroupId, Instant>,
+    postponed_until: SortedMap<GroupId, Instant>,
     oversized: Vec<Oversized>,
 }
 
@@ -92,7 +93,7 @@ impl Splitter {
         &mut self,
         now: Instant,
         directory: &DirectoryMachine,
-        health: &BTreeMap<NodeId, Health>,
+        health: &SortedMap<NodeId, Health>,
         loads: &Loads,
         awaits_backup: bool,
     ) -> Option<DirectoryCommand> {
@@ -127,7 +128,7 @@ impl Splitter {
     }
 
     /// Adopts the cuts in `relief` of the partitions that have needed relief for `patience`.
-    fn update_strain(&mut self, now: Instant, relief: BTreeMap<GroupId, Vec<Slot>>, patience: Duration) {
+    fn update_strain(&mut self, now: Instant, relief: SortedMap<GroupId, Vec<Slot>>, patience: Duration) {
         let elapsed = now.saturating_since(std::mem::replace(&mut self.strain_updated, now));
         if !self.cuts.is_empty() {
             // The reports describe a cluster that is about to change.
@@ -170,7 +171,7 @@ impl Splitter {
     fn triggers<'a>(
         &'a self,
         directory: &'a DirectoryMachine,
-        health: &BTreeMap<NodeId, Health>,
+        health: &SortedMap<NodeId, Health>,
         loads: &'a Loads,
     ) -> Option<Triggers<'a>> {
         let map = directory.map()?;
@@ -185,7 +186,7 @@ impl Splitter {
         let splitting: BTreeSet<&NodeId> = splits().flat_map(|plan| &plan.replicas).collect();
         let is_available =
             |node: &NodeId| health.get(node) == Some(&Health::Alive) && !splitting.contains(node);
-        let available: BTreeSet<NodeId> = nodes.iter().map(|info| info.node).filter(is_available).collect();
+        let available: SortedSet<NodeId> = nodes.iter().map(|info| info.node).filter(is_available).collect();
         let candidate = |partition: &'a Partition| Candidate {
             partition,
             report: loads.partition(partition.group).zip(self.distributions.get(&partition.group)),

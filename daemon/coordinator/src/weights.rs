@@ -4,13 +4,14 @@
 //! cluster with enough data balances its replicas by bytes, relative to each node's `memory_limit`. A cluster that has
 //! been busy for a minute balances its leaders by their median traffic.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use haystack_wire::Instant;
 use haystack_wire::ids::{GroupId, NodeId};
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::directory::{NodeState, PartitionMap};
+use haystack_wire::sorted::SortedMap;
 
 use crate::loads::Loads;
 
@@ -34,16 +35,16 @@ const LOAD_DRIFT: f64 = 0.1;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Weights {
     /// Each partition's size. Empty while replicas are balanced by count.
-    pub(super) bytes: BTreeMap<GroupId, u64>,
+    pub(super) bytes: SortedMap<GroupId, u64>,
     /// Each node's memory limit. Empty while replicas are balanced by count.
-    pub(super) limits: BTreeMap<NodeId, u64>,
+    pub(super) limits: SortedMap<NodeId, u64>,
     /// Each partition's operations per second. Empty while leaders are balanced by count.
-    pub(super) operations: BTreeMap<GroupId, u64>,
+    pub(super) operations: SortedMap<GroupId, u64>,
 }
 
 /// Each node's fill, and its share of the leaders' load.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Usage(BTreeMap<NodeId, (f64, f64)>);
+pub(super) struct Usage(SortedMap<NodeId, (f64, f64)>);
 
 impl Usage {
     pub(super) fn new(map: &PartitionMap, weights: &Weights) -> Self {
@@ -78,8 +79,8 @@ impl Usage {
 pub(super) struct Estimator {
     /// Whether there is enough data to weigh replicas by bytes. `None` until the reports have answered that.
     has_much_data: Option<bool>,
-    limits: BTreeMap<NodeId, u64>,
-    partitions: BTreeMap<GroupId, Figures>,
+    limits: SortedMap<NodeId, u64>,
+    partitions: SortedMap<GroupId, Figures>,
     next_sample: Instant,
     /// The number of consecutive samples in which the cluster was busy.
     busy_samples: usize,
@@ -183,8 +184,8 @@ impl Estimator {
     }
 
     /// A positive weight for every partition, or no weights if no partition has the figure.
-    fn weigh(&self, map: &PartitionMap, figure: fn(&Figures) -> Option<u64>) -> BTreeMap<GroupId, u64> {
-        let Some(usual) = mean(self.partitions.values().filter_map(figure)) else { return BTreeMap::new() };
+    fn weigh(&self, map: &PartitionMap, figure: fn(&Figures) -> Option<u64>) -> SortedMap<GroupId, u64> {
+        let Some(usual) = mean(self.partitions.values().filter_map(figure)) else { return SortedMap::new() };
         let weight = |group| self.partitions.get(&group).and_then(figure).unwrap_or(usual);
         let floor = (usual / FLOOR_DIVISOR).max(1);
         map.partitions.iter().map(|partition| (partition.group, weight(partition.group).max(floor))).collect()

@@ -40,12 +40,13 @@ mod stats;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 
 use haystack_instrument::Counter;
 use haystack_wire::Instant;
 use haystack_wire::ids::NodeId;
 use haystack_wire::message::membership::Beat;
+use haystack_wire::sorted::{SortedMap, SortedSet};
 use haystack_wire::time::Duration;
 
 use loss::{Arrival, ROW_MAX};
@@ -120,11 +121,11 @@ pub enum Output {
 #[derive(Debug)]
 pub struct Detector {
     timing: DetectorTiming,
-    peers: BTreeMap<NodeId, Peer>,
+    peers: SortedMap<NodeId, Peer>,
     /// The next timeout check of each unsuspected peer, in waking time.
     checks: BTreeSet<(Instant, NodeId)>,
     /// Raised minimum timeouts of former peers.
-    floors: BTreeMap<NodeId, Duration>,
+    floors: SortedMap<NodeId, Duration>,
     outputs: VecDeque<Output>,
     stats: Stats,
     /// When the next heartbeats are due. `None` without peers.
@@ -156,9 +157,9 @@ impl Detector {
         assert!(timing.step > Duration::ZERO, "the timeout step must be positive");
         Self {
             timing,
-            peers: BTreeMap::new(),
+            peers: SortedMap::new(),
             checks: BTreeSet::new(),
-            floors: BTreeMap::new(),
+            floors: SortedMap::new(),
             outputs: VecDeque::new(),
             stats: Stats::default(),
             next_beat: None,
@@ -173,7 +174,7 @@ impl Detector {
     /// any previously raised minimum. Peers beyond [`PEERS_LIMIT`] are ignored.
     pub fn set_peers(&mut self, now: Instant, peers: impl Iterator<Item = NodeId>) {
         let awake = self.wake(now);
-        let mut wanted: BTreeSet<NodeId> = peers.collect();
+        let mut wanted: SortedSet<NodeId> = peers.collect();
         while wanted.len() > PEERS_LIMIT {
             wanted.pop_last();
             self.stats.drop_too_many_peers += 1;

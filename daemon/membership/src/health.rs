@@ -34,13 +34,13 @@ mod path;
 mod tests;
 mod verdict;
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use haystack_instrument::mutation::{Mutations, mutated};
 use haystack_wire::Instant;
 use haystack_wire::ids::NodeId;
 use haystack_wire::message::health::{Concern, Finding, Fitness, Probe, Signs, Vitals, mark};
+use haystack_wire::sorted::SortedMap;
 
 use crate::detector::next_tick;
 use host::Host;
@@ -91,7 +91,7 @@ struct Worst {
 /// One node's health, and the verdicts of its peers.
 #[derive(Debug)]
 pub struct Health {
-    peers: BTreeMap<NodeId, Peer>,
+    peers: SortedMap<NodeId, Peer>,
     host: Host,
     worst: Worst,
     verdict: Verdict,
@@ -117,7 +117,7 @@ impl Health {
     /// A fit node without peers. Unless it `may_be_impaired`, it stays fit, and only measures.
     pub fn new(may_be_impaired: bool, mutations: Mutations) -> Self {
         Self {
-            peers: BTreeMap::new(),
+            peers: SortedMap::new(),
             host: Host::default(),
             worst: Worst::default(),
             verdict: Verdict::new(mutations),

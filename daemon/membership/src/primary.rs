@@ -4,13 +4,13 @@
 //! chooses, so two nodes that cannot hear each other do not keep deposing each other.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use haystack_wire::Instant;
 use haystack_wire::ids::NodeId;
 use haystack_wire::message::gateways::{Failover, GatewayReport, PrimaryChoice};
 use haystack_wire::message::health::Fitness;
+use haystack_wire::sorted::SortedMap;
 
 /// A daemon that has been silent for this long is not named.
 const SILENT_AFTER: Duration = Duration::from_millis(700);
@@ -36,7 +36,7 @@ pub struct Primary {
     /// This node's report to its peers.
     pub own: GatewayReport,
     /// The latest report of each linked peer.
-    peers: BTreeMap<NodeId, GatewayReport>,
+    peers: SortedMap<NodeId, GatewayReport>,
     /// When to replace the chosen daemon, unless it serves again by then.
     replace_at: Option<Instant>,
     /// The daemon to name. `None` while one is being chosen.
@@ -56,7 +56,7 @@ impl Primary {
         Self {
             me,
             own: GatewayReport::default(),
-            peers: BTreeMap::new(),
+            peers: SortedMap::new(),
             replace_at: None,
             named: None,
             is_offered: false,

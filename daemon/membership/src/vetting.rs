@@ -47,6 +47,7 @@ use std::time::Duration;
 use haystack_wire::Instant;
 use haystack_wire::ids::NodeId;
 use haystack_wire::message::copies::Inquiry;
+use haystack_wire::sorted::SortedMap;
 
 /// The time between rounds of inquiries. Waiting periods are counted in rounds, so they do not elapse while the process
 /// is paused.
@@ -73,7 +74,7 @@ pub struct Situation {
     pub is_reconfigured: bool,
     /// The peers that must all answer an inquiry before the node may rejoin. Empty unless the node's files were
     /// restored in place from a copy.
-    pub witnesses: BTreeMap<NodeId, SocketAddr>,
+    pub witnesses: SortedMap<NodeId, SocketAddr>,
 }
 
 /// How the node knows an address, from the weakest source to the strongest.

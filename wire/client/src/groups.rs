@@ -7,10 +7,10 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use haystack_wire::Instant;
-use haystack_wire::group_map::GroupMap;
 use haystack_wire::ids::{GroupId, NodeId, SessionId};
 use haystack_wire::message::client::Refusal;
 use haystack_wire::message::directory::PartitionMap;
+use haystack_wire::sorted::SortedMap;
 
 use crate::error::Wait;
 use crate::key::Key;
@@ -58,7 +58,7 @@ pub(super) enum Ready {
 }
 
 pub(super) struct Groups {
-    all: GroupMap<Group>,
+    all: SortedMap<GroupId, Group>,
     session_idle: Duration,
     /// The number of sessions being closed.
     pub(super) closing: usize,
@@ -66,7 +66,7 @@ pub(super) struct Groups {
 
 impl Groups {
     pub(super) fn new(session_idle: Duration) -> Self {
-        Self { all: GroupMap::default(), session_idle, closing: 0 }
+        Self { all: SortedMap::default(), session_idle, closing: 0 }
     }
 
     pub(super) fn leader(&self, id: GroupId) -> Option<NodeId> {
@@ -78,13 +78,13 @@ impl Groups {
     }
 
     pub(super) fn get_or_default(&mut self, id: GroupId) -> &mut Group {
-        self.all.get_or_default(id)
+        self.all.entry(id).or_default()
     }
 
     /// Gives a write a sequence number and returns its group, or queues the write until a session has room.
     #[inline]
     pub(super) fn number(&mut self, now: Instant, id: GroupId, mut entry: Entry<'_>) -> Option<&Group> {
-        let group = self.all.get_or_default(id);
+        let group = self.all.entry(id).or_default();
         if group.queue.is_empty()
             && !group.is_idle(now, self.session_idle)
             && let Some(place) = group.number(now)

@@ -5,10 +5,10 @@
 use std::time::Duration;
 
 use haystack_wire::Instant;
-use haystack_wire::group_map::GroupMap;
 use haystack_wire::ids::GroupId;
 use haystack_wire::link::LinkId;
 use haystack_wire::message::election::VOTE_REPLICAS_MAX;
+use haystack_wire::sorted::SortedMap;
 
 use crate::servers::{Servers, Suitability};
 
@@ -30,7 +30,7 @@ struct Choice {
 }
 
 #[derive(Default)]
-pub(super) struct Voters(GroupMap<Choice>);
+pub(super) struct Voters(SortedMap<GroupId, Choice>);
 
 impl Voters {
     /// The link for a first attempt at a read, unless that should go directly to the `leader`.
@@ -42,7 +42,7 @@ impl Voters {
         leader: LinkId,
         servers: &mut Servers,
     ) -> Option<LinkId> {
-        let choice = self.0.get_or_default(group);
+        let choice = self.0.entry(group).or_default();
         if now >= choice.review_at || choice.detour.is_some_and(|(_, known)| known != leader) {
             choice.review_at = now + REVIEW_PERIOD;
             choice.detour = nearest(now, group, leader, servers).map(|voter| (voter, leader));

@@ -1,4 +1,5 @@
 use haystack_wire::message::plan::{PlanId, Settings};
+use haystack_wire::sorted::SortedMap;
 
 use super::*;
 use crate::fixture::{founded, info};
@@ -8,7 +9,7 @@ fn node(number: u8) -> NodeId {
 }
 
 /// A directory with three initial members and the joined nodes n4 to n6. n6 is silent.
-fn cluster() -> (DirectoryMachine, BTreeMap<NodeId, Health>) {
+fn cluster() -> (DirectoryMachine, SortedMap<NodeId, Health>) {
     let mut directory = founded();
     for number in 4..=6 {
         directory.apply(&DirectoryCommand::Admit(info(number)).to_bytes());

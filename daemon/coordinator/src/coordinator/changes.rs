@@ -1,6 +1,5 @@
 //! Opens, tracks and aborts the coordinator's reconfiguration plans.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use haystack_wire::Instant;
@@ -8,6 +7,7 @@ use haystack_wire::ids::{Epoch, GroupId, NodeId, Slot};
 use haystack_wire::message::directory::{GROUPS_LIMIT, NodeState, PartitionMap};
 use haystack_wire::message::plan::{Plan, PlanId, PlanStatus, Plans, Settings};
 use haystack_wire::message::view::{Change, Division, GroupReport, ViewMessage};
+use haystack_wire::sorted::{SortedMap, SortedSet};
 
 use super::rebalancer::Rebalancer;
 use super::{Health, PROPOSED_AGAIN};
@@ -44,9 +44,9 @@ struct PlanProgress {
 struct Basis {
     epoch: Epoch,
     plans: Vec<PlanId>,
-    health: BTreeMap<NodeId, Health>,
-    stuck: BTreeSet<PlanId>,
-    avoided: BTreeMap<GroupId, BTreeSet<NodeId>>,
+    health: SortedMap<NodeId, Health>,
+    stuck: SortedSet<PlanId>,
+    avoided: SortedMap<GroupId, SortedSet<NodeId>>,
     calm: Calm,
     balancing: Balancing,
 }
@@ -55,9 +55,9 @@ struct Basis {
 #[derive(Debug, Default)]
 pub(super) struct Changes {
     /// Each group's latest report, until the map reflects it.
-    reports: BTreeMap<GroupId, GroupReport>,
-    followed: BTreeMap<PlanId, PlanProgress>,
-    avoided: BTreeMap<GroupId, (BTreeSet<NodeId>, Instant)>,
+    reports: SortedMap<GroupId, GroupReport>,
+    followed: SortedMap<PlanId, PlanProgress>,
+    avoided: SortedMap<GroupId, (SortedSet<NodeId>, Instant)>,
     /// The node states, and when they last changed.
     table: Option<(Vec<(NodeId, NodeState)>, Instant)>,
     hurried: bool,
@@ -153,7 +153,7 @@ impl Changes {
         &mut self,
         now: Instant,
         directory: &DirectoryMachine,
-        health: BTreeMap<NodeId, Health>,
+        health: SortedMap<NodeId, Health>,
         rebalancer: &mut Rebalancer,
     ) -> Vec<DirectoryCommand> {
         let Some(map) = directory.map() else { return Vec::new() };
@@ -203,10 +203,10 @@ impl Changes {
     }
 
     /// Tracks the progress of the open plans. Returns the stuck plans, and makes their groups avoid the target nodes.
-    fn follow(&mut self, now: Instant, directory: &DirectoryMachine) -> BTreeSet<PlanId> {
-        let open: BTreeMap<PlanId, &Plan> = directory.plans().values().map(|plan| (plan.id, plan)).collect();
+    fn follow(&mut self, now: Instant, directory: &DirectoryMachine) -> SortedSet<PlanId> {
+        let open: SortedMap<PlanId, &Plan> = directory.plans().values().map(|plan| (plan.id, plan)).collect();
         self.followed.retain(|plan, _| open.contains_key(plan));
-        let mut stuck = BTreeSet::new();
+        let mut stuck = SortedSet::new();
         for (id, plan) in open {
             let fresh = PlanProgress { since: now, moved: now, copied: 0, total: 0, anew: 0 };
             let followed = self.followed.entry(id).or_insert(fresh);
@@ -224,7 +224,7 @@ impl Changes {
     pub(super) fn avoid(&mut self, now: Instant, directory: &DirectoryMachine, plan: &Plan) {
         let present = directory.map().and_then(|map| map.replicas_of(plan.group)).unwrap_or_default();
         let learners = plan.replicas.iter().copied().filter(|node| !present.contains(node));
-        let avoided = self.avoided.entry(plan.group).or_insert_with(|| (BTreeSet::new(), now));
+        let avoided = self.avoided.entry(plan.group).or_insert_with(|| (SortedSet::new(), now));
         avoided.0.extend(learners);
         avoided.1 = now;
     }
@@ -233,7 +233,7 @@ impl Changes {
     pub(super) fn foresee(
         &self,
         directory: &DirectoryMachine,
-        health: &BTreeMap<NodeId, Health>,
+        health: &SortedMap<NodeId, Health>,
         balancing: &Balancing,
         command: Option<&DirectoryCommand>,
     ) -> Result<Plans, Rejection> {
@@ -253,7 +253,7 @@ impl Changes {
             after.execute(&DirectoryCommand::Set(most).to_bytes());
         }
         let avoided = self.avoided.iter().map(|(group, (nodes, _))| (*group, nodes.clone())).collect();
-        let nobody = BTreeSet::new();
+        let nobody = SortedSet::new();
         let situation = Situation {
             directory: &after,
             health,

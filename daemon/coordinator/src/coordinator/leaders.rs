@@ -4,13 +4,13 @@
 //! of a view), it requests the intended leaders in a few rounds and then stops. A stable cluster thus has no
 //! rebalancing traffic, and manual transfers are not undone.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use haystack_wire::Instant;
 use haystack_wire::ids::{GroupId, NodeId, ViewId};
 use haystack_wire::message::directory::{NodeState, PartitionMap};
 use haystack_wire::message::health::Fitness;
+use haystack_wire::sorted::{SortedMap, SortedSet};
 
 use super::{Health, MemberStatus};
 use crate::placement::{balanced_leaders, preferred_leaders};
@@ -26,13 +26,13 @@ const ROUNDS: u32 = 6;
 pub(super) struct LeaderBalancer {
     healthy: Vec<NodeId>,
     /// The nodes that are impaired or recovering. They keep what they lead, but are given nothing.
-    unfit: BTreeSet<NodeId>,
+    unfit: SortedSet<NodeId>,
     views: Vec<ViewId>,
-    voters: Vec<BTreeSet<NodeId>>,
+    voters: Vec<SortedSet<NodeId>>,
     stable_since: Instant,
     rounds: u32,
     /// Leaders that an administrator chose since the last disturbance.
-    pinned: BTreeMap<GroupId, NodeId>,
+    pinned: SortedMap<GroupId, NodeId>,
 }
 
 impl LeaderBalancer {
@@ -44,7 +44,7 @@ impl LeaderBalancer {
         self.rounds = 0;
     }
 
-    pub(super) const fn pinned(&self) -> &BTreeMap<GroupId, NodeId> {
+    pub(super) const fn pinned(&self) -> &SortedMap<GroupId, NodeId> {
         &self.pinned
     }
 
@@ -57,7 +57,7 @@ impl LeaderBalancer {
         &mut self,
         now: Instant,
         map: &PartitionMap,
-        members: &BTreeMap<NodeId, MemberStatus>,
+        members: &SortedMap<NodeId, MemberStatus>,
         is_by_load: bool,
     ) -> Vec<(GroupId, NodeId)> {
         let responds = |node: &NodeId| {
@@ -69,11 +69,11 @@ impl LeaderBalancer {
         // An impaired node would only hand a pinned leadership over again.
         self.pinned.retain(|_, node| !members.get(node).is_some_and(|member| member.fitness.is_avoided()));
         let unfit = members.iter().filter(|(_, member)| member.fitness != Fitness::Fit);
-        let unfit: BTreeSet<NodeId> = unfit.map(|(node, _)| *node).collect();
+        let unfit: SortedSet<NodeId> = unfit.map(|(node, _)| *node).collect();
         let has_recovered = !self.unfit.is_subset(&unfit);
         self.unfit = unfit;
         if healthy != self.healthy || views != self.views || has_recovered {
-            let voters: Vec<BTreeSet<NodeId>> =
+            let voters: Vec<SortedSet<NodeId>> =
                 map.partitions.iter().map(|partition| partition.replicas.iter().copied().collect()).collect();
             // A view that only reorders its voters does not end an administrator's choice.
             if healthy != self.healthy || voters != self.voters {
@@ -97,9 +97,9 @@ impl LeaderBalancer {
         }
         self.rounds += 1;
         let intended = if is_by_load { preferred_leaders(map) } else { balanced_leaders(map, &self.healthy) };
-        let mut leaders = BTreeMap::from_iter(intended);
+        let mut leaders = SortedMap::from_iter(intended);
         leaders.retain(|_, leader| !self.unfit.contains(leader));
-        leaders.extend(&self.pinned);
+        leaders.extend(self.pinned.clone());
         leaders.into_iter().collect()
     }
 }

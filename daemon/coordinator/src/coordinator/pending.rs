@@ -1,13 +1,13 @@
 //! Explains the repairs that wait for a silent node's hold-down. They have no plan yet.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use haystack_wire::ids::NodeId;
 use haystack_wire::message::directory::{NodeState, PartitionMap};
+use haystack_wire::sorted::SortedMap;
 
 /// The text for the node whose hold-down ends first. `silent` has the time that is left for each.
-pub(super) fn describe(map: &PartitionMap, silent: &BTreeMap<NodeId, Duration>) -> Option<String> {
+pub(super) fn describe(map: &PartitionMap, silent: &SortedMap<NodeId, Duration>) -> Option<String> {
     let groups = || map.partitions.iter().map(|it| &it.replicas).chain([&map.directory.replicas]);
     let holders: Vec<_> = silent.iter().filter(|(node, _)| groups().any(|it| it.contains(node))).collect();
     let (node, left) = *holders.iter().min_by_key(|(_, left)| **left)?;

@@ -1,6 +1,5 @@
 //! Decides when the planner rebalances, and keeps the goal of a rebalance between the planner's runs.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use haystack_instrument::mutation::{Mutations, mutated};
@@ -8,6 +7,7 @@ use haystack_wire::Instant;
 use haystack_wire::ids::{GroupId, NodeId};
 use haystack_wire::message::directory::NodeState;
 use haystack_wire::message::splitting::LEVEL_SPLITTING;
+use haystack_wire::sorted::SortedMap;
 
 use crate::loads::Loads;
 use crate::machine::DirectoryMachine;
@@ -90,7 +90,7 @@ impl Rebalancer {
         now: Instant,
         directory: &DirectoryMachine,
         loads: &Loads,
-        pinned: &BTreeMap<GroupId, NodeId>,
+        pinned: &SortedMap<GroupId, NodeId>,
         awaits_backup: bool,
     ) {
         let Some(map) = directory.map() else { return };

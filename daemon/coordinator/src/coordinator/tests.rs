@@ -8,6 +8,7 @@ use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::health::Fitness;
 use haystack_wire::message::plan::{Purpose, Settings};
 use haystack_wire::message::view::Progress;
+use haystack_wire::sorted::SortedMap;
 
 use super::*;
 use crate::fixture::{founded, info};
@@ -21,7 +22,7 @@ struct Fixture {
     now: Instant,
     coordinator: Coordinator,
     directory: DirectoryMachine,
-    members: BTreeMap<NodeId, MemberStatus>,
+    members: SortedMap<NodeId, MemberStatus>,
     proposed: Vec<DirectoryCommand>,
     /// Whether proposed commands are applied.
     decides: bool,
@@ -37,7 +38,7 @@ impl Fixture {
             now: Instant::ZERO,
             coordinator: Coordinator::new(HOLD_DOWN),
             directory: founded(),
-            members: BTreeMap::new(),
+            members: SortedMap::new(),
             proposed: Vec::new(),
             decides: true,
         };

@@ -1,13 +1,12 @@
 //! Applies placement commands: drains, plans and reported views.
 
-use std::collections::BTreeSet;
-
 use haystack_wire::ids::{GroupId, NodeId, Slot, ViewId};
 use haystack_wire::message::directory::{
     GROUPS_LIMIT, NODES_LIMIT, NodeInfo, NodeRecord, NodeState, Partition, PartitionMap, REPLICAS_LIMIT,
 };
 use haystack_wire::message::plan::{Plan, PlanId, Purpose, Settings};
 use haystack_wire::message::view::GroupReport;
+use haystack_wire::sorted::SortedSet;
 
 use super::{DirectoryMachine, News, Proposal, Rejection, named};
 use crate::history;
@@ -203,7 +202,7 @@ impl DirectoryMachine {
         let newer = reported > known;
         // The group's own log has decided this view, so it is recorded even if it names nodes that the map lacks.
         let named = report.replicas.iter().chain(parts.iter().flat_map(|part| &part.replicas)).copied();
-        let strangers: BTreeSet<NodeId> = named.filter(|node| map.record(*node).is_none()).collect();
+        let strangers: SortedSet<NodeId> = named.filter(|node| map.record(*node).is_none()).collect();
         if map.nodes.len() + strangers.len() > NODES_LIMIT {
             return Err(Rejection::NodesFull);
         }
@@ -232,8 +231,8 @@ impl DirectoryMachine {
         self.loose.remove(&group);
         if let Some(plan) = self.plans.remove(&group) {
             let fits = |plan: &Plan| {
-                let planned: BTreeSet<_> = plan.replicas.iter().collect();
-                let is: BTreeSet<_> = report.replicas.iter().collect();
+                let planned: SortedSet<_> = plan.replicas.iter().copied().collect();
+                let is: SortedSet<_> = report.replicas.iter().copied().collect();
                 plan.view < report.view && planned == is
             };
             let done = if plan.split.is_some() { divided } else { fits(&plan) };
@@ -283,7 +282,7 @@ fn parts(map: &PartitionMap, old: &GroupReport, new: &[GroupReport]) -> Result<V
 
 /// Whether a replica list has a valid length and no duplicates.
 fn is_view(replicas: &[NodeId]) -> bool {
-    let distinct: BTreeSet<_> = replicas.iter().collect();
+    let distinct: SortedSet<_> = replicas.iter().copied().collect();
     (1..=REPLICAS_LIMIT).contains(&replicas.len()) && distinct.len() == replicas.len()
 }
 

@@ -1,15 +1,14 @@
 //! The coordinator's instructions for rebalancing.
 
-use std::collections::BTreeMap;
-
 use haystack_instrument::mutation::{Mutations, mutated};
 use haystack_wire::ids::{GroupId, NodeId};
+use haystack_wire::sorted::SortedMap;
 
 use super::layout::Tolerance;
 use crate::weights::Weights;
 
 /// The intended replicas of the groups that are to change, with the preferred leader first.
-pub type Goal = BTreeMap<GroupId, Vec<NodeId>>;
+pub type Goal = SortedMap<GroupId, Vec<NodeId>>;
 
 /// The coordinator's instructions for rebalancing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -23,7 +22,7 @@ pub struct Balancing {
     /// Whether rebalancing must wait. Repairs and drains go on.
     pub is_paused: bool,
     /// The leaders that an administrator chose.
-    pub pinned: BTreeMap<GroupId, NodeId>,
+    pub pinned: SortedMap<GroupId, NodeId>,
     /// The rules that a test has broken.
     pub mutations: Mutations,
 }

@@ -19,9 +19,8 @@
 //! with a view change that only reorders the voters, and `coordinator/leaders.rs` then requests the transfer of
 //! leadership. This also spreads the two halves of a split, which inherit the same order.
 
-use std::collections::BTreeMap;
-
 use haystack_wire::ids::{GroupId, NodeId};
+use haystack_wire::sorted::SortedMap;
 
 use super::Present;
 use super::balancing::{Balancing, Goal};
@@ -78,7 +77,7 @@ pub(super) fn for_leaders(survey: &Survey<'_>, free: &[&Present]) -> Goal {
     let is_movable = |now: &&Present| operations.is_empty() || !pinned.contains_key(&now.group);
     let mut free: Vec<&Present> = free.iter().copied().filter(is_movable).collect();
     // Use the map's order, as `balanced_leaders` does, so that both choose the same leaders.
-    let places: BTreeMap<GroupId, usize> =
+    let places: SortedMap<GroupId, usize> =
         survey.map.partitions.iter().map(|part| part.group).zip(0..).collect();
     free.sort_by_key(|now| places.get(&now.group));
     let mut by_count = indexes(&fit, &free);

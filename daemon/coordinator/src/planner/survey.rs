@@ -2,12 +2,12 @@
 
 use std::borrow::Cow;
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
 
 use haystack_instrument::mutation::mutated;
 use haystack_wire::ids::{GroupId, NodeId};
 use haystack_wire::message::directory::{NodeInfo, NodeState, PartitionMap};
 use haystack_wire::message::plan::{Plan, Purpose};
+use haystack_wire::sorted::{SortedMap, SortedSet};
 
 use super::{Balancing, Calm, Situation};
 use crate::health::Health;
@@ -98,8 +98,8 @@ pub(super) struct Survey<'a> {
     pub(super) nodes: Vec<Availability>,
     /// Whether missing nodes are no longer expected back.
     pub(super) settled: bool,
-    pub(super) avoided: &'a BTreeMap<GroupId, BTreeSet<NodeId>>,
-    heirs: &'a BTreeMap<NodeId, NodeId>,
+    pub(super) avoided: &'a SortedMap<GroupId, SortedSet<NodeId>>,
+    heirs: &'a SortedMap<NodeId, NodeId>,
     pub(super) balancing: &'a Balancing,
     /// The hosts that decide whether separation is enforced.
     hosts: Hosts<'a>,
@@ -154,7 +154,7 @@ impl<'a> Survey<'a> {
     }
 
     /// Computes each node's load as if the open plans were complete.
-    pub(super) fn count(&mut self, open: &BTreeMap<GroupId, &Plan>) {
+    pub(super) fn count(&mut self, open: &SortedMap<GroupId, &Plan>) {
         for partition in &self.map.partitions {
             let present = self.places(&partition.replicas);
             self.shift(partition.group, &[], &present);

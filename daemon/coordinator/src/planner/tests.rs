@@ -1,3 +1,5 @@
+use std::collections::BTreeSet;
+
 use std::net::SocketAddr;
 
 use haystack_wire::ids::{ClusterId, HistoryId};
@@ -8,6 +10,7 @@ use haystack_wire::message::directory::{
 use haystack_wire::message::plan::Settings;
 use haystack_wire::message::view::GroupReport;
 use haystack_wire::rng::Rng;
+use haystack_wire::sorted::{SortedMap, SortedSet};
 
 use super::*;
 use crate::machine::DirectoryCommand;
@@ -16,9 +19,9 @@ use crate::placement::bootstrap_map;
 /// A cluster whose groups do what the directory plans.
 struct Model {
     directory: DirectoryMachine,
-    health: BTreeMap<NodeId, Health>,
-    stuck: BTreeSet<PlanId>,
-    avoided: BTreeMap<GroupId, BTreeSet<NodeId>>,
+    health: SortedMap<NodeId, Health>,
+    stuck: SortedSet<PlanId>,
+    avoided: SortedMap<GroupId, SortedSet<NodeId>>,
     calm: Calm,
     balancing: Balancing,
     made: u8,
@@ -36,9 +39,9 @@ impl Model {
     fn new(nodes: u8, zones: u8, partitions: u32, degree: u32) -> Self {
         let mut model = Self {
             directory: DirectoryMachine::default(),
-            health: BTreeMap::new(),
-            stuck: BTreeSet::new(),
-            avoided: BTreeMap::new(),
+            health: SortedMap::new(),
+            stuck: SortedSet::new(),
+            avoided: SortedMap::new(),
             calm: Calm::Long,
             balancing: Balancing::default(),
             made: 0,
@@ -515,8 +518,8 @@ fn rebalancing_ends_with_any_failure_domains_and_concurrency_limit() {
 fn rebalanced_bytes(sizes: &[u64], joiners: u8) -> Vec<u64> {
     let founders = sizes.len() as u8;
     let mut model = Model::new(founders, 0, 4 * u32::from(founders), 1);
-    let size: BTreeMap<NodeId, u64> = (1..=founders).map(id).zip(sizes.iter().copied()).collect();
-    let bytes: BTreeMap<GroupId, u64> =
+    let size: SortedMap<NodeId, u64> = (1..=founders).map(id).zip(sizes.iter().copied()).collect();
+    let bytes: SortedMap<GroupId, u64> =
         model.map().partitions.iter().map(|part| (part.group, size[&part.replicas[0]])).collect();
     let nodes: Vec<NodeId> = size.keys().copied().chain((0..joiners).map(|_| model.join())).collect();
     model.balancing.weights.bytes = bytes.clone();

@@ -1,13 +1,14 @@
 //! The conditions that call for a split, as pure functions of the map and the load reports.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use haystack_instrument::mutation::{Mutations, mutated};
 use haystack_wire::ids::{GroupId, NodeId, Slot};
 use haystack_wire::message::directory::{NodeInfo, Partition};
 use haystack_wire::message::plan::Purpose;
 use haystack_wire::message::splitting::{Distribution, OVERSIZED_MAX, Oversized, SplitReason};
+use haystack_wire::sorted::SortedMap;
 
 use super::cut;
 use crate::limits::{Busy, SplitLimits};
@@ -97,7 +98,7 @@ impl Triggers<'_> {
 
     /// The cuts that would relieve busy leaders now. They divide a partition into pieces of one node's share of all
     /// operations. Moving a larger partition would only overload another node, and smaller ones are left to the balancer.
-    pub(super) fn cuts_for_load(&self) -> BTreeMap<GroupId, Vec<Slot>> {
+    pub(super) fn cuts_for_load(&self) -> SortedMap<GroupId, Vec<Slot>> {
         let percent = |node| self.loads.node(node).map(|load| load.processor_percent);
         let has_idle_node = self
             .nodes
@@ -106,7 +107,7 @@ impl Triggers<'_> {
             .any(|used| used < self.limits.idle_percent);
         let total: Option<f64> =
             self.partitions.iter().map(|part| Some(part.report?.0.operations as f64)).sum();
-        let Some(total) = total.filter(|_| has_idle_node) else { return BTreeMap::new() };
+        let Some(total) = total.filter(|_| has_idle_node) else { return SortedMap::new() };
         let mut room = self.room();
         // An overloaded replica is often suspected for a moment. That delays the split, but is no sign of relief.
         let relief = self.partitions.iter().filter(|part| part.is_eligible).filter_map(|part| {

@@ -20,7 +20,7 @@ mod proposals;
 mod status;
 mod undecided;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -31,6 +31,7 @@ use haystack_wire::message::directory::{
 };
 use haystack_wire::message::maintenance::Mandate;
 use haystack_wire::rng::Rng;
+use haystack_wire::sorted::{SortedMap, SortedSet};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::identity_file::{Grant, IdentityRecord, Intent, list_id};
@@ -52,7 +53,7 @@ enum Phase {
     /// Has granted nothing, and looks for the other initial members or an existing cluster.
     Seeking,
     /// Has proposed `list`, and collects grants.
-    Counting { list: BootstrapProposal, grants: BTreeSet<NodeId> },
+    Counting { list: BootstrapProposal, grants: SortedSet<NodeId> },
     /// This process or a predecessor has granted `list`, and the outcome is unknown.
     Granted { list: BootstrapProposal },
     /// Is listed in the cluster's node table.
@@ -94,11 +95,11 @@ pub struct Bootstrap {
     is_fenced: bool,
     /// A recent reading of the wall clock in milliseconds since 1970, if the driver has one.
     wall_clock: Option<u64>,
-    seen: BTreeMap<NodeId, Seen>,
+    seen: SortedMap<NodeId, Seen>,
     /// The peers with a state directory of the cluster that an undecided process may fork.
-    copies: BTreeSet<NodeId>,
+    copies: SortedSet<NodeId>,
     /// The mandates that peers have sent.
-    mandates: BTreeMap<NodeId, Mandate>,
+    mandates: SortedMap<NodeId, Mandate>,
     /// Whether an operator has ordered this process to start a new cluster.
     is_ordered: bool,
     /// Where gossip with an unknown key is coming from.
@@ -151,9 +152,9 @@ impl Bootstrap {
             intent,
             announced: announced(&phase),
             phase,
-            seen: BTreeMap::new(),
-            copies: BTreeSet::new(),
-            mandates: BTreeMap::new(),
+            seen: SortedMap::new(),
+            copies: SortedSet::new(),
+            mandates: SortedMap::new(),
             is_ordered: false,
             other_key: None,
             discovery: Discovery::default(),
@@ -340,7 +341,7 @@ impl Bootstrap {
         self.identity.grant = Grant::Granted { list: list.clone(), by: self.me.node };
         self.save();
         self.tell_all(&list, &DirectoryMessage::Propose(list.clone()));
-        let grants = BTreeSet::from([self.me.node]);
+        let grants = SortedSet::from([self.me.node]);
         self.enter(Phase::Counting { list, grants });
         self.count(now);
     }

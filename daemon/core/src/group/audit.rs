@@ -4,10 +4,9 @@
 //! its digest to the others. Each voter checks only its own digest against the majority's, so a diverged leader is
 //! detected like any other replica.
 
-use std::collections::BTreeMap;
-
 use haystack_wire::ids::{LogIndex, NodeId, ViewId};
 use haystack_wire::message::PeerMessage;
+use haystack_wire::sorted::SortedMap;
 
 use super::replica::Replica;
 use super::{Out, Sink, Trouble};
@@ -18,7 +17,7 @@ pub(super) struct Audit {
     index: LogIndex,
     /// Whether this replica has yet to reach `index`.
     pending: bool,
-    digests: BTreeMap<NodeId, u128>,
+    digests: SortedMap<NodeId, u128>,
 }
 
 impl Audit {

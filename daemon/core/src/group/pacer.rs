@@ -12,12 +12,12 @@
 //!
 //! A backup never slows writes. It fails instead, if they overwrite more unread data than its budget holds.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use haystack_wire::Instant;
 use haystack_wire::ids::{LogIndex, NodeId};
 use haystack_wire::message::directory::PartitionMap;
+use haystack_wire::sorted::SortedMap;
 
 use super::replica::Replica;
 use super::transfer::Transfer;
@@ -107,7 +107,7 @@ impl Progress {
 #[derive(Debug, Default)]
 struct SlowVoters {
     /// Each voter's total time, and when that total last grew.
-    totals: BTreeMap<NodeId, (Duration, Instant)>,
+    totals: SortedMap<NodeId, (Duration, Instant)>,
     reviewed_at: Instant,
     /// The time between the last two reviews.
     interval: Duration,
@@ -134,7 +134,7 @@ impl SlowVoters {
 
 #[derive(Debug, Default)]
 pub(super) struct Pacer {
-    peers: BTreeMap<NodeId, Progress>,
+    peers: SortedMap<NodeId, Progress>,
     slow_voters: SlowVoters,
     /// The cluster's replication factor.
     degree: u32,

@@ -1,7 +1,6 @@
 //! A replica's consensus state: its view, election, log and state machine. The group's other components borrow it.
 
 use std::cmp::Ordering;
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,6 +15,7 @@ use haystack_wire::message::election::{
 };
 use haystack_wire::message::view::{Division, StopSign, ViewMessage, ViewStart};
 use haystack_wire::rng::Rng;
+use haystack_wire::sorted::SortedSet;
 
 use super::{Handled, Heard, Machine, Out, ReplyTo, Sink, Trouble};
 use crate::broadcast::{self, Broadcast, Role};
@@ -324,7 +324,7 @@ impl Replica {
 
     /// The other voters of this view and of the next one, in ID order.
     pub(super) fn peers_with(&self, next: &[NodeId]) -> Vec<NodeId> {
-        let all: BTreeSet<NodeId> = self.replicas().iter().chain(next).copied().collect();
+        let all: SortedSet<NodeId> = self.replicas().iter().chain(next).copied().collect();
         all.into_iter().filter(|node| *node != self.me).collect()
     }
 

@@ -12,12 +12,12 @@
 //! The replay at a start and a forced recovery perform a split in one step, whose time grows with the partition. So does
 //! a replica that is already a candidate or the leader when it learns that an earlier view has decided a split.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use haystack_wire::Instant;
 use haystack_wire::ids::NodeId;
 use haystack_wire::message::view::{Division, ViewMessage};
+use haystack_wire::sorted::SortedMap;
 
 use super::replica::Replica;
 use super::{Machine, Out, Sink};
@@ -44,7 +44,7 @@ struct Requested {
     /// When this replica completed its preparation.
     prepared_at: Option<Instant>,
     /// When each follower last reported that it is prepared.
-    followers: BTreeMap<NodeId, Instant>,
+    followers: SortedMap<NodeId, Instant>,
 }
 
 #[derive(Debug)]
@@ -73,7 +73,7 @@ impl Splitter {
                 since: now,
                 renewed: now,
                 prepared_at: None,
-                followers: BTreeMap::new(),
+                followers: SortedMap::new(),
             };
             self.requested.get_or_insert_with(|| Box::new(new)).renewed = now;
         }

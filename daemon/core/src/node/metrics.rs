@@ -12,6 +12,7 @@ use haystack_wire::message::health::Finding;
 use haystack_wire::message::maintenance::DiskState;
 use haystack_wire::message::membership::Member;
 use haystack_wire::message::memory::{Footprint, MemoryUsage};
+use haystack_wire::sorted::SortedMap;
 
 use super::control::Control;
 use super::router::{Latencies, Router};
@@ -383,7 +384,7 @@ impl Source<'_> {
 
     fn peers(&self, now: Instant) -> Vec<PeerMetrics> {
         let cluster = self.control.cluster();
-        let names: BTreeMap<NodeId, &str> =
+        let names: SortedMap<NodeId, &str> =
             cluster.membership().members().map(|member| (member.node, member.name.as_str())).collect();
         let peers = self.transport.peers().filter_map(|(link, node)| {
             let path = self.transport.endpoint().remote(link)?;

@@ -3,8 +3,6 @@
 mod budget;
 mod relay;
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use haystack_wire::Instant;
 use haystack_wire::codec::decode_whole;
@@ -19,6 +17,7 @@ use haystack_wire::message::download::DownloadReply;
 use haystack_wire::message::shared::Change;
 use haystack_wire::message::{ClientMessage, ForwardToken, PeerMessage, ReplyMessage, ServerMessage};
 use haystack_wire::rng::Rng;
+use haystack_wire::sorted::SortedMap;
 
 use super::control::{Cluster, Context};
 use super::transport::Transport;
@@ -109,7 +108,7 @@ impl Latencies {
 #[derive(Debug)]
 pub(super) struct Router {
     /// The last known leaders of groups without a local replica.
-    routes: BTreeMap<GroupId, NodeId>,
+    routes: SortedMap<GroupId, NodeId>,
     relays: Relays,
     /// Responses to local groups' calls, queued until the node delivers them.
     responses: Vec<(GroupId, Outcome)>,
@@ -122,7 +121,7 @@ pub(super) struct Router {
 impl Router {
     pub(super) fn new(rng: Rng) -> Self {
         Self {
-            routes: BTreeMap::new(),
+            routes: SortedMap::new(),
             relays: Relays::default(),
             responses: Vec::new(),
             budget: WorkBudget::default(),

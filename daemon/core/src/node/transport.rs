@@ -29,6 +29,7 @@ use haystack_wire::message::membership::Gossip;
 use haystack_wire::rng::Rng;
 use haystack_wire::rope::SHARED_MIN;
 use haystack_wire::seal::SealError;
+use haystack_wire::sorted::{SortedMap, SortedSet};
 
 use crate::config::Config;
 use crate::faults::Injector;
@@ -89,13 +90,13 @@ pub(super) struct Transport {
     /// The dialed addresses that have passed vetting, and get handshakes. The others get only vetting inquiries.
     vetted: BTreeSet<SocketAddr>,
     /// Heartbeats wait for the end of the loop iteration, so that those of all groups share datagrams.
-    heartbeats: BTreeMap<NodeId, Vec<GroupHeartbeat>>,
+    heartbeats: SortedMap<NodeId, Vec<GroupHeartbeat>>,
     /// Heartbeats that a client waits for. They are sent reliably.
-    urgent_heartbeats: BTreeMap<NodeId, Vec<GroupHeartbeat>>,
+    urgent_heartbeats: SortedMap<NodeId, Vec<GroupHeartbeat>>,
     /// The `CheckLeader` messages to send at the end of the loop iteration, with their receivers.
     checks: Vec<(NodeId, Vec<LeaderCheck>)>,
     /// Groups whose messages a full link refused, by peer.
-    blocked: BTreeMap<NodeId, BTreeSet<GroupId>>,
+    blocked: SortedMap<NodeId, SortedSet<GroupId>>,
     chunk: BytesMut,
     /// Reused for each message that is copied into batches.
     encoded: Vec<u8>,
@@ -121,10 +122,10 @@ impl Transport {
             clients: BTreeMap::new(),
             dialed: BTreeSet::new(),
             vetted: BTreeSet::new(),
-            heartbeats: BTreeMap::new(),
-            urgent_heartbeats: BTreeMap::new(),
+            heartbeats: SortedMap::new(),
+            urgent_heartbeats: SortedMap::new(),
             checks: Vec::new(),
-            blocked: BTreeMap::new(),
+            blocked: SortedMap::new(),
             chunk: BytesMut::new(),
             encoded: Vec::new(),
             stats: Stats::default(),
@@ -256,7 +257,7 @@ impl Transport {
     }
 
     /// Takes the groups whose messages to `peer` were refused.
-    pub(super) fn take_blocked(&mut self, peer: NodeId) -> BTreeSet<GroupId> {
+    pub(super) fn take_blocked(&mut self, peer: NodeId) -> SortedSet<GroupId> {
         self.blocked.remove(&peer).unwrap_or_default()
     }
 

@@ -31,7 +31,6 @@ mod throttle;
 mod timers;
 mod wall_clock;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -39,7 +38,6 @@ use bytes::Bytes;
 use haystack_wire::Instant;
 use haystack_wire::codec::decode_whole;
 use haystack_wire::frame::Class;
-use haystack_wire::group_map::GroupMap;
 use haystack_wire::ids::{Ballot, GroupId, HistoryId, LogIndex, NodeId, ViewId};
 use haystack_wire::keys::Rights;
 use haystack_wire::link::LinkId;
@@ -61,6 +59,7 @@ use haystack_wire::message::turn::{Envelope, TurnRequest};
 use haystack_wire::message::view::ViewStart;
 use haystack_wire::queue::Queue as _;
 use haystack_wire::rng::Rng;
+use haystack_wire::sorted::{SortedMap, SortedSet};
 use haystack_wire::time::earliest;
 use slog::Logger;
 
@@ -101,7 +100,7 @@ pub(super) struct Worker {
     me: NodeId,
     log: Logger,
     rng: Rng,
-    groups: GroupMap<Group>,
+    groups: SortedMap<GroupId, Group>,
     dirty: Dirty,
     timers: GroupTimers,
     reclaimer: Reclaimer,
@@ -114,9 +113,9 @@ pub(super) struct Worker {
     /// Whether this node may start replicas. False outside a cluster, and after it has withdrawn its bootstrap grant.
     may_host: bool,
     /// The newest known views of groups without a local replica.
-    remote_views: BTreeMap<GroupId, ViewStart>,
+    remote_views: SortedMap<GroupId, ViewStart>,
     /// The last view in which each retired replica voted.
-    tombstones: BTreeMap<GroupId, (HistoryId, ViewId)>,
+    tombstones: SortedMap<GroupId, (HistoryId, ViewId)>,
     /// The cluster's feature level and restore state, set by the control component.
     mode: ClusterMode,
     pub(super) wall_clock: WallClock,
@@ -154,7 +153,7 @@ impl Worker {
             me,
             log,
             rng,
-            groups: GroupMap::default(),
+            groups: SortedMap::default(),
             dirty: Dirty::default(),
             timers: GroupTimers::default(),
             reclaimer: Reclaimer::default(),
@@ -164,8 +163,8 @@ impl Worker {
             outputs: Sink::new(),
             map: None,
             may_host: false,
-            remote_views: BTreeMap::new(),
-            tombstones: BTreeMap::new(),
+            remote_views: SortedMap::new(),
+            tombstones: SortedMap::new(),
             mode: ClusterMode::default(),
             wall_clock: WallClock::default(),
             journal: None,
@@ -395,7 +394,7 @@ impl Worker {
     }
 
     /// Lets the `blocked` groups resend their refused messages, now that the link to `peer` has room again.
-    pub(super) fn handle_writable(&mut self, now: Instant, peer: NodeId, blocked: BTreeSet<GroupId>) {
+    pub(super) fn handle_writable(&mut self, now: Instant, peer: NodeId, blocked: SortedSet<GroupId>) {
         for id in blocked {
             if let Some(group) = self.groups.get_mut(&id) {
                 group.writable(now, peer, &mut self.outputs);
@@ -626,7 +625,7 @@ impl Worker {
     /// Calls `send` with a memory report for each peer whose last report is out of date.
     pub(super) fn review_memory(
         &mut self,
-        peers: &BTreeMap<NodeId, LinkId>,
+        peers: &SortedMap<NodeId, LinkId>,
         send: impl FnMut(LinkId, &PeerMessage) -> bool,
     ) {
         self.limiter.review(&self.groups, self.map.as_deref(), peers, send);

@@ -10,6 +10,7 @@ use haystack_wire::ids::GroupId;
 use haystack_wire::message::SnapshotId;
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::directory::PartitionMap;
+use haystack_wire::sorted::SortedMap;
 use haystack_wire::storage::{Origin, PeerFacts, Record, Retired};
 
 use crate::mutation::{Mutations, mutated};
@@ -22,7 +23,7 @@ pub struct Metadata {
     /// The feature level, and the peers' sync positions.
     pub peers: PeerFacts,
     /// The replicas that the node has removed.
-    pub retired: BTreeMap<GroupId, Retired>,
+    pub retired: SortedMap<GroupId, Retired>,
 }
 
 impl Metadata {
@@ -50,13 +51,13 @@ pub(super) struct Base {
 pub(super) struct Catalog {
     pub(super) metadata: Metadata,
     /// The stream of each group's replica.
-    pub(super) current: BTreeMap<GroupId, u64>,
+    pub(super) current: SortedMap<GroupId, u64>,
     /// The streams of replicas that a forced recovery has superseded. They are kept until exported to quarantine.
     pub(super) overruled: BTreeSet<u64>,
     /// The committed base of each stream.
     pub(super) bases: BTreeMap<u64, Base>,
     /// The latest uncommitted base of each group.
-    begun: BTreeMap<GroupId, Base>,
+    begun: SortedMap<GroupId, Base>,
     /// The highest number assigned so far to a stream, base or file.
     pub(super) last_number: u64,
     mutations: Mutations,

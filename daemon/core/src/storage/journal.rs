@@ -18,10 +18,10 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use haystack_wire::Instant;
-use haystack_wire::group_map::GroupMap;
 use haystack_wire::ids::{Boot, ClusterId, GroupId};
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::maintenance::{DiskState, SyncMark};
+use haystack_wire::sorted::SortedMap;
 use haystack_wire::storage::{PeerFacts, Record, Retired, Revocation};
 use haystack_wire::time::earliest;
 use slog::{Logger, info, warn};
@@ -60,7 +60,7 @@ const WARNING_PERIOD: Duration = Duration::from_secs(30);
 /// A batch is in memory as records, as sectors, and aligned for direct I/O.
 const BATCH_COPIES: u64 = 3;
 
-type Groups = GroupMap<Group>;
+type Groups = SortedMap<GroupId, Group>;
 
 /// Why a durable node's process must exit.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,10 +1,9 @@
 //! Reads the replicas in quarantined data directories.
 
-use std::collections::BTreeMap;
-
 use haystack_wire::ids::{Ballot, ClusterId, GroupId, NodeId, ViewId};
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::copies::ReplicaPosition;
+use haystack_wire::sorted::SortedMap;
 use haystack_wire::storage::PeerFacts;
 
 use super::disk::{Disk, Error};
@@ -30,7 +29,7 @@ pub(super) fn read(
     config: &Config,
 ) -> Result<(Vec<Quarantined>, PeerFacts), Error> {
     let mut facts = PeerFacts::default();
-    let mut newest: BTreeMap<GroupId, Quarantined> = BTreeMap::new();
+    let mut newest: SortedMap<GroupId, Quarantined> = SortedMap::new();
     let names = disk.list("").map_err(Error::io("list", ""))?;
     for dir in names.iter().filter(|name| name.starts_with(QUARANTINE) && name.ends_with(DATA)) {
         let contents = match inspect_slots(disk, dir, slots, config) {

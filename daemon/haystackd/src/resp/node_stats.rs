@@ -1,12 +1,12 @@
 //! Measures the node's replicas for `INFO`, and the Redis port for the node's status.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use haystack_core::node::Node;
 use haystack_resp::{LoadMeter, NodeStats, Pool};
 use haystack_wire::Instant;
 use haystack_wire::ids::GroupId;
+use haystack_wire::sorted::SortedMap;
 
 const PERIOD: Duration = Duration::from_millis(250);
 
@@ -14,7 +14,7 @@ const PERIOD: Duration = Duration::from_millis(250);
 pub(super) struct Sampler {
     due: Instant,
     /// Each replica's counts of expired and of evicted keys in the last sample. The totals must not fall when a replica leaves.
-    freed: BTreeMap<GroupId, [u64; 2]>,
+    freed: SortedMap<GroupId, [u64; 2]>,
     freed_total: [u64; 2],
     meter: LoadMeter,
 }

@@ -5,7 +5,6 @@
 //! last partition map. Reporting its suspicions would do lasting harm: Redisson forgets Sentinels that are flagged as
 //! down, and redis-py forgets the daemons that `CLUSTER SLOTS` omits.
 
-use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use haystack_core::node::{Event, Node};
@@ -16,12 +15,13 @@ use haystack_wire::message::directory::{NodeState, Partition, PartitionMap};
 use haystack_wire::message::membership::{
     Member, MemberState, RESP_ANNOUNCE_TAG, RESP_CLUSTER_TAG, RESP_SENTINEL_TAG, RESP_TAG,
 };
+use haystack_wire::sorted::SortedSet;
 
 /// What the gateways need to know.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub(super) struct Peers {
     pub(super) cluster: Vec<Peer>,
-    pub(super) live: BTreeSet<NodeId>,
+    pub(super) live: SortedSet<NodeId>,
     pub(super) primary: Option<Endpoint>,
     pub(super) daemons: Daemons,
 }
@@ -29,7 +29,7 @@ pub(super) struct Peers {
 /// Follows the node's membership.
 #[derive(Default)]
 pub(super) struct Observer {
-    suspects: BTreeSet<NodeId>,
+    suspects: SortedSet<NodeId>,
     primary: Option<NodeId>,
     withdrawn: Vec<NodeId>,
     epoch: Option<Epoch>,
@@ -56,7 +56,7 @@ fn is_reachable(member: &Member) -> bool {
 }
 
 /// Whether these nodes lack a majority of every partition.
-fn is_cut_off(map: &PartitionMap, live: &BTreeSet<NodeId>) -> bool {
+fn is_cut_off(map: &PartitionMap, live: &SortedSet<NodeId>) -> bool {
     let up = |partition: &Partition| partition.replicas.iter().filter(|node| live.contains(node)).count();
     map.partitions.iter().all(|partition| 2 * up(partition) <= partition.replicas.len())
 }
@@ -65,7 +65,7 @@ fn is_cut_off(map: &PartitionMap, live: &BTreeSet<NodeId>) -> bool {
 fn endpoints<'a>(
     members: impl Iterator<Item = &'a Member>,
     tag: &str,
-    serving: &BTreeSet<NodeId>,
+    serving: &SortedSet<NodeId>,
 ) -> Vec<(Endpoint, bool)> {
     let mut ports: Vec<_> =
         members.filter_map(|it| Some((endpoint(it, tag)?, serving.contains(&it.node)))).collect();
@@ -134,8 +134,8 @@ impl Observer {
     }
 
     /// The daemons to which clients may be sent, and this one.
-    fn serving(&self, node: &Node, live: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
-        let mut serving: BTreeSet<_> = match node.map().filter(|map| is_cut_off(map, live)) {
+    fn serving(&self, node: &Node, live: &SortedSet<NodeId>) -> SortedSet<NodeId> {
+        let mut serving: SortedSet<_> = match node.map().filter(|map| is_cut_off(map, live)) {
             // The fault is probably this node's own. It is about to withdraw, and a client that believed its suspicions
             // would forget all other daemons. So it repeats what the majority last knew.
             Some(map) => {

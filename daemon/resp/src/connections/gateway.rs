@@ -25,6 +25,7 @@ use haystack_wire::message::large::LEVEL_LARGE;
 use haystack_wire::message::patch::LEVEL_PATCHES;
 use haystack_wire::message::rows::LEVEL_COLLECTIONS;
 use haystack_wire::rng::Rng;
+use haystack_wire::sorted::SortedSet;
 use haystack_wire::time::earliest;
 
 use super::allowances::Allowances;
@@ -144,7 +145,7 @@ impl Gateway {
             index,
             peers: Vec::new(),
             generation: 0,
-            live: BTreeSet::new(),
+            live: SortedSet::new(),
             resident_bytes: 0,
             peak_bytes: 0,
             refused: None,
@@ -245,7 +246,7 @@ impl Gateway {
     }
 
     /// Sets the daemons that cluster clients are sent to, this one first, and all nodes that are up.
-    pub fn set_peers(&mut self, peers: Vec<Peer>, live: BTreeSet<NodeId>) {
+    pub fn set_peers(&mut self, peers: Vec<Peer>, live: SortedSet<NodeId>) {
         self.shared.peers = peers;
         self.shared.live = live;
         self.primaries_epoch = None;

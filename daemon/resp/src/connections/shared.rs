@@ -9,6 +9,7 @@ use haystack_wire::Instant;
 use haystack_wire::database::Database;
 use haystack_wire::ids::NodeId;
 use haystack_wire::message::large::LEVEL_LARGE;
+use haystack_wire::sorted::SortedSet;
 
 use super::blocked::BlockedClients;
 use super::clients::Interrupt;
@@ -136,7 +137,7 @@ pub(super) struct Shared {
     /// The generation of the topology that this gateway reports. Another gateway of the pool may be ahead.
     pub(super) generation: u64,
     /// The nodes that are up, with or without a cluster port. Empty if that is unknown.
-    pub(super) live: BTreeSet<NodeId>,
+    pub(super) live: SortedSet<NodeId>,
     /// The resident memory of the process and its maximum so far, reported by `INFO`.
     pub(super) resident_bytes: u64,
     pub(super) peak_bytes: u64,

@@ -4,7 +4,7 @@
 //! Daemons gossip their cluster ports. A partition belongs to the first of its replicas that has a cluster port and is
 //! offered to clients (`daemon/haystackd/src/resp/peers.rs`).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use bytes::Bytes;
@@ -12,6 +12,7 @@ use haystack_wire::ids::{Boot, NodeId};
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::directory::{Partition, PartitionMap};
 use haystack_wire::slot::{SLOTS, slot_of};
+use haystack_wire::sorted::SortedSet;
 
 use super::library::Library;
 use crate::protocol::reply::{Reply, echoed, unknown_subcommand, wrong_arity};
@@ -34,7 +35,7 @@ pub(crate) struct Topology<'a> {
     pub(crate) map: &'a PartitionMap,
     pub(crate) peers: &'a [Peer],
     /// The nodes that are up. Empty if that is unknown.
-    pub(crate) live: &'a BTreeSet<NodeId>,
+    pub(crate) live: &'a SortedSet<NodeId>,
 }
 
 /// A node ID as the 40 hexadecimal digits that Redis clients expect.

@@ -22,7 +22,6 @@
 //! if it ignores a probe for 2 s while others answer. Until it answers, its commands fail at once if they would delay
 //! others on their connection. Otherwise they wait without being sent.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -32,6 +31,7 @@ use haystack_wire::claims::claims_tag;
 use haystack_wire::ids::{GroupId, Slot};
 use haystack_wire::message::data::{Action, Transaction, Wanted};
 use haystack_wire::message::turn::TurnRequest;
+use haystack_wire::sorted::SortedMap;
 
 use super::backend::{Backend, Owner};
 use crate::limits::TIMEOUT;
@@ -72,7 +72,7 @@ pub(crate) struct Contact {
     answered_since: Option<Instant>,
     latest: Option<GroupId>,
     /// When each probe in flight was sent.
-    probes: BTreeMap<GroupId, Instant>,
+    probes: SortedMap<GroupId, Instant>,
     /// The partitions that lack a majority according to the node.
     pub(crate) suspects: Vec<GroupId>,
     expects_answer_until: Instant,

@@ -1,10 +1,10 @@
 //! Which partitions answer this gateway. A write across partitions must lock no key while one of them is down.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use haystack_wire::Instant;
 use haystack_wire::ids::GroupId;
+use haystack_wire::sorted::SortedSet;
 
 use crate::IdMap;
 
@@ -20,7 +20,7 @@ pub(crate) struct Health {
     /// When a request timed out, for each partition that has not answered since.
     failed: IdMap<GroupId, Instant>,
     /// The partitions that have ignored a [probe](super::contact) for longer than an election takes.
-    pub(super) lost: BTreeSet<GroupId>,
+    pub(super) lost: SortedSet<GroupId>,
     /// The partition that answered last, until the prober takes it.
     pub(super) news: Option<GroupId>,
     /// Whether no partition at all has answered lately.

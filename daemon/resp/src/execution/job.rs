@@ -30,7 +30,6 @@ mod read_ahead;
 mod receipts;
 mod turn;
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -40,6 +39,7 @@ use haystack_wire::ids::GroupId;
 use haystack_wire::message::data::Transaction;
 use haystack_wire::message::rows::Pinning;
 use haystack_wire::slot::slot_of;
+use haystack_wire::sorted::SortedSet;
 
 use super::backend::{Backend, Deadline, Failure, Reader};
 use super::chain::Chain;
@@ -219,7 +219,7 @@ pub(super) struct Job {
     supplement_start: Instant,
     last_answer: Instant,
     /// The partitions that have not answered their last read of missed keys.
-    stalled: BTreeSet<GroupId>,
+    stalled: SortedSet<GroupId>,
     /// The number of this attempt's passes that have missed data.
     passes: u32,
     /// The number of demands that this attempt has met.

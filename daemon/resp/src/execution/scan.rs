@@ -3,8 +3,6 @@
 //! A daemon that does not know a [cursor's](super::cursors) key searches the partition for it, over as many commands as
 //! that takes. If the key is gone, the partition starts again: `SCAN` may repeat keys.
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
 use haystack_client_core::data::{Answer, Request};
 use haystack_wire::Instant;
@@ -16,6 +14,7 @@ use haystack_wire::message::data::{Action, Listed, Op, Query, Response, Transact
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::rows::Type;
 use haystack_wire::slot::{SLOTS, slot_of};
+use haystack_wire::sorted::SortedSet;
 
 use super::backend::{Backend, Failure};
 use super::cursors::{
@@ -95,7 +94,7 @@ pub(crate) struct Status {
     /// The memory of the keys so far.
     pub(crate) bytes: usize,
     /// The partitions that other daemons walk.
-    pub(crate) skipped: BTreeSet<GroupId>,
+    pub(crate) skipped: SortedSet<GroupId>,
     /// The time from which a scan returns what it has.
     pub(crate) late_from: Option<Instant>,
 }

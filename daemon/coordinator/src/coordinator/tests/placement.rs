@@ -1,10 +1,13 @@
 //! Placement by hosts, bytes and load, on a model cluster whose groups carry out the coordinator's plans.
 
+use std::collections::BTreeSet;
+
 use haystack_wire::ids::ClusterId;
 use haystack_wire::message::directory::BootstrapProposal;
 use haystack_wire::message::maintenance::{ClusterMode, LEVEL_MAX};
 use haystack_wire::message::plan::{Order, Plan};
 use haystack_wire::rng::Rng;
+use haystack_wire::sorted::SortedMap;
 
 use super::*;
 use crate::admin::{Action, action_for};
@@ -19,10 +22,10 @@ struct Model {
     now: Instant,
     coordinator: Coordinator,
     directory: DirectoryMachine,
-    members: BTreeMap<NodeId, MemberStatus>,
+    members: SortedMap<NodeId, MemberStatus>,
     rng: Rng,
     /// Memory limits other than 4 GiB.
-    limits: BTreeMap<NodeId, u64>,
+    limits: SortedMap<NodeId, u64>,
     /// The size and traffic of the partitions, in the map's order. Missing entries are zero.
     bytes: Vec<u64>,
     operations: Vec<u64>,
@@ -35,7 +38,7 @@ struct Model {
     checks_hosts: bool,
     /// The number of replicas copied so far.
     copies: usize,
-    leaders: BTreeMap<GroupId, NodeId>,
+    leaders: SortedMap<GroupId, NodeId>,
 }
 
 fn id(number: u8) -> NodeId {
@@ -66,7 +69,7 @@ impl Model {
             directory: DirectoryMachine::default(),
             members,
             rng: Rng::from_u64(0),
-            limits: BTreeMap::new(),
+            limits: SortedMap::new(),
             bytes: Vec::new(),
             operations: Vec::new(),
             noise: 0,
@@ -75,7 +78,7 @@ impl Model {
             completes_plans: true,
             checks_hosts: true,
             copies: 0,
-            leaders: BTreeMap::new(),
+            leaders: SortedMap::new(),
         };
         model.apply(&DirectoryCommand::Found(bootstrap_map(&list)));
         let mode = ClusterMode { level: LEVEL_MAX, ..model.directory.mode() };
@@ -103,7 +106,7 @@ impl Model {
         on_host.for_each(|member| member.health = health);
     }
 
-    fn health(&self) -> BTreeMap<NodeId, Health> {
+    fn health(&self) -> SortedMap<NodeId, Health> {
         self.members.iter().map(|(node, member)| (*node, member.health)).collect()
     }
 

@@ -1,5 +1,7 @@
 //! Automatic splits with the default thresholds, on a model cluster whose data is a number of bytes per slot.
 
+use std::collections::BTreeSet;
+
 use haystack_wire::ids::ClusterId;
 use haystack_wire::message::directory::{BootstrapProposal, Partition};
 use haystack_wire::message::maintenance::{ClusterMode, LEVEL_MAX};
@@ -7,6 +9,7 @@ use haystack_wire::message::plan::Plan;
 use haystack_wire::message::splitting::{Distribution, SAMPLE_LEN, SplitReason, SplitSettings};
 use haystack_wire::rng::Rng;
 use haystack_wire::slot::SLOTS;
+use haystack_wire::sorted::SortedMap;
 
 use super::*;
 use crate::placement::bootstrap_map;
@@ -18,7 +21,7 @@ struct Model {
     now: Instant,
     coordinator: Coordinator,
     directory: DirectoryMachine,
-    members: BTreeMap<NodeId, MemberStatus>,
+    members: SortedMap<NodeId, MemberStatus>,
     /// For each slot, the total weight of the slots below it. Bytes and requests are distributed by these weights.
     weight_below: Vec<u64>,
     bytes: u64,
@@ -48,7 +51,7 @@ impl Model {
             now: Instant::ZERO,
             coordinator: Coordinator::new(HOLD_DOWN),
             directory: DirectoryMachine::default(),
-            members: BTreeMap::new(),
+            members: SortedMap::new(),
             weight_below: vec![0],
             bytes,
             demand_percent: 0,

@@ -1,10 +1,11 @@
 //! Under crashes, loss and reordering, a bootstrap never forms two clusters, and forms one once the faults end.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::mem::discriminant;
 
 use haystack_kit::{Envelope, Faults, Network};
 use haystack_wire::message::directory::ListId;
+use haystack_wire::sorted::SortedMap;
 
 use super::*;
 use crate::directory::placement::bootstrap_map;
@@ -29,9 +30,9 @@ struct BootstrapSim {
     hosts: Vec<Host>,
     network: Network<Message>,
     founded: BTreeSet<ClusterId>,
-    members: BTreeMap<NodeId, ClusterId>,
+    members: SortedMap<NodeId, ClusterId>,
     /// The host index of every current and past process.
-    lived: BTreeMap<NodeId, usize>,
+    lived: SortedMap<NodeId, usize>,
     /// Whether processes refuse a single partition, as those of feature level 4 do if they outnumber the replicas.
     refuses_one_partition: bool,
 }
@@ -53,8 +54,8 @@ impl BootstrapSim {
             hosts,
             network: Network::new(seed, faults),
             founded: BTreeSet::new(),
-            members: BTreeMap::new(),
-            lived: BTreeMap::new(),
+            members: SortedMap::new(),
+            lived: SortedMap::new(),
             refuses_one_partition: false,
         }
     }

@@ -1,12 +1,13 @@
 //! The source of a snapshot: the frozen state and the pending requests for its parts.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use haystack_wire::Instant;
 use haystack_wire::ids::{GroupId, LogIndex, NodeId};
 use haystack_wire::message::snapshot::Part;
 use haystack_wire::message::{PeerMessage, SnapshotId};
+use haystack_wire::sorted::SortedMap;
 
 use super::{Machine, frozen_id, is_at};
 use crate::store::Chunk;
@@ -41,7 +42,7 @@ pub(in crate::group) struct Serving {
     coming: Option<SnapshotId>,
     pulls: VecDeque<Pull>,
     /// Bytes that each current receiver already has.
-    pullers: BTreeMap<NodeId, u64>,
+    pullers: SortedMap<NodeId, u64>,
 }
 
 impl Serving {

@@ -19,7 +19,7 @@ mod releases;
 mod shared;
 mod vetting;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,6 +35,7 @@ use haystack_wire::message::directory::{NodeState, PartitionMap, Standing};
 use haystack_wire::message::gateways::Failover;
 use haystack_wire::message::membership::{Beacon, Gossip};
 use haystack_wire::rng::Rng;
+use haystack_wire::sorted::{SortedMap, SortedSet};
 use haystack_wire::storage::Revocation;
 use slog::{Logger, debug, info, warn};
 
@@ -82,7 +83,7 @@ pub(in crate::node) struct Cluster {
     /// Links that were too full to take this node's latest bootstrap introduction.
     unintroduced: BTreeSet<LinkId>,
     /// Before bootstrap: processes whose successor has appeared at the same address, and when.
-    superseded: BTreeMap<NodeId, Instant>,
+    superseded: SortedMap<NodeId, Instant>,
     /// The phase and the reason for waiting, as last reported to the driver.
     reported: (Standing, String),
     /// Each node's list of the replicas on its copied disk. Empty unless a fork is in progress.
@@ -137,7 +138,7 @@ impl Cluster {
             log,
             rng: rng.fork(),
             unintroduced: BTreeSet::new(),
-            superseded: BTreeMap::new(),
+            superseded: SortedMap::new(),
             reported: (Standing::Founding, String::new()),
             membership: Membership::new(identity.node, now),
             addresses: Addresses::default(),
@@ -395,7 +396,7 @@ impl Cluster {
         self.update_targets();
         self.update_gossip_seeds(cx.now);
         let records = self.map.iter().flat_map(|map| &map.nodes).filter(|record| record.info.is_located());
-        let mut addrs: BTreeMap<NodeId, SocketAddr> =
+        let mut addrs: SortedMap<NodeId, SocketAddr> =
             records.map(|record| (record.info.node, record.info.addr)).collect();
         addrs.extend(self.membership.members().map(|member| (member.node, member.addr)));
         addrs.retain(|node, _| {
@@ -404,9 +405,10 @@ impl Cluster {
                 && !self.membership.has_ended(*node)
         });
         self.checkups.health.set_peers(cx.now, addrs.keys().copied());
-        let mut watched: BTreeSet<NodeId> = addrs.keys().copied().collect();
+        let mut watched: SortedSet<NodeId> = addrs.keys().copied().collect();
         if addrs.len() >= FULL_MESH_MAX {
-            watched = &watched & &cx.worker.groups().flat_map(Group::holders).collect();
+            let holders: SortedSet<NodeId> = cx.worker.groups().flat_map(Group::holders).collect();
+            watched.retain(|node| holders.contains(node));
         }
         if cx.worker.group(GroupId::DIRECTORY).is_none() {
             let directory = self.map().map_or(&[][..], |map| &map.directory.replicas);

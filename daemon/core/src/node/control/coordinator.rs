@@ -1,6 +1,5 @@
 //! Runs the [`Coordinator`] while this node leads the directory.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use haystack_wire::Instant;
@@ -13,6 +12,7 @@ use haystack_wire::message::plan::{Order, Plans};
 use haystack_wire::message::shared::Change;
 use haystack_wire::message::splitting::{LoadReport, Oversized, SplitReason, SplitSetting};
 use haystack_wire::message::view::{GroupReport, ViewMessage};
+use haystack_wire::sorted::{SortedMap, SortedSet};
 
 use super::Context;
 use super::cluster::{Cluster, node_info};
@@ -252,7 +252,7 @@ fn decide_shared(
     let records = directory.map().into_iter().flat_map(|map| &map.nodes);
     let admitted = records.filter(|record| record.state != NodeState::Gone).map(|record| record.info.node);
     let joining = cluster.membership().members().filter(|member| member.state == MemberState::Alive);
-    let nodes: BTreeSet<NodeId> = admitted.chain(joining.map(|member| member.node)).collect();
+    let nodes: SortedSet<NodeId> = admitted.chain(joining.map(|member| member.node)).collect();
     let holder = |node| Holder {
         name: cluster.name_of(node),
         holding: cluster.shared().holding_of(node).filter(|_| peers.responds(node)),
@@ -290,13 +290,13 @@ fn member_statuses(
     cx: &Context<'_>,
     cluster: &Cluster,
     directory: &DirectoryMachine,
-) -> BTreeMap<NodeId, MemberStatus> {
+) -> SortedMap<NodeId, MemberStatus> {
     let membership = cluster.membership();
     let versions = cluster.config().links.versions;
     // An unapplied entry may raise the feature level before a new node's admission is applied. So while any entry is
     // unapplied, require the highest level that this node supports.
     let level = if is_settled(cx) { directory.mode().level } else { cluster.config().feature_level };
-    let mut statuses = BTreeMap::new();
+    let mut statuses = SortedMap::new();
     for member in membership.members() {
         let is_compatible = member.versions.0 <= versions.max
             && versions.min <= member.versions.1

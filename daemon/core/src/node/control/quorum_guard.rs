@@ -3,11 +3,11 @@
 //! Nodes announce their shutdown, so none waits for replicas to be moved to a node that is also stopping. Stopping a
 //! whole cluster is therefore quick.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use haystack_wire::ids::{GroupId, NodeId};
 use haystack_wire::message::directory::{NodeState, PartitionMap};
+use haystack_wire::sorted::SortedMap;
 
 use crate::directory::hosts;
 use crate::directory::placement::directory_degree;
@@ -46,7 +46,7 @@ pub(super) struct QuorumGuard<'a> {
     pub(super) me: NodeId,
     pub(super) map: &'a PartitionMap,
     /// Live members other than this node, admitted or not.
-    pub(super) peers: BTreeMap<NodeId, PeerState>,
+    pub(super) peers: SortedMap<NodeId, PeerState>,
     /// Time since the shutdown began.
     pub(super) elapsed: Duration,
 }

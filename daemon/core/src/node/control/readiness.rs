@@ -4,12 +4,12 @@
 //! therefore becomes ready for the first time only when every group in the cluster can lose another replica. From then on it
 //! is unready only while it cannot serve: the failure of one peer must not take all survivors out of service.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use haystack_wire::Instant;
 use haystack_wire::ids::{Epoch, GroupId, NodeId};
 use haystack_wire::message::directory::{NodeState, Standing};
+use haystack_wire::sorted::SortedMap;
 
 use super::Context;
 use super::cluster::Cluster;
@@ -36,7 +36,7 @@ pub(super) struct Readiness {
     next_refresh: Instant,
     observed: (Epoch, Standing),
     /// Local voting replicas without a leader, and since when.
-    leaderless: BTreeMap<GroupId, Instant>,
+    leaderless: SortedMap<GroupId, Instant>,
 }
 
 impl Default for Readiness {
@@ -47,7 +47,7 @@ impl Default for Readiness {
             deadline: None,
             next_refresh: Instant::ZERO,
             observed: (Epoch(0), Standing::Founding),
-            leaderless: BTreeMap::new(),
+            leaderless: SortedMap::new(),
         }
     }
 }

@@ -1,6 +1,5 @@
 //! Graceful shutdown: wait for the quorum guard, transfer leadership, then leave the cluster.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use haystack_wire::Instant;
@@ -8,6 +7,7 @@ use haystack_wire::frame::Class;
 use haystack_wire::ids::NodeId;
 use haystack_wire::message::PeerMessage;
 use haystack_wire::message::directory::NodeState;
+use haystack_wire::sorted::SortedMap;
 use slog::{Logger, warn};
 
 use super::Context;
@@ -44,13 +44,13 @@ pub(super) struct Shutdown {
     phase: Phase,
     deadline: Option<Instant>,
     /// Linked peers that have announced their own shutdown.
-    stopping_peers: BTreeMap<NodeId, PeerState>,
+    stopping_peers: SortedMap<NodeId, PeerState>,
     log: Logger,
 }
 
 impl Shutdown {
     pub(super) const fn new(log: Logger) -> Self {
-        Self { phase: Phase::Running, deadline: None, stopping_peers: BTreeMap::new(), log }
+        Self { phase: Phase::Running, deadline: None, stopping_peers: SortedMap::new(), log }
     }
 
     pub(super) const fn has_begun(&self) -> bool {

@@ -1,6 +1,6 @@
 //! Collects the status of the whole cluster. Any node can do so, by asking every reachable peer about its replicas.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -21,6 +21,7 @@ use haystack_wire::message::plan::Settings;
 use haystack_wire::message::shared::{Extension, Summary};
 use haystack_wire::message::splitting::Oversized;
 use haystack_wire::message::{PeerMessage, ServerMessage};
+use haystack_wire::sorted::{SortedMap, SortedSet};
 
 use super::Context;
 use super::cluster::{Cluster, Liveness, node_info};
@@ -35,7 +36,7 @@ const REPORT_TIMEOUT: Duration = Duration::from_millis(400);
 /// reports.
 const CLIENTS_MAX: usize = 64;
 
-type Reports = BTreeMap<NodeId, Vec<ReplicaReport>>;
+type Reports = SortedMap<NodeId, Vec<ReplicaReport>>;
 
 /// A status and the requests that it answers.
 #[derive(Debug)]
@@ -62,7 +63,7 @@ impl StatusReply {
 struct Round {
     deadline: Instant,
     requests: Vec<(LinkId, u64)>,
-    awaited: BTreeSet<NodeId>,
+    awaited: SortedSet<NodeId>,
     reports: Reports,
 }
 
@@ -76,12 +77,12 @@ pub(super) struct StatusCollector {
     oversized: Vec<Oversized>,
     /// The load on this daemon's Redis port, and on those of the peers that have reported in the latest round.
     pub(super) redis_load: Option<RedisLoad>,
-    redis_loads: BTreeMap<NodeId, RedisLoad>,
+    redis_loads: SortedMap<NodeId, RedisLoad>,
     /// The measured memory of the nodes that have reported in the latest round.
-    footprints: BTreeMap<NodeId, Footprint>,
+    footprints: SortedMap<NodeId, Footprint>,
     /// The sum of those nodes' cache figures, and the evictable bytes of each.
     caches: Option<CacheUsage>,
-    evictable: BTreeMap<NodeId, u64>,
+    evictable: SortedMap<NodeId, u64>,
 }
 
 impl StatusCollector {
@@ -325,7 +326,7 @@ fn node_statuses(
 ) -> Vec<NodeStatus> {
     let me = cluster.me();
     let bootstrap = cluster.bootstrap();
-    let mut known: BTreeMap<NodeId, NodeInfo> = BTreeMap::new();
+    let mut known: SortedMap<NodeId, NodeInfo> = SortedMap::new();
     // List the configured initial members only until there is a map. After that, an absent one may have left on
     // purpose.
     let mut founders: &[SocketAddr] = &[];

@@ -7,6 +7,7 @@ use haystack_wire::message::client::{Command, Request, RequestBody, Write};
 use haystack_wire::message::memory::{MemoryUsage, Pressure};
 use haystack_wire::message::plan::Order;
 use haystack_wire::slot::slot_of;
+use haystack_wire::sorted::SortedMap;
 
 use super::*;
 
@@ -17,7 +18,7 @@ const VALUE: usize = 1000;
 struct Fixture {
     sim: NodeSim,
     /// The session of each partition, and its last sequence number.
-    sessions: BTreeMap<GroupId, (SessionId, u64)>,
+    sessions: SortedMap<GroupId, (SessionId, u64)>,
     next_key: usize,
 }
 
@@ -36,7 +37,7 @@ impl Fixture {
         }
         sim.pass(Duration::from_secs(5));
         sim.until_whole(3);
-        Self { sim, sessions: BTreeMap::new(), next_key: 0 }
+        Self { sim, sessions: SortedMap::new(), next_key: 0 }
     }
 
     fn join(&mut self, name: &str, memory_limit: u64, predecessors: &[NodeId]) -> usize {
@@ -112,7 +113,7 @@ fn records_count_unpacked_for_as_long_as_a_node_may_run_an_earlier_release() {
         }
         sim.pass(Duration::from_secs(5));
         sim.until_whole(3);
-        let mut cluster = Fixture { sim, sessions: BTreeMap::new(), next_key: 0 };
+        let mut cluster = Fixture { sim, sessions: SortedMap::new(), next_key: 0 };
         assert!((0..KEYS).all(|key| cluster.write(&format!("key:{key:016}"), Some(10))));
         cluster.sim.pass(Duration::from_secs(1));
         for at in 0..3 {
@@ -182,7 +183,7 @@ fn tails_use_free_memory_and_give_it_back_to_a_command_that_waits() {
     let leader = (0..3).find(|at| leads(*at)).unwrap();
     let budget = &budgets[leader];
     sim.nodes[(leader + 1) % 3] = None;
-    let mut cluster = Fixture { sim, sessions: BTreeMap::new(), next_key: 0 };
+    let mut cluster = Fixture { sim, sessions: SortedMap::new(), next_key: 0 };
     for _ in 0..200 {
         (0..5).for_each(|_| _ = cluster.write("same", Some(20_000)));
         cluster.sim.pass(TURN);
@@ -205,7 +206,7 @@ fn short_write_overtakes_the_longer_ones_that_wait_for_memory() {
     }
     sim.pass(Duration::from_secs(5));
     sim.until_whole(3);
-    let mut cluster = Fixture { sim, sessions: BTreeMap::new(), next_key: 0 };
+    let mut cluster = Fixture { sim, sessions: SortedMap::new(), next_key: 0 };
     assert!(cluster.write("first", Some(1)));
     cluster.sim.pass(Duration::from_secs(1));
     let leads = |node: &&mut Node| node.worker.group(GroupId(1)).is_some_and(Group::leads);

@@ -1,6 +1,7 @@
 use haystack_wire::ids::{Ballot, Boot, LogIndex, ViewId};
 use haystack_wire::message::election::{HEARTBEAT_MAX, Heartbeat, HeartbeatAck, HeartbeatBody};
 use haystack_wire::message::membership::{Beacon, GossipBody};
+use haystack_wire::sorted::SortedSet;
 
 use super::*;
 
@@ -172,7 +173,7 @@ fn client_that_claims_a_peers_id_does_not_unblock_groups_waiting_for_that_peer()
     let remote = LinkEnd { node: PEER, boot: Boot(0) };
     local.on_link_event(LinkEvent::Up { link, remote, role: Role::Client(Rights::ALL), addr: addr(9) });
     assert!(local.on_link_event(LinkEvent::Writable { link, class: Class::Broadcast }).is_none());
-    assert_eq!(local.take_blocked(PEER), BTreeSet::from([GROUP]));
+    assert_eq!(local.take_blocked(PEER), SortedSet::from([GROUP]));
 }
 
 #[test]
@@ -180,7 +181,7 @@ fn list_of_blocked_groups_is_cleared_when_the_link_goes_down() {
     let (mut local, link) = blocked();
     local.endpoint.gone(link);
     while local.poll_incoming().is_some() {}
-    assert_eq!(local.take_blocked(PEER), BTreeSet::new());
+    assert_eq!(local.take_blocked(PEER), SortedSet::new());
 }
 
 #[test]

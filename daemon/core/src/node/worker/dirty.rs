@@ -1,8 +1,8 @@
 //! The groups that may have something to flush.
 
 use haystack_wire::cache::prefetch;
-use haystack_wire::group_map::GroupMap;
 use haystack_wire::ids::GroupId;
+use haystack_wire::sorted::SortedMap;
 use smallvec::SmallVec;
 
 use crate::group::Group;
@@ -24,7 +24,7 @@ impl Dirty {
     }
 
     /// Marks a group that is about to get an input, and prefetches it once per loop iteration.
-    pub(super) fn visit(&mut self, groups: &GroupMap<Group>, id: GroupId) {
+    pub(super) fn visit(&mut self, groups: &SortedMap<GroupId, Group>, id: GroupId) {
         if let Some(group) = groups.get(&id)
             && self.insert(id)
             && groups.len() > CACHED_GROUPS
@@ -35,7 +35,7 @@ impl Dirty {
     }
 
     /// Prefetches groups that are about to get inputs, so that their cache misses overlap.
-    pub(super) fn prefetch(&self, groups: &GroupMap<Group>, ids: impl Iterator<Item = GroupId>) {
+    pub(super) fn prefetch(&self, groups: &SortedMap<GroupId, Group>, ids: impl Iterator<Item = GroupId>) {
         if groups.len() <= CACHED_GROUPS {
             return;
         }

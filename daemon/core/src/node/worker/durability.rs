@@ -16,7 +16,6 @@
 //! A voter cannot save a snapshot that is larger than its free space. The node reports a full disk, and the other replicas
 //! carry on until an operator adds space.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use haystack_wire::Instant;
@@ -29,6 +28,7 @@ use haystack_wire::message::directory::{NodeState, PartitionMap};
 use haystack_wire::message::election::{LEASE_MAX, LEVEL_SLOW_DISKS};
 use haystack_wire::message::maintenance::DiskState;
 use haystack_wire::message::view::ViewMessage;
+use haystack_wire::sorted::{SortedMap, SortedSet};
 use haystack_wire::storage::{Retired, Tombstone};
 
 use super::quarantine::Quarantine;
@@ -57,12 +57,12 @@ pub(in crate::node) struct Durability {
     is_held: bool,
     /// Groups whose forced recovery is not on disk yet. A recovery must not be announced until it is on disk, because
     /// the announcement makes other replicas discard their data.
-    recovering: BTreeSet<GroupId>,
+    recovering: SortedSet<GroupId>,
     announcements: Vec<Out>,
     /// The time of the last tick at which this node's disk had enough free space.
     had_space_at: Instant,
     /// Linked peers whose disks are not healthy.
-    impaired: BTreeMap<NodeId, DiskState>,
+    impaired: SortedMap<NodeId, DiskState>,
 }
 
 impl Durability {

@@ -5,12 +5,11 @@
 //! The successor must have caught up, have a healthy disk, and be neither impaired nor unstable. Without such a replica,
 //! the node keeps leading. `transfer-leader` also refuses an impaired or unstable target.
 
-use std::collections::BTreeMap;
-
 use haystack_wire::Instant;
 use haystack_wire::ids::{GroupId, NodeId};
 use haystack_wire::message::health::Fitness;
 use haystack_wire::message::maintenance::DiskState;
+use haystack_wire::sorted::SortedMap;
 
 use super::Worker;
 use crate::broadcast::Shortage;
@@ -18,7 +17,7 @@ use crate::group::Group;
 
 /// The fitness of this node and its peers, as the control component has judged it. Those that are missing are fit.
 #[derive(Debug, Default)]
-pub(in crate::node) struct Verdicts(BTreeMap<NodeId, Fitness>);
+pub(in crate::node) struct Verdicts(SortedMap<NodeId, Fitness>);
 
 impl Verdicts {
     pub(in crate::node) fn set(&mut self, verdicts: impl Iterator<Item = (NodeId, Fitness)>) {
@@ -37,7 +36,7 @@ impl Worker {
         if !must_leave && !self.fitness.of(self.me).is_avoided() {
             return;
         }
-        let mut led: BTreeMap<NodeId, usize> = BTreeMap::new();
+        let mut led: SortedMap<NodeId, usize> = SortedMap::new();
         for leader in self.groups().filter(|group| group.id() != GroupId::DIRECTORY).filter_map(Group::leader)
         {
             *led.entry(leader.node).or_default() += 1;

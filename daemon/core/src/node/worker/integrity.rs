@@ -6,7 +6,6 @@
 //!
 //! If a voter of the group may run the first release, the node takes a new ID instead, as it does for a damaged log.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use haystack_wire::Instant;
@@ -14,6 +13,7 @@ use haystack_wire::ids::{GroupId, LogIndex, NodeId, ViewId};
 use haystack_wire::message::PeerMessage;
 use haystack_wire::message::maintenance::LEVEL_RESTORE;
 use haystack_wire::message::view::ViewStart;
+use haystack_wire::sorted::{SortedMap, SortedSet};
 
 use super::Worker;
 use crate::group::{Out, Trouble};
@@ -28,7 +28,7 @@ pub(super) struct Integrity {
     next_audit: Instant,
     rounds: u64,
     /// For each group's newest view, the voters that have reported the loss of their replica.
-    vacant: BTreeMap<GroupId, (ViewId, BTreeSet<NodeId>)>,
+    vacant: SortedMap<GroupId, (ViewId, SortedSet<NodeId>)>,
 }
 
 impl Worker {
@@ -68,7 +68,7 @@ impl Worker {
         }
         let vacant = self.integrity.vacant.entry(id).or_default();
         if vacant.0 != view {
-            *vacant = (view, BTreeSet::new());
+            *vacant = (view, SortedSet::new());
         }
         vacant.1.insert(from);
         if let Some(group) = self.groups.get_mut(&id) {

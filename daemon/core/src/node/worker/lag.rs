@@ -1,11 +1,11 @@
 //! Measures by how much time the local voters trail their groups. A count of entries says little without their rate.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use haystack_wire::Instant;
 use haystack_wire::ids::{GroupId, HistoryId, LogIndex};
 use haystack_wire::message::health::{Concern, Finding};
+use haystack_wire::sorted::SortedMap;
 
 use crate::group::Group;
 
@@ -29,7 +29,7 @@ struct Target {
 
 #[derive(Debug, Default)]
 pub(in crate::node) struct Lags {
-    targets: BTreeMap<GroupId, Target>,
+    targets: SortedMap<GroupId, Target>,
     /// The first and the latest time at which some replica had [`LAG_MIN`].
     episode: Option<(Instant, Instant)>,
 }

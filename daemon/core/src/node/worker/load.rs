@@ -5,7 +5,6 @@ mod sample;
 #[cfg(test)]
 pub(super) mod tests;
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -20,6 +19,7 @@ use haystack_wire::message::data::{Query, WATCHERS_MAX};
 use haystack_wire::message::inspection::KeyName;
 use haystack_wire::message::splitting::{Distribution, PartitionReport};
 use haystack_wire::rng::Rng;
+use haystack_wire::sorted::SortedMap;
 use haystack_wire::tally::Tally;
 
 use super::Worker;
@@ -47,7 +47,7 @@ pub(in crate::node) struct LoadMeter {
     /// The number of samples in this period.
     samples: u64,
     rng: Rng,
-    led: BTreeMap<GroupId, Measured>,
+    led: SortedMap<GroupId, Measured>,
     keys: Tally<KeyName>,
     links: Tally<LinkId>,
 }
@@ -80,7 +80,7 @@ impl LoadMeter {
             stride: STRIDE_MIN,
             samples: 0,
             rng: Rng::from_u64(0),
-            led: BTreeMap::new(),
+            led: SortedMap::new(),
             keys: Tally::default(),
             links: Tally::default(),
         }

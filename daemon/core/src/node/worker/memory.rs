@@ -6,7 +6,8 @@ mod ceiling;
 mod limiter;
 mod packing;
 
-use haystack_wire::group_map::GroupMap;
+use haystack_wire::ids::GroupId;
+use haystack_wire::sorted::SortedMap;
 
 use crate::group::Group;
 pub(super) use limiter::MemoryLimiter;
@@ -15,4 +16,4 @@ pub(super) use limiter::MemoryLimiter;
 /// soon as that changes by a step, and a leader's window for writes in flight is never smaller than a step.
 const STEPS: u64 = 256;
 
-type Groups = GroupMap<Group>;
+type Groups = SortedMap<GroupId, Group>;

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use haystack_wire::Instant;
-use haystack_wire::group_map::GroupMap;
 use haystack_wire::ids::GroupId;
+use haystack_wire::sorted::SortedMap;
 
 use super::timers::GroupTimers;
 use crate::group::Group;
@@ -41,7 +41,7 @@ impl Reclaimer {
 
     /// Lets the groups with the oldest deadlines free expired keys, and returns those groups. Each must be
     /// [watched](Self::watch) again.
-    pub(super) fn step(&mut self, now: Instant, groups: &mut GroupMap<Group>) -> Vec<GroupId> {
+    pub(super) fn step(&mut self, now: Instant, groups: &mut SortedMap<GroupId, Group>) -> Vec<GroupId> {
         let steps = now.saturating_since(self.last_step).as_nanos() / STEP.as_nanos();
         let mut budget = (steps as usize).saturating_mul(KEYS_PER_STEP).min(BUDGET_MAX);
         let mut visited = Vec::new();

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use haystack_memory::{Budget, Share};
 use haystack_wire::Instant;
-use haystack_wire::group_map::GroupMap;
 use haystack_wire::ids::{GroupId, NodeId};
+use haystack_wire::sorted::SortedMap;
 use haystack_wire::time::earliest;
 
 use crate::group::{Group, Sink};
@@ -93,7 +93,7 @@ impl SnapshotScheduler {
     pub(super) fn step(
         &mut self,
         now: Instant,
-        groups: &mut GroupMap<Group>,
+        groups: &mut SortedMap<GroupId, Group>,
         rate: u64,
         capacity: impl Fn(NodeId) -> Option<usize>,
         outputs: &mut Sink,
@@ -133,7 +133,7 @@ impl SnapshotScheduler {
 
     fn round_robin<'a>(
         &self,
-        groups: &'a mut GroupMap<Group>,
+        groups: &'a mut SortedMap<GroupId, Group>,
     ) -> impl Iterator<Item = &'a mut Group> + use<'a> {
         let served = groups.keys().filter(|id| **id <= self.last).count();
         let mut order: Vec<&mut Group> = groups.values_mut().collect();

@@ -4,7 +4,7 @@
 //! therefore never waits for the bytes of long ones. Refusing writes instead would make clients back off exponentially,
 //! and starve some.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use haystack_wire::Instant;
@@ -12,6 +12,7 @@ use haystack_wire::ids::GroupId;
 use haystack_wire::keys::Rights;
 use haystack_wire::message::client::{Refusal, Request, RequestBody};
 use haystack_wire::message::data::Kind;
+use haystack_wire::sorted::SortedMap;
 
 use super::Worker;
 use crate::group::{Group, Handled, ReplyTo, is_permitted};
@@ -80,7 +81,7 @@ fn earn(lanes: &mut [Lane; LANES], rate: Option<u64>, short_rate: u64, elapsed: 
 #[derive(Debug, Default)]
 pub(super) struct Throttle {
     /// The groups that have a rate limit or waiting writes, or are congested.
-    queues: BTreeMap<GroupId, [Lane; LANES]>,
+    queues: SortedMap<GroupId, [Lane; LANES]>,
     /// The bytes in each lane, summed over the groups.
     bytes: [usize; LANES],
     released_at: Instant,

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use haystack_wire::Instant;
-use haystack_wire::group_map::GroupMap;
 use haystack_wire::ids::GroupId;
+use haystack_wire::sorted::SortedMap;
 
 /// Deadlines are rounded up to a tenth of an election round, so that groups wake together and their heartbeats share
 /// datagrams.
@@ -13,7 +13,7 @@ const GRID_NANOS: u64 = 10_000_000;
 #[derive(Debug, Default)]
 pub(super) struct GroupTimers {
     /// Each group's deadline. A fired timer keeps its entry as `None`, because it is usually set again at once.
-    by_group: GroupMap<Option<Instant>>,
+    by_group: SortedMap<GroupId, Option<Instant>>,
     by_time: BTreeSet<(Instant, GroupId)>,
     /// The earliest deadline. It is cached because the driver asks in every loop iteration.
     next: Option<Instant>,
@@ -37,7 +37,7 @@ impl GroupTimers {
     #[inline(never)]
     fn replace(&mut self, group: GroupId, at: Option<Instant>) {
         let at = at.map(|at| Instant::from_nanos(at.as_nanos().next_multiple_of(GRID_NANOS)));
-        let deadline = self.by_group.get_or_default(group);
+        let deadline = self.by_group.entry(group).or_default();
         if let Some(before) = std::mem::replace(deadline, at) {
             self.by_time.remove(&(before, group));
         }

@@ -9,11 +9,11 @@
 use std::collections::BTreeSet;
 
 use haystack_wire::codec::Encode as _;
-use haystack_wire::group_map::GroupMap;
 use haystack_wire::ids::{GroupId, LogIndex, ViewId};
 use haystack_wire::message::SnapshotId;
 use haystack_wire::message::broadcast::Entries;
 use haystack_wire::rope::Rope;
+use haystack_wire::sorted::{SortedMap, SortedSet};
 use haystack_wire::storage::{Origin, Record};
 
 use super::priority::LONG_WRITE_BYTES;
@@ -53,10 +53,10 @@ struct Replica {
 #[derive(Debug)]
 pub(super) struct Recorder {
     catalog: Catalog,
-    replicas: GroupMap<Replica>,
+    replicas: SortedMap<GroupId, Replica>,
     /// Replicas that need their own checkpoint: they are detached, or are still replayed from the group that they split
     /// from.
-    baseless: BTreeSet<GroupId>,
+    baseless: SortedSet<GroupId>,
     transaction: Rope,
     votes: Vec<LoggedVote>,
     /// A lower bound on the number of the open transaction's first batch.
@@ -77,8 +77,8 @@ pub(super) struct Recorder {
 
 impl Recorder {
     pub(super) fn new(catalog: Catalog, images: &[Image], batch: u64, mutations: Mutations) -> Self {
-        let mut replicas = GroupMap::default();
-        let mut baseless = BTreeSet::new();
+        let mut replicas = SortedMap::default();
+        let mut baseless = SortedSet::new();
         for Image { view, log, checkpointed_bytes, .. } in images {
             let stream = catalog.current[&view.group];
             let checkpointed_bytes = *checkpointed_bytes;
@@ -314,7 +314,10 @@ impl Recorder {
     /// The next replica to get a checkpoint of its own: the directory, then the highest group number. This puts a
     /// split's child before its parent, whose new checkpoint no longer holds the child's keys.
     pub(super) fn next_baseless(&self) -> Option<GroupId> {
-        self.baseless.get(&GroupId::DIRECTORY).or(self.baseless.last()).copied()
+        if self.baseless.contains(&GroupId::DIRECTORY) {
+            return Some(GroupId::DIRECTORY);
+        }
+        self.baseless.iter().next_back().copied()
     }
 
     /// The first replica, starting at group `from`, whose replay needs a log batch below `horizon`.

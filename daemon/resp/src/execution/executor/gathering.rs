@@ -13,11 +13,11 @@
 //!
 //! In both cases each unit runs again alone, and gathering pauses briefly.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use haystack_wire::Instant;
 use haystack_wire::ids::GroupId;
+use haystack_wire::sorted::SortedMap;
 
 use super::Executor;
 use super::batches::Batch;
@@ -39,7 +39,7 @@ const HOLD_MAX: Duration = Duration::from_millis(1);
 #[derive(Debug, Default)]
 pub(super) struct Gathering {
     /// The owners in [`State::Gathering`], in order of arrival.
-    waiting: BTreeMap<GroupId, Vec<ConnectionId>>,
+    waiting: SortedMap<GroupId, Vec<ConnectionId>>,
     /// Each partition's latest gathered job, and until when it holds back the next.
     latest: IdMap<GroupId, (u64, Instant)>,
     paused_until: Instant,

@@ -6,7 +6,6 @@
 //! or a large commit is making progress. If all of them answer and one reports progress, a unit that times out without
 //! effect starts again, for up to 150 s in all.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,6 +16,7 @@ use haystack_wire::ids::{GroupId, Slot};
 use haystack_wire::message::data::Response;
 use haystack_wire::message::turn::{PROGRESS_INQUIRY, TurnRequest};
 use haystack_wire::slot::slot_of;
+use haystack_wire::sorted::SortedMap;
 
 use super::Executor;
 use crate::execution::backend::{Backend, Failure, Owner};
@@ -38,7 +38,7 @@ pub(crate) struct Activity {
     pub(crate) is_enabled: bool,
     next_inquiry: Instant,
     /// For each partition, until when it counts as answering, and until when as having bulk work.
-    answers: BTreeMap<GroupId, (Instant, Instant)>,
+    answers: SortedMap<GroupId, (Instant, Instant)>,
     /// The number of deadlines that were extended.
     pub(crate) extensions: u64,
 }
@@ -52,7 +52,7 @@ fn is_late(backend: &Backend, unit: &Unit) -> bool {
 }
 
 /// Adds the partitions for which a unit may be waiting, with their first slots. A script may use any.
-fn add_partitions(backend: &Backend, unit: &Unit, partitions: &mut BTreeMap<GroupId, Slot>) {
+fn add_partitions(backend: &Backend, unit: &Unit, partitions: &mut SortedMap<GroupId, Slot>) {
     let Some(map) = backend.client.map() else { return };
     if partitions.len() == map.partitions.len() {
         return;
@@ -87,7 +87,7 @@ impl Activity {
         {
             return false;
         }
-        let mut partitions = BTreeMap::new();
+        let mut partitions = SortedMap::new();
         add_partitions(backend, unit, &mut partitions);
         let answers = partitions.keys().map(|group| self.answers.get(group).copied().unwrap_or_default());
         answers.clone().all(|(until, _)| now < until) && answers.into_iter().any(|(_, until)| now < until)
@@ -110,7 +110,7 @@ impl Executor {
         }
         self.activity.answers.retain(|_, (until, _)| now < *until);
         let running = self.jobs.running.values().flat_map(|job| &job.units).chain(self.reads.units());
-        let mut partitions = BTreeMap::new();
+        let mut partitions = SortedMap::new();
         for unit in running.chain(self.states.all.values().filter_map(State::unit)) {
             if is_late(backend, unit) {
                 add_partitions(backend, unit, &mut partitions);

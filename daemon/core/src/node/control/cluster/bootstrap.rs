@@ -295,13 +295,17 @@ impl Cluster {
 
     pub(super) fn drop_superseded(&mut self, cx: &mut Context<'_>) {
         let now = cx.now;
-        for (node, since) in self.superseded.extract_if(.., |_, since| *since + SUPERSEDED_AFTER <= now) {
+        self.superseded.retain(|&node, &mut since| {
+            if now < since + SUPERSEDED_AFTER {
+                return true;
+            }
             if cx.transport.path_to(node).is_some_and(|path| path.last_heard > since) {
                 info!(self.log, "peer still responds although another process claims to succeed it"; "peer" => self.names.name(node));
             } else {
                 cx.transport.drop_peer(node);
             }
-        }
+            false
+        });
     }
 }
 

@@ -15,7 +15,6 @@
 //! | `ignored_users`, `ignored_keys`, `ignored_memory_limit`, `ignored_caches` | The shared configuration overrides an edit of the host's files |
 //! | `memory_limit` | The cluster's limit does not fit into this daemon's memory |
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use haystack_wire::Instant;
@@ -24,6 +23,7 @@ use haystack_wire::link::Features;
 use haystack_wire::message::PeerMessage;
 use haystack_wire::message::health::{Checkup, Concern, Finding, Fitness, Probe, Term};
 use haystack_wire::message::membership::MemberState;
+use haystack_wire::sorted::SortedMap;
 use slog::{Logger, info, warn};
 
 use super::membership::Membership;
@@ -51,7 +51,7 @@ pub(in crate::node) struct Checkups {
     /// All findings but that of the vitals, as of the latest checkup.
     findings: Vec<Finding>,
     /// The latest checkup of each peer, and its arrival.
-    peers: BTreeMap<NodeId, (Instant, Checkup)>,
+    peers: SortedMap<NodeId, (Instant, Checkup)>,
     /// Until when differences in users and keys are expected.
     changing_until: Instant,
     log: Logger,
@@ -66,7 +66,7 @@ impl Checkups {
             terms: Vec::new(),
             driver_findings: Vec::new(),
             findings: Vec::new(),
-            peers: BTreeMap::new(),
+            peers: SortedMap::new(),
             changing_until: Instant::ZERO,
             log,
         }

@@ -1,7 +1,6 @@
 //! Keeps the partition map current. Replicas of the directory read it from their log. Other nodes learn the epoch from the
 //! gossiped beacon, and pull the changes from a peer.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,6 +12,7 @@ use haystack_wire::message::admin::ClusterEvent;
 use haystack_wire::message::directory::{DirectoryMessage, MapDelta, NodeState, Partition, PartitionMap};
 use haystack_wire::message::membership::Beacon;
 use haystack_wire::message::view::{GroupReport, ViewMessage};
+use haystack_wire::sorted::SortedSet;
 
 use super::{Cluster, on_removed};
 use crate::directory::deltas;
@@ -75,7 +75,7 @@ impl Cluster {
         // A node that disappears from the table is gone, except after a forced recovery: the recovered directory may
         // never have known the node.
         let was_recovered = previous.is_some_and(|previous| previous.history != map.history);
-        for node in records.map(|record| record.info.node).collect::<BTreeSet<_>>() {
+        for node in records.map(|record| record.info.node).collect::<SortedSet<_>>() {
             let state = state_in(map, node);
             if state == previous.and_then(|map| state_in(map, node)) || state.is_none() && was_recovered {
                 continue;
@@ -199,7 +199,7 @@ fn push_splits(cx: &mut Context<'_>, previous: &PartitionMap, map: &PartitionMap
     let is_split =
         |part: &&Partition| previous.partition(part.group).map(Partition::slots) != Some(part.slots());
     let replicas = map.partitions.iter().filter(is_split).flat_map(|part| part.replicas.iter().copied());
-    let to: BTreeSet<NodeId> = replicas.filter(|node| !map.directory.replicas.contains(node)).collect();
+    let to: SortedSet<NodeId> = replicas.filter(|node| !map.directory.replicas.contains(node)).collect();
     cx.transport.send_control(
         cx.now,
         &Vec::from_iter(to),

@@ -1,7 +1,7 @@
 //! Connects gossip and the failure detector to the links, and combines information from all three to determine which
 //! peers are alive.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -14,6 +14,7 @@ use haystack_wire::message::PeerMessage;
 use haystack_wire::message::directory::NodeInfo;
 use haystack_wire::message::membership::{Beat, Gossip, Member, MemberState};
 use haystack_wire::rng::Rng;
+use haystack_wire::sorted::SortedSet;
 use haystack_wire::time::earliest;
 
 use crate::membership::detector::{self, Detector, DetectorTiming};
@@ -57,7 +58,7 @@ impl Membership {
         self.swim.as_mut()
     }
 
-    pub(super) fn watch(&mut self, now: Instant, peers: BTreeSet<NodeId>) {
+    pub(super) fn watch(&mut self, now: Instant, peers: SortedSet<NodeId>) {
         self.detector.set_peers(now, peers.into_iter());
     }
 
@@ -126,7 +127,7 @@ impl Membership {
 
     /// Sends an empty heartbeat to each linked peer that the failure detector does not watch.
     pub(super) fn send_keepalives(&self, cx: &mut Context<'_>) {
-        let linked: BTreeSet<NodeId> = cx.transport.peers().map(|(_, node)| node).collect();
+        let linked: SortedSet<NodeId> = cx.transport.peers().map(|(_, node)| node).collect();
         for node in linked.difference(&self.detector.peers().collect()) {
             cx.transport.send_keepalive(cx.now, *node, &PeerMessage::Heartbeats(Vec::new()));
         }

@@ -1,11 +1,12 @@
 //! The names of current and recent processes, for log and error messages. They are kept here because gossip and the map
 //! forget a process before its exit is logged.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::net::SocketAddr;
 
 use haystack_wire::ids::NodeId;
 use haystack_wire::message::directory::{NODES_LIMIT, NodeInfo};
+use haystack_wire::sorted::SortedMap;
 
 /// The maximum number of names kept; the oldest is evicted first. Every new map restores the names that are still in
 /// use.
@@ -13,7 +14,7 @@ const NAMES_MAX: usize = 4 * NODES_LIMIT;
 
 #[derive(Debug, Default)]
 pub(super) struct Names {
-    known: BTreeMap<NodeId, (String, SocketAddr)>,
+    known: SortedMap<NodeId, (String, SocketAddr)>,
     order: VecDeque<NodeId>,
 }
 

@@ -1,8 +1,6 @@
 //! Profiles, in which linked peers tell each other their supported feature level, the cluster's mode, their disk's
 //! state and how far they have synced their log.
 
-use std::collections::BTreeMap;
-
 use haystack_wire::frame::Class;
 use haystack_wire::ids::{ClusterId, Epoch, NodeId};
 use haystack_wire::link::LinkId;
@@ -11,6 +9,7 @@ use haystack_wire::message::directory::{NODES_LIMIT, PartitionMap};
 use haystack_wire::message::maintenance::{
     ClusterMode, Condition, DiskState, LEVEL_MIN, LEVEL_RESTORE, Profile, SyncMark,
 };
+use haystack_wire::sorted::SortedMap;
 use haystack_wire::storage::{PeerFacts, Witness};
 
 use crate::node::control::Context;
@@ -34,8 +33,8 @@ pub(in crate::node) struct Profiles {
     /// The newest known mode, and an epoch at which it was in force.
     mode: ClusterMode,
     epoch: Epoch,
-    peers: BTreeMap<NodeId, Peer>,
-    marks: BTreeMap<NodeId, SyncMark>,
+    peers: SortedMap<NodeId, Peer>,
+    marks: SortedMap<NodeId, SyncMark>,
 }
 
 impl Profiles {
@@ -46,8 +45,8 @@ impl Profiles {
             cluster: None,
             mode: ClusterMode::default(),
             epoch: Epoch(0),
-            peers: BTreeMap::new(),
-            marks: BTreeMap::new(),
+            peers: SortedMap::new(),
+            marks: SortedMap::new(),
         }
     }
 

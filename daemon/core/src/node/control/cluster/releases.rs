@@ -1,11 +1,11 @@
 //! Logs the nodes whose release is too old for the cluster's feature level. The coordinator does not admit them, and an old
 //! daemon cannot tell why.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use haystack_wire::Instant;
 use haystack_wire::ids::NodeId;
+use haystack_wire::sorted::SortedMap;
 use slog::warn;
 
 use super::Cluster;
@@ -17,7 +17,7 @@ const GRACE: Duration = Duration::from_secs(3);
 const REPEAT_PERIOD: Duration = Duration::from_secs(300);
 
 /// When to warn next, for each linked node that is too old.
-pub(super) type Outdated = BTreeMap<NodeId, Instant>;
+pub(super) type Outdated = SortedMap<NodeId, Instant>;
 
 impl Cluster {
     pub(super) fn warn_of_old_releases(&mut self, cx: &Context<'_>) {

@@ -30,7 +30,6 @@
 //! members whose copy is from the proposer's former cluster and is older than the new cluster. They leave out the record of
 //! the old cluster's backups.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -48,6 +47,7 @@ use haystack_wire::message::shared::{
     BackupVerdict, Backups, Holding, LocalConfig, Reading, SharedConfig, SharedMessage,
 };
 use haystack_wire::seal::SealError;
+use haystack_wire::sorted::SortedMap;
 use slog::warn;
 
 use super::Cluster;
@@ -91,7 +91,7 @@ pub(in crate::node) struct SharedCopy {
     holding: Holding,
     /// The version on disk. Peers may be told of it later.
     stored: u64,
-    peers: BTreeMap<NodeId, Peer>,
+    peers: SortedMap<NodeId, Peer>,
     /// The peer that was last asked for its copy, and when another may be asked.
     pulled: Option<(NodeId, Instant)>,
     first_map_at: Option<Instant>,
@@ -115,7 +115,7 @@ impl SharedCopy {
             stored: 0,
             keys: config.keys.clone(),
             findings: Vec::new(),
-            peers: BTreeMap::new(),
+            peers: SortedMap::new(),
             pulled: None,
             first_map_at: None,
             is_informed: mutated!(config, ServesUninformed),

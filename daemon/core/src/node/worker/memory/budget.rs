@@ -1,10 +1,9 @@
 //! Admission control that keeps every node within its memory limit (docs/internals/architecture.md#memory-limits).
 
-use std::collections::BTreeMap;
-
 use haystack_wire::ids::{GroupId, NodeId};
 use haystack_wire::message::caches::CacheReport;
 use haystack_wire::message::memory::{MemoryReport, MemoryUsage, WRITE_GROWTH_MAX};
+use haystack_wire::sorted::SortedMap;
 
 use super::caches::{CacheAccount, Requests};
 use super::packing::Packing;
@@ -78,8 +77,8 @@ pub(super) struct Budget {
     /// The part of `limit` that this node cannot use, because of its ceiling.
     withheld: u64,
     /// The linked peers' memory reports. A peer whose release sends none has no entry, and limits no writes.
-    peers: BTreeMap<NodeId, Peer>,
-    accounts: BTreeMap<NodeId, Account>,
+    peers: SortedMap<NodeId, Peer>,
+    accounts: SortedMap<NodeId, Account>,
     mode: Mode,
     /// Whether caches give way. If not, they count like any other data.
     pub(super) has_caches: bool,
@@ -92,8 +91,8 @@ impl Budget {
             me,
             limit,
             withheld: 0,
-            peers: BTreeMap::new(),
-            accounts: BTreeMap::new(),
+            peers: SortedMap::new(),
+            accounts: SortedMap::new(),
             mode: Mode::Stale,
             has_caches: false,
             requests: Requests::default(),
@@ -214,7 +213,7 @@ impl Budget {
 
     #[cold]
     fn recompute(&mut self, groups: &Groups) {
-        let mut shared: BTreeMap<NodeId, Shared> = BTreeMap::new();
+        let mut shared: SortedMap<NodeId, Shared> = SortedMap::new();
         for group in groups.values().filter(|group| group.id() != GroupId::DIRECTORY) {
             let others = group.holders().filter(|node| *node != self.me && group.votes());
             let packing = Packing::of(group);

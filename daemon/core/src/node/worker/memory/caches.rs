@@ -14,13 +14,13 @@
 //! retry. Its leader then asks the partition's nodes for that much room, and they pass the request on to all leaders.
 //! Concurrent writes that crowd each other out ask for room too, up to a third of the attainable bytes.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use haystack_wire::Instant;
 use haystack_wire::ids::NodeId;
 use haystack_wire::message::caches::CacheReport;
 use haystack_wire::message::memory::MemoryUsage;
+use haystack_wire::sorted::SortedMap;
 
 use super::Groups;
 use crate::group::Group;
@@ -114,7 +114,7 @@ impl CacheAccount {
 #[derive(Debug, Default)]
 pub(super) struct Requests {
     /// On each node, for the partitions that this node leads, and until when.
-    own: BTreeMap<NodeId, (u64, Instant)>,
+    own: SortedMap<NodeId, (u64, Instant)>,
 }
 
 impl Requests {

@@ -11,6 +11,7 @@ use haystack_wire::message::caches::CacheReport;
 use haystack_wire::message::directory::{NodeState, PartitionMap};
 use haystack_wire::message::memory::{Footprint, MemoryReport, MemoryUsage, PartitionSize, Pressure};
 use haystack_wire::message::view::Change;
+use haystack_wire::sorted::SortedMap;
 use slog::{Logger, info, warn};
 
 use super::budget::Budget;
@@ -212,7 +213,7 @@ impl MemoryLimiter {
         &mut self,
         groups: &Groups,
         map: Option<&PartitionMap>,
-        peers: &BTreeMap<NodeId, LinkId>,
+        peers: &SortedMap<NodeId, LinkId>,
         mut send: impl FnMut(LinkId, &PeerMessage) -> bool,
     ) {
         self.drift = 0;
@@ -287,7 +288,7 @@ fn step_of(config: &Config) -> u64 {
 
 /// The sum of the differences between two reports, partition by partition.
 fn distance(a: &MemoryReport, b: &MemoryReport) -> u64 {
-    let mut sizes: BTreeMap<GroupId, u64> = a.unshared.iter().map(|size| (size.group, size.bytes)).collect();
+    let mut sizes: SortedMap<GroupId, u64> = a.unshared.iter().map(|size| (size.group, size.bytes)).collect();
     let changed: u64 =
         b.unshared.iter().map(|size| size.bytes.abs_diff(sizes.remove(&size.group).unwrap_or(0))).sum();
     changed + sizes.values().sum::<u64>()
