@@ -1,4 +1,4 @@
-"""Clients find another daemon when theirs fails. tests/queue-faults does the same with whole applications."""
+"""Clients find another daemon when theirs fails. The suite `queues` does the same with whole applications."""
 
 import signal
 import socket

@@ -1,4 +1,4 @@
-"""The checker of tests/queue-faults notices what it is meant to."""
+"""The checker of the suite `queues` notices what it is meant to."""
 
 import pytest
 

@@ -1,5 +1,5 @@
 # shellcheck shell=bash
 # Source this in the repository's root.
 
-. tests/conda.sh
+. tests/scripts/conda.sh
 conda_tools helm kubernetes-helm=4.2

@@ -8,7 +8,7 @@ from daemons import run
 @pytest.fixture
 def cut():
     """A function that drops the packets from one daemon's address to another's, until the test ends."""
-    assert os.environ.get("HAYSTACK_OWN_NETWORK"), "this changes the firewall: use tests/operator/run"
+    assert os.environ.get("HAYSTACK_OWN_NETWORK"), "this changes the firewall: use `tests/run operator`"
     # Tests in other processes share the network namespace.
     table = f"inet test{os.getpid()}"
     run("nft", f"add table {table}; add chain {table} input {{ type filter hook input priority 0; }}")

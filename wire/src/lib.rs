@@ -65,5 +65,6 @@ pub use haystack_link::{arena, batch, datagram, frame, keys, seal};
 #[cfg(test)]
 fn seeded(cases: u32) -> proptest::test_runner::Config {
     let rng_seed = proptest::test_runner::RngSeed::Fixed(0x6861_7973);
+    let cases = haystack_kit::scaled(cases);
     proptest::test_runner::Config { cases, rng_seed, failure_persistence: None, ..Default::default() }
 }

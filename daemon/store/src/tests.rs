@@ -109,5 +109,6 @@ fn pairs(store: &Store, limit: usize) -> Vec<Pair> {
 /// A deterministic proptest configuration that writes no regression files.
 pub(super) fn seeded(cases: u32) -> proptest::test_runner::Config {
     let rng_seed = proptest::test_runner::RngSeed::Fixed(0x6861_7973);
+    let cases = haystack_kit::scaled(cases);
     proptest::test_runner::Config { cases, rng_seed, failure_persistence: None, ..Default::default() }
 }

@@ -5,4 +5,5 @@
 mod docs;
 mod imports;
 mod rules;
+mod suites;
 mod workspace;

@@ -365,7 +365,7 @@ fn few_tests_depend_on_the_default_deadlines() {
     const TESTS_MAX: usize = 12;
     let mut found = Vec::new();
     for path in members().iter().flat_map(|dir| sources(&root().join(dir))) {
-        let is_marked = |line: &str| line.starts_with("#[ignore = \"tests the default deadlines");
+        let is_marked = |line: &str| line.starts_with("#[ignore = \"tests/run deadlines: tests the default");
         let lines = code(&path).into_iter().filter(|(_, line)| is_marked(line.trim()));
         found.extend(lines.map(|(number, _)| format!("{}:{number}", path.display())));
     }

@@ -83,7 +83,7 @@ def trial(system, library, options):
 
 def parse_options():
     parser = argparse.ArgumentParser(
-        "tests/queue-faults", description=__doc__, formatter_class=argparse.ArgumentDefaultsHelpFormatter
+        "tests/run queues --", description=__doc__, formatter_class=argparse.ArgumentDefaultsHelpFormatter
     )
     parser.add_argument("--library", choices=LIBRARIES, nargs="+", help="the job queue: bullmq, or with --failover all")
     parser.add_argument("--systems", choices=SYSTEMS, nargs="+", default=["haystack", "sentinel"], help="what to test")
@@ -108,7 +108,7 @@ def parse_options():
     if not (os.path.isabs(options.dir) and os.path.isdir(options.dir)):
         parser.error(f"--dir {options.dir} is not the absolute path of a directory")
     if not os.environ.get("HAYSTACK_OWN_NETWORK"):
-        parser.error("this changes the firewall: use tests/queue-faults")
+        parser.error("this changes the firewall: use `tests/run queues`")
     return options
 
 

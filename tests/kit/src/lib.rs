@@ -7,7 +7,7 @@
 //! | [`Queue`], [`Network::route`] | clock, arrival times | merge arrivals with their own events |
 //!
 //! [`Disk`] is a file system that simulates power failures, lack of space and silent corruption. [`redis`] is the
-//! client of the Redis port's tests.
+//! client of the Redis port's tests. [`scaled`] sets the size of tests that repeat a random experiment.
 //!
 //! A run depends only on the seed of its [`Dice`]. A time given as `u64` counts nanoseconds. The kit depends on no
 //! other crate, so every crate's unit tests can use it.
@@ -18,6 +18,7 @@ mod faults;
 mod network;
 mod queue;
 pub mod redis;
+mod scale;
 mod sim;
 
 pub use dice::{Dice, Ppm};
@@ -25,6 +26,7 @@ pub use disk::{CopyOnWrite, Disk, Rot};
 pub use faults::{Bursts, Damage, FaultCounts, Faults, LinkFault};
 pub use network::{Arrival, Envelope, Network};
 pub use queue::Queue;
+pub use scale::scaled;
 pub use sim::{Process, Sim};
 
 const fn nanos(duration: std::time::Duration) -> u64 {

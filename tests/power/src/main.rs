@@ -36,7 +36,7 @@ use trial::{Moment, Trial};
 /// Cut the power of a durable cluster under load, and check that it returns with every acknowledged write. Then check that
 /// daemons without syncs fail the same test
 #[derive(Debug, StructOpt)]
-#[structopt(name = "tests/power-cuts")]
+#[structopt(name = "tests/run power-cuts --")]
 struct Cli {
     /// Number of power cuts
     #[structopt(long, default_value = "4")]
@@ -60,7 +60,7 @@ fn main() -> ExitCode {
     match run(&cli) {
         Ok(()) => ExitCode::SUCCESS,
         Err(why) => {
-            eprintln!("tests/power-cuts: {why}");
+            eprintln!("power-cuts: {why}");
             ExitCode::FAILURE
         }
     }

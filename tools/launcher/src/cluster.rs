@@ -118,9 +118,9 @@ impl Cluster {
     }
 
     /// Like [`Cluster::unstarted`], for tests of the Redis port. With [`prebuilt`] daemons, the cluster has a key and
-    /// the other settings that `haystackctl init` writes, unless `flags` has them.
+    /// the other settings that `haystackctl init` writes, unless `flags` has them or `HAYSTACK_IN_MEMORY` is set.
     pub fn for_redis(count: usize, flags: &[&str]) -> Self {
-        if prebuilt().is_none() {
+        if prebuilt().is_none() || std::env::var_os("HAYSTACK_IN_MEMORY").is_some() {
             return Self::unstarted(count, flags);
         }
         let is_free = |(name, _): &(&str, &str)| !flags.iter().any(|flag| flag.starts_with(name));

@@ -1,5 +1,6 @@
 //! Tests the checker on known histories, and against brute force on small random ones.
 
+use haystack_kit::scaled;
 use haystack_wire::rng::Rng;
 
 use super::*;
@@ -98,7 +99,7 @@ fn any_order(history: &[Operation], left: &[usize], value: Option<u64>) -> bool 
 fn checker_agrees_with_brute_force_on_small_random_histories() {
     let mut rng = Rng::from_u64(1);
     let mut accepted = 0;
-    for _ in 0..20_000 {
+    for _ in 0..scaled(20_000) {
         let mut value = || Some(rng.below(3)).filter(|value| *value > 0);
         let mut history = Vec::new();
         for _ in 0..5 {
@@ -126,5 +127,8 @@ fn checker_agrees_with_brute_force_on_small_random_histories() {
         assert_eq!(check(&history).is_ok(), expected, "{history:#?}");
         accepted += usize::from(expected);
     }
-    assert!((1000..19_000).contains(&accepted), "{accepted} accepted: the sample is too one-sided");
+    assert!(
+        (scaled(1000)..scaled(19_000)).contains(&accepted),
+        "{accepted} accepted: the sample is too one-sided"
+    );
 }

@@ -293,6 +293,7 @@ mod tests {
 
     /// This test would take minutes if insertion were linear in the number of fragments.
     #[test]
+    #[ignore = "tests/run full-size"]
     fn reassembly_handles_a_million_out_of_order_fragments() {
         const MANY: u32 = 400_000;
         let mut assembly = Assembly::default();

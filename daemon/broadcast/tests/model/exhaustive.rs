@@ -74,6 +74,7 @@ fn two_ballots_are_safe() {
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn three_ballots_are_safe() {
     short("A:x B:y C:", &[], TAKEOVER);
 }
@@ -84,6 +85,7 @@ fn reordered_entries_are_safe() {
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn restarts_are_safe() {
     short("A:x B:", &[SlowDisks], TAKEOVER);
 }
@@ -101,12 +103,14 @@ fn snapshots_are_safe() {
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn reads_are_safe() {
     short("A:x B:y", &[ReadVotes], &["read by vote"]);
     short("A: B:x", &[ReadChecks], &["read by round"]);
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn timers_are_safe() {
     short("A:x B:", &[Stalls], &["promises_disregarded"]);
     short("A:x B:", &[Heartbeats], TAKEOVER);
@@ -115,7 +119,7 @@ fn timers_are_safe() {
 
 /// Up to renaming the replicas, these are all ways to give them three ballots.
 #[test]
-#[ignore = "takes minutes: run tests/soak"]
+#[ignore = "tests/run models"]
 fn three_ballots_with_an_entry_each_are_safe() {
     for ballots in ["A:x B:y C:z", "A:x B:y A:z", "A:x B:y B:z", "A:x A:y B:z"] {
         long(ballots, &[], TAKEOVER);
@@ -124,19 +128,19 @@ fn three_ballots_with_an_entry_each_are_safe() {
 }
 
 #[test]
-#[ignore = "takes minutes: run tests/soak"]
+#[ignore = "tests/run models"]
 fn three_ballots_with_restarts_are_safe() {
     long("A:x B:y C:z", &[Disks], TAKEOVER);
 }
 
 #[test]
-#[ignore = "takes minutes: run tests/soak"]
+#[ignore = "tests/run models"]
 fn four_ballots_are_safe() {
     long("A:x B:y C: A:", &[], TAKEOVER);
 }
 
 #[test]
-#[ignore = "takes minutes: run tests/soak"]
+#[ignore = "tests/run models"]
 fn longer_logs_are_safe() {
     long("A:xy B:z", &[], &["adopted_entries", "synced_truncating", "gap_filled"]);
     long("A:xy B:", &[Batches], TAKEOVER);
@@ -145,7 +149,7 @@ fn longer_logs_are_safe() {
 }
 
 #[test]
-#[ignore = "takes minutes: run tests/soak"]
+#[ignore = "tests/run models"]
 fn restarts_are_safe_in_larger_bounds() {
     long("A:x B:y", &[SlowDisks], TAKEOVER);
     long("A:! B:x", &[Disks], TAKEOVER);
@@ -153,7 +157,7 @@ fn restarts_are_safe_in_larger_bounds() {
 }
 
 #[test]
-#[ignore = "takes minutes: run tests/soak"]
+#[ignore = "tests/run models"]
 fn reads_are_safe_in_larger_bounds() {
     long("A:x B:y", &[ReadVotes, Disks], &["read by vote"]);
     long("A:x B:y", &[ReadChecks], &["read by round"]);
@@ -161,7 +165,7 @@ fn reads_are_safe_in_larger_bounds() {
 }
 
 #[test]
-#[ignore = "takes minutes: run tests/soak"]
+#[ignore = "tests/run models"]
 fn other_features_are_safe_in_larger_bounds() {
     long("A:x B:y", &[Snapshots, Emptying], &["adopted_snapshot", "synced_snapshot", "evicted"]);
     long("A:x B:y", &[Stalls], &["promises_disregarded"]);

@@ -19,12 +19,12 @@
 //!
 //! ```text
 //! cargo test -p haystack-broadcast --test model -- --nocapture
-//! cargo test --profile night -p haystack-broadcast --test model -- --ignored --nocapture
+//! tests/run full-size -- --nocapture exhaustive:: mutations::
+//! tests/run models -- --nocapture
 //! ```
 //!
-//! The first command runs the small bounds, and the second runs those of the soak. They print each search's number of
-//! states, and a counterexample for each mutation. On a 2 GHz Xeon, the small bounds take about 15 s of processor time. The
-//! soak's take about 8 minutes, and a search needs up to about 430 MiB.
+//! The commands run ever larger bounds. They print each search's number of states, and a counterexample for each mutation.
+//! On a 2 GHz Xeon, the largest bounds take about 8 minutes of processor time, and a search needs up to about 430 MiB.
 //!
 //! # Method
 //!

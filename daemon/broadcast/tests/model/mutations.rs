@@ -95,12 +95,13 @@ fn catch(pairings: &[Pairing], states_max: usize) {
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn mutations_are_caught() {
     catch(SHORT, SHORT_STATES_MAX);
 }
 
 #[test]
-#[ignore = "takes minutes: run tests/soak"]
+#[ignore = "tests/run models"]
 fn mutations_are_caught_in_larger_bounds() {
     catch(LONG, LONG_STATES_MAX);
     catch(DAMAGE, LONG_STATES_MAX);
@@ -108,7 +109,7 @@ fn mutations_are_caught_in_larger_bounds() {
 
 /// Otherwise the model, and not the mutation, could be the cause of a violation.
 #[test]
-#[ignore = "takes minutes: run tests/soak"]
+#[ignore = "tests/run models"]
 fn the_same_bounds_are_safe_without_mutations() {
     let mut checked = Vec::new();
     for &(_, ballots, features, _) in SHORT {

@@ -65,7 +65,7 @@ fn reductions_lose_no_replica_state_or_shorter_counterexample() {
 }
 
 #[test]
-#[ignore = "takes minutes: run tests/soak"]
+#[ignore = "tests/run models"]
 fn reductions_lose_nothing_in_larger_bounds() {
     assert_same_replica_states(&Bounds::new("A:x B:", &[]));
     assert_same_replica_states(&Bounds::new("A:x", &[Feature::SlowDisks, Feature::Snapshots]));

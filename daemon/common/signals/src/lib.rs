@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    #[ignore = "needs the kill program of procps"]
+    #[ignore = "tests/run e2e: needs the kill program of procps"]
     fn shell_probe_and_procfs_agree_on_which_signals_are_ignored() {
         assert_eq!(TERMINATING.map(shell_survives), TERMINATING.map(is_ignored));
     }

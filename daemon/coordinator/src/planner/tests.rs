@@ -2,6 +2,7 @@ use std::collections::BTreeSet;
 
 use std::net::SocketAddr;
 
+use haystack_kit::scaled;
 use haystack_wire::ids::{ClusterId, HistoryId};
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::directory::{
@@ -246,7 +247,7 @@ fn new_cluster_needs_no_plans() {
 
 #[test]
 fn placement_converges_after_random_disturbances() {
-    for seed in 0..300 {
+    for seed in 0..scaled(300) {
         let mut rng = Rng::from_u64(seed);
         let nodes = 1 + rng.below(9) as u8;
         let zones = [0, 0, 2, 3][rng.below(4) as usize];
@@ -459,7 +460,7 @@ fn draining_node_loses_its_directory_replica_even_if_no_replacement_is_available
 /// On full nodes, the small moves of a goal are possible while the large ones that justify them are not.
 #[test]
 fn rebalancing_ends_although_nodes_lack_room_for_some_moves() {
-    for seed in 0..150 {
+    for seed in 0..scaled(150) {
         let mut rng = Rng::from_u64(seed);
         let mut draw = |least: u64, most: u64| least + rng.below(most - least + 1);
         let nodes = draw(4, 7);
@@ -484,7 +485,7 @@ fn rebalancing_ends_although_nodes_lack_room_for_some_moves() {
 /// Uneven failure domains force chains of moves, and a group of one or two replicas needs two plans for each move.
 #[test]
 fn rebalancing_ends_with_any_failure_domains_and_concurrency_limit() {
-    for seed in 0..60 {
+    for seed in 0..scaled(60) {
         let mut rng = Rng::from_u64(seed);
         let mut draw = |least: u64, most: u64| least + rng.below(most - least + 1);
         let degree = [1, 2, 2, 2, 3, 4, 5][draw(0, 6) as usize];

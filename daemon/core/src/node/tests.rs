@@ -284,6 +284,7 @@ fn initial_member_that_misses_the_first_map_still_starts_its_replicas() {
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn members_without_a_map_fetch_it_from_the_only_member_that_has_it() {
     let mut sim = NodeSim::founders(9, 9, 1);
     sim.pass(Duration::from_secs(2));
@@ -316,6 +317,7 @@ fn map_does_not_start_an_empty_replica_of_a_split_off_partition() {
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn dead_coordinator_is_replaced_and_marked_down_in_the_node_table() {
     let mut sim = NodeSim::founders(5, 5, 8);
     sim.pass(Duration::from_secs(3));
@@ -391,6 +393,7 @@ fn a_daemon_whose_name_is_taken_is_not_admitted_and_says_why() {
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn two_clusters_with_each_others_seeds_do_not_merge() {
     let mut sim = NodeSim::founders(3, 3, 4);
     for at in 3..6 {
@@ -572,6 +575,7 @@ fn mismatched_peer_configuration_is_named_in_the_status() {
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn node_restarted_after_long_downtime_replaces_its_predecessor() {
     let mut sim = NodeSim::founders(3, 3, 4);
     sim.pass(Duration::from_secs(3));
@@ -636,6 +640,7 @@ fn abandoning_a_cluster_clears_the_map_and_coordinator() {
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn peer_with_a_live_link_is_neither_suspected_nor_replaced() {
     let mut sim = NodeSim::founders(3, 3, 4);
     sim.pass(Duration::from_secs(3));

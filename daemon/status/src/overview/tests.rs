@@ -72,6 +72,7 @@ fn traffic_is_computed_between_refreshes_and_skips_a_node_whose_counters_were_re
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn a_large_cluster_is_polled_in_rotation_and_a_cut_link_stays_visible() {
     let mut own = status_of(1);
     let row = |number: u8| NodeStatus {

@@ -6,6 +6,7 @@ mod limits;
 
 mod receipts;
 
+use haystack_kit::scaled;
 use haystack_wire::codec::{decode_whole, encode_whole};
 use haystack_wire::message::client::VALUE_LIMIT;
 use haystack_wire::message::data::{
@@ -377,7 +378,7 @@ fn read_checkpoint(log: &mut Log, id: FrozenId, mut between_pieces: impl FnMut(&
 fn tables_survive_snapshots_checkpoints_and_splits_while_they_change() {
     let mut keys: Vec<Bytes> = (0..40).map(|n| key(true, n)).collect();
     keys.push(format!("{{{}}}", str::from_utf8(&keys[0]).unwrap()).bytes().cycle().take(KEY_LIMIT).collect());
-    for seed in 0..30 {
+    for seed in 0..scaled(30) {
         let mut log = Log::new();
         let mut rng = Rng::from_u64(seed);
         churn(&mut log, &keys, &mut rng);

@@ -113,6 +113,7 @@ fn an_overlay_that_grows_too_large_ends_the_snapshot() {
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn each_snapshot_piece_scans_a_bounded_range_and_makes_progress() {
     let mut log = log();
     let mut seq = 1;

@@ -4,6 +4,7 @@ mod memory;
 
 use std::collections::BTreeMap;
 
+use haystack_kit::scaled;
 use haystack_wire::ids::LogIndex;
 use haystack_wire::layout::size::{BLOCK_OVERHEAD, RECORD_OVERHEAD};
 use haystack_wire::rng::Rng;
@@ -216,7 +217,7 @@ fn nodes(node: &Node) -> usize {
 
 #[test]
 fn an_emptied_tree_shrinks_whatever_the_order_of_removal() {
-    for seed in 0..1_500 {
+    for seed in 0..scaled(1_500) {
         let mut tree = Tree::new(HOME, Shape::TINY);
         let mut rng = Rng::from_u64(seed);
         let mut keys: Vec<[u8; 2]> = (0..200_u16).map(u16::to_be_bytes).collect();
@@ -354,6 +355,7 @@ fn large_values_are_shared_and_not_copied() {
 /// Covers nodes with more than eight slots, keys that differ at or just past the cached head bytes, sequential and
 /// random access, hints, and in-place overwrites.
 #[test]
+#[ignore = "tests/run full-size"]
 fn wide_nodes_find_keys_with_long_shared_prefixes() {
     let shapes =
         [Shape { fanout: 40, ..Shape::TINY }, Shape { slots: 50, fanout: 20, ..Shape::TINY }, Shape::DEFAULT];
@@ -384,6 +386,7 @@ fn wide_nodes_find_keys_with_long_shared_prefixes() {
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn records_of_every_size_and_header_layout_read_back_unchanged() {
     let mut tree = Tree::new(HOME, Shape::DEFAULT);
     let mut model = Model::new();

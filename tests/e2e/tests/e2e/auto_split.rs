@@ -25,6 +25,7 @@ fn await_reason(cluster: &Cluster, reason: &str) {
 }
 
 #[test]
+#[ignore = "tests/run e2e"]
 fn cluster_that_opts_in_splits_by_size_after_a_restart_and_explains_what_it_does() {
     let mut cluster = Cluster::durable(3, &["--partitions", "1"]);
     assert_eq!(cluster.ask(&["config", "get"])["auto_split"], false);
@@ -57,6 +58,7 @@ fn neither_founders_nor_new_nodes_cause_a_split() {
 }
 
 #[test]
+#[ignore = "tests/run e2e"]
 fn new_nodes_take_the_neighbours_of_a_hash_tag_that_fills_its_nodes() {
     let mut cluster = Cluster::found(3, &[AUTO, &["--memory-limit", "4MiB"]].concat());
     let value = "v".repeat(100_000);
@@ -71,6 +73,7 @@ fn new_nodes_take_the_neighbours_of_a_hash_tag_that_fills_its_nodes() {
 }
 
 #[test]
+#[ignore = "tests/run e2e"]
 fn burst_of_watches_beyond_the_limit_of_one_partition_succeeds() {
     let cluster = Cluster::found(1, &[AUTO, &["--replicas", "1"]].concat());
     tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap().block_on(async {

@@ -97,6 +97,7 @@ pub(crate) fn restore_in_part(cluster: &Cluster, file: &str, keys: impl Iterator
 }
 
 #[test]
+#[ignore = "tests/run e2e"]
 fn a_backup_under_load_restores_into_five_nodes_with_every_acknowledged_write() {
     let mut source = Cluster::found(3, &["--partitions=2"]);
     fill(&source, 3000);
@@ -146,6 +147,7 @@ fn a_backup_under_load_restores_into_five_nodes_with_every_acknowledged_write() 
 }
 
 #[test]
+#[ignore = "tests/run e2e"]
 fn an_unfinished_restore_blocks_clients_survives_crashes_and_resumes() {
     let dir = tempfile::tempdir().unwrap();
     let file = path(&dir, "full");

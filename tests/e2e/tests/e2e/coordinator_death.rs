@@ -75,7 +75,7 @@ fn new_coordinator(cluster: &Cluster, survivors: &[String], dead: &BTreeSet<Stri
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
+#[ignore = "tests/run e2e"]
 fn nine_daemons_survive_killing_the_coordinator_and_two_others() {
     let began = Instant::now();
     // Repair is delayed so that the test can count the missing replicas.

@@ -86,6 +86,7 @@ fn stop_together(cluster: &mut Cluster, names: [&str; 2]) {
 }
 
 #[test]
+#[ignore = "tests/run e2e"]
 fn hosts_in_memory_mode_restart_one_after_another_without_losing_a_key() {
     let mut cluster = three_hosts_in_memory_mode();
     (0..20).for_each(|key| drop(cluster.order(&["put", &format!("k{key}"), "v"])));

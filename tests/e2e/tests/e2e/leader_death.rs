@@ -1,10 +1,12 @@
 //! Kills the daemon that leads the most partitions while a word list is being loaded.
 
 use std::collections::BTreeMap;
-use std::fs;
+use std::io::Write as _;
 use std::process::{Child, Stdio};
+use std::thread;
 
 use haystack_e2e::{Dev, json, text, word_lines};
+use haystack_kit::scaled;
 use serde_json::Value;
 
 fn status(dev: &Dev) -> Value {
@@ -38,17 +40,25 @@ fn wait_for_keys(dev: &Dev, load: &mut Child, least: u64) {
 
 #[test]
 fn load_writes_each_key_once_when_the_busiest_leader_is_killed() {
-    let lines = word_lines();
-    let dir = tempfile::tempdir().unwrap();
-    let file = dir.path().join("words.tsv");
-    fs::write(&file, [lines.join(&b'\n'), vec![b'\n']].concat()).unwrap();
+    let mut lines = word_lines();
+    lines.truncate(scaled(lines.len()));
+    let input = |lines: &[Vec<u8>]| [lines.join(&b'\n'), vec![b'\n']].concat();
+    let (early, late) = lines.split_at(lines.len() * 9 / 10);
 
     let dev = Dev::start(&[]);
     let victim = busiest(&dev);
-    let mut command = dev.ctl_command(&["load", file.to_str().unwrap(), "--timeout", "60"]);
-    let mut load = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    wait_for_keys(&dev, &mut load, 10_000);
-    dev.kill(&victim);
+    let mut command = dev.ctl_command(&["load", "-", "--timeout", "60"]);
+    let mut load =
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut stdin = load.stdin.take().unwrap();
+    // The last lines follow the kill, so that the load cannot end before it.
+    thread::scope(|scope| {
+        scope.spawn(|| stdin.write_all(&input(early)).unwrap());
+        wait_for_keys(&dev, &mut load, lines.len() as u64 / 10);
+        dev.kill(&victim);
+    });
+    stdin.write_all(&input(late)).unwrap();
+    drop(stdin);
     let output = load.wait_with_output().unwrap();
     let said = text(&output.stderr) + &text(&output.stdout);
     assert_eq!(output.status.code(), Some(0), "{said}");

@@ -113,6 +113,7 @@ fn replicas(dev: &Dev) -> BTreeSet<usize> {
 }
 
 #[test]
+#[ignore = "tests/run e2e"]
 fn forced_recovery_restores_service_after_three_of_five_are_killed() {
     let dev = five();
     let mut client = connection(&dev);
@@ -133,6 +134,7 @@ fn forced_recovery_restores_service_after_three_of_five_are_killed() {
 }
 
 #[test]
+#[ignore = "tests/run e2e"]
 fn paused_majority_rejoins_without_undoing_a_forced_recovery() {
     let dev = five();
     let mut client = connection(&dev);

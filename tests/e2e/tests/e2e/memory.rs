@@ -53,6 +53,7 @@ fn fill_and_recover(cluster: &Cluster, when_full: impl Fn()) {
 }
 
 #[test]
+#[ignore = "tests/run e2e"]
 fn status_and_logs_report_memory_filled_by_one_hash_tag() {
     let cluster = Cluster::found(3, &["--memory-limit", "16MiB"]);
     fill_and_recover(&cluster, || await_log(&cluster, "n3", "memory is full"));
@@ -60,6 +61,7 @@ fn status_and_logs_report_memory_filled_by_one_hash_tag() {
 }
 
 #[test]
+#[ignore = "tests/run e2e"]
 fn load_succeeds_within_the_memory_limit_and_beyond_it_fails_naming_the_limit() {
     let cluster = Cluster::found(3, &["--memory-limit", "16MiB"]);
     let load = |keys: std::ops::Range<u32>| {
@@ -94,6 +96,7 @@ fn a_limit_beyond_the_hosts_memory_is_logged() {
 }
 
 #[test]
+#[ignore = "tests/run e2e"]
 fn nodes_of_unequal_memory_fill_evenly() {
     let mut cluster = Cluster::unstarted(5, &["--partitions", "32"]);
     for (number, limit) in (1..).zip(["16MiB", "16MiB", "32MiB", "32MiB", "32MiB"]) {

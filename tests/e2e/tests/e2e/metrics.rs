@@ -8,7 +8,7 @@ use haystack_e2e::metrics::{get, value};
 use haystack_e2e::{Cluster, feed, ports, text, word_lines};
 
 #[test]
-#[ignore = "needs promtool"]
+#[ignore = "tests/run e2e: needs promtool"]
 fn metrics_pass_promtool_and_counters_rise_under_load() {
     let mut cluster = Cluster::found(3, &["--partitions", "4"]);
     let addr = ports::address();

@@ -77,7 +77,7 @@ fn command_rewriting_changes_only_addresses() {
 }
 
 #[test]
-#[ignore = "needs bash and cmp"]
+#[ignore = "tests/run e2e: needs bash and cmp"]
 fn every_command_of_the_readme_succeeds() {
     let lines = fences("sh");
     assert!(lines.len() >= 20, "the manual lost its commands");
@@ -95,7 +95,7 @@ fn every_command_of_the_readme_succeeds() {
 }
 
 #[test]
-#[ignore = "slow: builds the other programs of the workspace"]
+#[ignore = "tests/run e2e: builds the other programs of the workspace"]
 fn console_blocks_name_existing_programs_and_flags() {
     let guide = pages(&root().join("docs/operations"));
     for line in fences("console") {

@@ -36,7 +36,7 @@ fn survives(records: usize, restarts: impl FnOnce(&mut Cluster)) {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
+#[ignore = "tests/run e2e"]
 fn ten_restarts_gated_only_by_readyz_lose_nothing() {
     survives(100_000, |cluster| {
         let probes = NAMES.map(|_| ports::address());
@@ -63,6 +63,7 @@ fn ten_restarts_gated_only_by_readyz_lose_nothing() {
 }
 
 #[test]
+#[ignore = "tests/run e2e"]
 fn kills_gated_by_wait_ready_lose_nothing() {
     survives(10_000, |cluster| {
         for name in NAMES {
@@ -74,6 +75,7 @@ fn kills_gated_by_wait_ready_lose_nothing() {
 }
 
 #[test]
+#[ignore = "tests/run e2e"]
 fn sigterm_during_a_pending_repair_delays_the_stop_until_the_repair_ends() {
     survives(10_000, |cluster| {
         // The long `repair_after` keeps the repair pending until n1 restarts, which proves that its old process has

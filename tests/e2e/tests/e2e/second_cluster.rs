@@ -70,6 +70,7 @@ fn a_wiped_founder_rejoins_after_a_stop_and_after_a_kill() {
 }
 
 #[test]
+#[ignore = "tests/run e2e"]
 fn commands_tell_a_wiped_node_from_its_successor_while_repairs_are_paused() {
     let mut cluster = cluster();
     cluster.order(&["config", "set", "repair_after", "3s"]);
@@ -129,7 +130,7 @@ fn restarted_joiners_block_the_bootstrap_until_the_data_is_abandoned() {
 
 /// A client sees both clusters only if their daemons answer within its short wait for all addresses.
 #[test]
-#[ignore = "needs an idle host"]
+#[ignore = "tests/run deadlines: needs an idle host"]
 fn a_second_cluster_is_reported_by_daemons_and_commands() {
     let mut cluster = cluster();
     cluster.stop("n1");
@@ -203,6 +204,7 @@ fn an_empty_second_cluster_joins_the_first() {
 }
 
 #[test]
+#[ignore = "tests/run e2e"]
 fn a_second_cluster_with_data_stays_fenced_across_restarts_and_can_be_saved() {
     let (mut cluster, mut redis) = second_durable_cluster();
     let founder = cluster.address("n1");

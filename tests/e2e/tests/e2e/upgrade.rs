@@ -1,6 +1,5 @@
-//! Compatibility with the earlier releases. `tests/upgrade` builds them and runs these tests.
-//!
-//! Without `--all`, it selects the tests of the last release by their names, which must contain `fifth_release` or the like.
+//! Compatibility with the earlier releases. The suite `upgrade` builds the last one and runs its tests, and `old-upgrades`
+//! does so for the others.
 
 mod collections;
 mod durable;
@@ -18,6 +17,7 @@ use haystack_client::{AdminReply, AdminTarget, Connection, Maintenance};
 use haystack_e2e::load::{Load, PERIOD};
 use haystack_e2e::{Cluster, binary, feed, is_whole, json, linear, poll, text};
 use haystack_wire::layout::stream::groups::LEVEL_GROUPS;
+use haystack_wire::message::caches::LEVEL_CACHES;
 use haystack_wire::message::maintenance::{LEVEL_DATA, LEVEL_MAX, LEVEL_MIN};
 use haystack_wire::message::patch::LEVEL_PATCHES;
 use haystack_wire::message::rows::LEVEL_COLLECTIONS;
@@ -40,14 +40,15 @@ const SECOND: Release = Release { line: 2, level: LEVEL_DATA, flags: &["--partit
 const THIRD: Release = Release { line: 3, level: LEVEL_COLLECTIONS, flags: SECOND.flags };
 const FOURTH: Release = Release { line: 4, level: LEVEL_GROUPS, flags: SECOND.flags };
 const FIFTH: Release = Release { line: 5, level: LEVEL_PATCHES, flags: SECOND.flags };
+const SIXTH: Release = Release { line: 6, level: LEVEL_CACHES, flags: SECOND.flags };
 
 impl Release {
     fn binary(&self, name: &str) -> PathBuf {
         let dir = std::env::var_os("HAYSTACK_OLD_BINARIES")
-            .expect("HAYSTACK_OLD_BINARIES is not set: run tests/upgrade");
+            .expect("HAYSTACK_OLD_BINARIES is not set: run `tests/run upgrade`");
         let commit = &include_str!("../../../releases").lines().nth(self.line - 1).unwrap()[..7];
         let path = Path::new(&dir).join(commit).join(name);
-        assert!(path.exists(), "{} is missing: run tests/upgrade --all", path.display());
+        assert!(path.exists(), "{} is missing: run `tests/run upgrade old-upgrades`", path.display());
         path
     }
 }
@@ -151,13 +152,13 @@ fn check_commands(haystackd: PathBuf, haystackctl: PathBuf, flags: &[&str]) -> (
 }
 
 #[test]
-#[ignore = "needs earlier releases: run tests/upgrade --all"]
+#[ignore = "tests/run old-upgrades"]
 fn the_old_haystackctl_works_with_new_daemons() {
     check_commands(binary("haystackd"), FIRST.binary("haystackctl"), FLAGS);
 }
 
 #[test]
-#[ignore = "needs earlier releases: run tests/upgrade --all"]
+#[ignore = "tests/run old-upgrades"]
 fn old_programs_refuse_collections_instead_of_omitting_them() {
     const LIST: &str = r#"{"key":"list","type":"list","elements":["a"]}"#;
     let cluster = Cluster::found(1, FLAGS);
@@ -190,7 +191,7 @@ fn old_programs_refuse_collections_instead_of_omitting_them() {
 }
 
 #[test]
-#[ignore = "needs earlier releases: run tests/upgrade --all"]
+#[ignore = "tests/run old-upgrades"]
 fn old_programs_refuse_long_values_instead_of_truncating_them() {
     let cluster = Cluster::found(1, FLAGS);
     let dir = tempfile::tempdir().unwrap();
@@ -236,7 +237,7 @@ fn old_programs_refuse_long_values_instead_of_truncating_them() {
 }
 
 #[test]
-#[ignore = "needs earlier releases: run tests/upgrade --all"]
+#[ignore = "tests/run old-upgrades"]
 fn the_client_works_with_old_daemons_and_reports_features_that_need_an_upgrade() {
     use haystack_client::{BlockingClient, CasOutcome, ClientError, Expect, LockOptions, Op, Resolution};
     use std::time::Duration;
@@ -266,7 +267,7 @@ fn the_client_works_with_old_daemons_and_reports_features_that_need_an_upgrade()
 }
 
 #[test]
-#[ignore = "needs earlier releases: run tests/upgrade --all"]
+#[ignore = "tests/run old-upgrades"]
 fn the_new_haystackctl_works_with_old_daemons() {
     check_commands(FIRST.binary("haystackd"), binary("haystackctl"), FLAGS);
 }
@@ -315,7 +316,7 @@ fn upgrade_under_load(from: &Release, upgrade: impl FnOnce(&mut Cluster, &Ctl, &
 }
 
 #[test]
-#[ignore = "needs earlier releases: run tests/upgrade --all"]
+#[ignore = "tests/run old-upgrades"]
 fn a_rolling_upgrade_under_load_keeps_every_key() {
     upgrade_under_load(&FIRST, |cluster, old, new| {
         old.ok("rolling-check --wait");
@@ -368,7 +369,7 @@ fn check_level_is_too_low(ctl: &Ctl) {
 }
 
 #[test]
-#[ignore = "needs earlier releases: run tests/upgrade --all"]
+#[ignore = "tests/run old-upgrades"]
 fn new_commands_are_refused_until_the_level_is_raised() {
     let mut cluster = Cluster::bootstrap_keyed(FIRST.binary("haystackd"), 3, FLAGS);
     let ctl = &Ctl::new(binary("haystackctl"), &cluster);
@@ -402,7 +403,7 @@ fn new_commands_are_refused_until_the_level_is_raised() {
 }
 
 #[test]
-#[ignore = "needs earlier releases: run tests/upgrade --all"]
+#[ignore = "tests/run old-upgrades"]
 fn cluster_converted_to_durable_mode_under_load_survives_killing_all_nodes() {
     let mut cluster = upgrade_under_load(&FIRST, |cluster, old, new| {
         new.ok("rolling-check --wait");
@@ -429,7 +430,7 @@ fn cluster_converted_to_durable_mode_under_load_survives_killing_all_nodes() {
 }
 
 #[test]
-#[ignore = "needs earlier releases: run tests/upgrade --all"]
+#[ignore = "tests/run old-upgrades"]
 fn status_and_logs_name_nodes_refused_because_their_release_is_too_old() {
     let mut cluster = Cluster::found(3, FLAGS);
     cluster.stop("n1");

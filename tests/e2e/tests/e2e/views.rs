@@ -78,7 +78,7 @@ fn lose(cluster: &mut Cluster, name: &str) {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
+#[ignore = "tests/run e2e"]
 fn reconfigurations_under_load_are_linearizable_and_cause_no_client_error() {
     let cluster = Cluster::found(3, &["--partitions=8", "--repair-after=1"]);
     let load = Load::start(CLIENTS, &cluster.client(), &keys());

@@ -19,7 +19,7 @@ fn serves_at(advertised: &[&str], entries: &[&str]) {
 }
 
 #[test]
-#[ignore = "needs user namespaces and iproute2"]
+#[ignore = "tests/run e2e: needs user namespaces and iproute2"]
 fn hosts_with_two_ipv4_addresses_form_a_cluster_and_serve_at_both() {
     isolated(|| {
         Network::new(3);
@@ -33,7 +33,7 @@ fn hosts_with_two_ipv4_addresses_form_a_cluster_and_serve_at_both() {
 }
 
 #[test]
-#[ignore = "needs user namespaces and iproute2"]
+#[ignore = "tests/run e2e: needs user namespaces and iproute2"]
 fn hosts_with_two_ipv6_addresses_form_a_cluster_and_serve_at_both() {
     isolated(|| {
         Network::new(3);
@@ -47,7 +47,7 @@ fn hosts_with_two_ipv6_addresses_form_a_cluster_and_serve_at_both() {
 }
 
 #[test]
-#[ignore = "needs user namespaces and iproute2"]
+#[ignore = "tests/run e2e: needs user namespaces and iproute2"]
 fn a_loopback_interface_with_a_small_mtu_carries_large_values() {
     isolated(|| {
         run("ip", &["link", "set", "lo", "up", "mtu", "1500"], "");
@@ -62,7 +62,7 @@ fn a_loopback_interface_with_a_small_mtu_carries_large_values() {
 }
 
 #[test]
-#[ignore = "needs user namespaces and iproute2"]
+#[ignore = "tests/run e2e: needs user namespaces and iproute2"]
 fn daemon_metrics_and_client_work_without_ipv6() {
     isolated(|| {
         Network::new(1);
@@ -77,7 +77,7 @@ fn daemon_metrics_and_client_work_without_ipv6() {
 }
 
 #[test]
-#[ignore = "needs user namespaces, iproute2 and nftables"]
+#[ignore = "tests/run e2e: needs user namespaces, iproute2 and nftables"]
 fn daemon_and_client_report_sends_blocked_by_a_firewall() {
     isolated(|| {
         Network::new(1);

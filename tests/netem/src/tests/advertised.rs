@@ -59,19 +59,19 @@ fn follows_late_dns(restarts: bool) {
 }
 
 #[test]
-#[ignore = "needs user namespaces and iproute2"]
+#[ignore = "tests/run e2e: needs user namespaces and iproute2"]
 fn node_restarted_at_a_new_address_is_reported_unreachable_until_dns_updates() {
     isolated(|| follows_late_dns(true));
 }
 
 #[test]
-#[ignore = "needs user namespaces and iproute2"]
+#[ignore = "tests/run e2e: needs user namespaces and iproute2"]
 fn node_moved_while_running_is_reported_unreachable_until_dns_updates() {
     isolated(|| follows_late_dns(false));
 }
 
 #[test]
-#[ignore = "needs user namespaces and iproute2"]
+#[ignore = "tests/run e2e: needs user namespaces and iproute2"]
 fn wiped_initial_member_at_a_new_address_rejoins_once_dns_updates() {
     isolated(|| {
         let mut network = Network::new(3);
@@ -100,7 +100,7 @@ fn wiped_initial_member_at_a_new_address_rejoins_once_dns_updates() {
 }
 
 #[test]
-#[ignore = "needs user namespaces and iproute2"]
+#[ignore = "tests/run e2e: needs user namespaces and iproute2"]
 fn joiner_whose_host_name_resolves_to_loopback_advertises_its_network_address() {
     isolated(|| {
         Network::new(3);
@@ -114,7 +114,7 @@ fn joiner_whose_host_name_resolves_to_loopback_advertises_its_network_address() 
 }
 
 #[test]
-#[ignore = "needs user namespaces, iproute2 and nftables"]
+#[ignore = "tests/run e2e: needs user namespaces, iproute2 and nftables"]
 fn node_behind_nat_is_reported_unreachable_until_its_address_is_forwarded() {
     isolated(|| {
         Network::new(2);

@@ -20,7 +20,7 @@ fn concurrently(run: impl Fn(usize) + Sync) {
 }
 
 #[test]
-#[ignore = "tests the default deadlines; needs user namespaces and iproute2"]
+#[ignore = "tests/run deadlines: tests the default deadlines; needs user namespaces and iproute2"]
 fn fifty_connections_write_100_kb_values_without_an_error() {
     isolated(|| {
         run("ip", &["link", "set", "lo", "up"], "");

@@ -51,7 +51,7 @@ fn a_buffer_filled() -> bool {
 }
 
 #[test]
-#[ignore = "needs user namespaces and iproute2"]
+#[ignore = "tests/run e2e: needs user namespaces and iproute2"]
 fn unplugged_clients_stall_neither_peers_nor_other_clients() {
     isolated(|| {
         let dead = ["n4", "n5", "n6", "n7", "n8", "n9"];
@@ -83,7 +83,7 @@ fn unplugged_clients_stall_neither_peers_nor_other_clients() {
 }
 
 #[test]
-#[ignore = "needs user namespaces and iproute2"]
+#[ignore = "tests/run e2e: needs user namespaces and iproute2"]
 fn unplugged_daemons_stall_neither_their_peers_nor_a_client() {
     isolated(|| {
         let dead = ["n4", "n5"];

@@ -1,4 +1,5 @@
-//! The simulator's self-test: a seed or a directed schedule must catch every mutation.
+//! The simulator's self-test: a seed or a directed schedule must catch every mutation, and every schedule must catch its
+//! own.
 //!
 //! Each search runs in a child process, since a failed assertion may abort. LIVE violations do not count, because a
 //! mutation must be caught by the check of the rule that it breaks.
@@ -103,6 +104,8 @@ struct Row {
     mutation: Mutation,
     by_seed: Option<Report>,
     by_schedule: Option<Report>,
+    /// The schedules that were written for this mutation, but do not catch it.
+    missed_by: Vec<&'static str>,
 }
 
 /// Searches for every mutation, prints the results, and returns whether all were caught. Seeds are tried where no
@@ -126,13 +129,19 @@ pub(crate) fn all_are_found(from: u64, seeds: Option<u64>, jobs: usize, is_exhau
     let mut rows = rows.into_inner().unwrap_or_else(PoisonError::into_inner);
     rows.sort_by_key(|row| row.mutation);
     print(&rows, seeds);
-    rows.iter().all(|row| row.by_seed.is_some() || row.by_schedule.is_some())
+    rows.iter().all(|row| (row.by_seed.is_some() || row.by_schedule.is_some()) && row.missed_by.is_empty())
 }
 
 fn look_for(mutation: Mutation, from: u64, seeds: u64, is_exhaustive: bool) -> Row {
     let name = format!("{mutation:?}");
-    let schedule = Schedule::ALL.iter().find(|schedule| schedule.shows == mutation);
-    let by_schedule = schedule.and_then(|schedule| run(&name, &["--scenario", schedule.name]));
+    let mut by_schedule = None;
+    let mut missed_by = Vec::new();
+    for schedule in Schedule::ALL.iter().filter(|schedule| schedule.shows == mutation) {
+        match run(&name, &["--scenario", schedule.name]) {
+            Some(report) => by_schedule = by_schedule.or(Some(report)),
+            None => missed_by.push(schedule.name),
+        }
+    }
     let from = from.to_string();
     let count = seeds.to_string();
     let storms = (seeds / 2).to_string();
@@ -196,7 +205,7 @@ fn look_for(mutation: Mutation, from: u64, seeds: u64, is_exhaustive: bool) -> R
                 Some(Report { seeds: found.seeds + seeds / 2, ..found })
             }),
     };
-    Row { mutation, by_seed, by_schedule }
+    Row { mutation, by_seed, by_schedule, missed_by }
 }
 
 /// Runs this program with a mutation enabled, and parses its output.
@@ -245,6 +254,9 @@ fn print(rows: &[Row], seeds: u64) {
         println!("{name:<24} {seed:<22} {first:<10} {seeds:>6} {took:>6.1} s  {schedule:<48} {second:<10}");
     }
     for row in rows {
+        for schedule in &row.missed_by {
+            println!("{:?} WENT UNNOTICED in its scenario {schedule}", row.mutation);
+        }
         if row.by_seed.is_none() && row.by_schedule.is_none() {
             println!(
                 "{:?} WENT UNNOTICED in {seeds} seeds, {} storms and all scenarios",

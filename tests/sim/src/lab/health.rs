@@ -348,6 +348,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "tests/run simulations"]
     fn a_leader_whose_long_entries_do_not_arrive_is_replaced_before_daemons_withdraw() {
         for seed in 0..4 {
             let mut scenario = calm(HOSTS, 1, false);
@@ -366,6 +367,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "tests/run simulations"]
     fn a_follower_that_stays_behind_reports_that() {
         let mut scenario = scenario(HOSTS, 1);
         scenario.disk = (MILLIS, MILLIS);

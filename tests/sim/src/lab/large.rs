@@ -215,7 +215,7 @@ mod tests {
     use super::*;
 
     #[test]
-    #[ignore = "slow without optimization: run tests/simulate"]
+    #[ignore = "tests/run simulations"]
     fn stalled_receiver_stops_limiting_writes() -> Check {
         let mut sim = start_repair(0, Mutations::none())?;
         let is_paced = |world: &World| replicas(world).any(|(_, own)| own.write_rate().is_some());

@@ -115,6 +115,7 @@ impl Lab {
 }
 
 #[test]
+#[ignore = "tests/run simulations"]
 fn tails_for_a_silent_follower_fit_the_budget_with_many_partitions() -> Check {
     let mut lab = Lab::start(3, 24, true)?;
     let victim = lab.victim();
@@ -124,6 +125,7 @@ fn tails_for_a_silent_follower_fit_the_budget_with_many_partitions() -> Check {
 }
 
 #[test]
+#[ignore = "tests/run simulations"]
 fn queues_and_checkpoints_of_slow_disks_fit_the_budget() -> Check {
     let mut lab = Lab::start(3, 1, true)?;
     let victim = lab.victim();
@@ -134,7 +136,7 @@ fn queues_and_checkpoints_of_slow_disks_fit_the_budget() -> Check {
 }
 
 #[test]
-#[ignore = "slow without optimization: run tests/simulate"]
+#[ignore = "tests/run simulations"]
 fn copies_that_writes_would_outrun_finish_within_the_budget() -> Check {
     for (partitions, is_durable) in [(1, true), (8, false)] {
         let mut lab = Lab::start(4, partitions, is_durable)?;

@@ -98,7 +98,7 @@ fn keeps_its_promise(seed: u64) -> bool {
 }
 
 #[test]
-#[ignore = "slow without optimization: run tests/simulate"]
+#[ignore = "tests/run simulations"]
 fn writes_go_on_after_as_many_host_failures_as_status_promises() {
     let promises = (0..160).filter(|seed| keeps_its_promise(*seed)).count();
     assert!(promises >= 10, "only {promises} degraded clusters had a promise to keep");

@@ -16,7 +16,7 @@ const PARTITIONS: u32 = 32;
 const TIMEOUT: u64 = 600 * SECONDS;
 
 #[test]
-#[ignore = "slow without optimization: run tests/simulate"]
+#[ignore = "tests/run simulations"]
 fn map_deltas_need_less_than_half_the_traffic_of_full_maps() {
     let deltas = repair_traffic(true).unwrap();
     let whole = repair_traffic(false).unwrap();

@@ -12,7 +12,7 @@ fn p95(samples: &crate::membership::Samples) -> f64 {
 }
 
 #[test]
-#[ignore = "slow without optimization: run tests/simulate"]
+#[ignore = "tests/run simulations"]
 fn failure_detector_suspects_a_crashed_node_in_time() {
     for nodes in [3, 5] {
         for (percent, most) in [(0, 0.7), (1, 0.7), (5, 0.9), (10, 1.1), (20, 1.5), (30, 1.8)] {
@@ -30,7 +30,7 @@ fn failure_detector_suspects_a_crashed_node_in_time() {
 }
 
 #[test]
-#[ignore = "slow without optimization: run tests/simulate"]
+#[ignore = "tests/run simulations"]
 fn failure_detector_has_no_false_suspicions_under_random_loss_or_one_way_cuts() {
     let networks = [0, 10_000, 50_000, 100_000, 200_000, 300_000].map(Condition::Loss);
     for network in networks.into_iter().chain([Condition::OneWayCuts]) {
@@ -43,7 +43,7 @@ fn failure_detector_has_no_false_suspicions_under_random_loss_or_one_way_cuts() 
 }
 
 #[test]
-#[ignore = "slow without optimization: run tests/simulate"]
+#[ignore = "tests/run simulations"]
 fn false_suspicions_from_bursts_and_pauses_subside() {
     for (network, late) in [(Condition::Bursts, 20), (Condition::Pauses, 4)] {
         let calm = watch(&plan(5, network, false, 240.0));
@@ -54,7 +54,7 @@ fn false_suspicions_from_bursts_and_pauses_subside() {
 }
 
 #[test]
-#[ignore = "slow without optimization: run tests/simulate"]
+#[ignore = "tests/run simulations"]
 fn swim_detects_a_crash_faster_than_memberlist() {
     // For comparison, the median time to first detection of memberlist 0.5 with 5 nodes is 5.0 s without loss and 6.0 s
     // at 30 % loss.
@@ -67,7 +67,7 @@ fn swim_detects_a_crash_faster_than_memberlist() {
 }
 
 #[test]
-#[ignore = "slow without optimization: run tests/simulate"]
+#[ignore = "tests/run simulations"]
 fn swim_declares_no_live_node_dead_under_loss_one_way_cuts_or_pauses() {
     let networks = [
         Condition::Loss(0),
@@ -88,7 +88,7 @@ fn swim_declares_no_live_node_dead_under_loss_one_way_cuts_or_pauses() {
 /// These seeds are regression cases. In each, either a join request is lost, or the joining node receives a false death
 /// report from a node that had no peer for indirect probes.
 #[test]
-#[ignore = "slow without optimization: run tests/simulate"]
+#[ignore = "tests/run simulations"]
 fn no_live_node_is_declared_dead_while_others_crash_and_restart() {
     let loss = Condition::Loss(300_000);
     let cuts = Condition::OneWayCuts;
@@ -104,7 +104,7 @@ fn no_live_node_is_declared_dead_while_others_crash_and_restart() {
 }
 
 #[test]
-#[ignore = "slow without optimization: run tests/simulate"]
+#[ignore = "tests/run simulations"]
 fn traffic_per_node_does_not_grow_with_the_cluster() {
     let rest = |nodes| gossip(&plan(nodes, Condition::Loss(0), false, 1.0));
     let small = rest(32);
@@ -131,7 +131,7 @@ fn traffic_per_node_does_not_grow_with_the_cluster() {
 }
 
 #[test]
-#[ignore = "slow without optimization: run tests/simulate"]
+#[ignore = "tests/run simulations"]
 fn same_seed_gives_the_same_measurements() {
     let told = |outcome: Outcome| format!("{outcome:?}");
     let run = |seed| {

@@ -15,7 +15,7 @@ const CLIENTS: usize = 64;
 const LOSSY_FOR: u64 = 10 * SECONDS;
 
 #[test]
-#[ignore = "slow without optimization: run tests/simulate"]
+#[ignore = "tests/run simulations"]
 fn p99_latency_of_small_requests_stays_below_500_ms_at_20_percent_loss() {
     let p99 = p99_latency(20).unwrap();
     assert!(p99 < Duration::from_millis(500), "{p99:?}");

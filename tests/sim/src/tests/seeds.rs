@@ -7,7 +7,7 @@ use std::thread;
 use crate::{Coverage, Options, Profile, Schedule, first_seeds, run, views_soak};
 
 #[test]
-#[ignore = "slow without optimization: run tests/simulate"]
+#[ignore = "tests/run simulations"]
 fn safety_and_liveness_hold_under_random_faults() {
     let soak = first_seeds(8, &Options::default());
     assert!(soak.violations.is_empty(), "{:?}", soak.violations);
@@ -19,6 +19,7 @@ fn safety_and_liveness_hold_under_random_faults() {
 }
 
 #[test]
+#[ignore = "tests/run simulations"]
 fn same_seed_gives_the_same_trace() {
     let soak = first_seeds(2, &Options { twice: true, ..Options::default() });
     assert!(soak.violations.is_empty(), "{:?}", soak.violations);
@@ -27,7 +28,7 @@ fn same_seed_gives_the_same_trace() {
 }
 
 #[test]
-#[ignore = "slow without optimization: run tests/simulate"]
+#[ignore = "tests/run simulations"]
 fn safety_and_liveness_hold_under_rapid_leader_changes() {
     let options = Options { profile: Profile::Storm, ..Options::default() };
     let soak = first_seeds(2, &options);
@@ -35,6 +36,7 @@ fn safety_and_liveness_hold_under_rapid_leader_changes() {
 }
 
 #[test]
+#[ignore = "tests/run simulations"]
 fn safety_and_liveness_hold_under_membership_churn() {
     let options = Options { profile: Profile::Churn, ..Options::default() };
     let soak = first_seeds(4, &options);
@@ -43,7 +45,7 @@ fn safety_and_liveness_hold_under_membership_churn() {
 }
 
 #[test]
-#[ignore = "slow without optimization: run tests/simulate"]
+#[ignore = "tests/run simulations"]
 fn expiry_transaction_watch_and_lock_workloads_pass_their_checks_under_faults() {
     let memory = Options { operations: true, twice: true, ..Options::default() };
     let durable = Options { operations: true, durable: true, profile: Profile::Churn, ..Options::default() };
@@ -70,7 +72,7 @@ fn expiry_transaction_watch_and_lock_workloads_pass_their_checks_under_faults() 
 }
 
 #[test]
-#[ignore = "slow without optimization: run tests/simulate"]
+#[ignore = "tests/run simulations"]
 fn redis_gateway_workloads_pass_their_checks_under_faults() {
     let memory = Options { redis: true, twice: true, ..Options::default() };
     let durable = Options { redis: true, durable: true, profile: Profile::Churn, ..Options::default() };
@@ -102,7 +104,7 @@ fn redis_gateway_workloads_pass_their_checks_under_faults() {
 }
 
 #[test]
-#[ignore = "slow without optimization: run tests/simulate"]
+#[ignore = "tests/run simulations"]
 fn consumer_groups_lose_no_job_under_faults() {
     let others = crate::redis_workloads().filter(|name| *name != "groups");
     let redis = true;
@@ -115,7 +117,7 @@ fn consumer_groups_lose_no_job_under_faults() {
 }
 
 #[test]
-#[ignore = "slow without optimization: run tests/simulate"]
+#[ignore = "tests/run simulations"]
 fn safety_holds_at_the_memory_limit() {
     let soak = first_seeds(3, &Options { profile: Profile::Memory, ..Options::default() });
     assert!(soak.violations.is_empty(), "{:?}", soak.violations);
@@ -123,7 +125,7 @@ fn safety_holds_at_the_memory_limit() {
 }
 
 #[test]
-#[ignore = "slow without optimization: run tests/simulate"]
+#[ignore = "tests/run simulations"]
 fn initial_members_bootstrap_exactly_one_cluster_under_faults() {
     let options = Options { profile: Profile::Founding, ..Options::default() };
     let soak = first_seeds(100, &options);
@@ -131,7 +133,7 @@ fn initial_members_bootstrap_exactly_one_cluster_under_faults() {
 }
 
 #[test]
-#[ignore = "slow without optimization: run tests/simulate"]
+#[ignore = "tests/run simulations"]
 fn safety_and_liveness_hold_across_random_view_changes() {
     let none = haystack_core::mutation::Mutations::none();
     let (seeds, violations, coverage) = views_soak(1, 1_000, 2, false, none, |run| println!("{run:?}"));
@@ -140,49 +142,27 @@ fn safety_and_liveness_hold_across_random_view_changes() {
     assert!(never.is_empty(), "never reached: {never:?}");
 }
 
-/// Checks the directed schedules on all cores. On one core, they would outlast the other simulations by minutes.
-fn for_each_schedule(check: impl Fn(&Schedule) + Sync) {
+/// `haystack-sim --mutations` requires each schedule to fail with its mutation.
+#[test]
+#[ignore = "tests/run simulations"]
+fn directed_schedules_pass_without_mutations() {
     let next = AtomicUsize::new(0);
+    // On one core, they would outlast the other simulations by minutes.
     thread::scope(|scope| {
         for _ in 0..thread::available_parallelism().map_or(1, NonZero::get) {
             scope.spawn(|| {
                 while let Some(schedule) = Schedule::ALL.get(next.fetch_add(1, Ordering::Relaxed)) {
-                    check(schedule);
+                    let violation = schedule.play(haystack_core::mutation::Mutations::none());
+                    assert!(violation.is_none(), "{}: {violation:?}", schedule.name);
                 }
             });
         }
     });
 }
 
-#[test]
-#[ignore = "slow without optimization: run tests/simulate"]
-fn directed_schedules_pass_without_mutations() {
-    for_each_schedule(|schedule| {
-        let violation = schedule.play(haystack_core::mutation::Mutations::none());
-        assert!(violation.is_none(), "{}: {violation:?}", schedule.name);
-    });
-}
-
-/// Random seeds rarely or never catch these mutations.
-#[test]
-#[ignore = "slow without optimization: run tests/simulate"]
-fn directed_schedules_catch_their_mutations() {
-    use crate::check::Property;
-    use haystack_core::mutation::Mutations;
-    for_each_schedule(|schedule| {
-        let violation = schedule.play(Mutations::only(schedule.shows));
-        let property = violation.as_ref().map(|violation| violation.property);
-        assert!(
-            property.is_some_and(|property| property != Property::Live),
-            "{}: {violation:?}",
-            schedule.name
-        );
-    });
-}
-
 /// Covers the mutations that a few seeds catch. `haystack-sim --mutations` covers all.
 #[test]
-#[ignore = "slow without optimization: run tests/simulate"]
+#[ignore = "tests/run simulations"]
 fn mutations_are_caught_within_a_bounded_number_of_seeds() {
     use haystack_core::mutation::{Mutation, Mutations};
     let planted = [

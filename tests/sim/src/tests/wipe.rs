@@ -11,19 +11,19 @@ fn rejoin(survivors: Survivors) {
 }
 
 #[test]
-#[ignore = "slow without optimization: run tests/simulate"]
+#[ignore = "tests/run simulations"]
 fn wiped_initial_members_rejoin_without_seeds() {
     rejoin(Survivors::Running);
 }
 
 #[test]
-#[ignore = "slow without optimization: run tests/simulate"]
+#[ignore = "tests/run simulations"]
 fn wiped_initial_members_rejoin_peers_that_restarted_meanwhile() {
     rejoin(Survivors::Restarted);
 }
 
 #[test]
-#[ignore = "slow without optimization: run tests/simulate"]
+#[ignore = "tests/run simulations"]
 fn wiped_initial_members_wait_for_paused_seeds() {
     rejoin(Survivors::PausedSeeds);
 }

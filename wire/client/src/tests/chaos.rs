@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use haystack_kit::scaled;
 use haystack_wire::message::client::{Refusal, Write};
 
 use super::fake::{Act, ClientSim, lossy, ms};
@@ -155,7 +156,7 @@ fn one_run(seed: u64) -> [u64; 3] {
 #[test]
 fn reported_outcomes_match_applied_writes_under_random_faults() {
     let mut total = [0; 3];
-    for seed in 0..100 {
+    for seed in 0..scaled(100) {
         for (sum, count) in total.iter_mut().zip(one_run(seed)) {
             *sum += count;
         }

@@ -4,6 +4,7 @@ mod forwarding;
 
 use bytes::Bytes;
 use haystack_fake::cluster::decode_call;
+use haystack_kit::scaled;
 use haystack_wire::codec::decode_whole;
 use haystack_wire::ids::{GroupId, HistoryId, LogIndex, SessionId, Slot};
 use haystack_wire::message::admin::SlotRange;
@@ -509,7 +510,7 @@ fn remote_values_that_do_not_fit_into_execute_fail_the_transaction() {
 
 #[test]
 fn contending_transactions_apply_once_each_through_loss_and_splits() {
-    for seed in 0..10 {
+    for seed in 0..scaled(10) {
         let mut sim = ClientSim::new(seed, 3, 2);
         sim.network.faults = lossy(0.05);
         let mut expected = [0; 8];

@@ -41,6 +41,7 @@ fn bookkeeping_memory_is_bounded_on_a_dead_path() {
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn all_links_progress_when_reassembly_memory_is_full() {
     let mut sim = LinkSim::new(3, false);
     let mut setup = sim.peer();

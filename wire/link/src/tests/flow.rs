@@ -96,6 +96,7 @@ fn full_window_returns_would_block_and_loses_no_message() {
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn oversized_messages_are_rejected() {
     let mut sim = LinkSim::pair(5, false);
     let link = sim.link(0, 1).unwrap();
@@ -110,6 +111,7 @@ fn oversized_messages_are_rejected() {
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn receiver_that_stops_polling_applies_backpressure() {
     for loss in [0.0, 0.02] {
         let mut sim = LinkSim::pair(6, false);
@@ -152,6 +154,7 @@ fn many_small_messages_wait_for_credit_and_arrive() {
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn bulk_transfer_does_not_delay_consensus_messages() {
     let mut sim = LinkSim::pair(8, true);
     (0..2).for_each(|_| sim.send(0, 1, Class::Bulk, 16 << 20).unwrap());
@@ -223,6 +226,7 @@ fn full_fair_loss_queue_drops_its_oldest_message() {
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn loss_detection_adapts_to_reordering() {
     let mut sim = LinkSim::pair(12, false);
     sim.network.faults = Faults { delay: 10 * MS, jitter: 10 * MS, ..ETHERNET };

@@ -22,17 +22,20 @@ fn hold(congestion: Congestion, bounds: [(f64, f64, f64); 4]) {
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn cubic_saturates_a_clean_path_and_backs_off_under_loss() {
     hold(Congestion::Cubic, [(0.0, 90.0, 1.10), (0.01, 2.6, 1.11), (0.05, 0.75, 1.16), (0.2, 0.17, 1.45)]);
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn model_controller_keeps_goodput_under_random_loss() {
     let bounds = [(0.0, 90.0), (0.01, 88.0), (0.05, 80.0), (0.2, 55.0)];
     hold(Congestion::Model, bounds.map(|(loss, least)| (loss, least, 1.10 / (1.0 - loss))));
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn consensus_messages_are_sent_within_2_ms_during_bulk_transfer() {
     for congestion in [Congestion::Cubic, Congestion::Model] {
         // Startup delays a few messages. In the short run they are more than 1 % of all messages, so check p95 there.
@@ -44,6 +47,7 @@ fn consensus_messages_are_sent_within_2_ms_during_bulk_transfer() {
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn model_controller_keeps_queueing_delay_low() {
     let slow = Line { rate: 125_000, queue: 64_000, ..Line::long(0.0) };
     // Allow more delay on the slow line, where transmitting a single packet at 1 Mbit/s takes 12 ms.
@@ -63,6 +67,7 @@ fn share<const LINKS: usize>(all: [Congestion; LINKS], least: f64) -> [Measured;
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn competing_links_share_the_bottleneck() {
     share([Congestion::Cubic, Congestion::Model], 15.0);
     share([Congestion::Cubic; 2], 30.0);
@@ -72,6 +77,7 @@ fn competing_links_share_the_bottleneck() {
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn reordering_does_not_reduce_goodput() {
     for congestion in [Congestion::Cubic, Congestion::Model] {
         for jitter in [1, 20] {

@@ -48,6 +48,7 @@ fn finish(sim: &mut LinkSim) -> u64 {
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn keys_are_replaced_early_even_if_only_one_end_tracks_usage() {
     for limits in [[LIMIT, LIMIT], [LIMIT, UNLIMITED], [UNLIMITED, LIMIT]] {
         for (client, from) in [(false, 0), (false, 1), (true, 0), (true, 1)] {

@@ -25,6 +25,7 @@ fn use_much(sim: &mut LinkSim) {
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn datagram_size_grows_to_the_path_mtu() {
     for sealed in [false, true] {
         let mut sim = LinkSim::pair_at(1, sealed, 5 * MS);
@@ -40,6 +41,7 @@ fn datagram_size_grows_to_the_path_mtu() {
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn transfer_recovers_quickly_after_mtu_shrinks() {
     let mut sim = LinkSim::pair_at(3, true, 5 * MS);
     let usual = transfer(&mut sim).1;
@@ -69,6 +71,7 @@ fn single_message_arrives_after_mtu_shrinks() {
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn mtu_black_hole_is_detected_while_medium_datagrams_arrive() {
     for (before, after, long, fits) in [(8972, 1472, 8000, 1300), (1472, 1372, 1420, 1300)] {
         let mut sim = LinkSim::pair_at(5, true, 5 * MS);
@@ -90,6 +93,7 @@ fn mtu_black_hole_is_detected_while_medium_datagrams_arrive() {
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn outage_does_not_reduce_the_mtu() {
     for length in 1_u32..40 {
         let mut sim = LinkSim::pair_at(length.into(), true, 5 * MS);

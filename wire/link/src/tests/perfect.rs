@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use haystack_base::rng::Rng;
 use haystack_base::time::Duration;
-use haystack_kit::Faults;
+use haystack_kit::{Faults, scaled};
 
 use super::super::{DownReason, LinkEvent};
 use super::harness::*;
@@ -99,14 +99,14 @@ fn storm_in(mut sim: LinkSim, seed: u64) -> u64 {
 
 #[test]
 fn pl1_pl2_pl3_delivery_is_exactly_once_and_fifo_unsealed() {
-    (0..80).for_each(|seed| {
+    (0..scaled(80)).for_each(|seed| {
         storm(seed, false);
     });
 }
 
 #[test]
 fn pl1_pl2_pl3_delivery_is_exactly_once_and_fifo_sealed() {
-    (1000..1050).for_each(|seed| {
+    (1000..1000 + scaled(50)).for_each(|seed| {
         storm(seed, true);
     });
 }
@@ -120,7 +120,7 @@ fn same_seed_gives_the_same_trace() {
 
 #[test]
 fn spurious_timeouts_do_not_change_the_trace() {
-    for seed in 5..15 {
+    for seed in 5..5 + scaled(10) {
         let mut sim = LinkSim::new(seed, false);
         sim.spurious = true;
         assert_eq!(storm_in(sim, seed), storm(seed, false), "seed {seed}");
@@ -203,12 +203,12 @@ fn churn(seed: u64, sealed: bool) {
 
 #[test]
 fn messages_stay_in_their_session_across_restarts_and_closes_unsealed() {
-    (2000..2080).for_each(|seed| churn(seed, false));
+    (2000..2000 + scaled(80)).for_each(|seed| churn(seed, false));
 }
 
 #[test]
 fn messages_stay_in_their_session_across_restarts_and_closes_sealed() {
-    (3000..3040).for_each(|seed| churn(seed, true));
+    (3000..3000 + scaled(40)).for_each(|seed| churn(seed, true));
 }
 
 /// The receiver delivers messages, and ends their session before the sender has heard from it. Either may dial again.
@@ -246,7 +246,7 @@ fn pl2_holds_across_a_reconnection_after_an_unconfirmed_session() {
 /// Both processes dial alias addresses, so neither detects the simultaneous open.
 #[test]
 fn undetected_simultaneous_open_yields_one_session_and_reports_any_loss() {
-    for seed in 4000..4060 {
+    for seed in 4000..4000 + scaled(60) {
         let mut sim = LinkSim::new(seed, seed % 2 == 0);
         let setup = sim.peer();
         sim.add(setup.clone());
@@ -291,6 +291,7 @@ fn a_message_of_16_mib_arrives_over_a_bad_path() {
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn peer_link_survives_a_day_of_silence() {
     let mut sim = LinkSim::pair(6, true);
     sim.cut(0, 1);

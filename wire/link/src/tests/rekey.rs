@@ -1,5 +1,7 @@
 //! Key rotation under load.
 
+use haystack_kit::scaled;
+
 use super::harness::*;
 use crate::frame::Class;
 use crate::keys::{KeyRing, Role, new_cluster_key};
@@ -51,7 +53,7 @@ fn mesh(seed: u64, loss: f64) -> LinkSim {
 
 #[test]
 fn key_rotation_under_load_preserves_all_sessions() {
-    for seed in 0..20 {
+    for seed in 0..scaled(20) {
         let mut sim = mesh(seed, if seed % 2 == 0 { 0.0 } else { 0.1 });
         let old = sim.keys.clone();
         let new = new_cluster_key([9; 32]);

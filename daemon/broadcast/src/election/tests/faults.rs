@@ -1,6 +1,7 @@
 //! Recovery from faults. If at least one replica can reach a quorum, a working leader must emerge within four election
 //! timeouts and then remain leader.
 
+use haystack_kit::scaled;
 use haystack_wire::time::Duration;
 
 use super::harness::{ElectionSim, Harness, ms};
@@ -29,7 +30,7 @@ fn star(hub: usize) -> impl Fn(usize, usize) -> bool {
 fn a_dead_leader_is_replaced() {
     let mut worst = Duration::ZERO;
     for count in [2, 3, 5] {
-        for seed in 0..60 {
+        for seed in 0..scaled(60) {
             let mut sim = ElectionSim::start(seed, count);
             let leader = sim.settle();
             sim.kill(leader);
@@ -62,7 +63,7 @@ fn successive_leader_crashes_fail_over_while_majority_remains() {
 #[test]
 fn star_topology_keeps_a_working_leader() {
     for count in [3, 5] {
-        for seed in 0..60 {
+        for seed in 0..scaled(60) {
             let mut sim = ElectionSim::start(seed, count);
             let leader = sim.settle();
             let hub = (leader + 1) % count;
@@ -80,7 +81,7 @@ fn star_topology_keeps_a_working_leader() {
 
 #[test]
 fn star_hub_wins_election_with_outdated_log() {
-    for seed in 0..60 {
+    for seed in 0..scaled(60) {
         let mut sim = ElectionSim::start(seed, 5);
         let leader = sim.settle();
         let hub = (leader + 1) % 5;
@@ -104,7 +105,7 @@ fn star_hub_wins_election_with_outdated_log() {
 
 #[test]
 fn chain_topology_does_not_depose_working_leader() {
-    for seed in 0..60 {
+    for seed in 0..scaled(60) {
         // In the chain A - B - C, A leads. B is happy with A, so C must not take over.
         let mut sim = ElectionSim::start(seed, 3);
         let leader = sim.settle();
@@ -119,7 +120,7 @@ fn chain_topology_does_not_depose_working_leader() {
 #[test]
 fn chain_topology_elects_one_leader_at_bootstrap() {
     for middle in 0..3 {
-        for seed in 0..60 {
+        for seed in 0..scaled(60) {
             let mut sim = ElectionSim::start(seed, 3);
             sim.connect(star(middle));
             assert_recovers(&mut sim, &format!("middle {middle}, seed {seed}"));
@@ -129,7 +130,7 @@ fn chain_topology_elects_one_leader_at_bootstrap() {
 
 #[test]
 fn five_replica_chain_elects_one_leader() {
-    for seed in 0..60 {
+    for seed in 0..scaled(60) {
         let mut sim = ElectionSim::start(seed, 5);
         let leader = sim.settle();
         // In the chain 0 - 1 - 2 - 3 - 4, only the three inner replicas are quorum-connected.
@@ -141,7 +142,7 @@ fn five_replica_chain_elects_one_leader() {
 
 #[test]
 fn bridge_between_network_partitions_takes_over_only_if_no_other_replica_has_quorum() {
-    for seed in 0..40 {
+    for seed in 0..scaled(40) {
         // Three isolated pairs, each connected to one bridge replica. Only the bridge reaches a majority of the seven.
         let mut sim = ElectionSim::start(seed, 7);
         let leader = sim.settle();
@@ -165,7 +166,7 @@ fn bridge_between_network_partitions_takes_over_only_if_no_other_replica_has_quo
 fn leader_that_can_only_send_or_only_receive_is_replaced() {
     for outgoing in [true, false] {
         for count in [3, 5] {
-            for seed in 0..60 {
+            for seed in 0..scaled(60) {
                 let mut sim = ElectionSim::start(seed, count);
                 let leader = sim.settle();
                 sim.connect(|from, to| if outgoing { from != leader } else { to != leader });
@@ -180,7 +181,7 @@ fn leader_that_can_only_send_or_only_receive_is_replaced() {
 #[test]
 fn one_way_cut_of_follower_causes_no_takeover() {
     for outgoing in [true, false] {
-        for seed in 0..40 {
+        for seed in 0..scaled(40) {
             let mut sim = ElectionSim::start(seed, 3);
             let leader = sim.settle();
             let follower = (leader + 1) % 3;
@@ -281,7 +282,7 @@ fn leader_without_quorum_steps_down_until_network_heals() {
 #[test]
 fn leadership_transfer_completes_within_two_round_trips() {
     for count in [2, 3, 5] {
-        for seed in 0..40 {
+        for seed in 0..scaled(40) {
             let mut sim = ElectionSim::start(seed, count);
             let leader = sim.settle();
             let to = (leader + 1) % count;
@@ -339,7 +340,7 @@ fn random_cuts(count: usize, seed: u64, density: f64) {
 #[test]
 fn leader_emerges_under_random_cuts_if_any_replica_reaches_quorum() {
     for count in [3, 4, 5, 7] {
-        for seed in 0..40 {
+        for seed in 0..scaled(40) {
             for density in [0.1, 0.25, 0.4] {
                 random_cuts(count, seed, density);
             }
@@ -349,7 +350,7 @@ fn leader_emerges_under_random_cuts_if_any_replica_reaches_quorum() {
 
 #[test]
 fn leader_emerges_after_random_cuts_stalls_and_crashes_end() {
-    for seed in 0..80 {
+    for seed in 0..scaled(80) {
         let count = [3, 5][seed as usize % 2];
         let mut sim = ElectionSim::start(seed, count);
         sim.network.faults.loss = 0.05;

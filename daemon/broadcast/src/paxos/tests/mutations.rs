@@ -47,6 +47,7 @@ fn caught(what: &str, mutations: Mutations, adjust: impl Fn(&mut Chaos)) {
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn every_mutation_is_detected() {
     for &mutation in Mutation::BROADCAST {
         match mutation {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use haystack_instrument::mutation::Mutations;
-use haystack_kit::Faults;
+use haystack_kit::{Faults, scaled};
 use haystack_wire::rng::Rng;
 
 use super::super::Role;
@@ -233,11 +233,11 @@ fn utob_holds(seeds: std::ops::Range<u64>) {
 
 #[test]
 fn broadcast_is_safe_under_random_faults_and_progresses_after_healing() {
-    utob_holds(0..300);
+    utob_holds(0..scaled(300));
 }
 
 #[test]
-#[ignore = "takes minutes: run tests/soak"]
+#[ignore = "tests/run models"]
 fn broadcast_is_safe_and_recovers_for_ten_thousand_seeds() {
     utob_holds(1_000_000..1_010_000);
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use haystack_kit::scaled;
 use haystack_wire::ids::ClusterId;
 use haystack_wire::message::directory::BootstrapProposal;
 use haystack_wire::message::maintenance::{ClusterMode, LEVEL_MAX};
@@ -314,7 +315,7 @@ fn drain_keeps_host_separation_where_possible() {
 
 #[test]
 fn random_host_failures_and_requests_give_no_host_a_majority() {
-    for seed in 0..60 {
+    for seed in 0..scaled(60) {
         let mut rng = Rng::from_u64(seed);
         let hosts = ["abcabc", "abCabCabC", "aaaBBCC", "aabbCD", "aaabcde"][seed as usize % 5];
         let mut model = Model::new(hosts, 1 + rng.below(12) as u32, 3);
@@ -408,7 +409,7 @@ fn continuous_backups_and_rebalancing_take_turns() {
 
 #[test]
 fn unequal_nodes_fill_evenly_and_then_ignore_noise() {
-    for seed in 0..40 {
+    for seed in 0..scaled(40) {
         let mut rng = Rng::from_u64(seed);
         let mut model = Model::new("abc", 48, 1 + rng.below(3) as u32);
         let max_concurrent_repairs = [1, 8][rng.below(2) as usize];
@@ -426,7 +427,7 @@ fn unequal_nodes_fill_evenly_and_then_ignore_noise() {
 #[test]
 fn rebalancing_ends_even_if_hosts_zones_or_sizes_rule_out_an_even_result() {
     let mut restless = Vec::new();
-    for seed in 0..100 {
+    for seed in 0..scaled(100) {
         let mut rng = Rng::from_u64(seed);
         let mut model = Model::new("abC", 1 + rng.below(24) as u32, 3);
         model.join(["a", "aab", "abCabC", "deF", "ddEEfg"][seed as usize % 5]);
@@ -442,7 +443,7 @@ fn rebalancing_ends_even_if_hosts_zones_or_sizes_rule_out_an_even_result() {
 
 #[test]
 fn growth_from_three_to_nine_nodes_evens_out_few_partitions_without_copying_a_replica_twice() {
-    for seed in 0..60 {
+    for seed in 0..scaled(60) {
         let mut rng = Rng::from_u64(seed);
         let partitions = 9 + seed as usize % 10;
         let mut model = Model::new("aaa", partitions as u32, 3);

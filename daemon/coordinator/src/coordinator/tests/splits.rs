@@ -174,6 +174,7 @@ impl Model {
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn growth_from_three_nodes_to_nine_ends_balanced_and_quiet() {
     let shapes: [fn(u64, &mut Rng) -> u64; 6] = [
         |_, _| 1,
@@ -235,6 +236,7 @@ fn overloaded_partition_splits_although_its_leader_is_new_and_a_replica_often_su
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn new_nodes_change_nothing_unless_a_split_would_relieve_the_leader() {
     let loads: [fn(&mut Model); 6] = [
         |model| model.demand_percent = 40,

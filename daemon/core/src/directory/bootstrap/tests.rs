@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::mem::discriminant;
 
-use haystack_kit::{Envelope, Faults, Network};
+use haystack_kit::{Envelope, Faults, Network, scaled};
 use haystack_wire::message::directory::ListId;
 use haystack_wire::sorted::SortedMap;
 
@@ -426,7 +426,7 @@ fn node_does_not_wait_for_the_disk_when_saving_member_addresses() {
 
 #[test]
 fn bootstrap_under_random_faults_forms_exactly_one_cluster() {
-    for seed in 0..2_000 {
+    for seed in 0..scaled(2_000) {
         let mut sim = BootstrapSim::new(seed, if seed % 2 == 0 { 3 } else { 5 });
         let count = sim.hosts.len();
         sim.network.faults.loss = [0.0, 0.1, 0.4][(seed % 3) as usize];

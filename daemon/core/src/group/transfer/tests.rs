@@ -159,6 +159,7 @@ fn sources_share_the_transfer_according_to_their_speed() {
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn requests_to_crashed_sources_move_to_the_survivor() {
     for dies in [0, 1, 5, 20] {
         let mut sim = TransferSim::new(&[(1, u64::MAX), (1, dies), (3, dies)]);
@@ -194,6 +195,7 @@ fn lost_request_to_the_offering_source_is_retried() {
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn fetch_fails_without_the_offering_source() {
     let mut sim = TransferSim::new(&[(1, u64::MAX), (1, u64::MAX)]);
     sim.replicas[0].serving.forget();

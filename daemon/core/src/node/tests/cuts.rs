@@ -40,6 +40,7 @@ impl NodeSim {
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn node_pulls_the_map_from_a_peer_after_the_directory_dies() {
     for holder in 0..4 {
         let mut sim = NodeSim::founders(9, 9, 1);
@@ -76,6 +77,7 @@ fn node_pulls_the_map_from_a_peer_after_the_directory_dies() {
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn split_is_recorded_although_the_first_relay_cannot_reach_the_coordinator() {
     let mut sim = NodeSim::founders(7, 7, 1);
     sim.pass(Duration::from_secs(3));

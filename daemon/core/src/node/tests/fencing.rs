@@ -53,6 +53,7 @@ impl NodeSim {
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn only_the_second_cluster_is_fenced_when_a_cut_heals_whatever_its_size_and_clock() {
     for (founders, wiped, size) in [(1, 1, 2), (1, 1, 3), (1, 2, 3), (3, 3, 5)] {
         for clock in
@@ -71,6 +72,7 @@ fn only_the_second_cluster_is_fenced_when_a_cut_heals_whatever_its_size_and_cloc
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn late_dns_fences_the_second_cluster_and_its_joiner_and_no_other_node_joins_it() {
     // Either the survivors learn the initial member's new address, or that member learns the address of its seed.
     for (at, seed) in [(1, 3), (3, 1)] {

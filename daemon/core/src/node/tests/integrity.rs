@@ -33,6 +33,7 @@ fn reports(sim: &NodeSim, at: usize, text: &str) -> bool {
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn a_replica_that_differs_from_the_majority_is_reported_and_rebuilt() {
     for offset in [0, 1] {
         let (mut sim, leader) = cluster();

@@ -124,6 +124,7 @@ fn records_count_unpacked_for_as_long_as_a_node_may_run_an_earlier_release() {
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn one_partition_may_use_the_whole_limit_and_deletes_free_it_for_others() {
     let mut cluster = Fixture::new(&[MIB; 3], 16);
     let keys = cluster.flood("{tag}");
@@ -138,6 +139,7 @@ fn one_partition_may_use_the_whole_limit_and_deletes_free_it_for_others() {
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn leaders_of_many_partitions_together_stay_within_one_followers_memory_limit() {
     let mut limits = [u64::MAX; 7];
     limits[6] = MIB;
@@ -236,6 +238,7 @@ fn burst_of_overwrites_is_throttled_but_not_refused_as_full() {
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn cluster_at_its_memory_limit_can_still_split_and_repair_partitions() {
     let mut cluster = Fixture::new(&[MIB; 3], 4);
     cluster.flood("k");
@@ -250,6 +253,7 @@ fn cluster_at_its_memory_limit_can_still_split_and_repair_partitions() {
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn repair_skips_a_node_whose_memory_limit_is_too_small_for_the_replica() {
     let mut cluster = Fixture::new(&[2 * MIB; 3], 1);
     cluster.flood("k");
@@ -263,6 +267,7 @@ fn repair_skips_a_node_whose_memory_limit_is_too_small_for_the_replica() {
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn a_leader_with_fuller_blocks_keeps_its_followers_within_their_limits() {
     let mut cluster = Fixture::new(&[MIB; 3], 1);
     let mut numbers = (0..).map(|number: u64| number * 7919 % 1_000_003);
@@ -286,6 +291,7 @@ fn a_leader_with_fuller_blocks_keeps_its_followers_within_their_limits() {
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn a_full_node_that_is_down_blocks_no_writes() {
     let mut cluster = Fixture::new(&[4 * MIB, 4 * MIB, MIB], 2);
     cluster.flood("k");
@@ -316,6 +322,7 @@ fn any_replica_near_its_ceiling_stops_growth_until_it_has_memory_again() {
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn a_followers_limit_that_exceeds_its_ceiling_is_lowered() {
     let budget = Budget::new(35 * MIB);
     let mut cluster = Fixture::with_budgets(&[1024 * MIB; 3], 3, std::slice::from_ref(&budget));

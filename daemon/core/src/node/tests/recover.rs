@@ -173,6 +173,7 @@ fn replica_that_missed_a_split_recovers_both_partitions() {
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn node_unknown_to_the_recovered_directory_keeps_its_data() {
     let mut sim = views::grown(1, 4);
     let settings = Settings { pause_repairs: true, ..Settings::default() };

@@ -56,6 +56,7 @@ fn ready_cluster(nodes: usize) -> NodeSim {
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn a_restarted_node_is_ready_only_when_every_group_can_lose_a_replica() {
     for (nodes, clean) in [(3, true), (3, false), (4, true), (6, false)] {
         let mut sim = ready_cluster(nodes);
@@ -72,6 +73,7 @@ fn a_restarted_node_is_ready_only_when_every_group_can_lose_a_replica() {
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn returning_node_is_not_ready_until_shrunken_groups_regain_full_replication() {
     let mut sim = ready_cluster(3);
     sim.terminate(0);
@@ -134,6 +136,7 @@ fn cluster_awaiting_repair() -> NodeSim {
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn a_pause_of_the_other_voter_or_of_the_spare_does_not_end_the_wait_for_a_repair() {
     for peer in [2, 3] {
         let mut sim = cluster_awaiting_repair();
@@ -151,6 +154,7 @@ fn a_pause_of_the_other_voter_or_of_the_spare_does_not_end_the_wait_for_a_repair
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn shutdown_stops_waiting_for_a_repair_after_a_timeout_or_a_second_stop_request() {
     for insists in [false, true] {
         let mut sim = cluster_awaiting_repair();
@@ -175,6 +179,7 @@ fn a_whole_cluster_stops_quickly() {
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn leaders_rebalance_after_a_restart_and_after_a_network_cut() {
     let mut sim = ready_cluster(3);
     sim.replace(0);

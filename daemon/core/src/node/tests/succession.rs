@@ -20,6 +20,7 @@ fn told(sim: &NodeSim) -> bool {
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn paused_node_rejoins_although_its_state_directory_was_copied() {
     let (mut sim, old, copy) = copied();
     assert!(told(&sim) && sim.node(copy).waits_for().contains(COPY));
@@ -34,6 +35,7 @@ fn paused_node_rejoins_although_its_state_directory_was_copied() {
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn isolated_node_rejoins_although_its_state_directory_was_copied() {
     let (mut sim, old, _) = copied();
     sim.cut_off(2, true);
@@ -45,6 +47,7 @@ fn isolated_node_rejoins_although_its_state_directory_was_copied() {
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn copied_state_directory_is_reported_while_both_nodes_run() {
     let (mut sim, _, copy) = copied();
     sim.nodes[copy] = None;
@@ -74,6 +77,7 @@ fn node_in_a_copied_directory_drops_its_live_predecessor_from_the_identity_file(
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn copy_joining_a_peer_that_cannot_reach_the_original_removes_no_node() {
     let mut sim = NodeSim::founders(3, 3, 4);
     sim.pass(Duration::from_secs(3));
@@ -92,6 +96,7 @@ fn copy_joining_a_peer_that_cannot_reach_the_original_removes_no_node() {
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn copy_joining_an_isolated_peer_removes_no_node() {
     let mut sim = NodeSim::founders(3, 3, 4);
     sim.pass(Duration::from_secs(3));

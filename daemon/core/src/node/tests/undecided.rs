@@ -91,6 +91,7 @@ fn node_with_data_outside_the_founders_prevents_the_fork() {
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn other_cluster_is_followed_only_by_a_founder_that_is_configured_with_it() {
     for founders in [&[0, 7, 8][..], &[1, 2]] {
         let (mut sim, _) = running_cluster();

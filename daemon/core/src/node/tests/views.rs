@@ -82,6 +82,7 @@ fn drain_empties_the_node_and_keeps_full_replication() {
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn replicas_of_a_dead_coordinator_are_replaced() {
     let mut sim = grown(2, 4);
     for _ in 0..2 {
@@ -163,6 +164,7 @@ fn restarted(drained: bool) -> NodeSim {
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn restarted_node_is_admitted_although_all_its_seeds_are_gone() {
     for drained in [true, false] {
         let mut sim = restarted(drained);
@@ -214,6 +216,7 @@ fn learner_that_replays_a_split_reaches_the_same_state() {
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn next_plan_starts_without_waiting_for_a_timer() {
     let mut sim = grown(2, 64);
     let node = sim.node(4).id();
@@ -300,6 +303,7 @@ fn forced_recovery_includes_a_split_off_partition_that_the_map_lacks() {
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn group_is_recoverable_after_its_next_view_loses_its_majority() {
     let mut sim = NodeSim::founders(7, 7, 1);
     sim.pass(Duration::from_secs(3));
@@ -363,6 +367,7 @@ fn group_is_recoverable_after_a_learner_dies_at_the_stop_sign() {
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn split_is_recorded_although_its_leader_cannot_reach_the_coordinator() {
     let mut sim = NodeSim::founders(7, 7, 1);
     sim.pass(Duration::from_secs(3));
@@ -392,6 +397,7 @@ fn split_is_recorded_although_its_leader_cannot_reach_the_coordinator() {
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn paused_node_rejoins_after_all_its_directory_peers_were_replaced() {
     let mut sim = grown(1, 4);
     let asleep = sim.nodes[2].take();

@@ -44,7 +44,7 @@ fn files() -> impl Strategy<Value = String> {
 
 proptest! {
     #![proptest_config(ProptestConfig {
-        cases: 2000,
+        cases: haystack_kit::scaled(2000),
         failure_persistence: None,
         rng_seed: RngSeed::Fixed(0x6861_7973),
         ..Default::default()

@@ -1,5 +1,6 @@
 //! EPFD2, eventual strong accuracy: false suspicions are rare and eventually stop.
 
+use haystack_kit::scaled;
 use haystack_wire::time::Duration;
 
 use super::harness::{DetectorSim, Kind, at, detectors, id, ms, suspects};
@@ -10,13 +11,14 @@ fn suspicions(sim: &DetectorSim, about: usize) -> usize {
 
 #[test]
 fn live_peer_is_not_suspected_under_random_loss() {
-    // Each loss rate runs for 27 link-hours after a one-minute warm-up. One false suspicion per link-year is expected.
+    // At full size, each loss rate runs for 27 link-hours after a one-minute warm-up. One false suspicion per link-year
+    // is expected.
     for loss in [0.0, 0.01, 0.05, 0.1, 0.2, 0.3] {
         let mut sim = detectors(7, 10);
         sim.network.faults.loss = loss;
         sim.run(ms(60_000));
         sim.shared.reports.clear();
-        sim.run(ms(1_080_000));
+        sim.run(ms(scaled(1_080_000)));
         assert_eq!(sim.shared.reports, [], "at {loss}");
     }
 }

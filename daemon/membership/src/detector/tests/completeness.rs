@@ -1,12 +1,14 @@
 //! EPFD1, strong completeness: a crashed process is soon suspected permanently.
 
+use haystack_kit::scaled;
+
 use super::harness::{Kind, detectors, ms, suspects};
 use crate::detector::DetectorTiming;
 
 #[test]
 fn crashed_node_is_permanently_suspected_by_all_peers() {
     for (loss, most) in [(0.0, 700), (0.01, 700), (0.05, 900), (0.1, 1_200), (0.2, 1_500), (0.3, 1_900)] {
-        for seed in 0..5 {
+        for seed in 0..scaled(5) {
             let mut sim = detectors(seed, 5);
             sim.network.faults.loss = loss;
             sim.run(ms(60_000 + seed * 37));

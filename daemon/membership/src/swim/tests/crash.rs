@@ -2,6 +2,7 @@
 
 use core::time::Duration;
 
+use haystack_kit::scaled;
 use haystack_wire::message::membership::MemberState;
 
 use super::super::Timing;
@@ -70,7 +71,7 @@ fn all_survivors_declare_a_crashed_node_dead_despite_packet_loss() {
 /// With three nodes, a suspicion lasts 24 s unless each survivor receives the other's accusation as a confirmation.
 #[test]
 fn survivors_confirm_each_others_suspicion_under_loss() {
-    for seed in 0..300 {
+    for seed in 0..scaled(300) {
         let mut sim = lossy(seed, 0.3, 3);
         sim.run(seconds(20));
         sim.crash(2);
@@ -89,6 +90,7 @@ fn lossy(seed: u64, loss: f64, nodes: usize) -> SwimSim {
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn packet_loss_causes_no_false_deaths() {
     for seed in 0..2 {
         let mut sim = lossy(seed, 0.3, 5);
@@ -99,7 +101,7 @@ fn packet_loss_causes_no_false_deaths() {
 }
 
 #[test]
-#[ignore = "simulating days of 30 % loss takes minutes: run tests/soak"]
+#[ignore = "tests/run models"]
 fn days_of_packet_loss_cause_no_false_deaths() {
     for (seed, nodes) in [(1, 5), (2, 5), (3, 5), (4, 3), (5, 2), (6, 9)] {
         let mut sim = lossy(seed, 0.3, nodes);

@@ -26,6 +26,7 @@ fn idle(nodes: usize) -> (f64, f64) {
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn idle_traffic_per_node_is_independent_of_cluster_size() {
     for nodes in [5, 32, 128] {
         let (messages, bytes) = idle(nodes);
@@ -36,7 +37,7 @@ fn idle_traffic_per_node_is_independent_of_cluster_size() {
 }
 
 #[test]
-#[ignore = "512 nodes take half a minute: run tests/soak"]
+#[ignore = "tests/run models"]
 fn idle_traffic_per_node_is_constant_up_to_512_nodes() {
     let (messages, bytes) = idle(512);
     assert!((2.0..2.1).contains(&messages) && bytes <= 160.0, "{messages} messages, {bytes} bytes");

@@ -3,6 +3,7 @@
 use core::net::SocketAddr;
 
 use bytes::Bytes;
+use haystack_kit::scaled;
 use haystack_wire::Instant;
 use haystack_wire::codec::{Encode as _, decode_whole, encode_whole};
 use haystack_wire::ids::{Ballot, Boot, Epoch, HistoryId, NodeId, ViewId};
@@ -266,7 +267,7 @@ fn arbitrary_messages_cause_no_panic() {
         GossipBody::Leave,
     ];
     let mut taken = 0;
-    for round in 0..20_000 {
+    for round in 0..scaled(20_000) {
         let body = samples[round % samples.len()].clone();
         let by = ids[rng.below(4) as usize];
         let updates = vec![
@@ -292,6 +293,6 @@ fn arbitrary_messages_cause_no_panic() {
             }
         }
     }
-    assert!(taken > 5000);
+    assert!(taken > scaled(5000));
     assert!(sim.nodes[0].swim.poll_timeout() > Some(Instant::ZERO));
 }

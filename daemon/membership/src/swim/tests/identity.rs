@@ -190,6 +190,7 @@ fn leave_of_unknown_member_is_reported_once() {
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn tombstones_expire_after_one_day() {
     let mut sim = SwimSim::formed(5, 3);
     sim.shared.check_codec = false;

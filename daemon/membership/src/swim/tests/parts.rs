@@ -7,6 +7,7 @@ use super::super::Output;
 use super::harness::{Harness, SwimSim, addr, seconds};
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn membership_converges_after_hour_long_network_partition() {
     for seed in 0..3 {
         let mut sim = SwimSim::formed(seed, 7);

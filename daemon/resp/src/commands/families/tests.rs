@@ -9,6 +9,7 @@ mod server;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use haystack_kit::scaled;
 use haystack_wire::layout::names;
 use haystack_wire::message::rows::{Index, Row};
 use haystack_wire::rng::Rng;
@@ -34,7 +35,7 @@ fn filled(len: usize) -> Server {
 
 #[test]
 fn random_batches_on_partial_views_match_a_plain_model() {
-    for seed in 0..120 {
+    for seed in 0..scaled(120) {
         let mut rng = Rng::from_u64(seed);
         let mut server = Server::default();
         server.checks_overlays = true;
@@ -75,7 +76,7 @@ const BULK: Limits = Limits::large(SCRIPT_TIMEOUT, 1 << 30);
 #[test]
 fn random_batches_with_cuts_and_moves_match_a_plain_model() {
     let mut cuts = 0;
-    for seed in 0..120 {
+    for seed in 0..scaled(120) {
         let mut rng = Rng::from_u64(seed);
         let mut server = Server::default();
         let mut model = Model::default();
@@ -99,10 +100,11 @@ fn random_batches_with_cuts_and_moves_match_a_plain_model() {
         }
         cuts += server.cuts;
     }
-    assert!(cuts > 1000, "{cuts}");
+    assert!(cuts > scaled(1000), "{cuts}");
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn cuts_and_moves_read_and_write_few_rows_and_later_commands_see_them() {
     let mut large = filled(30_000);
     large.run(&numbered("xadd x #-1 a b", 0..30_000));
@@ -170,7 +172,7 @@ fn extreme_arguments_and_garbage_rows_cause_no_panic_and_errors_change_nothing()
             words.into_iter().map(|word| if word == "N" { one_of(rng, NUMBERS) } else { word }).collect();
         words.join(" ").replace('K', key)
     };
-    for round in 0..1500 {
+    for round in 0..scaled(1500) {
         let mut server = filled(8);
         server.answer_limit = rng.chance(0.5).then_some(3);
         if round % 4 == 0 {
@@ -188,6 +190,7 @@ fn extreme_arguments_and_garbage_rows_cause_no_panic_and_errors_change_nothing()
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn a_batch_on_a_large_collection_reads_few_rows_in_few_passes() {
     const BATCH: usize = 256;
     let mut large = filled(30_000);
@@ -226,7 +229,7 @@ fn a_batch_on_a_large_collection_reads_few_rows_in_few_passes() {
 fn searches_that_skip_rows_see_the_changes_of_their_batch() {
     // Long elements make a short list large enough for skipping.
     let element = |n: u64| format!("{n}{}", "x".repeat(16_000));
-    for seed in 0..40 {
+    for seed in 0..scaled(40) {
         let mut rng = Rng::from_u64(seed);
         let mut server = Server::default();
         let mut list: Vec<u64> = (0..200).map(|_| rng.below(60)).collect();
@@ -289,6 +292,7 @@ fn commands_that_change_nothing_write_nothing() {
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn repeated_insertions_at_one_spot_keep_positions_short() {
     let ranks: [fn(usize) -> usize; 3] = [|_| 1, |len| len - 1, |len| len / 2];
     for rank in ranks {

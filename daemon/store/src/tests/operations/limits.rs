@@ -84,6 +84,7 @@ fn full_home_partition_needs_no_overdraft_to_delete_keys_of_other_partitions() {
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn watcher_gets_every_change_of_the_largest_transaction_in_one_page() {
     let mut log = Log::new();
     let keys = keys_in(FIRST..=LAST, KEYS_MAX + 2000);

@@ -22,6 +22,7 @@ fn put(tree: &mut Tree, key: &[u8], index: u64, value: usize) {
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn memory_overhead_stays_low_after_inserts_and_removals() {
     let mut rng = Rng::from_u64(5);
     let orders: [Box<dyn FnMut(u64) -> u64>; 3] =
@@ -60,6 +61,7 @@ fn the_high_indexes_of_a_restored_cluster_take_no_more_memory() {
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn lists_fill_their_blocks_at_both_ends_beside_other_lists() {
     for is_descending in [false, true] {
         let mut tree = Tree::new(HOME, Shape::DEFAULT);
@@ -74,6 +76,7 @@ fn lists_fill_their_blocks_at_both_ends_beside_other_lists() {
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn blocks_of_long_keys_are_merged_after_removals() {
     let mut tree = Tree::new(HOME, Shape::DEFAULT);
     let key = |n| [&[b'p'; 230][..], &number(n)].concat();
@@ -85,6 +88,7 @@ fn blocks_of_long_keys_are_merged_after_removals() {
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn the_columns_of_a_key_store_it_once() {
     for value in [0, 100, 1000] {
         let mut trees = [(); 2].map(|()| Tree::new(HOME, Shape::DEFAULT));
@@ -101,6 +105,7 @@ fn the_columns_of_a_key_store_it_once() {
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn overwrites_with_random_value_sizes_do_not_fragment_memory() {
     let mut rng = Rng::from_u64(6);
     let mut tree = Tree::new(HOME, Shape::DEFAULT);
@@ -109,6 +114,7 @@ fn overwrites_with_random_value_sizes_do_not_fragment_memory() {
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn memory_overhead_is_low_for_small_and_large_values() {
     let mut rng = Rng::from_u64(7);
     for len in [0, 14, 100, 128, 256, 300, 512, 1000, 1024, 1500, 2000, 4096] {

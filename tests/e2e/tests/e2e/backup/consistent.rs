@@ -134,11 +134,13 @@ fn back_up_transfers(has_faults: bool) {
 }
 
 #[test]
+#[ignore = "tests/run e2e"]
 fn backups_keep_transfers_atomic_without_faults() {
     back_up_transfers(false);
 }
 
 #[test]
+#[ignore = "tests/run e2e"]
 fn backups_keep_transfers_atomic_under_kills_and_splits() {
     back_up_transfers(true);
 }

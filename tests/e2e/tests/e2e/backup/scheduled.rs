@@ -135,6 +135,7 @@ fn succeed(backup: &Path) -> Cluster {
 }
 
 #[test]
+#[ignore = "tests/run e2e"]
 fn verify_notices_any_file_that_is_removed_emptied_cut_or_damaged() {
     let inits = ["init --redis", "init --redis --in-memory", "init"];
     for (seed, init) in (0..).zip(inits) {
@@ -156,6 +157,7 @@ fn verify_notices_any_file_that_is_removed_emptied_cut_or_damaged() {
 }
 
 #[test]
+#[ignore = "tests/run e2e"]
 fn a_backup_sets_up_hosts_and_restores_the_keys_users_and_settings() {
     let source = Source::new("init --redis");
     source.cluster.order(&["user", "add", "worker"]);
@@ -192,6 +194,7 @@ fn a_backup_sets_up_hosts_and_restores_the_keys_users_and_settings() {
 }
 
 #[test]
+#[ignore = "tests/run e2e"]
 fn a_backup_without_checksums_and_settings_passes_only_with_all_that_new_hosts_need() {
     let source = Source::new("init --redis");
     let (_, backup) = source.back_up("");
@@ -227,6 +230,7 @@ fn a_copy_that_replaces_the_previous_one_is_made_but_does_not_count() {
 }
 
 #[test]
+#[ignore = "tests/run e2e"]
 fn a_backup_omits_caches_unless_asked_and_restores_their_rules() {
     let source = Source::new("init --cache 0:page: --redis");
     source.cluster.poll_json(&["cache", "list"], |caches| caches["rules"][0]["prefix"] == "page:");

@@ -28,6 +28,7 @@ fn restore(cluster: &Cluster, backup: &[u8], expected_status: i32) -> String {
 }
 
 #[test]
+#[ignore = "tests/run e2e"]
 fn only_an_automatic_cluster_with_divisible_data_is_split_to_the_partition_size() {
     for (partitions, prefix, expected) in [("auto", "k", 4), ("auto", "{tag}", 1), ("1", "k", 1)] {
         let cluster = Cluster::durable(1, &["--partitions", partitions, "--replicas", "1"]);
@@ -39,6 +40,7 @@ fn only_an_automatic_cluster_with_divisible_data_is_split_to_the_partition_size(
 }
 
 #[test]
+#[ignore = "tests/run e2e"]
 fn collections_count_with_their_elements_and_neither_they_nor_databases_are_divided() {
     for (database, lists, expected) in [(0, 100, 4), (0, 1, 1), (1, 100, 1)] {
         let elements = Vec::from_iter((0..300 / lists).map(|n| json!(format!("{n:10000}"))));
@@ -65,6 +67,7 @@ fn collections_count_with_their_elements_and_neither_they_nor_databases_are_divi
 }
 
 #[test]
+#[ignore = "tests/run e2e"]
 fn backup_larger_than_a_node_is_spread_unless_it_cannot_fit() {
     let mut cluster = Cluster::found(3, &["--partitions", "auto", "--memory-limit", "4MiB"]);
     ["n4", "n5", "n6"].into_iter().for_each(|name| cluster.join(name));

@@ -69,6 +69,7 @@ pub(super) fn drafts(cluster: &Cluster) -> usize {
 }
 
 #[test]
+#[ignore = "tests/run e2e"]
 fn every_type_survives_a_dump_both_kinds_of_backup_and_a_salvage() {
     let mut source = Cluster::bootstrap_keyed(binary("haystackd"), 1, &["--partitions=4", "--durable=true"]);
     let claims =
@@ -124,6 +125,7 @@ fn every_type_survives_a_dump_both_kinds_of_backup_and_a_salvage() {
 }
 
 #[test]
+#[ignore = "tests/run e2e"]
 fn a_busy_queue_is_read_whole_and_a_moving_job_is_backed_up_once() {
     let (source, mut redis) = with_redis_port(&[]);
     let target = cluster();

@@ -78,6 +78,7 @@ fn txn_help_example_runs_both_branches_and_rejected_transactions_change_nothing(
 }
 
 #[test]
+#[ignore = "tests/run e2e"]
 fn an_interrupted_prefix_delete_says_how_many_keys_are_gone() {
     let cluster = &cluster();
     let keys: String = (0..30_000).map(|n| format!("k{n}\n")).collect();

@@ -67,7 +67,7 @@ fn lock_forwards_signals_and_kills_the_children_of_a_terminated_command() {
 }
 
 #[test]
-#[ignore = "needs script(1)"]
+#[ignore = "tests/run e2e: needs script(1)"]
 fn locked_command_can_read_the_terminal_and_receives_ctrl_c_once() {
     let cluster = &cluster();
     let script = r#"trap "echo got interrupt" INT; read a </dev/tty; echo got $a; until read b; do :; done; echo got $b"#;

@@ -11,7 +11,7 @@ fn sorted_dump(cluster: &Cluster) -> Vec<String> {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
+#[ignore = "tests/run e2e"]
 fn long_values_and_elements_pass_through_every_data_command() {
     let source = &cluster();
     let dir = tempfile::tempdir().unwrap();

@@ -136,7 +136,7 @@ fn problems(report: &Value) -> Value {
 }
 
 #[test]
-#[ignore = "needs redis-server"]
+#[ignore = "tests/run e2e: needs redis-server"]
 fn a_read_only_user_imports_every_type_and_a_second_run_overwrites_only_on_request() {
     let (cluster, mut ours) = with_redis_port(&[]);
     let mut redis = Redis::start(&[]);
@@ -170,7 +170,7 @@ fn a_read_only_user_imports_every_type_and_a_second_run_overwrites_only_on_reque
 }
 
 #[test]
-#[ignore = "needs redis-server"]
+#[ignore = "tests/run e2e: needs redis-server"]
 fn mirror_deletes_what_the_source_no_longer_has_but_only_in_the_imported_databases() {
     let (cluster, mut ours) = with_redis_port(&[]);
     let mut redis = Redis::start(&[]);
@@ -198,7 +198,7 @@ fn mirror_deletes_what_the_source_no_longer_has_but_only_in_the_imported_databas
 }
 
 #[test]
-#[ignore = "needs redis-server"]
+#[ignore = "tests/run e2e: needs redis-server"]
 fn mirror_and_a_partial_dump_report_elements_that_await_redelivery() {
     // Without a Redis port, nothing requeues the claim.
     let cluster = cluster();
@@ -216,7 +216,7 @@ fn mirror_and_a_partial_dump_report_elements_that_await_redelivery() {
 }
 
 #[test]
-#[ignore = "needs redis-server"]
+#[ignore = "tests/run e2e: needs redis-server"]
 fn long_values_and_elements_are_copied_and_verified() {
     let cluster = cluster();
     let mut redis = Redis::start(&[]);
@@ -228,7 +228,7 @@ fn long_values_and_elements_are_copied_and_verified() {
 }
 
 #[test]
-#[ignore = "needs redis-server"]
+#[ignore = "tests/run e2e: needs redis-server"]
 fn whatever_the_cluster_cannot_hold_is_reported() {
     let cluster = Cluster::found(1, &["--partitions=4", "--value-limit=1MiB"]);
     let mut redis = Redis::start(&["--databases", "20"]);
@@ -253,7 +253,7 @@ fn whatever_the_cluster_cannot_hold_is_reported() {
 }
 
 #[test]
-#[ignore = "needs redis-server"]
+#[ignore = "tests/run e2e: needs redis-server"]
 fn keys_that_change_between_the_copy_and_the_verification_are_reported() {
     let cluster = cluster();
     let mut redis = Redis::start(&[]);
@@ -273,7 +273,7 @@ fn keys_that_change_between_the_copy_and_the_verification_are_reported() {
 }
 
 #[test]
-#[ignore = "needs redis-server"]
+#[ignore = "tests/run e2e: needs redis-server"]
 fn every_primary_of_a_redis_cluster_is_imported_and_exported() {
     let cluster = cluster();
     let buses = [(); 2].map(|()| ports::reserve().to_string());
@@ -308,7 +308,7 @@ fn every_primary_of_a_redis_cluster_is_imported_and_exported() {
 }
 
 #[test]
-#[ignore = "needs redis-server"]
+#[ignore = "tests/run e2e: needs redis-server"]
 fn errors_name_their_remedy_and_never_the_password() {
     let cluster = Cluster::found(1, &["--memory-limit=1MiB"]);
     let mut redis = Redis::start(&[]);

@@ -90,6 +90,7 @@ fn prefix_restore_keeps_expiry_and_overwrites_only_on_request() {
 }
 
 #[test]
+#[ignore = "tests/run e2e"]
 fn a_prefix_restore_loses_no_concurrent_write_and_survives_the_death_of_a_node() {
     const KEYS: u64 = 10_000;
     let mut cluster = Cluster::found(3, &["--partitions=3"]);
@@ -114,6 +115,7 @@ fn a_prefix_restore_loses_no_concurrent_write_and_survives_the_death_of_a_node()
 }
 
 #[test]
+#[ignore = "tests/run e2e"]
 fn a_prefix_restore_that_meets_a_limit_reports_exact_counts_and_can_be_repeated() {
     let source = &cluster();
     fill(source, 3000, &"v".repeat(1000));
@@ -219,6 +221,7 @@ fn resuming_with_drop_expired_removes_the_keys_that_the_first_run_revived() {
 }
 
 #[test]
+#[ignore = "tests/run e2e"]
 fn a_restore_is_refused_before_it_writes_unless_the_keys_of_every_shape_fit() {
     let elements = |count| Vec::from_iter((0..count).map(|n: u32| n.to_string()));
     let scored = |count| Vec::from_iter((0..count).map(|n: u32| json!([n.to_string(), n])));

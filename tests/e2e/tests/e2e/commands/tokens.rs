@@ -30,6 +30,7 @@ fn force_recovery(cluster: &mut Cluster) {
 }
 
 #[test]
+#[ignore = "tests/run e2e"]
 fn tokens_rise_through_repeated_restores_older_backups_and_forced_recoveries() {
     let last = &mut 0;
     let source = cluster();

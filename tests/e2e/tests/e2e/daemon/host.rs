@@ -36,7 +36,7 @@ fn isolated(dir: &TempDir, script: &str) -> Process {
 }
 
 #[test]
-#[ignore = "needs user namespaces and iproute2"]
+#[ignore = "tests/run e2e: needs user namespaces and iproute2"]
 fn unassigned_address_exits_with_a_status_that_makes_systemd_restart_the_daemon() {
     for (settings, code) in [
         ("founders = [\"192.0.2.1\"]\nlisten = \"192.0.2.1\"", 69),
@@ -52,7 +52,7 @@ fn unassigned_address_exits_with_a_status_that_makes_systemd_restart_the_daemon(
 }
 
 #[test]
-#[ignore = "needs user namespaces and iproute2"]
+#[ignore = "tests/run e2e: needs user namespaces and iproute2"]
 fn daemon_without_a_route_waits_with_a_reason_and_then_starts() {
     let dir = configured("founders = [\"192.0.2.1\"]\nlisten = \"0.0.0.0\"\nmetrics = \"127.0.0.1\"");
     let daemon = isolated(&dir, RUN);
@@ -87,7 +87,7 @@ fn daemon_without_a_route_waits_with_a_reason_and_then_starts() {
 }
 
 #[test]
-#[ignore = "needs user namespaces and iproute2"]
+#[ignore = "tests/run e2e: needs user namespaces and iproute2"]
 fn advertised_address_is_detected_with_and_without_ip_nonlocal_bind() {
     for (family, prefix, suffix) in [("ipv4", "192.0.2.", "/24"), ("ipv6", "2001:db8::", "/64 nodad")] {
         let dir = configured(&format!("founders = [\"{prefix}1\", \"{prefix}2\"]\nlisten = \"[::]\""));
@@ -126,7 +126,7 @@ fn hung_lookup(dir: &TempDir) -> File {
 }
 
 #[test]
-#[ignore = "needs user namespaces and iproute2"]
+#[ignore = "tests/run e2e: needs user namespaces and iproute2"]
 fn sigterm_interrupts_a_lookup_at_startup() {
     let dir = configured("founders = [\"slow\"]");
     let daemon = with_hung_resolver(&dir);
@@ -135,7 +135,7 @@ fn sigterm_interrupts_a_lookup_at_startup() {
 }
 
 #[test]
-#[ignore = "needs user namespaces and iproute2"]
+#[ignore = "tests/run e2e: needs user namespaces and iproute2"]
 fn sighup_during_a_lookup_at_startup_reloads_afterwards() {
     let dir = configured("seeds = [\"slow\"]");
     let daemon = with_hung_resolver(&dir);
@@ -146,7 +146,7 @@ fn sighup_during_a_lookup_at_startup_reloads_afterwards() {
 }
 
 #[test]
-#[ignore = "needs user namespaces and iproute2"]
+#[ignore = "tests/run e2e: needs user namespaces and iproute2"]
 fn shutdown_does_not_wait_for_a_lookup() {
     let dir = configured(SINGLE_NODE);
     let daemon = with_hung_resolver(&dir);
@@ -164,7 +164,7 @@ fn on_terminal(dir: &TempDir, command: &str) -> Process {
 }
 
 #[test]
-#[ignore = "needs user namespaces, iproute2 and script(1)"]
+#[ignore = "tests/run e2e: needs user namespaces, iproute2 and script(1)"]
 fn sighup_reloads_the_config_when_the_daemon_runs_on_a_terminal() {
     let dir = configured(SINGLE_NODE);
     let terminal =
@@ -177,7 +177,7 @@ fn sighup_reloads_the_config_when_the_daemon_runs_on_a_terminal() {
 }
 
 #[test]
-#[ignore = "needs user namespaces, iproute2 and script(1)"]
+#[ignore = "tests/run e2e: needs user namespaces, iproute2 and script(1)"]
 fn dev_leaves_nothing_behind_when_its_terminal_closes() {
     let dir = tempfile::tempdir().unwrap();
     let terminal = on_terminal(&dir, "export TMPDIR=\"$PWD\"; exec \"$HAYSTACKD\" dev --partitions 2");

@@ -156,7 +156,7 @@ fn idle_and_slow_http_connections_do_not_block_health_checks() {
 }
 
 #[test]
-#[ignore = "needs strace"]
+#[ignore = "tests/run e2e: needs strace"]
 fn the_parents_of_a_new_state_directory_are_synced() {
     let dir = tempfile::tempdir().unwrap();
     let top = dir.path().canonicalize().unwrap();

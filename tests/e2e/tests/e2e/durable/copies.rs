@@ -28,6 +28,7 @@ fn spare_hosts() -> Cluster {
 }
 
 #[test]
+#[ignore = "tests/run e2e"]
 fn a_copy_of_a_running_cluster_is_refused_until_it_is_forked() {
     let production = Cluster::durable(3, FLAGS);
     let mut drill = spare_hosts();
@@ -80,6 +81,7 @@ fn a_cluster_restarts_at_new_addresses_without_intervention() {
 }
 
 #[test]
+#[ignore = "tests/run e2e"]
 fn recover_uses_quarantined_data_after_rollback_to_snapshots_taken_at_different_times() {
     let mut cluster = Cluster::durable(5, &["--partitions", "16"]);
     cluster.order(&["config", "set", "auto_split", "yes"]);
@@ -130,7 +132,7 @@ fn a_copy_that_keeps_the_inode_number_is_refused() {
 }
 
 #[test]
-#[ignore = "needs user namespaces"]
+#[ignore = "tests/run e2e: needs user namespaces"]
 fn mounted_or_symlinked_data_directory_is_refused_with_advice_on_where_to_mount() {
     let mut cluster = spare_hosts();
     let [mounted, linked] = ["n1", "n2"].map(|name| cluster.state_dir(name).join("data"));
@@ -145,6 +147,7 @@ fn mounted_or_symlinked_data_directory_is_refused_with_advice_on_where_to_mount(
 }
 
 #[test]
+#[ignore = "tests/run e2e"]
 fn forking_a_minority_warns_and_replicates_to_the_empty_nodes() {
     let production = Cluster::durable(3, FLAGS);
     let mut drill = spare_hosts();

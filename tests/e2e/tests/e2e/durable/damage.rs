@@ -40,6 +40,7 @@ fn damage(cluster: &mut Cluster, name: &str, path: &Path, how: fn(&Path)) -> Str
 }
 
 #[test]
+#[ignore = "tests/run e2e"]
 fn node_with_a_damaged_log_is_rebuilt_from_its_peers_under_a_new_id() {
     let mut cluster = Cluster::durable(3, FLAGS);
     let mut records = load(&cluster, "initial", 500);
@@ -63,6 +64,7 @@ fn node_with_a_damaged_log_is_rebuilt_from_its_peers_under_a_new_id() {
 }
 
 #[test]
+#[ignore = "tests/run e2e"]
 fn damaged_checkpoints_and_a_lost_identity_file_heal_under_the_same_id() {
     let mut cluster = Cluster::durable(3, &["--partitions", "1"]);
     let records = load(&cluster, "a", 20_000);
@@ -89,6 +91,7 @@ fn damaged_checkpoints_and_a_lost_identity_file_heal_under_the_same_id() {
 }
 
 #[test]
+#[ignore = "tests/run e2e"]
 fn long_values_pass_through_snapshots_checkpoints_and_salvage() {
     let mut cluster = Cluster::durable(3, &["--partitions", "1"]);
     let mut records = load(&cluster, "b", 10);
@@ -114,6 +117,7 @@ fn long_values_pass_through_snapshots_checkpoints_and_salvage() {
 }
 
 #[test]
+#[ignore = "tests/run e2e"]
 fn a_copied_state_directory_is_refused_until_storage_claim() {
     let mut cluster = Cluster::durable(3, FLAGS);
     let records = load(&cluster, "a", 100);
@@ -175,6 +179,7 @@ fn starting_on_another_nodes_state_directory_logs_the_stored_name() {
 }
 
 #[test]
+#[ignore = "tests/run e2e"]
 fn node_with_a_rolled_back_state_directory_rejoins_under_a_new_id() {
     let mut cluster = Cluster::durable(3, FLAGS);
     let mut records = load(&cluster, "before", 100);
@@ -235,7 +240,7 @@ fn a_single_node_refuses_newer_and_damaged_files_and_keeps_them() {
 }
 
 #[test]
-#[ignore = "needs user namespaces"]
+#[ignore = "tests/run e2e: needs user namespaces"]
 fn a_single_node_refuses_an_unreadable_log_and_keeps_it() {
     let mut cluster = Cluster::durable(1, FLAGS);
     let records = load(&cluster, "before", 100);
@@ -301,6 +306,7 @@ fn writes_that_a_forced_recovery_discarded_can_be_salvaged_from_quarantine() {
 }
 
 #[test]
+#[ignore = "tests/run e2e"]
 fn storage_discard_drops_a_damaged_sole_replica() {
     let mut cluster = Cluster::durable(1, &["--partitions", "2"]);
     let records = load(&cluster, "a", 100);

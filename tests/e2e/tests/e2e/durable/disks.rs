@@ -94,7 +94,7 @@ fn enable_metrics(cluster: &mut Cluster) -> String {
 }
 
 #[test]
-#[ignore = "needs user namespaces and promtool"]
+#[ignore = "tests/run e2e: needs user namespaces and promtool"]
 fn node_with_a_full_disk_refuses_writes_until_space_is_freed() {
     let mut cluster = Cluster::durable(1, FLAGS);
     cluster.stop("n1");
@@ -149,7 +149,7 @@ fn node_with_a_full_disk_refuses_writes_until_space_is_freed() {
 }
 
 #[test]
-#[ignore = "needs root and xfsprogs"]
+#[ignore = "tests/run e2e: needs root and xfsprogs"]
 fn a_full_copy_on_write_disk_serves_reads_and_loses_nothing() {
     let mut cluster = Cluster::durable(1, FLAGS);
     cluster.stop("n1");
@@ -184,7 +184,7 @@ fn a_full_copy_on_write_disk_serves_reads_and_loses_nothing() {
 }
 
 #[test]
-#[ignore = "needs strace"]
+#[ignore = "tests/run e2e: needs strace"]
 fn a_failed_sync_ends_the_daemon_and_loses_nothing() {
     let mut cluster = Cluster::durable(3, FLAGS);
     inject(&mut cluster, "error=EIO");
@@ -199,7 +199,7 @@ fn a_failed_sync_ends_the_daemon_and_loses_nothing() {
 }
 
 #[test]
-#[ignore = "needs strace"]
+#[ignore = "tests/run e2e: needs strace"]
 fn enospc_on_log_sync_keeps_reads_working_and_writes_resume_when_it_clears() {
     let mut cluster = Cluster::durable(1, FLAGS);
     inject(&mut cluster, "error=ENOSPC");
@@ -223,7 +223,7 @@ fn enospc_on_log_sync_keeps_reads_working_and_writes_resume_when_it_clears() {
 }
 
 #[test]
-#[ignore = "needs strace"]
+#[ignore = "tests/run e2e: needs strace"]
 fn stalled_log_sync_blocks_neither_cluster_writes_nor_daemon_shutdown() {
     let mut cluster = Cluster::durable(3, FLAGS);
     let metrics = enable_metrics(&mut cluster);

@@ -36,6 +36,7 @@ fn restore(cluster: &Cluster, name: &str, source: &Path) {
 }
 
 #[test]
+#[ignore = "tests/run e2e"]
 fn fork_label_restores_staggered_snapshots_once_and_leaves_a_running_cluster_alone() {
     let mut cluster = Cluster::unstarted(3, &[&["--durable=true"], FLAGS].concat());
     configure(&mut cluster, &["--storage-fork=install"]);
@@ -103,6 +104,7 @@ fn fork_label_restores_staggered_snapshots_once_and_leaves_a_running_cluster_alo
 }
 
 #[test]
+#[ignore = "tests/run e2e"]
 fn fork_label_waits_while_founders_leaves_out_nodes_with_data() {
     let mut cluster = Cluster::durable(1, FLAGS);
     ["n2", "n3"].iter().for_each(|name| cluster.join_with(name, &[]));
@@ -174,6 +176,7 @@ fn moved_token_ends_the_hold_on_files_restored_in_place() {
 
 /// The claim hides the copying from the node's local checks, which imitates a block-level snapshot.
 #[test]
+#[ignore = "tests/run e2e"]
 fn outdated_snapshot_at_a_new_address_rejoins_only_if_configured_to() {
     let mut cluster = Cluster::durable(3, FLAGS);
     let mut records = load(&cluster, "a", 10);

@@ -12,6 +12,7 @@ use super::{FLAGS, assert_holds, assert_refuses, load, node_id, until_repaired};
 const NAMES: [&str; 3] = ["n1", "n2", "n3"];
 
 #[test]
+#[ignore = "tests/run e2e"]
 fn all_nodes_die_under_load_and_return_with_every_acknowledged_write() {
     let mut cluster = Cluster::durable(3, FLAGS);
     let ids = NAMES.map(|name| node_id(&cluster, name));
@@ -44,6 +45,7 @@ fn all_nodes_die_under_load_and_return_with_every_acknowledged_write() {
 }
 
 #[test]
+#[ignore = "tests/run e2e"]
 fn removed_node_that_starts_again_rejoins_under_a_new_id() {
     let mut cluster = Cluster::durable(4, FLAGS);
     let records = load(&cluster, "a", 100);

@@ -37,11 +37,13 @@ fn survive(mut cluster: Cluster, more: impl FnOnce(&mut Cluster, &Workload)) {
 }
 
 #[test]
+#[ignore = "tests/run e2e"]
 fn guarantees_hold_while_daemons_are_killed_in_memory_mode() {
     survive(Cluster::found(3, FLAGS), |_, _| {});
 }
 
 #[test]
+#[ignore = "tests/run e2e"]
 fn guarantees_hold_while_daemons_are_killed_in_durable_mode() {
     survive(Cluster::durable(3, FLAGS), |cluster, workload| {
         for _ in 0..2 {

@@ -122,6 +122,7 @@ fn concurrent_large_transactions_are_serializable() {
 }
 
 #[test]
+#[ignore = "tests/run e2e"]
 fn a_transaction_takes_more_keys_than_a_log_entry() {
     let node = Node::start();
     let client = node.connect();

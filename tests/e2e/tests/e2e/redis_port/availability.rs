@@ -45,7 +45,7 @@ fn work(mut redis: Connection, client: u64, start: Instant, rounds: &AtomicU64, 
 }
 
 #[test]
-#[ignore = "tests the default deadlines"]
+#[ignore = "tests/run deadlines: tests the default deadlines"]
 #[expect(clippy::disallowed_methods, reason = "histories are ordered by real time")]
 fn twenty_leader_kills_surface_no_error_and_repeat_no_increment() {
     // Use five replicas, so that two daemons can be killed before each wait for rejoining, which dominates the run
@@ -94,7 +94,7 @@ fn twenty_leader_kills_surface_no_error_and_repeat_no_increment() {
 }
 
 #[test]
-#[ignore = "tests the default deadlines"]
+#[ignore = "tests/run deadlines: tests the default deadlines"]
 fn an_uncertain_write_is_answered_before_its_daemon_withdraws_and_can_be_resolved() {
     let store = Store::with_default_deadlines(3, &["--repair-after", "10min", "--resp-threads", "2"]);
     let signal = |signal| NAMES[1..].iter().for_each(|name| store.cluster.signal(name, signal));
@@ -125,6 +125,7 @@ fn an_uncertain_write_is_answered_before_its_daemon_withdraws_and_can_be_resolve
 }
 
 #[test]
+#[ignore = "tests/run redis"]
 fn a_stopping_daemon_answers_every_command_that_it_applies() {
     let mut store = Store::start(&["--resp-threads", "3"]);
     let keys: Vec<String> = (0..12).map(|client| format!("count{client}")).collect();

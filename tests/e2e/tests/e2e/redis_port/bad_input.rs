@@ -92,7 +92,7 @@ fn send_oversized_requests(store: &Store) {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
+#[ignore = "tests/run e2e"]
 fn oversized_requests_and_line_breaks_get_one_error_and_keep_their_connection() {
     Abuse::plain(send_oversized_requests).is_survived(Timing::Tolerant);
 }
@@ -106,6 +106,7 @@ fn never_read(store: &Store) {
 }
 
 #[test]
+#[ignore = "tests/run redis"]
 fn a_client_that_never_reads_is_disconnected() {
     Abuse::plain(never_read).is_survived(Timing::Tolerant);
 }
@@ -126,7 +127,7 @@ fn fill(store: &Store, limit: usize) {
 }
 
 #[test]
-#[ignore = "tests the default deadlines; needs a hard limit of 11,000 open files"]
+#[ignore = "tests/run deadlines: tests the default deadlines; needs a hard limit of 11,000 open files"]
 fn new_connection_is_refused_while_ten_thousand_are_open() {
     let limit = getrlimit(Resource::Nofile);
     assert!(limit.maximum.is_none_or(|files| files >= 11_000), "this test needs `ulimit -Hn` of 11000");
@@ -181,6 +182,7 @@ fn exceed_the_limits_of_scripts(store: &Store) {
 }
 
 #[test]
+#[ignore = "tests/run redis"]
 fn a_script_that_exceeds_a_limit_has_no_effect() {
     Abuse { prepare: restrict_scripts, run: exceed_the_limits_of_scripts }.is_survived(Timing::Tolerant);
 }
@@ -196,6 +198,7 @@ fn loop_in_a_pipeline(store: &Store) {
 }
 
 #[test]
+#[ignore = "tests/run redis"]
 fn looping_script_in_a_pipeline_fails_alone() {
     Abuse { prepare: restrict_scripts, run: loop_in_a_pipeline }.is_survived(Timing::Tolerant);
 }
@@ -226,7 +229,7 @@ fn convert_long_json(store: &Store) {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
+#[ignore = "tests/run e2e"]
 fn script_can_decode_and_encode_json_of_the_largest_value_size() {
     Abuse::plain(convert_long_json).is_survived(Timing::Tolerant);
 }
@@ -283,7 +286,7 @@ fn reach_beyond_the_sandbox(store: &Store) {
 }
 
 #[test]
-#[ignore = "tests the default deadlines"]
+#[ignore = "tests/run deadlines: tests the default deadlines"]
 fn no_bad_input_causes_a_leader_change() {
     // Each abuse begins with an empty store, apart from the bystander's key.
     fn in_turn(store: &Store, abuses: &[fn(&Store)]) {

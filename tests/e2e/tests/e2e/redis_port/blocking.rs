@@ -49,6 +49,7 @@ fn wait_ends_with_client_unblock_a_revoked_token_or_a_stop() {
 }
 
 #[test]
+#[ignore = "tests/run redis"]
 fn claims_in_a_backup_are_requeued_after_its_restore() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("backup").display().to_string();
@@ -63,6 +64,7 @@ fn claims_in_a_backup_are_requeued_after_its_restore() {
 }
 
 #[test]
+#[ignore = "tests/run redis"]
 fn blocked_commands_beyond_the_memory_limit_are_refused() {
     let store = Store::start(&["--resp-threads", "8"]);
     let reply = store.raw(0).ask(&[&["BLPOP"][..], &vec!["q"; 140_000], &["0"]].concat());

@@ -51,7 +51,7 @@ fn a_long_script_delays_no_other_and_is_cancelled_when_its_client_leaves() {
 }
 
 #[test]
-#[ignore = "tests the default deadlines"]
+#[ignore = "tests/run deadlines: tests the default deadlines"]
 fn a_long_script_succeeds_on_a_busy_key_whose_other_writers_outwait_their_timeout() {
     let daemon = Daemon::start(4, &["--resp-timeout=1s"]);
     let script = "local n = redis.call('incr', KEYS[1]) for _ = 1, 1e8 do end return n";
@@ -84,7 +84,7 @@ fn a_long_script_succeeds_on_a_busy_key_whose_other_writers_outwait_their_timeou
 }
 
 #[test]
-#[ignore = "needs an idle host"]
+#[ignore = "tests/run deadlines: needs an idle host"]
 fn fifty_large_writers_and_fifty_oversized_ones_wait_their_turn_for_memory() {
     let daemon = Daemon::start(4, &["--memory-ceiling=256MiB", "--value-limit=4MiB"]);
     let oversized = encode(&["SET", "k", &"x".repeat(24 << 20)]);

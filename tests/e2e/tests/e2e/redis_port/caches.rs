@@ -24,6 +24,7 @@ fn write(redis: &mut Raw, prefix: &str, mib: usize, largest: usize) -> Vec<Strin
 }
 
 #[test]
+#[ignore = "tests/run redis"]
 fn a_full_cache_is_healthy_and_its_figures_are_shown() {
     let address = ports::address();
     let store = Store::start_with(1, &["--memory-limit", "16MiB", "--metrics", &address], |_| {});
@@ -65,6 +66,7 @@ fn a_full_cache_is_healthy_and_its_figures_are_shown() {
 }
 
 #[test]
+#[ignore = "tests/run redis"]
 fn no_write_fails_after_the_leader_of_a_full_cache_is_killed() {
     let mut store = Store::start(&["--memory-limit", "16MiB"]);
     store.cluster.order(&["cache", "add", "--prefix", "{a}"]);
@@ -78,7 +80,7 @@ fn no_write_fails_after_the_leader_of_a_full_cache_is_killed() {
 }
 
 #[test]
-#[ignore = "needs the right to create cgroups"]
+#[ignore = "tests/run e2e: needs the right to create cgroups"]
 fn a_cache_takes_ten_times_its_limit_in_a_small_cgroup() {
     let cgroup = Cgroup::with_memory(None, 101, 256 << 20).unwrap();
     let store = Store::launch(1, &["--partitions", "auto", "--memory-ceiling", "auto"], |cluster| {

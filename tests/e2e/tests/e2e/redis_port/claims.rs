@@ -73,6 +73,7 @@ fn the_jobs_of_a_queue_that_haystackctl_has_deleted_do_not_return() {
 }
 
 #[test]
+#[ignore = "tests/run redis"]
 fn restored_and_loaded_claims_return_although_their_daemon_still_uses_the_queue() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::start(UNREAD);
@@ -101,6 +102,7 @@ fn restored_and_loaded_claims_return_although_their_daemon_still_uses_the_queue(
 }
 
 #[test]
+#[ignore = "tests/run redis"]
 fn a_restore_skips_the_claims_of_kept_queues() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::start(UNREAD);

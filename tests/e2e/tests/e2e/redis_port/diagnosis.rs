@@ -78,6 +78,7 @@ fn client_commands_reach_other_daemons_and_skip_a_frozen_one() {
 }
 
 #[test]
+#[ignore = "tests/run redis"]
 fn top_and_status_show_the_load_of_redis_and_native_clients() {
     let mut store = Store::start(&[]);
     let [_, mut worker, _] = connect_all(&store);
@@ -122,6 +123,7 @@ fn top_and_status_show_the_load_of_redis_and_native_clients() {
 }
 
 #[test]
+#[ignore = "tests/run redis"]
 fn top_finds_the_largest_keys_among_those_loaded_from_disk() {
     let mut store = Store::start(&["--durable=true"]);
     let mut redis = store.raw(0);

@@ -281,7 +281,7 @@ impl Generator {
 }
 
 #[test]
-#[ignore = "needs redis-server"]
+#[ignore = "tests/run e2e: needs redis-server"]
 #[expect(clippy::disallowed_methods, reason = "both servers convert absolute times by the wall clock")]
 fn random_commands_get_the_replies_of_a_real_server() {
     let mut pair = Pair::start();
@@ -304,7 +304,7 @@ fn random_commands_get_the_replies_of_a_real_server() {
 }
 
 #[test]
-#[ignore = "needs redis-server"]
+#[ignore = "tests/run e2e: needs redis-server"]
 fn chosen_commands_and_scripts_get_the_replies_of_a_real_server() {
     let mut pair = Pair::start();
     let mut differences = Vec::new();

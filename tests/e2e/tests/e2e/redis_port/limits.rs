@@ -130,7 +130,7 @@ impl Trial {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
+#[ignore = "tests/run e2e"]
 fn no_limit_leaves_a_partial_effect_at_any_position_of_a_transaction_or_script() {
     let mut trial = Trial::start(&[]);
     let mut subscriber = trial.store.raw(1);

@@ -68,13 +68,13 @@ fn check_bulk_commands(partitions: usize) {
 }
 
 #[test]
-#[ignore = "tests the default deadlines"]
+#[ignore = "tests/run deadlines: tests the default deadlines"]
 fn commands_on_20_000_keys_of_one_partition_reach_watchers_disks_and_backups() {
     check_bulk_commands(1);
 }
 
 #[test]
-#[ignore = "tests the default deadlines"]
+#[ignore = "tests/run deadlines: tests the default deadlines"]
 fn commands_on_20_000_keys_of_64_partitions_reach_watchers_disks_and_backups() {
     check_bulk_commands(64);
 }

@@ -22,7 +22,7 @@ fn user(file: &str, words: &str, input: &str) -> (i32, String, String) {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
+#[ignore = "tests/run e2e"]
 fn password_costs_one_hash_for_all_threads_and_ports_and_can_be_replaced() {
     let (_dir, file) = users_file();
     let (code, out, error) = user(&file, "add web --prefix web/ --password-file -", "hunter2\r\n");

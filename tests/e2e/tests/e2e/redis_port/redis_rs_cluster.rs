@@ -95,7 +95,7 @@ fn the_asynchronous_client_works_over_resp2_and_resp3() {
 }
 
 #[test]
-#[ignore = "tests the default deadlines"]
+#[ignore = "tests/run deadlines: tests the default deadlines"]
 fn a_pipeline_applies_nothing_twice_through_a_stall_of_the_other_daemons() {
     // With this timeout, the stall ends before the daemon withdraws, so a resend would succeed.
     let (store, port) = start(Timing::Default, &["--resp-timeout", "1s"]);
@@ -149,7 +149,7 @@ fn transactions(store: &Store, port: SocketAddr, key: &str) -> Vec<Job<bool>> {
 }
 
 #[test]
-#[ignore = "tests the default deadlines"]
+#[ignore = "tests/run deadlines: tests the default deadlines"]
 fn a_failed_transaction_does_not_look_like_a_commit() {
     let (store, port) = start(Timing::Default, &["--memory-limit", "16MiB"]);
     let key = format!("{}orders", TAGS[0]);

@@ -1,5 +1,5 @@
-//! A seeded soak of daemons in real cgroups, sized as by `init`, and a store that is 90 % full. `tests/memory-soak` runs
-//! it for longer, and at more sizes.
+//! A seeded soak of daemons in real cgroups, sized as by `init`, and a store that is 90 % full. The suite
+//! `memory-soak` runs it for longer, and at more sizes.
 //!
 //! The seed fixes what each client does, but not how the clients interleave.
 
@@ -158,7 +158,7 @@ fn start(container: u64) -> (Run, Cluster) {
 }
 
 #[test]
-#[ignore = "tests the default deadlines; needs the right to create cgroups"]
+#[ignore = "tests/run deadlines: tests the default deadlines; needs the right to create cgroups"]
 #[expect(clippy::disallowed_methods, reason = "a soak lasts for a set time")]
 fn the_kernel_kills_no_daemon_of_a_nearly_full_store() {
     let container = setting("HAYSTACK_SOAK_MIB", 256) * MIB;

@@ -103,6 +103,7 @@ fn connection_limit_and_user_reload_cover_all_threads() {
 }
 
 #[test]
+#[ignore = "tests/run redis"]
 fn buffer_limit_applies_to_all_threads_together() {
     let store = start(&["--memory-ceiling=256MiB"], |_| {});
     // The unread pipelines take 300 MB, of which each thread holds a third.

@@ -19,7 +19,7 @@ fn processor_time(pid: u32) -> u64 {
 
 /// Computation takes no virtual time, so this needs a real daemon.
 #[test]
-#[ignore = "slow with unoptimized daemons"]
+#[ignore = "tests/run e2e"]
 fn no_transaction_causes_quadratic_work() {
     let (cluster, connect) = start(1, &[]);
     let redis = &mut connect();

@@ -16,6 +16,7 @@ fn eval(redis: &mut Raw, script: &str) -> String {
 }
 
 #[test]
+#[ignore = "tests/run redis"]
 fn wrong_guesses_have_no_effect() {
     on_both_layouts(&["--resp-script-timeout", "200ms"], |store| {
         let mut redis = store.raw(0);

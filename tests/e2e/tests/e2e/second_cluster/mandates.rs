@@ -9,6 +9,7 @@ use super::*;
 const NAMES: [&str; 3] = ["n1", "n2", "n3"];
 
 #[test]
+#[ignore = "tests/run e2e"]
 fn founders_that_follow_wait_for_one_with_a_mandate_or_for_an_order() {
     let mut cluster = Cluster::unstarted(3, &["--partitions=1", "--durable=true"]);
     for is_ordered in [false, true] {
@@ -76,6 +77,7 @@ fn a_founder_with_a_retired_key_founds_nothing_and_both_sides_name_the_key() {
 }
 
 #[test]
+#[ignore = "tests/run e2e"]
 fn a_cluster_for_a_restore_refuses_clients_until_it_is_restored_or_opened() {
     let source = Cluster::found(1, &["--partitions=1"]);
     source.order(&["put", "order", "paid"]);

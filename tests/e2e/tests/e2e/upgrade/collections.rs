@@ -131,21 +131,27 @@ fn check_each_haystackctl(from: &Release) {
 }
 
 #[test]
-#[ignore = "needs earlier releases: run tests/upgrade --all"]
+#[ignore = "tests/run old-upgrades"]
 fn each_haystackctl_works_with_the_daemons_of_the_other_release() {
     check_each_haystackctl(&THIRD);
 }
 
 #[test]
-#[ignore = "needs earlier releases: run tests/upgrade --all"]
+#[ignore = "tests/run old-upgrades"]
 fn each_haystackctl_works_across_this_and_the_fourth_release() {
     check_each_haystackctl(&FOURTH);
 }
 
 #[test]
-#[ignore = "needs the last release: run tests/upgrade"]
+#[ignore = "tests/run old-upgrades"]
 fn each_haystackctl_works_across_this_and_the_fifth_release() {
     check_each_haystackctl(&FIFTH);
+}
+
+#[test]
+#[ignore = "tests/run upgrade"]
+fn each_haystackctl_works_across_this_and_the_sixth_release() {
+    check_each_haystackctl(&SIXTH);
 }
 
 fn check_rolling_upgrade_and_rollback(from: &Release) {
@@ -190,21 +196,27 @@ fn check_rolling_upgrade_and_rollback(from: &Release) {
 }
 
 #[test]
-#[ignore = "needs earlier releases: run tests/upgrade --all"]
+#[ignore = "tests/run old-upgrades"]
 fn a_rolling_upgrade_and_rollback_under_load_keep_collections_and_claims() {
     check_rolling_upgrade_and_rollback(&THIRD);
 }
 
 #[test]
-#[ignore = "needs earlier releases: run tests/upgrade --all"]
+#[ignore = "tests/run old-upgrades"]
 fn a_rolling_upgrade_and_rollback_under_load_keep_all_data_of_the_fourth_release() {
     check_rolling_upgrade_and_rollback(&FOURTH);
 }
 
 #[test]
-#[ignore = "needs the last release: run tests/upgrade"]
+#[ignore = "tests/run old-upgrades"]
 fn a_rolling_upgrade_and_rollback_under_load_keep_all_data_of_the_fifth_release() {
     check_rolling_upgrade_and_rollback(&FIFTH);
+}
+
+#[test]
+#[ignore = "tests/run upgrade"]
+fn a_rolling_upgrade_and_rollback_under_load_keep_all_data_of_the_sixth_release() {
+    check_rolling_upgrade_and_rollback(&SIXTH);
 }
 
 /// Writes data with the daemon of one release. The daemon of the other must read it whole from the state directory, and
@@ -274,7 +286,7 @@ fn check_stored_data(from: &Release, writer: fn(&str) -> PathBuf, reader: fn(&st
 }
 
 #[test]
-#[ignore = "needs earlier releases: run tests/upgrade --all"]
+#[ignore = "tests/run old-upgrades"]
 fn raising_the_level_keeps_the_data_and_ends_rollbacks() {
     let (mut cluster, port) = single_node(THIRD.binary("haystackd"));
     extend(&THIRD, &mut connect(port), 1);
@@ -318,43 +330,55 @@ fn checkpoint(from: &Release, cluster: &Cluster, ctl: &Ctl) -> PathBuf {
 }
 
 #[test]
-#[ignore = "needs earlier releases: run tests/upgrade --all"]
+#[ignore = "tests/run old-upgrades"]
 fn old_state_directories_backups_and_dumps_open_whole() {
     check_stored_data(&THIRD, |name| THIRD.binary(name), binary);
 }
 
 #[test]
-#[ignore = "needs earlier releases: run tests/upgrade --all"]
+#[ignore = "tests/run old-upgrades"]
 fn new_state_directories_backups_and_dumps_open_whole_after_a_rollback() {
     check_stored_data(&THIRD, binary, |name| THIRD.binary(name));
 }
 
 #[test]
-#[ignore = "needs earlier releases: run tests/upgrade --all"]
+#[ignore = "tests/run old-upgrades"]
 fn state_directories_backups_and_dumps_of_the_fourth_release_open_whole() {
     check_stored_data(&FOURTH, |name| FOURTH.binary(name), binary);
 }
 
 #[test]
-#[ignore = "needs the last release: run tests/upgrade"]
+#[ignore = "tests/run old-upgrades"]
 fn state_directories_backups_and_dumps_of_the_fifth_release_open_whole() {
     check_stored_data(&FIFTH, |name| FIFTH.binary(name), binary);
 }
 
 #[test]
-#[ignore = "needs earlier releases: run tests/upgrade --all"]
+#[ignore = "tests/run upgrade"]
+fn state_directories_backups_and_dumps_of_the_sixth_release_open_whole() {
+    check_stored_data(&SIXTH, |name| SIXTH.binary(name), binary);
+}
+
+#[test]
+#[ignore = "tests/run old-upgrades"]
 fn state_directories_backups_and_dumps_open_whole_after_a_rollback_to_the_fourth_release() {
     check_stored_data(&FOURTH, binary, |name| FOURTH.binary(name));
 }
 
 #[test]
-#[ignore = "needs the last release: run tests/upgrade"]
+#[ignore = "tests/run old-upgrades"]
 fn state_directories_backups_and_dumps_open_whole_after_a_rollback_to_the_fifth_release() {
     check_stored_data(&FIFTH, binary, |name| FIFTH.binary(name));
 }
 
 #[test]
-#[ignore = "needs earlier releases: run tests/upgrade --all"]
+#[ignore = "tests/run upgrade"]
+fn state_directories_backups_and_dumps_open_whole_after_a_rollback_to_the_sixth_release() {
+    check_stored_data(&SIXTH, binary, |name| SIXTH.binary(name));
+}
+
+#[test]
+#[ignore = "tests/run old-upgrades"]
 fn a_wiped_initial_member_gives_up_its_second_cluster_for_one_of_the_old_release() {
     let mut cluster = Cluster::bootstrap_keyed(THIRD.binary("haystackd"), 1, THIRD.flags);
     NODES[1..].iter().for_each(|name| cluster.join(name));
@@ -375,7 +399,7 @@ fn a_wiped_initial_member_gives_up_its_second_cluster_for_one_of_the_old_release
 }
 
 #[test]
-#[ignore = "needs earlier releases: run tests/upgrade --all"]
+#[ignore = "tests/run old-upgrades"]
 fn the_third_haystackctl_fails_at_consumer_groups_instead_of_omitting_them() {
     let (cluster, port) = single_node(binary("haystackd"));
     let dir = tempfile::tempdir().unwrap();

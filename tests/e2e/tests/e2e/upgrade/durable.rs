@@ -56,7 +56,7 @@ fn contents(ctl: &Ctl, field: &str) -> BTreeMap<String, (Value, bool)> {
 }
 
 #[test]
-#[ignore = "needs earlier releases: run tests/upgrade --all"]
+#[ignore = "tests/run old-upgrades"]
 fn the_old_haystackctl_works_with_new_daemons() {
     let (_cluster, ctl) = check_commands(binary("haystackd"), SECOND.binary("haystackctl"), SECOND.flags);
     check_operations(&ctl);
@@ -64,7 +64,7 @@ fn the_old_haystackctl_works_with_new_daemons() {
 }
 
 #[test]
-#[ignore = "needs earlier releases: run tests/upgrade --all"]
+#[ignore = "tests/run old-upgrades"]
 fn the_new_haystackctl_works_with_old_daemons() {
     let (_cluster, ctl) = check_commands(SECOND.binary("haystackd"), binary("haystackctl"), SECOND.flags);
     check_operations(&ctl);
@@ -76,7 +76,7 @@ fn the_new_haystackctl_works_with_old_daemons() {
 }
 
 #[test]
-#[ignore = "needs earlier releases: run tests/upgrade --all"]
+#[ignore = "tests/run old-upgrades"]
 fn a_rolling_upgrade_under_load_can_be_rolled_back_until_it_is_finalized() {
     let mut cluster = upgrade_under_load(&SECOND, |cluster, old, new| {
         let mut restart = |name, haystackd| {
@@ -127,7 +127,7 @@ fn a_rolling_upgrade_under_load_can_be_rolled_back_until_it_is_finalized() {
 }
 
 #[test]
-#[ignore = "needs earlier releases: run tests/upgrade --all"]
+#[ignore = "tests/run old-upgrades"]
 fn new_release_reads_all_data_from_old_state_directories_and_backups() {
     let mut cluster = Cluster::bootstrap_keyed(SECOND.binary("haystackd"), 3, SECOND.flags);
     let old = &Ctl::new(SECOND.binary("haystackctl"), &cluster);
@@ -176,7 +176,7 @@ fn new_release_reads_all_data_from_old_state_directories_and_backups() {
 }
 
 #[test]
-#[ignore = "needs earlier releases: run tests/upgrade --all"]
+#[ignore = "tests/run old-upgrades"]
 fn fencing_tokens_rise_through_restores_by_either_release() {
     let old = |name| SECOND.binary(name);
     let new = binary;

@@ -136,15 +136,21 @@ fn check_files_through_upgrade_and_rollback(from: &Release) {
 }
 
 #[test]
-#[ignore = "needs earlier releases: run tests/upgrade --all"]
+#[ignore = "tests/run old-upgrades"]
 fn keys_users_certificates_and_labels_of_the_fourth_release_survive_an_upgrade_and_a_rollback() {
     check_files_through_upgrade_and_rollback(&FOURTH);
 }
 
 #[test]
-#[ignore = "needs the last release: run tests/upgrade"]
+#[ignore = "tests/run old-upgrades"]
 fn keys_users_certificates_and_labels_of_the_fifth_release_survive_an_upgrade_and_a_rollback() {
     check_files_through_upgrade_and_rollback(&FIFTH);
+}
+
+#[test]
+#[ignore = "tests/run upgrade"]
+fn keys_users_certificates_and_labels_of_the_sixth_release_survive_an_upgrade_and_a_rollback() {
+    check_files_through_upgrade_and_rollback(&SIXTH);
 }
 
 /// The fourth release wrote these files, so never regenerate them. The keys in the bundle protect nothing.

@@ -81,13 +81,13 @@ fn check_upgrade(from: &Release, check: impl Fn(&mut Raw)) {
 }
 
 #[test]
-#[ignore = "needs earlier releases: run tests/upgrade --all"]
+#[ignore = "tests/run old-upgrades"]
 fn get_and_set_work_throughout_an_upgrade_from_the_first_release() {
     check_upgrade(&FIRST, |redis| assert_eq!(redis.pipeline("SET a 1"), "+OK"));
 }
 
 #[test]
-#[ignore = "needs earlier releases: run tests/upgrade --all"]
+#[ignore = "tests/run old-upgrades"]
 fn string_commands_work_throughout_an_upgrade_from_the_second_release() {
     check_upgrade(&SECOND, |redis| {
         for key in ["a", "b", "c", "d"] {
@@ -113,7 +113,7 @@ fn string_commands_work_throughout_an_upgrade_from_the_second_release() {
 }
 
 #[test]
-#[ignore = "needs earlier releases: run tests/upgrade --all"]
+#[ignore = "tests/run old-upgrades"]
 fn a_watch_shows_an_empty_string_on_daemons_that_cannot_tell_its_type() {
     let cluster = Cluster::bootstrap_keyed(SECOND.binary("haystackd"), 1, SECOND.flags);
     let ctl = Ctl::new(binary("haystackctl"), &cluster);

@@ -111,7 +111,7 @@ fn recover(sim: &mut Cluster, group: GroupId, hosts: &[usize], fallback: usize) 
 }
 
 #[test]
-#[ignore = "slow without optimization: run tests/simulate"]
+#[ignore = "tests/run simulations"]
 fn cloned_node_is_rejected_whether_stale_or_up_to_date() {
     for seed in 0..8 {
         let mut sim = start(seed, 3, 1);
@@ -142,7 +142,7 @@ fn cloned_node_is_rejected_whether_stale_or_up_to_date() {
 
 /// A damaged copy gets a new node ID, so peers cannot detect it as a duplicate.
 #[test]
-#[ignore = "slow without optimization: run tests/simulate"]
+#[ignore = "tests/run simulations"]
 fn damaged_copies_do_not_join_the_original_cluster() {
     let mut sim = start(1, 3, 3);
     let ids = original_ids(&sim.world);
@@ -157,7 +157,7 @@ fn damaged_copies_do_not_join_the_original_cluster() {
 }
 
 #[test]
-#[ignore = "slow without optimization: run tests/simulate"]
+#[ignore = "tests/run simulations"]
 fn nodes_that_return_at_new_addresses_keep_their_ids() {
     for seed in 0..6 {
         let mut sim = start(seed, 3, 0);
@@ -177,7 +177,7 @@ fn nodes_that_return_at_new_addresses_keep_their_ids() {
 }
 
 #[test]
-#[ignore = "slow without optimization: run tests/simulate"]
+#[ignore = "tests/run simulations"]
 fn node_that_returns_empty_at_a_new_address_replaces_its_predecessor_promptly() {
     for seed in 0..3 {
         let mut sim = start(seed, 3, 0);
@@ -195,7 +195,7 @@ fn node_that_returns_empty_at_a_new_address_replaces_its_predecessor_promptly() 
 }
 
 #[test]
-#[ignore = "slow without optimization: run tests/simulate"]
+#[ignore = "tests/run simulations"]
 fn fork_uses_the_newest_disk_image_despite_power_cuts() {
     for seed in 0..12 {
         let mut sim = start(seed, 3, 3);
@@ -227,7 +227,7 @@ fn fork_uses_the_newest_disk_image_despite_power_cuts() {
 }
 
 #[test]
-#[ignore = "slow without optimization: run tests/simulate"]
+#[ignore = "tests/run simulations"]
 fn forked_cluster_does_not_join_the_original_listed_in_its_seeds() {
     let mut sim = start(1, 3, 1);
     sim.world.scenario.shape.joiners[0].seeds = vec![1];
@@ -241,7 +241,7 @@ fn forked_cluster_does_not_join_the_original_listed_in_its_seeds() {
 /// Two of three disks are rolled back to before a split. The third node detects the rollback, so the two nodes
 /// quarantine their data, and forced recovery must read the data from the quarantine.
 #[test]
-#[ignore = "slow without optimization: run tests/simulate"]
+#[ignore = "tests/run simulations"]
 fn forced_recovery_reads_quarantined_data_after_two_of_three_disks_are_rolled_back() {
     for seed in 0..4 {
         let mut sim = start(seed, 3, 0);
@@ -268,7 +268,7 @@ fn forced_recovery_reads_quarantined_data_after_two_of_three_disks_are_rolled_ba
 
 /// Two of three disks are rolled back by 150 ms, too little for the third node's witness records to detect reliably.
 #[test]
-#[ignore = "slow without optimization: run tests/simulate"]
+#[ignore = "tests/run simulations"]
 fn replica_that_conflicts_with_a_rolled_back_majority_is_quarantined_and_rebuilt() {
     let mut rebuilt = 0;
     for seed in 0..24 {
@@ -312,6 +312,7 @@ fn disk_copy_with_identical_inodes_requires_storage_claim() {
 
 /// Starts on a file-level copy as the daemon does, with a power cut after each possible number of disk operations.
 #[test]
+#[ignore = "tests/run simulations"]
 fn labels_take_effect_exactly_once_despite_power_cuts() {
     let sim = start(1, 3, 0);
     let config = daemon_config(&sim.world, 0);
@@ -361,6 +362,7 @@ fn labels_take_effect_exactly_once_despite_power_cuts() {
 /// Node n1 loses writes when its files are restored. Only n2 has seen those writes, and n2 is down while n1 and n3
 /// could form a majority.
 #[test]
+#[ignore = "tests/run simulations"]
 fn node_with_files_restored_in_place_does_not_vote_until_all_witnesses_have_answered() {
     let mut sim = start(1, 3, 0);
     sim.world.kill(2);
@@ -395,6 +397,7 @@ fn restored_node_gets_confirmation_from_a_peer_at_a_new_address() {
 }
 
 #[test]
+#[ignore = "tests/run simulations"]
 fn up_to_date_restored_files_need_peer_confirmation_only_once() {
     let mut sim = start(1, 3, 0);
     let ids = original_ids(&sim.world);
@@ -413,6 +416,7 @@ fn up_to_date_restored_files_need_peer_confirmation_only_once() {
 }
 
 #[test]
+#[ignore = "tests/run simulations"]
 fn node_with_damaged_identity_file_and_data_recovers_without_an_operator() {
     for (seed, rot, kind) in [(0, Rot::Flip, "wal"), (1, Rot::Flip, "manifest"), (2, Rot::Lose, "data")] {
         let mut sim = start(seed, 3, 0);

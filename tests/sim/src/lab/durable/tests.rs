@@ -44,7 +44,7 @@ fn gauge(world: &World, at: usize, name: &str) -> u64 {
 
 /// The power cuts cover the first start, the bootstrap, the first checkpoints and the reuse of a log segment.
 #[test]
-#[ignore = "slow without optimization: run tests/simulate"]
+#[ignore = "tests/run simulations"]
 fn a_single_node_survives_a_power_cut_at_every_step() {
     let mut checkpoints = 0;
     for step in 0..220 {
@@ -77,7 +77,7 @@ fn initial_member_without_identity_does_not_bootstrap_after_the_cluster_is_lost(
 }
 
 #[test]
-#[ignore = "slow without optimization: run tests/simulate"]
+#[ignore = "tests/run simulations"]
 fn cluster_repairs_any_file_corruption_on_one_node() {
     for (seed, rot) in (0..).zip(Rot::ALL) {
         for kind in [IDENTITY, "manifest", "checkpoint", "wal"] {
@@ -134,7 +134,7 @@ fn damaged_log_segment_is_readable_up_to_the_damage() {
 }
 
 #[test]
-#[ignore = "slow without optimization: run tests/simulate"]
+#[ignore = "tests/run simulations"]
 fn a_node_that_was_removed_while_down_joins_again() {
     let mut sim = start(1, scenario(3, 2));
     let node = sim.world.id_at(0).unwrap();
@@ -149,7 +149,7 @@ fn a_node_that_was_removed_while_down_joins_again() {
 
 /// The node cannot learn of its removal from the recovered map, and gossip no longer has a record of the node.
 #[test]
-#[ignore = "slow without optimization: run tests/simulate"]
+#[ignore = "tests/run simulations"]
 fn a_node_that_was_removed_before_a_forced_recovery_joins_again() {
     let mut scenario = scenario(4, 1);
     scenario.shape.degree = 3;
@@ -178,6 +178,7 @@ fn a_node_that_was_removed_before_a_forced_recovery_joins_again() {
 }
 
 #[test]
+#[ignore = "tests/run simulations"]
 fn a_restarted_node_catches_up_without_a_snapshot() {
     let mut scenario = scenario(3, 1);
     scenario.limits.tail_min = 256;
@@ -192,7 +193,7 @@ fn a_restarted_node_catches_up_without_a_snapshot() {
 }
 
 #[test]
-#[ignore = "slow without optimization: run tests/simulate"]
+#[ignore = "tests/run simulations"]
 fn leader_with_a_stalled_disk_hands_over_and_exits() {
     let mut sim = start(1, scenario(3, 1));
     let at = sim.world.leading_host();
@@ -205,7 +206,7 @@ fn leader_with_a_stalled_disk_hands_over_and_exits() {
 }
 
 #[test]
-#[ignore = "slow without optimization: run tests/simulate"]
+#[ignore = "tests/run simulations"]
 fn leader_whose_background_disk_jobs_hang_hands_over_and_exits() {
     let mut sim = start(1, scenario(3, 1));
     let at = sim.world.leading_host();
@@ -220,7 +221,7 @@ fn leader_whose_background_disk_jobs_hang_hands_over_and_exits() {
 }
 
 #[test]
-#[ignore = "slow without optimization: run tests/simulate"]
+#[ignore = "tests/run simulations"]
 fn a_leader_whose_checkpoints_fail_hands_over_and_recovers() {
     let mut sim = start(1, scenario(3, 1));
     let at = sim.world.leading_host();
@@ -251,7 +252,7 @@ fn growing() -> Scenario {
 }
 
 #[test]
-#[ignore = "slow without optimization: run tests/simulate"]
+#[ignore = "tests/run simulations"]
 fn full_disks_refuse_writes_until_there_is_space() {
     let mut sim = start(1, growing());
     sim.world.daemons().for_each(|at| sim.world.disks[at].files.capacity = 1 << 20);
@@ -269,6 +270,7 @@ fn full_disks_refuse_writes_until_there_is_space() {
 }
 
 #[test]
+#[ignore = "tests/run simulations"]
 fn one_full_disk_fails_no_writes_and_its_node_catches_up() {
     let mut sim = start(1, growing());
     let at = sim.world.leading_host();
@@ -286,7 +288,7 @@ fn one_full_disk_fails_no_writes_and_its_node_catches_up() {
 }
 
 #[test]
-#[ignore = "slow without optimization: run tests/simulate"]
+#[ignore = "tests/run simulations"]
 fn disk_use_and_writes_are_bounded_with_1024_groups() {
     let mut scenario = growing();
     scenario.shape.founders = 1;
@@ -327,7 +329,7 @@ fn node_starts_on_a_disk_filled_by_other_programs() {
 }
 
 #[test]
-#[ignore = "slow without optimization: run tests/simulate"]
+#[ignore = "tests/run simulations"]
 fn a_removed_node_gives_up_its_id_on_a_full_disk() {
     let mut sim = start(1, scenario(3, 1));
     let node = sim.world.id_at(0).unwrap();
@@ -380,7 +382,7 @@ fn damaged_checkpoint_gives_the_node_a_new_id_in_a_mixed_version_cluster() {
 }
 
 #[test]
-#[ignore = "slow without optimization: run tests/simulate"]
+#[ignore = "tests/run simulations"]
 fn any_dead_node_can_be_removed() {
     for at in 0..4 {
         let mut scenario = scenario(4, 1);
@@ -439,7 +441,7 @@ fn single_node_with_a_rebuilt_identity_file_still_refuses_to_start_without_its_l
 
 /// The log's segments have been reused, and contain torn and duplicate batches.
 #[test]
-#[ignore = "slow without optimization: run tests/simulate"]
+#[ignore = "tests/run simulations"]
 fn inspect_reads_the_whole_log_when_the_manifest_is_missing() {
     let mut sim = start(1, scenario(1, 2));
     for round in 0..40 {

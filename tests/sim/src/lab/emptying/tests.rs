@@ -37,6 +37,7 @@ fn recover(sim: &mut Cluster, at: usize) -> Check {
 }
 
 #[test]
+#[ignore = "tests/run simulations"]
 fn emptied_voter_keeps_its_vote_and_completes_a_majority_after_its_source_has_died() -> Check {
     for seed in 0..2 {
         let (mut sim, [at, other, leader]) = start_emptied(seed)?;
@@ -146,6 +147,7 @@ fn emptied_replica_that_is_overruled_saves_its_old_state_in_quarantine() -> Chec
 }
 
 #[test]
+#[ignore = "tests/run simulations"]
 fn emptied_replica_catches_up_although_another_group_fills_the_log() -> Check {
     let mut sim = lab::start(1, scenario(1, 1), Mutations::none())?;
     let [at, _] = followers(&sim.world);

@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    #[ignore = "needs ps"]
+    #[ignore = "tests/run e2e: needs ps"]
     fn a_grandchild_that_ignores_sigterm_is_killed_after_its_parent_has_exited() {
         let script = r#"sh -c '(trap "" TERM; echo ready; exec sleep 600) & wait'; echo "status $?""#;
         let mut root = Command::new("sh").args(["-c", script]).stdout(Stdio::piped()).spawn().unwrap();

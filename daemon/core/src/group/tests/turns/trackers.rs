@@ -96,6 +96,7 @@ fn an_idle_tracker_ends_with_its_journal_and_a_repeated_open_does_not_revive_it(
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn the_largest_tracker_is_dropped_when_memory_is_short() {
     let mut leader = Leader::new();
     let [large, small] = [1, 2].map(|nonce| leader.open_tracker(nonce));

@@ -109,6 +109,7 @@ fn every_command_on_data_has_a_documented_cost() {
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn no_command_grows_faster_with_its_keys_than_documented() {
     let mut servers = [SIZE, 100 * SIZE].map(|len| (sized(len), len));
     let mut wrong = Vec::new();

@@ -1,5 +1,6 @@
 //! Consumer groups on partial views.
 
+use haystack_kit::scaled;
 use haystack_wire::layout::stream::groups::{NAME_BYTES_MAX, Record};
 
 use super::*;
@@ -39,7 +40,7 @@ fn rows(server: &Server) -> Vec<&[Vec<Row>; 2]> {
 #[test]
 fn batches_with_short_answers_and_cuts_match_single_commands() {
     let mut cuts = 0;
-    for seed in 0..150 {
+    for seed in 0..scaled(150) {
         let mut rng = Rng::from_u64(seed);
         let mut plain = delivered(12);
         let mut batched = delivered(12);
@@ -61,7 +62,7 @@ fn batches_with_short_answers_and_cuts_match_single_commands() {
         assert!(std::collections::BTreeSet::from_iter(owned).iter().eq(derived.map(|row| &row.subkey)));
         cuts += batched.cuts;
     }
-    assert!(cuts > 50, "{cuts}");
+    assert!(cuts > scaled(50), "{cuts}");
 }
 
 #[test]
@@ -133,7 +134,7 @@ fn a_long_name_is_refused_where_it_would_be_stored_and_otherwise_not_found() {
 #[test]
 fn garbage_rows_cause_no_panic() {
     let mut rng = Rng::from_u64(0);
-    for round in 0..500 {
+    for round in 0..scaled(500) {
         let mut server = delivered(4);
         server.answer_limit = rng.chance(0.5).then_some(3);
         if round % 2 == 0 {

@@ -39,6 +39,7 @@ fn memory_that_a_command_frees_serves_the_next() {
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn many_names_are_read_as_a_range_or_one_by_one() {
     const NAMES: usize = 5000;
     for (len, read) in [(0, 0), (3000, 3000), (12_000, NAMES)] {

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use haystack_kit::scaled;
 use haystack_wire::message::caches::{CacheRules, Victim};
 
 use super::*;
@@ -26,7 +27,7 @@ fn names(victims: &[Victim]) -> Vec<Bytes> {
 
 #[test]
 fn totals_stay_exact_through_edits_evictions_and_splits_that_interleave_with_the_count() {
-    for seed in 0..40 {
+    for seed in 0..scaled(40) {
         let rng = &mut Rng::from_u64(seed);
         let mut log = Log::new();
         for _ in 0..120 {

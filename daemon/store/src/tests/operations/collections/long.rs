@@ -91,6 +91,7 @@ fn readers_watchers_backups_and_touches_share_a_long_value() {
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn long_values_survive_snapshots_checkpoints_and_splits_while_they_change() {
     let mut log = Log::new();
     let mut rng = Rng::from_u64(1);

@@ -1,5 +1,6 @@
 //! A pinned collection reads as it did, whatever happens to it.
 
+use haystack_kit::scaled;
 use haystack_wire::message::rows::{Excerpt, Pinning};
 use haystack_wire::rng::Rng;
 
@@ -42,7 +43,7 @@ fn change(log: &mut Log, rng: &mut Rng) {
 
 #[test]
 fn a_pinned_collection_reads_the_same_through_edits_and_its_deletion() {
-    for seed in 0..20 {
+    for seed in 0..scaled(20) {
         let rng = &mut Rng::from_u64(seed);
         let mut log = Log::new();
         log.run(1, &if seed % 2 == 0 { B } else { C }, push(0..50));

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use haystack_kit::scaled;
 use haystack_wire::message::rows::Row;
 
 use super::*;
@@ -135,7 +136,7 @@ fn compare(store: &Store, model: &Model, rng: &mut Rng) {
 
 #[test]
 fn collections_match_plain_maps_through_snapshots_checkpoints_and_splits() {
-    for seed in 0..12 {
+    for seed in 0..scaled(12) {
         let store = Store::with_shape(GROUP, FIRST, LAST, Limits::default(), Shape::TINY);
         let mut log = Log { store, next: 0 };
         let mut model = Model::new();

@@ -51,6 +51,7 @@ impl Hosts {
 }
 
 #[test]
+#[ignore = "tests/run e2e"]
 fn a_backup_counts_only_while_it_exists() {
     let mut hosts = Hosts::start();
     // The deadline runs before any timer has.
@@ -68,6 +69,7 @@ fn a_backup_counts_only_while_it_exists() {
 }
 
 #[test]
+#[ignore = "tests/run e2e"]
 fn a_host_that_copies_makes_up_for_those_that_do_not() {
     let hosts = Hosts::start();
     let remote = hosts.dir.path().join("remote");
@@ -94,6 +96,7 @@ fn a_host_that_copies_makes_up_for_those_that_do_not() {
 }
 
 #[test]
+#[ignore = "tests/run e2e"]
 fn the_failed_copy_of_a_forced_backup_is_reported_until_a_later_run_has_made_it() {
     let hosts = Hosts::start();
     let [old, new] = ["old", "new"].map(|name| hosts.dir.path().join(name));

@@ -12,7 +12,7 @@ const CERTIFICATES: &str = "new='openssl req -nodes -newkey ec -pkeyopt ec_param
     mkdir trusted && cp ca.crt trusted";
 
 #[test]
-#[ignore = "needs redis-server and openssl"]
+#[ignore = "tests/run e2e: needs redis-server and openssl"]
 fn tls_sockets_and_passwords_work_as_in_valkey_cli_and_redis_py() {
     let cluster = cluster();
     let mut redis = Redis::start(&["--unixsocket", "socket"]);

@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-#[ignore = "needs redis-server"]
+#[ignore = "tests/run e2e: needs redis-server"]
 fn every_type_returns_to_redis_unchanged() {
     let cluster = cluster();
     let [mut from, mut to] = [(); 2].map(|()| Redis::start(&[]));
@@ -27,7 +27,7 @@ fn every_type_returns_to_redis_unchanged() {
 }
 
 #[test]
-#[ignore = "needs redis-server"]
+#[ignore = "tests/run e2e: needs redis-server"]
 fn existing_keys_are_replaced_or_deleted_only_on_request() {
     let (cluster, mut ours) = with_redis_port(&[]);
     let mut redis = Redis::start(&[]);
@@ -60,7 +60,7 @@ fn existing_keys_are_replaced_or_deleted_only_on_request() {
 }
 
 #[test]
-#[ignore = "needs redis-server"]
+#[ignore = "tests/run e2e: needs redis-server"]
 fn a_key_that_does_not_fit_or_is_refused_leaves_nothing_and_evicts_nothing() {
     let cluster = cluster();
     let mut redis = Redis::start(&["--maxmemory", "4mb"]);
@@ -81,7 +81,7 @@ fn a_key_that_does_not_fit_or_is_refused_leaves_nothing_and_evicts_nothing() {
 }
 
 #[test]
-#[ignore = "needs redis-server"]
+#[ignore = "tests/run e2e: needs redis-server"]
 fn jobs_that_await_redelivery_are_reported() {
     let cluster = cluster();
     let redis = Redis::start(&[]);

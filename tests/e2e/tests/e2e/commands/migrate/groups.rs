@@ -41,7 +41,7 @@ impl Redis {
 }
 
 #[test]
-#[ignore = "needs redis-server"]
+#[ignore = "tests/run e2e: needs redis-server"]
 fn groups_survive_an_import_a_backup_a_dump_and_an_export() {
     let [source, target] = [(); 2].map(|()| cluster());
     let [mut from, mut to] = [(); 2].map(|()| Redis::start(&[]));
@@ -78,7 +78,7 @@ fn groups_survive_an_import_a_backup_a_dump_and_an_export() {
 }
 
 #[test]
-#[ignore = "needs redis-server"]
+#[ignore = "tests/run e2e: needs redis-server"]
 fn groups_move_with_the_commands_of_redis_5() {
     let cluster = cluster();
     let [mut from, mut to] = [(); 2].map(|()| Redis::start(&[]));

@@ -28,7 +28,7 @@ fn lossy(redis: &Redis) -> String {
 }
 
 #[test]
-#[ignore = "needs redis-server"]
+#[ignore = "tests/run e2e: needs redis-server"]
 fn a_write_whose_reply_is_lost_is_applied_once() {
     let cluster = cluster();
     let [mut from, mut to] = [(); 2].map(|()| Redis::start(&[]));
@@ -63,7 +63,7 @@ fn restarting(redis: &Redis, verb: &'static str, meanwhile: &'static str) -> Str
 }
 
 #[test]
-#[ignore = "needs redis-server"]
+#[ignore = "tests/run e2e: needs redis-server"]
 fn a_restart_begins_the_copy_again_unless_the_source_has_lost_keys() {
     let cluster = cluster();
     let mut redis = Redis::start(&[]);
@@ -80,7 +80,7 @@ fn a_restart_begins_the_copy_again_unless_the_source_has_lost_keys() {
 }
 
 #[test]
-#[ignore = "needs redis-server"]
+#[ignore = "tests/run e2e: needs redis-server"]
 fn a_restart_between_two_sessions_makes_no_mirror_delete_keys() {
     let cluster = cluster();
     let mut redis = Redis::start(&[]);

@@ -54,7 +54,7 @@ fn copy_in_every_way(seed: u64, fill: impl FnOnce(&mut Generator<'_>)) {
 }
 
 #[test]
-#[ignore = "needs redis-server"]
+#[ignore = "tests/run e2e: needs redis-server"]
 fn a_random_store_survives_every_tool() {
     let seed = std::env::var("HAYSTACK_STORE_SEED").map_or(0, |seed| seed.parse().unwrap());
     println!("HAYSTACK_STORE_SEED={seed}");
@@ -68,7 +68,7 @@ fn a_random_store_survives_every_tool() {
 }
 
 #[test]
-#[ignore = "needs redis-server"]
+#[ignore = "tests/run e2e: needs redis-server"]
 fn odd_states_survive_every_tool() {
     copy_in_every_way(0, |generator| generator.run_script(include_str!("round_trip/odd_states.txt")));
 }

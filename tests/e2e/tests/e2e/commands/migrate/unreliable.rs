@@ -16,7 +16,7 @@ pub(super) fn lying(redis: &Redis, replies: &[(&'static str, &'static str)]) -> 
 }
 
 #[test]
-#[ignore = "needs redis-server"]
+#[ignore = "tests/run e2e: needs redis-server"]
 fn every_database_is_imported_although_the_source_counts_no_keys() {
     let cluster = cluster();
     let mut redis = Redis::start(&["--databases", "20"]);
@@ -32,7 +32,7 @@ fn every_database_is_imported_although_the_source_counts_no_keys() {
 }
 
 #[test]
-#[ignore = "needs redis-server"]
+#[ignore = "tests/run e2e: needs redis-server"]
 fn a_database_that_cannot_be_selected_does_not_pass_for_an_empty_one() {
     let cluster = cluster();
     let mut redis = Redis::start(&[]);
@@ -45,7 +45,7 @@ fn a_database_that_cannot_be_selected_does_not_pass_for_an_empty_one() {
 }
 
 #[test]
-#[ignore = "needs redis-server"]
+#[ignore = "tests/run e2e: needs redis-server"]
 fn an_incomplete_source_fails_the_import_and_nothing_is_deleted() {
     let cluster = cluster();
     let mut redis = Redis::start(&[]);
@@ -71,7 +71,7 @@ fn an_incomplete_source_fails_the_import_and_nothing_is_deleted() {
 }
 
 #[test]
-#[ignore = "needs redis-server"]
+#[ignore = "tests/run e2e: needs redis-server"]
 fn expired_keys_that_the_source_still_counts_are_told_from_hidden_ones() {
     let cluster = cluster();
     let mut redis = Redis::start(&[]);
@@ -85,7 +85,7 @@ fn expired_keys_that_the_source_still_counts_are_told_from_hidden_ones() {
 }
 
 #[test]
-#[ignore = "needs redis-server"]
+#[ignore = "tests/run e2e: needs redis-server"]
 fn a_destination_that_ignores_select_gets_only_database_0_and_keeps_it() {
     let (cluster, mut ours) = with_redis_port(&[]);
     let mut redis = Redis::start(&[]);
@@ -98,7 +98,7 @@ fn a_destination_that_ignores_select_gets_only_database_0_and_keeps_it() {
 }
 
 #[test]
-#[ignore = "needs redis-server"]
+#[ignore = "tests/run e2e: needs redis-server"]
 fn a_key_that_is_renewed_or_counted_meanwhile_is_copied_as_it_ends_up() {
     let (cluster, mut ours) = with_redis_port(&[]);
     let mut redis = Redis::start(&[]);

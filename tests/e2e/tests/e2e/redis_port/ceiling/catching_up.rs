@@ -28,7 +28,7 @@ fn await_redundancy(store: &Store) {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
+#[ignore = "tests/run e2e"]
 fn a_returning_node_catches_up_and_splits_without_a_second_copy() {
     let mut store = in_containers(3, CEILING_MIB, &["--durable=true"]);
     store.lead("job:0", NAMES[0]);

@@ -86,7 +86,7 @@ impl Churn {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
+#[ignore = "tests/run e2e"]
 fn values_that_grow_while_keys_end_leave_no_waste() {
     let mut churn = Churn::start(3, &[]);
     for len in [3000, 4500, 7000, 10_000] {
@@ -99,7 +99,7 @@ fn values_that_grow_while_keys_end_leave_no_waste() {
 
 /// The records that a daemon has loaded from disk lie in the heap of a thread that sleeps afterwards.
 #[test]
-#[ignore = "slow with unoptimized daemons"]
+#[ignore = "tests/run e2e"]
 fn deleting_interleaved_sizes_after_a_restart_returns_their_memory() {
     let mut churn = Churn::start(1, &["--durable=true"]);
     churn.fill(&[1500, 1600, 2500, 20_000, 1700]);
@@ -110,7 +110,7 @@ fn deleting_interleaved_sizes_after_a_restart_returns_their_memory() {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
+#[ignore = "tests/run e2e"]
 fn long_values_that_shrink_return_their_memory() {
     let mut churn = Churn::start(1, &[]);
     churn.fill(&[125_000, 1_000_000]);

@@ -8,7 +8,7 @@ use super::super::raw::{check, each};
 use super::MIB;
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
+#[ignore = "tests/run e2e"]
 fn a_follower_whose_limit_exceeds_its_memory_refuses_growth_and_recovers() {
     let metrics = ports::address();
     let store = Store::launch(2, &["--partitions=1"], |cluster| {

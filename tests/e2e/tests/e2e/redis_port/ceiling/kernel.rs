@@ -43,7 +43,7 @@ fn the_kernel_holds_little_for_a_client_that_does_not_read() {
 }
 
 #[test]
-#[ignore = "needs the right to create mount namespaces"]
+#[ignore = "tests/run e2e: needs the right to create mount namespaces"]
 fn an_lxc_containers_size_reaches_a_daemon_whose_unit_hides_meminfo() {
     let dir = tempfile::tempdir().unwrap();
     let [meminfo, config] = ["meminfo", "config"].map(|name| dir.path().join(name));
@@ -58,7 +58,7 @@ fn an_lxc_containers_size_reaches_a_daemon_whose_unit_hides_meminfo() {
 }
 
 #[test]
-#[ignore = "needs the right to create cgroups"]
+#[ignore = "tests/run e2e: needs the right to create cgroups"]
 fn a_limit_that_is_lowered_stops_growth_before_the_kernel_kills() {
     let cgroup = Cgroup::with_memory(None, 100, 1024 * MIB).unwrap();
     let addr = reserve_address();

@@ -31,7 +31,7 @@ fn overwrite(port: SocketAddr, rounds: usize) {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
+#[ignore = "tests/run e2e"]
 fn tails_of_many_partitions_for_a_lost_follower_stay_below_the_ceiling() {
     let ceiling = format!("{CEILING_MIB}MiB");
     let flags = ["--partitions", "64", "--durable", "false", "--memory-ceiling", &ceiling];

@@ -183,25 +183,25 @@ fn check_cases(may_refuse: bool, run: impl Fn(&mut Client, &[&str]) -> Result<u6
 }
 
 #[test]
-#[ignore = "needs an idle host"]
+#[ignore = "tests/run deadlines: needs an idle host"]
 fn each_large_command_is_answered_or_refused_below_the_ceiling() {
     check_cases(false, Client::call);
 }
 
 #[test]
-#[ignore = "needs an idle host"]
+#[ignore = "tests/run deadlines: needs an idle host"]
 fn each_large_command_in_a_transaction_is_answered_or_refused_below_the_ceiling() {
     check_cases(true, |client, words| client.transaction(words, 4));
 }
 
 #[test]
-#[ignore = "needs an idle host"]
+#[ignore = "tests/run deadlines: needs an idle host"]
 fn each_large_command_in_a_script_is_answered_or_refused_below_the_ceiling() {
     check_cases(true, |client, words| client.call(&[&["EVAL", COUNT_SCRIPT, "0", "2"], words].concat()));
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
+#[ignore = "tests/run e2e"]
 fn a_range_of_short_fields_takes_little_more_than_its_rows_and_its_reply() {
     const ENTRIES: u64 = 100_000;
     let store = in_containers(1, CEILING_MIB, &[]);

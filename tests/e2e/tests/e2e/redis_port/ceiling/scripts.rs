@@ -47,7 +47,7 @@ impl Store {
 }
 
 #[test]
-#[ignore = "needs an idle host"]
+#[ignore = "tests/run deadlines: needs an idle host"]
 fn endless_scripts_stay_below_the_ceiling_while_small_ones_succeed() {
     let store = in_containers(1, 256, &[]);
     store.fill_mib(90);
@@ -86,7 +86,7 @@ fn memory_beside_luas_heap_counts_and_the_refusal_names_the_remedy() {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
+#[ignore = "tests/run e2e"]
 fn a_script_takes_stores_and_returns_a_long_value() {
     for (ceiling, fill, len) in [(256, 85, 4 * MIB), (1024, 0, 16 * MIB)] {
         let store = in_containers(1, ceiling, &[]);

@@ -13,7 +13,7 @@ fn has_evicted(redis: &mut Raw) -> bool {
 }
 
 #[test]
-#[ignore = "needs an idle host"]
+#[ignore = "tests/run deadlines: needs an idle host"]
 fn clients_that_stop_reading_long_replies_do_not_stop_other_commands() {
     let store = in_containers(1, 256, &[]);
     let redis = &mut store.raw(0);
@@ -39,7 +39,7 @@ fn clients_that_stop_reading_long_replies_do_not_stop_other_commands() {
 }
 
 #[test]
-#[ignore = "needs an idle host"]
+#[ignore = "tests/run deadlines: needs an idle host"]
 fn clients_that_stop_sending_long_requests_do_not_stop_other_commands() {
     let store = in_containers(1, 256, &[]);
     let request = encode(&["SET", "k", &"x".repeat(16 << 20)]);
@@ -56,7 +56,7 @@ fn clients_that_stop_sending_long_requests_do_not_stop_other_commands() {
 }
 
 #[test]
-#[ignore = "needs an idle host"]
+#[ignore = "tests/run deadlines: needs an idle host"]
 fn commands_that_fit_alone_succeed_together_and_one_that_cannot_is_refused_at_its_header() {
     let store = in_containers(1, 256, &[]);
     let long = "x".repeat(16 << 20);
@@ -88,7 +88,7 @@ fn commands_that_fit_alone_succeed_together_and_one_that_cannot_is_refused_at_it
 }
 
 #[test]
-#[ignore = "needs an idle host"]
+#[ignore = "tests/run deadlines: needs an idle host"]
 fn pipelines_that_are_never_read_cost_only_their_own_connections() {
     let store = in_containers(1, 256, &[]);
     let redis = &mut store.raw(0);

@@ -241,13 +241,13 @@ impl Grammar {
 }
 
 #[test]
-#[ignore = "needs redis-server"]
+#[ignore = "tests/run e2e: needs redis-server"]
 fn random_commands_on_collections_get_the_replies_of_a_real_server() {
     compare_random_commands(16, |_| true);
 }
 
 #[test]
-#[ignore = "needs redis-server"]
+#[ignore = "tests/run e2e: needs redis-server"]
 fn random_commands_on_streams_get_the_replies_of_a_real_server() {
     compare_random_commands(8, |template| template.trim_start_matches('!').starts_with('x'));
 }
@@ -269,7 +269,7 @@ fn compare_random_commands(count: u64, is_chosen: fn(&&str) -> bool) {
 }
 
 #[test]
-#[ignore = "needs redis-server"]
+#[ignore = "tests/run e2e: needs redis-server"]
 fn every_command_treats_a_key_of_every_type_as_a_real_server_does() {
     let mut pair = start();
     let mut grammar = Grammar::new(0);

@@ -10,7 +10,7 @@ fn compare(pair: &mut Pair, at: usize, commands: &str) {
 }
 
 #[test]
-#[ignore = "needs redis-server"]
+#[ignore = "tests/run e2e: needs redis-server"]
 fn counters_grow_and_merge_byte_for_byte_as_in_a_real_server() {
     let mut pair = Pair::start();
     pair.reset("2");

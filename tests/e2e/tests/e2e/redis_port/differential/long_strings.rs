@@ -66,7 +66,7 @@ fn encode_all(commands: &[Words]) -> Vec<u8> {
 }
 
 #[test]
-#[ignore = "needs redis-server"]
+#[ignore = "tests/run e2e: needs redis-server"]
 fn parts_of_long_strings_are_as_in_a_real_server() {
     let mut pair = Pair::start();
     let mut rng = Rng::from_u64(1);
@@ -95,7 +95,7 @@ fn parts_of_long_strings_are_as_in_a_real_server() {
 }
 
 #[test]
-#[ignore = "slow with unoptimized daemons"]
+#[ignore = "tests/run e2e"]
 fn commands_on_parts_log_few_bytes_and_survive_a_backup_and_a_restart() {
     const LEN: u64 = 4 << 20;
     let addr = ports::address();

@@ -12,7 +12,7 @@ fn exchange(redis: &mut Raw, commands: &str) -> Vec<String> {
 }
 
 #[test]
-#[ignore = "needs redis-server"]
+#[ignore = "tests/run e2e: needs redis-server"]
 fn subscribers_and_publishers_get_the_replies_of_a_real_server() {
     let mut pair = Pair::start();
     let mut differences = Vec::new();

@@ -69,7 +69,7 @@ fn aborts(watcher: &mut Raw, before: &str, act: impl FnOnce()) -> bool {
 }
 
 #[test]
-#[ignore = "needs redis-server"]
+#[ignore = "tests/run e2e: needs redis-server"]
 fn watch_notices_changes_that_are_undone() {
     let pair = Pair::start();
     let [first, second, _] = pair.store.ports;

@@ -7,15 +7,21 @@ use haystack_wire::message::shared::LEVEL_SHARED;
 use super::*;
 
 #[test]
-#[ignore = "needs earlier releases: run tests/upgrade --all"]
+#[ignore = "tests/run old-upgrades"]
 fn a_cluster_of_the_fourth_release_keeps_its_files_and_is_then_run_from_one_place() {
     check_shared_configuration(&FOURTH);
 }
 
 #[test]
-#[ignore = "needs the last release: run tests/upgrade"]
+#[ignore = "tests/run old-upgrades"]
 fn a_cluster_of_the_fifth_release_keeps_its_files_and_is_then_run_from_one_place() {
     check_shared_configuration(&FIFTH);
+}
+
+#[test]
+#[ignore = "tests/run upgrade"]
+fn a_cluster_of_the_sixth_release_keeps_its_files_and_is_then_run_from_one_place() {
+    check_shared_configuration(&SIXTH);
 }
 
 /// 0.4.0 and 0.5.0 wrote these directories, so never regenerate them. Their keys protect nothing.

@@ -52,7 +52,7 @@ fn assert_resumes(mut sim: Cluster) {
 }
 
 #[test]
-#[ignore = "slow without optimization: run tests/simulate"]
+#[ignore = "tests/run simulations"]
 fn reads_continue_when_any_number_of_disks_fill_under_load() {
     for seed in 0..16 {
         let (nodes, full) = [(1, 1), (3, 1), (3, 2), (3, 3)][seed as usize / 2 % 4];
@@ -73,7 +73,7 @@ fn reads_continue_when_any_number_of_disks_fill_under_load() {
 }
 
 #[test]
-#[ignore = "slow without optimization: run tests/simulate"]
+#[ignore = "tests/run simulations"]
 fn election_succeeds_on_full_disks_by_freeing_spare_segments() {
     for seed in 0..4 {
         let mut scenario = scenario(3, 1);
@@ -89,6 +89,7 @@ fn election_succeeds_on_full_disks_by_freeing_spare_segments() {
 }
 
 #[test]
+#[ignore = "tests/run simulations"]
 fn batch_cut_short_by_a_full_disk_is_not_treated_as_damage_on_restart() {
     for seed in 0..8 {
         let mut sim = start(seed, scenario(1, 1));

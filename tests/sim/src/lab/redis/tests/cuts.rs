@@ -47,6 +47,7 @@ async fn pending(io: &mut Connection) -> String {
 }
 
 #[test]
+#[ignore = "tests/run simulations"]
 fn writers_continue_and_see_the_whole_cut() {
     for (seed, (line, entries, left)) in (0..).zip(CUTS) {
         let sim = &mut start(seed);
@@ -84,6 +85,7 @@ fn writers_continue_and_see_the_whole_cut() {
 }
 
 #[test]
+#[ignore = "tests/run simulations"]
 fn hidden_rows_are_freed_after_a_new_leader_a_power_cut_and_a_split() {
     let faults: [fn(&mut Cluster); 3] = [
         |sim| sim.world.kill(sim.world.leading_host()),

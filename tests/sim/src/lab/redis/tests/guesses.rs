@@ -25,7 +25,7 @@ fn a_script_waits_for_the_slow_key_that_limits_its_loop() {
 
 /// The chain has more links than a script may have passes.
 #[test]
-#[ignore = "slow without optimization: run tests/simulate"]
+#[ignore = "tests/run simulations"]
 fn a_script_follows_a_long_chain_of_local_keys() {
     let mut scenario = scenario(0, 1, Mutations::none());
     scenario.redis.as_mut().unwrap().timeout = Duration::from_secs(10);

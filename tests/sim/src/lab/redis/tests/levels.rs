@@ -63,7 +63,7 @@ fn large_transaction(line: &str) -> Vec<Command> {
 }
 
 #[test]
-#[ignore = "slow without optimization: run tests/simulate"]
+#[ignore = "tests/run simulations"]
 fn a_large_transaction_recognizes_a_collection() {
     let sim = &mut start(0);
     for (line, expected) in [
@@ -79,6 +79,7 @@ fn a_large_transaction_recognizes_a_collection() {
 }
 
 #[test]
+#[ignore = "tests/run simulations"]
 fn large_transactions_are_atomic_with_concurrent_increments() {
     const INCREMENTS: i64 = 100;
     let sim = &mut start(1);

@@ -4,8 +4,8 @@
 //! host, each run is the same, and every replica is compared with the reference log throughout.
 //!
 //! To bound a command's cost, count its log entries and the bytes on the network with `Store::work`. The daemons have the
-//! storage, key and redelivery of `haystackctl init`, or none of those with `HAYSTACK_IN_MEMORY=1`. `tests/simulate` runs
-//! both.
+//! storage, key and redelivery of `haystackctl init`, or none of those with `HAYSTACK_IN_MEMORY=1`. The suite
+//! `simulations` runs both.
 
 mod backlogs;
 mod bad_input;

@@ -41,6 +41,7 @@ fn isolate_at_next_commit(sim: &mut Cluster) {
 
 /// A library would resend after a silent close, and so move or read a second element.
 #[test]
+#[ignore = "tests/run simulations"]
 fn an_isolated_gateway_reports_a_blocking_write_unless_its_element_returns() {
     let group = "XREADGROUP GROUP workers c BLOCK 0 STREAMS stream >";
     for (redelivers, line, expected, left) in [
@@ -68,6 +69,7 @@ fn an_isolated_gateway_reports_a_blocking_write_unless_its_element_returns() {
 
 /// Some rounds end while the client creates its consumer group.
 #[test]
+#[ignore = "tests/run simulations"]
 fn the_wakeup_workload_serves_its_last_client_whenever_it_ends() {
     let sim = &mut start(false);
     for round in 0..100 {

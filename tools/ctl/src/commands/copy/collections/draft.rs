@@ -116,6 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "tests/run full-size"]
     fn every_slot_has_a_temporary_key() {
         let slots = (0..400_000).map(|number| slot_of(format!("{DRAFT_PREFIX}{number}}}").as_bytes()));
         assert_eq!(BTreeSet::from_iter(slots).len(), usize::from(SLOTS));

@@ -312,6 +312,7 @@ fn truncated_or_damaged_input_is_an_error_and_yields_no_partial_record() {
 }
 
 #[test]
+#[ignore = "tests/run full-size"]
 fn an_endless_record_hits_the_size_limit() {
     for (line, start) in [("f.csv", "a,\""), ("-", "[{\"key\":\"")] {
         let (_, error) = stream(line, start.as_bytes().chain(io::repeat(b'x')), true);

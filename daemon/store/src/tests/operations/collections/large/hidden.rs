@@ -1,5 +1,6 @@
 //! Cuts of streams that hide their rows before they free them.
 
+use haystack_kit::scaled;
 use haystack_wire::layout::stream::Id;
 use haystack_wire::layout::stream::groups::{Pending as Delivery, Prefix};
 use haystack_wire::message::rows::Row;
@@ -82,7 +83,7 @@ impl Log {
 
 #[test]
 fn readers_and_writers_see_the_whole_cut_from_its_first_slice() {
-    for seed in 0..12 {
+    for seed in 0..scaled(12) {
         let cut = &cuts()[seed as usize % 3];
         let mut rng = Rng::from_u64(seed);
         let [mut plain, mut log] =

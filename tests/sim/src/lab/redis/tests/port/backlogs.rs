@@ -24,7 +24,7 @@ fn check_script(redis: &mut Raw, script: &str, expected: &str) {
 }
 
 #[test]
-#[ignore = "slow without optimization: run tests/simulate"]
+#[ignore = "tests/run simulations"]
 fn large_collections_are_trimmed_merged_and_renamed() {
     with_each_layout(Settings::single, |store, redis| {
         check(redis, &format!("ZADD new {}", each(80_000, "# #")), ":80000");
@@ -53,7 +53,7 @@ fn large_collections_are_trimmed_merged_and_renamed() {
 }
 
 #[test]
-#[ignore = "slow without optimization: run tests/simulate"]
+#[ignore = "tests/run simulations"]
 fn a_group_takes_a_backlog_in_one_read_and_loses_it_in_one_command() {
     let store = Settings::single(1).start();
     let redis = &mut store.raw(0);
@@ -77,7 +77,7 @@ fn a_group_takes_a_backlog_in_one_read_and_loses_it_in_one_command() {
 }
 
 #[test]
-#[ignore = "slow without optimization: run tests/simulate"]
+#[ignore = "tests/run simulations"]
 fn large_collections_and_values_are_read_whole() {
     with_each_layout(Settings::single, |_, redis| {
         check(redis, &format!("SADD ids {}", each(250_000, "#")), ":250000");
@@ -103,7 +103,7 @@ fn large_collections_and_values_are_read_whole() {
 }
 
 #[test]
-#[ignore = "slow without optimization: run tests/simulate"]
+#[ignore = "tests/run simulations"]
 fn scripts_loop_over_many_keys_and_elements() {
     with_each_layout(Settings::single, |_, redis| {
         let create =
@@ -129,7 +129,7 @@ fn scripts_loop_over_many_keys_and_elements() {
 }
 
 #[test]
-#[ignore = "slow without optimization: run tests/simulate"]
+#[ignore = "tests/run simulations"]
 fn a_full_store_delivers_a_backlog_in_parts_that_leave_room_for_other_consumers() {
     let store = Settings::single(1).small().start();
     let redis = &mut store.raw(0);
@@ -143,7 +143,7 @@ fn a_full_store_delivers_a_backlog_in_parts_that_leave_room_for_other_consumers(
 }
 
 #[test]
-#[ignore = "slow without optimization: run tests/simulate"]
+#[ignore = "tests/run simulations"]
 fn a_full_store_can_be_trimmed_and_drained_in_bulk() {
     with_each_layout(
         |partitions| Settings::single(partitions).small(),

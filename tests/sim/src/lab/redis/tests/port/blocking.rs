@@ -22,6 +22,7 @@ pub(super) fn block(store: &Store, lines: &str) -> Raw {
 }
 
 #[test]
+#[ignore = "tests/run simulations"]
 fn every_kind_of_write_on_any_daemon_wakes_a_blocked_client() {
     let store = Store::start();
     for mut writer in [store.raw(0), store.raw(1)] {
@@ -79,6 +80,7 @@ fn wait_outlasts_the_timeouts_of_the_daemon_and_the_library() {
 }
 
 #[test]
+#[ignore = "tests/run simulations"]
 fn elements_return_in_order_if_their_reply_was_never_written() {
     let store = with_redelivery(Redelivery::Off).start();
     let mut client = store.raw(0);
@@ -111,6 +113,7 @@ fn redelivery_requeues_only_what_no_later_command_has_confirmed() {
 }
 
 #[test]
+#[ignore = "tests/run simulations"]
 fn redelivery_works_on_a_full_store() {
     let store = with_redelivery(Redelivery::On).small().start();
     let mut client = store.raw(0);

@@ -7,6 +7,7 @@ fn await_release(store: &Store) {
 }
 
 #[test]
+#[ignore = "tests/run simulations"]
 fn large_requests_and_replies_keep_their_place_in_a_pipeline() {
     for partitions in [1, 64] {
         let store = Settings::single(partitions).start();
@@ -80,7 +81,7 @@ fn a_request_that_announces_its_excess_is_refused_without_reserving_memory() {
 }
 
 #[test]
-#[ignore = "slow without optimization: run tests/simulate"]
+#[ignore = "tests/run simulations"]
 fn a_command_runs_to_its_end_after_its_client_closes_the_sending_side() {
     let store = Settings::single(64).start();
     let mut redis = store.raw(0);

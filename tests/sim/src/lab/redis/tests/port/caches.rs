@@ -54,6 +54,7 @@ fn only_an_administrator_of_all_keys_changes_a_policy_but_anybody_may_repeat_it(
 }
 
 #[test]
+#[ignore = "tests/run simulations"]
 fn a_cache_gives_way_to_other_databases_until_it_is_empty() {
     let store = start(Settings::default());
     let [cache, other] = &mut [0, 1].map(|daemon| store.raw(daemon));
@@ -83,6 +84,7 @@ fn a_volatile_cache_keeps_keys_without_a_time_to_live_and_a_removed_rule_keeps_a
 }
 
 #[test]
+#[ignore = "tests/run simulations"]
 fn an_eviction_is_seen_by_watch_tracking_and_notifications_and_takes_whole_collections() {
     let store = start(Settings::default());
     let [redis, watcher, tracker, subscriber] = &mut [0, 1, 2, 0].map(|daemon| store.raw(daemon));
@@ -102,6 +104,7 @@ fn an_eviction_is_seen_by_watch_tracking_and_notifications_and_takes_whole_colle
 }
 
 #[test]
+#[ignore = "tests/run simulations"]
 fn reads_of_a_cache_add_no_log_entries_and_a_full_cache_comes_to_rest() {
     let store = start(Settings::default());
     let redis = &mut store.raw(0);
@@ -126,6 +129,7 @@ fn a_write_that_can_never_fit_is_refused_and_evicts_nothing() {
 }
 
 #[test]
+#[ignore = "tests/run simulations"]
 fn values_that_are_staged_in_parts_get_their_room_from_a_cache() {
     let store = Settings::default().small().start();
     let redis = &mut store.raw(0);

@@ -25,7 +25,7 @@ fn settle(store: &Store, worker: Raw) {
 }
 
 #[test]
-#[ignore = "slow without optimization: run tests/simulate"]
+#[ignore = "tests/run simulations"]
 fn the_jobs_of_a_removed_queue_do_not_return() {
     let store = with_redelivery(Redelivery::Unread).start();
     let mut admin = store.raw(1);

@@ -48,7 +48,7 @@ fn concurrent_appends_land_at_the_offsets_in_their_replies() {
 }
 
 #[test]
-#[ignore = "slow without optimization: run tests/simulate"]
+#[ignore = "tests/run simulations"]
 fn watch_loops_lose_no_update() {
     let store = Store::start();
     contend(&store, ROUNDS, async |redis, _| {
@@ -78,6 +78,7 @@ fn a_rate_limiter_admits_exactly_its_limit() {
 }
 
 #[test]
+#[ignore = "tests/run simulations"]
 fn mget_never_sees_a_part_of_an_mset() {
     let store = Store::start();
     let seen = contend(&store, ROUNDS, async |redis, client| {

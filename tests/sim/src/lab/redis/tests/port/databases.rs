@@ -12,6 +12,7 @@ pub(super) fn start_with_users() -> (Store, [Raw; 2]) {
 }
 
 #[test]
+#[ignore = "tests/run simulations"]
 fn listings_cover_one_database_across_daemons_splits_and_restarts() {
     let store = Settings { is_durable: true, ..Settings::default() }.start();
     let mut clients = [0, 1, 2].map(|daemon| store.raw(daemon));

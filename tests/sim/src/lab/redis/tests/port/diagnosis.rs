@@ -43,6 +43,7 @@ fn slow_log_omits_passwords_blocked_time_and_other_users() {
 }
 
 #[test]
+#[ignore = "tests/run simulations"]
 fn slow_log_and_command_statistics_omit_the_time_of_clients() {
     let store = Store::start();
     let mut admin = store.raw(0);

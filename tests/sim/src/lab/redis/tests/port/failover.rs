@@ -5,6 +5,7 @@ use std::cell::Cell;
 use super::*;
 
 #[test]
+#[ignore = "tests/run simulations"]
 fn forwarded_commands_apply_once_and_succeed_while_their_executor_dies() {
     let store = Store::start();
     // The comment makes the script too long to travel with each call.

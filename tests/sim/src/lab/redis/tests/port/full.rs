@@ -8,6 +8,7 @@ fn array(count: usize, item: &str) -> String {
 }
 
 #[test]
+#[ignore = "tests/run simulations"]
 fn a_full_store_lets_clients_free_release_and_renew() {
     const UNLOCK: &str = "for _, key in ipairs(KEYS) do if redis.call('get', key) == ARGV[1] then \
                           redis.call('del', key) end end return redis.call('exists', unpack(KEYS))";
@@ -69,6 +70,7 @@ fn copies_overfill_a_store_by_at_most_its_overdraft_and_can_be_deleted() {
 }
 
 #[test]
+#[ignore = "tests/run simulations"]
 fn a_full_store_accepts_overwrites_across_partitions_with_notifications_and_of_long_values() {
     let store = Settings::single(4).small().start();
     let redis = &mut store.raw(0);
@@ -98,6 +100,7 @@ fn a_full_store_accepts_overwrites_across_partitions_with_notifications_and_of_l
 }
 
 #[test]
+#[ignore = "tests/run simulations"]
 fn entries_that_are_never_acknowledged_leave_room_for_other_consumers() {
     let store = Settings { redelivery: Redelivery::On, ..Settings::single(4) }.small().start();
     let redis = &mut store.raw(0);
@@ -134,7 +137,7 @@ fn entries_that_are_never_acknowledged_leave_room_for_other_consumers() {
 }
 
 #[test]
-#[ignore = "slow without optimization: run tests/simulate"]
+#[ignore = "tests/run simulations"]
 fn consumers_can_drain_a_full_store() {
     for partitions in [1, 64] {
         let store = Settings::single(partitions).small().start();

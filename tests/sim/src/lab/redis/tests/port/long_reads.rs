@@ -36,6 +36,7 @@ fn read_while_writing(store: &Store, line: &str, write: impl Fn(usize) -> Vec<St
 }
 
 #[test]
+#[ignore = "tests/run simulations"]
 fn a_range_of_a_moving_list_is_from_one_instant() {
     const ELEMENTS: usize = 2000;
     let store = Store::start();
@@ -50,6 +51,7 @@ fn a_range_of_a_moving_list_is_from_one_instant() {
 }
 
 #[test]
+#[ignore = "tests/run simulations"]
 fn a_union_across_partitions_sees_each_transaction_whole() {
     const MEMBERS: usize = 1000;
     let store = Store::start();

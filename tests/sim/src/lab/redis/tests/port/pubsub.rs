@@ -46,6 +46,7 @@ fn publish_counts_the_subscribers_of_all_daemons_and_databases() {
 }
 
 #[test]
+#[ignore = "tests/run simulations"]
 fn subscribers_miss_nothing_when_a_leader_dies_and_a_new_node_takes_over() {
     const MAILBOX: &str = "{haystack.pubsub.bbei}";
     let store = Settings { is_durable: false, ..Settings::default() }.start();
@@ -73,6 +74,7 @@ fn subscribers_miss_nothing_when_a_leader_dies_and_a_new_node_takes_over() {
 }
 
 #[test]
+#[ignore = "tests/run simulations"]
 fn subscribers_that_exceed_a_limit_do_not_affect_others() {
     let store = Settings::single(1).small().start();
     let redis = &mut store.raw(0);

@@ -74,6 +74,7 @@ fn start() -> Store {
 }
 
 #[test]
+#[ignore = "tests/run simulations"]
 fn different_bytes_are_never_a_resend() {
     let store = start();
     // The names are as long as the earlier ones, shorter, and longer.
@@ -85,6 +86,7 @@ fn different_bytes_are_never_a_resend() {
 }
 
 #[test]
+#[ignore = "tests/run simulations"]
 fn the_same_bytes_are_refused_only_from_a_library_that_may_resend() {
     let store = start();
     let count: Shape = |_| vec![words("INCR hits")];
@@ -124,6 +126,7 @@ fn reply_to_resend(library: &str, first: &[&[u8]], second: &[&[u8]], gap: u64) -
 }
 
 #[test]
+#[ignore = "tests/run simulations"]
 fn a_resend_is_refused_despite_pauses_and_other_commands() {
     let job = encode(&enqueue(5000, "job"));
     let batch = job.repeat(3);
@@ -156,6 +159,7 @@ fn reply_after_close(stall: u64, closed_after: u64) -> String {
 }
 
 #[test]
+#[ignore = "tests/run simulations"]
 fn a_resend_is_refused_if_go_redis_gives_up_before_it_has_read_a_late_reply() {
     let reply = reply_after_close(2050 * MILLIS, 3 * SECONDS);
     assert!(reply.starts_with("-UNCERTAIN"), "{reply}");

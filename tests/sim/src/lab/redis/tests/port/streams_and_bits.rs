@@ -32,6 +32,7 @@ fn approximate_trims_remove_entries_in_steps_and_keep_the_expiry() {
 }
 
 #[test]
+#[ignore = "tests/run simulations"]
 fn approximate_trim_removes_entries_that_are_too_large_to_read_together() {
     let store = Store::start();
     let mut redis = store.raw(0);
@@ -49,7 +50,7 @@ fn approximate_trim_removes_entries_that_are_too_large_to_read_together() {
 }
 
 #[test]
-#[ignore = "slow without optimization: run tests/simulate"]
+#[ignore = "tests/run simulations"]
 fn transaction_can_set_many_bits_of_a_long_string_but_not_count_them_without_bound() {
     let store = Store::start();
     let mut redis = store.raw(0);

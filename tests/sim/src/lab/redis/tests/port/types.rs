@@ -13,7 +13,7 @@ pub(super) fn check_refused(redis: &mut Raw, commands: &str, error: &str) {
 }
 
 #[test]
-#[ignore = "slow without optimization: run tests/simulate"]
+#[ignore = "tests/run simulations"]
 fn huge_counts_are_refused_without_effect_and_long_lists_can_be_searched() {
     let store = Settings::single(4).start();
     let redis = &mut store.raw(0);
@@ -63,7 +63,7 @@ fn huge_counts_are_refused_without_effect_and_long_lists_can_be_searched() {
 }
 
 #[test]
-#[ignore = "slow without optimization: run tests/simulate"]
+#[ignore = "tests/run simulations"]
 fn elements_may_be_as_large_as_values() {
     let store = Settings { is_durable: true, ..Settings::single(1) }.start();
     let redis = &mut store.raw(0);
@@ -104,6 +104,7 @@ fn a_scan_returns_each_element_once_while_the_collection_changes() {
 }
 
 #[test]
+#[ignore = "tests/run simulations"]
 fn a_script_can_take_more_members_one_by_one_than_it_has_passes() {
     let store = Settings::single(1).start();
     let redis = &mut store.raw(0);

@@ -68,6 +68,7 @@ fn rights_apply_to_every_discovered_and_listed_key() {
 }
 
 #[test]
+#[ignore = "tests/run simulations"]
 fn time_and_random_numbers_stay_the_same_while_a_script_follows_a_chain() {
     on_both_layouts(|store| {
         let mut redis = store.raw(0);
@@ -82,7 +83,7 @@ fn time_and_random_numbers_stay_the_same_while_a_script_follows_a_chain() {
 
 /// Each loop has more iterations than a script may have passes.
 #[test]
-#[ignore = "slow without optimization: run tests/simulate"]
+#[ignore = "tests/run simulations"]
 fn loops_that_fail_on_nil_discover_many_keys_per_pass() {
     on_both_layouts(|store| {
         let mut redis = store.raw(0);
@@ -106,7 +107,7 @@ fn loops_that_fail_on_nil_discover_many_keys_per_pass() {
 }
 
 #[test]
-#[ignore = "slow without optimization: run tests/simulate"]
+#[ignore = "tests/run simulations"]
 fn scripts_delete_thousands_of_listed_keys() {
     on_both_layouts(|store| {
         let mut redis = store.raw(0);
@@ -144,7 +145,7 @@ fn listings_in_a_transaction_reflect_its_earlier_writes() {
 }
 
 #[test]
-#[ignore = "slow without optimization: run tests/simulate"]
+#[ignore = "tests/run simulations"]
 fn concurrent_scripts_on_an_undeclared_key_all_succeed_and_lose_no_update() {
     on_both_layouts(|store| {
         let write = "local call = redis.call local id = (call('get', 'last') or 0) + 1 \
@@ -159,6 +160,7 @@ fn concurrent_scripts_on_an_undeclared_key_all_succeed_and_lose_no_update() {
 }
 
 #[test]
+#[ignore = "tests/run simulations"]
 fn listing_is_exact_if_all_writers_change_a_declared_key() {
     on_both_layouts(|store| {
         let script = "local n = redis.call('incr', KEYS[1]) redis.call('set', 'seat:' .. n, 1) \
