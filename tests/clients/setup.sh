@@ -9,6 +9,9 @@ export HAYSTACK_TARGET
 HAYSTACK_TARGET=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 installed=$HAYSTACK_TARGET/clients
 pins=(tests/clients/{requirements.txt,package.json,package-lock.json})
+# Suites that run side by side take turns.
+exec {lock}< tests/clients/requirements.txt
+flock "$lock"
 if ! cat "${pins[@]}" | cmp -s - "$installed/pins"; then
   /usr/bin/python3 -m venv --clear "$installed/venv"
   "$installed/venv/bin/pip" install --quiet --disable-pip-version-check --requirement tests/clients/requirements.txt
@@ -16,5 +19,6 @@ if ! cat "${pins[@]}" | cmp -s - "$installed/pins"; then
   npm ci --prefix "$installed" --ignore-scripts --no-audit --no-fund --loglevel error
   cat "${pins[@]}" > "$installed/pins"
 fi
+exec {lock}<&-
 export PATH=$installed/venv/bin:$installed/node_modules/.bin:$PATH NODE_PATH=$installed/node_modules
 export PYTHONDONTWRITEBYTECODE=1

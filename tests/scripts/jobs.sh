@@ -5,11 +5,18 @@ scratch=$(mktemp -d)
 # A job writes its output to $logs/NAME.log.
 logs=$scratch
 declare -A job_pids
+# Jobs get ten seconds to remove their hosts and files. Process 1 of a namespace ignores SIGTERM, so SIGKILL follows.
 stop_jobs() {
-  local pid
-  for pid in $(jobs -p); do kill -- "-$pid" 2>/dev/null || kill "$pid" 2>/dev/null || true; done
-  # Jobs remove their hosts and files before they exit.
-  wait
+  local name pid tenths
+  trap '' INT TERM HUP
+  for name in "${!job_pids[@]}"; do
+    if kill -- "-${job_pids[$name]}" 2> /dev/null; then echo "stopping $name" >&2; fi
+  done
+  for ((tenths = 0; tenths < 100; tenths++)); do
+    [ -n "$(jobs -r)" ] || break
+    sleep 0.1
+  done
+  for pid in "${job_pids[@]}"; do kill -KILL -- "-$pid" 2> /dev/null || true; done
   rm -rf "$scratch"
 }
 trap stop_jobs EXIT
@@ -37,5 +44,10 @@ finish() {
   # In the background, since Bash handles a signal only after a command in the foreground has ended.
   tail --lines=+1 --follow --sleep-interval=0.1 --pid="${job_pids[$1]}" "$logs/$1.log" &
   wait $!
-  wait "${job_pids[$1]}"
+  local status=0
+  wait "${job_pids[$1]}" || status=$?
+  # Ends what the job has left behind. Afterwards, its process ID is free for others.
+  kill -KILL -- "-${job_pids[$1]}" 2> /dev/null || true
+  unset "job_pids[$1]"
+  return "$status"
 }

@@ -65,12 +65,15 @@ make_command() {
 # usage: run_one SUITE [ARGUMENT...]. The suite replaces this shell, so it has the terminal, and its exit status is ours.
 run_one() {
   local suite command
-  make_plan "$1"
+  # A suite can describe itself without daemons or privileges.
+  [[ " ${*:2} " =~ \ (-h|--help|--list)\  ]] || make_plan "$1"
   check_privileges "${plan[@]}"
-  for suite in "${plan[@]::${#plan[@]}-1}"; do
+  for suite in "${plan[@]}"; do
+    [ "$suite" != "$1" ] || break
+    echo "tests/run: $1 needs the build \`$suite\`" >&2
     install_packages "$suite"
     make_command "$suite"
-    "${command[@]}"
+    "${command[@]}" || { echo "tests/run: the build \`$suite\` has failed" >&2 && exit 1; }
   done
   install_packages "$1"
   make_command "$@"
@@ -78,12 +81,13 @@ run_one() {
   exec "${command[@]}"
 }
 
-# Sets the result of a suite that need not run again, or fails. A build is repeated whenever the sources have changed.
+# Sets the result of a suite that need not run again, or fails. When the sources have changed, the builds are repeated, and
+# so are the tests of the package, which must not ship untested.
 has_passed() {
   [[ -n $tier && -s $logs/$1.passed ]] || return 1
   if [ "$(cat "$logs/$1.passed")" = "$sources" ]; then
     results[$1]='passed earlier'
-  elif [ -z "$(field "$1" directory)" ]; then
+  elif [[ -z $(field "$1" directory) && $(build_of "$1") != package ]]; then
     results[$1]='passed on other sources'
   else
     return 1
@@ -103,9 +107,10 @@ launch() {
   install_packages "$1" || return 1
   make_command "$1"
   [ -z "$(field "$1" background)" ] || niceness=19
-  # The job records its own success, since an interruption may come before its result is collected.
+  # The job records its own success, since an interruption may come before its result is collected. A suite that is stopped
+  # has not passed, whatever its status.
   # shellcheck disable=SC2016 # The job's shell expands these.
-  start "$1" "$niceness" bash -c 'trap : TERM; "${@:2}" && echo "$1" > "$0"' "$logs/$1.passed" "$sources" "${command[@]}"
+  start "$1" "$niceness" bash -c 'trap "exit 143" TERM; "${@:2}" && echo "$1" > "$0"' "$logs/$1.passed" "$sources" "${command[@]}"
 }
 
 collect() {
@@ -163,13 +168,12 @@ report() {
     esac
   done
   print_costs
-  [ ${#stale[@]} -eq 0 ] || echo "The sources have changed since these suites passed: ${stale[*]}"
   if [ ${#failed[@]} -gt 0 ]; then
+    [ -z "$tier" ] || echo "The logs are in $logs. No later tier has run. Add --continue to run what has not passed." >&2
     echo "FAILED after $SECONDS s: ${failed[*]}" >&2
-    [ -z "$tier" ] || echo "The logs are in $logs. Add --continue to run only the suites that have not passed." >&2
     exit 1
   fi
-  echo "${tier:+$tier: }all suites have passed, after $SECONDS s"
+  echo "${tier:+$tier: }all suites have passed after $SECONDS s${stale[*]:+, but these on earlier sources: ${stale[*]}}"
 }
 
 # usage: run_several SUITE...
@@ -188,11 +192,25 @@ plan_tier() {
   make_plan "${members[@]}"
 }
 
+# Prints a hash of the files that Git tracks or would add.
+hash_sources() {
+  local ours
+  .ci/debian-packages git
+  ours=$(realpath --relative-base=. "$HAYSTACK_TARGET")
+  git ls-files -z --cached --others --exclude-standard --exclude="/$ours" > "$scratch/files" ||
+    refuse "Git cannot list the sources, so a later --continue could not tell whether they have changed"
+  # A file that is deleted but still tracked has no hash.
+  { sort -z "$scratch/files" | xargs -0 sha256sum 2> /dev/null || true; } | sha256sum
+}
+
 # usage: run_tiers CONTINUES TIER...
 run_tiers() {
-  local lock
+  local lock variable
   # A tier tests this tree, at the sizes that the table gives.
-  unset HAYSTACK_BINARIES HAYSTACK_TEST_SCALE
+  for variable in HAYSTACK_BINARIES HAYSTACK_TEST_SCALE; do
+    [ -z "${!variable:-}" ] || echo "tests/run: a tier ignores $variable" >&2
+    unset "$variable"
+  done
   export CARGO_TERM_COLOR=never CARGO_TERM_PROGRESS_WHEN=never
   for tier in "${@:2}"; do
     plan_tier
@@ -203,9 +221,8 @@ run_tiers() {
   flock --nonblock "$lock" || refuse "another tier is running in $HAYSTACK_TARGET. Wait for it, or stop it."
   # All at once, so that continuing this run never counts a result of the run before it.
   $1 || for tier in "${@:2}"; do rm -rf "$HAYSTACK_TARGET/suites/$tier"; done
-  .ci/debian-packages git
-  # A file that is deleted but still tracked has no hash.
-  sources=$({ git ls-files -z --cached --others --exclude-standard | sort -z | xargs -0 sha256sum 2> /dev/null || true; } | sha256sum)
+  sources=$(hash_sources)
+  trap 'echo "Interrupted. Add --continue to run what has not passed." >&2 && exit 130' INT TERM HUP
   for tier in "${@:2}"; do
     logs=$HAYSTACK_TARGET/suites/$tier
     mkdir -p "$logs"

@@ -226,7 +226,9 @@ fn protocol_crates_have_no_io_dependency() {
 fn protocol_code_uses_no_system_clock_os_randomness_or_io() {
     let mut breaches = Vec::new();
     for dir in sans_io_crates() {
-        for path in sources(&root().join(dir).join("src")) {
+        // That file reads the size of tests from the environment, and no simulation calls it.
+        let is_simulated = |path: &PathBuf| !path.ends_with("tests/kit/src/scale.rs");
+        for path in sources(&root().join(dir).join("src")).into_iter().filter(is_simulated) {
             for (number, line) in code(&path) {
                 for (banned, instead) in BANNED.iter().filter(|(banned, _)| line.contains(banned)) {
                     breaches.push(format!("{}:{number}: {banned}: {instead}", path.display()));

@@ -1,4 +1,4 @@
-//! Rules on `tests/suites.toml`, so that no test can drop out of all tiers.
+//! Rules on `tests/suites.toml`, so that no test can drop out of all tiers. `tests/run` checks the table's form.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -9,26 +9,9 @@ use toml::{Table, Value};
 use crate::workspace::{code, is_under, manifest, members, report, root, sources};
 
 const TIERS: [&str; 3] = ["gate", "full", "release"];
-const FIELDS: [&str; 11] = [
-    "about",
-    "tiers",
-    "part_of",
-    "budget",
-    "privileges",
-    "packages",
-    "programs",
-    "after",
-    "directory",
-    "background",
-    "command",
-];
-
-fn text() -> String {
-    fs::read_to_string(root().join("tests/suites.toml")).unwrap()
-}
 
 fn table() -> Table {
-    text().parse().unwrap()
+    fs::read_to_string(root().join("tests/suites.toml")).unwrap().parse().unwrap()
 }
 
 /// The words of a field, of which a missing field has none.
@@ -46,49 +29,6 @@ fn every_suite_belongs_to_a_tier() {
         if tiers.is_empty() || !tiers.iter().all(|tier| TIERS.contains(tier)) {
             breaches
                 .push(format!("[{name}]: set `tiers` to some of {TIERS:?}, or `part_of` to such a suite"));
-        }
-    }
-    report(&breaches);
-}
-
-#[test]
-fn suites_have_the_required_fields_and_no_others() {
-    let mut breaches = Vec::new();
-    for (name, suite) in &table() {
-        for field in suite.as_table().unwrap().keys().filter(|field| !FIELDS.contains(&field.as_str())) {
-            breaches.push(format!("[{name}]: unknown field `{field}`; choose from {FIELDS:?}"));
-        }
-        for field in ["about", "budget", "command"].into_iter().filter(|field| suite.get(field).is_none()) {
-            breaches.push(format!("[{name}]: add `{field}`"));
-        }
-        if !matches!(words(suite, "privileges")[..], [] | ["root" | "namespaces"]) {
-            breaches.push(format!("[{name}]: `privileges` must be root or namespaces"));
-        }
-    }
-    report(&breaches);
-}
-
-/// The runner starts suites in the table's order, and does not wait for those in the background.
-#[test]
-fn builds_finish_before_the_suites_that_need_them() {
-    let text = text();
-    let table = table();
-    let position = |name: &str| text.find(&format!("\n[{name}]\n"));
-    let mut breaches = Vec::new();
-    for (name, suite) in &table {
-        let mut needed = [words(suite, "programs"), words(suite, "after")].concat();
-        if suite.get("programs").is_some() && words(suite, "tiers").contains(&"release") {
-            needed.push("package");
-        }
-        for build in needed {
-            let is_build = table
-                .get(build)
-                .is_some_and(|build| build.get("directory").is_some() && build.get("background").is_none());
-            if !is_build || position(build) >= position(name) {
-                breaches.push(format!(
-                    "[{name}]: `{build}` must be above it, with `directory` and no `background`"
-                ));
-            }
         }
     }
     report(&breaches);

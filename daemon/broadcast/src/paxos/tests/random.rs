@@ -193,6 +193,9 @@ fn heal(sim: &mut BroadcastSim, rng: &mut Rng, value: &mut u64, heartbeats: bool
     panic!("no progress after the heal: {}", state.join("\n"));
 }
 
+/// At full size.
+const SEEDS: u64 = 300;
+
 /// Runs the seeds and asserts that together they reach every rare state.
 fn utob_holds(seeds: std::ops::Range<u64>) {
     let mut sum = Counted::new();
@@ -212,6 +215,10 @@ fn utob_holds(seeds: std::ops::Range<u64>) {
     }
     println!("{count} seeds, {decided} entries decided, {sum:#?}");
     assert!(decided as u64 > 20 * count, "too few entries were decided");
+    // Fewer seeds miss the rarest paths.
+    if count < SEEDS {
+        return;
+    }
     // These counters may stay at zero, since correct peers do not trigger them with these limits. Directed tests cover
     // them.
     let excluded = [
@@ -233,7 +240,7 @@ fn utob_holds(seeds: std::ops::Range<u64>) {
 
 #[test]
 fn broadcast_is_safe_under_random_faults_and_progresses_after_healing() {
-    utob_holds(0..scaled(300));
+    utob_holds(0..scaled(SEEDS));
 }
 
 #[test]
