@@ -23,6 +23,8 @@ class Surface:
         self.closed: dict[str, set[str]] = {}
         # The enums and structs among those.
         self.exhaustive: set[str] = set()
+        # The facts of each trait implementation that rustdoc lists under a type, and the type that it is for.
+        self.implemented: list[tuple[str, dict[str, str], Item]] = []
         self.pending = [item for item, paths in docs.paths.items() if any(map(self.is_own, paths))]
         # The crate of the item that is being described, in which its IDs are valid.
         self.crate = docs.root
@@ -34,6 +36,10 @@ class Surface:
             if self.name(item) not in self.facts:
                 self.crate = item.crate
                 self.facts[self.name(item)] = self.describe(item)
+        # Programs cannot use `impl Index<Id> for Map` unless they can reach `Map`.
+        for name, facts, implementor in self.implemented:
+            if self.name(implementor) in self.facts:
+                self.facts[name] |= facts
 
     def all_implementations(self) -> dict[str, str]:
         """The trait implementations of all public types in the workspace, whether or not the package leads to them."""
@@ -75,7 +81,13 @@ class Surface:
             self.exhaustive.add(name)
         if kind in ("enum", "struct", "union"):
             for block in self.members(body["impls"]):
-                facts |= self.implementation(name, block["inner"]["impl"])
+                header = block["inner"]["impl"]
+                path = header["for"].get("resolved_path")
+                implementor = self.docs.resolve(Item(self.crate, path["id"])) if path else None
+                if implementor and implementor != item:
+                    self.implemented.append((name, self.implementation(name, header), implementor))
+                else:
+                    facts |= self.implementation(name, header)
         if kind == "trait":
             for block in self.members(body["implementations"]):
                 if "resolved_path" not in block["inner"]["impl"]["for"]:

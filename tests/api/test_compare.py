@@ -25,6 +25,7 @@ impl Opaque { pub fn get(&self) -> «u8|u16» { 0 } }
 pub struct NewlyReached { pub x: u8 }
 
 pub enum Unreached { A, «|B» }
+«impl From<Exported> for Unreached { fn from(_: Exported) -> Self { todo!() } }|»
 «|pub struct NewButUnreached { pub x: u8 }»
 «pub struct Moved(());|pub mod m { pub struct Moved(()); } pub use m::Moved;»
 #[non_exhaustive] pub enum Open { A, «|B» }
@@ -49,6 +50,7 @@ impl Client {
 }
 impl Iterator for Client { type Item = wire::Yielded; fn next(&mut self) -> Option<Self::Item> { None } }
 «#[derive(Clone)]|» pub struct Derived(());
+«impl From<Derived> for Exported { fn from(_: Derived) -> Self { todo!() } }|»
 «|#[non_exhaustive]» pub enum Opened { A }
 pub struct Private { pub x: u8, «|y: u8» }
 pub enum Variant { «|#[non_exhaustive]» A { x: u8 } }
@@ -87,6 +89,7 @@ EXPECTED = {
         "exhaustiveness of client::Private",
         "exhaustiveness of client::Variant::A",
         "impl core::clone::Clone for client::Derived",
+        "impl core::convert::From<client::Derived> for wire::Exported",
         "impl core::marker::Sync for client::Client",
         "impl core::panic::unwind_safe::RefUnwindSafe for client::Client",
     ],
