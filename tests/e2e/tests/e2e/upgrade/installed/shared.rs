@@ -1,5 +1,6 @@
 //! The shared configuration, on a cluster whose files an earlier release has written.
 
+use std::os::unix::fs::PermissionsExt as _;
 use std::process::Output;
 
 use haystack_wire::message::shared::LEVEL_SHARED;
@@ -36,6 +37,28 @@ fn the_golden_backup_directories_set_up_new_clusters() {
             assert!(successor.order(&["config", "get"]).contains("repair_after = 7min"));
         }
     }
+}
+
+/// The released 0.5.0 wrote this directory and this dump, so never regenerate them. Its host had a `bootstrap.conf`.
+#[test]
+fn the_golden_backup_of_the_sixth_release_restores_every_type_and_founds_no_empty_cluster() {
+    let dir = tempfile::tempdir().unwrap();
+    let backup = Path::new(env!("CARGO_MANIFEST_DIR")).join("golden/backup-0.5.0");
+    let successor = check_successor(dir.path(), &backup, &backup.join("config/ca.crt"));
+    let dump = successor.order(&["dump"]);
+    for record in include_str!("../../../../golden/backup-0.5.0.dump").lines() {
+        assert!(dump.lines().any(|line| line == record), "{record} is not in:\n{dump}");
+    }
+    assert!(successor.order(&["cache", "list"]).contains("cache/"));
+
+    // A host that is set up from the config by hand. Git does not keep the modes of the key files.
+    for entry in fs::read_dir(backup.join("config")).unwrap().map(Result::unwrap) {
+        let copy = dir.path().join(entry.file_name());
+        fs::copy(entry.path(), &copy).unwrap();
+        fs::set_permissions(copy, fs::Permissions::from_mode(0o600)).unwrap();
+    }
+    let config = write_files(&binary("haystackd"), dir.path(), "check-config haystackd.toml");
+    assert!(config.contains("bootstrap = \"restore\""), "{config}");
 }
 
 /// Sets up a new cluster in `dir` from a scheduled backup, and restores that. Applications trust `ca`.
@@ -188,7 +211,10 @@ fn check_shared_configuration(from: &Release) {
     // An edit of a file has no effect on a user that the cluster sets, and status says so.
     write_files(&binary("haystackd"), dir, "user passwd default --file n2/users");
     let config = fs::read_to_string(dir.join("n2/haystackd.toml")).unwrap();
-    fs::write(dir.join("n2/haystackd.toml"), config + "resp_threads = 2\n").unwrap();
+    // Later releases write `resp_threads = "auto"`, which never means five.
+    let others: String =
+        config.split_inclusive('\n').filter(|line| !line.starts_with("resp_threads")).collect();
+    fs::write(dir.join("n2/haystackd.toml"), others + "resp_threads = 5\n").unwrap();
     cluster.signal("n2", "HUP");
     until_status("ignores what its files say about 1 user");
     until_status("1 change in its config that only a restart applies");
