@@ -3,6 +3,7 @@
 #![cfg(test)]
 
 mod docs;
+mod guarantees;
 mod imports;
 mod rules;
 mod suites;

@@ -9,6 +9,7 @@ mod migrate;
 mod restore;
 mod tokens;
 mod watch;
+mod watch_gaps;
 
 use std::process::{Command, Output, Stdio};
 

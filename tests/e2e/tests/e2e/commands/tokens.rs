@@ -17,7 +17,7 @@ fn assert_above(cluster: &Cluster, last: &mut u64) {
     *last = issued.into_iter().max().unwrap();
 }
 
-fn force_recovery(cluster: &mut Cluster) {
+pub(super) fn force_recovery(cluster: &mut Cluster) {
     cluster.kill("n2");
     cluster.kill("n3");
     cluster.poll_json(&["status"], |status| !is_whole(status));

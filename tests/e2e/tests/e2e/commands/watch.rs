@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use super::collections::{call, with_redis_port};
 use super::*;
 
-fn token(line: &str) -> &str {
+pub(super) fn token(line: &str) -> &str {
     line.split_once("resume token: ").unwrap_or_else(|| panic!("no token in: {line}")).1.trim()
 }
 

@@ -149,11 +149,16 @@ impl Store {
         look(&self.lab.borrow().sim.world)
     }
 
+    /// Acts on the cluster itself, such as on its disks, clocks or native clients.
+    pub(super) fn with_cluster<T>(&self, act: impl FnOnce(&mut Cluster) -> T) -> T {
+        act(&mut self.lab.borrow_mut().sim)
+    }
+
     fn gateway_host(&self, daemon: usize) -> usize {
         self.inspect(|world| world.gateway_hosts().start + daemon)
     }
 
-    fn with_gateway<T>(&self, daemon: usize, change: impl FnOnce(&mut Driver) -> T) -> T {
+    pub(super) fn with_gateway<T>(&self, daemon: usize, change: impl FnOnce(&mut Driver) -> T) -> T {
         let host = self.gateway_host(daemon);
         change(self.lab.borrow_mut().driver(host))
     }
@@ -197,7 +202,7 @@ impl Store {
         }
     }
 
-    fn now(&self) -> u64 {
+    pub(super) fn now(&self) -> u64 {
         self.inspect(World::now)
     }
 

@@ -1,0 +1,85 @@
+//! How late a key may expire (docs/concepts/consistency.md#expiry). The simulator's checker only rules out early expiry.
+
+use super::*;
+use crate::scenario::{MILLIS, SECONDS};
+
+const TTL: u64 = 20 * SECONDS;
+/// The time from the writes to the event. It ends just before a leader logs its clock again, which is the worst case.
+const LEAD: u64 = 9_500 * MILLIS;
+/// Covers the margin for fast clocks, the replication lag and the period of the test's polls.
+const SLACK: u64 = 100 * MILLIS;
+
+/// Gives keys in both halves of one partition a time to live, during which `event` happens. Checks that none expires early,
+/// and that all expire within the delay that `event` returns.
+#[track_caller]
+fn check_delay(event: impl FnOnce(&Store) -> u64) {
+    let store = Settings { partitions: 1, is_durable: true, ..Settings::default() }.start();
+    store.lead("{a}", 0);
+    let due = store.now() + TTL;
+    let writes = "SET {a} 1 PX @; RPUSH old 1; PEXPIRE old @; RENAME old {b}";
+    check(&mut store.raw(1), &writes.replace('@', &(TTL / MILLIS).to_string()), "+OK");
+    store.pass(LEAD);
+    let allowed = event(&store) + SLACK;
+    let redis = &mut store.raw(1);
+    store.pass(due - SECONDS - store.now());
+    store.until("the first expiry", || ask(redis, "EXISTS {a} {b}") != ":2");
+    assert!(store.now() >= due, "a key expired {} ns early", due - store.now());
+    store.until("the last expiry", || ask(redis, "EXISTS {a} {b}") == ":0");
+    let delay = store.now() - due;
+    assert!(delay <= allowed, "a key expired {delay} ns late, and not within {allowed}");
+}
+
+#[test]
+fn a_step_of_the_wall_clocks_does_not_move_an_expiry() {
+    check_delay(|store| {
+        for days in [20_000, 20_001, 19_999] {
+            store.with_cluster(|sim| {
+                let now = sim.world.now();
+                for host in &mut sim.world.hosts[..3] {
+                    let local = host.clock.at(now);
+                    host.daemon_mut().unwrap().node.note_wall_clock(local, days * 86_400_000);
+                }
+            });
+            check(&mut store.raw(1), "SET other 1 EX 900; EXISTS {a} {b}", ":2");
+        }
+        0
+    });
+}
+
+#[test]
+fn a_failover_delays_an_expiry_by_milliseconds() {
+    check_delay(|store| {
+        store.kill(0);
+        0
+    });
+}
+
+#[test]
+fn a_split_delays_an_expiry_by_at_most_five_seconds_and_its_own_duration() {
+    check_delay(|store| {
+        let start = store.now();
+        store.split(1);
+        5 * SECONDS + store.now() - start
+    });
+}
+
+#[test]
+fn a_restart_delays_an_expiry_by_at_most_five_seconds_and_the_outage() {
+    check_delay(|store| {
+        let start = store.now();
+        store.restart_all();
+        5 * SECONDS + store.now() - start
+    });
+}
+
+#[test]
+fn the_margin_for_fast_clocks_is_500_ppm_of_the_time_to_live() {
+    let store = Settings::single(1).start();
+    let redis = &mut store.raw(0);
+    check(redis, "SET key 1 EX 100", "+OK");
+    let written = store.now();
+    store.pass(95 * SECONDS);
+    let left_ms: u64 = ask(redis, "PTTL key")[1..].parse().unwrap();
+    let margin_ms = ((store.now() - written) / MILLIS + left_ms).saturating_sub(100_000);
+    assert!((42..54).contains(&margin_ms), "{margin_ms} ms after 95 s");
+}
