@@ -51,6 +51,7 @@ pub mod internal;
 pub mod key_filter;
 pub mod layout;
 pub mod message;
+pub mod named_lock;
 pub mod slot;
 pub mod sorted;
 pub mod storage;

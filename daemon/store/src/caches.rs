@@ -11,7 +11,7 @@ use std::sync::Arc;
 pub(super) use recency::Recency;
 pub use rulebook::Rulebook;
 pub(super) use rulebook::Stretch;
-pub(crate) use tally::{Tally, Totals};
+pub(crate) use tally::{Summary, Tally, Totals};
 pub(crate) use weight::{Load, Weight};
 
 /// The state of a store in a cluster that has cache rules.

@@ -11,7 +11,7 @@ use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::client::{BorrowedChange, BorrowedExpect, Effect, Outcome, Refusal, Versioned};
 use haystack_wire::slot::{SLOTS, slot_of};
 
-use crate::caches::{Caches, Weight};
+use crate::caches::{Caches, Summary, Weight};
 use crate::digest::{Digest, KeyHash};
 use crate::journal::Journal;
 use crate::limits::Limits;
@@ -215,14 +215,21 @@ impl Rows {
         let version = self.current_version();
         let mut change = Changing::new(table, key, version, &mut self.overlays);
         let is_put = value.is_some();
-        let old = self.trees.update(table, key, &mut self.digest, |old, digest| match value {
-            Some(value) => (change.put(old, value, digest), old.map(|old| (old.version, old.value.len()))),
-            None => {
-                if let (None, Some(old)) = (table, &old) {
-                    self.removals.note(key, old.version.index);
+        let is_tallied = table.is_none() && self.caches.is_some();
+        let mut old_summary = None;
+        let old = self.trees.update(table, key, &mut self.digest, |old, digest| {
+            old_summary = old.filter(|_| is_tallied).map(|old| Summary::of(old.value));
+            match value {
+                Some(value) => {
+                    (change.put(old, value, digest), old.map(|old| (old.version, old.value.len())))
                 }
-                change.leave(old, digest);
-                (Change::Remove, old.map(|old| (old.version, old.value.len())))
+                None => {
+                    if let (None, Some(old)) = (table, &old) {
+                        self.removals.note(key, old.version.index);
+                    }
+                    change.leave(old, digest);
+                    (Change::Remove, old.map(|old| (old.version, old.value.len())))
+                }
             }
         });
         if let Some(journal) = &mut self.journal
@@ -233,12 +240,9 @@ impl Rows {
         }
         if let Some(Caches { tally, .. }) = self.caches.as_deref_mut() {
             match (table, old_collection) {
-                (None, _) => tally.note_record(
-                    &self.trees,
-                    key,
-                    old.map(|(_, len)| len),
-                    value.map(|it| it.value().len()),
-                ),
+                (None, _) => {
+                    tally.note_record(&self.trees, key, old_summary, value.map(|it| Summary::of(it.value())))
+                }
                 (Some(Table::Deadlines), _) if is_put != old.is_some() => {
                     tally.note_deadline(&self.trees, key, is_put)
                 }
@@ -282,8 +286,10 @@ impl Rows {
             && self.table(Table::Heads).get(key).is_some();
         let mut change = Changing::new(None, key, version, &mut self.overlays);
         let mut old_len = None;
+        let mut old_summary = None;
         let effect = self.trees.update(None, key, &mut self.digest, |old, digest| {
             old_len = old.map(|old| old.value.len());
+            old_summary = old.filter(|_| self.caches.is_some()).map(|old| Summary::of(old.value));
             match &long {
                 Some(long) => (change.put(old, Contents::Shared(long), digest), Effect::Written),
                 None => change.decide(old, is_collection, write, digest),
@@ -299,14 +305,14 @@ impl Rows {
             journal.note(key, version.index);
         }
         if let Some(caches) = &mut self.caches {
-            let new_len = match (&effect, *write) {
-                (Effect::Mismatch { .. }, _) => old_len,
+            let new_summary = match (&effect, *write) {
+                (Effect::Mismatch { .. }, _) => old_summary,
                 (_, BorrowedChange::Put { value, .. } | BorrowedChange::Cas { value, .. }) => {
-                    Some(value.len())
+                    Some(Summary::of(value))
                 }
                 (_, BorrowedChange::Delete { .. }) => None,
             };
-            caches.tally.note_record(&self.trees, key, old_len, new_len);
+            caches.tally.note_record(&self.trees, key, old_summary, new_summary);
         }
         let retires = old_len == Some(0) && !matches!(effect, Effect::Mismatch { .. });
         (effect, retires)

@@ -447,6 +447,8 @@ mutations! {
     CACHES {
         /// A leader chooses its victims among all keys.
         EvictsUncovered,
+        /// A leader evicts named locks that a rule covers.
+        LocksEvicted,
         /// An eviction deletes a key that was written after it was chosen.
         EvictsRewritten,
         /// An eviction deletes a key that a transaction has locked.

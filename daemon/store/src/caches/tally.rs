@@ -2,12 +2,29 @@
 //!
 //! A walk counts the existing keys in bounded steps. Changes to the keys that it has passed are added as they happen, and
 //! it will see the others when it gets there.
+//!
+//! Named locks are never evicted. They are added like other keys and then deducted, so that a store without locks does not
+//! look up a record whenever a deadline changes.
 
 use haystack_wire::database::Database;
 use haystack_wire::message::caches::CacheRules;
+use haystack_wire::named_lock;
 
 use super::weight::{Weight, has_deadline};
 use crate::tables::Trees;
+
+/// What the tally needs to know of a record's value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Summary {
+    len: usize,
+    is_lock: bool,
+}
+
+impl Summary {
+    pub(crate) fn of(value: &[u8]) -> Self {
+        Self { len: value.len(), is_lock: named_lock::is_owner(value) }
+    }
+}
 
 /// The sums over a store's keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -17,6 +34,8 @@ pub(crate) struct Totals {
     pub(crate) databases: [Weight; Database::COUNT as usize],
     /// The evictable keys of each rule.
     pub(crate) rules: Vec<Weight>,
+    /// The number of named locks within the scopes of the rules.
+    locks: i64,
 }
 
 impl Totals {
@@ -56,6 +75,7 @@ impl Tally {
             evictable: Weight::default(),
             databases: [Weight::default(); _],
             rules: vec![Weight::default(); rules.len()],
+            locks: 0,
         };
         Self { rules: rules.clone(), totals, counted: Counted::Nothing, has_candidates: true }
     }
@@ -87,6 +107,7 @@ impl Tally {
             };
             let weight = Weight::of(trees, &record.key, record.value);
             self.add(&record.key, weight, || weight.schedule.records > 0);
+            self.deduct_lock(&record.key, Some(Summary::of(record.value)), 1, || weight.schedule.records > 0);
             last = Some(record.key);
         }
         if let Some(last) = last {
@@ -104,11 +125,38 @@ impl Tally {
         }
     }
 
-    /// Follows a change of a key's record. The lengths are those of its value before and after.
-    pub(crate) fn note_record(&mut self, trees: &Trees, key: &[u8], old: Option<usize>, new: Option<usize>) {
+    /// If the key is a named lock, deducts what [`Self::add`] has counted as evictable. A `sign` of -1 undoes that.
+    fn deduct_lock(
+        &mut self,
+        key: &[u8],
+        value: Option<Summary>,
+        sign: i64,
+        has_deadline: impl FnOnce() -> bool,
+    ) {
+        let Some(Summary { len, is_lock: true }) = value else { return };
+        let Some(rule) = self.rules.position(key) else { return };
+        self.totals.locks += sign;
+        let deadline = has_deadline().then(|| Weight::of_deadline(key));
+        if deadline.is_some() || !self.rules[rule].policy.is_volatile() {
+            let weight = Weight::of_record(key, Some(len)) + deadline.unwrap_or_default();
+            self.totals.add_evictable(rule, weight.times(-sign));
+        }
+    }
+
+    /// Follows a change of a key's record, given its value before and after.
+    pub(crate) fn note_record(
+        &mut self,
+        trees: &Trees,
+        key: &[u8],
+        old: Option<Summary>,
+        new: Option<Summary>,
+    ) {
         if old != new && self.has_counted(key) {
-            let change = Weight::of_record(key, new) + -Weight::of_record(key, old);
-            self.add(key, change, || has_deadline(trees, key));
+            let weight = |value: Option<Summary>| Weight::of_record(key, value.map(|it| it.len));
+            let has_deadline = || has_deadline(trees, key);
+            self.add(key, weight(new) + -weight(old), has_deadline);
+            self.deduct_lock(key, old, -1, has_deadline);
+            self.deduct_lock(key, new, 1, has_deadline);
         }
     }
 
@@ -123,6 +171,11 @@ impl Tally {
     pub(crate) fn note_deadline(&mut self, trees: &Trees, key: &[u8], is_gained: bool) {
         if !self.has_counted(key) {
             return;
+        }
+        if self.totals.locks > 0 {
+            let value = trees.records().get(key).map(|record| Summary::of(record.value));
+            self.deduct_lock(key, value, -1, || !is_gained);
+            self.deduct_lock(key, value, 1, || is_gained);
         }
         let signed = |weight: Weight| if is_gained { weight } else { -weight };
         self.add(key, signed(Weight::of_deadline(key)), || true);

@@ -16,6 +16,7 @@ use bytes::Bytes;
 use haystack_instrument::mutation::mutated;
 use haystack_wire::message::caches::{VICTIMS_MAX, Victim};
 use haystack_wire::message::data::{Action, Change, Feed, Transaction};
+use haystack_wire::named_lock;
 use haystack_wire::rng::Rng;
 
 use super::Keyspace;
@@ -105,7 +106,9 @@ impl Keyspace {
             let is_spared = |key| {
                 self.locks().is_locked(key) || is_busy(key) || self.collections().is_pinned_once_deleted(key)
             };
-            if let Some(record) = record.filter(|_| !is_spared(&row.key)) {
+            // A key that becomes a lock after this check gets a new version, and so is not evicted either.
+            let is_lock = |value| named_lock::is_owner(value) && !mutated!(self.rows.limits, LocksEvicted);
+            if let Some(record) = record.filter(|it| !is_spared(&row.key) && !is_lock(it.value)) {
                 bytes += self.rows.memory_of(Weight::of(&self.rows.trees, &row.key, record.value));
                 key_bytes += row.key.len();
                 victims.push(Victim {

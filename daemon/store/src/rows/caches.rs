@@ -94,7 +94,7 @@ impl Rows {
         Some(self.caches.as_ref()?.rulebook.rules())
     }
 
-    /// Whether a key may be evicted.
+    /// Whether a key may be evicted, unless it is a named lock.
     pub(crate) fn is_evictable(&self, key: &[u8]) -> bool {
         self.rules().is_some_and(|rules| rules.covers(key, || self.row(Table::Deadlines, key).is_some()))
     }

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use haystack_client_core::{Error, Wait};
 
 use super::shared::Owned;
@@ -130,7 +129,8 @@ impl LockGuard {
 }
 
 impl Client {
-    /// Acquires the lock `name`, which is an ordinary key with a time to live. It needs the rights to read and to write.
+    /// Acquires the lock `name`, which is a key with a time to live that no cache rule evicts. It needs the rights to read
+    /// and to write.
     ///
     /// Waiters watch the key and are not served in order. Locks are not reentrant. Dropping the future cancels the
     /// wait, and releases the lock if it was just acquired.
@@ -151,8 +151,7 @@ impl Client {
         mut on_contact: impl FnMut(bool),
     ) -> Result<LockGuard, ClientError> {
         let name = own(name);
-        let owner =
-            Bytes::from(format!("{} {:032x}", options.label, u128::from_le_bytes(seeded_rng()?.bytes())));
+        let owner = Lease::owner(&options.label, u128::from_le_bytes(seeded_rng()?.bytes()));
         let waits = options.wait != Some(Duration::ZERO);
         let lease = Lease::new(name.clone(), owner.clone(), options.ttl, waits)?;
         let deadline = options

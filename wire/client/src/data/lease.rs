@@ -102,8 +102,13 @@ enum Step {
 }
 
 impl Lease {
+    /// An owner for [`new`](Self::new) that marks the key as a lock, so that no cache rule evicts it.
+    pub fn owner(label: &str, random: u128) -> Bytes {
+        haystack_wire::named_lock::owner(label, random)
+    }
+
     /// Starts to acquire the lock `name`. `owner` becomes the key's value, and **must be unique to this lease**:
-    /// include random bytes. If another owner holds the lock and `waits` is false, the lease ends as
+    /// make it with [`owner`](Self::owner). If another owner holds the lock and `waits` is false, the lease ends as
     /// [`LeaseState::Taken`].
     ///
     /// # Errors

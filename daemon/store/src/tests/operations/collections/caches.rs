@@ -7,6 +7,8 @@ use haystack_wire::message::caches::{CacheRules, Victim};
 
 use super::*;
 
+const OWNER: &str = "job 10c4ed5a000000000000000000000001";
+
 fn rules(texts: &[&str]) -> CacheRules {
     CacheRules::new(texts.iter().map(|text| text.parse().unwrap()).collect()).unwrap()
 }
@@ -33,14 +35,15 @@ fn totals_stay_exact_through_edits_evictions_and_splits_that_interleave_with_the
         for _ in 0..120 {
             let key = key(true, rng.below(12) as usize);
             let time = log.next * SECOND;
+            let value = ["value", OWNER][rng.below(2) as usize];
             match rng.below(12) {
                 0 => follow(
                     &mut log,
                     [&["0"][..], &["0=volatile-lru", "0:{"], &["0:key"]][rng.below(3) as usize],
                 ),
                 1 | 2 => _ = log.store.rows_mut().count_keys(rng.below(8) as usize),
-                3 => _ = log.run(time, &key, set("value", Expiry::After(rng.below(20_000) + 1))),
-                4 => _ = log.plain(put(&key, "plain")),
+                3 => _ = log.run(time, &key, set(value, Expiry::After(rng.below(20_000) + 1))),
+                4 => _ = log.plain(put(&key, value)),
                 5 => {
                     _ = log.run(
                         time,
@@ -93,6 +96,21 @@ fn the_longest_prefix_decides_which_keys_are_chosen() {
     ] {
         follow(&mut log, texts);
         assert_eq!(names(&victims(&mut log, 9)), expected, "{texts:?}");
+    }
+}
+
+#[test]
+fn a_named_lock_is_neither_chosen_nor_counted_as_evictable() {
+    for rule in ["0", "0=volatile-lru", "0:{bar}"] {
+        let mut log = Log::new();
+        log.run(1, &A, set(OWNER, Expiry::After(900)));
+        follow(&mut log, &[rule]);
+        assert_eq!(victims(&mut log, 9), []);
+        log.run(1, &B, set(OWNER, Expiry::After(900)));
+        assert_eq!(log.store.rows().evictable_bytes(), 0, "{rule}");
+        log.run(1, &B, set("page", Expiry::Keep));
+        assert_eq!(names(&victims(&mut log, 9)), [B], "{rule}");
+        assert_eq!(log.store.rows().evictable_keys(), 1, "{rule}");
     }
 }
 
