@@ -1,5 +1,6 @@
 //! Cache rules, and what nodes tell each other about caches (docs/internals/partitions.md#caches).
 
+mod parser;
 #[cfg(test)]
 mod tests;
 
@@ -10,6 +11,7 @@ use std::sync::Arc;
 use bytes::{BufMut, Bytes};
 use xxhash_rust::xxh3::xxh3_64;
 
+pub use self::parser::WrittenRule;
 use super::format::{Amount, Blob, Flag, Format, Many, Plain, extensible, record, tagged};
 use super::limits::KEY_LIMIT;
 use crate::codec::{Decode, DecodeError, Encode, Reader, encode_whole};
@@ -105,22 +107,6 @@ impl Scope {
         Self { database, prefix: Bytes::new() }
     }
 
-    /// Checks that a rule with this prefix would do what its author expects.
-    ///
-    /// # Errors
-    /// The problem and its remedy.
-    pub fn check_prefix(prefix: &[u8]) -> Result<(), String> {
-        if prefix.len() > PREFIX_BYTES_MAX {
-            Err(format!("the prefix has {} bytes; the maximum is {PREFIX_BYTES_MAX}", prefix.len()))
-        } else if prefix.ends_with(b"*") {
-            Err("a prefix is not a pattern: omit the `*`".to_owned())
-        } else if reserved_prefix(prefix, true).is_some() {
-            Err("keys with this prefix are reserved, and never evicted".to_owned())
-        } else {
-            Ok(())
-        }
-    }
-
     /// The start of the stored keys.
     pub fn stored_prefix(&self) -> Bytes {
         self.database.key(&self.prefix)
@@ -145,29 +131,6 @@ pub struct CacheRule {
     pub scope: Scope,
     /// Which of them may be evicted.
     pub policy: Policy,
-}
-
-/// Parses `DATABASE[:PREFIX][=POLICY]`.
-impl FromStr for CacheRule {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        let (scope, policy) = match text.rsplit_once('=') {
-            Some((scope, policy)) => (scope, policy.parse()?),
-            None => (text, Policy::default()),
-        };
-        let (number, prefix) = scope.split_once(':').unwrap_or((scope, ""));
-        let number = number.trim();
-        let database = number.strip_prefix("db").unwrap_or(number).parse::<u8>().ok().and_then(Database::new);
-        let database = database.ok_or_else(|| {
-            format!(
-                "invalid cache {text:?}: use DATABASE[:PREFIX][=POLICY] with a database from 0 to 15, as in `1`, \
-                 `2=volatile-lru` or `0:cache:`"
-            )
-        })?;
-        Scope::check_prefix(prefix.as_bytes())?;
-        Ok(Self { scope: Scope { database, prefix: Bytes::copy_from_slice(prefix.as_bytes()) }, policy })
-    }
 }
 
 /// The form that [`FromStr`] reads.

@@ -11,7 +11,7 @@ use haystack_input::units::format_millis;
 use haystack_resp::Users;
 use haystack_wire::ids::{DEFAULT_CLUSTER_NAME, NetworkId};
 use haystack_wire::keys::KeyRing;
-use haystack_wire::message::caches::CacheRules;
+use haystack_wire::message::caches::{CacheRules, WrittenRule};
 use haystack_wire::message::directory::{
     AUTO_PARTITIONS, FOUNDERS_LIMIT, GROUPS_LIMIT, NAME_LIMIT, REPLICAS_LIMIT,
 };
@@ -106,9 +106,15 @@ pub(crate) fn resolve_on(
         check.range("value_limit", limit, 1, LARGE_VALUE_LIMIT as u64, |n| Size(n).to_string());
         node.value_limit = usize::try_from(limit).unwrap_or(usize::MAX);
     }
-    match CacheRules::new(settings.caches) {
-        Ok(rules) => node.caches = rules,
-        Err(problem) => check.wrong("caches", problem),
+    let mut warnings = places.warnings.clone();
+    match Result::from_iter(settings.caches.into_iter().map(WrittenRule::checked)).map(CacheRules::new) {
+        Ok(Ok(rules)) => node.caches = rules,
+        Ok(Err(problem)) => check.wrong("caches", problem),
+        // Release 0.5.0 starts with such a rule, so an upgraded daemon must too. The other rules are dropped as well, because
+        // this one may have been meant to narrow them.
+        Err(problem) => warnings.push(format!(
+            "`caches` is ignored: {problem}. `haystackctl cache list` shows the rules in force"
+        )),
     }
     node.links.congestion = check.parsed("congestion", settings.congestion.as_deref());
     if let Some(millis) = settings.read_lease.filter(|millis| *millis > 0) {
@@ -148,7 +154,7 @@ pub(crate) fn resolve_on(
         format,
         pending: Problems::default(),
         absent: Problems::default(),
-        warnings: places.warnings.clone(),
+        warnings,
     })
 }
 

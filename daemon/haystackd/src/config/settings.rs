@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use haystack_input::units;
-use haystack_wire::message::caches::CacheRule;
+use haystack_wire::message::caches::WrittenRule;
 use serde::Deserialize;
 use structopt::StructOpt;
 
@@ -149,7 +149,7 @@ settings! {
     /// short. Once the cluster has had rules, only `haystackctl cache` changes them [default: none]
     #[structopt(long, value_name = "DB[:PREFIX][=POLICY],...", use_delimiter = true, require_delimiter = true)]
     #[serde(deserialize_with = "values::de_caches")]
-    caches: Vec<CacheRule>,
+    caches: Vec<WrittenRule>,
     /// Maximum value size, up to 64MiB [default: 16MiB]
     #[structopt(long, value_name = "SIZE")]
     value_limit: Option<Size>,

@@ -455,3 +455,12 @@ fn the_memory_limit_and_the_ceiling_follow_from_each_other_and_the_host() {
         assert_eq!([node.memory_limit >> 20, node.memory.ceiling() >> 20], expected, "{lines}");
     }
 }
+
+#[test]
+fn an_ambiguous_cache_rule_draws_a_warning_and_makes_nothing_evictable() {
+    for rules in ["'0:'", "'0:page:,1'", "['1', '2:volatile-lru']", "['0:page: = volatile-lru']"] {
+        let resolved = load_text(&format!("founders = ['127.0.0.1']\ncaches = {rules}")).unwrap();
+        assert!(resolved.node.caches.is_empty(), "{rules}");
+        assert!(matches!(&resolved.warnings[..], [one] if one.contains("ambiguous cache")), "{rules}");
+    }
+}

@@ -5,7 +5,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use haystack_input::units;
-use haystack_wire::message::caches::CacheRule;
+use haystack_wire::message::caches::WrittenRule;
 use haystack_wire::message::directory::GROUPS_LIMIT;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
@@ -241,7 +241,7 @@ pub(super) fn de_boolean<'de, D: Deserializer<'de>>(value: D) -> Result<Option<b
 }
 
 /// Reads a list of rules, or a single one. A database's number needs no quotes.
-pub(super) fn de_caches<'de, D: Deserializer<'de>>(value: D) -> Result<Vec<CacheRule>, D::Error> {
+pub(super) fn de_caches<'de, D: Deserializer<'de>>(value: D) -> Result<Vec<WrittenRule>, D::Error> {
     let rules = match Value::deserialize(value)? {
         Value::Array(rules) => rules,
         rule => vec![rule],

@@ -38,8 +38,8 @@ pub(crate) struct Keys {
     #[structopt(flatten)]
     db: Db,
     /// Only the keys that begin with this text, in database 0 unless --db is given
-    #[structopt(long, value_name = "TEXT", parse(try_from_str = prefix), allow_hyphen_values = true)]
-    prefix: Option<String>,
+    #[structopt(long, value_name = "TEXT", parse(try_from_str = Scope::parse_prefix), allow_hyphen_values = true)]
+    prefix: Option<Bytes>,
     #[structopt(flatten)]
     options: Options,
 }
@@ -57,7 +57,7 @@ pub(crate) struct Add {
 impl Keys {
     pub(crate) fn scope(&self) -> Scope {
         let mut scope = Scope::of(self.db.get());
-        scope.prefix = self.prefix.clone().map(Bytes::from).unwrap_or_default();
+        scope.prefix = self.prefix.clone().unwrap_or_default();
         scope
     }
 }
@@ -69,14 +69,6 @@ impl Cache {
         | CacheCommand::List(Plain { options })) = &self.command;
         options.clone().over(self.options.clone())
     }
-}
-
-fn prefix(text: &str) -> Result<String, String> {
-    // An unset variable in a script must not make a cache of a whole database.
-    if text.is_empty() {
-        return Err("the prefix is empty: for a whole database, pass only --db".to_owned());
-    }
-    Scope::check_prefix(text.as_bytes()).map(|()| text.to_owned())
 }
 
 fn policy(text: &str) -> Result<Policy, String> {

@@ -22,7 +22,7 @@ use haystack_input::memory::most_limit;
 use haystack_input::units::format_size;
 use haystack_wire::address::Address;
 use haystack_wire::keys::{KeyRing, Rights, new_cluster_key};
-use haystack_wire::message::caches::{CacheRules, Policy};
+use haystack_wire::message::caches::CacheRules;
 use haystack_wire::message::directory::FOUNDERS_LIMIT;
 use serde_json::Value;
 
@@ -223,12 +223,6 @@ fn config(asked: &Init, index: u16) -> Result<String, Failure> {
     } else {
         "# Keep data on disk, so that acknowledged writes survive a power cut of all hosts.\ndurable = true\n"
     };
-    let is_mistyped = |prefix: &[u8]| String::from_utf8_lossy(prefix).parse::<Policy>().is_ok();
-    if asked.cache.iter().any(|rule| is_mistyped(&rule.scope.prefix)) {
-        return Err(Failure::usage(
-            "--cache: a prefix follows `:`, and a policy `=`, as in `1=volatile-lru`",
-        ));
-    }
     let rules = CacheRules::new(asked.cache.clone())
         .map_err(|problem| Failure::usage(format!("--cache: {problem}")))?;
     let rules = Vec::from_iter(rules.iter().map(|rule| Value::from(rule.to_string()).to_string()));

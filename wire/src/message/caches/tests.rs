@@ -14,7 +14,7 @@ fn the_longest_matching_prefix_decides() {
     for _ in 0..300 {
         let texts =
             Vec::from_iter((0..rng.below(12)).map(|_| format!("{}:{}", rng.below(3), text(&mut rng))));
-        let rules = rules(&Vec::from_iter(texts.iter().map(String::as_str)));
+        let rules = rules(&Vec::from_iter(texts.iter().map(|text| text.trim_end_matches(':'))));
         assert_eq!(decode_whole(&encode_whole(&rules), "rules"), Ok(rules.clone()));
         for _ in 0..30 {
             let database = Database::new(rng.below(3)).unwrap();
@@ -46,6 +46,7 @@ fn rules_are_read_as_they_are_printed() {
     for (text, printed) in [
         ("1", "1=allkeys-lru"),
         ("db15=Volatile_LFU", "15=volatile-lfu"),
+        ("0:a,b c", "0:a,b c=allkeys-lru"),
         ("0::1:", "0::1:=allkeys-lru"),
         ("0:a=b=volatile-lru", "0:a=b=volatile-lru"),
     ] {
@@ -65,6 +66,16 @@ fn an_invalid_rule_gets_its_remedy() {
         ("0:{haystack.db01", "reserved"),
         ("1=volatile-ttl", "use `volatile-lru`"),
         ("1=noeviction", "needs no rule"),
+        ("0:", "prefix is empty"),
+        ("0: =volatile-lru", "prefix is empty"),
+        ("1,2", "each rule separately"),
+        ("0:page:,1", "each rule separately"),
+        ("0:a=volatile-lru; db1:b=allkeys-lru", "each rule separately"),
+        ("2:volatile-lru", "a policy `=`"),
+        ("0:page:noeviction", "a policy `=`"),
+        ("0:page: = volatile-lru", "around the prefix"),
+        ("0:page:\r", "around the prefix"),
+        ("0:'page:'", "around the prefix"),
         ("1=lru", "use `allkeys-lru`"),
     ] {
         let problem = text.parse::<CacheRule>().unwrap_err();
