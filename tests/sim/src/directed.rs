@@ -167,7 +167,7 @@ impl Schedule {
         ReceiptOmitted => in_both_modes(executors::an_executor_that_never_reports),
         UncertainUnitDeclined => in_both_modes(executors::an_executor_that_misses_its_verdict),
         FencedCommitReported => in_both_modes(executors::a_fenced_unit_in_a_shared_commit),
-        ForwardOvertaken => over_seeds(executors::a_write_behind_an_uncertain_unit),
+        ForwardOvertaken => over_seeds(executors::a_read_behind_an_uncertain_unit),
         PopRepeated => in_both_modes(executors::a_forwarded_pop_that_is_forgotten),
         WatchForwarded => with_seed_0(executors::a_watch_far_from_the_leader),
         ParkedPopKept => with_seed_0(executors::a_parked_pop_without_a_push),

@@ -396,6 +396,8 @@ mutations! {
         WatchForwarded,
         /// A connection's commands wait for its uncertain forwarded unit only in the partition that numbered it.
         ForwardOvertaken,
+        /// An uncertain write is fenced only before its connection's commands in the same partition.
+        FenceOnlySamePartition,
         /// A pop stays parked beyond its time.
         ParkedPopKept,
         /// Every unit runs at its origin.

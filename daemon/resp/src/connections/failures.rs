@@ -169,6 +169,8 @@ impl Connection {
             && self.session.port == Port::Standalone
             && (health.is_out_of_touch || health.has_recent_failure(shared.now))
             && self.is_lone_unit()
+            // The library would repeat the command on a new connection, where it could overtake the uncertain write.
+            && self.uncertain_writes.is_empty()
             && !self.life.has_closed()
     }
 

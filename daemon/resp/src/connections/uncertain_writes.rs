@@ -3,22 +3,24 @@
 //! If a write's outcome is unknown after five sixths of the timeout, the gateway fences it with `Resolve`. If that gets
 //! no answer either, the reply is `UNCERTAIN`, and the connection keeps the write's ticket.
 //!
-//! A forwarded unit of unknown outcome may not have locked its keys yet. The connection therefore fences it before it
-//! uses any of those keys, or the partition to which the unit was sent. If the unit is a script that was expected to span
-//! partitions, the connection fences it before it uses any key. An executor declines any other script that discovers a
-//! key outside its partition.
+//! The connection fences that write again before any later write, in whichever partition: the later one may release a lock,
+//! or otherwise tell other clients that the first has ended. If the fence gets no answer, the later write fails.
+//!
+//! A read tells other clients nothing, so it waits only if it could see the uncertain write. A commit has locked its keys
+//! outside its home partition, and reads of those wait for the locks. A forwarded unit may not have locked its keys yet,
+//! so the connection also fences it before it reads any of them. If the unit is a script that was expected to span
+//! partitions, that holds for all keys. An executor declines any other script that discovers a key outside its partition.
 
 use bytes::Bytes;
 
 use super::awaited::Work;
 use super::shared::Shared;
-use crate::commands::pubsub::database_of_mailbox;
 use crate::execution::backend::UncertainWrite;
 use crate::execution::unit::Step;
 
 #[derive(Debug, Default)]
 pub(super) struct UncertainWrites {
-    /// Per partition, at most those of the units that were in flight together.
+    /// At most those of the units that were in flight together.
     writes: Vec<UncertainWrite>,
     /// Whether a script has reached the partition of such a write through an undeclared key.
     pub(super) blocks_scripts: bool,
@@ -43,12 +45,15 @@ impl UncertainWrites {
         self.writes.iter().flat_map(UncertainWrite::keys).cloned().collect()
     }
 
-    /// A write of unknown outcome that could still be applied after this work.
+    /// A write of unknown outcome that must be fenced before this work starts.
     pub(super) fn obstacle(&self, shared: &Shared, work: &Work) -> Option<&UncertainWrite> {
         let group = |key: &Bytes| shared.backend.partition(key);
         self.writes.iter().find(|uncertain| match work {
             // The keys of deferred commands are not known yet.
             Work::Unit(unit, _) if unit.bulk().is_some() => true,
+            Work::Unit(unit, _) if unit.writes() && !shared.backend.mutation.is("FenceOnlySamePartition") => {
+                true
+            }
             Work::Unit(unit, _) => {
                 let home = group(&uncertain.ticket.key);
                 let mut is_shared = false;
@@ -57,10 +62,6 @@ impl UncertainWrites {
                     is_shared |= reach.may_stray && unit.steps.iter().any(Step::may_miss);
                     unit.for_each_place(|key| is_shared |= reach.may_stray || reach.keys.contains(key));
                 }
-                // No message may overtake an uncertain one, whichever mailbox it uses.
-                let notifies = shared.backend.audience.classes().covers_commands();
-                is_shared |= uncertain.keys().any(|key| database_of_mailbox(key).is_some())
-                    && unit.steps.iter().any(|step| step.mailbox().is_some() || notifies && step.writes());
                 is_shared || self.blocks_scripts && unit.steps.iter().any(Step::may_miss)
             }
             Work::Walk(_) => true,

@@ -84,7 +84,8 @@ impl Connection {
         let Shared { backend, config, executor, now, .. } = &*shared;
         let budget = Budget {
             health: &backend.health,
-            merges_writes: backend.has_collections,
+            // Reads must not fail with a write that waits for a fence.
+            merges_writes: backend.has_collections && self.uncertain_writes.is_empty(),
             is_idle: backend.in_flight() < IDLE_REQUESTS + executor.waiters.queries_in_flight(),
             shares_reads: executor.reads.is_sharing(*now),
         };
@@ -109,15 +110,17 @@ impl Connection {
         self.begin(shared, Work::Unit(unit, Form::Run(count)), ADMITTED);
     }
 
-    /// Whether work would wait for a lost partition, and so delay other commands of its connection.
+    /// The failure of work that would wait for a lost partition, and so delay other commands of its connection.
     #[cold]
-    fn would_obstruct(&self, shared: &Shared, work: &Work) -> bool {
-        (self.session.library.multiplexes || !self.is_lone_command())
-            && (matches!(work, Work::Unit(unit, _) if unit.lost_key(&shared.backend).is_some())
-                || self
-                    .uncertain_writes
-                    .obstacle(shared, work)
-                    .is_some_and(|uncertain| shared.backend.is_lost(&uncertain.ticket.key)))
+    fn obstruction(&self, shared: &Shared, work: &Work) -> Option<Failure> {
+        if !self.session.library.multiplexes && self.is_lone_command() {
+            return None;
+        }
+        if matches!(work, Work::Unit(unit, _) if unit.lost_key(&shared.backend).is_some()) {
+            return Some(Failure::lost());
+        }
+        let uncertain = self.uncertain_writes.obstacle(shared, work)?;
+        shared.backend.is_lost(&uncertain.ticket.key).then_some(Failure::Unsettled)
     }
 
     /// Starts a blocking command that has been admitted.
@@ -132,8 +135,10 @@ impl Connection {
             return self.begin_blocking(shared, *command);
         }
         let Some(work) = self.unless_resent(shared, work, writes) else { return };
-        if shared.backend.health.has_lost() && self.would_obstruct(shared, &work) {
-            self.fail(shared, &work.into_form(), &Failure::lost());
+        if shared.backend.health.has_lost()
+            && let Some(failure) = self.obstruction(shared, &work)
+        {
+            self.fail(shared, &work.into_form(), &failure);
             return self.uncertain_writes.blocks_scripts = false;
         }
         let owner = Owner::Connection(self.id);

@@ -358,7 +358,7 @@ impl Failure {
             }
             Self::Skipped => Self::timeout("an earlier command of its pipeline failed").reply_as(code),
             Self::Unsettled => {
-                Self::timeout("an earlier write of this connection to the partition is still uncertain")
+                Self::timeout("an earlier write of this connection is still uncertain; wait until its partition is available")
                     .reply_as(code)
             }
             Self::Refused(error) => error.clone().into(),

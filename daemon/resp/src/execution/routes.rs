@@ -81,7 +81,6 @@ fn must_stay(backend: &Backend, unit: &Unit) -> bool {
         || unit.key_uses() == 0 && backend.client.map().is_none_or(|map| map.partitions.len() > 1)
         || backend.mutation.is("UnitNotForwarded")
         || unit.attempt().is_some_and(|it| it.may_claim_several() || it.progress.read().is_cancelled)
-        || !unit.uncertain_keys.is_empty()
         || unit.calls().any(|call| call.only_loads)
         || unit.shared_mailbox().is_some()
 }

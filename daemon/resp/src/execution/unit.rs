@@ -192,7 +192,7 @@ pub(crate) struct Unit {
     pub(crate) batch_max: u16,
     /// A failure that wrong guesses may have caused. The unit's scripts then run without guesses.
     pub(super) guessed_failure: Option<Box<Failure>>,
-    /// A key of each of the connection's writes of unknown outcome. A script must not overtake such a write.
+    /// A key of each of the connection's writes of unknown outcome. Only units that do not write have any.
     pub(crate) uncertain_keys: Box<[Bytes]>,
     /// Set by [`Self::leave_footprint`].
     pub(super) footprint: Option<Locked<Footprint>>,

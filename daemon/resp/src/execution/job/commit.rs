@@ -150,14 +150,6 @@ impl Job {
         cx: &mut Context<'_>,
         mut transaction: Transaction,
     ) -> Result<Progress, Failure> {
-        if self
-            .units
-            .iter()
-            .flat_map(|unit| &unit.uncertain_keys)
-            .any(|key| database_of_mailbox(key).is_some())
-        {
-            return Err(Failure::Unsettled);
-        }
         add_post(
             &mut transaction,
             &self.evaluation.view.outbox.publications,

@@ -159,17 +159,17 @@ pub(crate) fn a_parked_pop_without_a_push(seed: u64, mutations: Mutations) -> Ch
     Ok(())
 }
 
-/// A unit on two partitions waits in a stalled executor, and its origin cannot fence it. It must not overwrite its
-/// connection's next write, whether or not it has declared that key.
-pub(crate) fn a_write_behind_an_uncertain_unit(seed: u64, mutations: Mutations) -> Check {
+/// A unit on two partitions waits in a stalled executor, and its origin cannot fence it. It must not change a key
+/// after its connection has read that key, whether or not it has declared that key.
+pub(crate) fn a_read_behind_an_uncertain_unit(seed: u64, mutations: Mutations) -> Check {
     let mut scenario = scenario(seed, 3, mutations);
     scenario.shape.degree = 1;
     let mut sim = lab::start(seed, scenario, mutations)?;
     // The key `a` lies in the last partition, and `b` in the first.
     let anchor = sim.world.leader_of(sim.world.record.references.group_of(b"a").expect("the cluster serves"));
-    let source = "redis.call('HINCRBY', 'a', 'n', 1) redis.call('SET', 'b', 1)";
+    let source = "redis.call('HINCRBY', 'a', 'n', 1) redis.call('INCR', 'b')";
     let unit = match seed / 2 {
-        0 => transaction(["HINCRBY a n 1", "SET b 1"].map(str::to_owned)),
+        0 => transaction(["HINCRBY a n 1", "INCR b"].map(str::to_owned)),
         1 => vec![script("EVAL", source, "2 a b")],
         _ => vec![script("EVAL", source, "1 a")],
     };
@@ -184,11 +184,11 @@ pub(crate) fn a_write_behind_an_uncertain_unit(seed: u64, mutations: Mutations) 
     let executor = sim.world.gateway_hosts().start + anchor;
     sim.pass(20 * MILLIS)?;
     set_paused(&mut sim, executor, true);
-    let is_written = Rc::new(Cell::new(false));
-    let flag = Rc::clone(&is_written);
+    let read = Rc::new(Cell::new(None));
+    let slot = Rc::clone(&read);
     connect(&mut sim, anchor + ORIGIN, |mut io| async move {
         io.ask(unit).await?;
-        flag.set(matches!(io.ask(vec![command("SET b 2")]).await?, Reply::Status(_)));
+        slot.set(number(&io.ask(vec![command("GET b")]).await?).ok());
         Ok(())
     });
     step_until(&mut sim, "the unit is forwarded", |world| !have_answered(world))?;
@@ -202,9 +202,9 @@ pub(crate) fn a_write_behind_an_uncertain_unit(seed: u64, mutations: Mutations) 
     connect(&mut sim, anchor, |mut io| async move {
         let value = number(&io.ask(vec![command("GET b")]).await?)?;
         ensure!(
-            value == 2 || !is_written.get(),
+            read.get().is_none_or(|read| read == value),
             Linearizable,
-            "a unit applied after its connection's next write"
+            "a unit applied after its connection's next read"
         );
         Ok(())
     });

@@ -28,6 +28,7 @@ mod resends;
 mod store;
 mod streams_and_bits;
 mod types;
+mod uncertain;
 mod undeclared;
 
 use haystack_kit::redis::{Frame, ask, check, each, encode, fill, load, read, run, scan, send};

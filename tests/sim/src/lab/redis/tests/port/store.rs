@@ -351,6 +351,17 @@ impl Store {
         hosts.into_iter().for_each(|host| lab::set_paused(&mut self.lab.borrow_mut().sim, host, is_paused));
     }
 
+    /// The daemons with a replica of a key's partition.
+    pub(super) fn replicas(&self, key: &str) -> Vec<usize> {
+        let group = self.group_of(key);
+        self.inspect(|world| world.daemons().filter(|at| world.replica(*at, group).is_some()).collect())
+    }
+
+    /// Multiplies the duration of the disk operations that a daemon starts from now on.
+    pub(super) fn set_disk_slowness(&self, daemon: usize, factor: u64) {
+        self.lab.borrow_mut().sim.world.hosts[daemon].disk_slowness = factor;
+    }
+
     /// Starts a further node, which has no gateway, and returns its number.
     pub(super) fn join(&self) -> usize {
         let now = self.now();

@@ -1,0 +1,70 @@
+//! What a connection may do after `UNCERTAIN`, while its write can still take effect.
+
+use super::*;
+
+/// Makes a disk operation outlast several commands.
+const STALL: u64 = 60_000;
+
+/// A client holds a lock, and its write to `balance`, in another partition, is uncertain.
+struct Stuck {
+    store: Store,
+    holder: Raw,
+    other: Raw,
+    lock: String,
+    followers: Vec<usize>,
+}
+
+impl Stuck {
+    fn new(library: &str, fault: impl Fn(&Store, usize)) -> Self {
+        let store = Settings { daemons: 4, is_durable: true, ..Settings::default() }.start();
+        let leader = store.leader("balance").unwrap();
+        let followers = Vec::from_iter(store.replicas("balance").into_iter().filter(|at| *at != leader));
+        let is_spared = |key: &String| !followers.iter().all(|at| store.replicas(key).contains(at));
+        let lock = (0..99).map(|number| format!("{{{number}}}lock")).find(is_spared).unwrap();
+        store.lead(&lock, leader);
+        let [mut holder, other] = [store.raw(leader), store.raw(leader)];
+        check(&mut holder, &format!("CLIENT SETINFO LIB-NAME {library}"), "+OK");
+        check(&mut holder, &format!("SET {lock} holder"), "+OK");
+        check(&mut holder, "SET balance 100", "+OK");
+        followers.iter().for_each(|at| fault(&store, *at));
+        let reply = holder.pipeline("DECRBY balance 100");
+        assert!(reply.starts_with("-UNCERTAIN"), "{reply}");
+        Self { store, holder, other, lock, followers }
+    }
+}
+
+#[test]
+#[ignore = "tests/run simulations"]
+fn no_kind_of_write_overtakes_an_uncertain_one_that_waits_for_disks() {
+    let stall = |store: &Store, at| store.set_disk_slowness(at, STALL);
+    for release in [
+        "DEL @",
+        "RENAME @ @2",
+        "MULTI; DEL @; EXEC",
+        r#"EVAL "return redis.call('del', '@')" 0"#,
+        "PUBLISH released @",
+    ] {
+        let Stuck { mut holder, mut other, lock, .. } = Stuck::new("ioredis", stall);
+        let reply = holder.pipeline(&release.replace('@', &lock));
+        assert!(reply.contains("no effect"), "{release}: {reply}");
+        check(&mut other, &format!("SET {lock} other NX"), "$-1");
+        check(&mut other, "STRLEN balance", ":3");
+    }
+}
+
+/// Such a client would repeat a command on a new connection, if it got `LOADING`.
+#[test]
+fn an_uncertain_write_holds_back_only_the_writes_of_its_connection_and_only_until_it_is_settled() {
+    let Stuck { store, mut holder, mut other, lock, followers } =
+        Stuck::new("redis-py", |store, at| store.set_paused(at, true));
+    let reply = holder.pipeline(&format!("DEL {lock}"));
+    assert!(reply.starts_with("-TRYAGAIN") && reply.contains("still uncertain"), "{reply}");
+    let replies = holder.pipeline(&format!("EXISTS {lock}; DEL {lock}; EXISTS {lock}"));
+    assert!(replies.starts_with(":1; -NOTAPPLIED") && replies.ends_with("; :1"), "{replies}");
+    assert!(replies.contains("still uncertain"), "{replies}");
+    check(&mut other, &format!("INCR {lock}:waiters"), ":1");
+
+    followers.iter().for_each(|at| store.set_paused(*at, false));
+    store.until("the partition to return", || other.pipeline("EXISTS balance") == ":1");
+    check(&mut holder, &format!("DEL {lock}"), ":1");
+}
