@@ -3,12 +3,16 @@
 import csv
 import os
 import re
+import select
+import socket
+import socketserver
 import subprocess
+import threading
 from pathlib import Path
 
 import pytest
 
-from daemons import HAYSTACKD, reserve_ports, run
+from daemons import HAYSTACKD, HOST, reserve_ports, run
 
 HERE = Path(__file__).parent
 
@@ -59,23 +63,50 @@ def test_node_libraries(cluster):
     run("node", HERE / "libraries.js", *cluster.ports, cluster.cluster_ports[0])
 
 
-def test_readme():
+RUNNERS = {
+    "bash": (["bash", "-ec"], "OK\nhello"),
+    "python": (["python", "-c"], "1"),
+    "js": (["node", "--input-type=module", "-e"], "2"),
+}
+
+
+def run_example(language, port, **options):
     section = (HERE / "../../README.md").read_text().split("\n## Redis clients\n")[1].split("\n## ")[0]
     examples = dict(re.findall(r"```(\w+)\n(.*?)```", section, re.DOTALL))
-    runners = {
-        "bash": (["bash", "-ec"], "OK\nhello"),
-        "python": (["python", "-c"], "1"),
-        "js": (["node", "--input-type=module", "-e"], "2"),
-    }
-    assert examples.keys() == runners.keys()
+    assert examples.keys() == RUNNERS.keys()
+    assert "6379" in examples[language]
+    example = examples[language].replace("6379", str(port))
+    return run(*RUNNERS[language][0], example, cwd=Path(os.environ["NODE_PATH"]).parent, **options)
+
+
+def test_readme():
     command = [HAYSTACKD, "dev", "--port", str(reserve_ports()[0]), "--resp-port", "0"]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as dev:
         try:
             port = next(line.split()[2] for line in dev.stdout if "redis-cli -p" in line)
-            for language, (runner, expected) in runners.items():
-                assert "6379" in examples[language]
-                example = examples[language].replace("6379", port)
-                assert run(*runner, example, cwd=Path(os.environ["NODE_PATH"]).parent) == expected
+            for language, (_, expected) in RUNNERS.items():
+                assert run_example(language, port) == expected
         finally:
             dev.terminate()
             dev.communicate()
+
+
+@pytest.mark.parametrize("language", ["python", "js"])
+def test_readme_counts_once_if_the_reply_is_lost(cluster, clients, language):
+    class LosesIncrReplies(socketserver.BaseRequestHandler):
+        def handle(self):
+            with socket.create_connection((HOST, cluster.ports[0])) as daemon:
+                peers = {self.request: daemon, daemon: self.request}
+                while data := (source := select.select(list(peers), [], [])[0][0]).recv(65536):
+                    peers[source].sendall(data)
+                    if b"INCR" in data:
+                        daemon.recv(65536)
+                        return
+
+    with socketserver.ThreadingTCPServer(("127.0.0.1", 0), LosesIncrReplies) as proxy:
+        threading.Thread(target=proxy.serve_forever).start()
+        try:
+            run_example(language, proxy.server_address[1], status=1)
+        finally:
+            proxy.shutdown()
+    assert clients[0].get("visits") == b"1"
