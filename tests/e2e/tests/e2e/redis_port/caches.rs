@@ -1,5 +1,6 @@
 //! Caches on real daemons: `haystackctl cache`, the figures that operators see, and memory.
 
+use haystack_client::{BlockingClient, ClientError, LockOptions};
 use haystack_e2e::cgroup::Cgroup;
 use haystack_e2e::{metrics, text};
 use serde_json::json;
@@ -63,6 +64,20 @@ fn a_full_cache_is_healthy_and_its_figures_are_shown() {
             .iter()
             .any(|error| error.starts_with("-OOM") && error.contains("no memory for more data"))
     );
+}
+
+#[test]
+#[ignore = "tests/run redis"]
+fn a_held_lock_outlasts_the_cache_that_covers_it() {
+    let store = Store::start_with(1, &["--memory-limit", "16MiB"], |_| {});
+    let redis = &mut store.raw(0);
+    assert_eq!(redis.ask(&["CONFIG", "SET", "maxmemory-policy", "allkeys-lru"]), "+OK");
+    let client = BlockingClient::connect(store.cluster.client().timeout(PATIENCE)).unwrap();
+    let options = LockOptions::new().label("migration").ttl(Duration::from_secs(3600)).no_wait();
+    let _held = client.lock("lock", options.clone()).unwrap();
+    assert_eq!(write(redis, "page:", 48, 100_000), [""; 0]);
+    assert_eq!(redis.ask(&["EXISTS", "page:1"]), ":0");
+    assert!(matches!(client.lock("lock", options), Err(ClientError::LockHeld { .. })));
 }
 
 #[test]
