@@ -1,8 +1,10 @@
 //! Caches on real daemons: `haystackctl cache`, the figures that operators see, and memory.
 
+use std::time::Duration;
+
 use haystack_client::{BlockingClient, ClientError, LockOptions};
 use haystack_e2e::cgroup::Cgroup;
-use haystack_e2e::{metrics, text};
+use haystack_e2e::{PATIENCE, metrics, text};
 use serde_json::json;
 
 use super::*;
