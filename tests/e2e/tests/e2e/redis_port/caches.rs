@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use haystack_client::{BlockingClient, ClientError, LockOptions};
 use haystack_e2e::cgroup::Cgroup;
-use haystack_e2e::{PATIENCE, metrics, text};
+use haystack_e2e::process::PATIENCE;
+use haystack_e2e::{metrics, text};
 use serde_json::json;
 
 use super::*;
