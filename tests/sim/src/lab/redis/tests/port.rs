@@ -33,6 +33,7 @@ mod store;
 mod streams_and_bits;
 mod tickets;
 mod types;
+mod uncertain;
 mod undeclared;
 
 use haystack_kit::redis::{Frame, ask, check, each, encode, fill, load, read, run, scan, send};
