@@ -10,7 +10,7 @@ fn start(settings: Settings) -> Store {
 }
 
 /// Writes three times the limit. No write may fail.
-fn overflow(redis: &mut Raw, options: &str) {
+pub(super) fn overflow(redis: &mut Raw, options: &str) {
     let value = "x".repeat(20_000);
     (0..300).for_each(|n| check(redis, &format!("SET filler{n} {value} {options}"), "+OK"));
 }

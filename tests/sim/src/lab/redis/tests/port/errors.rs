@@ -210,7 +210,8 @@ fn oom_for_disk_space_leaves_no_part_of_a_write_and_deletes_work_while_the_log_h
         let files = &mut sim.world.disks[0].files;
         files.capacity = files.used_bytes() + (1 << 20);
     });
-    store.until("a refusal", || ask(redis, "RPUSH growing 1").starts_with("-OOM"));
+    // A node measures its free space once a second.
+    store.pass(2 * SECONDS);
     check_oom_has_no_effect(redis);
-    check(redis, "DEL {a}kept growing", ":2");
+    check(redis, "DEL {a}kept", ":1");
 }

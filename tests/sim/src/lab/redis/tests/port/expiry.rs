@@ -3,10 +3,10 @@
 use super::*;
 use crate::scenario::{MILLIS, SECONDS};
 
-const TTL: u64 = 20 * SECONDS;
+const TTL: u64 = 14 * SECONDS;
 /// The time from the writes to the event. It ends just before a leader logs its clock again, which is the worst case.
 const LEAD: u64 = 9_500 * MILLIS;
-/// Covers the margin for fast clocks, the replication lag and the period of the test's polls.
+/// Covers the margin for fast clocks, and the duration of the test's commands.
 const SLACK: u64 = 100 * MILLIS;
 
 /// Gives keys in both halves of one partition a time to live, during which `event` happens. Checks that none expires early,
@@ -21,12 +21,10 @@ fn check_delay(event: impl FnOnce(&Store) -> u64) {
     store.pass(LEAD);
     let allowed = event(&store) + SLACK;
     let redis = &mut store.raw(1);
-    store.pass(due - SECONDS - store.now());
-    store.until("the first expiry", || ask(redis, "EXISTS {a} {b}") != ":2");
-    assert!(store.now() >= due, "a key expired {} ns early", due - store.now());
-    store.until("the last expiry", || ask(redis, "EXISTS {a} {b}") == ":0");
-    let delay = store.now() - due;
-    assert!(delay <= allowed, "a key expired {delay} ns late, and not within {allowed}");
+    store.pass(due - SLACK - store.now());
+    assert_eq!(ask(redis, "EXISTS {a} {b}"), ":2", "a key has expired early");
+    store.pass(due + allowed - store.now());
+    assert_eq!(ask(redis, "EXISTS {a} {b}"), ":0", "a key is more than {allowed} ns late");
 }
 
 #[test]
@@ -47,10 +45,11 @@ fn a_step_of_the_wall_clocks_does_not_move_an_expiry() {
 }
 
 #[test]
-fn a_failover_delays_an_expiry_by_milliseconds() {
+fn a_failover_delays_an_expiry_by_at_most_a_heartbeat() {
     check_delay(|store| {
         store.kill(0);
-        0
+        // In an idle partition, only the next heartbeat tells a follower that the leader's timestamp is decided.
+        100 * MILLIS
     });
 }
 

@@ -47,6 +47,7 @@ fn a_stale_read_of_a_healthy_partition_is_recent_and_says_so() {
 }
 
 #[test]
+#[ignore = "tests/run simulations"]
 fn a_lone_replica_serves_stale_reads_with_the_time_since_it_had_a_leader() {
     // A leader that has lost its majority must not count itself.
     for survivor in [1, 0] {
@@ -93,6 +94,7 @@ fn a_write_to_a_cache_waits_for_a_majority_of_the_disks() {
 }
 
 #[test]
+#[ignore = "tests/run simulations"]
 fn a_durable_partition_takes_writes_within_a_second_of_its_leaders_death() {
     for idle in [0, 15 * SECONDS] {
         let store = start();

@@ -75,6 +75,14 @@ fn a_ticket_resolves_to_whether_its_write_was_applied() {
     }
 }
 
+/// Advances all clocks, which is much cheaper than simulating that time, and lets the timers that became due run.
+fn skip(store: &Store, minutes: u64) {
+    store.with_cluster(|sim| {
+        sim.world.hosts.iter_mut().for_each(|host| host.clock.jump(minutes * 60 * SECONDS))
+    });
+    store.pass(5 * SECONDS);
+}
+
 #[test]
 #[ignore = "tests/run simulations"]
 fn a_ticket_resolves_after_14_minutes_and_stays_uncertain_once_it_is_forgotten() {
@@ -84,13 +92,15 @@ fn a_ticket_resolves_after_14_minutes_and_stays_uncertain_once_it_is_forgotten()
         assert_eq!(world.scenario.session_ttl, default.session_ttl);
     });
     let (key, resolve) = &tickets[0];
+    // The restarted leader counts a session as idle only from its first scan on.
+    store.pass(2 * SECONDS);
     // Later writes make the gateway replace its idle session, which must stay open.
-    for minute in 1..=14 {
-        store.pass(61 * SECONDS);
-        check(&mut store.raw(0), &format!("INCR {key}minutes"), &format!(":{minute}"));
+    for minutes in [2, 12] {
+        skip(&store, minutes);
+        check(&mut store.raw(0), &format!("SET {key}later 1"), "+OK");
     }
     check(&mut store.raw(0), resolve, ":1");
-    store.pass(18 * 60 * SECONDS);
+    skip(&store, 16);
     let reply = ask(&mut store.raw(0), &tickets[1].1);
     assert!(reply.starts_with("-UNCERTAIN"), "{reply}");
 }
