@@ -1,19 +1,25 @@
 //! The scheduled backups in `status`.
 
+pub(crate) mod paths;
 #[cfg(test)]
 mod tests;
 
+use std::path::Path;
 use std::time::Duration;
 
 use haystack_input::units::format_millis;
 use haystack_wire::history::CLOCK_COUNTER;
 use haystack_wire::message::ledger::{BACKUP_AT, BACKUP_EVERY, HostReport, Ledger, Record};
-use haystack_wire::message::shared::{BackupVerdict, Summary};
+use haystack_wire::message::shared::{BackupVerdict, InheritedCopy, Summary};
 use serde_json::{Value, json};
 
 use crate::units::about_time;
 use crate::view::{View, counter};
+use paths::{ISOLATED_DIR, Omission};
 
+/// The remedy in every message about isolated backups.
+pub const END_ISOLATION: &str =
+    "If this cluster replaces the original, run `haystackctl config set backup_isolation no`";
 /// The most hosts that a warning names.
 const NAMES_MAX: usize = 5;
 
@@ -59,6 +65,30 @@ impl<'a> State<'a> {
     /// The record of the last good backup.
     fn good(&self) -> Option<&Record> {
         self.ledger.records.iter().find(|record| record.began_ms == self.verdict.good_ms)
+    }
+
+    /// What the last good backup lacks.
+    fn omission(&self) -> Option<Omission> {
+        self.good().map(|record| Omission::from_path(Path::new(&record.path)))
+    }
+
+    /// Warns only where isolation has an effect, since a restored cluster may have storage of its own.
+    fn isolation(&self) -> Option<String> {
+        let inherited = InheritedCopy::in_effect(self.settings)?;
+        let newest = self.ledger.records.first();
+        let has_copy = self.takers().any(|host| host.has_copy);
+        let skips_copy = match inherited {
+            InheritedCopy::NONE => false,
+            InheritedCopy::ANY => has_copy,
+            _ => (has_copy || self.ledger.hosts.is_empty()) && newest.is_none_or(|record| !record.is_copied),
+        };
+        let effect = if skips_copy {
+            "do not run the original cluster's `copy`".to_owned()
+        } else {
+            let dir = Path::new(&newest?.path).parent().filter(|dir| dir.ends_with(ISOLATED_DIR))?;
+            format!("go to {}, apart from those of the original cluster", printable(&dir.to_string_lossy()))
+        };
+        Some(format!("in case this cluster is a rehearsal, its backups {effect}. {END_ISOLATION}"))
     }
 
     /// The latest failure, unless a good backup has followed.
@@ -178,7 +208,9 @@ pub(crate) fn line(view: &View) -> Option<String> {
         _ => String::new(),
     };
     let outlook = state.outlook().map_or_else(String::new, |outlook| format!("; {outlook}"));
-    Some(format!("last good backup: {age}{place}{outlook}"))
+    let omission =
+        state.omission().and_then(|it| it.describe()).map_or_else(String::new, |it| format!("; it {it}"));
+    Some(format!("last good backup: {age}{place}{omission}{outlook}"))
 }
 
 pub(crate) fn warnings(view: &View) -> Vec<String> {
@@ -191,6 +223,7 @@ pub(crate) fn warnings(view: &View) -> Vec<String> {
     let has_failed = state.verdict.schedule.is_some()
         && state.ledger.failure.as_ref().is_some_and(|it| !is_listed(&it.message));
     let warnings = [
+        state.isolation(),
         state.overdue(),
         state.failure().filter(|_| has_failed),
         state.missing_copies(),
@@ -214,6 +247,8 @@ pub(crate) fn json(view: &View) -> Value {
         "place": Some(&state.verdict.place).filter(|place| !place.is_empty()),
         // (boolean or null) Whether that backup was copied off its host.
         "copied": state.good().map(|record| record.is_copied),
+        // (array of integer) The databases whose evictable keys that backup omits, because of `caches = false`.
+        "omitted_caches": state.omission().map_or_else(Vec::new, |it| Vec::from_iter(it.0)),
         // (boolean) Whether a backup counts only once it is copied.
         "requires_copy": state.verdict.requires_copy,
         // (integer or null) The time between backups.

@@ -50,7 +50,8 @@ pub mod text;
 pub mod units;
 mod view;
 
-pub use backup::time_of_day;
+pub use backup::paths::{ISOLATED_DIR, Omission};
+pub use backup::{END_ISOLATION, time_of_day};
 pub use facts::{Facts, lag};
 pub use health::{
     Health, Report, before_restart, judge, missing, names, names_of, restart_risks, why_full, why_not_ready,

@@ -12,6 +12,7 @@
 //! `commands.rs` dispatches the commands that `cli.rs` declares. Those that copy data are in `commands/copy.rs`.
 
 mod backup_folder;
+mod backup_settings;
 mod cli;
 mod clock;
 mod commands;

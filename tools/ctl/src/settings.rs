@@ -12,7 +12,7 @@ use haystack_wire::message::election::LEVEL_READS;
 use haystack_wire::message::ledger::{BACKUP_AT, BACKUP_COPY, BACKUP_EVERY};
 use haystack_wire::message::maintenance::{ClusterMode, LEVEL_IDENTITY, LEVEL_MIN};
 use haystack_wire::message::plan::{PLANS_LIMIT, Settings};
-use haystack_wire::message::shared::{LEVEL_SHARED, MEMORY_LIMIT_MIN, Summary};
+use haystack_wire::message::shared::{BACKUP_ISOLATION, LEVEL_SHARED, MEMORY_LIMIT_MIN, Summary};
 use haystack_wire::message::splitting::{LEVEL_SPLITTING, PARTITION_SIZE_MIN, SplitSetting};
 
 use crate::failure::Failure;
@@ -57,7 +57,7 @@ pub(crate) const AUTO_SPLIT: &str = "auto_split";
 pub(crate) const MEMORY_LIMIT: &str = "memory_limit";
 
 /// All settings, in the order in which `config get` prints them.
-pub(crate) static ALL: [Setting; 12] = [
+pub(crate) static ALL: [Setting; 13] = [
     Setting {
         name: "min_replicas_for_writes",
         kind: Kind::Count { max: REPLICAS_LIMIT as u64 },
@@ -164,6 +164,14 @@ pub(crate) static ALL: [Setting; 12] = [
         level: LEVEL_IDENTITY,
         home: Home::Named,
         help: "Count a backup only once it is copied off its host. By default, that holds once any host has had a `copy`",
+    },
+    Setting {
+        name: BACKUP_ISOLATION,
+        kind: Kind::Choice,
+        level: LEVEL_IDENTITY,
+        home: Home::Named,
+        help: "Keep scheduled backups out of another cluster's storage, as a rehearsal must. By default, that holds after \
+               a restore or a fork. Set `no` once this cluster replaces the original",
     },
 ];
 

@@ -6,6 +6,7 @@
 //! key ID has 4 bytes, and a seed has 32. The declarations of the layouts are in `shared/codec.rs`.
 
 mod codec;
+mod isolation;
 #[cfg(test)]
 mod tests;
 mod verdict;
@@ -25,6 +26,7 @@ use crate::codec::{DecodeError, decode_whole, encode_whole};
 use crate::ids::ClusterId;
 use crate::keys::{KEY_BYTES, KeyId, KeyRing, Rights};
 pub(super) use codec::NAMED_SETTINGS;
+pub use isolation::{BACKUP_ISOLATION, InheritedCopy};
 pub use verdict::BackupVerdict;
 
 /// The feature level that adds the shared configuration.

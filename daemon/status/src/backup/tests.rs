@@ -1,3 +1,4 @@
+use haystack_wire::message::caches::CacheRules;
 use haystack_wire::message::details::Details;
 use haystack_wire::message::ledger::{FailedRun, Schedule};
 
@@ -35,7 +36,7 @@ fn with_counters_alone_only_a_missed_deadline_is_a_warning() {
         json(&counted(1000, 2000)),
         json!({
             "scheduled": true, "overdue": true, "age_s": 8, "place": null, "copied": null, "requires_copy": false,
-            "every_s": null, "last_failure": null
+            "every_s": null, "last_failure": null, "omitted_caches": []
         })
     );
 }
@@ -75,6 +76,36 @@ fn each_way_to_lose_backups_is_a_warning_that_names_the_host() {
         ledger.failure = Some(failure.clone());
     });
     assert!(failed.contains("no room") && !failed.contains("list-timers"), "{failed}");
+}
+
+/// A cluster with these named settings, whose last good backup is at `path`.
+fn with_backup(path: &str, settings: &[(&str, u64)]) -> View {
+    let path = path.to_owned();
+    let record =
+        Record { began_ms: 1000, host: String::new(), node: None, path, is_copied: false, is_present: true };
+    let ledger = Ledger { records: vec![record], ..Ledger::default() };
+    let settings = Some(settings.iter().map(|(name, value)| ((*name).to_owned(), *value)).collect());
+    let mut view = counted(1000, 9001);
+    view.details.insert(node(1), Details { ledger, settings, ..Details::default() });
+    view
+}
+
+#[test]
+fn the_status_says_what_the_last_good_backup_omits_whatever_the_rules_are_now() {
+    let rules = CacheRules::new(["0:a", "0:b", "12"].map(|rule| rule.parse().unwrap()).into()).unwrap();
+    let label = Omission::of(&rules).label();
+    let partial = with_backup(&format!("/b/2027Z_1a_{label}5-keys"), &[]);
+    assert!(line(&partial).unwrap().contains("omits the evictable keys of database 0, database 12,"));
+    assert_eq!(json(&partial)["omitted_caches"], json!([0, 12]));
+    let complete = with_backup(&format!("/b_{label}/2027Z_1a_5-keys"), &[]);
+    assert_eq!(line(&complete).unwrap(), "last good backup: 8 s ago");
+}
+
+#[test]
+fn without_a_copy_isolation_is_a_warning_only_while_it_diverts_backups() {
+    let warned = |path, choice| warnings(&with_backup(path, &[("backup_isolation", choice)])).concat();
+    assert!(warned("/b/.isolated/5-keys", 1).contains("go to /b/.isolated,"));
+    assert_eq!([warned("/b/5-keys", 1), warned("/b/.isolated/5-keys", 0)], ["", ""]);
 }
 
 #[test]

@@ -14,6 +14,10 @@ const HELP: &str = "EXPIRY:
 DATABASES:
     A prefix applies to database 0, or to that of --db. An empty prefix without --db matches the keys of all databases
 
+REHEARSALS:
+    A restored cluster keeps its scheduled backups out of the original's storage, and does not run the original's `copy`.
+    If it replaces the original, run `haystackctl config set backup_isolation no`
+
 TIMEOUT:
     A full restore gives up after 60 s without progress, or after --timeout if that is given";
 

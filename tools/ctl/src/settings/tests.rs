@@ -21,7 +21,7 @@ fn shown(name: &str, text: &str) -> Result<String, String> {
 fn every_setting_is_stored_in_its_own_field_and_shown_as_it_was_set() {
     let text = "min_replicas_for_writes = 2\nrepair_after = 90s\nmax_concurrent_repairs = 3\nsnapshot_rate = 10MiB/s\n\
                 pause_repairs = yes\nauto_split = yes\npartition_size = 3GiB\nread_lease = 300ms\nmemory_limit = 5GiB\n\
-                backup_every = never\nbackup_at = 04:30:15\nbackup_copy = no\n";
+                backup_every = never\nbackup_at = 04:30:15\nbackup_copy = no\nbackup_isolation = no\n";
     let mut records = initial_records();
     let mut skipped = String::new();
     for (setting, value) in parse_lines(&format!("later = 1\n{text}"), |name| skipped += name).unwrap() {
@@ -90,7 +90,7 @@ fn settings_json_has_the_documented_shape() {
             "min_replicas_for_writes": 1, "repair_after_ms": null, "max_concurrent_repairs": 8,
             "snapshot_rate": 0, "pause_repairs": false, "auto_split": false, "partition_size": null,
             "read_lease_ms": null, "memory_limit": null, "backup_every_ms": null, "backup_at_ms": null,
-            "backup_copy": null
+            "backup_copy": null, "backup_isolation": null
         })
     );
 }

@@ -1,6 +1,7 @@
 //! The directories of scheduled backups: what `--verify` passes sets up hosts and restores.
 
 mod hosts;
+mod isolation;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -220,27 +221,44 @@ fn a_backup_without_checksums_and_settings_passes_only_with_all_that_new_hosts_n
 }
 
 #[test]
-fn a_copy_that_replaces_the_previous_one_is_made_but_does_not_count() {
+fn any_copy_without_the_name_is_warned_of_and_counts() {
     let source = Source::new("init");
-    let archive = source.dir.path().join("copy.tar");
-    let (output, backup) = source.back_up(&format!("copy = ['tar', '-cf', {archive:?}, '{{path}}']"));
-    assert_fails(&output, 2, &["replaces the previous one", "{name}"]);
-    assert!(offline("backup --verify", &backup).status.success() && archive.exists());
-    source.cluster.poll_json(&["status"], |status| status["backup"]["overdue"] == true);
+    for (name, program) in [("archive", "'tar', '-c', '{path}', '-f'"), ("folder", "'cp', '-rT', '{path}'")] {
+        let target = source.dir.path().join(name);
+        let (output, backup) = source.back_up(&format!("copy = [{program}, {target:?}]"));
+        assert!(output.status.success() && target.exists(), "{output:?}");
+        assert!(text(&output.stderr).contains("has no {name}"), "{output:?}");
+        source.cluster.poll_json(&["status"], |status| {
+            is_last_good(status, &backup) && status["backup"]["copied"] == true
+        });
+    }
+}
+
+fn is_last_good(status: &serde_json::Value, backup: &Path) -> bool {
+    status["backup"]["place"].as_str().is_some_and(|place| place.ends_with(backup.to_str().unwrap()))
 }
 
 #[test]
 #[ignore = "tests/run e2e"]
-fn a_backup_omits_caches_unless_asked_and_restores_their_rules() {
+fn a_backup_omits_caches_only_if_asked_and_then_says_so() {
     let source = Source::new("init --cache 0:page: --redis");
     source.cluster.poll_json(&["cache", "list"], |caches| caches["rules"][0]["prefix"] == "page:");
     source.cluster.order(&["cache", "add", "--db", "9", "--policy", "volatile-lru"]);
     let without = state(&source.cluster);
     source.cluster.order(&["put", "page:1", "cached"]);
-    for (settings, expected) in [("", without), ("caches = true", state(&source.cluster))] {
+    let all = state(&source.cluster);
+    assert_ne!(all, without);
+    let file = source.dir.path().join("file");
+    assert_eq!(source.cluster.ask(&["backup", file.to_str().unwrap()])["keys"], all[0].lines().count());
+
+    for (settings, expected, omitted) in [("caches = false", without, vec![0, 9]), ("", all, vec![])] {
         let (output, backup) = source.back_up(settings);
-        let report = text(&[output.stdout, output.stderr].concat());
-        assert_eq!(report.contains("without the caches"), settings.is_empty(), "{report}");
+        let status = source.cluster.poll_json(&["status"], |status| is_last_good(status, &backup));
+        assert_eq!(status["backup"]["omitted_caches"], serde_json::json!(omitted));
+        for said in [text(&output.stderr), text(&source.cluster.ctl(&["status", "--timeout", "60"]).stdout)] {
+            let says_so = said.contains("omits the evictable keys of database 0, database 9");
+            assert_eq!(says_so, !omitted.is_empty(), "{said}");
+        }
         let restored = succeed(&backup);
         assert_eq!(state(&restored), expected);
         restored.poll_json(&["cache", "list"], |caches| caches["rules"][1]["policy"] == "volatile-lru");

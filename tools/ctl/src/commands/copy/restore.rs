@@ -16,6 +16,7 @@
 mod checks;
 mod clocks;
 mod feed;
+mod isolation;
 mod merge;
 mod prefix;
 mod queues;
@@ -106,6 +107,7 @@ pub(crate) fn restore(asked: &Restore, context: &Context) -> Result<Exit, Failur
         saved.restore_caches(context).map_err(unfinished)?;
         saved.restore_settings(context);
     }
+    let isolated = isolation::isolate(saved.as_ref(), summary.header.cluster, context).map_err(unfinished)?;
     target.end().map_err(|failure| {
         let message = format!(
             "all records of {name} are written, but it is unknown whether the cluster serves again: {}\nRun the same \
@@ -120,6 +122,9 @@ pub(crate) fn restore(asked: &Restore, context: &Context) -> Result<Exit, Failur
     say_unrestored(saved.as_ref());
     if has_claims {
         say(JOBS_RETURN);
+    }
+    if let Some(warning) = isolated {
+        say(&warning);
     }
     let mut shape = shape(&summary, elapsed);
     selection.report(expiries, &mut shape);

@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::Path;
 
+use haystack_status::END_ISOLATION;
 use haystack_wire::keys::KeyRing;
 use haystack_wire::message::shared::{SharedConfig, User};
 
@@ -11,7 +12,9 @@ use super::files::{self, BACKUP, CA_CERT, CA_KEY, CLUSTER_KEY, Files, TLS, TLS_N
 use super::tls::{Identity, is_from_init};
 use super::{layout, statements};
 use crate::backup_folder::{self, CONFIG_COPY};
+use crate::backup_settings::with_inherited_copy;
 use crate::cli::Init;
+use crate::context::say;
 use crate::failure::Failure;
 use crate::instances::{self, CONFIG, Config};
 
@@ -28,6 +31,8 @@ pub(super) fn files(asked: &Init, backup: &Path) -> Result<Files, Failure> {
         let text = match name.as_str() {
             CLUSTER_KEY => primary_key(text),
             USERS => users_in_effect(text, &shared),
+            // Settings that were prepared for this host take the place of the backup's.
+            BACKUP if !files::is_taken(&asked.dir, BACKUP) => backup_settings(text),
             _ if old.configs().any(|(config, _)| config == name) => config(name, text, &founders)?,
             _ => text.clone(),
         };
@@ -95,6 +100,16 @@ fn config(name: &str, old: &str, founders: &[String]) -> Result<String, Failure>
              in that file"
         ))),
     }
+}
+
+/// The original cluster may still be running, and copying its backups to the same place.
+fn backup_settings(old: &str) -> String {
+    let Some(marked) = with_inherited_copy(old) else { return old.to_owned() };
+    say(&format!(
+        "warning: in case this is a rehearsal, the new cluster will NOT run the `copy` in the original's {BACKUP}. \
+         {END_ISOLATION} after the restore"
+    ));
+    marked
 }
 
 /// A backup may be from the middle of a key rotation, which the new cluster could not complete.

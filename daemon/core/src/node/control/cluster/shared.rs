@@ -276,6 +276,10 @@ impl Cluster {
         }
         let mut inherited = SharedConfig::clone(&self.shared.shared);
         inherited.extension.cluster = inherited.extension.cluster.and(Some(cluster));
+        // A node in memory mode cannot be a copy of one that still runs.
+        if self.shared.me.is_durable() {
+            inherited.isolate_backups();
+        }
         // The backups of the old cluster say nothing about the new one's data.
         inherited.backups = Backups::default();
         inherited.extension.ledger.records.clear();

@@ -3,11 +3,11 @@
 //! Every host runs this every few minutes. The shared configuration holds a lease and a ledger of the backups,
 //! so one host takes each backup, and any other makes up for a run that fails or dies.
 
+mod isolation;
 mod lease;
 mod reports;
 mod retention;
 mod room;
-mod settings;
 
 use std::fs::{self, File};
 use std::io;
@@ -18,7 +18,7 @@ use std::thread;
 use std::time::Duration;
 
 use haystack_client::ClusterId;
-use haystack_status::{awaits_restore, caches};
+use haystack_status::{Omission, awaits_restore, caches};
 use haystack_wire::message::caches::CacheRules;
 use haystack_wire::message::ledger::{Ledger, Period};
 use haystack_wire::message::maintenance::LEVEL_IDENTITY;
@@ -30,6 +30,7 @@ use super::source::Source;
 use super::verify::verify_folder;
 use super::{describe, take};
 use crate::backup_folder::{self, DATA};
+use crate::backup_settings::Settings;
 use crate::cli::Backup;
 use crate::clock::unix_ms;
 use crate::commands::config;
@@ -42,7 +43,6 @@ use crate::output;
 use lease::Lease;
 use reports::Host;
 use room::Room;
-use settings::Settings;
 
 /// How often a running backup looks at the free space.
 const ROOM_INTERVAL: Duration = Duration::from_millis(20);
@@ -62,7 +62,7 @@ pub(super) fn run(asked: &Backup, context: &Context) -> Result<Exit, Failure> {
         .then(|| Host::with_config(asked.config_dir(), &view));
     let reported =
         host.as_ref().map(|host| report_host(&mut editor, host, settings.as_ref(), &view)).transpose();
-    let settings = settings.inspect_err(|_| {
+    let mut settings = settings.inspect_err(|_| {
         drop(update(&mut editor, |shared| Some(lease::failed_to_start(&shared.backups, unix_ms()))));
     })?;
     let shared = reported?;
@@ -73,6 +73,10 @@ pub(super) fn run(asked: &Backup, context: &Context) -> Result<Exit, Failure> {
     };
     if settings.schedule.is_none() {
         return report(context, "scheduled backups are off on this host, but not on all", None);
+    }
+    let lacks_copy = settings.copy.is_empty();
+    if let (Some(shared), Some(cluster)) = (&shared, view.base.cluster) {
+        isolation::apply(&mut settings, shared, cluster, &mut editor)?;
     }
     let now = unix_ms();
     let period = schedule.period(now);
@@ -123,19 +127,15 @@ pub(super) fn run(asked: &Backup, context: &Context) -> Result<Exit, Failure> {
     listed
         .and(released)
         .map_err(|failure| failure.prefixed(&format!("{} is good, but not recorded", path.display())))?;
-    if !counts {
+    if !counts && lacks_copy {
         say(&format!(
             "warning: this backup does not count, since the cluster requires a copy and {} has no `copy`",
             asked.file.display()
         ));
     }
     let mut text = format!("backed up {} to {}", describe(summary.totals), path.display());
-    if !omitted.is_empty() {
-        text += &format!(
-            ", without the caches but with their {}. To include their keys, set `caches = true` in {}",
-            if omitted.len() == 1 { "rule" } else { "rules" },
-            asked.file.display()
-        );
+    if let Some(omission) = Omission::from_path(&path).describe() {
+        text += &format!("\nthe backup {omission} in {}", asked.file.display());
     }
     if is_copied {
         text += "\nthe `copy` command succeeded";
@@ -275,7 +275,7 @@ impl Run<'_> {
         let omitted_bytes = if self.omitted.is_empty() { 0 } else { caches::evictable_bytes(view) };
         self.make_room(&room, room::backup_bytes(view, omitted_bytes), cluster)?;
         let summary = self.fill(&partial, &room).inspect_err(|_| drop(fs::remove_dir_all(&partial)))?;
-        let path = dir.join(retention::name(&summary));
+        let path = dir.join(retention::name(&summary, &Omission::of(self.omitted)));
         fs::rename(&partial, &path).and_then(|()| lock.sync_all()).map_err(failed)?;
         Ok((path, summary))
     }
@@ -331,16 +331,15 @@ impl Run<'_> {
         command.args(arguments.iter().map(fill)).stdin(Stdio::null()).stdout(io::stderr());
         // A variable or a whole command line may stand in the program's place.
         let program = program.split(['=', ' ']).next().unwrap_or_default();
+        // Only the operator knows what the program does with its destination, so this is no error.
+        if !arguments.iter().any(|word| word.contains("{name}")) {
+            say(&format!(
+                "warning: `copy` in {} has no {{name}}, so each copy may replace the previous one. Add {{name}} to the \
+                 destination, unless `{program}` keeps the copies apart by itself",
+                self.asked.file.display()
+            ));
+        }
         let problem = match command.status() {
-            // The program has still run, since one copy is better than none.
-            Ok(status) if status.success() && self.settings.overwrites_copies() => {
-                return Err(Failure::usage(format!(
-                    "{} is intact, but each copy by `{program}` replaces the previous one. Add {{name}} to the \
-                     destination of `copy` in {}",
-                    path.display(),
-                    self.asked.file.display()
-                )));
-            }
             Ok(status) if status.success() => return Ok(()),
             Ok(status) => status.to_string(),
             Err(error) => error.to_string(),

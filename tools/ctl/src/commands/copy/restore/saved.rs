@@ -2,9 +2,13 @@
 
 use std::path::Path;
 
-use haystack_wire::message::shared::{Change, Reading, SharedConfig, UserEntry};
+use haystack_status::Omission;
+use haystack_wire::message::shared::{
+    BACKUP_ISOLATION, Change, InheritedCopy, Reading, SharedConfig, UserEntry,
+};
 
-use crate::backup_folder;
+use crate::backup_folder::{self, CONFIG_COPY};
+use crate::backup_settings::Settings;
 use crate::commands::config;
 use crate::commands::shared::{CATCHES_UP, Editor};
 use crate::context::{Context, say};
@@ -14,14 +18,23 @@ use crate::settings::{ALL, AUTO_SPLIT, Home, Records, Setting, Value};
 pub(super) struct Saved {
     shared: SharedConfig,
     settings: Vec<(&'static Setting, Value)>,
+    /// The `backup.conf` of the host that took the backup, if it is there.
+    taken_with: Option<Settings>,
 }
 
 impl Saved {
     pub(super) fn read(folder: &Path) -> Result<Self, Failure> {
         let shared = backup_folder::shared(folder)?;
-        let settings = backup_folder::settings(folder, &shared)?;
+        let mut settings = backup_folder::settings(folder, &shared)?;
+        settings.retain(|(setting, _)| is_restored(setting));
+        let taken_with = Settings::read(&folder.join(CONFIG_COPY).join("backup.conf")).ok();
         backup_folder::warn_of_changes(folder);
-        Ok(Self { shared, settings })
+        Ok(Self { shared, settings, taken_with })
+    }
+
+    /// The command by which the original cluster copied its backups.
+    pub(super) fn copy(&self) -> InheritedCopy {
+        self.taken_with.as_ref().map_or(InheritedCopy::ANY, |settings| InheritedCopy::of(&settings.copy))
     }
 
     /// Applies what the new cluster's files do not have already. A user that was changed there is newer, and stays.
@@ -92,6 +105,11 @@ impl Saved {
     }
 }
 
+/// That the original was no rehearsal says nothing about the new cluster.
+fn is_restored(setting: &Setting) -> bool {
+    setting.name != BACKUP_ISOLATION
+}
+
 /// Names what the backup did not hold. Only a scheduled backup has a `saved` part.
 pub(super) fn say_unrestored(saved: Option<&Saved>) {
     let Some(saved) = saved else {
@@ -100,8 +118,15 @@ pub(super) fn say_unrestored(saved: Option<&Saved>) {
              `haystackctl user list`, `cache list` and `config get`",
         );
     };
+    if saved.taken_with.as_ref().is_some_and(|settings| !settings.includes_caches)
+        && let Some(omission) = Omission::of(&saved.shared.caches()).describe()
+    {
+        say(&format!("the backup {omission}"));
+    }
     let is_missing = |name: &&str| saved.settings.iter().all(|(setting, _)| setting.name != *name);
-    let missing = Vec::from_iter(ALL.iter().map(|setting| setting.name).filter(is_missing));
+    let missing = Vec::from_iter(
+        ALL.iter().filter(|it| is_restored(it)).map(|setting| setting.name).filter(is_missing),
+    );
     if !missing.is_empty() {
         say(&format!(
             "the backup lacks these settings, so they were not restored: {}. Check them with `haystackctl config get`",

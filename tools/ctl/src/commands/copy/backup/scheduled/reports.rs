@@ -9,7 +9,7 @@ use haystack_wire::message::ledger::{
     FailedRun, HostReport, Ledger, NOTE_LIMIT, RECORDS_LIMIT, Record, Schedule,
 };
 
-use super::settings::Settings;
+use crate::backup_settings::Settings;
 use crate::commands::status::View;
 use crate::failure::Failure;
 use crate::{instances, state_dir};
@@ -146,7 +146,14 @@ mod tests {
 
     fn settings(copy: &[&str]) -> Settings {
         let copy = copy.iter().map(|word| (*word).to_owned()).collect();
-        Settings { schedule: Some(Schedule::DEFAULT), dir: "/".into(), keep: 1, copy, includes_caches: false }
+        Settings {
+            schedule: Some(Schedule::DEFAULT),
+            dir: "/".into(),
+            keep: 1,
+            copy,
+            is_copy_inherited: false,
+            includes_caches: true,
+        }
     }
 
     #[test]

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use haystack_client::ClusterId;
+use haystack_status::Omission;
 
 use crate::backup_folder::DATA;
 use crate::commands::copy::archive::Summary;
@@ -18,19 +19,34 @@ pub(super) struct Stored {
 }
 
 /// A name such as `2027-01-31T030412.345Z_1a2b3c4d_1500-keys`. Names sort by time.
-pub(super) fn name(summary: &Summary) -> String {
+pub(super) fn name(summary: &Summary, omission: &Omission) -> String {
     let time = created(summary).replace(':', "");
-    format!("{time}_{}_{}-keys", summary.header.cluster.short(), summary.totals.records)
+    format!("{time}_{}_{}{}-keys", summary.header.cluster.short(), omission.label(), summary.totals.records)
+}
+
+/// The short ID of the cluster and the number of keys, if this is the name of a backup.
+fn parse_name(name: &str) -> Option<(&str, u64)> {
+    let (time, rest) = name.strip_suffix("-keys")?.split_once("Z_")?;
+    time.split('-').next()?.parse::<u16>().ok()?;
+    let (cluster, rest) = rest.split_once('_')?;
+    // A backup that an operator has renamed is not ours to delete.
+    let keys = rest.strip_prefix(&Omission::from_path(Path::new(name)).label())?;
+    Some((cluster, keys.parse().ok()?))
+}
+
+/// Whether `dir` has a backup of another cluster.
+pub(super) fn has_others(dir: &Path, cluster: ClusterId) -> bool {
+    let own = cluster.short().to_string();
+    let mut names = fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.file_name());
+    names.any(|name| name.to_str().and_then(parse_name).is_some_and(|(id, _)| id != own))
 }
 
 /// The backups of this cluster in `dir`, newest first. Those of a lost cluster may be all that is left of it.
 pub(super) fn list(dir: &Path, cluster: ClusterId) -> io::Result<Vec<Stored>> {
-    let infix = format!("Z_{}_", cluster.short());
+    let own = cluster.short().to_string();
     let stored = |entry: fs::DirEntry| {
         let name = entry.file_name().into_string().ok()?;
-        let (time, size) = name.split_once(&infix)?;
-        time.split('-').next()?.parse::<u16>().ok()?;
-        let keys = size.strip_suffix("-keys")?.parse().ok()?;
+        let (_, keys) = parse_name(&name).filter(|(id, _)| *id == own)?;
         let path = entry.path();
         Some(Stored { keys, bytes: fs::metadata(path.join(DATA)).map_or(0, |it| it.len()), path })
     };
@@ -118,6 +134,12 @@ mod tests {
         }
         assert!(others.iter().all(|name| dir.path().join(name).exists()));
         backups.iter().filter(|(day, keys, _)| path(day, keys).exists()).map(|(day, ..)| *day).collect()
+    }
+
+    #[test]
+    fn a_name_may_have_only_the_label_of_omitted_caches() {
+        assert_eq!(parse_name("2027-01-01Z_1a_without-caches.db0.db9_5-keys"), Some(("1a", 5)));
+        assert_eq!(parse_name("2027-01-01Z_1a_keep_5-keys"), None);
     }
 
     #[test]

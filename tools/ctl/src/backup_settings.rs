@@ -3,21 +3,21 @@
 use std::path::{Path, PathBuf};
 
 use haystack_wire::message::ledger::Schedule;
+use haystack_wire::message::shared::InheritedCopy;
 use serde::Deserialize;
 
 use crate::failure::Failure;
 use crate::settings::{INTERVALS, interval_ms, time_of_day_ms};
 
-/// Programs whose destination is the copy itself, and not a directory in which the copy gets the backup's name.
-const NEED_A_NAME: [&str; 3] = ["aws", "rclone", "tar"];
-
-pub(super) struct Settings {
+pub(crate) struct Settings {
     /// `None` if this host takes no backups.
-    pub(super) schedule: Option<Schedule>,
-    pub(super) dir: PathBuf,
-    pub(super) keep: usize,
-    pub(super) copy: Vec<String>,
-    pub(super) includes_caches: bool,
+    pub(crate) schedule: Option<Schedule>,
+    pub(crate) dir: PathBuf,
+    pub(crate) keep: usize,
+    pub(crate) copy: Vec<String>,
+    /// Whether `copy` is still the command that `init --from` took from another cluster.
+    pub(crate) is_copy_inherited: bool,
+    pub(crate) includes_caches: bool,
 }
 
 /// The file as it is written. Numbers and times may have quotes or not.
@@ -33,7 +33,7 @@ struct Written {
 }
 
 impl Settings {
-    pub(super) fn read(file: &Path) -> Result<Self, Failure> {
+    pub(crate) fn read(file: &Path) -> Result<Self, Failure> {
         let text = haystack_input::text::read_file(file).map_err(|error| error.to_string());
         let settings = text.and_then(|text| Self::parse(&text));
         settings.map_err(|problem| Failure::usage(format!("backup settings {}: {problem}", file.display())))
@@ -62,26 +62,30 @@ impl Settings {
             schedule: (every_ms > 0).then_some(Schedule { every_ms, at_ms }),
             dir: Some(dir).filter(|dir| dir.is_absolute()).ok_or("`dir` must be an absolute path")?,
             keep: keep.ok_or("`keep` must be a number of backups, at least 1")?,
+            is_copy_inherited: text.contains(&mark(&copy)),
             copy,
-            includes_caches: haystack_input::units::boolean(&spelling(caches, "false"))
+            includes_caches: haystack_input::units::boolean(&spelling(caches, "true"))
                 .map_err(|_| "`caches` must be true or false")?,
         })
     }
+}
 
-    /// Whether `copy` would write each backup over the previous one. This knows only common programs.
-    pub(super) fn overwrites_copies(&self) -> bool {
-        // A shell can compute a name, or pipe an archive to a program that does.
-        let may_vary = |word: &String| word.contains("{name}") || word.contains(['$', '`', '|']);
-        let words = Vec::from_iter(self.copy.iter().flat_map(|word| word.split_whitespace()));
-        let command = match &words[..] {
-            [shell, "-c", script @ ..] if shell.ends_with("sh") => script,
-            all => all,
-        };
-        let program = command.first().and_then(|path| path.rsplit('/').next()).unwrap_or_default();
-        // With a trailing slash, rsync copies a directory's contents.
-        let drops_name = NEED_A_NAME.contains(&program) || program == "rsync" && command.contains(&"{path}/");
-        drops_name && !self.copy.iter().any(may_vary)
+/// Marks the `copy` in the text of another cluster's file as inherited. `None` if the file would run no command.
+pub(crate) fn with_inherited_copy(text: &str) -> Option<String> {
+    let settings = Settings::parse(text).ok().filter(|it| !it.copy.is_empty())?;
+    if settings.is_copy_inherited {
+        return Some(text.to_owned());
     }
+    Some(format!(
+        "{}\n\n{} It runs only after `haystackctl config set backup_isolation no`.\n",
+        text.trim_end(),
+        mark(&settings.copy)
+    ))
+}
+
+/// A comment, because earlier releases refuse a key that they do not know. It is void once the command is edited.
+fn mark(copy: &[String]) -> String {
+    format!("# Inherited `copy`, digest {:x}.", InheritedCopy::of(copy).digest())
 }
 
 /// A value in lower case, without its quotes.
@@ -131,18 +135,26 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_that_replaces_the_previous_one_is_recognized() {
-        let overwrites =
-            |words: &[&str]| Settings::parse(&format!("copy = {words:?}")).unwrap().overwrites_copies();
-        assert!(overwrites(&["rclone", "copy", "{path}", "remote:haystack"]));
-        assert!(overwrites(&["/usr/bin/aws", "s3", "sync", "{path}", "s3://bucket/{date}"]));
-        assert!(overwrites(&["rsync", "-a", "{path}/", "host:backups"]));
-        assert!(overwrites(&["sh", "-c", "tar -czf /mnt/backup.tgz {path}"]));
-        assert!(!overwrites(&["rclone", "copy", "{path}", "remote:haystack/{name}"]));
-        assert!(!overwrites(&["rsync", "-a", "{path}", "host:backups"]));
-        assert!(!overwrites(&["sh", "-c", "tar -czf /mnt/$(date +%F).tgz {path}"]));
-        assert!(!overwrites(&["cp", "-a", "{path}", "/mnt/rclone"]));
-        assert!(!overwrites(&["/usr/local/bin/upload", "{path}"]));
+    fn only_an_explicit_setting_omits_caches() {
+        // Release 0.5.0 wrote the comment.
+        let texts = ["", BACKUP_TEMPLATE, "# caches = false", "caches = true", "caches = false"];
+        assert_eq!(
+            texts.map(|text| Settings::parse(text).unwrap().includes_caches),
+            [true, true, true, true, false]
+        );
+    }
+
+    #[test]
+    fn a_copy_is_inherited_until_it_is_edited() {
+        let is_inherited = |text: &str| Settings::parse(text).unwrap().is_copy_inherited;
+        let original = "copy = ['upload', '{path}', 'production']";
+        let marked = with_inherited_copy(original).unwrap();
+        assert_eq!(
+            [original, &marked, &marked.replace("production", "test")].map(is_inherited),
+            [false, true, false]
+        );
+        assert_eq!(with_inherited_copy(&marked), Some(marked));
+        assert_eq!(with_inherited_copy(BACKUP_TEMPLATE), None);
     }
 
     #[test]
