@@ -16,6 +16,7 @@ from pathlib import Path
 from container import send_to_child
 from control_plane import CORE, NAMESPACE, PORT, ControlPlane, run, until
 from kubelet import DOMAIN
+from earlier_charts import earlier_charts
 from release import CHART, NAME, Release
 from writer import Redis
 
@@ -413,6 +414,7 @@ def certificate_of(release, pod):
 
 
 SCENARIOS = [
+    earlier_charts,
     rolling_update,
     update_with_pod_down,
     scale_with_helm,

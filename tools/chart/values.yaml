@@ -36,8 +36,8 @@ backup:
   every: 1d
   at: "03:00"
   keep: 7
-  # Whether backups include the keys of caches.
-  caches: false
+  # Backups hold all keys. To omit those of caches, set:
+  # caches: false
   # A program that copies each backup elsewhere, such as [rclone, copy, "{path}", "remote:haystack/{name}"].
   copy: []
   # An image with both that program and /usr/bin/haystackctl. The default is the daemons' image.
@@ -56,7 +56,9 @@ restore:
 
 monitoring:
   # A PodMonitor and a PrometheusRule: true, false, or `auto` for wherever the Prometheus Operator's CRDs are installed.
-  prometheusOperator: auto
+  # Creating them takes rights that a namespace's admin may lack. So `ifUsed` means `auto` only if the release has them
+  # already, or if `labels` is set.
+  prometheusOperator: ifUsed
   # A ConfigMap with the dashboard. It has the label `grafana_dashboard: "1"`, which Grafana's sidecar looks for.
   dashboard: true
   # Further labels for all three. kube-prometheus-stack selects only those with `release: ITS_RELEASE_NAME`.
@@ -94,3 +96,6 @@ podSecurityContext:
 clusterDomain: cluster.local
 # The default is the release's name.
 fullnameOverride: ""
+
+# Do not set this. It tells these defaults from an earlier chart's, which `helm upgrade --reuse-values` keeps.
+defaultsVersion: 1

@@ -105,11 +105,11 @@ resp_tls_key: "{{ if $tls }}/secrets/tls/tls.key{{ end }}"
 insecure_resp_without_tls: "{{ if not $tls }}yes-i-know{{ end }}"
 {{- end }}
 
-{{/* The settings that `config` can change. */}}
+{{/* The settings that `config` can change. New defaults belong in the image, since `image.tag` may name an earlier
+release whose daemon rejects them. */}}
 {{- define "haystack.defaults" -}}
 zone: $(NODE_ZONE)
 partitions: auto
-resp_threads: auto
 rejoin_if_outdated: true
 resp_redeliver: unread
 {{- if .Values.tls.existingSecret }}
@@ -118,4 +118,30 @@ resp_announce: $(POD_NAME).{{ include "haystack.domain" . }}
 {{- with .Values.restore.name }}
 storage_fork: {{ . | quote }}
 {{- end }}
+{{- end }}
+
+{{/* "true" if the cluster has the Prometheus Operator's CRDs. */}}
+{{- define "haystack.hasOperator" -}}
+{{- $has := .Capabilities.APIVersions }}
+{{- if and ($has.Has "monitoring.coreos.com/v1/PodMonitor") ($has.Has "monitoring.coreos.com/v1/PrometheusRule") }}true{{ end }}
+{{- end }}
+
+{{/* "true" if the release gets a PodMonitor and a PrometheusRule. A namespace's admin may not even read those, and a
+forbidden `lookup` is fatal. So the StatefulSet records whether the release has them. Chart 0.5.0 had them by default. */}}
+{{- define "haystack.isMonitored" -}}
+{{- $mode := toString (.Values.monitoring).prometheusOperator }}
+{{- $installed := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "haystack.name" .) }}
+{{- $version := dig "metadata" "labels" "app.kubernetes.io/version" "" $installed }}
+{{- $had := or (dig "metadata" "annotations" "stormy-haystack/monitored" "" $installed) (eq $version "0.5.0") }}
+{{- $isUsed := or $had (.Values.monitoring).labels }}
+{{- if eq $mode "true" }}true
+{{- else if or (eq $mode "auto") (and (eq $mode "ifUsed") $isUsed) }}{{ include "haystack.hasOperator" . }}
+{{- end }}
+{{- end }}
+
+{{/* `backup.caches`, if the operator has set it. Chart 0.5.0 had the default `false`, which --reuse-values presents like
+the operator's choice. In doubt, backups omit nothing. */}}
+{{- define "haystack.backupCaches" -}}
+{{- $caches := (.Values.backup).caches }}
+{{- if and (kindIs "bool" $caches) (or $caches .Values.defaultsVersion) }}{{ $caches }}{{ end }}
 {{- end }}

@@ -14,8 +14,8 @@ stringData:
     dir = "/backups"
     keep = {{ int $backup.keep }}
     copy = {{ toJson $backup.copy }}
-    {{- if $backup.caches }}
-    caches = true
+    {{- with include "haystack.backupCaches" . }}
+    caches = {{ . }}
     {{- end }}
 ---
 apiVersion: batch/v1

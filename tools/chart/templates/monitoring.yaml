@@ -5,10 +5,7 @@
 {{- $labels := merge (dict) $metadata.labels ($monitoring.labels | default dict) }}
 {{- $job := printf "%s/%s" .Release.Namespace $name }}
 
-{{- $operator := toString $monitoring.prometheusOperator }}
-{{- $has := .Capabilities.APIVersions }}
-{{- $found := and ($has.Has "monitoring.coreos.com/v1/PodMonitor") ($has.Has "monitoring.coreos.com/v1/PrometheusRule") }}
-{{- if or (eq $operator "true") (and (eq $operator "auto") $found) }}
+{{- if include "haystack.isMonitored" . }}
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor

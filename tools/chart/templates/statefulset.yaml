@@ -7,6 +7,9 @@ kind: StatefulSet
 metadata:
   name: {{ $name | quote }}
   {{- include "haystack.metadata" . | nindent 2 }}
+  {{- if include "haystack.isMonitored" . }}
+  annotations: {stormy-haystack/monitored: "true"}
+  {{- end }}
 spec:
   replicas: {{ .Values.replicaCount }}
   serviceName: {{ $name }}-pods

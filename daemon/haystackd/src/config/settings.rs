@@ -222,7 +222,7 @@ settings! {
     #[serde(deserialize_with = "values::de_millis")]
     resp_script_timeout: Option<u32>,
     /// Threads that serve Redis clients, 1 to 32, or `auto` for one per two cores, up to four, and at most one for each
-    /// 256MiB of the memory ceiling. `haystackctl init`, the image and the chart set `auto` [default: 1]
+    /// 256MiB of the memory ceiling. `haystackctl init` and the image set `auto` [default: 1]
     #[structopt(long, value_name = "COUNT")]
     resp_threads: Option<Threads>,
     /// Requeue the element of a blocking pop if its client or daemon fails. Jobs may then run twice. With `unread`, a
