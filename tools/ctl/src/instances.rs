@@ -4,6 +4,7 @@ use std::fs;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
+use haystack_input::presets;
 use haystack_wire::address::Address;
 use haystack_wire::keys::KeyRing;
 use serde::Deserialize;
@@ -43,7 +44,7 @@ struct Members {
 pub(crate) struct Config {
     instance: Option<String>,
     listen: String,
-    founders: Vec<String>,
+    pub(crate) founders: Vec<String>,
     seeds: Vec<String>,
     cluster: Option<String>,
     pub(crate) key_file: Option<PathBuf>,
@@ -59,7 +60,7 @@ impl Config {
     pub(crate) const MEMBER_KEYS: [&str; 2] = ["founders", "seeds"];
 
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
-        toml::from_str(text).map_err(|error| error.message().to_owned())
+        toml::from_str(&presets::without_overridden(text)).map_err(|error| error.message().to_owned())
     }
 
     pub(crate) fn is_durable(&self) -> bool {

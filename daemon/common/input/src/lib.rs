@@ -4,6 +4,7 @@
 //!
 //! Reads command lines ([`args`]), durations and sizes ([`units`]) and text files ([`text`]), and suggests a correction
 //! for a misspelled word ([`near`]). [`memory`], [`cgroup`] and [`routes`] find the defaults that depend on the host.
+//! [`presets`] lets the operator's lines override those of a generated config.
 //!
 //! # Invariants
 //!
@@ -19,6 +20,7 @@ pub mod cgroup;
 pub mod completions;
 pub mod memory;
 pub mod near;
+pub mod presets;
 pub mod routes;
 pub mod text;
 pub mod units;

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use haystack_input::near::near_match;
+use haystack_input::presets;
 use haystack_input::text::line_of;
 use serde::Deserialize as _;
 use toml::Spanned;
@@ -31,6 +32,7 @@ pub(super) fn read(path: &Path) -> Result<(Settings, Places), Problems> {
 /// # Errors
 /// If the text is not valid TOML.
 pub(crate) fn parse(path: &Path, text: &str) -> Result<(Settings, Places), Problems> {
+    let text = &presets::without_overridden(text);
     let at = |offset: usize| format!("{}:{}", path.display(), line_of(text, offset));
     let table = DeTable::parse(text).map_err(|error| {
         let place = error.span().map_or(path.display().to_string(), |span| at(span.start));

@@ -83,6 +83,26 @@ fn automatic_threads_follow_the_cores_and_the_memory_of_one_daemon() {
 }
 
 #[test]
+fn a_line_of_the_operator_overrides_a_preset_of_init_but_no_other_line() {
+    let load = |lines: &[&str]| {
+        load_text(&format!("founders = ['127.0.0.1']\nresp = '127.0.0.1'\n{}", lines.join("\r\n")))
+    };
+    let preset = "resp_threads = \"auto\"";
+    for (lines, threads) in [
+        ([preset, "resp_threads = 5"], 5),
+        ([" 'resp_threads'=5 # Ours.", preset], 5),
+        ([preset, "# resp_threads = 5"], 3),
+        ([preset, preset], 3),
+    ] {
+        assert_eq!(load(&lines).unwrap().resp.unwrap().threads, threads, "{lines:?}");
+    }
+    let Err(Failure::Config(problems)) = load(&[preset, "resp_threads = 5", "resp_threads = 6"]) else {
+        panic!("the operator's own lines contradict each other");
+    };
+    assert_eq!(problems.0[0].place, "h.toml:5");
+}
+
+#[test]
 fn minimal_config_uses_defaults() {
     let resolved = load_text("founders = [\"127.0.0.1\"]").unwrap();
     assert_eq!(resolved.listen, "127.0.0.1:7400".parse().unwrap());

@@ -1,5 +1,7 @@
 //! Sets up hosts from a bundle, with a directory for each host.
 
+mod mandates;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -94,28 +96,27 @@ impl Hosts {
     }
 }
 
+/// A script for an earlier release may add any key that the `init` of that release did not write.
 #[test]
-fn only_the_first_setup_may_found_the_cluster() {
-    let hosts = Hosts::new();
-    let mandate =
-        |dir: &str| hosts.files(dir).get("bootstrap.conf").map(|text| text.parse::<toml::Table>().unwrap());
-    let word = |dir: &str| mandate(dir).map(|table| table["bootstrap"].as_str().unwrap().to_owned());
-    // This machine is no initial member, so its bundle has the mandate, also when it is written again.
-    hosts.succeeds("init --redis 192.0.2.1 --announce laptop.example --dir laptop");
-    hosts.succeeds("bundle --dir laptop");
-    hosts.succeeds("install laptop/cluster.bundle --announce 192.0.2.1 --dir a");
-    assert!(word("a").unwrap() == "auto" && mandate("a").unwrap().contains_key("until"));
-
-    hosts.succeeds("init --redis 192.0.2.1 --announce 192.0.2.1 --dir first");
-    hosts.succeeds("install first/cluster.bundle --announce 192.0.2.1 --dir first");
-    hosts.succeeds("install first/cluster.bundle --announce 192.0.2.1 --dir again");
-    assert_eq!([word("first"), word("again")], [None, Some("follow".to_owned())]);
-
-    // A new cluster does not inherit the mark of an earlier one.
-    fs::create_dir(hosts.0.path().join("reused")).unwrap();
-    hosts.write("reused/bootstrap.conf", &hosts.read("again/bootstrap.conf"));
-    hosts.succeeds("init 192.0.2.1 --dir reused");
-    assert_eq!(word("reused"), None);
+fn a_script_may_add_each_key_that_init_has_not_always_written() {
+    // These are as old as their flag of `init`, or as the key itself. Never extend this list: add a preset instead.
+    const ALWAYS_WRITTEN: &str = "advertise durable founders instance key_file listen metrics resp resp_sentinel \
+        resp_sentinel_names resp_tls_cert resp_tls_key resp_users state_dir";
+    for (flags, name) in [("", "haystackd.toml"), (" --instances 2", "instance-1.toml")] {
+        let hosts = Hosts::new();
+        hosts.succeeds(&format!("init --redis 127.0.0.1 --dir a{flags}"));
+        let generated = hosts.read(&format!("a/{name}"));
+        let mut added: toml::Table = generated.parse().unwrap();
+        added.retain(|key, _| !ALWAYS_WRITTEN.split(' ').any(|old| old == key));
+        assert!(added.contains_key("resp_threads"));
+        let lines: Vec<String> = added.keys().map(|key| format!("{key} = 2\n")).collect();
+        hosts.write(&format!("a/{name}"), &(generated + &lines.concat()));
+        hosts.succeeds("certificate --dir a");
+        hosts.succeeds("bundle --dir a");
+        hosts.succeeds("install a/cluster.bundle --dir b");
+        let installed: toml::Table = hosts.read(&format!("b/{name}")).parse().unwrap();
+        assert!(added.keys().all(|key| installed[key].as_integer() == Some(2)), "{installed:?}");
+    }
 }
 
 #[test]

@@ -64,8 +64,8 @@ impl Config {
             (Err(problem), None) => return Err(problem),
         };
         // The parser's own message could quote a secret.
-        let settings =
-            toml::from_str(&text).map_err(|_| "it is not valid TOML: run `haystackd check-config`")?;
+        let settings = toml::from_str(&haystack_input::presets::without_overridden(&text))
+            .map_err(|_| "it is not valid TOML: run `haystackd check-config`")?;
         Ok(Self { settings, problem })
     }
 

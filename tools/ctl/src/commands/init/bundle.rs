@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use haystack_input::presets;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -12,7 +13,6 @@ use super::files::{
 use super::host::without_ports;
 use super::tls::Authority;
 use super::{mandate, site, statements};
-use crate::clock::unix_ms;
 use crate::failure::Failure;
 use crate::instances::{self, Config};
 
@@ -92,7 +92,7 @@ impl Bundle {
             .map_or_else(|| read(CLUSTER_KEY), |text| Ok((CLUSTER_KEY.to_owned(), text)));
         let mut all = vec![key?, read(USERS)?, read(TLS_NAMES)?];
         all.extend(files::is_taken(dir, BACKUP).then(|| read(BACKUP)).transpose()?);
-        all.extend(read(BOOTSTRAP).ok().filter(|(_, text)| mandate::is_permit(text, unix_ms())));
+        all.extend(read(BOOTSTRAP).ok().filter(|(_, text)| mandate::is_from_init(text)));
         // New hosts get the kind of certificate that this one serves, since the applications trust that.
         let served = read(TLS)?;
         match authority_in(dir)?.filter(|authority| authority.has_issued(&served.1)) {
@@ -104,6 +104,8 @@ impl Bundle {
         let mut notes = Vec::new();
         for name in configs {
             let (name, text) = read(&name)?;
+            // A host with an earlier release would reject the repeated keys.
+            let text = presets::without_overridden(&text);
             let config =
                 Config::parse(&text).map_err(|problem| Failure::usage(format!("{name}: {problem}")))?;
             let (mut text, mut omitted) = statements::without(&text, &HOST_SETTINGS);
@@ -168,7 +170,7 @@ impl Bundle {
     }
 }
 
-fn is_config(name: &str) -> bool {
+pub(super) fn is_config(name: &str) -> bool {
     name == CONFIG || instances::is_file_name(name)
 }
 

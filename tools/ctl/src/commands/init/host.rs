@@ -51,6 +51,12 @@ impl Host {
     }
 }
 
+/// This host's entry among `members`, without the port. Behind NAT, that is the `announced` address.
+pub(super) fn own_entry(members: &[String], announced: Option<&String>) -> Option<String> {
+    let announced = without_ports(announced.cloned().as_slice()).pop();
+    Host::among(members).entry.or_else(|| announced.filter(|name| without_ports(members).contains(name)))
+}
+
 /// The distinct names and IP addresses in a list of `HOST[:PORT]`.
 pub(super) fn without_ports(members: &[String]) -> Vec<String> {
     let mut hosts = Vec::new();

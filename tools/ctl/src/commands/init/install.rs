@@ -7,11 +7,11 @@ use std::path::Path;
 
 use haystack_wire::keys::{KeyRing, Rights};
 
-use super::bundle::{Bundle, authority_in, installed_configs};
+use super::bundle::{Bundle, authority_in, installed_configs, is_config};
 use super::files::{
     self, ADMIN_KEY, BACKUP, BOOTSTRAP, CA_CERT, CA_KEY, CLUSTER_KEY, CONFIG, Files, TLS, TLS_NAMES, USERS,
 };
-use super::host::{Host, without_ports};
+use super::host::{Host, own_entry, without_ports};
 use super::tls::{Authority, Identity, subject_name};
 use super::{mandate, report, site, start_command, unit};
 use crate::cli::{Certificate, Install};
@@ -74,13 +74,7 @@ pub(crate) fn install(asked: &Install, context: &Context) -> Result<Exit, Failur
         )?;
     }
     wanted.retain(|(name, _)| !files::is_taken(dir, name));
-    // A host that has its configs already also has its mandate.
-    let config = bundle.configs().find(|(name, _)| files::names(&wanted).any(|other| other == *name));
-    if config.is_some_and(|(_, text)| !Config::parse(text).is_ok_and(|config| config.is_loopback())) {
-        let permit = bundle.get(BOOTSTRAP).filter(|text| mandate::is_permit(text, unix_ms()));
-        wanted.insert(0, (BOOTSTRAP.to_owned(), permit.map_or_else(mandate::follow, str::to_owned)));
-    }
-    files::create(dir, &wanted)?;
+    create_with_mandate(asked, &bundle, is_member, &mut wanted)?;
     let changed = site::update(&asked.site, dir)?;
     if !changed.is_empty() {
         say(&format!(
@@ -91,6 +85,34 @@ pub(crate) fn install(asked: &Install, context: &Context) -> Result<Exit, Failur
     }
     let (text, json) = files::written(dir, files::names(&wanted).chain(changed.iter().map(String::as_str)));
     report(context, &format!("{text}\nThen run: {}", start_command(dir, bundle.get(CONFIG).is_none())), &json)
+}
+
+/// Writes the `wanted` files, to which it adds the host's mandate. Names the next command if the host has none.
+fn create_with_mandate(
+    asked: &Install,
+    bundle: &Bundle,
+    has_key: bool,
+    wanted: &mut Files,
+) -> Result<(), Failure> {
+    let dir = &asked.dir;
+    let bundled = bundle.get(BOOTSTRAP).unwrap_or_default();
+    let config = bundle.configs().find_map(|(_, text)| Config::parse(text).ok()).unwrap_or_default();
+    // An earlier setup for this cluster has settled the mandate, even if it has left no file for that.
+    let is_settled = !files::names(wanted).any(is_config) || has_key && files::is_taken(dir, BOOTSTRAP);
+    let needs_mandate = !is_settled && !config.is_loopback();
+    if needs_mandate {
+        wanted.insert(0, (BOOTSTRAP.to_owned(), mandate::of_install(bundled, unix_ms())));
+    }
+    files::create(dir, wanted)?;
+    let Some(member) = own_entry(&config.founders, asked.announce.as_ref()) else { return Ok(()) };
+    // Only now, so that an attempt that cannot write its files does not use up the mandate.
+    if needs_mandate {
+        mandate::take_over(bundled, &member, dir, unix_ms())?;
+    }
+    if let Some(advice) = mandate::advice(bundled, &config.own_entry(&member).unwrap_or(member), dir) {
+        say(&advice);
+    }
+    Ok(())
 }
 
 fn share_a_key(own: &str, other: Option<&str>) -> bool {

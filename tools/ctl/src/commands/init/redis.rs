@@ -7,9 +7,9 @@ use std::path::Path;
 use haystack_password::Credential;
 use serde_json::json;
 
-use super::bundle::Bundle;
+use super::bundle::{Bundle, is_config};
 use super::files::{self, BACKUP, BOOTSTRAP, BUNDLE, CA_CERT, CA_KEY, CONFIG, Files, TLS, TLS_NAMES, USERS};
-use super::host::{Host, without_ports};
+use super::host::{own_entry, without_ports};
 use super::install::files_of_host;
 use super::layout::{RESP_PORT, RESP_SENTINEL_PORT, loopback_of};
 use super::tls::{Authority, Identity, subject_name};
@@ -64,18 +64,24 @@ pub(super) fn init(asked: &Init, shared: Files, context: &Context) -> Result<Exi
         shared.insert(BACKUP.to_owned(), files::read(&asked.dir.join(BACKUP))?);
     }
 
-    let announced = without_ports(asked.announce.as_slice());
-    let is_founder = Host::among(&hosts).entry.is_some() || announced.iter().any(|name| hosts.contains(name));
-    let mandate = mandate::of_init(asked.from.is_some(), is_founder, unix_ms())
-        .map(|text| (BOOTSTRAP.to_owned(), text));
+    let config =
+        shared.iter().find(|(name, _)| is_config(name)).and_then(|(_, text)| Config::parse(text).ok());
+    let config = config.unwrap_or_default();
+    let member = own_entry(&hosts, asked.announce.as_ref());
+    let is_restore = asked.from.is_some();
+    // A cluster on loopback may always be founded again, since no other host can hold its data.
+    let mandate = (is_restore || !config.is_loopback()).then(|| {
+        (BOOTSTRAP.to_owned(), mandate::of_init(is_restore, member.as_deref(), &asked.dir, unix_ms()))
+    });
     shared.remove(BOOTSTRAP);
-    shared.extend(mandate.clone().filter(|_| !is_founder));
+    shared.extend(mandate.clone());
 
     let bundle = Bundle::new(shared)?;
     let mut files = site::apply(&asked.site, files_of_host(&bundle, asked.announce.as_deref(), None)?)?;
     files.retain(|(name, _)| name != BACKUP || !has_backup_settings);
     files.splice(..0, [(BUNDLE.to_owned(), bundle.to_text())].into_iter().chain(mandate));
     create_cluster_files(&asked.dir, &files)?;
+    mandate::mark_original(&asked.dir)?;
 
     for host in hosts.iter().filter(|host| (host.as_str(), RESP_PORT).to_socket_addrs().is_err()) {
         say(&format!(
@@ -96,7 +102,6 @@ pub(super) fn init(asked: &Init, shared: Files, context: &Context) -> Result<Exi
     let ca_cert = bundle.get(CA_CERT).map(|_| path(CA_CERT));
     let (written, mut json) = summary(asked, &files);
     let start = start_command(&asked.dir, bundle.get(CONFIG).is_none());
-    let config = bundle.configs().find_map(|(_, text)| Config::parse(text).ok()).unwrap_or_default();
     let master_name = config.master_name();
     let steps = if loopback_of(asked).is_some() {
         format!("Only this host can connect to the Redis ports.\nThen run: {start}")

@@ -6,9 +6,11 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
 
+use haystack_input::presets;
 use haystack_input::routes::is_local;
 use serde_json::Value;
 
+use super::bundle::is_config;
 use super::files::{self, BUNDLE, CONFIG, Files};
 use super::statements;
 use crate::cli::{Init, Site, metrics_address};
@@ -23,13 +25,9 @@ fn suits_all_hosts(ip: IpAddr) -> bool {
     ip.is_unspecified() || ip.is_loopback()
 }
 
-fn is_config(name: &str) -> bool {
-    name == CONFIG || instances::is_file_name(name)
-}
-
 /// The text that a config has under `key`.
 fn setting(config: &str, key: &str) -> Option<String> {
-    Some(config.parse::<toml::Table>().ok()?.get(key)?.as_str()?.to_owned())
+    Some(presets::without_overridden(config).parse::<toml::Table>().ok()?.get(key)?.as_str()?.to_owned())
 }
 
 /// Refuses the settings of one host for files that all hosts will copy.
@@ -117,7 +115,7 @@ pub(super) fn without_own_metrics(config: &str) -> Option<String> {
 /// Whether `install` has no reason to warn that an existing config differs from the `wanted` one. A host keeps its zone,
 /// and an operator who passes a setting means to edit the existing config.
 pub(super) fn is_expected(site: &Site, existing: &str, wanted: &str) -> bool {
-    let without_zone = |text: &str| statements::without(text, &["zone"]).0;
+    let without_zone = |text: &str| statements::without(&presets::without_overridden(text), &["zone"]).0;
     site.zone.is_some() || site.metrics.is_some() || without_zone(existing) == without_zone(wanted)
 }
 

@@ -211,10 +211,8 @@ fn check_shared_configuration(from: &Release) {
     // An edit of a file has no effect on a user that the cluster sets, and status says so.
     write_files(&binary("haystackd"), dir, "user passwd default --file n2/users");
     let config = fs::read_to_string(dir.join("n2/haystackd.toml")).unwrap();
-    // Later releases write `resp_threads = "auto"`, which never means five.
-    let others: String =
-        config.split_inclusive('\n').filter(|line| !line.starts_with("resp_threads")).collect();
-    fs::write(dir.join("n2/haystackd.toml"), others + "resp_threads = 5\n").unwrap();
+    // The "auto" that later releases write never means five.
+    fs::write(dir.join("n2/haystackd.toml"), config + "resp_threads = 5\n").unwrap();
     cluster.signal("n2", "HUP");
     until_status("ignores what its files say about 1 user");
     until_status("1 change in its config that only a restart applies");
