@@ -194,12 +194,13 @@ impl Driver {
         }
         let has_begun = self.poll_tasks(now, is_active)?;
         for (id, thread) in self.threads.deliver((now, local)) {
-            self.links.get_mut(&id).expect("a moving connection stays open").thread = Some(thread);
+            // The connections of tests that move their own bytes have no link.
+            self.links.entry(id).and_modify(|link| link.thread = Some(thread));
         }
         self.send(now, is_active && has_faults);
         self.threads.run((now, local), &mut self.dice, has_faults);
         for id in self.threads.collect(now, &mut self.dice, has_faults) {
-            self.links.get_mut(&id).expect("only an open connection moves").thread = None;
+            self.links.entry(id).and_modify(|link| link.thread = None);
         }
         for thread in self.threads.running(now) {
             while let Some(id) = self.threads.gateway(thread).poll_ready() {
@@ -232,7 +233,7 @@ impl Driver {
     fn send(&mut self, now: u64, may_disconnect: bool) {
         let mut leaver = None;
         for (id, link) in &mut self.links {
-            let Some(thread) = link.thread.filter(|it| self.threads.running(now).contains(it)) else {
+            let Some(thread) = link.thread.filter(|it| self.threads.runs_from(*it, now) == now) else {
                 continue;
             };
             let gateway = self.threads.gateway(thread);

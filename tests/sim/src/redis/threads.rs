@@ -21,6 +21,7 @@ struct Thread {
     interpreters: Interpreters,
     /// The messages to this thread, each with the time from which it may arrive. None overtakes another.
     inbox: VecDeque<(u64, Message)>,
+    stalled_until: u64,
 }
 
 pub(crate) struct Threads {
@@ -35,8 +36,12 @@ pub(crate) struct Threads {
 
 impl Threads {
     pub(super) fn new(gateways: Vec<Gateway>, settings: &Gateways) -> Self {
-        let thread =
-            |gateway| Thread { gateway, interpreters: Interpreters::default(), inbox: VecDeque::new() };
+        let thread = |gateway| Thread {
+            gateway,
+            interpreters: Interpreters::default(),
+            inbox: VecDeque::new(),
+            stalled_until: 0,
+        };
         let all = gateways.into_iter().map(thread).collect();
         Self { all, stall: settings.thread_stall, returned: 0, extensions: 0 }
     }
@@ -73,15 +78,22 @@ impl Threads {
         self.serving().map(of).sum()
     }
 
+    /// Stops a serving thread until this time.
+    #[cfg(test)]
+    pub(crate) fn stall(&mut self, index: usize, until: u64) {
+        self.all[index].stalled_until = until;
+    }
+
     /// The first time from `at` on at which a thread runs.
-    pub(super) const fn runs_from(&self, index: usize, at: u64) -> u64 {
+    pub(crate) fn runs_from(&self, index: usize, at: u64) -> u64 {
+        let at = at.max(self.all[index].stalled_until);
         let is_stalled = index == 0 && self.stall > 0 && at < u64::MAX && at / self.stall % 2 == 1;
         if is_stalled { (at / self.stall + 1) * self.stall } else { at }
     }
 
     /// The indices of the serving threads that are not stalled.
-    pub(super) fn running(&self, now: u64) -> std::ops::Range<usize> {
-        usize::from(self.runs_from(0, now) > now)..self.count()
+    pub(super) fn running(&self, now: u64) -> std::vec::IntoIter<usize> {
+        Vec::from_iter((0..self.count()).filter(|index| self.runs_from(*index, now) == now)).into_iter()
     }
 
     /// Hands the scripts' reports that are due to the serving gateways.
@@ -168,7 +180,7 @@ impl Threads {
         let local = clock.at(now);
         let mut wakes = u64::MAX;
         for index in 0..self.all.len() {
-            let Thread { gateway, interpreters, inbox } = &mut self.all[index];
+            let Thread { gateway, interpreters, inbox, .. } = &mut self.all[index];
             let timeout = gateway.poll_timeout(local).map(|due| clock.when(due.max(local)));
             let due = interpreters.due_times().chain(inbox.front().map(|(at, _)| *at)).chain(timeout).min();
             // A stalled thread may have got input meanwhile.
