@@ -195,6 +195,8 @@ pub(crate) struct EventLoop {
     next_send_warning: Instant,
     writer: Writer,
     shared_writer: SharedWriter,
+    /// Whether the node has yet to learn which version of the shared configuration is stored.
+    has_unreported_version: bool,
     /// The IDs of the keys in effect, as last logged.
     logged_keys: Vec<String>,
     /// `None` in memory mode.
@@ -279,6 +281,7 @@ impl EventLoop {
             next_send_warning: now,
             writer,
             shared_writer,
+            has_unreported_version: false,
             logged_keys: Vec::new(),
             lanes,
             log_writes: LogWrites::default(),

@@ -16,6 +16,7 @@ mod server;
 mod stream;
 mod terms;
 mod threads;
+mod timestamps;
 mod workers;
 
 use std::io;
@@ -27,7 +28,7 @@ use std::time::{Duration, SystemTime};
 use haystack_core::config::Config;
 use haystack_core::node::{Event, Node};
 use haystack_resp::limits::{Bulk, CONNECTIONS_MAX, TIMEOUT};
-use haystack_resp::{Gateway, Limit, Obstacles, Pool, Stats, Users};
+use haystack_resp::{Confirmation, Gateway, Limit, Obstacles, Pool, Stats, Users};
 use haystack_socket::Socket;
 use haystack_wire::Instant;
 use haystack_wire::ids::{ClusterId, Epoch, NodeId};
@@ -84,6 +85,8 @@ pub(crate) struct RedisPort {
     excused_at: Instant,
     /// The cluster whose newest users this daemon has fetched. That still holds after its node was replaced.
     informed_in: Option<ClusterId>,
+    /// For the latest configuration. Each thread applies the earlier ones first.
+    configured: Option<Confirmation>,
     actions_at: Instant,
     observer: Observer,
     logged_primary: Option<NodeId>,
@@ -249,6 +252,7 @@ impl Listeners {
             excused_at: Instant::ZERO,
             config,
             informed_in: None,
+            configured: None,
             actions_at: Instant::ZERO,
             observer: Observer::default(),
             logged_primary: None,
@@ -330,13 +334,21 @@ impl RedisPort {
         if node.is_informed() {
             self.informed_in = node.cluster();
         }
+        let (confirmation, pledge) = Confirmation::pair();
+        self.configured = Some(confirmation);
         self.threads.broadcast(&Order::Configure {
             keys: node.keys().clone(),
             users: records.map(Users::from_records),
             tls: self.config.tls.as_ref().map(|tls| Arc::clone(&tls.config)),
             memory_limit: node.memory_limit(),
             is_informed: self.informed_in.is_some() && self.informed_in == node.cluster(),
+            pledge,
         });
+    }
+
+    /// Whether all threads have applied the latest configuration. Each wakes the event loop when it has.
+    pub(crate) fn is_configured(&self) -> bool {
+        self.configured.as_ref().is_none_or(Confirmation::has_arrived)
     }
 
     pub(crate) fn channel(&self) -> Arc<Channel> {

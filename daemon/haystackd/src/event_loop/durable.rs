@@ -182,9 +182,10 @@ impl EventLoop {
             Lendable::new(start.into_node(config, self.now, Rng::from_seed(random::bytes()?), log));
         reporter.identity(self.parts.config.advertise, self.parts.node.id());
         self.parts.redis.iter_mut().for_each(RedisPort::handle_new_node);
-        self.parts.node.handle_shared_stored(self.now, self.shared_writer.stored.version);
         self.writer = start_writer(&self.parts, &self.waker)?;
         self.lanes = start_lanes(&self.parts, &self.waker)?;
+        self.has_unreported_version = true;
+        self.store_shared(self.now);
         Ok(Some(self))
     }
 }

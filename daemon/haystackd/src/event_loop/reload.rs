@@ -19,6 +19,8 @@ use crate::resp::RedisPort;
 #[derive(Debug, Default)]
 pub(super) struct Reload {
     under_way: Option<Receiver<Result<Resolved, Failure>>>,
+    /// The outcome of a reload that some Redis threads have yet to apply.
+    unconfirmed: Option<Result<Vec<String>, Failure>>,
     /// Whether another reload was requested during this one.
     again: bool,
     /// Whether the latest reload failed, leaving the previous configuration in force.
@@ -34,6 +36,8 @@ impl EventLoop {
             self.reload.again = true;
             return;
         }
+        // The end of an earlier reload must not be taken for the end of this one.
+        self.reload.unconfirmed = None;
         self.parts.reporter.reloading();
         let (tell, told) = mpsc::sync_channel(1);
         let source = self.parts.source.clone();
@@ -51,15 +55,20 @@ impl EventLoop {
         }
     }
 
-    /// Applies the reloaded configuration once it is ready.
+    /// Applies the reloaded configuration once it is ready, and reports the end once it is in effect.
     pub(super) fn take_reload(&mut self, now: Instant) {
-        let Some(read) = self.reload.under_way.as_ref().and_then(|told| told.try_recv().ok()) else { return };
-        self.reload.under_way = None;
-        if core::mem::take(&mut self.reload.again) {
-            return self.begin_reload();
+        if let Some(read) = self.reload.under_way.as_ref().and_then(|told| told.try_recv().ok()) {
+            self.reload.under_way = None;
+            if core::mem::take(&mut self.reload.again) {
+                return self.begin_reload();
+            }
+            self.reload.unconfirmed = Some(read.and_then(|resolved| self.apply_reload(now, resolved)));
         }
-        let outcome = read.and_then(|resolved| self.apply_reload(now, resolved));
-        self.end_reload(&outcome);
+        if self.is_configured()
+            && let Some(outcome) = self.reload.unconfirmed.take()
+        {
+            self.end_reload(&outcome);
+        }
     }
 
     fn end_reload(&mut self, outcome: &Result<Vec<String>, Failure>) {

@@ -8,6 +8,7 @@ use haystack_wire::message::shared::SharedConfig;
 use slog::info;
 
 use super::{EventLoop, Parts};
+use crate::resp::RedisPort;
 
 impl EventLoop {
     /// Call this when the node's configuration may have changed.
@@ -31,12 +32,19 @@ impl EventLoop {
         config.memory.raise_ceiling(ceilings.for_limit(node.memory_limit()));
         self.questions.iter().for_each(|port| port.set_keys(node.keys().clone()));
         redis.iter_mut().for_each(|redis| redis.configure(node));
-        // The write begins only now, so a version that is reported as stored is also in effect.
         self.store_shared(self.now);
     }
 
+    /// Whether the configuration is in effect on every thread.
+    pub(super) fn is_configured(&self) -> bool {
+        self.parts.redis.as_ref().is_none_or(RedisPort::is_configured)
+    }
+
     pub(super) fn store_shared(&mut self, now: Instant) {
-        if self.shared_writer.advance(&self.parts.config.shared) {
+        self.has_unreported_version |= self.shared_writer.advance(&self.parts.config.shared);
+        // The node confirms a stored version to whoever has made the change, so it must also be in effect.
+        if self.has_unreported_version && self.is_configured() {
+            self.has_unreported_version = false;
             self.parts.node.handle_shared_stored(now, self.shared_writer.stored.version);
         }
     }

@@ -3,20 +3,20 @@
 
 use std::sync::mpsc;
 
-use haystack_core::node::{Asker, Node};
+use haystack_core::node::Node;
 use haystack_wire::Instant;
 use haystack_wire::message::gateways::Failover;
 use haystack_wire::message::inspection::{Findings, Question, Share};
 
-use super::threads::Threads;
+use super::threads::{Answer, Threads};
 
 /// Questions beyond this many unanswered ones are dropped.
 const OPEN_MAX: usize = 256;
 
 /// The open questions of one node. Late answers for a replaced node end with its channel.
 pub(super) struct Inspections {
-    sender: mpsc::Sender<(Asker, Findings)>,
-    answers: mpsc::Receiver<(Asker, Findings)>,
+    sender: mpsc::Sender<Answer>,
+    answers: mpsc::Receiver<Answer>,
     open: usize,
 }
 
@@ -48,7 +48,9 @@ impl Inspections {
             && let Ok((asker, findings)) = self.answers.try_recv()
         {
             self.open -= 1;
-            node.answer_inspection(now, asker, findings);
+            if let Some(findings) = findings {
+                node.answer_inspection(now, asker, findings);
+            }
         }
     }
 }

@@ -2,11 +2,12 @@
 
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind, Write as _};
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
+use haystack_core::node::Asker;
 use haystack_memory::Budget;
-use haystack_resp::{ConnectionId, Gateway, Handover, IdMap, Port, Service};
+use haystack_resp::{ConnectionId, Gateway, Handover, IdMap, PendingFindings, Port, Service};
 use haystack_socket::{Intake, Outflow, Socket};
 use haystack_wire::Instant;
 use haystack_wire::time::earliest;
@@ -22,7 +23,8 @@ use super::liveness::Liveness;
 use super::receipts::Receipts;
 use super::refusals::Refusals;
 use super::stream::{Lingering, Stream};
-use super::threads::{Accepted, Mailbox, Message, Order};
+use super::threads::{Accepted, Answer, Mailbox, Message, Order};
+use super::timestamps;
 use super::workers::{WORKERS_MAX, Workers};
 use crate::clock::{self, Clock, ThreadClock};
 use crate::config::Redelivery;
@@ -93,6 +95,8 @@ pub(super) struct Server {
     kernel_buffers: KernelBuffers,
     redelivery: Redelivery,
     receipts: Receipts,
+    /// The answers to other daemons that wait for confirmations. The node limits its open questions.
+    inspections: Vec<(Asker, PendingFindings, mpsc::Sender<Answer>)>,
     liveness: Liveness,
     workers: Workers,
     buffer: Vec<u8>,
@@ -115,6 +119,9 @@ impl Server {
         poll.registry().register(&mut socket, SOCKET, Interest::READABLE)?;
         for listener in &mut listeners {
             poll.registry().register(&mut listener.socket, LISTENERS, Interest::READABLE)?;
+            if gateway.wants_timestamps() {
+                timestamps::enable(&listener.socket);
+            }
         }
         let waker = Waker::new(poll.registry(), WAKER)?;
         let workers = Workers::new(poll.registry().try_clone()?, WORKERS, &gateway, config.timeout);
@@ -152,6 +159,7 @@ impl Server {
             kernel_buffers: KernelBuffers::default(),
             redelivery: config.redelivery,
             receipts: Receipts::default(),
+            inspections: Vec::new(),
             liveness: Liveness::default(),
             workers,
             buffer: vec![0; READ_BYTES],
@@ -274,6 +282,7 @@ impl Server {
             self.kernel_buffers.poll_timeout(),
             self.receipts.poll_timeout(),
             self.next_liveness_check(),
+            self.inspections.iter().map(|(_, pending, _)| pending.poll_timeout(now).unwrap_or(now)).min(),
             Some(janitor_at),
         ];
         earliest([has_work.then_some(now), self.gateway.poll_timeout(now), earliest(others)])
@@ -283,16 +292,18 @@ impl Server {
     fn handle_messages(&mut self, now: Instant, mailbox: &Mailbox) {
         while let Some(message) = mailbox.receive() {
             match message {
-                Message::Order(order) => self.handle_order(now, order),
+                Message::Order(order) => self.handle_order(now, order, mailbox),
                 Message::Interrupt(interrupt) => self.gateway.handle_interrupt(interrupt),
                 Message::Handover(handover, stream) => self.handle_handover(now, handover, stream),
                 Message::Forwarded(units) => {
                     units.into_iter().for_each(|unit| self.gateway.handle_forwarded(now, unit))
                 }
                 Message::Inspection(it, answers) => {
-                    // This fails only if the node was replaced.
-                    let _ = answers.send((it.asker, self.gateway.inspect(&it.question, it.is_admin)));
-                    mailbox.wake_node();
+                    self.inspections.push((
+                        it.asker,
+                        self.gateway.inspect(&it.question, it.is_admin),
+                        answers,
+                    ));
                 }
                 Message::Connection(_) if self.is_stopping => {}
                 Message::Connection(accepted) => self.offer(accepted, mailbox),
@@ -300,15 +311,26 @@ impl Server {
         }
     }
 
-    fn handle_order(&mut self, now: Instant, order: Order) {
+    fn answer_inspections(&mut self, now: Instant, mailbox: &Mailbox) {
+        let ended = self.inspections.extract_if(.., |(_, pending, _)| pending.poll_timeout(now).is_none());
+        for (asker, pending, answers) in ended {
+            // This fails only if the node was replaced.
+            let _ = answers.send((asker, pending.finish()));
+            mailbox.wake_node();
+        }
+    }
+
+    fn handle_order(&mut self, now: Instant, order: Order, mailbox: &Mailbox) {
         match order {
-            Order::Configure { keys, users, tls, memory_limit, is_informed } => {
+            Order::Configure { keys, users, tls, memory_limit, is_informed, pledge } => {
                 // Ignore an error: the node refuses the same keys, and logs the reason.
                 let _ = self.gateway.client().set_keys(now, keys);
                 users.into_iter().for_each(|users| self.gateway.set_users(users));
                 self.tls = tls;
                 self.gateway.set_memory_limit(memory_limit);
                 self.is_informed = is_informed;
+                drop(pledge);
+                mailbox.wake_node();
             }
             Order::Peers(peers) => {
                 self.gateway.set_peers(peers.cluster, peers.live);
@@ -400,6 +422,7 @@ impl Server {
                 self.flush(id);
             }
         }
+        self.answer_inspections(now, mailbox);
         self.lingering.handle_timeout(now);
         self.receipts.handle_timeout(now, &mut self.gateway);
         if self.next_liveness_check().is_some_and(|at| at <= now) {
@@ -534,7 +557,8 @@ impl Server {
         let interest = Interest::READABLE | Interest::WRITABLE;
         let registered = self.poll.registry().register(&mut socket, Token(id.0 as usize), interest);
         let stream = registered.and_then(|()| {
-            Stream::new(socket, self.tls.as_ref(), port != Port::Sentinel || self.sentinel_needs_tls)
+            let needs_tls = port != Port::Sentinel || self.sentinel_needs_tls;
+            Stream::new(socket, self.tls.as_ref(), needs_tls, self.gateway.wants_timestamps())
         });
         self.streams.insert(id, Box::new(stream.inspect_err(|_| self.gateway.handle_disconnect(id))?));
         Ok(())
@@ -557,6 +581,9 @@ impl Server {
             Ok(len) => {
                 stream.has_ended = len == 0;
                 self.gateway.handle_input(id, &self.buffer[..len]);
+                if let Some(nanos) = stream.timestamp.unix_nanos {
+                    self.gateway.handle_timestamp(id, nanos);
+                }
                 self.buffer_watch.note_read(len);
                 self.kernel_buffers.note_transfer(id, stream, len, &mut self.gateway);
             }

@@ -12,6 +12,8 @@ use mio::event::Event;
 use mio::net::TcpStream;
 use rustls::{ServerConfig, ServerConnection};
 
+use super::timestamps::{Stamping, Timestamp};
+
 /// How long a closed connection's input is discarded. Unread input makes the kernel reset the connection, and the client
 /// may then lose the last reply.
 pub(super) const LINGER: Duration = Duration::from_millis(500);
@@ -26,6 +28,7 @@ const HANDSHAKE: u8 = 22;
 
 pub(super) struct Stream {
     pub(super) socket: TcpStream,
+    pub(super) timestamp: Timestamp,
     tls: Option<Box<ServerConnection>>,
     /// Whether a client that does not begin with a TLS handshake is refused.
     needs_tls: bool,
@@ -58,12 +61,14 @@ impl Stream {
         socket: TcpStream,
         tls: Option<&Arc<ServerConfig>>,
         needs_tls: bool,
+        wants_timestamps: bool,
     ) -> io::Result<Self> {
         let tls = tls.map(|config| ServerConnection::new(Arc::clone(config)).map(Box::new));
         let mut tls = tls.transpose().map_err(io::Error::other)?;
         tls.iter_mut().for_each(|tls| tls.set_buffer_limit(Some(TLS_BUFFER_BYTES)));
         Ok(Self {
             socket,
+            timestamp: Timestamp { is_wanted: wants_timestamps, unix_nanos: None },
             tls,
             needs_tls,
             has_spoken: false,
@@ -107,7 +112,7 @@ impl Stream {
             let read = self.read_tls(buffer);
             return self.write(&[]).and(read);
         }
-        let read = self.socket.read(buffer);
+        let read = Stamping(&self.socket, &mut self.timestamp).read(buffer);
         // A short read has emptied the socket (epoll(7)).
         self.is_readable = read.as_ref().is_ok_and(|len| *len == buffer.len() || *len > 0 && self.is_ending);
         read
@@ -128,7 +133,8 @@ impl Stream {
                 return Err(io::Error::new(ErrorKind::InvalidData, "the client does not use TLS"));
             }
         }
-        tls.read_tls(&mut self.socket).inspect_err(|_| self.is_readable = false)?;
+        tls.read_tls(&mut Stamping(&self.socket, &mut self.timestamp))
+            .inspect_err(|_| self.is_readable = false)?;
         tls.process_new_packets().map_err(|error| io::Error::new(ErrorKind::InvalidData, error))?;
         // One call suffices: `buffer` can hold all the plaintext from one socket read.
         match tls.reader().read(buffer) {

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, mpsc};
 
 use haystack_core::node::{Asker, Inspection};
-use haystack_resp::{Handover, Interrupt, Obstacles, Pool, Port, Users};
+use haystack_resp::{Handover, Interrupt, Obstacles, Pledge, Pool, Port, Users};
 use haystack_wire::ids::{Epoch, NodeId};
 use haystack_wire::keys::KeyRing;
 use haystack_wire::message::forward::Forwarded;
@@ -34,6 +34,7 @@ pub(super) enum Order {
         memory_limit: u64,
         /// Whether the node has fetched the newest users that it can reach.
         is_informed: bool,
+        pledge: Pledge,
     },
     Peers(Peers),
     Obstacles(Obstacles),
@@ -48,6 +49,9 @@ pub(super) enum Order {
     /// All threads have drained, so none sends this one further work.
     Exit,
 }
+
+/// The end of a question. Without findings, its asker gets no answer.
+pub(super) type Answer = (Asker, Option<Findings>);
 
 /// An accepted connection that no gateway has admitted yet.
 pub(super) struct Accepted {
@@ -65,7 +69,7 @@ pub(super) enum Message {
     /// With the socket of the connection that it moves, if any.
     Handover(Handover, Option<Box<Stream>>),
     Forwarded(Vec<Forwarded>),
-    Inspection(Box<Inspection>, mpsc::Sender<(Asker, Findings)>),
+    Inspection(Box<Inspection>, mpsc::Sender<Answer>),
 }
 
 /// The queues of all Redis threads. The last one is the bulk lane's.
@@ -148,7 +152,7 @@ impl Threads {
     }
 
     /// Gives a question to the first thread. Returns false if that has ended.
-    pub(super) fn inspect(&self, inspection: Inspection, answers: mpsc::Sender<(Asker, Findings)>) -> bool {
+    pub(super) fn inspect(&self, inspection: Inspection, answers: mpsc::Sender<Answer>) -> bool {
         self.send(0, Message::Inspection(Box::new(inspection), answers)).is_none()
     }
 

@@ -17,6 +17,8 @@ pub(super) const PIECE_GAP_MAX: Duration = Duration::from_millis(500);
 pub(super) struct Arrival {
     /// The earliest time at which the client may have finished sending.
     pub(super) sent_at: Instant,
+    /// The [timestamp](crate::Gateway::handle_timestamp) of the latest input.
+    pub(super) timestamp: Option<u64>,
     /// When the next command began to wait for the blocked clients that the previous command has woken.
     pub(super) held_since: Option<Instant>,
     /// How many commands of the pipeline have been answered.

@@ -1,10 +1,12 @@
 //! What a connection's command can wait for.
 
 use bytes::Bytes;
+use haystack_wire::Instant;
 use haystack_wire::ids::NodeId;
 use haystack_wire::message::inspection::RedisCommand;
 
 use super::blocked::Blocked;
+use super::effects::Effects;
 use super::loads::Loads;
 use crate::commands::blocking::Blocking;
 use crate::commands::event_classes::EventClasses;
@@ -54,6 +56,15 @@ pub(super) enum Work {
     Map(Request),
 }
 
+/// A reply or a transaction that must not overtake its effects on other connections.
+#[derive(Debug)]
+pub(super) struct Unconfirmed {
+    pub(super) work: Work,
+    /// Each with the index of the step that holds its command's reply.
+    pub(super) effects: Vec<(usize, Effects)>,
+    pub(super) until: Instant,
+}
+
 /// The purpose of a unit, which determines how its replies are handled.
 #[derive(Debug)]
 pub(super) enum Form {
@@ -94,6 +105,9 @@ pub(super) enum Awaited {
     Move(Box<Work>),
     /// The command waits for the results of the other daemons.
     Survey(Box<RedisCommand>),
+    /// The command waits until the other daemons have applied its announcement.
+    Announcement,
+    Effects(Box<Unconfirmed>),
     /// The held request for the Sentinel primary waits for an answer from that daemon.
     Ping(NodeId),
     /// `SENTINEL FAILOVER` waits for the primary's answer.
@@ -105,7 +119,15 @@ pub(super) enum Awaited {
 impl Awaited {
     /// Whether a unit is running, or about to.
     pub(super) const fn is_work(&self) -> bool {
-        matches!(self, Self::Unit(_) | Self::Fence(..) | Self::Trackers(_) | Self::Input(_) | Self::Move(_))
+        matches!(
+            self,
+            Self::Unit(_)
+                | Self::Fence(..)
+                | Self::Trackers(_)
+                | Self::Input(_)
+                | Self::Move(_)
+                | Self::Effects(_)
+        )
     }
 }
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use haystack_wire::Instant;
 use haystack_wire::rng::Rng;
 
+use super::confirmation::Pledge;
 use super::users::User;
 use crate::commands::blocking::{Blocking, Progress};
 use crate::execution::backend::UncertainWrite;
@@ -48,6 +49,8 @@ pub(super) struct Blocked {
     pub(super) charge: Option<usize>,
     /// The reply that ends the command, unless a running attempt serves it.
     pub(super) interruption: Option<Reply>,
+    /// The `CLIENT UNBLOCK` that waits for the command to end.
+    pub(super) unblocked: Option<Pledge>,
     pub(super) progress: Locked<Progress>,
     /// With redelivery, the number of the latest attempt's first claim.
     pub(super) first_claim: Option<u64>,

@@ -15,6 +15,7 @@ use haystack_wire::time::earliest;
 
 use super::awaited::{Awaited, Form, Work};
 use super::blocked::{Blocked, Phase};
+use super::confirmation::{Outcome, Pledge};
 use super::connection::Connection;
 use super::shared::Shared;
 use super::users::User;
@@ -91,7 +92,7 @@ impl Connection {
             )));
         }
         let blocked = Blocked {
-            place: shared.executor.waiters.arrive(self.id),
+            place: shared.executor.waiters.arrive(self.id, self.arrival.timestamp),
             phase: Phase::Running,
             user: self.session.user.clone(),
             timeout_at: command.timeout.map(|timeout| shared.now + timeout),
@@ -102,6 +103,7 @@ impl Connection {
             was_empty: false,
             charge: None,
             interruption: None,
+            unblocked: None,
             progress: Default::default(),
             first_claim: None,
             uncertain: None,
@@ -343,6 +345,7 @@ impl Connection {
     fn end_blocking(&mut self, shared: &mut Shared, mut blocked: Box<Blocked>) {
         set_timer(shared, &mut blocked, None);
         shared.executor.waiters.leave(blocked.place);
+        shared.kept_pledges.extend(blocked.unblocked.take());
         let Some(bytes) = blocked.charge else { return };
         shared.blocked.bytes -= bytes;
         shared.stats.blocked -= 1;
@@ -351,6 +354,8 @@ impl Connection {
         self.running.since = shared.now;
         // The time spent blocked does not count against the rest of the pipeline.
         self.arrival.sent_at = shared.now;
+        // If the pipeline blocks again, it goes to the end of the line.
+        self.arrival.timestamp = None;
     }
 
     fn fail_blocking(&mut self, shared: &mut Shared, blocked: Box<Blocked>, failure: &Failure) {
@@ -409,6 +414,9 @@ impl Connection {
         }
         let uncertain = blocked.uncertain.take();
         let interruption = blocked.interruption.take();
+        if let Some(pledge) = &blocked.unblocked {
+            pledge.report(if uncertain.is_some() { Outcome::Uncertain } else { Outcome::Applied });
+        }
         self.end_blocking(shared, blocked);
         match interruption {
             _ if uncertain.is_some() => self.fail(shared, &Form::Single, &Failure::Uncertain(uncertain)),
@@ -429,9 +437,10 @@ impl Connection {
     }
 
     /// Ends the blocked command with this reply, unless a running attempt has already taken an element.
-    pub(super) fn interrupt(&mut self, reply: Reply) {
+    pub(super) fn unblock(&mut self, reply: Reply, pledge: Pledge) {
         if let Some(Awaited::Blocked(blocked)) = &mut self.awaited {
             blocked.interruption = Some(reply);
+            blocked.unblocked = Some(pledge);
         }
     }
 }

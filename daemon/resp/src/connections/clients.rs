@@ -11,55 +11,14 @@ use haystack_wire::Instant;
 use haystack_wire::database::Database;
 
 use super::backlog::Backlog;
+use super::interrupts::Inbox;
 use super::users::User;
 use crate::commands::context::integer;
 use crate::commands::table::{COMMANDS, Command};
 use crate::execution::backend::ConnectionId;
-use crate::execution::threads::BLOCKING_THREAD;
-use crate::execution::tracking::Invalidation;
 use crate::locked::Locked;
 use crate::protocol::reply::{Reply, SYNTAX, echoed};
 use crate::protocol::words::lowercase;
-
-/// A request to close, unblock or notify a connection, which may belong to another gateway of the pool.
-#[derive(Clone, Debug)]
-pub struct Interrupt {
-    /// The index of the gateway that must handle the request.
-    pub gateway: usize,
-    pub(super) id: ConnectionId,
-    pub(super) action: Action,
-    /// The connection's own gateway, and how often the request has been passed between that and the one for blocked clients.
-    home: usize,
-    hops: u8,
-}
-
-impl Interrupt {
-    pub(super) const fn new(client: &Client, action: Action) -> Self {
-        Self { gateway: client.gateway, id: client.id, action, home: client.gateway, hops: 0 }
-    }
-
-    /// The request for the other gateway that may have the connection. It arrives there after a connection that is moving.
-    pub(super) fn passed_on(self) -> Option<Self> {
-        const HOPS_MAX: u8 = 3;
-        let gateway = if self.gateway == self.home { BLOCKING_THREAD } else { self.home };
-        (gateway != self.gateway && self.hops < HOPS_MAX).then_some(Self {
-            gateway,
-            hops: self.hops + 1,
-            ..self
-        })
-    }
-}
-
-#[derive(Clone, Debug)]
-pub(super) enum Action {
-    Kill,
-    /// Ends a blocked command with nil.
-    TimeOut,
-    /// Ends a blocked command with an error.
-    Fail,
-    /// Passes on an invalidation, if the connection still has this user.
-    Invalidate(Invalidation, String),
-}
 
 /// The properties of a connection that commands on keys do not change.
 #[derive(Debug, Default)]
@@ -82,7 +41,7 @@ pub(super) struct Profile {
     pub(super) redirect: Option<u64>,
 }
 
-/// A connection's entry in `CLIENT LIST`. Only the connection's own gateway writes it, except for the backlog.
+/// A connection's entry in `CLIENT LIST`. Only the connection's own gateway writes it, except for the inbox and its backlog.
 #[derive(Debug)]
 pub(super) struct Client {
     pub(super) id: ConnectionId,
@@ -94,8 +53,9 @@ pub(super) struct Client {
     pub(super) addresses: (SocketAddr, SocketAddr),
     pub(super) profile: Locked<Profile>,
     pub(super) is_blocked: AtomicBool,
+    pub(super) inbox: Locked<Inbox>,
     pub(super) backlog: Backlog,
-    opened: Instant,
+    pub(super) opened: Instant,
     /// The index of the latest command, and when it began in nanoseconds.
     command: AtomicUsize,
     active_at: AtomicU64,
@@ -117,6 +77,7 @@ impl Client {
             addresses,
             profile,
             is_blocked,
+            inbox: Locked::new(Inbox::new(gateway, id)),
             backlog: Backlog::default(),
             opened: now,
             command: usize::MAX.into(),

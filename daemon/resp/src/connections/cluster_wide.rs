@@ -11,7 +11,8 @@ use haystack_wire::ids::NodeId;
 use haystack_wire::message::directory::NodeState;
 use haystack_wire::message::inspection::{LEVEL_INSPECTION, RedisCommand, Share, SlowCommand};
 
-use super::clients::{Action, Client, Filter, Interrupt};
+use super::clients::{Client, Filter};
+use super::effects::{Effects, unconfirmed_by_daemon};
 use super::session::Session;
 use super::shared::{Port, Shared};
 use super::slow_log::{Setting, anonymize};
@@ -46,7 +47,8 @@ enum Task {
     },
     /// The old form of `CLIENT KILL`, which has another reply.
     KillAddress(Filter),
-    Unblock(u64, Action),
+    /// With the reply that the blocked client gets.
+    Unblock(u64, Reply),
     GetEntries(usize),
     CountEntries,
     ResetEntries,
@@ -67,14 +69,14 @@ impl Task {
             (b"client", b"kill", [address]) => Self::KillAddress(Filter::parse(b"addr", address)?),
             (b"client", b"kill", [_, ..]) => Self::parse_kill(arguments)?,
             (b"client", b"unblock", [id, reason @ ..]) if reason.len() <= 1 => {
-                let action = match reason.first().map(|reason| lowercase(reason)).as_deref() {
-                    None | Some(b"timeout") => Action::TimeOut,
-                    Some(b"error") => Action::Fail,
+                let reply = match reason.first().map(|reason| lowercase(reason)).as_deref() {
+                    None | Some(b"timeout") => Reply::NilArray,
+                    Some(b"error") => Reply::error("UNBLOCKED client unblocked via CLIENT UNBLOCK"),
                     Some(_) => {
                         return Err(Reply::error("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR"));
                     }
                 };
-                Self::Unblock(integer(id)?.cast_unsigned(), action)
+                Self::Unblock(integer(id)?.cast_unsigned(), reply)
             }
             (b"slowlog", b"get", []) => Self::GetEntries(10),
             (b"slowlog", b"get", [count]) => match integer(count) {
@@ -91,6 +93,17 @@ impl Task {
             }
             _ => return Ok(None),
         }))
+    }
+
+    /// Whether a daemon that has not answered may have something left to change, if the others have counted this much.
+    fn concerns_silent_daemons(&self, count: u64) -> bool {
+        let names_one_client = |filter: &Filter| matches!(filter, Filter::Ids(_) | Filter::Remote(_));
+        match self {
+            Self::List(_) | Self::GetEntries(_) | Self::CountEntries => false,
+            Self::Kill { filters, .. } => count == 0 || !filters.iter().any(names_one_client),
+            Self::KillAddress(_) | Self::Unblock(..) => count == 0,
+            Self::ResetEntries | Self::Configure(_) => true,
+        }
     }
 
     fn parse_kill(arguments: &[Bytes]) -> Result<Self, Reply> {
@@ -149,16 +162,31 @@ impl Shared {
     }
 
     /// Asks the gateways to close connections, and returns their number.
-    fn kill(&mut self, command: &RedisCommand, filters: &[Filter], spared: Option<u64>) -> usize {
-        let clients: Vec<_> = self.clients(command, filters).filter(|it| Some(it.number) != spared).collect();
-        for client in &clients {
-            self.pool.clients.write().remove(&client.id);
-            self.interrupts.push_back(Interrupt::new(client, Action::Kill));
+    fn kill(
+        &mut self,
+        command: &RedisCommand,
+        filters: &[Filter],
+        skips_caller: bool,
+        effects: &mut Effects,
+    ) -> usize {
+        for client in Vec::from_iter(self.clients(command, filters)) {
+            if Some(client.number) != command.caller {
+                self.interrupts.extend(effects.kill(&client));
+            } else if !skips_caller {
+                self.pool.clients.write().remove(&client.id);
+                effects.kills_caller = true;
+            }
         }
-        clients.len()
+        effects.count + usize::from(effects.kills_caller)
     }
 
-    fn perform(&mut self, task: &Task, command: &RedisCommand, page_bytes: usize) -> Share {
+    fn perform(
+        &mut self,
+        task: &Task,
+        command: &RedisCommand,
+        page_bytes: usize,
+        effects: &mut Effects,
+    ) -> Share {
         let owner = command.owner.as_deref();
         let count = match task {
             Task::List(filters) => {
@@ -169,15 +197,13 @@ impl Shared {
                 });
                 return Share { lines: lines.into(), next: last.map(|it| it.id.0), ..Share::default() };
             }
-            Task::Kill { filters, skips_caller } => {
-                self.kill(command, filters, command.caller.filter(|_| *skips_caller))
-            }
-            Task::KillAddress(filter) => self.kill(command, std::slice::from_ref(filter), None),
-            Task::Unblock(id, action) => {
+            Task::Kill { filters, skips_caller } => self.kill(command, filters, *skips_caller, effects),
+            Task::KillAddress(filter) => self.kill(command, std::slice::from_ref(filter), false, effects),
+            Task::Unblock(id, reply) => {
                 let client = self.clients(command, &[]).find(|it| it.number == *id);
-                let client = client.filter(|it| it.is_blocked.swap(false, Relaxed));
-                self.interrupts.extend(client.iter().map(|it| Interrupt::new(it, action.clone())));
-                client.iter().count()
+                let client = client.filter(|it| it.is_blocked.load(Relaxed));
+                self.interrupts.extend(client.and_then(|it| effects.unblock(&it, reply.clone())));
+                effects.count
             }
             Task::GetEntries(count) => {
                 return self.pool.slow_log.page(owner, *count, command.after, page_bytes);
@@ -196,16 +222,23 @@ impl Shared {
     }
 
     /// About `page_bytes` of this daemon's result for another daemon's command.
-    pub(super) fn share(&mut self, command: &RedisCommand, page_bytes: usize) -> Option<Share> {
-        Some(self.perform(&Task::parse(&command.words).ok()??, command, page_bytes))
+    pub(super) fn share(
+        &mut self,
+        command: &RedisCommand,
+        page_bytes: usize,
+        effects: &mut Effects,
+    ) -> Option<Share> {
+        Some(self.perform(&Task::parse(&command.words).ok()??, command, page_bytes, effects))
     }
 
-    /// Runs a command on this daemon, and makes the reply from its result and those of the other daemons.
+    /// Runs a command on this daemon, and makes the reply from its result and those of the other daemons. The reply
+    /// holds only once the `effects` are confirmed.
     pub(super) fn conclude(
         &mut self,
         command: &RedisCommand,
         mut total: Total,
         shows_clients: bool,
+        effects: &mut Effects,
     ) -> Result<Reply, Reply> {
         if total.bytes > SURVEY_BYTES_MAX {
             return Err(Limit::DataSize.error(format!(
@@ -213,22 +246,16 @@ impl Shared {
             )));
         }
         let task = Task::parse(&command.words)?.ok_or(SYNTAX)?;
-        total.add(self.perform(&task, command, usize::MAX));
+        total.add(self.perform(&task, command, usize::MAX, effects));
         // The logs of all daemons appear as one, of the configured length.
         let length = self.pool.slow_log.length();
-        let is_unknown = match task {
-            Task::Kill { .. } | Task::KillAddress(_) | Task::Unblock(..) => total.count == 0,
-            _ => matches!(task, Task::Configure(_)),
-        };
-        if is_unknown && total.silent > 0 {
-            return Err(Reply::error(
-                "UNCERTAIN a daemon did not answer, and may still apply the command; repeat it",
-            ));
+        if total.silent > 0 && task.concerns_silent_daemons(total.count) {
+            return Err(unconfirmed_by_daemon());
         }
         Ok(match task {
             Task::List(_) => Reply::Text(total.lines),
             Task::Kill { .. } | Task::Unblock(..) => Reply::count(total.count),
-            Task::KillAddress(_) if total.count == 0 => return Err(Reply::error("ERR No such client")),
+            Task::KillAddress(_) if total.count == 0 => Reply::error("ERR No such client"),
             Task::GetEntries(count) => {
                 total.entries.iter_mut().filter(|_| !shows_clients).for_each(anonymize);
                 total.entries.sort_by_key(|entry| Reverse(entry.id));
@@ -296,13 +323,15 @@ impl Session {
     }
 
     /// Runs a command for all daemons on this one alone. `None` if it is no such command.
-    pub(super) fn run_here(&self, shared: &mut Shared, words: &[Bytes]) -> Result<Option<Reply>, Reply> {
-        self.cluster_command(shared, words)?
-            .map(|command| shared.conclude(&command, Total::default(), self.sees_clients(&command)))
-            .transpose()
+    pub(super) fn run_here(&mut self, shared: &mut Shared, words: &[Bytes]) -> Result<Option<Reply>, Reply> {
+        let Some(command) = self.cluster_command(shared, words)? else { return Ok(None) };
+        let mut effects = Effects::default();
+        let reply = shared.conclude(&command, Total::default(), self.sees_clients(&command), &mut effects)?;
+        self.set_effects(effects);
+        Ok(Some(reply))
     }
 
-    pub(super) fn slow_log(&self, shared: &mut Shared, words: &[Bytes]) -> Result<Reply, Reply> {
+    pub(super) fn slow_log(&mut self, shared: &mut Shared, words: &[Bytes]) -> Result<Reply, Reply> {
         match (self.run_here(shared, words)?, &*lowercase(&words[1])) {
             (Some(reply), _) => Ok(reply),
             (_, b"get") if words.len() <= 3 => Ok(Reply::Array(Vec::new())),

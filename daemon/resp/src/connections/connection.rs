@@ -10,6 +10,7 @@ use super::awaited::{Awaited, Form, Request};
 use super::blocked::Deliveries;
 use super::clients::Client;
 use super::command_stats::{CommandStats, Running};
+use super::confirmation::Pledge;
 use super::discovery::Knowledge;
 use super::flights::Flights;
 use super::holders::Intake;
@@ -17,6 +18,7 @@ use super::input::Input;
 use super::life::{Life, Stage};
 use super::output::{KEPT_BYTES, Output};
 use super::pipeline::Run;
+use super::progress::OpenWrite;
 use super::session::Session;
 use super::shared::{Port, Shared};
 use super::stats::Stats;
@@ -51,8 +53,12 @@ pub(super) struct Connection {
     pub(super) running: Running,
     pub(super) arrival: Arrival,
     pub(super) trace: Trace,
+    /// What the other threads know of the pipeline.
+    pub(super) open_write: Option<OpenWrite>,
     pub(super) knowledge: Knowledge,
     pub(super) life: Life,
+    /// The `CLIENT KILL` that waits for the running command to end.
+    pub(super) killed: Option<Pledge>,
     pub(super) input: Input,
     pub(super) intake: Option<Box<Intake>>,
     pub(super) run: Run,
@@ -94,8 +100,10 @@ impl Connection {
             running: Running::default(),
             arrival: Arrival::default(),
             trace: Trace::default(),
+            open_write: None,
             knowledge: Knowledge::new(shared.pool.primaries.read().generation),
             life: Life::default(),
+            killed: None,
             input: Input::new(),
             intake: None,
             run: Run::default(),
@@ -379,6 +387,7 @@ impl Connection {
         }
         self.resume_comparison(shared);
         let has_more = self.begin_commands(shared);
+        self.publish_write(shared, shared.index);
         self.arrival.held_since = None;
         if !matches!(self.life.stage, Stage::Open) || self.life.has_hung_up || shared.stop_at.is_some() {
             self.note_disconnect(shared);
@@ -392,6 +401,9 @@ impl Connection {
             if self.intake.is_some() && !self.review_intake(shared) || self.awaited.is_some() {
                 self.start_early(shared);
                 return false;
+            }
+            if std::mem::take(&mut self.session.is_killed) {
+                self.kill();
             }
             if let Some(since) = shared.contact.withdrawn_at
                 && self.may_withdraw(shared, since)

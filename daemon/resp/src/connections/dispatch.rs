@@ -80,6 +80,7 @@ impl Connection {
             }
             Kind::Local(local) => match self.session.local(shared, local, words)? {
                 _ if shared.tracking.is_waiting(self.id) => self.awaited = Some(Awaited::Prefixes),
+                reply if !self.session.effects.is_empty() => self.reply_when_confirmed(shared, reply),
                 reply if self.intake.is_some() => self.reply_of_any_size(shared, reply),
                 reply => return Ok(Some(reply)),
             },
@@ -94,6 +95,7 @@ impl Connection {
             Kind::Multi | Kind::Discard | Kind::Reset => {
                 return self.session.control(shared, command.kind).map(Some);
             }
+            Kind::Exec => self.begin_transaction(shared, position)?,
             Kind::Quit => {
                 self.close(None);
                 return Ok(Some(OK));
@@ -190,7 +192,7 @@ impl Connection {
         Unit::new(self.id, steps, self.deadline)
     }
 
-    fn work(&mut self, shared: &mut Shared, command: &Command, words: &[Bytes]) -> Result<Work, Reply> {
+    fn work(&self, shared: &mut Shared, command: &Command, words: &[Bytes]) -> Result<Work, Reply> {
         let user = self.session.user()?;
         let context = self.session.context(shared);
         match command.kind {
@@ -235,14 +237,7 @@ impl Connection {
                     _ => Walk::scan(words, keyspace, &cursors)?,
                 })))
             }
-            _ => {
-                // A queued SELECT applies to the later commands, but lasts only if the transaction succeeds.
-                let before = self.session.database;
-                let work = self.execute(shared);
-                let after = std::mem::replace(&mut self.session.database, before);
-                self.session.exec.iter_mut().for_each(|exec| exec.database = after);
-                work
-            }
+            _ => unreachable!("the other kinds have begun already"),
         }
     }
 
@@ -254,7 +249,6 @@ impl Connection {
             check_flush_mode(&words[2..])
                 .map_err(|_| Reply::error("ERR SCRIPT FLUSH only support SYNC|ASYNC option"))?;
             self.session.record_command(shared, &words[..2]);
-            *shared.pool.scripts.write() = Default::default();
             return Walk::new(Goal::Delete, Keyspace::scripts(), None).map(Box::new).map(Work::Walk);
         }
         let mut loads = Loads::default();

@@ -4,6 +4,7 @@
 //! A failure gets an error that invites a resend only if [`Connection::is_resend_safe`].
 
 use super::awaited::Form;
+use super::confirmation::Outcome;
 use super::connection::Connection;
 use super::refusals::Refused;
 use super::shared::{Port, Shared};
@@ -21,6 +22,9 @@ impl Connection {
     /// Answers the running commands with an error, or closes the connection if the client had better try another daemon.
     pub(super) fn fail(&mut self, shared: &mut Shared, form: &Form, failure: &Failure) {
         self.arrival.active_at = shared.now;
+        if let (Some(kill), Failure::Uncertain(_)) = (&self.killed, failure) {
+            kill.report(Outcome::Uncertain);
+        }
         match failure {
             Failure::Uncertain(_) | Failure::Resent => self.arrival.begin_work(true),
             Failure::Refused(_) | Failure::Skipped => {}

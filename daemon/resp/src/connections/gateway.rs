@@ -30,8 +30,8 @@ use haystack_wire::time::earliest;
 
 use super::allowances::Allowances;
 use super::blocked::BlockedClients;
-use super::clients::{Action, Interrupt};
 use super::connection::Connection;
+use super::interrupts::Interrupt;
 use super::memory::Memory;
 use super::pool::Pool;
 use super::progress::Progress;
@@ -52,8 +52,8 @@ use crate::execution::threads::{BLOCKING_THREAD, Thread};
 use crate::id_map::IdMap;
 use crate::limits::RequestLimits;
 use crate::protocol::limit::{Limit, LimitError};
-use crate::protocol::reply::Reply;
 pub use handovers::Handover;
+pub use inspection::PendingFindings;
 use lanes::BulkUnit;
 
 /// Connections that one call of [`Gateway::run`] advances.
@@ -140,6 +140,7 @@ impl Gateway {
             sampler: Sampler::new(),
             node_level: LEVEL_COLLECTIONS,
             interrupts: VecDeque::new(),
+            kept_pledges: Vec::new(),
             alarms: BTreeSet::new(),
             pool,
             index,
@@ -345,19 +346,7 @@ impl Gateway {
 
     /// Closes a connection once its running command is answered, ends its blocked command, or sends it a message.
     pub fn handle_interrupt(&mut self, interrupt: Interrupt) {
-        if !self.connections.contains_key(&interrupt.id) {
-            return self.shared.interrupts.extend(interrupt.passed_on());
-        }
-        self.update(interrupt.id, |connection, shared| match interrupt.action {
-            Action::Invalidate(invalidation, user) => {
-                connection.handle_redirected(shared, invalidation, &user)
-            }
-            Action::Kill => connection.kill(),
-            Action::TimeOut => connection.interrupt(Reply::NilArray),
-            Action::Fail => {
-                connection.interrupt(Reply::error("UNBLOCKED client unblocked via CLIENT UNBLOCK"))
-            }
-        });
+        self.update(interrupt.id, Connection::handle_inbox);
     }
 
     /// Counts a connection that the driver closes for a TLS error.
@@ -443,6 +432,11 @@ impl Gateway {
         Ok(id)
     }
 
+    /// Whether a connection is open, and has not [moved](Handover::connection) to another gateway.
+    pub fn has_connection(&self, id: ConnectionId) -> bool {
+        self.connections.contains_key(&id)
+    }
+
     /// Whether the driver should read from a connection.
     pub fn wants_input(&self, id: ConnectionId) -> bool {
         self.connections.get(&id).is_some_and(|connection| connection.wants_input())
@@ -451,8 +445,27 @@ impl Gateway {
     /// Handles received bytes. An empty slice means that the client has half-closed the connection.
     pub fn handle_input(&mut self, id: ConnectionId, bytes: &[u8]) {
         self.shared.stats.input_bytes += bytes.len() as u64;
-        self.update(id, |connection, shared| connection.handle_input(shared, bytes));
+        self.update(id, |connection, shared| {
+            connection.handle_input(shared, bytes);
+            // The input may have overtaken the interrupt from another thread.
+            if shared.pool.gateways > 1 {
+                connection.handle_inbox(shared);
+            }
+        });
         self.enforce_memory_limit();
+    }
+
+    /// Whether the driver should follow each input with its [timestamp](Self::handle_timestamp).
+    pub const fn wants_timestamps(&self) -> bool {
+        self.shared.pool.gateways > 1
+    }
+
+    /// Notes when a connection's latest input reached the host, in nanoseconds of any clock that all threads share. This
+    /// only orders blocked clients.
+    pub fn handle_timestamp(&mut self, id: ConnectionId, nanos: u64) {
+        if let Some(connection) = self.connections.get_mut(&id) {
+            connection.arrival.timestamp = Some(nanos);
+        }
     }
 
     /// Notes that a client has closed its connection, before the driver reads the remaining input. After a stall of this
@@ -538,7 +551,8 @@ impl Gateway {
         let has_work = !self.runnable.is_empty()
             || executor.has_work()
             || backend.has_results()
-            || !self.shared.departures.is_empty();
+            || !self.shared.departures.is_empty()
+            || !self.shared.kept_pledges.is_empty();
         earliest([
             has_work.then_some(now),
             backend.client.poll_wakeup(now),
@@ -623,12 +637,10 @@ impl Gateway {
                 self.connections.get_mut(&id).and_then(|it| it.output.flush_at.take_if(|due| *due == at));
             self.ready.extend(is_due.map(|_| id));
         }
-        if self.shared.progress.end_iteration(now) {
-            let writes = self.connections.values().filter_map(|it| it.open_write(&self.shared));
-            self.shared.progress.set_oldest_write(writes.min());
-        }
+        self.shared.progress.end_iteration(now);
         // Once a client has its reply, `INFO` on any gateway must count the command.
         self.exchange_stats();
+        self.shared.kept_pledges.clear();
     }
 
     /// Delivers the results of requests and units to their owners.
@@ -696,14 +708,17 @@ impl Gateway {
         change(connection, &mut self.shared);
         connection.tend_subscriber(&mut self.shared);
         connection.review_blocking(&mut self.shared);
+        connection.review_kill(&mut self.shared);
         connection.review_trace(&self.shared);
+        connection.publish_write(&self.shared, self.shared.index);
         connection.charge(&mut self.shared.stats);
         if connection.is_gone() {
             // A client that has given up on a slow command must not keep it out of the slow log.
             connection.finish_commands(&mut self.shared);
             connection.session.stop_tracking(&mut self.shared);
-            self.connections.swap_remove(&id);
             self.shared.pool.close_connection(id);
+            connection.session.client.inbox.write().close();
+            self.connections.swap_remove(&id);
             self.shared.executor.escalations.disconnects.remove(&id);
             self.shared.stats.connections = self.connections.len() as u64;
         } else if connection.needs_turn(&self.shared) && !std::mem::replace(&mut connection.is_runnable, true)

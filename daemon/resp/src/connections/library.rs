@@ -26,6 +26,16 @@ enum Timeout {
     Unknown,
 }
 
+/// Whether a library sends commands again by itself, after a timeout or a lost connection. Its standalone, Sentinel and
+/// cluster clients give the same name, so this must hold for all of them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Resends {
+    Never,
+    /// Only on the connection that it opens in place of the lost one.
+    AfterReconnecting,
+    OnAnyConnection,
+}
+
 /// What makes a cluster client fetch the topology before it sends a command to all primaries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Refresh {
@@ -40,8 +50,7 @@ pub(super) struct Library {
     /// It may be phpredis, an old release of any library, or a tool such as `nc` or `redis-cli`.
     pub(super) is_unnamed: bool,
     timeout: Timeout,
-    /// It may send commands again by itself, after a timeout or a lost connection.
-    pub(super) may_resend: bool,
+    pub(super) resends: Resends,
     /// It closes a connection with unanswered commands only after it has given up on them.
     pub(super) awaits_replies: bool,
     /// It takes some errors for results, and resends nothing after a lost connection.
@@ -60,7 +69,7 @@ pub(super) struct Library {
 const OTHER: Library = Library {
     is_unnamed: false,
     timeout: Timeout::Unknown,
-    may_resend: true,
+    resends: Resends::OnAnyConnection,
     awaits_replies: false,
     misreads_errors: false,
     multiplexes: false,
@@ -75,9 +84,11 @@ const BLOCKING: Library = Library { awaits_replies: true, ..PATIENT };
 /// The libraries, by the names that they give in `CLIENT SETINFO LIB-NAME`.
 static LIBRARIES: &[(&[&str], Library)] = &[
     (&[""], Library { is_unnamed: true, ..OTHER }),
-    (&["phpredis"], Library { misreads_errors: true, may_resend: false, ..PATIENT }),
+    (&["phpredis"], Library { misreads_errors: true, resends: Resends::Never, ..PATIENT }),
     (&["go-redis"], Library { timeout: Timeout::PerPipeline, refresh: Refresh::Always, ..BLOCKING }),
-    (&["node-redis", "SE.Redis"], Library { multiplexes: true, may_resend: false, ..PATIENT }),
+    // Only its Sentinel client resends.
+    (&["node-redis"], Library { multiplexes: true, resends: Resends::AfterReconnecting, ..PATIENT }),
+    (&["SE.Redis"], Library { multiplexes: true, resends: Resends::Never, ..PATIENT }),
     (&["Lettuce"], Library { multiplexes: true, ..PATIENT }),
     (
         &["ioredis"],

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use haystack_wire::Instant;
 
 use super::shared::Shared;
 use crate::commands::script::Hash;
@@ -76,14 +77,30 @@ impl Shared {
         }
     }
 
+    /// Empties the cache, after the stored scripts were deleted.
+    pub(super) fn flush_scripts(&self) {
+        let mut flushed_at = self.pool.scripts_flushed_at.write();
+        *flushed_at = self.now.max(*flushed_at);
+        drop(flushed_at);
+        *self.pool.scripts.write() = Default::default();
+    }
+
     /// Caches the sources that a lookup in the cluster has found.
-    pub(super) fn cache_found_scripts(&mut self, replies: &[Reply]) {
+    pub(super) fn cache_found_scripts(&mut self, replies: &[Reply], started: Instant) {
         let [Reply::Array(sources)] = replies else { return };
+        // A lookup that has overlapped a flush must not undo it.
+        if started < *self.pool.scripts_flushed_at.read() {
+            return;
+        }
         for source in sources {
             // Compute the hash instead of trusting the key, since native clients can write script keys too.
             if let Reply::Bulk(source) = source {
                 self.cache_script(Hash::of(source), source);
             }
+        }
+        // Another thread may have flushed the cache since the check above.
+        if started < *self.pool.scripts_flushed_at.read() {
+            self.flush_scripts();
         }
     }
 }

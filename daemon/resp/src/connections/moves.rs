@@ -65,7 +65,7 @@ impl Connection {
         self.is_runnable = false;
         self.output.flush_at = None;
         shared.alarms.extend(self.session.failed_exec.map(|failed| (failed.until, self.id, Alarm::Reaction)));
-        shared.progress.note_write(self.arrival.sent_at);
+        self.handle_inbox(shared);
         // The users may have changed while neither thread had the connection.
         if shared.config.users.is_some() {
             self.renew_user(shared);

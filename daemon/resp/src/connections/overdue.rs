@@ -5,6 +5,7 @@
 //! has sent nothing for 0.5 s after a line. If the gateway lacks the memory to read that far, the equal beginning counts
 //! as a resend.
 
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
@@ -37,6 +38,10 @@ type Content = Prefix<COMPARED_BYTES_MAX>;
 pub(super) struct Attempt {
     pub(super) head: Head,
     pub(super) content: Content,
+    /// When its connection was opened.
+    pub(super) connected_at: Instant,
+    /// A connection that was opened before this time cannot carry its resend.
+    pub(super) reconnects_from: Instant,
     /// An earlier state of `content` that was equal to a listed pipeline, whose resend may be followed by more.
     passed: Option<Content>,
 }
@@ -61,7 +66,7 @@ pub(super) struct Key {
 }
 
 /// What changes while a pipeline is listed.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Entry {
     pub(super) content: Content,
     /// Whether it is one command or transaction, which runs only once all of it has arrived.
@@ -73,6 +78,8 @@ pub(super) struct Entry {
     /// The latest time of a resend on its own connection, where a patient client repeats a pipeline on purpose.
     pub(super) own_until: Instant,
     pub(super) refusals_left: u8,
+    /// See [`Attempt::reconnects_from`].
+    pub(super) reconnects_from: Instant,
 }
 
 /// A connection has at most one entry without an end, and the others expire within seconds.
@@ -106,15 +113,32 @@ impl Attempt {
 }
 
 impl Entry {
-    pub(super) fn running(Attempt { head, content, .. }: Attempt, is_lone: bool, bytes: u64) -> Self {
+    pub(super) fn running(
+        Attempt { head, content, reconnects_from, .. }: Attempt,
+        is_lone: bool,
+        bytes: u64,
+    ) -> Self {
         // Different clients often send the same short pipeline, so it must not refuse many.
         let refusals_left = if head.is_full() { REFUSALS_MAX } else { 1 };
-        Self { content, is_lone, bytes, until: None, own_until: Instant::ZERO, refusals_left }
+        Self {
+            content,
+            is_lone,
+            bytes,
+            until: None,
+            own_until: Instant::ZERO,
+            refusals_left,
+            reconnects_from,
+        }
     }
 
     /// Whether its client may have sent more than has been read.
     const fn may_be_partial(&self) -> bool {
         !self.is_lone && self.content.len >= HEAD_BYTES
+    }
+
+    /// Whether the time or the connection of an attempt shows that it is no resend of this pipeline.
+    fn rules_out(&self, attempt: Attempt, now: Instant) -> bool {
+        self.is_expired(now) || attempt.connected_at < self.reconnects_from
     }
 
     fn is_expired(&self, now: Instant) -> bool {
@@ -166,6 +190,25 @@ impl Overdue {
         attempt.content = attempt.content.extended(bytes);
     }
 
+    /// The earliest time at which any of the pipelines may be resent.
+    pub(super) fn first_due(&mut self, now: Instant) -> Option<Instant> {
+        self.sweep(now);
+        self.entries.keys().map(|key| key.due).min()
+    }
+
+    /// Finds a pipeline that a new one may repeat, if the latter's input has not passed through [`Self::extend`]. Two
+    /// pipelines of different lengths can then be compared only by their heads.
+    pub(super) fn possible_original(&self, new: Key, attempt: Attempt, multiplexes: bool) -> Option<Entry> {
+        let entries = self.entries.range(alike(new)).map(|(_, entry)| *entry);
+        entries.filter(|entry| !entry.rules_out(attempt, new.due)).find(|entry| {
+            match entry.content.len.cmp(&attempt.content.len) {
+                Ordering::Less => multiplexes || entry.may_be_partial(),
+                Ordering::Equal => entry.content == attempt.content,
+                Ordering::Greater => !entry.is_lone,
+            }
+        })
+    }
+
     /// Finds the pipeline that a new one repeats, and counts a refusal, after which its client may resend until `next`.
     /// The new pipeline's `due` is the present. If its rest `is_unreadable`, an equal beginning must suffice.
     pub(super) fn take_original(
@@ -182,7 +225,7 @@ impl Overdue {
             // While a pipeline runs, its client cannot be repeating it after reading its replies.
             let may_be_deliberate =
                 key.connection == new.connection && entry.until.is_some() && entry.own_until <= now;
-            if may_be_deliberate || entry.is_expired(now) {
+            if may_be_deliberate || entry.rules_out(attempt, now) {
                 return false;
             }
             let may_follow = !entry.is_lone && entry.content.len > attempt.content.len;

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use haystack_memory::Budget;
+use haystack_wire::Instant;
 use haystack_wire::ids::{GroupId, NodeId};
 use haystack_wire::message::actions::Action;
 use haystack_wire::message::caches::CacheRules;
@@ -45,6 +46,7 @@ pub struct Pool {
     pub(super) reservations: Reservations,
     /// Script sources by SHA-1 hash.
     pub(super) scripts: Locked<Cache<Hash, Bytes>>,
+    pub(super) scripts_flushed_at: Locked<Instant>,
     pub(super) cursors: Locked<Cursors>,
     pub(super) tickets: Locked<Tickets>,
     pub(super) overdue: Locked<Overdue>,

@@ -1,7 +1,8 @@
 //! Tells whether another thread may have yet to see that a client has given up (docs/internals/redis.md#pipelines-and-resends).
 //!
-//! A client closes its connection before it resends. One thread therefore sees the close first. With several, the thread of
-//! a possible resend waits until those with old, unanswered writes have handled all that arrived before it.
+//! A client closes its connection before it resends. One thread therefore sees the close first. With several, each thread
+//! publishes its unanswered writes. A pipeline that may repeat one waits until that write's thread has handled all that
+//! arrived before it. No other pipeline waits.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,25 +12,36 @@ use std::time::Duration;
 
 use haystack_wire::Instant;
 
-use super::arrival::CLIENT_TIMEOUT_MIN;
+use super::overdue::{Entry, Key, Overdue};
+use crate::locked::Locked;
 
 /// How often a gateway with writes looks for the oldest.
 const REVIEW_PERIOD: Duration = Duration::from_millis(100);
 const NEVER: u64 = u64::MAX;
 
-/// What one thread publishes, in nanoseconds. It fills a cache line, so that threads do not write to the same one.
+/// A pipeline that would be listed as overdue if its client closed the connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct OpenWrite {
+    /// The thread that would see the close.
+    pub(super) thread: usize,
+    pub(super) key: Key,
+    pub(super) entry: Entry,
+}
+
+/// What one thread publishes, with times in nanoseconds. No two threads write to the same cache line.
 #[derive(Debug)]
 #[repr(align(64))]
 pub(super) struct Marks {
-    /// No pipeline that its client may still give up on was sent before this.
-    oldest_write: AtomicU64,
+    open_writes: Locked<Overdue>,
+    /// None of those is resent before this, so other threads rarely need their lock. It changes only under that lock.
+    first_due: AtomicU64,
     /// The thread has handled whatever arrived before this.
     handled_until: AtomicU64,
 }
 
 impl Default for Marks {
     fn default() -> Self {
-        Self { oldest_write: NEVER.into(), handled_until: 0.into() }
+        Self { open_writes: Locked::default(), first_due: NEVER.into(), handled_until: 0.into() }
     }
 }
 
@@ -54,46 +66,50 @@ impl Progress {
         }
     }
 
-    /// This thread's marks, if there are others to read them.
-    fn own(&self) -> Option<&Marks> {
-        self.all.get(self.index).filter(|_| self.all.len() > 1)
-    }
-
-    #[inline]
-    pub(super) fn note_write(&self, sent_at: Instant) {
-        if let Some(own) = self.own().filter(|own| sent_at.as_nanos() < own.oldest_write.load(SeqCst)) {
-            own.oldest_write.store(sent_at.as_nanos(), SeqCst);
+    /// Replaces what a connection has published.
+    pub(super) fn publish(&self, now: Instant, old: Option<OpenWrite>, new: Option<OpenWrite>) {
+        // The new entry comes first, so that the write is visible throughout.
+        if let Some(OpenWrite { thread, key, entry }) = new {
+            let Marks { open_writes, first_due, .. } = &self.all[thread];
+            let mut open_writes = open_writes.write();
+            open_writes.insert(now, key, entry);
+            if key.due.as_nanos() < first_due.load(SeqCst) {
+                first_due.store(key.due.as_nanos(), SeqCst);
+            }
+        }
+        if let Some(old) =
+            old.filter(|old| new.is_none_or(|new| (new.thread, new.key) != (old.thread, old.key)))
+        {
+            self.all[old.thread].open_writes.write().remove(old.key);
         }
     }
 
-    /// Ends a loop iteration, which has asked the kernel for events after the previous one ran. Returns whether it is time to
-    /// [set the oldest write](Self::set_oldest_write).
-    pub(super) fn end_iteration(&mut self, now: Instant) -> bool {
+    /// Ends a loop iteration, which has asked the kernel for events after the previous one ran.
+    pub(super) fn end_iteration(&mut self, now: Instant) {
         let handled_until = std::mem::replace(&mut self.previous_iteration, now);
-        let Some(own) = self.own() else { return false };
+        let Some(own) = self.all.get(self.index).filter(|_| self.all.len() > 1) else { return };
         own.handled_until.store(handled_until.as_nanos(), SeqCst);
-        let is_due = self.review_at <= now && own.oldest_write.load(SeqCst) != NEVER;
-        if is_due {
+        if self.review_at <= now && own.first_due.load(SeqCst) != NEVER {
             self.review_at = now + REVIEW_PERIOD;
+            let mut open_writes = own.open_writes.write();
+            own.first_due.store(open_writes.first_due(now).map_or(NEVER, Instant::as_nanos), SeqCst);
         }
-        is_due
     }
 
-    pub(super) fn set_oldest_write(&self, sent_at: Option<Instant>) {
-        self.own().inspect(|own| own.oldest_write.store(sent_at.map_or(NEVER, Instant::as_nanos), SeqCst));
-    }
-
-    /// Whether no other thread can have missed a client's timeout that happened before this time.
-    pub(super) fn have_others_reached(&mut self, time: Instant) -> bool {
+    /// Searches the open writes of the other threads that may have missed a close before this time. The thread of the
+    /// result is woken.
+    pub(super) fn find_unsettled(
+        &mut self,
+        time: Instant,
+        find: impl Fn(&Overdue) -> Option<Entry>,
+    ) -> Option<Entry> {
         let lags = |marks: &Marks| {
-            marks.oldest_write.load(SeqCst).saturating_add(CLIENT_TIMEOUT_MIN.as_nanos() as u64)
-                <= time.as_nanos()
+            marks.first_due.load(SeqCst) <= time.as_nanos()
                 && marks.handled_until.load(SeqCst) < time.as_nanos()
         };
-        let mut lagging =
-            (0..self.all.len()).filter(|at| *at != self.index && lags(&self.all[*at])).peekable();
-        let have_reached = lagging.peek().is_none();
-        self.lagging.extend(lagging);
-        have_reached
+        let mut lagging = self.all.iter().enumerate().filter(|(at, marks)| *at != self.index && lags(marks));
+        let (thread, entry) = lagging.find_map(|(at, marks)| Some((at, find(&marks.open_writes.read())?)))?;
+        self.lagging.insert(thread);
+        Some(entry)
     }
 }

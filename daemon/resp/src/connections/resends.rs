@@ -11,7 +11,9 @@ use haystack_wire::Instant;
 use super::arrival::{PIECE_BYTES_MIN, PIECE_GAP_MAX};
 use super::awaited::{Awaited, Work};
 use super::connection::Connection;
+use super::library::Resends;
 use super::overdue::{Attempt, Entry, HEAD_BYTES, Head, Key, Match};
+use super::progress::OpenWrite;
 use super::shared::{Alarm, Shared};
 use super::trace::{Resend, Stage, Trace};
 use super::work::ADMITTED;
@@ -25,8 +27,8 @@ const READING_TIME: Duration = Duration::from_millis(700);
 const LATENESS_MAX: Duration = Duration::from_millis(100);
 /// Input that follows such a silence may begin a new pipeline, although the earlier one still runs.
 const SILENCE_MIN: Duration = Duration::from_secs(1);
-/// A pipeline waits for the other threads for at most the timeout divided by this, and asks them this often.
-const THREADS_WAIT_SHARE: u32 = 3;
+/// A pipeline waits for another thread until only its time divided by this is left, and asks it this often.
+const RUNNING_SHARE: u32 = 3;
 const THREADS_POLL_PERIOD: Duration = Duration::from_millis(1);
 /// What libraries send on a timer of their own. It is not resent with the pipeline that it follows.
 const KEEP_ALIVE: &[u8] = b"*1\r\n$4\r\nPING\r\n";
@@ -85,6 +87,10 @@ impl Connection {
             shared.pool.overdue.write().remove(key);
         }
         self.trace = Trace { start: received, received, ..Trace::default() };
+        // The client reconnects only after it has closed this connection, which is still open.
+        if self.session.library.resends == Resends::AfterReconnecting && !self.life.has_closed() {
+            self.trace.attempt.reconnects_from = shared.now;
+        }
     }
 
     /// Notes input that the parser has just received.
@@ -128,6 +134,7 @@ impl Connection {
     }
 
     fn extended(&self, shared: &Shared, mut attempt: Attempt, bytes: &[u8]) -> Attempt {
+        attempt.connected_at = self.session.client.opened;
         if attempt.head.is_full() && !shared.pool.overdue.read().is_empty() {
             let key = self.key(attempt.head, shared.now);
             shared.pool.overdue.read().extend(key, &mut attempt, bytes, self.session.library.multiplexes);
@@ -147,26 +154,44 @@ impl Connection {
         let found =
             shared.pool.overdue.write().take_original(key, attempt, is_unreadable, until + RESEND_DELAY_MAX);
         if let Match::Resend(original) = found {
-            let end = start + original.bytes;
-            // An earlier resend on this connection may still be waiting for its turn.
-            let start = self.trace.resend.map_or(start, |earlier| earlier.start);
-            self.trace.resend = Some(Resend { start, end, until });
+            self.mark_resend(shared, start, original);
         }
         found
     }
 
+    fn mark_resend(&mut self, shared: &Shared, start: u64, original: Entry) {
+        let end = start + original.bytes;
+        // An earlier resend on this connection may still be waiting for its turn.
+        let start = self.trace.resend.map_or(start, |earlier| earlier.start);
+        self.trace.resend = Some(Resend { start, end, until: shared.now + shared.client_timeout() });
+    }
+
+    /// Like [`Self::compare`], for the pipelines whose threads may not have seen their clients give up yet.
+    fn compare_with_threads(&mut self, shared: &mut Shared, attempt: Attempt, start: u64) -> Match {
+        if shared.pool.gateways == 1 || shared.backend.mutation.is("ResendOutrunsClose") {
+            return Match::None;
+        }
+        let since = *self.trace.awaits_threads_since.get_or_insert(shared.now);
+        let key = self.key(attempt.head, since);
+        let multiplexes = self.session.library.multiplexes;
+        let original =
+            shared.progress.find_unsettled(since, |open| open.possible_original(key, attempt, multiplexes));
+        let Some(original) = original else { return Match::None };
+        if shared.now + self.deadline.saturating_since(since) / RUNNING_SHARE < self.deadline {
+            shared.alarms.insert((shared.now + THREADS_POLL_PERIOD, self.id, Alarm::Resume));
+            return Match::Undecided;
+        }
+        // Only the stalled thread can tell. `UNCERTAIN` is true either way, whereas `TRYAGAIN` would deny the original.
+        self.mark_resend(shared, start, original);
+        Match::Resend(original)
+    }
+
     /// Like [`Self::compare`], for input whose first command is about to run. It is undecided only while more may arrive.
     fn compare_at_start(&mut self, shared: &mut Shared, attempt: Attempt, start: u64) -> Match {
-        // Another thread may not have seen the close of the original yet. The wait is bounded, so that a stalled thread
-        // cannot make this pipeline time out.
-        if shared.pool.gateways > 1 && !shared.backend.mutation.is("ResendOutrunsClose") {
-            let since = *self.trace.awaits_threads_since.get_or_insert(shared.now);
-            if shared.now < since + shared.config.timeout / THREADS_WAIT_SHARE
-                && !shared.progress.have_others_reached(since)
-            {
-                shared.alarms.insert((shared.now + THREADS_POLL_PERIOD, self.id, Alarm::Resume));
-                return Match::Undecided;
-            }
+        // A thread lists a pipeline before it withdraws the open write, so this order of lookups misses neither.
+        let found = self.compare_with_threads(shared, attempt, start);
+        if !matches!(found, Match::None) {
+            return found;
         }
         let found = self.compare(shared, attempt, start, false);
         if !matches!(found, Match::Undecided) {
@@ -247,7 +272,6 @@ impl Connection {
 
     /// Lists the pipeline if the work that begins now may end after the timeout of an unknown library.
     pub(super) fn list_if_slow(&mut self, shared: &Shared) {
-        shared.progress.note_write(self.arrival.sent_at);
         if self.session.library.is_known() || !self.session.is_guarded(shared) {
             return;
         }
@@ -270,15 +294,30 @@ impl Connection {
         }
     }
 
-    /// When the client sent a pipeline that would be listed if it closed the connection now.
-    pub(super) fn open_write(&self, shared: &Shared) -> Option<Instant> {
-        let sent_at = self.arrival.sent_at;
-        match self.trace.stage {
-            Stage::Compared | Stage::Slow(_) => self.arrival.may_have_written(),
-            Stage::Unread => shared.now < sent_at + shared.client_timeout() + RESEND_DELAY_MAX,
-            _ => false,
+    /// Shows the other threads a pipeline that `thread` would list if its client closed the connection now. This runs
+    /// after every event, and so before the driver sends a write.
+    #[inline]
+    pub(super) fn publish_write(&mut self, shared: &Shared, thread: usize) {
+        if shared.pool.gateways == 1 {
+            return;
         }
-        .then_some(sent_at)
+        let (due, until) = if self.trace.stage == Stage::Unread {
+            let due = self.arrival.sent_at + shared.client_timeout();
+            (due, Some(due + RESEND_DELAY_MAX))
+        } else {
+            (self.arrival.patience_end(), None)
+        };
+        let is_open = matches!(self.trace.stage, Stage::Compared | Stage::Slow(_) | Stage::Unread)
+            && self.arrival.may_have_written()
+            && !self.is_gone();
+        let open = is_open.then(|| OpenWrite {
+            thread,
+            key: self.key(self.trace.attempt.head, due),
+            entry: Entry { until, ..self.trace.entry() },
+        });
+        if open != self.open_write {
+            shared.progress.publish(shared.now, std::mem::replace(&mut self.open_write, open), open);
+        }
     }
 
     /// Follows the end of the pipeline and of the connection. This runs after every event.

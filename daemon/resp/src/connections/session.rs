@@ -8,7 +8,8 @@ use haystack_wire::Instant;
 use haystack_wire::database::Database;
 
 use super::clients::Client;
-use super::library::Library;
+use super::effects::Effects;
+use super::library::{Library, Resends};
 use super::sentinel::Listener;
 use super::shared::{Port, Shared};
 use super::subscriber::Subscriber;
@@ -47,6 +48,10 @@ pub(super) struct Session {
     pub(super) failed_exec: Option<FailedExec>,
     /// How many of the next replies `CLIENT REPLY` has silenced.
     pub(super) muted_replies: u64,
+    /// What the current command has asked of other connections.
+    pub(super) effects: Effects,
+    /// Whether the current command has killed its own connection.
+    pub(super) is_killed: bool,
     multi: Option<Multi>,
     watches: Watches,
 }
@@ -120,6 +125,8 @@ impl Session {
             exec: None,
             failed_exec: None,
             muted_replies: 0,
+            effects: Effects::default(),
+            is_killed: false,
             multi: None,
             watches: Watches::default(),
         }
@@ -257,11 +264,16 @@ impl Session {
         }
     }
 
+    pub(super) fn set_effects(&mut self, effects: Effects) {
+        self.is_killed |= effects.kills_caller;
+        self.effects = effects;
+    }
+
     pub(super) fn user_name(&self) -> &str {
         self.user.as_ref().map_or("", |user| &user.name)
     }
 
     pub(super) const fn is_guarded(&self, shared: &Shared) -> bool {
-        shared.config.guards_resends && self.library.may_resend
+        shared.config.guards_resends && !matches!(self.library.resends, Resends::Never)
     }
 }

@@ -12,9 +12,10 @@ use haystack_wire::message::large::LEVEL_LARGE;
 use haystack_wire::sorted::SortedSet;
 
 use super::blocked::BlockedClients;
-use super::clients::Interrupt;
+use super::confirmation::Pledge;
 use super::flushing_scripts::FlushingScripts;
 use super::holders::Holders;
+use super::interrupts::Interrupt;
 use super::memory::Memory;
 use super::pool::Pool;
 use super::progress::Progress;
@@ -124,6 +125,8 @@ pub(super) struct Shared {
     /// The feature level as far as the node knows it.
     pub(super) node_level: u32,
     pub(super) interrupts: VecDeque<Interrupt>,
+    /// The requests that this iteration has applied. They are confirmed at its end, when the statistics show them too.
+    pub(super) kept_pledges: Vec<Pledge>,
     /// The connections that move to another thread, each with that thread.
     pub(super) departures: VecDeque<(ConnectionId, usize)>,
     pub(super) progress: Progress,

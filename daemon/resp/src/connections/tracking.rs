@@ -1,8 +1,8 @@
 //! Tracks a connection's commands, and sends it invalidations (docs/internals/redis.md#client-side-caching).
 
 use super::awaited::{Form, Work};
-use super::clients::{Action, Interrupt};
 use super::connection::Connection;
+use super::interrupts::Action;
 use super::session::Session;
 use super::shared::Shared;
 use super::subscriptions::push;
@@ -102,7 +102,7 @@ impl Connection {
         if shared.pool.clients.read().contains_key(&target.id) {
             let action =
                 target.backlog.admit(invalidation).map(|it| Action::Invalidate(it, user.name.clone()));
-            let interrupt = action.map(|action| Interrupt::new(target, action));
+            let interrupt = action.and_then(|action| target.inbox.write().push(action));
             return shared.interrupts.extend(interrupt);
         }
         tracked.is_redirect_broken = true;

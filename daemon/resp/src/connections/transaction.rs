@@ -7,6 +7,7 @@ use bytes::Bytes;
 use super::awaited::{Form, Work};
 use super::connection::Connection;
 use super::deferred::{self, check_op, deferrable};
+use super::effects::Effects;
 use super::loads::Loads;
 use super::scripts;
 use super::session::Multi;
@@ -47,7 +48,25 @@ impl Connection {
         Ok(())
     }
 
-    pub(super) fn execute(&mut self, shared: &mut Shared) -> Result<Work, Reply> {
+    /// `EXEC`.
+    pub(super) fn begin_transaction(&mut self, shared: &mut Shared, position: u64) -> Result<(), Reply> {
+        self.session.user()?;
+        // A queued SELECT applies to the later commands, but lasts only if the transaction succeeds.
+        let before = self.session.database;
+        let mut effects = Vec::new();
+        let work = self.execute(shared, &mut effects);
+        let after = std::mem::replace(&mut self.session.database, before);
+        self.session.exec.iter_mut().for_each(|exec| exec.database = after);
+        if effects.is_empty() || self.refusal(shared, position).is_some() {
+            self.begin(shared, work?, position);
+        } else {
+            // The writes wait too, so that a push does not serve a client which the transaction has unblocked.
+            self.await_effects(shared, work?, effects);
+        }
+        Ok(())
+    }
+
+    fn execute(&mut self, shared: &mut Shared, effects: &mut Vec<(usize, Effects)>) -> Result<Work, Reply> {
         self.session.multi().ok_or(Reply::error("ERR EXEC without MULTI"))?;
         let (multi, watches) = self.session.end_transaction();
         if let Some(Multi { failure: Some(failure), .. }) = &multi {
@@ -79,6 +98,9 @@ impl Connection {
                 Kind::Eval { .. } => self.session.eval(shared, command, words, &mut loads, at),
                 _ => self.session.step(shared, command, words),
             };
+            if !self.session.effects.is_empty() {
+                effects.push((steps.len(), std::mem::take(&mut self.session.effects)));
+            }
             contexts.extend(defers.then(|| self.session.context(shared)));
             let step = step.unwrap_or_else(Step::Reply);
             if let Step::Reply(Reply::Refused(error)) = step {

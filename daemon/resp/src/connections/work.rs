@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use haystack_client_core::data::Answer;
 
+use super::announcements::Announcement;
 use super::awaited::{Awaited, Form, Walking, Work};
 use super::connection::Connection;
 use super::pipeline::Budget;
@@ -11,7 +12,6 @@ use crate::commands::blocking::Blocking;
 use crate::commands::op::Op;
 use crate::commands::view::Listing;
 use crate::execution::backend::{Failure, Owner, UncertainWrite, map_request};
-use crate::execution::pubsub::Setting;
 use crate::execution::scan::Walk;
 use crate::execution::task::{Call, Io, Outcome, Task};
 use crate::execution::unit::{Done, Kind, Step};
@@ -196,7 +196,8 @@ impl Connection {
 
     /// Continues whatever has waited for a time.
     pub(super) fn resume(&mut self, shared: &mut Shared) {
-        match self.awaited.take_if(|awaited| matches!(awaited, Awaited::Task(_))) {
+        match self.awaited.take_if(|awaited| matches!(awaited, Awaited::Task(_) | Awaited::Effects(_))) {
+            Some(Awaited::Effects(unconfirmed)) => self.review_effects(shared, unconfirmed),
             Some(Awaited::Task(task)) => self.run_task(shared, task, None),
             _ => self.resume_comparison(shared),
         }
@@ -239,6 +240,9 @@ impl Connection {
             None => {
                 self.running_bytes = walking.status.read().bytes;
                 self.awaited = Some(Awaited::Walk(walking));
+            }
+            Some((walk, Ok(()))) if walk.is_of_scripts() => {
+                self.announce(shared, Announcement::ScriptsFlushed)
             }
             Some((walk, Ok(()))) => self.reply(&walk.finish(&mut shared.pool.cursors.write())),
             Some((walk, Err(failure))) if walk.has_deleted() => {
@@ -344,8 +348,7 @@ impl Connection {
                 self.reply(&reply);
             }
             (Form::EventClasses(classes), Ok(_)) => {
-                Setting::handle_stored(&shared.backend.audience, classes);
-                self.reply(&OK);
+                self.announce(shared, Announcement::EventClasses(classes))
             }
             (form, Ok(Done::Encoded(chunks))) => {
                 match form {
@@ -365,7 +368,7 @@ impl Connection {
             }
             (Form::Load(loads), Ok(Done::Replies(replies))) => self.reply(&loads.finish(shared, replies)[0]),
             (Form::Lookup(request), Ok(Done::Replies(replies))) => {
-                shared.cache_found_scripts(&replies);
+                shared.cache_found_scripts(&replies, self.started);
                 self.input.held = Some(request);
             }
             (Form::Run(count), Ok(Done::Replies(replies))) if self.lacks_room_for(shared, &replies) => {

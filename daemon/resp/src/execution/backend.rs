@@ -363,7 +363,7 @@ impl Failure {
             }
             Self::Refused(error) => error.clone().into(),
             Self::Resent => Reply::error(
-                "UNCERTAIN refused as a resend after a timeout; the first attempt may have been applied. Raise the client's \
+                "UNCERTAIN refused as a possible resend; the first attempt may have been applied. Raise the client's \
                  timeout, or see the daemon's `resp_resend_guard`",
             ),
             Self::Uncertain(None) => {

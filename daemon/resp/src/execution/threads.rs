@@ -1,16 +1,17 @@
 //! Which of a daemon's threads does what (docs/internals/redis.md#threads).
 //!
-//! With `resp_threads`, each thread has its own gateway. Three rules keep the threads from competing, and from reordering
+//! With `resp_threads`, each thread has its own gateway. Four rules keep the threads from competing, and from reordering
 //! what clients can observe:
 //!
 //! - Each partition belongs to one thread, which runs all optimistic writes for it in the leader's daemon. The other
 //!   threads *delegate* their units to that thread, so they never compete for a key. Direct units and reads run where
 //!   they arrive.
-//! - The first thread has all blocked clients, and so knows their order. A connection moves there when it blocks, or
-//!   writes to a key that a client waits for, and later moves back. A connection that subscribes or tracks keys stays
-//!   where it is.
-//! - A pipeline that may be a resend waits until the other threads have seen every close that arrived before it, for at
-//!   most a third of the timeout (`connections/progress.rs`).
+//! - The first thread has all blocked clients, and orders them by the kernel's timestamps of their input. A connection
+//!   moves there when it blocks, or writes to a key that a client waits for, and later moves back. A connection that
+//!   subscribes or tracks keys stays where it is.
+//! - A pipeline that may repeat an unanswered one of another thread waits until that thread has seen every close that
+//!   arrived before it. If that takes too long, it is refused (`connections/progress.rs`).
+//! - A command that affects a connection is answered only once that has confirmed it (`connections/confirming.rs`).
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU32;

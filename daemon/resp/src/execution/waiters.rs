@@ -129,9 +129,12 @@ impl Waiters {
         self.served.trim(bytes)
     }
 
-    pub(crate) const fn arrive(&mut self, id: ConnectionId) -> Place {
-        self.last_arrival += 1;
-        (self.last_arrival, id)
+    /// Commands from several threads get here in any order, so they are placed by the timestamp of their input. One
+    /// without a timestamp goes behind all others.
+    pub(crate) fn arrive(&mut self, id: ConnectionId, timestamp: Option<u64>) -> Place {
+        let arrival = timestamp.unwrap_or(self.last_arrival + 1);
+        self.last_arrival = self.last_arrival.max(arrival);
+        (arrival, id)
     }
 
     pub(super) fn has_lines(&self) -> bool {

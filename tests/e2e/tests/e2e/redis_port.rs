@@ -23,6 +23,7 @@ mod pubsub;
 pub(crate) mod raw;
 mod redis_rs_cluster;
 mod soak;
+mod stalled_threads;
 mod threads;
 mod types;
 mod undeclared;

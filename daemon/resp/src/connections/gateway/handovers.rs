@@ -8,8 +8,7 @@ use crate::connections::connection::Connection;
 use crate::execution::backend::ConnectionId;
 use crate::execution::executor::Delegation;
 
-/// A message that the driver must pass to [`Gateway::handle_handover`]. Those to one gateway must stay in order, and must
-/// precede the later [interrupts](Gateway::poll_interrupt) to it.
+/// A message that the driver must pass to [`Gateway::handle_handover`]. Those to one gateway must stay in order.
 #[derive(Debug)]
 pub struct Handover {
     /// The recipient's index in the pool.
@@ -47,7 +46,7 @@ impl Gateway {
         }
         if let Some((id, gateway)) = self.shared.departures.pop_front() {
             return self
-                .depart(id)
+                .depart(id, gateway)
                 .map(|connection| Handover { gateway, content: Content::Connection(connection) });
         }
         self.shared.progress.lagging.pop_first().map(|gateway| Handover { gateway, content: Content::Wake })
@@ -55,12 +54,13 @@ impl Gateway {
 
     /// Takes a connection out of this gateway. One that has closed meanwhile ends here.
     #[cold]
-    fn depart(&mut self, id: ConnectionId) -> Option<Box<Connection>> {
+    fn depart(&mut self, id: ConnectionId, gateway: usize) -> Option<Box<Connection>> {
         if !self.connections.get(&id)?.life.is_serving() {
             self.update(id, Connection::arrive);
             return None;
         }
         let mut connection = self.connections.swap_remove(&id)?;
+        connection.publish_write(&self.shared, gateway);
         connection.discharge(&mut self.shared.stats);
         self.shared.stats.connections = self.connections.len() as u64;
         self.publish_stats();

@@ -1,22 +1,58 @@
 //! The questions that this gateway asks other daemons, and those that it answers for its own.
 
 use haystack_wire::Instant;
-use haystack_wire::message::inspection::{Activity, Findings, Question, RedisCommand};
+use haystack_wire::message::inspection::{Activity, Findings, Question, RedisCommand, Share};
 
 use super::Gateway;
+use crate::connections::announcements::Announcement;
 use crate::connections::awaited::{Awaited, Form};
+use crate::connections::effects::{Effects, POLL_PERIOD, unconfirmed_by_daemon};
 use crate::connections::sentinel_commands::failover_reply;
 use crate::connections::slow_log::anonymize;
 use crate::execution::backend::Failure;
+use crate::protocol::reply::OK;
 
 /// The size at which an answer is continued in another one.
 const PAGE_BYTES: usize = 256 << 10;
 /// Another daemon may use the timeout divided by this for each of its answers.
 const TIMEOUT_SHARE: u32 = 3;
 
+/// An answer to another daemon, which must not overtake the effects of its question.
+#[derive(Debug)]
+pub struct PendingFindings {
+    findings: Findings,
+    effects: Effects,
+    until: Instant,
+}
+
+impl PendingFindings {
+    /// When to ask again, or `None` if it is time to [finish](Self::finish).
+    pub fn poll_timeout(&self, now: Instant) -> Option<Instant> {
+        (now < self.until && self.effects.is_pending()).then(|| now + POLL_PERIOD)
+    }
+
+    /// The answer to send. There is none for unconfirmed effects, so that the asker counts this daemon as silent.
+    pub fn finish(self) -> Option<Findings> {
+        let is_confirmed = self.effects.unconfirmed() == 0;
+        let findings =
+            if self.effects.has_missed() { Findings::Share(Share::default()) } else { self.findings };
+        is_confirmed.then_some(findings)
+    }
+}
+
 impl Gateway {
     /// Answers a question to this daemon's Redis port. The node has checked the client's right to ask it.
-    pub fn inspect(&mut self, question: &Question, is_admin: bool) -> Findings {
+    pub fn inspect(&mut self, question: &Question, is_admin: bool) -> PendingFindings {
+        let mut effects = Effects::default();
+        let findings = self.find(question, is_admin, &mut effects);
+        PendingFindings {
+            findings,
+            effects,
+            until: self.shared.now + self.shared.config.timeout / TIMEOUT_SHARE,
+        }
+    }
+
+    fn find(&mut self, question: &Question, is_admin: bool, effects: &mut Effects) -> Findings {
         let now = self.shared.now;
         let pool = &self.shared.pool;
         match question {
@@ -32,8 +68,12 @@ impl Gateway {
             Question::Redis(command) if command.words == RedisCommand::PASSWORDS => {
                 Findings::Share(pool.count_passwords())
             }
+            Question::Redis(command) if let Some(announcement) = Announcement::parse(&command.words) => {
+                announcement.apply(&self.shared);
+                Findings::Share(Share::default())
+            }
             Question::Redis(command) => {
-                self.shared.share(command, PAGE_BYTES).map_or(Findings::Absent, Findings::Share)
+                self.shared.share(command, PAGE_BYTES, effects).map_or(Findings::Absent, Findings::Share)
             }
             Question::Requests | Question::Sizes { .. } => Findings::Absent,
         }
@@ -48,11 +88,14 @@ impl Gateway {
         {
             // The callers of a round share its reply, except that only administrators see other users' clients.
             let mut replies = [None, None];
+            let have_all_answered = total.as_ref().is_some_and(|it| it.silent == 0);
             for id in ids {
                 self.update(id, |connection, shared| {
                     let awaited = connection.awaited.take();
                     if let Some(Awaited::Ping(node)) = awaited {
-                        connection.handle_ping(shared, node, total.as_ref().is_some_and(|it| it.silent == 0));
+                        connection.handle_ping(shared, node, have_all_answered);
+                    } else if let Some(Awaited::Announcement) = awaited {
+                        connection.reply(&if have_all_answered { OK } else { unconfirmed_by_daemon() });
                     } else if let Some(Awaited::Failover) = awaited {
                         connection.reply(&failover_reply(total.as_ref()));
                     } else if let Some(Awaited::Survey(command)) = awaited {
@@ -63,11 +106,19 @@ impl Gateway {
                             return connection.fail(shared, &Form::Single, &failure);
                         };
                         let shows_clients = connection.session.sees_clients(&command);
-                        connection.reply(replies[usize::from(shows_clients)].get_or_insert_with(|| {
+                        // A command with effects names its caller, and so has its round to itself.
+                        let mut effects = Effects::default();
+                        let reply = replies[usize::from(shows_clients)].get_or_insert_with(|| {
                             shared
-                                .conclude(&command, total.clone(), shows_clients)
+                                .conclude(&command, total.clone(), shows_clients, &mut effects)
                                 .unwrap_or_else(|error| error)
-                        }));
+                        });
+                        connection.session.set_effects(effects);
+                        if connection.session.effects.is_empty() {
+                            connection.reply(reply);
+                        } else {
+                            connection.reply_when_confirmed(shared, reply.clone());
+                        }
                     }
                 });
                 self.enforce_memory_limit();

@@ -124,7 +124,7 @@ fn a_push_waits_until_the_pop_that_it_wakes_is_parked() {
     let Op::Family(request) = op("BLPOP q 0") else { panic!("no family") };
     let command = Blocking::of(&request).unwrap();
     let push = ConnectionId(2);
-    let place = executor.waiters.arrive(OWNER);
+    let place = executor.waiters.arrive(OWNER, None);
     executor.waiters.sleep(place, &command, &[KeyState { len: 0, token: None }]);
     executor.submit(backend, Unit { owner: push, ..unit("RPUSH q 1") });
     assert!(matches!(executor.states.all[&push], State::Deferred(_)));

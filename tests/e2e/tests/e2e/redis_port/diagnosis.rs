@@ -78,6 +78,19 @@ fn client_commands_reach_other_daemons_and_skip_a_frozen_one() {
 }
 
 #[test]
+fn script_flush_and_notification_settings_reach_all_daemons_before_their_reply() {
+    let store = Store::start(&[]);
+    let [mut admin, mut others @ ..] = connect_all(&store);
+    for (redis, classes) in others.iter_mut().zip(["xE", "gK"]) {
+        assert_eq!(redis.ask(&["EVAL", "return 1", "0"]), ":1");
+        assert_eq!(admin.pipeline("SCRIPT FLUSH"), "+OK");
+        assert_eq!(redis.pipeline("SCRIPT EXISTS e0e1f9fabfc9d4800c877a703b823ac0578ff8db"), "*1 :0");
+        assert_eq!(admin.ask(&["CONFIG", "SET", "notify-keyspace-events", classes]), "+OK");
+        assert!(redis.pipeline("CONFIG GET notify-keyspace-events").ends_with(classes));
+    }
+}
+
+#[test]
 #[ignore = "tests/run redis"]
 fn top_and_status_show_the_load_of_redis_and_native_clients() {
     let mut store = Store::start(&[]);

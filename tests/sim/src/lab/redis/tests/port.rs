@@ -27,6 +27,7 @@ mod pubsub;
 mod resends;
 mod store;
 mod streams_and_bits;
+mod threads;
 mod types;
 mod undeclared;
 

@@ -45,6 +45,8 @@ struct Socket {
     /// `None` once the gateway has closed the connection, or has died.
     id: Option<ConnectionId>,
     unsent: Vec<u8>,
+    /// When the client last sent bytes.
+    sent_at: u64,
     received: VecDeque<u8>,
     client: ClientSide,
     /// Whether the gateway has read the end of the input.
@@ -86,6 +88,9 @@ impl Socket {
         let len = self.unsent.len().min(READ_BYTES);
         self.has_ended = len == 0;
         gateway.handle_input(id, self.unsent.drain(..len).as_slice());
+        if gateway.wants_timestamps() {
+            gateway.handle_timestamp(id, self.sent_at);
+        }
         true
     }
 }
@@ -127,8 +132,17 @@ impl Lab {
             match &mut host.process {
                 Process::Gateway(_) if host.pauses > 0 => {}
                 Process::Gateway(driver) if host.boot == socket.boot => {
-                    driver.threads.gateway(0).set_time(host.clock.at(now));
-                    if socket.exchange(driver.threads.gateway(0), self.sends_receipts) {
+                    // The bytes wait while the connection moves, or its thread stands still.
+                    let thread = driver
+                        .threads
+                        .serving()
+                        .position(|it| socket.id.is_some_and(|id| it.has_connection(id)));
+                    let Some(thread) = thread.filter(|it| driver.threads.runs_from(*it, now) == now) else {
+                        continue;
+                    };
+                    let gateway = driver.threads.gateway(thread);
+                    gateway.set_time(host.clock.at(now));
+                    if socket.exchange(gateway, self.sends_receipts) {
                         host.idle_turns = 0;
                         world.schedule_turn(socket.host);
                         is_moving = true;
@@ -167,19 +181,28 @@ pub(super) struct Pipe {
 }
 
 impl Pipe {
-    /// Connects to the gateway on a host.
-    pub(super) fn open(shared: &Rc<RefCell<Lab>>, host: usize) -> Self {
+    /// Connects to a thread of the gateway on a host.
+    pub(super) fn open(shared: &Rc<RefCell<Lab>>, host: usize, thread: usize) -> Self {
         let lab = &mut *shared.borrow_mut();
         lab.last_port += 1;
         let port = lab.last_port;
         let [local, remote] = [6379, port].map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
         let boot = lab.sim.world.hosts[host].boot;
         let now = lab.sim.world.hosts[host].clock.at(lab.sim.world.now());
-        let gateway = lab.driver(host).threads.gateway(0);
+        let gateway = lab.driver(host).threads.gateway(thread);
         gateway.set_time(now);
         let id = Some(gateway.handle_connect(Port::Standalone, local, remote).expect("there is room"));
         let (unsent, received) = Default::default();
-        let socket = Socket { host, boot, id, unsent, received, client: ClientSide::Open, has_ended: false };
+        let socket = Socket {
+            host,
+            boot,
+            id,
+            unsent,
+            sent_at: 0,
+            received,
+            client: ClientSide::Open,
+            has_ended: false,
+        };
         lab.sockets.insert(port, socket);
         Self { lab: Rc::clone(shared), port }
     }
@@ -213,6 +236,7 @@ impl Write for Pipe {
         socket.id.ok_or(ErrorKind::BrokenPipe)?;
         let len = bytes.len().min(BUFFER_BYTES - socket.unsent.len());
         socket.unsent.extend_from_slice(&bytes[..len]);
+        lab.socket(self.port).sent_at = lab.sim.world.now();
         Ok(len)
     }
 

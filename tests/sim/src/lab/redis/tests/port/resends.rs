@@ -87,7 +87,7 @@ fn different_bytes_are_never_a_resend() {
 
 #[test]
 #[ignore = "tests/run simulations"]
-fn the_same_bytes_are_refused_only_from_a_library_that_may_resend() {
+fn the_same_bytes_are_refused_only_from_a_library_that_may_resend_on_an_older_connection() {
     let store = start();
     let count: Shape = |_| vec![words("INCR hits")];
     for library in ["node-redis", "SE.Redis", "phpredis"] {
@@ -139,6 +139,22 @@ fn a_resend_is_refused_despite_pauses_and_other_commands() {
         reply_to_resend("Lettuce", &[&job], &[&[&job[..], &ping].concat()], 100 * MILLIS),
     ];
     assert!(replies.iter().all(|reply| reply.starts_with("-UNCERTAIN")), "{replies:?}");
+}
+
+#[test]
+fn node_redis_is_refused_only_on_a_connection_that_may_replace_the_lost_one() {
+    let store = start();
+    let mut older = workers(&store, "node-redis");
+    check(&mut older[0], "SET hits 0", "+OK");
+    [1, 2].into_iter().for_each(|daemon| store.set_paused(daemon, true));
+    send_all(&mut older[0], &[words("INCR hits")]);
+    store.pass(600 * MILLIS);
+    older.remove(0);
+    store.pass(100 * MILLIS);
+    [1, 2].into_iter().for_each(|daemon| store.set_paused(daemon, false));
+    assert_eq!(older[0].ask(&["INCR", "hits"]), ":2");
+    let reply = workers(&store, "node-redis")[0].ask(&["INCR", "hits"]);
+    assert!(reply.starts_with("-UNCERTAIN"), "{reply}");
 }
 
 /// Sends a write of go-redis during a `stall`, and closes the connection after `closed_after`, when the write has been answered.

@@ -49,6 +49,7 @@ pub(super) enum Redelivery {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Settings {
     pub(super) daemons: usize,
+    pub(super) threads: usize,
     pub(super) replicas: u32,
     pub(super) partitions: u32,
     pub(super) is_durable: bool,
@@ -64,6 +65,7 @@ impl Default for Settings {
         let is_durable = std::env::var_os("HAYSTACK_IN_MEMORY").is_none();
         Self {
             daemons: 3,
+            threads: 1,
             replicas: 3,
             partitions: 4,
             is_durable,
@@ -115,6 +117,7 @@ impl Settings {
             timeout: TIMEOUT,
             batches: true,
             executors: self.daemons,
+            further_threads: self.threads - 1,
             withdraws: true,
             redelivers: self.redelivery != Redelivery::Off,
             value_limit: Some(self.value_limit),
@@ -177,7 +180,18 @@ impl Store {
     /// Connects to a daemon, once that accepts clients.
     pub(super) fn raw(&self, daemon: usize) -> Raw {
         self.until("a Redis port", || self.serves(daemon));
-        Raw::new(Pipe::open(&self.lab, self.gateway_host(daemon)))
+        Raw::new(Pipe::open(&self.lab, self.gateway_host(daemon), 0))
+    }
+
+    /// Connects to a thread of the first daemon.
+    pub(super) fn on_thread(&self, thread: usize) -> Raw {
+        Raw::new(Pipe::open(&self.lab, self.gateway_host(0), thread))
+    }
+
+    /// Stops a thread of the first daemon for this many nanoseconds from now.
+    pub(super) fn stall(&self, thread: usize, nanos: u64) {
+        let until = self.now() + nanos;
+        self.with_gateway(0, |driver| driver.threads.stall(thread, until));
     }
 
     /// Connects to the first daemon as a [`user`].
@@ -197,7 +211,7 @@ impl Store {
         }
     }
 
-    fn now(&self) -> u64 {
+    pub(super) fn now(&self) -> u64 {
         self.inspect(World::now)
     }
 
