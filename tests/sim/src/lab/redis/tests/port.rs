@@ -31,6 +31,7 @@ mod resends;
 mod reserved;
 mod store;
 mod streams_and_bits;
+mod threads;
 mod tickets;
 mod types;
 mod uncertain;
