@@ -51,9 +51,11 @@ impl Announcement {
 impl Connection {
     /// Ends the running command once all daemons have applied its announcement.
     pub(super) fn announce(&mut self, shared: &mut Shared, announcement: Announcement) {
+        // Applications set the classes at each start. If that changes nothing, a silent daemon has nothing to miss.
+        let is_news = !matches!(announcement, Announcement::EventClasses(it) if it == shared.backend.audience.classes());
         announcement.apply(shared);
         let command = RedisCommand { words: announcement.words(), owner: None, caller: None, after: None };
         shared.surveys.join(shared.now, self.id, &command);
-        self.awaited = Some(Awaited::Announcement);
+        self.awaited = Some(Awaited::Announcement { is_news });
     }
 }

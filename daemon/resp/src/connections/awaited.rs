@@ -106,7 +106,9 @@ pub(super) enum Awaited {
     /// The command waits for the results of the other daemons.
     Survey(Box<RedisCommand>),
     /// The command waits until the other daemons have applied its announcement.
-    Announcement,
+    Announcement {
+        is_news: bool,
+    },
     Effects(Box<Unconfirmed>),
     /// The held request for the Sentinel primary waits for an answer from that daemon.
     Ping(NodeId),
@@ -114,6 +116,8 @@ pub(super) enum Awaited {
     Failover,
     /// The uncertain write with this ID is being resolved, so that it cannot apply after this work.
     Fence(u64, Box<Work>),
+    /// The same before the kill of the connection is confirmed.
+    LastFence(u64),
 }
 
 impl Awaited {

@@ -10,6 +10,7 @@ use super::effects::{Effects, POLL_PERIOD};
 use super::interrupts::Action;
 use super::shared::{Alarm, Shared};
 use super::work::ADMITTED;
+use crate::execution::backend::Owner;
 use crate::execution::unit::Step;
 use crate::protocol::reply::Reply;
 
@@ -17,6 +18,8 @@ use crate::protocol::reply::Reply;
 const WAIT_SHARE: u32 = 2;
 /// It waits this long even if other daemons have used up its time.
 const WAIT_MIN: Duration = Duration::from_millis(20);
+/// How long a killed connection keeps its place while it fences an uncertain write.
+const FENCE_TIME: Duration = Duration::from_secs(60);
 
 impl Connection {
     /// Sends the reply to a command once its effects are confirmed.
@@ -69,9 +72,30 @@ impl Connection {
         }
     }
 
+    pub(super) fn handle_last_fence(&mut self, id: u64, is_answered: bool) {
+        self.uncertain_writes.settle(id);
+        if let Some(kill) = self.killed.as_ref().filter(|_| !is_answered) {
+            kill.report(Outcome::Uncertain);
+        }
+    }
+
     /// Confirms a kill once the connection can change no more data. This runs after every event.
     #[inline]
     pub(super) fn review_kill(&mut self, shared: &mut Shared) {
+        if self.killed.is_some()
+            && let Some(uncertain) = self.uncertain_writes.first()
+        {
+            if self.awaited.is_none() {
+                self.awaited = Some(Awaited::LastFence(uncertain.id));
+                shared.backend.resolve(
+                    Owner::Connection(self.id),
+                    uncertain.clone(),
+                    shared.now + FENCE_TIME,
+                );
+                self.detach();
+            }
+            return;
+        }
         // Work that has not begun is refused by now. So two connections that kill each other do not wait for each other.
         let is_harmless = |_: &mut _| match self.awaited {
             Some(Awaited::Blocked(_) | Awaited::Task(_)) => false,

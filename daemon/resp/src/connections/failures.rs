@@ -22,8 +22,10 @@ impl Connection {
     /// Answers the running commands with an error, or closes the connection if the client had better try another daemon.
     pub(super) fn fail(&mut self, shared: &mut Shared, form: &Form, failure: &Failure) {
         self.arrival.active_at = shared.now;
-        if let (Some(kill), Failure::Uncertain(_)) = (&self.killed, failure) {
-            kill.report(Outcome::Uncertain);
+        match (failure, &self.killed) {
+            (Failure::Uncertain(None), Some(kill)) => kill.report(Outcome::Uncertain),
+            (Failure::Uncertain(uncertain), _) => self.uncertain_writes.add(uncertain.clone()),
+            _ => {}
         }
         match failure {
             Failure::Uncertain(_) | Failure::Resent => self.arrival.begin_work(true),
@@ -115,7 +117,6 @@ impl Connection {
         match failure {
             Failure::Refused(_) | Failure::Skipped => return,
             Failure::Unsettled => self.uncertain_writes.blocks_scripts = true,
-            Failure::Uncertain(uncertain) => self.uncertain_writes.add(uncertain.clone()),
             _ => {}
         }
         if !goes_on {

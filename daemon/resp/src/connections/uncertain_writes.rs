@@ -35,6 +35,10 @@ impl UncertainWrites {
         self.writes.extend(uncertain);
     }
 
+    pub(super) fn first(&self) -> Option<&UncertainWrite> {
+        self.writes.first()
+    }
+
     /// Forgets a write that has been applied, or never will be.
     pub(super) fn settle(&mut self, id: u64) {
         self.writes.retain(|uncertain| uncertain.id != id);

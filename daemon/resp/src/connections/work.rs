@@ -297,6 +297,7 @@ impl Connection {
                 self.fail(shared, &work.into_form(), &Failure::Unsettled);
                 self.uncertain_writes.blocks_scripts = false;
             }
+            (Some(Awaited::LastFence(id)), outcome) => self.handle_last_fence(id, outcome.is_ok()),
             (Some(Awaited::Level(request)), outcome) => self.handle_level_probe(shared, request, outcome),
             (Some(Awaited::Map(request)), _) if shared.topology().is_some() => {
                 self.input.held = Some(request)

@@ -94,8 +94,12 @@ impl Gateway {
                     let awaited = connection.awaited.take();
                     if let Some(Awaited::Ping(node)) = awaited {
                         connection.handle_ping(shared, node, have_all_answered);
-                    } else if let Some(Awaited::Announcement) = awaited {
-                        connection.reply(&if have_all_answered { OK } else { unconfirmed_by_daemon() });
+                    } else if let Some(Awaited::Announcement { is_news }) = awaited {
+                        connection.reply(&if have_all_answered || !is_news {
+                            OK
+                        } else {
+                            unconfirmed_by_daemon()
+                        });
                     } else if let Some(Awaited::Failover) = awaited {
                         connection.reply(&failover_reply(total.as_ref()));
                     } else if let Some(Awaited::Survey(command)) = awaited {

@@ -1,6 +1,7 @@
 //! What a connection may do after `UNCERTAIN`, while its write can still take effect.
 
 use super::*;
+use crate::scenario::SECONDS;
 
 /// Makes a disk operation outlast several commands.
 const STALL: u64 = 60_000;
@@ -67,4 +68,31 @@ fn an_uncertain_write_holds_back_only_the_writes_of_its_connection_and_only_unti
     followers.iter().for_each(|at| store.set_paused(*at, false));
     store.until("the partition to return", || other.pipeline("EXISTS balance") == ":1");
     check(&mut holder, &format!("DEL {lock}"), ":1");
+}
+
+#[test]
+fn a_kill_is_not_confirmed_until_the_uncertain_write_of_its_victim_is_settled() {
+    let Stuck { store, mut holder, mut other, followers, .. } =
+        Stuck::new("ioredis", |store, at| store.set_paused(at, true));
+    // Within a transaction, the command does not wait for the paused daemons.
+    let kill = format!("MULTI; CLIENT KILL ID {}; EXEC", &holder.pipeline("CLIENT ID")[1..]);
+    for _ in 0..3 {
+        let replies = other.pipeline(&kill);
+        assert!(replies.contains("*1 -UNCERTAIN"), "{replies}");
+    }
+    assert!(holder.next().is_none());
+    followers.iter().for_each(|at| store.set_paused(*at, false));
+    store.until("the kill's confirmation", || other.pipeline(&kill).ends_with("*1 :0"));
+}
+
+#[test]
+fn a_daemon_that_withdraws_answers_a_write_behind_an_uncertain_one() {
+    let Stuck { store, mut holder, lock, .. } =
+        Stuck::new("redis-py", |store, at| store.set_paused(at, true));
+    let own = store.leader(&lock).unwrap();
+    (0..4).filter(|at| *at != own).for_each(|at| store.set_paused(at, true));
+    // The daemon withdraws while the command waits. Without a reply, the library would resend it to another.
+    store.pass(2 * SECONDS);
+    let reply = holder.pipeline(&format!("DEL {lock}"));
+    assert!(reply.starts_with("-TRYAGAIN") && holder.next().is_none(), "{reply}");
 }
