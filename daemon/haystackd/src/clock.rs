@@ -62,8 +62,19 @@ pub(crate) fn unix_millis() -> u64 {
     time.as_secs() * 1000 + u64::from(time.subsec_millis())
 }
 
+/// Converts a recent timestamp of the kernel's wall clock to nanoseconds since the machine started. A step of the wall clock
+/// then affects only the timestamps that are being converted at that moment.
+pub(crate) fn boottime_of(unix_nanos: u64) -> u64 {
+    let age = nanos(ClockId::Realtime).saturating_sub(unix_nanos);
+    boottime().saturating_sub(age)
+}
+
 /// Nanoseconds since the machine started.
 fn boottime() -> u64 {
-    let time = clock_gettime(ClockId::Boottime);
+    nanos(ClockId::Boottime)
+}
+
+fn nanos(clock: ClockId) -> u64 {
+    let time = clock_gettime(clock);
     time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64
 }

@@ -582,7 +582,7 @@ impl Server {
                 stream.has_ended = len == 0;
                 self.gateway.handle_input(id, &self.buffer[..len]);
                 if let Some(nanos) = stream.timestamp.unix_nanos {
-                    self.gateway.handle_timestamp(id, nanos);
+                    self.gateway.handle_timestamp(id, clock::boottime_of(nanos));
                 }
                 self.buffer_watch.note_read(len);
                 self.kernel_buffers.note_transfer(id, stream, len, &mut self.gateway);
