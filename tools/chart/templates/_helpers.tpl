@@ -140,8 +140,10 @@ forbidden `lookup` is fatal. So the StatefulSet records whether the release has 
 {{- end }}
 
 {{/* `backup.caches`, if the operator has set it. Chart 0.5.0 had the default `false`, which --reuse-values presents like
-the operator's choice. In doubt, backups omit nothing. */}}
+the operator's choice. In doubt, backups omit nothing, for which an image of 0.5.0 needs the setting. */}}
 {{- define "haystack.backupCaches" -}}
 {{- $caches := (.Values.backup).caches }}
-{{- if and (kindIs "bool" $caches) (or $caches .Values.defaultsVersion) }}{{ $caches }}{{ end }}
+{{- if and (kindIs "bool" $caches) (or $caches .Values.defaultsVersion) }}{{ $caches }}
+{{- else if hasPrefix "0.5." (toString .Values.image.tag) }}true
+{{- end }}
 {{- end }}

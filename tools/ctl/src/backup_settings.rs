@@ -18,6 +18,8 @@ pub(crate) struct Settings {
     /// Whether `copy` is still the command that `init --from` took from another cluster.
     pub(crate) is_copy_inherited: bool,
     pub(crate) includes_caches: bool,
+    /// Whether the file sets `caches`.
+    pub(crate) names_caches: bool,
 }
 
 /// The file as it is written. Numbers and times may have quotes or not.
@@ -64,6 +66,7 @@ impl Settings {
             keep: keep.ok_or("`keep` must be a number of backups, at least 1")?,
             is_copy_inherited: text.contains(&mark(&copy)),
             copy,
+            names_caches: caches.is_some(),
             includes_caches: haystack_input::units::boolean(&spelling(caches, "true"))
                 .map_err(|_| "`caches` must be true or false")?,
         })

@@ -26,8 +26,12 @@ impl Saved {
     pub(super) fn read(folder: &Path) -> Result<Self, Failure> {
         let shared = backup_folder::shared(folder)?;
         let mut settings = backup_folder::settings(folder, &shared)?;
+        let mut taken_with = Settings::read(&folder.join(CONFIG_COPY).join("backup.conf")).ok();
+        // Release 0.5.0, which lacks this setting, omitted caches by default.
+        if settings.iter().all(|(setting, _)| setting.name != BACKUP_ISOLATION) {
+            taken_with.iter_mut().for_each(|it| it.includes_caches &= it.names_caches);
+        }
         settings.retain(|(setting, _)| is_restored(setting));
-        let taken_with = Settings::read(&folder.join(CONFIG_COPY).join("backup.conf")).ok();
         backup_folder::warn_of_changes(folder);
         Ok(Self { shared, settings, taken_with })
     }

@@ -153,6 +153,7 @@ mod tests {
             copy,
             is_copy_inherited: false,
             includes_caches: true,
+            names_caches: false,
         }
     }
 
