@@ -106,7 +106,7 @@ impl Administrator {
     }
 
     /// Sends a random request if one is due.
-    pub(crate) fn begin(&mut self, now: u64, clock: Clock, record: &Record, dead: &BTreeSet<NodeId>) {
+    pub(crate) fn begin(&mut self, now: u64, clock: Clock, record: &mut Record, dead: &BTreeSet<NodeId>) {
         if let Some(leases) = self.leases.as_mut().filter(|_| self.active) {
             leases.begin(now, clock, &mut self.core, record.references.commands());
         }
@@ -119,6 +119,7 @@ impl Administrator {
         let request = AdminRequest::Order { order: order.clone(), dry };
         let due = clock.at(now + TIMEOUT);
         if let Ok(id) = self.core.submit_admin(clock.at(now), AdminTarget::Any, request, due) {
+            *record.orders.entry(("orders.sent", name(&order))).or_default() += 1;
             self.asked = Some(PendingRequest { id, order, dry, since: record.references.commands().len() });
         }
     }

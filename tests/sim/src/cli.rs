@@ -12,6 +12,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use crate::check::Violation;
+use crate::features::names;
 use crate::{
     AtMost, Drill, Options, Report, Schedule, Soak, Views, faults, membership, play_transcript, run, shrink,
     soak, views, views_soak,
@@ -43,7 +44,7 @@ struct Cli {
     /// Ends the run after this many simulated seconds.
     #[structopt(long)]
     until: Option<f64>,
-    /// Leaves a fault out; may be repeated.
+    /// Leaves a fault, workload or feature out; may be repeated.
     #[structopt(long, number_of_values = 1)]
     without: Vec<String>,
     /// Limits a size that the seed draws, as in founders=3; may be repeated.
@@ -89,7 +90,7 @@ struct Cli {
 enum Part {
     /// Measures failure detector and membership.
     Membership(membership::Options),
-    /// Runs new seeds of every combination of flags, half of the time with --redis.
+    /// Runs new --combined seeds, and counts how often each pair of features was exercised.
     ///
     /// Flags restrict it to the combinations that have them. Ctrl-C stops early; a second Ctrl-C skips the summary.
     Soak(soak_command::SoakCommand),
@@ -143,7 +144,7 @@ impl Cli {
             safety_only: self.broken_rules()? != haystack_core::mutation::Mutations::none(),
             verbose: self.verbose,
             history: self.history.is_some(),
-            ..self.combination.options()
+            ..self.combination.options()?
         })
     }
 
@@ -268,6 +269,10 @@ fn one(cli: &Cli, seed: u64, options: &Options) -> ExitCode {
     }
     if cli.coverage {
         print!("{}", report.coverage);
+    }
+    if options.combined {
+        println!("exercised: {}", names(&report.exercised));
+        println!("drawn without effect: {}", names(&(&report.drawn - &report.exercised)));
     }
     let (done, failed, open) = report.ops;
     println!(

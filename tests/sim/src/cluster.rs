@@ -96,6 +96,8 @@ impl Cluster {
                     return start_process(self, host);
                 }
             }
+            Event::Shortage(shortage) => self.injector.begin_shortage(&mut self.world, shortage),
+            Event::Relief(shortage) => self.injector.relieve(&mut self.world, shortage),
             Event::Strike => self.injector.strike(&mut self.world),
             Event::Roll { host } => self.injector.roll(&mut self.world, usize::from(host)),
             Event::Ambush { host, fault } => self.injector.ambush(&mut self.world, usize::from(host), fault),

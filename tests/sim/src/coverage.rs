@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 /// The counters that whole-cluster runs are not expected to reach, by component.
-const UNREACHABLE: [(&str, &[&str]); 13] = [
+const UNREACHABLE: [(&str, &[&str]); 12] = [
     // Only a buggy peer can trigger these drops, because corrupted and forged datagrams are rejected earlier.
     ("broadcast", &["drop_implausible", "drop_misrouted", "drop_stranger"]),
     // A leader sends entries only to followers that have promised, starting at their decided index.
@@ -17,8 +17,6 @@ const UNREACHABLE: [(&str, &[&str]); 13] = [
     ("client", &["malformed", "foreign_maps", "blocked", "busy"]),
     ("link", &["drop_conflict", "drop_malformed", "violations"]),
     ("client.link", &["drop_conflict", "drop_malformed", "violations"]),
-    // This counter rises only in `--memory` runs.
-    ("node", &["writes_refused_full"]),
     // The simulated clusters are too small to reach these limits, and their daemons always accept handshakes. The link
     // tests cover these counters.
     (

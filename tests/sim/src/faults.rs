@@ -14,6 +14,7 @@
 //! | processes | `crash`, `crash_leader`, `crash_coordinator`, `crash_newcomer`, `crash_and_wipe`, `stop`, `crash_client`, `pause`, `pause_all`, `pause_client`, `slow_cpu`, `small_buffer`, `early_wakeups` |
 //! | hosts | `drift`, `clock_jump` (on daemons, only while no replica uses leases), `client_moves`, `daemon_moves`, `slow_disk` |
 //! | durable daemons | `power_cut`, `blackout`, `aimed_cut`, `failed_sync`, `full_disk`, `rot`, `conversion` |
+//! | shortages, with `--combined` | `stalled_disks`, `stalled_threads`, `full` |
 //! | releases | `versions`: some daemons also support a later wire version; `unknown_frames` |
 //! | changes | `joiners`, `turnover`, `meddle`: an admin request during a reconfiguration; `lease_changes`: read leases are turned on, off, or to another length |
 //! | inside a node | `message_lost`, `message_repeated`, `message_held`, `piece_lost`, `piece_repeated`; `answer_forgotten`: a write is appended again despite a cached reply; `large_call_refused`: a step of a large commit is refused |
@@ -79,6 +80,7 @@ mod forgery;
 pub(crate) mod hosts;
 mod leaders;
 mod network;
+mod shortages;
 mod views;
 
 use std::collections::BTreeMap;
@@ -162,6 +164,9 @@ impl Injector {
         let now = world.now();
         let first = self.dice.wait(world.scenario.strikes);
         world.queue.push(now + first, Event::Strike);
+        for shortage in world.scenario.shortages.clone() {
+            self.relieve(world, shortage);
+        }
         if world.scenario.rolling.is_some() {
             world.queue.push(now + first, Event::Roll { host: 0 });
         }
@@ -356,6 +361,7 @@ impl Injector {
         }
         world.net.faults = world.scenario.network.healthy();
         world.net.reset_links(&healed);
+        shortages::restore_memory(world);
         // Disable message faults on unhealed hosts too. Otherwise a leader on such a host could keep dropping the
         // messages with the log that it must adopt, while its heartbeats prevent a new election.
         self.set_buggify(world);
@@ -364,6 +370,7 @@ impl Injector {
             host.pauses = 0;
             host.slowness = 1;
             host.disk_slowness = 1;
+            host.disk_stalled_until = 0;
             host.free_at = host.free_at.min(now);
             host.turn_scheduled = false;
             host.buffer = 4 << 20;

@@ -19,6 +19,7 @@ pub(crate) mod large;
 pub(crate) mod listings;
 mod locks;
 mod mixed;
+mod overflow;
 mod reference;
 #[cfg(test)]
 mod tests;
@@ -71,9 +72,13 @@ impl Observed {
         backups::check(&self.backups, &references.commits)?;
         large::check(&self.calls, &references.commits)?;
         appends::check(&of(Workload::Appends))?;
-        expiry::check(&of(Workload::Expiry), &clocks)?;
+        expiry::check(&of(Workload::Expiry), &clocks, &references.evictions)?;
         listings::check(&of(Workload::Listings), &self.listings)?;
         locks::check(&self.tenures, &clocks)?;
+        // Directed schedules set their own rules, and check their own evictions.
+        if !scenario.features.is_empty() {
+            overflow::check(&references.evictions, &scenario.caches)?;
+        }
         watches::check(&self.watches, references, false)?;
         if mix.has_reference { reference::check_once(&self.calls, references) } else { Ok(()) }
     }
@@ -124,6 +129,9 @@ impl Clocks {
 
 /// Starts the enabled workloads on a client. Only the first client writes bulk values.
 pub(crate) fn spawn_workloads(user: &mut User, mix: Mix, host: usize, is_first: bool) {
+    if mix.overflows {
+        user.spawn(false, overflow::work);
+    }
     for ((workload, _), is_on) in Workload::ALL.into_iter().zip(mix.workloads) {
         match workload {
             _ if !is_on => {}

@@ -18,6 +18,7 @@ mod leases;
 mod membership;
 pub(crate) mod placement;
 pub(crate) mod recovery;
+pub(crate) mod restore;
 pub(crate) mod settle;
 pub(crate) mod workloads;
 
@@ -66,7 +67,9 @@ pub(crate) fn run_phases(sim: &mut Cluster, until: u64) -> Check {
     }
     core_recovers(sim)?;
     all_recover(sim)?;
-    if sim.world.scenario.redis.is_some() { settle_gateways(sim) } else { settle_operations(sim) }
+    let Some(gateways) = sim.world.scenario.redis else { return settle_operations(sim) };
+    settle_gateways(sim)?;
+    if gateways.further_clients > 0 { settle_operations(sim) } else { Ok(()) }
 }
 
 /// Starts the durable daemons that are down, and waits for them.

@@ -30,6 +30,8 @@ mod ledger;
 pub(crate) mod libraries;
 mod messages;
 mod models;
+mod notifications;
+mod policies;
 mod queues;
 pub(crate) mod replies;
 mod roles;

@@ -6,6 +6,7 @@ use crate::admin::leases;
 use crate::check::Violation;
 use crate::cluster::Cluster;
 use crate::coverage::Coverage;
+use crate::features::Features;
 use crate::scenario::faults::Fault;
 use crate::verdict::SearchCounts;
 use crate::world::World;
@@ -16,6 +17,10 @@ use crate::world::counters::count_process;
 pub struct Report {
     /// The seed.
     pub seed: u64,
+    /// The features that a `--combined` seed drew.
+    pub drawn: Features,
+    /// Those of them that the run's counters show at work.
+    pub exercised: Features,
     /// A hash of the run's events.
     pub trace: u64,
     /// The violated property, if any.
@@ -66,6 +71,20 @@ fn count_lease_changes(world: &World, coverage: &mut Coverage) {
         old = new;
     }
     coverage.add_all("leases", counts.into_iter());
+    coverage.add("leases", "changed", counts.iter().map(|(_, count)| count).sum());
+}
+
+/// Counts the plans that moved replicas, and the splits that no administrator can have asked for.
+fn count_plans(coverage: &mut Coverage) {
+    let moves =
+        ["repair", "drain", "replace", "degree", "balance"].map(|name| coverage.get("plans.done", name));
+    coverage.add("scenario", "replicas_moved", moves.iter().sum());
+    let requested = coverage.get("orders.sent", "split") - coverage.get("orders.refused", "split");
+    coverage.add(
+        "scenario",
+        "unrequested_splits",
+        coverage.get("plans.opened", "split").saturating_sub(requested),
+    );
 }
 
 /// Collects all counters into the coverage table at the end of a run.
@@ -93,6 +112,7 @@ pub(crate) fn count_all(sim: &mut Cluster, searches: SearchCounts) {
         if sim.world.scenario.operations.is_some() {
             let named = [
                 ("keys_expired", rare.keys_expired),
+                ("keys_evicted", rare.keys_evicted),
                 ("prepares", rare.prepares),
                 ("blocked_by_locks", rare.blocked),
                 ("locks_split", rare.locks_split),
@@ -110,6 +130,7 @@ pub(crate) fn count_all(sim: &mut Cluster, searches: SearchCounts) {
         sim.world.record.observed.borrow().report(&mut coverage);
     }
     sim.world.record.redis.borrow().report(&mut coverage);
+    count_plans(&mut coverage);
     coverage.add("scenario", "churn", u64::from(sim.world.scenario.churn));
     coverage.add("scenario", "consensus_storm", u64::from(sim.world.scenario.consensus_storm));
     coverage.add("check", "keys_searched", searches.searched);

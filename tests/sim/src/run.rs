@@ -9,12 +9,14 @@ use slog::{Drain, Logger, OwnedKVList, o};
 use crate::check::{Check, Property, Violation, ensure};
 use crate::clock::time;
 use crate::cluster::Cluster;
+use crate::features::Feature;
 use crate::phases::recovery::recover_lost;
+use crate::phases::restore::restore_backup;
 use crate::phases::run_phases;
 use crate::phases::workloads::check_operations;
 use crate::report::{self, Report};
+use crate::scenario::Scenario;
 use crate::scenario::options::Options;
-use crate::scenario::{Profile, Scenario};
 use crate::verdict::{self, SearchCounts};
 use crate::world::World;
 use crate::world::describe::describe;
@@ -120,17 +122,22 @@ fn run_once(seed: u64, options: &Options) -> Report {
 
     let until = options.until.map_or(u64::MAX, |until| until.as_nanos() as u64);
     let mut searches = SearchCounts::default();
-    let safety_only = options.safety_only || options.profile == Profile::Memory;
+    let safety_only = options.safety_only || sim.world.scenario.memory_limit.is_some();
     let violation = guard(Subject::Seed(seed, options.replay(seed)), || {
         let course = run_phases(&mut sim, until);
         // Prefer reporting a wrong answer over the liveness violation that it may have caused.
         if course.as_ref().err().is_none_or(|violation| violation.property == Property::Live) {
             check_operations(&sim.world)?;
+            sim.world.record.redis.borrow_mut().settle_sequences(&sim.world.record.references.commits)?;
             sim.world.record.redis.borrow().check()?;
         }
         course?;
         check_history(&sim.world, &mut searches)?;
-        if options.until.is_none() && !safety_only && !options.operations && !options.redis {
+        if options.until.is_some() || safety_only {
+            Ok(())
+        } else if sim.world.scenario.features.contains(&Feature::Backups) {
+            restore_backup(&mut sim.world)
+        } else if sim.world.scenario.operations.is_none() {
             recover_lost(&mut sim)
         } else {
             Ok(())
@@ -149,8 +156,11 @@ fn run_once(seed: u64, options: &Options) -> Report {
             .write(&sim.world.record.keys, &mut history)
             .expect("writing to a Vec cannot fail");
     }
+    let drawn = sim.world.scenario.features.clone();
     Report {
         seed,
+        exercised: drawn.iter().copied().filter(|it| it.is_shown_by(&sim.world.coverage)).collect(),
+        drawn,
         trace: sim.world.trace.hash(),
         violation,
         simulated: Duration::from_nanos(sim.world.now()),

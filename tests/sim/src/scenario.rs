@@ -6,6 +6,7 @@
 pub(crate) mod admins;
 mod bootstrap;
 mod churn;
+mod combined;
 pub(crate) mod faults;
 pub(crate) mod gateways;
 pub(crate) mod operations;
@@ -23,10 +24,13 @@ use haystack_core::faults::FaultRates;
 use haystack_kit::{Bursts, Dice, Faults, Ppm};
 use haystack_wire::frame::Class;
 use haystack_wire::link;
+use haystack_wire::message::caches::CacheRules;
 use haystack_wire::message::election::{LEASE_MAX, LEASE_MIN};
+use haystack_wire::message::maintenance::Mandate;
 
+use crate::features::{self, Features};
 use admins::Habits;
-use faults::Fault;
+use faults::{Fault, Shortage};
 use gateways::{Gateways, add_gateways};
 use operations::{Mix, Parts, add_operations};
 use options::Options;
@@ -127,6 +131,8 @@ pub enum Profile {
 /// The parameters of a run.
 #[derive(Clone, Debug)]
 pub(crate) struct Scenario {
+    /// What a `--combined` seed has drawn from the table. Empty in other runs.
+    pub(crate) features: Features,
     pub(crate) shape: Shape,
     /// Whether the consensus storm profile applies.
     pub(crate) consensus_storm: bool,
@@ -146,6 +152,13 @@ pub(crate) struct Scenario {
     pub(crate) session_ttl: Duration,
     /// The smallest of the daemons' memory limits, or `None` if they use the default limit.
     pub(crate) memory_limit: Option<u64>,
+    /// Like `memory_limit`, but only until the fault phase ends.
+    pub(crate) storm_memory_limit: Option<u64>,
+    /// The cache rules in the daemons' config.
+    pub(crate) caches: CacheRules,
+    pub(crate) shortages: Vec<Shortage>,
+    /// The grounds on which the initial members bootstrap the cluster.
+    pub(crate) mandate: Mandate,
     /// The hosts whose daemons have no room for a second copy of a replica, as a bit set.
     pub(crate) crowded_hosts: u64,
     /// The network's behaviour during the fault phase.
@@ -243,10 +256,24 @@ impl Scenario {
 
     /// Draws a scenario from `seed`, restricted by `options`.
     pub(crate) fn draw(seed: u64, options: &Options) -> Self {
-        let without = &options.without;
+        let mut drawn;
+        if options.combined {
+            let features = features::draw(seed, options.required(), &|name| options.allows(name));
+            drawn = Self::of_flags(seed, &combined::flags(&features, options));
+            combined::apply(seed, features, &mut drawn);
+        } else {
+            drawn = Self::of_flags(seed, options);
+        }
+        for at_most in &options.at_most {
+            at_most.apply(&mut drawn);
+        }
+        drawn
+    }
+
+    fn of_flags(seed: u64, options: &Options) -> Self {
         let mut dice = Dice::new(seed, "scenario");
         let dice = &mut dice;
-        let enabled = |name: &str| !without.iter().any(|left_out| left_out == name);
+        let enabled = |name: &str| options.allows(name);
         let mut faults: Vec<u32> = Fault::ALL
             .iter()
             .map(|fault| if !fault.is_special() && dice.coin() { dice.range(1, 8) as u32 } else { 0 })
@@ -261,6 +288,11 @@ impl Scenario {
             _ => Losses::Minority,
         };
         let mut drawn = Self {
+            features: Features::new(),
+            storm_memory_limit: None,
+            caches: CacheRules::default(),
+            shortages: Vec::new(),
+            mandate: Mandate::Presumed,
             shape: Shape::draw(seed, &enabled),
             consensus_storm: false,
             churn: false,
@@ -340,9 +372,7 @@ impl Scenario {
         if !is_fixed && enabled("leases") && enabled("lease_changes") {
             drawn.admins.add_lease_changes(seed);
         }
-        for at_most in &options.at_most {
-            at_most.apply(&mut drawn);
-        }
+
         drawn
     }
 }

@@ -27,7 +27,7 @@ use crate::check::{Check, ensure};
 use crate::clock::Clock;
 use crate::coverage::Coverage;
 use crate::disk::Files;
-use crate::scenario::faults::Fault;
+use crate::scenario::faults::{Fault, Shortage};
 use crate::scenario::{MILLIS, SECONDS, Scenario};
 use counters::count_process;
 use daemon::Daemon;
@@ -68,6 +68,10 @@ pub(crate) enum Event {
     Ambush { host: u16, fault: Fault },
     /// A fault ends.
     Ends { fault: u32 },
+    /// A shortage begins.
+    Shortage(Shortage),
+    /// A shortage ends.
+    Relief(Shortage),
 }
 
 /// A hash of a run's events. Two runs of one seed must produce the same hash.
@@ -178,7 +182,8 @@ impl World {
     }
 
     pub(crate) fn gateway_hosts(&self) -> std::ops::Range<usize> {
-        self.clients().start + 1..self.administrators().start
+        let native = 1 + self.scenario.redis.map_or(0, |gateways| gateways.further_clients);
+        self.clients().start + native..self.administrators().start
     }
 
     /// The administrators' hosts.

@@ -118,6 +118,16 @@ pub(crate) struct Commit {
     pub(crate) changes: Vec<(Bytes, Change)>,
 }
 
+/// A key that a log entry has evicted.
+#[derive(Debug)]
+pub(crate) struct Eviction {
+    pub(crate) key: Bytes,
+    pub(crate) value: Bytes,
+    pub(crate) had_ttl: bool,
+    /// The simulated time at which the first replica applied the entry.
+    pub(crate) time: u64,
+}
+
 /// An applied write. A CAS that failed its comparison counts too.
 #[derive(Clone, Debug)]
 pub(crate) struct Effective {
@@ -158,6 +168,8 @@ pub(crate) struct Model {
     pub(crate) rare: Rare,
     /// The changes of the last entry, for its [`Commit`].
     committed: Vec<(Bytes, Change)>,
+    /// The evictions of the last entry.
+    pub(super) evictions: Vec<Eviction>,
 }
 
 impl Model {
@@ -182,6 +194,7 @@ impl Model {
             effects: BTreeMap::new(),
             rare: Rare::default(),
             committed: Vec::new(),
+            evictions: Vec::new(),
         }
     }
 

@@ -14,7 +14,7 @@ use haystack_wire::message::plan::{PlanId, Purpose};
 use haystack_wire::message::view::{StopSign, ViewStart};
 use haystack_wire::slot::slot_of;
 
-use super::model::{Commit, large};
+use super::model::{Commit, Eviction, large};
 use super::reference::{Applied, ReferenceLog};
 use super::views::Tally;
 use super::{Check, ensure, hosts};
@@ -36,6 +36,8 @@ pub(crate) struct ReferenceLogs {
     news: News,
     /// The changes to keys in all groups, in the order in which they were first applied.
     pub(crate) commits: Vec<Commit>,
+    /// The evictions in all groups, in the same order.
+    pub(crate) evictions: Vec<Eviction>,
 }
 
 /// The directory's decisions since the simulator last collected them.
@@ -61,6 +63,7 @@ impl ReferenceLogs {
             return Ok(());
         }
         self.commits.extend(reference.model.take_commit());
+        self.evictions.append(&mut reference.model.evictions);
         if let Some(id) = reference.model.large.decided.take() {
             let mut models: Vec<_> = self.groups.values_mut().map(|reference| &mut reference.model).collect();
             self.commits.push(large::decide(&mut models, id)?);

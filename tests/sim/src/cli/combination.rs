@@ -1,10 +1,11 @@
-//! The flags that select the kind of run. `soak` runs every combination of them that the parser accepts.
+//! The flags that select the kind of run. With `--combined` and in a soak, they select what each combination must have.
 
-use crate::{Options, Profile};
+use crate::features::{conflict, names};
+use crate::{Feature, Options, Profile};
 use structopt::StructOpt;
 
 // A doc comment would replace the description of each command that includes these flags.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, StructOpt)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, StructOpt)]
 pub(crate) struct Combination {
     /// Makes every seed a consensus storm: rapid leader changes while logs differ.
     #[structopt(long)]
@@ -25,23 +26,31 @@ pub(crate) struct Combination {
     /// Adds workloads for expiry, counters, transactions, prefixes, watches and locks. Not with --founding.
     #[structopt(long, conflicts_with = "founding")]
     operations: bool,
-    /// Adds Redis gateways and their clients. Not with --founding or --operations.
-    #[structopt(long, conflicts_with_all = &["founding", "operations"])]
-    pub(crate) redis: bool,
+    /// Adds Redis gateways and their clients. Not with --founding.
+    #[structopt(long, conflicts_with = "founding")]
+    redis: bool,
     /// Gives the daemons disks, and adds power cuts and disk faults.
     #[structopt(long)]
     durable: bool,
     /// Uses `partitions = "auto"` with tiny thresholds.
     #[structopt(long)]
     auto: bool,
+    /// Makes every seed draw its own combination of all features, which includes those that other flags select.
+    #[structopt(long)]
+    combined: bool,
+    /// Like --combined, with this feature in every combination; may be repeated.
+    #[structopt(long, number_of_values = 1)]
+    with: Vec<Feature>,
     /// Reconfigures a single group under faults, without the link and node layers. Not with another kind of run.
     #[structopt(long, conflicts_with_all = &[
-        "storms", "founding", "churn", "steady", "memory", "operations", "redis", "durable", "auto",
+        "storms", "founding", "churn", "steady", "memory", "operations", "redis", "durable", "auto", "combined",
+        "with",
     ])]
     pub(crate) views: bool,
 }
 
 /// The long options that a command's `--help` lists, except for those of every command.
+#[cfg(test)]
 pub(crate) fn flags_of<T: StructOpt>() -> Vec<String> {
     let mut help = Vec::new();
     T::clap().set_term_width(0).write_help(&mut help).expect("writing to a Vec cannot fail");
@@ -52,25 +61,22 @@ pub(crate) fn flags_of<T: StructOpt>() -> Vec<String> {
 }
 
 impl Combination {
-    /// All valid combinations, each with its flags.
-    pub(crate) fn all() -> Vec<(Self, Vec<String>)> {
-        let mut all = vec![(Self::default(), Vec::new())];
-        for flag in flags_of::<Self>() {
-            // Flags only exclude each other, so each subset of a valid combination is valid.
-            let extended = all.iter().filter_map(|(_, flags)| {
-                let flags = [flags, std::slice::from_ref(&flag)].concat();
-                let words = std::iter::once("haystack-sim").chain(flags.iter().map(String::as_str));
-                Some((Self::from_iter_safe(words).ok()?, flags))
-            });
-            all.extend(extended.collect::<Vec<_>>());
-        }
-        all
-    }
-
     /// The options of a whole-cluster run.
-    pub(crate) fn options(self) -> Options {
-        let Self { storms, founding, churn, steady, memory, operations, redis, durable, auto, views: _ } =
-            self;
+    pub(crate) fn options(&self) -> Result<Options, String> {
+        let Self {
+            storms,
+            founding,
+            churn,
+            steady,
+            memory,
+            operations,
+            redis,
+            durable,
+            auto,
+            combined,
+            with,
+            views: _,
+        } = self.clone();
         let profiles = [
             (storms, Profile::Storm),
             (founding, Profile::Founding),
@@ -80,7 +86,15 @@ impl Combination {
         ];
         let asked = profiles.into_iter().find(|(is_asked, _)| *is_asked);
         let profile = asked.map_or(Profile::Swarm, |(_, profile)| profile);
-        Options { profile, durable, operations, redis, auto, ..Options::default() }
+        let combined = combined || !with.is_empty();
+        let options =
+            Options { profile, durable, operations, redis, auto, combined, with, ..Options::default() };
+        match conflict(options.required()) {
+            Some(reason) => {
+                Err(format!("cannot combine {}, because {reason}; remove one", names(&options.required())))
+            }
+            None => Ok(options),
+        }
     }
 }
 
@@ -88,23 +102,26 @@ impl Combination {
 mod tests {
     use super::*;
 
-    /// A flag that another one overrides would be missing from the command.
+    fn parse(line: &str) -> Result<Options, String> {
+        Combination::from_iter_safe(line.split(' ')).unwrap().options()
+    }
+
     #[test]
-    fn the_replay_command_of_each_combination_has_all_its_flags() {
-        let all = Combination::all();
-        for (combination, flags) in &all {
-            if combination.views {
-                assert_eq!(flags, &["--views"]);
-                continue;
-            }
-            let replay = combination.options().replay(7);
-            let words = replay.split(' ').filter(|word| !["--seed", "7"].contains(word));
-            assert_eq!(Combination::from_iter_safe(words).unwrap(), *combination, "{replay}");
-        }
+    fn each_flag_selects_a_feature_of_the_table_and_is_replayed() {
         for flag in flags_of::<Combination>() {
-            assert!(all.iter().any(|(_, flags)| flags.contains(&flag)), "{flag} is never run");
+            if !["--views", "--combined", "--with"].contains(&&*flag) {
+                let options = parse(&format!("haystack-sim {flag} --with zones")).unwrap();
+                assert_eq!(options.required().len(), 2, "the soak never runs {flag}");
+                assert_eq!(
+                    options.replay(7),
+                    format!("haystack-sim --seed 7 {flag} --combined --with zones")
+                );
+            }
         }
-        let widest = ["--auto", "--durable", "--redis", "--storms"];
-        assert!(all.iter().any(|(_, flags)| *flags == widest));
+    }
+
+    #[test]
+    fn an_impossible_combination_is_refused_with_its_reason() {
+        assert!(parse("haystack-sim --founding --with locks").unwrap_err().contains("the run ends"));
     }
 }

@@ -33,7 +33,12 @@ pub(super) fn drive_disk(
             continue;
         }
         host.impact.slow_writes += u64::from(host.disk_slowness > 1);
-        let takes = world.dice.range(world.scenario.disk.0, world.scenario.disk.1) * host.disk_slowness;
+        let stall = host.disk_stalled_until.saturating_sub(world.queue.now());
+        if stall > 0 {
+            world.coverage.add("fault", "stalled_writes", 1);
+        }
+        let takes =
+            stall + world.dice.range(world.scenario.disk.0, world.scenario.disk.1) * host.disk_slowness;
         world
             .queue
             .push(world.queue.now() + takes, Event::Written { host: at as u16, boot: host.boot, lane });

@@ -140,8 +140,10 @@ fn new_actor(sim: &mut Cluster, host: usize, now: u64, rng: Rng) -> Actor {
         let user = actor.user.insert(User::new(world.dice.fork(), mix, Rc::clone(&world.record.observed)));
         if host != world.auditor() {
             spawn_workloads(user, mix, host, number == 0);
-            if world.scenario.redis.is_some_and(|gateways| gateways.runs(Workload::Strings)) {
-                user.spawn(true, |io| redis::events::watch(io, host));
+            if number == 0 && world.scenario.redis.is_some_and(|gateways| gateways.runs(Workload::Strings)) {
+                // The client's own host may already identify a watcher of the native workloads.
+                let watcher = world.unused_host();
+                user.spawn(true, |io| redis::events::watch(io, watcher));
             }
         }
     }
@@ -237,6 +239,7 @@ fn new_gateway(world: &mut World, host: usize, settings: Gateways, mut rng: Rng)
         batches: settings.batches,
         withdraws: settings.withdraws,
         redelivers: settings.redelivers,
+        guards_resends: !settings.is_unguarded,
         bulk: Some(settings.bulk.unwrap_or_else(default_bulk)),
         value_limit: settings.value_limit.unwrap_or(defaults.value_limit),
         ..defaults

@@ -3,12 +3,15 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use haystack_wire::message::shared::LocalConfig;
+
 use super::Cluster;
 use super::disks::{begin_identity_write, drive_disk, store_shared};
 use crate::actor::Actor;
 use crate::admin::Administrator;
 use crate::check::{Check, Violation};
 use crate::monitor::check_view_start;
+use crate::operations::User;
 use crate::redis::Driver;
 use crate::scenario::MILLIS;
 use crate::scenario::faults::Fault;
@@ -71,6 +74,9 @@ impl Cluster {
                 .map_or(local, |(paused_at, _)| paused_at);
             daemon.node.handle_datagram(seen, from, bytes);
         });
+        if let Some(limit) = world.hosts[at].reloaded_limit.take() {
+            daemon.node.set_local(local, LocalConfig::default(), limit);
+        }
         let is_due = daemon.node.poll_timeout().is_some_and(|(due, _)| due <= local);
         if is_due || world.dice.chance(world.scenario.early_wakeups) {
             daemon.node.note_processor(daemon.processor);
@@ -124,13 +130,17 @@ impl Cluster {
         if !monitor.is_disabled {
             actor.end(&world.hosts[at].name, now, clock, &mut world.record)?;
             actor.begin(now, clock, &mut world.record);
-            user_turn(world, at, actor)?;
         }
+        user_turn(world, at, actor)?;
         let when = now + world.scenario.cpu.turn + world.scenario.cpu.datagram * datagrams;
         let core = &mut actor.core;
         datagrams += world.write(at, when, |buf| Some(core.poll_transmit(local, buf)?.to));
         let due = actor.core.poll_wakeup(local).map_or(u64::MAX, |due| clock.when(due));
-        let wakes = if monitor.is_disabled { u64::MAX } else { actor.wakes() };
+        let wakes = if monitor.is_disabled {
+            actor.user.as_ref().map_or(u64::MAX, User::wakes)
+        } else {
+            actor.wakes()
+        };
         Ok((datagrams, Some(due.min(wakes)).filter(|due| *due < u64::MAX)))
     }
 
@@ -146,7 +156,7 @@ impl Cluster {
         if !monitor.is_disabled {
             admin.end(&world.hosts[at].name, &mut world.record)?;
         }
-        admin.begin(now, clock, &world.record, &(&world.roster.dead | &world.roster.expendable));
+        admin.begin(now, clock, &mut world.record, &(&world.roster.dead | &world.roster.expendable));
         if admin.has_meddled() {
             world.count_fault(Fault::Meddle);
         }
@@ -172,6 +182,7 @@ impl Cluster {
         if let Some(node) = world.id_at(at - world.gateway_hosts().start) {
             driver.threads.gateways().for_each(|gateway| gateway.set_node(node));
         }
+        world.record.redis.borrow_mut().note_evictions(&world.record.references.evictions);
         executors::start_units(driver, local);
         let has_begun = driver.turn(now, clock, !injector.calm)?;
         executors::send_reports(world, at, driver)?;

@@ -11,16 +11,21 @@ use haystack_client::core::data::{Answer, Backup, BackupError, BackupOutput, Req
 use haystack_wire::Instant;
 use haystack_wire::layout::part::Part;
 use haystack_wire::message::backup::BackupRequest;
-use haystack_wire::message::data::{Change, Item, Listed, UNCOMMITTED};
+use haystack_wire::message::data::{Action, Change, Expiry, Item, Listed, Transaction, UNCOMMITTED};
 use haystack_wire::message::directory::PartitionMap;
+use haystack_wire::message::rows::{Base, Edit};
 
 use super::bank;
+use super::calls::{all, op};
 use super::counters::number_in;
 use super::io::{Driver, Io, Machine};
 use crate::check::model::Commit;
 use crate::check::model::collections::take_edited;
 use crate::check::{Check, Violation, ensure};
 use crate::scenario::{MILLIS, SECONDS};
+
+/// The time to live of restored keys that have one. None expires before it is compared.
+const RESTORED_TTL_MS: u64 = 3_600_000;
 
 /// A complete backup.
 #[derive(Debug, Default)]
@@ -37,6 +42,49 @@ pub(crate) struct File {
 }
 
 impl File {
+    /// The number of keys.
+    pub(crate) fn len(&self) -> usize {
+        self.items.len()
+    }
+
+    /// For each key, the transactions that restore it. Each may be repeated.
+    pub(crate) fn writes(&self) -> Vec<Vec<Transaction>> {
+        let of_key = |(key, item): (&Bytes, &Item)| {
+            let expiry = item.ttl_ms.map_or(Expiry::Never, |_| Expiry::After(RESTORED_TTL_MS));
+            let Some(collection) = self.collections.get(key) else {
+                return vec![all([op(key, Action::Put { value: item.value.clone(), expiry })])];
+            };
+            let of_part = |part: Part| {
+                let rows = part.stored_rows().collect();
+                let edit = Edit { kind: part.kind, base: Base::Own, metadata: part.metadata, expiry, rows };
+                all([op(key, Action::Edit(Box::new(edit)))])
+            };
+            collection.clone().split().into_iter().map(of_part).collect()
+        };
+        self.items.iter().map(of_key).collect()
+    }
+
+    /// Checks that a backup of the restored cluster has the same contents, and that no version or fencing token can repeat.
+    pub(crate) fn check_restored(&self, restored: &Self) -> Check {
+        let versions = self.items.values().map(|item| item.version).filter(|version| *version != UNCOMMITTED);
+        let newest = versions.map(|version| version.index).max();
+        for key in self.items.keys().chain(restored.items.keys()) {
+            let [old, new] = [self, restored].map(|file| {
+                file.items
+                    .get(key)
+                    .map(|item| (&item.value, item.ttl_ms.is_some(), file.collections.get(key)))
+            });
+            ensure!(old == new, Cut, "{key:?} was saved as {old:?}, and restored as {new:?}");
+            let version = restored.items[key].version;
+            ensure!(
+                Some(version.index) > newest,
+                Cut,
+                "{key:?} was restored at {version}, not above {newest:?}"
+            );
+        }
+        Ok(())
+    }
+
     fn add_item(&mut self, Listed { key, item }: Listed) -> Check {
         ensure!(self.items.insert(key.clone(), item).is_none(), Cut, "a backup has {key:?} twice");
         Ok(())

@@ -12,6 +12,7 @@ use super::Workload::Expiry as Expiring;
 use super::calls::{self, Call, Outcome, condition, op};
 use super::io::Io;
 use super::{Clocks, mixed};
+use crate::check::model::Eviction;
 use crate::check::{Check, ensure};
 use crate::scenario::MILLIS;
 
@@ -107,7 +108,7 @@ fn sets(call: &Call) -> Option<Expiry> {
     }
 }
 
-pub(super) fn check(calls: &[&Call], clocks: &Clocks) -> Check {
+pub(super) fn check(calls: &[&Call], clocks: &Clocks, evictions: &[Eviction]) -> Check {
     let mut keys: BTreeMap<&Bytes, Vec<&Call>> = BTreeMap::new();
     for call in calls {
         keys.entry(&call.transaction.then[0].key).or_default().push(call);
@@ -133,8 +134,9 @@ pub(super) fn check(calls: &[&Call], clocks: &Clocks) -> Check {
             }
             Expiry::Keep | Expiry::Never => false,
         };
+        let is_evicted = evictions.iter().any(|it| it.key == key && it.time <= gone.end);
         ensure!(
-            writes[last..].iter().any(may_be_due),
+            is_evicted || writes[last..].iter().any(may_be_due),
             Expiry,
             "{key:?} expired early: it is absent in {gone:?} after {:?}",
             &writes[last..]

@@ -14,6 +14,7 @@ use super::io::{Driver, Io};
 use crate::check::{Check, ensure};
 use crate::scenario::{MILLIS, SECONDS};
 
+pub(super) const PREFIX: &str = "n/";
 const LOCKS: u64 = 2;
 
 /// The time during which a client believed that it held a lock.
@@ -47,7 +48,7 @@ pub(super) async fn work(mut io: Io) -> Check {
     while io.think().await {
         let lock = io.dice.below(LOCKS);
         let ttl = io.dice.magnitude(200, 3_000) * MILLIS;
-        let name: Bytes = format!("n/{lock}").into();
+        let name: Bytes = format!("{PREFIX}{lock}").into();
         let owner: Bytes = io.unique().to_string().into();
         let lease =
             Lease::new(name.clone(), owner.clone(), Duration::from_nanos(ttl), io.dice.chance(900_000));

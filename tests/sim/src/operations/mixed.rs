@@ -13,7 +13,7 @@ use crate::check::Check;
 const KEYS: u64 = 8;
 
 pub(super) fn key(dice: &mut Dice) -> Bytes {
-    format!("m/{}", dice.below(KEYS)).into()
+    format!("m/n{}", dice.below(KEYS)).into()
 }
 
 fn value(io: &mut Io) -> Bytes {

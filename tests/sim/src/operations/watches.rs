@@ -24,9 +24,9 @@ const BULK_BYTES: usize = 96 << 10;
 /// The recorded state of a watch, which survives client crashes.
 #[derive(Debug)]
 pub(crate) struct Watch {
-    /// The host of the watching client.
+    /// Identifies the watcher across restarts. No two watchers use the same host.
     host: usize,
-    pattern: Pattern,
+    pub(crate) pattern: Pattern,
     start: u64,
     /// The time after which the watch must report every change.
     pub(crate) established: Option<u64>,
@@ -47,7 +47,7 @@ pub(crate) struct Habits {
 
 /// Watches a random pattern.
 pub(crate) async fn work(mut io: Io, host: usize) -> Check {
-    let patterns = [("", false), ("m/", false), ("m/", false), ("b/", false), ("e/", false), ("m/0", true)];
+    let patterns = [("", false), ("m/", false), ("m/", false), ("b/", false), ("e/", false), ("m/n0", true)];
     let (name, is_key) =
         if io.mix.has_bulk { (BULK_KEY, io.dice.coin()) } else { patterns[io.dice.index(6)] };
     let pattern = if is_key { Pattern::Key(name.into()) } else { Pattern::Prefix(name.into()) };
@@ -72,7 +72,9 @@ pub(crate) async fn follow(mut io: Io, host: usize, pattern: Pattern, habits: Ha
                 }
                 match event {
                     Ok(event) => watch.events.extend(event),
-                    Err(TaskError::HistoryLost) if io.mix.has_bulk || io.now() > HISTORY_AGE => {
+                    Err(TaskError::HistoryLost)
+                        if io.mix.has_bulk || io.mix.is_short_of_memory || io.now() > HISTORY_AGE =>
+                    {
                         watch.is_lost = true;
                         break;
                     }

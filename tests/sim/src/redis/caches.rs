@@ -6,13 +6,12 @@ use haystack_resp::Reply;
 
 use super::call::WriteOutcome;
 use super::connection::{Connection, command};
-use super::histories::caches::{Cache, Key};
+use super::histories::caches::{Cache, Key, PREFIX};
 use super::replies::{number, numbers, unexpected};
 use super::units;
 use crate::check::{Check, Violation};
 use crate::scenario::{MICROS, MILLIS};
 
-const PREFIX: &str = "cached/";
 /// The period at which a reader looks at its connection and its cache.
 const TICK: u64 = 20 * MILLIS;
 /// Readers cache this many of the newest keys, and as many that are yet to be written.
@@ -140,6 +139,9 @@ fn invalidate(io: &Connection, cache: &mut Cache, push: &Reply) -> Check {
         }
         _ => return Err(unexpected(push)),
     };
+    if ids.iter().flatten().any(|id| cache.contains(*id)) {
+        io.ledger().count("keys_invalidated");
+    }
     if cache.invalidate(ids.as_deref()) {
         io.ledger().count(if ids.is_some() { "stale_keys_invalidated" } else { "stale_caches_flushed" });
     }

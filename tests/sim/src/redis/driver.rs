@@ -322,6 +322,9 @@ impl Driver {
                 );
             }
             socket.replies.extend(reply);
+            if thread > 0 {
+                self.ledger.borrow_mut().count("replies_of_further_threads");
+            }
             link.turn = None;
             if socket.pending.is_empty() {
                 socket.wakes = 0;
@@ -356,7 +359,14 @@ impl Driver {
         let local = clock.at(now);
         let due = self.threads.deadline(now, clock);
         let mut wakes = self.threads.wakes(now, clock);
-        let is_lifted = self.threads.lifts_deadlines();
+        // Any command may need the stalled thread, and deadlines hold only while the daemon keeps running.
+        let is_stalled = now < self.threads.stalled_until;
+        let is_lifted = self.threads.lifts_deadlines() || is_stalled;
+        if is_stalled
+            && self.links.values().any(|it| it.thread == Some(0) && !it.socket.borrow().pending.is_empty())
+        {
+            self.ledger.borrow_mut().count("stalled_commands");
+        }
         for link in self.links.values_mut() {
             link.turn.take_if(|_| is_lifted);
             let socket = link.socket.borrow();

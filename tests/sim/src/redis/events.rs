@@ -32,7 +32,8 @@ fn size(event: &Event) -> Option<i64> {
 /// Checks a watch that has caught up. A write needs an event if it was sent after the watch was established, or if an
 /// earlier write to its key has one.
 pub(crate) fn check(ledger: &mut Ledger, watch: &Watch) -> Check {
-    let Some(established) = watch.established.filter(|_| !watch.is_lost) else { return Ok(()) };
+    let is_checked = !watch.is_lost && watch.pattern == Pattern::Prefix(WATCHED.into());
+    let Some(established) = watch.established.filter(|_| is_checked) else { return Ok(()) };
     let mut by_key: BTreeMap<&[u8], Vec<&Event>> = BTreeMap::new();
     for event in &watch.events {
         let events = by_key.entry(&event.key).or_default();

@@ -2,10 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
+use haystack_wire::database::Database;
+use haystack_wire::message::data::Change;
+
 use super::call::WriteOutcome;
 use super::histories::{caches, dependencies, groups, messages, models, queues, wakeups};
+use crate::check::model::{Commit, Eviction};
 use crate::check::{Check, ensure};
 use crate::coverage::Coverage;
+use crate::scenario::gateways::POLICY_DATABASE;
 
 /// The number of writes per counter or string. Each write increments its own two-bit field of a counter or appends its
 /// own letter to a string, so a write that is applied twice shows in the value.
@@ -64,6 +70,10 @@ pub(crate) struct Ledger {
     pub(super) scans: Vec<Scan>,
     /// The keys that clients cache.
     pub(super) cached: Vec<caches::Key>,
+    /// The stored names of the keys that were ever evicted.
+    pub(super) evicted: BTreeSet<Bytes>,
+    /// The number of evictions that have been noted.
+    evictions: usize,
     pub(super) models: models::History,
     pub(super) dependencies: dependencies::History,
     pub(super) queues: queues::History,
@@ -112,6 +122,18 @@ pub(super) fn check_sequence_value(
     Ok(())
 }
 
+fn parse<T: std::str::FromStr>(digits: &[u8]) -> Option<T> {
+    std::str::from_utf8(digits).ok()?.parse().ok()
+}
+
+/// The sequence and the value of a change to a sequence's key, whose name ends in `o/SEQUENCE/KEY`.
+fn sequence_write((key, change): &(Bytes, Change)) -> Option<(usize, usize)> {
+    let Change::Put { value, .. } = change else { return None };
+    let mut parts = std::str::from_utf8(key).ok()?.rsplit('/');
+    let sequence = parts.nth(1)?.trim_matches(['{', '}']).parse().ok()?;
+    (parts.next()? == "o").then_some((sequence, parse(value)?))
+}
+
 impl Ledger {
     pub(crate) fn is_used(&self) -> bool {
         !self.counts.is_empty()
@@ -129,6 +151,44 @@ impl Ledger {
         );
         coverage.add_all("redis", self.queues.counters());
         coverage.add_all("redis", self.counts.iter().map(|(name, count)| (*name, *count)));
+    }
+
+    /// Catches up with the list of all evictions so far.
+    pub(crate) fn note_evictions(&mut self, all: &[Eviction]) {
+        for Eviction { key, value, .. } in &all[self.evictions..] {
+            self.evicted.insert(key.clone());
+            if Database::split(key).0.number() == POLICY_DATABASE {
+                self.count("evicted_by_policy");
+            }
+            if let Some(id) = key.strip_prefix(caches::PREFIX.as_bytes()).and_then(parse::<usize>) {
+                self.cached[id].evicted = parse(value).expect("cached values are numbers");
+            }
+        }
+        self.evictions = all.len();
+    }
+
+    /// Checks that no write took effect after a later one of its connection, in any partition. Uncertain writes that took
+    /// effect count as applied from here on, so [`Self::check`] fails if a later read of their connection has missed them.
+    pub(crate) fn settle_sequences(&mut self, commits: &[Commit]) -> Check {
+        let mut newest = vec![0; self.sequences.len()];
+        for Commit { time, changes } in commits {
+            // The writes of one commit take effect together, however it lists them.
+            let writes: BTreeSet<_> = changes.iter().filter_map(sequence_write).collect();
+            for (sequence, value) in writes {
+                let outcome =
+                    std::mem::replace(&mut self.sequences[sequence][value - 1].1, WriteOutcome::Applied);
+                let write = format_args!(
+                    "write {value} of sequence {sequence} ({outcome:?}) took effect at {time} ns"
+                );
+                ensure!(outcome != WriteOutcome::Never, Definite, "{write}");
+                ensure!(newest[sequence] < value, Linearizable, "{write}, after write {}", newest[sequence]);
+                newest[sequence] = value;
+                if outcome == WriteOutcome::Unknown {
+                    self.count("uncertain_applied");
+                }
+            }
+        }
+        Ok(())
     }
 
     pub(crate) fn check(&self) -> Check {

@@ -3,7 +3,10 @@
 use std::pin::Pin;
 
 use super::connection::Connection;
-use super::{Gateways, caches, dependencies, groups, messages, models, queues, wakeups, workloads};
+use super::{
+    Gateways, caches, dependencies, groups, messages, models, notifications, policies, queues, wakeups,
+    workloads,
+};
 use crate::check::Check;
 use crate::scenario::gateways::Workload;
 
@@ -19,7 +22,7 @@ macro_rules! roles {
 /// The clients of one gateway.
 pub(super) fn clients(settings: &Gateways) -> impl Iterator<Item = Role> + use<> {
     let connections = settings.connections as usize;
-    settings.enabled().flat_map(move |workload| match workload {
+    let workloads = settings.enabled().flat_map(move |workload| match workload {
         Workload::Strings => roles![workloads::work].repeat(connections),
         Workload::Models => roles![models::work].repeat(connections.div_ceil(2)),
         Workload::Dependencies => roles![dependencies::work].repeat(connections.div_ceil(2)),
@@ -32,7 +35,10 @@ pub(super) fn clients(settings: &Gateways) -> impl Iterator<Item = Role> + use<>
         Workload::Wakeups => roles![wakeups::wait, wakeups::wake],
         Workload::Messages => roles![messages::subscribe, messages::publish],
         Workload::Caches => roles![caches::read, caches::write],
-    })
+    });
+    workloads
+        .chain(roles![notifications::listen].repeat(settings.notifies.into()))
+        .chain(roles![policies::work].repeat(settings.sets_policies.into()))
 }
 
 /// The connections that read the final state. Only the strings are read through every gateway.

@@ -27,6 +27,8 @@ pub(crate) struct Threads {
     all: Vec<Thread>,
     /// See [`Gateways::thread_stall`].
     stall: u64,
+    /// The first thread also stands still until this time.
+    pub(crate) stalled_until: u64,
     /// The number of units whose results have come back from the bulk lane.
     returned: u64,
     /// The number of timeouts that had been extended at the last look.
@@ -38,7 +40,7 @@ impl Threads {
         let thread =
             |gateway| Thread { gateway, interpreters: Interpreters::default(), inbox: VecDeque::new() };
         let all = gateways.into_iter().map(thread).collect();
-        Self { all, stall: settings.thread_stall, returned: 0, extensions: 0 }
+        Self { all, stall: settings.thread_stall, stalled_until: 0, returned: 0, extensions: 0 }
     }
 
     /// The number of threads that serve connections, which is also the index of the bulk lane.
@@ -75,6 +77,7 @@ impl Threads {
 
     /// The first time from `at` on at which a thread runs.
     pub(super) const fn runs_from(&self, index: usize, at: u64) -> u64 {
+        let at = if index == 0 && at < self.stalled_until { self.stalled_until } else { at };
         let is_stalled = index == 0 && self.stall > 0 && at < u64::MAX && at / self.stall % 2 == 1;
         if is_stalled { (at / self.stall + 1) * self.stall } else { at }
     }

@@ -33,9 +33,12 @@ impl Habits {
     /// separate random stream.
     pub(super) fn add_lease_changes(&mut self, seed: u64) {
         let mut dice = Dice::new(seed, "lease changes");
-        if !dice.chance(250_000) {
-            return;
+        if dice.chance(250_000) {
+            self.change_leases(&mut dice);
         }
+    }
+
+    pub(super) fn change_leases(&mut self, dice: &mut Dice) {
         if self.administrators == 0 {
             *self = Self { administrators: 1, is_lease_only: true, ..Self::default() };
         }

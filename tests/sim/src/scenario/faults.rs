@@ -138,3 +138,14 @@ faults! {
     /// A file is damaged or lost.
     Rot = "rot",
 }
+
+/// A fault that recurs throughout the fault phase.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Shortage {
+    /// Several disks complete no write.
+    StalledDisks,
+    /// The first thread of a gateway stands still.
+    StalledThread,
+    /// A reload lowers the memory limit of several daemons below their usage.
+    LowMemory,
+}

@@ -12,6 +12,9 @@ use super::{MILLIS, SECONDS, Scenario};
 /// The databases and key prefixes that put collections into many partitions, under one hash tag, or into a pinned database.
 pub(crate) const KEY_SPACES: [(u8, &str); 3] = [(0, "c/"), (0, "{c}/"), (3, "c/")];
 
+/// The database whose eviction policy the clients change.
+pub(crate) const POLICY_DATABASE: u8 = 5;
+
 /// A group of keys with its own connections and checker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Workload {
@@ -74,6 +77,14 @@ pub(crate) struct Gateways {
     pub(crate) withdraws: bool,
     /// Whether blocking pops store claims.
     pub(crate) redelivers: bool,
+    /// Whether a client turns on keyspace notifications.
+    pub(crate) notifies: bool,
+    /// Whether clients use [`POLICY_DATABASE`] as a cache.
+    pub(crate) sets_policies: bool,
+    /// Whether the resend guard is off.
+    pub(crate) is_unguarded: bool,
+    /// The native clients, besides the first.
+    pub(crate) further_clients: usize,
     /// Whether sessions expire so soon that the outcome of a write can become unknowable.
     pub(crate) forgets_outcomes: bool,
     /// Whether half of the pauses end at a multiple of the think time, so that commands often conflict or share a job.
@@ -102,15 +113,18 @@ impl Gateways {
     }
 }
 
-/// Turns all clients but the first into Redis gateways. The first one watches some of their keys.
+/// Turns the clients into Redis gateways. One stays native and watches some of their keys. With native workloads, a second
+/// one stays to contend with it.
 pub(crate) fn add_gateways(seed: u64, scenario: &mut Scenario, enabled: &impl Fn(&str) -> bool) {
     let dice = &mut Dice::new(seed, "redis");
-    let lanes = tiny_bulk(seed).filter(|_| enabled("large"));
+    let (bulk, ceiling, is_tiny) = tiny_bulk(&mut Dice::new(seed, "lanes"));
+    let lanes = (is_tiny && enabled("large")).then_some((bulk, ceiling));
+    let further_clients = usize::from(scenario.operations.is_some());
     let further_threads =
         Dice::new(seed, "threads").pick(&[0, 0, 1, 3]).filter(|_| enabled("threads")).unwrap_or(0);
     let gateways = dice.range(2, 3);
     let connections = dice.range(2, 6);
-    scenario.load.clients = 1 + gateways as usize;
+    scenario.load.clients = 1 + further_clients + gateways as usize;
     scenario.load.think *= 4;
     // The timeout must allow for a transaction that locks its partitions one at a time.
     let least = 40 * scenario.network.link_delay.1;
@@ -130,16 +144,17 @@ pub(crate) fn add_gateways(seed: u64, scenario: &mut Scenario, enabled: &impl Fn
         batches: true,
         withdraws: Dice::new(seed, "withdrawal").coin(),
         executors: Dice::new(seed, "executors").pick(&[1, 3, 3, 3]).unwrap_or(0),
+        further_clients,
         further_threads,
         thread_stall: if further_threads > 0 && seed.is_multiple_of(2) { 2 * MILLIS } else { 0 },
         bulk: lanes.map(|(bulk, _)| bulk),
         memory_ceiling: lanes.and_then(|(_, ceiling)| ceiling),
         ..Gateways::default()
     });
-    scenario.operations = Some(Mix {
+    scenario.operations.get_or_insert(Mix {
+        think: SECONDS,
         patience: scenario.load.patience,
-        // A store at its memory limit drops the change history, as bulk values make it do.
-        has_bulk: scenario.memory_limit.is_some(),
+        is_short_of_memory: scenario.memory_limit.is_some(),
         ..Mix::default()
     });
     prepare_cluster(dice, scenario, enabled);
@@ -153,10 +168,9 @@ pub(crate) fn default_bulk() -> Bulk {
     Bulk::new(4 << 30, SCRIPT_TIMEOUT)
 }
 
-/// For half of the seeds, draws thresholds at which the workloads' commands go to the bulk lane, and maybe a ceiling
-/// under which they wait for memory.
-fn tiny_bulk(seed: u64) -> Option<(Bulk, Option<u64>)> {
-    let dice = &mut Dice::new(seed, "lanes");
+/// Draws thresholds at which the workloads' commands go to the bulk lane, maybe a ceiling under which they wait for
+/// memory, and whether a seed without `--combined` uses them.
+pub(super) fn tiny_bulk(dice: &mut Dice) -> (Bulk, Option<u64>, bool) {
     let mut bulk = default_bulk();
     let mut lower =
         |limit: usize, least, most| if dice.coin() { dice.magnitude(least, most) as usize } else { limit };
@@ -175,7 +189,7 @@ fn tiny_bulk(seed: u64) -> Option<(Bulk, Option<u64>)> {
     if dice.coin() {
         bulk.large.entry_keys = bulk.small.keys;
     }
-    is_tiny.then_some((bulk, ceiling))
+    (bulk, ceiling, is_tiny)
 }
 
 fn choose_workloads(seed: u64, dice: &mut Dice, scenario: &mut Scenario, enabled: &impl Fn(&str) -> bool) {
@@ -197,7 +211,6 @@ fn choose_workloads(seed: u64, dice: &mut Dice, scenario: &mut Scenario, enabled
     gateways.key_space = KEY_SPACES[dice.index(KEY_SPACES.len())];
     gateways.forgets_outcomes = scenario.session_ttl < Duration::from_secs(300);
     mix.workloads[operations::Workload::Backups as usize] = dice.coin() && enabled("backups");
-    mix.think = SECONDS;
     // The rows of a large collection do not fit in the small link windows of some seeds.
     if gateways.runs(Workload::Models) {
         scenario.links.classes = link::Limits::default().classes;

@@ -64,6 +64,10 @@ pub(crate) struct Mix {
     pub(crate) interrupts: Ppm,
     /// Whether a client writes enough large values to overflow the change history that watches read.
     pub(crate) has_bulk: bool,
+    /// Whether a store may reach its memory limit, at which it drops that history too.
+    pub(crate) is_short_of_memory: bool,
+    /// Whether the clients write more to a cache than fits.
+    pub(crate) overflows: bool,
     /// Whether answers are compared with the reference log. If not, only each workload's own checker runs.
     pub(crate) has_reference: bool,
 }
@@ -92,6 +96,8 @@ pub(crate) fn add_operations(seed: u64, scenario: &mut Scenario, enabled: &impl 
             0
         },
         has_bulk: dice.chance(80_000) && enabled("bulk") && workloads[Workload::Watches as usize],
+        is_short_of_memory: scenario.memory_limit.is_some(),
+        overflows: false,
         has_reference: enabled("reference"),
     };
     scenario.operations = Some(mix);

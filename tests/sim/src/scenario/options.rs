@@ -9,6 +9,7 @@ use super::faults::Fault;
 use super::gateways::redis_workloads;
 use super::operations::workloads;
 use super::{MILLIS, Profile, Scenario};
+use crate::features::{Feature, Features};
 
 /// How to run a seed.
 #[derive(Clone, Debug, Default)]
@@ -29,6 +30,10 @@ pub struct Options {
     pub redis: bool,
     /// Whether the coordinator splits partitions by itself, at tiny thresholds.
     pub auto: bool,
+    /// Whether the seed draws a combination of all features. It then has at least those that the other options select.
+    pub combined: bool,
+    /// Further features that the combination must have.
+    pub with: Vec<Feature>,
     /// The deliberate bugs to enable.
     pub mutations: Mutations,
     /// Whether to ignore liveness violations. A mutation often stops progress before it shows its safety violation.
@@ -69,7 +74,11 @@ pub fn faults() -> impl Iterator<Item = &'static str> {
         "bulk",
         "reference",
     ];
-    Fault::ALL.iter().map(|fault| fault.name()).chain(network).chain(workloads()).chain(redis_workloads())
+    let faults = Fault::ALL.iter().map(|fault| fault.name()).chain(network);
+    let others: Vec<_> = faults.chain(workloads()).chain(redis_workloads()).collect();
+    let mut features: Vec<_> = Feature::ALL.iter().map(|feature| feature.name()).collect();
+    features.retain(|name| !others.contains(name));
+    features.into_iter().chain(others)
 }
 
 macro_rules! sizes {
@@ -188,6 +197,31 @@ impl AtMost {
 }
 
 impl Options {
+    /// Whether a fault, workload or feature is not left out.
+    pub(crate) fn allows(&self, name: &str) -> bool {
+        !self.without.iter().any(|left_out| left_out == name)
+    }
+
+    /// The features that every combination must have.
+    pub(crate) fn required(&self) -> Features {
+        let profile = match self.profile {
+            Profile::Swarm => None,
+            Profile::Storm => Some(Feature::Storms),
+            Profile::Founding => Some(Feature::Founding),
+            Profile::Churn => Some(Feature::Churn),
+            Profile::Steady => Some(Feature::Steady),
+            Profile::Memory => Some(Feature::Full),
+        };
+        let flags = [
+            profile,
+            self.durable.then_some(Feature::Durable),
+            self.operations.then_some(Feature::Operations),
+            self.redis.then_some(Feature::Redis),
+            self.auto.then_some(Feature::Auto),
+        ];
+        flags.into_iter().flatten().chain(self.with.iter().copied()).collect()
+    }
+
     /// The command line that reproduces a seed with these options.
     pub fn replay(&self, seed: u64) -> String {
         let mut line = format!("haystack-sim --seed {seed}");
@@ -211,6 +245,10 @@ impl Options {
         if self.auto {
             line += " --auto";
         }
+        if self.combined {
+            line += " --combined";
+        }
+        self.with.iter().for_each(|feature| line += &format!(" --with {}", feature.name()));
         if self.twice {
             line += " --twice";
         }

@@ -123,6 +123,10 @@ pub(crate) struct Host {
     pub(crate) slowness: u64,
     /// How many times slower the disk is.
     pub(crate) disk_slowness: u64,
+    /// No disk job starts before this time.
+    pub(crate) disk_stalled_until: u64,
+    /// A memory limit that the daemon applies in its next loop iteration, as after a reload.
+    pub(crate) reloaded_limit: Option<u64>,
     /// Whether checkpoints and other background jobs hang.
     pub(crate) stalls_background: bool,
     /// Consecutive loop iterations in which the process neither received nor sent a datagram.
@@ -152,6 +156,8 @@ impl Host {
             pauses: 0,
             slowness: 1,
             disk_slowness: 1,
+            disk_stalled_until: 0,
+            reloaded_limit: None,
             stalls_background: false,
             idle_turns: 0,
             disk_free_at: 0,

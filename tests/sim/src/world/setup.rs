@@ -66,6 +66,8 @@ pub(crate) fn daemon_config(world: &World, host: usize) -> Config {
     config.storage = world.scenario.storage().limits;
     config.network = NetworkId::of_cluster("sim");
     config.keys = world.setup.cluster_keys.clone();
+    config.mandate = world.scenario.mandate;
+    config.caches = world.scenario.caches.clone();
     if let Some((keys, mandate)) = &world.disks[host].installed {
         config.keys = keys.clone();
         config.mandate = *mandate;
@@ -87,7 +89,7 @@ pub(crate) fn daemon_config(world: &World, host: usize) -> Config {
     config.memory = world.scenario.memory_ceiling.map(Budget::new).unwrap_or_default();
     config.read_lease = world.scenario.lease;
     config.session_ttl = world.scenario.session_ttl;
-    if let Some(limit) = world.scenario.memory_limit {
+    if let Some(limit) = world.scenario.memory_limit.or(world.scenario.storm_memory_limit) {
         config.memory_limit = limit << (host % 3);
     }
     if world.scenario.memory_ceiling.is_none() && (world.scenario.crowded_hosts >> (host % 64)) & 1 == 1 {

@@ -15,7 +15,7 @@ use haystack_wire::message::patch::Patch;
 use haystack_wire::slot::slot_of;
 
 use super::transaction::evaluate;
-use super::{Model, SessionOp};
+use super::{Eviction, Model, SessionOp};
 
 impl Model {
     /// Applies a call. Watch subscriptions and the freeing of expired keys do not affect readable state.
@@ -67,10 +67,17 @@ impl Model {
             Call::Evict(victims) => {
                 for Victim { key, version, is_volatile } in victims {
                     if is_own(&key)
-                        && self.get(&key, index + 1).is_some_and(|found| found.version == version)
+                        && let Some(found) =
+                            self.get(&key, index + 1).filter(|found| found.version == version)
                         && !self.locks.contains_key(&key)
                         && (!is_volatile || self.deadlines.contains_key(&key))
                     {
+                        self.evictions.push(Eviction {
+                            key: key.clone(),
+                            value: found.value,
+                            had_ttl: self.deadlines.contains_key(&key),
+                            time: crate::clock::time(),
+                        });
                         self.change(index, &key, &Change::Delete);
                         self.committed.push((key, Change::Delete));
                         self.rare.keys_evicted += 1;

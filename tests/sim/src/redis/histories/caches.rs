@@ -6,6 +6,8 @@ use crate::check::{Check, ensure};
 use crate::redis::call::WriteOutcome;
 use crate::scenario::{MILLIS, SECONDS};
 
+/// A key's name is this prefix and its position in the ledger.
+pub(in crate::redis) const PREFIX: &str = "cached/";
 /// A gateway flushes its clients' caches when a leader has not answered for this long
 /// (docs/reference/redis.md#client-side-caching).
 const SILENCE_MAX: u64 = 3 * SECONDS;
@@ -19,16 +21,19 @@ pub(in crate::redis) struct Key {
     /// The last value whose write was acknowledged, or 0.
     pub(in crate::redis) acknowledged: i64,
     pub(in crate::redis) deletion: WriteOutcome,
+    /// The last value that was evicted, or 0.
+    pub(in crate::redis) evicted: i64,
 }
 
 impl Key {
-    pub(in crate::redis) const ABSENT: Self = Self { acknowledged: 0, deletion: WriteOutcome::Never };
+    pub(in crate::redis) const ABSENT: Self =
+        Self { acknowledged: 0, deletion: WriteOutcome::Never, evicted: 0 };
 
     /// Whether the key has certainly lost this value for good. 0 stands for an absent key.
     fn has_lost(self, value: i64) -> bool {
         match value {
-            0 => self.acknowledged > 0 && self.deletion == WriteOutcome::Never,
-            _ => self.acknowledged > value || self.deletion == WriteOutcome::Applied,
+            0 => self.acknowledged > self.evicted && self.deletion == WriteOutcome::Never,
+            _ => self.acknowledged > value || self.evicted >= value || self.deletion == WriteOutcome::Applied,
         }
     }
 }
@@ -104,7 +109,7 @@ mod tests {
     #[test]
     fn value_is_stale_only_if_the_key_cannot_have_it_any_more() {
         let stale = |acknowledged, deletion| {
-            [0, 1, 2].map(|value| aged(value, Key { acknowledged, deletion }, 0).is_stale())
+            [0, 1, 2].map(|value| aged(value, Key { acknowledged, deletion, evicted: 0 }, 0).is_stale())
         };
         assert_eq!(stale(0, WriteOutcome::Never), [false, false, false]);
         assert_eq!(stale(1, WriteOutcome::Never), [true, false, false]);

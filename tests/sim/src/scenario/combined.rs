@@ -1,0 +1,157 @@
+//! Gives a scenario the features that its seed has drawn from the [table](crate::features).
+
+use std::time::Duration;
+
+use haystack_kit::Dice;
+use haystack_wire::link::Congestion;
+use haystack_wire::message::caches::CacheRules;
+use haystack_wire::message::election::{LEASE_MAX, LEASE_MIN};
+
+use super::admins::AdminAction;
+use super::faults::Shortage;
+use super::options::Options;
+use super::{Losses, MILLIS, Profile, SECONDS, Scenario, gateways, operations};
+use crate::features::{Feature, Features};
+
+/// The rule for the keys that overflow the memory limit.
+const OVERFLOW_RULE: &str = "0:v/";
+/// Rules for the keys of other workloads: all with a time to live, and those of locks, expiry, mixed transactions and
+/// tracking.
+const FURTHER_RULES: [&str; 5] =
+    ["0=volatile-lru", "0:n/=allkeys-lru", "0:e/=allkeys-random", "0:m/n=volatile-lfu", "0:cached/"];
+
+/// The options for the features that have a flag of their own.
+pub(super) fn flags(features: &Features, options: &Options) -> Options {
+    let has = |feature| features.contains(&feature);
+    let has_audits = has(Feature::Operations) || has(Feature::Redis) || has(Feature::Recovery);
+    let profiles = [
+        (has(Feature::Founding), Profile::Founding),
+        (has(Feature::Steady), Profile::Steady),
+        (has(Feature::Storms), Profile::Storm),
+        (has(Feature::Churn), Profile::Churn),
+        // This store stays full to the end, which would keep audits from running.
+        (has(Feature::Full) && !has_audits, Profile::Memory),
+    ];
+    // The table decides on these, so the scenario must not draw them again.
+    let decided = ["consensus_storm", "churn", "leases", "versions", "threads"].map(str::to_owned);
+    Options {
+        profile: profiles.into_iter().find(|(is_drawn, _)| *is_drawn).map_or(Profile::Swarm, |(_, it)| it),
+        durable: has(Feature::Durable),
+        operations: has(Feature::Operations),
+        redis: has(Feature::Redis),
+        auto: has(Feature::Auto),
+        without: [&options.without[..], &decided].concat(),
+        ..options.clone()
+    }
+}
+
+/// Turns the other features on or off, in a scenario that was drawn with [`flags`].
+pub(super) fn apply(seed: u64, features: Features, scenario: &mut Scenario) {
+    // With a random stream for each feature, `--without` changes no other feature's parameters.
+    let drawn =
+        |feature: Feature| features.contains(&feature).then(|| Dice::new(seed, &format!("{feature:?}")));
+    set_cluster(&drawn, scenario);
+    set_administrators(&drawn, scenario);
+    set_native_workloads(&drawn, scenario);
+    set_gateways(&drawn, scenario);
+    for (feature, shortage) in [
+        (Feature::StalledDisks, Shortage::StalledDisks),
+        (Feature::StalledThreads, Shortage::StalledThread),
+        (Feature::Full, Shortage::LowMemory),
+    ] {
+        scenario.shortages.extend(drawn(feature).map(|_| shortage));
+    }
+    // Many short runs try more combinations than a few long ones.
+    let dice = &mut Dice::new(seed, "length");
+    if dice.chance(900_000) {
+        scenario.storm = scenario.storm.min(dice.range(8, 16) * SECONDS);
+        scenario.shape.joiners.iter_mut().for_each(|joiner| joiner.starts %= scenario.storm);
+    }
+    scenario.features = features;
+}
+
+fn set_cluster(drawn: &impl Fn(Feature) -> Option<Dice>, scenario: &mut Scenario) {
+    scenario.sealed = drawn(Feature::Encryption).is_some();
+    if drawn(Feature::Congestion).is_some() {
+        scenario.links.congestion = Congestion::Model;
+    }
+    if let Some(mut dice) = drawn(Feature::Recovery) {
+        scenario.losses = Losses::Majority;
+        scenario.strands_emptied = scenario.storage.is_some() && scenario.crowded_hosts != 0 && dice.coin();
+    }
+    if let Some(mut dice) = drawn(Feature::Leases) {
+        scenario.lease = Duration::from_millis(dice.range(LEASE_MIN.into(), LEASE_MAX.into()));
+    }
+    if let Some(mut dice) = drawn(Feature::Versions) {
+        scenario.later = if dice.coin() { 300_000 } else { 700_000 };
+    }
+    scenario.shape.zones = 0;
+    if let Some(mut dice) = drawn(Feature::Zones) {
+        let domains =
+            if dice.chance(750_000) { &mut scenario.shape.zones } else { &mut scenario.shape.hosts };
+        *domains = dice.range(2, 5) as usize;
+    }
+    if let Some(mut dice) = drawn(Feature::Eviction) {
+        let rules = FURTHER_RULES.into_iter().filter(|_| dice.coin()).chain([OVERFLOW_RULE]);
+        let rules = rules.map(|rule| rule.parse().expect("the rule is valid")).collect();
+        scenario.caches = CacheRules::new(rules).expect("the rules have different scopes");
+        scenario.storm_memory_limit = Some(dice.magnitude(96 << 10, 384 << 10));
+    }
+}
+
+fn set_administrators(drawn: &impl Fn(Feature) -> Option<Dice>, scenario: &mut Scenario) {
+    let admins = &mut scenario.admins;
+    for (feature, action) in [(Feature::Splits, AdminAction::Split), (Feature::Settings, AdminAction::Set)] {
+        admins.actions[action as usize] = 0;
+        if let Some(mut dice) = drawn(feature) {
+            admins.actions[action as usize] = 10;
+            admins.administrators = admins.administrators.max(1);
+            admins.think = dice.range(500, 2_500) * MILLIS;
+        }
+    }
+    if let Some(mut dice) = drawn(Feature::LeaseChanges) {
+        admins.change_leases(&mut dice);
+    }
+}
+
+fn set_native_workloads(drawn: &impl Fn(Feature) -> Option<Dice>, scenario: &mut Scenario) {
+    use operations::Workload;
+    let Some(mix) = &mut scenario.operations else { return };
+    for (feature, workload) in [
+        (Feature::Locks, Workload::Locks),
+        (Feature::Expiry, Workload::Expiry),
+        (Feature::Watches, Workload::Watches),
+        (Feature::LargeCommits, Workload::Large),
+        (Feature::Backups, Workload::Backups),
+    ] {
+        mix.workloads[workload as usize] = drawn(feature).is_some();
+    }
+    mix.overflows = drawn(Feature::Eviction).is_some();
+    mix.is_short_of_memory |= mix.overflows || drawn(Feature::Full).is_some();
+}
+
+fn set_gateways(drawn: &impl Fn(Feature) -> Option<Dice>, scenario: &mut Scenario) {
+    use gateways::Workload;
+    let Some(settings) = &mut scenario.redis else { return };
+    for (feature, workload) in [
+        (Feature::Tracking, Workload::Caches),
+        (Feature::Queues, Workload::Queues),
+        (Feature::Groups, Workload::Groups),
+        (Feature::Messages, Workload::Messages),
+    ] {
+        settings.workloads[workload as usize] = drawn(feature).is_some();
+    }
+    if let Some(mut dice) = drawn(Feature::Threads) {
+        settings.further_threads = dice.range(1, 3) as usize;
+    }
+    if drawn(Feature::StalledThreads).is_some_and(|mut dice| dice.chance(250_000)) {
+        settings.thread_stall = 2 * MILLIS;
+    }
+    let lanes = drawn(Feature::BulkLane).map(|mut dice| gateways::tiny_bulk(&mut dice));
+    settings.bulk = lanes.map(|(bulk, ..)| bulk);
+    settings.memory_ceiling = lanes.and_then(|(_, ceiling, _)| ceiling);
+    settings.redelivers = drawn(Feature::Redelivery).is_some();
+    settings.notifies = drawn(Feature::Notifications).is_some();
+    settings.sets_policies = drawn(Feature::Policies).is_some();
+    settings.is_unguarded = drawn(Feature::Unguarded).is_some();
+}
