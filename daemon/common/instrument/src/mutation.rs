@@ -396,6 +396,8 @@ mutations! {
         WatchForwarded,
         /// A connection's commands wait for its uncertain forwarded unit only in the partition that numbered it.
         ForwardOvertaken,
+        /// An uncertain write is fenced only before its connection's commands in the same partition.
+        FenceOnlySamePartition,
         /// A pop stays parked beyond its time.
         ParkedPopKept,
         /// Every unit runs at its origin.
@@ -447,6 +449,8 @@ mutations! {
     CACHES {
         /// A leader chooses its victims among all keys.
         EvictsUncovered,
+        /// A leader evicts named locks that a rule covers.
+        LocksEvicted,
         /// An eviction deletes a key that was written after it was chosen.
         EvictsRewritten,
         /// An eviction deletes a key that a transaction has locked.
