@@ -9,7 +9,7 @@ use std::process::Command;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use crate::{Schedule, redis_workloads, workloads};
+use crate::{Feature, Schedule, redis_workloads, workloads};
 use haystack_core::mutation::Mutation;
 
 /// The default number of whole-cluster seeds per mutation. Half as many consensus storms run in addition.
@@ -87,6 +87,15 @@ fn redis_workload_for(mutation: Mutation) -> &'static str {
     }
 }
 
+/// For a mutation that shows only where features meet, the features that its `--combined` seeds must have.
+const fn features_for(mutation: Mutation) -> Option<[Feature; 2]> {
+    match mutation {
+        Mutation::LocksEvicted => Some([Feature::Locks, Feature::Eviction]),
+        Mutation::FenceOnlySamePartition => Some([Feature::Redis, Feature::StalledDisks]),
+        _ => None,
+    }
+}
+
 /// The violation that caught a mutation.
 #[derive(Clone, Debug)]
 struct Report {
@@ -147,6 +156,11 @@ fn look_for(mutation: Mutation, from: u64, seeds: u64, is_exhaustive: bool) -> R
     let storms = (seeds / 2).to_string();
     let by_seed = match out_of_reach(mutation) {
         Some(_) => None,
+        None if let Some(features) = features_for(mutation) => {
+            let mut args = vec!["--from", &from, "--seeds", TARGETED, "--jobs", "1"];
+            args.extend(features.into_iter().flat_map(|feature| ["--with", feature.name()]));
+            run(&name, &args).map(|found| Report { subject: format!("combined {}", found.subject), ..found })
+        }
         None if by_schedule.is_some() && !is_exhaustive => None,
         None if of_views(mutation) => {
             run(&name, &["--views", "--from", &from, "--seeds", VIEWS, "--jobs", "1"])

@@ -49,7 +49,7 @@ pub(super) async fn work(mut io: Io) -> Check {
         let lock = io.dice.below(LOCKS);
         let ttl = io.dice.magnitude(200, 3_000) * MILLIS;
         let name: Bytes = format!("{PREFIX}{lock}").into();
-        let owner: Bytes = io.unique().to_string().into();
+        let owner = Lease::owner("client", io.unique().into());
         let lease =
             Lease::new(name.clone(), owner.clone(), Duration::from_nanos(ttl), io.dice.chance(900_000));
         let mut driver = Driver::new(lease.expect("the time to live is valid"));

@@ -4,7 +4,7 @@ use std::num::NonZero;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
-use crate::{Coverage, Options, Profile, Schedule, first_seeds, run, views_soak};
+use crate::{Coverage, Feature, Features, Options, Profile, Schedule, first_seeds, run, views_soak};
 
 #[test]
 #[ignore = "tests/run simulations"]
@@ -100,6 +100,22 @@ fn redis_gateway_workloads_pass_their_checks_under_faults() {
         "stale_keys_invalidated",
     ] {
         assert!(reached.get("redis", name) > 0, "never reached: {name}");
+    }
+}
+
+#[test]
+#[ignore = "tests/run simulations"]
+fn combined_seeds_pass_their_checks_and_exercise_every_feature() {
+    let mut exercised = Features::new();
+    for feature in Feature::ALL {
+        let options = Options { combined: true, with: vec![*feature], ..Options::default() };
+        let mut seeds = 1..=10;
+        while !exercised.contains(feature) {
+            let seed = seeds.next().unwrap_or_else(|| panic!("no seed shows {feature:?} at work"));
+            let report = run(seed, &options);
+            assert_eq!(report.violation, None, "{}", options.replay(seed));
+            exercised.extend(report.exercised);
+        }
     }
 }
 
