@@ -259,7 +259,7 @@ impl Scenario {
         let mut drawn;
         if options.combined {
             let features = features::draw(seed, options.required(), &|name| options.allows(name));
-            drawn = Self::of_flags(seed, &combined::flags(&features, options));
+            drawn = Self::of_flags(seed, &combined::flags(seed, &features, options));
             combined::apply(seed, features, &mut drawn);
         } else {
             drawn = Self::of_flags(seed, options);

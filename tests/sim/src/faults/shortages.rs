@@ -15,7 +15,7 @@ impl Injector {
         if shortage == Shortage::LowMemory {
             reload_memory_limits(world);
         }
-        let returns = world.now() + self.dice.range(SECONDS, 6 * SECONDS);
+        let returns = world.now() + self.dice.range(500 * MILLIS, 5 * SECONDS);
         world.queue.push(returns, Event::Shortage(shortage));
     }
 

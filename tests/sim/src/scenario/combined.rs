@@ -9,7 +9,7 @@ use haystack_wire::message::election::{LEASE_MAX, LEASE_MIN};
 
 use super::admins::AdminAction;
 use super::faults::Shortage;
-use super::options::Options;
+use super::options::{AtMost, Options, Size};
 use super::{Losses, MILLIS, Profile, SECONDS, Scenario, gateways, operations};
 use crate::features::{Feature, Features};
 
@@ -21,7 +21,7 @@ const FURTHER_RULES: [&str; 5] =
     ["0=volatile-lru", "0:n/=allkeys-lru", "0:e/=allkeys-random", "0:m/n=volatile-lfu", "0:cached/"];
 
 /// The options for the features that have a flag of their own.
-pub(super) fn flags(features: &Features, options: &Options) -> Options {
+pub(super) fn flags(seed: u64, features: &Features, options: &Options) -> Options {
     let has = |feature| features.contains(&feature);
     let has_audits = has(Feature::Operations) || has(Feature::Redis) || has(Feature::Recovery);
     let profiles = [
@@ -33,14 +33,15 @@ pub(super) fn flags(features: &Features, options: &Options) -> Options {
         (has(Feature::Full) && !has_audits, Profile::Memory),
     ];
     // The table decides on these, so the scenario must not draw them again.
-    let decided = ["consensus_storm", "churn", "leases", "versions", "threads"].map(str::to_owned);
+    let decided = ["consensus_storm", "churn", "leases", "versions", "threads"];
+    let left_out = decided.into_iter().chain(is_small(seed).then_some("bulk")).map(str::to_owned);
     Options {
         profile: profiles.into_iter().find(|(is_drawn, _)| *is_drawn).map_or(Profile::Swarm, |(_, it)| it),
         durable: has(Feature::Durable),
         operations: has(Feature::Operations),
         redis: has(Feature::Redis),
         auto: has(Feature::Auto),
-        without: [&options.without[..], &decided].concat(),
+        without: options.without.iter().cloned().chain(left_out).collect(),
         ..options.clone()
     }
 }
@@ -61,13 +62,38 @@ pub(super) fn apply(seed: u64, features: Features, scenario: &mut Scenario) {
     ] {
         scenario.shortages.extend(drawn(feature).map(|_| shortage));
     }
-    // Many short runs try more combinations than a few long ones.
-    let dice = &mut Dice::new(seed, "length");
-    if dice.chance(900_000) {
-        scenario.storm = scenario.storm.min(dice.range(8, 16) * SECONDS);
-        scenario.shape.joiners.iter_mut().for_each(|joiner| joiner.starts %= scenario.storm);
+    if is_small(seed) {
+        scale_down(seed, scenario);
     }
     scenario.features = features;
+}
+
+/// Most seeds are small, because many cheap runs try more combinations than a few large ones.
+fn is_small(seed: u64) -> bool {
+    Dice::new(seed, "small").chance(960_000)
+}
+
+fn scale_down(seed: u64, scenario: &mut Scenario) {
+    let dice = &mut Dice::new(seed, "scale");
+    scenario.storm = scenario.storm.min(dice.range(7, 14) * SECONDS);
+    scenario.shape.joiners.iter_mut().for_each(|joiner| joiner.starts %= scenario.storm);
+    scenario.shape.partitions = scenario.shape.partitions.min(4);
+    // Under churn there are few initial members anyway, and joiners must keep all their seeds.
+    if !scenario.churn {
+        AtMost { size: Size::Founders, most: dice.range(3, 5) }.apply(scenario);
+    }
+    if let Some(splits) = &mut scenario.splits {
+        splits.partitions_max = 8;
+    }
+    if let Some(mix) = &mut scenario.operations {
+        mix.think = mix.think.max(300 * MILLIS);
+        // These workloads store much data, which makes each replay of a disk expensive.
+        scenario.storage.iter_mut().for_each(|storage| storage.replays = 500);
+    }
+    if let Some(gateways) = &mut scenario.redis {
+        gateways.connections = gateways.connections.min(3);
+        gateways.think = gateways.think.max(250 * MILLIS);
+    }
 }
 
 fn set_cluster(drawn: &impl Fn(Feature) -> Option<Dice>, scenario: &mut Scenario) {
@@ -95,7 +121,7 @@ fn set_cluster(drawn: &impl Fn(Feature) -> Option<Dice>, scenario: &mut Scenario
         let rules = FURTHER_RULES.into_iter().filter(|_| dice.coin()).chain([OVERFLOW_RULE]);
         let rules = rules.map(|rule| rule.parse().expect("the rule is valid")).collect();
         scenario.caches = CacheRules::new(rules).expect("the rules have different scopes");
-        scenario.storm_memory_limit = Some(dice.magnitude(96 << 10, 384 << 10));
+        scenario.storm_memory_limit = Some(dice.magnitude(64 << 10, 256 << 10));
     }
 }
 
