@@ -42,37 +42,50 @@ impl Connection {
                 ))
             },
         )?;
-        // Applications set the value that they need whenever they start, and need no right for that.
-        if policy == self.session.policy(shared) {
+        // A rule deletes the keys of all users.
+        let has_right = user.rights.admin && user.rights.write && user.reads_all();
+        // Applications set the value that they need whenever they start, and need no right for that. But repeating a change
+        // must not succeed before the change itself could.
+        let unconfirmed = shared.pool.unconfirmed_policy.clone();
+        if policy == self.session.policy(shared) && (!has_right || unconfirmed.read().is_none()) {
             self.reply(&OK);
             return Ok(());
         }
-        // A rule deletes the keys of all users.
-        user.check_right(user.rights.admin && user.rights.write && user.reads_all(), "config|set")?;
+        user.check_right(has_right, "config|set")?;
         let scope = Scope::of(self.session.database);
         let name = policy.map_or(NO_EVICTION, Policy::name);
         self.session.record_action(shared, &format!("CONFIG SET maxmemory-policy {name} in {scope}"));
         let deadline = self.deadline;
-        self.run_task(shared, Task::new(|io| configure(io, Change::Cache { scope, policy }, deadline)), None);
+        let id = self.id;
+        *unconfirmed.write() = Some(id);
+        let task = Task::new(async move |io| {
+            let Some(reply) = configure(io, Change::Cache { scope, policy }, deadline).await else {
+                return Ok(Reply::error(
+                    "UNCERTAIN not all nodes have confirmed the policy; see `haystackctl status`, then use `haystackctl cache`",
+                ));
+            };
+            unconfirmed.write().take_if(|latest| *latest == id);
+            Ok(reply)
+        });
+        self.run_task(shared, task, None);
         Ok(())
     }
 }
 
-/// Replies only once every daemon follows the new rule, so that no key is evicted after `noeviction` is confirmed.
-async fn configure(io: Io, change: Change, deadline: Instant) -> Result<Reply, Failure> {
+/// Replies only once every daemon follows the new rule, so that no key is evicted after `noeviction` is confirmed. Returns
+/// `None` at the deadline.
+async fn configure(io: Io, change: Change, deadline: Instant) -> Option<Reply> {
     for change in [change, Change::Confirm] {
         // Both changes may be repeated without harm.
         while let Err(failure) = io.call(Call::Configure(change.clone())).await {
             if let (Failure::Refused(error), false) = (failure, change == Change::Confirm) {
-                return Ok(error.into());
+                return Some(error.into());
             }
             if deadline <= io.read().now + 2 * REPEAT_PAUSE {
-                return Ok(Reply::error(
-                    "UNCERTAIN not all nodes have confirmed the policy; see `haystackctl status`, then use `haystackctl cache`",
-                ));
+                return None;
             }
             io.sleep(REPEAT_PAUSE).await;
         }
     }
-    Ok(OK)
+    Some(OK)
 }

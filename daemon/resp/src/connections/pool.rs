@@ -68,6 +68,8 @@ pub struct Pool {
     /// The values that `CONFIG SET` has changed.
     pub(super) settings: Locked<BTreeMap<&'static str, i64>>,
     pub(super) cache_rules: Locked<CacheRules>,
+    /// The connection that last changed `maxmemory-policy`, until all nodes have confirmed that change.
+    pub(super) unconfirmed_policy: Locked<Option<ConnectionId>>,
     /// The command statistics of each gateway.
     pub(super) commands: Vec<Arc<CommandStats>>,
     pub(super) baseline: Locked<Baseline>,

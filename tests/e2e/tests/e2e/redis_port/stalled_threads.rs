@@ -128,3 +128,15 @@ fn a_revocation_and_a_reload_are_confirmed_only_once_all_threads_follow_them() {
     let added = store.cluster.ctl(&["user", "add", "new"]);
     assert!(added.status.success() && !text(&added.stderr).contains("may not have reached"), "{added:?}");
 }
+
+#[test]
+#[ignore = "tests/run e2e: needs strace"]
+fn repeating_an_unconfirmed_policy_does_not_confirm_it() {
+    let store = Store::start_with(1, &["--resp-threads", "2", "--resp-timeout", "5s"], |_| {});
+    let [mut admin, _idle] = connect(&store);
+    let _stall = Stall::begin(&store, 1);
+    for _ in 0..2 {
+        let reply = admin.pipeline("CONFIG SET maxmemory-policy allkeys-lru");
+        assert!(reply.starts_with("-UNCERTAIN"), "{reply}");
+    }
+}
