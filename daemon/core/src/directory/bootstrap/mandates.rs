@@ -4,7 +4,8 @@
 //! that its cluster may exist never begins a bootstrap, unless an operator orders one.
 //!
 //! `init` leaves a mandate only on its own host. The mandate is withdrawn once that host is a member: by the daemon if it
-//! may write there, and otherwise by `refresh`. A host that is installed from a bundle follows.
+//! may write there, and otherwise by `refresh`. A host that is installed from a bundle follows, unless `install`
+//! finds that host's unused mandate.
 //!
 //! Two kinds of saved files can still repeat a bootstrap. One is a copy of the first host's config directory from before
 //! the bootstrap. The other, for one day, is the bundle of a machine that is no initial member, because it must carry that

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::files::{
-    self, BACKUP, BOOTSTRAP, BUNDLE, CA_CERT, CA_KEY, CLUSTER_KEY, CONFIG, TLS, TLS_NAMES, USERS,
+    self, BACKUP, BOOTSTRAP, BUNDLE, CA_CERT, CA_KEY, CLUSTER_KEY, CONFIG, TLS, TLS_NAMES, USERS, is_config,
 };
 use super::host::without_ports;
 use super::tls::Authority;
@@ -168,10 +168,6 @@ impl Bundle {
     pub(super) fn authority(&self) -> Option<Authority> {
         Some(Authority { certificate: self.get(CA_CERT)?.to_owned(), key: self.get(CA_KEY)?.to_owned() })
     }
-}
-
-pub(super) fn is_config(name: &str) -> bool {
-    name == CONFIG || instances::is_file_name(name)
 }
 
 fn checksum(files: &BTreeMap<String, String>) -> String {

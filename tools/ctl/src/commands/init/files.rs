@@ -47,6 +47,10 @@ fn is_untouched(path: &Path) -> bool {
     fs::read_to_string(path).is_ok_and(|text| text.lines().map(str::trim).filter(says).eq([UNTOUCHED]))
 }
 
+pub(super) fn is_config(name: &str) -> bool {
+    name == CONFIG || instances::is_file_name(name)
+}
+
 /// The names of the configs in `dir`, of a single daemon and of instances.
 pub(super) fn configs_in(dir: &Path) -> Vec<String> {
     let single = is_taken(dir, CONFIG).then(|| CONFIG.to_owned());

@@ -7,9 +7,10 @@ use std::path::Path;
 
 use haystack_wire::keys::{KeyRing, Rights};
 
-use super::bundle::{Bundle, authority_in, installed_configs, is_config};
+use super::bundle::{Bundle, authority_in, installed_configs};
 use super::files::{
     self, ADMIN_KEY, BACKUP, BOOTSTRAP, CA_CERT, CA_KEY, CLUSTER_KEY, CONFIG, Files, TLS, TLS_NAMES, USERS,
+    is_config,
 };
 use super::host::{Host, own_entry, without_ports};
 use super::tls::{Authority, Identity, subject_name};

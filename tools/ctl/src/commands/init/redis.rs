@@ -7,8 +7,10 @@ use std::path::Path;
 use haystack_password::Credential;
 use serde_json::json;
 
-use super::bundle::{Bundle, is_config};
-use super::files::{self, BACKUP, BOOTSTRAP, BUNDLE, CA_CERT, CA_KEY, CONFIG, Files, TLS, TLS_NAMES, USERS};
+use super::bundle::Bundle;
+use super::files::{
+    self, BACKUP, BOOTSTRAP, BUNDLE, CA_CERT, CA_KEY, CONFIG, Files, TLS, TLS_NAMES, USERS, is_config,
+};
 use super::host::{own_entry, without_ports};
 use super::install::files_of_host;
 use super::layout::{RESP_PORT, RESP_SENTINEL_PORT, loopback_of};

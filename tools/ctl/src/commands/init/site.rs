@@ -10,8 +10,7 @@ use haystack_input::presets;
 use haystack_input::routes::is_local;
 use serde_json::Value;
 
-use super::bundle::is_config;
-use super::files::{self, BUNDLE, CONFIG, Files};
+use super::files::{self, BUNDLE, CONFIG, Files, is_config};
 use super::statements;
 use crate::cli::{Init, Site, metrics_address};
 use crate::context::say;
