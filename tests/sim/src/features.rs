@@ -64,16 +64,16 @@ features! {
     Founding = "founding", 10 %, needs [],
         sets "founders", shown by "founding/founding_before";
     /// A majority is lost for good, and an operator forces the recovery.
-    Recovery = "recovery", 10 %, needs [],
+    Recovery = "recovery", 13 %, needs [],
         sets "", shown by "recovery/done";
     /// A fast network without faults.
-    Steady = "steady", 12 %, needs [],
+    Steady = "steady", 15 %, needs [],
         sets "", shown by "answers/writes";
     /// Rapid leader changes while logs differ.
     Storms = "storms", 22 %, needs [],
         sets "", shown by "node/leader_changes_seen";
     /// Nodes join and leave.
-    Churn = "churn", 35 %, needs [],
+    Churn = "churn", 45 %, needs [],
         sets "name seeds replicas repair_after", shown by "scenario/replicas_moved";
     /// Disks, power cuts and disk faults.
     Durable = "durable", 60 %, needs [],

@@ -69,10 +69,11 @@ pub(crate) fn restore_backup(origin: &mut World) -> Check {
     Ok(())
 }
 
-/// A cluster that awaits a restore, and has no client but the auditor.
+/// An empty cluster that has no client but the auditor.
 fn target(origin: &Scenario) -> Scenario {
     let mut scenario = Scenario {
-        mandate: Mandate::Restore,
+        // The older release of a mixed cluster cannot await a restore.
+        mandate: if origin.later == 0 { Mandate::Restore } else { Mandate::Presumed },
         admins: Habits::default(),
         redis: None,
         operations: Some(Mix { patience: (10 * SECONDS, 10 * SECONDS), ..Mix::default() }),

@@ -80,7 +80,7 @@ fn scale_down(seed: u64, scenario: &mut Scenario) {
     scenario.shape.partitions = scenario.shape.partitions.min(4);
     // Under churn there are few initial members anyway, and joiners must keep all their seeds.
     if !scenario.churn {
-        AtMost { size: Size::Founders, most: dice.range(3, 5) }.apply(scenario);
+        AtMost { size: Size::Founders, most: dice.range(4, 5) }.apply(scenario);
     }
     if let Some(splits) = &mut scenario.splits {
         splits.partitions_max = 8;
@@ -110,6 +110,13 @@ fn set_cluster(drawn: &impl Fn(Feature) -> Option<Dice>, scenario: &mut Scenario
     }
     if let Some(mut dice) = drawn(Feature::Versions) {
         scenario.later = if dice.coin() { 300_000 } else { 700_000 };
+    }
+    // One partition can stall while another commits only if they have different replicas.
+    if drawn(Feature::StalledDisks).is_some_and(|mut dice| dice.chance(700_000)) && !scenario.churn {
+        let shape = &mut scenario.shape;
+        shape.founders = shape.founders.max(5);
+        shape.degree = 3;
+        shape.partitions = shape.partitions.max(3);
     }
     scenario.shape.zones = 0;
     if let Some(mut dice) = drawn(Feature::Zones) {
@@ -172,6 +179,10 @@ fn set_gateways(drawn: &impl Fn(Feature) -> Option<Dice>, scenario: &mut Scenari
     }
     if drawn(Feature::StalledThreads).is_some_and(|mut dice| dice.chance(250_000)) {
         settings.thread_stall = 2 * MILLIS;
+    }
+    if drawn(Feature::StalledDisks).is_some() {
+        // Stalls make writes uncertain, and only the sequences show such a write taking effect too late.
+        settings.weights[1] = settings.weights.iter().sum();
     }
     let lanes = drawn(Feature::BulkLane).map(|mut dice| gateways::tiny_bulk(&mut dice));
     settings.bulk = lanes.map(|(bulk, ..)| bulk);
