@@ -4,6 +4,7 @@
 //! A failure gets an error that invites a resend only if [`Connection::is_resend_safe`].
 
 use super::awaited::Form;
+use super::confirmation::Outcome;
 use super::connection::Connection;
 use super::refusals::Refused;
 use super::shared::{Port, Shared};
@@ -21,6 +22,11 @@ impl Connection {
     /// Answers the running commands with an error, or closes the connection if the client had better try another daemon.
     pub(super) fn fail(&mut self, shared: &mut Shared, form: &Form, failure: &Failure) {
         self.arrival.active_at = shared.now;
+        match (failure, &self.killed) {
+            (Failure::Uncertain(None), Some(kill)) => kill.report(Outcome::Uncertain),
+            (Failure::Uncertain(uncertain), _) => self.uncertain_writes.add(uncertain.clone()),
+            _ => {}
+        }
         match failure {
             Failure::Uncertain(_) | Failure::Resent => self.arrival.begin_work(true),
             Failure::Refused(_) | Failure::Skipped => {}
@@ -111,7 +117,6 @@ impl Connection {
         match failure {
             Failure::Refused(_) | Failure::Skipped => return,
             Failure::Unsettled => self.uncertain_writes.blocks_scripts = true,
-            Failure::Uncertain(uncertain) => self.uncertain_writes.add(uncertain.clone()),
             _ => {}
         }
         if !goes_on {

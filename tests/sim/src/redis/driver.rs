@@ -194,12 +194,13 @@ impl Driver {
         }
         let has_begun = self.poll_tasks(now, is_active)?;
         for (id, thread) in self.threads.deliver((now, local)) {
-            self.links.get_mut(&id).expect("a moving connection stays open").thread = Some(thread);
+            // The connections of tests that move their own bytes have no link.
+            self.links.entry(id).and_modify(|link| link.thread = Some(thread));
         }
         self.send(now, is_active && has_faults);
         self.threads.run((now, local), &mut self.dice, has_faults);
         for id in self.threads.collect(now, &mut self.dice, has_faults) {
-            self.links.get_mut(&id).expect("only an open connection moves").thread = None;
+            self.links.entry(id).and_modify(|link| link.thread = None);
         }
         for thread in self.threads.running(now) {
             while let Some(id) = self.threads.gateway(thread).poll_ready() {
@@ -232,7 +233,7 @@ impl Driver {
     fn send(&mut self, now: u64, may_disconnect: bool) {
         let mut leaver = None;
         for (id, link) in &mut self.links {
-            let Some(thread) = link.thread.filter(|it| self.threads.running(now).contains(it)) else {
+            let Some(thread) = link.thread.filter(|it| self.threads.runs_from(*it, now) == now) else {
                 continue;
             };
             let gateway = self.threads.gateway(thread);
@@ -360,10 +361,10 @@ impl Driver {
         let due = self.threads.deadline(now, clock);
         let mut wakes = self.threads.wakes(now, clock);
         // Any command may need the stalled thread, and deadlines hold only while the daemon keeps running.
-        let is_stalled = now < self.threads.stalled_until;
-        let is_lifted = self.threads.lifts_deadlines() || is_stalled;
-        if is_stalled
-            && self.links.values().any(|it| it.thread == Some(0) && !it.socket.borrow().pending.is_empty())
+        let stalled = self.threads.stalled(now);
+        let is_lifted = self.threads.lifts_deadlines() || stalled.is_some() && self.settings.has_faults;
+        if stalled.is_some()
+            && self.links.values().any(|it| it.thread == stalled && !it.socket.borrow().pending.is_empty())
         {
             self.ledger.borrow_mut().count("stalled_commands");
         }
