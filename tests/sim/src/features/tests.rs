@@ -30,7 +30,10 @@ const EXCLUDED: &[(&str, &str)] = &[
         "TLS ends in the event loop, outside the gateway",
     ),
     ("log_level log_format slowlog-log-slower-than slowlog-max-len", "they change only diagnostics"),
-    ("backup_every backup_at backup_copy", "they direct `haystackctl`, which the simulator does not run"),
+    (
+        "backup_every backup_at backup_copy backup_isolation",
+        "they direct `haystackctl`, which the simulator does not run",
+    ),
     (
         "appendfsync appendonly databases hll-sparse-max-bytes latency-monitor-threshold latency-tracking maxclients \
          maxmemory proto-max-bulk-len save timeout",
