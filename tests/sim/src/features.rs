@@ -62,7 +62,7 @@ macro_rules! features {
 features! {
     /// A bootstrap under faults.
     Founding = "founding", 10 %, needs [],
-        sets "founders", shown by "founding/founding_before";
+        sets "founders", shown by "standing/member";
     /// A majority is lost for good, and an operator forces the recovery.
     Recovery = "recovery", 13 %, needs [],
         sets "", shown by "recovery/done";

@@ -13,6 +13,7 @@ use haystack_wire::ids::{GroupId, HistoryId, LogIndex, NodeId};
 use haystack_wire::message::admin::{AdminReply, AdminRequest};
 use haystack_wire::message::client::{Command, Write};
 use haystack_wire::rng::Rng;
+use haystack_wire::slot::slot_of;
 
 use crate::check::linear::Action;
 use crate::check::{Check, Property, Violation, ensure};
@@ -70,6 +71,11 @@ pub(crate) fn lost_groups(world: &World) -> Vec<Lost> {
             keys.filter(|(_, key)| world.record.references.group_of(key.as_bytes()) == Some(part.group));
         let left = own.map(|(number, key)| {
             let key = Bytes::copy_from_slice(key.as_bytes());
+            // A split that the map lacks may have moved the key to a group that is recovered with this one.
+            let has_key =
+                |it: &&Group| it.slots().is_some_and(|it| (it.first..=it.last).contains(&slot_of(&key)));
+            let replicas = world.hosts[at].daemon().into_iter().flat_map(|daemon| daemon.node.groups());
+            let best = [best].into_iter().chain(replicas).find(has_key).unwrap_or(best);
             let mut left =
                 if reloads { freed_values(world, at, best, &key) } else { vec![applied_value(best, &key)] };
             left.extend(unapplied_values(best, &key).into_iter().chain(pending_values(world, number)));

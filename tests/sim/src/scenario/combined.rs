@@ -84,6 +84,9 @@ fn scale_down(seed: u64, scenario: &mut Scenario) {
     }
     if let Some(splits) = &mut scenario.splits {
         splits.partitions_max = 8;
+        // A short run stores little, and must still split.
+        splits.size = splits.size.min(1 << 10);
+        splits.stable_for /= 3;
     }
     if let Some(mix) = &mut scenario.operations {
         mix.think = mix.think.max(300 * MILLIS);
