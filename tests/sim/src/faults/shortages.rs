@@ -37,7 +37,8 @@ impl Injector {
                 if let Some(at) = self.dice.pick(&Vec::from_iter(world.gateway_hosts()))
                     && let Process::Gateway(driver) = &mut world.hosts[at].process
                 {
-                    driver.threads.stalled_until = until;
+                    let thread = self.dice.index(driver.threads.count());
+                    driver.threads.stall(thread, until);
                     world.schedule_turn(at);
                 }
             }

@@ -361,10 +361,10 @@ impl Driver {
         let due = self.threads.deadline(now, clock);
         let mut wakes = self.threads.wakes(now, clock);
         // Any command may need the stalled thread, and deadlines hold only while the daemon keeps running.
-        let is_stalled = now < self.threads.stalled_until;
-        let is_lifted = self.threads.lifts_deadlines() || is_stalled;
-        if is_stalled
-            && self.links.values().any(|it| it.thread == Some(0) && !it.socket.borrow().pending.is_empty())
+        let stalled = self.threads.stalled(now);
+        let is_lifted = self.threads.lifts_deadlines() || stalled.is_some() && self.settings.has_faults;
+        if stalled.is_some()
+            && self.links.values().any(|it| it.thread == stalled && !it.socket.borrow().pending.is_empty())
         {
             self.ledger.borrow_mut().count("stalled_commands");
         }

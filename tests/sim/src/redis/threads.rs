@@ -28,8 +28,6 @@ pub(crate) struct Threads {
     all: Vec<Thread>,
     /// See [`Gateways::thread_stall`].
     stall: u64,
-    /// The first thread also stands still until this time.
-    pub(crate) stalled_until: u64,
     /// The number of units whose results have come back from the bulk lane.
     returned: u64,
     /// The number of timeouts that had been extended at the last look.
@@ -45,7 +43,7 @@ impl Threads {
             stalled_until: 0,
         };
         let all = gateways.into_iter().map(thread).collect();
-        Self { all, stall: settings.thread_stall, stalled_until: 0, returned: 0, extensions: 0 }
+        Self { all, stall: settings.thread_stall, returned: 0, extensions: 0 }
     }
 
     /// The number of threads that serve connections, which is also the index of the bulk lane.
@@ -81,15 +79,18 @@ impl Threads {
     }
 
     /// Stops a serving thread until this time.
-    #[cfg(test)]
     pub(crate) fn stall(&mut self, index: usize, until: u64) {
         self.all[index].stalled_until = until;
+    }
+
+    /// The thread that is [stopped](Self::stall), if any.
+    pub(super) fn stalled(&self, now: u64) -> Option<usize> {
+        self.all.iter().position(|thread| now < thread.stalled_until)
     }
 
     /// The first time from `at` on at which a thread runs.
     pub(crate) fn runs_from(&self, index: usize, at: u64) -> u64 {
         let at = at.max(self.all[index].stalled_until);
-        let at = if index == 0 && at < self.stalled_until { self.stalled_until } else { at };
         let is_stalled = index == 0 && self.stall > 0 && at < u64::MAX && at / self.stall % 2 == 1;
         if is_stalled { (at / self.stall + 1) * self.stall } else { at }
     }

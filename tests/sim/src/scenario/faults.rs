@@ -144,7 +144,7 @@ faults! {
 pub(crate) enum Shortage {
     /// Several disks complete no write.
     StalledDisks,
-    /// The first thread of a gateway stands still.
+    /// A thread of a gateway stands still.
     StalledThread,
     /// A reload lowers the memory limit of several daemons below their usage.
     LowMemory,
