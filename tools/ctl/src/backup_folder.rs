@@ -5,9 +5,11 @@ use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::Path;
 
-use haystack_wire::message::shared::{SHARED_FILE, SharedConfig};
+use haystack_status::Omission;
+use haystack_wire::message::shared::{BACKUP_ISOLATION, SHARED_FILE, SharedConfig};
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::backup_settings::Settings;
 use crate::context::say;
 use crate::failure::Failure;
 use crate::instances::{self, BOOTSTRAP, BUNDLE, CLUSTER_KEY};
@@ -62,6 +64,21 @@ pub(crate) fn settings(
         let remedy = "Correct the file, or delete it to do without these settings";
         Failure::usage(format!("{}: {}. {remedy}", path.display(), failure.message))
     })
+}
+
+/// The `backup.conf` of the host that took the backup, if it is there.
+pub(crate) fn taken_with(folder: &Path) -> Option<Settings> {
+    Settings::read(&folder.join(CONFIG_COPY).join("backup.conf")).ok()
+}
+
+/// Describes the caches that the backup lacks, if any.
+pub(crate) fn omission(folder: &Path) -> Option<String> {
+    // Release 0.5.0, which lacks this setting, omitted caches by default, and did not say so in the name.
+    let omits_by_default = read(&folder.join(SETTINGS))
+        .is_ok_and(|text| !String::from_utf8_lossy(&text).contains(BACKUP_ISOLATION));
+    let omits =
+        taken_with(folder).is_some_and(|it| !it.includes_caches || omits_by_default && !it.names_caches);
+    if omits { Omission::of(&shared(folder).ok()?.caches()) } else { Omission::from_path(folder) }.describe()
 }
 
 /// The files that are missing, or have changed since the backup was taken. `None` if it has no checksums, like those of

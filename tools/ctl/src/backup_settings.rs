@@ -80,15 +80,22 @@ pub(crate) fn with_inherited_copy(text: &str) -> Option<String> {
         return Some(text.to_owned());
     }
     Some(format!(
-        "{}\n\n{} It runs only after `haystackctl config set backup_isolation no`.\n",
+        "{}\n\n{} With this destination, it runs only after `haystackctl config set backup_isolation no`.\n",
         text.trim_end(),
         mark(&settings.copy)
     ))
 }
 
-/// A comment, because earlier releases refuse a key that they do not know. It is void once the command is edited.
+/// What identifies the storage of a `copy`: the words with `{name}`, or else all. Another option makes no other storage.
+pub(crate) fn destination(copy: &[String]) -> Vec<String> {
+    let named =
+        Vec::from_iter(copy.iter().filter(|word| word.contains("{name}") && *word != "{name}").cloned());
+    if named.is_empty() { copy.to_vec() } else { named }
+}
+
+/// A comment, because earlier releases refuse a key that they do not know. It is void once the destination changes.
 fn mark(copy: &[String]) -> String {
-    format!("# Inherited `copy`, digest {:x}.", InheritedCopy::of(copy).digest())
+    format!("# Inherited `copy`, digest {:x}.", InheritedCopy::of(&destination(copy)).digest())
 }
 
 /// A value in lower case, without its quotes.
@@ -148,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_is_inherited_until_it_is_edited() {
+    fn a_copy_is_inherited_until_its_destination_changes() {
         let is_inherited = |text: &str| Settings::parse(text).unwrap().is_copy_inherited;
         let original = "copy = ['upload', '{path}', 'production']";
         let marked = with_inherited_copy(original).unwrap();
@@ -157,6 +164,8 @@ mod tests {
             [false, true, false]
         );
         assert_eq!(with_inherited_copy(&marked), Some(marked));
+        let marked = with_inherited_copy("copy = ['cp', '-r', '{path}', '/mnt/{name}']").unwrap();
+        assert!(is_inherited(&marked.replace("-r", "-a")) && !is_inherited(&marked.replace("mnt", "srv")));
         assert_eq!(with_inherited_copy(BACKUP_TEMPLATE), None);
     }
 

@@ -1,7 +1,7 @@
 //! `cache`: changes and lists the cache rules (docs/operations/applications.md#caches).
 
 use haystack_status::caches;
-use haystack_wire::message::caches::{Policy, Scope};
+use haystack_wire::message::caches::{CacheRule, Policy, Scope};
 use haystack_wire::message::shared::Change;
 use serde_json::json;
 
@@ -68,13 +68,22 @@ fn change(scope: Scope, policy: Option<Policy>, context: &Context) -> Result<Exi
             format!("removed the rule for {scope}. Its keys stay, and no longer give way to writes")
         }
     });
+    // `--prefix` is literal, but people also write the syntax of `init --cache` there.
+    let prefix = String::from_utf8_lossy(&scope.prefix);
+    let is_literal = prefix.parse::<CacheRule>().is_err() && !prefix.contains([',', '=']);
+    if policy.is_some() && !is_literal {
+        say(&format!(
+            "warning: this covers only keys that begin with exactly {prefix:?}. Give the database with --db, the policy \
+             with --policy, and each prefix in its own command"
+        ));
+    }
     if context.json {
         output::json(&json!({
             // JSON of `cache add`, `cache remove`.
             // (integer) The database.
             "db": scope.database.number(),
             // (string) The prefix; empty for the whole database.
-            "prefix": String::from_utf8_lossy(&scope.prefix),
+            "prefix": prefix,
             // (string or null) The new policy, or null if the rule was removed.
             "policy": policy.map(Policy::name),
             // (string or null) The earlier policy, or null if there was no rule.

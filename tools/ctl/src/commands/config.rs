@@ -80,7 +80,7 @@ pub(crate) fn set(setting: &Setting, value: Value, context: &Context) -> Result<
             let mut editor = Editor::over(connection, &view, context)?;
             editor.change_with(|_, _, _| Ok(Some(Change::Setting { name: name.to_owned(), value })))?;
             editor.confirm(CATCHES_UP);
-            "it applies to the whole cluster".to_owned()
+            "it applies to the whole cluster, from the next run of the scheduled backup".to_owned()
         }
     };
     say(&format!("{name} is {text}: {effect}"));

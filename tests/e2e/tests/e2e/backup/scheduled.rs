@@ -255,7 +255,12 @@ fn a_backup_omits_caches_only_if_asked_and_then_says_so() {
         let (output, backup) = source.back_up(settings);
         let status = source.cluster.poll_json(&["status"], |status| is_last_good(status, &backup));
         assert_eq!(status["backup"]["omitted_caches"], serde_json::json!(omitted));
-        for said in [text(&output.stderr), text(&source.cluster.ctl(&["status", "--timeout", "60"]).stdout)] {
+        let verified = source.cluster.ctl(&["backup", "--verify", backup.to_str().unwrap()]);
+        for said in [
+            text(&output.stderr),
+            text(&verified.stderr),
+            text(&source.cluster.ctl(&["status", "--timeout", "60"]).stdout),
+        ] {
             let says_so = said.contains("omits the evictable keys of database 0, database 9");
             assert_eq!(says_so, !omitted.is_empty(), "{said}");
         }

@@ -27,7 +27,7 @@ use crate::clock::{now, unix_ms};
 use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
 use crate::meter::Meter;
-use crate::{output, units};
+use crate::{backup_folder, output, units};
 use consistent::Stop;
 use destination::Destination;
 use signals::Signals;
@@ -66,7 +66,11 @@ pub(crate) fn backup(asked: &Backup, context: &Context) -> Result<Exit, Failure>
 /// Verifies a backup, and returns its summary and the name of its source.
 fn check(asked: &Backup) -> Result<(Summary, String), Failure> {
     let (summary, name) = if asked.file.is_dir() {
-        (verify_folder(&asked.file)?, asked.file.display().to_string())
+        let summary = verify_folder(&asked.file)?;
+        if let Some(omission) = backup_folder::omission(&asked.file) {
+            say(&format!("the backup {omission}"));
+        }
+        (summary, asked.file.display().to_string())
     } else {
         let mut source = Source::open(&asked.file)?;
         (source.verify(|_| {})?, source.name().to_owned())

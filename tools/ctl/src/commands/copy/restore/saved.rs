@@ -2,13 +2,12 @@
 
 use std::path::Path;
 
-use haystack_status::Omission;
 use haystack_wire::message::shared::{
     BACKUP_ISOLATION, Change, InheritedCopy, Reading, SharedConfig, UserEntry,
 };
 
-use crate::backup_folder::{self, CONFIG_COPY};
-use crate::backup_settings::Settings;
+use crate::backup_folder;
+use crate::backup_settings::{Settings, destination};
 use crate::commands::config;
 use crate::commands::shared::{CATCHES_UP, Editor};
 use crate::context::{Context, say};
@@ -20,25 +19,25 @@ pub(super) struct Saved {
     settings: Vec<(&'static Setting, Value)>,
     /// The `backup.conf` of the host that took the backup, if it is there.
     taken_with: Option<Settings>,
+    omission: Option<String>,
 }
 
 impl Saved {
     pub(super) fn read(folder: &Path) -> Result<Self, Failure> {
         let shared = backup_folder::shared(folder)?;
         let mut settings = backup_folder::settings(folder, &shared)?;
-        let mut taken_with = Settings::read(&folder.join(CONFIG_COPY).join("backup.conf")).ok();
-        // Release 0.5.0, which lacks this setting, omitted caches by default.
-        if settings.iter().all(|(setting, _)| setting.name != BACKUP_ISOLATION) {
-            taken_with.iter_mut().for_each(|it| it.includes_caches &= it.names_caches);
-        }
+        let omission = backup_folder::omission(folder);
         settings.retain(|(setting, _)| is_restored(setting));
+        let taken_with = backup_folder::taken_with(folder);
         backup_folder::warn_of_changes(folder);
-        Ok(Self { shared, settings, taken_with })
+        Ok(Self { shared, settings, taken_with, omission })
     }
 
     /// The command by which the original cluster copied its backups.
     pub(super) fn copy(&self) -> InheritedCopy {
-        self.taken_with.as_ref().map_or(InheritedCopy::ANY, |settings| InheritedCopy::of(&settings.copy))
+        self.taken_with
+            .as_ref()
+            .map_or(InheritedCopy::ANY, |settings| InheritedCopy::of(&destination(&settings.copy)))
     }
 
     /// Applies what the new cluster's files do not have already. A user that was changed there is newer, and stays.
@@ -122,9 +121,7 @@ pub(super) fn say_unrestored(saved: Option<&Saved>) {
              `haystackctl user list`, `cache list` and `config get`",
         );
     };
-    if saved.taken_with.as_ref().is_some_and(|settings| !settings.includes_caches)
-        && let Some(omission) = Omission::of(&saved.shared.caches()).describe()
-    {
+    if let Some(omission) = &saved.omission {
         say(&format!("the backup {omission}"));
     }
     let is_missing = |name: &&str| saved.settings.iter().all(|(setting, _)| setting.name != *name);

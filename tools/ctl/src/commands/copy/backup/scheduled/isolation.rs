@@ -8,7 +8,7 @@ use haystack_status::{END_ISOLATION, ISOLATED_DIR};
 use haystack_wire::message::shared::{BACKUP_ISOLATION, InheritedCopy, SharedConfig};
 
 use super::retention;
-use crate::backup_settings::Settings;
+use crate::backup_settings::{Settings, destination};
 use crate::commands::shared::Editor;
 use crate::context::say;
 use crate::failure::Failure;
@@ -23,11 +23,11 @@ pub(super) fn apply(
     let mut inherited = InheritedCopy::in_effect(&shared.extension.settings);
     // The cluster may have restored another backup than the one that set up its hosts, or none.
     if settings.is_copy_inherited && shared.setting(BACKUP_ISOLATION).is_none() {
-        let copy = InheritedCopy::of(&settings.copy);
+        let copy = InheritedCopy::of(&destination(&settings.copy));
         editor.change(|reading| Ok(reading.shared.inherit(copy)))?;
         inherited = Some(copy);
     }
-    if inherited.is_some_and(|it| it.covers(&settings.copy)) {
+    if inherited.is_some_and(|it| it.covers(&destination(&settings.copy))) {
         settings.copy.clear();
         say(&format!(
             "warning: not running `copy`, which may write to the storage of the original cluster. {END_ISOLATION}"
