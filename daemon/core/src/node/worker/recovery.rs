@@ -100,8 +100,8 @@ impl Worker {
         map.partition(id).filter(|partition| self.quarantine.best(partition).is_some())
     }
 
-    /// Checks that a view has lost its majority and, if this node has no replica, that no reachable voter has one.
-    fn check_lost(&self, map: &PartitionMap, view: &ViewStart, responds: Responds<'_>) -> Result<(), String> {
+    /// Checks that a view has lost its majority, and returns its reachable voters.
+    fn survivors(&self, view: &ViewStart, responds: Responds<'_>) -> Result<Vec<NodeId>, String> {
         let live: Vec<NodeId> = view
             .replicas
             .iter()
@@ -118,7 +118,12 @@ impl Worker {
                 "{live} of its {all} replicas are reachable, which is a majority: nothing is lost"
             ));
         }
-        match live.into_iter().find(|node| *node != self.me) {
+        Ok(live)
+    }
+
+    /// Checks that a view has lost its majority and, if this node has no replica, that no reachable voter has one.
+    fn check_lost(&self, map: &PartitionMap, view: &ViewStart, responds: Responds<'_>) -> Result<(), String> {
+        match self.survivors(view, responds)?.into_iter().find(|node| *node != self.me) {
             Some(other)
                 if self.voter(view.group).is_none() && self.quarantined(map, view.group).is_none() =>
             {
@@ -143,7 +148,13 @@ impl Worker {
         while let Some((start, state)) = self.groups.get_mut(&id).and_then(Group::take_child) {
             let child = self.newest_view(start.group).unwrap_or(start);
             let exists = child.history > history || self.groups.contains_key(&child.group);
-            if !exists && self.check_lost(map, &child, responds).is_ok() {
+            // Only a group in the map can be left to another survivor. Any other may exist nowhere else, since this recovery
+            // may just have decided its split, and the administrator cannot see it.
+            let is_lost = match map.partition(child.group) {
+                Some(_) => self.check_lost(map, &child, responds).is_ok(),
+                None => self.survivors(&child, responds).is_ok(),
+            };
+            if !exists && is_lost {
                 self.recover_from_state(now, child, state);
             }
         }
