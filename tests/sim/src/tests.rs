@@ -3,6 +3,7 @@
 mod map_traffic;
 mod membership;
 mod packet_loss;
+mod recovery;
 mod seeds;
 mod transcripts;
 mod wipe;
