@@ -15,8 +15,8 @@ from pathlib import Path
 
 from container import send_to_child
 from control_plane import CORE, NAMESPACE, PORT, ControlPlane, run, until
-from kubelet import DOMAIN
 from earlier_charts import earlier_charts
+from kubelet import DOMAIN
 from release import CHART, NAME, Release
 from writer import Redis
 
