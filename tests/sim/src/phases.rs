@@ -30,7 +30,7 @@ use crate::check::{Check, ensure};
 use crate::cluster::Cluster;
 use crate::quorum::{
     Expectation, are_all_live, choose_core, expectation, has_leaders, have_converged, is_answered,
-    is_serving, live_groups, replica_sets,
+    is_serving, live_groups, replica_sets, routable_groups,
 };
 use crate::scenario::{Losses, MILLIS, SECONDS};
 use crate::world::World;
@@ -233,7 +233,7 @@ fn end_load(sim: &mut Cluster, healed_at: u64) -> Check {
 
 /// Resolves the writes with unknown outcomes, and reads every key of the live groups.
 fn audit(sim: &mut Cluster, healed_at: u64) -> Check {
-    let live = live_groups(&sim.world);
+    let live = routable_groups(&sim.world);
     let serves = |key: &u32| sim.world.record.group_of(*key).is_some_and(|id| live.contains_key(&id));
     let keys: Vec<u32> = (0..sim.world.record.keys.len() as u32).filter(serves).collect();
     let ops = &sim.world.record.history.ops;
@@ -254,7 +254,7 @@ fn audit(sim: &mut Cluster, healed_at: u64) -> Check {
 fn no_refusals(world: &World, healed_at: u64) -> Check {
     use crate::history::Status;
     let calm = healed_at + LEADER_WITHIN;
-    let live = live_groups(world);
+    let live = routable_groups(world);
     for (at, op) in world.record.history.ops.iter().enumerate() {
         let group = world.record.group_of(op.key);
         if !group.is_some_and(|group| live.contains_key(&group)) {
