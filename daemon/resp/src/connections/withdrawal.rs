@@ -36,9 +36,8 @@ impl Connection {
             && !self.session.is_in_transaction()
             && self.session.exec.is_none_or(|exec| !exec.is_watched && !self.session.library.multiplexes)
             // On a new connection, the command could overtake the uncertain write.
-            && self.uncertain_writes.is_empty()
-            && (!self.arrival.may_have_written()
-                || self.session.library.resends_only_unanswered
+            && (self.uncertain_writes.is_empty()
+                && (!self.arrival.may_have_written() || self.session.library.resends_only_unanswered)
                 || shared.backend.mutation.is("WithdrawalHidesWrite"))
     }
 
