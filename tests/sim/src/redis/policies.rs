@@ -13,7 +13,7 @@ use crate::scenario::gateways::POLICY_DATABASE;
 
 const POLICIES: [&str; 5] = ["allkeys-lru", "allkeys-lfu", "allkeys-random", "volatile-lru", "noeviction"];
 /// The reasons for which a cluster under faults refuses a change of its configuration.
-const REFUSALS: [&str; 2] = ["feature level", "there is no coordinator"];
+const REFUSALS: [&str; 2] = ["feature level", "no coordinator"];
 const VALUE_BYTES: i64 = 600;
 /// Commands that create a key, each with a command that returns its size, and that size.
 const KINDS: [(&str, &str, i64); 3] = [
