@@ -297,7 +297,11 @@ fn a_full_node_that_is_down_blocks_no_writes() {
     cluster.flood("k");
     assert!(!cluster.write("more", Some(2 * VALUE)));
     cluster.sim.nodes[2] = None;
-    cluster.sim.pass(Duration::from_secs(45));
+    let deadline = cluster.sim.now + Duration::from_secs(45);
+    while !(0..2).all(|at| cluster.sim.states(at).contains(&NodeState::Down)) {
+        assert!(cluster.sim.now < deadline, "the node is not marked as down");
+        cluster.sim.pass(Duration::from_millis(10));
+    }
     assert!(cluster.write("more", Some(2 * VALUE)));
 }
 

@@ -90,6 +90,7 @@ impl Worker {
             journal.store_map(map);
         }
         self.map = Some(Arc::clone(map));
+        self.limiter.handle_map(map);
         self.groups.values_mut().for_each(|group| group.on_map(map, &mut self.outputs));
     }
 

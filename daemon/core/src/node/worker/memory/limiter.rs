@@ -171,6 +171,11 @@ impl MemoryLimiter {
         }
     }
 
+    /// Stops enforcing the limits of the nodes that a new map shows as down, without waiting for the next review.
+    pub(in crate::node) fn handle_map(&mut self, map: &PartitionMap) {
+        self.budget.update_peers(|_| true, |node| is_down(map, node));
+    }
+
     /// Replicas or peers may have changed: schedules a review.
     pub(in crate::node) const fn invalidate(&mut self) {
         self.drift = u64::MAX;
@@ -217,9 +222,8 @@ impl MemoryLimiter {
         mut send: impl FnMut(LinkId, &PeerMessage) -> bool,
     ) {
         self.drift = 0;
-        let state = |node| map.and_then(|map| map.record(node)).map(|record| record.state);
-        let is_down = |node| matches!(state(node), Some(NodeState::Down | NodeState::Gone));
-        self.budget.update_peers(|node| peers.contains_key(&node), is_down);
+        self.budget
+            .update_peers(|node| peers.contains_key(&node), |node| map.is_some_and(|map| is_down(map, node)));
         let usage = self.usage(groups);
         let reclaimable = self.reclaimable(groups);
         self.log_pressure(usage.without(reclaimable));
@@ -280,6 +284,10 @@ impl MemoryLimiter {
             }
         }
     }
+}
+
+fn is_down(map: &PartitionMap, node: NodeId) -> bool {
+    map.record(node).is_some_and(|record| matches!(record.state, NodeState::Down | NodeState::Gone))
 }
 
 fn step_of(config: &Config) -> u64 {
