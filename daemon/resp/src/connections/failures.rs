@@ -30,6 +30,8 @@ impl Connection {
         match failure {
             Failure::Uncertain(_) | Failure::Resent => self.arrival.begin_work(true),
             Failure::Refused(_) | Failure::Skipped => {}
+            // A silent close would make the library resend the command past the uncertain write.
+            Failure::Unsettled => {}
             _ if self.life.has_closed() => {}
             // Libraries reconnect after a close, whereas an error ends some workers.
             _ if shared.is_leaving() && self.may_close_unanswered(shared) => {

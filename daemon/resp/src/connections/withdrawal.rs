@@ -35,9 +35,8 @@ impl Connection {
         !self.session.is_watching()
             && !self.session.is_in_transaction()
             && self.session.exec.is_none_or(|exec| !exec.is_watched && !self.session.library.multiplexes)
-            // On a new connection, the command could overtake the uncertain write.
-            && (self.uncertain_writes.is_empty()
-                && (!self.arrival.may_have_written() || self.session.library.resends_only_unanswered)
+            && (!self.arrival.may_have_written()
+                || self.session.library.resends_only_unanswered
                 || shared.backend.mutation.is("WithdrawalHidesWrite"))
     }
 
@@ -80,6 +79,11 @@ impl Connection {
             Some(_) => !self.arrival.is_writing,
         };
         if is_harmless && self.may_close_unanswered(shared) {
+            // Without a reply, the library would resend the command past the uncertain write.
+            if let Some(Awaited::Fence(_, work)) = self.awaited.take_if(|it| matches!(it, Awaited::Fence(..)))
+            {
+                self.fail(shared, &work.into_form(), &Failure::Unsettled);
+            }
             self.detach();
         }
         self.flights.cancel(shared, self.id);
