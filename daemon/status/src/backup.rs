@@ -205,6 +205,12 @@ pub(crate) fn line(view: &View) -> Option<String> {
     let place = match state.good() {
         Some(record) if record.is_copied => ", copied".to_owned(),
         Some(record) if !record.host.is_empty() => format!(", only on {}", record.host),
+        None if state.age().is_none()
+            && state.verdict.requires_copy
+            && state.ledger.records.iter().any(|it| it.is_present) =>
+        {
+            " that was copied".to_owned()
+        }
         _ => String::new(),
     };
     let outlook = state.outlook().map_or_else(String::new, |outlook| format!("; {outlook}"));

@@ -176,3 +176,34 @@ fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
     file.write_all(bytes)?;
     file.sync_all()
 }
+
+#[cfg(test)]
+mod tests {
+    use haystack_wire::message::caches::CacheRules;
+
+    use super::*;
+
+    #[test]
+    fn only_a_backup_of_release_0_5_omits_caches_by_default() {
+        let folder = tempfile::tempdir().unwrap();
+        let folder = folder.path();
+        let mut shared = SharedConfig::default();
+        shared.extension.caches = CacheRules::new(vec!["3".parse().unwrap()]).ok();
+        fs::write(folder.join(SHARED_FILE), shared.to_file()).unwrap();
+        create(&folder.join(CONFIG_COPY)).unwrap();
+        for (settings, config, omits) in [
+            ("backup_copy = default", "", true),
+            ("backup_copy = default", "caches = true", false),
+            ("backup_isolation = default", "", false),
+            ("backup_isolation = default", "caches = false", true),
+        ] {
+            fs::write(folder.join(SETTINGS), settings).unwrap();
+            fs::write(folder.join(CONFIG_COPY).join("backup.conf"), config).unwrap();
+            assert_eq!(
+                omission(folder).is_some_and(|it| it.contains("database 3")),
+                omits,
+                "{settings}; {config}"
+            );
+        }
+    }
+}

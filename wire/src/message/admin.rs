@@ -104,6 +104,9 @@ pub enum AdminRequest {
     Settings,
 }
 
+/// How every release begins the refusal that lasts only until the directory has a majority again.
+pub const NO_COORDINATOR: &str = "there is no coordinator";
+
 /// The reply to an [`AdminRequest`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AdminReply {

@@ -6,9 +6,11 @@ use haystack_wire::message::inspection::RedisCommand;
 
 use super::awaited::Awaited;
 use super::connection::Connection;
+use super::effects::unconfirmed_by_daemon;
 use super::shared::Shared;
 use crate::commands::event_classes::EventClasses;
 use crate::execution::pubsub::Setting;
+use crate::protocol::reply::OK;
 
 const SCRIPT_FLUSH: [&str; 2] = ["script", "flush"];
 const SET_EVENT_CLASSES: [&str; 3] = ["config", "set", "notify-keyspace-events"];
@@ -51,11 +53,36 @@ impl Announcement {
 impl Connection {
     /// Ends the running command once all daemons have applied its announcement.
     pub(super) fn announce(&mut self, shared: &mut Shared, announcement: Announcement) {
-        // Applications set the classes at each start. If that changes nothing, a silent daemon has nothing to miss.
-        let is_news = !matches!(announcement, Announcement::EventClasses(it) if it == shared.backend.audience.classes());
+        let is_news = match announcement {
+            Announcement::ScriptsFlushed => true,
+            // Applications set the classes at each start. A silent daemon can only miss an unconfirmed change.
+            Announcement::EventClasses(classes) => {
+                let mut unconfirmed = shared.pool.unconfirmed_classes.write();
+                if unconfirmed.is_some() || classes != shared.backend.audience.classes() {
+                    *unconfirmed = Some(self.id);
+                }
+                unconfirmed.is_some()
+            }
+        };
         announcement.apply(shared);
         let command = RedisCommand { words: announcement.words(), owner: None, caller: None, after: None };
         shared.surveys.join(shared.now, self.id, &command);
-        self.awaited = Some(Awaited::Announcement { is_news });
+        self.awaited = Some(Awaited::Announcement { announcement, is_news });
+    }
+
+    /// Answers the command once the other daemons have answered its announcement, or have had the time to.
+    pub(super) fn end_announcement(
+        &mut self,
+        shared: &Shared,
+        announcement: Announcement,
+        is_confirmed: bool,
+    ) {
+        if !is_confirmed {
+            return self.reply(&unconfirmed_by_daemon());
+        }
+        if let Announcement::EventClasses(_) = announcement {
+            shared.pool.unconfirmed_classes.write().take_if(|latest| *latest == self.id);
+        }
+        self.reply(&OK);
     }
 }

@@ -5,6 +5,7 @@ use haystack_wire::Instant;
 use haystack_wire::ids::NodeId;
 use haystack_wire::message::inspection::RedisCommand;
 
+use super::announcements::Announcement;
 use super::blocked::Blocked;
 use super::effects::Effects;
 use super::loads::Loads;
@@ -107,6 +108,7 @@ pub(super) enum Awaited {
     Survey(Box<RedisCommand>),
     /// The command waits until the other daemons have applied its announcement.
     Announcement {
+        announcement: Announcement,
         is_news: bool,
     },
     Effects(Box<Unconfirmed>),

@@ -57,35 +57,41 @@ impl Connection {
         self.session.record_action(shared, &format!("CONFIG SET maxmemory-policy {name} in {scope}"));
         let deadline = self.deadline;
         let id = self.id;
-        *unconfirmed.write() = Some(id);
+        let earlier = unconfirmed.write().replace(id);
         let task = Task::new(async move |io| {
-            let Some(reply) = configure(io, Change::Cache { scope, policy }, deadline).await else {
-                return Ok(Reply::error(
+            match configure(io, Change::Cache { scope, policy }, deadline).await {
+                Err(Failure::Uncertain(_)) => Ok(Reply::error(
                     "UNCERTAIN not all nodes have confirmed the policy; see `haystackctl status`, then use `haystackctl cache`",
-                ));
-            };
-            unconfirmed.write().take_if(|latest| *latest == id);
-            Ok(reply)
+                )),
+                outcome => {
+                    // A change without effect confirms no earlier one.
+                    unconfirmed
+                        .write()
+                        .take_if(|latest| *latest == id && (outcome.is_ok() || earlier.is_none()));
+                    outcome.map(|()| OK)
+                }
+            }
         });
         self.run_task(shared, task, None);
         Ok(())
     }
 }
 
-/// Replies only once every daemon follows the new rule, so that no key is evicted after `noeviction` is confirmed. Returns
-/// `None` at the deadline.
-async fn configure(io: Io, change: Change, deadline: Instant) -> Option<Reply> {
+/// Succeeds only once every daemon follows the new rule, so that no key is evicted after `noeviction` is confirmed.
+async fn configure(io: Io, change: Change, deadline: Instant) -> Result<(), Failure> {
+    let mut may_apply = false;
     for change in [change, Change::Confirm] {
         // Both changes may be repeated without harm.
         while let Err(failure) = io.call(Call::Configure(change.clone())).await {
-            if let (Failure::Refused(error), false) = (failure, change == Change::Confirm) {
-                return Some(error.into());
-            }
-            if deadline <= io.read().now + 2 * REPEAT_PAUSE {
-                return None;
+            // A later refusal says nothing about an attempt whose outcome is unknown.
+            may_apply |= matches!(failure, Failure::Uncertain(_));
+            let is_refused = matches!(failure, Failure::Refused(_)) && change != Change::Confirm;
+            if is_refused || deadline <= io.read().now + 2 * REPEAT_PAUSE {
+                return Err(if may_apply { Failure::Uncertain(None) } else { failure });
             }
             io.sleep(REPEAT_PAUSE).await;
         }
+        may_apply = true;
     }
-    Some(OK)
+    Ok(())
 }

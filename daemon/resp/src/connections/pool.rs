@@ -70,6 +70,8 @@ pub struct Pool {
     pub(super) cache_rules: Locked<CacheRules>,
     /// The connection that last changed `maxmemory-policy`, until all nodes have confirmed that change.
     pub(super) unconfirmed_policy: Locked<Option<ConnectionId>>,
+    /// The same for `notify-keyspace-events`.
+    pub(super) unconfirmed_classes: Locked<Option<ConnectionId>>,
     /// The command statistics of each gateway.
     pub(super) commands: Vec<Arc<CommandStats>>,
     pub(super) baseline: Locked<Baseline>,

@@ -12,7 +12,7 @@ use haystack_client_core::{
 };
 use haystack_wire::Instant;
 use haystack_wire::ids::{GroupId, NodeId, Slot};
-use haystack_wire::message::admin::{AdminReply, SlotRange};
+use haystack_wire::message::admin::{AdminReply, NO_COORDINATOR, SlotRange};
 use haystack_wire::message::client::{Refusal, Versioned};
 use haystack_wire::message::data::{
     Action, Expiry, Feed, Item, Op, OpResult, Query, Transaction, UNCOMMITTED, Verdict,
@@ -367,7 +367,7 @@ impl Failure {
                  timeout, or see the daemon's `resp_resend_guard`",
             ),
             Self::Uncertain(None) => {
-                Reply::error("UNCERTAIN the command may have been applied; read the keys to find out")
+                Reply::error("UNCERTAIN the command may have been applied, or may still be; repeat it only if that is harmless")
             }
             Self::Uncertain(Some(uncertain)) => uncertain.reply("this daemon"),
         }
@@ -405,6 +405,8 @@ fn from_admin(outcome: Result<core::Answer, Error>) -> Result<Answer, Failure> {
     let Ok(core::Answer::Admin(reply)) = outcome else { return Err(Failure::Uncertain(None)) };
     match *reply {
         AdminReply::Done(_) => Ok(APPLIED),
+        AdminReply::Again(why) => Err(Failure::Unavailable(why)),
+        AdminReply::Refused(why) if why.starts_with(NO_COORDINATOR) => Err(Failure::Unavailable(why)),
         AdminReply::Refused(why) => Err(Failure::Refused(Limit::Subcommand.error(format!("ERR {why}")))),
         _ => Err(Failure::Uncertain(None)),
     }

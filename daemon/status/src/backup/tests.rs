@@ -102,6 +102,14 @@ fn the_status_says_what_the_last_good_backup_omits_whatever_the_rules_are_now() 
 }
 
 #[test]
+fn the_line_tells_a_missing_copy_from_a_missing_backup() {
+    let mut view = with_backup("/b/5-keys", &[]);
+    let verdict = BackupVerdict { requires_copy: true, overdue_ms: 1, ..BackupVerdict::default() };
+    view.details.get_mut(&node(1)).unwrap().backups = Some(verdict);
+    assert_eq!(line(&view).unwrap(), "last good backup: none that was copied");
+}
+
+#[test]
 fn without_a_copy_isolation_is_a_warning_only_while_it_diverts_backups() {
     let warned = |path, choice| warnings(&with_backup(path, &[("backup_isolation", choice)])).concat();
     assert!(warned("/b/.isolated/5-keys", 1).contains("go to /b/.isolated,"));

@@ -12,8 +12,6 @@ use crate::check::{Check, ensure};
 use crate::scenario::gateways::POLICY_DATABASE;
 
 const POLICIES: [&str; 5] = ["allkeys-lru", "allkeys-lfu", "allkeys-random", "volatile-lru", "noeviction"];
-/// The reasons for which a cluster under faults refuses a change of its configuration.
-const REFUSALS: [&str; 2] = ["feature level", "no coordinator"];
 const VALUE_BYTES: i64 = 600;
 /// Commands that create a key, each with a command that returns its size, and that size.
 const KINDS: [(&str, &str, i64); 3] = [
@@ -29,7 +27,7 @@ pub(super) async fn work(mut io: Connection) -> Check {
         if written.is_empty() || io.dice.chance(30_000) {
             let policy = POLICIES[io.dice.index(POLICIES.len())];
             let reply = io.ask(vec![command(&format!("CONFIG SET maxmemory-policy {policy}"))]).await?;
-            if !matches!(&reply, Reply::Error(text) if REFUSALS.iter().any(|it| text.contains(it))) {
+            if !matches!(&reply, Reply::Error(text) if text.contains("feature level")) {
                 fate(&reply)?;
             }
         }

@@ -37,7 +37,10 @@ impl Db {
 }
 
 pub(super) fn database(text: &str) -> Result<Database, String> {
-    text.parse::<u8>()
+    // `INFO` and `status` write `db3`.
+    text.strip_prefix("db")
+        .unwrap_or(text)
+        .parse::<u8>()
         .ok()
         .and_then(Database::new)
         .ok_or_else(|| format!("invalid database `{text}`: use a number from 0 to 15"))

@@ -101,7 +101,9 @@ fn find_mistake(prefix: &str) -> Option<String> {
         return Some(EMPTY_PREFIX.to_owned());
     } else if prefix.split(is_separator).skip(1).any(is_rule) {
         "it looks like a list: give each rule separately"
-    } else if prefix.split(|c| is_separator(c) || matches!(c, ':' | '=')).any(is_policy) {
+    } else if prefix.split(|c| is_separator(c) || matches!(c, ':' | '=')).any(is_policy)
+        || ["lru", "lfu"].contains(&prefix)
+    {
         "a prefix follows `:`, and a policy `=`, as in `1=volatile-lru`"
     } else if prefix.trim_matches(|c| is_separator(c) || matches!(c, '"' | '\'')) != prefix {
         "remove the spaces, separators or quotes around the prefix"

@@ -72,6 +72,7 @@ fn an_invalid_rule_gets_its_remedy() {
         ("0:page:,1", "each rule separately"),
         ("0:a=volatile-lru; db1:b=allkeys-lru", "each rule separately"),
         ("2:volatile-lru", "a policy `=`"),
+        ("1:lru", "a policy `=`"),
         ("0:page:noeviction", "a policy `=`"),
         ("0:page: = volatile-lru", "around the prefix"),
         ("0:page:\r", "around the prefix"),

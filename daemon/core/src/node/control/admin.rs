@@ -9,7 +9,7 @@ use haystack_wire::frame::Class;
 use haystack_wire::ids::LogIndex;
 use haystack_wire::link::LinkId;
 use haystack_wire::message::actions::Action;
-use haystack_wire::message::admin::AdminReply;
+use haystack_wire::message::admin::{AdminReply, NO_COORDINATOR};
 use haystack_wire::message::maintenance::LEVEL_RESTORE;
 use haystack_wire::message::{PeerMessage, ServerMessage};
 
@@ -249,7 +249,7 @@ fn no_coordinator(cx: &Context<'_>, cluster: &Cluster) -> AdminReply {
         return AdminReply::Again("the coordinator is being elected".to_owned());
     }
     AdminReply::Refused(format!(
-        "there is no coordinator: {} of the directory's {} replicas are needed, and {} cannot be reached from here. \
+        "{NO_COORDINATOR}: {} of the directory's {} replicas are needed, and {} cannot be reached from here. \
          Restore connectivity, or start them. If their replicas are lost, as after a restart in memory mode, see `haystackctl recover`",
         replicas.len() / 2 + 1,
         replicas.len(),

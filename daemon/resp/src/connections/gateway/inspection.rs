@@ -6,11 +6,10 @@ use haystack_wire::message::inspection::{Activity, Findings, Question, RedisComm
 use super::Gateway;
 use crate::connections::announcements::Announcement;
 use crate::connections::awaited::{Awaited, Form};
-use crate::connections::effects::{Effects, POLL_PERIOD, unconfirmed_by_daemon};
+use crate::connections::effects::{Effects, POLL_PERIOD};
 use crate::connections::sentinel_commands::failover_reply;
 use crate::connections::slow_log::anonymize;
 use crate::execution::backend::Failure;
-use crate::protocol::reply::OK;
 
 /// The size at which an answer is continued in another one.
 const PAGE_BYTES: usize = 256 << 10;
@@ -94,12 +93,8 @@ impl Gateway {
                     let awaited = connection.awaited.take();
                     if let Some(Awaited::Ping(node)) = awaited {
                         connection.handle_ping(shared, node, have_all_answered);
-                    } else if let Some(Awaited::Announcement { is_news }) = awaited {
-                        connection.reply(&if have_all_answered || !is_news {
-                            OK
-                        } else {
-                            unconfirmed_by_daemon()
-                        });
+                    } else if let Some(Awaited::Announcement { announcement, is_news }) = awaited {
+                        connection.end_announcement(shared, announcement, have_all_answered || !is_news);
                     } else if let Some(Awaited::Failover) = awaited {
                         connection.reply(&failover_reply(total.as_ref()));
                     } else if let Some(Awaited::Survey(command)) = awaited {

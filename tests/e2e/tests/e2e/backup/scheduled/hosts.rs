@@ -78,7 +78,7 @@ fn a_host_that_copies_makes_up_for_those_that_do_not() {
     assert!(hosts.run("n1", &copy).contains("did not copy"));
     hosts.until(&[("overdue", true.into()), ("requires_copy", true.into())], Some("a backup failed on n1"));
     fs::create_dir(&remote).unwrap();
-    assert!(hosts.run("n1", &copy).contains("backed up"));
+    assert!(hosts.run("n1", &copy).contains("an earlier run had backed up"));
     assert!(hosts.run("n3", "").contains("no backup is due"));
     assert_eq!([&remote, &hosts.backups("n1")].map(|dir| fs::read_dir(dir).unwrap().count()), [1, 1]);
     hosts.until(&[("copied", true.into()), ("last_failure", Value::Null)], Some("has no `copy` on n2, n3"));
@@ -102,7 +102,7 @@ fn the_failed_copy_of_a_forced_backup_is_reported_until_a_later_run_has_made_it(
     let [old, new] = ["old", "new"].map(|name| hosts.dir.path().join(name));
     let copy = |remote: &Path| format!("copy = ['cp', '-r', '{{path}}', '{}/{{name}}']", remote.display());
     fs::create_dir(&old).unwrap();
-    assert!(hosts.run("n1", &copy(&old)).contains("backed up"));
+    assert!(hosts.run("n1", &copy(&old)).starts_with("backed up"));
     assert!(hosts.run("n1", &copy(&new)).contains("no backup is due"));
 
     let file = hosts.dir.path().join("n1/backup.conf");

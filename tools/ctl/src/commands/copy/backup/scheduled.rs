@@ -134,6 +134,9 @@ pub(super) fn run(asked: &Backup, context: &Context) -> Result<Exit, Failure> {
         ));
     }
     let mut text = format!("backed up {} to {}", describe(summary.totals), path.display());
+    if summary.header.created_ms < now {
+        text.insert_str(0, "an earlier run had ");
+    }
     if let Some(omission) = Omission::from_path(&path).describe() {
         text += &format!("\nthe backup {omission} in {}", asked.file.display());
     }

@@ -137,3 +137,12 @@ fn values_that_are_staged_in_parts_get_their_room_from_a_cache() {
     let value = "x".repeat(4 << 20);
     (0..8).for_each(|n| assert_eq!(redis.ask(&["SET", &format!("large{n}"), &value]), "+OK"));
 }
+
+#[test]
+fn without_a_coordinator_a_change_of_policy_can_be_tried_again() {
+    let store = Settings { daemons: 3, replicas: 3, ..Settings::single(1) }.start();
+    [1, 2].into_iter().for_each(|daemon| store.set_paused(daemon, true));
+    store.pass(20 * SECONDS);
+    let reply = ask(&mut store.raw(0), AS_CACHE);
+    assert!(reply.contains("had no effect: there is no coordinator"), "{reply}");
+}
