@@ -7,8 +7,6 @@
 
 use crate::ids::HistoryId;
 
-/// The feature level from which histories may be timed.
-pub const LEVEL_TIMED: u32 = 4;
 /// The low bits of a history's number are random, so that concurrent recoveries begin different histories.
 pub const RANDOM_BITS: u32 = 20;
 /// The lowest timed history. Seven successive counted histories fit below it.

@@ -50,6 +50,7 @@ pub mod ids;
 pub mod internal;
 pub mod key_filter;
 pub mod layout;
+pub mod level;
 pub mod message;
 pub mod named_lock;
 pub mod slot;

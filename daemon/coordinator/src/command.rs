@@ -5,8 +5,10 @@ use std::sync::Arc;
 use bytes::{BufMut, Bytes, BytesMut};
 use haystack_wire::codec::{Decode, DecodeError, Encode, Reader, put_varint};
 use haystack_wire::ids::{Epoch, GroupId, NodeId, Slot, ViewId};
+use haystack_wire::level::Level;
+use haystack_wire::level::Level;
 use haystack_wire::message::directory::{GROUPS_LIMIT, NodeInfo, NodeState, PartitionMap, REPLICAS_LIMIT};
-use haystack_wire::message::maintenance::{ClusterMode, LEVEL_MAX};
+use haystack_wire::message::maintenance::ClusterMode;
 use haystack_wire::message::plan::{PlanId, Purpose, Settings};
 use haystack_wire::message::shared::SharedConfig;
 use haystack_wire::message::splitting::SplitReason;
@@ -116,7 +118,7 @@ fn maybe<T: Decode>(reader: &mut Reader<'_>, field: &'static str) -> Result<Opti
 /// Decodes a cluster mode, and rejects a feature level that this release does not support.
 pub(super) fn known_mode(reader: &mut Reader<'_>) -> Result<ClusterMode, DecodeError> {
     let mode = ClusterMode::decode(reader)?;
-    if mode.level <= LEVEL_MAX { Ok(mode) } else { Err(DecodeError::Invalid("feature level")) }
+    if Level::LATEST.includes(mode.level) { Ok(mode) } else { Err(DecodeError::Invalid("feature level")) }
 }
 
 impl Encode for Proposal {

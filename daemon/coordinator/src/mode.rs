@@ -1,11 +1,12 @@
 //! The coordinator's checks before it raises the feature level, changes a setting, or begins or ends a restore.
 
-use haystack_wire::history::{LEVEL_TIMED, RESTORABLE_MAX, covering, first_of, is_timed};
+use haystack_wire::history::{RESTORABLE_MAX, covering, first_of, is_timed};
 use haystack_wire::ids::NodeId;
+use haystack_wire::level::{Feature, Level};
 use haystack_wire::message::directory::{NodeState, PartitionMap};
-use haystack_wire::message::election::{LEASE_MAX, LEASE_MIN, LEVEL_READS};
-use haystack_wire::message::maintenance::{ClusterMode, LEVEL_RESTORE, Maintenance, Restore};
-use haystack_wire::message::splitting::{LEVEL_SPLITTING, PARTITION_SIZE_MIN, SplitSetting};
+use haystack_wire::message::election::{LEASE_MAX, LEASE_MIN};
+use haystack_wire::message::maintenance::{ClusterMode, Maintenance, Restore};
+use haystack_wire::message::splitting::{PARTITION_SIZE_MIN, SplitSetting};
 
 /// The mode after `client`'s request, and a description of the result. `supported` gives a node's highest feature level.
 ///
@@ -16,17 +17,17 @@ pub fn next_mode(
     mode: ClusterMode,
     request: Maintenance,
     client: NodeId,
-    supported: impl Fn(NodeId) -> u32,
+    supported: impl Fn(NodeId) -> Level,
 ) -> Result<(ClusterMode, String), String> {
     match request {
-        Maintenance::RaiseLevel { level } if level <= mode.level => {
+        Maintenance::RaiseLevel { level } if mode.level.includes(Level::new(level)) => {
             Ok((mode, format!("the feature level is already {}", mode.level)))
         }
         Maintenance::RaiseLevel { level } => {
-            let behind = map
-                .nodes
-                .iter()
-                .filter(|record| record.state != NodeState::Gone && supported(record.info.node) < level);
+            let level = Level::new(level);
+            let behind = map.nodes.iter().filter(|record| {
+                record.state != NodeState::Gone && !supported(record.info.node).includes(level)
+            });
             let names: Vec<&str> = behind.map(|record| record.info.name.as_str()).collect();
             if !names.is_empty() {
                 return Err(format!(
@@ -37,10 +38,9 @@ pub fn next_mode(
             }
             Ok((ClusterMode { level, ..mode }, format!("the feature level is now {level}")))
         }
-        Maintenance::BeginRestore { .. } if mode.level < LEVEL_RESTORE => Err(format!(
-            "a restore needs feature level {LEVEL_RESTORE}, and the cluster is at {}: run `haystackctl upgrade finalize`",
-            mode.level
-        )),
+        Maintenance::BeginRestore { .. } if let Err(too_low) = mode.level.require(Feature::Restores) => {
+            Err(too_low.to_string())
+        }
         Maintenance::BeginRestore { .. } if !client.is_restorer() => {
             Err("this connection was not opened for a restore: use `haystackctl restore`".to_owned())
         }
@@ -58,8 +58,11 @@ pub fn next_mode(
                     "the backup's history {history} begins above the limit of {RESTORABLE_MAX}"
                 ));
             }
-            if is_timed(history) && mode.level < LEVEL_TIMED {
-                return Err(format!("this backup needs feature level {LEVEL_TIMED}, or a newer haystackctl"));
+            if is_timed(history) && !mode.level.has(Feature::TimedHistories) {
+                return Err(format!(
+                    "this backup needs feature level {}, or a newer haystackctl",
+                    Feature::TimedHistories.level()
+                ));
             }
             Ok((
                 ClusterMode { restore: Some(Restore { backup, history, client }), ..mode },
@@ -93,9 +96,9 @@ pub fn mode_without_restore(mode: ClusterMode) -> Result<(ClusterMode, String), 
     Ok((ClusterMode { awaits_restore: false, ..mode }, done))
 }
 
-/// The lowest feature level at which a setting can be changed.
-pub const fn level_of(setting: SplitSetting) -> u32 {
-    if matches!(setting, SplitSetting::ReadLease(_)) { LEVEL_READS } else { LEVEL_SPLITTING }
+/// The feature that a change of the setting needs.
+pub const fn feature_of(setting: SplitSetting) -> Feature {
+    if matches!(setting, SplitSetting::ReadLease(_)) { Feature::ReadVotes } else { Feature::Splitting }
 }
 
 /// The mode after a change of a setting, and a description of the result.
@@ -103,13 +106,7 @@ pub const fn level_of(setting: SplitSetting) -> u32 {
 /// # Errors
 /// Why the change is refused, and the remedy.
 pub fn mode_with_setting(mode: ClusterMode, setting: SplitSetting) -> Result<(ClusterMode, String), String> {
-    if mode.level < level_of(setting) {
-        return Err(format!(
-            "this setting needs feature level {}, and the cluster is at {}: run `haystackctl upgrade finalize`",
-            level_of(setting),
-            mode.level
-        ));
-    }
+    mode.level.require(feature_of(setting)).map_err(|too_low| too_low.to_string())?;
     let mode = mode.with(setting);
     let done = match setting {
         SplitSetting::PartitionSize(Some(..PARTITION_SIZE_MIN)) => {

@@ -42,12 +42,13 @@ use haystack_instrument::mutation::Mutations;
 use haystack_wire::codec::Encode as _;
 use haystack_wire::ids::ClusterId;
 use haystack_wire::keys::{KEY_BYTES, KeyId, KeyRing};
+use haystack_wire::level::Feature;
+use haystack_wire::level::Feature;
 use haystack_wire::message::admin::AdminReply;
-use haystack_wire::message::caches::{CacheRules, LEVEL_CACHES, Scope};
-use haystack_wire::message::maintenance::LEVEL_IDENTITY;
+use haystack_wire::message::caches::{CacheRules, Scope};
 use haystack_wire::message::shared::{
-    Change, Holding, LEVEL_SHARED, MEMORY_LIMIT_MIN, RETIRED_KEYS_MAX, Ring, Rotation, SETTINGS_LIMIT,
-    SHARED_BYTES_MAX, SharedConfig, User, UserEntry,
+    Change, Holding, MEMORY_LIMIT_MIN, RETIRED_KEYS_MAX, Ring, Rotation, SETTINGS_LIMIT, SHARED_BYTES_MAX,
+    SharedConfig, User, UserEntry,
 };
 
 use crate::machine::{DirectoryCommand, DirectoryMachine};
@@ -95,13 +96,11 @@ pub fn command_for(change: &Change, situation: &Situation<'_>) -> Result<Directo
         expect(directory.map().map(|map| &map.settings), Some(expected))?;
         return Ok(DirectoryCommand::Set(*new));
     }
-    if directory.mode().level < change.level() {
-        return Err(AdminReply::Refused(format!(
-            "this needs feature level {}, and the cluster is at {}: run `haystackctl upgrade finalize`",
-            change.level(),
-            directory.mode().level
-        )));
-    }
+    directory
+        .mode()
+        .level
+        .require(change.feature())
+        .map_err(|too_low| AdminReply::Refused(too_low.to_string()))?;
     // A forced recovery can lose versions that an absent node still has. Counting by the clock keeps later ones higher.
     let version = (newest.version + 1).max(situation.unix_ms.unwrap_or(0));
     let mut next = successor(directory, newest, version);
@@ -170,10 +169,11 @@ pub fn takeover(
     let newest = std::cmp::max_by_key(kept, &**directory.shared(), |it| it.version);
     let is_misnamed = newest.version > 0 && newest.extension.cluster != name_of(directory);
     // Only once: otherwise an outdated file could bring back a rule that was removed to protect its keys.
-    let seeds =
-        directory.mode().level >= LEVEL_CACHES && newest.extension.caches.is_none() && !own_caches.is_empty();
+    let seeds = directory.mode().level.has(Feature::Caches)
+        && newest.extension.caches.is_none()
+        && !own_caches.is_empty();
     let version = newest.version + u64::from(is_misnamed || seeds);
-    if directory.mode().level < LEVEL_SHARED || version <= directory.shared().version {
+    if !directory.mode().level.has(Feature::SharedConfig) || version <= directory.shared().version {
         return None;
     }
     let mut next = successor(directory, newest, version);
@@ -186,7 +186,7 @@ pub fn takeover(
 
 /// The cluster that the directory's configuration must name.
 fn name_of(directory: &DirectoryMachine) -> Option<ClusterId> {
-    directory.map().filter(|_| directory.mode().level >= LEVEL_IDENTITY).map(|map| map.cluster)
+    directory.map().filter(|_| directory.mode().level.has(Feature::ExtendedConfig)).map(|map| map.cluster)
 }
 
 /// A copy of `newest` with another version, in the format of the directory's feature level.

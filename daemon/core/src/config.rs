@@ -7,14 +7,15 @@ use std::time::Duration;
 use haystack_memory::{Budget, Use};
 use haystack_wire::ids::{DEFAULT_CLUSTER_NAME, NetworkId, NodeId};
 use haystack_wire::keys::KeyRing;
+use haystack_wire::level::{Feature, Level};
 use haystack_wire::message::caches::CacheRules;
 use haystack_wire::message::client::{DEFAULT_VALUE_LIMIT, value_limit_below_level_5};
 use haystack_wire::message::directory::{
     AUTO_PARTITIONS, FOUNDERS_LIMIT, GROUPS_LIMIT, NAME_LIMIT, NodeInfo, REPLICAS_LIMIT,
 };
 use haystack_wire::message::election::{LEASE_MAX, LEASE_MIN};
-use haystack_wire::message::large::{LARGE_VALUE_LIMIT, LEVEL_LARGE};
-use haystack_wire::message::maintenance::{LEVEL_MAX, Mandate};
+use haystack_wire::message::large::LARGE_VALUE_LIMIT;
+use haystack_wire::message::maintenance::Mandate;
 use haystack_wire::message::shared::{LocalConfig, SharedConfig};
 use thiserror::Error;
 
@@ -113,7 +114,7 @@ pub struct Config {
     /// Replaces `repair_after` for durable nodes, which are worth a longer wait because they restart with their data.
     pub repair_after_durable: Duration,
     /// The highest feature level that the node supports. Tests lower it to stand in for an older release.
-    pub feature_level: u32,
+    pub feature_level: Level,
     /// Sizes and periods of durable storage.
     pub storage: StorageLimits,
     /// Whether a durable node's files are on a memory file system. This is reported to operators and does not change
@@ -201,7 +202,7 @@ impl Config {
             replicas: 3,
             repair_after: Duration::from_secs(10),
             repair_after_durable: Duration::from_secs(300),
-            feature_level: LEVEL_MAX,
+            feature_level: Level::LATEST,
             storage: StorageLimits::default(),
             volatile_disk: false,
             memory_limit: 4 << 30,
@@ -234,8 +235,12 @@ impl Config {
     }
 
     /// The longest value that the node accepts at a feature level.
-    pub fn value_limit_at(&self, level: u32) -> usize {
-        if level >= LEVEL_LARGE { self.value_limit } else { value_limit_below_level_5(self.value_limit) }
+    pub fn value_limit_at(&self, level: Level) -> usize {
+        if level.has(Feature::LargeValues) {
+            self.value_limit
+        } else {
+            value_limit_below_level_5(self.value_limit)
+        }
     }
 
     /// The limits of a new replica. Memory is limited per node, not here.

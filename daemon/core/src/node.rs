@@ -29,6 +29,8 @@ use haystack_wire::codec::{DecodeError, decode_whole};
 use haystack_wire::database::Database;
 use haystack_wire::ids::{Ballot, Boot, ClusterId, GroupId, LinkEnd, NodeId, Slot};
 use haystack_wire::keys::{KeyRing, Rights, Role};
+use haystack_wire::level::Feature;
+use haystack_wire::level::Feature;
 use haystack_wire::link::{Endpoint, Features, LinkId, Transmit};
 use haystack_wire::message::actions::Action;
 use haystack_wire::message::admin::{AdminReply, Status};
@@ -39,7 +41,6 @@ use haystack_wire::message::forward::Forwarded;
 use haystack_wire::message::gateways::Failover;
 use haystack_wire::message::health::{Finding, Fitness, Term};
 use haystack_wire::message::inspection::{Findings, RedisLoad};
-use haystack_wire::message::large::LEVEL_LARGE;
 use haystack_wire::message::maintenance::ClusterMode;
 use haystack_wire::message::membership::Member;
 use haystack_wire::message::shared::{LocalConfig, SharedConfig};
@@ -759,7 +760,7 @@ impl Node {
     ) {
         let to = from.reply_to(now);
         // An older node would have checked the rights of a query instead of the wrapped request's.
-        let is_checked = !to.forwarded || self.mode().level >= LEVEL_LARGE;
+        let is_checked = !to.forwarded || self.mode().level.has(Feature::LargeValues);
         match decode_whole(command, "download request") {
             Ok(DownloadRequest::Wrapped(body)) if is_checked => {
                 let to = ReplyTo { downloads: true, ..to };

@@ -33,9 +33,10 @@ use haystack_socket::Socket;
 use haystack_wire::Instant;
 use haystack_wire::ids::{ClusterId, Epoch, NodeId};
 use haystack_wire::keys::KeyRing;
+use haystack_wire::level::Level;
+use haystack_wire::level::Level;
 use haystack_wire::message::forward::Forwarded;
 use haystack_wire::message::health::{Concern, Finding, Term};
-use haystack_wire::message::maintenance::LEVEL_MIN;
 use haystack_wire::message::shared::User;
 use haystack_wire::rng::Rng;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -95,7 +96,7 @@ pub(crate) struct RedisPort {
     drain_until: Instant,
     /// The epoch of the partition map and the feature level that were last sent to the Redis threads.
     epoch: Epoch,
-    level: u32,
+    level: Level,
     obstacles: Obstacles,
     node: Option<NodeId>,
     /// Counts the replacements of the node, in the bits of a handle that no node reaches.
@@ -213,7 +214,7 @@ impl Listeners {
             let gateway =
                 Gateway::in_pool(pool.clone(), index, settings.clone(), client.clone(), clock.now(), rng);
             let mut gateway = gateway.map_err(io::Error::other).map_err(failure())?;
-            gateway.set_level(LEVEL_MIN);
+            gateway.set_level(Level::FIRST);
             let listeners = std::mem::take(&mut sockets);
             let (server, waker) =
                 Server::new(gateway, clock, socket, listeners, pool.memory(), &config, log.clone())
@@ -259,7 +260,7 @@ impl Listeners {
             offer: (false, false),
             drain_until: Instant::ZERO,
             epoch: Epoch(0),
-            level: LEVEL_MIN,
+            level: Level::FIRST,
             obstacles: Obstacles::default(),
             node: None,
             generation: 0,

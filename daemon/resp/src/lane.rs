@@ -35,6 +35,8 @@ pub enum Lane {
 pub struct Policy {
     /// A unit that exceeds the limits moves to the bulk lane instead of being refused.
     pub escalates: bool,
+    /// Units may be forwarded to and from other daemons.
+    pub forwards: bool,
     /// Each unit reserves the memory of its reads, writes, replies and interpreter, and may wait for it.
     pub reserves_memory: bool,
     /// A read takes as many pages as it needs, and reads far ahead, because a pass may take seconds.
@@ -54,6 +56,7 @@ impl Lane {
         let is_bulk = matches!(self, Self::Bulk);
         Policy {
             escalates: matches!(self, Self::Ordinary),
+            forwards: !is_bulk,
             reserves_memory: is_bulk,
             reads_in_pages: is_bulk,
             renews_turns: is_bulk,

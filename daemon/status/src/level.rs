@@ -1,7 +1,7 @@
 //! The cluster's current feature level, and the highest level that its nodes support.
 
+use haystack_wire::level::{Feature, Level};
 use haystack_wire::message::admin::{NodeStatus, Status};
-use haystack_wire::message::maintenance::LEVEL_DATA;
 use serde_json::{Value, json};
 
 use crate::view::{View, counter};
@@ -10,38 +10,43 @@ use crate::view::{View, counter};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Levels {
     /// The level in force.
-    pub current: u32,
+    pub current: Level,
     /// The highest level that all reporting members support.
-    pub common: u32,
+    pub common: Level,
     /// The highest level that any member supports.
-    pub newest: u32,
+    pub newest: Level,
 }
 
 impl Levels {
     /// Reads the feature levels from a status view. `None` if the answering daemon runs the first release, which has
     /// no levels.
     pub fn of(view: &View) -> Option<Self> {
-        let current = Self::current(&view.base)?;
+        let current = Self::reported(&view.base)?;
         let supported =
             || view.members().filter_map(|row| view.condition(row.node)).map(|node| node.supported);
         Some(Self {
             current,
-            common: supported().min().unwrap_or(current),
-            newest: supported().max().unwrap_or(current),
+            common: supported().reduce(Level::min).unwrap_or(current),
+            newest: supported().reduce(Level::max).unwrap_or(current),
         })
     }
 
-    /// The feature level according to one daemon, or `None` if its release has no levels.
-    pub fn current(status: &Status) -> Option<u32> {
-        u32::try_from(counter(status, "cluster.feature_level")?).ok()
+    /// The feature level according to one daemon.
+    pub fn current(status: &Status) -> Level {
+        Self::reported(status).unwrap_or(Level::FIRST)
+    }
+
+    /// `None` if the daemon's release has no levels.
+    pub fn reported(status: &Status) -> Option<Level> {
+        u32::try_from(counter(status, "cluster.feature_level")?).ok().map(Level::new)
     }
 }
 
 /// What to say about a running node whose release is too old for the cluster.
 pub(crate) fn refusal(view: &View, node: &NodeStatus) -> Option<String> {
-    let level = Levels::current(&view.base)?;
+    let level = Levels::current(&view.base);
     let supported = view.condition(node.node)?.supported;
-    (node.up && supported < level).then(|| {
+    (node.up && !supported.includes(level)).then(|| {
         format!(
             "is refused and stays standby: its release supports feature level {supported}, and the cluster is at {level}. \
              Upgrade haystackd there and restart it; the level cannot be lowered"
@@ -50,9 +55,9 @@ pub(crate) fn refusal(view: &View, node: &NodeStatus) -> Option<String> {
 }
 
 /// The level that `upgrade finalize` would raise the cluster to, if all members are known to allow it.
-fn raisable(view: &View, levels: Levels) -> Option<u32> {
+fn raisable(view: &View, levels: Levels) -> Option<Level> {
     let all_known = view.members().all(|row| view.condition(row.node).is_some());
-    (all_known && levels.common > levels.current).then_some(levels.common)
+    (all_known && !levels.current.includes(levels.common)).then_some(levels.common)
 }
 
 /// The status line that shows the feature level and how to raise it.
@@ -60,16 +65,20 @@ pub(crate) fn line(view: &View) -> Option<String> {
     let levels = Levels::of(view).filter(|_| !view.groups.is_empty())?;
     let advice = match raisable(view, levels) {
         Some(level) => format!("; all nodes support {level}: run `haystackctl upgrade finalize`"),
-        None if levels.newest > levels.current => {
-            let lags =
-                |row: &&NodeStatus| view.condition(row.node).is_none_or(|it| it.supported < levels.newest);
+        None if !levels.current.includes(levels.newest) => {
+            let lags = |row: &&NodeStatus| {
+                view.condition(row.node).is_none_or(|it| !it.supported.includes(levels.newest))
+            };
             let names: Vec<&str> = view.members().filter(lags).map(|row| &*row.name).collect();
             format!("; not all nodes are known to support {}: {}", levels.newest, names.join(", "))
         }
         None => String::new(),
     };
-    let missing = if levels.current < LEVEL_DATA {
-        format!(" (expiry, counters, transactions, prefixes, watches and locks need {LEVEL_DATA})")
+    let missing = if !levels.current.has(Feature::Transactions) {
+        format!(
+            " (expiry, counters, transactions, prefixes, watches and locks need {})",
+            Feature::Transactions.level()
+        )
     } else {
         String::new()
     };
@@ -83,9 +92,9 @@ pub(crate) fn json(view: &View) -> Value {
         json!({
             // JSON of FeatureLevel.
             // (integer) The level in force.
-            "current": levels.current,
+            "current": levels.current.number(),
             // (integer or null) The higher level that `upgrade finalize` would set.
-            "can_raise_to": raisable(view, levels),
+            "can_raise_to": raisable(view, levels).map(Level::number),
         })
     })
 }

@@ -216,7 +216,7 @@ pub(crate) fn condition_json(view: &View, node: &NodeStatus) -> Value {
     json!({
         // JSON of Condition.
         // (integer) The highest feature level of its release.
-        "feature_level_max": condition.supported,
+        "feature_level_max": condition.supported.number(),
         // (string or null) `ok`, `low`, `full` or `stalled`; null in memory mode.
         "disk": node.node.is_some_and(|node| node.is_durable()).then_some(disk),
         // (integer) The replicas that a command of a newer release has stopped.

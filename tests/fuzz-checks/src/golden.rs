@@ -45,7 +45,7 @@ fn golden_state_directory_opens_with_all_its_data() {
         assert_eq!((Some(opened.node), &opened.persisted), (persisted.durable_node(), &persisted));
         let metadata = opened.stored.metadata();
         assert_eq!(metadata.map.as_ref().map(|map| map.cluster), persisted.grant.cluster());
-        assert_eq!((metadata.peers.mode.level, metadata.peers.witnesses.len()), (2, 2));
+        assert_eq!((metadata.peers.mode.level.number(), metadata.peers.witnesses.len()), (2, 2));
 
         let (mut replicas, mut records) = (Vec::new(), BTreeMap::new());
         for mut image in opened.stored.replicas {
@@ -101,7 +101,7 @@ fn golden_state_directory_of_level_5_opens_with_groups_long_values_and_dates() {
     assert!(storage::claim(&mut disk, Claim::Moved).unwrap());
     let opened = open(&mut disk, 0).unwrap();
     assert_eq!(opened.notices, []);
-    assert_eq!(opened.stored.metadata().peers.mode.level, 5);
+    assert_eq!(opened.stored.metadata().peers.mode.level.number(), 5);
 
     let mut replicas = Vec::new();
     for mut image in opened.stored.replicas {
@@ -137,7 +137,7 @@ fn open_patched(level: u32) -> (SharedConfig, usize, Vec<u128>) {
     assert!(storage::claim(&mut disk, Claim::Moved).unwrap());
     let opened = open(&mut disk, 0).unwrap();
     assert_eq!(opened.notices, []);
-    assert_eq!(opened.stored.metadata().peers.mode.level, level);
+    assert_eq!(opened.stored.metadata().peers.mode.level.number(), level);
 
     let mut patched = "0123456789".repeat(10_000) + "end";
     patched.replace_range(50_000..50_006, "middle");

@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use haystack_resp::script::Scope;
 use haystack_resp::{Config, ConnectionId, Gateway, Parsed, Parser, Port, Protocol, ProtocolError, Reply};
 use haystack_wire::Instant;
-use haystack_wire::message::rows::LEVEL_COLLECTIONS;
+use haystack_wire::level::{Feature, Level};
 use haystack_wire::rng::Rng;
 
 const UNIX_MS: u64 = 1_800_000_000_000;
@@ -68,7 +68,7 @@ fn count_replies(mut output: &[u8]) -> Option<usize> {
 }
 
 /// Opens a connection to a new gateway whose cluster never answers.
-fn connect(port: Port, level: u32) -> (Gateway, ConnectionId) {
+fn connect(port: Port, level: Level) -> (Gateway, ConnectionId) {
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 7400));
     let config = Config { value_limit: VALUE_LIMIT, ..Config::default() };
     let client = haystack_client::core::Config::new(vec![address]);
@@ -82,7 +82,7 @@ fn connect(port: Port, level: u32) -> (Gateway, ConnectionId) {
 /// The scope of a script that has written two keys: `b` holds a number, and `c` has a time to live. The script guesses
 /// that all other keys are absent.
 fn scope() -> Scope {
-    let (mut gateway, id) = connect(Port::Standalone, LEVEL_COLLECTIONS);
+    let (mut gateway, id) = connect(Port::Standalone, Feature::Collections.level());
     gateway.handle_input(id, b"EVAL return 0\r\n");
     gateway.run(Instant::ZERO, UNIX_MS);
     let (_, batch) = gateway.poll_scripts().expect("a script without keys needs no read");
@@ -100,7 +100,7 @@ fn scope() -> Scope {
 }
 
 /// Sends `data` over one connection, and returns all of the gateway's output.
-fn converse(data: &[u8], level: u32) -> Vec<u8> {
+fn converse(data: &[u8], level: Level) -> Vec<u8> {
     let port = if data.len().is_multiple_of(2) { Port::Standalone } else { Port::Cluster };
     let (mut gateway, id) = connect(port, level);
     let mut now = Instant::ZERO;
@@ -160,7 +160,7 @@ pub fn gateway(data: &[u8]) {
         |words: &[bytes::Bytes]| words.iter().take(2).map(|word| word.to_ascii_lowercase()).any(is_irregular);
     let is_exempt =
         requests.iter().any(|request| matches!(request, Parsed::Request(words) if has_irregular(words)));
-    for level in [LEVEL_COLLECTIONS - 1, LEVEL_COLLECTIONS] {
+    for level in [Feature::Collections.level().previous(), Feature::Collections.level()] {
         let output = converse(data, level);
         let expected = requests.len() + usize::from(error.is_some());
         assert!(

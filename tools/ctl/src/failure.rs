@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use haystack_client::{Error, Refusal, Ticket, Usage, Wait};
 use haystack_status::{NotBootstrapped, View, why_full, why_not_ready};
+use haystack_wire::level::LevelTooLow;
 use serde_json::{Map, Value, json};
 
 /// The exit statuses, for `--help`.
@@ -93,6 +94,12 @@ pub(crate) struct RequestDetails {
 impl From<NotBootstrapped> for Failure {
     fn from(NotBootstrapped(why): NotBootstrapped) -> Self {
         Self::new(Exit::Unreachable, why)
+    }
+}
+
+impl From<LevelTooLow> for Failure {
+    fn from(too_low: LevelTooLow) -> Self {
+        Self::new(Exit::Refused, format!("refused: {too_low}"))
     }
 }
 

@@ -7,13 +7,13 @@ mod tests;
 use std::sync::LazyLock;
 
 use haystack_input::near::did_you_mean;
+use haystack_wire::level::{Feature, Level};
 use haystack_wire::message::directory::REPLICAS_LIMIT;
-use haystack_wire::message::election::LEVEL_READS;
 use haystack_wire::message::ledger::{BACKUP_AT, BACKUP_COPY, BACKUP_EVERY};
-use haystack_wire::message::maintenance::{ClusterMode, LEVEL_IDENTITY, LEVEL_MIN};
+use haystack_wire::message::maintenance::ClusterMode;
 use haystack_wire::message::plan::{PLANS_LIMIT, Settings};
-use haystack_wire::message::shared::{BACKUP_ISOLATION, LEVEL_SHARED, MEMORY_LIMIT_MIN, Summary};
-use haystack_wire::message::splitting::{LEVEL_SPLITTING, PARTITION_SIZE_MIN, SplitSetting};
+use haystack_wire::message::shared::{BACKUP_ISOLATION, MEMORY_LIMIT_MIN, Summary};
+use haystack_wire::message::splitting::{PARTITION_SIZE_MIN, SplitSetting};
 
 use crate::failure::Failure;
 use kind::Kind;
@@ -27,7 +27,7 @@ pub(crate) struct Setting {
     pub(crate) name: &'static str,
     kind: Kind,
     /// The feature level that a change needs.
-    pub(crate) level: u32,
+    pub(crate) level: Level,
     pub(crate) home: Home,
     help: &'static str,
 }
@@ -61,7 +61,7 @@ pub(crate) static ALL: [Setting; 13] = [
     Setting {
         name: "min_replicas_for_writes",
         kind: Kind::Count { max: REPLICAS_LIMIT as u64 },
-        level: LEVEL_MIN,
+        level: Level::FIRST,
         home: Home::Map {
             get: |map| Some(map.min_replicas_for_writes.into()),
             set: |map, value| map.min_replicas_for_writes = value.unwrap_or(0) as u32,
@@ -71,7 +71,7 @@ pub(crate) static ALL: [Setting; 13] = [
     Setting {
         name: "repair_after",
         kind: Kind::Duration { min_ms: 1000 },
-        level: LEVEL_MIN,
+        level: Level::FIRST,
         home: Home::Map { get: |map| map.repair_after_ms, set: |map, value| map.repair_after_ms = value },
         help: "The delay before an unreachable node is replaced. A node in memory mode that is known to have exited \
                is replaced at once. The default is in the coordinator's config file",
@@ -79,7 +79,7 @@ pub(crate) static ALL: [Setting; 13] = [
     Setting {
         name: "max_concurrent_repairs",
         kind: Kind::Count { max: PLANS_LIMIT as u64 },
-        level: LEVEL_MIN,
+        level: Level::FIRST,
         home: Home::Map {
             get: |map| Some(map.max_concurrent_repairs.into()),
             set: |map, value| map.max_concurrent_repairs = value.unwrap_or(0) as u32,
@@ -89,7 +89,7 @@ pub(crate) static ALL: [Setting; 13] = [
     Setting {
         name: "snapshot_rate",
         kind: Kind::Rate { min: 1 << 20 },
-        level: LEVEL_MIN,
+        level: Level::FIRST,
         home: Home::Map {
             get: |map| Some(map.snapshot_rate),
             set: |map, value| map.snapshot_rate = value.unwrap_or(0),
@@ -99,7 +99,7 @@ pub(crate) static ALL: [Setting; 13] = [
     Setting {
         name: "pause_repairs",
         kind: Kind::Switch,
-        level: LEVEL_MIN,
+        level: Level::FIRST,
         home: Home::Map {
             get: |map| Some(map.pause_repairs.into()),
             set: |map, value| map.pause_repairs = value == Some(1),
@@ -109,7 +109,7 @@ pub(crate) static ALL: [Setting; 13] = [
     Setting {
         name: AUTO_SPLIT,
         kind: Kind::Switch,
-        level: LEVEL_SPLITTING,
+        level: Feature::Splitting.level(),
         home: Home::Mode {
             get: |mode| Some(mode.splitting.auto_split.into()),
             change: |value| SplitSetting::AutoSplit(value == Some(1)),
@@ -119,14 +119,14 @@ pub(crate) static ALL: [Setting; 13] = [
     Setting {
         name: "partition_size",
         kind: Kind::Size { min: PARTITION_SIZE_MIN, max: u64::MAX },
-        level: LEVEL_SPLITTING,
+        level: Feature::Splitting.level(),
         home: Home::Mode { get: |mode| mode.splitting.partition_size, change: SplitSetting::PartitionSize },
         help: "The size above which auto_split splits. The default is 1GiB, or a quarter of the median memory limit if less",
     },
     Setting {
         name: "read_lease",
         kind: Kind::Lease,
-        level: LEVEL_READS,
+        level: Feature::ReadVotes.level(),
         home: Home::Mode {
             get: |mode| mode.read_lease_ms.map(u64::from),
             change: |value| SplitSetting::ReadLease(value.map(|millis| millis as u16)),
@@ -138,7 +138,7 @@ pub(crate) static ALL: [Setting; 13] = [
         name: MEMORY_LIMIT,
         // No host has more, and a larger value could overflow sums.
         kind: Kind::Size { min: MEMORY_LIMIT_MIN, max: 1 << 50 },
-        level: LEVEL_SHARED,
+        level: Feature::SharedConfig.level(),
         home: Home::MemoryLimit,
         help: "The data that each node stores at most; needs no restart. It must be more than any node stores now. A \
                host's `memory_ceiling` rises with it, up to the host's memory, unless it is set to a size. The default \
@@ -147,28 +147,28 @@ pub(crate) static ALL: [Setting; 13] = [
     Setting {
         name: BACKUP_EVERY,
         kind: Kind::Interval,
-        level: LEVEL_IDENTITY,
+        level: Feature::ExtendedConfig.level(),
         home: Home::Named,
         help: "The time between scheduled backups. The default is the shortest `every` in the hosts' backup.conf",
     },
     Setting {
         name: BACKUP_AT,
         kind: Kind::TimeOfDay,
-        level: LEVEL_IDENTITY,
+        level: Feature::ExtendedConfig.level(),
         home: Home::Named,
         help: "When a scheduled backup is due. The default is `at` in backup.conf",
     },
     Setting {
         name: BACKUP_COPY,
         kind: Kind::Choice,
-        level: LEVEL_IDENTITY,
+        level: Feature::ExtendedConfig.level(),
         home: Home::Named,
         help: "Count a backup only once it is copied off its host. By default, that holds once any host has had a `copy`",
     },
     Setting {
         name: BACKUP_ISOLATION,
         kind: Kind::Choice,
-        level: LEVEL_IDENTITY,
+        level: Feature::ExtendedConfig.level(),
         home: Home::Named,
         help: "Keep scheduled backups out of another cluster's storage, as a rehearsal must. By default, that holds after \
                a restore or a fork. Set `no` once this cluster replaces the original",
@@ -182,7 +182,7 @@ pub(crate) fn help() -> &'static str {
             let mut help = it.help.to_owned();
             help.extend(it.initial().map(|value| format!(". The default is `{}`", it.format(Some(value)))));
             help.extend(
-                (it.level > LEVEL_MIN).then(|| format!(". A change needs feature level {}", it.level)),
+                (it.level != Level::FIRST).then(|| format!(". A change needs feature level {}", it.level)),
             );
             format!(
                 "\n    {}: {}\n        {}",

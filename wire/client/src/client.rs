@@ -390,7 +390,7 @@ impl Client {
     }
 
     /// Asks `node` a question, by way of the daemon `via`. It is sent once. Ask only daemons that support
-    /// [`LEVEL_INSPECTION`](haystack_wire::message::inspection::LEVEL_INSPECTION), since others never answer.
+    /// `Feature::Inspection`, since others never answer.
     ///
     /// # Errors
     /// [`Error::Busy`] as in [`submit`](Self::submit).

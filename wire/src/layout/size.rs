@@ -10,9 +10,6 @@ use core::ops::{Add, AddAssign, Sub};
 use crate::codec::{Encode as _, varint_len};
 use crate::message::rows::Head;
 
-/// The feature level from which all nodes pack their records. Below it, a node may run an earlier release or return to one, so
-/// every node counts unpacked sizes.
-pub const LEVEL_PACKED: u32 = 7;
 /// What an unpacked record counts beyond its key and value. The limits of the watch history and the feeds include it, so
 /// changing it needs a new feature level.
 pub const RECORD_OVERHEAD: u64 = 34;

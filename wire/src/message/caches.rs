@@ -18,8 +18,6 @@ use crate::codec::{Decode, DecodeError, Encode, Reader, encode_whole};
 use crate::database::{Database, reserved_prefix};
 use crate::ids::Version;
 
-/// The feature level that adds caches.
-pub const LEVEL_CACHES: u32 = 7;
 /// The most rules of a cluster.
 pub const RULES_MAX: usize = 256;
 /// The most bytes in the prefix of a rule.

@@ -6,8 +6,6 @@ use super::format::{Amount, Counter, Format, Many, Plain, record};
 use crate::codec::{DecodeError, Reader};
 use crate::ids::{GroupId, LogIndex, SessionId, Version};
 
-/// The feature level that adds predecessors to a commit.
-pub const LEVEL_CHAINS: u32 = 6;
 /// The most predecessors of one commit.
 pub const PREDECESSORS_MAX: usize = 64;
 

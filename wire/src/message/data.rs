@@ -26,7 +26,7 @@ use super::rows::{Excerpt, Type};
 use crate::ids::{GroupId, HistoryId, LogIndex, SessionId, Slot, Version};
 use crate::slot::slot_of;
 
-pub use super::expiry::{Date, Expiry, LEVEL_DATES, TTL_MAX_MS};
+pub use super::expiry::{Date, Expiry, TTL_MAX_MS};
 pub use super::limits::TRANSACTION_BYTES_MAX;
 pub use codec::{Kind, stamp, unstamp};
 pub use transaction::{
@@ -314,7 +314,7 @@ pub enum Call {
 }
 
 impl Call {
-    /// Whether the call has a date, which a replica below [`LEVEL_DATES`] could not decode.
+    /// Whether the call has a date, which a replica below `Feature::Dates` could not decode.
     pub fn has_date(&self) -> bool {
         let is_dated = |expiry| matches!(expiry, Some(Expiry::At { .. }));
         match self {
@@ -327,7 +327,7 @@ impl Call {
         }
     }
 
-    /// Whether the call has a [`Patch`], which a replica below [`LEVEL_PATCHES`](super::patch::LEVEL_PATCHES) could not
+    /// Whether the call has a [`Patch`], which a replica below `Feature::Patches` could not
     /// decode.
     pub fn has_patch(&self) -> bool {
         match self {

@@ -60,12 +60,6 @@ impl LeaderCheck {
     }
 }
 
-/// The feature level from which every daemon accepts a [`ReadVote`], and the lease can be a cluster setting.
-pub const LEVEL_READS: u32 = 6;
-
-/// The feature level from which a heartbeat reply may report a slow disk.
-pub const LEVEL_SLOW_DISKS: u32 = 7;
-
 /// The most replicas of which one voter and the leader are a majority.
 pub const VOTE_REPLICAS_MAX: usize = 3;
 
@@ -159,7 +153,7 @@ pub struct HeartbeatAck {
     pub happy: bool,
     /// Whether the responder grants the requested lease, counted from when this reply was sent.
     pub grants_lease: bool,
-    /// Whether the responder's disk keeps it waiting. Only from [`LEVEL_SLOW_DISKS`].
+    /// Whether the responder's disk keeps it waiting. Only from `Feature::SlowDisks`.
     pub is_disk_slow: bool,
 }
 

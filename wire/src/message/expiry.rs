@@ -7,8 +7,6 @@ use crate::codec::{DecodeError, Reader};
 
 /// Longest time to live: 100,000 years. It is exact as a JSON number, and a deadline in microseconds fits 62 bits.
 pub const TTL_MAX_MS: u64 = 36_525_000 * 24 * 3600 * 1000;
-/// The feature level of [`Expiry::At`].
-pub const LEVEL_DATES: u32 = 5;
 
 /// A time in milliseconds since the Unix epoch.
 pub type Date = std::num::NonZeroU64;
@@ -23,7 +21,7 @@ pub enum Expiry {
     Never,
     /// The key expires after this many milliseconds, from 1 to [`TTL_MAX_MS`].
     After(u64),
-    /// Like [`Self::After`], for an expiry that a client gave as a date. Needs [`LEVEL_DATES`].
+    /// Like [`Self::After`], for an expiry that a client gave as a date. Needs `Feature::Dates`.
     At {
         /// The time until the date, by the sender's clock.
         ttl_ms: u64,

@@ -10,6 +10,8 @@ use bytes::{BufMut, Bytes};
 
 use crate::codec::{Decode, DecodeError, Encode, Reader, VARINT_MAX, put_bytes, put_varint, varint_len};
 use crate::ids::{Ballot, Epoch, GroupId, HistoryId, LogIndex, NodeId, SessionId, Slot, Version, ViewId};
+use crate::level::Level;
+use crate::level::Level;
 use crate::rope::Rope;
 use crate::slot::SLOTS;
 
@@ -132,6 +134,18 @@ impl Format<u32> for Amount {
     }
     fn get(&self, reader: &mut Reader<'_>, field: &'static str) -> Result<u32, DecodeError> {
         u32::try_from(reader.varint(field)?).map_err(|_| DecodeError::TooLong(field))
+    }
+}
+
+impl Format<Level> for Amount {
+    fn len(&self, value: &Level) -> usize {
+        self.len(&value.number())
+    }
+    fn put<B: BufMut>(&self, value: &Level, out: &mut B) {
+        self.put(&value.number(), out);
+    }
+    fn get(&self, reader: &mut Reader<'_>, field: &'static str) -> Result<Level, DecodeError> {
+        self.get(reader, field).map(Level::new)
     }
 }
 

@@ -10,8 +10,6 @@ use crate::codec::{Encode as _, decode_whole, encode_whole};
 use crate::ids::{GroupId, SessionId, Slot};
 use crate::slot::slot_of;
 
-/// The feature level that adds forwarded commands and their receipts.
-pub const LEVEL_FORWARDING: u32 = 5;
 /// Maximum bytes of a payload, and of an executor's answer.
 pub const PAYLOAD_BYTES_MAX: usize = TRANSACTION_BYTES_MAX - REPLY_PREFIX.len();
 /// Maximum receipts of one commit.

@@ -3,9 +3,6 @@
 use super::format::{Amount, Counter, Flag, Maybe, Plain, record};
 use crate::ids::NodeId;
 
-/// Nodes that support this feature level understand a [`GatewayReport`], whatever the cluster's level is.
-pub const LEVEL_GATEWAYS: u32 = 5;
-
 /// The daemon that Sentinel clients are sent to. Of two choices, the greater one holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PrimaryChoice {

@@ -13,8 +13,6 @@ use super::format::{Addr, Amount, Blob, Boxed, Many, Maybe, Plain, Text, record,
 use super::rows::Type;
 use crate::ids::{GroupId, NodeId};
 
-/// Nodes that support this feature level understand a [`Question`] and a [`RedisLoad`], whatever the cluster's level is.
-pub const LEVEL_INSPECTION: u32 = 5;
 /// The most items in each ranking of a node.
 pub const RANKING_MAX: usize = 100;
 /// A [`KeyName`] keeps this many bytes.

@@ -10,11 +10,9 @@ use super::limits::{KEY_LIMIT, VALUE_LIMIT};
 use super::rows::{Index, SUBKEY_BYTES_MAX};
 use crate::codec::{Encode as _, decode_whole};
 use crate::ids::{LogIndex, SessionId, Slot, Version};
+use crate::level::Feature;
+use crate::level::Feature;
 
-/// The feature level that adds large commits, and values above [`VALUE_LIMIT`].
-pub const LEVEL_LARGE: u32 = 5;
-/// The feature level that adds [`LargeCall::HidingSlice`].
-pub const LEVEL_HIDDEN_CUTS: u32 = 6;
 /// The most bytes in a row's value: a hash's longest field and value, and their framing.
 pub const LARGE_ROW_LIMIT: usize = 2 * LARGE_VALUE_LIMIT + 64;
 /// The most pieces in one [`LargeCall::Stage`], where each row of an edit counts as one more.
@@ -286,12 +284,12 @@ impl LargeCall {
         matches!(command, [Self::TAG, ..])
     }
 
-    /// The feature level that the bytes of a command need as a large call, or 0 if they are none.
-    pub const fn level(command: &[u8]) -> u32 {
+    /// The feature that the bytes of a command need, if they are a large call.
+    pub const fn feature(command: &[u8]) -> Option<Feature> {
         match command {
-            [Self::TAG, 9, ..] => LEVEL_HIDDEN_CUTS,
-            [Self::TAG, ..] => LEVEL_LARGE,
-            _ => 0,
+            [Self::TAG, 9, ..] => Some(Feature::HiddenCuts),
+            [Self::TAG, ..] => Some(Feature::LargeValues),
+            _ => None,
         }
     }
 

@@ -1,4 +1,4 @@
-//! Feature levels, restores, and what nodes tell each other about their disks.
+//! Upgrades, restores, and what nodes tell each other about their disks.
 
 use bytes::BufMut;
 
@@ -8,24 +8,8 @@ use super::format::{Amount, Counter, Fixed, Flag, Format, Maybe, Plain, record, 
 use super::splitting::{SplitSetting, SplitSettings};
 use crate::codec::{Decode, DecodeError, Encode, Reader};
 use crate::ids::{Boot, ClusterId, Epoch, GroupId, HistoryId, NodeId};
-
-/// The feature level of the first release, which predates feature levels.
-pub const LEVEL_MIN: u32 = 1;
-/// The level that adds digest comparison and restores.
-pub const LEVEL_RESTORE: u32 = 2;
-/// The level that adds expiry, counters, transactions, prefixes and watches.
-pub const LEVEL_DATA: u32 = 3;
-/// The level that adds point-in-time backups.
-pub const LEVEL_BACKUP: u32 = 4;
-/// The level that raises the limits on a transaction's operations and on a time to live.
-pub const LEVEL_LIMITS: u32 = 4;
-/// The level that adds the view messages `Prepared`, `Retain` and `Saving`.
-pub const LEVEL_PROGRESS: u32 = 4;
-/// The level at which a cluster can await a restore, and the shared configuration has its
-/// [extension](super::shared::Extension).
-pub const LEVEL_IDENTITY: u32 = 7;
-/// The highest feature level that this release supports.
-pub const LEVEL_MAX: u32 = 7;
+use crate::level::Level;
+use crate::level::Level;
 
 /// Admin requests added after the first release. They are a separate type because adding variants to `AdminRequest`
 /// would break the client's public API.
@@ -86,10 +70,10 @@ pub struct Restore {
 
 /// Directory state that every node needs. It is kept out of the partition map, so that older clients can still decode
 /// the map.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ClusterMode {
     /// The feature level.
-    pub level: u32,
+    pub level: Level,
     /// The restore in progress.
     pub restore: Option<Restore>,
     /// The settings for automatic splits. They keep their defaults below feature level 4.
@@ -128,18 +112,6 @@ impl ClusterMode {
     }
 }
 
-impl Default for ClusterMode {
-    fn default() -> Self {
-        Self {
-            level: LEVEL_MIN,
-            restore: None,
-            splitting: SplitSettings::default(),
-            read_lease_ms: None,
-            awaits_restore: false,
-        }
-    }
-}
-
 /// How far a durable node has synced its log. Its peers remember this, to expose a rollback of its disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SyncMark {
@@ -167,7 +139,7 @@ pub enum DiskState {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Profile {
     /// The highest feature level that the sender supports.
-    pub supported: u32,
+    pub supported: Level,
     /// The cluster that `mode` belongs to.
     pub cluster: Option<ClusterId>,
     /// The epoch at which `mode` was in effect.
@@ -197,7 +169,7 @@ pub struct Profile {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Condition {
     /// The highest feature level that the node supports.
-    pub supported: u32,
+    pub supported: Level,
     /// The state of the node's disk.
     pub disk: DiskState,
     /// Whether the node's state directory is on a memory file system.
@@ -212,7 +184,7 @@ pub struct Condition {
 
 impl Condition {
     /// The condition of a healthy node that supports feature levels up to `supported`.
-    pub const fn healthy(supported: u32) -> Self {
+    pub const fn healthy(supported: Level) -> Self {
         Self { supported, disk: DiskState::Healthy, volatile: false, halted: 0, vacant: 0, quarantined: 0 }
     }
 
@@ -226,7 +198,7 @@ impl Condition {
     pub fn to_counters(self, node: NodeId) -> impl Iterator<Item = (String, u64)> {
         let is = |state| u32::from(self.disk == state);
         let counts = [
-            ("level_max", self.supported),
+            ("level_max", self.supported.number()),
             ("disk_low", is(DiskState::Low)),
             ("disk_full", is(DiskState::Full)),
             ("disk_stalled", is(DiskState::Stalled)),
@@ -246,7 +218,7 @@ impl Condition {
             let found = status.counters.iter().find(|(name, _)| name.strip_prefix(&prefix) == Some(field));
             found.map(|(_, count)| u32::try_from(*count).unwrap_or(u32::MAX))
         };
-        let supported = count("level_max")?;
+        let supported = Level::new(count("level_max")?);
         let states = [
             ("disk_low", DiskState::Low),
             ("disk_full", DiskState::Full),

@@ -22,8 +22,6 @@ use super::expiry::Expiry;
 use super::metadata::{lengths_in, metadata_of};
 use super::rows::{Base, Edit, Excerpt, Found, Head, Index, Row, RowState, Select, Selection, Type};
 
-/// The feature level of [`Patch`].
-pub const LEVEL_PATCHES: u32 = 6;
 /// A string of up to this length is always returned whole.
 pub const WHOLE_BYTES_MAX: usize = 16 << 10;
 /// The most bytes in the strings that one transaction patches, if there are several. A replica may have to copy or hash them all.

@@ -19,8 +19,6 @@ use super::metadata::Metadata;
 use crate::codec::{Decode, DecodeError, Encode, Reader, VARINT_MAX};
 use crate::ids::LogIndex;
 
-/// The feature level of collections, databases and pub/sub.
-pub const LEVEL_COLLECTIONS: u32 = 4;
 /// The most bytes in a subkey.
 pub const SUBKEY_BYTES_MAX: usize = 2048;
 /// The most bytes in a row's value: a hash's longest field and value, and their framing.
@@ -233,7 +231,7 @@ pub struct Selection {
 
 impl Selection {
     /// As a read's last selection, asks for the [dates](super::data::Item::date) of all its keys, of any type. Needs
-    /// [`LEVEL_DATES`](super::data::LEVEL_DATES).
+    /// `Feature::Dates`.
     pub const DATES: Self = Self { key: 0, select: Select::Dates, ahead: 0 };
 }
 

@@ -18,19 +18,18 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::admin::Status;
-use super::caches::{CacheRules, LEVEL_CACHES, Policy, Scope};
+use super::caches::{CacheRules, Policy, Scope};
 use super::ledger::Ledger;
-use super::maintenance::LEVEL_IDENTITY;
 use super::plan::Settings;
 use crate::codec::{DecodeError, decode_whole, encode_whole};
 use crate::ids::ClusterId;
 use crate::keys::{KEY_BYTES, KeyId, KeyRing, Rights};
+use crate::level::Feature;
+use crate::level::Feature;
 pub(super) use codec::NAMED_SETTINGS;
 pub use isolation::{BACKUP_ISOLATION, InheritedCopy};
 pub use verdict::BackupVerdict;
 
-/// The feature level that adds the shared configuration.
-pub const LEVEL_SHARED: u32 = 6;
 /// The most bytes of an encoded [`SharedConfig`].
 pub const SHARED_BYTES_MAX: usize = 1 << 20;
 /// The most bytes of a user's name.
@@ -202,12 +201,12 @@ pub enum Change {
 }
 
 impl Change {
-    /// The feature level that the change needs.
-    pub const fn level(&self) -> u32 {
+    /// The feature that the change needs.
+    pub const fn feature(&self) -> Feature {
         match self {
-            Self::Setting { .. } | Self::Ledger { .. } | Self::SkipRestore => LEVEL_IDENTITY,
-            Self::Cache { .. } => LEVEL_CACHES,
-            _ => LEVEL_SHARED,
+            Self::Setting { .. } | Self::Ledger { .. } | Self::SkipRestore => Feature::ExtendedConfig,
+            Self::Cache { .. } => Feature::Caches,
+            _ => Feature::SharedConfig,
         }
     }
 }

@@ -6,8 +6,6 @@ use super::format::{Amount, Flag, Many, Maybe, Plain, record, tagged};
 use super::plan::PlanId;
 use crate::ids::{GroupId, Slot};
 
-/// The feature level that adds load reports and automatic splits.
-pub const LEVEL_SPLITTING: u32 = 4;
 /// The smallest `partition_size` in bytes. A lower value probably lacks its unit, and splits cannot be undone.
 pub const PARTITION_SIZE_MIN: u64 = 1 << 20;
 /// The length of each sample in a [`Distribution`], unless the sample is empty.

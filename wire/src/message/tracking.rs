@@ -11,8 +11,6 @@ use super::format::{Amount, Blob, Fixed, Flag, Many, Maybe, Plain, record, tagge
 use super::limits::KEY_LIMIT;
 use crate::ids::{LogIndex, Version};
 
-/// The feature level at which all nodes can serve and forward these requests.
-pub const LEVEL_TRACKING: u32 = 6;
 /// The most keys in one request or response, and the most prefixes of one tracker.
 pub const BATCH_KEYS_MAX: usize = 2048;
 /// A request or response takes no further key once its keys have this many bytes.

@@ -5,8 +5,8 @@ use std::time::Duration;
 use haystack_instrument::mutation::{Mutations, mutated};
 use haystack_wire::Instant;
 use haystack_wire::ids::{GroupId, NodeId};
+use haystack_wire::level::{Feature, Level};
 use haystack_wire::message::directory::NodeState;
-use haystack_wire::message::splitting::LEVEL_SPLITTING;
 use haystack_wire::sorted::SortedMap;
 
 use crate::loads::Loads;
@@ -29,7 +29,7 @@ struct Shape {
     nodes: Vec<(NodeId, NodeState)>,
     partitions: usize,
     degree: u32,
-    level: u32,
+    level: Level,
 }
 
 /// The coordinator's unreplicated state about rebalancing.
@@ -107,7 +107,7 @@ impl Rebalancer {
                     self.awaits_splits_until = now + SPLIT_WAIT;
                 }
             }
-            if shape.level >= LEVEL_SPLITTING {
+            if shape.level.has(Feature::Splitting) {
                 self.awaits_reports_until = now + REPORT_WAIT;
             }
             self.balancing.goal.clear();

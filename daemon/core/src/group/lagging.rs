@@ -2,9 +2,7 @@
 
 use haystack_wire::Instant;
 use haystack_wire::ids::NodeId;
-use haystack_wire::layout::size::LEVEL_PACKED;
-use haystack_wire::message::large::LEVEL_HIDDEN_CUTS;
-use haystack_wire::message::maintenance::LEVEL_PROGRESS;
+use haystack_wire::level::{Feature, Level};
 use haystack_wire::message::view::ViewMessage;
 
 use super::{Group, Machine, Sink};
@@ -13,17 +11,17 @@ use crate::store::Limits;
 
 impl Group {
     /// Sets the memory budgets for lagging peers, the longest value, and what the feature level allows.
-    pub(crate) fn set_budgets(&mut self, tails: Tails, overlay: u64, value_limit: usize, level: u32) {
+    pub(crate) fn set_budgets(&mut self, tails: Tails, overlay: u64, value_limit: usize, level: Level) {
         if let Machine::Data(store) = &mut self.replica.machine {
             store.set_limits(Limits {
                 overlay,
                 value: value_limit,
-                hides_cuts: level >= LEVEL_HIDDEN_CUTS,
-                counts_unpacked: level < LEVEL_PACKED,
+                hides_cuts: level.has(Feature::HiddenCuts),
+                counts_unpacked: !level.has(Feature::PackedRecords),
                 ..*store.limits()
             });
             self.replica.broadcast.set_tails(tails);
-            self.replica.shares_progress = level >= LEVEL_PROGRESS;
+            self.replica.shares_progress = level.has(Feature::ViewProgress);
         }
     }
 

@@ -18,11 +18,13 @@ use std::net::SocketAddr;
 
 use haystack_wire::Instant;
 use haystack_wire::ids::{Epoch, GroupId, NodeId};
+use haystack_wire::level::Feature;
+use haystack_wire::level::Feature;
 use haystack_wire::link::{Features, LinkId};
 use haystack_wire::message::admin::{AdminReply, AdminRequest, ClusterEvent, ReplicaStatus, Status};
 use haystack_wire::message::gateways::Failover;
 use haystack_wire::message::health::{Finding, Term};
-use haystack_wire::message::inspection::{LEVEL_INSPECTION, RedisLoad};
+use haystack_wire::message::inspection::RedisLoad;
 use haystack_wire::message::maintenance::Maintenance;
 use haystack_wire::message::shared::Change;
 use haystack_wire::message::splitting::SplitSetting;
@@ -204,7 +206,7 @@ impl Control {
                     cx.transport.reply_to_peer(cx.now, link, &PeerMessage::Oversized(oversized.to_vec()));
                 }
                 if let Some(load) = self.status.redis_load
-                    && self.cluster.profiles().supported_by(from) >= LEVEL_INSPECTION
+                    && self.cluster.profiles().supported_by(from).has(Feature::Inspection)
                 {
                     cx.transport.reply_to_peer(cx.now, link, &PeerMessage::RedisLoad(load));
                 }

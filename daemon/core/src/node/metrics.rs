@@ -216,7 +216,7 @@ impl Source<'_> {
                 stores(|store| store.watches().subscriptions()),
             ),
             gauge("store", "watchers", "Watch requests that wait at this node.", watchers),
-            gauge("cluster", "feature_level", "The cluster's feature level.", mode.level.into()),
+            gauge("cluster", "feature_level", "The cluster's feature level.", mode.level.number().into()),
             gauge(
                 "cluster",
                 "replication_factor",
@@ -252,7 +252,7 @@ impl Source<'_> {
                 "node",
                 "feature_level_max",
                 "The highest feature level of this release.",
-                self.control.cluster().config().feature_level.into(),
+                self.control.cluster().config().feature_level.number().into(),
             ),
             gauge(
                 "node",

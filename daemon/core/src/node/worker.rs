@@ -40,21 +40,19 @@ use haystack_wire::codec::decode_whole;
 use haystack_wire::frame::Class;
 use haystack_wire::ids::{Ballot, GroupId, HistoryId, LogIndex, NodeId, ViewId};
 use haystack_wire::keys::Rights;
+use haystack_wire::level::{Feature, Level};
 use haystack_wire::link::LinkId;
 use haystack_wire::message::PeerMessage;
 use haystack_wire::message::backup::BackupRequest;
 use haystack_wire::message::broadcast::BroadcastMessage;
-use haystack_wire::message::chain::LEVEL_CHAINS;
 use haystack_wire::message::client::{Outcome, Refusal, Reply, Request, RequestBody};
-use haystack_wire::message::data::{Call, Kind, LEVEL_3_OPERATIONS_MAX, LEVEL_DATES, Pattern, Query};
+use haystack_wire::message::data::{Call, Kind, LEVEL_3_OPERATIONS_MAX, Pattern, Query};
 use haystack_wire::message::directory::PartitionMap;
-use haystack_wire::message::election::{GroupHeartbeat, LEVEL_READS, LeaderCheck, ReadVote};
-use haystack_wire::message::forward::{ForwardRequest, LEVEL_FORWARDING};
+use haystack_wire::message::election::{GroupHeartbeat, LeaderCheck, ReadVote};
+use haystack_wire::message::forward::ForwardRequest;
 use haystack_wire::message::large::LargeCall;
-use haystack_wire::message::maintenance::{ClusterMode, LEVEL_BACKUP, LEVEL_DATA, LEVEL_LIMITS};
+use haystack_wire::message::maintenance::ClusterMode;
 use haystack_wire::message::memory::{Footprint, MemoryReport, MemoryUsage};
-use haystack_wire::message::patch::LEVEL_PATCHES;
-use haystack_wire::message::rows::LEVEL_COLLECTIONS;
 use haystack_wire::message::turn::{Envelope, TurnRequest};
 use haystack_wire::message::view::ViewStart;
 use haystack_wire::queue::Queue as _;
@@ -194,7 +192,7 @@ impl Worker {
                 return self.refuse(to, request, Refusal::Malformed);
             }
             // The client has learned of the level before this leader, and repeats its call.
-            if self.mode.level < LEVEL_PATCHES
+            if !self.mode.level.has(Feature::Patches)
                 && self.groups.get(&request.group).is_some_and(Group::leads)
                 && is_ahead_of(self.mode.level, command)
             {
@@ -266,16 +264,16 @@ impl Worker {
     }
 
     /// Whether the cluster's feature level allows this call or query. Only the leader checks. A store whose clock has
-    /// started has already applied such calls, which proves `LEVEL_DATA` even if this node has not learned of that
+    /// started has already applied such calls, which proves `Feature::Transactions` even if this node has not learned of that
     /// level yet.
     fn level_allows(&self, id: GroupId, command: &Bytes) -> bool {
-        if self.mode.level < LEVEL_FORWARDING && Envelope::has_receipts(command)
-            || self.mode.level < LEVEL_CHAINS && Envelope::is_chained(command)
-            || self.mode.level < LargeCall::level(command)
+        if !self.mode.level.has(Feature::Forwarding) && Envelope::has_receipts(command)
+            || !self.mode.level.has(Feature::Chains) && Envelope::is_chained(command)
+            || LargeCall::feature(command).is_some_and(|feature| !self.mode.level.has(feature))
         {
             return !self.groups.get(&id).is_some_and(Group::leads);
         }
-        if self.mode.level >= LEVEL_COLLECTIONS {
+        if self.mode.level.has(Feature::Collections) {
             return true;
         }
         if exceeds_level(command, self.mode.level) {
@@ -285,7 +283,7 @@ impl Worker {
             return self.groups.get(&id).is_none_or(|group| !group.leads() || has_collections(group));
         }
         let is_unused = |group: &Group| group.leads() && group.store().is_none_or(|store| store.clock() == 0);
-        self.mode.level >= LEVEL_DATA || !self.groups.get(&id).is_some_and(is_unused)
+        self.mode.level.has(Feature::Transactions) || !self.groups.get(&id).is_some_and(is_unused)
     }
 
     /// Passes the answer to an [`Out::Call`] to the group that made it.
@@ -357,7 +355,7 @@ impl Worker {
 
     /// Whether clients should send their reads through a voter near them. With leases, the leader alone is faster.
     pub(super) fn takes_votes(&self) -> bool {
-        self.mode.level >= LEVEL_READS
+        self.mode.level.has(Feature::ReadVotes)
             && self.config.read_lease.is_zero()
             && !self.fitness.of(self.me).is_avoided()
     }
@@ -682,35 +680,36 @@ const fn is_refused_as_full(output: &Out) -> bool {
     matches!(output, Out::Reply { reply: Reply { outcome: Outcome::Refused(Refusal::Full), .. }, .. })
 }
 
-/// Whether a call or query uses a feature that was added after `LEVEL_DATA`, and that `level` lacks.
-fn exceeds_level(command: &Bytes, level: u32) -> bool {
+/// Whether a call or query uses a feature that was added after `Feature::Transactions`, and that `level` lacks.
+fn exceeds_level(command: &Bytes, level: Level) -> bool {
     if Query::is_wait(command) {
-        return level < LEVEL_COLLECTIONS;
+        return !level.has(Feature::Collections);
     }
     if BackupRequest::matches(command) {
-        return level < LEVEL_BACKUP;
+        return !level.has(Feature::Backups);
     }
     if Query::is_watch(command) {
-        return level < LEVEL_LIMITS
+        return !level.has(Feature::HigherLimits)
             && matches!(decode_whole(command, "query"), Ok(Query::Watch { pattern: Pattern::Feed(_), .. }));
     }
     if Kind::of(command) == Kind::Query {
         if matches!(decode_whole(command, "query"), Ok(Query::ListTyped { .. } | Query::Census { .. })) {
-            return level < LEVEL_COLLECTIONS;
+            return !level.has(Feature::Collections);
         }
         // An older node that forwards the query could not decode the reply.
-        return level < LEVEL_LIMITS && queried_keys(command) > LEVEL_3_OPERATIONS_MAX;
+        return !level.has(Feature::HigherLimits) && queried_keys(command) > LEVEL_3_OPERATIONS_MAX;
     }
     let call = Envelope::open(command).map_or_else(|| command.clone(), |envelope| envelope.call);
-    level < LEVEL_LIMITS && decode_whole::<Call>(&call, "call").is_ok_and(|call| call.exceeds_level_3())
+    !level.has(Feature::HigherLimits)
+        && decode_whole::<Call>(&call, "call").is_ok_and(|call| call.exceeds_level_3())
 }
 
 /// Whether a call has a date or a patch that this feature level does not allow.
-fn is_ahead_of(level: u32, command: &Bytes) -> bool {
+fn is_ahead_of(level: Level, command: &Bytes) -> bool {
     let call = Envelope::open(command).map_or_else(|| command.clone(), |envelope| envelope.call);
     Kind::of(&call) == Kind::Call
         && decode_whole::<Call>(&call, "call").is_ok_and(|call| {
-            level < LEVEL_DATES && call.has_date() || level < LEVEL_PATCHES && call.has_patch()
+            !level.has(Feature::Dates) && call.has_date() || !level.has(Feature::Patches) && call.has_patch()
         })
 }
 
@@ -748,8 +747,8 @@ mod tests {
                     selections: Vec::new(),
                 }),
             ] {
-                assert_eq!(exceeds_level(&query, LEVEL_DATA), extra > 0);
-                assert!(!exceeds_level(&query, LEVEL_LIMITS));
+                assert_eq!(exceeds_level(&query, Feature::Transactions.level()), extra > 0);
+                assert!(!exceeds_level(&query, Feature::HigherLimits.level()));
             }
         }
     }

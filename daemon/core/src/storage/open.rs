@@ -4,9 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use haystack_wire::history::covering;
 use haystack_wire::ids::{Boot, ClusterId, GroupId, NodeId};
+use haystack_wire::level::Feature;
+use haystack_wire::level::Feature;
 use haystack_wire::message::copies::Inventory;
 use haystack_wire::message::directory::NodeState;
-use haystack_wire::message::maintenance::{LEVEL_MIN, SyncMark};
+use haystack_wire::message::maintenance::SyncMark;
 use haystack_wire::message::view::ViewStart;
 use haystack_wire::rng::Rng;
 use haystack_wire::storage::{Extent, Manifest, Revocation};
@@ -191,7 +193,7 @@ impl Opener<'_> {
         // A leader of the first release cannot rebuild a single lost replica, but it does replace a whole node, so take
         // a new ID.
         let may_be_old = |view: &ViewStart| {
-            data.contents.metadata.peers.mode.level == LEVEL_MIN
+            !data.contents.metadata.peers.mode.level.has(Feature::Profiles)
                 && !view.replicas.iter().all(NodeId::is_durable)
         };
         if let Some((_, error)) = data.contents.lost.iter().find(|(view, _)| may_be_old(view)) {

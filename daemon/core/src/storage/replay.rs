@@ -114,7 +114,7 @@ pub(super) fn replay(
     };
     disk.limit_threads(config.memory.attainable() / THREAD_BYTES);
     let tail = tolerate(read_catalog(disk, log, &mut catalog))?;
-    if catalog.metadata.peers.mode.level > config.feature_level {
+    if !config.feature_level.includes(catalog.metadata.peers.mode.level) {
         return Err(Error::Newer { path: dir.to_owned() });
     }
     slots.into_iter().for_each(|slots| catalog.retain_slots(slots));

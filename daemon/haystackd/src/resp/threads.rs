@@ -11,6 +11,8 @@ use haystack_core::node::{Asker, Inspection};
 use haystack_resp::{Handover, Interrupt, Obstacles, Pledge, Pool, Port, Users};
 use haystack_wire::ids::{Epoch, NodeId};
 use haystack_wire::keys::KeyRing;
+use haystack_wire::level::Level;
+use haystack_wire::level::Level;
 use haystack_wire::message::forward::Forwarded;
 use haystack_wire::message::inspection::Findings;
 use mio::Waker;
@@ -41,7 +43,7 @@ pub(super) enum Order {
     ExpectService,
     ResumeLogins,
     Epoch(Epoch),
-    Level(u32),
+    Level(Level),
     Node(NodeId),
     /// Begins or ends the draining of all ports but the Sentinel port.
     Resign(bool),

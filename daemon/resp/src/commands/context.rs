@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use haystack_wire::database::Database;
+use haystack_wire::level::{Feature, Level};
 use haystack_wire::message::client::{VALUE_LIMIT, value_limit_below_level_5};
 use haystack_wire::message::data::parse_number;
 use haystack_wire::message::large::LARGE_VALUE_LIMIT;
@@ -23,14 +24,7 @@ pub(crate) struct Context {
     pub(crate) unix_ms: u64,
     pub(crate) value_limit: usize,
     pub(crate) database: Database,
-    /// Whether the cluster's feature level allows collections, databases and pub/sub.
-    pub(crate) has_collections: bool,
-    /// Whether it allows values above [`VALUE_LIMIT`].
-    pub(crate) has_large_values: bool,
-    /// Whether it allows deadlines to keep their dates.
-    pub(crate) has_dates: bool,
-    /// Whether it allows reading and writing parts of strings.
-    pub(crate) has_patches: bool,
+    pub(crate) level: Level,
     /// Whether the caller may write, which lets a read update a cache in its key.
     pub(crate) may_write: bool,
     /// Whether the client uses the cluster port, which has only database 0.
@@ -41,19 +35,23 @@ impl Context {
     /// Checks the length of a value or an element.
     pub(crate) fn check_value(self, bytes: usize) -> Result<(), Reply> {
         let fits = bytes <= self.value_limit
-            && (self.has_large_values || bytes <= value_limit_below_level_5(self.value_limit));
+            && (self.level.has(Feature::LargeValues) || bytes <= value_limit_below_level_5(self.value_limit));
         if fits { Ok(()) } else { Err(value_too_long(bytes, self.value_limit)) }
     }
 
     /// The most bytes in the row of a stream's entry.
     pub(crate) fn entry_limit(self) -> usize {
-        let growth = if self.has_large_values { self.value_limit.saturating_sub(VALUE_LIMIT) } else { 0 };
+        let growth = if self.level.has(Feature::LargeValues) {
+            self.value_limit.saturating_sub(VALUE_LIMIT)
+        } else {
+            0
+        };
         ROW_BYTES_MAX + 2 * growth
     }
 
     /// Refuses a command that needs collections, databases or pub/sub before the cluster allows them.
     pub(crate) fn check_level(self) -> Result<(), Reply> {
-        if self.has_collections {
+        if self.level.has(Feature::Collections) {
             return Ok(());
         }
         Err(Limit::FeatureLevel.error(
@@ -63,7 +61,7 @@ impl Context {
 
     /// Splits a stored key into its database and its name there. Below feature level 4, all keys are in database 0.
     pub(crate) fn split(self, key: &[u8]) -> (Database, &[u8]) {
-        if self.has_collections { Database::split(key) } else { (Database::default(), key) }
+        if self.level.has(Feature::Collections) { Database::split(key) } else { (Database::default(), key) }
     }
 
     /// Parses the number of a database.

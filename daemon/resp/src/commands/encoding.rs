@@ -35,13 +35,16 @@ impl<'de> Deserialize<'de> for Request {
 
 #[cfg(test)]
 mod tests {
+    use haystack_wire::level::Feature;
+    use haystack_wire::level::Feature;
+
     use super::*;
     use crate::commands::op::Op;
     use crate::commands::view::View;
 
     #[test]
     fn commands_survive_serialization_and_damaged_ones_cause_no_panic() {
-        let context = Context { has_collections: true, value_limit: 99, ..Context::default() };
+        let context = Context { level: Feature::Collections.level(), value_limit: 99, ..Context::default() };
         for line in
             "set k v ifeq w ex 9;mset a 1 b 2;getex k ex 0;ttl k;setrange k 5 v;smove a b c".split(';')
         {

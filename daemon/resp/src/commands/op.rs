@@ -6,6 +6,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use haystack_wire::database::Database;
+use haystack_wire::level::Feature;
+use haystack_wire::level::Feature;
 use haystack_wire::message::data::{OpResult, Transaction};
 use serde::{Deserialize, Serialize};
 
@@ -51,7 +53,9 @@ impl Op {
         let arguments = Arguments { name: definition.name, words, context };
         match definition.form {
             Form::Native(parse) => parse(&arguments).map(Self::Native),
-            Form::Function(_) if let Some(parse) = definition.whole.filter(|_| !context.has_patches) => {
+            Form::Function(_)
+                if let Some(parse) = definition.whole.filter(|_| !context.level.has(Feature::Patches)) =>
+            {
                 parse(&arguments).map(Self::Native)
             }
             Form::Function(_) => Ok(Self::Family(Arc::new(Request::new(definition, words, context)))),
@@ -71,7 +75,7 @@ impl Op {
             ));
         }
         check_flush_mode(&words[1..])?;
-        let is_all = context.has_collections && words[0].eq_ignore_ascii_case(b"flushall");
+        let is_all = context.level.has(Feature::Collections) && words[0].eq_ignore_ascii_case(b"flushall");
         let listing =
             |database| Listing { words: vec!["flushdb".into()], database, prefixes: prefixes.to_vec() };
         Ok(Self::Flush(Database::all().filter(|it| is_all || *it == context.database).map(listing).collect()))

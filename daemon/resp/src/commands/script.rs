@@ -459,6 +459,9 @@ impl Scope {
 
 #[cfg(test)]
 mod tests {
+    use haystack_wire::level::Level;
+    use haystack_wire::level::Level;
+
     use super::*;
 
     pub(super) fn call(argument_bytes: usize) -> Call {
@@ -466,10 +469,7 @@ mod tests {
             unix_ms: 0,
             value_limit: 1 << 20,
             database: Database::default(),
-            has_collections: true,
-            has_large_values: true,
-            has_dates: true,
-            has_patches: true,
+            level: Level::LATEST,
             may_write: true,
             is_cluster: false,
         };

@@ -8,8 +8,10 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use haystack_wire::ids::NodeId;
+use haystack_wire::level::Feature;
+use haystack_wire::level::Feature;
 use haystack_wire::message::directory::NodeState;
-use haystack_wire::message::inspection::{LEVEL_INSPECTION, RedisCommand, Share, SlowCommand};
+use haystack_wire::message::inspection::{RedisCommand, Share, SlowCommand};
 
 use super::clients::{Client, Filter};
 use super::effects::{Effects, unconfirmed_by_daemon};
@@ -132,7 +134,7 @@ fn describe(entry: SlowCommand) -> Reply {
 impl Shared {
     /// The other nodes that are up. Below the feature level, some of them may not understand the question.
     pub(super) fn surveyed_nodes(&self) -> Vec<NodeId> {
-        let map = self.backend.client.map().filter(|_| self.node_level >= LEVEL_INSPECTION);
+        let map = self.backend.client.map().filter(|_| self.node_level.has(Feature::Inspection));
         let is_admitted =
             |node| map.and_then(|map| map.record(node)).is_some_and(|it| it.state != NodeState::Gone);
         let is_other = |node| self.backend.node.is_some_and(|me| me != node);

@@ -4,6 +4,8 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use haystack_wire::Instant;
+use haystack_wire::level::Feature;
+use haystack_wire::level::Feature;
 
 use super::shared::Shared;
 use crate::execution::backend::{ConnectionId, Failure};
@@ -57,7 +59,7 @@ impl Flights {
         // A message's receivers are counted when it is answered, and a read has no commit to follow.
         let writes = unit.writes();
         if self.is_shared
-            && shared.backend.has_chains
+            && shared.backend.level.has(Feature::Chains)
             && writes
             && unit.steps.iter().all(|it| it.mailbox().is_none())
         {

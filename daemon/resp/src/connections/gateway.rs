@@ -18,12 +18,8 @@ use bytes::Bytes;
 use haystack_client_core::{self as core, Client, Error, Limits, OPERATIONS_LIMIT};
 use haystack_wire::Instant;
 use haystack_wire::ids::{Epoch, NodeId};
-use haystack_wire::message::chain::LEVEL_CHAINS;
-use haystack_wire::message::data::LEVEL_DATES;
-use haystack_wire::message::forward::{Forwarded, LEVEL_FORWARDING};
-use haystack_wire::message::large::LEVEL_LARGE;
-use haystack_wire::message::patch::LEVEL_PATCHES;
-use haystack_wire::message::rows::LEVEL_COLLECTIONS;
+use haystack_wire::level::{Feature, Level};
+use haystack_wire::message::forward::Forwarded;
 use haystack_wire::rng::Rng;
 use haystack_wire::sorted::SortedSet;
 use haystack_wire::time::earliest;
@@ -138,7 +134,7 @@ impl Gateway {
             key_counter: Default::default(),
             surveys: Default::default(),
             sampler: Sampler::new(),
-            node_level: LEVEL_COLLECTIONS,
+            node_level: Feature::Collections.level(),
             interrupts: VecDeque::new(),
             kept_pledges: Vec::new(),
             alarms: BTreeSet::new(),
@@ -261,18 +257,15 @@ impl Gateway {
     }
 
     /// Sets the cluster's feature level, as far as the node knows it. Until then, the gateway assumes level 4.
-    pub fn set_level(&mut self, level: u32) {
+    pub fn set_level(&mut self, level: Level) {
         // The lane gets units only from gateways that know of the level that it needs.
         if self.is_bulk_lane() {
             return;
         }
-        self.use_bulk_lane(level >= LEVEL_LARGE);
+        self.use_bulk_lane(level.has(Feature::LargeValues));
         self.shared.node_level = level;
-        self.shared.backend.has_collections = level >= LEVEL_COLLECTIONS;
-        self.shared.backend.forwards = level >= LEVEL_FORWARDING;
-        self.shared.backend.has_chains = level >= LEVEL_CHAINS;
-        self.shared.backend.has_dates = level >= LEVEL_DATES;
-        self.shared.backend.limits.allows_patches = level >= LEVEL_PATCHES;
+        self.shared.backend.level = level;
+        self.shared.backend.limits.allows_patches = level.has(Feature::Patches);
     }
 
     /// Sets the node of this daemon.

@@ -5,6 +5,8 @@ use std::net::SocketAddr;
 
 use bytes::Bytes;
 use haystack_wire::database::Database;
+use haystack_wire::level::Feature;
+use haystack_wire::level::Feature;
 use haystack_wire::message::census::KeyCounts;
 use haystack_wire::slot::SLOTS;
 
@@ -316,7 +318,7 @@ impl Session {
 
     /// Whether the keys should be counted before `INFO` is answered with these sections.
     pub(super) fn needs_census(&self, shared: &Shared, wanted: &[Bytes]) -> bool {
-        shared.backend.has_collections && self.reads_all() && is_wanted("Keyspace", wanted)
+        shared.backend.level.has(Feature::Collections) && self.reads_all() && is_wanted("Keyspace", wanted)
     }
 
     pub(super) fn info(&self, shared: &Shared, wanted: &[Bytes]) -> Reply {

@@ -10,8 +10,9 @@
 use bytes::Bytes;
 use haystack_client_core::data::{Answer, Request as Native};
 use haystack_wire::ids::Slot;
+use haystack_wire::level::Feature;
+use haystack_wire::level::Feature;
 use haystack_wire::message::data::Query;
-use haystack_wire::message::maintenance::LEVEL_DATA;
 
 use super::awaited::{Awaited, Form, Request};
 use super::connection::Connection;
@@ -41,7 +42,7 @@ impl Session {
     /// Whether the gateway must ask a leader for the level first. A node that has just started reports level 1.
     #[inline]
     pub(super) fn needs_level_probe(&self, shared: &Shared, command: &Command, words: &[Bytes]) -> bool {
-        if shared.backend.has_collections || shared.node_level >= LEVEL_DATA {
+        if shared.backend.level.has(Feature::Transactions) {
             return false;
         }
         match command.kind {
@@ -57,7 +58,10 @@ impl Session {
     /// Refuses a command in a database that was selected while the level was unknown, and has turned out not to exist.
     #[inline]
     pub(super) fn check_database(&mut self, shared: &Shared, command: &Command) -> Result<(), Reply> {
-        if shared.backend.has_collections || self.database.number() == 0 || !uses_store(command) {
+        if shared.backend.level.has(Feature::Collections)
+            || self.database.number() == 0
+            || !uses_store(command)
+        {
             return Ok(());
         }
         self.end_transaction();
@@ -85,15 +89,18 @@ impl Connection {
     ) {
         let Ok(Parsed::Request(words)) = &request.parsed else { return };
         let Ok(command) = Command::of(words) else { return };
-        shared.backend.has_collections |= outcome.is_ok();
+        if outcome.is_ok() {
+            shared.backend.level = shared.backend.level.with(Feature::Collections);
+        }
         match outcome
             .err()
             .filter(|it| !it.is_level_too_low() && self.session.needs_level_probe(shared, command, words))
         {
             // Some libraries ignore a failed SELECT, and would then write to database 0.
             Some(_) if command.kind == Kind::Local(Local::Select) => {
-                let database = Context { has_collections: true, ..self.session.context(shared) }
-                    .parse_database(&words[1]);
+                let database =
+                    Context { level: Feature::Collections.level(), ..self.session.context(shared) }
+                        .parse_database(&words[1]);
                 let reply = database.map(|database| self.session.database = database).err().unwrap_or(OK);
                 self.session.publish_profile();
                 self.reply(&reply);

@@ -1,6 +1,8 @@
 //! The commands of subscribers (docs/reference/redis.md#pubsub).
 
 use bytes::Bytes;
+use haystack_wire::level::Feature;
+use haystack_wire::level::Feature;
 
 use super::awaited::{Awaited, Form, Request, Work};
 use super::connection::Connection;
@@ -43,7 +45,9 @@ impl Connection {
                 command.name
             )));
         }
-        if std::mem::take(&mut self.session.subscriber.has_waited) || !shared.backend.has_collections {
+        if std::mem::take(&mut self.session.subscriber.has_waited)
+            || !shared.backend.level.has(Feature::Collections)
+        {
             return Ok(false);
         }
         let gate = match self.session.multi() {

@@ -2,6 +2,8 @@
 
 use bytes::Bytes;
 use haystack_wire::database::Database;
+use haystack_wire::level::Feature;
+use haystack_wire::level::Feature;
 
 use super::session::Session;
 use super::shared::Shared;
@@ -60,7 +62,8 @@ impl Session {
     fn settings(&self, shared: &Shared) -> Vec<(&'static str, String)> {
         let config = &shared.config;
         let context = self.context(shared);
-        let databases = if context.has_collections && !context.is_cluster { Database::COUNT } else { 1 };
+        let databases =
+            if context.level.has(Feature::Collections) && !context.is_cluster { Database::COUNT } else { 1 };
         let mut settings = vec![
             ("appendfsync", if config.is_durable { "always" } else { "no" }.to_owned()),
             ("appendonly", if config.is_durable { "yes" } else { "no" }.to_owned()),

@@ -8,7 +8,8 @@ use std::time::Duration;
 use haystack_wire::Instant;
 use haystack_wire::database::Database;
 use haystack_wire::ids::NodeId;
-use haystack_wire::message::large::LEVEL_LARGE;
+use haystack_wire::level::Level;
+use haystack_wire::level::Level;
 use haystack_wire::sorted::SortedSet;
 
 use super::blocked::BlockedClients;
@@ -123,7 +124,7 @@ pub(super) struct Shared {
     pub(super) sampler: Sampler,
     pub(super) flushing_scripts: FlushingScripts,
     /// The feature level as far as the node knows it.
-    pub(super) node_level: u32,
+    pub(super) node_level: Level,
     pub(super) interrupts: VecDeque<Interrupt>,
     /// The requests that this iteration has applied. They are confirmed at its end, when the statistics show them too.
     pub(super) kept_pledges: Vec<Pledge>,
@@ -168,10 +169,7 @@ impl Shared {
             unix_ms: self.unix_ms,
             value_limit: self.config.value_limit,
             database,
-            has_collections: self.backend.has_collections,
-            has_large_values: self.node_level >= LEVEL_LARGE,
-            has_dates: self.backend.has_dates,
-            has_patches: self.backend.limits.allows_patches,
+            level: self.backend.level,
             may_write: false,
             is_cluster: false,
         }

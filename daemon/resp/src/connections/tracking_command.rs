@@ -5,7 +5,8 @@ use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use haystack_wire::message::tracking::LEVEL_TRACKING;
+use haystack_wire::level::Feature;
+use haystack_wire::level::Feature;
 
 use super::clients::Client;
 use super::session::Session;
@@ -145,7 +146,7 @@ impl Session {
         let user = self.user()?;
         let mode = options.mode(self.tracked.as_ref().map(|tracked| tracked.mode))?;
         user.check_right(user.rights.read || mode != Mode::Broadcast, "client|tracking")?;
-        if shared.node_level < LEVEL_TRACKING {
+        if !shared.node_level.has(Feature::Tracking) {
             return Err(Failure::level_error().into());
         }
         let mut prefixes = options.prefixes;

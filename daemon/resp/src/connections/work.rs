@@ -2,6 +2,8 @@
 
 use bytes::Bytes;
 use haystack_client_core::data::Answer;
+use haystack_wire::level::Feature;
+use haystack_wire::level::Feature;
 
 use super::announcements::Announcement;
 use super::awaited::{Awaited, Form, Walking, Work};
@@ -85,7 +87,7 @@ impl Connection {
         let budget = Budget {
             health: &backend.health,
             // Reads must not fail with a write that waits for a fence.
-            merges_writes: backend.has_collections && self.uncertain_writes.is_empty(),
+            merges_writes: backend.level.has(Feature::Collections) && self.uncertain_writes.is_empty(),
             is_idle: backend.in_flight() < IDLE_REQUESTS + executor.waiters.queries_in_flight(),
             shares_reads: executor.reads.is_sharing(*now),
         };

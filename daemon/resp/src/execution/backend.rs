@@ -12,6 +12,7 @@ use haystack_client_core::{
 };
 use haystack_wire::Instant;
 use haystack_wire::ids::{GroupId, NodeId, Slot};
+use haystack_wire::level::{Feature, Level};
 use haystack_wire::message::admin::{AdminReply, NO_COORDINATOR, SlotRange};
 use haystack_wire::message::client::{Refusal, Versioned};
 use haystack_wire::message::data::{
@@ -234,18 +235,12 @@ pub(crate) struct Backend {
     /// How many of the flights are [in the background](Owner::is_background).
     background: usize,
     pub(crate) health: Health,
-    /// Whether the feature level allows forwarding.
-    pub(crate) forwards: bool,
-    /// Whether the feature level allows deadlines to keep their dates.
-    pub(crate) has_dates: bool,
-    /// Whether the feature level allows a commit to have predecessors.
-    pub(crate) has_chains: bool,
     pub(crate) thread: Thread,
     /// The node of this daemon.
     pub(crate) node: Option<NodeId>,
     pub(crate) obstacles: Obstacles,
-    /// Whether the cluster's feature level allows collections. Until then, leaders may lack turns and merged commits.
-    pub(crate) has_collections: bool,
+    /// The cluster's feature level, as far as the node or a leader's answer has shown it.
+    pub(crate) level: Level,
     pub(crate) redelivers: bool,
     /// The limits of this gateway's lane.
     pub(crate) limits: Limits,
@@ -423,13 +418,10 @@ impl Backend {
             audience: Audience::default(),
             background: 0,
             health: Health::default(),
-            forwards: false,
-            has_dates: false,
-            has_chains: false,
             thread: Thread::default(),
             node: None,
             obstacles: Obstacles::default(),
-            has_collections: true,
+            level: Feature::Collections.level(),
             redelivers: false,
             limits: Limits::ONE_ENTRY,
             timeout: TIMEOUT,
@@ -459,7 +451,12 @@ impl Backend {
 
     /// Whether deleting a key must also delete the claims on it.
     pub(crate) const fn may_have_claims(&self) -> bool {
-        self.redelivers && self.has_collections
+        self.redelivers && self.level.has(Feature::Collections)
+    }
+
+    /// Whether this gateway sends and takes forwarded units.
+    pub(crate) const fn forwards(&self) -> bool {
+        self.level.has(Feature::Forwarding) && self.limits.policy().forwards
     }
 
     /// The key's partition, unless it has recently proved that it is available.

@@ -29,6 +29,8 @@ use haystack_client_core::data::Request;
 use haystack_wire::Instant;
 use haystack_wire::claims::claims_tag;
 use haystack_wire::ids::{GroupId, Slot};
+use haystack_wire::level::Feature;
+use haystack_wire::level::Feature;
 use haystack_wire::message::data::{Action, Transaction, Wanted};
 use haystack_wire::message::turn::TurnRequest;
 use haystack_wire::sorted::SortedMap;
@@ -186,7 +188,7 @@ impl Contact {
         }
         self.probes.insert(group, backend.now);
         let key = Bytes::copy_from_slice(&claims_tag(slot));
-        let request = if backend.has_collections {
+        let request = if backend.level.has(Feature::Collections) {
             let keys = vec![Wanted { key, needs_value: false }];
             Request::Turn(TurnRequest::Fetch { is_peek: false, keys, selections: Vec::new() })
         } else {

@@ -36,6 +36,8 @@ use bytes::Bytes;
 use haystack_client_core::data::Answer;
 use haystack_wire::Instant;
 use haystack_wire::ids::GroupId;
+use haystack_wire::level::Feature;
+use haystack_wire::level::Feature;
 use haystack_wire::message::data::Transaction;
 use haystack_wire::message::rows::Pinning;
 use haystack_wire::slot::slot_of;
@@ -370,7 +372,7 @@ impl Job {
             // The commit or a validation exposes a stale read. But a leader before version 0.3.0 cannot guard the absent
             // keys of a `WATCH`.
             _ if may_write
-                && (cx.backend.forwards || self.units.iter().all(|it| it.watches().is_empty())) =>
+                && (cx.backend.forwards() || self.units.iter().all(|it| it.watches().is_empty())) =>
             {
                 Ok(self.read(cx, Mode::Peek))
             }
@@ -397,7 +399,7 @@ impl Job {
         if !self.follow_earlier_units(cx) {
             return self.abandon();
         }
-        let mode = if cx.backend.has_collections { mode } else { Mode::Confirmed };
+        let mode = if cx.backend.level.has(Feature::Collections) { mode } else { Mode::Confirmed };
         self.turn.id =
             if let Mode::Turn { turn, .. } | Mode::Renewable { turn } = mode { Some(turn) } else { None };
         let mut wants = Wants::from(&self.inputs.needs);
@@ -577,7 +579,10 @@ impl Job {
 
     /// Starts over after a key has changed between two reads.
     fn on_changed(&mut self, cx: &mut Context<'_>) -> Result<Progress, Failure> {
-        if self.may_take_turn() && !cx.backend.has_collections && self.units[0].is_native_read() {
+        if self.may_take_turn()
+            && !cx.backend.level.has(Feature::Collections)
+            && self.units[0].is_native_read()
+        {
             // Without turns, only locks keep the writers out.
             self.units[0].method = Method::Locking;
             Ok(self.abandon())

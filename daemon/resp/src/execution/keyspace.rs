@@ -12,6 +12,8 @@ use haystack_wire::claims::claims_prefix;
 use haystack_wire::database::{Database, SCRIPT_PREFIX, reserved_prefix};
 use haystack_wire::ids::Slot;
 use haystack_wire::internal::claimed_queue;
+use haystack_wire::level::Feature;
+use haystack_wire::level::Feature;
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::data::Pattern;
 
@@ -68,13 +70,14 @@ impl Keyspace {
 
     /// The keys in the selected database that have one of a user's prefixes.
     pub(crate) fn selected(context: Context, prefixes: &[Bytes]) -> Self {
-        Self::new(context.has_collections, [context.database].into_iter(), prefixes)
+        Self::new(context.level.has(Feature::Collections), [context.database].into_iter(), prefixes)
     }
 
     /// Like [`Self::selected`], for all databases that the client could select.
     pub(crate) fn all(context: Context, prefixes: &[Bytes]) -> Self {
-        let count = if context.has_collections && !context.is_cluster { Database::COUNT } else { 1 };
-        Self::new(context.has_collections, Database::all().take(count.into()), prefixes)
+        let count =
+            if context.level.has(Feature::Collections) && !context.is_cluster { Database::COUNT } else { 1 };
+        Self::new(context.level.has(Feature::Collections), Database::all().take(count.into()), prefixes)
     }
 
     pub(crate) fn scripts() -> Self {

@@ -6,6 +6,9 @@
 
 use std::collections::BTreeSet;
 
+use haystack_wire::level::Feature;
+use haystack_wire::level::Feature;
+
 use super::backend::{Backend, Failure};
 use super::cursors::Cursors;
 use super::keyspace::Keyspace;
@@ -90,7 +93,7 @@ impl Lister {
     }
 
     async fn read(&self, io: &Io, listing: &Listing) -> Result<Listed, Failure> {
-        let is_level_4 = io.read().has_collections;
+        let is_level_4 = io.read().level.has(Feature::Collections);
         let mut walk = match self.walk(listing, is_level_4) {
             Ok(walk) => walk.with_bytes_max(self.bytes_max),
             Err(error) => return listed(&error),

@@ -11,6 +11,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use haystack_wire::Instant;
 use haystack_wire::database::CLAIMS_PREFIX;
+use haystack_wire::level::Feature;
+use haystack_wire::level::Feature;
 use haystack_wire::message::data::Listed;
 
 use super::backend::{Backend, Owner, Reader};
@@ -38,7 +40,11 @@ pub(crate) struct Orphans {
 async fn sweep_forever(io: Io, expired: Locked<Vec<Bytes>>) {
     let mut counts = Counts::new();
     loop {
-        counts = if io.read().has_collections { sweep(&io, &counts, &expired).await } else { Counts::new() };
+        counts = if io.read().level.has(Feature::Collections) {
+            sweep(&io, &counts, &expired).await
+        } else {
+            Counts::new()
+        };
         io.sleep(SWEEP_PERIOD).await;
     }
 }

@@ -26,6 +26,8 @@ use std::time::Duration;
 use haystack_client_core::data::Answer;
 use haystack_wire::Instant;
 use haystack_wire::database::Database;
+use haystack_wire::level::Feature;
+use haystack_wire::level::Feature;
 use haystack_wire::message::data::Feed;
 use haystack_wire::time::earliest;
 
@@ -373,7 +375,7 @@ impl PubSub {
     }
 
     pub(crate) fn poll_timeout(&self, backend: &Backend) -> Option<Instant> {
-        let setting = self.setting.due.filter(|_| backend.has_collections);
+        let setting = self.setting.due.filter(|_| backend.level.has(Feature::Collections));
         if !self.is_active() {
             return setting;
         }

@@ -76,7 +76,7 @@ fn last_key() -> &'static Bytes {
 
 /// Whether a unit depends on the state of its connection or gateway, or has nothing to gain elsewhere.
 fn must_stay(backend: &Backend, unit: &Unit) -> bool {
-    !backend.forwards
+    !backend.forwards()
         || !unit.writes()
         || unit.key_uses() == 0 && backend.client.map().is_none_or(|map| map.partitions.len() > 1)
         || backend.mutation.is("UnitNotForwarded")

@@ -14,6 +14,8 @@ use haystack_client_core::data::{Answer, Request};
 use haystack_wire::claims::claims_tag;
 use haystack_wire::codec::Encode as _;
 use haystack_wire::ids::{LogIndex, Slot, Version};
+use haystack_wire::level::Feature;
+use haystack_wire::level::Feature;
 use haystack_wire::message::chain::placeholder;
 use haystack_wire::message::data::{Item, Observed, Query, Response, Wanted};
 use haystack_wire::message::patch::Parts;
@@ -294,12 +296,14 @@ impl Round {
                 (0..).zip(&part).filter_map(|(key, at)| Some(self.wants.pinnings[*at]?.selection(key))),
             );
         }
-        if backend.has_dates {
+        if backend.level.has(Feature::Dates) {
             selections.push(Selection::DATES);
         }
         let keys = part.iter().map(|at| self.wants.keys[*at].clone()).collect();
         let request = match mode {
-            Mode::Confirmed if !backend.has_collections => Request::Query(Query::Observe { keys }),
+            Mode::Confirmed if !backend.level.has(Feature::Collections) => {
+                Request::Query(Query::Observe { keys })
+            }
             Mode::Confirmed => Request::Turn(TurnRequest::Fetch { is_peek: false, keys, selections }),
             Mode::Peek => Request::Turn(TurnRequest::Fetch { is_peek: true, keys, selections }),
             Mode::Turn { turn, lost } => {
@@ -330,7 +334,9 @@ impl Round {
             }
             Ok(Answer::Response(Response::Fetched { at, keys, excerpts })) => {
                 // A collection proves feature level 4, which reading its rows needs.
-                backend.has_collections |= !excerpts.is_empty();
+                if !excerpts.is_empty() {
+                    backend.level = backend.level.with(Feature::Collections);
+                }
                 self.store(&positions, at, keys, excerpts)?
             }
             Ok(Answer::Response(Response::TooLarge)) => match &mut self.pages {

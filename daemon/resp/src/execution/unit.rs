@@ -9,6 +9,8 @@ use bytes::Bytes;
 use haystack_wire::Instant;
 use haystack_wire::database::Database;
 use haystack_wire::ids::{GroupId, LogIndex, Version};
+use haystack_wire::level::Feature;
+use haystack_wire::level::Feature;
 use haystack_wire::message::data::{OpResult, Transaction, UNCOMMITTED};
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::forward::Number;
@@ -372,7 +374,7 @@ impl Unit {
         let classes = backend.audience.classes();
         if self.method == Method::Any
             && (classes.covers_commands() && !self.can_post_directly(backend, classes)
-                || !backend.has_collections && self.gets_value())
+                || !backend.level.has(Feature::Collections) && self.gets_value())
         {
             self.method = Method::Job;
         }
@@ -466,7 +468,7 @@ impl Unit {
     /// A key whose partition is probably unreachable.
     pub(super) fn unreachable_key(&self, backend: &Backend) -> Option<&Bytes> {
         match &backend.health {
-            _ if !backend.has_collections => None,
+            _ if !backend.level.has(Feature::Collections) => None,
             health if health.is_out_of_touch => self.home_key(),
             health => health.has_lost().then(|| self.lost_key(backend))?,
         }

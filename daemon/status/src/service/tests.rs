@@ -1,3 +1,5 @@
+use haystack_wire::level::Level;
+use haystack_wire::level::Level;
 use haystack_wire::message::admin::Status;
 use haystack_wire::message::memory::MemoryUsage;
 use haystack_wire::message::plan::Plans;
@@ -15,7 +17,9 @@ fn with(disks: [DiskState; 3], min_replicas: u64) -> Status {
     let mut status = status_of(1);
     status.counters.push((Settings::MIN_REPLICAS_COUNTER.to_owned(), min_replicas));
     for (disk, number) in disks.into_iter().zip(1..) {
-        status.counters.extend(Condition { disk, ..Condition::healthy(1) }.to_counters(node(number)));
+        status
+            .counters
+            .extend(Condition { disk, ..Condition::healthy(Level::new(1)) }.to_counters(node(number)));
     }
     status
 }

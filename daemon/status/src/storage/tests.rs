@@ -1,5 +1,6 @@
+use haystack_wire::level::Level;
+use haystack_wire::level::Level;
 use haystack_wire::message::admin::Status;
-use haystack_wire::message::maintenance::{LEVEL_MAX, LEVEL_MIN};
 use haystack_wire::message::plan::Plans;
 
 use super::super::health::{Health, before_restart, judge, missing, why_full, why_not_ready};
@@ -32,10 +33,10 @@ fn the_cluster_is_durable_only_when_all_voters_are() {
     let mut on_tmpfs = durable(status_of(1), &[1, 2, 3]);
     on_tmpfs
         .counters
-        .extend(Condition { volatile: true, ..Condition::healthy(2) }.to_counters(on_tmpfs.node));
+        .extend(Condition { volatile: true, ..Condition::healthy(Level::new(2)) }.to_counters(on_tmpfs.node));
     assert_eq!(storage(on_tmpfs), json!({"mode": "volatile", "to_convert": ["n1"]}));
 
-    let damaged = text_of(&with(2, &[Condition { quarantined: 1, ..Condition::healthy(2) }]));
+    let damaged = text_of(&with(2, &[Condition { quarantined: 1, ..Condition::healthy(Level::new(2)) }]));
     assert!(damaged.contains("warning: n1") && damaged.contains("quarantine-*"), "{damaged}");
     assert!(damaged.contains("fork") && damaged.contains("only once"), "{damaged}");
 
@@ -97,7 +98,7 @@ fn a_sole_durable_replica_is_a_risk_of_data_loss() {
 
 #[test]
 fn a_refused_write_is_blamed_on_disks_only_if_a_majority_lacks_space() {
-    let healthy = Condition::healthy(2);
+    let healthy = Condition::healthy(Level::new(2));
     let low = Condition { disk: DiskState::Low, ..healthy };
     let disks = why_full(&with(2, &[healthy, low, low]));
     assert!(
@@ -122,7 +123,7 @@ fn a_refused_request_is_blamed_on_a_restore_only_if_there_is_one() {
 
 #[test]
 fn disk_and_replica_faults_degrade_health_and_all_but_low_space_block_a_restart() {
-    let healthy = Condition::healthy(2);
+    let healthy = Condition::healthy(Level::new(2));
     for (condition, said, blocks) in [
         (Condition { disk: DiskState::Low, ..healthy }, "disk space is low", false),
         (Condition { disk: DiskState::Full, ..healthy }, "the disk is full", true),
@@ -140,10 +141,10 @@ fn disk_and_replica_faults_degrade_health_and_all_but_low_space_block_a_restart(
 
 #[test]
 fn a_node_below_the_feature_level_is_named_with_the_remedy() {
-    let new = Condition::healthy(LEVEL_MAX);
-    for level in LEVEL_MIN..=LEVEL_MAX {
-        for supported in LEVEL_MIN..=LEVEL_MAX {
-            let view = with(level.into(), &[new, Condition::healthy(supported), new]);
+    let new = Condition::healthy(Level::LATEST);
+    for level in 1..=Level::LATEST.number() {
+        for supported in 1..=Level::LATEST.number() {
+            let view = with(level.into(), &[new, Condition::healthy(Level::new(supported)), new]);
             for problems in [judge(&view).problems, before_restart(&view, &Plans::default())] {
                 assert_eq!(problems.len(), usize::from(supported < level), "{problems:?}");
                 assert!(
@@ -156,8 +157,8 @@ fn a_node_below_the_feature_level_is_named_with_the_remedy() {
 
 #[test]
 fn upgrade_finalize_is_suggested_only_if_all_nodes_report_support_for_a_higher_level() {
-    let old = Condition::healthy(1);
-    let new = Condition::healthy(2);
+    let old = Condition::healthy(Level::new(1));
+    let new = Condition::healthy(Level::new(2));
     let suggests = |view: View| {
         let field = &show::json(&view, &judge(&view))["feature_level"];
         assert_eq!(field["can_raise_to"] == 2, text_of(&view).contains("`haystackctl upgrade finalize`"));
@@ -192,6 +193,6 @@ fn a_restore_is_not_mistaken_for_a_lost_majority() {
     status.nodes[1..].iter_mut().for_each(|row| row.up = false);
     assert!(problems(status)[0].ends_with("see `haystackctl recover`"));
     let mut status = status_of(1);
-    status.counters.extend(Condition { vacant: 1, ..Condition::healthy(1) }.to_counters(node(2)));
+    status.counters.extend(Condition { vacant: 1, ..Condition::healthy(Level::new(1)) }.to_counters(node(2)));
     assert!(problems(status)[0].ends_with("see `haystackctl recover`"));
 }

@@ -17,6 +17,8 @@ use haystack_client::{AdminReply, AdminTarget, Connection, Error, GroupId, Maint
 use haystack_e2e::{Cluster, binary, ctl_command, feed, is_whole, json, text};
 use haystack_wire::ids::HistoryId;
 use haystack_wire::keys::Rights;
+use haystack_wire::level::Level;
+use haystack_wire::level::Level;
 use tempfile::TempDir;
 
 /// The value size that makes each record of [`fill`] count 1 KiB towards the memory limit, given its 8-byte key and 34
@@ -257,7 +259,7 @@ fn restore_refuses_unsuitable_files_and_targets_without_blocking_clients() {
     assert_fails(&small.ctl(&["restore", &dump]), 2, &[&dump, "`haystackctl load`"]);
     assert_fails(&small.ctl(&["load", &file, "--format", "dump"]), 2, &[&file, "`haystackctl restore`"]);
     assert!(contents(&small).is_empty());
-    assert_eq!(small.ask(&["upgrade", "finalize"])["level"], haystack_wire::message::maintenance::LEVEL_MAX);
+    assert_eq!(small.ask(&["upgrade", "finalize"])["level"], Level::LATEST.number());
 
     let mut failing = cluster.ctl_command(&["backup", &file, "--timeout", "0.2"]);
     cluster.signal("n1", "STOP");

@@ -16,11 +16,7 @@ use std::thread;
 use haystack_client::{AdminReply, AdminTarget, Connection, Maintenance};
 use haystack_e2e::load::{Load, PERIOD};
 use haystack_e2e::{Cluster, binary, feed, is_whole, json, linear, poll, text};
-use haystack_wire::layout::stream::groups::LEVEL_GROUPS;
-use haystack_wire::message::caches::LEVEL_CACHES;
-use haystack_wire::message::maintenance::{LEVEL_DATA, LEVEL_MAX, LEVEL_MIN};
-use haystack_wire::message::patch::LEVEL_PATCHES;
-use haystack_wire::message::rows::LEVEL_COLLECTIONS;
+use haystack_wire::level::{Feature, Level};
 use serde_json::Value;
 
 const FLAGS: &[&str] = &["--partitions", "4"];
@@ -30,17 +26,18 @@ struct Release {
     /// Its line in `tests/releases`.
     line: usize,
     /// The highest feature level that it supports.
-    level: u32,
+    level: Level,
     /// The flags of the clusters that it is tested with.
     flags: &'static [&'static str],
 }
 
-const FIRST: Release = Release { line: 1, level: LEVEL_MIN, flags: FLAGS };
-const SECOND: Release = Release { line: 2, level: LEVEL_DATA, flags: &["--partitions=4", "--durable=true"] };
-const THIRD: Release = Release { line: 3, level: LEVEL_COLLECTIONS, flags: SECOND.flags };
-const FOURTH: Release = Release { line: 4, level: LEVEL_GROUPS, flags: SECOND.flags };
-const FIFTH: Release = Release { line: 5, level: LEVEL_PATCHES, flags: SECOND.flags };
-const SIXTH: Release = Release { line: 6, level: LEVEL_CACHES, flags: SECOND.flags };
+const FIRST: Release = Release { line: 1, level: Level::FIRST, flags: FLAGS };
+const SECOND: Release =
+    Release { line: 2, level: Feature::Transactions.level(), flags: &["--partitions=4", "--durable=true"] };
+const THIRD: Release = Release { line: 3, level: Feature::Collections.level(), flags: SECOND.flags };
+const FOURTH: Release = Release { line: 4, level: Feature::ConsumerGroups.level(), flags: SECOND.flags };
+const FIFTH: Release = Release { line: 5, level: Feature::Patches.level(), flags: SECOND.flags };
+const SIXTH: Release = Release { line: 6, level: Feature::Caches.level(), flags: SECOND.flags };
 
 impl Release {
     fn binary(&self, name: &str) -> PathBuf {
@@ -394,7 +391,7 @@ fn new_commands_are_refused_until_the_level_is_raised() {
     assert!(said.contains("1 key with a time to live") && said.contains("upgrade finalize"), "{said}");
     assert_eq!(ctl.ok("dump"), "");
 
-    assert_eq!(ctl.json("upgrade finalize")["level"], LEVEL_MAX);
+    assert_eq!(ctl.json("upgrade finalize")["level"], Level::LATEST.number());
     // Each node learns of the level a moment after the coordinator.
     poll("the level to reach the leader", || {
         ctl.command("incr k").output().unwrap().status.success().then_some(())
@@ -444,7 +441,8 @@ fn status_and_logs_name_nodes_refused_because_their_release_is_too_old() {
         let address = cluster.address(name);
         let expected = format!(
             "{name} ({address}) is refused and stays standby: its release supports feature level {level}, and the cluster is \
-             at {LEVEL_MAX}. Upgrade"
+             at {}. Upgrade",
+            Level::LATEST
         );
         for args in [&["status"][..], &["status", "--connect", &cluster.address("n2")], &["rolling-check"]] {
             cluster.poll_json(args, |answer| answer.to_string().contains(&expected));

@@ -7,8 +7,10 @@ use haystack_client::core::AdminTarget;
 use haystack_core::mutation::Mutations;
 use haystack_kit::Rot;
 use haystack_wire::ids::{GroupId, HistoryId};
+use haystack_wire::level::Level;
+use haystack_wire::level::Level;
 use haystack_wire::message::admin::AdminRequest;
-use haystack_wire::message::maintenance::{LEVEL_MAX, LEVEL_MIN, Maintenance};
+use haystack_wire::message::maintenance::Maintenance;
 use haystack_wire::message::plan::{Order, Settings};
 
 use super::{administer, finish, scenario, split, submit_order, submit_request};
@@ -228,13 +230,18 @@ pub(crate) fn a_level_that_waits_for_all(seed: u64, mutations: Mutations) -> Che
     let raise = |sim: &mut Cluster| {
         let target = sim.world.id_at(0).map_or(AdminTarget::Any, AdminTarget::Node);
         administer(sim, |core, now, due| {
-            core.submit_maintenance(now, target, Maintenance::RaiseLevel { level: LEVEL_MAX }, due)
+            core.submit_maintenance(
+                now,
+                target,
+                Maintenance::RaiseLevel { level: Level::LATEST.number() },
+                due,
+            )
         })
     };
     let level = |world: &World| world.record.references.directory().mode().level;
     let is_raised = raise(&mut sim)?;
     ensure!(
-        !is_raised && level(&sim.world) == LEVEL_MIN,
+        !is_raised && level(&sim.world) == Level::FIRST,
         Configuration,
         "the feature level was raised above what a member supports"
     );
@@ -246,7 +253,7 @@ pub(crate) fn a_level_that_waits_for_all(seed: u64, mutations: Mutations) -> Che
             && replica_sets(world).iter().all(|part| part.replicas.iter().all(|node| Some(*node) != old))
     })?;
     ensure!(
-        raise(&mut sim)? && level(&sim.world) == LEVEL_MAX,
+        raise(&mut sim)? && level(&sim.world) == Level::LATEST,
         Live,
         "the level is not raised: {}",
         sim.world

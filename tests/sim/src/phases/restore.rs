@@ -7,8 +7,10 @@ use std::time::Duration;
 
 use haystack_client::core::{AdminTarget, Answer, Client};
 use haystack_wire::ids::{HistoryId, NodeId};
+use haystack_wire::level::Level;
+use haystack_wire::level::Level;
 use haystack_wire::message::admin::AdminReply;
-use haystack_wire::message::maintenance::{LEVEL_MAX, Maintenance, Mandate};
+use haystack_wire::message::maintenance::{Maintenance, Mandate};
 use haystack_wire::rng::Rng;
 
 use super::recovery::ask;
@@ -39,7 +41,7 @@ pub(crate) fn restore_backup(origin: &mut World) -> Check {
     sim.await_state("the cluster for the restore has formed", |world| {
         is_serving(world)
             && world.hosts[world.auditor()].has_client()
-            && world.nodes().all(|(_, node)| node.mode().level == LEVEL_MAX)
+            && world.nodes().all(|(_, node)| node.mode().level == Level::LATEST)
     })?;
     begin(sim, origin.record.references.map().map_or(HistoryId(0), |map| map.history))?;
     for keys in file.writes().chunks(file.len().div_ceil(WRITERS)) {

@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use haystack_kit::{Dice, Ppm};
 use haystack_resp::limits::{Bulk, SCRIPT_TIMEOUT};
+use haystack_wire::level::Level;
+use haystack_wire::level::Level;
 use haystack_wire::link;
 
 use super::operations::{self, Mix, prepare_cluster, use_tiny_parts};
@@ -100,7 +102,7 @@ pub(crate) struct Gateways {
     /// If set, this replaces the gateways' default limit on values.
     pub(crate) value_limit: Option<usize>,
     /// If set, gateways are told this feature level instead of the cluster's.
-    pub(crate) assumed_level: Option<u32>,
+    pub(crate) assumed_level: Option<Level>,
 }
 
 impl Gateways {

@@ -10,8 +10,9 @@ use haystack_memory::{Budget, Measurement};
 use haystack_wire::Instant;
 use haystack_wire::ids::NetworkId;
 use haystack_wire::keys::{KeyRing, Rights, new_cluster_key};
+use haystack_wire::level::Level;
+use haystack_wire::level::Level;
 use haystack_wire::message::directory::AUTO_PARTITIONS;
-use haystack_wire::message::maintenance::LEVEL_MIN;
 use haystack_wire::rng::Rng;
 use slog::Logger;
 
@@ -96,7 +97,7 @@ pub(crate) fn daemon_config(world: &World, host: usize) -> Config {
         config.memory = crowded_budget();
     }
     if world.scenario.first_release.contains(&host) {
-        config.feature_level = LEVEL_MIN;
+        config.feature_level = Level::FIRST;
     }
     config.observe = true;
     config.mutations = world.setup.mutations;

@@ -120,7 +120,7 @@ fn newest_mode(connection: &mut Connection, view: &View) -> Option<ClusterMode> 
 fn check_support(setting: &Setting, records: &Records, view: &View) -> Result<(), Failure> {
     let level = setting.level;
     if setting.get(records).is_some()
-        && view.condition(Some(view.base.node)).is_none_or(|it| it.supported >= level)
+        && view.condition(Some(view.base.node)).is_none_or(|it| it.supported.includes(level))
     {
         return Ok(());
     }

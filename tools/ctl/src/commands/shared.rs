@@ -2,12 +2,13 @@
 
 use haystack_client::{AdminReply, AdminTarget, Connection};
 use haystack_status::{Levels, View};
-use haystack_wire::message::shared::{Change, LEVEL_SHARED, Reading};
+use haystack_wire::level::{Feature, Level};
+use haystack_wire::message::shared::{Change, Reading};
 
 use super::ask::{Denial, ask_with};
 use super::status::look;
 use crate::context::{Context, say};
-use crate::failure::{Exit, Failure};
+use crate::failure::Failure;
 
 /// What happens to a node that has missed an ordinary change.
 pub(crate) const CATCHES_UP: &str = "A node gets the change when it reaches the cluster again";
@@ -16,12 +17,13 @@ pub(crate) const CATCHES_UP: &str = "A node gets the change when it reaches the 
 pub(crate) struct Editor {
     connection: Connection,
     target: AdminTarget,
+    level: Level,
     context: Context,
 }
 
 /// Whether the cluster's feature level has the shared configuration.
 pub(crate) fn is_supported(view: &View) -> bool {
-    Levels::current(&view.base).is_some_and(|level| level >= LEVEL_SHARED)
+    Levels::current(&view.base).has(Feature::SharedConfig)
 }
 
 impl Editor {
@@ -30,17 +32,18 @@ impl Editor {
     /// # Errors
     /// If no daemon answers, or the cluster's feature level is too low.
     pub(crate) fn open(context: &Context) -> Result<Self, Failure> {
-        Ok(Self::open_with_view(context)?.0)
+        Ok(Self::open_with_view(context, Feature::SharedConfig)?.0)
     }
 
-    /// Like [`open`](Self::open), and also returns the cluster's status.
+    /// Like [`open`](Self::open), for a command that needs a feature. It also returns the cluster's status.
     ///
     /// # Errors
     /// As [`open`](Self::open).
-    pub(crate) fn open_with_view(context: &Context) -> Result<(Self, View), Failure> {
+    pub(crate) fn open_with_view(context: &Context, needed: Feature) -> Result<(Self, View), Failure> {
         let mut connection = context.open_for_status()?;
         let view = look(&mut connection, context.timeout).map_err(|error| context.failure(&error, false))?;
         view.founded()?;
+        Levels::current(&view.base).require(needed)?;
         Ok((Self::over(connection, &view, context)?, view))
     }
 
@@ -49,16 +52,10 @@ impl Editor {
     /// # Errors
     /// If the cluster's feature level is too low.
     pub(crate) fn over(mut connection: Connection, view: &View, context: &Context) -> Result<Self, Failure> {
-        if !is_supported(view) {
-            return Err(Failure::new(
-                Exit::Refused,
-                format!(
-                    "refused: this needs feature level {LEVEL_SHARED}: upgrade all nodes, and run `haystackctl upgrade finalize`"
-                ),
-            ));
-        }
+        let level = Levels::current(&view.base);
+        level.require(Feature::SharedConfig)?;
         connection.set_timeout(context.timeout);
-        Ok(Self { connection, target: view.admin_target(), context: context.clone() })
+        Ok(Self { connection, target: view.admin_target(), level, context: context.clone() })
     }
 
     pub(crate) const fn connection(&mut self) -> &mut Connection {
@@ -93,10 +90,14 @@ impl Editor {
         &mut self,
         mut plan: impl FnMut(&mut Connection, AdminTarget, &Context) -> Result<Option<Change>, Failure>,
     ) -> Result<bool, Failure> {
-        let Self { connection, target, context } = self;
+        let Self { connection, target, level, context } = self;
         let mut planned = Ok(false);
         let reply = ask_with(connection, |connection| {
-            let change = plan(connection, *target, context);
+            let change = plan(connection, *target, context).and_then(|change| {
+                // A daemon of an earlier release would drop the request without an answer.
+                change.iter().try_for_each(|change| level.require(change.feature()))?;
+                Ok(change)
+            });
             planned = change.as_ref().map(Option::is_some).map_err(Failure::clone);
             match change {
                 Ok(Some(change)) => connection.configure(*target, change),

@@ -5,8 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use haystack_client::{AdminTarget, Connection, Error, Maintenance, NodeStatus, Refusal, SlotRange};
 use haystack_wire::database::LEVEL_4_PREFIXES;
-use haystack_wire::message::maintenance::LEVEL_MAX;
-use haystack_wire::message::rows::LEVEL_COLLECTIONS;
+use haystack_wire::level::{Feature, Level};
 use serde_json::json;
 
 use super::ask;
@@ -31,30 +30,35 @@ pub(crate) fn finalize(context: &Context) -> Result<Exit, Failure> {
     view.founded()?;
     let Some(levels) = Levels::of(&view) else { return Err(too_old(&view, &mut connection, context)) };
     let level = levels.common.max(levels.current);
-    if level == levels.current && levels.newest > level {
+    if level == levels.current && !level.includes(levels.newest) {
         return Err(behind(&view, levels));
     }
-    if level < LEVEL_MAX {
+    if !level.includes(Level::LATEST) {
         say(&format!(
-            "warning: the upgrade is not complete. This haystackctl supports feature level {LEVEL_MAX}, but an older release \
+            "warning: the upgrade is not complete. This haystackctl supports feature level {}, but an older release \
              runs on {}. Install the new one there, restart one daemon at a time, and run this command again",
-            supporting_at_most(&view, LEVEL_MAX - 1)
+            Level::LATEST,
+            supporting_at_most(&view, Level::LATEST.previous())
         ));
     }
     connection.set_timeout(context.timeout);
-    if levels.current < LEVEL_COLLECTIONS && level >= LEVEL_COLLECTIONS {
+    if !levels.current.has(Feature::Collections) && level.has(Feature::Collections) {
         check_reserved_prefixes(&mut connection, context)?;
     }
-    let message = ask::maintain(&mut connection, view.admin_target(), Maintenance::RaiseLevel { level })
-        .map_err(|denial| denial.failure_of_order(context))?;
+    let message = ask::maintain(
+        &mut connection,
+        view.admin_target(),
+        Maintenance::RaiseLevel { level: level.number() },
+    )
+    .map_err(|denial| denial.failure_of_order(context))?;
     await_level(&view, &mut connection, level, context);
     if context.json {
         output::json(&json!({
             // JSON of `upgrade finalize`.
             // (integer) The feature level after the command.
-            "level": level,
+            "level": level.number(),
             // (integer) The feature level before it.
-            "previous_level": levels.current,
+            "previous_level": levels.current.number(),
             // (string) What the command did.
             "message": message,
         }))?;
@@ -66,14 +70,16 @@ pub(crate) fn finalize(context: &Context) -> Result<Exit, Failure> {
 
 /// Waits until the running nodes know the level, since a leader that does not would refuse the user's next command.
 /// The level is raised even if this wait fails.
-fn await_level(view: &View, connection: &mut Connection, level: u32, context: &Context) {
+fn await_level(view: &View, connection: &mut Connection, level: Level, context: &Context) {
     let limit = Limit::of(context.timeout).at_most(SURVEY_TIMEOUT);
     let running = view.members().filter(|row| row.up && row.state.is_some());
     for node in running.filter_map(|row| row.node) {
         while !limit.left().is_zero() {
             connection.set_timeout(limit.left());
             let status = connection.status_of(AdminTarget::Node(node));
-            if !status.is_ok_and(|status| Levels::current(&status).is_some_and(|known| known < level)) {
+            if !status
+                .is_ok_and(|status| Levels::reported(&status).is_some_and(|known| !known.includes(level)))
+            {
                 break;
             }
             pause(POLL_PERIOD);
@@ -84,7 +90,8 @@ fn await_level(view: &View, connection: &mut Connection, level: u32, context: &C
 /// Refuses the upgrade if level 4 would hide a stored key from Redis clients.
 fn check_reserved_prefixes(connection: &mut Connection, context: &Context) -> Result<(), Failure> {
     let prefixes = LEVEL_4_PREFIXES.join("`, `");
-    let reserved = format!("feature level {LEVEL_COLLECTIONS} reserves the key prefixes `{prefixes}`");
+    let reserved =
+        format!("feature level {} reserves the key prefixes `{prefixes}`", Feature::Collections.level());
     match find_reserved_key(connection) {
         Ok(None) => Ok(()),
         Ok(Some(key)) => Err(Failure::new(
@@ -145,8 +152,9 @@ fn behind(view: &View, levels: Levels) -> Failure {
 }
 
 /// The names of the members whose release supports no feature level above `level`.
-fn supporting_at_most(view: &View, level: u32) -> String {
-    let is_behind = |row: &&NodeStatus| view.condition(row.node).is_some_and(|node| node.supported <= level);
+fn supporting_at_most(view: &View, level: Level) -> String {
+    let is_behind =
+        |row: &&NodeStatus| view.condition(row.node).is_some_and(|node| level.includes(node.supported));
     let names: Vec<&str> = view.members().filter(is_behind).map(|row| row.name.as_str()).collect();
     names.join(", ")
 }
@@ -159,7 +167,7 @@ pub(crate) fn too_old(view: &View, connection: &mut Connection, context: &Contex
     for node in view.members().filter(|row| row.up && row.node != Some(view.base.node)) {
         connection.set_timeout(limit.left());
         let status = node.node.and_then(|node| connection.status_of(AdminTarget::Node(node)).ok());
-        if status.is_some_and(|status| Levels::current(&status).is_none()) {
+        if status.is_some_and(|status| Levels::reported(&status).is_none()) {
             old.push(&node.name);
         }
     }

@@ -7,6 +7,8 @@ use std::path::Path;
 
 use bytes::Bytes;
 use haystack_password::Credential;
+use haystack_wire::level::Feature;
+use haystack_wire::level::Feature;
 use haystack_wire::message::shared::{Change, Reading, User, UserEntry};
 use serde_json::{Value, json};
 
@@ -94,7 +96,7 @@ pub(crate) fn user(command: &UserCommand, context: &Context) -> Result<Exit, Fai
             })
         }
         UserCommand::List(_) => {
-            let (mut editor, view) = Editor::open_with_view(context)?;
+            let (mut editor, view) = Editor::open_with_view(context, Feature::SharedConfig)?;
             list(&editor.read()?, &Logins::gather(editor.connection(), &view), context)
         }
     }
@@ -110,7 +112,7 @@ fn apply(
     token: Option<String>,
     edit: &dyn Fn(Option<&User>) -> Edited,
 ) -> Result<Exit, Failure> {
-    let (mut editor, view) = Editor::open_with_view(context)?;
+    let (mut editor, view) = Editor::open_with_view(context, Feature::SharedConfig)?;
     let reading = editor.read()?;
     if let Some(old) =
         reading.shared.users_over(local_users(&reading)).into_iter().find(|user| user.name == name)

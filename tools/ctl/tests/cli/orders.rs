@@ -12,6 +12,8 @@ use std::sync::{Arc, Mutex};
 use cluster::{Cluster, node};
 use haystack_fake::{Daemon, Script};
 use haystack_wire::ids::{GroupId, NodeId};
+use haystack_wire::level::Level;
+use haystack_wire::level::Level;
 use haystack_wire::link::Features;
 use haystack_wire::message::directory::{NodeState, Standing};
 use haystack_wire::message::maintenance::Condition;
@@ -392,7 +394,7 @@ fn upgrade_finalize_is_refused_and_names_the_nodes_on_an_older_release() {
         let counters = &mut cluster.status.counters;
         counters.push(("cluster.feature_level".to_owned(), 1));
         for (number, level) in [(1, 2), (2, 1), (3, 2), (4, 1)] {
-            counters.extend(Condition::healthy(level).to_counters(node(number)));
+            counters.extend(Condition::healthy(Level::new(level)).to_counters(node(number)));
         }
     });
     let (status, _, said) = ctl(&daemon, "upgrade finalize");
@@ -405,8 +407,34 @@ fn upgrade_finalize_warns_if_no_daemon_was_restarted_with_this_release() {
     daemon.script(|cluster| {
         let counters = &mut cluster.status.counters;
         counters.push(("cluster.feature_level".to_owned(), 5));
-        counters.extend((1..=4).flat_map(|number| Condition::healthy(5).to_counters(node(number))));
+        counters
+            .extend((1..=4).flat_map(|number| Condition::healthy(Level::new(5)).to_counters(node(number))));
     });
     let (_, _, said) = ctl(&daemon, "upgrade finalize --timeout 2");
     assert!(said.contains("an older release runs on n1, n2, n3, n4.") && said.contains("restart"), "{said}");
+}
+
+/// The fake daemon drops these requests, as an earlier release does, so sending one would end in a timeout.
+#[test]
+fn a_command_that_needs_a_higher_level_says_so_at_once() {
+    for level in [5, 6] {
+        let daemon = cluster();
+        daemon.script(|cluster| {
+            let counters = &mut cluster.status.counters;
+            counters.push(("cluster.feature_level".to_owned(), level.into()));
+            counters.extend(
+                (1..=4).flat_map(|number| Condition::healthy(Level::new(level)).to_counters(node(number))),
+            );
+        });
+        for command in [
+            "cache add --db 1",
+            "cache remove --db 1",
+            "config set backup_every 1d",
+            "found --without-restore --yes",
+        ] {
+            let (status, printed, said) = ctl(&daemon, command);
+            let said = printed + &said;
+            assert!(status == 3 && said.contains("needs feature level 7"), "{command}: {status}: {said}");
+        }
+    }
 }

@@ -19,8 +19,6 @@ use super::{ID_BYTES, Id};
 use crate::codec::{Reader, put_bytes};
 use crate::message::rows::Row;
 
-/// The feature level of consumer groups. Earlier releases would omit them from backups, and lose them in trims.
-pub const LEVEL_GROUPS: u32 = 5;
 /// The most bytes in the name of a group or a consumer. Both must fit one subkey.
 pub const NAME_BYTES_MAX: usize = 1000;
 

@@ -3,9 +3,11 @@ use bytes::Bytes;
 use super::*;
 use crate::codec::{decode_whole, encode_whole};
 use crate::ids::{Epoch, HistoryId};
+use crate::level::Level;
+use crate::level::Level;
 use crate::message::admin::{COUNTERS_LIMIT, NodeStatus};
 use crate::message::directory::Standing;
-use crate::message::maintenance::{DiskState, LEVEL_MAX};
+use crate::message::maintenance::DiskState;
 
 fn node(number: usize) -> NodeId {
     NodeId((number as u128).to_be_bytes())
@@ -16,7 +18,7 @@ fn details(count: usize) -> Details {
     let about = |number| NodeDetails {
         condition: Some(Condition {
             disk: if number == count { DiskState::Full } else { DiskState::Healthy },
-            ..Condition::healthy(LEVEL_MAX)
+            ..Condition::healthy(Level::LATEST)
         }),
         memory: Some(MemoryUsage { used: 1, limit: 1 << 30 }),
         footprint: Some(Footprint { resident: 2, ceiling: 3, is_near_ceiling: false }),

@@ -4,8 +4,10 @@ use std::collections::BTreeSet;
 
 use haystack_kit::scaled;
 use haystack_wire::ids::ClusterId;
+use haystack_wire::level::Level;
+use haystack_wire::level::Level;
 use haystack_wire::message::directory::BootstrapProposal;
-use haystack_wire::message::maintenance::{ClusterMode, LEVEL_MAX};
+use haystack_wire::message::maintenance::ClusterMode;
 use haystack_wire::message::plan::{Order, Plan};
 use haystack_wire::rng::Rng;
 use haystack_wire::sorted::SortedMap;
@@ -82,7 +84,7 @@ impl Model {
             leaders: SortedMap::new(),
         };
         model.apply(&DirectoryCommand::Found(bootstrap_map(&list)));
-        let mode = ClusterMode { level: LEVEL_MAX, ..model.directory.mode() };
+        let mode = ClusterMode { level: Level::LATEST, ..model.directory.mode() };
         model.apply(&DirectoryCommand::SetMode { epoch: model.map().epoch, mode });
         model
     }

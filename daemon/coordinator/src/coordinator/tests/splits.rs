@@ -3,8 +3,10 @@
 use std::collections::BTreeSet;
 
 use haystack_wire::ids::ClusterId;
+use haystack_wire::level::Level;
+use haystack_wire::level::Level;
 use haystack_wire::message::directory::{BootstrapProposal, Partition};
-use haystack_wire::message::maintenance::{ClusterMode, LEVEL_MAX};
+use haystack_wire::message::maintenance::ClusterMode;
 use haystack_wire::message::plan::Plan;
 use haystack_wire::message::splitting::{Distribution, SAMPLE_LEN, SplitReason, SplitSettings};
 use haystack_wire::rng::Rng;
@@ -65,7 +67,7 @@ impl Model {
         }
         model.apply(&DirectoryCommand::found(
             bootstrap_map(&list),
-            ClusterMode { level: LEVEL_MAX, splitting, ..ClusterMode::default() },
+            ClusterMode { level: Level::LATEST, splitting, ..ClusterMode::default() },
         ));
         model.grow_to(3);
         model

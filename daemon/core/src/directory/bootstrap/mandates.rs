@@ -14,7 +14,9 @@
 use std::net::SocketAddr;
 
 use haystack_wire::ids::NodeId;
-use haystack_wire::message::maintenance::{LEVEL_IDENTITY, Mandate};
+use haystack_wire::level::Feature;
+use haystack_wire::level::Feature;
+use haystack_wire::message::maintenance::Mandate;
 
 use super::Bootstrap;
 use super::peers::SEEN_LIMIT;
@@ -37,7 +39,7 @@ impl Bootstrap {
 
     /// The mandate that must precede this process's introduction, if it can take part in a bootstrap.
     pub fn offered_mandate(&self) -> Option<Mandate> {
-        let may_bootstrap = self.cluster().is_none() && self.config.feature_level >= LEVEL_IDENTITY;
+        let may_bootstrap = self.cluster().is_none() && self.config.feature_level.has(Feature::Mandates);
         may_bootstrap.then(|| self.own_mandate())
     }
 

@@ -7,17 +7,18 @@ use bytes::Bytes;
 use haystack_wire::Instant;
 use haystack_wire::frame::Class;
 use haystack_wire::ids::LogIndex;
+use haystack_wire::level::Feature;
+use haystack_wire::level::Feature;
 use haystack_wire::link::LinkId;
 use haystack_wire::message::actions::Action;
 use haystack_wire::message::admin::{AdminReply, NO_COORDINATOR};
-use haystack_wire::message::maintenance::LEVEL_RESTORE;
 use haystack_wire::message::{PeerMessage, ServerMessage};
 
 use super::cluster::Cluster;
 use super::coordinator::{CoordinatorRole, Decision, Request};
 use super::{Context, actions};
 use crate::directory::machine::{DirectoryCommand, Effect, Rejection};
-use crate::directory::mode::level_of;
+use crate::directory::mode::feature_of;
 
 /// The maximum number of pending admin requests, counted separately for proposed and forwarded ones.
 const PENDING_MAX: usize = 64;
@@ -177,16 +178,16 @@ impl AdminRequests {
             .and_then(|ballot| cx.transport.link_to(ballot.node))
             .ok_or_else(|| no_coordinator(cx, cluster))?;
         self.last_mark += 1;
-        let level = match request {
-            Request::SetSplitting(setting) => level_of(setting),
-            Request::Configure(change) => change.level(),
-            Request::Admin(_) | Request::Maintain(..) => LEVEL_RESTORE,
+        let feature = match request {
+            Request::SetSplitting(setting) => feature_of(setting),
+            Request::Configure(change) => change.feature(),
+            Request::Admin(_) | Request::Maintain(..) => Feature::Profiles,
         };
         let message = match request {
             Request::Admin(request) => PeerMessage::Order { mark: self.last_mark, request: request.clone() },
             Request::Maintain(..) | Request::SetSplitting(_) | Request::Configure(_)
-                if let Some(old) =
-                    coordinator.filter(|ballot| cluster.profiles().supported_by(ballot.node) < level) =>
+                if let Some(old) = coordinator
+                    .filter(|ballot| !cluster.profiles().supported_by(ballot.node).has(feature)) =>
             {
                 return Err(AdminReply::Refused(format!(
                     "the coordinator {} runs an older release: upgrade all nodes first",

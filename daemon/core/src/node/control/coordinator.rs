@@ -4,9 +4,11 @@ use std::time::Duration;
 
 use haystack_wire::Instant;
 use haystack_wire::ids::{GroupId, NodeId};
+use haystack_wire::level::Level;
+use haystack_wire::level::Level;
 use haystack_wire::message::admin::{AdminReply, AdminRequest, ClusterEvent};
 use haystack_wire::message::directory::NodeState;
-use haystack_wire::message::maintenance::{ClusterMode, LEVEL_MAX, Maintenance};
+use haystack_wire::message::maintenance::{ClusterMode, Maintenance};
 use haystack_wire::message::membership::MemberState;
 use haystack_wire::message::plan::{Order, Plans};
 use haystack_wire::message::shared::Change;
@@ -165,7 +167,7 @@ impl CoordinatorRole {
                 let map = directory.map()?;
                 let supported = |node| {
                     if mutated!(cluster.config(), LevelRaisedEarly) {
-                        LEVEL_MAX
+                        Level::LATEST
                     } else {
                         cluster.profiles().supported_by(node)
                     }
@@ -300,7 +302,7 @@ fn member_statuses(
     for member in membership.members() {
         let is_compatible = member.versions.0 <= versions.max
             && versions.min <= member.versions.1
-            && cluster.profiles().supported_by(member.node) >= level;
+            && cluster.profiles().supported_by(member.node).includes(level);
         let is_admitted = directory.map().is_some_and(|map| map.record(member.node).is_some());
         let health = match member.state {
             // Only this node can be in the state `Left`: other members are forgotten when they leave.

@@ -7,9 +7,11 @@ use std::time::Duration;
 
 use haystack_wire::Instant;
 use haystack_wire::ids::{Ballot, ViewId};
+use haystack_wire::level::Feature;
+use haystack_wire::level::Feature;
 use haystack_wire::link::LinkId;
 use haystack_wire::message::PeerMessage;
-use haystack_wire::message::splitting::{LEVEL_SPLITTING, LoadReport};
+use haystack_wire::message::splitting::LoadReport;
 
 use super::Context;
 use super::cluster::Cluster;
@@ -56,7 +58,7 @@ impl LoadReporter {
         }
         self.next_check = now + CHECK_INTERVAL;
         self.measure(cx, cluster.config().splits.report_period);
-        if cx.worker.mode().level < LEVEL_SPLITTING {
+        if !cx.worker.mode().level.has(Feature::Splitting) {
             return None;
         }
         let map = cluster.map().filter(|map| map.record(cluster.me()).is_some())?;

@@ -2,7 +2,8 @@
 
 use haystack_memory::{Budget, Measurement, Use};
 use haystack_wire::ids::SessionId;
-use haystack_wire::layout::size::LEVEL_PACKED;
+use haystack_wire::level::Feature;
+use haystack_wire::level::Feature;
 use haystack_wire::message::client::{Command, Request, RequestBody, Write};
 use haystack_wire::message::memory::{MemoryUsage, Pressure};
 use haystack_wire::message::plan::Order;
@@ -104,7 +105,9 @@ impl Fixture {
 #[test]
 fn records_count_unpacked_for_as_long_as_a_node_may_run_an_earlier_release() {
     const KEYS: u64 = 1000;
-    for (feature_level, bytes_per_key) in [(LEVEL_PACKED - 1, 64..70), (LEVEL_PACKED, 18..30)] {
+    for (feature_level, bytes_per_key) in
+        [(Feature::PackedRecords.level().previous(), 64..70), (Feature::PackedRecords.level(), 18..30)]
+    {
         let mut sim = NodeSim::new(0);
         for at in 0..3 {
             let config = Config::new(&format!("n{at}"), addr(at), (0..3).map(addr).collect());

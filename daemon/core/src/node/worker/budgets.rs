@@ -11,7 +11,7 @@
 //! | During a copy (the *transfer budget*) | 256 MiB | Half of the partition, from feature level 4 | 512 MiB, and an eighth of `memory_limit` |
 
 use haystack_wire::Instant;
-use haystack_wire::message::maintenance::LEVEL_PROGRESS;
+use haystack_wire::level::{Feature, Level};
 use haystack_wire::message::view::ViewMessage;
 use haystack_wire::slot::SLOTS;
 
@@ -79,7 +79,8 @@ impl Worker {
         self.shares.handle_tick(now);
         self.assign_budgets();
         self.groups.values_mut().for_each(|group| group.handle_tick(now, &mut self.outputs));
-        let Some(journal) = self.journal.as_mut().filter(|_| self.mode.level >= LEVEL_PROGRESS) else {
+        let Some(journal) = self.journal.as_mut().filter(|_| self.mode.level.has(Feature::ViewProgress))
+        else {
             return;
         };
         for (group, bytes) in journal.poll_saving() {
@@ -104,7 +105,7 @@ fn holding(group: &Group) -> Holding {
 }
 
 /// The longest tails of a partition that has `slots` slots and `bytes` of the node's `total` bytes.
-fn tails(config: &Config, level: u32, slots: u64, bytes: u64, total: u64) -> Tails {
+fn tails(config: &Config, level: Level, slots: u64, bytes: u64, total: u64) -> Tails {
     let least = Tails::unscaled(&config.limits);
     if mutated!(config, TailUnscaled) {
         return least;
@@ -116,7 +117,7 @@ fn tails(config: &Config, level: u32, slots: u64, bytes: u64, total: u64) -> Tai
     };
     let factor = share(config.limits.tail_scale);
     // Earlier releases cannot stage a Sync of much more than `tail_transfer`.
-    let transfer_max = least.transfer * if level >= LEVEL_PROGRESS { 2 } else { 1 };
+    let transfer_max = least.transfer * if level.has(Feature::ViewProgress) { 2 } else { 1 };
     Tails {
         busy: (least.busy * factor).min(bytes / SIZE_PER_TAIL).max(least.busy),
         lagging: (least.lagging * factor).min(share(config.retention(1))).min(bytes).max(least.lagging),
@@ -131,13 +132,16 @@ mod tests {
     #[test]
     fn tails_grow_with_the_share_of_slots_or_of_bytes() {
         let config = Config::new("n1", ([127, 0, 0, 1], 7400).into(), Vec::new());
-        let of = |slots, bytes, total| tails(&config, LEVEL_PROGRESS, slots, bytes, total);
+        let of = |slots, bytes, total| tails(&config, Feature::ViewProgress.level(), slots, bytes, total);
         let longest = Tails { busy: 8 << 20, lagging: 256 << 20, transfer: 512 << 20 };
         assert_eq!(of(16_384, 2 << 30, 2 << 30), longest);
         assert_eq!(of(1, 2 << 30, 2 << 30), longest);
         assert_eq!(of(256, 32 << 20, 2 << 30), Tails::unscaled(&config.limits));
         assert_eq!(of(16_384, 1 << 20, 1 << 20), Tails::unscaled(&config.limits));
-        assert_eq!(tails(&config, LEVEL_PROGRESS - 1, 1, 2 << 30, 2 << 30).transfer, 256 << 20);
+        assert_eq!(
+            tails(&config, Feature::ViewProgress.level().previous(), 1, 2 << 30, 2 << 30).transfer,
+            256 << 20
+        );
         assert!(config.limits.stage > longest.transfer + config.limits.inflight);
     }
 }

@@ -6,7 +6,9 @@ use std::time::Duration;
 use haystack_wire::Instant;
 use haystack_wire::database::Database;
 use haystack_wire::ids::NodeId;
-use haystack_wire::message::caches::{CacheReport, CacheRules, CacheUsage, LEVEL_CACHES, RuleUsage};
+use haystack_wire::level::Feature;
+use haystack_wire::level::Feature;
+use haystack_wire::message::caches::{CacheReport, CacheRules, CacheUsage, RuleUsage};
 use haystack_wire::rng::Rng;
 
 use super::Worker;
@@ -98,7 +100,7 @@ impl Worker {
 
     /// A restore must find every key that it has written, so nothing gives way during one.
     const fn has_caches(&self) -> bool {
-        self.caches.rulebook.is_some() && self.mode.level >= LEVEL_CACHES && self.mode.restore.is_none()
+        self.caches.rulebook.is_some() && self.mode.level.has(Feature::Caches) && self.mode.restore.is_none()
     }
 
     pub(super) fn review_caches(&mut self) {
@@ -176,7 +178,7 @@ impl Worker {
 
     /// This node's part of the figures in a status. `None` without rules.
     pub(in crate::node) fn cache_usage(&self) -> Option<CacheUsage> {
-        let rules = self.caches.rulebook.as_ref().filter(|_| self.mode.level >= LEVEL_CACHES)?.rules();
+        let rules = self.caches.rulebook.as_ref().filter(|_| self.mode.level.has(Feature::Caches))?.rules();
         let [hits, misses] = self.caches.lookups;
         let mut usage = CacheUsage {
             rules: rules.iter().map(|rule| RuleUsage { rule: rule.clone(), keys: 0, bytes: 0 }).collect(),

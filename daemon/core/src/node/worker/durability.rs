@@ -21,11 +21,13 @@ use std::time::Duration;
 use haystack_wire::Instant;
 use haystack_wire::codec::Encode as _;
 use haystack_wire::ids::{Boot, GroupId, NodeId};
+use haystack_wire::level::Feature;
+use haystack_wire::level::Feature;
 use haystack_wire::message::broadcast::BroadcastMessage;
 use haystack_wire::message::client::{Refusal, Request, RequestBody};
 use haystack_wire::message::data::{Kind, Query};
 use haystack_wire::message::directory::{NodeState, PartitionMap};
-use haystack_wire::message::election::{LEASE_MAX, LEVEL_SLOW_DISKS};
+use haystack_wire::message::election::LEASE_MAX;
 use haystack_wire::message::maintenance::DiskState;
 use haystack_wire::message::view::ViewMessage;
 use haystack_wire::sorted::{SortedMap, SortedSet};
@@ -256,7 +258,7 @@ impl Worker {
         let Some(journal) = &self.journal else { return };
         let own = journal.state();
         let is_blocked = journal.is_blocked();
-        let is_slow = journal.is_slow() && self.mode.level >= LEVEL_SLOW_DISKS;
+        let is_slow = journal.is_slow() && self.mode.level.has(Feature::SlowDisks);
         let disk = |node| if node == self.me { Some(&own) } else { self.durability.impaired.get(&node) };
         for group in self.groups.values_mut() {
             let lacks_quorum = meets_every_majority(group, |node| disk(node) == Some(&DiskState::Full));

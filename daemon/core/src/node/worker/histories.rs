@@ -9,8 +9,10 @@
 //! is a quarter of a second per million lost entries.
 
 use haystack_wire::Instant;
-use haystack_wire::history::{LEVEL_TIMED, RANDOM_BITS, position_at};
+use haystack_wire::history::{RANDOM_BITS, position_at};
 use haystack_wire::ids::GroupId;
+use haystack_wire::level::Feature;
+use haystack_wire::level::Feature;
 use haystack_wire::message::view::ViewStart;
 use slog::warn;
 
@@ -23,7 +25,7 @@ impl Worker {
     /// wall clock if the feature level allows that.
     pub(super) fn view_after_loss(&mut self, now: Instant, old: ViewStart) -> ViewStart {
         // The directory issues no key versions, so its history ID need not be based on the clock.
-        let is_timed = self.mode.level >= LEVEL_TIMED && old.group != GroupId::DIRECTORY;
+        let is_timed = self.mode.level.has(Feature::TimedHistories) && old.group != GroupId::DIRECTORY;
         let Some(unix_ms) = self.wall_clock.unix_ms(now).filter(|_| is_timed) else {
             return alone_after(old, self.me, &mut self.rng);
         };

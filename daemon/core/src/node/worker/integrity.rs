@@ -10,8 +10,9 @@ use std::time::Duration;
 
 use haystack_wire::Instant;
 use haystack_wire::ids::{GroupId, LogIndex, NodeId, ViewId};
+use haystack_wire::level::Feature;
+use haystack_wire::level::Feature;
 use haystack_wire::message::PeerMessage;
-use haystack_wire::message::maintenance::LEVEL_RESTORE;
 use haystack_wire::message::view::ViewStart;
 use haystack_wire::sorted::{SortedMap, SortedSet};
 
@@ -40,7 +41,7 @@ impl Worker {
                 message: PeerMessage::Vacant { group, view },
             });
         }
-        if now >= self.integrity.next_audit && self.mode.level >= LEVEL_RESTORE {
+        if now >= self.integrity.next_audit && self.mode.level.has(Feature::Digests) {
             self.integrity.next_audit = now + AUDIT_PERIOD;
             self.integrity.rounds += 1;
             let repeat = self.integrity.rounds.is_multiple_of(IDLE_ROUNDS);

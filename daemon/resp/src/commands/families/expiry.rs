@@ -1,6 +1,8 @@
 //! The commands on deadlines, and the time arguments that string commands share with them.
 
 use bytes::Bytes;
+use haystack_wire::level::Feature;
+use haystack_wire::level::Feature;
 use haystack_wire::message::data::{Date, Expiry, TTL_MAX_MS};
 
 use crate::commands::context::integer;
@@ -85,7 +87,7 @@ impl Time {
         let ttl_ms = if self.is_absolute() { ms.saturating_sub(now) } else { ms };
         Ok((
             ttl_ms.min(TTL_MAX_MS.cast_signed()),
-            (self.is_absolute() && args.context.has_dates).then_some(ms),
+            (self.is_absolute() && args.context.level.has(Feature::Dates)).then_some(ms),
         ))
     }
 

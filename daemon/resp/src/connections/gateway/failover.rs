@@ -26,7 +26,8 @@
 use bytes::Bytes;
 use haystack_wire::Instant;
 use haystack_wire::ids::GroupId;
-use haystack_wire::message::maintenance::LEVEL_MIN;
+use haystack_wire::level::Feature;
+use haystack_wire::level::Feature;
 
 use super::Gateway;
 use crate::commands::pubsub::{Topic, TopicKind};
@@ -106,14 +107,14 @@ impl Gateway {
 
     pub(super) fn handle_probe(&mut self, group: GroupId) {
         let Shared { contact, backend, node_level, .. } = &mut self.shared;
-        contact.handle_probe(backend, group, *node_level > LEVEL_MIN);
+        contact.handle_probe(backend, group, node_level.has(Feature::Profiles));
     }
 
     #[cold]
     pub(super) fn check_contact(&mut self) {
         let Shared { contact, backend, node_level, .. } = &mut self.shared;
         let was_withdrawn = contact.withdrawn_at.is_some();
-        contact.handle_tick(backend, *node_level > LEVEL_MIN);
+        contact.handle_tick(backend, node_level.has(Feature::Profiles));
         if contact.withdrawn_at.is_some() {
             // Clients must have their `UNCERTAIN` before the Sentinels send them elsewhere.
             backend.give_up_writes();

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 
 use haystack_client_core::DOWNLOAD_LIMIT;
+use haystack_wire::level::Feature;
+use haystack_wire::level::Feature;
 use haystack_wire::message::rows::ROW_BYTES_MAX;
 
 use super::Gateway;
@@ -92,8 +94,8 @@ impl Gateway {
         let answer_bytes = bulk.answer_bytes(self.shared.config.value_limit);
         let shared = &mut self.shared;
         shared.backend.limits = bulk.large;
-        // The lane is not told the feature level, but exists only at one that has dates.
-        shared.backend.has_dates = true;
+        // The lane is not told the feature level, but exists only at one that has large values.
+        shared.backend.level = Feature::LargeValues.level();
         // A short timeout is meant for the latency of small commands.
         shared.backend.timeout = shared.config.timeout.max(TIMEOUT);
         let executor = &mut shared.executor;

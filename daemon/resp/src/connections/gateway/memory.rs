@@ -195,7 +195,8 @@ mod tests {
     use std::net::SocketAddr;
 
     use haystack_memory::{Budget, Share, Use};
-    use haystack_wire::message::large::LEVEL_LARGE;
+    use haystack_wire::level::Feature;
+    use haystack_wire::level::Feature;
     use haystack_wire::rng::Rng;
 
     use super::*;
@@ -214,7 +215,7 @@ mod tests {
         let pool = Pool::new(1).with_memory(budget.clone());
         let mut gateway =
             Gateway::in_pool(pool.clone(), 0, config, client, Instant::ZERO, Rng::from_u64(1)).unwrap();
-        gateway.set_level(LEVEL_LARGE);
+        gateway.set_level(Feature::LargeValues.level());
         let id = gateway.handle_connect(Port::Standalone, address, address).unwrap();
         (pool, gateway, id)
     }

@@ -7,6 +7,8 @@ use std::collections::BTreeSet;
 
 use haystack_client_core::data::{Answer, Riders};
 use haystack_wire::codec::Encode as _;
+use haystack_wire::level::Feature;
+use haystack_wire::level::Feature;
 use haystack_wire::message::data::{Action, Verdict};
 use haystack_wire::message::turn::CommitOptions;
 
@@ -83,7 +85,7 @@ impl Executor {
             // Before a locking read, a job has found no collection. Another job would only be invalidated again.
             Ok(Answer::Executed { verdict: Verdict::Then(results), .. })
                 if !unit.may_have_read_collection(&results)
-                    || unit.method == Method::Locking && !backend.has_collections =>
+                    || unit.method == Method::Locking && !backend.level.has(Feature::Collections) =>
             {
                 self.counts.lookups.note_results(&results);
                 let done = unit.replies(true, &results);
@@ -97,7 +99,7 @@ impl Executor {
             // Redis the other commands take effect. One that was too large may fit a job's commit, which has no old values.
             Ok(Answer::Executed { .. }) | Err(Failure::Claimed) => self.retry(backend, unit.for_job()),
             // The leader may learn of feature level 4 after this gateway. A job on strings does not need that level.
-            Err(it) if backend.has_collections && it.is_level_too_low() => {
+            Err(it) if backend.level.has(Feature::Collections) && it.is_level_too_low() => {
                 self.retry(backend, unit.for_job())
             }
             Ok(_) => self.finish(backend, unit, Err(Failure::Uncertain(None))),

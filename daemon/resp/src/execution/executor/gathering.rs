@@ -17,6 +17,8 @@ use std::time::Duration;
 
 use haystack_wire::Instant;
 use haystack_wire::ids::GroupId;
+use haystack_wire::level::Feature;
+use haystack_wire::level::Feature;
 use haystack_wire::sorted::SortedMap;
 
 use super::Executor;
@@ -65,7 +67,7 @@ impl Executor {
     /// The partition in which a unit with free keys may share a job. Nothing about it must suggest that it would delay others.
     pub(super) fn gathers_in(&self, backend: &Backend, unit: &Unit) -> Option<GroupId> {
         let is_short = |step: &Step| matches!(step, Step::Op(Op::Native(_) | Op::Family(_)) | Step::Reply(_));
-        let mut is_plain = backend.has_chains
+        let mut is_plain = backend.level.has(Feature::Chains)
             && self.gathering.paused_until <= backend.now
             && unit.batch_max == BATCH_UNITS_MAX
             && unit.steps.len() <= STEPS_MAX

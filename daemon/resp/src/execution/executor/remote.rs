@@ -33,7 +33,7 @@ impl Executor {
         let unpacked =
             unpack(backend.now, self.next_owner(backend), &payload, &mut self.remote_units.sources).and_then(
                 |(unit, terms)| {
-                    if !backend.forwards || terms.redelivers != backend.redelivers {
+                    if !backend.forwards() || terms.redelivers != backend.redelivers {
                         Err(Decline::Incompatible)
                     } else if terms.classes != backend.audience.classes() {
                         // One of the daemons has not read the new setting yet.

@@ -6,6 +6,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use haystack_client_core::data::Answer;
 use haystack_wire::Instant;
+use haystack_wire::level::Feature;
+use haystack_wire::level::Feature;
 
 use super::Executor;
 use crate::execution::backend::{Backend, ConnectionId, Deadline, Failure, Reader};
@@ -106,7 +108,11 @@ impl Executor {
         if let Some(key) = unit.unreachable_key(backend).filter(|_| stage != Stage::Probed) {
             return Next::Probe(Probed::Keys, [silent(unit), vec![key.clone()]].concat());
         }
-        if !spans && unit.is_direct() && backend.has_collections && unit.shared_mailbox().is_none() {
+        if !spans
+            && unit.is_direct()
+            && backend.level.has(Feature::Collections)
+            && unit.shared_mailbox().is_none()
+        {
             // The partition's leader orders this write fairly with the turns of jobs, so it need not queue here.
             return Next::Start;
         }

@@ -3,6 +3,8 @@
 use bytes::Bytes;
 use haystack_client_core::data::Answer;
 use haystack_client_core::{Client, Config};
+use haystack_wire::level::Feature;
+use haystack_wire::level::Feature;
 use haystack_wire::message::data::{Item, Observed, OpResult, Response, UNCOMMITTED, Verdict};
 use haystack_wire::rng::Rng;
 
@@ -23,8 +25,12 @@ fn op(line: &'static str) -> Op {
     let table::Kind::Data(definition) = Command::of(&words).unwrap().kind else {
         panic!("no command on data")
     };
-    Op::parse(definition, &words, Context { has_collections: true, value_limit: 99, ..Context::default() })
-        .unwrap()
+    Op::parse(
+        definition,
+        &words,
+        Context { level: Feature::Collections.level(), value_limit: 99, ..Context::default() },
+    )
+    .unwrap()
 }
 
 fn unit(lines: &'static str) -> Unit {

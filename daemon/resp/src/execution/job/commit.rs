@@ -21,6 +21,8 @@
 
 use bytes::Bytes;
 use haystack_client_core::data::{Absences, Answer, Request, Riders};
+use haystack_wire::level::Feature;
+use haystack_wire::level::Feature;
 use haystack_wire::message::data::{Op, Test, Transaction, UNCOMMITTED, Verdict};
 use haystack_wire::message::turn::CommitOptions;
 
@@ -135,7 +137,7 @@ impl Job {
         let transaction = Transaction { conditions, then, otherwise: Vec::new() };
         if publishes {
             self.commit_and_post(cx, transaction)
-        } else if !cx.backend.has_collections
+        } else if !cx.backend.level.has(Feature::Collections)
             && let Some(compact) = self.compact(&transaction)
         {
             self.is_compact = true;
@@ -232,7 +234,7 @@ impl Job {
         riders.is_tentative = self.is_gathered && !cx.backend.mutation.is("SharedCommitWaits");
         riders.absences = if is_unguarded { Absences::new() } else { self.absences() };
         // With a list of receipts, the commit does not wait for other partitions' keys, and the job takes a turn instead.
-        let may_yield = cx.backend.forwards && riders.absences.is_empty();
+        let may_yield = cx.backend.forwards() && riders.absences.is_empty();
         riders.receipts = (may_yield || !receipts.is_empty()).then_some(receipts);
         let owner = Owner::Part(Reader::Job(self.id), 0);
         let is_overwrite = self.found_store_full && self.inputs.only_overwrites(&transaction.then);

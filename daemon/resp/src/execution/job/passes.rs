@@ -11,6 +11,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use haystack_wire::Instant;
+use haystack_wire::level::Feature;
+use haystack_wire::level::Feature;
 use haystack_wire::message::rows::Select;
 
 use super::{Context, Job, Phase, Progress, Purpose, check_key_count, is_contended};
@@ -280,7 +282,7 @@ impl Job {
     }
 
     fn request_missed(&mut self, cx: &mut Context<'_>) -> Progress {
-        let mode = if cx.backend.has_collections { Mode::Peek } else { Mode::Confirmed };
+        let mode = if cx.backend.level.has(Feature::Collections) { Mode::Peek } else { Mode::Confirmed };
         self.supplement_start = cx.now;
         self.effort.begin_read(cx.now);
         let mut wants = Wants::from(&self.evaluation.view.misses.needs);

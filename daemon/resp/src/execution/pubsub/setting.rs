@@ -5,6 +5,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use haystack_client_core::data::{Answer, Request};
 use haystack_wire::Instant;
+use haystack_wire::level::Feature;
+use haystack_wire::level::Feature;
 use haystack_wire::message::data::{Expiry, Observed, Response, Wanted};
 use haystack_wire::message::turn::TurnRequest;
 
@@ -41,7 +43,7 @@ impl Setting {
     }
 
     pub(super) fn run(&mut self, backend: &mut Backend) {
-        if backend.has_collections && self.due.take_if(|due| *due <= backend.now).is_some() {
+        if backend.level.has(Feature::Collections) && self.due.take_if(|due| *due <= backend.now).is_some() {
             // A peek involves only the leader, so it does not keep an idle partition's replicas busy.
             let keys = vec![Wanted { key: KEY, needs_value: true }];
             let request = Request::Turn(TurnRequest::Fetch { is_peek: true, keys, selections: Vec::new() });

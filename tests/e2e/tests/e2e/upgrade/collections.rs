@@ -5,6 +5,7 @@ use std::fs;
 use std::net::SocketAddr;
 
 use haystack_e2e::ports;
+use haystack_wire::level::{Feature, Level};
 
 use super::durable::{HOUR_MS, NODES, backup, check_operations, read_backup, token};
 use super::*;
@@ -62,10 +63,10 @@ pub(super) fn run(redis: &mut Raw, command: &str) -> String {
 /// Adds an element to a permanent and an expiring key of each type, in each database. Also extends the other data
 /// that the release supports.
 fn extend(from: &Release, redis: &mut Raw, element: usize) {
-    if from.level >= LEVEL_GROUPS {
+    if from.level.has(Feature::ConsumerGroups) {
         groups::extend(redis, element);
     }
-    if from.level >= LEVEL_PATCHES {
+    if from.level.has(Feature::Patches) {
         groups::patch(redis, element);
     }
     for db in DATABASES {
@@ -81,7 +82,8 @@ fn extend(from: &Release, redis: &mut Raw, element: usize) {
 
 /// Reads the keys of [`extend`] without `haystackctl`, and checks their types and times to live.
 fn contents(from: &Release, redis: &mut Raw) -> Vec<String> {
-    let mut values = if from.level >= LEVEL_GROUPS { groups::contents(redis) } else { Vec::new() };
+    let mut values =
+        if from.level.has(Feature::ConsumerGroups) { groups::contents(redis) } else { Vec::new() };
     for db in DATABASES {
         run(redis, &format!("SELECT {db}"));
         for (name, _, read) in TYPES {
@@ -182,12 +184,12 @@ fn check_rolling_upgrade_and_rollback(from: &Release) {
             extend(from, &mut redis, step);
             extend(from, &mut reference, step);
             assert_eq!(contents(from, &mut connect(ports[2])), contents(from, &mut reference), "step {step}");
-            if from.level >= LEVEL_GROUPS {
+            if from.level.has(Feature::ConsumerGroups) {
                 groups::check_dates(&mut connect(ports[2]), 0);
             }
         }
         ["queue-4", "queue-7"].iter().for_each(|queue| await_redelivery(ports[0], queue));
-        assert_eq!(cluster.ask(&["status"])["feature_level"]["current"], from.level);
+        assert_eq!(cluster.ask(&["status"])["feature_level"]["current"], from.level.number());
     });
     // Peers would rebuild a replica that is unreadable or has diverged, with no visible data loss.
     for log in NODES.map(|name| cluster.log(name)) {
@@ -262,7 +264,7 @@ fn check_stored_data(from: &Release, writer: fn(&str) -> PathBuf, reader: fn(&st
     // A start deletes every checkpoint that it does not use.
     assert!(checkpoint.exists() && !source.log("n1").contains("quarantine"));
 
-    if from.level >= LEVEL_GROUPS {
+    if from.level.has(Feature::ConsumerGroups) {
         groups::check_dates(&mut connect(port), 0);
     }
 
@@ -276,7 +278,7 @@ fn check_stored_data(from: &Release, writer: fn(&str) -> PathBuf, reader: fn(&st
     // All clusters run at once, so that their claims time out together.
     for (cluster, port, origin) in &opened {
         assert!(contents(from, &mut connect(*port)) == expected, "{origin}");
-        if from.level >= LEVEL_GROUPS {
+        if from.level.has(Feature::ConsumerGroups) {
             // Backups and dumps hold the remaining time instead of the date.
             groups::check_dates(&mut connect(*port), HOUR_MS / 2);
         }
@@ -292,7 +294,7 @@ fn raising_the_level_keeps_the_data_and_ends_rollbacks() {
     extend(&THIRD, &mut connect(port), 1);
     let expected = contents(&THIRD, &mut connect(port));
     cluster.use_haystackd(binary("haystackd"));
-    for previous in [THIRD.level, LEVEL_MAX] {
+    for previous in [THIRD.level, Level::LATEST] {
         cluster.stop("n1");
         cluster.start_all();
         if previous == THIRD.level {
@@ -300,7 +302,10 @@ fn raising_the_level_keeps_the_data_and_ends_rollbacks() {
             assert!(refusal.contains("need feature level 5") && refusal.ends_with(":0"), "{refusal}");
         }
         let raised = Ctl::new(binary("haystackctl"), &cluster).json("upgrade finalize");
-        assert!(raised["previous_level"] == previous && raised["level"] == LEVEL_MAX, "{raised}");
+        assert!(
+            raised["previous_level"] == previous.number() && raised["level"] == Level::LATEST.number(),
+            "{raised}"
+        );
         assert_eq!(contents(&THIRD, &mut connect(port)), expected);
     }
     cluster.stop("n1");
@@ -315,7 +320,7 @@ fn raising_the_level_keeps_the_data_and_ends_rollbacks() {
 fn checkpoint(from: &Release, cluster: &Cluster, ctl: &Ctl) -> PathBuf {
     ctl.ok("split 1 --wait");
     let mut names = TYPES.map(|(name, ..)| name).to_vec();
-    if from.level >= LEVEL_GROUPS {
+    if from.level.has(Feature::ConsumerGroups) {
         names.extend(groups::KEYS);
     }
     let is_complete = |path: &PathBuf| {

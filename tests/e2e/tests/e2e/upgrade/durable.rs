@@ -3,6 +3,9 @@
 use std::cell::Cell;
 use std::collections::BTreeMap;
 
+use haystack_wire::level::Level;
+use haystack_wire::level::Level;
+
 use super::*;
 
 pub(super) const NODES: [&str; 3] = ["n1", "n2", "n3"];
@@ -105,7 +108,7 @@ fn a_rolling_upgrade_under_load_can_be_rolled_back_until_it_is_finalized() {
             let said = text(&feed(&mut new.command(line), input.as_bytes()).stderr);
             assert!(said.contains("level 4") && said.contains("upgrade finalize"), "{line}: {said}");
         }
-        assert_eq!(new.json("upgrade finalize")["level"], LEVEL_MAX);
+        assert_eq!(new.json("upgrade finalize")["level"], Level::LATEST.number());
         for (line, input) in &beyond_level_3 {
             poll("the level to reach the leader", || {
                 feed(&mut new.command(line), input.as_bytes()).status.success().then_some(())

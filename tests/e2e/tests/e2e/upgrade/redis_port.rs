@@ -5,6 +5,8 @@ use std::process::Stdio;
 
 use haystack_e2e::ports;
 use haystack_e2e::process::Process;
+use haystack_wire::level::Level;
+use haystack_wire::level::Level;
 
 use super::*;
 use crate::redis_port::raw::{self, Raw};
@@ -68,7 +70,7 @@ fn check_upgrade(from: &Release, check: impl Fn(&mut Raw)) {
     let said = text(&refused.stderr);
     assert!(refused.status.code() == Some(3) && said.contains(RESERVED) && said.contains("Rename"), "{said}");
     ctl.ok(&format!("delete {RESERVED}"));
-    assert_eq!(ctl.json("upgrade finalize")["level"], LEVEL_MAX);
+    assert_eq!(ctl.json("upgrade finalize")["level"], Level::LATEST.number());
     for redis in &mut clients {
         poll("the level to reach the daemon", || redis.pipeline("HSET h f v").starts_with(':').then_some(()));
         assert!(redis.pipeline("GET h").starts_with("-WRONGTYPE"));

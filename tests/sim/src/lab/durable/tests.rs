@@ -6,6 +6,8 @@ use haystack_core::mutation::Mutations;
 use haystack_core::storage::{self, DATA, IDENTITY};
 use haystack_kit::{Disk, Rot};
 use haystack_wire::ids::{GroupId, HistoryId};
+use haystack_wire::level::Level;
+use haystack_wire::level::Level;
 use haystack_wire::message::admin::AdminRequest;
 use haystack_wire::message::plan::Order;
 use haystack_wire::rng::Rng;
@@ -400,7 +402,7 @@ fn any_dead_node_can_be_removed() {
 fn older_release_refuses_to_inspect_data_written_at_a_higher_feature_level() {
     let sim = start(1, scenario(3, 1));
     let mut config = daemon_config(&sim.world, 0);
-    config.feature_level -= 1;
+    config.feature_level = Level::LATEST.previous();
     let result = storage::inspect(&mut Files(&mut sim.world.disks[0].files.synced()), DATA, &config);
     assert_eq!(result.err(), Some(storage::Error::Newer { path: DATA.to_owned() }));
 }

@@ -12,7 +12,9 @@ use haystack_core::config::SplitLimits;
 use haystack_core::mutation::Mutations;
 use haystack_resp::Reply;
 use haystack_wire::ids::GroupId;
-use haystack_wire::message::caches::{CacheRule, LEVEL_CACHES, Policy, Scope};
+use haystack_wire::level::Feature;
+use haystack_wire::level::Feature;
+use haystack_wire::message::caches::{CacheRule, Policy, Scope};
 use haystack_wire::message::data::{Action, Expiry, Transaction};
 use haystack_wire::message::plan::Order;
 use haystack_wire::message::shared::Change;
@@ -51,7 +53,7 @@ fn scenario(seed: u64, nodes: usize, degree: u32, partitions: u32) -> Scenario {
 fn start(seed: u64, scenario: Scenario, mutations: Mutations) -> Result<Cluster, Violation> {
     let mut sim = lab::start(seed, scenario, mutations)?;
     sim.await_state("caches exist", |world| {
-        world.record.references.directory().mode().level >= LEVEL_CACHES
+        world.record.references.directory().mode().level.has(Feature::Caches)
     })?;
     Ok(sim)
 }

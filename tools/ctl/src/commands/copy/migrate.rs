@@ -19,11 +19,10 @@ mod url;
 
 use haystack_client::AdminTarget;
 use haystack_wire::database::Database;
-use haystack_wire::layout::stream::groups::LEVEL_GROUPS;
+use haystack_wire::level::Feature;
+use haystack_wire::level::Feature;
 use haystack_wire::message::client::VALUE_LIMIT;
-use haystack_wire::message::data::LEVEL_DATES;
 use haystack_wire::message::large::LARGE_VALUE_LIMIT;
-use haystack_wire::message::rows::LEVEL_COLLECTIONS;
 
 use super::collections::NEEDS_LEVEL;
 use crate::cli::Migration;
@@ -108,7 +107,7 @@ fn check_cluster(direction: Direction, remote: &Remote, context: &Context) -> Re
     }
     let status = connection.status_of(AdminTarget::Any);
     let status = status.map_err(|error| context.failure(&error, false))?;
-    if Levels::current(&status) < Some(LEVEL_COLLECTIONS) {
+    if !Levels::current(&status).has(Feature::Collections) {
         return Err(
             Failure::new(Exit::Refused, NEEDS_LEVEL).prefixed(&format!("cannot {}", direction.verb()))
         );
@@ -117,7 +116,7 @@ fn check_cluster(direction: Direction, remote: &Remote, context: &Context) -> Re
     Ok(Limits {
         // The cluster may hold values from a time when its limit was higher, and an export reads them back from Redis.
         value_bytes: direction.pick(value_limit, LARGE_VALUE_LIMIT),
-        allows_dates: Levels::current(&status) >= Some(LEVEL_DATES),
-        allows_groups: Levels::current(&status) >= Some(LEVEL_GROUPS),
+        allows_dates: Levels::current(&status).has(Feature::Dates),
+        allows_groups: Levels::current(&status).has(Feature::ConsumerGroups),
     })
 }

@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use haystack_client::{AdminReply, Connection, GroupId, NodeId};
+use haystack_wire::level::Feature;
+use haystack_wire::level::Feature;
 use haystack_wire::message::admin::ReplicaReport;
-use haystack_wire::message::maintenance::LEVEL_DATA;
 
 use super::target;
 use crate::clock::{self, Limit};
@@ -44,7 +45,7 @@ impl Quarantine {
             let mut is_complete = true;
             // Nodes that have finished are asked again too, so that they keep the replicas in memory.
             found.retain(|node, reports| {
-                let is_supported = view.condition(Some(*node)).is_some_and(|condition| condition.supported > LEVEL_DATA);
+                let is_supported = view.condition(Some(*node)).is_some_and(|condition| condition.supported.has(Feature::Quarantine));
                 let reply = match is_supported {
                     true => connection.read_quarantine(target(view, connection, *node)),
                     false => Ok(AdminReply::Refused("it runs version 0.1.0".to_owned())),

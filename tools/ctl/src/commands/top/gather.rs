@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, VecDeque};
 
 use haystack_client::{AdminTarget, Connection, Error, GroupId, NodeId, NodeStatus, Refusal};
 use haystack_status::{Levels, View};
-use haystack_wire::message::inspection::{
-    Activity, Findings, KeySize, LEVEL_INSPECTION, Question, RANKING_MAX,
-};
+use haystack_wire::level::Feature;
+use haystack_wire::level::Feature;
+use haystack_wire::message::inspection::{Activity, Findings, KeySize, Question, RANKING_MAX};
 
 const SILENT: &str = "did not answer";
 const TOO_OLD: &str = "runs an older release";
@@ -35,9 +35,9 @@ struct Interview {
 
 /// The daemon through which to ask a node, or why it cannot be asked.
 fn route(view: &View, row: &NodeStatus) -> Result<AdminTarget, &'static str> {
-    let level = Levels::current(&view.base).unwrap_or(0);
+    let level = Levels::current(&view.base);
     let understands =
-        |node| view.condition(node).map_or(level, |it| it.supported.max(level)) >= LEVEL_INSPECTION;
+        |node| view.condition(node).map_or(level, |it| it.supported.max(level)).has(Feature::Inspection);
     if !row.up {
         Err(SILENT)
     } else if !understands(row.node) {

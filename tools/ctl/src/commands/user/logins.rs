@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use haystack_client::Connection;
 use haystack_status::View;
+use haystack_wire::level::Feature;
+use haystack_wire::level::Feature;
 use haystack_wire::message::inspection::{Findings, Question, RedisCommand};
-use haystack_wire::message::maintenance::LEVEL_IDENTITY;
 
 use crate::output::count;
 
@@ -31,7 +32,7 @@ impl Logins {
         let mut logins = Self::default();
         let mut pending = BTreeMap::new();
         for row in view.members().filter(|row| !view.is_superseded(row)) {
-            let can_tell = view.condition(row.node).is_some_and(|it| it.supported >= LEVEL_IDENTITY);
+            let can_tell = view.condition(row.node).is_some_and(|it| it.supported.has(Feature::LoginCounts));
             let submit =
                 |node| connection.submit_inspection(view.admin_target(), node, question.clone()).ok();
             match row.node.filter(|_| can_tell).and_then(submit) {

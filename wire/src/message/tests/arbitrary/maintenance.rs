@@ -1,6 +1,7 @@
 //! Proptest strategies for profiles, audits and maintenance requests.
 
 use super::*;
+use crate::level::Level;
 use crate::message::maintenance::{ClusterMode, DiskState, Maintenance, Profile, Restore, SyncMark};
 use crate::message::splitting::SplitSettings;
 
@@ -23,7 +24,7 @@ pub(super) fn mode() -> impl Strategy<Value = ClusterMode> {
         .prop_map(|(auto_split, partition_size)| SplitSettings { auto_split, partition_size });
     (amount32(), option::of(restore), splitting, option::of(0..=LEASE_MAX)).prop_map(
         |(level, restore, splitting, read_lease_ms)| ClusterMode {
-            level,
+            level: Level::new(level),
             restore,
             splitting,
             read_lease_ms,
@@ -40,7 +41,7 @@ fn profile() -> impl Strategy<Value = Profile> {
     let disk = select(vec![DiskState::Healthy, DiskState::Low, DiskState::Full, DiskState::Stalled]);
     let marks = (option::of(sync_mark()), option::of(sync_mark()));
     (
-        amount32(),
+        amount32().prop_map(Level::new),
         option::of(cluster()),
         epoch(),
         mode(),

@@ -2,6 +2,8 @@
 
 use super::*;
 use crate::ids::ClusterId;
+use crate::level::Level;
+use crate::level::Level;
 use crate::message::actions::{Action, ActionRecord};
 use crate::message::details::{Details, NodeDetails};
 use crate::message::health::{Concern, Finding};
@@ -35,7 +37,7 @@ pub(super) fn clients() -> Vec<(ClientMessage, &'static str)> {
 #[test]
 fn details_and_actions_match_golden_bytes() {
     let about = NodeDetails {
-        condition: Some(Condition::healthy(7)),
+        condition: Some(Condition::healthy(Level::new(7))),
         memory: Some(MemoryUsage { used: 1, limit: 2 }),
         footprint: Some(Footprint { resident: 1, ceiling: 2, is_near_ceiling: true }),
         redis_load: Some(RedisLoad::default()),
@@ -106,5 +108,5 @@ fn the_stored_state_of_level_7_matches_golden_bytes() {
         "404d 00 00 03 09 00*4 01 11 01 07*16 02 04 01 01 73 09 \
          03 21 01 08 01 01 68 01 02 03 01 00 02 09 01 09 01 68 00 01 70 01 00 03 06 01 09 01 68 01 6d 04 01 01 00 00",
     )]);
-    check(&[(ClusterMode { level: 7, awaits_restore: true, ..ClusterMode::default() }, "07 08")]);
+    check(&[(ClusterMode { level: Level::new(7), awaits_restore: true, ..ClusterMode::default() }, "07 08")]);
 }

@@ -1,6 +1,8 @@
 //! Golden samples of profiles, audits and maintenance requests.
 
 use super::*;
+use crate::level::Level;
+use crate::level::Level;
 use crate::message::maintenance::{ClusterMode, DiskState, Maintenance, Profile, Restore, SyncMark};
 use crate::message::splitting::SplitSettings;
 
@@ -8,7 +10,7 @@ use crate::message::splitting::SplitSettings;
 pub(super) const MARK: SyncMark = SyncMark { boot: Boot(1000), batches: 9 };
 /// Encodes as `02 01 0102030405060708 03 bb*16`.
 pub(super) const RESTORING: ClusterMode = ClusterMode {
-    level: 2,
+    level: Level::new(2),
     restore: Some(Restore { backup: NONCE, history: HistoryId(3), client: B }),
     splitting: SplitSettings { auto_split: false, partition_size: None },
     read_lease_ms: None,
@@ -45,7 +47,7 @@ pub(super) fn clients() -> Vec<(ClientMessage, String)> {
 
 pub(super) fn peers() -> Vec<(PeerMessage, String)> {
     let first = Profile {
-        supported: 2,
+        supported: Level::new(2),
         cluster: None,
         epoch: Epoch(0),
         mode: ClusterMode::default(),
@@ -58,7 +60,7 @@ pub(super) fn peers() -> Vec<(PeerMessage, String)> {
         witnessed: None,
     };
     let later = Profile {
-        supported: 3,
+        supported: Level::new(3),
         cluster: Some(CLUSTER),
         epoch: Epoch(7),
         mode: RESTORING,

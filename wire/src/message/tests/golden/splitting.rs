@@ -1,6 +1,8 @@
 //! Golden samples of load reports and split settings.
 
 use super::*;
+use crate::level::Level;
+use crate::level::Level;
 use crate::message::maintenance::ClusterMode;
 use crate::message::splitting::{
     Distribution, LoadReport, Oversized, PartitionReport, SplitReason, SplitSetting, SplitSettings,
@@ -42,7 +44,7 @@ pub(super) fn peers() -> [(PeerMessage, String); 4] {
 #[test]
 fn split_settings_and_reasons_match_golden_bytes() {
     use SplitReason::{Balance, Load, Manual, Nodes, Size, Watchers};
-    let mode = ClusterMode { level: 4, splitting: SETTINGS, ..maintenance::RESTORING };
+    let mode = ClusterMode { level: Level::new(4), splitting: SETTINGS, ..maintenance::RESTORING };
     check(&[
         (mode, "04 03 0102030405060708 03 bb*16 01 01 404d"),
         (ClusterMode { restore: None, ..mode }, "04 02 01 01 404d"),

@@ -15,12 +15,13 @@
 
 use haystack_wire::frame::Class;
 use haystack_wire::ids::NodeId;
+use haystack_wire::level::{Feature, Level};
 use haystack_wire::link::LinkId;
 use haystack_wire::message::PeerMessage;
 use haystack_wire::message::copies::Inventory;
 use haystack_wire::message::directory::{AUTO_PARTITIONS, BootstrapProposal, PartitionMap};
-use haystack_wire::message::maintenance::{ClusterMode, LEVEL_IDENTITY, Mandate};
-use haystack_wire::message::splitting::{LEVEL_SPLITTING, SplitSettings};
+use haystack_wire::message::maintenance::{ClusterMode, Mandate};
+use haystack_wire::message::splitting::SplitSettings;
 use slog::warn;
 
 use super::Cluster;
@@ -60,7 +61,7 @@ impl Cluster {
     pub(super) fn offer_first_map(&mut self, cx: &mut Context<'_>, list: &BootstrapProposal) {
         self.inventories.retain(|node, _| list.founders.iter().any(|founder| founder.node == *node));
         let levels = list.founders.iter().map(|founder| self.profiles.supported_by(founder.node));
-        let mut level = levels.fold(self.config.feature_level, u32::min);
+        let mut level = levels.fold(self.config.feature_level, Level::min);
         // A fork inherits the settings of the original cluster, as it inherits the partitions.
         let splitting = match self.inventories.values().max_by_key(|inventory| inventory.epoch) {
             Some(newest) => newest.splitting,
@@ -70,12 +71,12 @@ impl Cluster {
         };
         if splitting != SplitSettings::default() {
             // Members that agreed on `auto` or on a fork support this level, even if their profiles have not arrived.
-            level = level.max(LEVEL_SPLITTING);
+            level = level.with(Feature::Splitting);
         }
         // Members that agreed on a restore have all shown by their mandates that they support its level.
         let awaits_restore = Creation::of(list.cluster).is_some_and(|it| it.mandate == Mandate::Restore);
         if awaits_restore {
-            level = level.max(LEVEL_IDENTITY);
+            level = level.with(Feature::Mandates);
         }
         let mode = ClusterMode { level, splitting, awaits_restore, ..ClusterMode::default() };
         let map = match self.inventories.is_empty() {

@@ -5,9 +5,11 @@ use std::time::Duration;
 
 use haystack_wire::Instant;
 use haystack_wire::ids::{GroupId, NodeId};
+use haystack_wire::level::Feature;
+use haystack_wire::level::Feature;
 use haystack_wire::link::LinkId;
 use haystack_wire::message::PeerMessage;
-use haystack_wire::message::gateways::{GatewayReport, LEVEL_GATEWAYS};
+use haystack_wire::message::gateways::GatewayReport;
 use haystack_wire::message::health::Fitness;
 use haystack_wire::message::membership::MemberState;
 
@@ -110,7 +112,7 @@ impl Gateways {
             |node| report != GatewayReport::default() && (is_impaired(self.me) || is_impaired(node));
         let lacks_report = |(link, node): &(LinkId, NodeId)| {
             (self.sent.get(link).copied().unwrap_or_default() != report || is_doubtful(*node))
-                && profiles.supported_by(*node) >= LEVEL_GATEWAYS
+                && profiles.supported_by(*node).has(Feature::GatewayReports)
         };
         let may_repeat = self.next_repeat <= cx.now;
         for (link, node) in cx.transport.peers().filter(lacks_report).collect::<Vec<_>>() {

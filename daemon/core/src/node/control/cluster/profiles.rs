@@ -3,12 +3,11 @@
 
 use haystack_wire::frame::Class;
 use haystack_wire::ids::{ClusterId, Epoch, NodeId};
+use haystack_wire::level::{Feature, Level};
 use haystack_wire::link::LinkId;
 use haystack_wire::message::PeerMessage;
 use haystack_wire::message::directory::{NODES_LIMIT, PartitionMap};
-use haystack_wire::message::maintenance::{
-    ClusterMode, Condition, DiskState, LEVEL_MIN, LEVEL_RESTORE, Profile, SyncMark,
-};
+use haystack_wire::message::maintenance::{ClusterMode, Condition, DiskState, Profile, SyncMark};
 use haystack_wire::sorted::SortedMap;
 use haystack_wire::storage::{PeerFacts, Witness};
 
@@ -28,7 +27,7 @@ struct Peer {
 #[derive(Debug)]
 pub(in crate::node) struct Profiles {
     me: NodeId,
-    supported: u32,
+    supported: Level,
     cluster: Option<ClusterId>,
     /// The newest known mode, and an epoch at which it was in force.
     mode: ClusterMode,
@@ -38,7 +37,7 @@ pub(in crate::node) struct Profiles {
 }
 
 impl Profiles {
-    pub(super) fn new(me: NodeId, supported: u32) -> Self {
+    pub(super) fn new(me: NodeId, supported: Level) -> Self {
         Self {
             me,
             supported,
@@ -133,14 +132,14 @@ impl Profiles {
         self.marks.get(&node).copied()
     }
 
-    /// The highest feature level that a node is known to support. A durable node supports at least `LEVEL_RESTORE`,
+    /// The highest feature level that a node is known to support. A durable node supports at least `Feature::Profiles`,
     /// even if its profile has not arrived.
-    pub(in crate::node) fn supported_by(&self, node: NodeId) -> u32 {
+    pub(in crate::node) fn supported_by(&self, node: NodeId) -> Level {
         match self.peers.get(&node).and_then(|peer| peer.received) {
             _ if node == self.me => self.supported,
             Some(profile) => profile.supported,
-            None if node.is_durable() => LEVEL_RESTORE,
-            None => LEVEL_MIN,
+            None if node.is_durable() => Feature::Profiles.level(),
+            None => Level::FIRST,
         }
     }
 
@@ -180,7 +179,7 @@ impl Profiles {
     /// Sends this node's profile to each peer if it has changed. A peer too old to understand profiles gets only the
     /// first one.
     fn send(&mut self, cx: &mut Context<'_>) {
-        if self.supported == LEVEL_MIN {
+        if !self.supported.has(Feature::Profiles) {
             return;
         }
         let Self { cluster, epoch, mode, .. } = *self;

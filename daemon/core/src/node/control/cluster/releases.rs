@@ -27,14 +27,14 @@ impl Cluster {
             cx.transport.peers().map(|(_, node)| node).filter(|node| cx.transport.hears(cx.now, *node));
         for node in peers.chain([self.me()]) {
             let supported = self.profiles.supported_by(node);
-            if supported >= level {
+            if supported.includes(level) {
                 continue;
             }
             let mut due = previous.get(&node).copied().unwrap_or(cx.now + GRACE);
             if due <= cx.now {
                 due = cx.now + REPEAT_PERIOD;
                 warn!(self.log, "node refused: its release is too old for the cluster's feature level; upgrade and restart it";
-                    "peer" => self.names.describe(node), "supported_level" => supported, "cluster_level" => level);
+                    "peer" => self.names.describe(node), "supported_level" => supported.number(), "cluster_level" => level.number());
             }
             self.outdated.insert(node, due);
         }

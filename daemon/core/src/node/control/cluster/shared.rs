@@ -37,12 +37,14 @@ use haystack_wire::Instant;
 use haystack_wire::frame::Class;
 use haystack_wire::ids::{ClusterId, GroupId, NodeId};
 use haystack_wire::keys::KeyRing;
+use haystack_wire::level::Feature;
+use haystack_wire::level::Feature;
 use haystack_wire::link::{Features, LinkId};
 use haystack_wire::message::PeerMessage;
 use haystack_wire::message::caches::CacheRules;
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::health::{Concern, Finding};
-use haystack_wire::message::maintenance::{LEVEL_IDENTITY, Mandate};
+use haystack_wire::message::maintenance::Mandate;
 use haystack_wire::message::shared::{
     BackupVerdict, Backups, Holding, LocalConfig, Reading, SharedConfig, SharedMessage,
 };
@@ -309,7 +311,8 @@ impl Cluster {
         let live = Vec::from_iter(members.map(|member| (member.node, member.name.as_str())));
         let created_ms = self.id().and_then(Creation::of).map_or(0, |creation| creation.unix_ms);
         // Below this level, a cluster whose backups are off looks like one whose timer has never run.
-        let is_expected = self.config.expects_backups && self.profiles.mode().level >= LEVEL_IDENTITY;
+        let is_expected =
+            self.config.expects_backups && self.profiles.mode().level.has(Feature::ExtendedConfig);
         self.shared.shared.backup_verdict(created_ms, is_expected, &live)
     }
 
@@ -355,7 +358,8 @@ impl Cluster {
         let is_member = copy.version_of(peer).is_some();
         match message {
             // A release that is too old for the cluster's level may have brought its copy from another cluster.
-            SharedMessage::Holding(_) if self.profiles.supported_by(from) < cx.worker.mode().level => {}
+            SharedMessage::Holding(_)
+                if !self.profiles.supported_by(from).includes(cx.worker.mode().level) => {}
             SharedMessage::Holding(holding) => {
                 copy.peers.entry(from).and_modify(|peer| peer.received = Some(holding));
             }

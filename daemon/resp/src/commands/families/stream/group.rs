@@ -7,6 +7,8 @@ use std::ops::Range;
 use bytes::Bytes;
 use haystack_wire::layout::stream::Id;
 use haystack_wire::layout::stream::groups::{Consumer, Group, NAME_BYTES_MAX, Pending, Prefix, id_of};
+use haystack_wire::level::Feature;
+use haystack_wire::level::Feature;
 use haystack_wire::message::rows::{Index, Row, Select};
 
 use super::ids;
@@ -39,7 +41,7 @@ pub(super) fn check_name(name: &[u8]) -> Result<(), Reply> {
 
 /// Refuses to create a group that some daemon may not know.
 pub(super) fn check_level(context: Context) -> Result<(), Reply> {
-    if context.has_large_values {
+    if context.level.has(Feature::ConsumerGroups) {
         return Ok(());
     }
     Err(Limit::FeatureLevel.error(

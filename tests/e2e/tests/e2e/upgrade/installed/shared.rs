@@ -3,7 +3,8 @@
 use std::os::unix::fs::PermissionsExt as _;
 use std::process::Output;
 
-use haystack_wire::message::shared::LEVEL_SHARED;
+use haystack_wire::level::Feature;
+use haystack_wire::level::Feature;
 
 use super::*;
 
@@ -109,7 +110,7 @@ fn check_shared_configuration(from: &Release) {
     };
     assert_eq!(query(&mut hosts[0].login(), "SET kept value"), Ok(()));
 
-    let has_schedule = from.level >= LEVEL_SHARED;
+    let has_schedule = from.level.has(Feature::SharedConfig);
     if has_schedule {
         let old = |line| {
             write_files(
@@ -126,8 +127,11 @@ fn check_shared_configuration(from: &Release) {
 
     cluster.use_haystackd(binary("haystackd"));
     for (name, host) in NODES.iter().zip(&hosts) {
-        if from.level < LEVEL_SHARED {
+        if !from.level.has(Feature::SharedConfig) {
             refuses("n1/cluster.key", "user add web", "upgrade finalize");
+        }
+        if !from.level.has(Feature::Caches) {
+            refuses("n1/cluster.key", "cache add --db 1", "needs feature level 7");
         }
         ctl("rolling-check --wait --timeout 120");
         cluster.stop(name);

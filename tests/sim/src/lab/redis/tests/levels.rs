@@ -1,7 +1,8 @@
 //! A gateway that has not learned of feature level 4 must not take a collection for an empty string.
 
+use haystack_wire::level::Feature;
+use haystack_wire::level::Feature;
 use haystack_wire::message::data::LEVEL_3_OPERATIONS_MAX;
-use haystack_wire::message::maintenance::LEVEL_DATA;
 
 use super::*;
 use crate::redis::replies::number;
@@ -10,7 +11,7 @@ use crate::redis::replies::number;
 fn start(seed: u64) -> Cluster {
     let mut sim = lab::start(seed, scenario(seed, 2, Mutations::none()), Mutations::none()).unwrap();
     assert_eq!(summary(&ask(&mut sim, 0, commands("SET t:empty ; RPUSH t:list a b"))), "2");
-    configure(&mut sim, |gateways| gateways.assumed_level = Some(LEVEL_DATA));
+    configure(&mut sim, |gateways| gateways.assumed_level = Some(Feature::Transactions.level()));
     sim
 }
 

@@ -19,9 +19,10 @@ use std::time::Duration;
 
 use haystack_client::ClusterId;
 use haystack_status::{Omission, awaits_restore, caches};
+use haystack_wire::level::Feature;
+use haystack_wire::level::Feature;
 use haystack_wire::message::caches::CacheRules;
 use haystack_wire::message::ledger::{Ledger, Period};
-use haystack_wire::message::maintenance::LEVEL_IDENTITY;
 use haystack_wire::message::shared::{Backups, Change, SharedConfig};
 use serde_json::json;
 
@@ -53,12 +54,12 @@ const ROOM_INTERVAL: Duration = Duration::from_millis(20);
 /// If a backup was due, and is not complete, verified, copied and recorded.
 pub(super) fn run(asked: &Backup, context: &Context) -> Result<Exit, Failure> {
     let settings = Settings::read(&asked.file);
-    let (mut editor, view) = Editor::open_with_view(context)
+    let (mut editor, view) = Editor::open_with_view(context, Feature::SharedConfig)
         .map_err(|failure| settings.as_ref().err().cloned().unwrap_or(failure))?;
     if awaits_restore(&view.base) {
         return report(context, "no backup is due while the cluster awaits its restore", None);
     }
-    let host = (Levels::current(&view.base) >= Some(LEVEL_IDENTITY))
+    let host = (Levels::current(&view.base).has(Feature::ExtendedConfig))
         .then(|| Host::with_config(asked.config_dir(), &view));
     let reported =
         host.as_ref().map(|host| report_host(&mut editor, host, settings.as_ref(), &view)).transpose();

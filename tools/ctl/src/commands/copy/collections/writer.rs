@@ -11,7 +11,8 @@ use haystack_client::{AdminTarget, Connection, Error, OpId, Refusal, Ticket, Ver
 use haystack_elements::Roster;
 use haystack_status::Levels;
 use haystack_wire::layout::part::Part;
-use haystack_wire::layout::stream::groups::LEVEL_GROUPS;
+use haystack_wire::level::Feature;
+use haystack_wire::level::Feature;
 use haystack_wire::message::data::{
     Action, Condition, Expiry, OpResult, Response, Test, Transaction, Verdict, Wanted,
 };
@@ -102,7 +103,7 @@ impl Writer {
         {
             // An earlier release would store the rows, and lose them later.
             self.allows_groups = Some(connection.status_of(AdminTarget::Any).and_then(|status| {
-                (Levels::current(&status) >= Some(LEVEL_GROUPS))
+                (Levels::current(&status).has(Feature::ConsumerGroups))
                     .then_some(())
                     .ok_or(Error::Refused(Refusal::Malformed))
             }));

@@ -5,7 +5,9 @@ use haystack_elements::{Element, elements_of};
 use haystack_wire::codec::VARINT_MAX;
 use haystack_wire::database::Database;
 use haystack_wire::layout::part::Part;
-use haystack_wire::layout::size::{LEVEL_PACKED, Size, estimate};
+use haystack_wire::layout::size::{Size, estimate};
+use haystack_wire::level::Feature;
+use haystack_wire::level::Feature;
 use haystack_wire::message::client::VALUE_LIMIT;
 use haystack_wire::message::data::LEVEL_3_TTL_MAX_MS;
 use haystack_wire::message::memory::MemoryUsage;
@@ -63,7 +65,7 @@ impl Share {
 
     /// What the records count in the cluster of the daemon that sent `status`.
     fn memory(self, status: &Status) -> u64 {
-        let is_packed = Levels::current(status).is_some_and(|level| level >= LEVEL_PACKED);
+        let is_packed = Levels::current(status).has(Feature::PackedRecords);
         if is_packed { self.packed } else { self.size.unpacked() }
     }
 }

@@ -2,7 +2,8 @@
 
 use haystack_client::ClusterId;
 use haystack_status::{END_ISOLATION, awaits_restore};
-use haystack_wire::message::maintenance::LEVEL_IDENTITY;
+use haystack_wire::level::Feature;
+use haystack_wire::level::Feature;
 use haystack_wire::message::shared::{BACKUP_ISOLATION, InheritedCopy};
 
 use super::saved::Saved;
@@ -23,7 +24,7 @@ pub(super) fn isolate(
     let copy = saved.map(Saved::copy).or_else(|| awaits_restore(&view.base).then_some(InheritedCopy::ANY));
     let Some(copy) = copy.filter(|_| view.base.cluster != Some(original)) else { return Ok(None) };
     let may_copy = copy != InheritedCopy::NONE;
-    if Levels::current(&view.base) < Some(LEVEL_IDENTITY) {
+    if !Levels::current(&view.base).has(Feature::ExtendedConfig) {
         return Ok(may_copy.then(|| {
             "warning: if this is a rehearsal, remove `copy` from each host's backup.conf now. Otherwise old data becomes \
              the newest backup in the original cluster's storage"

@@ -10,14 +10,12 @@ use haystack_client::{
     AdminReply, AdminTarget, Connection, GroupStatus, Maintenance, NodeStatus, SlotRange, Status,
 };
 use haystack_status::awaits_restore;
-use haystack_wire::history::{LEVEL_TIMED, TIMED_MIN, counted_at, covering, first_of};
+use haystack_wire::history::{TIMED_MIN, counted_at, covering, first_of};
 use haystack_wire::ids::HistoryId;
-use haystack_wire::layout::stream::groups::LEVEL_GROUPS;
+use haystack_wire::level::{Feature, Level};
 use haystack_wire::message::admin::ReplicaReport;
 use haystack_wire::message::directory::{NodeState, Standing};
-use haystack_wire::message::maintenance::{LEVEL_DATA, LEVEL_LIMITS, LEVEL_MIN, LEVEL_RESTORE};
 use haystack_wire::message::plan::Order;
-use haystack_wire::message::rows::LEVEL_COLLECTIONS;
 
 use super::super::backup::source::Source;
 use super::checks::{Sizes, with_wait_advice};
@@ -73,7 +71,7 @@ impl<'a> Target<'a> {
         may_split: bool,
     ) -> Result<(bool, Option<Splits>), Failure> {
         let view = self.look()?;
-        match Levels::current(&view.base) {
+        match Levels::reported(&view.base) {
             None => return Err(too_old(&view, &mut self.connection, self.context)),
             Some(_) => view.founded().map_err(|why| with_wait_advice(why.into()))?,
         }
@@ -91,18 +89,17 @@ impl<'a> Target<'a> {
                 Err(pending) => return Ok(Some(pending)),
             };
             // What a node accepts depends on the level that it knows, including the length of values.
-            let known = |status: &Status| Levels::current(status).unwrap_or(LEVEL_MIN);
-            let current = statuses.iter().map(known).max().unwrap_or(LEVEL_MIN);
-            if let Some(behind) = statuses.iter().find(|status| known(status) < current) {
+            let current = statuses.iter().map(Levels::current).fold(Level::FIRST, Level::max);
+            if let Some(behind) = statuses.iter().find(|status| Levels::current(status) != current) {
                 return Ok(Some(format!("{} has not learned of the feature level", behind.name)));
             }
             let (keys, detail, level) = match sizes.long_lived {
-                keys if sizes.has_groups => (keys, "", LEVEL_GROUPS),
-                keys if sizes.is_typed => (keys, "", LEVEL_COLLECTIONS),
-                0 => (sizes.expiring, "", LEVEL_DATA),
-                keys => (keys, " over 10 years", LEVEL_LIMITS),
+                keys if sizes.has_groups => (keys, "", Feature::ConsumerGroups.level()),
+                keys if sizes.is_typed => (keys, "", Feature::Collections.level()),
+                0 => (sizes.expiring, "", Feature::Transactions.level()),
+                keys => (keys, " over 10 years", Feature::HigherLimits.level()),
             };
-            if (keys > 0 || sizes.is_typed) && current < level {
+            if (keys > 0 || sizes.is_typed) && !current.includes(level) {
                 if sizes.is_typed {
                     return Err(refused(NEEDS_LEVEL));
                 }
@@ -112,7 +109,7 @@ impl<'a> Target<'a> {
                     count(keys, "key")
                 )));
             }
-            if current < LEVEL_RESTORE {
+            if !current.has(Feature::Restores) {
                 return Err(refused(
                     "the cluster's feature level is too low. Run `haystackctl upgrade finalize`",
                 ));
@@ -209,11 +206,12 @@ impl<'a> Target<'a> {
         if let Some(reason) = clocks.doubtful_age().filter(|_| asked.drop_expired) {
             return Err(refused(&reason));
         }
-        let is_timed = statuses.iter().any(|status| Levels::current(status) >= Some(LEVEL_TIMED));
+        let is_timed = statuses.iter().any(|status| Levels::current(status).has(Feature::TimedHistories));
         match (asked.tokens_above, clocks.slow_node(header.created_ms), clocks.local_skew()) {
             (None, ..) if !is_timed => say(&format!(
-                "warning: below feature level {LEVEL_TIMED}, fencing tokens may repeat those issued after an earlier restore or \
-                 forced recovery. To prevent that, restore into an upgraded cluster, or pass --tokens-above"
+                "warning: below feature level {}, fencing tokens may repeat those issued after an earlier restore or \
+                 forced recovery. To prevent that, restore into an upgraded cluster, or pass --tokens-above",
+                Feature::TimedHistories.level()
             )),
             (None, Some(slow), _) => {
                 return Err(refused(&format!(

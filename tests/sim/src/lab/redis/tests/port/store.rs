@@ -11,9 +11,10 @@ use haystack_core::mutation::Mutations;
 use haystack_resp::limits::TIMEOUT;
 use haystack_resp::{Service, Users};
 use haystack_wire::ids::{GroupId, NodeId};
+use haystack_wire::level::Level;
+use haystack_wire::level::Level;
 use haystack_wire::message::admin::AdminRequest;
 use haystack_wire::message::client::DEFAULT_VALUE_LIMIT;
-use haystack_wire::message::maintenance::LEVEL_MAX;
 use haystack_wire::message::plan::Order;
 
 use super::pipe::{Lab, PATIENCE, Pipe, Raw};
@@ -175,7 +176,7 @@ impl Store {
 
     fn await_service(&self) {
         let is_ready = |world: &World| {
-            is_serving(world) && world.record.references.directory().mode().level == LEVEL_MAX
+            is_serving(world) && world.record.references.directory().mode().level == Level::LATEST
         };
         self.until("the cluster to serve", || {
             (0..self.daemons).all(|daemon| self.serves(daemon)) && self.inspect(is_ready)
