@@ -6,7 +6,6 @@ use bytes::{BufMut, Bytes, BytesMut};
 use haystack_wire::codec::{Decode, DecodeError, Encode, Reader, put_varint};
 use haystack_wire::ids::{Epoch, GroupId, NodeId, Slot, ViewId};
 use haystack_wire::level::Level;
-use haystack_wire::level::Level;
 use haystack_wire::message::directory::{GROUPS_LIMIT, NodeInfo, NodeState, PartitionMap, REPLICAS_LIMIT};
 use haystack_wire::message::maintenance::ClusterMode;
 use haystack_wire::message::plan::{PlanId, Purpose, Settings};

@@ -43,7 +43,6 @@ use haystack_wire::codec::Encode as _;
 use haystack_wire::ids::ClusterId;
 use haystack_wire::keys::{KEY_BYTES, KeyId, KeyRing};
 use haystack_wire::level::Feature;
-use haystack_wire::level::Feature;
 use haystack_wire::message::admin::AdminReply;
 use haystack_wire::message::caches::{CacheRules, Scope};
 use haystack_wire::message::shared::{

@@ -30,7 +30,6 @@ use haystack_wire::database::Database;
 use haystack_wire::ids::{Ballot, Boot, ClusterId, GroupId, LinkEnd, NodeId, Slot};
 use haystack_wire::keys::{KeyRing, Rights, Role};
 use haystack_wire::level::Feature;
-use haystack_wire::level::Feature;
 use haystack_wire::link::{Endpoint, Features, LinkId, Transmit};
 use haystack_wire::message::actions::Action;
 use haystack_wire::message::admin::{AdminReply, Status};

@@ -34,7 +34,6 @@ use haystack_wire::Instant;
 use haystack_wire::ids::{ClusterId, Epoch, NodeId};
 use haystack_wire::keys::KeyRing;
 use haystack_wire::level::Level;
-use haystack_wire::level::Level;
 use haystack_wire::message::forward::Forwarded;
 use haystack_wire::message::health::{Concern, Finding, Term};
 use haystack_wire::message::shared::User;

@@ -17,6 +17,7 @@ pub(crate) mod keyspace;
 mod large_edits;
 mod lister;
 pub(crate) mod lookups;
+mod mutations;
 pub(crate) mod obstacles;
 pub(crate) mod orphans;
 mod parking;

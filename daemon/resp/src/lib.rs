@@ -39,7 +39,6 @@ mod id_map;
 mod lane;
 pub mod limits;
 mod locked;
-mod mutation;
 mod protocol;
 
 pub use commands::script;

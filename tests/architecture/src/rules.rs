@@ -29,7 +29,16 @@ const DIRECTIONS: &[(&str, &[&str])] = &[
         ],
     ),
     ("wire/socket", &["haystack-wire"]),
-    ("daemon/resp", &["haystack-wire", "haystack-client-core", "haystack-memory", "haystack-password"]),
+    (
+        "daemon/resp",
+        &[
+            "haystack-wire",
+            "haystack-client-core",
+            "haystack-instrument",
+            "haystack-memory",
+            "haystack-password",
+        ],
+    ),
     ("daemon/script", &["haystack-resp"]),
     (
         "daemon/haystackd",

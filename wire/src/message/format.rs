@@ -11,7 +11,6 @@ use bytes::{BufMut, Bytes};
 use crate::codec::{Decode, DecodeError, Encode, Reader, VARINT_MAX, put_bytes, put_varint, varint_len};
 use crate::ids::{Ballot, Epoch, GroupId, HistoryId, LogIndex, NodeId, SessionId, Slot, Version, ViewId};
 use crate::level::Level;
-use crate::level::Level;
 use crate::rope::Rope;
 use crate::slot::SLOTS;
 

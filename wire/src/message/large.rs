@@ -11,7 +11,6 @@ use super::rows::{Index, SUBKEY_BYTES_MAX};
 use crate::codec::{Encode as _, decode_whole};
 use crate::ids::{LogIndex, SessionId, Slot, Version};
 use crate::level::Feature;
-use crate::level::Feature;
 
 /// The most bytes in a row's value: a hash's longest field and value, and their framing.
 pub const LARGE_ROW_LIMIT: usize = 2 * LARGE_VALUE_LIMIT + 64;

@@ -9,7 +9,6 @@ use super::splitting::{SplitSetting, SplitSettings};
 use crate::codec::{Decode, DecodeError, Encode, Reader};
 use crate::ids::{Boot, ClusterId, Epoch, GroupId, HistoryId, NodeId};
 use crate::level::Level;
-use crate::level::Level;
 
 /// Admin requests added after the first release. They are a separate type because adding variants to `AdminRequest`
 /// would break the client's public API.

@@ -25,7 +25,6 @@ use crate::codec::{DecodeError, decode_whole, encode_whole};
 use crate::ids::ClusterId;
 use crate::keys::{KEY_BYTES, KeyId, KeyRing, Rights};
 use crate::level::Feature;
-use crate::level::Feature;
 pub(super) use codec::NAMED_SETTINGS;
 pub use isolation::{BACKUP_ISOLATION, InheritedCopy};
 pub use verdict::BackupVerdict;

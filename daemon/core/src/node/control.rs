@@ -19,7 +19,6 @@ use std::net::SocketAddr;
 use haystack_wire::Instant;
 use haystack_wire::ids::{Epoch, GroupId, NodeId};
 use haystack_wire::level::Feature;
-use haystack_wire::level::Feature;
 use haystack_wire::link::{Features, LinkId};
 use haystack_wire::message::admin::{AdminReply, AdminRequest, ClusterEvent, ReplicaStatus, Status};
 use haystack_wire::message::gateways::Failover;

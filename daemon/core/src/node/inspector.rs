@@ -4,7 +4,6 @@ use haystack_wire::frame::Class;
 use haystack_wire::ids::NodeId;
 use haystack_wire::keys::Rights;
 use haystack_wire::level::Feature;
-use haystack_wire::level::Feature;
 use haystack_wire::link::LinkId;
 use haystack_wire::message::inspection::{Activity, ClientRate, Findings, KeyRate, Question};
 use haystack_wire::message::{ForwardToken, PeerMessage, ServerMessage};

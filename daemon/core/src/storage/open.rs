@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use haystack_wire::history::covering;
 use haystack_wire::ids::{Boot, ClusterId, GroupId, NodeId};
 use haystack_wire::level::Feature;
-use haystack_wire::level::Feature;
 use haystack_wire::message::copies::Inventory;
 use haystack_wire::message::directory::NodeState;
 use haystack_wire::message::maintenance::SyncMark;

@@ -12,7 +12,6 @@ use haystack_resp::{Handover, Interrupt, Obstacles, Pledge, Pool, Port, Users};
 use haystack_wire::ids::{Epoch, NodeId};
 use haystack_wire::keys::KeyRing;
 use haystack_wire::level::Level;
-use haystack_wire::level::Level;
 use haystack_wire::message::forward::Forwarded;
 use haystack_wire::message::inspection::Findings;
 use mio::Waker;

@@ -3,7 +3,6 @@
 use bytes::Bytes;
 use haystack_wire::database::reserved_prefix;
 use haystack_wire::level::Feature;
-use haystack_wire::level::Feature;
 use haystack_wire::message::client::KEY_LIMIT;
 
 use super::context::Context;

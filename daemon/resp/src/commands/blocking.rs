@@ -291,7 +291,6 @@ impl Internal for Attempt {
 #[cfg(test)]
 mod tests {
     use haystack_wire::level::Feature;
-    use haystack_wire::level::Feature;
 
     use super::*;
     use crate::commands::table::{Command, Kind};

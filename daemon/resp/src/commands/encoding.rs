@@ -36,7 +36,6 @@ impl<'de> Deserialize<'de> for Request {
 #[cfg(test)]
 mod tests {
     use haystack_wire::level::Feature;
-    use haystack_wire::level::Feature;
 
     use super::*;
     use crate::commands::op::Op;

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use haystack_wire::database::Database;
 use haystack_wire::level::Feature;
-use haystack_wire::level::Feature;
 use haystack_wire::message::data::{OpResult, Transaction};
 use serde::{Deserialize, Serialize};
 

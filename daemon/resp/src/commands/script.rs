@@ -460,7 +460,6 @@ impl Scope {
 #[cfg(test)]
 mod tests {
     use haystack_wire::level::Level;
-    use haystack_wire::level::Level;
 
     use super::*;
 

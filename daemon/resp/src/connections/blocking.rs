@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use haystack_client_core::data::Answer;
+use haystack_instrument::mutated;
 use haystack_wire::Instant;
 use haystack_wire::claims::{CLAIM_KEY_OVERHEAD, claim_key};
 use haystack_wire::message::client::KEY_LIMIT;
@@ -225,7 +226,7 @@ impl Connection {
         failure: Option<Failure>,
     ) {
         if let Some(failure @ Failure::Uncertain(Some(uncertain))) = &failure {
-            blocked.uncertain = (!shared.backend.mutation.is("PopRepeated")).then(|| uncertain.clone());
+            blocked.uncertain = (!mutated!(shared.backend, PopRepeated)).then(|| uncertain.clone());
             return self.pause(shared, blocked, failure);
         }
         let findings = std::mem::take(&mut blocked.progress.write().findings);
@@ -278,8 +279,7 @@ impl Connection {
             popped => {
                 self.arrival.begin_work(true);
                 reply.into_iter().for_each(|reply| self.reply_of_any_size(shared, reply));
-                let unsent =
-                    if shared.backend.mutation.is("ClaimClearedEarly") { 0 } else { self.output.len() };
+                let unsent = if mutated!(shared.backend, ClaimClearedEarly) { 0 } else { self.output.len() };
                 popped.into_iter().for_each(|popped| self.deliveries.push(unsent, popped));
                 self.deliveries.failures = shared.failures();
             }

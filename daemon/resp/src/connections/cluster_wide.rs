@@ -9,7 +9,6 @@ use std::sync::atomic::Ordering::Relaxed;
 use bytes::Bytes;
 use haystack_wire::ids::NodeId;
 use haystack_wire::level::Feature;
-use haystack_wire::level::Feature;
 use haystack_wire::message::directory::NodeState;
 use haystack_wire::message::inspection::{RedisCommand, Share, SlowCommand};
 

@@ -4,6 +4,8 @@
 //! A unit that starts *early* takes effect only if the previous one has completed. So whenever a unit fails for certain,
 //! all later ones have no effect, and their commands are handled as if they had never started.
 
+use haystack_instrument::mutated;
+
 use super::awaited::{Awaited, Form};
 use super::connection::Connection;
 use super::flights::Early;
@@ -82,7 +84,7 @@ impl Connection {
             && shared.config.batches
             && !shared.is_leaving()
             && !shared.backend.health.has_lost()
-            && !shared.backend.mutation.is("ConnectionSerialized")
+            && !mutated!(shared.backend, ConnectionSerialized)
     }
 
     /// Handles the result of one of the connection's units. They are answered in their order.
@@ -119,7 +121,7 @@ impl Connection {
         // can apply, and their results can be ignored. Otherwise each must report its own outcome.
         if !may_have_completed || !self.flights.has_early() {
             self.flights.discard(shared);
-        } else if result.is_err() && shared.backend.mutation.is("EarlyUnitReportedSkipped") {
+        } else if result.is_err() && mutated!(shared.backend, EarlyUnitReportedSkipped) {
             self.flights.early.clear();
         }
         self.flights.measure(shared.now);

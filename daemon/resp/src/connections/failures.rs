@@ -3,6 +3,8 @@
 //!
 //! A failure gets an error that invites a resend only if [`Connection::is_resend_safe`].
 
+use haystack_instrument::mutated;
+
 use super::awaited::Form;
 use super::confirmation::Outcome;
 use super::connection::Connection;
@@ -54,7 +56,7 @@ impl Connection {
             && !shared.is_leaving()
             && self.arrival.stalls <= STALLS_MAX
             && !self.session.library.may_be_out_of_time(timeout, self.arrival.sent_at, shared.now)
-            && !shared.backend.mutation.is("LossFailsPipeline");
+            && !mutated!(shared.backend, LossFailsPipeline);
         if !may_go_on {
             self.arrival.stalls = 0;
         }
@@ -161,7 +163,7 @@ impl Connection {
             || self.arrival.has_timed_out
             || shared.has_stopped();
         !self.arrival.may_have_written() && !rest_runs && has_arrived
-            || shared.backend.mutation.is("ResendInvited")
+            || mutated!(shared.backend, ResendInvited)
     }
 
     /// Whether the pipeline is one command, or ends with the running transaction.

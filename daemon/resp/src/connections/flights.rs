@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use haystack_wire::Instant;
 use haystack_wire::level::Feature;
-use haystack_wire::level::Feature;
 
 use super::shared::Shared;
 use crate::execution::backend::{ConnectionId, Failure};

@@ -16,6 +16,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use haystack_client_core::{self as core, Client, Error, Limits, OPERATIONS_LIMIT};
+use haystack_instrument::mutated;
+use haystack_instrument::mutation::Mutations;
 use haystack_wire::Instant;
 use haystack_wire::ids::{Epoch, NodeId};
 use haystack_wire::level::{Feature, Level};
@@ -188,10 +190,9 @@ impl Gateway {
         &mut self.shared.backend.client
     }
 
-    /// Enables the deliberate bug with this name (docs/internals/testing.md#mutations).
-    #[cfg(feature = "mutations")]
-    pub fn mutate(&mut self, name: String) {
-        self.shared.backend.mutation.name = name;
+    /// Enables a deliberate bug (docs/internals/testing.md#mutations).
+    pub const fn set_mutations(&mut self, mutations: Mutations) {
+        self.shared.backend.mutations = mutations;
     }
 
     /// The gateway's counters and gauges.
@@ -574,7 +575,7 @@ impl Gateway {
         let shared = &mut self.shared;
         shared.unix_ms = unix_ms;
         // A gateway that is stopping may outlive the others.
-        let delegates = shared.stop_at.is_none() && !shared.backend.mutation.is("UnitNotDelegated");
+        let delegates = shared.stop_at.is_none() && !mutated!(shared.backend, UnitNotDelegated);
         shared.backend.thread.delegates_among = if delegates { shared.pool.gateways } else { 0 };
         shared.backend.audience.renew_budget();
         if shared.backend.client.poll_timeout().is_some_and(|at| at <= now) {

@@ -6,7 +6,6 @@ use std::net::SocketAddr;
 use bytes::Bytes;
 use haystack_wire::database::Database;
 use haystack_wire::level::Feature;
-use haystack_wire::level::Feature;
 use haystack_wire::message::census::KeyCounts;
 use haystack_wire::slot::SLOTS;
 

@@ -11,7 +11,6 @@ use bytes::Bytes;
 use haystack_client_core::data::{Answer, Request as Native};
 use haystack_wire::ids::Slot;
 use haystack_wire::level::Feature;
-use haystack_wire::level::Feature;
 use haystack_wire::message::data::Query;
 
 use super::awaited::{Awaited, Form, Request};

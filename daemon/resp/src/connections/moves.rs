@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use haystack_instrument::mutated;
+
 use super::awaited::{Awaited, Work};
 use super::connection::Connection;
 use super::shared::{Alarm, Shared};
@@ -14,8 +16,8 @@ const UNITS_AWAY_MAX: u32 = 256;
 /// Whether work blocks, or may wake a blocked client.
 fn involves_blocked_clients(shared: &Shared, work: &Work) -> bool {
     match work {
-        Work::Blocking(_) => !shared.backend.mutation.is("BlockedClientStays"),
-        Work::Unit(unit, _) if unit.writes() && !shared.backend.mutation.is("PusherStays") => {
+        Work::Blocking(_) => !mutated!(shared.backend, BlockedClientStays),
+        Work::Unit(unit, _) if unit.writes() && !mutated!(shared.backend, PusherStays) => {
             let mut is_awaited = false;
             unit.for_each_key(|key, _| is_awaited = is_awaited || shared.pool.awaited_keys.may_contain(key));
             is_awaited

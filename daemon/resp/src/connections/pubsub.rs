@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use haystack_wire::level::Feature;
-use haystack_wire::level::Feature;
 
 use super::awaited::{Awaited, Form, Request, Work};
 use super::connection::Connection;

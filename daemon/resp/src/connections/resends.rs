@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use haystack_instrument::mutated;
 use haystack_wire::Instant;
 
 use super::arrival::{PIECE_BYTES_MIN, PIECE_GAP_MAX};
@@ -146,7 +147,7 @@ impl Connection {
 
     /// Compares the input from `start` on with the listed pipelines, and marks it if it is a resend.
     fn compare(&mut self, shared: &Shared, attempt: Attempt, start: u64, is_unreadable: bool) -> Match {
-        if shared.pool.overdue.read().is_empty() || shared.backend.mutation.is("ResendApplied") {
+        if shared.pool.overdue.read().is_empty() || mutated!(shared.backend, ResendApplied) {
             return Match::None;
         }
         let until = shared.now + shared.client_timeout();
@@ -168,7 +169,7 @@ impl Connection {
 
     /// Like [`Self::compare`], for the pipelines whose threads may not have seen their clients give up yet.
     fn compare_with_threads(&mut self, shared: &mut Shared, attempt: Attempt, start: u64) -> Match {
-        if shared.pool.gateways == 1 || shared.backend.mutation.is("ResendOutrunsClose") {
+        if shared.pool.gateways == 1 || mutated!(shared.backend, ResendOutrunsClose) {
             return Match::None;
         }
         let since = *self.trace.awaits_threads_since.get_or_insert(shared.now);

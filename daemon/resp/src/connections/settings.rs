@@ -3,7 +3,6 @@
 use bytes::Bytes;
 use haystack_wire::database::Database;
 use haystack_wire::level::Feature;
-use haystack_wire::level::Feature;
 
 use super::session::Session;
 use super::shared::Shared;

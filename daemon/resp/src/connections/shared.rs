@@ -9,7 +9,6 @@ use haystack_wire::Instant;
 use haystack_wire::database::Database;
 use haystack_wire::ids::NodeId;
 use haystack_wire::level::Level;
-use haystack_wire::level::Level;
 use haystack_wire::sorted::SortedSet;
 
 use super::blocked::BlockedClients;

@@ -6,6 +6,8 @@
 
 use std::time::Duration;
 
+use haystack_instrument::mutated;
+
 use super::connection::Connection;
 use super::session::FailedExec;
 use super::shared::{Alarm, Port, Shared};
@@ -26,7 +28,7 @@ impl Connection {
         let may_misread = (library.misreads_errors || library.is_unnamed && exec.is_stepwise)
             && self.session.port == Port::Standalone
             && self.session.protocol == Protocol::V2
-            && !shared.backend.mutation.is("FailedExecMisread");
+            && !mutated!(shared.backend, FailedExecMisread);
         if !may_misread {
             return false;
         }

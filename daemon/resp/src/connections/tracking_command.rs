@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use haystack_wire::level::Feature;
-use haystack_wire::level::Feature;
 
 use super::clients::Client;
 use super::session::Session;

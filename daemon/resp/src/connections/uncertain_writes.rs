@@ -12,6 +12,7 @@
 //! partitions, that holds for all keys. An executor declines any other script that discovers a key outside its partition.
 
 use bytes::Bytes;
+use haystack_instrument::mutated;
 
 use super::awaited::Work;
 use super::shared::Shared;
@@ -55,9 +56,7 @@ impl UncertainWrites {
         self.writes.iter().find(|uncertain| match work {
             // The keys of deferred commands are not known yet.
             Work::Unit(unit, _) if unit.bulk().is_some() => true,
-            Work::Unit(unit, _) if unit.writes() && !shared.backend.mutation.is("FenceOnlySamePartition") => {
-                true
-            }
+            Work::Unit(unit, _) if unit.writes() && !mutated!(shared.backend, FenceOnlySamePartition) => true,
             Work::Unit(unit, _) => {
                 let home = group(&uncertain.ticket.key);
                 let mut is_shared = false;

@@ -15,6 +15,7 @@
 
 use std::time::Duration;
 
+use haystack_instrument::mutated;
 use haystack_wire::Instant;
 
 use super::awaited::{Awaited, Form};
@@ -37,7 +38,7 @@ impl Connection {
             && self.session.exec.is_none_or(|exec| !exec.is_watched && !self.session.library.multiplexes)
             && (!self.arrival.may_have_written()
                 || self.session.library.resends_only_unanswered
-                || shared.backend.mutation.is("WithdrawalHidesWrite"))
+                || mutated!(shared.backend, WithdrawalHidesWrite))
     }
 
     /// Whether to close a connection that runs no command.

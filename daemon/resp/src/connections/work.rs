@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use haystack_client_core::data::Answer;
-use haystack_wire::level::Feature;
+use haystack_instrument::mutated;
 use haystack_wire::level::Feature;
 
 use super::announcements::Announcement;
@@ -106,7 +106,7 @@ impl Connection {
         if std::mem::take(&mut self.run.needs_memory) {
             unit.make_bulk();
         }
-        if backend.mutation.is("PipelineReordered") {
+        if mutated!(backend, PipelineReordered) {
             unit.steps.reverse();
         }
         self.begin(shared, Work::Unit(unit, Form::Run(count)), ADMITTED);
@@ -384,12 +384,12 @@ impl Connection {
                 self.run.needs_memory = count == 1;
             }
             (form, Ok(Done::Replies(mut replies))) => {
-                if shared.backend.mutation.is("PipelineReordered") {
+                if mutated!(shared.backend, PipelineReordered) {
                     replies.reverse();
                 }
                 replies.iter().for_each(|reply| self.reply(reply));
                 if let Form::Run(count) = form {
-                    let drops_tail = shared.backend.mutation.is("PipelineTailDropped");
+                    let drops_tail = mutated!(shared.backend, PipelineTailDropped);
                     self.run.remove(if drops_tail { count } else { replies.len() });
                 }
             }

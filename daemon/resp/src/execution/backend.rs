@@ -10,6 +10,7 @@ use haystack_client_core::data::{Answer, Request, Riders};
 use haystack_client_core::{
     self as core, AdminTarget, Client, Error, FEATURE_LEVEL_TOO_LOW, OpId, Operation, Ticket, Usage,
 };
+use haystack_instrument::mutation::{Mutations, mutated};
 use haystack_wire::Instant;
 use haystack_wire::ids::{GroupId, NodeId, Slot};
 use haystack_wire::level::{Feature, Level};
@@ -35,7 +36,6 @@ use crate::cache::Cache;
 use crate::id_map::IdMap;
 use crate::limits::{Limits, TIMEOUT};
 use crate::locked::Locked;
-use crate::mutation::Mutation;
 use crate::protocol::limit::{Limit, LimitError};
 use crate::protocol::reply::Reply;
 
@@ -230,7 +230,7 @@ pub(crate) struct Backend {
     /// The copy of the client's map that tasks share.
     map: Option<Arc<PartitionMap>>,
     pub(super) rng: Rng,
-    pub(crate) mutation: Mutation,
+    pub(crate) mutations: Mutations,
     pub(crate) audience: Audience,
     /// How many of the flights are [in the background](Owner::is_background).
     background: usize,
@@ -414,7 +414,7 @@ impl Backend {
             client,
             map: None,
             rng,
-            mutation: Mutation::default(),
+            mutations: Mutations::none(),
             audience: Audience::default(),
             background: 0,
             health: Health::default(),
@@ -485,7 +485,7 @@ impl Backend {
         deadline: Deadline,
     ) -> Option<OpId> {
         let deadline = self.deadline(deadline);
-        options.is_merged &= !self.mutation.is("MergeIgnoresWatchers");
+        options.is_merged &= !mutated!(self, MergeIgnoresWatchers);
         let rows: usize = transaction.then.iter().map(|op| op.action.edited_rows()).sum();
         let is_large = rows >= LARGE_ROWS_MIN && self.now < deadline.attempt;
         let home = self.client.map().filter(|_| is_large).and_then(|map| map.group_of(transaction.home()?.1));

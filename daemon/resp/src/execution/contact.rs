@@ -26,10 +26,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use haystack_client_core::data::Request;
+use haystack_instrument::mutated;
 use haystack_wire::Instant;
 use haystack_wire::claims::claims_tag;
 use haystack_wire::ids::{GroupId, Slot};
-use haystack_wire::level::Feature;
 use haystack_wire::level::Feature;
 use haystack_wire::message::data::{Action, Transaction, Wanted};
 use haystack_wire::message::turn::TurnRequest;
@@ -154,7 +154,7 @@ impl Contact {
         self.answered_since.take_if(|_| self.silence >= RETURN_TIME + slack);
         // A stall that commands can wait out must close no connection.
         let patience =
-            if backend.mutation.is("WithdrawalImpatient") { TICK_MAX } else { backend.timeout.max(TIMEOUT) };
+            if mutated!(backend, WithdrawalImpatient) { TICK_MAX } else { backend.timeout.max(TIMEOUT) };
         if self.silence >= patience {
             self.service = if now < self.expects_answer_until { Service::Pending } else { Service::Isolated };
             self.withdrawn_at = self.withdrawn_at.or(self.has_served.then_some(now));

@@ -34,9 +34,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use haystack_client_core::data::Answer;
+use haystack_instrument::mutated;
 use haystack_wire::Instant;
 use haystack_wire::ids::GroupId;
-use haystack_wire::level::Feature;
 use haystack_wire::level::Feature;
 use haystack_wire::message::data::Transaction;
 use haystack_wire::message::rows::Pinning;
@@ -317,7 +317,7 @@ impl Job {
             Phase::Reading(_, Purpose::Supplement) | Phase::Listing(..) | Phase::Searching(_)
         ) && self.supplement_start + patience <= cx.now
             && self.turn.is_held()
-            && !cx.backend.mutation.is("TurnKeptWhileStalled")
+            && !mutated!(cx.backend, TurnKeptWhileStalled)
         {
             self.yield_turn(cx);
         }
@@ -429,7 +429,7 @@ impl Job {
     }
 
     fn take_turn(&mut self, cx: &mut Context<'_>) -> Progress {
-        if self.is_gathered && !cx.backend.mutation.is("SharedCommitWaits") {
+        if self.is_gathered && !mutated!(cx.backend, SharedCommitWaits) {
             return self.abandon();
         }
         self.effort = Effort::default();
@@ -465,7 +465,7 @@ impl Job {
         {
             self.inputs.forget_discovered(&self.units);
         }
-        if cx.backend.mutation.is("TurnNotTaken") {
+        if mutated!(cx.backend, TurnNotTaken) {
             return self.read(cx, Mode::Confirmed);
         }
         let mode = Mode::Turn { turn: cx.backend.rng.below(u64::MAX), lost: self.turn.count };

@@ -7,7 +7,6 @@
 use std::collections::BTreeSet;
 
 use haystack_wire::level::Feature;
-use haystack_wire::level::Feature;
 
 use super::backend::{Backend, Failure};
 use super::cursors::Cursors;

@@ -12,7 +12,6 @@ use bytes::Bytes;
 use haystack_wire::Instant;
 use haystack_wire::database::CLAIMS_PREFIX;
 use haystack_wire::level::Feature;
-use haystack_wire::level::Feature;
 use haystack_wire::message::data::Listed;
 
 use super::backend::{Backend, Owner, Reader};

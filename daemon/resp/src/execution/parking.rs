@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use haystack_client_core::data::Request;
+use haystack_instrument::mutated;
 use haystack_wire::Instant;
 use haystack_wire::message::data::{AwaitedKey, Query};
 
@@ -63,7 +64,7 @@ impl Parking {
             }
             self.lines.entry(key.clone()).or_default().insert(place);
         }
-        if !backend.mutation.is("ParkedPopKept") {
+        if !mutated!(backend, ParkedPopKept) {
             self.timers.extend(unit.lingers_until().zip(Some(unit.owner)));
         }
         states.set(unit.owner, State::Parked(unit, place.1));

@@ -27,7 +27,6 @@ use haystack_client_core::data::Answer;
 use haystack_wire::Instant;
 use haystack_wire::database::Database;
 use haystack_wire::level::Feature;
-use haystack_wire::level::Feature;
 use haystack_wire::message::data::Feed;
 use haystack_wire::time::earliest;
 

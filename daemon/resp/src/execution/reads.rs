@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use haystack_client_core::data::Answer;
+use haystack_instrument::mutated;
 use haystack_wire::Instant;
 use haystack_wire::message::data::Wanted;
 
@@ -117,7 +118,7 @@ impl Reads {
         self.bytes = others + batch.values.bytes;
         let needs_validation = batch.validation.is_none()
             && !batch.values.is_atomic()
-            && !backend.mutation.is("PipelinedReadsUnvalidated");
+            && !mutated!(backend, PipelinedReadsUnvalidated);
         match handled {
             Err(failure) => self.fail(backend.now, id, &failure),
             Ok(_) if batch.values.bytes > backend.limits.result_bytes => {

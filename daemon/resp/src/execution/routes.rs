@@ -19,6 +19,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use haystack_instrument::mutated;
 use haystack_wire::Instant;
 use haystack_wire::database::Database;
 use haystack_wire::ids::{GroupId, Slot};
@@ -79,7 +80,7 @@ fn must_stay(backend: &Backend, unit: &Unit) -> bool {
     !backend.forwards()
         || !unit.writes()
         || unit.key_uses() == 0 && backend.client.map().is_none_or(|map| map.partitions.len() > 1)
-        || backend.mutation.is("UnitNotForwarded")
+        || mutated!(backend, UnitNotForwarded)
         || unit.attempt().is_some_and(|it| it.may_claim_several() || it.progress.read().is_cancelled)
         || unit.calls().any(|call| call.only_loads)
         || unit.shared_mailbox().is_some()

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use haystack_instrument::mutated;
 use haystack_wire::ids::GroupId;
 
 use super::backend::{Backend, ConnectionId};
@@ -27,10 +28,8 @@ pub(super) enum Standing {
 ///
 /// A remote unit needs its receipt for that. Without one, its origin runs it again if the report is lost.
 pub(super) fn completes(backend: &Backend, unit: &Unit, done: &Done) -> bool {
-    (unit.is_completed_by(done) || backend.mutation.is("EarlyUnitSkipsCommands"))
-        && unit
-            .remote()
-            .is_none_or(|remote| remote.has_receipt || backend.mutation.is("EarlyUnitTrustsReport"))
+    (unit.is_completed_by(done) || mutated!(backend, EarlyUnitSkipsCommands))
+        && unit.remote().is_none_or(|remote| remote.has_receipt || mutated!(backend, EarlyUnitTrustsReport))
 }
 
 #[derive(Debug, Default)]

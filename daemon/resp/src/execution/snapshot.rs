@@ -15,7 +15,6 @@ use haystack_wire::claims::claims_tag;
 use haystack_wire::codec::Encode as _;
 use haystack_wire::ids::{LogIndex, Slot, Version};
 use haystack_wire::level::Feature;
-use haystack_wire::level::Feature;
 use haystack_wire::message::chain::placeholder;
 use haystack_wire::message::data::{Item, Observed, Query, Response, Wanted};
 use haystack_wire::message::patch::Parts;

@@ -14,7 +14,6 @@ use std::time::Duration;
 use haystack_client_core::data::{Answer, Request};
 use haystack_wire::Instant;
 use haystack_wire::level::Level;
-use haystack_wire::level::Level;
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::shared::Change;
 

@@ -37,6 +37,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use haystack_client_core::data::Answer;
+use haystack_instrument::mutated;
 use haystack_wire::Instant;
 use haystack_wire::database::Database;
 use haystack_wire::ids::{LogIndex, Slot, Version};
@@ -339,7 +340,7 @@ impl Tracking {
         while let Some(news) = self.followers.news.pop_front() {
             match news {
                 News::Changed(changes) => self.spread(changes),
-                News::Lost(_) if backend.mutation.is("TrackerLossIgnored") => {}
+                News::Lost(_) if mutated!(backend, TrackerLossIgnored) => {}
                 News::Lost(slots) => {
                     for ((_, key, id), _) in self.holds.extract_if(holdings_in(slots), |_, _| true) {
                         self.hold_bytes -= HOLD_BYTES + key.len();
@@ -347,7 +348,7 @@ impl Tracking {
                     }
                     self.flush_broadcasting(&(0..=u64::MAX));
                 }
-                News::Covered(_) if backend.mutation.is("PrefixGapIgnored") => {}
+                News::Covered(_) if mutated!(backend, PrefixGapIgnored) => {}
                 // Until now, these clients could cache keys of that partition without being told of changes.
                 News::Covered(generations) => self.flush_broadcasting(&generations),
                 News::Quiet(slots) if self.holds.range(holdings_in(slots)).next().is_none() => {

@@ -10,7 +10,6 @@ use haystack_wire::Instant;
 use haystack_wire::database::Database;
 use haystack_wire::ids::{GroupId, LogIndex, Version};
 use haystack_wire::level::Feature;
-use haystack_wire::level::Feature;
 use haystack_wire::message::data::{OpResult, Transaction, UNCOMMITTED};
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::forward::Number;

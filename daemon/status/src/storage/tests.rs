@@ -1,5 +1,4 @@
 use haystack_wire::level::Level;
-use haystack_wire::level::Level;
 use haystack_wire::message::admin::Status;
 use haystack_wire::message::plan::Plans;
 

@@ -18,7 +18,6 @@ use haystack_e2e::{Cluster, binary, ctl_command, feed, is_whole, json, text};
 use haystack_wire::ids::HistoryId;
 use haystack_wire::keys::Rights;
 use haystack_wire::level::Level;
-use haystack_wire::level::Level;
 use tempfile::TempDir;
 
 /// The value size that makes each record of [`fill`] count 1 KiB towards the memory limit, given its 8-byte key and 34

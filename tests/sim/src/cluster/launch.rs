@@ -4,7 +4,6 @@ use std::rc::Rc;
 
 use haystack_core::config::Config;
 use haystack_core::directory::identity_file::Intent;
-use haystack_core::mutation::Mutation;
 use haystack_core::node::Node;
 use haystack_core::storage;
 use haystack_memory::Budget;
@@ -252,9 +251,7 @@ fn new_gateway(world: &mut World, host: usize, settings: Gateways, mut rng: Rng)
             Gateway::in_pool(pool.clone(), index, config.clone(), client.clone(), local, rng.fork())
                 .expect("there are addresses");
         set_part_size(world, gateway.client());
-        if let Some(mutation) = Mutation::GATEWAY.iter().find(|it| world.setup.mutations.contains(**it)) {
-            gateway.mutate(format!("{mutation:?}"));
-        }
+        gateway.set_mutations(world.setup.mutations);
         gateway
     });
     let gateways = gateways.collect();

@@ -8,7 +8,6 @@ use haystack_core::mutation::Mutations;
 use haystack_kit::Rot;
 use haystack_wire::ids::{GroupId, HistoryId};
 use haystack_wire::level::Level;
-use haystack_wire::level::Level;
 use haystack_wire::message::admin::AdminRequest;
 use haystack_wire::message::maintenance::Maintenance;
 use haystack_wire::message::plan::{Order, Settings};

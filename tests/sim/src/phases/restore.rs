@@ -8,7 +8,6 @@ use std::time::Duration;
 use haystack_client::core::{AdminTarget, Answer, Client};
 use haystack_wire::ids::{HistoryId, NodeId};
 use haystack_wire::level::Level;
-use haystack_wire::level::Level;
 use haystack_wire::message::admin::AdminReply;
 use haystack_wire::message::maintenance::{Maintenance, Mandate};
 use haystack_wire::rng::Rng;

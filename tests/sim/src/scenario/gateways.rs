@@ -5,7 +5,6 @@ use std::time::Duration;
 use haystack_kit::{Dice, Ppm};
 use haystack_resp::limits::{Bulk, SCRIPT_TIMEOUT};
 use haystack_wire::level::Level;
-use haystack_wire::level::Level;
 use haystack_wire::link;
 
 use super::operations::{self, Mix, prepare_cluster, use_tiny_parts};

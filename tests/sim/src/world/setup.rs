@@ -11,7 +11,6 @@ use haystack_wire::Instant;
 use haystack_wire::ids::NetworkId;
 use haystack_wire::keys::{KeyRing, Rights, new_cluster_key};
 use haystack_wire::level::Level;
-use haystack_wire::level::Level;
 use haystack_wire::message::directory::AUTO_PARTITIONS;
 use haystack_wire::rng::Rng;
 use slog::Logger;

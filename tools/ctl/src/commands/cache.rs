@@ -2,7 +2,6 @@
 
 use haystack_status::caches;
 use haystack_wire::level::Feature;
-use haystack_wire::level::Feature;
 use haystack_wire::message::caches::{CacheRule, Policy, Scope};
 use haystack_wire::message::shared::Change;
 use serde_json::json;

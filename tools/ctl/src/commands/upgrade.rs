@@ -147,7 +147,7 @@ fn first_key_from(
 /// coordinator on an older release cannot name them.
 fn behind(view: &View, levels: Levels) -> Failure {
     let names = supporting_at_most(view, levels.current);
-    let reason = format!("feature level {} is not supported by {names}", levels.current + 1);
+    let reason = format!("feature level {} is not supported by {names}", levels.current.number() + 1);
     Failure::new(Exit::Refused, format!("refused: {reason}: upgrade all nodes first"))
 }
 

@@ -8,7 +8,6 @@ use std::path::Path;
 use bytes::Bytes;
 use haystack_password::Credential;
 use haystack_wire::level::Feature;
-use haystack_wire::level::Feature;
 use haystack_wire::message::shared::{Change, Reading, User, UserEntry};
 use serde_json::{Value, json};
 

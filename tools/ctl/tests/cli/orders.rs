@@ -13,7 +13,6 @@ use cluster::{Cluster, node};
 use haystack_fake::{Daemon, Script};
 use haystack_wire::ids::{GroupId, NodeId};
 use haystack_wire::level::Level;
-use haystack_wire::level::Level;
 use haystack_wire::link::Features;
 use haystack_wire::message::directory::{NodeState, Standing};
 use haystack_wire::message::maintenance::Condition;

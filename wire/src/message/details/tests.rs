@@ -4,7 +4,6 @@ use super::*;
 use crate::codec::{decode_whole, encode_whole};
 use crate::ids::{Epoch, HistoryId};
 use crate::level::Level;
-use crate::level::Level;
 use crate::message::admin::{COUNTERS_LIMIT, NodeStatus};
 use crate::message::directory::Standing;
 use crate::message::maintenance::DiskState;

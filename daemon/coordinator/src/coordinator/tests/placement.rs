@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use haystack_kit::scaled;
 use haystack_wire::ids::ClusterId;
 use haystack_wire::level::Level;
-use haystack_wire::level::Level;
 use haystack_wire::message::directory::BootstrapProposal;
 use haystack_wire::message::maintenance::ClusterMode;
 use haystack_wire::message::plan::{Order, Plan};

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use haystack_wire::ids::ClusterId;
 use haystack_wire::level::Level;
-use haystack_wire::level::Level;
 use haystack_wire::message::directory::{BootstrapProposal, Partition};
 use haystack_wire::message::maintenance::ClusterMode;
 use haystack_wire::message::plan::Plan;

@@ -15,7 +15,6 @@ use std::net::SocketAddr;
 
 use haystack_wire::ids::NodeId;
 use haystack_wire::level::Feature;
-use haystack_wire::level::Feature;
 use haystack_wire::message::maintenance::Mandate;
 
 use super::Bootstrap;

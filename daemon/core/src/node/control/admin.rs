@@ -8,7 +8,6 @@ use haystack_wire::Instant;
 use haystack_wire::frame::Class;
 use haystack_wire::ids::LogIndex;
 use haystack_wire::level::Feature;
-use haystack_wire::level::Feature;
 use haystack_wire::link::LinkId;
 use haystack_wire::message::actions::Action;
 use haystack_wire::message::admin::{AdminReply, NO_COORDINATOR};

@@ -5,7 +5,6 @@ use std::time::Duration;
 use haystack_wire::Instant;
 use haystack_wire::ids::{GroupId, NodeId};
 use haystack_wire::level::Level;
-use haystack_wire::level::Level;
 use haystack_wire::message::admin::{AdminReply, AdminRequest, ClusterEvent};
 use haystack_wire::message::directory::NodeState;
 use haystack_wire::message::maintenance::{ClusterMode, Maintenance};

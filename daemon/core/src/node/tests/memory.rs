@@ -3,7 +3,6 @@
 use haystack_memory::{Budget, Measurement, Use};
 use haystack_wire::ids::SessionId;
 use haystack_wire::level::Feature;
-use haystack_wire::level::Feature;
 use haystack_wire::message::client::{Command, Request, RequestBody, Write};
 use haystack_wire::message::memory::{MemoryUsage, Pressure};
 use haystack_wire::message::plan::Order;

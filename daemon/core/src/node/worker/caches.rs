@@ -7,7 +7,6 @@ use haystack_wire::Instant;
 use haystack_wire::database::Database;
 use haystack_wire::ids::NodeId;
 use haystack_wire::level::Feature;
-use haystack_wire::level::Feature;
 use haystack_wire::message::caches::{CacheReport, CacheRules, CacheUsage, RuleUsage};
 use haystack_wire::rng::Rng;
 

@@ -22,7 +22,6 @@ use haystack_wire::Instant;
 use haystack_wire::codec::Encode as _;
 use haystack_wire::ids::{Boot, GroupId, NodeId};
 use haystack_wire::level::Feature;
-use haystack_wire::level::Feature;
 use haystack_wire::message::broadcast::BroadcastMessage;
 use haystack_wire::message::client::{Refusal, Request, RequestBody};
 use haystack_wire::message::data::{Kind, Query};

@@ -14,7 +14,6 @@ use haystack_wire::arena::detached;
 use haystack_wire::ids::{Epoch, GroupId, HistoryId, SessionId};
 use haystack_wire::keys::Rights;
 use haystack_wire::level::Feature;
-use haystack_wire::level::Feature;
 use haystack_wire::message::client::{Outcome, Refusal, Reply, Request, RequestBody, RouteHint};
 use haystack_wire::message::data::UNCOMMITTED;
 use haystack_wire::message::forward::{

@@ -11,7 +11,6 @@ use std::time::Duration;
 use haystack_wire::Instant;
 use haystack_wire::ids::{GroupId, LogIndex, NodeId, ViewId};
 use haystack_wire::level::Feature;
-use haystack_wire::level::Feature;
 use haystack_wire::message::PeerMessage;
 use haystack_wire::message::view::ViewStart;
 use haystack_wire::sorted::{SortedMap, SortedSet};

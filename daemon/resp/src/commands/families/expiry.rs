@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use haystack_wire::level::Feature;
-use haystack_wire::level::Feature;
 use haystack_wire::message::data::{Date, Expiry, TTL_MAX_MS};
 
 use crate::commands::context::integer;

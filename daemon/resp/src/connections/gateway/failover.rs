@@ -27,7 +27,6 @@ use bytes::Bytes;
 use haystack_wire::Instant;
 use haystack_wire::ids::GroupId;
 use haystack_wire::level::Feature;
-use haystack_wire::level::Feature;
 
 use super::Gateway;
 use crate::commands::pubsub::{Topic, TopicKind};

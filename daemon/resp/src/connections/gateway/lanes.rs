@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use haystack_client_core::DOWNLOAD_LIMIT;
 use haystack_wire::level::Feature;
-use haystack_wire::level::Feature;
 use haystack_wire::message::rows::ROW_BYTES_MAX;
 
 use super::Gateway;

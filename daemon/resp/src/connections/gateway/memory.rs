@@ -196,7 +196,6 @@ mod tests {
 
     use haystack_memory::{Budget, Share, Use};
     use haystack_wire::level::Feature;
-    use haystack_wire::level::Feature;
     use haystack_wire::rng::Rng;
 
     use super::*;

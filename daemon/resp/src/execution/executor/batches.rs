@@ -12,7 +12,6 @@
 use haystack_wire::Instant;
 use haystack_wire::ids::GroupId;
 use haystack_wire::level::Feature;
-use haystack_wire::level::Feature;
 
 use super::Executor;
 use crate::execution::backend::Backend;

@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 
 use haystack_client_core::data::{Answer, Riders};
+use haystack_instrument::mutated;
 use haystack_wire::codec::Encode as _;
-use haystack_wire::level::Feature;
 use haystack_wire::level::Feature;
 use haystack_wire::message::data::{Action, Verdict};
 use haystack_wire::message::turn::CommitOptions;
@@ -43,7 +43,7 @@ impl Executor {
             if backend.may_have_claims() { removed_keys(&transaction) } else { Default::default() };
         let options = CommitOptions { is_merged, unclaimed, ..CommitOptions::default() };
         let deadline = Deadline::new(backend.now, unit.deadline, unit.is_pipeline());
-        let earlier = unit.order.after.filter(|_| !backend.mutation.is("EarlyUnitUnchained"));
+        let earlier = unit.order.after.filter(|_| !mutated!(backend, EarlyUnitUnchained));
         let riders = earlier.map(|earlier| {
             let mut riders = Box::<Riders>::default();
             riders
@@ -78,7 +78,7 @@ impl Executor {
             // A failed predecessor has the same verdict as a failed condition, and neither has changed anything.
             Ok(Answer::Executed { verdict: Verdict::Otherwise(_) | Verdict::Failed(_), .. })
             | Err(Failure::Claimed)
-                if unit.order.after.is_some() && !backend.mutation.is("EarlyUnitMisreadsFailure") =>
+                if unit.order.after.is_some() && !mutated!(backend, EarlyUnitMisreadsFailure) =>
             {
                 self.finish(backend, unit, Err(Failure::Skipped))
             }

@@ -15,9 +15,9 @@
 
 use std::time::Duration;
 
+use haystack_instrument::mutated;
 use haystack_wire::Instant;
 use haystack_wire::ids::GroupId;
-use haystack_wire::level::Feature;
 use haystack_wire::level::Feature;
 use haystack_wire::sorted::SortedMap;
 
@@ -78,7 +78,7 @@ impl Executor {
             && unit.attempt().is_none()
             && unit.order.after.is_none()
             && unit.uncertain_keys.is_empty()
-            && !backend.mutation.is("CommitsUnshared");
+            && !mutated!(backend, CommitsUnshared);
         unit.for_each_key(|key, _| {
             is_plain = is_plain
                 && !self.jobs.chain.writes(key)

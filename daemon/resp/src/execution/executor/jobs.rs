@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use haystack_client_core::data::Answer;
+use haystack_instrument::mutated;
 use haystack_wire::Instant;
 use haystack_wire::message::data::{Item, OpResult, UNCOMMITTED};
 
@@ -294,7 +295,7 @@ impl Executor {
                     self.parking.park(backend, &mut self.states, unit)
                 }
                 (Some(Failure::Uncertain(_)), _)
-                    if has_receipt && backend.mutation.is("UncertainUnitDeclined") =>
+                    if has_receipt && mutated!(backend, UncertainUnitDeclined) =>
                 {
                     self.finish(backend, unit, Err(Failure::Split))
                 }

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use haystack_instrument::mutated;
 use haystack_wire::Instant;
 
 use super::Executor;
@@ -58,7 +59,7 @@ impl Markers {
 impl Executor {
     /// Gives up a round that its marker has overtaken.
     pub(crate) fn handle_marker(&mut self, backend: &mut Backend, id: u64, number: u32) {
-        if round_of(&self.jobs, id, number).is_none() || backend.mutation.is("SharedReadWaits") {
+        if round_of(&self.jobs, id, number).is_none() || mutated!(backend, SharedReadWaits) {
             return;
         }
         if self.jobs.running[&id].is_gathered {

@@ -21,6 +21,7 @@
 
 use bytes::Bytes;
 use haystack_client_core::data::{Answer, Request};
+use haystack_instrument::mutated;
 use haystack_wire::database::Database;
 
 use super::Executor;
@@ -99,7 +100,7 @@ impl Executor {
                 Ok(Report::Declined(Decline::Incompatible))
             }
             Ok(_) => Err(Failure::Uncertain(None)),
-            Err(Failure::Uncertain(Some(uncertain))) if !backend.mutation.is("ForwardOvertaken") => {
+            Err(Failure::Uncertain(Some(uncertain))) if !mutated!(backend, ForwardOvertaken) => {
                 let mut reach = Reach { may_stray: terms.may_stray, ..Reach::default() };
                 unit.for_each_place(|key| reach.keys.extend([Bytes::copy_from_slice(key)]));
                 if terms.may_publish && database_of_mailbox(&terms.anchor).is_none() {
@@ -139,7 +140,7 @@ impl Executor {
             }
         }
         if let Some(((posted, index), map)) = posted.zip(position).zip(backend.client.map())
-            && !backend.mutation.is("ForwardedPostUnacknowledged")
+            && !mutated!(backend, ForwardedPostUnacknowledged)
         {
             backend.audience.acknowledge(map, posted, index);
         }

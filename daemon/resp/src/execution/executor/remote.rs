@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use haystack_instrument::mutated;
 use haystack_wire::message::forward::Forwarded;
 
 use super::Executor;
@@ -46,7 +47,7 @@ impl Executor {
         match unpacked {
             Ok((mut unit, terms)) => {
                 if let Kind::Atomic(watches) = &mut unit.kind {
-                    watches.retain(|_| !backend.mutation.is("WatchForwarded"));
+                    watches.retain(|_| !mutated!(backend, WatchForwarded));
                 }
                 self.remote_units.count += 1;
                 let remote =

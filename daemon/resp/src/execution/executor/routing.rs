@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use haystack_client_core::data::Answer;
+use haystack_instrument::mutated;
 use haystack_wire::Instant;
-use haystack_wire::level::Feature;
 use haystack_wire::level::Feature;
 
 use super::Executor;
@@ -100,7 +100,7 @@ impl Executor {
         // involves an unavailable partition must hold no key of the others, in the queues or as a lock.
         let silent = |unit: &Unit| {
             let mut silent = BTreeMap::new();
-            if spans && stage != Stage::Probed && !backend.mutation.is("PartitionsNotProbed") {
+            if spans && stage != Stage::Probed && !mutated!(backend, PartitionsNotProbed) {
                 unit.for_each_place(|key| silent.extend(backend.silent_partition(key).zip(Some(key))));
             }
             silent.into_values().cloned().collect::<Vec<_>>()

@@ -4,7 +4,6 @@ use bytes::Bytes;
 use haystack_client_core::data::Answer;
 use haystack_client_core::{Client, Config};
 use haystack_wire::level::Feature;
-use haystack_wire::level::Feature;
 use haystack_wire::message::data::{Item, Observed, OpResult, Response, UNCOMMITTED, Verdict};
 use haystack_wire::rng::Rng;
 

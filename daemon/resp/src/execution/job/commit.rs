@@ -21,7 +21,7 @@
 
 use bytes::Bytes;
 use haystack_client_core::data::{Absences, Answer, Request, Riders};
-use haystack_wire::level::Feature;
+use haystack_instrument::mutated;
 use haystack_wire::level::Feature;
 use haystack_wire::message::data::{Op, Test, Transaction, UNCOMMITTED, Verdict};
 use haystack_wire::message::turn::CommitOptions;
@@ -79,7 +79,7 @@ impl Job {
             return self.search_claims(cx);
         }
         let mut then = self.take_changes();
-        cx.backend.mutation.omit_rows(&mut then);
+        crate::execution::mutations::omit_rows(cx.backend, &mut then);
         // Without a commit, no leader would report claims.
         if then.is_empty() && self.evaluation.view.keys_with_claim_changes().next().is_some() {
             return self.search_claims(cx);
@@ -107,7 +107,7 @@ impl Job {
             return Ok(progress);
         }
         let publishes = !self.evaluation.view.outbox.publications.is_empty();
-        let answers_early = self.link.has_predecessors() && cx.backend.mutation.is("ChainAnswersEarly");
+        let answers_early = self.link.has_predecessors() && mutated!(cx.backend, ChainAnswersEarly);
         // A parked pop answers nobody, and runs again if its keys are not empty after all.
         let is_silent =
             self.units.iter().all(Unit::must_park) && self.evaluation.results.len() == self.units.len();
@@ -127,11 +127,11 @@ impl Job {
             return Err(Failure::too_large(&self.inputs.limits));
         }
         let mut conditions = self.inputs.conditions();
-        if self.turn.is_held() && cx.backend.mutation.is("TurnReplacesValidation") {
+        if self.turn.is_held() && mutated!(cx.backend, TurnReplacesValidation) {
             conditions.clear();
-        } else if cx.backend.mutation.is("DiscoveredKeyUnchecked") {
+        } else if mutated!(cx.backend, DiscoveredKeyUnchecked) {
             conditions.retain(|condition| !self.inputs.discovered.contains(&condition.key));
-        } else if cx.backend.mutation.is("ChainVersionUnchecked") {
+        } else if mutated!(cx.backend, ChainVersionUnchecked) {
             conditions.retain(|it| !matches!(it.test, Test::Version(at) if at.group == UNCOMMITTED.group));
         }
         let transaction = Transaction { conditions, then, otherwise: Vec::new() };
@@ -164,7 +164,7 @@ impl Job {
         {
             return Err(Failure::Unmergeable);
         }
-        if cx.backend.mutation.is("PublishBeforeCommit")
+        if mutated!(cx.backend, PublishBeforeCommit)
             && let Some(Op { key, action }) = transaction.then.pop()
         {
             let request = Request::Transaction(Transaction::single(key, action));
@@ -225,13 +225,13 @@ impl Job {
             unclaimed: self.assumed_unclaimed(),
             ..CommitOptions::default()
         };
-        let is_unguarded = self.is_unguarded || cx.backend.mutation.is("WatchUnguarded");
+        let is_unguarded = self.is_unguarded || mutated!(cx.backend, WatchUnguarded);
         let Some(receipts) = receipts(&mut self.units, cx, &mut transaction) else {
             return Ok(self.abandon());
         };
         let mut riders = Riders::default();
         riders.after = after;
-        riders.is_tentative = self.is_gathered && !cx.backend.mutation.is("SharedCommitWaits");
+        riders.is_tentative = self.is_gathered && !mutated!(cx.backend, SharedCommitWaits);
         riders.absences = if is_unguarded { Absences::new() } else { self.absences() };
         // With a list of receipts, the commit does not wait for other partitions' keys, and the job takes a turn instead.
         let may_yield = cx.backend.forwards() && riders.absences.is_empty();
@@ -294,7 +294,7 @@ impl Job {
                 Err(Failure::too_large(&self.inputs.limits))
             }
             Answer::Executed { verdict: Verdict::Otherwise(fenced), .. } if !fenced.is_empty() => {
-                Ok(if cx.backend.mutation.is("FencedCommitReported") {
+                Ok(if mutated!(cx.backend, FencedCommitReported) {
                     Progress::Done
                 } else {
                     self.on_fenced(&fenced)

@@ -14,6 +14,7 @@
 
 use bytes::Bytes;
 use haystack_client_core::data::Answer;
+use haystack_instrument::mutated;
 
 use super::passes::read_rows_ahead;
 use super::read_ahead::keys_ahead;
@@ -61,7 +62,7 @@ impl Job {
                 && !(self.may_requeue() && is_hot(key))
                 && !self.would_stall(cx, key)
         };
-        let is_sound = view.can_supply(&needs) || cx.backend.mutation.is("SupplyOmitsWrites");
+        let is_sound = view.can_supply(&needs) || mutated!(cx.backend, SupplyOmitsWrites);
         if !is_sound || !needs.keys().all(is_readable) {
             return None;
         }
@@ -91,7 +92,7 @@ impl Job {
         let is_usable = |(key, new): (&Bytes, &Seen)| {
             new.bytes() <= KEY_BYTES_MAX
                 && (self.inputs.seen.get(key).is_none_or(|old| old.version() == new.version())
-                    || cx.backend.mutation.is("SupplyMixesVersions"))
+                    || mutated!(cx.backend, SupplyMixesVersions))
         };
         if !round.is_complete() {
             self.phase = Phase::Supplying(round, needs);
@@ -108,7 +109,7 @@ impl Job {
             self.read_bytes += key.len() + seen.bytes();
         }
         self.is_atomic &= needs.keys().all(|key| self.inputs.needs.contains_key(key))
-            || cx.backend.mutation.is("SupplyUnvalidated");
+            || mutated!(cx.backend, SupplyUnvalidated);
         self.note_first_missed(&needs);
         self.inputs.supplement(&Misses { needs, ..Misses::default() }, round.seen);
         self.evaluation.view.take_supply(supply.clone());

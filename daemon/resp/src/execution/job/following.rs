@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use haystack_client_core::OpId;
 use haystack_client_core::data::Answer;
+use haystack_instrument::mutated;
 use haystack_wire::ids::Version;
-use haystack_wire::level::Feature;
 use haystack_wire::level::Feature;
 use haystack_wire::message::chain::{PREDECESSORS_MAX, Predecessor};
 use haystack_wire::message::data::{Transaction, UNCOMMITTED, Verdict};
@@ -72,7 +72,7 @@ impl Job {
     /// those units has neither such a commit nor its result.
     pub(super) fn follow_earlier_units(&mut self, cx: &mut Context<'_>) -> bool {
         for earlier in self.units.iter().filter_map(|unit| unit.order.after) {
-            if cx.chain.completes(earlier) && cx.backend.mutation.is("EarlyUnitUnchained") {
+            if cx.chain.completes(earlier) && mutated!(cx.backend, EarlyUnitUnchained) {
                 continue;
             }
             if let Some(predecessor) = cx.chain.follow_unit(earlier, self.id) {
@@ -96,7 +96,7 @@ impl Job {
         }
         // Over an earlier read, a write that precedes a `WATCH` would seem to follow it.
         let watched_at = self.units.iter().flat_map(Unit::watches).map(|watch| watch.at).max();
-        let mixes_versions = cx.backend.mutation.is("ChainMixesVersions");
+        let mixes_versions = mutated!(cx.backend, ChainMixesVersions);
         let mut has_writes = false;
         for (key, seen) in read.filter(|(_, seen)| Some(seen.at) >= watched_at) {
             let bytes = seen.bytes();
@@ -115,7 +115,7 @@ impl Job {
     /// fencing tokens, or their keys in a listing.
     pub(super) fn needs_decided_predecessors(&self, cx: &Context<'_>) -> bool {
         let view = &self.evaluation.view;
-        let lists = !view.misses.listings.is_empty() && !cx.backend.mutation.is("ChainListsEarly");
+        let lists = !view.misses.listings.is_empty() && !mutated!(cx.backend, ChainListsEarly);
         let is_stuck = !view.misses.is_empty() && self.passes >= PASSES_AHEAD_MAX;
         self.link.has_placeholders && view.lacks_token || self.link.has_predecessors() && (lists || is_stuck)
     }
@@ -137,13 +137,13 @@ impl Job {
         cx: &mut Context<'_>,
         News { predecessor, version, .. }: News,
     ) -> Result<Progress, Failure> {
-        if version.is_none() && cx.backend.mutation.is("ChainOutlivesFailure")
+        if version.is_none() && mutated!(cx.backend, ChainOutlivesFailure)
             || !self.link.predecessors.remove(&predecessor)
         {
             return Ok(Progress::Waits);
         }
         let Some(version) = version else {
-            if self.phase.may_abandon() || cx.backend.mutation.is("ChainRepeatsUnresolved") {
+            if self.phase.may_abandon() || mutated!(cx.backend, ChainRepeatsUnresolved) {
                 return Ok(self.abandon());
             }
             // A predecessor of unknown outcome may have applied, and then so may this commit.
@@ -184,7 +184,7 @@ impl Job {
             && !self.turn.is_held()
             && !self.searches_claims
             && self.evaluation.view.can_be_laid_over()
-            && !cx.backend.mutation.is("ChainUnused")
+            && !mutated!(cx.backend, ChainUnused)
         {
             let before = self.evaluation.bytes();
             let view = std::mem::take(&mut self.evaluation.view);
@@ -192,7 +192,7 @@ impl Job {
             // If the commit's outcome is unknown, a unit that has written nothing runs again or fails for certain.
             // Its follower must then have no effect, and so cannot depend on the commit.
             let is_final =
-                |at| self.evaluation.writers.contains(&at) || cx.backend.mutation.is("EarlyUnitTrustsReport");
+                |at| self.evaluation.writers.contains(&at) || mutated!(cx.backend, EarlyUnitTrustsReport);
             let evaluated = self.units.iter().zip(&self.evaluation.results).enumerate();
             let completes = evaluated.filter(|(at, _)| is_final(*at)).filter_map(|(_, (unit, result))| {
                 unit.order

@@ -10,8 +10,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
+use haystack_instrument::mutated;
 use haystack_wire::Instant;
-use haystack_wire::level::Feature;
 use haystack_wire::level::Feature;
 use haystack_wire::message::rows::Select;
 
@@ -244,7 +244,7 @@ impl Job {
     fn read_missed(&mut self, cx: &mut Context<'_>) -> Result<Progress, Failure> {
         self.postpone_misses(cx.backend);
         if self.evaluation.view.misses.needs.keys().any(|key| self.would_stall(cx, key))
-            && !cx.backend.mutation.is("TurnKeptWhileStalled")
+            && !mutated!(cx.backend, TurnKeptWhileStalled)
         {
             self.yield_turn(cx);
         }
@@ -308,7 +308,7 @@ impl Job {
         }
         match self.inputs.supplement(&misses, read) {
             Supplement::Confirms => self.conclude(cx),
-            Supplement::Extends if !misses.has_interrupted && cx.backend.mutation.is("GuessCommitted") => {
+            Supplement::Extends if !misses.has_interrupted && mutated!(cx.backend, GuessCommitted) => {
                 self.conclude(cx)
             }
             Supplement::Extends => {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use haystack_instrument::mutated;
 use haystack_wire::ids::LogIndex;
 use haystack_wire::message::data::{Action, Op, OpResult, Transaction};
 use haystack_wire::message::forward::Receipt;
@@ -142,7 +143,7 @@ pub(super) fn receipts(
         return None;
     }
     reported(units).for_each(|remote| remote.has_receipt = true);
-    let is_omitted = cx.backend.mutation.is("ReceiptOmitted");
+    let is_omitted = mutated!(cx.backend, ReceiptOmitted);
     reported(units)
         .filter(|_| !is_omitted)
         .map(|remote| Some(Receipt { number: remote.number, reply: remote.report.clone()? }))

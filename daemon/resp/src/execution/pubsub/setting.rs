@@ -6,7 +6,6 @@ use bytes::Bytes;
 use haystack_client_core::data::{Answer, Request};
 use haystack_wire::Instant;
 use haystack_wire::level::Feature;
-use haystack_wire::level::Feature;
 use haystack_wire::message::data::{Expiry, Observed, Response, Wanted};
 use haystack_wire::message::turn::TurnRequest;
 

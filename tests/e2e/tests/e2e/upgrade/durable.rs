@@ -4,7 +4,6 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 
 use haystack_wire::level::Level;
-use haystack_wire::level::Level;
 
 use super::*;
 

@@ -6,7 +6,6 @@ use std::process::Stdio;
 use haystack_e2e::ports;
 use haystack_e2e::process::Process;
 use haystack_wire::level::Level;
-use haystack_wire::level::Level;
 
 use super::*;
 use crate::redis_port::raw::{self, Raw};

@@ -7,7 +7,6 @@ use haystack_core::storage::{self, DATA, IDENTITY};
 use haystack_kit::{Disk, Rot};
 use haystack_wire::ids::{GroupId, HistoryId};
 use haystack_wire::level::Level;
-use haystack_wire::level::Level;
 use haystack_wire::message::admin::AdminRequest;
 use haystack_wire::message::plan::Order;
 use haystack_wire::rng::Rng;

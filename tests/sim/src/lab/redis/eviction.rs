@@ -13,7 +13,6 @@ use haystack_core::mutation::Mutations;
 use haystack_resp::Reply;
 use haystack_wire::ids::GroupId;
 use haystack_wire::level::Feature;
-use haystack_wire::level::Feature;
 use haystack_wire::message::caches::{CacheRule, Policy, Scope};
 use haystack_wire::message::data::{Action, Expiry, Transaction};
 use haystack_wire::message::plan::Order;

@@ -20,7 +20,6 @@ mod url;
 use haystack_client::AdminTarget;
 use haystack_wire::database::Database;
 use haystack_wire::level::Feature;
-use haystack_wire::level::Feature;
 use haystack_wire::message::client::VALUE_LIMIT;
 use haystack_wire::message::large::LARGE_VALUE_LIMIT;
 

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use haystack_client::{AdminReply, Connection, GroupId, NodeId};
 use haystack_wire::level::Feature;
-use haystack_wire::level::Feature;
 use haystack_wire::message::admin::ReplicaReport;
 
 use super::target;

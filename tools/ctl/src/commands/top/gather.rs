@@ -6,7 +6,6 @@ use std::collections::{BTreeMap, VecDeque};
 use haystack_client::{AdminTarget, Connection, Error, GroupId, NodeId, NodeStatus, Refusal};
 use haystack_status::{Levels, View};
 use haystack_wire::level::Feature;
-use haystack_wire::level::Feature;
 use haystack_wire::message::inspection::{Activity, Findings, KeySize, Question, RANKING_MAX};
 
 const SILENT: &str = "did not answer";

@@ -6,7 +6,6 @@ use std::time::Duration;
 use haystack_client::Connection;
 use haystack_status::View;
 use haystack_wire::level::Feature;
-use haystack_wire::level::Feature;
 use haystack_wire::message::inspection::{Findings, Question, RedisCommand};
 
 use crate::output::count;

@@ -3,7 +3,6 @@
 use super::*;
 use crate::ids::ClusterId;
 use crate::level::Level;
-use crate::level::Level;
 use crate::message::actions::{Action, ActionRecord};
 use crate::message::details::{Details, NodeDetails};
 use crate::message::health::{Concern, Finding};

@@ -2,7 +2,6 @@
 
 use super::*;
 use crate::level::Level;
-use crate::level::Level;
 use crate::message::maintenance::{ClusterMode, DiskState, Maintenance, Profile, Restore, SyncMark};
 use crate::message::splitting::SplitSettings;
 

@@ -2,7 +2,6 @@
 
 use super::*;
 use crate::level::Level;
-use crate::level::Level;
 use crate::message::maintenance::ClusterMode;
 use crate::message::splitting::{
     Distribution, LoadReport, Oversized, PartitionReport, SplitReason, SplitSetting, SplitSettings,

@@ -38,7 +38,6 @@ use haystack_wire::frame::Class;
 use haystack_wire::ids::{ClusterId, GroupId, NodeId};
 use haystack_wire::keys::KeyRing;
 use haystack_wire::level::Feature;
-use haystack_wire::level::Feature;
 use haystack_wire::link::{Features, LinkId};
 use haystack_wire::message::PeerMessage;
 use haystack_wire::message::caches::CacheRules;

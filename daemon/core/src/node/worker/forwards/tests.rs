@@ -120,7 +120,7 @@ fn assert_put_off(change: Change, needed: Level) {
 fn held_commands_are_bounded_in_count_bytes_and_time() {
     for (count, len) in [(HELD_MAX as u64, 1), (31, HELD_BYTES_MAX / 32)] {
         let (mut worker, now) = start();
-        for seq in (1..=count.number()).map(Level::new) {
+        for seq in 1..=count {
             assert_eq!(send(&mut worker, now, Rights::ALL, &forward(seq, len)), None);
         }
         let extra = forward(count + 1, len);

@@ -4,7 +4,6 @@ use haystack_wire::codec::encode_whole;
 use haystack_wire::ids::{HistoryId, NodeId};
 use haystack_wire::keys::Rights;
 use haystack_wire::level::Level;
-use haystack_wire::level::Level;
 use haystack_wire::message::broadcast::{Entry, EntryKind};
 use haystack_wire::message::client::Command;
 use haystack_wire::message::data::Pattern;

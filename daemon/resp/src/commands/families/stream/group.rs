@@ -8,7 +8,6 @@ use bytes::Bytes;
 use haystack_wire::layout::stream::Id;
 use haystack_wire::layout::stream::groups::{Consumer, Group, NAME_BYTES_MAX, Pending, Prefix, id_of};
 use haystack_wire::level::Feature;
-use haystack_wire::level::Feature;
 use haystack_wire::message::rows::{Index, Row, Select};
 
 use super::ids;

@@ -8,7 +8,6 @@ use haystack_wire::codec::Encode as _;
 use haystack_wire::database::Database;
 use haystack_wire::layout::companion;
 use haystack_wire::level::Level;
-use haystack_wire::level::Level;
 use haystack_wire::message::data::Action;
 use haystack_wire::message::large::Cut;
 use haystack_wire::message::patch::Parts;

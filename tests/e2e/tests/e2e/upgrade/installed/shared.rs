@@ -4,7 +4,6 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::process::Output;
 
 use haystack_wire::level::Feature;
-use haystack_wire::level::Feature;
 
 use super::*;
 

@@ -1,7 +1,6 @@
 //! A gateway that has not learned of feature level 4 must not take a collection for an empty string.
 
 use haystack_wire::level::Feature;
-use haystack_wire::level::Feature;
 use haystack_wire::message::data::LEVEL_3_OPERATIONS_MAX;
 
 use super::*;

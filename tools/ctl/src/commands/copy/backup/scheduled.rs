@@ -20,7 +20,6 @@ use std::time::Duration;
 use haystack_client::ClusterId;
 use haystack_status::{Omission, awaits_restore, caches};
 use haystack_wire::level::Feature;
-use haystack_wire::level::Feature;
 use haystack_wire::message::caches::CacheRules;
 use haystack_wire::message::ledger::{Ledger, Period};
 use haystack_wire::message::shared::{Backups, Change, SharedConfig};

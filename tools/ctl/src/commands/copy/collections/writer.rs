@@ -12,7 +12,6 @@ use haystack_elements::Roster;
 use haystack_status::Levels;
 use haystack_wire::layout::part::Part;
 use haystack_wire::level::Feature;
-use haystack_wire::level::Feature;
 use haystack_wire::message::data::{
     Action, Condition, Expiry, OpResult, Response, Test, Transaction, Verdict, Wanted,
 };

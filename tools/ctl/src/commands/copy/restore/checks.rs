@@ -7,7 +7,6 @@ use haystack_wire::database::Database;
 use haystack_wire::layout::part::Part;
 use haystack_wire::layout::size::{Size, estimate};
 use haystack_wire::level::Feature;
-use haystack_wire::level::Feature;
 use haystack_wire::message::client::VALUE_LIMIT;
 use haystack_wire::message::data::LEVEL_3_TTL_MAX_MS;
 use haystack_wire::message::memory::MemoryUsage;

@@ -3,7 +3,6 @@
 use haystack_client::ClusterId;
 use haystack_status::{END_ISOLATION, awaits_restore};
 use haystack_wire::level::Feature;
-use haystack_wire::level::Feature;
 use haystack_wire::message::shared::{BACKUP_ISOLATION, InheritedCopy};
 
 use super::saved::Saved;

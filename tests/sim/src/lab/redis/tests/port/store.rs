@@ -12,7 +12,6 @@ use haystack_resp::limits::TIMEOUT;
 use haystack_resp::{Service, Users};
 use haystack_wire::ids::{GroupId, NodeId};
 use haystack_wire::level::Level;
-use haystack_wire::level::Level;
 use haystack_wire::message::admin::AdminRequest;
 use haystack_wire::message::client::DEFAULT_VALUE_LIMIT;
 use haystack_wire::message::plan::Order;
