@@ -1,0 +1,1 @@
+//! Copies data into and out of a cluster.
