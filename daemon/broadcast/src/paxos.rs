@@ -547,7 +547,7 @@ impl Broadcast {
             );
             self.truncate(base);
         }
-        staged.append_to(&mut self.log, 0);
+        staged.append_to(&mut self.log);
         assert!(self.len() == end, "a Sync and an adoption are taken whole or not at all (rules 2 and 4)");
         // The round changes in the same step as the log, so no Promise pairs it with a part of that log.
         self.accepted_round = round;

@@ -36,7 +36,7 @@ mod verdict;
 
 use std::time::Duration;
 
-use haystack_instrument::mutation::{Mutations, mutated};
+use haystack_instrument::mutation::{Mutations, mutate, mutated};
 use haystack_wire::Instant;
 use haystack_wire::ids::NodeId;
 use haystack_wire::message::health::{Concern, Finding, Fitness, Probe, Signs, Vitals, mark};
@@ -291,11 +291,10 @@ impl Health {
     fn symptom(&self, now: Instant, own: Signs, links: &Links) -> Option<Finding> {
         // An impaired node must improve well beyond the threshold, so that it does not recover by chance.
         let slack = if self.fitness() == Fitness::Impaired { 2 } else { 1 };
-        let ignores_peers = mutated!(self, PeersNotCompared);
         let stands_out = |value: u32, threshold: u32, factor: u32, sign: fn(Signs) -> u32| {
             let better = || self.heard(now).filter(|(_, theirs)| sign(*theirs) <= value / factor).count();
             value.saturating_mul(slack) >= threshold
-                && (ignores_peers || 2 * better() >= self.heard(now).count().max(1))
+                && (2 * better() >= self.heard(now).count().max(1) || mutated!(self, PeersNotCompared))
         };
         let (concern, amount) = if self.host.is_exhausted() && self.has_weaker_processor(now) {
             (Concern::Processor, self.host.share_permille().into())
@@ -313,7 +312,8 @@ impl Health {
         } else {
             return None;
         };
-        (!mutated!(self, SymptomIgnored)).then_some(Finding { concern, amount })
+        mutate!(self, SymptomIgnored => return None);
+        Some(Finding { concern, amount })
     }
 
     /// Whether most peers can get twice as much processor time. Otherwise the load would exhaust a successor too.

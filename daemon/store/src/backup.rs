@@ -9,7 +9,7 @@ mod rows;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::{Bytes, BytesMut};
-use haystack_instrument::mutation::{Mutations, mutated};
+use haystack_instrument::mutation::{Mutations, mutate, mutated};
 use haystack_wire::ids::{GroupId, LogIndex, SessionId};
 use haystack_wire::message::backup::{FrozenCollection, FrozenPage, KeyLock, LockedKey};
 use haystack_wire::message::caches::CacheRules;
@@ -148,17 +148,14 @@ impl Backup {
             return Some(self.page(trees, after, limit));
         }
         let received = Received::up_to(after);
-        let drops_early = mutated!(self, OverlayDroppedEarly);
-        if received < self.received && !drops_early {
+        if received < self.received && !mutated!(self, OverlayDroppedEarly) {
             return None;
         }
         // The client may request this page again, so drop only the saved values before it.
         self.acknowledge(received);
         let page = self.page(trees, after, limit);
         page.locked.iter().for_each(|locked| self.pin(trees, &locked.lock.key));
-        if drops_early {
-            self.acknowledge(Received::up_to(page.next.as_deref()));
-        }
+        mutate!(self, OverlayDroppedEarly => self.acknowledge(Received::up_to(page.next.as_deref())));
         Some(page)
     }
 
@@ -183,9 +180,8 @@ impl Backup {
             decision.filter(|_| !mutated!(self, DecisionsIgnored)).map(updates_of).unwrap_or_default();
         let held: BTreeMap<_, _> = locks.iter().map(|lock| (&lock.key, lock.version)).collect();
         // Skip locks with a different version: a duplicate Prepare took them after the update was applied.
-        let ignores_version = mutated!(self, BackupIgnoresLockVersion);
-        updates.retain(|update| {
-            held.get(&update.key).is_some_and(|held| *held == update.lock || ignores_version)
+        updates.retain(|Update { key, lock, .. }| {
+            held.get(key).is_some_and(|held| held == lock || mutated!(self, BackupIgnoresLockVersion))
         });
         updates
     }

@@ -148,7 +148,7 @@ impl Keyspace {
                 self.end_put(key, value, *expiry);
             }
             Change::Expire(_)
-                if mutated!(self.rows.limits, RenewalIgnored) || self.rows.records().get(key).is_none() => {}
+                if self.rows.records().get(key).is_none() || mutated!(self.rows.limits, RenewalIgnored) => {}
             Change::Edit(edit) if let Some(patch) = Patch::of(edit) => {
                 if let Some(value) = self.rows.patch(key, &patch) {
                     self.end_put(key, &value, patch.expiry);

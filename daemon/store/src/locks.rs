@@ -42,7 +42,8 @@ impl Locks<'_> {
     pub fn overdue_transactions(self, time: u64) -> BTreeMap<TransactionId, Vec<Bytes>> {
         let mut overdue: BTreeMap<TransactionId, Vec<Bytes>> = BTreeMap::new();
         let staged: BTreeSet<_> = LargeCommits(self.0).staged().collect();
-        // A lock's patience only decides when to ask its home. The lock stays until the answer is applied.
+        // A timeout never releases a lock, since its transaction may have committed. It only starts recovery, which asks
+        // the transaction's home partition for the decision.
         for row in self.0.table(Table::Locks).iter(None).filter(|row| leading_number(row.value) <= time) {
             if let Some(id) = holder(&row).filter(|id| !staged.contains(id)) {
                 overdue.entry(id).or_default().push(row.share_key());

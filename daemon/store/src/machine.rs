@@ -4,6 +4,7 @@ mod apply;
 mod calls;
 mod chain;
 mod large;
+mod mutations;
 mod pins;
 mod receipts;
 mod snapshots;

@@ -2,6 +2,7 @@
 
 mod caches;
 mod memory;
+pub(crate) mod mutations;
 mod patch;
 mod split;
 

@@ -4,6 +4,8 @@
 //! therefore prepared incrementally: outgoing records move to a second tree in key order, and a record's key and slot
 //! determine which tree holds it. This does not affect the replicated state.
 
+mod mutations;
+
 use haystack_wire::ids::{GroupId, Slot};
 use haystack_wire::layout::size::Size;
 use haystack_wire::slot::slot_of;
@@ -191,11 +193,6 @@ impl SplitTree {
                 return;
             }
         }
-    }
-
-    /// See [`Tree::miscount`].
-    pub(super) fn miscount(&mut self, key: &[u8]) {
-        self.tree.miscount(key);
     }
 
     /// Moves records of slots `at` and above to the tree for group `new`. Each scanned record and each moved KiB uses

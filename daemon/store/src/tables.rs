@@ -7,7 +7,7 @@
 //! The tables share the records' snapshots, checkpoints, splits and digest. A partition that has never used an operation of
 //! feature level 3 or later has the state and the snapshot format of the first release.
 
-use haystack_instrument::mutation::mutated;
+use haystack_instrument::mutation::mutate;
 use haystack_wire::ids::GroupId;
 use haystack_wire::message::client::{KEY_LIMIT, VALUE_LIMIT};
 use haystack_wire::message::large::{LARGE_ROW_LIMIT, LARGE_VALUE_LIMIT};
@@ -17,7 +17,7 @@ use crate::digest::Digest;
 use crate::limits::Limits;
 use crate::records::Records;
 use crate::split_tree::{SlotRule, SplitTree};
-use crate::tree::{Change, Column, Shape, Stored, Tree};
+use crate::tree::{Change, Column, Shape, Stored, Tree, mutations};
 
 /// Maximum bytes that a row adds to the user's key, and to the user's value.
 const ROW_EXTRA_MAX: usize = 16;
@@ -116,19 +116,11 @@ impl Table {
     }
 
     /// Creates the tree of a [separate](Self::SEPARATE) table.
-    pub(super) fn empty(self, group: GroupId, mut shape: Shape, limits: &Limits) -> SplitTree {
-        if self == Self::Rows && mutated!(limits, StaleSubtreeCount) {
-            // With tiny nodes, the few rows of a simulation need inner nodes.
-            shape.slots = 4;
-            shape.fanout = 4;
-            shape.records = 1;
-        }
-        let ignores_slot = self == Self::Rows && mutated!(limits, SplitIgnoresRowSlot);
-        SplitTree::new(group, shape).with_rule(if ignores_slot {
-            SlotRule::UserKeyAt(0)
-        } else {
-            self.slot_rule()
-        })
+    pub(super) fn empty(self, group: GroupId, shape: Shape, limits: &Limits) -> SplitTree {
+        let rule = self.slot_rule();
+        mutate!(limits, SplitIgnoresRowSlot if self == Self::Rows => let rule = SlotRule::UserKeyAt(0));
+        mutate!(limits, StaleSubtreeCount if self == Self::Rows => let shape = mutations::tiny(shape));
+        SplitTree::new(group, shape).with_rule(rule)
     }
 }
 

@@ -40,6 +40,7 @@ mod iter;
 mod large;
 mod leaf;
 mod lookup;
+pub(crate) mod mutations;
 mod name;
 mod packed;
 mod record;
@@ -370,13 +371,6 @@ impl Tree {
     /// Sets the record under `key` in a column.
     pub(super) fn put(&mut self, column: Column, key: &[u8], version: Version, contents: Contents<'_>) {
         self.update(column, key, |_| (Change::Put(version, contents), ()));
-    }
-
-    /// Counts a removed key again, as a deliberate bug for mutation tests.
-    pub(super) fn miscount(&mut self, key: &[u8]) {
-        self.finger.adjust(None);
-        self.root.leaf_for(Name::first(key));
-        self.root.count_on_last_path([1, 0, 0]);
     }
 
     /// Continues a pass over the slabs and then the nodes. Returns whether it has finished them.

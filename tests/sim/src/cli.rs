@@ -38,7 +38,7 @@ struct Cli {
     /// The number of threads.
     #[structopt(long, default_value = "2")]
     jobs: usize,
-    /// Continues after a violation. With --mutations, tries seeds even where a schedule catches the mutation.
+    /// Continues after a violation.
     #[structopt(long)]
     keep_going: bool,
     /// Ends the run after this many simulated seconds.
@@ -189,7 +189,7 @@ pub fn main() -> ExitCode {
     };
     let began = Instant::now();
     if cli.mutations {
-        let found = mutants::all_are_found(cli.from, cli.seeds, cli.jobs, cli.keep_going);
+        let found = mutants::all_are_found(cli.from, cli.seeds, cli.jobs);
         return if found { ExitCode::SUCCESS } else { ExitCode::FAILURE };
     }
     if let Some(path) = &cli.transcript {

@@ -1,6 +1,7 @@
-//! Directed schedules: scripted interleavings that random seeds rarely or never reach.
+//! Directed schedules, and the table that names the schedule or random workload that catches each mutation.
 //!
-//! Each schedule passes on the correct code, and reports a violation when its mutation (a deliberate bug) is enabled.
+//! A schedule is a scripted interleaving that random seeds rarely or never reach. It passes on the correct code, and
+//! reports a violation when its mutation (a deliberate bug) is enabled.
 
 mod broadcast;
 mod consensus;
@@ -11,6 +12,7 @@ mod votes;
 
 use haystack_core::mutation::{Mutation, Mutations};
 
+use crate::Feature;
 use crate::check::{Check, Violation};
 use crate::lab::operations::{self, backups, large_commits};
 use crate::lab::redis::{
@@ -26,25 +28,59 @@ use crate::lab::{
 pub struct Schedule {
     /// The name used by `--scenario` and in reports.
     pub name: &'static str,
-    /// The mutation that this schedule catches.
-    pub shows: Mutation,
+    /// The mutation that this schedule catches. `None` if it measures an optimization instead.
+    pub shows: Option<Mutation>,
     play: fn(Mutations) -> Check,
 }
 
-/// Builds the table of schedules. Each function's name is also its name on the command line.
-macro_rules! schedules {
-    ($($mutation:ident => $runner:ident($module:ident::$name:ident),)+) => {
-        [$(Schedule {
-            name: stringify!($name),
-            shows: Mutation::$mutation,
-            play: |mutations| $runner($module::$name, mutations),
-        }),+]
+/// The random runs that must catch a mutation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Workload {
+    /// Consensus storms, and then ordinary clusters.
+    Consensus,
+    Views,
+    Durable,
+    DurableStorms,
+    DurableChurn,
+    /// Only this workload of `--operations`, so that its own checker must catch the mutation.
+    Operations(&'static str),
+    /// Only this workload of `--redis`.
+    Redis(&'static str),
+    /// Combined runs that have both features.
+    Combined([Feature; 2]),
+}
+
+/// Builds the table. A schedule's function gives it its name on the command line, and `_` stands for no mutation.
+macro_rules! table {
+    (@shows _) => { None };
+    (@shows $mutation:ident) => { Some(Mutation::$mutation) };
+    (
+        schedules { $($shows:tt => $runner:ident($module:ident::$name:ident),)+ }
+        workloads { $($mutation:ident => $workload:expr,)+ }
+    ) => {
+        impl Schedule {
+            /// All schedules.
+            pub const ALL: &[Self] = &[$(Self {
+                name: stringify!($name),
+                shows: table!(@shows $shows),
+                play: |mutations| $runner($module::$name, mutations),
+            }),+];
+        }
+
+        impl Workload {
+            /// The workload of a mutation that has no schedule.
+            pub(crate) const fn of(mutation: Mutation) -> Option<Self> {
+                match mutation {
+                    $(Mutation::$mutation => Some($workload),)+
+                    _ => None,
+                }
+            }
+        }
     };
 }
 
-impl Schedule {
-    /// All schedules.
-    pub const ALL: &[Self] = &schedules! {
+table! {
+    schedules {
         DecideUnsynced => once(consensus::decided_before_the_sync),
         AdoptByLength => once(consensus::a_long_tail_of_an_old_leader),
         AcceptedRoundEarly => once(consensus::a_sync_that_breaks_off),
@@ -151,6 +187,7 @@ impl Schedule {
         RetryLosesPlace => in_both_modes(progress::a_turn_behind_a_long_queue),
         TurnKeptWhileStalled => over_seeds(progress::a_discovered_key_that_is_locked),
         TurnReplacesValidation => with_seed_0(progress::a_gateway_that_outsleeps_its_turn),
+        PipelineTailDropped => in_both_modes(batching::a_pipeline_that_commits_in_parts),
         PipelinedReadsUnvalidated => over_seeds(batching::pipelined_reads_keep_their_order),
         PublishBeforeCommit => over_seeds(pubsub::messages_through_failovers_and_splits),
         WatchUnguarded => with_seed_0(watches::a_key_that_comes_and_goes_during_exec),
@@ -180,23 +217,22 @@ impl Schedule {
         ChainAnswersEarly => over_seeds(chains::a_leader_change_in_a_chain),
         ChainPredecessorUnchecked => in_both_modes(chains::a_split_in_a_chain),
         ChainExceedsLimit => in_both_modes(chains::a_chain_into_a_full_store),
-        CommitsUnshared => in_both_modes(separate_keys::writes_to_separate_keys),
+        _ => in_both_modes(separate_keys::writes_to_separate_keys),
         SharedCommitWaits => in_both_modes(separate_keys::a_locked_key_in_a_shared_job),
         SharedReadWaits => in_both_modes(separate_keys::a_locked_key_in_a_shared_job),
-        ConnectionSerialized => in_both_modes(multiplexing::callers_on_one_connection),
+        _ => in_both_modes(multiplexing::callers_on_one_connection),
         EarlyUnitUnchained => over_seeds(multiplexing::early_units_that_overtake),
         EarlyUnitMisreadsFailure => in_both_modes(multiplexing::early_units_that_overtake),
         EarlyUnitReportedSkipped => over_seeds(multiplexing::early_units_with_unknown_outcomes),
         EarlyUnitSkipsCommands => over_seeds(multiplexing::early_units_behind_a_partial_commit),
         EarlyUnitTrustsReport => over_seeds(multiplexing::early_units_behind_a_lost_report),
-        UnitNotDelegated => in_both_modes(threads::a_hot_key_on_several_threads),
+        _ => in_both_modes(threads::a_hot_key_on_several_threads),
         BlockedClientStays => in_both_modes(threads::blocked_clients_on_several_threads),
         PusherStays => in_both_modes(threads::blocked_clients_on_several_threads),
         ResendOutrunsClose => in_both_modes(resends::a_resend_to_another_thread),
-        ChainUnused => once(zones::round_trips_in_three_zones),
-        UnitNotForwarded => once(zones::round_trips_in_three_zones),
-        UnitNotForwarded => once(zones::handoffs_in_three_zones),
-        UnitNotForwarded => once(zones::a_crowded_queue_in_three_zones),
+        _ => once(zones::round_trips_in_three_zones),
+        _ => once(zones::handoffs_in_three_zones),
+        _ => once(zones::a_crowded_queue_in_three_zones),
         EvictsUncovered => with_seed_0(eviction::an_overflow_on_three_nodes),
         EvictsUncovered => with_seed_0(eviction::an_overflow_on_five_nodes),
         EvictsRewritten => in_both_modes(eviction::a_victim_that_is_rewritten),
@@ -209,8 +245,56 @@ impl Schedule {
         RoomUnannounced => in_both_modes(eviction::a_large_write_beside_a_full_cache),
         ReadsUnnoted => in_both_modes(eviction::keys_that_are_only_read),
         CachesSplit => with_seed_0(eviction::a_cache_above_the_split_size),
-    };
+    }
+    workloads {
+        OverlapTruncates => Workload::Consensus,
+        AckAcrossGap => Workload::Consensus,
+        SyncStartWithoutMin => Workload::Consensus,
+        LeaderSkipsPromise => Workload::Consensus,
+        ReadUnconfirmed => Workload::Consensus,
+        ReadBeforeFloor => Workload::Consensus,
+        DuplicateApplied => Workload::Consensus,
+        AppendedToldFailed => Workload::Consensus,
+        ViewDropsTail => Workload::Views,
+        LeadWithoutState => Workload::Views,
+        ClosedTooEarly => Workload::Views,
+        ReadAfterStop => Workload::Views,
+        ClosedUndecided => Workload::Views,
+        ViewKeepsTail => Workload::Views,
+        LearnerCounts => Workload::Views,
+        BootUnsynced => Workload::Durable,
+        PrepareUnsynced => Workload::Durable,
+        PromiseUnsynced => Workload::Durable,
+        AcceptUnsynced => Workload::Durable,
+        OwnVoteUnsynced => Workload::Durable,
+        CheckpointUnsynced => Workload::Durable,
+        LoadingSeatedEmpty => Workload::Durable,
+        SegmentFreedEarly => Workload::Durable,
+        CheckpointOffByOne => Workload::Durable,
+        NoDirectorySync => Workload::Durable,
+        TwoBatchesUnsynced => Workload::Durable,
+        LastBatchNotCopied => Workload::Durable,
+        SyncRetried => Workload::Durable,
+        SnapshotUnsynced => Workload::DurableStorms,
+        SyncNotAtomic => Workload::DurableStorms,
+        StaleCompletion => Workload::DurableStorms,
+        ViewUnlogged => Workload::DurableChurn,
+        TombstoneUnlogged => Workload::DurableChurn,
+        RenewalIgnored => Workload::Operations("locks"),
+        ExecutedTwice => Workload::Operations("counters"),
+        WriteIgnoresLock => Workload::Operations("bank"),
+        StaleSubtreeCount => Workload::Redis("models"),
+        CollectionIdReused => Workload::Redis("models"),
+        SplitIgnoresRowSlot => Workload::Redis("models"),
+        BackupRowsUnfrozen => Workload::Redis("models"),
+        PipelineReordered => Workload::Redis("strings"),
+        DiscoveredKeyUnchecked => Workload::Redis("dependencies"),
+        FenceOnlySamePartition => Workload::Combined([Feature::Redis, Feature::StalledDisks]),
+        LocksEvicted => Workload::Combined([Feature::Locks, Feature::Eviction]),
+    }
+}
 
+impl Schedule {
     /// Looks up a schedule by name.
     pub fn named(name: &str) -> Option<Self> {
         Self::ALL.iter().copied().find(|schedule| schedule.name == name)

@@ -4,6 +4,8 @@
 //! the [steps](crate::step) that they return.
 
 mod commits;
+#[cfg(feature = "mutations")]
+mod mutations;
 mod receiving;
 mod sending;
 
@@ -94,8 +96,6 @@ pub struct Client {
     downloads: Downloads,
     oversized: Oversized,
     stats: Stats,
-    /// The mutation `PayloadResent`, which only the simulator can enable.
-    resends_payloads: bool,
 }
 
 impl Client {
@@ -145,7 +145,6 @@ impl Client {
             downloads: Downloads::new(),
             oversized: Oversized::default(),
             stats: Stats::default(),
-            resends_payloads: false,
         })
     }
 
@@ -220,12 +219,7 @@ impl Client {
         let is_query = matches!(request, Request::Query(_) | Request::Track(_));
         self.retries.has_watched |=
             matches!(request, Request::Query(Query::Watch { .. } | Query::Wait { .. }) | Request::Track(_));
-        let data = Data::new(
-            request,
-            self.oversized.part_size,
-            deadline.saturating_since(now),
-            self.resends_payloads,
-        )?;
+        let data = Data::new(request, self.oversized.part_size, deadline.saturating_since(now))?;
         // Bind a query to the current cluster, since it may contain a log position that is meaningless in any other.
         let bound = self.map().filter(|_| is_query).map(|map| Bound::any_history(map.cluster));
         let mut op = Op::of_data(data, deadline, bound);
@@ -570,13 +564,6 @@ impl Client {
     #[doc(hidden)]
     pub fn set_part_size(&mut self, work: usize, bytes: usize) {
         self.oversized.part_size = PartSize { work, bytes: bytes.max(1) };
-    }
-
-    /// Enables the mutation `PayloadResent` (docs/internals/testing.md#mutations).
-    #[cfg(feature = "mutations")]
-    #[doc(hidden)]
-    pub const fn mutate_to_resend_payloads(&mut self) {
-        self.resends_payloads = true;
     }
 
     /// The ID by which the daemons know this client.

@@ -25,14 +25,15 @@ use haystack_wire::message::forward::{ForwardRequest, reply_in};
 
 use crate::data::Answer;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Forward {
     pub(super) key: Bytes,
     pub(super) payload: Bytes,
     /// Whether the latest attempt lacked the payload. A leader answers such an attempt without waiting for its executor.
     pub(super) is_inquiring: bool,
-    /// The mutation `PayloadResent`, which only the simulator can enable.
-    pub(super) is_resent: bool,
+    /// Whether the simulator has enabled this crate's only mutation.
+    #[cfg(feature = "mutations")]
+    pub(super) is_mutated: bool,
 }
 
 impl Forward {
@@ -44,7 +45,9 @@ impl Forward {
         may_be_held: bool,
     ) -> Bytes {
         self.is_inquiring = may_be_held;
-        let payload = (!self.is_inquiring || self.is_resent).then(|| self.payload.clone());
+        #[cfg(feature = "mutations")]
+        let may_be_held = may_be_held && !self.is_mutated;
+        let payload = (!may_be_held).then(|| self.payload.clone());
         ForwardRequest { session, seq, ack_below, key: self.key.clone(), payload }.to_command()
     }
 }

@@ -180,14 +180,9 @@ pub(super) enum Data {
 }
 
 impl Data {
-    /// `part_size` and `patience` apply to a large commit, and `is_resent` to a forwarded command.
+    /// `part_size` and `patience` apply to a large commit.
     #[inline]
-    pub(super) fn new(
-        request: Request,
-        part_size: PartSize,
-        patience: Duration,
-        is_resent: bool,
-    ) -> Result<Self, Error> {
+    pub(super) fn new(request: Request, part_size: PartSize, patience: Duration) -> Result<Self, Error> {
         let commit = |transaction, options| Coordinator::new(transaction, options, Absences::new());
         Ok(match request {
             Request::Transaction(transaction) => {
@@ -207,7 +202,7 @@ impl Data {
                 Self::Transaction(coordinator)
             }
             Request::Forward { key, payload } => {
-                Self::Forward(Forward { key, payload, is_inquiring: false, is_resent })
+                Self::Forward(Forward { key, payload, ..Forward::default() })
             }
             Request::Large(commit) => Self::Large(Box::new(Run::new(*commit, part_size, patience)?)),
             Request::Turn(request) => Self::Turn(request),

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use haystack_instrument::mutation::mutated;
+use haystack_instrument::mutation::{mutate, mutated};
 use haystack_wire::Instant;
 use haystack_wire::ids::{Ballot, NodeId};
 use haystack_wire::message::election::{Heartbeat, HeartbeatAck, HeartbeatBody};
@@ -57,9 +57,9 @@ impl Election {
         if self.config.lease == Duration::ZERO || released {
             return false;
         }
-        let quarters = if mutated!(self.config, LeaseWithoutDrift) { 4 } else { USABLE_QUARTERS };
         // The leader's clock may run slower than a follower's, so it stops relying on a lease before its nominal end.
-        let sure = self.config.lease / 4 * quarters;
+        let sure = self.config.lease / 4 * USABLE_QUARTERS;
+        mutate!(self.config, LeaseWithoutDrift => let sure = self.config.lease);
         let has = self.peers.majority(|peer| peer.lease_start.is_some_and(|asked| now < asked + sure));
         self.stats.reads_leased += u64::from(has);
         has
@@ -113,10 +113,10 @@ impl Election {
         }
         // Count from the request's first transmission, which precedes the start of the follower's timer.
         let asked = self.lease.asked.iter().find(|(asked, _)| *asked == seq).map(|(_, at)| *at);
-        let since = if mutated!(self.config, LeaseFromAnswer) { Some(now) } else { asked };
+        mutate!(self.config, LeaseFromAnswer => let asked = Some(now));
         if let Some(peer) = self.peers.get_mut(from) {
             // A reordered answer must not shorten the lease, and one whose request is forgotten must not extend it.
-            peer.lease_start = peer.lease_start.max(since);
+            peer.lease_start = peer.lease_start.max(asked);
         }
     }
 

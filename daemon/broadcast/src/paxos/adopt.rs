@@ -1,8 +1,10 @@
 //! How a candidate collects promises and adopts one peer's log (rules 1 and 2), and how that peer serves its log.
 
+mod mutations;
+
 use std::time::Duration;
 
-use haystack_instrument::mutation::mutated;
+use haystack_instrument::mutation::{mutate, mutated};
 use haystack_wire::Instant;
 use haystack_wire::ids::{Ballot, LogIndex};
 use haystack_wire::message::SnapshotId;
@@ -207,21 +209,17 @@ impl Broadcast {
         if !self.is_majority(count) {
             return;
         }
-        let by_length = mutated!(self, AdoptByLength);
-        let key = |accepted_round: Ballot, len: LogIndex| match by_length {
-            true => (Ballot::default(), len),
-            false => (accepted_round, len),
-        };
-        let mut best = (key(self.accepted_round, self.len()), None);
+        let mut best = ((self.accepted_round, self.len()), None);
         for (peer, promise) in candidate.promises.iter().enumerate() {
             let Some(promise) = promise else { continue };
             // The round ranks first. A longer log of an older round may end in entries that a later leader has replaced
             // with decided ones.
-            let rank = key(promise.accepted_round, promise.len);
+            let rank = (promise.accepted_round, promise.len);
             if rank > best.0 {
                 best = (rank, Some((peer, *promise)));
             }
         }
+        mutate!(self, AdoptByLength => best.1 = mutations::longest_log(candidate, self.len()));
         match best.1 {
             None => self.become_leader(now, self.accepted_round),
             Some((source, promised)) => self.adopt(now, source, promised),
@@ -303,7 +301,6 @@ impl Broadcast {
             wanted = Some(snapshot);
         }
         adoption.heard = now;
-        let before = adoption.staged.next();
         let fit = adoption.staged.take(piece.first, piece.chain, &piece.entries, self.limits.stage);
         match fit {
             Fit::Extended => {
@@ -315,9 +312,7 @@ impl Broadcast {
             Fit::Full => self.counters.drop_stage_full += 1,
             Fit::Foreign => return self.contradict(),
         }
-        if mutated!(self, AdoptUnstaged) {
-            self.adopt_unstaged(before);
-        }
+        mutate!(self, AdoptUnstaged if fit == Fit::Extended => mutations::write_staged(self));
         if let Some(snapshot) = wanted {
             self.want(self.peers[peer], snapshot);
         }
@@ -360,7 +355,6 @@ impl Broadcast {
     /// Rule 2: ignores a stalled source's promise until the source responds again. Another log may be chosen only once
     /// the remaining promises form a majority, or decided entries could be lost.
     fn disregard_source(&mut self, now: Instant) {
-        let forgets = !mutated!(self, StalledPromiseCounts);
         let until = Some(now + self.stall());
         self.stalled = (self.stalled + 1).min(STALLS_MAX);
         let Part::Candidate(candidate) = &mut self.part else { return };
@@ -369,19 +363,11 @@ impl Broadcast {
         let source = adoption.source;
         self.counters.promises_disregarded += 1;
         candidate.retry.hasten(now);
-        if forgets {
-            // Without its log, the promise must not count. The source may be the only member of this majority that
-            // holds a decided entry.
-            candidate.promises[source] = None;
-            candidate.aside = Some(Box::new(adoption));
-        } else {
-            // The mutation counts the promise as if its log were empty.
-            candidate.promises[source] = Some(Promised {
-                accepted_round: Ballot::default(),
-                len: LogIndex::ZERO,
-                decided: LogIndex::ZERO,
-            });
-        }
+        // Without its log, the promise must not count. The source may be the only member of this majority that holds a
+        // decided entry.
+        candidate.promises[source] = None;
+        candidate.aside = Some(Box::new(adoption));
+        mutate!(self, StalledPromiseCounts => mutations::count_as_empty(candidate, source));
         self.choose(now);
     }
 
@@ -492,16 +478,5 @@ impl Broadcast {
         let entries = self.log.slice(first, end);
         let message = BroadcastMessage::PullReply { ballot, from: first, snapshot, chain, entries };
         self.send(self.peers[peer], message);
-    }
-
-    fn adopt_unstaged(&mut self, before: LogIndex) {
-        let Part::Candidate(candidate) = &self.part else { return };
-        let Phase::Adopting(Adoption { staged, .. }) = &candidate.phase else { return };
-        if staged.snapshot.is_none() && staged.next() > before {
-            let skip = usize::try_from(before - staged.base).unwrap_or(usize::MAX);
-            let staged = staged.clone();
-            self.truncate(before.min(self.len()));
-            staged.append_to(&mut self.log, skip);
-        }
     }
 }

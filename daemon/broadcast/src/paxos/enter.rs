@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use haystack_instrument::mutation::mutated;
+use haystack_instrument::mutation::{mutate, mutated};
 use haystack_wire::Instant;
 use haystack_wire::ids::{Ballot, LogIndex, NodeId};
 
@@ -30,11 +30,8 @@ impl Broadcast {
         assert!(self.outputs.is_empty(), "outputs must be drained before a view change");
         // The hash covers every entry below `start`, so a match proves that this is the log which the old view decided.
         let whole = self.log.chain(start) == Some(chain) && !mutated!(self, ViewDropsTail);
-        let end = match mutated!(self, ViewKeepsTail) {
-            true => self.len().min(start).max(self.decided),
-            false if whole => start,
-            false => self.decided,
-        };
+        let end = if whole { start } else { self.decided };
+        mutate!(self, ViewKeepsTail => let end = self.len().min(start).max(self.decided));
         assert!(end >= self.decided, "what a view has decided is in the next one");
         self.truncate(end);
         self.log.begin_view(start);
@@ -145,8 +142,9 @@ impl Broadcast {
     pub fn accepted_by(&self, node: NodeId) -> Option<LogIndex> {
         let Part::Leader(leader) = &self.part else { return None };
         if node == self.me {
+            mutate!(self, OwnCopyUnsynced => return Some(self.len()));
             // Closing a view relies on this copy as on any other, so it counts only as far as it is on disk.
-            return if mutated!(self, OwnCopyUnsynced) { Some(self.len()) } else { self.synced_len() };
+            return self.synced_len();
         }
         leader.peers[self.peer(node)?].acked
     }

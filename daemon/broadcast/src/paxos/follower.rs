@@ -1,8 +1,10 @@
 //! The follower's side of replication (rules 1 and 4 to 7).
 
+mod mutations;
+
 use std::collections::BTreeMap;
 
-use haystack_instrument::mutation::mutated;
+use haystack_instrument::mutation::{mutate, mutated};
 use haystack_wire::Instant;
 use haystack_wire::ids::{Ballot, LogIndex, NodeId};
 use haystack_wire::message::SnapshotId;
@@ -123,10 +125,6 @@ impl Follower {
         self.gap_weight -= piece.weight();
         Some(piece)
     }
-
-    fn buffered_end(&self) -> Option<LogIndex> {
-        self.gap.values().map(AcceptPiece::end).max()
-    }
 }
 
 impl Broadcast {
@@ -207,9 +205,7 @@ impl Broadcast {
         // index, would pass them off as this leader's.
         if self.accepted_round != ballot {
             self.counters.drop_unsynced += 1;
-            if mutated!(self, DecideUnsynced) {
-                self.set_decided(decided.min(self.len()));
-            }
+            mutate!(self, DecideUnsynced => self.set_decided(decided.min(self.len())));
             return;
         }
         self.accept(piece, decided);
@@ -253,9 +249,7 @@ impl Broadcast {
 
     /// Appends the new entries of a contiguous chunk. Overlapping entries must be identical (rule 5).
     fn append(&mut self, AcceptPiece { first, chain, mut entries }: AcceptPiece) {
-        if mutated!(self, OverlapTruncates) && first < self.len() {
-            self.truncate(first.max(self.decided));
-        }
+        mutate!(self, OverlapTruncates if first < self.len() => self.truncate(first.max(self.decided)));
         let len = self.log.len();
         self.assert_chain(first, chain);
         // Skip the overlap instead of truncating. A delayed Accept would otherwise cut off later entries, which the
@@ -330,9 +324,7 @@ impl Broadcast {
         // After the first Sync of a ballot, the log is a prefix of the leader's, and may be acknowledged. A further
         // Sync must not truncate it, and so counts as an Accept, unless its snapshot lies beyond the log.
         if is_accept {
-            if mutated!(self, LateSyncTruncates) && snapshot.is_none() {
-                self.truncate(first.max(self.decided));
-            }
+            mutate!(self, LateSyncTruncates if snapshot.is_none() => self.truncate(first.max(self.decided)));
             self.accept(AcceptPiece { first, chain: piece.chain, entries: piece.entries }, piece.decided);
             return;
         }
@@ -351,12 +343,7 @@ impl Broadcast {
             self.counters.drop_sync_below_decided += 1;
             return;
         }
-        if mutated!(self, AcceptedRoundEarly) && snapshot.is_none() && first == base {
-            self.truncate(base);
-            self.accepted_round = ballot;
-            self.accept(AcceptPiece { first, chain: piece.chain, entries: piece.entries }, piece.decided);
-            return;
-        }
+        mutate!(self, AcceptedRoundEarly => return mutations::accept_unstaged(self, from, piece));
         self.stage(from, piece);
         self.complete_sync();
     }
@@ -455,11 +442,10 @@ impl Broadcast {
     /// that reports how much of a Sync is staged.
     pub(super) fn flush_follower(&mut self) {
         let end = self.len();
-        let as_voter = mutated!(self, AcceptUnsynced);
-        let as_learner = mutated!(self, LearnerUnsynced);
-        let skips_disk = if self.votes { as_voter } else { as_learner };
         // The leader decides on this acknowledgement, so it may cover only entries that a restart would keep.
-        let on_disk = if skips_disk { Some(end) } else { self.synced_len() };
+        let on_disk = self.synced_len();
+        mutate!(self, AcceptUnsynced if self.votes => let on_disk = Some(end));
+        mutate!(self, LearnerUnsynced if !self.votes => let on_disk = Some(end));
         let len = on_disk.unwrap_or_default();
         let is_whole = on_disk == Some(end);
         let ballot = self.promised;
@@ -475,8 +461,7 @@ impl Broadcast {
         let gap_seen = is_whole && (std::mem::take(&mut follower.gap_seen) || !follower.gap.is_empty());
         let staged = follower.staged.as_ref().map(|(staged, _)| staged.next());
         let credit = self.limits.gap.saturating_sub(follower.gap_weight);
-        let len =
-            if mutated!(self, AckAcrossGap) { len.max(follower.buffered_end().unwrap_or(len)) } else { len };
+        mutate!(self, AckAcrossGap => let len = mutations::buffered_end(follower, len));
         if ballot.node == self.me {
             // A leader that has stepped down still follows its own ballot, and has nobody to answer.
             return;

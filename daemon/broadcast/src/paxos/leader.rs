@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use haystack_instrument::mutation::mutated;
+use haystack_instrument::mutation::{mutate, mutated};
 use haystack_wire::Instant;
 use haystack_wire::ids::{Ballot, LogIndex, NodeId};
 use haystack_wire::message::broadcast::BroadcastMessage;
@@ -214,8 +214,8 @@ impl Broadcast {
             self.counters.drop_not_leading += 1;
             return;
         }
-        let excused = mutated!(self, AckWithoutBallot);
-        assert!(excused || ack.len <= self.log.len(), "a follower accepts only what its leader has");
+        let is_known = ack.len <= self.log.len() || mutated!(self, AckWithoutBallot);
+        assert!(is_known, "a follower accepts only what its leader has");
         let follower = &mut leader.peers[peer];
         let more = follower.acked.is_none_or(|acked| ack.len > acked);
         // Within a ballot a follower's log only grows, so a lower length is a reordered message and retracts nothing.
@@ -237,13 +237,13 @@ impl Broadcast {
     pub(super) fn advance_decided(&mut self, now: Instant) {
         // The leader's own copy counts like any other: only as far as it is on disk. Otherwise a power cut could leave
         // a decided entry with a minority.
-        let own =
-            if mutated!(self, OwnVoteUnsynced) { self.len() } else { self.synced_len().unwrap_or_default() };
+        let own = self.synced_len().unwrap_or_default();
+        mutate!(self, OwnVoteUnsynced => let own = self.len());
         let Part::Leader(leader) = &self.part else { return };
         // Learners are left out: a later candidate does not ask them, and so could miss what only they hold.
         // Quadratic counting is fastest for a few replicas.
-        let voters =
-            if mutated!(self, LearnerCounts) { &leader.peers[..] } else { &leader.peers[..self.voters] };
+        let voters = &leader.peers[..self.voters];
+        mutate!(self, LearnerCounts => let voters = &leader.peers[..]);
         let reached = |length: LogIndex| {
             let followers = voters.iter().filter(|peer| peer.acked.is_some_and(|acked| acked >= length));
             // The leader is not counted unconditionally, since a majority of followers can be ahead of its disk.

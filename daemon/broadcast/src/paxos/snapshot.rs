@@ -1,6 +1,6 @@
 //! Snapshots for replicas that need compacted entries.
 
-use haystack_instrument::mutation::mutated;
+use haystack_instrument::mutation::mutate;
 use haystack_wire::Instant;
 use haystack_wire::ids::{Ballot, LogIndex, NodeId};
 use haystack_wire::message::SnapshotId;
@@ -230,9 +230,7 @@ impl Broadcast {
         }
         self.snapshots.wanted = None;
         self.snapshots.fetched = Some(snapshot);
-        if mutated!(self, SnapshotOutsideSync) && snapshot.index > self.decided {
-            self.install(snapshot);
-        }
+        mutate!(self, SnapshotOutsideSync if snapshot.index > self.decided => self.install(snapshot));
         // Installing the snapshot alone would discard log entries that this replica has acknowledged, before the
         // entries that replace them have arrived.
         self.complete_sync();

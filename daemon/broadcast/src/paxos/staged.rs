@@ -119,13 +119,11 @@ impl Staged {
         if is_full { Fit::Full } else { Fit::Extended }
     }
 
-    /// Appends the staged entries to `log`, except the first `skip`.
-    pub(super) fn append_to(&self, log: &mut Log, mut skip: usize) {
-        let mut chains = self.chains.iter().skip(skip);
+    /// Appends the staged entries to `log`.
+    pub(super) fn append_to(&self, log: &mut Log) {
+        let mut chains = self.chains.iter();
         for piece in &self.pieces {
-            let new = piece.slice(skip.min(piece.len())..piece.len());
-            skip = skip.saturating_sub(piece.len());
-            log.extend(&new, |_, _| *chains.next().expect("each entry has its chain"));
+            log.extend(piece, |_, _| *chains.next().expect("each entry has its chain"));
         }
     }
 }
@@ -190,12 +188,9 @@ mod tests {
         assert_eq!(staged.take(LogIndex(0), chain_of(0..0), &of(0..3), five), Fit::Extended);
         assert_eq!(staged.take(LogIndex(1), chain_of(0..1), &of(1..7), five), Fit::Full);
         assert_eq!(staged.take(LogIndex(4), chain_of(0..4), &of(4..10), u64::MAX), Fit::Extended);
-        for skip in 0..=8 {
-            let mut log = Log::new(LogIndex::ZERO);
-            (0..skip).for_each(|value| log.append(entry(value)));
-            staged.append_to(&mut log, skip.into());
-            assert_eq!(log.slice(LogIndex::ZERO, log.len()), of(0..8));
-            assert!((0..=8).all(|len| log.chain(LogIndex(len.into())) == Some(chain_of(0..len))));
-        }
+        let mut log = Log::new(LogIndex::ZERO);
+        staged.append_to(&mut log);
+        assert_eq!(log.slice(LogIndex::ZERO, log.len()), of(0..8));
+        assert!((0..=8).all(|len| log.chain(LogIndex(len.into())) == Some(chain_of(0..len))));
     }
 }

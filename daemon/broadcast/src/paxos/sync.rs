@@ -1,6 +1,6 @@
 //! Replication to each follower: a Sync aligns its log with the leader's, then Accepts follow under flow control.
 
-use haystack_instrument::mutation::mutated;
+use haystack_instrument::mutation::mutate;
 use haystack_wire::Instant;
 use haystack_wire::ids::LogIndex;
 use haystack_wire::message::broadcast::BroadcastMessage;
@@ -20,25 +20,25 @@ struct Outgoing {
     last: LogIndex,
 }
 
-/// Rule 3: where the follower's log may start to differ. Logs of the same round agree on their common length; otherwise
-/// only the decided prefix is certain.
-fn sync_start(promised: &Promised, leader: &Leader, len: LogIndex, without_min: bool) -> LogIndex {
-    if promised.accepted_round != leader.adopted_round {
-        // The follower's undecided entries may be from a leader whose log was not adopted.
-        return promised.decided;
-    }
-    // A follower outside the adopting majority may have more of that round than was adopted. From the read floor on,
-    // this leader has written other entries, so the logs agree only up to there.
-    let shared = if without_min { len } else { leader.read_floor };
-    promised.decided.max(promised.len.min(shared))
-}
-
 impl Broadcast {
+    /// Rule 3: where the follower's log may start to differ. Logs of the same round agree on their common length;
+    /// otherwise only the decided prefix is certain.
+    fn sync_start(&self, promised: &Promised, leader: &Leader) -> LogIndex {
+        if promised.accepted_round != leader.adopted_round {
+            // The follower's undecided entries may be from a leader whose log was not adopted.
+            return promised.decided;
+        }
+        // A follower outside the adopting majority may have more of that round than was adopted. From the read floor
+        // on, this leader has written other entries, so the logs agree only up to there.
+        let shared = promised.len.min(leader.read_floor);
+        mutate!(self, SyncStartWithoutMin => let shared = promised.len.min(self.len()));
+        promised.decided.max(shared)
+    }
+
     /// Plans a follower's catch-up. It starts at the follower's length in this ballot or at the index given by rule 3,
     /// and uses a snapshot if those entries are compacted.
     pub(super) fn plan(&mut self, now: Instant, peer: usize) {
         let len = self.len();
-        let without_min = mutated!(self, SyncStartWithoutMin);
         let Part::Leader(leader) = &self.part else { return };
         let follower = &leader.peers[peer];
         let acked = follower.acked;
@@ -48,7 +48,7 @@ impl Broadcast {
             _ if is_emptied => LogIndex::ZERO,
             // An acknowledgement proves that the follower has synced in this ballot, which makes its Promise obsolete.
             (Some(acked), _) => acked,
-            (None, Some(promised)) => sync_start(promised, leader, len, without_min),
+            (None, Some(promised)) => self.sync_start(promised, leader),
             // Without a Promise, nothing is known about the log, and the follower would drop a Sync anyway.
             (None, None) => return,
         };

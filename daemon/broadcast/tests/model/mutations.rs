@@ -133,8 +133,8 @@ fn product_code(dir: &Path) -> String {
 #[test]
 fn every_mutation_of_the_crate_is_paired_or_listed() {
     let code = product_code(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"));
-    let uses = code.split("mutated!(").skip(1);
-    let names: Vec<&str> = uses.filter_map(|rest| rest.split([',', ')']).nth(1)).map(str::trim).collect();
+    let uses = ["mutated!(", "mutate!("].into_iter().flat_map(|hook| code.split(hook).skip(1));
+    let names: Vec<&str> = uses.filter_map(|rest| rest.split([' ', ')']).nth(1)).collect();
     let is_in_crate = |mutation: &Mutation| names.contains(&format!("{mutation:?}").as_str());
     assert!(Mutation::BROADCAST.iter().all(is_in_crate), "the scan of the source has missed a mutation");
     for mutation in Mutation::all().filter(is_in_crate) {

@@ -400,10 +400,6 @@ mutations! {
         FenceOnlySamePartition,
         /// A pop stays parked beyond its time.
         ParkedPopKept,
-        /// Every unit runs at its origin.
-        UnitNotForwarded,
-        /// A job waits for the outcome of the previous commit on its keys.
-        ChainUnused,
         /// A chained commit does not test that its keys still have their predecessors' versions.
         ChainVersionUnchecked,
         /// A commit's writes are laid over a read that has them already.
@@ -418,14 +414,10 @@ mutations! {
         ChainRepeatsUnresolved,
         /// An origin does not learn the position of the messages that its forwarded unit has posted.
         ForwardedPostUnacknowledged,
-        /// Units on separate keys never share a commit.
-        CommitsUnshared,
         /// A commit that separate keys share is appended, or waits, although one of them is busy.
         SharedCommitWaits,
         /// A read that separate keys share waits for the lock on one of them.
         SharedReadWaits,
-        /// A connection's next unit always waits for the previous reply.
-        ConnectionSerialized,
         /// A unit that starts before the previous reply does not name the previous commit.
         EarlyUnitUnchained,
         /// Such a unit runs although the previous one has run only some of its commands.
@@ -436,8 +428,6 @@ mutations! {
         EarlyUnitMisreadsFailure,
         /// Such a unit is reported as skipped when the previous one is uncertain.
         EarlyUnitReportedSkipped,
-        /// Each thread of a daemon runs its own clients' optimistic writes.
-        UnitNotDelegated,
         /// A client blocks on the thread that has accepted it.
         BlockedClientStays,
         /// A push for blocked clients runs on another thread than theirs.
@@ -510,7 +500,7 @@ impl Mutations {
     }
 }
 
-/// `mutated!(self, OverlapTruncates)`: whether that rule is broken here; the constant `false` without the feature.
+/// `mutated!(self, BallotReused)`: whether that rule is broken here. It switches off one check of an algorithm.
 #[cfg(feature = "mutations")]
 #[macro_export]
 macro_rules! mutated {
@@ -519,7 +509,7 @@ macro_rules! mutated {
     };
 }
 
-/// `mutated!(self, OverlapTruncates)`: whether that rule is broken here; the constant `false` without the feature.
+/// The constant `false`, since the feature `mutations` is off.
 #[cfg(not(feature = "mutations"))]
 #[macro_export]
 macro_rules! mutated {
@@ -529,15 +519,15 @@ macro_rules! mutated {
     }};
 }
 
-/// `mutate!(self, OverlapTruncates => statement)` runs the statement if that rule is broken here. With
-/// `let name = value`, it replaces a variable. Without the feature, it is type-checked but generates no code.
+/// `mutate!(self, OverlapTruncates if guard => step)` takes a wrong step if that rule is broken here. The guard is
+/// optional, and the step `let name = value` replaces a variable. Without the feature, it generates no code.
 #[macro_export]
 macro_rules! mutate {
-    ($of:expr, $mutation:ident => let $name:ident = $wrong:expr) => {
-        let $name = if $crate::mutated!($of, $mutation) { $wrong } else { $name };
+    ($of:expr, $mutation:ident $(if $guard:expr)? => let $name:ident = $wrong:expr) => {
+        let $name = if $crate::mutated!($of, $mutation) $(&& $guard)? { $wrong } else { $name };
     };
-    ($of:expr, $mutation:ident => $wrong:expr) => {
-        if $crate::mutated!($of, $mutation) {
+    ($of:expr, $mutation:ident $(if $guard:expr)? => $wrong:expr) => {
+        if $crate::mutated!($of, $mutation) $(&& $guard)? {
             $wrong;
         }
     };

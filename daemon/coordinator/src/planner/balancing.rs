@@ -1,6 +1,6 @@
 //! The coordinator's instructions for rebalancing.
 
-use haystack_instrument::mutation::{Mutations, mutated};
+use haystack_instrument::mutation::{Mutations, mutate};
 use haystack_wire::ids::{GroupId, NodeId};
 use haystack_wire::sorted::SortedMap;
 
@@ -42,8 +42,8 @@ pub enum Search {
 
 impl Balancing {
     pub(super) fn tolerance(&self, routine: Tolerance) -> Tolerance {
+        mutate!(self, NoHysteresis => return Tolerance::default());
         match self.search {
-            _ if mutated!(self, NoHysteresis) => Tolerance::default(),
             Search::Thorough => Tolerance {
                 gap: routine.gap / 2.0,
                 gain: routine.gain / 2.0,

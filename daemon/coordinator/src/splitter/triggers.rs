@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use haystack_instrument::mutation::{Mutations, mutated};
+use haystack_instrument::mutation::{Mutations, mutate, mutated};
 use haystack_wire::ids::{GroupId, NodeId, Slot};
 use haystack_wire::message::directory::{NodeInfo, Partition};
 use haystack_wire::message::plan::Purpose;
@@ -210,10 +210,9 @@ impl Triggers<'_> {
     }
 
     fn cut(&self, part: &Candidate<'_>, sample: &[Slot], share: f64) -> Option<Slot> {
-        if mutated!(self, SplitsHotSlot) && !sample.is_empty() {
-            return cut::by_slots(part.partition.slots(), share);
-        }
-        cut::by_sample(part.partition.slots(), sample, share)
+        let slots = part.partition.slots();
+        mutate!(self, SplitsHotSlot if !sample.is_empty() => return cut::by_slots(slots, share));
+        cut::by_sample(slots, sample, share)
     }
 
     /// The bytes above which data is worth spreading over more nodes, even if `partition_size` is more than a node holds.

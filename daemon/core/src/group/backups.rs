@@ -13,6 +13,8 @@
 //! collection of a locked key stays frozen until the backup ends, so that the client can merge a committed edit into its
 //! rows. `get` and `dump` read a large collection as a backup of one key, which needs no hold.
 
+mod mutations;
+
 use std::time::Duration;
 
 use haystack_wire::Instant;
@@ -26,7 +28,7 @@ use super::Machine;
 use super::context::Context;
 use super::replica::Replica;
 use super::transfer::Transfer;
-use crate::mutation::mutated;
+use crate::mutation::{mutate, mutated};
 use crate::store::Store;
 
 /// The maximum number of backup attempts that a replica tracks. At the limit, a new attempt evicts an ended attempt, or
@@ -127,17 +129,15 @@ impl Backups {
             }
             _ if !cx.replica.leads() => Action::Forward(cx.replica.leader_elsewhere()),
             (Some(source), _) if cx.replica.responds(source.node) => Action::Forward(Some(source.node)),
-            (Some(source), Step::Read { .. }) if mutated!(cx.replica, OnePartitionRetried) => {
-                self.hold(cx, request);
-                let index = self.find(request.backup).map_or(source.index, |attempt| attempt.index);
-                self.serve_frozen(cx, transfer, request, index)
+            (Some(_), _) => {
+                mutate!(cx.replica, OnePartitionRetried => return self.freeze_again(cx, transfer, request));
+                SOURCE_LOST
             }
-            (Some(_), _) => SOURCE_LOST,
             (None, Step::Probe) => self.probe(cx, request.slots),
             (None, Step::Hold | Step::HoldWithout(_) | Step::Freeze { .. }) => self.hold(cx, request),
             (None, Step::End) => {
                 self.end(cx.replica, transfer, request.backup, Loss::Source);
-                Action::Reply(BackupReply::Done)
+                DONE
             }
             (None, _) => Action::Refuse(Refusal::Malformed),
         }
@@ -202,6 +202,7 @@ impl Backups {
         request: &BackupRequest,
         index: LogIndex,
     ) -> Action {
+        mutate!(cx.replica, ReleaseUnconfirmed if self.releases(cx, request, index) => return DONE);
         let id = request.backup;
         // After a restart, a late duplicate of the `Hold` may have frozen another state under the same backup ID.
         let attempt = self.find(id).filter(|attempt| attempt.index == index);
@@ -215,11 +216,6 @@ impl Backups {
                 Some(BackupReply::Done)
             }
             (_, State::Ended(loss)) => Some(BackupReply::Lost(loss)),
-            (Step::Release, _)
-                if cx.replica.broadcast.decided() == index && mutated!(cx.replica, ReleaseUnconfirmed) =>
-            {
-                Some(BackupReply::Done)
-            }
             (Step::Release, State::Deposed) => None,
             (Step::Release, state) => {
                 if state == State::Released
@@ -285,6 +281,7 @@ pub(super) enum Action {
 }
 
 const SOURCE_LOST: Action = Action::Reply(BackupReply::Lost(Loss::Source));
+const DONE: Action = Action::Reply(BackupReply::Done);
 
 /// Checks that this leader owns exactly `slots` and has applied every decided entry. It cannot rule out a newer leader.
 fn check_current(replica: &Replica, slots: SlotRange) -> Result<(), Refusal> {

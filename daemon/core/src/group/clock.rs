@@ -10,7 +10,7 @@ use haystack_wire::message::data::{Call, stamp};
 
 use super::replica::Replica;
 use crate::broadcast::ProposeError;
-use crate::mutation::mutated;
+use crate::mutation::mutate;
 use crate::store::Store;
 
 /// The partition's clock is slowed by 1/2000 (500 ppm), so that it never runs ahead of real time. NTP speeds up a
@@ -58,7 +58,8 @@ impl Clock {
 
     /// The partition's clock in microseconds. Valid on a leader that has applied all entries of earlier leaders.
     pub(super) fn time(&self, now: Instant, replica: &Replica) -> u64 {
-        if mutated!(replica, ClockFromUptime) { now.as_nanos() / 1000 + 1 } else { self.estimate(now) }
+        mutate!(replica, ClockFromUptime => return now.as_nanos() / 1000 + 1);
+        self.estimate(now)
     }
 
     /// Resets the estimate to the time stamp just applied at `index`. A leader skips its own stamps, since each would

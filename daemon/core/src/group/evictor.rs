@@ -19,7 +19,7 @@ use haystack_wire::message::data::Call;
 use haystack_wire::rng::Rng;
 
 use super::{Group, Machine};
-use crate::mutation::mutated;
+use crate::mutation::mutate;
 use crate::store::{Rows, Rulebook, Store};
 
 /// The most evictions that are appended and not applied. A partition that decides nothing thus gets no more.
@@ -67,9 +67,7 @@ impl Group {
 
     /// The part of [`Self::stored_bytes`] that stays whatever memory is needed.
     pub(crate) fn protected_bytes(&self) -> u64 {
-        if mutated!(self.replica, CachesSplit) {
-            return self.stored_bytes();
-        }
+        mutate!(self.replica, CachesSplit => return self.stored_bytes());
         self.stored_bytes().saturating_sub(self.evictable_bytes() + self.freeing_bytes())
     }
 

@@ -18,7 +18,7 @@ use super::context::Context;
 use super::replica::Replica;
 use super::requests::Requests;
 use super::{Handled, Out, ReplyTo};
-use crate::mutation::mutated;
+use crate::mutation::{mutate, mutated};
 use crate::store::{Limits, Store};
 
 /// How often a leader checks its timers, and repeats unanswered slices.
@@ -91,15 +91,16 @@ impl LargeCommits {
         else {
             return false;
         };
-        let must_wait = !mutated!(cx.replica, BackupDuringCommit)
-            && match &request.step {
-                Step::Probe | Step::Hold | Step::HoldWithout(_) => store.large_commits().has_committed(),
-                Step::Freeze { key } => {
-                    return store.large_commits().holder_of(key).is_some()
-                        || store.collections().is_hiding(key);
-                }
-                _ => return false,
-            };
+        let must_wait = match &request.step {
+            Step::Probe | Step::Hold | Step::HoldWithout(_) => {
+                store.large_commits().has_committed() && !mutated!(cx.replica, BackupDuringCommit)
+            }
+            Step::Freeze { key } => {
+                mutate!(cx.replica, BackupDuringCommit => return false);
+                return store.large_commits().holder_of(key).is_some() || store.collections().is_hiding(key);
+            }
+            _ => return false,
+        };
         // A hold keeps decisions back by itself.
         self.paused_until =
             if must_wait || request.step == Step::Probe { cx.now + BACKUP_PAUSE } else { cx.now };
@@ -108,11 +109,11 @@ impl LargeCommits {
 
     /// Whether the log has no move that a split could separate from its source.
     pub(super) fn allows_split(&self, replica: &Replica) -> bool {
-        mutated!(replica, SplitDuringMove)
-            // An unapplied entry may stage a move too, whether this leader or a predecessor has appended it.
-            || replica.is_settled()
-                && replica.broadcast.applied() >= self.moves_end
-                && !replica.store().is_some_and(|store| store.large_commits().has_move())
+        mutate!(replica, SplitDuringMove => return true);
+        // An unapplied entry may stage a move too, whether this leader or a predecessor has appended it.
+        replica.is_settled()
+            && replica.broadcast.applied() >= self.moves_end
+            && !replica.store().is_some_and(|store| store.large_commits().has_move())
     }
 
     pub(super) fn on_call(
@@ -286,7 +287,7 @@ impl LargeCommits {
             if let Homed::Closed { slices, forgotten } = homed
                 && forgotten.is_none_or(|at| at + PERIOD <= cx.now)
                 && (self.tasks.iter().all(|task| task.id != id)
-                    || *slices > 0 && mutated!(cx.replica, CommitForgottenEarly))
+                    || mutated!(cx.replica, CommitForgottenEarly) && *slices > 0)
             {
                 *forgotten = Some(cx.now);
                 propose(cx, &LargeCall::Forget { id });

@@ -8,6 +8,8 @@
 //!
 //! Rounds overlap if the majority is far away, so that a read need not wait for the end of the previous round.
 
+mod mutations;
+
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -153,22 +155,18 @@ pub(super) struct Reads {
 }
 
 impl Reads {
-    /// Queues a read. `late` enables a deliberate bug for mutation tests, in which the read joins the round already in
-    /// progress.
+    /// Queues a read for the next round.
     ///
     /// # Errors
     /// If the queue is full.
-    pub(super) fn push(&mut self, read: Read, late: bool) -> Result<(), Read> {
+    pub(super) fn push(&mut self, read: Read) -> Result<(), Read> {
         let bytes = self.bytes + read.target.bytes();
         if self.count >= READS_LIMIT || bytes > READS_BYTES {
             return Err(read);
         }
         self.bytes = bytes;
         self.count += 1;
-        match self.rounds.back_mut() {
-            Some(round) if late => round.asked.reads.push_back(read),
-            _ => self.waiting.push_back(read),
-        }
+        self.waiting.push_back(read);
         Ok(())
     }
 
@@ -185,15 +183,11 @@ impl Reads {
         !self.waiting.is_empty()
     }
 
-    /// Confirms the latest read, if that is this request. Other reads may have begun after its vote was taken, and
-    /// `serves_others` is the mutation that confirms them too.
-    pub(super) fn confirm_latest(&mut self, reply_to: ReplyTo, id: u64, serves_others: bool) -> bool {
+    /// Confirms the latest read, if that is this request. Other reads may have begun after its vote was taken.
+    pub(super) fn confirm_latest(&mut self, reply_to: ReplyTo, id: u64) -> bool {
         let read = self.waiting.pop_back_if(|read| read.id == id && read.reply_to.handle == reply_to.handle);
         let Some(read) = read else { return false };
         self.voted.push_back(read);
-        if serves_others {
-            self.voted.append(&mut self.waiting);
-        }
         true
     }
 
@@ -290,7 +284,7 @@ mod tests {
         {
             for id in 0..100 {
                 now += step;
-                reads.push(read(id, 1), false).unwrap();
+                reads.push(read(id, 1)).unwrap();
                 if reads.wants_round(now) {
                     reads.begin(now, id, LogIndex(0));
                 }
@@ -304,13 +298,13 @@ mod tests {
     fn reads_beyond_the_byte_limit_are_refused_until_pending_reads_are_removed() {
         let mut reads = Reads::default();
         let long = READS_BYTES / 4;
-        (0..4).for_each(|id| reads.push(read(id, long), false).unwrap());
-        assert_eq!(reads.push(read(4, 1), false).unwrap_err().id, 4);
+        (0..4).for_each(|id| reads.push(read(id, long)).unwrap());
+        assert_eq!(reads.push(read(4, 1)).unwrap_err().id, 4);
         reads.begin(Instant::ZERO, 1, LogIndex(0));
         assert_eq!(reads.take_oldest_round().unwrap().reads.len(), 4);
-        reads.push(read(5, long), false).unwrap();
+        reads.push(read(5, long)).unwrap();
         assert_eq!(reads.drain().count(), 1);
-        (0..4).for_each(|id| reads.push(read(id, long), false).unwrap());
+        (0..4).for_each(|id| reads.push(read(id, long)).unwrap());
     }
 
     #[test]
@@ -322,7 +316,7 @@ mod tests {
             ..read(id, 0)
         };
         let most = (READS_BYTES / PAGE_LIMIT) as u64;
-        (0..most).for_each(|id| reads.push(scan(id, u32::MAX), false).unwrap());
-        assert!(reads.push(scan(most, 1), false).is_err());
+        (0..most).for_each(|id| reads.push(scan(id, u32::MAX)).unwrap());
+        assert!(reads.push(scan(most, 1)).is_err());
     }
 }

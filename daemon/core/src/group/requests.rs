@@ -1,5 +1,7 @@
 //! Client requests at a replica, from admission to reply.
 
+mod mutations;
+
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -31,7 +33,7 @@ use super::waits::{Wait, Waits};
 use super::watchers::{Watch, Watchers, typed_changes};
 use super::{Handled, Machine, ReplyTo, Sink};
 use crate::broadcast::ProposeError;
-use crate::mutation::mutated;
+use crate::mutation::{mutate, mutated};
 use crate::store::{Admission, Admitted, Limits};
 
 /// A draining large commit may announce this many overdrafts of growth beyond the memory limit.
@@ -619,20 +621,20 @@ impl Requests {
         target: Target,
     ) -> Handled {
         let read = Read { reply_to, id, target };
-        let early = mutated!(cx.replica, LeaseCheckedEarly) && cx.replica.has_lease(cx.now);
-        if mutated!(cx.replica, ReadUnconfirmed) || early {
-            self.serve(cx, Asked { at: cx.replica.broadcast.applied(), reads: [read].into() });
-            return Handled::Taken;
+        mutate!(cx.replica, ReadUnconfirmed => return self.serve_now(cx, read));
+        mutate!(cx.replica, LeaseCheckedEarly if cx.replica.has_lease(cx.now) => return self.serve_now(cx, read));
+        if self.reads.push(read).is_err() {
+            return cx.refuse(reply_to, id, Refusal::Overloaded);
         }
-        match self.reads.push(read, mutated!(cx.replica, ReadNonceReused)) {
-            Ok(()) => Handled::Taken,
-            Err(_) => cx.refuse(reply_to, id, Refusal::Overloaded),
-        }
+        mutate!(cx.replica, ReadNonceReused => self.reads.join_running_round());
+        Handled::Taken
     }
 
     /// Spares a request's read its round, and returns whether it has one. A change of ballot or view refuses the read.
     pub(super) fn confirm_read(&mut self, replica: &Replica, reply_to: ReplyTo, id: u64) -> bool {
-        self.reads.confirm_latest(reply_to, id, mutated!(replica, VoteServesOthers))
+        let is_confirmed = self.reads.confirm_latest(reply_to, id);
+        mutate!(replica, VoteServesOthers if is_confirmed => self.reads.confirm_all());
+        is_confirmed
     }
 
     /// Serves pending reads by their votes or under the lease, or starts a round to confirm them. `now` must be later than
@@ -644,10 +646,8 @@ impl Requests {
             return false;
         };
         // Until the inherited entries are decided, the state may lack writes that an earlier leader acknowledged.
-        let votes_early = mutated!(cx.replica, VoteBeforeFloor);
-        let settled = cx.replica.broadcast.decided() >= floor
-            || mutated!(cx.replica, ReadBeforeFloor)
-            || votes_early && !self.reads.has_waiting();
+        let settled = cx.replica.broadcast.decided() >= floor || mutated!(cx.replica, ReadBeforeFloor);
+        mutate!(cx.replica, VoteBeforeFloor if !self.reads.has_waiting() => let settled = true);
         // Once the stop-sign is decided, the next view may accept writes without any promise in this one changing. A
         // vote, a round or a lease would then confirm a stale state.
         if !settled || cx.replica.is_over() {
@@ -776,11 +776,8 @@ impl Requests {
     pub(super) fn handle_role_change(&mut self, replica: &Replica, sink: &mut Sink) {
         // A later leader may still decide the pending proposals, so they must not be reported as failed: their
         // clients retry with the same sequence number. Reads have no effect and can be refused.
-        for waiting in self.proposals.reset() {
-            if mutated!(replica, AppendedToldFailed) {
-                replica.refuse(waiting.reply_to, waiting.id, Refusal::NotLeader, sink);
-            }
-        }
+        mutate!(replica, AppendedToldFailed => self.refuse_proposals(replica, sink));
+        self.proposals.reset();
         self.subscribes = VecDeque::new();
         self.size_at_shortage = None;
         self.refuse_waiting(replica, &Refusal::NotLeader, sink);

@@ -22,7 +22,7 @@ use super::blocked::Blocked;
 use super::context::Context;
 use super::reads::{Read, Reads, Target};
 use super::{Machine, Out, ReplyTo};
-use crate::mutation::mutated;
+use crate::mutation::mutate;
 use crate::store::Store;
 use ended::Ended;
 use place::{Place, State};
@@ -235,16 +235,14 @@ impl Turns {
 
     /// Queues a `Take`. Its read round runs while it waits, so that passing a turn on costs no round trip.
     pub(super) fn take(&mut self, cx: &mut Context<'_>, reads: &mut Reads, turn: u64, attempt: Attempt) {
-        if mutated!(cx.replica, RetryLosesPlace) {
-            self.remove(cx, WriterId::Turn(turn));
-        }
+        mutate!(cx.replica, RetryLosesPlace => self.remove(cx, WriterId::Turn(turn)));
         let (Work::Take { keys, .. }, Some(store)) = (&attempt.work, cx.replica.store()) else {
             return attempt.refuse(cx);
         };
         let writer =
             Writer { id: WriterId::Turn(turn), keys: keys.iter().map(|wanted| wanted.key.clone()).collect() };
         let read = Read { reply_to: attempt.reply_to, id: attempt.id, target: Target::Turn(turn) };
-        if self.place(writer.id).is_none() && reads.push(read, false).is_err() {
+        if self.place(writer.id).is_none() && reads.push(read).is_err() {
             return attempt.refuse(cx);
         }
         let is_blocked = self.blocks(store, &writer, None, attempt.reply_to.received)

@@ -13,7 +13,7 @@ use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::sorted::SortedMap;
 use haystack_wire::storage::{Origin, PeerFacts, Record, Retired};
 
-use crate::mutation::{Mutations, mutated};
+use crate::mutation::{Mutations, mutate, mutated};
 
 /// What a node stores apart from its replicas.
 #[derive(Clone, Debug, Default)]
@@ -78,9 +78,7 @@ impl Catalog {
                     view.group,
                     Base { number: base, origin, snapshot, slots: view.slots, pin: batch },
                 );
-                if mutated!(self, SegmentFreedEarly) {
-                    self.bases.entry(stream).and_modify(|base| base.pin = batch);
-                }
+                mutate!(self, SegmentFreedEarly => self.bases.entry(stream).and_modify(|it| it.pin = batch));
             }
             Record::Commit { group, stream, base } => {
                 self.last_number = self.last_number.max(base);

@@ -10,7 +10,7 @@ use super::quarantine::{self, Quarantined};
 use super::sector::{self, Batch};
 use super::{checkpoint, envelope, manifest, stamp};
 use crate::config::Config;
-use crate::mutation::{Mutations, mutated};
+use crate::mutation::{Mutations, mutate, mutated};
 
 /// Background writes are synced in steps of this size, so that a sync of the log never waits for more background data
 /// than this.
@@ -131,12 +131,8 @@ impl Job {
                 let path = layout::segment(dir, *file);
                 let sectors = sector::encode(batch, *file, *offset, sector::padded(batch.header.len));
                 disk.write_pages(&path, *offset, &sectors).map_err(Error::io("write", &path))?;
-                if mutated!(self, TwoBatchesUnsynced) && !batch.header.ends {
-                    return Ok(());
-                }
-                if mutated!(self, SyncRetried) && disk.sync(&path).is_ok() {
-                    return Ok(());
-                }
+                mutate!(self, TwoBatchesUnsynced if !batch.header.ends => return Ok(()));
+                mutate!(self, SyncRetried if disk.sync(&path).is_ok() => return Ok(()));
                 disk.sync(&path).map_err(Error::io("sync", &path))
             }
             Work::Manifest(contents) => {
@@ -188,6 +184,7 @@ impl Job {
     }
 
     fn sync_dir(&self, disk: &mut dyn Disk, dir: &str) -> Result<(), Error> {
-        if mutated!(self, NoDirectorySync) { Ok(()) } else { sync_dir(disk, dir) }
+        mutate!(self, NoDirectorySync => return Ok(()));
+        sync_dir(disk, dir)
     }
 }

@@ -10,6 +10,7 @@
 
 mod checkpointer;
 mod identity;
+mod mutations;
 mod priority;
 mod recorder;
 mod space;
@@ -35,7 +36,7 @@ use super::wal::{Wal, Writing};
 use crate::config::{Config, StorageLimits};
 use crate::group::{Group, Image};
 use crate::membership::vetting::Evidence;
-use crate::mutation::{Mutations, mutated};
+use crate::mutation::{Mutations, mutate};
 use crate::stats::{Durations, counters};
 use crate::store::{Remains, Store};
 use checkpointer::Checkpointer;
@@ -296,9 +297,8 @@ impl Journal {
     }
 
     pub(crate) fn store_retired(&mut self, retired: Retired) {
-        if !mutated!(self, TombstoneUnlogged) {
-            self.recorder.push(Record::Retired(retired));
-        }
+        mutate!(self, TombstoneUnlogged => return);
+        self.recorder.push(Record::Retired(retired));
     }
 
     pub(crate) fn store_map(&mut self, map: &PartitionMap) {

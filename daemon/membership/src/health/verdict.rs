@@ -93,9 +93,10 @@ impl Verdict {
                 }
             }
             None if self.fitness == Fitness::Fit => {}
-            None if mutated!(self, ProbationSkipped) => self.fitness = Fitness::Fit,
-            None if self.is_held => self.until = Some(now + self.probation),
-            None if self.until.is_some_and(|until| now < until) => {}
+            None if self.is_held && !mutated!(self, ProbationSkipped) => {
+                self.until = Some(now + self.probation)
+            }
+            None if self.until.is_some_and(|until| now < until) && !mutated!(self, ProbationSkipped) => {}
             None => self.fitness = Fitness::Fit,
         }
     }

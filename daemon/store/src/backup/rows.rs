@@ -6,7 +6,7 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
-use haystack_instrument::mutation::mutated;
+use haystack_instrument::mutation::{mutate, mutated};
 use haystack_wire::layout::part::{copied_indexes, copied_prefix, stored_subkey};
 use haystack_wire::message::backup::RowPage;
 use haystack_wire::message::data::{Item, Listed};
@@ -87,15 +87,14 @@ impl Backup {
     ) -> RowPage {
         let Collection { id, head, .. } = collection;
         let kind = head.kind;
-        let is_unfrozen = mutated!(self, BackupRowsUnfrozen);
         let after = after.map(|subkey| stored_subkey(kind, subkey));
         let indexes = copied_indexes(kind).iter().filter(|index| after.is_none_or(|(of, _)| of <= **index));
         let id_bytes = id.first_key().len();
         let rows_in = |&index| {
             let after = after.filter(|(of, _)| *of == index).map(|(_, subkey)| subkey);
             let [prefix, start] = [None, after].map(|subkey| id.row_key(index, subkey.unwrap_or_default()));
-            let saved = self.rows.main();
-            let saved = if is_unfrozen { saved.iter_at(saved.len()) } else { saved.iter_from(&start) };
+            let saved = self.rows.main().iter_from(&start);
+            mutate!(self, BackupRowsUnfrozen => let saved = self.rows.main().iter_at(self.rows.main().len()));
             merged(saved, trees.table(Table::Rows).iter_from(&start))
                 .take_while(move |row| row.key.starts_with(&prefix))
                 .skip_while(move |row| Some(&row.key[id_bytes..]) == after)
@@ -110,7 +109,7 @@ impl Backup {
             let subkey =
                 &*if mark.is_empty() { Cow::Borrowed(subkey) } else { Cow::Owned([mark, subkey].concat()) };
             buffer.spent += BYTES_PER_SKIP;
-            if self.includes(&row) || is_unfrozen {
+            if self.includes(&row) || mutated!(self, BackupRowsUnfrozen) {
                 // The collection's ID is not counted, so that a restored cluster divides its dump into the same parts.
                 buffer.spent += subkey.len() + row.value.len();
                 page.rows.push(Row { subkey: buffer.copy(subkey), value: buffer.value(&row) });

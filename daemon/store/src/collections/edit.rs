@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use haystack_instrument::mutation::mutated;
+use haystack_instrument::mutation::mutate;
 use haystack_wire::message::data::Change;
 use haystack_wire::message::rows::{Base, Edit, Head, Index, RowState, Type};
 use haystack_wire::slot::slot_of;
@@ -12,6 +12,7 @@ use super::garbage::cost;
 use super::{Collections, Editor, PREFETCHED_ROWS};
 use crate::layout::{Collection, CollectionId};
 use crate::rows::Rows;
+use crate::rows::mutations::miscount;
 use crate::tables::Table;
 
 /// An edit frees this many times as much garbage as it adds rows, so that freeing always keeps up.
@@ -49,11 +50,8 @@ impl Editor {
     }
 
     pub(crate) fn create(&mut self, rows: &Rows, key: &[u8], kind: Type) -> Collection {
-        let number = if mutated!(rows.limits, CollectionIdReused) {
-            Collections(rows).count()
-        } else {
-            self.next_number
-        };
+        let number = self.next_number;
+        mutate!(rows.limits, CollectionIdReused => let number = Collections(rows).count());
         self.next_number += 1;
         Collection {
             id: CollectionId { slot: slot_of(key), number },
@@ -73,9 +71,7 @@ impl Editor {
         let bytes = |len: Option<usize>| len.map_or(0, |len| (subkey.len() + len) as u64);
         *count = (*count + u64::from(value.is_some())).saturating_sub(old.is_some().into());
         head.bytes = (head.bytes + bytes(value.as_ref().map(Bytes::len))).saturating_sub(bytes(old));
-        if mutated!(rows.limits, StaleSubtreeCount) && old.is_some() && value.is_none() {
-            rows.trees.tree_mut(Some(Table::Rows)).miscount(key);
-        }
+        mutate!(rows.limits, StaleSubtreeCount if old.is_some() && value.is_none() => miscount(rows, key));
     }
 
     /// Gives each key whose edit has a [`Base::Moved`] the head of its source, before any of the changes is applied. The

@@ -13,7 +13,7 @@
 //! meanwhile, so that writes wait instead of failing.
 
 use bytes::Bytes;
-use haystack_instrument::mutation::mutated;
+use haystack_instrument::mutation::{mutate, mutated};
 use haystack_wire::message::caches::{VICTIMS_MAX, Victim};
 use haystack_wire::message::data::{Action, Change, Feed, Transaction};
 use haystack_wire::named_lock;
@@ -22,6 +22,7 @@ use haystack_wire::rng::Rng;
 use super::Keyspace;
 use super::expiry::FREE_KEY_BYTES;
 use crate::caches::{Caches, Recency, Stretch, Weight};
+use crate::rows::mutations;
 use crate::tree::Record;
 
 /// The candidates that are compared for each victim, and in all at least.
@@ -74,11 +75,8 @@ impl Keyspace {
         let Some(Caches { rulebook, recency, .. }) = self.rows.caches.as_deref() else {
             return (Vec::new(), 0);
         };
-        let mut stretches = Vec::from_iter(rulebook.stretches(&self.rows.trees));
-        if mutated!(self.rows.limits, EvictsUncovered) {
-            let whole = |tree| Stretch { tree, ranks: 0..self.rows.records().len(), is_volatile: false };
-            stretches = self.rows.records().views().map(whole).collect();
-        }
+        let stretches = Vec::from_iter(rulebook.stretches(&self.rows.trees));
+        mutate!(self.rows.limits, EvictsUncovered => let stretches = mutations::all_keys(&self.rows));
         let total: u64 = stretches.iter().map(|it| it.ranks.end - it.ranks.start).sum();
         let keys_max = keys_max.min(VICTIMS_MAX) as u64;
         let mean = (self.rows.evictable_bytes() / total.max(1)).max(1);
@@ -148,8 +146,8 @@ impl Keyspace {
         // Removing a deadline changes no version.
         let is_persisted =
             *is_volatile && self.deadlines().get(key).is_none() && !mutated!(limits, EvictsPersisted);
-        let is_uncovered = mutated!(limits, EvictionNeedsLocalRule) && !self.rows.is_evictable(key);
-        !(is_rewritten || is_locked || is_persisted || is_uncovered)
+        mutate!(limits, EvictionNeedsLocalRule if !self.rows.is_evictable(key) => return false);
+        !(is_rewritten || is_locked || is_persisted)
     }
 
     /// Notes the keys that a logged transaction reads or renews.

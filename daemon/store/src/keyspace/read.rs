@@ -2,7 +2,7 @@
 //! the clock of the applied state.
 
 use bytes::{Bytes, BytesMut};
-use haystack_instrument::mutation::mutated;
+use haystack_instrument::mutation::{mutate, mutated};
 use haystack_wire::ids::{LogIndex, Version};
 use haystack_wire::message::client::{Pair, Versioned};
 use haystack_wire::message::data::{Date, Item, Listed, Observed};
@@ -69,7 +69,8 @@ impl Keyspace {
         let record = self.rows.records().get(key)?;
         let deadline = self.deadlines().get(key);
         // Only the decided clock expires a key. A later leader's estimate may be lower, and would bring the key back.
-        let decided = if mutated!(self.rows.limits, ExpiredWithoutTick) { time } else { self.rows.clock };
+        let decided = self.rows.clock;
+        mutate!(self.rows.limits, ExpiredWithoutTick => let decided = time);
         // A locked key outlives its deadline, since its transaction was told that it exists.
         if deadline.is_some_and(|deadline| deadline <= decided && !self.locks().is_locked(key)) {
             return None;
@@ -113,7 +114,8 @@ impl Keyspace {
     pub fn obstacle(&self, key: &Bytes, time: u64) -> Option<Obstacle> {
         // The home may have committed, and others may have seen its changes there. The old value would be a stale read.
         if self.locks().is_locked(key) {
-            return (!mutated!(self.rows.limits, ReadIgnoresLock)).then(|| Obstacle::Lock(key.clone()));
+            mutate!(self.rows.limits, ReadIgnoresLock => return None);
+            return Some(Obstacle::Lock(key.clone()));
         }
         // Returning the key would ignore its deadline, and hiding it needs a decided time stamp. So the read waits.
         let is_overdue =

@@ -2,7 +2,7 @@
 //! no client would send. The constants affect the replicated state, so changing one needs a new feature level.
 
 use bytes::Bytes;
-use haystack_instrument::mutation::mutated;
+use haystack_instrument::mutation::{mutate, mutated};
 use haystack_wire::ids::LogIndex;
 use haystack_wire::layout::companion;
 use haystack_wire::message::data::{Change, Expiry, TransactionId};
@@ -37,10 +37,8 @@ struct Slice<'a> {
 impl Keyspace {
     /// Applies the commit's next parts if they were staged below the index `below`, and discards them otherwise. Returns
     /// whether that completed a write in the commit's home slot.
-    pub(crate) fn slice(&mut self, id: TransactionId, mut below: LogIndex, work: u32, hides: bool) -> bool {
-        if below > LogIndex::ZERO && mutated!(self.rows.limits, LatePartApplied) {
-            below = self.rows.applied;
-        }
+    pub(crate) fn slice(&mut self, id: TransactionId, below: LogIndex, work: u32, hides: bool) -> bool {
+        mutate!(self.rows.limits, LatePartApplied if below > LogIndex::ZERO => let below = self.rows.applied);
         let budget = work.clamp(1, SLICE_WORK_MAX) as usize;
         let mut slice =
             Slice { keys: self, id, below, hides, budget, touched_bytes: 0, has_written_home: false };
@@ -130,9 +128,7 @@ impl Slice<'_> {
                     // Watchers and waiting clients learn of the key only at its last piece.
                     self.keys.editor.edit(&mut self.keys.rows, key, edit);
                     self.keys.rows.set(None, key, Some(&Bytes::new()));
-                    if mutated!(self.keys.rows.limits, PieceUnlocksEarly) {
-                        self.keys.unlock(self.id, key);
-                    }
+                    mutate!(self.keys.rows.limits, PieceUnlocksEarly => self.keys.unlock(self.id, key));
                 }
                 Step::Change(change) => {
                     self.finish(piece, change);

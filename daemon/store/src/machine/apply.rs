@@ -1,7 +1,7 @@
 //! Applies decided entries. The results must depend only on the log.
 
 use bytes::Bytes;
-use haystack_instrument::mutation::mutated;
+use haystack_instrument::mutation::{mutate, mutated};
 use haystack_wire::codec::decode_whole;
 use haystack_wire::ids::{LogIndex, SessionId, Slot, Version};
 use haystack_wire::message::client::{
@@ -129,12 +129,10 @@ impl Store {
         }
         // A retry can be in the log beside its first attempt, so admission cannot deduplicate alone. This precedes the
         // slot's check, because a write that has applied must never be refused.
-        let again = session.reply(seq).map(|reply| reply.answer.outcome());
-        if let Some(outcome) = &again {
+        if let Some(outcome) = session.reply(seq).map(|reply| reply.answer.outcome()) {
             self.keys.rows.stats.duplicates += 1;
-            if !mutated!(self.keys.rows.limits, DuplicateApplied) {
-                return outcome.clone();
-            }
+            mutate!(self.limits(), DuplicateApplied => return self.write_again(index, write, outcome));
+            return outcome;
         }
         let slot = match slot {
             Ok(slot) => slot,
@@ -142,9 +140,6 @@ impl Store {
         };
         let version = Version { group: self.keys.rows.group, index };
         let (effect, retires) = self.keys.rows.write(version, &write.change);
-        if let Some(outcome) = again {
-            return outcome;
-        }
         // No reply can carry the actual value. The CAS has had no effect, so it may be refused.
         if matches!(&effect, Effect::Mismatch { actual: Some(actual) } if actual.value.len() > VALUE_LIMIT) {
             return Outcome::Refused(Refusal::TooLarge { limit: VALUE_LIMIT as u64 });

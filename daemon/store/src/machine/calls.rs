@@ -1,7 +1,7 @@
 //! Applies time-stamped entries, and caches the decisions of transactions. The results must depend only on the log.
 
 use bytes::Bytes;
-use haystack_instrument::mutation::mutated;
+use haystack_instrument::mutation::mutate;
 use haystack_wire::codec::{Decode as _, Reader};
 use haystack_wire::ids::{LogIndex, SessionId, Slot};
 use haystack_wire::message::client::{BorrowedChange, BorrowedWrite, Effect, Outcome, Refusal};
@@ -133,11 +133,7 @@ impl Store {
         // released their locks, and the states in this call are no longer current.
         if let Some(outcome) = session.reply(seq).map(|reply| reply.answer.outcome()) {
             self.keys.rows.stats.duplicates += 1;
-            if mutated!(self.keys.rows.limits, ExecutedTwice)
-                && self.keys.rows.owns_all(local_keys(transaction, remotes)).is_ok()
-            {
-                self.keys.commit(transaction, remotes);
-            }
+            mutate!(self.limits(), ExecutedTwice => self.commit_again(transaction, remotes));
             return outcome;
         }
         // A split may have moved a key since the client grouped them. It would then look absent here.
@@ -170,18 +166,14 @@ impl Store {
     /// only after all its updates are applied.
     fn recover(&mut self, id: TransactionId) -> Outcome {
         let home = self.keys.rows.owned(id.home);
-        let outcome = match home {
-            // Only the owner of the home slot has the decision. Any other partition would report a commit as aborted.
-            Err(refusal) => return self.keys.rows.refuse_slot(refusal),
-            Ok(_) if mutated!(self.keys.rows.limits, RecoveredWithoutFence) => {
-                let reply = self.sessions.get(id.session).and_then(|session| session.reply(id.seq));
-                reply.map_or(Outcome::NeverApplies, |reply| reply.answer.outcome())
-            }
-            // Looking the reply up is not enough: a delayed `Execute` could commit after the participant has unlocked.
-            Ok(_) => self.fence(id.session, id.seq, home),
-        };
+        // Only the owner of the home slot has the decision. Any other partition would report a commit as aborted.
+        if let Err(refusal) = home {
+            return self.keys.rows.refuse_slot(refusal);
+        }
         self.keys.rows.stats.recoveries += 1;
-        let updates = match outcome {
+        mutate!(self.limits(), RecoveredWithoutFence => return self.recover_without_fence(id));
+        // Looking the reply up is not enough: a delayed `Execute` could commit after the participant has unlocked.
+        let updates = match self.fence(id.session, id.seq, home) {
             Outcome::Executed { decision, .. } => updates_of(&decision),
             _ => Vec::new(),
         };

@@ -14,11 +14,12 @@
 //! | Another write lands between the two | The key lacks the predecessor's version |
 //! | A split separates the keys | The other partition knows no placeholder |
 
-use haystack_instrument::mutation::mutated;
+use haystack_instrument::mutation::mutate;
 use haystack_wire::message::chain::{Predecessor, placeholder};
 use haystack_wire::message::data::{Condition, Decision, Test, Transaction, UNCOMMITTED};
 
 use super::Store;
+use super::mutations::drop_tests;
 use crate::replies::Answer;
 
 impl Store {
@@ -36,10 +37,8 @@ impl Store {
                     *test = Test::Version(executed.0);
                 }
             }
-            _ if mutated!(self.keys.rows.limits, ChainPredecessorUnchecked) => {
-                transaction.conditions.retain(|condition| condition.test != Test::Version(placeholder(label)))
-            }
             _ => {
+                mutate!(self.limits(), ChainPredecessorUnchecked => return drop_tests(transaction, label));
                 // No stored value has this version.
                 let test = Test::Version(UNCOMMITTED);
                 let key = transaction.home().map(|(key, _)| key.clone());

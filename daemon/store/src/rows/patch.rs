@@ -13,12 +13,12 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use haystack_instrument::mutation::mutated;
+use haystack_instrument::mutation::mutate;
 use haystack_wire::message::patch::Patch;
 
-use super::Rows;
+use super::{Rows, mutations};
 use crate::digest::{BLOCK_BYTES, BlockSum};
-use crate::tree::{Change, Contents, Large, PATCHED_MIN, size_class};
+use crate::tree::{Contents, Large, PATCHED_MIN, size_class};
 
 /// A buffer with the value's bytes and room for `len`. It is the value's own unless that is shared or too small.
 fn writable(value: Bytes, len: usize) -> Vec<u8> {
@@ -61,10 +61,7 @@ impl Rows {
         } else {
             let large = Large::patched(key, &value, sum);
             self.replace(None, key, Some(Contents::Shared(&large)));
-            if mutated!(self.limits, PatchKeepsVersion) {
-                let change = Change::Put(old_version, Contents::Shared(&large));
-                self.trees.update(None, key, &mut self.digest, |_, _| (change, ()));
-            }
+            mutate!(self.limits, PatchKeepsVersion => mutations::set_version(self, key, &large, old_version));
         }
         Some(value)
     }

@@ -1,18 +1,17 @@
 //! Divides the rows of a partition by slot.
 
-use haystack_instrument::mutation::mutated;
+use haystack_instrument::mutation::mutate;
 use haystack_wire::ids::{GroupId, LogIndex, Slot};
 use haystack_wire::layout::size::Size;
 use haystack_wire::rng::Rng;
 
-use super::Rows;
+use super::{Rows, mutations};
 use crate::caches::{Caches, Weight};
-use crate::digest::{Digest, KeyHash};
+use crate::digest::Digest;
 use crate::overlays::Overlays;
 use crate::split_tree::{SlotRule, SplitTree};
 use crate::stats::StoreStats;
 use crate::tables::Table;
-use crate::tree::Shape;
 
 /// The maximum number of places that a sample reads in one tree.
 const STRATA_MAX: u64 = 1024;
@@ -96,12 +95,7 @@ impl Rows {
             tree
         });
         self.digest = self.digest.with_slots(self.group, old, (self.first, last)).without(moved);
-        if mutated!(self.limits, SplitDropsHistory) {
-            for row in trees.table(Table::History).iter(None) {
-                moved.remove_record(KeyHash::new(&row.key), row.fingerprint(), row.version);
-            }
-            *trees.tree_mut(Some(Table::History)) = Table::History.empty(new, Shape::DEFAULT, &self.limits);
-        }
+        mutate!(self.limits, SplitDropsHistory => mutations::drop_history(self, new, &mut trees, &mut moved));
         let mut half = Self {
             group: new,
             first: at,

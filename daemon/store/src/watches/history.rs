@@ -3,7 +3,7 @@
 use core::ops::Deref;
 
 use bytes::Bytes;
-use haystack_instrument::mutation::mutated;
+use haystack_instrument::mutation::mutate;
 use haystack_wire::codec::{Decode as _, Reader, encode_whole};
 use haystack_wire::ids::LogIndex;
 use haystack_wire::message::data::{Event, EventKind, Pattern, Response};
@@ -216,9 +216,7 @@ impl Recorder {
     pub(super) fn drop_change(&mut self, rows: &mut Rows, row_key: &[u8]) {
         let index = LogIndex(leading_number(row_key));
         Payloads::CHANGES.remove_event(rows, row_key);
-        if mutated!(rows.limits, HistoryDroppedSilently) {
-            return;
-        }
+        mutate!(rows.limits, HistoryDroppedSilently => return);
         for subscription in self.subscriptions.matching(Table::History.user_key(row_key)) {
             subscription.since = subscription.since.max(index + 1);
         }

@@ -1,5 +1,4 @@
-//! The simulator's self-test: a seed or a directed schedule must catch every mutation, and every schedule must catch its
-//! own.
+//! The simulator's self-test: each mutation must be caught by its schedules or its workload in `directed.rs`.
 //!
 //! Each search runs in a child process, since a failed assertion may abort. LIVE violations do not count, because a
 //! mutation must be caught by the check of the rule that it breaks.
@@ -9,92 +8,19 @@ use std::process::Command;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use crate::{Feature, Schedule, redis_workloads, workloads};
+use crate::directed::Workload;
+use crate::{Schedule, redis_workloads, workloads};
 use haystack_core::mutation::Mutation;
 
 /// The default number of whole-cluster seeds per mutation. Half as many consensus storms run in addition.
 const SEEDS: u64 = 20;
 
 /// The number of `--views` seeds per mutation. A thousand take a few seconds.
-const VIEWS: &str = "20000";
+const VIEWS: u64 = 20_000;
 
 /// The number of seeds per mutation of durable mode, feature level 3 or the gateway. Most of these mutations are caught
 /// within the first few seeds.
-const TARGETED: &str = "100";
-
-/// Explains why no random seed can catch `mutation`, or returns `None` if a seed can.
-const fn out_of_reach(mutation: Mutation) -> Option<&'static str> {
-    match mutation {
-        Mutation::WithdrawalHidesWrite | Mutation::WithdrawalImpatient | Mutation::LossFailsPipeline => {
-            Some("the workloads accept any close or error under faults")
-        }
-        Mutation::ResendInvited
-        | Mutation::ResendApplied
-        | Mutation::ResendOutrunsClose
-        | Mutation::FailedExecMisread => Some("the workloads resend nothing by themselves"),
-        Mutation::BlockedClientStays | Mutation::PusherStays => {
-            Some("no workload checks the order of blocked clients")
-        }
-        Mutation::BallotReused => Some("an election always picks a ballot above all known ones"),
-        Mutation::WatchUnguarded => Some("no workload orders `EXEC` against a key that comes and goes"),
-        Mutation::SupplyOmitsWrites | Mutation::SupplyMixesVersions | Mutation::SupplyUnvalidated => {
-            Some("no workload has undeclared reads in EVAL_RO, or after a write in MULTI")
-        }
-        Mutation::ParkedPopKept
-        | Mutation::UnitNotForwarded
-        | Mutation::UnitNotDelegated
-        | Mutation::CommitsUnshared
-        | Mutation::SharedCommitWaits
-        | Mutation::SharedReadWaits
-        | Mutation::ConnectionSerialized
-        | Mutation::ChainUnused
-        | Mutation::ChainOutlivesFailure => Some("random faults may delay any command"),
-        Mutation::TurnNotTaken
-        | Mutation::PartitionsNotProbed
-        | Mutation::RetryLosesPlace
-        | Mutation::TurnKeptWhileStalled => Some("random faults may make any command fail"),
-        _ => None,
-    }
-}
-
-/// Whether `--views` seeds are used to catch a mutation.
-fn of_views(mutation: Mutation) -> bool {
-    Mutation::VIEWS.contains(&mutation) || mutation == Mutation::AppendPastStop
-}
-
-/// For a feature level 3 mutation without a directed schedule, the workload whose checker must catch it.
-const fn workload_for(mutation: Mutation) -> Option<&'static str> {
-    match mutation {
-        Mutation::RenewalIgnored => Some("locks"),
-        Mutation::ExecutedTwice => Some("counters"),
-        Mutation::WriteIgnoresLock => Some("bank"),
-        _ => None,
-    }
-}
-
-/// For a mutation of the gateway or of rows, the Redis workload under which it must be caught.
-fn redis_workload_for(mutation: Mutation) -> &'static str {
-    match mutation {
-        Mutation::GuessCommitted => "models",
-        Mutation::DiscoveredKeyUnchecked | Mutation::TurnReplacesValidation => "dependencies",
-        Mutation::PopRepeated | Mutation::ClaimClearedEarly => "queues",
-        Mutation::DeliveryNotPending | Mutation::AcknowledgedEntryKept => "groups",
-        Mutation::WaitIgnoresState => "wakeups",
-        Mutation::PublishBeforeCommit => "messages",
-        Mutation::TrackedWithoutCheck | Mutation::TrackerLossIgnored | Mutation::PrefixGapIgnored => "caches",
-        _ if Mutation::ROWS.contains(&mutation) => "models",
-        _ => "strings",
-    }
-}
-
-/// For a mutation that shows only where features meet, the features that its `--combined` seeds must have.
-const fn features_for(mutation: Mutation) -> Option<[Feature; 2]> {
-    match mutation {
-        Mutation::LocksEvicted => Some([Feature::Locks, Feature::Eviction]),
-        Mutation::FenceOnlySamePartition => Some([Feature::Redis, Feature::StalledDisks]),
-        _ => None,
-    }
-}
+const TARGETED: u64 = 100;
 
 /// The violation that caught a mutation.
 #[derive(Clone, Debug)]
@@ -117,9 +43,8 @@ struct Row {
     missed_by: Vec<&'static str>,
 }
 
-/// Searches for every mutation, prints the results, and returns whether all were caught. Seeds are tried where no
-/// schedule catches the mutation, or everywhere if the search `is_exhaustive`.
-pub(crate) fn all_are_found(from: u64, seeds: Option<u64>, jobs: usize, is_exhaustive: bool) -> bool {
+/// Searches for every mutation, prints the results, and returns whether all were caught.
+pub(crate) fn all_are_found(from: u64, seeds: Option<u64>, jobs: usize) -> bool {
     let seeds = seeds.unwrap_or(SEEDS);
     let todo: Mutex<VecDeque<Mutation>> = Mutex::new(Mutation::all().collect());
     let rows = Mutex::new(Vec::new());
@@ -129,7 +54,7 @@ pub(crate) fn all_are_found(from: u64, seeds: Option<u64>, jobs: usize, is_exhau
                 loop {
                     let next = todo.lock().unwrap_or_else(PoisonError::into_inner).pop_front();
                     let Some(mutation) = next else { return };
-                    let row = look_for(mutation, from, seeds, is_exhaustive);
+                    let row = look_for(mutation, from, seeds);
                     rows.lock().unwrap_or_else(PoisonError::into_inner).push(row);
                 }
             });
@@ -137,89 +62,53 @@ pub(crate) fn all_are_found(from: u64, seeds: Option<u64>, jobs: usize, is_exhau
     });
     let mut rows = rows.into_inner().unwrap_or_else(PoisonError::into_inner);
     rows.sort_by_key(|row| row.mutation);
-    print(&rows, seeds);
+    print(&rows);
     rows.iter().all(|row| (row.by_seed.is_some() || row.by_schedule.is_some()) && row.missed_by.is_empty())
 }
 
-fn look_for(mutation: Mutation, from: u64, seeds: u64, is_exhaustive: bool) -> Row {
+fn look_for(mutation: Mutation, from: u64, seeds: u64) -> Row {
     let name = format!("{mutation:?}");
     let mut by_schedule = None;
     let mut missed_by = Vec::new();
-    for schedule in Schedule::ALL.iter().filter(|schedule| schedule.shows == mutation) {
+    for schedule in Schedule::ALL.iter().filter(|schedule| schedule.shows == Some(mutation)) {
         match run(&name, &["--scenario", schedule.name]) {
             Some(report) => by_schedule = by_schedule.or(Some(report)),
             None => missed_by.push(schedule.name),
         }
     }
-    let from = from.to_string();
-    let count = seeds.to_string();
-    let storms = (seeds / 2).to_string();
-    let by_seed = match out_of_reach(mutation) {
-        Some(_) => None,
-        None if let Some(features) = features_for(mutation) => {
-            let mut args = vec!["--from", &from, "--seeds", TARGETED, "--jobs", "1"];
-            args.extend(features.into_iter().flat_map(|feature| ["--with", feature.name()]));
-            run(&name, &args).map(|found| Report { subject: format!("combined {}", found.subject), ..found })
-        }
-        None if by_schedule.is_some() && !is_exhaustive => None,
-        None if of_views(mutation) => {
-            run(&name, &["--views", "--from", &from, "--seeds", VIEWS, "--jobs", "1"])
-        }
-        None if Mutation::OPERATIONS.contains(&mutation) => workload_for(mutation).and_then(|workload| {
-            let mut args = vec!["--operations", "--from", &from, "--seeds", TARGETED, "--jobs", "1"];
-            let others = workloads().filter(|other| *other != workload).chain(["reference"]);
-            args.extend(others.flat_map(|other| ["--without", other]));
-            run(&name, &args)
-                .map(|found| Report { subject: format!("{workload} {}", found.subject), ..found })
-        }),
-        // Few seeds delay an executor at the right moment.
-        None if matches!(
-            mutation,
-            Mutation::UncertainUnitDeclined | Mutation::FencedCommitReported | Mutation::ForwardOvertaken
-        ) =>
-        {
-            None
-        }
-        None if Mutation::PLACEMENT.contains(&mutation) || Mutation::HEALTH.contains(&mutation) => None,
-        None if Mutation::GATEWAY.contains(&mutation) || Mutation::ROWS.contains(&mutation) => {
-            let workload = redis_workload_for(mutation);
-            let mut args = vec!["--redis", "--from", &from, "--seeds", TARGETED, "--jobs", "1"];
-            args.extend(
-                redis_workloads().filter(|other| *other != workload).flat_map(|other| ["--without", other]),
-            );
-            run(&name, &args)
-                .map(|found| Report { subject: format!("{workload} {}", found.subject), ..found })
-        }
-        None if Mutation::SPLITS.contains(&mutation) || Mutation::FORWARDING.contains(&mutation) => None,
-        None if Mutation::STAGING.contains(&mutation) || Mutation::CACHES.contains(&mutation) => None,
-        None if Mutation::BACKUPS.contains(&mutation) || Mutation::LARGE.contains(&mutation) => None,
-        None if Mutation::DURABILITY.contains(&mutation) && by_schedule.is_some() => None,
-        None if Mutation::DURABILITY.contains(&mutation) => {
-            let search = |kind: &[&str]| {
-                run(
-                    &name,
-                    &[kind, &["--durable", "--from", &from, "--seeds", TARGETED, "--jobs", "1"]].concat(),
-                )
-            };
-            let of_views = matches!(mutation, Mutation::ViewUnlogged | Mutation::TombstoneUnlogged);
-            let (kind, flags): (_, &[&str]) = match mutation {
-                _ if of_views => ("churn", &["--churn"]),
-                Mutation::SyncNotAtomic | Mutation::SnapshotUnsynced | Mutation::StaleCompletion => {
-                    ("storm", &["--storms"])
-                }
-                _ => ("durable", &[]),
-            };
-            search(flags).map(|found| Report { subject: format!("{kind} {}", found.subject), ..found })
-        }
-        // Try consensus storms first, since most of the remaining mutations break consensus.
-        None => run(&name, &["--storms", "--from", &from, "--seeds", &storms, "--jobs", "1"])
-            .map(|found| Report { subject: format!("storm {}", found.subject), ..found })
-            .or_else(|| {
-                let found = run(&name, &["--from", &from, "--seeds", &count, "--jobs", "1"])?;
-                Some(Report { seeds: found.seeds + seeds / 2, ..found })
-            }),
-    };
+    let by_seed = Workload::of(mutation).and_then(|workload| search(&name, workload, from, seeds));
     Row { mutation, by_seed, by_schedule, missed_by }
+}
+
+/// Runs seeds of a workload until one catches the mutation.
+fn search(mutation: &str, workload: Workload, from: u64, seeds: u64) -> Option<Report> {
+    let run_seeds = |label: &str, count: u64, flags: &str| {
+        let args = format!("{flags} --from {from} --seeds {count} --jobs 1");
+        let found = run(mutation, &Vec::from_iter(args.split_whitespace()))?;
+        Some(Report { subject: format!("{label} {}", found.subject).trim_start().to_owned(), ..found })
+    };
+    match workload {
+        Workload::Consensus => run_seeds("storm", seeds / 2, "--storms").or_else(|| {
+            let found = run_seeds("", seeds, "")?;
+            Some(Report { seeds: found.seeds + seeds / 2, ..found })
+        }),
+        Workload::Views => run_seeds("", VIEWS, "--views"),
+        Workload::Durable => run_seeds("durable", TARGETED, "--durable"),
+        Workload::DurableStorms => run_seeds("storm", TARGETED, "--storms --durable"),
+        Workload::DurableChurn => run_seeds("churn", TARGETED, "--churn --durable"),
+        Workload::Operations(name) => {
+            run_seeds(name, TARGETED, &only("--operations", name, workloads().chain(["reference"])))
+        }
+        Workload::Redis(name) => run_seeds(name, TARGETED, &only("--redis", name, redis_workloads())),
+        Workload::Combined([first, second]) => {
+            run_seeds("combined", TARGETED, &format!("--with {} --with {}", first.name(), second.name()))
+        }
+    }
+}
+
+/// The flags that select a mode, and leave out all of its workloads but one.
+fn only(mode: &str, kept: &str, all: impl Iterator<Item = &'static str>) -> String {
+    all.filter(|other| *other != kept).fold(mode.to_owned(), |flags, other| flags + " --without " + other)
 }
 
 /// Runs this program with a mutation enabled, and parses its output.
@@ -253,7 +142,7 @@ fn reported(said: &str, live: bool) -> Option<Report> {
     })
 }
 
-fn print(rows: &[Row], seeds: u64) {
+fn print(rows: &[Row]) {
     println!(
         "{:<24} {:<22} {:<10} {:>6} {:>8}  {:<48} {:<10}",
         "mutation", "by", "property", "seeds", "time", "by", "property"
@@ -271,21 +160,16 @@ fn print(rows: &[Row], seeds: u64) {
         for schedule in &row.missed_by {
             println!("{:?} WENT UNNOTICED in its scenario {schedule}", row.mutation);
         }
-        if row.by_seed.is_none() && row.by_schedule.is_none() {
-            println!(
-                "{:?} WENT UNNOTICED in {seeds} seeds, {} storms and all scenarios",
-                row.mutation,
-                seeds / 2
-            );
-        } else if let Some(why) = out_of_reach(row.mutation) {
-            println!("{:?} is out of reach of seeds: {why}", row.mutation);
+        if let (Some(workload), None) = (Workload::of(row.mutation), &row.by_seed) {
+            println!("{:?} WENT UNNOTICED in its workload {workload:?}", row.mutation);
         }
     }
     let found = rows.iter().filter(|row| row.by_seed.is_some() || row.by_schedule.is_some()).count();
     println!("{found} of {} mutations found", rows.len());
     for (of, is_of_views) in [("whole clusters", false), ("changing views", true)] {
         let by_seed = rows.iter().filter_map(|row| row.by_seed.as_ref().map(|found| (row.mutation, found)));
-        let found = by_seed.filter(|(mutation, _)| of_views(*mutation) == is_of_views);
+        let found =
+            by_seed.filter(|(mutation, _)| (Workload::of(*mutation) == Some(Workload::Views)) == is_of_views);
         let (mut seeds, mut times): (Vec<u64>, Vec<Duration>) =
             found.map(|(_, found)| (found.seeds, found.took)).unzip();
         seeds.sort_unstable();
@@ -308,6 +192,14 @@ fn told(report: Option<&Report>) -> (&str, &str) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn each_mutation_has_either_a_schedule_or_a_workload() {
+        for mutation in Mutation::all() {
+            let has_schedule = Schedule::ALL.iter().any(|schedule| schedule.shows == Some(mutation));
+            assert_ne!(has_schedule, Workload::of(mutation).is_some(), "{mutation:?} in directed.rs");
+        }
+    }
 
     #[test]
     fn liveness_violation_does_not_count_as_catching_a_mutation() {

@@ -61,9 +61,6 @@ impl Script {
     fn start(seed: u64, scenario: Scenario, mutations: Mutations) -> Result<Self, Violation> {
         let mut script = Self { sim: lab::start(seed, scenario, mutations)?, outcomes: BTreeMap::new() };
         script.set_executors(true);
-        if mutations.contains(Mutation::PayloadResent) {
-            script.client(ORIGIN).0.mutate_to_resend_payloads();
-        }
         Ok(script)
     }
 
@@ -253,6 +250,9 @@ pub(crate) fn a_receipt_in_the_wrong_half(seed: u64, mutations: Mutations) -> Ch
 pub(crate) fn an_executor_beside_a_deposed_leader(seed: u64, mutations: Mutations) -> Check {
     let mut script = Script::start(seed, scenario(), mutations)?;
     let taken = script.forward(HIGH)?;
+    if mutations.contains(Mutation::PayloadResent) {
+        script.client(ORIGIN).0.mutate_to_resend_payloads();
+    }
     lab::set_paused(&mut script.sim, taken.host, true);
     script.sim.pass(3 * SECONDS)?;
     if let Some((host, forwarded)) = script.poll_forwarded() {

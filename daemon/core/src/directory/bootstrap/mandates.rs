@@ -20,19 +20,18 @@ use haystack_wire::message::maintenance::Mandate;
 use super::Bootstrap;
 use super::peers::SEEN_LIMIT;
 use crate::directory::identity_file::Intent;
-use crate::mutation::mutated;
+use crate::mutation::mutate;
 
 impl Bootstrap {
     /// This process's own mandate.
     pub fn own_mandate(&self) -> Mandate {
+        let configured = self.config.mandate;
+        mutate!(self.config, FoundedAgain => let configured = configured.max(Mandate::Presumed));
         match &self.intent {
             Intent::Fork(_) | Intent::Undecided(_) => Mandate::Ordered,
             // A process without a cluster remembers members only if an operator has abandoned their cluster.
-            _ if self.is_ordered || !self.identity.members.is_empty() => {
-                self.config.mandate.max(Mandate::Ordered)
-            }
-            _ if mutated!(self.config, FoundedAgain) => self.config.mandate.max(Mandate::Presumed),
-            _ => self.config.mandate,
+            _ if self.is_ordered || !self.identity.members.is_empty() => configured.max(Mandate::Ordered),
+            _ => configured,
         }
     }
 

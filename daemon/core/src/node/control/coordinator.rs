@@ -25,7 +25,7 @@ use crate::directory::mode::{mode_with_setting, mode_without_restore, next_mode}
 use crate::directory::placement::preferred_leaders;
 use crate::directory::shared::{Holder, Situation, command_for, takeover};
 use crate::directory::{Coordinator, removed_members};
-use crate::mutation::mutated;
+use crate::mutation::mutate;
 
 /// How often the coordinator reviews the cluster. Detecting a failure takes seconds, so this adds little delay.
 const REVIEW_PERIOD: Duration = Duration::from_millis(200);
@@ -165,11 +165,8 @@ impl CoordinatorRole {
             Request::Maintain(client, request) => {
                 let map = directory.map()?;
                 let supported = |node| {
-                    if mutated!(cluster.config(), LevelRaisedEarly) {
-                        Level::LATEST
-                    } else {
-                        cluster.profiles().supported_by(node)
-                    }
+                    mutate!(cluster.config(), LevelRaisedEarly => return Level::LATEST);
+                    cluster.profiles().supported_by(node)
                 };
                 return decide_mode(directory, next_mode(map, directory.mode(), request, client, supported));
             }

@@ -20,7 +20,7 @@ use super::allowances::{Allowances, Holding};
 use crate::broadcast::Tails;
 use crate::config::Config;
 use crate::group::{Group, Out};
-use crate::mutation::mutated;
+use crate::mutation::mutate;
 use crate::storage::Journal;
 
 /// A partition's size divided by this number bounds the tail that it keeps while no peer lags.
@@ -107,9 +107,7 @@ fn holding(group: &Group) -> Holding {
 /// The longest tails of a partition that has `slots` slots and `bytes` of the node's `total` bytes.
 fn tails(config: &Config, level: Level, slots: u64, bytes: u64, total: u64) -> Tails {
     let least = Tails::unscaled(&config.limits);
-    if mutated!(config, TailUnscaled) {
-        return least;
-    }
+    mutate!(config, TailUnscaled => return least);
     // One hash tag can put most of a node's data into a partition with few slots, so the larger share counts.
     let share = |whole: u64| {
         let by_bytes = u128::from(whole) * u128::from(bytes) / u128::from(total.max(1));

@@ -36,7 +36,7 @@ use super::quarantine::Quarantine;
 use super::{Responds, Worker};
 use crate::broadcast::Shortage;
 use crate::group::{Group, Headroom, Image, Machine, Out};
-use crate::mutation::mutated;
+use crate::mutation::{mutate, mutated};
 use crate::storage::{Completion, Job, Journal, Stored};
 use crate::store::Store;
 
@@ -157,10 +157,9 @@ impl Worker {
             self.store_retired(id);
         }
         for image in images {
-            if !mutated!(self.config, LoadingSeatedEmpty) || image.view.group == GroupId::DIRECTORY {
-                let group = Group::resume(&self.config, self.me, image, now, self.rng.fork());
-                self.place(group);
-            }
+            mutate!(self.config, LoadingSeatedEmpty if image.view.group != GroupId::DIRECTORY => continue);
+            let group = Group::resume(&self.config, self.me, image, now, self.rng.fork());
+            self.place(group);
         }
         self.outputs.push_back(Out::Map);
         self.assign_budgets();

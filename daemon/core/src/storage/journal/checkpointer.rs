@@ -22,7 +22,7 @@ use super::recorder::Recorder;
 use super::space::Space;
 use crate::config::Config;
 use crate::group::{Group, Image, Machine};
-use crate::mutation::{Mutations, mutated};
+use crate::mutation::{Mutations, mutate, mutated};
 use crate::storage::envelope;
 use crate::storage::job::Work;
 use crate::storage::layout::{self, DATA, QUARANTINE};
@@ -344,13 +344,9 @@ impl Checkpointer {
         };
         let group = groups.get_mut(&id).filter(|group| space.fits_checkpoint(group.unpacked_bytes()))?;
         let base = recorder.next_number();
-        let mut snapshot = group.position();
+        let snapshot = group.position();
         group.machine_mut().begin_checkpoint(snapshot.index);
-        if mutated!(self, CheckpointOffByOne)
-            && let Some(chain) = group.broadcast().chain(snapshot.index + 1)
-        {
-            snapshot = SnapshotId { index: snapshot.index + 1, chain, ..snapshot };
-        }
+        mutate!(self, CheckpointOffByOne => let snapshot = super::mutations::one_later(group, snapshot));
         recorder.begin(group, base, Origin::Checkpoint { file: base }, snapshot);
         let source =
             Source::Replica { group: id, base, pin: recorder.batch(), bytes: group.unpacked_bytes() };

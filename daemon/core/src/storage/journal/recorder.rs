@@ -16,10 +16,11 @@ use haystack_wire::rope::Rope;
 use haystack_wire::sorted::{SortedMap, SortedSet};
 use haystack_wire::storage::{Origin, Record};
 
+use super::mutations::{has_sync, tear_sync};
 use super::priority::LONG_WRITE_BYTES;
 use crate::broadcast::Vote;
 use crate::group::{Group, Image};
-use crate::mutation::{Mutations, mutated};
+use crate::mutation::{Mutations, mutate, mutated};
 use crate::storage::catalog::{Base, Catalog};
 
 /// A replica's vote at the end of a transaction.
@@ -70,8 +71,6 @@ pub(super) struct Recorder {
     bases_changed: bool,
     has_ballots: bool,
     long_bytes: u64,
-    /// Only for [`crate::mutation::Mutation::SyncNotAtomic`]: where to cut the transaction.
-    cut: Option<usize>,
     mutations: Mutations,
 }
 
@@ -108,7 +107,6 @@ impl Recorder {
             bases_changed: true,
             has_ballots: false,
             long_bytes: 0,
-            cut: None,
             mutations,
         }
     }
@@ -157,9 +155,6 @@ impl Recorder {
                 promised: vote.promised,
                 accepted_round: vote.accepted_round,
             });
-            if mutated!(self, SyncNotAtomic) && vote.accepted_round > old.accepted_round {
-                self.cut = Some(self.transaction.len());
-            }
         }
         self.push_entries(group, stream, first);
         if !is_detached {
@@ -177,9 +172,7 @@ impl Recorder {
         self.push(Record::Begin { stream, base, origin, view: group.began(), snapshot });
         self.push(Record::Ballots { stream, promised: vote.promised, accepted_round: vote.accepted_round });
         self.push_entries(group, stream, snapshot.index);
-        if mutated!(self, SnapshotUnsynced) {
-            self.push_vote(group, stream);
-        }
+        mutate!(self, SnapshotUnsynced => self.push_vote(group, stream));
     }
 
     /// Makes `base` the starting point of the replica's replay. Its state must already be durable. If the base is a new
@@ -243,11 +236,7 @@ impl Recorder {
 
     /// Ends the open transaction. `pin` is the first log batch that the checkpoint in progress needs.
     pub(super) fn seal(&mut self, pin: Option<u64>) -> (Rope, Effects) {
-        if let Some(cut) = self.cut.take() {
-            let mut first = std::mem::take(&mut self.transaction).into_parts().concat();
-            self.transaction = first.split_off(cut).into();
-            return (first.into(), Effects::default());
-        }
+        mutate!(self, SyncNotAtomic if has_sync(&self.transaction) => return tear_sync(&mut self.transaction));
         self.has_ballots = false;
         let mut obsolete = Vec::new();
         if std::mem::take(&mut self.bases_changed) {

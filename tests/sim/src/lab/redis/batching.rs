@@ -20,6 +20,7 @@ use crate::redis::events::WATCHED;
 use crate::redis::replies::number;
 use crate::redis::workloads::{INCREMENT, TRANSFER};
 use crate::scenario::MILLIS;
+use crate::scenario::gateways::default_bulk;
 
 /// The prefixes of the unwatched keys that one connection pipelines to, and that many connections share.
 const PRIVATE: &str = "private/";
@@ -101,6 +102,25 @@ fn run(seed: u64, batches: bool, mutations: Mutations) -> Result<(Results, [usiz
         histories.filter(|(key, _)| key.starts_with(prefix.as_bytes())).map(|(_, past)| past.len()).sum()
     });
     Ok((results, changes))
+}
+
+/// A job commits only the commands before one that must go to the bulk lane. The rest of the pipeline must still run.
+pub(crate) fn a_pipeline_that_commits_in_parts(seed: u64, mutations: Mutations) -> Check {
+    let mut bulk = default_bulk();
+    bulk.small.edited_rows = 2;
+    let mut scenario = scenario(seed, 1, mutations);
+    scenario.redis.as_mut().expect("the scenario has gateways").bulk = Some(bulk);
+    let mut sim = lab::start(seed, scenario, mutations)?;
+    let leader = sim.world.leading_host();
+    connect(&mut sim, leader, |mut io| async move {
+        io.ask(vec![command("SADD three 1 2 3")]).await?;
+        io.send(["RPUSH log a", "SUNIONSTORE copy three", "RPUSH log b"].map(command).into());
+        io.sleep(500 * MILLIS).await;
+        let replies: Vec<i64> = io.take_replies().iter().map(number).collect::<Result<_, _>>()?;
+        ensure!(replies == [1, 3, 2], Integrity, "a pipeline of three writes returned {replies:?}");
+        Ok(())
+    });
+    await_gateways(&mut sim, "the pipeline")
 }
 
 /// One connection increments four keys in rotation, while others read them in pipelines. Once a read has seen an

@@ -55,7 +55,7 @@ use super::Cluster;
 use crate::config::Config;
 use crate::directory::seniority::Creation;
 use crate::group::{Group, Machine};
-use crate::mutation::mutated;
+use crate::mutation::{mutate, mutated};
 use crate::node::control::Context;
 use crate::node::transport::Transport;
 use crate::node::types::Event;
@@ -102,8 +102,10 @@ pub(in crate::node) struct SharedCopy {
 impl SharedCopy {
     /// `cluster` is that of the identity file. A copy of feature level 6 names none, and is taken to belong to it.
     pub(super) fn new(me: NodeId, cluster: Option<ClusterId>, config: &Config) -> Self {
-        let shared =
-            if mutated!(config, SharedForgotten) { Arc::default() } else { Arc::clone(&config.shared) };
+        let shared = Arc::clone(&config.shared);
+        mutate!(config, SharedForgotten => let shared = Arc::default());
+        let is_informed = false;
+        mutate!(config, ServesUninformed => let is_informed = true);
         Self {
             me,
             holding: Holding { cluster: None, version: shared.version, stored: 0, keys: Vec::new() },
@@ -119,7 +121,7 @@ impl SharedCopy {
             peers: SortedMap::new(),
             pulled: None,
             first_map_at: None,
-            is_informed: mutated!(config, ServesUninformed),
+            is_informed,
         }
     }
 
@@ -260,7 +262,8 @@ impl Cluster {
             return;
         }
         self.shared.first_map_at = None;
-        self.shared.is_informed = mutated!(self.config, ServesUninformed);
+        self.shared.is_informed = false;
+        mutate!(self.config, ServesUninformed => self.shared.is_informed = true);
         let version = self.shared.shared.version;
         if version == 0 {
             return;

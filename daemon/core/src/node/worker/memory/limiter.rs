@@ -21,7 +21,7 @@ use super::packing::Packing;
 use super::{Groups, STEPS};
 use crate::config::Config;
 use crate::group::{Group, Headroom};
-use crate::mutation::{Mutations, mutated};
+use crate::mutation::{Mutations, mutate};
 
 /// The minimum time between two warnings of the same kind (refused writes, or postponed replica transfers).
 const WARNING_PERIOD: Duration = Duration::from_secs(60);
@@ -125,11 +125,8 @@ impl MemoryLimiter {
     /// By how much the next write may grow a partition. `None` if any write fits.
     pub(in crate::node) fn headroom(&mut self, groups: &Groups, group: GroupId) -> Option<Headroom> {
         let headroom = self.budget.headroom(groups, group)?;
-        Some(if mutated!(self, CachesStay) {
-            Headroom { attainable: headroom.total, ..headroom }
-        } else {
-            headroom
-        })
+        mutate!(self, CachesStay => return Some(Headroom { attainable: headroom.total, ..headroom }));
+        Some(headroom)
     }
 
     /// Reserves memory for an admitted write that may add up to `bytes`.
@@ -234,7 +231,8 @@ impl MemoryLimiter {
         let tolerance = if self.logged == Pressure::Full { 0 } else { self.step };
         let mut previous = std::mem::take(&mut self.sent);
         let mut previous_caches = std::mem::take(&mut self.sent_caches);
-        let wanted = if mutated!(self, RoomUnannounced) { 0 } else { self.budget.wanted_here() };
+        let wanted = self.budget.wanted_here();
+        mutate!(self, RoomUnannounced => let wanted = 0);
         for (node, link) in peers {
             let unshared = groups.values().filter(|group| !group.replicas().contains(node));
             let sizes =

@@ -1,0 +1,15 @@
+//! The client's deliberate bug, for mutation tests. This crate lies below the one that defines the others.
+
+use crate::work::Data;
+
+impl super::Client {
+    /// Enables the mutation `PayloadResent` for the forwarded commands in progress.
+    #[doc(hidden)]
+    pub fn mutate_to_resend_payloads(&mut self) {
+        self.ops.for_each(|entry| {
+            if let Some(Data::Forward(forward)) = entry.op.work.data_mut() {
+                forward.is_mutated = true;
+            }
+        });
+    }
+}
