@@ -102,6 +102,7 @@ use haystack_wire::queue::Queue as _;
 use haystack_wire::rng::Rng;
 use haystack_wire::time::{Duration, earliest};
 
+pub use crate::observed::Observed;
 use lease::Lease;
 use peers::{Peer, Peers, SILENT_ROUNDS, Seq};
 use reads::Reads;
@@ -194,19 +195,6 @@ impl State {
     fn leads(&self) -> Option<Ballot> {
         self.leading.filter(|ballot| *ballot == self.promised)
     }
-}
-
-/// A peer's log state, from its heartbeat response. Never counts as an acknowledgement.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Observed {
-    /// The highest ballot that the peer has promised.
-    pub promised: Ballot,
-    /// The ballot in which the peer last accepted entries.
-    pub accepted_round: Ballot,
-    /// The peer's log length.
-    pub len: LogIndex,
-    /// The peer's decided index.
-    pub decided: LogIndex,
 }
 
 /// Actions that the caller must perform in order.

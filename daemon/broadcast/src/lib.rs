@@ -26,4 +26,5 @@
 
 pub mod digest;
 pub mod election;
+mod observed;
 pub mod paxos;

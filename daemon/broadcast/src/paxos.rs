@@ -81,14 +81,13 @@ use log::Log;
 use snapshot::Snapshots;
 use staged::Staged;
 
+pub use crate::observed::Observed;
 pub use counters::Counters;
 pub use durable::{Shortage, Vote};
 pub use stored::StoredLog;
 pub use tail::Lag;
 pub use tail::Tails;
-pub use types::{
-    Config, ENTRY_OVERHEAD, HEADER_BYTES, Limits, Observed, Output, ProposeError, Recipients, Role,
-};
+pub use types::{Config, ENTRY_OVERHEAD, HEADER_BYTES, Limits, Output, ProposeError, Recipients, Role};
 
 /// The most that a link backlog can extend a leader's progress timeout: the time to send 4 MiB at 4 Mbit/s.
 const BACKLOG_MAX: Duration = Duration::from_secs(8);

@@ -54,7 +54,7 @@ enum Subject {
 }
 
 /// Decides node states and replica moves.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Coordinator {
     /// The default time that a node may be silent before it is marked down. The cluster settings can override it.
     hold_down: Duration,
@@ -75,19 +75,7 @@ pub struct Coordinator {
 impl Coordinator {
     /// A coordinator that marks nodes down after `hold_down` of silence.
     pub fn new(hold_down: Duration) -> Self {
-        Self {
-            hold_down,
-            durable_hold_down: hold_down,
-            since: SortedMap::new(),
-            holding_down: SortedMap::new(),
-            proposed: BTreeMap::new(),
-            rebalancer: Rebalancer::default(),
-            changes: Changes::default(),
-            leaders: LeaderBalancer::default(),
-            loads: Loads::default(),
-            backup_wait: BackupWait::default(),
-            splitter: Splitter::default(),
-        }
+        Self { hold_down, durable_hold_down: hold_down, ..Self::default() }
     }
 
     /// Sets the thresholds of automatic splits, and the rules for splits and placement that a test breaks.

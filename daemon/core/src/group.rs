@@ -49,7 +49,6 @@ use haystack_wire::Instant;
 use haystack_wire::ids::{Ballot, GroupId, HistoryId, LogIndex, NodeId, Slot, ViewId};
 use haystack_wire::message::SnapshotId;
 use haystack_wire::message::admin::SlotRange;
-use haystack_wire::message::client::RouteHint;
 use haystack_wire::message::directory::{BootstrapProposal, PartitionMap};
 use haystack_wire::message::maintenance::ClusterMode;
 use haystack_wire::message::view::ViewStart;
@@ -82,7 +81,7 @@ pub use machine::Machine;
 pub(crate) use machine::{Collected, Shape};
 pub use requests::Headroom;
 pub(crate) use rights::is_permitted;
-pub use types::{Handled, Heard, Out, ReplyTo, Sink, Trouble};
+pub use types::{Applied, Handled, Heard, Out, ReplyTo, Sink, Trouble};
 
 /// The maximum bytes of decided entries that the target of a leadership transfer may lack. The group serves no requests
 /// while the new leader fetches them.
@@ -315,11 +314,6 @@ impl Group {
     /// Whether this replica leads and may propose.
     pub fn leads(&self) -> bool {
         self.replica.leads()
-    }
-
-    /// The routing hint that points clients to the leader.
-    pub fn hint(&self) -> RouteHint {
-        self.replica.hint()
     }
 
     /// Adapts timeouts and read rounds to the network. `rtt` and `min_rtt` are the smoothed and the shortest round trip to

@@ -303,11 +303,6 @@ impl Swim {
         self.table.live() + 1
     }
 
-    /// The local health multiplier: 0 if this node's own probes and answers are in time, 8 at worst.
-    pub fn health(&self) -> u32 {
-        self.health
-    }
-
     /// The latest known state of the directory group.
     pub fn beacon(&self) -> Beacon {
         self.beacon

@@ -92,11 +92,6 @@ impl Restore {
         }
     }
 
-    /// Which snapshot this is.
-    pub const fn id(&self) -> FrozenId {
-        self.id
-    }
-
     /// Bytes received so far.
     pub const fn received(&self) -> u64 {
         self.received

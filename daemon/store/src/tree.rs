@@ -389,10 +389,16 @@ impl Tree {
 
 impl Node {
     fn leaf(&self, name: Name<'_>) -> &Leaf {
+        self.descend(|inner| inner.find(name))
+    }
+
+    /// Descends to a leaf. `choose` picks the child of each inner node.
+    #[inline]
+    fn descend<'a>(&'a self, mut choose: impl FnMut(&'a Inner) -> usize) -> &'a Leaf {
         let mut node = self;
         loop {
             match node {
-                Self::Inner(inner) => node = inner.child(inner.find(name)),
+                Self::Inner(inner) => node = inner.child(choose(inner)),
                 Self::Leaf(leaf) => return leaf,
             }
         }

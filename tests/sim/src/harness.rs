@@ -17,7 +17,6 @@ use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::client::Request;
 use haystack_wire::message::election::LeaderCheck;
 
-use crate::check::reference::Applied;
 use crate::check::references::ReferenceLogs;
 use crate::check::{Check, Violation};
 pub(crate) use host::{Host, Message};
@@ -87,13 +86,7 @@ pub(crate) trait Harness {
                     let check = LeaderCheck::replacing(&heartbeat, id(at)).filter(|_| urgent);
                     self.send(at, to, check.map_or(Message::Heartbeat(heartbeat), Message::Check));
                 }
-                Out::Applied { group, index, kind, chain, digest, body, large_locks } => {
-                    self.host(at).1.applied(
-                        who,
-                        group,
-                        &Applied { index, kind, chain, digest, body, large_locks },
-                    )?;
-                }
+                Out::Applied(group, entry) => self.host(at).1.applied(who, group, &entry)?,
                 out => self.handle_output(who, at, out, sink)?,
             }
         }

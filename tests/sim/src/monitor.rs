@@ -11,7 +11,6 @@ use haystack_wire::message::directory::NodeState;
 use haystack_wire::message::membership::MemberState;
 use haystack_wire::storage::Revocation;
 
-use crate::check::reference::Applied;
 use crate::check::references::News;
 use crate::check::replica::Clusters;
 use crate::check::views::Tally;
@@ -56,9 +55,8 @@ impl Monitor {
                 }
                 NodeEvent::Sent(message) => check_sent(world, at, &daemon.node, &message)?,
                 _ if self.is_disabled => {}
-                NodeEvent::Applied { group, index, kind, chain, digest, body, large_locks } => {
-                    world.trace.mix(chain ^ index.0);
-                    let entry = Applied { index, kind, chain, digest, body, large_locks };
+                NodeEvent::Applied(group, entry) => {
+                    world.trace.mix(entry.chain ^ entry.index.0);
                     world.record.references.applied(who, group, &entry)?;
                     if group == GroupId::DIRECTORY {
                         check_directory(world, injector, who)?;

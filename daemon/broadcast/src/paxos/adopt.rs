@@ -14,8 +14,7 @@ use super::emptying::SNAPSHOT_NEEDED;
 use super::follower::Follower;
 use super::retry::{Retry, flight};
 use super::staged::{Fit, Staged};
-use super::types::Observed;
-use super::{Broadcast, Part};
+use super::{Broadcast, Observed, Part};
 
 /// Maximum number of times that [`Limits::stall`](super::Limits::stall) is doubled.
 const STALLS_MAX: u32 = 4;

@@ -12,8 +12,7 @@ use haystack_wire::message::broadcast::{BroadcastMessage, Entries};
 
 use super::log::weight;
 use super::staged::{Fit, Staged};
-use super::types::Observed;
-use super::{Broadcast, Part};
+use super::{Broadcast, Observed, Part};
 use crate::digest;
 
 /// Entries of an Accept.

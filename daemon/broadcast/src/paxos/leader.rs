@@ -11,8 +11,8 @@ use haystack_wire::time::earliest;
 use super::adopt::Promised;
 use super::retry::{Retry, flight};
 use super::stream::{Flow, Stream};
-use super::types::{Limits, Observed, Output, Recipients};
-use super::{Broadcast, Part};
+use super::types::{Limits, Output, Recipients};
+use super::{Broadcast, Observed, Part};
 
 /// A group counts as busy if one announcement advances the decided index by at least this many entries.
 const BUSY_ENTRIES: u64 = 3;

@@ -38,11 +38,6 @@ impl StoredLog {
         Vote { promised: self.promised, accepted_round: self.accepted_round, len: self.log.len() }
     }
 
-    /// The chain hash below `index`, unless that is compacted or beyond the end.
-    pub fn chain(&self, index: LogIndex) -> Option<u64> {
-        self.log.chain(index)
-    }
-
     /// Replaces the ballots.
     pub const fn set_ballots(&mut self, promised: Ballot, accepted_round: Ballot) {
         self.promised = promised;

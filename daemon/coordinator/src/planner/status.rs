@@ -112,22 +112,20 @@ impl Survey<'_> {
     }
 
     fn names(&self, nodes: &[usize]) -> String {
-        let names: Vec<String> = nodes.iter().take(NAMES_MAX).map(|at| self.name(*at)).collect();
-        let more = nodes.len() - names.len();
-        if more > 0 { format!("{} and {more} more", names.join(", ")) } else { names.join(", ") }
+        abridged(nodes, |at| self.name(*at))
     }
 }
 
 /// Formats a list of groups for a message.
 pub(crate) fn groups(groups: &[GroupId]) -> String {
-    let names: Vec<String> = groups
-        .iter()
-        .take(NAMES_MAX)
-        .map(|group| match *group {
-            GroupId::DIRECTORY => "the directory".to_owned(),
-            group => format!("partition {group}"),
-        })
-        .collect();
-    let more = groups.len() - names.len();
+    abridged(groups, |group| match *group {
+        GroupId::DIRECTORY => "the directory".to_owned(),
+        group => format!("partition {group}"),
+    })
+}
+
+fn abridged<T>(items: &[T], name: impl Fn(&T) -> String) -> String {
+    let names: Vec<String> = items.iter().take(NAMES_MAX).map(name).collect();
+    let more = items.len() - names.len();
     if more > 0 { format!("{} and {more} more", names.join(", ")) } else { names.join(", ") }
 }

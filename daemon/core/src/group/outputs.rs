@@ -12,7 +12,7 @@ use super::clock::Clock;
 use super::context::Context;
 use super::prefetch::prefetch_entries;
 use super::replica::Applying;
-use super::{Group, Machine, Out, Sink, Trouble};
+use super::{Applied, Group, Machine, Out, Sink, Trouble};
 use crate::broadcast;
 use crate::directory::machine::{DirectoryCommand, Rejection};
 
@@ -215,7 +215,8 @@ impl Group {
             let chain = self.replica.broadcast.chain(index + 1).unwrap_or_default();
             let digest = self.replica.machine.digest();
             let large_locks = self.store().map(|store| store.large_commits().locks()).unwrap_or_default();
-            sink.push_back(Out::Applied { group: self.id(), index, kind, chain, digest, body, large_locks });
+            let entry = Applied { index, kind, chain, digest, body, large_locks };
+            sink.push_back(Out::Applied(self.id(), entry));
         }
     }
 

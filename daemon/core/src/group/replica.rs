@@ -471,15 +471,7 @@ impl Replica {
             election::Output::LeaseReleased { ballot } => self.broadcast.release_lease(now, ballot),
             election::Output::StepDown => self.broadcast.step_down(now),
             election::Output::Confirmed { nonce } => confirmed = Some(nonce),
-            election::Output::Observed { from, seen } => {
-                let seen = broadcast::Observed {
-                    promised: seen.promised,
-                    accepted_round: seen.accepted_round,
-                    len: seen.len,
-                    decided: seen.decided,
-                };
-                self.broadcast.observe(now, from, seen);
-            }
+            election::Output::Observed { from, seen } => self.broadcast.observe(now, from, seen),
             election::Output::Trust { leader } => {
                 if leader != self.leader {
                     self.leader = leader;

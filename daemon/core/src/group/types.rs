@@ -132,22 +132,24 @@ pub enum Out {
         effect: Effect,
     },
     /// An entry was applied. Emitted only if `Config::observe` is set.
-    Applied {
-        /// The group.
-        group: GroupId,
-        /// The entry's position.
-        index: LogIndex,
-        /// The entry's kind.
-        kind: EntryKind,
-        /// Chained hash of the log up to and including the entry.
-        chain: u64,
-        /// Digest of the state after applying the entry.
-        digest: u128,
-        /// The entry's body.
-        body: Bytes,
-        /// The keys that large commits have locked after the entry, or that have hidden rows and no holder.
-        large_locks: BTreeMap<Bytes, Option<TransactionId>>,
-    },
+    Applied(GroupId, Applied),
+}
+
+/// An entry that a replica has applied.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Applied {
+    /// The entry's position.
+    pub index: LogIndex,
+    /// The entry's kind.
+    pub kind: EntryKind,
+    /// Chained hash of the log up to and including the entry.
+    pub chain: u64,
+    /// Digest of the state after applying the entry.
+    pub digest: u128,
+    /// The entry's body.
+    pub body: Bytes,
+    /// The keys that large commits have locked after the entry, or that have hidden rows and no holder.
+    pub large_locks: BTreeMap<Bytes, Option<TransactionId>>,
 }
 
 /// Why a replica cannot be trusted to serve.

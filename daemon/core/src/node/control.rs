@@ -106,13 +106,7 @@ impl Control {
         self.admin.handle_timeout(cx);
         self.status.handle_timeout(cx, &self.cluster);
         if let Some(drain) = self.leave.handle_timeout(cx, &mut self.cluster) {
-            self.admin.handle_request(
-                cx,
-                &self.cluster,
-                &mut self.coordinator,
-                Caller::Local,
-                Request::Admin(&drain),
-            );
+            self.submit(cx, Caller::Local, Request::Admin(&drain));
         }
         if let Some(state) = self.readiness.handle_timeout(cx, &self.cluster) {
             self.cluster.events().emit(state.map_or_else(Event::NotReady, |()| Event::Ready));
@@ -162,37 +156,16 @@ impl Control {
     ) {
         match message {
             PeerMessage::Order { mark, request } => {
-                self.admin.handle_request(
-                    cx,
-                    &self.cluster,
-                    &mut self.coordinator,
-                    Caller::Peer { link, mark },
-                    Request::Admin(&request),
-                );
+                self.submit(cx, Caller::Peer { link, mark }, Request::Admin(&request));
             }
             PeerMessage::Maintain { mark, client, request } => {
-                self.admin.handle_request(
-                    cx,
-                    &self.cluster,
-                    &mut self.coordinator,
-                    Caller::Peer { link, mark },
-                    Request::Maintain(client, request),
-                );
+                self.submit(cx, Caller::Peer { link, mark }, Request::Maintain(client, request));
             }
             PeerMessage::SetSplitting { mark, setting } => {
-                let caller = Caller::Peer { link, mark };
-                let request = Request::SetSplitting(setting);
-                self.admin.handle_request(cx, &self.cluster, &mut self.coordinator, caller, request);
+                self.submit(cx, Caller::Peer { link, mark }, Request::SetSplitting(setting));
             }
             PeerMessage::Configure { mark, change } => {
-                let caller = Caller::Peer { link, mark };
-                self.admin.handle_request(
-                    cx,
-                    &self.cluster,
-                    &mut self.coordinator,
-                    caller,
-                    Request::Configure(&change),
-                );
+                self.submit(cx, Caller::Peer { link, mark }, Request::Configure(&change));
             }
             PeerMessage::Load(report) => self.coordinator.handle_load_report(cx, from, *report),
             PeerMessage::Oversized(partitions) => self.status.note_oversized(&partitions),
@@ -230,6 +203,11 @@ impl Control {
         self.settle(cx);
     }
 
+    /// Submits a request that the coordinator decides.
+    fn submit(&mut self, cx: &mut Context<'_>, caller: Caller, request: Request<'_>) {
+        self.admin.handle_request(cx, &self.cluster, &mut self.coordinator, caller, request);
+    }
+
     pub(super) fn handle_map_request(&self, transport: &mut Transport, link: LinkId, id: u64, held: Epoch) {
         let map = if self.cluster.epoch() > held { self.cluster.map_for_clients() } else { None };
         transport.reply_to_client(link, &ServerMessage::Map { id, map });
@@ -253,13 +231,7 @@ impl Control {
             }
             AdminRequest::AbandonOldData => to_reply(self.cluster.abandon(cx)),
             AdminRequest::Order { .. } | AdminRequest::Plans | AdminRequest::Settings => {
-                self.admin.handle_request(
-                    cx,
-                    &self.cluster,
-                    &mut self.coordinator,
-                    Caller::Client { link, id },
-                    Request::Admin(request),
-                );
+                self.submit(cx, Caller::Client { link, id }, Request::Admin(request));
                 None
             }
             AdminRequest::Events { from } => {
@@ -316,13 +288,7 @@ impl Control {
             };
             cx.transport.reply_to_client(link, &ServerMessage::Admin { id, reply });
         } else {
-            self.admin.handle_request(
-                cx,
-                &self.cluster,
-                &mut self.coordinator,
-                Caller::Client { link, id },
-                Request::Maintain(client, request),
-            );
+            self.submit(cx, Caller::Client { link, id }, Request::Maintain(client, request));
         }
         self.settle(cx);
     }
@@ -335,22 +301,13 @@ impl Control {
         id: u64,
         setting: SplitSetting,
     ) {
-        let caller = Caller::Client { link, id };
-        let request = Request::SetSplitting(setting);
-        self.admin.handle_request(cx, &self.cluster, &mut self.coordinator, caller, request);
+        self.submit(cx, Caller::Client { link, id }, Request::SetSplitting(setting));
         self.settle(cx);
     }
 
     /// Handles a client's change of the shared configuration, whose rights the router has checked.
     pub(super) fn handle_configure(&mut self, cx: &mut Context<'_>, link: LinkId, id: u64, change: &Change) {
-        let caller = Caller::Client { link, id };
-        self.admin.handle_request(
-            cx,
-            &self.cluster,
-            &mut self.coordinator,
-            caller,
-            Request::Configure(change),
-        );
+        self.submit(cx, Caller::Client { link, id }, Request::Configure(change));
         self.settle(cx);
     }
 
@@ -453,17 +410,7 @@ impl Control {
                 self.admin.handle_applied(cx, index, &body, &effect);
                 self.coordinator.handle_applied(now, &mut self.cluster, effect);
             }
-            Out::Applied { group, index, kind, chain, digest, body, large_locks } => {
-                return self.cluster.events().emit(Event::Applied {
-                    group,
-                    index,
-                    kind,
-                    chain,
-                    digest,
-                    body,
-                    large_locks,
-                });
-            }
+            Out::Applied(group, entry) => return self.cluster.events().emit(Event::Applied(group, entry)),
             Out::Split { .. }
             | Out::Broadcast { .. }
             | Out::Bulk { .. }

@@ -1,20 +1,17 @@
 //! The types that a node and its driver exchange.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddr;
 
-use bytes::Bytes;
-use haystack_wire::ids::{Ballot, Boot, GroupId, LogIndex, NodeId};
+use haystack_wire::ids::{Ballot, Boot, GroupId, NodeId};
 use haystack_wire::message::PeerMessage;
 use haystack_wire::message::actions::Action;
 use haystack_wire::message::admin::ClusterEvent;
-use haystack_wire::message::broadcast::EntryKind;
-use haystack_wire::message::data::TransactionId;
 use haystack_wire::message::directory::Standing;
 use haystack_wire::message::view::ViewStart;
 
 use crate::directory::identity_file::IdentityRecord;
+use crate::group::Applied;
 use crate::storage::Exit;
 
 /// The identity of this process.
@@ -109,22 +106,7 @@ pub enum Event {
     /// A client of this node has administered or flushed the cluster.
     Action(Action),
     /// An entry was applied; only with `Config::observe`.
-    Applied {
-        /// The group.
-        group: GroupId,
-        /// The entry's position.
-        index: LogIndex,
-        /// The entry's kind.
-        kind: EntryKind,
-        /// Chained hash of the log up to and including the entry.
-        chain: u64,
-        /// Digest of the state after applying the entry.
-        digest: u128,
-        /// The entry's body.
-        body: Bytes,
-        /// The keys that large commits have locked after the entry, or that have hidden rows and no holder.
-        large_locks: BTreeMap<Bytes, Option<TransactionId>>,
-    },
+    Applied(GroupId, Applied),
     /// A durable node has sent a message about a group; only with `Config::observe`.
     Sent(PeerMessage),
     /// A durable node cannot continue. It has stopped voting, and the driver should exit the process.

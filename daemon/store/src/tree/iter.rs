@@ -32,17 +32,11 @@ impl<'a> Iter<'a> {
     pub(super) fn new(tree: &'a Tree, column: Option<Column>, from: Name<'_>, is_exclusive: bool) -> Self {
         let heap = &tree.heap;
         let mut path = Path::new();
-        let mut node = &tree.root;
-        let leaf = loop {
-            match node {
-                Node::Leaf(leaf) => break leaf,
-                Node::Inner(inner) => {
-                    let at = inner.find(from);
-                    path.push((&**inner, at + 1));
-                    node = inner.child(at);
-                }
-            }
-        };
+        let leaf = tree.root.descend(|inner| {
+            let at = inner.find(from);
+            path.push((inner, at + 1));
+            at
+        });
         let mut iter = Self { heap, column, path, leaf, next: 0, cursor: Cursor::empty(heap.origin) };
         if let Some((slot, position)) = leaf.locate(from, heap) {
             let skips = position.is_found && is_exclusive;
@@ -64,18 +58,12 @@ impl<'a> Iter<'a> {
     pub(super) fn at(tree: &'a Tree, column: Column, mut rank: u64) -> Self {
         let heap = &tree.heap;
         let mut path = Path::new();
-        let mut node = &tree.root;
-        let leaf = loop {
-            match node {
-                Node::Leaf(leaf) => break leaf,
-                Node::Inner(inner) => {
-                    let counts = inner.children().map(|child| child.records()[column as usize]);
-                    let at = pass(counts.take(inner.len() - 1), &mut rank);
-                    path.push((&**inner, at + 1));
-                    node = inner.child(at);
-                }
-            }
-        };
+        let leaf = tree.root.descend(|inner| {
+            let counts = inner.children().map(|child| child.records()[column as usize]);
+            let at = pass(counts.take(inner.len() - 1), &mut rank);
+            path.push((inner, at + 1));
+            at
+        });
         let next = pass(leaf.counts_of(column).map(u64::from), &mut rank);
         let mut iter =
             Self { heap, column: Some(column), path, leaf, next, cursor: Cursor::empty(heap.origin) };

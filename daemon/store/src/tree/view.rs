@@ -3,7 +3,7 @@
 use haystack_wire::layout::size::Size;
 
 use super::block::{Block, Spot};
-use super::{Column, Iter, Name, Node, Record, Stored, Tree};
+use super::{Column, Iter, Name, Record, Stored, Tree};
 
 /// One column of a tree: an ordered map from keys to versioned values.
 #[derive(Clone, Copy, Debug)]
@@ -70,19 +70,12 @@ impl<'a> View<'a> {
     pub(crate) fn rank(self, key: &[u8]) -> u64 {
         let name = self.name(key);
         let heap = &self.tree.heap;
-        let mut node = &self.tree.root;
         let mut rank = 0;
-        let leaf = loop {
-            match node {
-                Node::Leaf(leaf) => break leaf,
-                Node::Inner(inner) => {
-                    let at = inner.find(name);
-                    rank +=
-                        inner.children().take(at).map(|it| it.records()[self.column as usize]).sum::<u64>();
-                    node = inner.child(at);
-                }
-            }
-        };
+        let leaf = self.tree.root.descend(|inner| {
+            let at = inner.find(name);
+            rank += inner.children().take(at).map(|it| it.records()[self.column as usize]).sum::<u64>();
+            at
+        });
         let Some((slot, position)) = leaf.locate(name, heap) else { return rank };
         let within = match heap.block(leaf.address(slot)) {
             Block::Packed(packed) => packed.counts_before(position.at())[self.column as usize],

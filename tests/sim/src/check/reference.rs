@@ -4,27 +4,15 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
+pub(crate) use haystack_core::group::Applied;
 use haystack_wire::ids::{GroupId, LogIndex, Slot as KeySlot, Version, ViewId};
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::broadcast::EntryKind;
 use haystack_wire::message::client::{Effect, Outcome, Pair, Versioned};
-use haystack_wire::message::data::TransactionId;
 use haystack_wire::message::view::{Division, StopSign, ViewStart};
 
 use super::model::Model;
 use super::{Check, ensure};
-
-/// An entry that a replica applied.
-#[derive(Clone, Debug)]
-pub(crate) struct Applied {
-    pub(crate) index: LogIndex,
-    pub(crate) kind: EntryKind,
-    pub(crate) chain: u64,
-    pub(crate) digest: u128,
-    pub(crate) body: Bytes,
-    pub(crate) large_locks: BTreeMap<Bytes, Option<TransactionId>>,
-}
 
 /// The log's hash chain and the state's digest after one entry.
 #[derive(Clone, Copy, Debug)]
