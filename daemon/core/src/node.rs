@@ -546,6 +546,11 @@ impl Node {
         self.worker.groups()
     }
 
+    /// The daemon's memory, of which the node holds shares.
+    pub fn memory(&self) -> &haystack_memory::Budget {
+        &self.control.cluster().config().memory
+    }
+
     /// The links.
     pub const fn endpoint(&self) -> &Endpoint {
         self.transport.endpoint()
