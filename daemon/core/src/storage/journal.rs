@@ -10,7 +10,6 @@
 
 mod checkpointer;
 mod identity;
-mod mutations;
 mod priority;
 mod recorder;
 mod space;

@@ -6,6 +6,8 @@
 //! When the log must shrink, a replica that has not changed gets a new base but keeps its file. Only bases may exceed the
 //! limit at which appends stop, by 8 KiB for each checkpoint that is due or has failed.
 
+mod mutations;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::mem::discriminant;
 use std::time::Duration;
@@ -346,7 +348,7 @@ impl Checkpointer {
         let base = recorder.next_number();
         let snapshot = group.position();
         group.machine_mut().begin_checkpoint(snapshot.index);
-        mutate!(self, CheckpointOffByOne => let snapshot = super::mutations::one_later(group, snapshot));
+        mutate!(self, CheckpointOffByOne => let snapshot = mutations::one_later(group, snapshot));
         recorder.begin(group, base, Origin::Checkpoint { file: base }, snapshot);
         let source =
             Source::Replica { group: id, base, pin: recorder.batch(), bytes: group.unpacked_bytes() };

@@ -6,6 +6,8 @@
 //! The decided index and the map are written along with other records. The stored index never passes a stop-sign that the
 //! replica has not applied, since a replay would then split without a replica for the child.
 
+mod mutations;
+
 use std::collections::BTreeSet;
 
 use haystack_wire::codec::Encode as _;
@@ -16,12 +18,12 @@ use haystack_wire::rope::Rope;
 use haystack_wire::sorted::{SortedMap, SortedSet};
 use haystack_wire::storage::{Origin, Record};
 
-use super::mutations::{has_sync, tear_sync};
 use super::priority::LONG_WRITE_BYTES;
 use crate::broadcast::Vote;
 use crate::group::{Group, Image};
 use crate::mutation::{Mutations, mutate, mutated};
 use crate::storage::catalog::{Base, Catalog};
+use mutations::{has_sync, tear};
 
 /// A replica's vote at the end of a transaction.
 #[derive(Clone, Copy, Debug)]
@@ -236,7 +238,7 @@ impl Recorder {
 
     /// Ends the open transaction. `pin` is the first log batch that the checkpoint in progress needs.
     pub(super) fn seal(&mut self, pin: Option<u64>) -> (Rope, Effects) {
-        mutate!(self, SyncNotAtomic if has_sync(&self.transaction) => return tear_sync(&mut self.transaction));
+        mutate!(self, SyncNotAtomic if has_sync(&self.transaction) => return tear(&mut self.transaction));
         self.has_ballots = false;
         let mut obsolete = Vec::new();
         if std::mem::take(&mut self.bases_changed) {

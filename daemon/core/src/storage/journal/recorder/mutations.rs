@@ -1,25 +1,16 @@
-//! Deliberately wrong checkpoints and log transactions, for mutation tests.
+//! Deliberately wrong ends of log transactions, for mutation tests.
 
 use haystack_wire::codec::{Decode as _, Reader};
 use haystack_wire::ids::Ballot;
-use haystack_wire::message::SnapshotId;
-use haystack_wire::rope::Rope;
-use haystack_wire::storage::Record;
 
-use super::recorder::Effects;
-use crate::group::Group;
-
-pub(super) fn one_later(group: &Group, snapshot: SnapshotId) -> SnapshotId {
-    let index = snapshot.index + 1;
-    group.broadcast().chain(index).map_or(snapshot, |chain| SnapshotId { index, chain, ..snapshot })
-}
+use super::{Effects, Record, Rope};
 
 pub(super) fn has_sync(transaction: &Rope) -> bool {
     sync_offset(&transaction.clone().into_parts().concat()) > 0
 }
 
 /// Seals the ballots of the last Sync, and leaves its entries for the next transaction.
-pub(super) fn tear_sync(transaction: &mut Rope) -> (Rope, Effects) {
+pub(super) fn tear(transaction: &mut Rope) -> (Rope, Effects) {
     let mut first = std::mem::take(transaction).into_parts().concat();
     *transaction = first.split_off(sync_offset(&first)).into();
     (first.into(), Effects::default())
