@@ -1,6 +1,13 @@
 //! What the other threads of a daemon can see of a connection.
 
-use std::collections::BTreeSet;
+mod backlog;
+mod confirmation;
+mod effects;
+mod interrupts;
+mod library;
+mod users;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -9,10 +16,17 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use bytes::Bytes;
 use haystack_wire::Instant;
 use haystack_wire::database::Database;
+use haystack_wire::message::inspection::{RedisCommand, Share};
 
-use super::backlog::Backlog;
-use super::interrupts::Inbox;
-use super::users::User;
+use self::backlog::Backlog;
+pub(super) use self::confirmation::Outcome;
+pub use self::confirmation::{Confirmation, Pledge};
+pub(super) use self::effects::{Effects, POLL_PERIOD, unconfirmed_by_daemon};
+pub(super) use self::interrupts::Action;
+use self::interrupts::Inbox;
+pub use self::interrupts::Interrupt;
+pub(super) use self::library::{Library, Refresh, Resends};
+pub use self::users::{User, Users};
 use crate::commands::context::integer;
 use crate::commands::table::{COMMANDS, Command};
 use crate::execution::backend::ConnectionId;
@@ -47,7 +61,7 @@ pub(super) struct Client {
     pub(super) id: ConnectionId,
     /// The ID that clients see, which is unique in the cluster.
     pub(super) number: u64,
-    /// The index of the gateway that has accepted the connection. It may [move](super::moves) from there for a while.
+    /// The index of the gateway that has accepted the connection. It may move from there for a while.
     pub(super) gateway: usize,
     /// The local and the remote address.
     pub(super) addresses: (SocketAddr, SocketAddr),
@@ -168,5 +182,80 @@ impl Filter {
             Self::User(name) => client.profile.read().user == *name,
             Self::IsSubscriber(wanted) => client.is_subscriber() == *wanted,
         }
+    }
+}
+
+/// The connections of all gateways of a daemon, apart from those to the Sentinel port.
+pub(super) type Registry = Locked<BTreeMap<ConnectionId, Arc<Client>>>;
+
+/// A gateway's requests to the daemon's connections.
+#[derive(Default)]
+pub(super) struct Clients {
+    registry: Registry,
+    id_base: u64,
+    pub(super) interrupts: VecDeque<Interrupt>,
+    /// The requests that this iteration has applied. They are confirmed at its end, when the statistics show them too.
+    pub(super) kept_pledges: Vec<Pledge>,
+}
+
+impl Clients {
+    pub(super) fn new(registry: Registry, id_base: u64) -> Self {
+        Self { registry, id_base, ..Self::default() }
+    }
+
+    /// The connection with this [number](Client::number).
+    pub(super) fn get(&self, number: u64) -> Option<Arc<Client>> {
+        self.registry.read().get(&ConnectionId(number.wrapping_sub(self.id_base))).cloned()
+    }
+
+    /// The connections that a command may see, and that match all filters.
+    pub(super) fn matching(
+        &self,
+        command: &RedisCommand,
+        filters: &[Filter],
+    ) -> impl Iterator<Item = Arc<Client>> {
+        let first = ConnectionId(command.after.map_or(0, |after| after + 1));
+        let clients: Vec<_> = self.registry.read().range(first..).map(|(_, it)| Arc::clone(it)).collect();
+        clients.into_iter().filter(move |client| {
+            command.owner.as_ref().is_none_or(|owner| client.profile.read().user == *owner)
+                && filters.iter().all(|filter| filter.matches(client))
+        })
+    }
+
+    /// Asks the gateways to close connections, and returns their number.
+    pub(super) fn kill(
+        &mut self,
+        command: &RedisCommand,
+        filters: &[Filter],
+        skips_caller: bool,
+        effects: &mut Effects,
+    ) -> usize {
+        for client in Vec::from_iter(self.matching(command, filters)) {
+            if Some(client.number) != command.caller {
+                self.interrupts.extend(effects.kill(&client));
+            } else if !skips_caller {
+                self.registry.write().remove(&client.id);
+                effects.kills_caller = true;
+            }
+        }
+        effects.count + usize::from(effects.kills_caller)
+    }
+
+    pub(super) fn confirm_kill(&mut self, id: ConnectionId, pledge: Pledge) {
+        // Until now, a repeated `CLIENT KILL` had to find the connection, in order to wait for it too.
+        self.registry.write().remove(&id);
+        pledge.report(Outcome::Applied);
+        self.kept_pledges.push(pledge);
+    }
+
+    /// The answer to [`RedisCommand::PASSWORDS`].
+    pub(super) fn count_passwords(&self) -> Share {
+        let clients = Vec::from_iter(self.registry.read().values().cloned());
+        let mut counts: BTreeMap<String, u64> = BTreeMap::new();
+        for user in clients.iter().filter_map(|client| client.profile.read().login.clone()) {
+            *counts.entry(format!("{} {}", user.name, user.credential)).or_default() += 1;
+        }
+        let lines: String = counts.iter().map(|(login, count)| format!("{login} {count}\n")).collect();
+        Share { lines: lines.into(), ..Share::default() }
     }
 }

@@ -1,39 +1,35 @@
 //! A connection's buffers and lifecycle. It runs one command at a time, which preserves their order.
 
+mod awaited;
+
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use haystack_wire::Instant;
 
-use super::arrival::Arrival;
-use super::awaited::{Awaited, Form, Request};
-use super::blocked::Deliveries;
-use super::clients::Client;
-use super::command_stats::{CommandStats, Running};
-use super::confirmation::Pledge;
-use super::discovery::Knowledge;
-use super::flights::Flights;
-use super::holders::Intake;
-use super::input::Input;
-use super::life::{Life, Stage};
-use super::output::{KEPT_BYTES, Output};
-use super::pipeline::Run;
-use super::progress::OpenWrite;
+pub(super) use self::awaited::{Awaited, Unconfirmed, Walking};
+use super::blocking::Deliveries;
+use super::clients::{Client, Pledge};
+use super::cluster::Knowledge;
+use super::config::Port;
+use super::failover::Listener;
+use super::login::{Login, Logins};
+use super::memory::{Intake, Memory};
+use super::pipeline::{Arrival, Flights, Input, KEPT_BYTES, Life, Output, Request, Run, Stage};
+use super::pubsub::Subscriber;
+use super::resends::{Trace, UncertainWrites};
 use super::session::Session;
-use super::shared::{Port, Shared};
-use super::stats::Stats;
-use super::trace::Trace;
-use super::tracked::TrackedUnit;
-use super::uncertain_writes::UncertainWrites;
+use super::shared::Shared;
+use super::statistics::{Running, Stats};
+use super::tracking::ClientCache;
+use super::work::Form;
+use crate::commands::pubsub::TopicKind;
 use crate::execution::backend::ConnectionId;
 use crate::limits::CONNECTION_BYTES_MAX;
 use crate::protocol::limit::{Limit, LimitError};
-use crate::protocol::parser::{Parsed, Parser, ProtocolError};
+use crate::protocol::parser::Parser;
 use crate::protocol::reply::Reply;
-use crate::protocol::words::size_of_words;
 
-/// Commands that one connection may begin before the others get their turn.
-const COMMANDS_BUDGET: usize = 64;
 /// Commands pause at this many unsent bytes, unless the input buffer is full.
 const OUTPUT_PAUSE_BYTES: usize = 1 << 20;
 /// Input that is read ahead while commands run. Beyond it, TCP slows the client down.
@@ -49,12 +45,14 @@ pub(super) const EVICTABLE_BYTES_MIN: usize = 4 * KEPT_BYTES;
 pub(super) struct Connection {
     pub(super) id: ConnectionId,
     pub(super) session: Session,
-    pub(super) command_stats: Arc<CommandStats>,
+    pub(super) login: Login,
+    pub(super) subscriber: Subscriber,
+    pub(super) cache: ClientCache,
+    /// On the Sentinel port, the subscriptions to its events.
+    pub(super) listener: Option<Box<Listener>>,
     pub(super) running: Running,
     pub(super) arrival: Arrival,
     pub(super) trace: Trace,
-    /// What the other threads know of the pipeline.
-    pub(super) open_write: Option<OpenWrite>,
     pub(super) knowledge: Knowledge,
     pub(super) life: Life,
     /// The `CLIENT KILL` that waits for the running command to end.
@@ -66,7 +64,6 @@ pub(super) struct Connection {
     pub(super) flights: Flights,
     /// How many units in a row have not needed the thread for blocked clients.
     pub(super) units_away: u32,
-    pub(super) tracked_unit: Option<Box<TrackedUnit>>,
     pub(super) deliveries: Deliveries,
     /// When the current command started, and when it must be answered.
     pub(super) started: Instant,
@@ -89,18 +86,18 @@ impl Connection {
         addresses: (SocketAddr, SocketAddr),
         shared: &Shared,
     ) -> Self {
+        let client = Arc::new(Client::new(id, shared.pool.id_base, shared.index, addresses, shared.now));
+        let user = shared.logins.default_user(port);
         Self {
             id,
-            session: Session::new(
-                port,
-                Arc::new(Client::new(id, shared.pool.id_base, shared.index, addresses, shared.now)),
-                shared,
-            ),
-            command_stats: Arc::clone(&shared.pool.commands[shared.index]),
-            running: Running::default(),
+            session: Session::new(port, client, user, shared.pool.actions.clone()),
+            login: Login::default(),
+            subscriber: Subscriber::default(),
+            cache: ClientCache::default(),
+            listener: None,
+            running: Running::new(Arc::clone(&shared.pool.commands[shared.index])),
             arrival: Arrival::default(),
             trace: Trace::default(),
-            open_write: None,
             knowledge: Knowledge::new(shared.pool.primaries.read().generation),
             life: Life::default(),
             killed: None,
@@ -110,7 +107,6 @@ impl Connection {
             awaited: None,
             flights: Flights::default(),
             units_away: 0,
-            tracked_unit: None,
             deliveries: Deliveries::default(),
             started: shared.now,
             deadline: shared.now,
@@ -128,13 +124,17 @@ impl Connection {
     }
 
     /// The bytes that may be buffered in each direction. The limit is lower before authentication.
-    const fn buffer_limit(&self) -> usize {
+    pub(super) const fn buffer_limit(&self) -> usize {
         if self.session.user.is_some() { CONNECTION_BYTES_MAX } else { READ_AHEAD_BYTES }
     }
 
     pub(super) fn wants_input(&self) -> bool {
+        self.would_read(self.trace.reads_on())
+    }
+
+    pub(super) fn would_read(&self, reads_on: bool) -> bool {
         // A client that does not read yet may be blocked in writing its pipeline.
-        let limit = match (self.is_blocked(), self.trace.reads_on) {
+        let limit = match (self.is_blocked(), reads_on) {
             (true, _) => self.buffer_limit(),
             (false, true) => READ_ON_BYTES,
             (false, false) => READ_AHEAD_BYTES,
@@ -157,7 +157,8 @@ impl Connection {
             }
             (Stage::Open, _) => {
                 if self.is_answered() {
-                    self.restart_trace(shared);
+                    self.review_trace(&shared.resends);
+                    self.trace.restart(&shared.resends, &self.session, &self.arrival, &self.life);
                     self.arrival.restart(shared.now);
                 }
                 if matches!(self.awaited, Some(Awaited::Unit(Form::Run(_)))) && self.input.is_empty() {
@@ -165,7 +166,10 @@ impl Connection {
                     self.output.is_urgent = true;
                 }
                 self.input.parser.push(bytes);
-                self.trace_input(shared, bytes);
+                let received = self.input.parser.received();
+                let waits = matches!(self.awaited, Some(Awaited::Input(_)));
+                let has_room = shared.has_spare_memory();
+                self.trace.handle_input(&shared.resends, &self.session, bytes, received, waits, has_room);
                 self.deliveries.confirm();
                 self.arrival.handle_input(bytes.len(), self.input.parser.buffered() >= READ_AHEAD_BYTES);
             }
@@ -194,7 +198,7 @@ impl Connection {
 
     /// The bytes received and sent so far.
     pub(super) const fn traffic(&self) -> u64 {
-        self.input.parser.received() + self.deliveries.sent
+        self.input.parser.received() + self.deliveries.sent()
     }
 
     pub(super) fn handle_sent(&mut self, bytes: usize) {
@@ -216,9 +220,9 @@ impl Connection {
     pub(super) fn account_for(&mut self, reply: &Reply) -> bool {
         self.arrival.replies += 1;
         if let Reply::Refused(error) = reply {
-            self.note_refusal(error);
+            self.running.note_refusal(error, self.session.client.addresses.1);
         }
-        self.running.note_reply(&self.command_stats, reply);
+        self.running.note_reply(reply);
         if self.session.muted_replies > 0 {
             self.session.muted_replies -= 1;
             return false;
@@ -234,7 +238,7 @@ impl Connection {
         self.input.parser = Parser::default();
         self.intake = None;
         self.input.held = None;
-        self.session.login = None;
+        self.login = Login::default();
         self.run.clear();
         self.session.end_transaction();
     }
@@ -268,23 +272,24 @@ impl Connection {
     }
 
     /// Frees the buffers. A client that reads still gets the reply to its running command, and the reason.
-    pub(super) fn evict(&mut self, shared: &mut Shared) {
-        shared.stats.evicted += 1;
+    pub(super) fn evict(&mut self, stats: &mut Stats) {
+        stats.evicted += 1;
         let error: LimitError = Limit::Connections
             .error("ERR the buffers of this daemon's connections are full; send less at a time, and read replies promptly");
         // Only dropping the connection frees its output and its undelivered elements at once.
         let output_bytes = self.output.memory() + self.output.reserved_bytes() + self.socket_bytes;
-        if output_bytes + self.deliveries.bytes >= EVICTABLE_BYTES_MIN {
-            self.note_refusal(&error);
+        if output_bytes + self.deliveries.bytes() >= EVICTABLE_BYTES_MIN {
+            self.running.note_refusal(&error, self.session.client.addresses.1);
             self.drop_output(Stage::Dropped);
         } else {
             self.close(Some(error.into()));
         }
     }
 
-    pub(super) fn renew_user(&mut self, shared: &mut Shared) {
+    pub(super) fn renew_user(&mut self, logins: &Logins) {
+        let Some(users) = logins.users() else { return };
         let Some(old) = self.session.user.take() else { return };
-        self.session.user = shared.config.users.as_ref().and_then(|users| users.renew(&old));
+        self.session.user = users.renew(&old);
         match &self.session.user {
             None => self.close(Some(Reply::error("NOAUTH the token of this connection has been revoked"))),
             Some(new) if *new != old => {
@@ -312,10 +317,10 @@ impl Connection {
         self.input.parser.memory()
             + self.output.memory()
             + self.socket_bytes
-            + self.session.subscriber.deferred.capacity()
+            + self.subscriber.memory()
             + self.session.bytes(self.intake.is_some())
             + self.run.bytes()
-            + self.deliveries.bytes
+            + self.deliveries.bytes()
     }
 
     pub(super) const fn evictable_bytes(&self) -> usize {
@@ -343,8 +348,8 @@ impl Connection {
         let has_work = !self.input.is_starved
             || self.input.held.is_some()
             || !self.run.is_empty()
-            || shared.stop_at.is_some()
-            || shared.contact.withdrawn_at.is_some();
+            || shared.failover.stop_at().is_some()
+            || shared.failover.is_withdrawn();
         let is_large = self.intake.is_some() || self.input.parser.needs_memory();
         has_work
             || !self.output.is_empty()
@@ -369,140 +374,45 @@ impl Connection {
             || self.is_finished()
     }
 
-    /// Begins commands until one must wait. Returns whether it stopped only to let other connections run.
-    pub(super) fn advance(&mut self, shared: &mut Shared) -> bool {
-        // A client that has timed out may resend its commands on another connection.
-        if self.arrival.stamp(shared.now) {
-            self.review_trace(shared);
-            if matches!(self.awaited, Some(Awaited::Unit(_))) {
-                self.flights.cancel(shared, self.id);
-            }
+    /// Closes the connection if its user has changed, and may not have all its subscriptions.
+    pub(super) fn check_subscriptions(&mut self) {
+        if let Some(Err(error)) = self.session.user.as_ref().map(|user| self.subscriber.check_user(user)) {
+            self.close(Some(error));
         }
-        if self.awaited.is_none() && shared.executor.waiters.holds(self.id) {
-            self.finish_commands(shared);
-            if !self.input.is_empty() || !self.run.is_empty() {
-                self.arrival.held_since.get_or_insert(shared.now);
-            }
-            return false;
-        }
-        self.resume_comparison(shared);
-        let has_more = self.begin_commands(shared);
-        self.publish_write(shared, shared.index);
-        self.arrival.held_since = None;
-        if !matches!(self.life.stage, Stage::Open) || self.life.has_hung_up || shared.stop_at.is_some() {
-            self.note_disconnect(shared);
-        }
-        has_more
     }
 
-    fn begin_commands(&mut self, shared: &mut Shared) -> bool {
-        for _ in 0..COMMANDS_BUDGET {
-            self.finish_commands(shared);
-            if self.intake.is_some() && !self.review_intake(shared) || self.awaited.is_some() {
-                self.start_early(shared);
-                return false;
-            }
-            if std::mem::take(&mut self.session.is_killed) {
-                self.kill();
-            }
-            if let Some(since) = shared.contact.withdrawn_at
-                && self.may_withdraw(shared, since)
-            {
-                self.close(None);
-            }
-            if let Some(login) = &self.session.login {
-                if login.is_pending {
-                    if !shared.drains(self.session.port) || !self.may_close_unanswered(shared) {
-                        return false;
-                    }
-                    self.close(None);
-                }
-            } else if self.input.held.is_some()
-                && self.session.port == Port::Sentinel
-                && shared.sentinel.is_choosing()
-            {
-                if !self.life.has_closed() && !shared.drains(Port::Sentinel) {
-                    return false;
-                }
-                self.close(None);
-            }
-            if let Stage::Closing(error) = &mut self.life.stage {
-                error.take().inspect(|error| self.reply(error));
-            }
-            if !self.life.is_serving()
-                || self.is_blocked() && self.input.parser.buffered() < self.buffer_limit()
-            {
-                return false;
-            }
-            if self.output.len() - self.output.shared_bytes() >= self.buffer_limit() {
-                self.evict(shared);
-            } else if !self.run.is_empty() {
-                self.start_run(shared);
-            } else if let Some(request) = self.input.next(shared, self.session.user.is_none()) {
-                self.handle_request(shared, request);
-            } else if self.input.parser.needs_memory() {
-                if !self.admit_large(shared) {
-                    return false;
-                }
-            } else {
-                let is_idle = self.input.parser.is_empty() && !self.session.is_in_transaction();
-                if matches!(self.life.stage, Stage::Ended) || is_idle && shared.drains(self.session.port) {
-                    self.close(None);
-                }
-                return false;
-            }
+    /// Closes the connection if its client has been silent since the error, and so may be waiting for more replies. Any
+    /// other client loses only an idle connection.
+    pub(super) fn check_reaction(&mut self, now: Instant) {
+        if let Some(failed) = self.session.failed_exec.take_if(|it| it.until <= now)
+            && failed.received == self.input.parser.received()
+            && self.is_answered()
+        {
+            self.close(None);
         }
-        true
     }
 
-    fn handle_request(&mut self, shared: &mut Shared, Request { parsed, position, is_resumed }: Request) {
-        match parsed {
-            Ok(Parsed::Request(words)) if self.session.port == Port::Sentinel => {
-                self.handle_sentinel_request(shared, words, position);
-            }
-            Ok(Parsed::Request(mut words)) => {
-                if !is_resumed {
-                    if self.intake.is_some() {
-                        // The wait for memory has kept the client from sending.
-                        self.arrival.sent_at = shared.now;
-                    }
-                    self.start_timeout(shared);
-                }
-                self.running_bytes = size_of_words(&words);
-                let is_large = self.intake.is_some();
-                if let Err(error) = self.dispatch(shared, &mut words, (position, is_resumed)) {
-                    self.reply(&error);
-                }
-                if !is_large {
-                    self.running.keep(0, [words]);
-                }
-                // The commands of a run never change the session.
-                if self.run.is_empty() {
-                    self.session.publish_profile();
-                }
-            }
-            Ok(Parsed::TooManyWords) => {
-                self.session.abort_transaction();
-                self.reply(&Limit::RequestSize.error(format!(
-                    "ERR the request is too large: the maximum is {} arguments; split it{}",
-                    shared.requests.words,
-                    shared.upgrade_advice()
-                )));
-            }
-            Ok(Parsed::TooLarge) => {
-                self.session.abort_transaction();
-                self.reply(&Limit::RequestSize.error(format!(
-                    "ERR the request is too large: the maximum is {} bytes, \
-                     and {} bytes for a value; split the request or the value{}",
-                    shared.requests.bytes,
-                    shared.config.value_limit,
-                    shared.upgrade_advice()
-                )));
-            }
-            Err(ProtocolError(problem)) => {
-                shared.stats.protocol_errors += 1;
-                self.close(Some(Reply::error(format!("ERR Protocol error: {problem}"))));
-            }
-        }
+    /// Shows the session's state to the other connections.
+    pub(super) fn publish_profile(&self) {
+        let mut profile = self.session.client.profile.write();
+        profile.name.clone_from(&self.session.name);
+        self.session.user_name().clone_into(&mut profile.user);
+        profile.login.clone_from(&self.session.user);
+        profile.library.clone_from(&self.session.library_info);
+        profile.database = self.session.database;
+        profile.protocol = self.session.protocol_number();
+        profile.subscriptions = [TopicKind::Channel, TopicKind::Pattern, TopicKind::Shard]
+            .map(|kind| self.subscriber.count(kind));
+        profile.queued = self.session.multi().map(|multi| multi.queued.len());
+        profile.redirect = self.cache.redirect();
+        profile.tracking.clear();
+        profile.tracking.extend(self.cache.flags());
+    }
+
+    pub(super) fn next_request(&mut self, memory: &Memory, stats: &mut Stats) -> Option<Request> {
+        let is_new = self.input.held.is_none();
+        let request = self.input.next(&memory.requests, self.session.user.is_none())?;
+        stats.commands += u64::from(is_new);
+        Some(request)
     }
 }

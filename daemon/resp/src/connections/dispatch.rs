@@ -1,19 +1,32 @@
-//! Answers an [admitted](super::admission) request, or begins its work on the store.
+//! Answers an [admitted](admission) request, or begins its work on the store.
+
+mod admission;
+mod blocking;
+mod early;
+mod effects;
+mod failures;
+mod large;
+mod level;
+mod local;
+mod messages;
+mod moves;
+mod resends;
+mod running;
+mod transaction;
+mod turn;
 
 use std::mem::take;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::awaited::{Awaited, Form, Request, Work};
-use super::connection::Connection;
-use super::deferred::{self, deferrable};
-use super::loads::Loads;
-use super::policy::sets_policy;
-use super::pubsub::sets_event_classes;
-use super::scripts;
-use super::session::Session;
+use super::admin::{needs_census, set_policy, sets_only, survey_for};
+use super::connection::{Awaited, Connection};
+use super::pipeline::Request;
+use super::scripts::{Loads, is_flush};
+use super::session::{defer, deferrable, parse_step};
 use super::shared::Shared;
+use super::work::{Form, Work};
 use crate::commands::blocking::Blocking;
 use crate::commands::context::{check_flush_mode, integer};
 use crate::commands::native::{Native, Output};
@@ -32,7 +45,7 @@ fn as_blocking(step: &Step) -> Option<Blocking> {
 
 impl Connection {
     /// Handles one request. An `Err` is sent to the client as the reply. The words are taken if they are needed later.
-    pub(super) fn dispatch(
+    fn dispatch(
         &mut self,
         shared: &mut Shared,
         words: &mut Vec<Bytes>,
@@ -49,7 +62,7 @@ impl Connection {
         } else if self.intake.is_some() {
             self.begin_large(shared, command, take(words), position)?;
         } else {
-            let step = self.session.step(shared, command, words)?;
+            let step = self.step(shared, command, words)?;
             self.begin_run(shared, step, position);
         }
         Ok(())
@@ -64,36 +77,45 @@ impl Connection {
         position: u64,
     ) -> Result<Option<Reply>, Reply> {
         match command.kind {
-            Kind::Local(Local::Info) if self.session.needs_census(shared, &words[1..]) => {
+            Kind::Local(Local::Info) if needs_census(&self.session, shared, &words[1..]) => {
                 shared.key_counter.join(&mut shared.backend, self.id);
                 self.awaited = Some(Awaited::Census(words[1..].to_vec()));
             }
-            Kind::PubSub(verb) => return self.pubsub(shared, command, verb, words).map(Some),
-            Kind::Local(Local::Config) if sets_event_classes(words) => {
+            Kind::PubSub(_) => return self.pubsub(shared, command, words).map(Some),
+            Kind::Local(Local::Config) if sets_only(words, b"notify-keyspace-events") => {
                 let work = self.set_event_classes(shared, &words[3])?;
                 self.begin(shared, work, position);
             }
-            Kind::Local(Local::Config) if sets_policy(words) => self.set_policy(shared, &words[3])?,
-            Kind::Local(local) if let Some(command) = self.session.survey_for(shared, local, words)? => {
+            Kind::Local(Local::Config) if sets_only(words, b"maxmemory-policy") => {
+                match set_policy(&self.session, &shared.pool, &words[3], self.deadline)? {
+                    Some(task) => self.run_task(shared, task, None),
+                    None => return Ok(Some(OK)),
+                }
+            }
+            Kind::Local(local) if let Some(command) = survey_for(&self.session, shared, local, words)? => {
                 shared.surveys.join(shared.now, self.id, &command);
                 self.awaited = Some(Awaited::Survey(Box::new(command)));
             }
-            Kind::Local(local) => match self.session.local(shared, local, words)? {
+            Kind::Local(local) => match self.local(shared, local, words)? {
                 _ if shared.tracking.is_waiting(self.id) => self.awaited = Some(Awaited::Prefixes),
                 reply if !self.session.effects.is_empty() => self.reply_when_confirmed(shared, reply),
                 reply if self.intake.is_some() => self.reply_of_any_size(shared, reply),
                 reply => return Ok(Some(reply)),
             },
             Kind::Alone(alone @ (Alone::Auth | Alone::Hello)) => {
-                let answer = if alone == Alone::Auth { Session::auth } else { Session::hello };
-                if let Some(reply) = answer(&mut self.session, shared, words)? {
+                if let Some(reply) = self.log_in(shared, alone, words)? {
                     self.check_subscriptions();
                     return Ok(Some(reply));
                 }
                 self.input.held = Some(Request::resumed(take(words), position));
             }
-            Kind::Multi | Kind::Discard | Kind::Reset => {
-                return self.session.control(shared, command.kind).map(Some);
+            Kind::Multi | Kind::Discard => return self.session.control(command.kind).map(Some),
+            Kind::Reset => {
+                shared.stats.own.subscribers -= u64::from(self.subscriber.is_subscribed());
+                self.subscriber.unsubscribe_all(&mut shared.pubsub, &shared.backend.audience, &self.session);
+                self.cache.stop(shared.now, &mut shared.tracking, self.id);
+                self.session.reset(shared.logins.default_user(self.session.port));
+                return Ok(Some(Reply::Status("RESET".into())));
             }
             Kind::Exec => self.begin_transaction(shared, position)?,
             Kind::Quit => {
@@ -119,14 +141,11 @@ impl Connection {
     ) -> Result<(), Reply> {
         let mut unit = self.unit(Vec::new());
         if deferrable(command).is_some() {
-            let steps = deferred::defer(
-                Arc::clone(self.session.user()?),
-                vec![(command, words)],
-                vec![self.session.context(shared)],
-            );
-            unit.make_bulk().steps = Some(steps);
+            let user = Arc::clone(self.session.user()?);
+            let contexts = vec![shared.context(&self.session)];
+            unit.make_bulk().steps = Some(defer(user, vec![(command, words)], contexts));
         } else {
-            unit.steps.push(self.session.step(shared, command, &words)?);
+            unit.steps.push(self.step(shared, command, &words)?);
         }
         if let Some(step) = unit.steps.pop_if(|step| as_blocking(step).is_some()) {
             // A blocked command may wait for any time, so it counts against the limit on running commands instead.
@@ -144,7 +163,7 @@ impl Connection {
             return self.fail(shared, &Form::Single, &failure);
         }
         if let Some(command) = as_blocking(&step) {
-            return self.start_blocking(shared, command);
+            return self.start(shared, Work::Blocking(Box::new(command)));
         }
         self.run.push(step, self.running_bytes);
         self.run.has_deadline = true;
@@ -152,11 +171,11 @@ impl Connection {
     }
 
     /// Adds the commands that follow in the input to the run.
-    pub(super) fn extend_run(&mut self, shared: &mut Shared) {
+    fn extend_run(&mut self, shared: &mut Shared) {
         // While a slot is redirected, each command must be checked for that slot.
         while self.run.has_room()
             && self.knowledge.redirected_slot(shared.now).is_none()
-            && let Some(request) = self.input.next(shared, self.session.user.is_none())
+            && let Some(request) = self.next_request(&shared.memory, &mut shared.stats.own)
         {
             match (self.following_step(shared, &request), request) {
                 (Some((command, step)), Request { parsed: Ok(Parsed::Request(words)), .. }) => {
@@ -174,27 +193,23 @@ impl Connection {
         if self.trace.is_resent(request.position) {
             return None;
         }
-        let command = self
-            .session
-            .admit(shared, words)
-            .ok()
-            .filter(|it| matches!(it.kind, Kind::Data(_) | Kind::Eval { .. }))?;
-        if self.session.needs_level_probe(shared, command, words) {
+        let command = self.session.admit(shared.context(&self.session), words).ok()?;
+        let is_step = matches!(command.kind, Kind::Data(_) | Kind::Eval { .. });
+        if !is_step || self.needs_level_probe(shared, command, words) {
             return None;
         }
-        let step = self.session.step(shared, command, words).ok()?;
-        let may_join =
-            as_blocking(&step).is_none() && self.session.may_track_together(self.run.get(0)?, &step);
+        let step = self.step(shared, command, words).ok()?;
+        let may_join = as_blocking(&step).is_none() && self.cache.may_track_together(self.run.get(0)?, &step);
         may_join.then_some((command, step))
     }
 
-    pub(super) fn unit(&self, steps: Vec<Step>) -> Unit {
+    fn unit(&self, steps: Vec<Step>) -> Unit {
         Unit::new(self.id, steps, self.deadline)
     }
 
     fn work(&self, shared: &mut Shared, command: &Command, words: &[Bytes]) -> Result<Work, Reply> {
         let user = self.session.user()?;
-        let context = self.session.context(shared);
+        let context = shared.context(&self.session);
         match command.kind {
             Kind::Watch if self.session.is_in_transaction() => {
                 Err(Reply::error("ERR WATCH inside MULTI is not allowed"))
@@ -216,15 +231,11 @@ impl Connection {
             Kind::Alone(Alone::Flush) => {
                 self.session.check_flush(command)?;
                 check_flush_mode(&words[1..])?;
-                self.session.record_flush(shared, command.name);
+                self.session.record_flush(command.name);
                 let databases = if command.name == "flushall" { Keyspace::all } else { Keyspace::selected };
-                Walk::flush(
-                    Goal::Delete,
-                    databases(context, &user.prefixes),
-                    shared.backend.may_have_claims(),
-                )
-                .map(Box::new)
-                .map(Work::Walk)
+                let keyspace = databases(context, &user.prefixes);
+                let walk = Walk::flush(Goal::Delete, keyspace, shared.backend.may_have_claims())?;
+                Ok(Work::Walk(Box::new(walk)))
             }
             Kind::Alone(listing) => {
                 user.check_right(user.rights.read, command.name)?;
@@ -242,19 +253,29 @@ impl Connection {
     }
 
     /// The work for a `SCRIPT` command outside a transaction.
-    fn script(&self, shared: &mut Shared, words: &[Bytes]) -> Result<Work, Reply> {
-        if scripts::is_flush(words) {
+    fn script(&self, shared: &Shared, words: &[Bytes]) -> Result<Work, Reply> {
+        if is_flush(words) {
             let user = self.session.user()?;
             user.check_right(user.rights.admin, "script|flush")?;
             check_flush_mode(&words[2..])
                 .map_err(|_| Reply::error("ERR SCRIPT FLUSH only support SYNC|ASYNC option"))?;
-            self.session.record_command(shared, &words[..2]);
+            self.session.record_command(&words[..2]);
             return Walk::new(Goal::Delete, Keyspace::scripts(), None).map(Box::new).map(Work::Walk);
         }
         let mut loads = Loads::default();
-        Ok(match self.session.script_step(shared, words, &mut loads, 0)? {
+        let context = shared.context(&self.session);
+        Ok(match shared.scripts.script_step(&self.session, context, words, &mut loads)? {
             Step::Reply(reply) => Work::Reply(reply),
             step => Work::Unit(self.unit(vec![step]), Form::Load(loads)),
         })
+    }
+
+    /// Parses a command on keys, or a script call.
+    fn step(&self, shared: &mut Shared, command: &Command, words: &[Bytes]) -> Result<Step, Reply> {
+        let context = shared.context(&self.session);
+        let Kind::Data(definition) = command.kind else {
+            return shared.scripts.eval(&self.session, context, command, words, &mut Loads::default());
+        };
+        parse_step(self.session.user()?, definition, words, context)
     }
 }

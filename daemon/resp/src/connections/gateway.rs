@@ -16,7 +16,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use haystack_client_core::{self as core, Client, Error, Limits, OPERATIONS_LIMIT};
-use haystack_instrument::mutated;
 use haystack_instrument::mutation::Mutations;
 use haystack_wire::Instant;
 use haystack_wire::ids::{Epoch, NodeId};
@@ -26,40 +25,37 @@ use haystack_wire::rng::Rng;
 use haystack_wire::sorted::SortedSet;
 use haystack_wire::time::earliest;
 
-use super::allowances::Allowances;
-use super::blocked::BlockedClients;
+pub use self::handovers::Handover;
+pub use self::inspection::PendingFindings;
+use self::lanes::BulkUnit;
+use super::alarms::Alarm;
+use super::blocking::BlockedClients;
+use super::clients::{Clients, Interrupt, Users};
+use super::cluster::{Cluster, Peer};
+use super::config::{Config, Port};
 use super::connection::Connection;
-use super::interrupts::Interrupt;
+use super::failover::{Failover, Sentinel};
+use super::login::Logins;
 use super::memory::Memory;
-use super::pool::Pool;
-use super::progress::Progress;
-use super::recent::Sampler;
-use super::refusals::Refused;
-use super::shared::{Alarm, Config, Port, Shared};
-use super::stats::Stats;
-use super::topology::{Peer, Topology};
-use super::users::{User, Users};
+use super::pool::{Allowances, Pool};
+use super::resends::{Guard, Progress};
+use super::shared::{Process, Shared};
+use super::statistics::{Refused, Statistics, Stats};
 use crate::commands::script::{Batch, BatchId, Demand, Outcomes, Supply};
 use crate::execution::backend::{Backend, ConnectionId, Owner, Reader};
 use crate::execution::contact::Contact;
-use crate::execution::executor::{Counts, Ended, Executor};
+use crate::execution::executor::{Counts, Executor};
 use crate::execution::obstacles::Obstacles;
 use crate::execution::pubsub::PubSub;
 use crate::execution::returns::Returns;
 use crate::execution::threads::{BLOCKING_THREAD, Thread};
 use crate::id_map::IdMap;
-use crate::limits::RequestLimits;
 use crate::protocol::limit::{Limit, LimitError};
-pub use handovers::Handover;
-pub use inspection::PendingFindings;
-use lanes::BulkUnit;
 
 /// Connections that one call of [`Gateway::run`] advances.
 const CONNECTIONS_BUDGET: usize = 256;
 /// How long a reply may be buffered while the rest of its pipeline runs.
 const OUTPUT_DELAY_MAX: Duration = Duration::from_millis(3);
-/// The shortest time between two requests for a newer partition map.
-const MAP_REQUEST_PAUSE: Duration = Duration::from_millis(50);
 
 /// The Redis port of one daemon, or one thread of that port, without I/O.
 ///
@@ -77,13 +73,6 @@ pub struct Gateway {
     ready: VecDeque<ConnectionId>,
     /// The connections whose output waits for more replies, in the order of their deadlines.
     delayed: VecDeque<(Instant, ConnectionId)>,
-    /// The epoch of the node's partition map, and when the native client may next ask for that map.
-    node_epoch: Epoch,
-    map_request_at: Instant,
-    /// The epoch for which the primaries were last computed, unless the peers have changed since.
-    primaries_epoch: Option<Epoch>,
-    /// How often the peers have been set. All gateways of a pool get the same sequence of peers.
-    peers_version: u64,
     /// In the bulk lane, the units of the other gateways, by their owners here.
     bulk_units: BTreeMap<ConnectionId, BulkUnit>,
 }
@@ -105,7 +94,7 @@ impl Gateway {
     pub fn in_pool(
         pool: Pool,
         index: usize,
-        config: Config,
+        mut config: Config,
         mut client: core::Config,
         now: Instant,
         mut rng: Rng,
@@ -114,16 +103,16 @@ impl Gateway {
         client.limits = Limits { operations: OPERATIONS_LIMIT, bytes: usize::MAX, ..client.limits };
         let lane = config.bulk.filter(|_| index == pool.bulk_lane());
         let thread = Thread { index, delegates_among: 0 };
+        let progress = Progress::new(Arc::clone(&pool.marks), index);
         let mut shared = Shared {
             departures: VecDeque::new(),
-            progress: Progress::new(Arc::clone(&pool.marks), index),
-            requests: RequestLimits::ONE_ENTRY,
+            resends: Guard::new(now, &config, pool.overdue.clone(), progress),
             memory: Memory::new(&pool.memory),
-            holders: Default::default(),
-            contact: Contact::new(now, config.withdraws && lane.is_none()),
-            sentinel: Default::default(),
+            failover: Failover::new(Contact::new(now, config.withdraws && lane.is_none())),
+            sentinel: Sentinel::new(config.sentinel_names.clone(), pool.sentinel_names.clone()),
+            logins: Logins::new(config.users.take(), config.sentinel_auth, pool.verifier.clone()),
             pubsub: PubSub::new(now, config.timeout, index == 0),
-            blocked: BlockedClients::new(config.redelivers, thread, &mut rng),
+            blocking: BlockedClients::new(&config, thread, pool.gateways, &mut rng),
             config,
             backend: Backend::new(
                 Client::new(client, now, rng.fork())?,
@@ -135,29 +124,17 @@ impl Gateway {
             tracking: Default::default(),
             key_counter: Default::default(),
             surveys: Default::default(),
-            sampler: Sampler::new(),
+            stats: Statistics::new(pool.recent.clone(), Arc::clone(&pool.slow_log), pool.id_base),
+            clients: Clients::new(pool.clients.clone(), pool.id_base),
+            cluster: Cluster::new(now, pool.primaries.clone()),
+            scripts: pool.scripts.clone(),
             node_level: Feature::Collections.level(),
-            interrupts: VecDeque::new(),
-            kept_pledges: Vec::new(),
+            process: Process { started: now, resident_bytes: 0, peak_bytes: 0 },
             alarms: BTreeSet::new(),
             pool,
             index,
-            peers: Vec::new(),
-            generation: 0,
-            live: SortedSet::new(),
-            resident_bytes: 0,
-            peak_bytes: 0,
-            refused: None,
-            flushing_scripts: Default::default(),
-            has_attempts: false,
-            anyone: Arc::new(User::unrestricted()),
-            stats: Stats::default(),
-            others: Stats::default(),
-            started: now,
             now,
             unix_ms: 0,
-            stop_at: None,
-            is_resigning: false,
         };
         shared.pool.native_ids.write().push(shared.backend.client.id());
         shared.backend.thread = thread;
@@ -172,10 +149,6 @@ impl Gateway {
             runnable: VecDeque::new(),
             ready: VecDeque::new(),
             delayed: VecDeque::new(),
-            node_epoch: Epoch(0),
-            map_request_at: now,
-            primaries_epoch: None,
-            peers_version: 0,
             bulk_units: BTreeMap::new(),
         };
         match lane {
@@ -193,11 +166,12 @@ impl Gateway {
     /// Enables a deliberate bug (docs/internals/testing.md#mutations).
     pub const fn set_mutations(&mut self, mutations: Mutations) {
         self.shared.backend.mutations = mutations;
+        self.shared.resends.mutations = mutations;
     }
 
     /// The gateway's counters and gauges.
     pub fn stats(&self) -> Stats {
-        let users = self.shared.config.users.as_ref().map_or(0, |users| users.count() as u64);
+        let users = self.shared.logins.users().map_or(0, |users| users.count() as u64);
         let Counts { conflicts, forwarded, escalated, scripts_aborted, lookups } =
             self.shared.executor.counts;
         Stats {
@@ -209,12 +183,14 @@ impl Gateway {
             extensions: self.shared.executor.activity.extensions,
             users,
             lookups,
-            requeued: self.shared.blocked.returns.requeued,
+            auth_failures: self.shared.logins.failures(),
+            blocked: self.shared.blocking.count(),
+            requeued: self.shared.blocking.returns.requeued,
             messages_published: self.shared.backend.audience.published,
             tracking_clients: self.shared.tracking.clients() as u64,
             tracked_keys: self.shared.tracking.holds() as u64,
             caches_flushed: self.shared.tracking.flushes,
-            ..self.shared.stats
+            ..self.shared.stats.own
         }
     }
 
@@ -227,15 +203,16 @@ impl Gateway {
     fn exchange_stats(&mut self) {
         if self.shared.pool.gateways > 1 {
             self.publish_stats();
-            self.shared.others = self.shared.pool.stats_without(self.shared.index);
-            self.shared.executor.jobs.bytes_elsewhere = self.shared.others.job_bytes;
+            let others = self.shared.pool.stats_without(self.shared.index);
+            self.shared.executor.jobs.bytes_elsewhere = others.job_bytes;
+            self.shared.stats.set_others(others);
         }
     }
 
     /// Replaces the users. Open connections get their new rights, and are closed if their secret has changed.
     pub fn set_users(&mut self, users: Users) {
-        self.shared.config.users = Some(users);
-        self.for_each(Connection::renew_user);
+        self.shared.logins.set_users(users);
+        self.for_each(|connection, shared| connection.renew_user(&shared.logins));
     }
 
     /// Sets the `memory_limit` that `INFO` and `CONFIG GET` report.
@@ -245,16 +222,13 @@ impl Gateway {
 
     /// Sets the daemons that cluster clients are sent to, this one first, and all nodes that are up.
     pub fn set_peers(&mut self, peers: Vec<Peer>, live: SortedSet<NodeId>) {
-        self.shared.peers = peers;
-        self.shared.live = live;
-        self.primaries_epoch = None;
-        self.peers_version += 1;
+        self.shared.cluster.set_peers(peers, live);
     }
 
     /// Sets the epoch of the node's partition map. All daemons must divide the slots by the same map, and an idle native
     /// client would not learn of a new one.
     pub const fn set_epoch(&mut self, epoch: Epoch) {
-        self.node_epoch = epoch;
+        self.shared.cluster.set_epoch(epoch);
     }
 
     /// Sets the cluster's feature level, as far as the node knows it. Until then, the gateway assumes level 4.
@@ -296,76 +270,49 @@ impl Gateway {
         self.shared.executor.remote_units.reports.pop_front()
     }
 
-    fn next_map_request(&self) -> Option<Instant> {
-        self.shared
-            .backend
-            .client
-            .map()
-            .filter(|map| map.epoch < self.node_epoch)
-            .map(|_| self.map_request_at)
-    }
-
-    fn update_topology(&mut self, now: Instant) {
-        if self.next_map_request().is_some_and(|at| at <= now) {
-            self.map_request_at = now + MAP_REQUEST_PAUSE;
-            self.client().refresh_map(now);
-        }
-        let Shared { backend, peers, live, pool, generation, contact, .. } = &mut self.shared;
-        if let Some(map) = backend.client.map()
-            && self.primaries_epoch.replace(map.epoch) != Some(map.epoch)
-        {
-            let topology = Topology { map, peers, live };
-            contact.suspects = topology.without_majority().map(|partition| partition.group).collect();
-            let updated = pool.primaries.write().update(topology, self.peers_version);
-            *generation = updated.unwrap_or(*generation);
-        }
-    }
-
     /// Sets the current and the highest memory of the process, which `INFO` reports.
     pub const fn set_resident_bytes(&mut self, bytes: u64, peak: u64) {
-        self.shared.resident_bytes = bytes;
-        self.shared.peak_bytes = peak;
+        self.shared.process.resident_bytes = bytes;
+        self.shared.process.peak_bytes = peak;
     }
 
     /// Sets the time at which the next connections are opened, since the gateway may have slept for long.
     pub const fn set_time(&mut self, now: Instant) {
         self.shared.now = now;
+        self.shared.resends.now = now;
         self.shared.backend.now = now;
     }
 
     /// A request that the driver must pass to [`handle_interrupt`](Self::handle_interrupt) of the gateway that it names.
     pub fn poll_interrupt(&mut self) -> Option<Interrupt> {
-        self.shared.interrupts.pop_front()
+        self.shared.clients.interrupts.pop_front()
     }
 
     /// Closes a connection once its running command is answered, ends its blocked command, or sends it a message.
     pub fn handle_interrupt(&mut self, interrupt: Interrupt) {
-        self.update(interrupt.id, Connection::handle_inbox);
+        self.update(interrupt.id, |it, shared| it.handle_inbox(shared.index, &mut shared.stats.own));
     }
 
     /// Counts a connection that the driver closes for a TLS error.
     pub const fn handle_tls_failure(&mut self) {
-        self.shared.stats.tls_failures += 1;
+        self.shared.stats.own.tls_failures += 1;
     }
 
     /// The latest client that has failed to authenticate since the last call.
     pub const fn poll_refused(&mut self) -> Option<SocketAddr> {
-        self.shared.refused.take()
+        self.shared.logins.poll_refused()
     }
 
     /// Whether the driver must wake the thread that serves [`Pool::poll_attempt`]. Ask after each [`run`](Self::run).
     pub fn poll_has_attempts(&mut self) -> bool {
-        std::mem::take(&mut self.shared.has_attempts)
+        self.shared.logins.poll_has_attempts()
     }
 
     /// Continues the connections whose passwords were verified, or displaced from the queue.
     pub fn resume_logins(&mut self) {
         let pending: BTreeSet<_> = self.shared.pool.verifier.read().pending().collect();
-        let resumed = self.connections.iter_mut().filter_map(|(id, connection)| {
-            let login = connection.session.login.as_mut().filter(|it| !pending.contains(&it.key))?;
-            login.is_pending = false;
-            Some(*id)
-        });
+        let resumed =
+            self.connections.iter_mut().filter_map(|(id, it)| it.login.resume(&pending).then_some(*id));
         resumed.collect::<Vec<_>>().into_iter().for_each(|id| self.update(id, |_, _| {}));
     }
 
@@ -376,8 +323,7 @@ impl Gateway {
 
     /// Closes each connection once it has answered all that it has received. After one timeout, commands are refused.
     pub fn stop(&mut self, now: Instant) {
-        self.shared.is_resigning = false;
-        self.shared.stop_at.get_or_insert(now + self.shared.config.timeout);
+        self.shared.failover.stop(now + self.shared.config.timeout);
         self.for_each(|_, _| {});
     }
 
@@ -387,7 +333,7 @@ impl Gateway {
     }
 
     fn oldest_anonymous(&self) -> Option<ConnectionId> {
-        self.shared.config.users.as_ref()?;
+        self.shared.logins.users()?;
         self.connections.iter().filter(|(_, connection)| connection.is_anonymous()).map(|(id, _)| *id).min()
     }
 
@@ -405,7 +351,7 @@ impl Gateway {
             if let Some(id) = self.shared.pool.open_connection(self.connections_max()) {
                 break id;
             }
-            self.shared.stats.rejected += 1;
+            self.shared.stats.own.rejected += 1;
             let Some(oldest) = self.oldest_anonymous() else {
                 let error = Limit::Connections.error("ERR max number of clients reached");
                 let refused = Refused { error, client: remote, command: None };
@@ -416,13 +362,13 @@ impl Gateway {
             self.ready.push_back(oldest);
         };
         let connection = Box::new(Connection::new(id, port, (local, remote), &self.shared));
-        connection.session.publish_profile();
+        connection.publish_profile();
         if port != Port::Sentinel {
             self.shared.pool.clients.write().insert(id, Arc::clone(&connection.session.client));
         }
         self.connections.insert(id, connection);
-        self.shared.stats.accepted += 1;
-        self.shared.stats.connections = self.connections.len() as u64;
+        self.shared.stats.own.accepted += 1;
+        self.shared.stats.own.connections = self.connections.len() as u64;
         Ok(id)
     }
 
@@ -438,12 +384,12 @@ impl Gateway {
 
     /// Handles received bytes. An empty slice means that the client has half-closed the connection.
     pub fn handle_input(&mut self, id: ConnectionId, bytes: &[u8]) {
-        self.shared.stats.input_bytes += bytes.len() as u64;
+        self.shared.stats.own.input_bytes += bytes.len() as u64;
         self.update(id, |connection, shared| {
             connection.handle_input(shared, bytes);
             // The input may have overtaken the interrupt from another thread.
             if shared.pool.gateways > 1 {
-                connection.handle_inbox(shared);
+                connection.handle_inbox(shared.index, &mut shared.stats.own);
             }
         });
         self.enforce_memory_limit();
@@ -475,7 +421,7 @@ impl Gateway {
 
     /// Records that the driver has sent the first `bytes` of the [output](Self::output).
     pub fn handle_sent(&mut self, id: ConnectionId, bytes: usize) {
-        self.shared.stats.output_bytes += bytes as u64;
+        self.shared.stats.own.output_bytes += bytes as u64;
         self.update(id, |connection, _| connection.handle_sent(bytes));
     }
 
@@ -546,7 +492,7 @@ impl Gateway {
             || executor.has_work()
             || backend.has_results()
             || !self.shared.departures.is_empty()
-            || !self.shared.kept_pledges.is_empty();
+            || !self.shared.clients.kept_pledges.is_empty();
         earliest([
             has_work.then_some(now),
             backend.client.poll_wakeup(now),
@@ -554,12 +500,12 @@ impl Gateway {
             executor.poll_timeout(),
             self.shared.pubsub.poll_timeout(backend),
             self.shared.tracking.poll_timeout(now),
-            self.next_wakeup(now),
+            self.shared.blocking.next_wakeup(now, &executor.waiters),
             self.delayed.front().map(|(at, _)| *at),
             self.shared.alarms.first().map(|(at, ..)| *at),
-            self.next_map_request(),
-            self.shared.contact.poll_timeout(),
-            self.shared.holders.poll_timeout(),
+            self.shared.cluster.next_map_request(backend),
+            self.shared.failover.contact.poll_timeout(),
+            self.shared.memory.holders.poll_timeout(),
             self.next_memory_review(),
         ])
     }
@@ -567,7 +513,9 @@ impl Gateway {
     /// Processes pending input and timers, up to a work budget. `unix_ms` is the wall clock.
     pub fn run(&mut self, now: Instant, unix_ms: u64) {
         self.set_time(now);
-        self.update_topology(now);
+        if let Some(topology) = self.shared.cluster.update(now, &mut self.shared.backend) {
+            self.shared.failover.contact.suspects = topology.without_majority().map(|it| it.group).collect();
+        }
         self.exchange_stats();
         if self.shared.memory.review_at <= now {
             self.review_memory(now);
@@ -575,7 +523,7 @@ impl Gateway {
         let shared = &mut self.shared;
         shared.unix_ms = unix_ms;
         // A gateway that is stopping may outlive the others.
-        let delegates = shared.stop_at.is_none() && !mutated!(shared.backend, UnitNotDelegated);
+        let delegates = shared.failover.stop_at().is_none();
         shared.backend.thread.delegates_among = if delegates { shared.pool.gateways } else { 0 };
         shared.backend.audience.renew_budget();
         if shared.backend.client.poll_timeout().is_some_and(|at| at <= now) {
@@ -584,19 +532,21 @@ impl Gateway {
         shared.backend.start_large_edits();
         shared.executor.handle_timeout(&mut shared.backend);
         self.deliver(now);
-        if self.shared.contact.poll_timeout().is_some_and(|at| at <= now) {
+        if self.shared.failover.contact.poll_timeout().is_some_and(|at| at <= now) {
             self.check_contact();
         }
-        self.run_wakeups(now);
-        if self.shared.holders.poll_timeout().is_some_and(|at| at <= now) {
+        if self.shared.blocking.next_wakeup(now, &self.shared.executor.waiters).is_some_and(|at| at <= now) {
+            self.run_wakeups(now);
+        }
+        if self.shared.memory.holders.poll_timeout().is_some_and(|at| at <= now) {
             self.check_holders(now);
         }
         while let Some(&(_, id, alarm)) = self.shared.alarms.first().filter(|(at, ..)| *at <= now) {
             self.shared.alarms.pop_first();
-            self.update(
-                id,
-                if alarm == Alarm::Reaction { Connection::check_reaction } else { Connection::resume },
-            );
+            match alarm {
+                Alarm::Reaction => self.update(id, |connection, _| connection.check_reaction(now)),
+                Alarm::Resume => self.update(id, Connection::resume),
+            }
         }
         for _ in 0..self.runnable.len().min(CONNECTIONS_BUDGET) {
             let Some(id) = self.runnable.pop_front() else { break };
@@ -606,14 +556,13 @@ impl Gateway {
                 connection.is_runnable = has_more;
                 self.runnable.extend(has_more.then_some(id));
                 if connection.has_news() {
-                    let is_held = std::mem::take(&mut connection.session.subscriber.is_unannounced)
-                        && self.shared.pubsub.hold_output(now, id);
+                    let is_held = connection.subscriber.hold_output(now, &mut self.shared.pubsub, id);
                     self.ready.extend((!is_held).then_some(id));
                 } else if connection.may_delay_output() && connection.output.flush_at.is_none() {
                     connection.output.flush_at = Some(now + OUTPUT_DELAY_MAX);
                     self.delayed.push_back((now + OUTPUT_DELAY_MAX, id));
                 }
-                connection.charge(&mut self.shared.stats);
+                connection.charge(&mut self.shared.stats.own);
                 self.enforce_memory_limit();
             }
         }
@@ -631,27 +580,27 @@ impl Gateway {
                 self.connections.get_mut(&id).and_then(|it| it.output.flush_at.take_if(|due| *due == at));
             self.ready.extend(is_due.map(|_| id));
         }
-        self.shared.progress.end_iteration(now);
+        self.shared.resends.progress.end_iteration(now);
         // Once a client has its reply, `INFO` on any gateway must count the command.
         self.exchange_stats();
-        self.shared.kept_pledges.clear();
+        self.shared.clients.kept_pledges.clear();
     }
 
     /// Delivers the results of requests and units to their owners.
     fn deliver(&mut self, now: Instant) {
         loop {
-            let Shared { backend, executor, key_counter, blocked, pubsub, tracking, .. } = &mut self.shared;
-            if let Some(Ended { client, owner, result }) = executor.done.pop_front() {
-                if Returns::owns(client) {
-                    blocked.returns.handle_done(now, client, result);
+            let Shared { backend, executor, key_counter, blocking, pubsub, tracking, .. } = &mut self.shared;
+            if let Some(ended) = executor.done.pop_front() {
+                if Returns::owns(ended.client) {
+                    blocking.returns.handle_done(now, ended.client, ended.result);
                 } else {
-                    self.update(client, |connection, shared| connection.handle_ended(shared, owner, result));
+                    self.update(ended.client, |connection, shared| connection.handle_ended(shared, ended));
                 }
             } else {
                 match backend.poll() {
                     Some((Owner::Part(Reader::Census, tag), outcome)) => {
                         for id in key_counter.resume(backend, Some((tag, outcome))) {
-                            self.update(id, Connection::handle_census);
+                            self.update(id, |connection, shared| connection.handle_census(shared));
                         }
                     }
                     Some((Owner::Forward(id), outcome)) => executor.handle_report(backend, id, outcome),
@@ -679,12 +628,10 @@ impl Gateway {
                     Some((Owner::Probe(group), _)) => self.handle_probe(group),
                     Some((Owner::Wait(id), outcome)) => executor.waiters.handle_answer(now, id, &outcome),
                     Some((Owner::Part(Reader::Orphans, tag), outcome)) => {
-                        if let Some(orphans) = &mut blocked.orphans {
-                            orphans.resume(backend, &mut blocked.returns, Some((tag, outcome)));
-                        }
+                        blocking.find_orphans(backend, Some((tag, outcome)))
                     }
                     Some((Owner::Connection(id), outcome)) if Returns::owns(id) => {
-                        blocked.returns.handle_resolved(now, id, outcome)
+                        blocking.returns.handle_resolved(now, id, outcome)
                     }
                     Some((Owner::Connection(id), outcome)) => {
                         self.update(id, |connection, shared| connection.handle_answer(shared, outcome));
@@ -702,32 +649,35 @@ impl Gateway {
         change(connection, &mut self.shared);
         connection.tend_subscriber(&mut self.shared);
         connection.review_blocking(&mut self.shared);
-        connection.review_kill(&mut self.shared);
-        connection.review_trace(&self.shared);
+        connection.review_kill(self.shared.now, &mut self.shared.backend, &mut self.shared.clients);
+        connection.review_trace(&self.shared.resends);
         connection.publish_write(&self.shared, self.shared.index);
-        connection.charge(&mut self.shared.stats);
+        connection.charge(&mut self.shared.stats.own);
         if connection.is_gone() {
             // A client that has given up on a slow command must not keep it out of the slow log.
             connection.finish_commands(&mut self.shared);
-            connection.session.stop_tracking(&mut self.shared);
+            connection.cache.stop(self.shared.now, &mut self.shared.tracking, id);
             self.shared.pool.close_connection(id);
             connection.session.client.inbox.write().close();
             self.connections.swap_remove(&id);
             self.shared.executor.escalations.disconnects.remove(&id);
-            self.shared.stats.connections = self.connections.len() as u64;
+            self.shared.stats.own.connections = self.connections.len() as u64;
         } else if connection.needs_turn(&self.shared) && !std::mem::replace(&mut connection.is_runnable, true)
         {
             self.runnable.push_back(id);
         }
     }
 
+    fn evict(&mut self, id: ConnectionId) {
+        self.update(id, |connection, shared| connection.evict(&mut shared.stats.own));
+    }
+
     fn for_each(&mut self, change: impl Fn(&mut Connection, &mut Shared)) {
-        self.connections
-            .keys()
-            .copied()
-            .collect::<Vec<_>>()
-            .into_iter()
-            .for_each(|id| self.update(id, &change));
+        self.select(|_| true).into_iter().for_each(|id| self.update(id, &change));
+    }
+
+    fn select(&self, is_wanted: impl Fn(&Connection) -> bool) -> Vec<ConnectionId> {
+        self.connections.values().filter(|it| is_wanted(it)).map(|it| it.id).collect()
     }
 }
 
@@ -738,7 +688,7 @@ mod tests {
 
     use super::*;
     use crate::commands::table::Command;
-    use crate::connections::awaited::Form;
+    use crate::connections::work::Form;
     use crate::execution::backend::{Failure, UncertainWrite};
     use crate::execution::returns::Popped;
 
@@ -752,11 +702,11 @@ mod tests {
         let id = gateway.handle_connect(Port::Standalone, address, address).unwrap();
         gateway.update(id, |connection, shared| {
             let key = vec![0; 60_000].into();
-            shared.blocked.returns.hold(now, &key);
+            shared.blocking.returns.hold(now, &key);
             connection.deliveries.push(1, Popped::Claimed(key, 0..1));
         });
         assert!(gateway.connections[&id].evictable_bytes() > 0);
-        gateway.update(id, Connection::evict);
+        gateway.evict(id);
         assert_eq!(gateway.connections[&id].evictable_bytes(), 0);
     }
 
@@ -773,8 +723,9 @@ mod tests {
         let id = gateway.handle_connect(Port::Cluster, address, address).unwrap();
         let command = Command::named(b"cluster").unwrap();
         let words = ["CLUSTER".into(), "SLOTS".into()];
-        gateway
-            .update(id, |it, shared| it.knowledge.check(shared, &it.session, true, command, &words).unwrap());
+        gateway.update(id, |it, shared| {
+            it.knowledge.check(&shared.cluster, &shared.backend, &it.session, true, command, &words).unwrap()
+        });
         assert_eq!(gateway.connections[&id].knowledge.generation, 0);
         assert_eq!(pool.primaries.read().first_fetch(address.ip()), 0);
     }

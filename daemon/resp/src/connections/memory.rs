@@ -1,10 +1,16 @@
 //! A gateway's share of the memory for connections, and the limits that follow from the daemon's budget
 //! (daemon/resp/src/connections/gateway/memory.rs).
 
+mod holders;
+
 use haystack_memory::{Budget, Share, Use};
 use haystack_wire::Instant;
 
-use crate::limits::{BLOCKED_BYTES_MAX, RETURNED_BYTES_MAX, SUBSCRIPTION_BYTES_MAX, TRACKING_BYTES_MAX};
+use self::holders::Holders;
+pub(super) use self::holders::Intake;
+use crate::limits::{
+    BLOCKED_BYTES_MAX, RETURNED_BYTES_MAX, RequestLimits, SUBSCRIPTION_BYTES_MAX, TRACKING_BYTES_MAX,
+};
 
 /// The share exceeds the memory in use by this much, so that small commands rarely lock the budget.
 const STEP_BYTES: usize = 128 << 10;
@@ -14,6 +20,8 @@ const CONNECTION_BYTES: usize = 2 << 10;
 /// All figures but the share describe the whole daemon at the latest [`Self::cover`].
 #[derive(Debug)]
 pub(super) struct Memory {
+    pub(super) requests: RequestLimits,
+    pub(super) holders: Holders,
     budget: Budget,
     share: Share,
     /// The memory of buffers, running commands and jobs up to which the share suffices.
@@ -34,6 +42,8 @@ pub(super) struct Memory {
 impl Memory {
     pub(super) fn new(budget: &Budget) -> Self {
         let mut memory = Self {
+            requests: RequestLimits::ONE_ENTRY,
+            holders: Holders::default(),
             budget: budget.clone(),
             share: budget.share(Use::Connections),
             covered: 0,

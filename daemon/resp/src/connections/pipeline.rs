@@ -10,11 +10,22 @@
 //! processor time. A reply does not wait if further commands arrived while its own ran, because those may come from other
 //! callers who share the connection.
 
+mod arrival;
+mod flights;
+mod input;
+mod life;
+mod output;
+
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::RangeBounds;
 
 use haystack_wire::message::directory::PartitionMap;
 
+pub(super) use self::arrival::{Arrival, PIECE_BYTES_MIN, PIECE_GAP_MAX};
+pub(super) use self::flights::{Early, Flights};
+pub(super) use self::input::{Input, Request};
+pub(super) use self::life::{Life, Stage};
+pub(super) use self::output::{KEPT_BYTES, Output};
 use crate::execution::health::Health;
 use crate::execution::span::Span;
 use crate::execution::unit::Step;

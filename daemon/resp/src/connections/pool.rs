@@ -3,28 +3,26 @@
 //! Whatever a client can carry from one connection to another is here, such as scripts, cursors and tickets. The limits
 //! on connections and memory apply to the pool's totals.
 
+mod allowances;
+mod load;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use haystack_memory::Budget;
-use haystack_wire::Instant;
 use haystack_wire::ids::{GroupId, NodeId};
 use haystack_wire::message::actions::Action;
 use haystack_wire::message::caches::CacheRules;
 
-use super::clients::Client;
-use super::command_stats::CommandStats;
-use super::discovery::Primaries;
-use super::overdue::Overdue;
-use super::progress::Marks;
-use super::recent::Recent;
-use super::sentinel::Names;
-use super::slow_log::SlowLog;
-use super::stats::Stats;
-use super::verifier::{Attempt, Verdict, Verifier};
-use crate::cache::Cache;
-use crate::commands::script::Hash;
+pub use self::allowances::{Allowances, Loan};
+pub use self::load::LoadMeter;
+use super::clients::Registry;
+use super::cluster::Primaries;
+use super::failover::Names;
+use super::login::{Attempt, Verdict, Verifier};
+use super::resends::{Marks, Overdue};
+use super::scripts::Scripts;
+use super::statistics::{CommandStats, Recent, SlowLog, Stats};
 use crate::execution::audience::SharedAudience;
 use crate::execution::backend::{ConnectionId, Tickets};
 use crate::execution::cursors::Cursors;
@@ -44,9 +42,7 @@ pub struct Pool {
     /// The memory of the whole daemon.
     pub(super) memory: Budget,
     pub(super) reservations: Reservations,
-    /// Script sources by SHA-1 hash.
-    pub(super) scripts: Locked<Cache<Hash, Bytes>>,
-    pub(super) scripts_flushed_at: Locked<Instant>,
+    pub(super) scripts: Scripts,
     pub(super) cursors: Locked<Cursors>,
     pub(super) tickets: Locked<Tickets>,
     pub(super) overdue: Locked<Overdue>,
@@ -56,7 +52,7 @@ pub struct Pool {
     pub(super) primaries: Locked<Primaries>,
     pub(super) sentinel_names: Locked<Names>,
     pub(super) verifier: Locked<Verifier>,
-    pub(super) clients: Locked<BTreeMap<ConnectionId, Arc<Client>>>,
+    pub(super) clients: Registry,
     /// What is added to a connection's ID to give the one that clients see.
     pub(super) id_base: u64,
     /// The IDs of the gateways' native clients.
@@ -213,5 +209,10 @@ impl Pool {
     pub(super) fn close_connection(&self, id: ConnectionId) {
         self.clients.write().remove(&id);
         self.connections.write().open -= 1;
+    }
+
+    /// The actions since the last call, oldest first.
+    pub fn take_actions(&self) -> Vec<Action> {
+        std::mem::take(&mut self.actions.write())
     }
 }

@@ -1,204 +1,294 @@
-//! The commands of subscribers (docs/reference/redis.md#pubsub).
+//! A connection's subscriptions and messages (docs/reference/redis.md#pubsub). [`PubSub`] has those of the whole gateway.
+
+mod channels;
+
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use haystack_wire::Instant;
 use haystack_wire::level::Feature;
 
-use super::awaited::{Awaited, Form, Request, Work};
-use super::connection::Connection;
-use super::shared::Shared;
-use super::subscriptions::put_push;
-use crate::commands::event_classes::EventClasses;
-use crate::commands::pubsub::Topic;
-use crate::commands::table::{Command, Kind, Local, PubSub};
-use crate::execution::backend::Failure;
-use crate::execution::pubsub::{Gate, Setting};
-use crate::execution::unit::Step;
+pub(super) use self::channels::inspect_pubsub;
+use super::clients::User;
+use super::config::Port;
+use super::pipeline::Output;
+use super::session::Session;
+use crate::commands::pubsub::{Topic, TopicKind};
+use crate::commands::table::{Command, Kind, Local, PubSub as Verb};
+use crate::execution::audience::Audience;
+use crate::execution::backend::{Backend, ConnectionId};
+use crate::execution::pubsub::{Gate, Horizon, PubSub};
 use crate::limits::SUBSCRIBER_BYTES_MAX;
-use crate::protocol::reply::{OK, Reply};
+use crate::protocol::limit::Limit;
+use crate::protocol::reply::{Protocol, Reply};
 
-/// Whether the words of a `CONFIG` command set `notify-keyspace-events` and nothing else.
-pub(super) fn sets_event_classes(words: &[Bytes]) -> bool {
-    matches!(words, [_, verb, name, _] if verb.eq_ignore_ascii_case(b"set") && name.eq_ignore_ascii_case(b"notify-keyspace-events"))
+#[derive(Debug, Default)]
+pub(super) struct Subscriber {
+    topics: BTreeSet<Topic>,
+    shard_channels: usize,
+    patterns: usize,
+    weight: usize,
+    /// The messages that arrived during the running command. They follow its reply, since it may have published them.
+    deferred: Vec<u8>,
+    /// Whether the running `EXEC` has changed the subscriptions. That cannot be undone if the transaction fails.
+    is_provisional: bool,
+    /// Whether the next request has already waited at its gate.
+    has_waited: bool,
+    /// The messages that preceded the latest command that subscribes.
+    horizon: Horizon,
+    /// Whether the unsent output confirms a subscription that other daemons do not know yet.
+    is_unannounced: bool,
 }
 
-impl Connection {
-    /// Refuses a command that subscriber mode forbids. Otherwise returns whether the command must wait at a [`Gate`], in
-    /// which case it is dispatched again later.
-    pub(super) fn waits_for_pubsub(
+impl Subscriber {
+    pub(super) const fn topics(&self) -> &BTreeSet<Topic> {
+        &self.topics
+    }
+
+    pub(super) const fn is_subscribed(&self) -> bool {
+        self.weight > 0
+    }
+
+    pub(super) fn count(&self, kind: TopicKind) -> usize {
+        match kind {
+            TopicKind::Channel => self.topics.len() - self.shard_channels - self.patterns,
+            TopicKind::Shard => self.shard_channels,
+            TopicKind::Pattern => self.patterns,
+        }
+    }
+
+    /// Whether the end of a command or of the connection concerns the subscriptions.
+    pub(super) const fn is_active(&self) -> bool {
+        self.is_subscribed() || self.is_provisional
+    }
+
+    /// Whether the connection is in subscriber mode, where its client could not tell an ordinary reply from a message.
+    pub(super) fn is_exclusive(&self, protocol: Protocol) -> bool {
+        self.is_subscribed() && protocol == Protocol::V2
+    }
+
+    pub(super) const fn memory(&self) -> usize {
+        self.deferred.capacity()
+    }
+
+    /// Refuses a command that subscriber mode forbids. Otherwise returns the gate that the command must pass.
+    pub(super) fn gate(
         &mut self,
-        shared: &mut Shared,
+        pubsub: &mut PubSub,
+        backend: &Backend,
+        session: &Session,
         command: &Command,
         words: &[Bytes],
-        position: u64,
-    ) -> Result<bool, Reply> {
+    ) -> Result<Option<Gate>, Reply> {
         let is_allowed = matches!(
             command.kind,
-            Kind::PubSub(PubSub::Subscribe(_) | PubSub::Unsubscribe(_))
+            Kind::PubSub(Verb::Subscribe(_) | Verb::Unsubscribe(_))
                 | Kind::Local(Local::Ping)
                 | Kind::Quit
                 | Kind::Reset
         );
-        if self.session.is_in_subscriber_mode() && !is_allowed {
+        if self.is_exclusive(session.protocol) && !is_allowed {
             return Err(Reply::error(format!(
                 "ERR Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context",
                 command.name
             )));
         }
-        if std::mem::take(&mut self.session.subscriber.has_waited)
-            || !shared.backend.level.has(Feature::Collections)
-        {
-            return Ok(false);
+        if std::mem::take(&mut self.has_waited) || !backend.level.has(Feature::Collections) {
+            return Ok(None);
         }
-        let gate = match self.session.multi() {
+        let audience = &backend.audience;
+        let mut gate_of = |command: &Command, words: &[Bytes]| {
+            Some(match (command.kind, words) {
+                (Kind::PubSub(Verb::Subscribe(_)), _) => Gate::Subscribe(session.database),
+                (Kind::PubSub(Verb::Inspect), _) if session.port == Port::Standalone => pubsub.count_gate(),
+                _ if command.publishes() => Gate::Publish,
+                _ if !self.is_subscribed() => return None,
+                (Kind::PubSub(Verb::Unsubscribe(kind)), [_, name]) => {
+                    pubsub.delivery_gate(audience, Some(&Topic { kind, name: name.clone() }))
+                }
+                (
+                    Kind::PubSub(Verb::Unsubscribe(_)) | Kind::Local(Local::Ping) | Kind::Quit | Kind::Reset,
+                    _,
+                ) => pubsub.delivery_gate(audience, None),
+                _ => return None,
+            })
+        };
+        let gate = match session.multi() {
             Some(multi) if matches!(command.kind, Kind::Exec) => {
                 // A transaction waits at one gate, and that of `SUBSCRIBE` is the only one that delivery depends on.
                 let queued = || multi.queued.iter();
-                let subscribe =
-                    queued().find(|(it, _)| matches!(it.kind, Kind::PubSub(PubSub::Subscribe(_))));
-                subscribe
-                    .into_iter()
-                    .chain(queued())
-                    .find_map(|(command, words)| self.session.gate(shared, command, words))
+                let subscribe = queued().find(|(it, _)| matches!(it.kind, Kind::PubSub(Verb::Subscribe(_))));
+                subscribe.into_iter().chain(queued()).find_map(|(command, words)| gate_of(command, words))
             }
-            _ => self.session.gate(shared, command, words),
+            _ => gate_of(command, words),
         };
         if matches!(gate, Some(Gate::Subscribe(_))) {
             // Taken before the wait, since some clients publish without waiting for the reply to `SUBSCRIBE`.
-            self.session.subscriber.horizon = shared.pubsub.horizon(&shared.backend.audience);
+            self.horizon = pubsub.horizon(audience);
         }
-        if gate.is_none_or(|gate| shared.pubsub.pass(&mut shared.backend, self.id, gate, self.deadline)) {
-            return Ok(false);
-        }
-        self.awaited = Some(Awaited::Gate(Request::resumed(words.to_vec(), position)));
-        Ok(true)
+        Ok(gate)
     }
 
-    /// Ends the wait at a gate.
-    pub(super) fn handle_gate(&mut self, shared: &mut Shared, may_run: bool) {
-        let Some(Awaited::Gate(request)) = self.awaited.take() else { return };
-        if may_run {
-            self.input.held = Some(request);
-            self.session.subscriber.has_waited = true;
-        } else {
-            let failure = Failure::timeout(
-                "the partition that carries pub/sub did not answer; see `haystackctl status`",
-            );
-            self.fail(shared, &Form::Lookup(request), &failure);
-        }
+    /// Lets the next request pass, since it has waited at its gate.
+    pub(super) const fn open_gate(&mut self) {
+        self.has_waited = true;
     }
 
-    pub(super) fn pubsub(
+    /// Subscribes or unsubscribes, and returns the encoded confirmations.
+    pub(super) fn change(
         &mut self,
-        shared: &mut Shared,
+        pubsub: &mut PubSub,
+        audience: &Audience,
+        session: &Session,
         command: &Command,
-        verb: PubSub,
         words: &[Bytes],
-    ) -> Result<Reply, Reply> {
-        shared.context(self.session.database).check_level()?;
-        self.session.check_pubsub(command, verb, words)?;
-        let (PubSub::Subscribe(kind) | PubSub::Unsubscribe(kind)) = verb else {
-            return self.session.inspect_pubsub(shared, words);
+        bytes_max: usize,
+    ) -> Result<Vec<u8>, Reply> {
+        let Kind::PubSub(verb @ (Verb::Subscribe(kind) | Verb::Unsubscribe(kind))) = command.kind else {
+            unreachable!("no other command changes subscriptions")
         };
-        let is_wanted = matches!(verb, PubSub::Subscribe(_));
+        let is_wanted = matches!(verb, Verb::Subscribe(_));
         let mut topics: Vec<Topic> = words[1..].iter().map(|name| Topic::new(kind, name)).collect();
         if is_wanted {
-            self.session.check_room(shared, &topics)?;
+            self.check_room(audience, bytes_max, &topics)?;
         } else if topics.is_empty() {
-            let from_first = self.session.subscriber.topics().range(Topic::new(kind, b"")..);
+            let from_first = self.topics.range(Topic::new(kind, b"")..);
             topics.extend(from_first.take_while(|topic| topic.kind == kind).cloned());
         }
         let mut confirmations = Vec::new();
+        let mut confirm = |Self { topics, shard_channels, .. }: &Self, name| {
+            let count =
+                if kind == TopicKind::Shard { *shard_channels } else { topics.len() - shard_channels };
+            let words = vec![Reply::bulk(command.name), name, Reply::count(count)];
+            push(&mut confirmations, session.protocol, &Reply::Array(words));
+        };
         if topics.is_empty() {
-            self.session.confirm(&mut confirmations, command, kind, Reply::Nil);
+            confirm(self, Reply::Nil);
         }
         for topic in topics {
-            self.session.set_subscription(shared, &topic, is_wanted);
-            self.session.confirm(&mut confirmations, command, kind, Reply::Bulk(topic.name));
+            if self.topics.contains(&topic) != is_wanted {
+                self.toggle(pubsub, audience, session, &topic);
+            }
+            confirm(self, Reply::Bulk(topic.name));
         }
-        // Confirmations are pushes, which `CLIENT REPLY` does not silence.
-        if self.session.muted_replies > 0 {
-            self.output.buffer().append(&mut confirmations);
+        Ok(confirmations)
+    }
+
+    fn check_room(&self, audience: &Audience, bytes_max: usize, topics: &[Topic]) -> Result<(), Reply> {
+        let added: usize = topics.iter().filter(|it| !self.topics.contains(it)).map(Topic::weight).sum();
+        let holder = if self.weight + added > bytes_max / 2 {
+            "connection"
+        } else if audience.local().read().weight + added > bytes_max {
+            "daemon"
+        } else {
+            return Ok(());
+        };
+        Err(Limit::Connections.error(format!(
+            "ERR too many subscriptions on this {holder}: the daemon allows about {} channels or {} patterns, and a \
+             connection half of that; unsubscribe from some, or use another {holder}",
+            bytes_max / Topic::new(TopicKind::Channel, b"").weight(),
+            bytes_max / Topic::new(TopicKind::Pattern, b"").weight(),
+        )))
+    }
+
+    /// Ends a subscription if it exists, and begins it otherwise.
+    fn toggle(&mut self, pubsub: &mut PubSub, audience: &Audience, session: &Session, topic: &Topic) {
+        let is_wanted = !self.topics.remove(topic);
+        let adjust = |total: &mut usize, by| *total = if is_wanted { *total + by } else { *total - by };
+        adjust(&mut self.weight, topic.weight());
+        adjust(&mut self.shard_channels, (topic.kind == TopicKind::Shard).into());
+        adjust(&mut self.patterns, (topic.kind == TopicKind::Pattern).into());
+        self.is_provisional |= session.exec.is_some();
+        if is_wanted {
+            self.topics.insert(topic.clone());
+            self.is_unannounced = true;
+            pubsub.subscribe(audience, session.client.id, topic, &self.horizon);
+        } else {
+            pubsub.unsubscribe(audience, session.client.id, topic);
         }
-        Ok(Reply::Encoded(confirmations.into()))
+    }
+
+    pub(super) fn unsubscribe_all(&mut self, pubsub: &mut PubSub, audience: &Audience, session: &Session) {
+        while let Some(topic) = self.topics.first().cloned() {
+            self.toggle(pubsub, audience, session, &topic);
+        }
     }
 
     /// Queues a message for the client. Returns false if the client has too many unread bytes for that.
-    pub(super) fn push(&mut self, frame: &Bytes, is_shared: bool) -> bool {
+    pub(super) fn push(
+        &mut self,
+        output: &mut Output,
+        protocol: Protocol,
+        frame: &Bytes,
+        is_shared: bool,
+        is_working: bool,
+    ) -> bool {
         // A shared message may be longer than the limit.
-        let unread = self.output.len()
-            + self.session.subscriber.deferred.len()
-            + if is_shared { 0 } else { frame.len() };
-        let protocol = self.session.protocol;
+        let unread = output.len() + self.deferred.len() + if is_shared { 0 } else { frame.len() };
         if unread > SUBSCRIBER_BYTES_MAX {
             return false;
-        } else if self.awaited.as_ref().is_some_and(Awaited::is_work) {
-            put_push(&mut self.session.subscriber.deferred, protocol, frame);
+        } else if is_working {
+            put_push(&mut self.deferred, protocol, frame);
         } else if is_shared {
-            put_push(self.output.buffer(), protocol, &frame[..1]);
-            self.output.share(frame.slice(1..));
+            put_push(output.buffer(), protocol, &frame[..1]);
+            output.share(frame.slice(1..));
         } else {
-            put_push(self.output.buffer(), protocol, frame);
+            put_push(output.buffer(), protocol, frame);
         }
         true
     }
 
-    /// Does what the end of a command, or of the connection, means for its subscriptions.
-    #[inline]
-    pub(super) fn tend_subscriber(&mut self, shared: &mut Shared) {
-        if self.session.subscriber.is_subscribed() || self.session.subscriber.is_provisional {
-            self.update_subscriber(shared);
+    /// Sends the deferred messages once no command runs. The connection must close after an error.
+    pub(super) fn end_command(&mut self, output: &mut Output) -> Result<(), Reply> {
+        if self.is_provisional {
+            return Err(Reply::error(
+                "ERR a transaction that changed subscriptions has failed; connect again",
+            ));
         }
+        output.buffer().extend(std::mem::take(&mut self.deferred));
+        Ok(())
     }
 
-    #[inline(never)]
-    fn update_subscriber(&mut self, shared: &mut Shared) {
-        if self.life.is_serving() && !self.awaited.as_ref().is_some_and(Awaited::is_work) {
-            if self.session.subscriber.is_provisional {
-                self.close(Some(Reply::error(
-                    "ERR a transaction that changed subscriptions has failed; connect again",
-                )));
-            } else {
-                let deferred = std::mem::take(&mut self.session.subscriber.deferred);
-                self.output.buffer().extend(deferred);
-            }
-        }
-        if !self.life.is_serving() {
-            shared.stats.subscribers -= u64::from(self.session.subscriber.is_subscribed());
-            let topics = std::mem::take(&mut self.session.subscriber).into_topics();
-            shared.pubsub.depart(&shared.backend.audience, self.id, topics);
-        }
+    /// Keeps the changes of a transaction that has succeeded.
+    pub(super) const fn commit(&mut self) {
+        self.is_provisional = false;
     }
 
-    /// Closes the connection if its user has changed, and may not have all its subscriptions.
-    pub(super) fn check_subscriptions(&mut self) {
-        let Some(user) = &self.session.user else { return };
-        let checked = self.session.subscriber.topics().iter().try_for_each(|topic| {
-            user.check_right(user.rights.read, "subscribe")
-                .and_then(|()| topic.check_subscriber(&user.name, &user.prefixes))
-        });
-        if let Err(error) = checked {
-            self.close(Some(error));
-        }
+    /// Returns whether the output must wait until other daemons know the subscriptions that it confirms.
+    pub(super) fn hold_output(&mut self, now: Instant, pubsub: &mut PubSub, id: ConnectionId) -> bool {
+        std::mem::take(&mut self.is_unannounced) && pubsub.hold_output(now, id)
     }
 
-    /// `CONFIG SET notify-keyspace-events`.
-    pub(super) fn set_event_classes(&self, shared: &Shared, letters: &[u8]) -> Result<Work, Reply> {
-        let classes = EventClasses::parse(letters)?;
-        let user = self.session.user()?;
-        let allowed = user
-            .check_right(user.rights.admin, "config|set")
-            .and_then(|()| shared.context(self.session.database).check_level());
-        if allowed.is_ok() && classes != shared.backend.audience.classes() {
-            self.session.record_action(shared, &format!("CONFIG SET notify-keyspace-events {classes}"));
-        }
-        match allowed {
-            Ok(()) => Ok(Work::Unit(
-                self.unit(vec![Step::Op(Setting::store(classes))]),
-                Form::EventClasses(classes),
-            )),
-            // Applications set the value that they need whenever they start.
-            Err(_) if classes == shared.backend.audience.classes() => Ok(Work::Reply(OK)),
-            Err(error) => Err(error),
-        }
+    pub(super) fn depart(&mut self, pubsub: &mut PubSub, audience: &Audience, id: ConnectionId) {
+        pubsub.depart(audience, id, std::mem::take(self).topics);
     }
+
+    /// Checks that a user may have all the subscriptions.
+    pub(super) fn check_user(&self, user: &User) -> Result<(), Reply> {
+        user.check_right(user.rights.read || self.topics.is_empty(), "subscribe")?;
+        self.topics.iter().try_for_each(|topic| topic.check_subscriber(&user.name, &user.prefixes))
+    }
+}
+
+/// Checks that the connection's user may run a command.
+pub(super) fn check_pubsub(session: &Session, command: &Command, words: &[Bytes]) -> Result<(), Reply> {
+    let Kind::PubSub(verb) = command.kind else { return Ok(()) };
+    let user = session.user()?;
+    user.check_right(user.rights.read || matches!(verb, Verb::Unsubscribe(_)), command.name)?;
+    let Verb::Subscribe(kind) = verb else { return Ok(()) };
+    words[1..]
+        .iter()
+        .try_for_each(|name| Topic { kind, name: name.clone() }.check_subscriber(&user.name, &user.prefixes))
+}
+
+/// Appends an encoded array, as a push if the protocol has pushes.
+fn put_push(out: &mut Vec<u8>, protocol: Protocol, array: &[u8]) {
+    out.push(if protocol == Protocol::V3 { b'>' } else { b'*' });
+    out.extend_from_slice(&array[1..]);
+}
+
+pub(super) fn push(out: &mut Vec<u8>, protocol: Protocol, array: &Reply) {
+    let mut encoded = Vec::new();
+    array.encode(protocol, &mut encoded);
+    put_push(out, protocol, &encoded);
 }

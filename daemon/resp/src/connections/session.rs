@@ -1,4 +1,8 @@
-//! A connection's session state: its user, protocol version, subscriptions and open transaction.
+//! A connection's session state: its user, protocol version, database and open transaction.
+
+mod audit;
+mod parsing;
+mod stepwise;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,23 +10,19 @@ use std::sync::Arc;
 use bytes::Bytes;
 use haystack_wire::Instant;
 use haystack_wire::database::Database;
+use haystack_wire::message::actions::Action;
 
-use super::clients::Client;
-use super::effects::Effects;
-use super::library::{Library, Resends};
-use super::sentinel::Listener;
-use super::shared::{Port, Shared};
-use super::subscriber::Subscriber;
-use super::tracked::Tracked;
-use super::users::User;
-use super::verifier::Key;
+pub(super) use self::parsing::{check_op, defer, deferrable, parse_step};
+use super::clients::{Client, Effects, Library, User};
+use super::config::Port;
 use crate::commands::table::{Command, Kind};
 use crate::execution::backend::Failure;
 use crate::execution::unit::Watch;
-use crate::limits::{KEYS_MAX, REQUEST_BYTES_MAX, RequestLimits};
+use crate::limits::{KEYS_MAX, NAME_BYTES_MAX, REQUEST_BYTES_MAX, RequestLimits};
+use crate::locked::Locked;
 use crate::protocol::limit::Limit;
-use crate::protocol::reply::{OK, Protocol, Reply};
-use crate::protocol::words::size_of_words;
+use crate::protocol::reply::{OK, Protocol, Reply, SYNTAX};
+use crate::protocol::words::{lowercase, size_of_words};
 
 /// The memory of a queued command, in addition to that of its words.
 const COMMAND_BYTES: usize = 128;
@@ -32,17 +32,12 @@ pub(super) struct Session {
     pub(super) port: Port,
     pub(super) client: Arc<Client>,
     pub(super) user: Option<Arc<User>>,
-    pub(super) login: Option<Box<Login>>,
     pub(super) protocol: Protocol,
     pub(super) database: Database,
     pub(super) name: String,
     /// The name and version of the client's library.
     pub(super) library_info: [String; 2],
     pub(super) library: &'static Library,
-    pub(super) subscriber: Subscriber,
-    pub(super) tracked: Option<Box<Tracked>>,
-    /// On the Sentinel port, the subscriptions to its events.
-    pub(super) listener: Option<Box<Listener>>,
     /// Set while the current command is an `EXEC`.
     pub(super) exec: Option<Exec>,
     pub(super) failed_exec: Option<FailedExec>,
@@ -54,14 +49,8 @@ pub(super) struct Session {
     pub(super) is_killed: bool,
     multi: Option<Multi>,
     watches: Watches,
-}
-
-/// The password that the held request has submitted.
-#[derive(Debug)]
-pub(super) struct Login {
-    pub(super) key: Key,
-    /// False once the attempt has its verdict, or was displaced.
-    pub(super) is_pending: bool,
+    /// The audit trail of the daemon.
+    actions: Locked<Vec<Action>>,
 }
 
 /// The commands queued since `MULTI`.
@@ -108,20 +97,22 @@ pub(super) struct FailedExec {
 }
 
 impl Session {
-    pub(super) fn new(port: Port, client: Arc<Client>, shared: &Shared) -> Self {
+    pub(super) fn new(
+        port: Port,
+        client: Arc<Client>,
+        user: Option<Arc<User>>,
+        actions: Locked<Vec<Action>>,
+    ) -> Self {
         Self {
             port,
             client,
-            user: shared.default_user().filter(|_| port != Port::Sentinel),
-            login: None,
+            user,
             protocol: Protocol::default(),
             database: Database::default(),
             name: String::new(),
             library_info: Default::default(),
             library: Library::named(""),
-            subscriber: Subscriber::default(),
-            tracked: None,
-            listener: None,
+            actions,
             exec: None,
             failed_exec: None,
             muted_replies: 0,
@@ -130,28 +121,6 @@ impl Session {
             multi: None,
             watches: Watches::default(),
         }
-    }
-
-    /// `MULTI`, `DISCARD` or `RESET`.
-    pub(super) fn control(&mut self, shared: &mut Shared, kind: Kind) -> Result<Reply, Reply> {
-        match (kind, self.is_in_transaction()) {
-            (Kind::Multi, true) => return Err(Reply::error("ERR MULTI calls can not be nested")),
-            (Kind::Multi, false) => self.multi = Some(Multi::default()),
-            (Kind::Discard, false) => return Err(Reply::error("ERR DISCARD without MULTI")),
-            (Kind::Discard, true) => drop(self.end_transaction()),
-            _ => return Ok(self.reset(shared)),
-        }
-        Ok(OK)
-    }
-
-    fn reset(&mut self, shared: &mut Shared) -> Reply {
-        self.unsubscribe_all(shared);
-        self.stop_tracking(shared);
-        let old = std::mem::replace(self, Self::new(self.port, Arc::clone(&self.client), shared));
-        self.library_info = old.library_info;
-        self.library = old.library;
-        self.subscriber = old.subscriber;
-        Reply::Status("RESET".into())
     }
 
     /// The memory of the watches, and of the queued commands unless a reservation covers them.
@@ -254,16 +223,6 @@ impl Session {
         self.watches = Watches { is_broken: true, ..Watches::default() };
     }
 
-    /// Makes the changes to the session last that a successful `EXEC` has made.
-    pub(super) fn finish_transaction(&mut self) {
-        self.subscriber.is_provisional = false;
-        self.failed_exec = None;
-        if let Some(exec) = self.exec.filter(|exec| exec.database != self.database) {
-            self.database = exec.database;
-            self.publish_profile();
-        }
-    }
-
     pub(super) fn set_effects(&mut self, effects: Effects) {
         self.is_killed |= effects.kills_caller;
         self.effects = effects;
@@ -273,7 +232,68 @@ impl Session {
         self.user.as_ref().map_or("", |user| &user.name)
     }
 
-    pub(super) const fn is_guarded(&self, shared: &Shared) -> bool {
-        shared.config.guards_resends && !matches!(self.library.resends, Resends::Never)
+    /// `MULTI` or `DISCARD`.
+    pub(super) fn control(&mut self, kind: Kind) -> Result<Reply, Reply> {
+        match (kind, self.is_in_transaction()) {
+            (Kind::Multi, true) => return Err(Reply::error("ERR MULTI calls can not be nested")),
+            (Kind::Multi, false) => self.multi = Some(Multi::default()),
+            (_, false) => return Err(Reply::error("ERR DISCARD without MULTI")),
+            (_, true) => drop(self.end_transaction()),
+        }
+        Ok(OK)
     }
+
+    pub(super) fn reset(&mut self, user: Option<Arc<User>>) {
+        let new = Self::new(self.port, Arc::clone(&self.client), user, self.actions.clone());
+        *self = Self { library_info: std::mem::take(&mut self.library_info), library: self.library, ..new };
+    }
+
+    pub(super) const fn mode(&self) -> &'static str {
+        match self.port {
+            Port::Standalone => "standalone",
+            Port::Cluster => "cluster",
+            Port::Sentinel => "sentinel",
+        }
+    }
+
+    pub(super) const fn protocol_number(&self) -> i64 {
+        match self.protocol {
+            Protocol::V2 => 2,
+            Protocol::V3 => 3,
+        }
+    }
+
+    /// `CLIENT REPLY`.
+    pub(super) fn set_reply_mode(&mut self, mode: &[u8]) -> Result<Reply, Reply> {
+        if self.exec.is_some() {
+            return Err(Limit::Unsupported.error("ERR Command not allowed inside a transaction"));
+        }
+        self.muted_replies = match &*lowercase(mode) {
+            b"on" => 0,
+            b"off" => u64::MAX,
+            // The reply to this command is skipped too.
+            b"skip" => self.muted_replies.max(2),
+            _ => return Err(SYNTAX),
+        };
+        Ok(OK)
+    }
+
+    pub(super) fn reads_all(&self) -> bool {
+        self.user.as_ref().is_some_and(|user| user.reads_all())
+    }
+}
+
+/// Validates the name of a connection or a client library.
+pub(super) fn label(word: &[u8], what: &str) -> Result<String, Reply> {
+    if word.len() > NAME_BYTES_MAX {
+        return Err(
+            Limit::NameSize.error(format!("ERR {what} cannot be longer than {NAME_BYTES_MAX} bytes."))
+        );
+    }
+    if !word.iter().all(u8::is_ascii_graphic) {
+        return Err(Reply::error(format!(
+            "ERR {what} cannot contain spaces, newlines or special characters."
+        )));
+    }
+    Ok(String::from_utf8_lossy(word).into_owned())
 }

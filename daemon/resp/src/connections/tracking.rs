@@ -1,145 +1,212 @@
 //! Tracks a connection's commands, and sends it invalidations (docs/internals/redis.md#client-side-caching).
 
-use super::awaited::{Form, Work};
-use super::connection::Connection;
-use super::interrupts::Action;
+mod commands;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::clients::{Action, Client, Clients};
 use super::session::Session;
-use super::shared::Shared;
-use super::subscriptions::push;
-use super::tracked::{Mode, TrackedUnit};
+use super::work::{Form, Work};
 use crate::commands::pubsub::INVALIDATIONS;
-use crate::execution::tracking::Invalidation;
+use crate::execution::backend::{Backend, ConnectionId};
+use crate::execution::footprint::Footprint;
+use crate::execution::tracking::{Invalidation, Tracking};
 use crate::execution::unit::{Step, Unit};
-use crate::limits::SUBSCRIBER_BYTES_MAX;
+use crate::locked::Locked;
 use crate::protocol::reply::{Protocol, Reply};
 
-impl Session {
-    /// Whether a step may share a unit with the first one of its run. Reads and writes stay apart, since a read behind a
-    /// write would be invalidated by it.
-    pub(super) fn may_track_together(&self, first: &Step, step: &Step) -> bool {
-        self.tracked
-            .as_ref()
-            .is_none_or(|it| !it.is_marked && (!it.covers_reads() || first.writes() == step.writes()))
+/// The state of client-side caching in one connection. [`Tracking`] has the keys of the whole gateway.
+#[derive(Debug, Default)]
+pub(super) struct ClientCache {
+    /// `None` while tracking is off.
+    settings: Option<Box<Settings>>,
+    unit: Option<Box<TrackedUnit>>,
+}
+
+/// Which keys are tracked.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Mode {
+    /// Those that the connection reads.
+    Reads,
+    /// Only those of a command that follows `CLIENT CACHING`.
+    OptIn,
+    /// All but those.
+    OptOut,
+    /// Those with the connection's prefixes, whether it reads them or not.
+    Broadcast,
+}
+
+/// The settings of a connection with tracking.
+#[derive(Debug)]
+struct Settings {
+    mode: Mode,
+    /// `NOLOOP`.
+    ignores_own: bool,
+    redirect: Option<Arc<Client>>,
+    is_redirect_broken: bool,
+    prefixes: BTreeSet<Bytes>,
+    /// Whether `CLIENT CACHING` applies to the running command, and to the next one.
+    is_marked: bool,
+    is_next_marked: bool,
+}
+
+impl Settings {
+    /// Whether the keys that the running command reads are tracked.
+    fn covers_reads(&self) -> bool {
+        self.mode == Mode::Reads || self.mode == if self.is_marked { Mode::OptIn } else { Mode::OptOut }
     }
 }
 
-impl Connection {
-    /// Returns whether work must wait for the trackers.
+/// What the end of the running unit means for tracking.
+#[derive(Debug)]
+struct TrackedUnit {
+    footprint: Option<Locked<Footprint>>,
+    /// Whether it may write, and the client must not hear of that.
+    is_unheard: bool,
+    /// The keys that the connection has cached, and now writes.
+    overwritten: Vec<Bytes>,
+}
+
+/// What a client is told about its cache.
+pub(super) enum Notice {
+    Own(Invalidation),
+    /// An invalidation for another connection of the same user.
+    Redirected(Invalidation),
+    /// The target of `REDIRECT`, which had this ID, has closed.
+    RedirectBroken(u64),
+}
+
+impl Notice {
+    /// The words of the push, if the client can receive it.
+    pub(super) fn words(self, protocol: Protocol, is_subscribed: bool) -> Option<Vec<Reply>> {
+        let keys = |it| if let Invalidation::Keys(names) = it { Reply::strings(names) } else { Reply::Nil };
+        Some(match self {
+            Self::Redirected(it) if protocol == Protocol::V2 && is_subscribed => {
+                vec![Reply::bulk("message"), Reply::bulk(INVALIDATIONS), keys(it)]
+            }
+            _ if protocol == Protocol::V2 => return None,
+            Self::Own(it) | Self::Redirected(it) => vec![Reply::bulk("invalidate"), keys(it)],
+            Self::RedirectBroken(id) => vec![Reply::bulk("tracking-redir-broken"), Reply::count(id)],
+        })
+    }
+}
+
+impl ClientCache {
+    pub(super) const fn is_on(&self) -> bool {
+        self.settings.is_some()
+    }
+
+    /// Notes that a command other than `CLIENT` begins, outside a transaction.
+    pub(super) fn begin_command(&mut self) {
+        self.settings.iter_mut().for_each(|it| it.is_marked = std::mem::take(&mut it.is_next_marked));
+    }
+
+    /// The letters of `CLIENT LIST`.
+    pub(super) fn flags(&self) -> impl Iterator<Item = char> {
+        let of =
+            |it: &Settings| [('t', true), ('R', it.is_redirect_broken), ('B', it.mode == Mode::Broadcast)];
+        self.settings.as_deref().into_iter().flat_map(of).filter_map(|(flag, is_set)| is_set.then_some(flag))
+    }
+
+    /// Whether a step may share a unit with the first one of its run. Reads and writes stay apart, since a read behind a
+    /// write would be invalidated by it.
+    pub(super) fn may_track_together(&self, first: &Step, step: &Step) -> bool {
+        self.settings
+            .as_ref()
+            .is_none_or(|it| !it.is_marked && (!it.covers_reads() || first.writes() == step.writes()))
+    }
+
+    /// The keys that the leaders must track before this work writes them, so that `NOLOOP` can recognize the write.
     #[cold]
-    pub(super) fn waits_for_trackers(&self, shared: &mut Shared, work: &Work) -> bool {
+    pub(super) fn unheard_keys<'w>(&self, work: &'w Work) -> Vec<&'w Bytes> {
         let mut keys = Vec::new();
-        if let (Some(tracked), Work::Unit(unit, _)) = (&self.session.tracked, work) {
-            let writes = unit.steps.iter().filter(|step| tracked.ignores_own && step.writes());
+        if let (Some(settings), Work::Unit(unit, _)) = (&self.settings, work) {
+            let writes = unit.steps.iter().filter(|step| settings.ignores_own && step.writes());
             writes.for_each(|step| step.for_each_key(|key, _| keys.push(key)));
         }
-        shared.tracking.delay_write(shared.now, self.started, self.id, &keys)
+        keys
     }
 
     /// Prepares a unit of a connection with tracking.
     #[cold]
-    pub(super) fn track_unit(&mut self, shared: &mut Shared, unit: &mut Unit, form: &Form) {
-        let (Some(tracked), Form::Single | Form::Run(_) | Form::Exec(_)) = (&self.session.tracked, form)
-        else {
+    pub(super) fn begin_unit(&mut self, tracking: &mut Tracking, unit: &mut Unit, form: &Form) {
+        let (Some(settings), Form::Single | Form::Run(_) | Form::Exec(_)) = (&self.settings, form) else {
             return;
         };
         // The steps of a large request are not parsed yet.
         let is_large = unit.bulk().is_some();
-        let has_reads = tracked.covers_reads() && (is_large || unit.steps.iter().any(Step::may_be_cached));
-        let is_unheard = tracked.ignores_own && (is_large || unit.writes());
+        let has_reads = settings.covers_reads() && (is_large || unit.steps.iter().any(Step::may_be_cached));
+        let is_unheard = settings.ignores_own && (is_large || unit.writes());
         if is_unheard {
             // The commit's position then identifies the changes of this connection alone.
             unit.batch_max = 1;
         }
         // A change is recognized as the client's own only after its commit. And in broadcasting mode, an invalidation
         // that overtook the reply to a read would leave the old value in the cache.
-        if is_unheard || tracked.mode == Mode::Broadcast {
-            shared.tracking.postpone(self.id);
+        if is_unheard || settings.mode == Mode::Broadcast {
+            tracking.postpone(unit.owner);
         }
         let mut overwritten = Vec::new();
-        for step in unit.steps.iter().filter(|step| !tracked.ignores_own && !step.may_be_cached()) {
+        for step in unit.steps.iter().filter(|step| !settings.ignores_own && !step.may_be_cached()) {
             step.for_each_key(|key, _| {
-                overwritten.extend(shared.tracking.is_held(self.id, key).then(|| key.clone()))
+                overwritten.extend(tracking.is_held(unit.owner, key).then(|| key.clone()))
             });
         }
         let footprint = (has_reads || is_unheard).then(|| unit.leave_footprint(has_reads));
-        self.tracked_unit = Some(Box::new(TrackedUnit { footprint, is_unheard, overwritten }));
+        self.unit = Some(Box::new(TrackedUnit { footprint, is_unheard, overwritten }));
     }
 
-    /// Follows the replies of a tracked unit.
-    #[cold]
-    pub(super) fn end_tracked_unit(&mut self, shared: &mut Shared, unit: &TrackedUnit, has_succeeded: bool) {
+    /// Returns the invalidations that follow the replies of a unit, if it was tracked.
+    #[inline]
+    pub(super) fn end_unit(
+        &mut self,
+        tracking: &mut Tracking,
+        backend: &Backend,
+        id: ConnectionId,
+        has_succeeded: bool,
+    ) -> Option<Vec<Invalidation>> {
+        let unit = self.unit.take()?;
         // The leader's report could arrive after the client has looked into its cache again.
-        for key in unit.overwritten.iter().filter(|_| has_succeeded) {
-            if let Some(name) = shared.tracking.release(self.id, key) {
-                self.invalidate(shared, Invalidation::Keys(vec![name]));
-            }
-        }
+        let names =
+            unit.overwritten.iter().filter(|_| has_succeeded).filter_map(|key| tracking.release(id, key));
+        let mut invalidations: Vec<_> = names.map(|name| Invalidation::Keys(vec![name])).collect();
         let footprint = unit.footprint.as_ref().filter(|_| has_succeeded);
         let mut footprint = footprint.map(|it| std::mem::take(&mut *it.write())).unwrap_or_default();
         footprint.commit.take_if(|_| !unit.is_unheard);
-        for invalidation in shared.tracking.end_unit(&shared.backend, self.id, footprint) {
-            self.invalidate(shared, invalidation);
-        }
+        invalidations.extend(tracking.end_unit(backend, id, footprint));
+        Some(invalidations)
     }
 
-    /// Sends an invalidation to the connection's client, or to the target of its `REDIRECT`.
-    pub(super) fn invalidate(&mut self, shared: &mut Shared, mut invalidation: Invalidation) {
-        let (Some(tracked), Some(user)) = (&mut self.session.tracked, &self.session.user) else { return };
+    /// Returns the notice for the connection's client, or sends the invalidation to the target of its `REDIRECT`.
+    pub(super) fn invalidate(
+        &mut self,
+        clients: &mut Clients,
+        session: &Session,
+        mut invalidation: Invalidation,
+    ) -> Option<Notice> {
+        let (Some(settings), Some(user)) = (&mut self.settings, &session.user) else { return None };
         if let Invalidation::Keys(names) = &mut invalidation {
             names.retain(|name| {
                 user.rights.read && user.prefixes.iter().any(|prefix| name.starts_with(prefix))
             });
-            match (names.is_empty(), tracked.mode) {
-                (true, Mode::Broadcast) => return,
+            match (names.is_empty(), settings.mode) {
+                (true, Mode::Broadcast) => return None,
                 // The user has lost its right to a key that it has read.
                 (true, _) => invalidation = Invalidation::All,
                 (false, _) => {}
             }
         }
-        let Some(target) = &tracked.redirect else {
-            return self.push_invalidation(shared, invalidation, false);
-        };
-        if shared.pool.clients.read().contains_key(&target.id) {
+        let Some(target) = &settings.redirect else { return Some(Notice::Own(invalidation)) };
+        if clients.get(target.number).is_some() {
             let action =
                 target.backlog.admit(invalidation).map(|it| Action::Invalidate(it, user.name.clone()));
-            let interrupt = action.and_then(|action| target.inbox.write().push(action));
-            return shared.interrupts.extend(interrupt);
+            clients.interrupts.extend(target.inbox.write().push(action?));
+            return None;
         }
-        tracked.is_redirect_broken = true;
-        let notice = vec![Reply::bulk("tracking-redir-broken"), Reply::Integer(target.number.cast_signed())];
-        self.session.publish_profile();
-        if self.session.protocol == Protocol::V3 {
-            self.push_notice(shared, notice);
-        }
-    }
-
-    /// Sends an invalidation that another connection of this user has redirected here.
-    pub(super) fn handle_redirected(&mut self, shared: &mut Shared, invalidation: Invalidation, user: &str) {
-        self.session.client.backlog.remove(&invalidation);
-        if self.session.user.as_ref().is_some_and(|own| own.name == user) {
-            self.push_invalidation(shared, invalidation, true);
-        }
-    }
-
-    fn push_invalidation(&mut self, shared: &mut Shared, invalidation: Invalidation, is_redirected: bool) {
-        let keys = match invalidation {
-            Invalidation::Keys(names) => Reply::strings(names),
-            Invalidation::All => Reply::Nil,
-        };
-        if self.session.protocol == Protocol::V3 {
-            self.push_notice(shared, vec![Reply::bulk("invalidate"), keys]);
-        } else if is_redirected && self.session.is_in_subscriber_mode() {
-            self.push_notice(shared, vec![Reply::bulk("message"), Reply::bulk(INVALIDATIONS), keys]);
-        }
-    }
-
-    /// A client that falls too far behind loses its connection, which makes it drop its cache.
-    fn push_notice(&mut self, shared: &mut Shared, notice: Vec<Reply>) {
-        if self.life.is_serving() {
-            push(self.output.buffer(), self.session.protocol, &Reply::Array(notice));
-            if self.output.len() - self.output.shared_bytes() > SUBSCRIBER_BYTES_MAX {
-                self.evict(shared);
-            }
-        }
+        settings.is_redirect_broken = true;
+        Some(Notice::RedirectBroken(target.number))
     }
 }

@@ -1,398 +1,56 @@
-//! Tracks a connection's command while it waits for the store, and turns its result into replies.
+//! What a command asks of the store.
 
-use bytes::Bytes;
-use haystack_client_core::data::Answer;
-use haystack_instrument::mutated;
-use haystack_wire::level::Feature;
-
-use super::announcements::Announcement;
-use super::awaited::{Awaited, Form, Walking, Work};
-use super::connection::Connection;
-use super::pipeline::Budget;
-use super::shared::{Alarm, Port, Shared};
+use super::pipeline::Request;
+use super::scripts::Loads;
 use crate::commands::blocking::Blocking;
-use crate::commands::op::Op;
-use crate::commands::view::Listing;
-use crate::execution::backend::{Failure, Owner, UncertainWrite, map_request};
+use crate::commands::event_classes::EventClasses;
+use crate::execution::backend::UncertainWrite;
 use crate::execution::scan::Walk;
-use crate::execution::task::{Call, Io, Outcome, Task};
-use crate::execution::unit::{Done, Kind, Step};
-use crate::protocol::reply::{OK, Reply};
+use crate::execution::unit::Unit;
+use crate::protocol::reply::Reply;
 
-/// Commands up to this size run however much memory the others hold.
-const SMALL_BYTES_MAX: usize = 16 << 10;
-/// A gateway with fewer requests in flight counts as idle.
-const IDLE_REQUESTS: usize = 16;
-/// One `SCAN` may use the timeout divided by this.
-const TIMEOUT_SHARE: u32 = 3;
 /// Stands for the stream offset of commands that were not refused for their place in the input.
 pub(super) const ADMITTED: u64 = u64::MAX;
 
-/// `HAYSTACK.RESOLVE`.
-async fn resolve(io: Io, write: UncertainWrite) -> Result<Reply, Failure> {
-    Ok(match io.call(Call::Resolve(write)).await? {
-        Answer::Executed { .. } | Answer::Forwarded(_) => Reply::Integer(1),
-        Answer::NeverApplies => Reply::Integer(0),
-        _ => Failure::Uncertain(None).reply(),
-    })
+#[derive(Debug)]
+pub(super) enum Work {
+    Reply(Reply),
+    Unit(Unit, Form),
+    Walk(Box<Walk>),
+    Blocking(Box<Blocking>),
+    Resolve(UncertainWrite),
+    /// The request needs the partition map.
+    Map(Request),
 }
 
-impl Connection {
-    /// The reason, if any, why the command at this stream offset must not use the store.
-    pub(super) fn refusal(&self, shared: &Shared, position: u64) -> Option<Failure> {
-        if position != ADMITTED && self.trace.is_resent(position) {
-            return Some(Failure::Resent);
-        }
-        if self.input.is_refused(position) {
-            return Some(Failure::Skipped);
-        }
-        if self.is_too_costly(shared) {
-            return Some(Failure::busy());
-        }
-        // A command that has waited for a fence may have lost its connection since, and its client may have resent it.
-        if !self.life.is_serving()
-            || self.arrival.has_timed_out
-            || self.life.has_hung_up && self.session.library.awaits_replies
-        {
-            return Some(Failure::cancelled());
-        }
-        if self.session.library.is_out_of_time(shared.config.timeout, self.arrival.sent_at, shared.now) {
-            return Some(Failure::timeout(
-                "its pipeline would outlast the default read timeout of go-redis; send shorter pipelines",
-            ));
-        }
-        if shared.contact.withdrawn_at.is_some() {
-            return Some(Failure::isolated());
-        }
-        shared.has_stopped().then(|| shared.drain_failure())
-    }
+/// The purpose of a unit, which determines how its replies are handled.
+#[derive(Debug)]
+pub(super) enum Form {
+    Single,
+    /// This many commands from the front of the pipeline.
+    Run(usize),
+    Exec(Loads),
+    Watch,
+    /// Fetches the sources of the scripts that the request needs.
+    Lookup(Request),
+    /// `SCRIPT LOAD` outside a transaction.
+    Load(Loads),
+    /// Stores a new value of `notify-keyspace-events`.
+    EventClasses(EventClasses),
+}
 
-    const fn is_too_costly(&self, shared: &Shared) -> bool {
-        self.running_bytes > SMALL_BYTES_MAX
-            && self.intake.is_none()
-            && shared.stats.running_bytes + shared.others.running_bytes > shared.memory.capacity as u64
-    }
-
-    pub(super) fn begin(&mut self, shared: &mut Shared, work: Work, position: u64) {
-        match self.refusal(shared, position) {
-            Some(failure) if !matches!(work, Work::Reply(_)) => {
-                self.fail(shared, &work.into_form(), &failure)
-            }
-            _ => self.start(shared, work),
+impl Work {
+    pub(super) fn may_write(&self) -> bool {
+        match self {
+            Self::Unit(unit, Form::Run(_)) => unit.writes(),
+            // The commands of a large request are not parsed yet.
+            Self::Unit(unit, _) => unit.bulk().is_some() || unit.writes(),
+            Self::Walk(walk) => walk.writes(),
+            Self::Reply(_) | Self::Blocking(_) | Self::Resolve(_) | Self::Map(_) => false,
         }
     }
 
-    pub(super) fn start_run(&mut self, shared: &mut Shared) {
-        let Shared { backend, config, executor, now, .. } = &*shared;
-        let budget = Budget {
-            health: &backend.health,
-            // Reads must not fail with a write that waits for a fence.
-            merges_writes: backend.level.has(Feature::Collections) && self.uncertain_writes.is_empty(),
-            is_idle: backend.in_flight() < IDLE_REQUESTS + executor.waiters.queries_in_flight(),
-            shares_reads: executor.reads.is_sharing(*now),
-        };
-        let map = backend.client.map().filter(|_| config.batches);
-        let steps: Vec<Step> = self.run.next_unit(map, budget).cloned().collect();
-        if !self.run.has_deadline {
-            self.start_timeout(shared);
-            self.running.since = shared.now;
-        }
-        self.running_bytes = self.run.bytes();
-        let count = steps.len();
-        let mut unit = self.unit(steps);
-        if count > 1 {
-            unit.kind = Kind::Pipeline;
-        }
-        if std::mem::take(&mut self.run.needs_memory) {
-            unit.make_bulk();
-        }
-        if mutated!(backend, PipelineReordered) {
-            unit.steps.reverse();
-        }
-        self.begin(shared, Work::Unit(unit, Form::Run(count)), ADMITTED);
-    }
-
-    /// The failure of work that would wait for a lost partition, and so delay other commands of its connection.
-    #[cold]
-    fn obstruction(&self, shared: &Shared, work: &Work) -> Option<Failure> {
-        if !self.session.library.multiplexes && self.is_lone_command() {
-            return None;
-        }
-        if matches!(work, Work::Unit(unit, _) if unit.lost_key(&shared.backend).is_some()) {
-            return Some(Failure::lost());
-        }
-        let uncertain = self.uncertain_writes.obstacle(shared, work)?;
-        shared.backend.is_lost(&uncertain.ticket.key).then_some(Failure::Unsettled)
-    }
-
-    /// Starts a blocking command that has been admitted.
-    pub(super) fn start_blocking(&mut self, shared: &mut Shared, command: Blocking) {
-        self.start(shared, Work::Blocking(Box::new(command)));
-    }
-
-    fn start(&mut self, shared: &mut Shared, work: Work) {
-        let writes = work.may_write();
-        let Some(work) = self.unless_moving(shared, work) else { return };
-        if let Work::Blocking(command) = work {
-            return self.begin_blocking(shared, *command);
-        }
-        let Some(work) = self.unless_resent(shared, work, writes) else { return };
-        if shared.backend.health.has_lost()
-            && let Some(failure) = self.obstruction(shared, &work)
-        {
-            self.fail(shared, &work.into_form(), &failure);
-            return self.uncertain_writes.blocks_scripts = false;
-        }
-        let owner = Owner::Connection(self.id);
-        if let Some(uncertain) = self.uncertain_writes.obstacle(shared, &work).cloned() {
-            self.awaited = Some(Awaited::Fence(uncertain.id, Box::new(work)));
-            return shared.backend.resolve(owner, uncertain, self.deadline);
-        }
-        if self.session.tracked.is_some() && self.waits_for_trackers(shared, &work) {
-            return self.awaited = Some(Awaited::Trackers(Box::new(work)));
-        }
-        self.arrival.begin_work(writes);
-        self.awaited = Some(match work {
-            Work::Reply(reply) => return self.reply(&reply),
-            Work::Blocking(_) => unreachable!("it has begun above"),
-            Work::Walk(walk) => return self.start_walk(shared, walk),
-            Work::Unit(mut unit, form) => {
-                if !shared.config.batches {
-                    unit.batch_max = 1;
-                }
-                if !self.uncertain_writes.is_empty() {
-                    unit.uncertain_keys = self.uncertain_writes.keys();
-                }
-                if self.intake.is_some() {
-                    self.attach_intake(&mut unit, &form);
-                }
-                if self.session.tracked.is_some() {
-                    self.track_unit(shared, &mut unit, &form);
-                }
-                if self.flights.is_shared && matches!(form, Form::Run(_)) {
-                    self.flights.name(shared, &mut unit);
-                }
-                shared.executor.submit(&mut shared.backend, unit);
-                Awaited::Unit(form)
-            }
-            Work::Resolve(write) => return self.run_task(shared, Task::new(|io| resolve(io, write)), None),
-            Work::Map(request) => {
-                shared.backend.submit(owner, map_request(), self.deadline);
-                Awaited::Map(request)
-            }
-        });
-    }
-
-    /// Continues a command that is a task.
-    pub(super) fn run_task(
-        &mut self,
-        shared: &mut Shared,
-        mut task: Task<Result<Reply, Failure>>,
-        answer: Option<Outcome>,
-    ) {
-        let calls = (|_| Owner::Connection(self.id), self.deadline.into());
-        match task.resume(&mut shared.backend, calls, answer.map(|it| (0, it))) {
-            Some(Ok(reply)) => self.reply(&reply),
-            Some(Err(failure)) => self.fail(shared, &Form::Single, &failure),
-            None => {
-                shared.alarms.extend(task.io.read().wakes_at.map(|at| (at, self.id, Alarm::Resume)));
-                self.awaited = Some(Awaited::Task(task));
-            }
-        }
-    }
-
-    /// Continues whatever has waited for a time.
-    pub(super) fn resume(&mut self, shared: &mut Shared) {
-        match self.awaited.take_if(|awaited| matches!(awaited, Awaited::Task(_) | Awaited::Effects(_))) {
-            Some(Awaited::Effects(unconfirmed)) => self.review_effects(shared, unconfirmed),
-            Some(Awaited::Task(task)) => self.run_task(shared, task, None),
-            _ => self.resume_comparison(shared),
-        }
-    }
-
-    fn start_walk(&mut self, shared: &mut Shared, mut walk: Box<Walk>) {
-        let share = self.deadline.saturating_since(self.started) / TIMEOUT_SHARE;
-        walk.status.write().late_from = Some(self.started + share);
-        let walking = Walking {
-            status: walk.status.clone(),
-            writes: walk.writes(),
-            is_partial: self.session.port == Port::Cluster && !walk.is_of_scripts(),
-            may_overlap: walk.tolerates_overlap(),
-            task: Task::new(async move |io| {
-                let result = walk.run(&io).await;
-                (walk, result)
-            }),
-        };
-        self.walk(shared, Box::new(walking), None);
-    }
-
-    /// Each request of a walk has its own timeout, since their number grows with the data.
-    fn walk(&mut self, shared: &mut Shared, mut walking: Box<Walking>, answer: Option<Outcome>) {
-        if let Some(topology) = shared.topology().filter(|_| walking.is_partial) {
-            let primary = topology.shard_primary();
-            let others = topology.map.partitions.iter().filter(|partition| {
-                topology.owner(partition) != primary
-                    && !(walking.may_overlap && self.knowledge.may_overlook(shared, &self.session, partition))
-            });
-            walking.status.write().skipped = others.map(|partition| partition.group).collect();
-        }
-        if answer.is_some() && !walking.writes && self.is_too_costly(shared) {
-            return self.fail(shared, &Form::Single, &Failure::busy());
-        }
-        if self.life.is_abandoned() && !walking.writes {
-            return;
-        }
-        let calls = (|_| Owner::Connection(self.id), (shared.now + shared.config.timeout).into());
-        match walking.task.resume(&mut shared.backend, calls, answer.map(|it| (0, it))) {
-            None => {
-                self.running_bytes = walking.status.read().bytes;
-                self.awaited = Some(Awaited::Walk(walking));
-            }
-            Some((walk, Ok(()))) if walk.is_of_scripts() => {
-                self.announce(shared, Announcement::ScriptsFlushed)
-            }
-            Some((walk, Ok(()))) => self.reply(&walk.finish(&mut shared.pool.cursors.write())),
-            Some((walk, Err(failure))) if walk.has_deleted() => {
-                // Give the client no ticket, since it would resolve only the write of the last page.
-                if let Failure::Uncertain(uncertain) = failure {
-                    self.uncertain_writes.add(uncertain);
-                }
-                self.fail(shared, &Form::Single, &Failure::Uncertain(None));
-            }
-            Some((walk, Err(Failure::Refused(error))))
-                if error.moves_to_bulk_lane(&shared.backend.limits)
-                    && self.session.port == Port::Standalone
-                    && let Some(pattern) = walk.listed_pattern().cloned() =>
-            {
-                self.list_in_bulk(shared, pattern)
-            }
-            Some((_, Err(failure))) => {
-                self.arrival.is_writing = false;
-                self.fail(shared, &Form::Single, &failure)
-            }
-        }
-    }
-
-    /// Repeats a `KEYS` command in the bulk lane, as if it were in a transaction.
-    fn list_in_bulk(&mut self, shared: &mut Shared, pattern: Bytes) {
-        let Some(user) = &self.session.user else { return };
-        let words = vec!["keys".into(), pattern];
-        let prefixes = user.prefixes.clone();
-        let listing = Listing { words, database: self.session.database, prefixes };
-        let mut unit = self.unit(vec![Step::Op(Op::List(Box::new(listing)))]);
-        unit.make_bulk();
-        self.running_bytes = 0;
-        self.start(shared, Work::Unit(unit, Form::Single));
-    }
-
-    /// Handles the result of a request that bypassed the executor.
-    pub(super) fn handle_answer(&mut self, shared: &mut Shared, outcome: Result<Answer, Failure>) {
-        match (self.awaited.take(), outcome) {
-            (Some(Awaited::Walk(walking)), outcome) => self.walk(shared, walking, Some(outcome)),
-            (Some(Awaited::Task(task)), outcome) => self.run_task(shared, task, Some(outcome)),
-            (Some(Awaited::Blocked(blocked)), outcome) => self.handle_resolved(shared, blocked, outcome),
-            (Some(Awaited::Fence(id, work)), Ok(_)) => {
-                self.uncertain_writes.settle(id);
-                self.begin(shared, *work, ADMITTED);
-            }
-            (Some(Awaited::Fence(_, work)), Err(_)) => {
-                self.fail(shared, &work.into_form(), &Failure::Unsettled);
-                self.uncertain_writes.blocks_scripts = false;
-            }
-            (Some(Awaited::LastFence(id)), outcome) => self.handle_last_fence(id, outcome.is_ok()),
-            (Some(Awaited::Level(request)), outcome) => self.handle_level_probe(shared, request, outcome),
-            (Some(Awaited::Map(request)), _) if shared.topology().is_some() => {
-                self.input.held = Some(request)
-            }
-            (Some(Awaited::Map(_)), _) => self.fail(shared, &Form::Single, &Failure::no_map()),
-            (awaited, _) => self.awaited = awaited,
-        }
-    }
-
-    pub(super) fn handle_trackers(&mut self, shared: &mut Shared) {
-        match self.awaited.take_if(|awaited| matches!(awaited, Awaited::Prefixes | Awaited::Trackers(_))) {
-            Some(Awaited::Trackers(work)) => self.begin(shared, *work, ADMITTED),
-            Some(_) => self.reply(&OK),
-            None => {}
-        }
-    }
-
-    pub(super) fn handle_census(&mut self, shared: &mut Shared) {
-        if let Some(Awaited::Census(wanted)) = self.awaited.take() {
-            self.reply(&self.session.info(shared, &wanted));
-        }
-    }
-
-    /// Handles the result of a unit.
-    pub(super) fn handle_done(&mut self, shared: &mut Shared, done: Result<Done, Failure>) {
-        let form = match self.awaited.take() {
-            Some(Awaited::Unit(form)) => form,
-            Some(Awaited::Blocked(blocked)) => return self.handle_attempt(shared, blocked, done.err()),
-            _ => return,
-        };
-        self.arrival.active_at = shared.now;
-        self.arrival.is_writing &= matches!(done, Ok(_) | Err(Failure::Uncertain(_)));
-        let has_succeeded = done.is_ok();
-        self.answer(shared, form, done);
-        if let Some(unit) = self.tracked_unit.take() {
-            self.end_tracked_unit(shared, &unit, has_succeeded);
-        }
-    }
-
-    #[inline]
-    fn answer(&mut self, shared: &mut Shared, form: Form, done: Result<Done, Failure>) {
-        match (form, done) {
-            (Form::Run(count @ 2..), Err(failure))
-                if !matches!(failure, Failure::Uncertain(_)) && !self.run.is_empty() =>
-            {
-                self.run.divide(count, matches!(failure, Failure::Unavailable(_)))
-            }
-            // The refusal of a merged unit may not apply to any one of its commands, so it must not be logged as theirs.
-            (Form::Run(2..), Err(Failure::Refused(_))) if self.life.is_abandoned() => {}
-            (form, Err(failure)) => self.fail(shared, &form, &failure),
-            (_, Ok(Done::Aborted)) => self.reply(&Reply::NilArray),
-            (_, Ok(Done::Watches(watches))) => {
-                let reply = self.session.watch(watches).err().unwrap_or(OK);
-                self.reply(&reply);
-            }
-            (Form::EventClasses(classes), Ok(_)) => {
-                self.announce(shared, Announcement::EventClasses(classes))
-            }
-            (form, Ok(Done::Encoded(chunks))) => {
-                match form {
-                    Form::Exec(_) => self.session.finish_transaction(),
-                    Form::Run(count) => self.run.remove(count),
-                    _ => {}
-                }
-                shared.holders.add(shared.now, self.id, false);
-                self.reply_in_chunks(chunks);
-            }
-            (Form::Exec(loads), Ok(Done::Replies(replies))) => {
-                self.session.finish_transaction();
-                // The bulk lane has encoded any other large reply.
-                let may_be_large = !loads.sources.is_empty();
-                let reply = Reply::Array(loads.finish(shared, replies));
-                if may_be_large { self.reply_of_any_size(shared, reply) } else { self.reply(&reply) }
-            }
-            (Form::Load(loads), Ok(Done::Replies(replies))) => self.reply(&loads.finish(shared, replies)[0]),
-            (Form::Lookup(request), Ok(Done::Replies(replies))) => {
-                shared.cache_found_scripts(&replies, self.started);
-                self.input.held = Some(request);
-            }
-            (Form::Run(count), Ok(Done::Replies(replies))) if self.lacks_room_for(shared, &replies) => {
-                self.run.divide(count, false);
-                self.run.needs_memory = count == 1;
-            }
-            (form, Ok(Done::Replies(mut replies))) => {
-                if mutated!(shared.backend, PipelineReordered) {
-                    replies.reverse();
-                }
-                replies.iter().for_each(|reply| self.reply(reply));
-                if let Form::Run(count) = form {
-                    let drops_tail = mutated!(shared.backend, PipelineTailDropped);
-                    self.run.remove(if drops_tail { count } else { replies.len() });
-                }
-            }
-        }
+    pub(super) fn into_form(self) -> Form {
+        if let Self::Unit(_, form) = self { form } else { Form::Single }
     }
 }

@@ -30,9 +30,10 @@ use haystack_wire::level::Feature;
 
 use super::Gateway;
 use crate::commands::pubsub::{Topic, TopicKind};
+use crate::connections::config::Port;
 use crate::connections::connection::Connection;
-use crate::connections::sentinel::{Daemons, Endpoint, Event};
-use crate::connections::shared::{Port, Shared};
+use crate::connections::failover::{Daemons, Endpoint, Event, Failover};
+use crate::connections::shared::Shared;
 use crate::execution::contact::Service;
 use crate::protocol::reply::{Protocol, Reply};
 
@@ -42,40 +43,37 @@ const RECONFIGURATION_CHANNEL: &str = "__Booksleeve_MasterChanged";
 impl Gateway {
     /// What the driver must do with new connections. Ask after each [`run`](Self::run).
     pub const fn service(&self) -> Service {
-        self.shared.contact.service
+        self.shared.failover.contact.service
     }
 
     /// Notes that the node has found a leader. Clients that connect now should wait, since they may have seen it too.
     pub fn expect_service(&mut self, now: Instant) {
-        self.shared.contact.expect_answer(now);
+        self.shared.failover.contact.expect_answer(now);
     }
 
     /// Begins or ends a resignation as the Sentinel primary. Meanwhile, all ports but the Sentinel port drain as in
     /// [`stop`](Self::stop), and the driver must refuse their clients.
     pub fn set_resigning(&mut self, now: Instant, is_resigning: bool) {
-        let is_stopping = self.shared.stop_at.is_some() && !self.shared.is_resigning;
-        if !is_stopping {
-            self.shared.is_resigning = is_resigning;
-            self.shared.stop_at = is_resigning.then(|| now + self.shared.config.timeout);
+        if self.shared.failover.set_resigning(is_resigning, now + self.shared.config.timeout) {
             self.for_each(|_, _| {});
         }
     }
 
     /// Whether the gateway is [resigning](Self::set_resigning).
     pub const fn is_resigning(&self) -> bool {
-        self.shared.is_resigning
+        self.shared.failover.is_resigning()
     }
 
     /// Sets the Redis port that the Sentinel port names, and the ports that it lists. Without a primary, questions for it
     /// wait.
     pub fn set_sentinels(&mut self, primary: Option<Endpoint>, daemons: Daemons) {
-        let names = self.shared.pool.sentinel_names.read().with(&self.shared.config.sentinel_names);
+        let names = self.shared.sentinel.all_names();
         let events = self.shared.sentinel.update(primary, daemons);
-        let listeners =
-            self.connections.values().filter(|it| it.session.port == Port::Sentinel && it.life.is_serving());
-        for id in listeners.map(|it| it.id).collect::<Vec<_>>() {
-            self.update(id, |connection, _| {
-                connection.session.announce(&events, &names, connection.output.buffer());
+        for id in self.select(|it| it.session.port == Port::Sentinel && it.life.is_serving()) {
+            self.update(id, |it, _| {
+                if let Some(listener) = &it.listener {
+                    listener.announce(&events, &names, it.session.protocol, it.output.buffer());
+                }
             });
             self.enforce_memory_limit();
         }
@@ -92,26 +90,25 @@ impl Gateway {
         Reply::strings(["message", RECONFIGURATION_CHANNEL, "*"].map(Bytes::from))
             .encode(Protocol::V2, &mut frame);
         let frame = Bytes::from(frame);
-        let subscribers = self.connections.values().filter(|it| {
-            it.session.port == Port::Standalone && it.session.subscriber.topics().contains(&topic)
-        });
-        for id in subscribers.map(|it| it.id).collect::<Vec<_>>() {
+        for id in
+            self.select(|it| it.session.port == Port::Standalone && it.subscriber.topics().contains(&topic))
+        {
             self.update(id, |connection, shared| {
                 if !connection.push(&frame, false) {
-                    connection.evict(shared);
+                    connection.evict(&mut shared.stats.own);
                 }
             });
         }
     }
 
     pub(super) fn handle_probe(&mut self, group: GroupId) {
-        let Shared { contact, backend, node_level, .. } = &mut self.shared;
+        let Shared { failover: Failover { contact, .. }, backend, node_level, .. } = &mut self.shared;
         contact.handle_probe(backend, group, node_level.has(Feature::Profiles));
     }
 
     #[cold]
     pub(super) fn check_contact(&mut self) {
-        let Shared { contact, backend, node_level, .. } = &mut self.shared;
+        let Shared { failover: Failover { contact, .. }, backend, node_level, .. } = &mut self.shared;
         let was_withdrawn = contact.withdrawn_at.is_some();
         contact.handle_tick(backend, node_level.has(Feature::Profiles));
         if contact.withdrawn_at.is_some() {

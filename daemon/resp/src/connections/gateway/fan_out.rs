@@ -3,7 +3,6 @@
 use haystack_wire::Instant;
 
 use super::Gateway;
-use crate::connections::connection::Connection;
 use crate::execution::pubsub::Push;
 
 /// The work of delivery in one loop iteration: about 1,000 short messages, or 1 MiB.
@@ -27,8 +26,8 @@ impl Gateway {
 
     fn disconnect_subscribers(&mut self) {
         self.for_each(|connection, shared| {
-            if connection.session.subscriber.is_subscribed() {
-                shared.stats.subscribers_interrupted += 1;
+            if connection.subscriber.is_subscribed() {
+                shared.stats.own.subscribers_interrupted += 1;
                 connection.close(None);
             }
         });
@@ -37,16 +36,16 @@ impl Gateway {
     fn evict_slow_subscribers(&mut self) {
         // A quarter of the memory is kept for the other clients.
         let bytes_max = (self.shared.memory.capacity / 4 * 3) as u64;
-        while self.shared.stats.buffered_bytes + self.shared.others.buffered_bytes > bytes_max
-            && self.shared.stats.buffered_bytes * self.shared.pool.gateways as u64 > bytes_max
+        while self.shared.stats.total(|it| it.buffered_bytes) > bytes_max
+            && self.shared.stats.own.buffered_bytes * self.shared.pool.gateways as u64 > bytes_max
         {
             let subscribers = self.connections.values().filter(|it| {
-                it.session.subscriber.is_subscribed()
+                it.subscriber.is_subscribed()
                     && it.evictable_bytes() > 0
-                    && self.shared.holders.is_behind(it.id)
+                    && self.shared.memory.holders.is_behind(it.id)
             });
             let Some(slowest) = subscribers.max_by_key(|it| it.evictable_bytes()) else { return };
-            self.update(slowest.id, Connection::evict);
+            self.evict(slowest.id);
         }
     }
 
@@ -57,20 +56,20 @@ impl Gateway {
         {
             // A delivery can span loop iterations, so the connection may have unsubscribed since it began.
             let Some(connection) =
-                self.connections.get_mut(&id).filter(|it| it.session.subscriber.topics().contains(topic))
+                self.connections.get_mut(&id).filter(|it| it.subscriber.topics().contains(topic))
             else {
                 continue;
             };
             self.ready.extend(connection.output.is_empty().then_some(id));
             if is_shared {
-                self.shared.holders.add(self.shared.now, id, false);
+                self.shared.memory.holders.add(self.shared.now, id, false);
             }
             if connection.push(frame, is_shared) {
-                self.shared.stats.messages_delivered += 1;
-                connection.charge(&mut self.shared.stats);
+                self.shared.stats.own.messages_delivered += 1;
+                connection.charge(&mut self.shared.stats.own);
                 self.enforce_memory_limit();
             } else {
-                self.update(id, Connection::evict);
+                self.evict(id);
             }
         }
     }

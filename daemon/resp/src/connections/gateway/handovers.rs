@@ -40,16 +40,14 @@ impl Gateway {
             return Some(Handover { gateway, content: Content::Unit(delegation) });
         }
         if let Some(transfer) = self.shared.executor.escalations.outbox.pop_front() {
-            return self
-                .address(transfer)
-                .map(|(gateway, message)| Handover { gateway, content: Content::Bulk(message) });
+            let (gateway, message) = self.address(transfer)?;
+            return Some(Handover { gateway, content: Content::Bulk(message) });
         }
         if let Some((id, gateway)) = self.shared.departures.pop_front() {
-            return self
-                .depart(id, gateway)
-                .map(|connection| Handover { gateway, content: Content::Connection(connection) });
+            return Some(Handover { gateway, content: Content::Connection(self.depart(id, gateway)?) });
         }
-        self.shared.progress.lagging.pop_first().map(|gateway| Handover { gateway, content: Content::Wake })
+        let gateway = self.shared.resends.progress.lagging.pop_first()?;
+        Some(Handover { gateway, content: Content::Wake })
     }
 
     /// Takes a connection out of this gateway. One that has closed meanwhile ends here.
@@ -61,8 +59,8 @@ impl Gateway {
         }
         let mut connection = self.connections.swap_remove(&id)?;
         connection.publish_write(&self.shared, gateway);
-        connection.discharge(&mut self.shared.stats);
-        self.shared.stats.connections = self.connections.len() as u64;
+        connection.discharge(&mut self.shared.stats.own);
+        self.shared.stats.own.connections = self.connections.len() as u64;
         self.publish_stats();
         Some(connection)
     }
@@ -79,7 +77,7 @@ impl Gateway {
                 let id = connection.id;
                 self.set_time(now);
                 self.connections.insert(id, connection);
-                self.shared.stats.connections = self.connections.len() as u64;
+                self.shared.stats.own.connections = self.connections.len() as u64;
                 self.update(id, Connection::arrive);
             }
             Content::Wake => {}

@@ -4,11 +4,13 @@ use haystack_wire::Instant;
 use haystack_wire::message::inspection::{Activity, Findings, Question, RedisCommand, Share};
 
 use super::Gateway;
-use crate::connections::announcements::Announcement;
-use crate::connections::awaited::{Awaited, Form};
-use crate::connections::effects::{Effects, POLL_PERIOD};
-use crate::connections::sentinel_commands::failover_reply;
-use crate::connections::slow_log::anonymize;
+use crate::connections::admin::{Announcement, ThisDaemon, sees_clients};
+use crate::connections::clients::{Effects, POLL_PERIOD};
+use crate::connections::connection::Awaited;
+use crate::connections::failover::failover_reply;
+use crate::connections::shared::Shared;
+use crate::connections::statistics::anonymize;
+use crate::connections::work::Form;
 use crate::execution::backend::Failure;
 
 /// The size at which an answer is continued in another one.
@@ -42,19 +44,9 @@ impl PendingFindings {
 impl Gateway {
     /// Answers a question to this daemon's Redis port. The node has checked the client's right to ask it.
     pub fn inspect(&mut self, question: &Question, is_admin: bool) -> PendingFindings {
+        let Shared { now, ref pool, .. } = self.shared;
         let mut effects = Effects::default();
-        let findings = self.find(question, is_admin, &mut effects);
-        PendingFindings {
-            findings,
-            effects,
-            until: self.shared.now + self.shared.config.timeout / TIMEOUT_SHARE,
-        }
-    }
-
-    fn find(&mut self, question: &Question, is_admin: bool, effects: &mut Effects) -> Findings {
-        let now = self.shared.now;
-        let pool = &self.shared.pool;
-        match question {
+        let findings = match question {
             Question::Commands => {
                 let mut slow = pool.slow_log.slowest(self.shared.unix_ms / 1000);
                 let gateways = pool.native_ids.read().clone();
@@ -65,22 +57,26 @@ impl Gateway {
                 Findings::Activity(Box::new(Activity { keys, clients, slow, gateways }))
             }
             Question::Redis(command) if command.words == RedisCommand::PASSWORDS => {
-                Findings::Share(pool.count_passwords())
+                Findings::Share(self.shared.clients.count_passwords())
             }
             Question::Redis(command) if let Some(announcement) = Announcement::parse(&command.words) => {
-                announcement.apply(&self.shared);
+                announcement.apply(now, &pool.scripts, &self.shared.backend.audience);
                 Findings::Share(Share::default())
             }
             Question::Redis(command) => {
-                self.shared.share(command, PAGE_BYTES, effects).map_or(Findings::Absent, Findings::Share)
+                let mut daemon = ThisDaemon::new(now, &mut self.shared.clients, &pool.slow_log);
+                let share = daemon.share(command, PAGE_BYTES);
+                effects = daemon.effects;
+                share.map_or(Findings::Absent, Findings::Share)
             }
             Question::Requests | Question::Sizes { .. } => Findings::Absent,
-        }
+        };
+        PendingFindings { findings, effects, until: now + self.shared.config.timeout / TIMEOUT_SHARE }
     }
 
     #[cold]
     pub(super) fn run_surveys(&mut self, now: Instant) {
-        let nodes = self.shared.surveyed_nodes();
+        let nodes = self.shared.cluster.surveyed_nodes(&self.shared.backend, self.shared.node_level);
         let patience = self.shared.config.timeout / TIMEOUT_SHARE;
         while let Some((ids, total)) =
             self.shared.surveys.poll(now, &mut self.shared.backend.client, &nodes, patience)
@@ -92,27 +88,32 @@ impl Gateway {
                 self.update(id, |connection, shared| {
                     let awaited = connection.awaited.take();
                     if let Some(Awaited::Ping(node)) = awaited {
-                        connection.handle_ping(shared, node, have_all_answered);
+                        let listener = connection.listener.get_or_insert_default();
+                        listener.handle_ping(&shared.sentinel, node, have_all_answered);
                     } else if let Some(Awaited::Announcement { announcement, is_news }) = awaited {
-                        connection.end_announcement(shared, announcement, have_all_answered || !is_news);
+                        connection.end_announcement(
+                            &shared.pool,
+                            announcement,
+                            have_all_answered || !is_news,
+                        );
                     } else if let Some(Awaited::Failover) = awaited {
                         connection.reply(&failover_reply(total.as_ref()));
                     } else if let Some(Awaited::Survey(command)) = awaited {
                         // Otherwise one silent daemon would fill the slow log with the commands that read it.
-                        connection.running.since = now;
+                        connection.running.time_from(now);
                         let Some(total) = &total else {
                             let failure = Failure::timeout("other daemons are slow to answer");
                             return connection.fail(shared, &Form::Single, &failure);
                         };
-                        let shows_clients = connection.session.sees_clients(&command);
+                        let shows_clients = sees_clients(&connection.session, &command);
                         // A command with effects names its caller, and so has its round to itself.
-                        let mut effects = Effects::default();
+                        let mut daemon = ThisDaemon::new(now, &mut shared.clients, &shared.pool.slow_log);
                         let reply = replies[usize::from(shows_clients)].get_or_insert_with(|| {
-                            shared
-                                .conclude(&command, total.clone(), shows_clients, &mut effects)
+                            daemon
+                                .conclude(&command, total.clone(), shows_clients)
                                 .unwrap_or_else(|error| error)
                         });
-                        connection.session.set_effects(effects);
+                        connection.session.set_effects(daemon.effects);
                         if connection.session.effects.is_empty() {
                             connection.reply(reply);
                         } else {

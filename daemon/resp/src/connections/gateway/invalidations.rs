@@ -23,12 +23,12 @@ impl Gateway {
             self.update(id, Connection::handle_trackers);
         }
         // A redirection within this gateway need not pass through the driver.
-        for interrupt in std::mem::take(&mut self.shared.interrupts) {
+        for interrupt in std::mem::take(&mut self.shared.clients.interrupts) {
             if interrupt.gateway == self.shared.index {
                 self.handle_interrupt(interrupt);
                 self.enforce_memory_limit();
             } else {
-                self.shared.interrupts.push_back(interrupt);
+                self.shared.clients.interrupts.push_back(interrupt);
             }
         }
     }
@@ -42,7 +42,9 @@ impl Gateway {
             } else {
                 1
             });
-            self.update(id, |connection, shared| connection.invalidate(shared, invalidation));
+            self.update(id, |connection, shared| {
+                connection.invalidate(&mut shared.clients, &mut shared.stats.own, invalidation)
+            });
             self.enforce_memory_limit();
         }
     }

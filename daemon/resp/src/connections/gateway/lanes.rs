@@ -7,8 +7,8 @@ use haystack_wire::level::Feature;
 use haystack_wire::message::rows::ROW_BYTES_MAX;
 
 use super::Gateway;
-use crate::connections::awaited::{Awaited, Form};
-use crate::connections::connection::Connection;
+use crate::connections::connection::{Awaited, Connection};
+use crate::connections::work::Form;
 use crate::execution::backend::ConnectionId;
 use crate::execution::executor::Transfer;
 use crate::execution::reservations::Reservation;
@@ -110,7 +110,7 @@ impl Gateway {
         let shared = &mut self.shared;
         let bulk = shared.config.bulk.filter(|_| is_allowed);
         shared.backend.limits = bulk.map_or(Limits::ONE_ENTRY, |bulk| bulk.small);
-        shared.requests = bulk.map_or(RequestLimits::ONE_ENTRY, |bulk| bulk.requests);
+        shared.memory.requests = bulk.map_or(RequestLimits::ONE_ENTRY, |bulk| bulk.requests);
         // No budget covers this gateway's reads, so one that meets a long value moves to the bulk lane.
         shared.backend.client.set_download_limit(if bulk.is_some() { 0 } else { DOWNLOAD_LIMIT });
         shared.executor.activity.is_enabled = bulk.is_some();

@@ -58,7 +58,7 @@ impl Gateway {
     /// The memory that changes with each command. The native client encodes a running command once more.
     const fn busy_bytes(&self) -> usize {
         let Shared { stats, executor, .. } = &self.shared;
-        (stats.buffered_bytes + 2 * stats.running_bytes) as usize + executor.jobs.bytes
+        (stats.own.buffered_bytes + 2 * stats.own.running_bytes) as usize + executor.jobs.bytes
     }
 
     #[inline]
@@ -87,24 +87,23 @@ impl Gateway {
         let capacity = if is_needed { memory.guaranteed / CACHE_DIVISOR } else { usize::MAX };
         memory.cache_bytes = executor.trim_caches(capacity);
         if *index == 0 {
-            memory.cache_bytes += pool.scripts.write().trim(capacity);
+            memory.cache_bytes += pool.scripts.trim(capacity);
             memory.cache_bytes += pool.cursors.write().trim(capacity);
         }
         self.fit_into_budget();
         if is_needed {
             for (id, _) in self.connections.iter().filter(|(_, it)| it.evictable_bytes() > 0) {
-                self.shared.holders.add(now, *id, false);
+                self.shared.memory.holders.add(now, *id, false);
             }
         }
     }
 
     fn update_share(&mut self) {
-        let Shared { memory, blocked, backend, index, tracking, .. } = &self.shared;
+        let Shared { memory, blocking, backend, index, tracking, .. } = &self.shared;
         let subscriptions = if *index == 0 { backend.audience.local().read().weight } else { 0 };
         let standing = self.connections.len() * memory.connection_bytes()
             + memory.cache_bytes
-            + blocked.bytes
-            + blocked.returns.bytes()
+            + blocking.bytes()
             + tracking.bytes()
             + subscriptions;
         if self.is_bulk_lane() {
@@ -120,12 +119,12 @@ impl Gateway {
 
     /// Derives the limits of the ordinary lane. What exceeds them moves to the bulk lane, where it can wait for memory.
     pub(super) fn apply_capacity(&mut self) {
-        let Shared { memory, config, backend, executor, requests, .. } = &mut self.shared;
+        let Shared { memory, config, backend, executor, .. } = &mut self.shared;
         let mut job_bytes = JOB_BYTES_MAX.min(memory.capacity / 2);
         if let Some(bulk) = config.bulk.filter(|_| backend.limits.policy().escalates) {
             job_bytes = job_bytes.min(bulk.memory_bytes / JOBS_DIVISOR);
             let request_bytes = if memory.is_tight() { TIGHT_REQUEST_BYTES } else { usize::MAX };
-            requests.small_bytes = bulk.requests.small_bytes.min(request_bytes);
+            memory.requests.small_bytes = bulk.requests.small_bytes.min(request_bytes);
         }
         executor.jobs.bytes_max = Some(job_bytes);
     }
@@ -136,20 +135,21 @@ impl Gateway {
     fn fit_into_budget(&mut self) {
         loop {
             self.update_share();
-            let Shared { memory, stats, pool, holders, .. } = &self.shared;
+            let Shared { memory, stats, pool, .. } = &self.shared;
             // Within half of the guarantee, buffers are not the cause, and their clients must not pay.
             if !memory.is_beyond_margin()
                 || !self.exceeds_part_of(memory.capacity)
-                || stats.buffered_bytes as usize * pool.gateways <= memory.guaranteed / 2
+                || stats.own.buffered_bytes as usize * pool.gateways <= memory.guaranteed / 2
             {
                 return;
             }
             let evictable = self.connections.values().filter(|it| it.evictable_bytes() > 0);
-            let Some(worst) = evictable.max_by_key(|it| (holders.is_behind(it.id), it.evictable_bytes()))
+            let Some(worst) =
+                evictable.max_by_key(|it| (memory.holders.is_behind(it.id), it.evictable_bytes()))
             else {
                 return;
             };
-            self.update(worst.id, Connection::evict);
+            self.evict(worst.id);
         }
     }
 
@@ -159,17 +159,17 @@ impl Gateway {
         let with_buffers = self.shared.memory.is_borrowing();
         let has_waiters = self.shared.pool.reservations.usage().1 > 0;
         let mut slow = Vec::new();
-        for id in self.shared.holders.begin_check(now) {
+        for id in self.shared.memory.holders.begin_check(now) {
             let holds = |it: &Connection| it.intake.is_some() || it.dependent_bytes(with_buffers) > 0;
             let Some(connection) = self.connections.get(&id).filter(|it| holds(it)) else {
-                self.shared.holders.remove(id);
+                self.shared.memory.holders.remove(id);
                 continue;
             };
             let bytes = connection.dependent_bytes(with_buffers);
             // Frequent checks tell a slow sender from a busy gateway.
-            self.shared.holders.add(now, id, has_waiters && connection.intake.is_some());
-            if self.shared.holders.is_slow(now, id, connection.traffic(), bytes, connection.output.is_empty())
-            {
+            let holders = &mut self.shared.memory.holders;
+            holders.add(now, id, has_waiters && connection.intake.is_some());
+            if holders.is_slow(now, id, connection.traffic(), bytes, connection.output.is_empty()) {
                 // A slow request loses what it has reserved ahead.
                 connection.intake.iter().for_each(|intake| intake.reservation.release_spare());
                 slow.extend((bytes >= EVICTABLE_BYTES_MIN).then_some((bytes, id)));
@@ -185,7 +185,7 @@ impl Gateway {
             && let Some((bytes, id)) = slow.pop()
         {
             needed = needed.saturating_sub(bytes);
-            self.update(id, Connection::evict);
+            self.evict(id);
         }
     }
 }

@@ -1,0 +1,87 @@
+//! `maxmemory-policy`, which is the cache rule of the connection's whole database (docs/operations/applications.md#caches).
+
+use std::time::Duration;
+
+use haystack_wire::Instant;
+use haystack_wire::message::caches::{NO_EVICTION, Policy, Scope};
+use haystack_wire::message::shared::Change;
+
+use crate::connections::pool::Pool;
+use crate::connections::session::Session;
+use crate::execution::backend::Failure;
+use crate::execution::task::{Call, Io, Task};
+use crate::protocol::reply::{OK, Reply};
+
+/// How long a change waits before it is submitted again, while the coordinator is busy or the nodes store it.
+const REPEAT_PAUSE: Duration = Duration::from_millis(20);
+
+fn policy_of(session: &Session, pool: &Pool) -> Option<Policy> {
+    pool.cache_rules.read().policy_of(&Scope::of(session.database))
+}
+
+pub(super) fn policy_name(session: &Session, pool: &Pool) -> &'static str {
+    policy_of(session, pool).map_or(NO_EVICTION, Policy::name)
+}
+
+/// Returns the task that changes the policy, unless nothing is left to do.
+pub(crate) fn set_policy(
+    session: &Session,
+    pool: &Pool,
+    name: &[u8],
+    deadline: Instant,
+) -> Result<Option<Task<Result<Reply, Failure>>>, Reply> {
+    let user = session.user()?;
+    let name = String::from_utf8_lossy(&name[..name.len().min(64)]);
+    let policy =
+        (!name.eq_ignore_ascii_case(NO_EVICTION)).then(|| name.parse()).transpose().map_err(|problem| {
+            Reply::error(format!(
+                "ERR CONFIG SET failed (possibly related to argument 'maxmemory-policy') - {problem}"
+            ))
+        })?;
+    // A rule deletes the keys of all users.
+    let has_right = user.rights.admin && user.rights.write && user.reads_all();
+    // Applications set the value that they need whenever they start, and need no right for that. But repeating a change
+    // must not succeed before the change itself could.
+    let unconfirmed = pool.unconfirmed_policy.clone();
+    if policy == policy_of(session, pool) && (!has_right || unconfirmed.read().is_none()) {
+        return Ok(None);
+    }
+    user.check_right(has_right, "config|set")?;
+    let scope = Scope::of(session.database);
+    let name = policy.map_or(NO_EVICTION, Policy::name);
+    session.record_action(&format!("CONFIG SET maxmemory-policy {name} in {scope}"));
+    let id = session.client.id;
+    let earlier = unconfirmed.write().replace(id);
+    let task = Task::new(async move |io| {
+        match configure(io, Change::Cache { scope, policy }, deadline).await {
+            Err(Failure::Uncertain(_)) => Ok(Reply::error(
+                "UNCERTAIN not all nodes have confirmed the policy; see `haystackctl status`, then use `haystackctl cache`",
+            )),
+            outcome => {
+                // A change without effect confirms no earlier one.
+                unconfirmed.write().take_if(|latest| *latest == id && (outcome.is_ok() || earlier.is_none()));
+                outcome.map(|()| OK)
+            }
+        }
+    });
+    Ok(Some(task))
+}
+
+/// Succeeds only once every daemon follows the new rule, so that no key is evicted after `noeviction` is confirmed.
+async fn configure(io: Io, change: Change, deadline: Instant) -> Result<(), Failure> {
+    let mut may_apply = false;
+    for change in [change, Change::Confirm] {
+        // Both changes may be repeated without harm.
+        while let Err(failure) = io.call(Call::Configure(change.clone())).await {
+            // A later refusal says nothing about an attempt whose outcome is unknown.
+            may_apply |= matches!(failure, Failure::Uncertain(_));
+            let is_refused = matches!(failure, Failure::Refused(_)) && change != Change::Confirm;
+            if is_refused || deadline <= io.read().now + 2 * REPEAT_PAUSE {
+                return Err(if may_apply { Failure::Uncertain(None) } else { failure });
+            }
+            io.sleep(REPEAT_PAUSE).await;
+        }
+        may_apply = true;
+    }
+    Ok(())
+}

@@ -1,0 +1,145 @@
+//! `CONFIG`, and the command for the latency monitor, which its settings report as turned off.
+
+use bytes::Bytes;
+use haystack_wire::database::Database;
+use haystack_wire::level::Feature;
+
+use super::info::reset_info;
+use super::policy::policy_name;
+use crate::commands::context::integer;
+use crate::commands::glob;
+use crate::connections::session::Session;
+use crate::connections::shared::Shared;
+use crate::connections::statistics::Setting;
+use crate::limits::{PATTERN_BYTES_MAX, SPARSE_COUNTER_BYTES_MAX};
+use crate::protocol::limit::Limit;
+use crate::protocol::reply::{OK, Reply, unknown_subcommand, wrong_arity};
+use crate::protocol::words::lowercase;
+
+/// The settings that tune Redis's encodings and its sampling of keys to evict, with their defaults. They change no result,
+/// so any number is accepted and remembered.
+const INERT_SETTINGS: [(&str, i64); 19] = [
+    ("hash-max-listpack-entries", 512),
+    ("hash-max-listpack-value", 64),
+    ("hash-max-ziplist-entries", 512),
+    ("hash-max-ziplist-value", 64),
+    ("lfu-decay-time", 1),
+    ("lfu-log-factor", 10),
+    ("list-compress-depth", 0),
+    ("list-max-listpack-size", -2),
+    ("list-max-ziplist-size", -2),
+    ("maxmemory-samples", 5),
+    ("set-max-intset-entries", 512),
+    ("set-max-listpack-entries", 128),
+    ("set-max-listpack-value", 64),
+    ("stream-node-max-bytes", 4096),
+    ("stream-node-max-entries", 100),
+    ("zset-max-listpack-entries", 128),
+    ("zset-max-listpack-value", 64),
+    ("zset-max-ziplist-entries", 128),
+    ("zset-max-ziplist-value", 64),
+];
+
+pub(crate) fn latency(words: &[Bytes]) -> Result<Reply, Reply> {
+    match &*lowercase(&words[1]) {
+        b"latest" | b"history" => Ok(Reply::Array(Vec::new())),
+        b"histogram" => Ok(Reply::Map(Vec::new())),
+        b"reset" => Ok(Reply::Integer(0)),
+        _ => Err(unknown_subcommand(words, "HISTOGRAM, HISTORY, LATEST or RESET; see the daemon's metrics")),
+    }
+}
+
+fn unchangeable(name: &[u8]) -> Reply {
+    Limit::Subcommand.error(if name == b"maxmemory-policy" {
+        "ERR set maxmemory-policy in a CONFIG SET of its own, outside MULTI"
+    } else if name == b"notify-keyspace-events" {
+        "ERR set notify-keyspace-events in a CONFIG SET of its own, outside MULTI"
+    } else {
+        "ERR CONFIG SET cannot change settings here; edit the daemon's config file or variables, or see `haystackctl config`"
+    })
+}
+
+/// Whether the words of a `CONFIG` command set this setting and nothing else.
+pub(crate) fn sets_only(words: &[Bytes], setting: &[u8]) -> bool {
+    matches!(words, [_, verb, name, _] if verb.eq_ignore_ascii_case(b"set") && name.eq_ignore_ascii_case(setting))
+}
+
+fn settings(session: &Session, shared: &Shared) -> Vec<(&'static str, String)> {
+    let config = &shared.config;
+    let context = shared.context(session);
+    let databases =
+        if context.level.has(Feature::Collections) && !context.is_cluster { Database::COUNT } else { 1 };
+    let mut settings = vec![
+        ("appendfsync", if config.is_durable { "always" } else { "no" }.to_owned()),
+        ("appendonly", if config.is_durable { "yes" } else { "no" }.to_owned()),
+        ("databases", databases.to_string()),
+        ("hll-sparse-max-bytes", SPARSE_COUNTER_BYTES_MAX.to_string()),
+        ("latency-monitor-threshold", "0".to_owned()),
+        ("latency-tracking", "no".to_owned()),
+        ("maxclients", config.connections.to_string()),
+        ("maxmemory", config.memory_limit.to_string()),
+        ("maxmemory-policy", policy_name(session, &shared.pool).to_owned()),
+        ("notify-keyspace-events", shared.backend.audience.classes().to_string()),
+        ("proto-max-bulk-len", shared.memory.requests.bytes.to_string()),
+        ("save", String::new()),
+        ("timeout", "0".to_owned()),
+    ];
+    settings.extend(shared.pool.slow_log.settings());
+    let changed = shared.pool.settings.read();
+    settings.extend(
+        INERT_SETTINGS.map(|(name, default)| (name, changed.get(name).unwrap_or(&default).to_string())),
+    );
+    settings
+}
+
+pub(crate) fn config(session: &Session, shared: &Shared, words: &[Bytes]) -> Result<Reply, Reply> {
+    let user = session.user()?;
+    let settings = settings(session, shared);
+    match (&*lowercase(&words[1]), &words[2..]) {
+        (b"get", patterns @ [_, ..]) => {
+            if patterns.iter().map(|it| it.len() + 1).sum::<usize>() > PATTERN_BYTES_MAX {
+                return Err(Limit::NameSize
+                    .error(format!("ERR the patterns are longer than {PATTERN_BYTES_MAX} bytes")));
+            }
+            let patterns: Vec<Vec<u8>> = patterns.iter().map(|it| it.to_ascii_lowercase()).collect();
+            let matching = settings
+                .into_iter()
+                .filter(|(name, _)| patterns.iter().any(|it| glob::matches(it, name.as_bytes())));
+            Ok(Reply::Map(matching.map(|(name, value)| (Reply::bulk(name), Reply::bulk(value))).collect()))
+        }
+        (b"set", pairs @ [_, ..]) if pairs.len().is_multiple_of(2) => {
+            let mut changes = Vec::new();
+            let mut of_slow_log = Vec::new();
+            for [name, value] in pairs.as_chunks().0 {
+                let name = name.to_ascii_lowercase();
+                if !settings.iter().any(|it| it.0.as_bytes() == name && it.1 == *value) {
+                    if let Some(setting) = Setting::parse(&name, value) {
+                        // These can erase the entries of all users.
+                        user.check_right(user.reads_all(), "config|set")?;
+                        of_slow_log.push(setting?);
+                    } else {
+                        let known = INERT_SETTINGS.iter().find(|it| it.0.as_bytes() == name);
+                        changes.push((known.ok_or_else(|| unchangeable(&name))?.0, integer(value)?));
+                    }
+                    user.check_right(user.rights.admin, "config|set")?;
+                }
+            }
+            if !changes.is_empty() || !of_slow_log.is_empty() {
+                // Every name is a known one by now, and none of those has a secret value.
+                session.record_command(words);
+            }
+            shared.pool.settings.write().extend(changes);
+            of_slow_log.into_iter().for_each(|setting| shared.pool.slow_log.set(setting));
+            Ok(OK)
+        }
+        (b"resetstat", []) => {
+            user.check_right(user.rights.admin, "config|resetstat")?;
+            session.record_command(words);
+            reset_info(shared);
+            Ok(OK)
+        }
+        (b"get", _) => Err(wrong_arity("config|get")),
+        (b"set", _) => Err(wrong_arity("config|set")),
+        _ => Err(unknown_subcommand(words, "GET, RESETSTAT or SET")),
+    }
+}

@@ -1,0 +1,293 @@
+//! The users of the Redis port, their file (docs/reference/redis.md#users), and what each may do.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use haystack_password::Credential;
+use haystack_wire::keys::Rights;
+use haystack_wire::message::shared;
+
+use crate::commands::access::check_key;
+use crate::commands::context::Context;
+use crate::protocol::reply::Reply;
+use crate::protocol::words;
+
+/// The user of a client that sends no name.
+const DEFAULT_NAME: &str = "default";
+
+/// A line of the users file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct User {
+    /// The name for `AUTH`.
+    pub name: String,
+    /// The hash of the user's token or password.
+    pub credential: Credential,
+    /// The user's access rights.
+    pub rights: Rights,
+    /// The key prefixes that the user may access. They do not overlap, and the empty prefix matches all keys.
+    pub prefixes: Vec<Bytes>,
+}
+
+/// The users of a port.
+#[derive(Clone, Debug, Default)]
+pub struct Users {
+    /// Each user with its line number.
+    by_name: BTreeMap<String, (usize, Arc<User>)>,
+    /// The users that have a second password, with that password.
+    changing: BTreeMap<String, Arc<User>>,
+    decoy: Option<Credential>,
+}
+
+impl User {
+    /// A user. Without prefixes, it may access all keys.
+    ///
+    /// # Errors
+    /// If the name is invalid.
+    pub fn new(
+        name: &str,
+        credential: Credential,
+        rights: Rights,
+        mut prefixes: Vec<Bytes>,
+    ) -> Result<Self, String> {
+        shared::User::check_name(name)?;
+        prefixes.sort();
+        prefixes.dedup_by(|longer, shorter| longer.starts_with(shorter));
+        if prefixes.is_empty() {
+            prefixes.push(Bytes::new());
+        }
+        Ok(Self { name: name.to_owned(), credential, rights, prefixes })
+    }
+
+    /// The user of all connections on a port without a users file.
+    pub(crate) fn unrestricted() -> Self {
+        Self {
+            name: DEFAULT_NAME.to_owned(),
+            credential: Credential::of_token(b"").decoy(),
+            rights: Rights::ALL,
+            prefixes: vec![Bytes::new()],
+        }
+    }
+
+    fn parse(line: &str) -> Result<Self, String> {
+        let words = words::split(line.as_bytes()).ok_or("a quote is not closed")?;
+        let [name, hash, rights, prefixes @ ..] = &words[..] else {
+            return Err(
+                "expected NAME HASH RIGHTS [PREFIX...]; `haystackd user add` writes such a line".to_owned()
+            );
+        };
+        let [name, hash, rights] = [name, hash, rights].map(|word| String::from_utf8_lossy(word));
+        let credential = hash.parse().map_err(|problem| {
+            format!("the second word is not a hash: {problem}; `haystackd user add` makes one")
+        })?;
+        // Read as prefixes, the words of a comment would grant access to other keys.
+        if line.split_whitespace().any(|word| word.starts_with('#')) {
+            return Err(
+                "a comment needs a line of its own, and a prefix that begins with # needs quotes".to_owned()
+            );
+        }
+        if prefixes.iter().any(Vec::is_empty) {
+            return Err("a prefix is empty: omit all prefixes to allow all keys".to_owned());
+        }
+        if line.split_whitespace().skip(3).any(|word| word.ends_with('*')) {
+            return Err("a prefix is not a pattern: omit the *, or quote the prefix".to_owned());
+        }
+        if line.contains(['\u{2018}', '\u{2019}', '\u{201c}', '\u{201d}']) {
+            return Err("the line has a typographic quote: use \"".to_owned());
+        }
+        let prefixes = prefixes.iter().cloned().map(Bytes::from).collect();
+        Self::new(&name, credential, Rights::from_words(&rights)?, prefixes)
+    }
+
+    /// The rights and prefixes, as in the file.
+    pub fn grants(&self) -> String {
+        let prefixes = self.prefixes.iter().filter(|prefix| !prefix.is_empty());
+        // Within quotes, a `#` may follow a space, and a `*` may precede one.
+        prefixes.fold(self.rights.to_words(), |line, prefix| {
+            format!("{line} {}", words::quote(prefix).replace('#', "\\x23").replace("* ", "\\x2a "))
+        })
+    }
+
+    pub(crate) fn check_right(&self, has_right: bool, command: &str) -> Result<(), Reply> {
+        let refusal =
+            || format!("NOPERM User {} has no permissions to run the '{command}' command", self.name);
+        if has_right { Ok(()) } else { Err(Reply::error(refusal())) }
+    }
+
+    /// Whether the user may read all keys, and so may learn how many there are and how they are used.
+    pub(crate) fn reads_all(&self) -> bool {
+        self.rights.read && self.prefixes == [Bytes::new()]
+    }
+
+    pub(crate) fn check_key(&self, context: Context, name: &[u8]) -> Result<(), Reply> {
+        check_key(&self.name, &self.prefixes, context, name)
+    }
+}
+
+impl fmt::Display for User {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {} {}", self.name, self.credential, self.grants())
+    }
+}
+
+impl Users {
+    /// Reads the text of a users file.
+    ///
+    /// # Errors
+    /// The first invalid line, counted from 1, and what is wrong with it.
+    pub fn parse(text: &str) -> Result<Self, (usize, String)> {
+        let mut users = BTreeMap::new();
+        for (number, line) in (1..).zip(text.lines().map(str::trim_ascii)) {
+            if line.is_empty() || line.starts_with('#') {
+                continue;
+            }
+            if line.chars().any(|c| c != '\t' && c != ' ' && (c.is_control() || c.is_whitespace())) {
+                return Err((
+                    number,
+                    "the line has a control character or an unusual space; retype it".to_owned(),
+                ));
+            }
+            let user = User::parse(line).map_err(|problem| (number, problem))?;
+            if let Some((first, user)) = users.insert(user.name.clone(), (number, Arc::new(user))) {
+                return Err((number, format!("user {} is already defined in line {first}", user.name)));
+            }
+        }
+        Ok(Self::of(users, BTreeMap::new()))
+    }
+
+    fn of(by_name: BTreeMap<String, (usize, Arc<User>)>, changing: BTreeMap<String, Arc<User>>) -> Self {
+        let all = by_name.values().map(|(_, user)| user).chain(changing.values());
+        let decoy = all.map(|user| &user.credential).find(|it| it.is_slow()).map(Credential::decoy);
+        Self { by_name, changing, decoy }
+    }
+
+    /// The users that these records describe. A hash that cannot be read lets nobody in.
+    pub fn from_records<'a>(records: impl IntoIterator<Item = &'a shared::User>) -> Self {
+        let mut by_name = BTreeMap::new();
+        let mut changing = BTreeMap::new();
+        for record in records {
+            let mut users = record.hashes.iter().filter_map(|hash| {
+                User::new(&record.name, hash.parse().ok()?, record.rights, record.prefixes.clone())
+                    .ok()
+                    .map(Arc::new)
+            });
+            by_name.extend(users.next().map(|user| (record.name.clone(), (0, user))));
+            changing.extend(users.next().map(|user| (record.name.clone(), user)));
+        }
+        Self::of(by_name, changing)
+    }
+
+    /// The users in the form of the shared configuration.
+    pub fn to_records(&self) -> Vec<shared::User> {
+        let record = |(_, user): (usize, &User)| shared::User {
+            name: user.name.clone(),
+            hashes: self.named(user.name.as_bytes()).map(|it| it.credential.to_string()).collect(),
+            rights: user.rights,
+            prefixes: user.prefixes.iter().filter(|prefix| !prefix.is_empty()).cloned().collect(),
+        };
+        self.iter().map(record).collect()
+    }
+
+    /// Adds the user `default` with all rights, at line 0. The hash is a fast one, since the password's own file is in the clear.
+    ///
+    /// # Errors
+    /// If the password is empty, or the file already has that user.
+    pub fn with_default_password(mut self, password: &[u8]) -> Result<Self, String> {
+        if password.is_empty() {
+            return Err("the password is empty".to_owned());
+        }
+        let user = User { credential: Credential::of_token(password), ..User::unrestricted() };
+        match self.by_name.insert(DEFAULT_NAME.to_owned(), (0, Arc::new(user))) {
+            None => Ok(self),
+            Some((line, _)) => Err(format!(
+                "line {line} of the users file also defines the user `default`: remove that line, or unset this password"
+            )),
+        }
+    }
+
+    /// The number of users.
+    pub fn count(&self) -> usize {
+        self.by_name.len()
+    }
+
+    /// The users by name, each with its line number.
+    pub fn iter(&self) -> impl Iterator<Item = (usize, &User)> {
+        self.by_name.values().map(|(line, user)| (*line, &**user))
+    }
+
+    /// If any user has a slow hash, one that matches no password.
+    pub(crate) const fn decoy(&self) -> Option<&Credential> {
+        self.decoy.as_ref()
+    }
+
+    /// The current rights of a user who has authenticated earlier, unless its token or password has changed.
+    pub(crate) fn renew(&self, user: &User) -> Option<Arc<User>> {
+        self.named(user.name.as_bytes()).find(|new| new.credential == user.credential).cloned()
+    }
+
+    /// The user with this name, once for each of its passwords, the older first.
+    pub(crate) fn named(&self, name: &[u8]) -> impl Iterator<Item = &Arc<User>> + use<'_> {
+        let name = str::from_utf8(name).unwrap_or_default();
+        self.by_name.get(name).map(|(_, user)| user).into_iter().chain(self.changing.get(name))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn user_line_round_trips() {
+        let prefixes = ["a/b", "a/", "x* #\"\u{e9}\n"].map(Bytes::from).to_vec();
+        let user = User::new(
+            "web",
+            Credential::of_token(b"secret"),
+            Rights::from_words("write,read").unwrap(),
+            prefixes,
+        )
+        .unwrap();
+        let users = Users::parse(&format!("# comment\r\n\r\n  {user} \r\n")).unwrap();
+        assert_eq!(users.iter().collect::<Vec<_>>(), [(3, &user)]);
+        assert_eq!(user.prefixes.len(), 2);
+        assert!(
+            user.check_key(Context::default(), b"a/c").is_ok()
+                && user.check_key(Context::default(), b"a").is_err()
+        );
+    }
+
+    #[test]
+    fn default_password_has_all_rights_and_survives_a_reload_unless_it_changes() {
+        let load = |password: &str| Users::default().with_default_password(password.as_bytes());
+        let user = Arc::clone(load("secret").unwrap().named(b"default").next().unwrap());
+        assert!(user.credential.verify(b"secret") && !user.credential.is_slow());
+        assert_eq!(user.grants(), "read,write,admin");
+        assert!(
+            load("secret").unwrap().renew(&user).is_some() && load("other").unwrap().renew(&user).is_none()
+        );
+        assert!(load("").is_err());
+        let error = Users::parse(&format!("\n{user}")).unwrap().with_default_password(b"secret").unwrap_err();
+        assert!(error.starts_with("line 2 of the users file"), "{error}");
+    }
+
+    #[test]
+    fn invalid_users_line_is_reported_and_never_widens_access() {
+        let hash = Credential::of_token(b"t");
+        for (line, problem) in [
+            ("web".to_owned(), "expected NAME"),
+            ("web hunter2 read".to_owned(), "second word"),
+            (format!("web {hash} read, write"), "unknown right"),
+            (format!("web {hash} read a/ # all of them"), "comment"),
+            (format!("web {hash} read \"a"), "quote"),
+            (format!("web {hash} read a/\rapp {hash} read"), "control character"),
+            (format!("web {hash} read a/ \"\""), "empty"),
+            (format!("web {hash} read a/*"), "not a pattern"),
+            (format!("web {hash} read \u{201c}a b\u{201d}"), "typographic"),
+            (format!("w:b {hash} read"), "invalid user name"),
+            (format!("first {hash} read"), "already defined in line 1"),
+        ] {
+            let (number, text) = Users::parse(&format!("first {hash} read\n{line}")).unwrap_err();
+            assert!(number == 2 && text.contains(problem) && !text.contains("hunter2"), "{line}: {text}");
+        }
+    }
+}

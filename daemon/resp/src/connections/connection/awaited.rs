@@ -1,0 +1,92 @@
+//! What a connection's command can wait for.
+
+use bytes::Bytes;
+use haystack_wire::Instant;
+use haystack_wire::ids::NodeId;
+use haystack_wire::message::inspection::RedisCommand;
+
+use crate::connections::admin::Announcement;
+use crate::connections::blocking::Blocked;
+use crate::connections::clients::Effects;
+use crate::connections::pipeline::Request;
+use crate::connections::work::{Form, Work};
+use crate::execution::backend::Failure;
+use crate::execution::scan::{Status, Walk};
+use crate::execution::task::Task;
+use crate::locked::Locked;
+use crate::protocol::reply::Reply;
+
+/// A running walk.
+#[derive(Debug)]
+pub(crate) struct Walking {
+    pub(crate) task: Task<(Box<Walk>, Result<(), Failure>)>,
+    pub(crate) status: Locked<Status>,
+    pub(crate) writes: bool,
+    /// Whether the walk leaves the partitions of other primaries to those, and whether it may cover some after all.
+    pub(crate) is_partial: bool,
+    pub(crate) may_overlap: bool,
+}
+
+/// A reply or a transaction that must not overtake its effects on other connections.
+#[derive(Debug)]
+pub(crate) struct Unconfirmed {
+    pub(crate) work: Work,
+    /// Each with the index of the step that holds its command's reply.
+    pub(crate) effects: Vec<(usize, Effects)>,
+    pub(crate) until: Instant,
+}
+
+#[derive(Debug)]
+pub(crate) enum Awaited {
+    Unit(Form),
+    Blocked(Box<Blocked>),
+    Walk(Box<Walking>),
+    /// The command is this task, which returns its reply.
+    Task(Task<Result<Reply, Failure>>),
+    Map(Request),
+    /// The request waits for pub/sub, and is then dispatched again.
+    Gate(Request),
+    /// The request needs the cluster's feature level.
+    Level(Request),
+    /// `INFO`, with these sections, waits for the keys to be counted.
+    Census(Vec<Bytes>),
+    /// `CLIENT TRACKING` waits for the partitions to take its prefixes.
+    Prefixes,
+    /// The work waits until the leaders track the keys that it writes.
+    Trackers(Box<Work>),
+    /// The work waits for further input, which tells whether its pipeline is a resend.
+    Input(Box<Work>),
+    /// The work begins once the connection has moved to another thread.
+    Move(Box<Work>),
+    /// The command waits for the results of the other daemons.
+    Survey(Box<RedisCommand>),
+    /// The command waits until the other daemons have applied its announcement.
+    Announcement {
+        announcement: Announcement,
+        is_news: bool,
+    },
+    Effects(Box<Unconfirmed>),
+    /// The held request for the Sentinel primary waits for an answer from that daemon.
+    Ping(NodeId),
+    /// `SENTINEL FAILOVER` waits for the primary's answer.
+    Failover,
+    /// The uncertain write with this ID is being resolved, so that it cannot apply after this work.
+    Fence(u64, Box<Work>),
+    /// The same before the kill of the connection is confirmed.
+    LastFence(u64),
+}
+
+impl Awaited {
+    /// Whether a unit is running, or about to.
+    pub(crate) const fn is_work(&self) -> bool {
+        matches!(
+            self,
+            Self::Unit(_)
+                | Self::Fence(..)
+                | Self::Trackers(_)
+                | Self::Input(_)
+                | Self::Move(_)
+                | Self::Effects(_)
+        )
+    }
+}

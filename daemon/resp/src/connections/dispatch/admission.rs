@@ -1,0 +1,129 @@
+//! Checks a request, and makes it wait for whatever it needs before it can run.
+
+use bytes::Bytes;
+
+use crate::commands::table::{Alone, Command, Kind, Local};
+use crate::connections::config::Port;
+use crate::connections::connection::{Awaited, Connection};
+use crate::connections::pipeline::Request;
+use crate::connections::scripts::is_flush;
+use crate::connections::shared::Shared;
+use crate::connections::statistics::Figure;
+use crate::connections::work::{Form, Work};
+use crate::protocol::reply::Reply;
+
+impl Connection {
+    /// Returns the request's command, if this connection may run it here.
+    #[inline]
+    pub(super) fn admit(&mut self, shared: &Shared, words: &[Bytes]) -> Result<&'static Command, Reply> {
+        if words.len() > 1 && words[0].eq_ignore_ascii_case(b"exec") {
+            self.session.end_transaction();
+            return Err(Reply::error(
+                "EXECABORT Transaction discarded because of: wrong number of arguments for 'exec' command",
+            ));
+        }
+        let command = self.session.admit(shared.context(&self.session), words).inspect_err(|error| {
+            // Redis would have watched the keys, so a pipelined EXEC must not run unguarded.
+            if matches!(error, Reply::Refused(_)) && words[0].eq_ignore_ascii_case(b"watch") {
+                self.session.break_watches();
+            }
+            self.session.abort_transaction();
+            let stats = &shared.pool.commands[shared.index];
+            Command::named(&words[0]).inspect(|command| stats.add(command, Figure::Rejected, 1));
+        })?;
+        self.session.client.note_command(command, shared.now);
+        if self.session.port == Port::Cluster {
+            // Several libraries pass a redirect within a pipeline or a transaction on to the application.
+            let may_redirect = self.is_lone_command()
+                && !self.arrival.may_have_written()
+                && !self.session.is_in_transaction()
+                && !self.session.is_watching();
+            let Shared { cluster, backend, .. } = shared;
+            if let Err(redirect) =
+                self.knowledge.check(cluster, backend, &self.session, may_redirect, command, words)
+            {
+                if !self.input.is_empty() {
+                    self.knowledge.prolong_redirect(shared.now);
+                }
+                self.session.abort_transaction();
+                return Err(redirect);
+            }
+        }
+        if self.session.is_in_transaction() && !self.is_lone_command() {
+            self.session.note_pipelining();
+        }
+        self.session.exec = self.session.pending_exec().filter(|_| matches!(command.kind, Kind::Exec));
+        Ok(command)
+    }
+
+    /// Begins a command, and returns whether it waits: for the feature level, the map, a script's source or pub/sub.
+    #[inline]
+    pub(super) fn must_wait(
+        &mut self,
+        shared: &mut Shared,
+        command: &'static Command,
+        words: &mut Vec<Bytes>,
+        (position, is_resumed): (u64, bool),
+    ) -> Result<bool, Reply> {
+        if !is_resumed {
+            if !self.session.is_in_transaction() && command.kind != Kind::Local(Local::Client) {
+                self.cache.begin_command();
+            }
+            self.running.time_from(shared.now);
+            self.running.push(command, Vec::new());
+            if self.intake.is_some() {
+                let first = self.session.multi().and_then(|multi| multi.queued.first());
+                let (command, words) =
+                    first.map_or((command, &words[..]), |(command, words)| (*command, &words[..]));
+                self.running.note_large(command, words);
+            }
+            if self.needs_level_probe(shared, command, words) {
+                self.start_level_probe(shared, Request::resumed(std::mem::take(words), position));
+                return Ok(true);
+            }
+            if let Some(work) = self.prerequisite(shared, command, words, position) {
+                self.begin(shared, work, position);
+                return Ok(true);
+            }
+        }
+        self.check_database(shared, command)?;
+        let involves_pubsub = self.subscriber.is_subscribed()
+            || command.publishes()
+            || matches!(command.kind, Kind::PubSub(_) | Kind::Exec);
+        let Shared { pubsub, backend, .. } = shared;
+        if involves_pubsub
+            && let Some(gate) = self.subscriber.gate(pubsub, backend, &self.session, command, words)?
+            && !pubsub.pass(backend, self.id, gate, self.deadline)
+        {
+            self.awaited = Some(Awaited::Gate(Request::resumed(words.clone(), position)));
+            return Ok(true);
+        }
+        Ok(false)
+    }
+
+    /// The work that fetches the partition map or script sources, if the request needs them first.
+    pub(super) fn prerequisite(
+        &self,
+        shared: &Shared,
+        command: &Command,
+        words: &[Bytes],
+        position: u64,
+    ) -> Option<Work> {
+        let resumed = || Request::resumed(words.to_vec(), position);
+        let needs_map = match command.kind {
+            Kind::Data(_) => return None,
+            Kind::Local(Local::Cluster) if self.session.port == Port::Standalone => return None,
+            Kind::Local(Local::Cluster)
+            | Kind::Alone(Alone::DbSize | Alone::Flush | Alone::Keys | Alone::RandomKey | Alone::Scan) => {
+                true
+            }
+            Kind::Alone(Alone::Script) => is_flush(words),
+            _ => false,
+        };
+        if needs_map {
+            return shared.topology().is_none().then(|| Work::Map(resumed()));
+        }
+        let read = shared.scripts.lookup(&self.session, command, words)?;
+        Some(Work::Unit(self.unit(vec![read]), Form::Lookup(resumed())))
+    }
+}

@@ -1,0 +1,233 @@
+//! The commands that the gateway answers by itself, including all those of the Sentinel port.
+
+use bytes::Bytes;
+use haystack_wire::message::gateways::Failover;
+
+use crate::commands::context::integer;
+use crate::commands::stateless;
+use crate::commands::table::{Alone, COMMANDS, Command, Kind, Local, PubSub, command_names};
+use crate::connections::admin::{ThisDaemon, config, info, latency, role, upstream};
+use crate::connections::clients::Library;
+use crate::connections::config::Port;
+use crate::connections::connection::{Awaited, Connection};
+use crate::connections::failover::Wait;
+use crate::connections::login::Response;
+use crate::connections::pipeline::Request;
+use crate::connections::session::label;
+use crate::connections::shared::Shared;
+use crate::execution::backend::Failure;
+use crate::protocol::limit::Limit;
+use crate::protocol::reply::{OK, Protocol, Reply, SYNTAX, echoed, unknown_subcommand, wrong_arity};
+use crate::protocol::words::lowercase;
+
+fn command(words: &[Bytes]) -> Result<Reply, Reply> {
+    let all = || Reply::Array(COMMANDS.iter().map(Command::describe).collect());
+    let Some(subcommand) = words.get(1) else { return Ok(all()) };
+    Ok(match (&*lowercase(subcommand), &words[2..]) {
+        (b"info", []) => all(),
+        (b"info", names) => Reply::Array(
+            names.iter().map(|name| Command::named(name).map_or(Reply::Nil, Command::describe)).collect(),
+        ),
+        (b"count", []) => Reply::count(COMMANDS.len()),
+        (b"list", []) => Reply::Array(command_names().map(Reply::bulk).collect()),
+        (b"docs", _) => Reply::Map(Vec::new()),
+        (b"getkeys", request @ [_, ..]) => {
+            let command = Command::of(request).map_err(|_| Reply::error("ERR Invalid command specified"))?;
+            let keys: Vec<Reply> = command.keys(request).cloned().map(Reply::Bulk).collect();
+            if keys.is_empty() {
+                return Err(Reply::error("ERR The command has no key arguments"));
+            }
+            Reply::Array(keys)
+        }
+        _ => return Err(unknown_subcommand(words, "COUNT, DOCS, GETKEYS, INFO or LIST")),
+    })
+}
+
+/// The number of followers in a majority. At least this many hold each acknowledged write.
+fn followers_in_majority(shared: &Shared) -> i64 {
+    let partitions = shared.backend.client.map().into_iter().flat_map(|map| &map.partitions);
+    partitions.map(|partition| partition.replicas.len() as i64 / 2).min().unwrap_or(0)
+}
+
+impl Connection {
+    pub(super) fn local(
+        &mut self,
+        shared: &mut Shared,
+        local: Local,
+        words: &[Bytes],
+    ) -> Result<Reply, Reply> {
+        match local {
+            // A connection may outlast the withdrawal to finish its pipeline. A client that got `PONG` there would choose
+            // this daemon again. Libraries resend on other error codes.
+            Local::Ping if shared.failover.is_withdrawn() => {
+                Err(Reply::error("ERR this daemon cannot reach a majority of any partition; use another one"))
+            }
+            Local::Ping if self.subscriber.is_exclusive(self.session.protocol) && words.len() <= 2 => {
+                Ok(Reply::strings(["pong".into(), words.get(1).cloned().unwrap_or_default()]))
+            }
+            Local::Echo | Local::Ping | Local::Time => stateless::answer(local, words, shared.unix_ms),
+            Local::Select => {
+                self.session.database = shared.context(&self.session).parse_database(&words[1])?;
+                Ok(OK)
+            }
+            Local::Acl => match (&*lowercase(&words[1]), &self.session.user) {
+                (b"whoami", Some(user)) => Ok(Reply::bulk(user.name.clone())),
+                _ => Err(unknown_subcommand(words, "WHOAMI; manage users with `haystackctl user`")),
+            },
+            Local::Client => self.client(shared, words),
+            Local::Cluster if self.session.port == Port::Standalone => Err(shared.cluster.wrong_port()),
+            Local::Cluster => {
+                let topology = shared.topology().ok_or_else(|| Failure::no_map().reply())?;
+                Ok(topology.answer(words, self.session.library))
+            }
+            Local::Command => command(words),
+            Local::Config => config(&self.session, shared, words),
+            Local::Latency => latency(words),
+            Local::SlowLog => {
+                let daemon = ThisDaemon::new(shared.now, &mut shared.clients, &shared.pool.slow_log);
+                daemon.slow_log(&mut self.session, words)
+            }
+            Local::Function if words[1].eq_ignore_ascii_case(b"flush") => Ok(OK),
+            Local::Function => {
+                Err(Limit::Subcommand.error("ERR stormy-haystack does not support functions; use EVAL"))
+            }
+            Local::Hint => Ok(OK),
+            Local::Info => Ok(info(&self.session, shared, &words[1..])),
+            Local::Role => Ok(role(&self.session, shared)),
+            Local::Unwatch => {
+                self.session.unwatch();
+                Ok(OK)
+            }
+            Local::Wait => match integer(&words[1]).and(integer(&words[2]))? {
+                ..0 => Err(Reply::error("ERR timeout is negative")),
+                _ => Ok(Reply::Integer(followers_in_majority(shared))),
+            },
+        }
+    }
+
+    fn client(&mut self, shared: &mut Shared, words: &[Bytes]) -> Result<Reply, Reply> {
+        // Earlier commands of the same transaction may have changed the session.
+        self.publish_profile();
+        let Shared { now, clients, tracking, pool, node_level, .. } = shared;
+        if let Some(reply) = ThisDaemon::new(*now, clients, &pool.slow_log).run(&mut self.session, words)? {
+            return Ok(reply);
+        }
+        match (&*lowercase(&words[1]), &words[2..]) {
+            (b"id", []) => return Ok(Reply::Integer(self.session.client.number.cast_signed())),
+            (b"getname", []) if self.session.name.is_empty() => return Ok(Reply::Nil),
+            (b"getname", []) => return Ok(Reply::bulk(self.session.name.clone())),
+            (b"info", []) => return Ok(Reply::Text(self.session.client.line(shared.now))),
+            (b"no-evict" | b"no-touch", [mode]) if matches!(&*lowercase(mode), b"on" | b"off") => {}
+            (b"no-evict" | b"no-touch", _) => return Err(SYNTAX),
+            (b"reply", [mode]) => return self.session.set_reply_mode(mode),
+            (b"tracking", [_, ..]) => {
+                self.cache.configure(*now, tracking, clients, &self.session, *node_level, words)?
+            }
+            (b"caching", [answer]) => return self.cache.mark_next_command(&self.session, answer),
+            (b"getredir", []) => return Ok(self.cache.redirect_id()),
+            (b"trackinginfo", []) => return Ok(self.cache.tracking_info()),
+            (b"setname", [name]) => self.session.name = label(name, "Client names")?,
+            (b"setinfo", [field, value]) => match &*lowercase(field) {
+                b"lib-name" => {
+                    self.session.library_info[0] = label(value, "lib-name")?;
+                    self.session.library = Library::named(&self.session.library_info[0]);
+                }
+                b"lib-ver" => self.session.library_info[1] = label(value, "lib-ver")?,
+                _ => return Err(Reply::error(format!("ERR Unrecognized option '{}'", echoed(field)))),
+            },
+            (
+                name @ (b"id" | b"getname" | b"info" | b"kill" | b"reply" | b"setname" | b"setinfo"
+                | b"unblock" | b"tracking" | b"caching" | b"getredir" | b"trackinginfo"),
+                _,
+            ) => {
+                return Err(wrong_arity(&format!("client|{}", echoed(name))));
+            }
+            _ => {
+                return Err(unknown_subcommand(
+                    words,
+                    "CACHING, GETNAME, GETREDIR, ID, INFO, KILL, LIST, NO-EVICT, NO-TOUCH, REPLY, SETINFO, SETNAME, \
+                     TRACKING, TRACKINGINFO or UNBLOCK",
+                ));
+            }
+        }
+        Ok(OK)
+    }
+
+    /// Answers `AUTH` or `HELLO`, unless it must wait.
+    pub(super) fn log_in(&mut self, shared: &mut Shared, verb: Alone, words: &[Bytes]) -> Response {
+        if verb == Alone::Auth {
+            return self.login.auth(&mut shared.logins, &mut self.session, words);
+        }
+        let is_replica = upstream(&self.session, shared).is_some();
+        self.login.hello(&mut shared.logins, &mut self.session, words, is_replica)
+    }
+
+    /// Answers a request on the Sentinel port, or holds it.
+    pub(super) fn handle_sentinel_request(&mut self, shared: &mut Shared, words: Vec<Bytes>, position: u64) {
+        match self.sentinel(shared, &words) {
+            Ok(reply) => {
+                self.reply(&reply);
+                if words[0].eq_ignore_ascii_case(b"quit") {
+                    self.close(None);
+                }
+            }
+            Err(Wait::Failover(node)) => {
+                shared.surveys.ask(shared.now, self.id, node, &Failover::WORDS);
+                self.awaited = Some(Awaited::Failover);
+            }
+            Err(wait) => {
+                self.input.held = Some(Request::resumed(words, position));
+                if let Wait::Ping(node) = wait {
+                    shared.surveys.ask(shared.now, self.id, node, &["ping"]);
+                    self.awaited = Some(Awaited::Ping(node));
+                }
+            }
+        }
+    }
+
+    fn sentinel(&mut self, shared: &mut Shared, words: &[Bytes]) -> Result<Reply, Wait> {
+        let command = Command::of(words);
+        let listener = self.listener.get_or_insert_default();
+        let protocol = self.session.protocol;
+        let reply = match command.as_ref().map(|command| (command.kind, command.name)) {
+            Ok((Kind::Alone(verb @ (Alone::Auth | Alone::Hello)), _)) => {
+                self.log_in(shared, verb, words).transpose().ok_or(Wait::Login)?
+            }
+            Ok((Kind::Quit, _)) => Ok(OK),
+            _ if !shared.logins.is_public(Port::Sentinel)
+                && let Err(error) = self.session.user() =>
+            {
+                Err(error)
+            }
+            _ if words[0].eq_ignore_ascii_case(b"sentinel") => {
+                if words.get(1).is_some_and(|it| it.eq_ignore_ascii_case(b"failover")) {
+                    let checked = self.login.require_admin(&mut shared.logins, &mut self.session);
+                    if let Err(refusal) = checked.transpose().ok_or(Wait::Login)? {
+                        return Ok(refusal);
+                    }
+                    self.session.record_command(&words[..2]);
+                }
+                return shared.sentinel.inquire(listener, shared.backend.node, words);
+            }
+            Ok((Kind::Local(Local::Ping), _)) if listener.is_listening() && protocol == Protocol::V2 => {
+                Ok(Reply::strings(["pong".into(), words.get(1).cloned().unwrap_or_default()]))
+            }
+            Ok((Kind::Local(Local::Ping), _)) => self.local(shared, Local::Ping, words),
+            Ok((Kind::Local(Local::Client), _)) => match &*lowercase(&words[1]) {
+                b"getname" | b"id" | b"setinfo" | b"setname" => self.client(shared, words),
+                _ => Err(unknown_subcommand(words, "GETNAME, ID, SETINFO or SETNAME")),
+            },
+            Ok((Kind::Local(Local::Info), _)) => Ok(shared.sentinel.info()),
+            Ok((Kind::Local(Local::Role), _)) => Ok(shared.sentinel.role()),
+            Ok((Kind::PubSub(verb @ (PubSub::Subscribe(kind) | PubSub::Unsubscribe(kind))), name)) => {
+                listener.listen(protocol, name, kind, verb == PubSub::Subscribe(kind), &words[1..])
+            }
+            Err(error) if Command::named(&words[0]).is_some() => Err(error.clone()),
+            _ => Err(Reply::error(format!(
+                "ERR unknown command '{}': this is the Sentinel port; SENTINEL GET-MASTER-ADDR-BY-NAME gives the Redis port",
+                echoed(&words[0])
+            ))),
+        };
+        Ok(reply.unwrap_or_else(|error| error))
+    }
+}
