@@ -113,9 +113,9 @@ fn redirect_target(clients: &Clients, session: &Session, number: i64) -> Result<
     let name = &session.user()?.name;
     // Another user must neither learn of this one's keys, nor get messages that it does not expect.
     target.filter(|target| target.profile.read().user == *name).ok_or(Reply::error(
-            "ERR The client ID you want redirect to does not exist. Both connections must go to the same daemon, as \
-             the same user",
-        ))
+        "ERR The client ID you want redirect to does not exist. Both connections must go to the same daemon, as \
+         the same user",
+    ))
 }
 
 impl ClientCache {
