@@ -524,9 +524,23 @@ macro_rules! mutated {
 #[macro_export]
 macro_rules! mutated {
     ($of:expr, $mutation:ident) => {{
-        let _ = $of.mutations;
+        let _ = ($of.mutations, $crate::mutation::Mutation::$mutation);
         false
     }};
 }
 
-pub use crate::mutated;
+/// `mutate!(self, OverlapTruncates => statement)` runs the statement if that rule is broken here. With
+/// `let name = value`, it replaces a variable. Without the feature, it is type-checked but generates no code.
+#[macro_export]
+macro_rules! mutate {
+    ($of:expr, $mutation:ident => let $name:ident = $wrong:expr) => {
+        let $name = if $crate::mutated!($of, $mutation) { $wrong } else { $name };
+    };
+    ($of:expr, $mutation:ident => $wrong:expr) => {
+        if $crate::mutated!($of, $mutation) {
+            $wrong;
+        }
+    };
+}
+
+pub use crate::{mutate, mutated};
