@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use crate::limits::CACHE_BYTES_MAX;
+use haystack_commands::limits::CACHE_BYTES_MAX;
 
 /// The bookkeeping bytes charged per entry.
 const ENTRY_BYTES: usize = 192;

@@ -1,4 +1,4 @@
-//! Layer 3: runs commands against the cluster (docs/internals/redis.md#executing-commands).
+//! Runs commands against the cluster (docs/internals/redis.md#executing-commands).
 
 pub(crate) mod audience;
 pub(crate) mod backend;
@@ -7,34 +7,24 @@ mod chain;
 mod claim_pages;
 pub(crate) mod contact;
 pub(crate) mod cursors;
-mod evaluation;
 pub(crate) mod executor;
 pub(crate) mod footprint;
 pub(crate) mod health;
-mod inputs;
 mod job;
 pub(crate) mod keyspace;
-mod large_edits;
-mod lister;
 pub(crate) mod lookups;
-mod mutations;
 pub(crate) mod obstacles;
 pub(crate) mod orphans;
-mod parking;
 mod payload;
 pub(crate) mod pubsub;
-mod queues;
-mod reads;
 pub(crate) mod report;
 pub(crate) mod reservations;
 pub(crate) mod returns;
-mod routes;
 pub(crate) mod scan;
 mod sequences;
 mod sizing;
 mod snapshot;
 pub(crate) mod span;
-mod states;
 pub(crate) mod survey;
 pub(crate) mod task;
 pub(crate) mod threads;

@@ -4,8 +4,8 @@
 
 use std::io::{self, BufWriter, Write};
 
-use haystack_resp::LimitError;
-use haystack_resp::script::{Batch, Demand, Outcomes, Supply};
+use haystack_commands::protocol::LimitError;
+use haystack_commands::script::{Batch, Demand, Outcomes, Supply};
 use postcard::ser_flavors::Flavor;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -149,7 +149,7 @@ pub fn decode_report(frame: &[u8]) -> io::Result<Report> {
 
 #[cfg(test)]
 mod tests {
-    use haystack_resp::Limit;
+    use haystack_commands::protocol::Limit;
 
     use super::*;
 

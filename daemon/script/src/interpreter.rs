@@ -10,9 +10,9 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use haystack_resp::limits::Limits;
-use haystack_resp::script::{Call, Hash, Outcome, Scope, Supplier};
-use haystack_resp::{Limit, LimitError, Protocol, Reply};
+use haystack_commands::limits::Limits;
+use haystack_commands::protocol::{Limit, LimitError, Protocol, Reply};
+use haystack_commands::script::{Call, Hash, Outcome, Scope, Supplier};
 use mlua::chunk::ChunkMode;
 use mlua::{Error, Function, Lua, LuaOptions, LuaString, RegistryKey, Result, StdLib, Value, Variadic};
 

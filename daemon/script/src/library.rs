@@ -2,8 +2,8 @@
 
 use std::cell::Cell;
 
-use haystack_resp::Limit;
-use haystack_resp::limits::Limits;
+use haystack_commands::limits::Limits;
+use haystack_commands::protocol::Limit;
 use mlua::{AnyUserData, IntoLuaMulti, Lua, LuaString, MultiValue, Table, Value};
 
 /// The maximum nesting of decoded tables, as in Redis's `cjson`.

@@ -1,7 +1,7 @@
 //! Converts between Lua's values and replies, by the rules of Redis.
 
 use bytes::{Bytes, BytesMut};
-use haystack_resp::{Limit, Protocol, Reply};
+use haystack_commands::protocol::{Limit, Protocol, Reply};
 use mlua::{IntoLua, Lua, LuaString, Result, Table, Value};
 
 use crate::memory;

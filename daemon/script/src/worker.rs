@@ -18,9 +18,9 @@ use std::process::ExitStatus;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use haystack_resp::limits::Limits;
-use haystack_resp::script::{Batch, Demand, Outcomes, Sources, Supply};
-use haystack_resp::{Limit, LimitError};
+use haystack_commands::limits::Limits;
+use haystack_commands::protocol::{Limit, LimitError};
+use haystack_commands::script::{Batch, Demand, Outcomes, Sources, Supply};
 use nix::libc;
 use nix::sys::signal::{SigEvent, SigSet, SigevNotify, Signal};
 use nix::sys::timer::{Expiration, Timer, TimerSetTimeFlags};

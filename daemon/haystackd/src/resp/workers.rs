@@ -1,6 +1,6 @@
 //! The child processes that run scripts. Each is started on demand, and exits when its standard input closes.
 //!
-//! A process ends before the memory that was reserved for it is released (daemon/resp/src/commands/script/allowance.rs).
+//! A process ends before the memory that was reserved for it is released (daemon/commands/src/script/allowance.rs).
 
 mod process;
 

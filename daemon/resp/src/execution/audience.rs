@@ -5,6 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering};
 
 use bytes::Bytes;
+use haystack_commands::event_classes::EventClasses;
+use haystack_commands::locked::Locked;
+use haystack_commands::pubsub::{Publication, Topic, TopicKind, database_of_mailbox, mailbox, messages_of};
 use haystack_wire::database::Database;
 use haystack_wire::ids::{ClusterId, HistoryId, LogIndex};
 use haystack_wire::message::directory::PartitionMap;
@@ -12,9 +15,6 @@ use haystack_wire::slot::slot_of;
 use serde::{Deserialize, Serialize};
 
 use super::topics::Topics;
-use crate::commands::event_classes::EventClasses;
-use crate::commands::pubsub::{Publication, Topic, TopicKind, database_of_mailbox, mailbox, messages_of};
-use crate::locked::Locked;
 
 /// The work on patterns that the replies of `PUBLISH` and `PUBSUB` may cause in one loop iteration.
 const MATCH_BUDGET: usize = 32 << 20;

@@ -1,5 +1,7 @@
 //! The gateway's native client. Every request ends in an answer, a definite failure or an unknown outcome.
 
+mod large_edits;
+
 use std::collections::{BTreeSet, VecDeque};
 use std::mem::take;
 use std::sync::Arc;
@@ -10,7 +12,11 @@ use haystack_client_core::data::{Answer, Request, Riders};
 use haystack_client_core::{
     self as core, AdminTarget, Client, Error, FEATURE_LEVEL_TOO_LOW, OpId, Operation, Ticket, Usage,
 };
-use haystack_instrument::mutation::{Mutations, mutated};
+use haystack_commands::limits::{Limits, TIMEOUT};
+use haystack_commands::locked::Locked;
+use haystack_commands::protocol::{Limit, LimitError, Reply};
+use haystack_instrument::mutate;
+use haystack_instrument::mutation::Mutations;
 use haystack_wire::Instant;
 use haystack_wire::ids::{GroupId, NodeId, Slot};
 use haystack_wire::level::{Feature, Level};
@@ -28,16 +34,12 @@ use haystack_wire::slot::{SLOTS, slot_of};
 use super::audience::Audience;
 use super::cursors::Cursors;
 use super::health::Health;
-use super::large_edits::{LARGE_ROWS_MIN, LargeEdits};
 use super::obstacles::Obstacles;
 use super::report::{Report, with_position};
 use super::threads::Thread;
 use crate::cache::Cache;
 use crate::id_map::IdMap;
-use crate::limits::{Limits, TIMEOUT};
-use crate::locked::Locked;
-use crate::protocol::limit::{Limit, LimitError};
-use crate::protocol::reply::Reply;
+use large_edits::{LARGE_ROWS_MIN, LargeEdits};
 
 /// A write's timeout divided by this is reserved for resolving its outcome.
 const RESOLVE_SHARE: u32 = 6;
@@ -99,6 +101,12 @@ pub(crate) enum Owner {
 }
 
 impl Owner {
+    /// Whether an answer to its reads says nothing about the partition's majority.
+    const fn only_peeks(self) -> bool {
+        use Owner::{Inquiry, Marker, Parking, PubSub, Tracker, Wait};
+        matches!(self, Wait(_) | Parking(_) | PubSub(_) | Tracker(_) | Inquiry(_) | Marker(..))
+    }
+
     /// Whether the request is made even while no command runs.
     const fn is_background(self) -> bool {
         matches!(self, Self::PubSub(_) | Self::Tracker(_) | Self::Probe(_))
@@ -138,6 +146,9 @@ pub(crate) enum Reader {
     /// The search for expired claims.
     Orphans,
 }
+
+/// How a request has ended.
+pub(crate) type Outcome = Result<Answer, Failure>;
 
 #[derive(Clone, Debug)]
 pub(crate) enum Failure {
@@ -248,9 +259,9 @@ pub(crate) struct Backend {
     pub(crate) timeout: Duration,
     flights: IdMap<OpId, Flight>,
     large_edits: LargeEdits<Owner, (Request, bool, Deadline)>,
-    ended: VecDeque<(Owner, Result<Answer, Failure>)>,
+    ended: VecDeque<(Owner, Outcome)>,
     /// The results of direct commits with messages. They come last, so that their counts reflect the roster pages that arrived with them.
-    posted: VecDeque<(Owner, Result<Answer, Failure>)>,
+    posted: VecDeque<(Owner, Outcome)>,
     tickets: Locked<Tickets>,
     pub(super) cursors: Locked<Cursors>,
 }
@@ -396,7 +407,7 @@ fn from_plain(answer: core::Answer) -> Result<Answer, Error> {
 }
 
 /// Converts the answer to a change of the shared configuration that may be repeated.
-fn from_admin(outcome: Result<core::Answer, Error>) -> Result<Answer, Failure> {
+fn from_admin(outcome: Result<core::Answer, Error>) -> Outcome {
     let Ok(core::Answer::Admin(reply)) = outcome else { return Err(Failure::Uncertain(None)) };
     match *reply {
         AdminReply::Done(_) => Ok(APPLIED),
@@ -480,12 +491,12 @@ impl Backend {
         &mut self,
         owner: Owner,
         transaction: Transaction,
-        (mut options, is_overwrite): (CommitOptions, bool),
+        (options, is_overwrite): (CommitOptions, bool),
         riders: Option<Box<Riders>>,
         deadline: Deadline,
     ) -> Option<OpId> {
         let deadline = self.deadline(deadline);
-        options.is_merged &= !mutated!(self, MergeIgnoresWatchers);
+        mutate!(self, MergeIgnoresWatchers => let options = CommitOptions { is_merged: false, ..options });
         let rows: usize = transaction.then.iter().map(|op| op.action.edited_rows()).sum();
         let is_large = rows >= LARGE_ROWS_MIN && self.now < deadline.attempt;
         let home = self.client.map().filter(|_| is_large).and_then(|map| map.group_of(transaction.home()?.1));
@@ -514,9 +525,7 @@ impl Backend {
                 Some((request, is_overwrite, deadline)) => {
                     self.submit_as(owner, request, is_overwrite, deadline);
                 }
-                None => self
-                    .ended
-                    .push_back((owner, Err(Failure::timeout("too many large writes were ahead of it")))),
+                None => self.fail(owner, Failure::timeout("too many large writes were ahead of it")),
             }
         }
     }
@@ -540,48 +549,36 @@ impl Backend {
         let now = self.now;
         let Deadline { attempt, outcome: deadline } = self.deadline(deadline);
         if attempt <= now {
-            self.ended
-                .push_back((owner, Err(Failure::timeout("its keys were busy or unavailable for too long"))));
+            self.fail(owner, Failure::timeout("its keys were busy or unavailable for too long"));
             return None;
         }
+        let (transaction, options, riders) = match &request {
+            Request::Transaction(transaction) => (Some(transaction), None, None),
+            Request::Commit(transaction, options) => (Some(transaction), Some(options), None),
+            Request::CommitWith(transaction, options, riders) => {
+                (Some(transaction), Some(options), Some(riders))
+            }
+            Request::Large(commit) => (Some(&commit.transaction), None, None),
+            _ => (None, None, None),
+        };
+        let write = Purpose::Write {
+            is_guarded: riders.is_some_and(|it| !it.absences.is_empty()),
+            checks_claims: options.is_some_and(|it| !it.unclaimed.is_empty()),
+        };
+        let leaving = |share: u32| attempt.min(deadline - deadline.saturating_since(now) / share);
         let (purpose, until) = match &request {
-            Request::Transaction(transaction)
-            | Request::Commit(transaction, _)
-            | Request::CommitWith(transaction, ..)
-                // With predecessors, even a read has a number, which must be fenced after a timeout.
-                if !transaction.is_read_only() || matches!(&request, Request::CommitWith(.., it) if !it.after.is_empty()) =>
-            {
-                let checks_claims = matches!(&request, Request::Commit(_, options) | Request::CommitWith(_, options, _)
-                    if !options.unclaimed.is_empty());
-                let is_guarded =
-                    matches!(&request, Request::CommitWith(.., riders) if !riders.absences.is_empty());
-                let purpose = Purpose::Write { is_guarded, checks_claims };
-                (purpose, attempt.min(deadline - deadline.saturating_since(now) / RESOLVE_SHARE))
-            }
-            Request::Large(_) => (Purpose::Write { is_guarded: false, checks_claims: false }, attempt),
+            Request::Large(_) => (write, attempt),
             // The client fences the unit by itself if the leader fails, so less time is reserved for that.
-            Request::Forward { .. } => (
-                Purpose::Write { is_guarded: false, checks_claims: false },
-                attempt.min(deadline - deadline.saturating_since(now) / (2 * RESOLVE_SHARE)),
-            ),
+            Request::Forward { .. } => (write, leaving(2 * RESOLVE_SHARE)),
+            _ if transaction.is_some_and(|it| !it.is_read_only()) => (write, leaving(RESOLVE_SHARE)),
+            // With predecessors, even a read has a number, which must be fenced after a timeout.
+            _ if riders.is_some_and(|it| !it.after.is_empty()) => (write, leaving(RESOLVE_SHARE)),
             Request::Turn(TurnRequest::Fetch { is_peek: true, .. }) => (Purpose::Peek, attempt),
-            _ if matches!(
-                owner,
-                Owner::Wait(_) | Owner::Parking(_) | Owner::PubSub(_) | Owner::Tracker(_) | Owner::Inquiry(_) | Owner::Marker(..)
-            ) =>
-            {
-                (Purpose::Peek, attempt)
-            }
+            _ if owner.only_peeks() => (Purpose::Peek, attempt),
             _ => (Purpose::Read, attempt),
         };
-        let post = match &request {
-            Request::Transaction(transaction)
-            | Request::Commit(transaction, _)
-            | Request::CommitWith(transaction, ..) => transaction.post(),
-            Request::Large(commit) => commit.transaction.post(),
-            _ => None,
-        };
-        let post = post
+        let post = transaction
+            .and_then(Transaction::post)
             .filter(|(_, feed, _)| *feed == Feed::Messages)
             .map(|(key, _, payload)| Box::new((key.clone(), payload.clone())));
         let submitted = match take_plain(&mut request) {
@@ -595,8 +592,7 @@ impl Backend {
             }
             Err(error) => {
                 self.large_edits.finish(owner);
-                self.ended
-                    .push_back((owner, Err(Failure::definite(error, &self.obstacles, self.client.map()))));
+                self.fail(owner, Failure::definite(error, &self.obstacles, self.client.map()));
                 None
             }
         }
@@ -610,6 +606,10 @@ impl Backend {
         }
     }
 
+    fn fail(&mut self, owner: Owner, failure: Failure) {
+        self.ended.push_back((owner, Err(failure)));
+    }
+
     fn track(&mut self, op: OpId, flight: Flight) {
         self.background += usize::from(flight.owner.is_background());
         self.flights.insert(op, flight);
@@ -618,7 +618,7 @@ impl Backend {
     /// Stops retrying an owner's write. If the write may have reached a leader, it is then fenced as after a timeout.
     pub(super) fn give_up(&mut self, owner: Owner) {
         if self.large_edits.cancel(owner) {
-            return self.ended.push_back((owner, Err(Failure::cancelled())));
+            return self.fail(owner, Failure::cancelled());
         }
         let is_its_write =
             |flight: &Flight| flight.owner == owner && matches!(flight.purpose, Purpose::Write { .. });
@@ -698,7 +698,7 @@ impl Backend {
     }
 
     /// Returns the result of a finished request.
-    pub(crate) fn poll(&mut self) -> Option<(Owner, Result<Answer, Failure>)> {
+    pub(crate) fn poll(&mut self) -> Option<(Owner, Outcome)> {
         while self.ended.is_empty() {
             let (op, group, outcome) = match self.client.poll_completion() {
                 Some(core::Completion { op, group: GroupId::DIRECTORY, outcome, .. })
@@ -751,7 +751,7 @@ impl Backend {
 
     /// A job's commit that is decided, but whose participants have not applied it. Its replies may leave, since reads of
     /// its keys wait for the locks. A commit with messages must wait for its log position.
-    fn poll_decided(&mut self) -> Option<(Owner, Result<Answer, Failure>)> {
+    fn poll_decided(&mut self) -> Option<(Owner, Outcome)> {
         loop {
             let op = self.client.poll_decided()?;
             if let Some(flight) = self.flights.get_mut(&op).filter(|flight| flight.post.is_none())

@@ -1,7 +1,7 @@
 //! The commits in flight on which later jobs may build (docs/internals/redis.md#chains).
 //!
 //! From feature level 6, a job starts as soon as the previous job on its keys, its *predecessor*, has sent its commit. It
-//! reads the applied state, and lays the predecessor's writes over it (`commands/view/overlay.rs`). Lengths and ranks
+//! reads the applied state, and lays the predecessor's writes over it (`daemon/commands/src/view/overlay.rs`). Lengths and ranks
 //! stay exact, because a view knows whether each changed row existed. The replicas fail the commit unless its
 //! predecessors have applied (`daemon/store/src/machine/chain.rs`).
 //!
@@ -30,15 +30,17 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use haystack_client_core::{Client, OpId};
+use haystack_commands::view::View;
+use haystack_instrument::mutated;
 use haystack_wire::ids::{SessionId, Version};
 use haystack_wire::message::chain::{Predecessor, placeholder};
 use haystack_wire::message::data::UNCOMMITTED;
 use haystack_wire::message::rows::{Index, Select, Selection};
 
+use super::backend::Backend;
 use super::snapshot::Seen;
 use super::unit::Name;
 use crate::IdMap;
-use crate::commands::view::View;
 
 /// The most commits in flight on one key. Further units wait, and so share a commit.
 const CHAIN_LENGTH_MAX: usize = 4;
@@ -171,13 +173,13 @@ impl Chain {
     /// result is exactly what it has stored.
     pub(super) fn lay_over(
         &mut self,
+        backend: &Backend,
         reader: u64,
         key: &Bytes,
         seen: &mut Seen,
-        mixes_versions: bool,
     ) -> Option<u64> {
         for (job, read) in self.writers.get(key)? {
-            if *read == seen.version() || mixes_versions {
+            if *read == seen.version() || mutated!(backend, ChainMixesVersions) {
                 seen.lay_over(*job, &self.commits[job].view, key);
             }
         }

@@ -26,7 +26,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use haystack_client_core::data::Request;
-use haystack_instrument::mutated;
+use haystack_commands::limits::TIMEOUT;
+use haystack_instrument::mutate;
 use haystack_wire::Instant;
 use haystack_wire::claims::claims_tag;
 use haystack_wire::ids::{GroupId, Slot};
@@ -36,7 +37,6 @@ use haystack_wire::message::turn::TurnRequest;
 use haystack_wire::sorted::SortedMap;
 
 use super::backend::{Backend, Owner};
-use crate::limits::TIMEOUT;
 
 const TICK: Duration = Duration::from_millis(100);
 /// One tick counts for no more than this, so that a stall of this daemon is not taken for silence of the others.
@@ -153,8 +153,8 @@ impl Contact {
         backend.health.is_out_of_touch = self.silence >= TOUCH_TIME + slack;
         self.answered_since.take_if(|_| self.silence >= RETURN_TIME + slack);
         // A stall that commands can wait out must close no connection.
-        let patience =
-            if mutated!(backend, WithdrawalImpatient) { TICK_MAX } else { backend.timeout.max(TIMEOUT) };
+        let patience = backend.timeout.max(TIMEOUT);
+        mutate!(backend, WithdrawalImpatient => let patience = TICK_MAX);
         if self.silence >= patience {
             self.service = if now < self.expects_answer_until { Service::Pending } else { Service::Isolated };
             self.withdrawn_at = self.withdrawn_at.or(self.has_served.then_some(now));

@@ -11,11 +11,10 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
+use haystack_commands::limits::CACHE_BYTES_MAX;
 use haystack_wire::database::Database;
 use haystack_wire::slot::SLOTS;
 use ring::digest::{SHA256, digest};
-
-use crate::limits::CACHE_BYTES_MAX;
 
 pub(super) const SLOT_BITS: u32 = SLOTS.trailing_zeros();
 pub(super) const CURSOR_BITS: u32 = 53;

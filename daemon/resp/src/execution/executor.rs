@@ -1,4 +1,4 @@
-//! Schedules units, and reports their results (daemon/resp/src/execution/states.rs).
+//! Schedules units, and reports their results (daemon/resp/src/execution/executor/states.rs).
 //!
 //! A unit is always in one [`State`], and [`routing`] alone chooses the next. It ends in [`Executor::finish`].
 
@@ -11,11 +11,17 @@ mod escalation;
 mod gathering;
 mod jobs;
 mod markers;
+mod mutations;
 mod origin;
+mod parking;
 mod patience;
+mod queues;
+mod reads;
 mod remote;
+mod routes;
 mod routing;
 mod scripts;
+mod states;
 #[cfg(test)]
 mod tests;
 
@@ -27,12 +33,7 @@ use haystack_wire::time::earliest;
 
 use super::backend::{Backend, ConnectionId, Failure, Owner};
 use super::lookups::Lookups;
-use super::parking::Parking;
-use super::queues::Queues;
-use super::reads::Reads;
-use super::routes::Routes;
 use super::sequences::completes;
-use super::states::{State, States};
 use super::unit::{Done, Route, Unit};
 use super::waiters::Waiters;
 use bulk::Bulk;
@@ -43,10 +44,15 @@ pub(crate) use escalation::{Disconnect, Transfer};
 use gathering::Gathering;
 use jobs::Jobs;
 use markers::Markers;
+use parking::Parking;
 use patience::Activity;
+use queues::Queues;
+use reads::Reads;
 use remote::RemoteUnits;
+use routes::Routes;
 use routing::Stage;
 use scripts::Scripts;
+use states::{State, States};
 
 /// The IDs of owners that are not connections start here.
 const FIRST_INTERNAL_OWNER: u64 = 1 << 61;

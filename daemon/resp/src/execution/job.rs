@@ -20,9 +20,13 @@ mod commit;
 mod compact;
 mod demands;
 mod effort;
+mod evaluation;
 mod following;
 mod footprints;
+mod inputs;
+mod lister;
 mod memory;
+mod mutations;
 mod passes;
 mod pins;
 mod postponed;
@@ -33,8 +37,11 @@ mod turn;
 use std::time::Duration;
 
 use bytes::Bytes;
-use haystack_client_core::data::Answer;
-use haystack_instrument::mutated;
+use haystack_commands::limits::Limits;
+use haystack_commands::protocol::{Limit, LimitError};
+use haystack_commands::script::Allowance;
+use haystack_commands::view::{Needs, Supply};
+use haystack_instrument::{mutate, mutated};
 use haystack_wire::Instant;
 use haystack_wire::ids::GroupId;
 use haystack_wire::level::Feature;
@@ -43,25 +50,21 @@ use haystack_wire::message::rows::Pinning;
 use haystack_wire::slot::slot_of;
 use haystack_wire::sorted::SortedSet;
 
-use super::backend::{Backend, Deadline, Failure, Reader};
+use super::backend::{Backend, Deadline, Failure, Outcome, Reader};
 use super::chain::Chain;
-use super::evaluation::Evaluation;
-use super::inputs::Inputs;
-use super::lister::Lister;
 use super::sequences::Sequences;
 use super::snapshot::{Mode, Round, Seen, Wants, release_turn};
 use super::task::Task;
 use super::unit::{Done, Kind, Method, Route, Unit, Watch};
 use crate::cache::Cache;
-use crate::commands::script::Allowance;
-use crate::commands::view::{Needs, Supply};
-use crate::limits::Limits;
-use crate::protocol::limit::{Limit, LimitError};
 pub(super) use bulk::fits_bulk_entry;
 use claims::ClaimSearch;
 pub(super) use claims::removed_keys;
 use effort::Effort;
+pub(super) use evaluation::Evaluation;
 use following::Link;
+use inputs::Inputs;
+use lister::Lister;
 use memory::Memory;
 use turn::Turn;
 
@@ -185,58 +188,73 @@ impl Phase {
     }
 }
 
+/// One try to read, evaluate and commit. After a conflict, [`Job::take_turn`] replaces it.
 #[derive(Debug, Default)]
-pub(super) struct Job {
-    id: u64,
-    pub(super) units: Vec<Unit>,
-    pub(super) inputs: Inputs,
-    /// Whether the units have separate keys, and share the job only to save commits.
-    pub(super) is_gathered: bool,
-    /// How many rounds of reads the job has begun.
-    pub(super) rounds: u32,
-    deadline: Deadline,
-    pub(super) phase: Phase,
-    pub(super) turn: Turn,
+struct Attempt {
     link: Link,
-    memory: Memory,
-    /// In the bulk lane, the memory that the job's reservation must cover for its interpreter.
-    pub(super) allowance: Option<Allowance>,
+    effort: Effort,
     /// Whether the evaluation's input is one linearizable snapshot of all keys.
     is_atomic: bool,
-    /// Whether this attempt reads [pinned](pins) collections.
+    /// Whether the attempt reads [pinned](pins) collections.
     is_pinned: bool,
-    /// Whether the commit in flight is a [`Self::compact`] one.
+    /// Whether the commit in flight is a [`Job::compact`] one.
     is_compact: bool,
+    /// The number of passes that have missed data.
+    passes: u32,
+    /// The number of demands that were met.
+    supplies: u32,
+    /// In the bulk lane, the number of rows that were read.
+    read_rows: usize,
+    /// The wall clock that the scripts see in every pass.
+    unix_ms: Option<u64>,
+    pass_start: Instant,
+    /// How often an interpreter has returned this pass's scripts before it had run them all.
+    interruptions: u32,
+    supplement_start: Instant,
+    last_answer: Instant,
+}
+
+/// The slower methods to which failures have made a job switch. They apply to its later attempts too.
+#[derive(Debug, Default)]
+pub(super) struct Fallbacks {
     /// Whether a leader has not understood a guard, so that only a turn protects the absent watched keys.
     is_unguarded: bool,
     /// Whether a commit was refused for lack of memory. Only then is it worth finding out what the edits replace.
     found_store_full: bool,
     /// Whether the job finds claims itself, instead of having its commit refused for them.
     searches_claims: bool,
-    read_bytes: usize,
-    pub(super) evaluation: Evaluation,
-    evaluation_start: Instant,
-    /// How often an interpreter has returned this pass's scripts before it had run them all.
-    interruptions: u32,
-    supplement_start: Instant,
-    last_answer: Instant,
-    /// The partitions that have not answered their last read of missed keys.
-    stalled: SortedSet<GroupId>,
-    /// The number of this attempt's passes that have missed data.
-    passes: u32,
-    /// The number of demands that this attempt has met.
-    supplies: u32,
-    /// The wall clock that this attempt's scripts see in every pass.
-    unix_ms: Option<u64>,
     /// Whether the next script must run alone and without guesses, since either may be why a script was aborted.
     pub(super) is_suspect: bool,
     /// Whether a suspicion has been lifted before.
     was_suspect: bool,
-    /// If the job has no declared keys, those that it missed first. Their names depend on no stored data.
-    first_missed: Needs,
-    effort: Effort,
+    /// The partitions that have not answered their last read of missed keys. Their keys are [postponed].
+    stalled: SortedSet<GroupId>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Job {
+    id: u64,
+    pub(super) units: Vec<Unit>,
+    /// Whether the units have separate keys, and share the job only to save commits.
+    pub(super) is_gathered: bool,
+    deadline: Deadline,
+    pub(super) phase: Phase,
+    attempt: Attempt,
+    pub(super) fallbacks: Fallbacks,
+    pub(super) turn: Turn,
+    /// A retry compares its first read with these, to find the contended keys.
+    pub(super) inputs: Inputs,
+    read_bytes: usize,
+    pub(super) evaluation: Evaluation,
     /// The refusal of the first unit in the latest complete evaluation, which may not be validated yet.
     refusal: Option<LimitError>,
+    /// If the job has no declared keys, those that it missed first. Their names depend on no stored data.
+    first_missed: Needs,
+    memory: Memory,
+    /// In the bulk lane, the memory that the job's reservation must cover for its interpreter.
+    pub(super) allowance: Option<Allowance>,
+    /// How many rounds of reads the job has begun.
+    pub(super) rounds: u32,
     pub(super) conflicts: u64,
 }
 
@@ -254,7 +272,7 @@ impl Job {
 
     /// An upper bound on the memory of the job's reads, writes and replies.
     pub(super) fn bytes(&self) -> usize {
-        self.read_bytes + self.phase.listing_bytes() + self.evaluation.bytes() + self.link.lent_bytes
+        self.read_bytes + self.phase.listing_bytes() + self.evaluation.bytes() + self.attempt.link.lent_bytes
     }
 
     /// Whether the job has its keys to itself within this gateway, or is too large to queue. Only then may it take turns.
@@ -273,9 +291,9 @@ impl Job {
     /// Whether the job's only command has worked for so long that it should continue in the bulk lane.
     pub(super) fn has_outgrown_lane(&self, now: Instant) -> bool {
         // The bulk lane reads nothing on demand, so a script that follows a chain of keys would need a pass for each.
-        let follows_chain = 2 * self.supplies as usize > self.inputs.needs.len();
-        self.inputs.limits.policy().escalates
-            && self.effort.is_long(now)
+        let follows_chain = 2 * self.attempt.supplies as usize > self.inputs.needs.len();
+        self.policy().escalates
+            && self.attempt.effort.is_long(now)
             && !follows_chain
             && !self.is_merged()
             && self.phase.may_abandon()
@@ -289,7 +307,7 @@ impl Job {
         let timeout = self.units[0].deadline.saturating_since(self.units[0].submitted);
         match &self.refusal {
             Some(error) => error.clone().into(),
-            None if self.effort.fills(now, timeout) => too_slow(timeout),
+            None if self.attempt.effort.fills(now, timeout) => too_slow(timeout),
             None => failure,
         }
     }
@@ -315,7 +333,7 @@ impl Job {
         if matches!(
             self.phase,
             Phase::Reading(_, Purpose::Supplement) | Phase::Listing(..) | Phase::Searching(_)
-        ) && self.supplement_start + patience <= cx.now
+        ) && self.attempt.supplement_start + patience <= cx.now
             && self.turn.is_held()
             && !mutated!(cx.backend, TurnKeptWhileStalled)
         {
@@ -395,7 +413,6 @@ impl Job {
     }
 
     fn read(&mut self, cx: &mut Context<'_>, mode: Mode) -> Progress {
-        self.link = Link::default();
         if !self.follow_earlier_units(cx) {
             return self.abandon();
         }
@@ -410,7 +427,7 @@ impl Job {
         } else if self.turn.is_held() && self.turn.count <= NARROW_TURNS {
             wants.reserve_only(|key| is_contended(cx.contended, cx.now, key));
         }
-        if self.is_pinned {
+        if self.attempt.is_pinned {
             wants.pin(|_| Some(Pinning::Keep));
         }
         self.begin_round(cx, mode, wants, Purpose::Start)
@@ -428,11 +445,12 @@ impl Job {
         Progress::Done
     }
 
+    /// Begins a new attempt, with a turn on its keys, unless the units are better off in another job.
     fn take_turn(&mut self, cx: &mut Context<'_>) -> Progress {
         if self.is_gathered && !mutated!(cx.backend, SharedCommitWaits) {
             return self.abandon();
         }
-        self.effort = Effort::default();
+        self.attempt = Attempt::default();
         if self.policy().renews_turns {
             return self.take_renewable_turn(cx);
         }
@@ -465,9 +483,7 @@ impl Job {
         {
             self.inputs.forget_discovered(&self.units);
         }
-        if mutated!(cx.backend, TurnNotTaken) {
-            return self.read(cx, Mode::Confirmed);
-        }
+        mutate!(cx.backend, TurnNotTaken => return self.read(cx, Mode::Confirmed));
         let mode = Mode::Turn { turn: cx.backend.rng.below(u64::MAX), lost: self.turn.count };
         self.turn.count += 1;
         self.read(cx, mode)
@@ -477,9 +493,9 @@ impl Job {
         &mut self,
         cx: &mut Context<'_>,
         part: usize,
-        outcome: Result<Answer, Failure>,
+        outcome: Outcome,
     ) -> Result<Progress, Failure> {
-        self.last_answer = cx.now;
+        self.attempt.last_answer = cx.now;
         if !self.phase.may_abandon()
             && let Some(progress) = self.end_link(cx, &outcome)
         {
@@ -498,7 +514,7 @@ impl Job {
                 Ok(Progress::Waits)
             }
             Phase::Listing(lister, task) => {
-                self.effort.end(cx.now);
+                self.attempt.effort.end(cx.now);
                 self.list(cx, (lister, task), Some((part, outcome)))
             }
             Phase::Searching(search) => self.on_claims(cx, search, outcome),
@@ -564,7 +580,7 @@ impl Job {
                 .results
                 .push(Ok(Done::Watches(self.inputs.needs.keys().zip(round.seen).map(watch).collect())));
             Ok(Progress::Done)
-        } else if self.is_pinned && round.seen.iter().any(|seen| seen.collection.is_some()) {
+        } else if self.attempt.is_pinned && round.seen.iter().any(|seen| seen.collection.is_some()) {
             self.on_pinned(cx, round)
         } else {
             self.note_changes(cx, &round);

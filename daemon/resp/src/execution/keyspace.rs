@@ -8,6 +8,7 @@
 //! ranks of a prefix's two ends in its trees of records and deadlines.
 
 use bytes::Bytes;
+use haystack_commands::context::Context;
 use haystack_wire::claims::claims_prefix;
 use haystack_wire::database::{Database, SCRIPT_PREFIX, reserved_prefix};
 use haystack_wire::ids::Slot;
@@ -15,8 +16,6 @@ use haystack_wire::internal::claimed_queue;
 use haystack_wire::level::Feature;
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::data::Pattern;
-
-use crate::commands::context::Context;
 
 /// The names in one database that begin with one prefix.
 #[derive(Clone, Debug)]

@@ -1,4 +1,4 @@
-//! Finds the claims of gateways that have died (daemon/resp/src/commands/claims.rs).
+//! Finds the claims of gateways that have died (daemon/commands/src/claims.rs).
 //!
 //! A gateway's claim lease is the version of the key that holds its claims. It has expired once several consecutive
 //! sweeps have found the same version. A sweep that cannot reach a partition restarts the count, since the owner could
@@ -9,6 +9,7 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::time::Duration;
 
 use bytes::Bytes;
+use haystack_commands::locked::Locked;
 use haystack_wire::Instant;
 use haystack_wire::database::CLAIMS_PREFIX;
 use haystack_wire::level::Feature;
@@ -18,7 +19,6 @@ use super::backend::{Backend, Owner, Reader};
 use super::claim_pages::ClaimPage;
 use super::returns::Returns;
 use super::task::{Call, Io, Outcome, Task};
-use crate::locked::Locked;
 
 /// The pause between two sweeps, and the timeout of their requests.
 const SWEEP_PERIOD: Duration = Duration::from_secs(2);

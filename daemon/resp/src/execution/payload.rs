@@ -4,6 +4,12 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use bytes::Bytes;
+use haystack_commands::blocking::Attempt;
+use haystack_commands::claims::Settle;
+use haystack_commands::context::Context;
+use haystack_commands::op::Op;
+use haystack_commands::protocol::Reply;
+use haystack_commands::script::{Call, Hash};
 use haystack_wire::Instant;
 use haystack_wire::ids::{GroupId, LogIndex, Version};
 use serde::{Deserialize, Serialize};
@@ -12,12 +18,6 @@ use super::backend::ConnectionId;
 use super::report::{Decline, Terms};
 use super::unit::{Kind, Method, Order, Step, Unit, Watch};
 use crate::cache::Cache;
-use crate::commands::blocking::Attempt;
-use crate::commands::claims::Settle;
-use crate::commands::context::Context;
-use crate::commands::op::Op;
-use crate::commands::script::{Call, Hash};
-use crate::protocol::reply::Reply;
 
 /// A larger unit or report stays at its origin, where its size costs more than its round trips.
 pub(super) const FORWARDED_BYTES_MAX: usize = 256 << 10;

@@ -1,6 +1,6 @@
 //! The receiving side of pub/sub in one gateway (docs/internals/redis.md#pubsub).
 //!
-//! A gateway with subscribers polls the feed of each partition that has a mailbox (`commands/pubsub.rs`), and filters the
+//! A gateway with subscribers polls the feed of each partition that has a mailbox (`daemon/commands/src/pubsub.rs`), and filters the
 //! messages itself. It continues for five minutes after the last subscriber leaves, so `SUBSCRIBE` normally takes effect
 //! at once.
 //!
@@ -23,7 +23,7 @@ mod subscriptions;
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
-use haystack_client_core::data::Answer;
+use haystack_commands::pubsub::Topic;
 use haystack_wire::Instant;
 use haystack_wire::database::Database;
 use haystack_wire::level::Feature;
@@ -31,9 +31,8 @@ use haystack_wire::message::data::Feed;
 use haystack_wire::time::earliest;
 
 use super::audience::Audience;
-use super::backend::{Backend, ConnectionId, Failure, PubSubRequest};
+use super::backend::{Backend, ConnectionId, Outcome, PubSubRequest};
 use super::reservations::Reservations;
-use crate::commands::pubsub::Topic;
 use follower::{Follower, Gap};
 use roster::Roster;
 pub(crate) use setting::Setting;
@@ -308,12 +307,7 @@ impl PubSub {
         self.use_messages(backend);
     }
 
-    pub(crate) fn handle_answer(
-        &mut self,
-        backend: &mut Backend,
-        request: PubSubRequest,
-        outcome: Result<Answer, Failure>,
-    ) {
+    pub(crate) fn handle_answer(&mut self, backend: &mut Backend, request: PubSubRequest, outcome: Outcome) {
         let now = backend.now;
         let result = match request {
             PubSubRequest::Setting(changes) => {

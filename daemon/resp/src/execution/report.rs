@@ -3,16 +3,15 @@
 //! A report is logged, but only the gateway that sent the unit ever reads it, so the format may change.
 
 use bytes::Bytes;
+use haystack_commands::blocking::Findings;
+use haystack_commands::event_classes::EventClasses;
+use haystack_commands::protocol::{LimitError, Reply};
 use haystack_wire::ids::LogIndex;
 use haystack_wire::message::rows::Type;
 use serde::{Deserialize, Serialize};
 
 use super::audience::Posted;
 use super::lookups::Lookups;
-use crate::commands::blocking::Findings;
-use crate::commands::event_classes::EventClasses;
-use crate::protocol::limit::LimitError;
-use crate::protocol::reply::Reply;
 
 /// How the origin wants a unit to be run.
 #[derive(Clone, Debug, Serialize, Deserialize)]

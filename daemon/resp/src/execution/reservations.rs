@@ -27,12 +27,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use haystack_commands::locked::Locked;
+use haystack_commands::protocol::Limit;
 use haystack_memory::Budget;
 use haystack_wire::Instant;
 
 use super::backend::Failure;
-use crate::locked::Locked;
-use crate::protocol::limit::Limit;
 use ledger::Ledger;
 pub(crate) use ledger::Wait;
 

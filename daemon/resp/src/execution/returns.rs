@@ -1,5 +1,5 @@
 //! Background work on popped elements: puts back the undelivered ones, and clears and renews claims
-//! (daemon/resp/src/commands/claims.rs).
+//! (daemon/commands/src/claims.rs).
 //!
 //! Claims are cleared and requeued in batches per queue. Both steps act only on rows that still exist, so they can be
 //! repeated, and can race with each other.
@@ -14,16 +14,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use haystack_client_core::data::Answer;
+use haystack_commands::claims::{Element, Settle, Task, queue_of};
+use haystack_commands::context::Context;
+use haystack_commands::limits::BULK_READ_ROWS_MAX;
+use haystack_commands::protocol::Reply;
 use haystack_wire::Instant;
 
-use super::backend::{Backend, ConnectionId, Failure, Owner, UncertainWrite};
+use super::backend::{Backend, ConnectionId, Failure, Outcome, Owner, UncertainWrite};
 use super::executor::Executor;
 use super::threads::Thread;
 use super::unit::{Done, Step, Unit};
-use crate::commands::claims::{Element, Settle, Task, queue_of};
-use crate::commands::context::Context;
-use crate::limits::BULK_READ_ROWS_MAX;
-use crate::protocol::reply::Reply;
 
 /// The units of this module use these IDs, which no connection reaches.
 const OWNERS: Range<u64> = 1 << 62..1 << 63;
@@ -234,12 +234,7 @@ impl Returns {
     }
 
     /// Handles the answer to the question whether a step was applied.
-    pub(crate) fn handle_resolved(
-        &mut self,
-        now: Instant,
-        id: ConnectionId,
-        outcome: Result<Answer, Failure>,
-    ) {
+    pub(crate) fn handle_resolved(&mut self, now: Instant, id: ConnectionId, outcome: Outcome) {
         match outcome {
             Ok(answer) => self.end_step(now, id, answer != Answer::NeverApplies),
             Err(_) => self.timers.extend([(now + RETRY_PAUSE, id)]),
@@ -281,8 +276,9 @@ fn counts_of(done: &Done) -> Option<(u64, u64)> {
 
 #[cfg(test)]
 mod tests {
+    use haystack_commands::claims::Source;
+
     use super::*;
-    use crate::commands::claims::Source;
 
     #[test]
     fn an_undelivered_element_does_not_keep_its_response_alive() {

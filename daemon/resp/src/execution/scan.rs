@@ -5,6 +5,12 @@
 
 use bytes::Bytes;
 use haystack_client_core::data::{Answer, Request};
+use haystack_commands::context::integer;
+use haystack_commands::context::pattern_too_long;
+use haystack_commands::glob;
+use haystack_commands::limits::{PATTERN_BYTES_MAX, RESULT_BYTES_MAX};
+use haystack_commands::locked::Locked;
+use haystack_commands::protocol::{Limit, OK, Reply, SYNTAX, lowercase};
 use haystack_wire::Instant;
 use haystack_wire::database::SCRIPT_PREFIX;
 use haystack_wire::ids::{GroupId, Slot};
@@ -22,14 +28,6 @@ use super::cursors::{
 };
 use super::keyspace::Keyspace;
 use super::task::{Call, Io};
-use crate::commands::context::integer;
-use crate::commands::context::pattern_too_long;
-use crate::commands::glob;
-use crate::limits::{PATTERN_BYTES_MAX, RESULT_BYTES_MAX};
-use crate::locked::Locked;
-use crate::protocol::limit::Limit;
-use crate::protocol::reply::{OK, Reply, SYNTAX};
-use crate::protocol::words::lowercase;
 
 /// The size of a page, small enough that one transaction can delete all its keys.
 const PAGE_BYTES: usize = 64 << 10;

@@ -1,8 +1,7 @@
-//! Chooses the memory of a bulk unit's interpreter (daemon/resp/src/commands/script/allowance.rs).
+//! Chooses the memory of a bulk unit's interpreter (daemon/commands/src/script/allowance.rs).
 
+use haystack_commands::script::Allowance;
 use haystack_memory::{Budget, Use};
-
-use crate::commands::script::Allowance;
 
 /// The first allowance of a script without data.
 const FIRST_BYTES_MIN: usize = 16 << 20;

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use haystack_client_core::data::{Answer, Request};
+use haystack_commands::view::{Entry, Needs, Sparse, Stored, View};
 use haystack_wire::claims::claims_tag;
 use haystack_wire::codec::Encode as _;
 use haystack_wire::ids::{LogIndex, Slot, Version};
@@ -22,8 +23,7 @@ use haystack_wire::message::rows::{Excerpt, Pinning, SELECTIONS_MAX, Selection};
 use haystack_wire::message::turn::{HOLD_MAX_MS, HOLD_RENEWABLE, TurnRequest};
 use haystack_wire::slot::slot_of;
 
-use super::backend::{Backend, Deadline, Failure, Owner, Reader};
-use crate::commands::view::{Entry, Needs, Sparse, Stored, View};
+use super::backend::{Backend, Deadline, Failure, Outcome, Owner, Reader};
 use pages::Pages;
 
 /// How long leaders reserve keys for a job's first turn. The time for its requests is added.
@@ -323,7 +323,7 @@ impl Round {
         &mut self,
         backend: &mut Backend,
         part: usize,
-        outcome: Result<Answer, Failure>,
+        outcome: Outcome,
     ) -> Result<(), Failure> {
         let positions = std::mem::take(&mut self.parts[part]);
         self.in_flight -= 1;
@@ -373,8 +373,7 @@ impl Round {
                 Observed::Present(item) => (item.version.index + 1, Some(item)),
                 Observed::Absent { unset_from } => (unset_from, None),
             };
-            self.seen[*position] =
-                Seen { item, collection: None, sparse: None, writer: None, at, unset_from };
+            self.seen[*position] = Seen { item, at, unset_from, ..Seen::default() };
             self.bytes += self.seen[*position].bytes();
         }
         for excerpt in excerpts {

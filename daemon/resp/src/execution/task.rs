@@ -6,21 +6,21 @@
 
 use std::fmt;
 use std::future::poll_fn;
+use std::ops::Deref;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use haystack_client_core::data::{Answer, Request};
+use haystack_client_core::data::Request;
+use haystack_commands::locked::Locked;
 use haystack_wire::Instant;
 use haystack_wire::level::Level;
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::shared::Change;
 
+pub(crate) use super::backend::Outcome;
 use super::backend::{Backend, Deadline, Failure, Owner, UncertainWrite, map_request};
-use crate::locked::Locked;
-
-pub(crate) type Outcome = Result<Answer, Failure>;
 
 /// What a task asks of the cluster.
 #[derive(Debug)]
@@ -42,7 +42,16 @@ pub(crate) struct Exchange {
 }
 
 /// A task's only access to the cluster and the clock.
-pub(crate) type Io = Locked<Exchange>;
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Io(Locked<Exchange>);
+
+impl Deref for Io {
+    type Target = Locked<Exchange>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.0
+    }
+}
 
 impl Io {
     /// Starts a call. [`Self::receive`] returns its outcome with the same tag.

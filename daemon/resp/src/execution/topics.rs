@@ -3,9 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-
-use crate::commands::glob;
-use crate::commands::pubsub::{Topic, TopicKind};
+use haystack_commands::glob;
+use haystack_commands::pubsub::{Topic, TopicKind};
 
 /// The work of one lookup, in the same unit as [`match_cost`]: comparisons of two bytes.
 pub(crate) const LOOKUP_COST: usize = 64;

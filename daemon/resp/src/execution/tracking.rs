@@ -36,8 +36,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use haystack_client_core::data::Answer;
-use haystack_instrument::mutated;
+use haystack_commands::protocol::Reply;
+use haystack_instrument::mutate;
 use haystack_wire::Instant;
 use haystack_wire::database::Database;
 use haystack_wire::ids::{LogIndex, Slot, Version};
@@ -47,9 +47,8 @@ use haystack_wire::message::tracking::CachedKey;
 use haystack_wire::slot::slot_of;
 use haystack_wire::time::earliest;
 
-use super::backend::{Backend, ConnectionId, Failure, TrackerRequest};
+use super::backend::{Backend, ConnectionId, Outcome, TrackerRequest};
 use super::footprint::Footprint;
-use crate::protocol::reply::Reply;
 use followers::{Addition, Followers, News};
 use prefixes::Prefixes;
 
@@ -300,12 +299,7 @@ impl Tracking {
         Some(name_of(key))
     }
 
-    pub(crate) fn handle_answer(
-        &mut self,
-        now: Instant,
-        request: TrackerRequest,
-        outcome: Result<Answer, Failure>,
-    ) {
+    pub(crate) fn handle_answer(&mut self, now: Instant, request: TrackerRequest, outcome: Outcome) {
         self.followers.handle_answer(now, request, outcome);
     }
 
@@ -340,17 +334,19 @@ impl Tracking {
         while let Some(news) = self.followers.news.pop_front() {
             match news {
                 News::Changed(changes) => self.spread(changes),
-                News::Lost(_) if mutated!(backend, TrackerLossIgnored) => {}
                 News::Lost(slots) => {
+                    mutate!(backend, TrackerLossIgnored => continue);
                     for ((_, key, id), _) in self.holds.extract_if(holdings_in(slots), |_, _| true) {
                         self.hold_bytes -= HOLD_BYTES + key.len();
                         self.flushed.insert(id);
                     }
                     self.flush_broadcasting(&(0..=u64::MAX));
                 }
-                News::Covered(_) if mutated!(backend, PrefixGapIgnored) => {}
                 // Until now, these clients could cache keys of that partition without being told of changes.
-                News::Covered(generations) => self.flush_broadcasting(&generations),
+                News::Covered(generations) => {
+                    mutate!(backend, PrefixGapIgnored => continue);
+                    self.flush_broadcasting(&generations)
+                }
                 News::Quiet(slots) if self.holds.range(holdings_in(slots)).next().is_none() => {
                     self.followers.release(slots)
                 }

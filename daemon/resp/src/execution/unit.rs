@@ -6,6 +6,15 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use haystack_commands::blocking::Attempt;
+use haystack_commands::event_classes::EventClasses;
+use haystack_commands::locked::Locked;
+use haystack_commands::native::{Native, Plan};
+use haystack_commands::op::Op;
+use haystack_commands::protocol::{Limit, LimitError, Reply};
+use haystack_commands::pubsub::{Publication, add_post, mailbox, posting_database};
+use haystack_commands::script::Call;
+use haystack_commands::view::Need;
 use haystack_wire::Instant;
 use haystack_wire::database::Database;
 use haystack_wire::ids::{GroupId, LogIndex, Version};
@@ -24,16 +33,6 @@ use super::report::{Decline, Terms};
 use super::reservations::Reservation;
 use super::sizing::Sizing;
 use super::span::Span;
-use crate::commands::blocking::Attempt;
-use crate::commands::event_classes::EventClasses;
-use crate::commands::native::{Native, Plan};
-use crate::commands::op::Op;
-use crate::commands::pubsub::{Publication, add_post, mailbox, posting_database};
-use crate::commands::script::Call;
-use crate::commands::view::Need;
-use crate::locked::Locked;
-use crate::protocol::limit::{Limit, LimitError};
-use crate::protocol::reply::Reply;
 
 /// A message of up to this size waits to share a commit with the messages of other connections.
 const SHARED_MESSAGE_BYTES_MAX: usize = 1024;
@@ -117,7 +116,7 @@ pub(crate) enum Kind {
 /// Where a unit runs.
 #[derive(Debug)]
 pub(crate) enum Route {
-    /// Here or on another daemon, as [`Routes`](super::routes::Routes) chooses for each try.
+    /// Here or on another daemon, as `executor/routes.rs` chooses for each try.
     Open {
         /// A key of the partition whose leader should run the unit.
         anchor: Option<Box<Bytes>>,

@@ -25,18 +25,18 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use haystack_client_core::data::{Answer, Request};
+use haystack_commands::blocking::{Blocking, KeyState};
+use haystack_commands::limits::BLOCKED_KEY_BYTES;
 use haystack_wire::Instant;
 use haystack_wire::ids::LogIndex;
 use haystack_wire::message::data::{AwaitedKey, Query, Response, WAIT_KEYS_MAX};
 use haystack_wire::message::rows::Type;
 use haystack_wire::time::earliest;
 
-use super::backend::{Backend, ConnectionId, Failure, Owner};
+use super::backend::{Backend, ConnectionId, Failure, Outcome, Owner};
 use super::threads::AwaitedKeys;
 use crate::cache::Cache;
-use crate::commands::blocking::{Blocking, KeyState};
 use crate::id_map::IdMap;
-use crate::limits::BLOCKED_KEY_BYTES;
 
 /// How long a leader holds a query. A silent leader is noticed after this time.
 const WAIT_MS: usize = 500;
@@ -274,7 +274,7 @@ impl Waiters {
         }
     }
 
-    pub(crate) fn handle_answer(&mut self, now: Instant, query: u64, outcome: &Result<Answer, Failure>) {
+    pub(crate) fn handle_answer(&mut self, now: Instant, query: u64, outcome: &Outcome) {
         for (position, id) in (0..).zip(self.queries.swap_remove(&query).unwrap_or_default()) {
             let Some(line) = self.lines.get_mut(&id).filter(|line| line.query == Some(query)) else {
                 continue;

@@ -19,16 +19,16 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use haystack_client_core::data::{Answer, LargeCommit, Request};
+use haystack_client_core::data::{LargeCommit, Request};
+use haystack_commands::view::costs;
 use haystack_wire::Instant;
 use haystack_wire::message::data::{Action, Expiry, Op, Transaction};
 
 use super::Executor;
-use crate::commands::view::costs;
-use crate::execution::backend::{Backend, ConnectionId, Failure, Owner, too_much_data};
+use super::states::State;
+use crate::execution::backend::{Backend, ConnectionId, Failure, Outcome, Owner, too_much_data};
 use crate::execution::job::{check_key_count, fits_bulk_entry, removed_keys};
 use crate::execution::reservations::{RETRY_PERIOD, Wait, no_memory};
-use crate::execution::states::State;
 use crate::execution::unit::{Contention, Kind, Step, Unit};
 
 /// The longest time for which a unit tries to commit, however many conflicts it has.
@@ -39,7 +39,7 @@ const WRITTEN_KEY_BYTES: usize = 320;
 /// The least memory that a word of a write takes in the bulk lane, in addition to its request.
 pub(crate) const WRITTEN_WORD_BYTES: usize = costs::WRITTEN_ROW / 2;
 
-type Answers = Vec<(usize, Result<Answer, Failure>)>;
+type Answers = Vec<(usize, Outcome)>;
 
 #[derive(Debug, Default)]
 pub(crate) struct Bulk {

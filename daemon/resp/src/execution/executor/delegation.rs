@@ -6,8 +6,8 @@ use bytes::Bytes;
 use haystack_wire::message::rows::Type;
 
 use super::Executor;
+use super::states::State;
 use crate::execution::backend::{Backend, ConnectionId, Failure};
-use crate::execution::states::State;
 use crate::execution::unit::{Done, Route, Unit};
 
 /// A message between the executors of two threads. An owner has at most one unit, so their number is bounded.

@@ -13,9 +13,9 @@ use haystack_wire::message::data::{Action, Verdict};
 use haystack_wire::message::turn::CommitOptions;
 
 use super::Executor;
-use crate::execution::backend::{Backend, ConnectionId, Deadline, Failure, Owner};
+use super::states::State;
+use crate::execution::backend::{Backend, ConnectionId, Deadline, Failure, Outcome, Owner};
 use crate::execution::job::{check_key_count, removed_keys};
-use crate::execution::states::State;
 use crate::execution::unit::{Method, Unit};
 
 /// Larger replies to writes are acknowledged at once, so that commands such as `GETDEL` free memory without delay.
@@ -57,12 +57,7 @@ impl Executor {
         self.states.set(unit.owner, State::Direct(unit, op));
     }
 
-    pub(crate) fn handle_direct(
-        &mut self,
-        backend: &mut Backend,
-        owner: ConnectionId,
-        outcome: Result<Answer, Failure>,
-    ) {
+    pub(crate) fn handle_direct(&mut self, backend: &mut Backend, owner: ConnectionId, outcome: Outcome) {
         let Some(State::Direct(mut unit, _)) = self.states.take(owner) else { return };
         // News of a subscriber on another daemon may have arrived during the commit.
         unit.count_receivers(&mut backend.audience);
@@ -108,12 +103,7 @@ impl Executor {
         self.resume(backend);
     }
 
-    pub(crate) fn handle_reads(
-        &mut self,
-        backend: &mut Backend,
-        request: (u64, usize),
-        outcome: Result<Answer, Failure>,
-    ) {
+    pub(crate) fn handle_reads(&mut self, backend: &mut Backend, request: (u64, usize), outcome: Outcome) {
         let before = self.reads.bytes;
         let outcome = self.jobs.check_room(backend, before).and(outcome);
         let ended = self.reads.handle_answer(backend, request, outcome, &mut self.counts.lookups);

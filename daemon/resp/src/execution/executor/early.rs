@@ -21,9 +21,9 @@ use haystack_wire::message::chain::Predecessor;
 
 use super::Executor;
 use super::routing::{Next, Stage};
+use super::states::State;
 use crate::execution::backend::{Backend, ConnectionId};
 use crate::execution::sequences::Standing;
-use crate::execution::states::State;
 use crate::execution::unit::{Method, Name, Route, Unit};
 
 /// A direct unit has no condition on a version, so its predecessor needs no particular label.

@@ -2,13 +2,13 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use haystack_commands::limits::REQUEST_BYTES_MAX;
 use haystack_wire::Instant;
 
+use super::states::State;
 use super::{Ended, Executor};
 use crate::execution::backend::{Backend, ConnectionId, Failure};
-use crate::execution::states::State;
 use crate::execution::unit::{Done, Unit};
-use crate::limits::REQUEST_BYTES_MAX;
 
 /// A message between an executor and the bulk lane. Each owner has at most one unit, so their number is bounded.
 #[derive(Debug)]

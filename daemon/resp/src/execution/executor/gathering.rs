@@ -15,7 +15,7 @@
 
 use std::time::Duration;
 
-use haystack_instrument::mutated;
+use haystack_commands::op::Op;
 use haystack_wire::Instant;
 use haystack_wire::ids::GroupId;
 use haystack_wire::level::Feature;
@@ -24,11 +24,10 @@ use haystack_wire::sorted::SortedMap;
 use super::Executor;
 use super::batches::Batch;
 use super::jobs::Jobs;
+use super::states::State;
 use crate::IdMap;
-use crate::commands::op::Op;
 use crate::execution::backend::{Backend, ConnectionId};
 use crate::execution::job::is_contended;
-use crate::execution::states::State;
 use crate::execution::unit::{BATCH_UNITS_MAX, Step, Unit};
 
 /// A unit with more commands has enough work for a job of its own.
@@ -77,8 +76,7 @@ impl Executor {
             && unit.watches().is_empty()
             && unit.attempt().is_none()
             && unit.order.after.is_none()
-            && unit.uncertain_keys.is_empty()
-            && !mutated!(backend, CommitsUnshared);
+            && unit.uncertain_keys.is_empty();
         unit.for_each_key(|key, _| {
             is_plain = is_plain
                 && !self.jobs.chain.writes(key)

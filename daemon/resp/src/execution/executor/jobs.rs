@@ -3,22 +3,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use haystack_client_core::data::Answer;
-use haystack_instrument::mutated;
+use haystack_commands::protocol::Limit;
+use haystack_instrument::mutate;
 use haystack_wire::Instant;
 use haystack_wire::message::data::{Item, OpResult, UNCOMMITTED};
 
+use super::states::State;
 use super::{Delegation, Executor};
 use crate::IdMap;
 use crate::cache::Cache;
-use crate::execution::backend::{Backend, Failure, Owner, Reader};
+use crate::execution::backend::{Backend, Failure, Outcome, Owner, Reader};
 use crate::execution::chain::Chain;
-use crate::execution::evaluation::Evaluation;
-use crate::execution::job::{Context, Job, Progress, too_slow};
+use crate::execution::job::{Context, Evaluation, Job, Progress, too_slow};
 use crate::execution::sequences::Sequences;
-use crate::execution::states::State;
 use crate::execution::unit::{Route, Unit};
-use crate::protocol::limit::Limit;
 
 /// After a shared job has failed, its units run in batches that are this many times smaller.
 const BATCH_DIVISOR: usize = 4;
@@ -62,17 +60,8 @@ impl Jobs {
         backend: &'a mut Backend,
         id: u64,
     ) -> Option<(&'a mut Job, Context<'a>)> {
-        let now = backend.now;
-        Some((
-            self.running.get_mut(&id)?,
-            Context {
-                now,
-                backend,
-                contended: &mut self.contended,
-                chain: &mut self.chain,
-                sequences: &self.sequences,
-            },
-        ))
+        let Self { running, contended, chain, sequences, .. } = self;
+        Some((running.get_mut(&id)?, Context { now: backend.now, backend, contended, chain, sequences }))
     }
 }
 
@@ -97,12 +86,7 @@ impl Executor {
         }
     }
 
-    pub(crate) fn handle_job(
-        &mut self,
-        backend: &mut Backend,
-        (id, part): (u64, usize),
-        outcome: Result<Answer, Failure>,
-    ) {
+    pub(crate) fn handle_job(&mut self, backend: &mut Backend, (id, part): (u64, usize), outcome: Outcome) {
         if let Some(answers) = self.bulk.paused.get_mut(&id) {
             return answers.push((part, outcome));
         }
@@ -112,12 +96,7 @@ impl Executor {
 
     /// Ends a job at its commit point. Its first unit's keys stay busy until they are unlocked, since the next job would
     /// only wait for that. Meanwhile the answered clients return, and join that job instead of the one after it.
-    pub(crate) fn handle_decided(
-        &mut self,
-        backend: &mut Backend,
-        id: u64,
-        outcome: Result<Answer, Failure>,
-    ) {
+    pub(crate) fn handle_decided(&mut self, backend: &mut Backend, id: u64, outcome: Outcome) {
         let mut keys = Vec::new();
         if let Some(unit) =
             self.jobs.running.get(&id).map(|job| &job.units[0]).filter(|it| it.contention.is_queued)
@@ -222,11 +201,8 @@ impl Executor {
             let Some((job, mut cx)) = self.jobs.enter(backend, id) else { continue };
             job.tend_turn(&mut cx);
             if job.is_overdue(cx.now) {
-                self.end_job(
-                    backend,
-                    id,
-                    Some(Failure::timeout("it waited too long for scripts or earlier writes to finish")),
-                );
+                let failure = Failure::timeout("it waited too long for scripts or earlier writes to finish");
+                self.end_job(backend, id, Some(failure));
             } else if job.has_stragglers(cx.backend) {
                 self.advance(backend, id, Job::skip_stragglers);
             }
@@ -294,17 +270,13 @@ impl Executor {
                     self.queues.leave(&mut unit);
                     self.parking.park(backend, &mut self.states, unit)
                 }
-                (Some(Failure::Uncertain(_)), _)
-                    if has_receipt && mutated!(backend, UncertainUnitDeclined) =>
-                {
-                    self.finish(backend, unit, Err(Failure::Split))
-                }
                 (None, Some(Ok(done))) => self.finish(backend, unit, Ok(done)),
                 (None, Some(Err(error))) => self.fail(backend, unit, error.into()),
                 (None, None) => self.retry(backend, unit),
                 // Only units that wrote get the ticket. A failed SET NX or aborted EXEC would mistake the job's commit
                 // for its own success.
                 (Some(failure @ Failure::Uncertain(_)), _) if has_receipt || writers.contains(&at) => {
+                    mutate!(backend, UncertainUnitDeclined => let failure = if has_receipt { &Failure::Split } else { failure });
                     self.finish(backend, unit, Err(failure.clone()))
                 }
                 // One unit must neither fail the others nor shorten their timeouts.

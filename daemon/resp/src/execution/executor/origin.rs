@@ -21,19 +21,19 @@
 
 use bytes::Bytes;
 use haystack_client_core::data::{Answer, Request};
+use haystack_commands::op::Op;
+use haystack_commands::protocol::Reply;
+use haystack_commands::pubsub::{database_of_mailbox, mailbox};
 use haystack_instrument::mutated;
 use haystack_wire::database::Database;
 
 use super::Executor;
 use super::routing::Stage;
-use crate::commands::op::Op;
-use crate::commands::pubsub::{database_of_mailbox, mailbox};
-use crate::execution::backend::{Backend, ConnectionId, Failure, Owner, Reach, UncertainWrite};
+use super::states::State;
+use crate::execution::backend::{Backend, ConnectionId, Failure, Outcome, Owner, Reach, UncertainWrite};
 use crate::execution::payload::pack;
 use crate::execution::report::{Decline, Report, Results, Terms};
-use crate::execution::states::State;
 use crate::execution::unit::{Done, Route, Step, Unit};
-use crate::protocol::reply::Reply;
 
 /// A unit's timeout divided by this is kept for its report's way back, and for fencing it if none comes.
 const RETURN_SHARE: u32 = 8;
@@ -86,12 +86,7 @@ impl Executor {
         self.states.set(unit.owner, State::Forwarded(unit, Box::new(terms)));
     }
 
-    pub(crate) fn handle_report(
-        &mut self,
-        backend: &mut Backend,
-        owner: ConnectionId,
-        outcome: Result<Answer, Failure>,
-    ) {
+    pub(crate) fn handle_report(&mut self, backend: &mut Backend, owner: ConnectionId, outcome: Outcome) {
         let Some(State::Forwarded(unit, terms)) = self.states.take(owner) else { return };
         let report = match outcome {
             Ok(Answer::Forwarded(bytes)) => Report::decode(&bytes).ok_or(Failure::Uncertain(None)),

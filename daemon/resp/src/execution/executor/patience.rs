@@ -19,8 +19,8 @@ use haystack_wire::slot::slot_of;
 use haystack_wire::sorted::SortedMap;
 
 use super::Executor;
-use crate::execution::backend::{Backend, Failure, Owner};
-use crate::execution::states::State;
+use super::states::State;
+use crate::execution::backend::{Backend, Outcome, Owner};
 use crate::execution::unit::Unit;
 
 /// A unit is late after its time divided by this.
@@ -67,7 +67,7 @@ fn add_partitions(backend: &Backend, unit: &Unit, partitions: &mut SortedMap<Gro
 }
 
 impl Activity {
-    pub(crate) fn handle_answer(&mut self, now: Instant, group: GroupId, outcome: &Result<Answer, Failure>) {
+    pub(crate) fn handle_answer(&mut self, now: Instant, group: GroupId, outcome: &Outcome) {
         if let Ok(Answer::Response(Response::Count(count))) = outcome {
             let (answers_until, is_active_until) = self.answers.entry(group).or_default();
             *answers_until = now + ANSWER_TIME;

@@ -3,17 +3,17 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use haystack_instrument::mutated;
+use haystack_commands::protocol::Limit;
+use haystack_commands::script::Hash;
+use haystack_instrument::mutate;
 use haystack_wire::message::forward::Forwarded;
 
 use super::Executor;
 use crate::cache::Cache;
-use crate::commands::script::Hash;
 use crate::execution::backend::{Backend, Failure};
 use crate::execution::payload::unpack;
 use crate::execution::report::{Decline, Report};
-use crate::execution::unit::{Kind, Remote, Route, Unit};
-use crate::protocol::limit::Limit;
+use crate::execution::unit::{Remote, Route, Unit};
 
 #[derive(Debug, Default)]
 pub(crate) struct RemoteUnits {
@@ -31,33 +31,23 @@ impl Executor {
         backend: &mut Backend,
         Forwarded { handle, number, payload, .. }: Forwarded,
     ) {
-        let unpacked =
-            unpack(backend.now, self.next_owner(backend), &payload, &mut self.remote_units.sources).and_then(
-                |(unit, terms)| {
-                    if !backend.forwards() || terms.redelivers != backend.redelivers {
-                        Err(Decline::Incompatible)
-                    } else if terms.classes != backend.audience.classes() {
-                        // One of the daemons has not read the new setting yet.
-                        Err(Decline::Other)
-                    } else {
-                        Ok((unit, terms))
-                    }
-                },
-            );
-        match unpacked {
-            Ok((mut unit, terms)) => {
-                if let Kind::Atomic(watches) = &mut unit.kind {
-                    watches.retain(|_| !mutated!(backend, WatchForwarded));
-                }
+        let owner = self.next_owner(backend);
+        let reason = match unpack(backend.now, owner, &payload, &mut self.remote_units.sources) {
+            Err(reason) => reason,
+            Ok((_, terms)) if !backend.forwards() || terms.redelivers != backend.redelivers => {
+                Decline::Incompatible
+            }
+            // One of the daemons has not read the new setting yet.
+            Ok((_, terms)) if terms.classes != backend.audience.classes() => Decline::Other,
+            Ok((unit, terms)) => {
+                mutate!(backend, WatchForwarded => let unit = super::mutations::without_watches(unit));
                 self.remote_units.count += 1;
                 let remote =
                     Remote { handle, number, terms, report: None, has_receipt: false, decline: None };
-                self.submit(backend, Unit { route: Route::Remote(Box::new(remote)), ..unit });
+                return self.submit(backend, Unit { route: Route::Remote(Box::new(remote)), ..unit });
             }
-            Err(reason) => {
-                self.remote_units.reports.push_back((handle, Some(Report::Declined(reason).encode())))
-            }
-        }
+        };
+        self.remote_units.reports.push_back((handle, Some(Report::Declined(reason).encode())));
     }
 }
 

@@ -4,16 +4,15 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use haystack_client_core::data::Answer;
 use haystack_instrument::mutated;
 use haystack_wire::Instant;
 use haystack_wire::level::Feature;
 
 use super::Executor;
-use crate::execution::backend::{Backend, ConnectionId, Deadline, Failure, Reader};
+use super::states::{Probed, State};
+use crate::execution::backend::{Backend, ConnectionId, Deadline, Failure, Outcome, Reader};
 use crate::execution::job::is_contended;
 use crate::execution::snapshot::{Mode, Round, Wants};
-use crate::execution::states::{Probed, State};
 use crate::execution::unit::{Kind, Method, Name, Route, Unit};
 
 /// How much longer than usual a unit waits for its anchor to answer, before it runs here instead.
@@ -177,7 +176,7 @@ impl Executor {
         &mut self,
         backend: &mut Backend,
         (owner, id, part): (ConnectionId, u64, usize),
-        outcome: Result<Answer, Failure>,
+        outcome: Outcome,
     ) {
         let Some(State::Probing(_, probed, round)) = self.states.all.get_mut(&owner) else { return };
         if round.reader != Reader::Probe(owner, id) {

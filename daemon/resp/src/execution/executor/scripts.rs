@@ -4,15 +4,15 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use haystack_commands::protocol::{Limit, LimitError};
+use haystack_commands::script::{Batch, BatchId, Demand, Outcomes, Supply};
 use haystack_memory::Budget;
 use haystack_wire::Instant;
 
 use super::Executor;
-use crate::commands::script::{Batch, BatchId, Demand, Outcomes, Supply};
 use crate::execution::backend::Backend;
 use crate::execution::job::Progress;
 use crate::execution::reservations::no_memory;
-use crate::protocol::limit::{Limit, LimitError};
 
 /// The most demands of one batch, whose other scripts wait meanwhile. They take about 20 ms on an idle host.
 const DEMANDS_MAX: u32 = 512;
@@ -83,13 +83,13 @@ impl Executor {
             && let Some(id) = self.scripts.waiting.pop_front()
         {
             let Some(job) = self.jobs.running.get_mut(&id) else { continue };
-            if job.is_suspect && !parts.is_empty() {
+            if job.fallbacks.is_suspect && !parts.is_empty() {
                 self.scripts.waiting.push_front(id);
             } else {
                 let may_demand = self.scripts.demands_paused_until <= now && parts.len() < DEMANDING_JOBS_MAX;
                 parts.push((id, job.add_scripts(&mut batch, now, unix_ms, may_demand)));
             }
-            if job.is_suspect {
+            if job.fallbacks.is_suspect {
                 break;
             }
         }
@@ -99,7 +99,7 @@ impl Executor {
     /// Each job has an interpreter to itself, and makes no demands: guesses find many keys faster.
     ///
     /// A job reserves its allowance only here, when an interpreter is free, so a queue of slow scripts holds no memory
-    /// (daemon/resp/src/commands/script/allowance.rs).
+    /// (daemon/commands/src/script/allowance.rs).
     fn next_bulk_scripts(
         &mut self,
         backend: &mut Backend,
@@ -172,7 +172,7 @@ impl Executor {
         let mut unstarted = Vec::new();
         for (id, count) in parts {
             let own: Vec<_> = outcomes.by_ref().take(count).collect();
-            let is_final = self.jobs.running.get(&id).is_some_and(|job| job.is_suspect);
+            let is_final = self.jobs.running.get(&id).is_some_and(|job| job.fallbacks.is_suspect);
             let is_aborted = |outcome: &Result<_, LimitError>| {
                 outcome.as_ref().is_err_and(|error| !error.moves_to_bulk_lane(&backend.limits))
             };
@@ -180,7 +180,7 @@ impl Executor {
             if !own.is_empty() {
                 self.advance(backend, id, |job, cx| job.handle_scripts(cx, own, count));
             } else if let Some(job) = self.jobs.running.get_mut(&id) {
-                job.is_suspect |= is_suspect;
+                job.fallbacks.is_suspect |= is_suspect;
                 unstarted.push(id);
             }
         }

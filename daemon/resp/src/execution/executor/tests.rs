@@ -3,18 +3,19 @@
 use bytes::Bytes;
 use haystack_client_core::data::Answer;
 use haystack_client_core::{Client, Config};
+use haystack_commands::blocking::{Attempt, Blocking, KeyState};
+use haystack_commands::context::Context;
+use haystack_commands::limits::{Limits, TIMEOUT};
+use haystack_commands::op::Op;
+use haystack_commands::table::{self, Command};
 use haystack_wire::level::Feature;
 use haystack_wire::message::data::{Item, Observed, OpResult, Response, UNCOMMITTED, Verdict};
 use haystack_wire::rng::Rng;
 
 use super::*;
-use crate::commands::blocking::{Attempt, Blocking, KeyState};
-use crate::commands::context::Context;
-use crate::commands::op::Op;
-use crate::commands::table::{self, Command};
+use crate::execution::backend::Outcome;
 use crate::execution::report::{Decline, Report};
 use crate::execution::unit::{Kind, Step};
-use crate::limits::{Limits, TIMEOUT};
 
 const NOW: Instant = Instant::ZERO;
 const OWNER: ConnectionId = ConnectionId(1);
@@ -38,12 +39,12 @@ fn unit(lines: &'static str) -> Unit {
     Unit { kind, ..Unit::new(OWNER, steps, NOW + TIMEOUT) }
 }
 
-fn absent(count: usize) -> Result<Answer, Failure> {
+fn absent(count: usize) -> Outcome {
     let keys = vec![Observed::Absent { unset_from: Default::default() }; count];
     Ok(Answer::Response(Response::Observed { at: Default::default(), keys }))
 }
 
-fn executed(results: Vec<OpResult>) -> Result<Answer, Failure> {
+fn executed(results: Vec<OpResult>) -> Outcome {
     Ok(Answer::Executed { at: UNCOMMITTED, verdict: Verdict::Then(results) })
 }
 

@@ -1,19 +1,19 @@
 //! What a job does differently in the bulk lane: its turn and its commit (docs/internals/redis.md#the-bulk-lane).
 
 use haystack_client_core::data::{Answer, LargeCommit, Request};
+use haystack_commands::limits::{Limits, Policy};
+use haystack_commands::protocol::Limit;
 use haystack_wire::codec::Encode as _;
 use haystack_wire::message::client::VALUE_LIMIT;
 use haystack_wire::message::data::{Action, Op, Response, Transaction};
 use haystack_wire::message::patch::{PATCHED_BYTES_MAX, Patch};
 use haystack_wire::message::rows::{Found, ROW_BYTES_MAX};
 
+use super::evaluation::Evaluation;
 use super::{Context, Job, Phase, Progress, Purpose};
-use crate::execution::backend::{Failure, Owner, Reader};
-use crate::execution::evaluation::Evaluation;
+use crate::execution::backend::{Failure, Outcome, Owner, Reader};
 use crate::execution::snapshot::Mode;
 use crate::execution::unit::Unit;
-use crate::limits::{Limits, Policy};
-use crate::protocol::limit::Limit;
 
 /// The most bytes in an ordinary commit of the bulk lane. The rest of a log entry is left for the states of other partitions' keys.
 const ENTRY_BYTES_MAX: usize = 2 << 20;
@@ -50,33 +50,28 @@ impl Job {
 
     pub(super) fn prepare_bulk(&mut self) {
         // No leader checks a large commit for claims.
-        self.searches_claims = true;
+        self.fallbacks.searches_claims = true;
         self.estimate_memory();
         // The ordinary lane has run the script without guesses, so another timeout needs no second run to be final.
-        self.is_suspect = self.units[0].bulk().is_some_and(|it| it.exceeded == Some(Limit::ScriptTime));
+        self.fallbacks.is_suspect =
+            self.units[0].bulk().is_some_and(|it| it.exceeded == Some(Limit::ScriptTime));
     }
 
     /// Reads again, with a turn on all known keys. An earlier turn is kept, so that no writer gets in between.
     pub(super) fn take_renewable_turn(&mut self, cx: &mut Context<'_>) -> Progress {
         let turn = self.turn.id.unwrap_or_else(|| cx.backend.rng.below(u64::MAX));
         self.evaluation = Evaluation::default();
-        self.memory.read_rows = 0;
         // If pins do not suffice, the next turn lasts until the job ends.
-        self.is_pinned = self.turn.count == 0 && !self.units.iter().any(Unit::writes);
+        self.attempt.is_pinned = self.turn.count == 0 && !self.units.iter().any(Unit::writes);
         self.turn.count += 1;
         self.read(cx, Mode::Renewable { turn })
     }
 
-    pub(super) fn note_bulk_answer(
-        &mut self,
-        cx: &Context<'_>,
-        part: usize,
-        outcome: &Result<Answer, Failure>,
-    ) {
+    pub(super) fn note_bulk_answer(&mut self, cx: &Context<'_>, part: usize, outcome: &Outcome) {
         self.turn.silent_since = None;
         if let Ok(Answer::Response(Response::Fetched { excerpts, .. })) = outcome {
             let rows = |found: &Found| if let Found::Rows { rows, .. } = found { rows.len() } else { 1 };
-            self.memory.read_rows += excerpts.iter().flat_map(|it| &it.found).map(rows).sum::<usize>();
+            self.attempt.read_rows += excerpts.iter().flat_map(|it| &it.found).map(rows).sum::<usize>();
         }
         if let (Phase::Reading(round, Purpose::Start), Ok(_)) = (&self.phase, outcome)
             && let Some(key) = round.key_of(part).filter(|_| self.turn.is_held())
@@ -92,8 +87,7 @@ impl Job {
     /// Evaluates the unit again, so that it copies the collections that it would have moved.
     pub(super) fn copy_instead(&mut self, cx: &mut Context<'_>) -> Result<Progress, Failure> {
         self.inputs.limits.allows_moves = false;
-        self.evaluation.repeat(&self.inputs, false);
-        self.evaluate(cx)
+        self.repeat_pass(cx)
     }
 
     /// A renewable turn may share keys with another. Only large commits ignore turns, so that one of the two succeeds.

@@ -13,7 +13,6 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use haystack_client_core::data::Answer;
 use haystack_wire::claims::claims_tag;
 use haystack_wire::database::CLAIMS_PREFIX;
 use haystack_wire::ids::Slot;
@@ -23,7 +22,7 @@ use haystack_wire::message::data::{Action, Expiry, Listed, Op, Transaction};
 use haystack_wire::slot::slot_of;
 
 use super::{Context, Job, Phase, Progress, check_key_count};
-use crate::execution::backend::{Failure, Owner, Reader};
+use crate::execution::backend::{Failure, Outcome, Owner, Reader};
 use crate::execution::claim_pages::ClaimPage;
 
 /// The keys that a native transaction removes, at once or by a deadline. A string without a deadline needs no check: no
@@ -57,7 +56,7 @@ impl Job {
         self.evaluation
             .view
             .keys_with_claim_changes()
-            .filter(|_| !self.searches_claims)
+            .filter(|_| !self.fallbacks.searches_claims)
             .fold(KeyFilter::default(), |filter, key| filter.with(key))
     }
 
@@ -68,13 +67,13 @@ impl Job {
             return Ok(self.abandon());
         }
         // Unlike the leader's check of a commit, a search does not see pending entries.
-        if self.link.has_predecessors() {
+        if self.attempt.link.has_predecessors() {
             return self.await_predecessors(cx);
         }
         // If nothing is found, the job must still check that no element has returned since its read. A turn has
         // kept returns out, and checking again after it could go on forever.
-        self.is_atomic &= self.turn.count > 0;
-        self.searches_claims = true;
+        self.attempt.is_atomic &= self.turn.count > 0;
+        self.fallbacks.searches_claims = true;
         let slots = self.evaluation.view.keys_with_claim_changes().map(|key| slot_of(key)).collect();
         self.continue_search(cx, Box::new(ClaimSearch { slots, ..ClaimSearch::default() }))
     }
@@ -110,7 +109,7 @@ impl Job {
         let request = ClaimPage::request(slots, prefix, after);
         cx.backend.submit(Owner::Part(Reader::Job(self.id), 0), request, self.deadline);
         self.phase = Phase::Searching(search);
-        self.supplement_start = cx.now;
+        self.attempt.supplement_start = cx.now;
         Ok(Progress::Waits)
     }
 
@@ -118,7 +117,7 @@ impl Job {
         &mut self,
         cx: &mut Context<'_>,
         mut search: Box<ClaimSearch>,
-        outcome: Result<Answer, Failure>,
+        outcome: Outcome,
     ) -> Result<Progress, Failure> {
         match outcome {
             Ok(answer) => {

@@ -20,21 +20,21 @@
 //! after a collision, or after the leader has loaded a snapshot or checkpoint.
 
 use bytes::Bytes;
-use haystack_client_core::data::{Absences, Answer, Request, Riders};
-use haystack_instrument::mutated;
+use haystack_client_core::data::{Absences, Answer, Riders};
+use haystack_commands::limits::DELIVERED_ENTRIES_WHEN_FULL;
+use haystack_commands::protocol::Limit;
+use haystack_commands::pubsub::{add_post, database_of_mailbox};
+use haystack_instrument::{mutate, mutated};
 use haystack_wire::level::Feature;
-use haystack_wire::message::data::{Op, Test, Transaction, UNCOMMITTED, Verdict};
+use haystack_wire::message::data::{Op, Transaction, Verdict};
 use haystack_wire::message::turn::CommitOptions;
 
 use super::bulk::fits_entry;
 use super::receipts::receipts;
 use super::{Context, Job, Phase, Progress, Purpose};
-use crate::commands::pubsub::{add_post, database_of_mailbox};
-use crate::execution::backend::{Failure, Owner, Reader};
+use crate::execution::backend::{Failure, Outcome, Owner, Reader};
 use crate::execution::snapshot::{Mode, Round, Seen, Wants};
 use crate::execution::unit::{Done, Unit};
-use crate::limits::DELIVERED_ENTRIES_WHEN_FULL;
-use crate::protocol::limit::Limit;
 
 impl Job {
     /// Ends a pass. Unless it has missed data, commits its writes, or validates its reads if it has no writes.
@@ -68,18 +68,18 @@ impl Job {
         }
         if self.inputs.outbox.count_receivers(&view.outbox, |channel| cx.backend.audience.receivers(channel))
         {
-            self.evaluation.repeat(&self.inputs, false);
-            return self.evaluate(cx);
+            return self.repeat_pass(cx);
         }
         self.record_reads();
         if !self.write_reports(cx) {
             return Ok(self.abandon());
         }
-        if self.searches_claims && self.evaluation.view.keys_with_claim_changes().next().is_some() {
+        if self.fallbacks.searches_claims && self.evaluation.view.keys_with_claim_changes().next().is_some() {
             return self.search_claims(cx);
         }
-        let mut then = self.take_changes();
-        crate::execution::mutations::omit_rows(cx.backend, &mut then);
+        let then = self.take_changes();
+        mutate!(cx.backend, DeliveryNotPending => let then = super::mutations::omit_pending(then, true));
+        mutate!(cx.backend, AcknowledgedEntryKept => let then = super::mutations::omit_pending(then, false));
         // Without a commit, no leader would report claims.
         if then.is_empty() && self.evaluation.view.keys_with_claim_changes().next().is_some() {
             return self.search_claims(cx);
@@ -107,40 +107,34 @@ impl Job {
             return Ok(progress);
         }
         let publishes = !self.evaluation.view.outbox.publications.is_empty();
-        let answers_early = self.link.has_predecessors() && mutated!(cx.backend, ChainAnswersEarly);
         // A parked pop answers nobody, and runs again if its keys are not empty after all.
         let is_silent =
             self.units.iter().all(Unit::must_park) && self.evaluation.results.len() == self.units.len();
-        if then.is_empty() && !publishes && (self.is_atomic || is_silent || answers_early) {
-            return Ok(Progress::Done);
-        }
-        // Behind predecessors, a commit of the conditions alone validates the reads, and lets the next job start.
-        if then.is_empty() && !publishes && !self.link.has_predecessors() {
-            return Ok(self.begin_round(
-                cx,
-                Mode::Confirmed,
-                Wants::versions_of(self.inputs.seen.keys()),
-                Purpose::Validate,
-            ));
+        if then.is_empty() && !publishes {
+            if self.attempt.is_atomic || is_silent {
+                return Ok(Progress::Done);
+            }
+            // Behind predecessors, a commit of the conditions alone validates the reads, and lets the next job start.
+            if !self.attempt.link.has_predecessors() {
+                let wants = Wants::versions_of(self.inputs.seen.keys());
+                return Ok(self.begin_round(cx, Mode::Confirmed, wants, Purpose::Validate));
+            }
+            mutate!(cx.backend, ChainAnswersEarly => return Ok(Progress::Done));
         }
         if !self.policy().commits_in_parts && !fits_entry(&then, &self.inputs.limits) {
             return Err(Failure::too_large(&self.inputs.limits));
         }
-        let mut conditions = self.inputs.conditions();
-        if self.turn.is_held() && mutated!(cx.backend, TurnReplacesValidation) {
-            conditions.clear();
-        } else if mutated!(cx.backend, DiscoveredKeyUnchecked) {
-            conditions.retain(|condition| !self.inputs.discovered.contains(&condition.key));
-        } else if mutated!(cx.backend, ChainVersionUnchecked) {
-            conditions.retain(|it| !matches!(it.test, Test::Version(at) if at.group == UNCOMMITTED.group));
-        }
+        let conditions = self.inputs.conditions();
+        mutate!(cx.backend, TurnReplacesValidation => let conditions = self.omit_during_turn(conditions));
+        mutate!(cx.backend, DiscoveredKeyUnchecked => let conditions = self.omit_discovered(conditions));
+        mutate!(cx.backend, ChainVersionUnchecked => let conditions = Self::omit_chained(conditions));
         let transaction = Transaction { conditions, then, otherwise: Vec::new() };
         if publishes {
             self.commit_and_post(cx, transaction)
         } else if !cx.backend.level.has(Feature::Collections)
             && let Some(compact) = self.compact(&transaction)
         {
-            self.is_compact = true;
+            self.attempt.is_compact = true;
             self.submit(cx, compact)
         } else {
             self.submit(cx, transaction)
@@ -164,26 +158,17 @@ impl Job {
         {
             return Err(Failure::Unmergeable);
         }
-        if mutated!(cx.backend, PublishBeforeCommit)
-            && let Some(Op { key, action }) = transaction.then.pop()
-        {
-            let request = Request::Transaction(Transaction::single(key, action));
-            let _ = cx.backend.client.submit_data(cx.now, request, self.deadline.attempt);
-        }
+        mutate!(cx.backend, PublishBeforeCommit => self.post_separately(cx, &mut transaction));
         let group = |key: &Bytes| cx.backend.partition(key);
         if let Some((mailbox, ..)) = transaction.post()
             && let Some(home) = cx.backend.silent_partition(mailbox)
             && self.inputs.needs.keys().any(|key| group(key) != Some(home))
         {
-            if self.link.has_predecessors() {
+            if self.attempt.link.has_predecessors() {
                 return self.await_predecessors(cx);
             }
-            return Ok(self.begin_round(
-                cx,
-                Mode::Confirmed,
-                Wants::versions_of([mailbox]),
-                Purpose::Probe(transaction),
-            ));
+            let wants = Wants::versions_of([mailbox]);
+            return Ok(self.begin_round(cx, Mode::Confirmed, wants, Purpose::Probe(transaction)));
         }
         self.submit(cx, transaction)
     }
@@ -207,10 +192,10 @@ impl Job {
             return Ok(self.submit_large(cx, transaction));
         }
         let is_chainable = self.is_chainable(cx, &transaction);
-        if self.is_gathered && (!is_chainable || self.link.has_predecessors()) {
+        if self.is_gathered && (!is_chainable || self.attempt.link.has_predecessors()) {
             return Ok(self.abandon());
         }
-        let Some(after) = self.link.name_predecessors(cx, is_chainable) else {
+        let Some(after) = self.attempt.link.name_predecessors(cx, is_chainable) else {
             return self.await_predecessors(cx);
         };
         let options = CommitOptions {
@@ -225,19 +210,20 @@ impl Job {
             unclaimed: self.assumed_unclaimed(),
             ..CommitOptions::default()
         };
-        let is_unguarded = self.is_unguarded || mutated!(cx.backend, WatchUnguarded);
         let Some(receipts) = receipts(&mut self.units, cx, &mut transaction) else {
             return Ok(self.abandon());
         };
         let mut riders = Riders::default();
         riders.after = after;
         riders.is_tentative = self.is_gathered && !mutated!(cx.backend, SharedCommitWaits);
-        riders.absences = if is_unguarded { Absences::new() } else { self.absences() };
+        if !self.fallbacks.is_unguarded && !mutated!(cx.backend, WatchUnguarded) {
+            riders.absences = self.absences();
+        }
         // With a list of receipts, the commit does not wait for other partitions' keys, and the job takes a turn instead.
         let may_yield = cx.backend.forwards() && riders.absences.is_empty();
         riders.receipts = (may_yield || !receipts.is_empty()).then_some(receipts);
         let owner = Owner::Part(Reader::Job(self.id), 0);
-        let is_overwrite = self.found_store_full && self.inputs.only_overwrites(&transaction.then);
+        let is_overwrite = self.fallbacks.found_store_full && self.inputs.only_overwrites(&transaction.then);
         let riders = (riders != Riders::default()).then(|| Box::new(riders));
         let op = cx.backend.commit(owner, transaction, (options, is_overwrite), riders, self.deadline);
         self.phase = Phase::Committing;
@@ -248,13 +234,13 @@ impl Job {
     pub(super) fn on_committed(
         &mut self,
         cx: &mut Context<'_>,
-        outcome: Result<Answer, Failure>,
+        outcome: Outcome,
     ) -> Result<Progress, Failure> {
         if outcome.as_ref().is_err_and(Failure::is_level_too_low)
-            && !self.is_unguarded
+            && !self.fallbacks.is_unguarded
             && !self.absences().is_empty()
         {
-            self.is_unguarded = true;
+            self.fallbacks.is_unguarded = true;
             return Ok(self.take_turn(cx));
         }
         // A split has separated the keys of a move.
@@ -262,18 +248,17 @@ impl Job {
             return self.copy_instead(cx);
         }
         if matches!(&outcome, Err(Failure::Refused(error)) if error.limit == Limit::StoreFull)
-            && !self.found_store_full
+            && !self.fallbacks.found_store_full
             && !self.is_merged()
             && let changes = self.changes()
             && (changes.iter().any(|op| self.inputs.is_of_groups(op))
                 || self.inputs.only_overwrites(&changes))
         {
             // A refusal has no effect, so the commands can run again, with shorter deliveries and their exact growth.
-            self.found_store_full = true;
+            self.fallbacks.found_store_full = true;
             let delivered = &mut self.inputs.limits.delivered_entries;
             *delivered = DELIVERED_ENTRIES_WHEN_FULL.min(*delivered);
-            self.evaluation.repeat(&self.inputs, false);
-            return self.evaluate(cx);
+            return self.repeat_pass(cx);
         }
         match outcome? {
             // Leaders refuse a merged commit like a failed guard, which is unlikely during a turn.
@@ -294,16 +279,13 @@ impl Job {
                 Err(Failure::too_large(&self.inputs.limits))
             }
             Answer::Executed { verdict: Verdict::Otherwise(fenced), .. } if !fenced.is_empty() => {
-                Ok(if mutated!(cx.backend, FencedCommitReported) {
-                    Progress::Done
-                } else {
-                    self.on_fenced(&fenced)
-                })
+                mutate!(cx.backend, FencedCommitReported => return Ok(Progress::Done));
+                Ok(self.on_fenced(&fenced))
             }
             Answer::Executed { at, verdict } => {
                 // The commit has ended the turn in every partition, unless it was a large one.
                 self.turn.id = self.turn.id.filter(|_| self.policy().renews_turns);
-                let is_compact = std::mem::take(&mut self.is_compact);
+                let is_compact = std::mem::take(&mut self.attempt.is_compact);
                 if let Verdict::Then(results) = verdict {
                     if is_compact {
                         self.take_compact_results(&results);

@@ -8,10 +8,10 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use haystack_commands::op::Op;
 use haystack_wire::message::data::{Action, LEVEL_3_OPERATIONS_MAX, OpResult, Transaction};
 
 use super::Job;
-use crate::commands::op::Op;
 use crate::execution::unit::{Done, Step};
 
 /// The native transaction of some commands without its `Get` operations, and the keys of those.

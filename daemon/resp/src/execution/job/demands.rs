@@ -13,15 +13,14 @@
 //! Whatever is unusual about a demand, the job declines it. The script then guesses, and the end of the pass handles the miss.
 
 use bytes::Bytes;
-use haystack_client_core::data::Answer;
+use haystack_commands::script::{Demand, Supply};
+use haystack_commands::view::{Misses, Needs};
 use haystack_instrument::mutated;
 
 use super::passes::read_rows_ahead;
 use super::read_ahead::keys_ahead;
 use super::{Context, Job, Phase, is_contended};
-use crate::commands::script::{Demand, Supply};
-use crate::commands::view::{Misses, Needs};
-use crate::execution::backend::{Backend, Failure, Reader};
+use crate::execution::backend::{Backend, Outcome, Reader};
 use crate::execution::snapshot::{Mode, Round, Seen};
 
 /// The demands of one script in the first pass. Each pass doubles them.
@@ -38,10 +37,10 @@ impl Job {
     /// How many demands a script of this pass may make.
     pub(super) fn demands_allowed(&self) -> u32 {
         // A listing must not show a key that the script then finds deleted, so its keys are read between passes.
-        let is_allowed = !self.is_suspect
+        let is_allowed = !self.fallbacks.is_suspect
             && self.inputs.listings.is_empty()
             && self.units.iter().all(|unit| unit.uncertain_keys.is_empty() && unit.guessed_failure.is_none());
-        if is_allowed { DEMANDS_MIN << self.passes.min(DOUBLINGS_MAX) } else { 0 }
+        if is_allowed { DEMANDS_MIN << self.attempt.passes.min(DOUBLINGS_MAX) } else { 0 }
     }
 
     /// Starts the read for a demand, unless the job declines it.
@@ -69,7 +68,7 @@ impl Job {
         let later: Vec<_> = calls.filter(|it| it.hash == call.hash).collect();
         let mut ahead = keys_ahead(&self.inputs, &needs, (script, call), &later);
         ahead.retain(|key, _| !view.has(key) && !is_hot(key) && is_local(cx.backend, key));
-        read_rows_ahead(&mut needs, self.passes + self.supplies + 1, later.len() as u32);
+        read_rows_ahead(&mut needs, self.attempt.passes + self.attempt.supplies + 1, later.len() as u32);
         ahead.append(&mut needs);
         (self.inputs.needs.len() + ahead.len() <= self.inputs.limits.probed_keys).then_some(ahead)
     }
@@ -79,7 +78,7 @@ impl Job {
         cx: &mut Context<'_>,
         (mut round, needs): (Round, Needs),
         part: usize,
-        outcome: Result<Answer, Failure>,
+        outcome: Outcome,
     ) {
         if round.handle_answer(cx.backend, part, outcome).is_err()
             || self.read_bytes + round.bytes > self.inputs.limits.result_bytes
@@ -108,13 +107,13 @@ impl Job {
             supply.add(key, seen.clone().into_entry(), seen.collection.as_ref(), need.value);
             self.read_bytes += key.len() + seen.bytes();
         }
-        self.is_atomic &= needs.keys().all(|key| self.inputs.needs.contains_key(key))
+        self.attempt.is_atomic &= needs.keys().all(|key| self.inputs.needs.contains_key(key))
             || mutated!(cx.backend, SupplyUnvalidated);
         self.note_first_missed(&needs);
         self.inputs.supplement(&Misses { needs, ..Misses::default() }, round.seen);
         self.evaluation.view.take_supply(supply.clone());
         self.phase = Phase::Supplied(supply);
-        self.supplies += 1;
+        self.attempt.supplies += 1;
     }
 
     /// Ends a suspension. A read that is still in flight is given up.
@@ -124,7 +123,7 @@ impl Job {
         }
         // The first scripts read for the later ones. If that used up the job's time, the next job would repeat the reads.
         if self.evaluation.position() == (0, 0) {
-            self.evaluation_start = backend.now;
+            self.attempt.pass_start = backend.now;
         }
         if let Phase::Supplied(supply) = std::mem::take(&mut self.phase) { supply } else { Supply::default() }
     }

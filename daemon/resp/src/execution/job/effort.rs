@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
+use haystack_commands::limits::{SCRIPT_STEP_TIME, SCRIPT_STEPS_MAX, SCRIPT_TIME_MAX};
 use haystack_wire::Instant;
-
-use crate::limits::{SCRIPT_STEP_TIME, SCRIPT_STEPS_MAX, SCRIPT_TIME_MAX};
 
 /// A read that takes longer than this is waiting for a lock or a leader.
 const READ_TIME_MAX: Duration = Duration::from_millis(50);
@@ -51,8 +50,9 @@ impl Effort {
 
 #[cfg(test)]
 mod tests {
+    use haystack_commands::limits::TIMEOUT;
+
     use super::*;
-    use crate::limits::TIMEOUT;
 
     #[test]
     fn many_quick_steps_fill_a_timeout_but_one_stalled_step_does_not() {

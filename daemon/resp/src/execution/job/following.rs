@@ -5,14 +5,14 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use haystack_client_core::OpId;
 use haystack_client_core::data::Answer;
-use haystack_instrument::mutated;
+use haystack_instrument::{mutate, mutated};
 use haystack_wire::ids::Version;
 use haystack_wire::level::Feature;
 use haystack_wire::message::chain::{PREDECESSORS_MAX, Predecessor};
 use haystack_wire::message::data::{Transaction, UNCOMMITTED, Verdict};
 
 use super::{Context, Job, Phase, Progress};
-use crate::execution::backend::Failure;
+use crate::execution::backend::{Failure, Outcome};
 use crate::execution::chain::News;
 use crate::execution::sequences::{Standing, completes};
 use crate::execution::snapshot::Seen;
@@ -72,12 +72,10 @@ impl Job {
     /// those units has neither such a commit nor its result.
     pub(super) fn follow_earlier_units(&mut self, cx: &mut Context<'_>) -> bool {
         for earlier in self.units.iter().filter_map(|unit| unit.order.after) {
-            if cx.chain.completes(earlier) && mutated!(cx.backend, EarlyUnitUnchained) {
-                continue;
-            }
+            mutate!(cx.backend, EarlyUnitUnchained => if cx.chain.completes(earlier) { continue });
             if let Some(predecessor) = cx.chain.follow_unit(earlier, self.id) {
-                self.link.predecessors.insert(predecessor);
-                self.link.is_early = true;
+                self.attempt.link.predecessors.insert(predecessor);
+                self.attempt.link.is_early = true;
             } else if !matches!(cx.sequences.standing(earlier), Standing::Completed) {
                 return false;
             }
@@ -96,18 +94,17 @@ impl Job {
         }
         // Over an earlier read, a write that precedes a `WATCH` would seem to follow it.
         let watched_at = self.units.iter().flat_map(Unit::watches).map(|watch| watch.at).max();
-        let mixes_versions = mutated!(cx.backend, ChainMixesVersions);
         let mut has_writes = false;
         for (key, seen) in read.filter(|(_, seen)| Some(seen.at) >= watched_at) {
             let bytes = seen.bytes();
-            if let Some(writer) = cx.chain.lay_over(self.id, key, seen, mixes_versions) {
+            if let Some(writer) = cx.chain.lay_over(cx.backend, self.id, key, seen) {
                 self.read_bytes += seen.bytes().saturating_sub(bytes);
-                self.link.predecessors.insert(writer);
+                self.attempt.link.predecessors.insert(writer);
                 has_writes = true;
             }
         }
-        self.link.has_placeholders |= has_writes;
-        self.is_atomic &= !has_writes;
+        self.attempt.link.has_placeholders |= has_writes;
+        self.attempt.is_atomic &= !has_writes;
         has_writes
     }
 
@@ -116,20 +113,20 @@ impl Job {
     pub(super) fn needs_decided_predecessors(&self, cx: &Context<'_>) -> bool {
         let view = &self.evaluation.view;
         let lists = !view.misses.listings.is_empty() && !mutated!(cx.backend, ChainListsEarly);
-        let is_stuck = !view.misses.is_empty() && self.passes >= PASSES_AHEAD_MAX;
-        self.link.has_placeholders && view.lacks_token || self.link.has_predecessors() && (lists || is_stuck)
+        let is_stuck = !view.misses.is_empty() && self.attempt.passes >= PASSES_AHEAD_MAX;
+        self.attempt.link.has_placeholders && view.lacks_token
+            || self.attempt.link.has_predecessors() && (lists || is_stuck)
     }
 
     /// Repeats the pass once all predecessors have succeeded.
     pub(super) fn await_predecessors(&mut self, cx: &mut Context<'_>) -> Result<Progress, Failure> {
-        if self.link.has_predecessors() {
+        if self.attempt.link.has_predecessors() {
             self.phase = Phase::Following;
             return Ok(Progress::Waits);
         }
         self.phase = Phase::Evaluating;
-        self.link.has_placeholders = false;
-        self.evaluation.repeat(&self.inputs, false);
-        self.evaluate(cx)
+        self.attempt.link.has_placeholders = false;
+        self.repeat_pass(cx)
     }
 
     pub(in crate::execution) fn handle_news(
@@ -137,9 +134,8 @@ impl Job {
         cx: &mut Context<'_>,
         News { predecessor, version, .. }: News,
     ) -> Result<Progress, Failure> {
-        if version.is_none() && mutated!(cx.backend, ChainOutlivesFailure)
-            || !self.link.predecessors.remove(&predecessor)
-        {
+        mutate!(cx.backend, ChainOutlivesFailure => if version.is_none() { return Ok(Progress::Waits) });
+        if !self.attempt.link.predecessors.remove(&predecessor) {
             return Ok(Progress::Waits);
         }
         let Some(version) = version else {
@@ -147,7 +143,7 @@ impl Job {
                 return Ok(self.abandon());
             }
             // A predecessor of unknown outcome may have applied, and then so may this commit.
-            self.link.commit = Dependence::Orphaned;
+            self.attempt.link.commit = Dependence::Orphaned;
             return Ok(Progress::Waits);
         };
         self.inputs.seen.values_mut().for_each(|seen| seen.settle(predecessor, version));
@@ -174,21 +170,20 @@ impl Job {
 
     /// Notes that a commit was sent, and adds it to the chain if it is [chainable](Self::is_chainable).
     pub(super) fn lead(&mut self, cx: &mut Context<'_>, op: Option<OpId>) {
-        self.link.commit =
-            if self.link.has_predecessors() { Dependence::Predecessors } else { Dependence::None };
+        self.attempt.link.commit =
+            if self.attempt.link.has_predecessors() { Dependence::Predecessors } else { Dependence::None };
         // A unit that goes on after the commit keeps its place in the queues.
         let is_last = self.evaluation.results.len() == self.units.len();
         if let Some(op) = op
             && is_last
             && self.units[0].contention.is_queued
             && !self.turn.is_held()
-            && !self.searches_claims
+            && !self.fallbacks.searches_claims
             && self.evaluation.view.can_be_laid_over()
-            && !mutated!(cx.backend, ChainUnused)
         {
             let before = self.evaluation.bytes();
             let view = std::mem::take(&mut self.evaluation.view);
-            self.link.lent_bytes = before - self.evaluation.bytes();
+            self.attempt.link.lent_bytes = before - self.evaluation.bytes();
             // If the commit's outcome is unknown, a unit that has written nothing runs again or fails for certain.
             // Its follower must then have no effect, and so cannot depend on the commit.
             let is_final =
@@ -221,7 +216,7 @@ impl Job {
     pub(super) fn unlink(&mut self, cx: &mut Context<'_>, version: Option<Version>) {
         if let Some(view) = cx.chain.remove(self.id, version) {
             self.evaluation.view = view;
-            self.link.lent_bytes = 0;
+            self.attempt.link.lent_bytes = 0;
         }
     }
 
@@ -230,7 +225,7 @@ impl Job {
     pub(super) fn end_link(
         &mut self,
         cx: &mut Context<'_>,
-        outcome: &Result<Answer, Failure>,
+        outcome: &Outcome,
     ) -> Option<Result<Progress, Failure>> {
         let version = match outcome {
             Ok(Answer::Executed { at, verdict: Verdict::Then(_) }) => Some(*at),
@@ -240,7 +235,7 @@ impl Job {
         let is_refused =
             matches!(outcome, Ok(Answer::NeverApplies) | Err(Failure::Refused(_) | Failure::Claimed));
         let has_failed = is_refused || matches!(outcome, Ok(Answer::Executed { .. })) && version.is_none();
-        match std::mem::take(&mut self.link.commit) {
+        match std::mem::take(&mut self.attempt.link.commit) {
             Dependence::Orphaned if has_failed => Some(Ok(self.abandon())),
             // A leader judges a commit by the applied state, which lacked the predecessors' writes.
             Dependence::Predecessors if is_refused => Some(self.await_predecessors(cx)),

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
+use haystack_commands::view::{Lender, STEP_BYTES, costs};
 use haystack_memory::Budget;
 
 use super::{Job, Progress};
-use crate::commands::view::{Lender, STEP_BYTES, costs};
 use crate::execution::backend::Failure;
 use crate::execution::reservations::Reservation;
 
@@ -24,8 +24,6 @@ pub(super) struct Memory {
     request_bytes: usize,
     /// The number of rows and ranges that the job's commands name.
     selections: usize,
-    /// The number of rows that this attempt has read.
-    pub(super) read_rows: usize,
     /// The most that the job has needed or expects to need. It keeps that much, since each pass needs it again.
     peak: usize,
 }
@@ -65,7 +63,7 @@ impl Job {
             + self.phase.listing_bytes() * LISTING_COPIES
             + self.inputs.needs.len() * KEY_BYTES
             + self.memory.selections * costs::SELECTION
-            + self.memory.read_rows * costs::STORED_ROW
+            + self.attempt.read_rows * costs::STORED_ROW
     }
 
     /// The memory that the job needs for its next step, if that may read an answer of this size.

@@ -10,22 +10,22 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use haystack_instrument::mutated;
+use haystack_commands::protocol::{Limit, LimitError};
+use haystack_commands::script::{Batch, Call, Guessing, Outcome, Quota};
+use haystack_commands::view::{Misses, Needs};
+use haystack_instrument::{mutate, mutated};
 use haystack_wire::Instant;
 use haystack_wire::level::Feature;
 use haystack_wire::message::rows::Select;
 
+use super::evaluation::Evaluation;
+use super::inputs::Supplement;
+use super::lister::Lister;
 use super::{Context, Job, Phase, Progress, Purpose, check_key_count, is_contended};
-use crate::commands::script::{Batch, Call, Guessing, Outcome, Quota};
-use crate::commands::view::{Misses, Needs};
 use crate::execution::backend::{Failure, Owner, Reader};
-use crate::execution::evaluation::Evaluation;
-use crate::execution::inputs::Supplement;
-use crate::execution::lister::Lister;
 use crate::execution::snapshot::{Mode, Seen, Wants};
 use crate::execution::task::{self, Task};
 use crate::execution::unit::Unit;
-use crate::protocol::limit::{Limit, LimitError};
 
 /// A job commits its finished commands once interpreters have interrupted a pass this often. They do so after 5 ms of
 /// processor time, so unlike a limit on the elapsed time, this does not shrink the jobs of an overloaded host.
@@ -66,16 +66,19 @@ impl Job {
         self.inputs.outbox.classes = cx.backend.audience.classes();
         self.evaluation = Evaluation::new(&self.inputs, cx.backend.rng.u64());
         // A read that may precede the connection's earlier write must be validated after it.
-        self.is_atomic = is_atomic && !self.link.is_early;
-        self.passes = 0;
-        self.supplies = 0;
-        self.unix_ms = None;
+        self.attempt.is_atomic = is_atomic && !self.attempt.link.is_early;
+        self.evaluate(cx)
+    }
+
+    /// Evaluates the units again, on the same inputs.
+    pub(super) fn repeat_pass(&mut self, cx: &mut Context<'_>) -> Result<Progress, Failure> {
+        self.evaluation.repeat(&self.inputs, false);
         self.evaluate(cx)
     }
 
     pub(super) fn evaluate(&mut self, cx: &mut Context<'_>) -> Result<Progress, Failure> {
-        self.evaluation_start = cx.now;
-        self.interruptions = 0;
+        self.attempt.pass_start = cx.now;
+        self.attempt.interruptions = 0;
         if self.metered(|job| job.evaluation.advance(&job.units, &job.inputs)) {
             self.conclude(cx)
         } else {
@@ -91,11 +94,11 @@ impl Job {
         unix_ms: u64,
         may_demand: bool,
     ) -> usize {
-        self.effort.begin_scripts(now);
+        self.attempt.effort.begin_scripts(now);
         // The time is taken after the first read, so that a script sees no earlier time than its keys' writers did.
-        let unix_ms = *self.unix_ms.get_or_insert(unix_ms);
-        let guessing = match self.passes {
-            _ if self.is_suspect || self.units[0].guessed_failure.is_some() => Guessing::Never,
+        let unix_ms = *self.attempt.unix_ms.get_or_insert(unix_ms);
+        let guessing = match self.attempt.passes {
+            _ if self.fallbacks.is_suspect || self.units[0].guessed_failure.is_some() => Guessing::Never,
             ..PASSES_BEFORE_IMITATION => Guessing::Absence,
             _ => Guessing::Imitation,
         };
@@ -113,7 +116,7 @@ impl Job {
             call
         };
         let view = &self.evaluation.view;
-        let limit = if self.is_suspect { 1 } else { usize::MAX };
+        let limit = if self.fallbacks.is_suspect { 1 } else { usize::MAX };
         let undeclared = self.inputs.discovered.iter().chain(view.misses.needs.keys());
         batch.add(
             view,
@@ -129,15 +132,15 @@ impl Job {
         outcomes: Vec<Result<Outcome, LimitError>>,
         sent: usize,
     ) -> Result<Progress, Failure> {
-        self.effort.end(cx.now);
-        self.interruptions += u32::from(outcomes.len() < sent);
-        let may_stop =
-            self.interruptions >= INTERRUPTIONS_MAX || self.evaluation_start + EVALUATION_TIME_MAX <= cx.now;
+        self.attempt.effort.end(cx.now);
+        self.attempt.interruptions += u32::from(outcomes.len() < sent);
+        let may_stop = self.attempt.interruptions >= INTERRUPTIONS_MAX
+            || self.attempt.pass_start + EVALUATION_TIME_MAX <= cx.now;
         for outcome in outcomes {
-            if outcome.is_err() && !std::mem::replace(&mut self.is_suspect, true) {
+            if outcome.is_err() && !std::mem::replace(&mut self.fallbacks.is_suspect, true) {
                 return Ok(Progress::Calls);
             }
-            self.is_suspect &= outcome.is_ok();
+            self.fallbacks.is_suspect &= outcome.is_ok();
             let has_ended = self.metered(|job| {
                 job.evaluation.handle_script(&job.units, outcome);
                 job.evaluation.advance(&job.units, &job.inputs)
@@ -155,26 +158,26 @@ impl Job {
 
     /// Reads what the finished pass has missed.
     pub(super) fn supplement(&mut self, cx: &mut Context<'_>) -> Result<Progress, Failure> {
-        self.passes += 1;
-        if self.is_gathered && self.passes > GATHERED_PASSES_MAX {
+        self.attempt.passes += 1;
+        if self.is_gathered && self.attempt.passes > GATHERED_PASSES_MAX {
             return Ok(self.abandon());
         }
         let passes_max = self.inputs.limits.passes;
-        if self.passes > passes_max {
+        if self.attempt.passes > passes_max {
             return Err(Limit::ReadRounds.error(format!(
                 "ERR the transaction or script needs more than {passes_max} rounds of reads that depend on each other; \
                  declare its keys, or split it"
             )));
         }
         if let Some(failure) =
-            self.units[0].guessed_failure.clone().filter(|_| self.passes > STRICT_PASSES_MAX)
+            self.units[0].guessed_failure.clone().filter(|_| self.attempt.passes > STRICT_PASSES_MAX)
         {
             return Err(*failure);
         }
         // Without guesses, each key takes a pass. The job gets a second chance, since another job's script or a single
         // wrong guess may have caused the suspicion.
-        if self.is_suspect {
-            self.is_suspect = std::mem::replace(&mut self.was_suspect, true);
+        if self.fallbacks.is_suspect {
+            self.fallbacks.is_suspect = std::mem::replace(&mut self.fallbacks.was_suspect, true);
         }
         self.postpone_listings();
         let listings = std::mem::take(&mut self.evaluation.view.misses.listings);
@@ -183,7 +186,7 @@ impl Job {
         } else if self.units.iter().any(|unit| !unit.uncertain_keys.is_empty()) {
             Err(Failure::Unsettled)
         } else {
-            self.is_atomic &= self.inputs.needs.is_empty();
+            self.attempt.is_atomic &= self.inputs.needs.is_empty();
             let earlier = self.inputs.listings.clone();
             self.list(cx, Lister::start(cx.backend, listings, earlier, self.inputs.limits.result_bytes), None)
         }
@@ -205,14 +208,14 @@ impl Job {
             return Err(Failure::too_large(&self.inputs.limits));
         }
         if ended.is_none() {
-            self.effort.begin_read(cx.now);
+            self.attempt.effort.begin_read(cx.now);
             self.phase = Phase::Listing(lister, task);
-            self.supplement_start = cx.now;
+            self.attempt.supplement_start = cx.now;
             return Ok(Progress::Waits);
         }
         self.inputs.listings = std::mem::take(&mut lister.results.write());
         if self.evaluation.view.misses.is_empty() {
-            self.evaluation.repeat(&self.inputs, self.passes >= SHARED_PASSES_MAX);
+            self.evaluation.repeat(&self.inputs, self.attempt.passes >= SHARED_PASSES_MAX);
             self.evaluate(cx)
         } else {
             self.read_missed(cx)
@@ -269,8 +272,8 @@ impl Job {
             }
         }
         // More rows of the same versions belong to the same snapshot, whenever they are read.
-        self.is_atomic &= new_keys().next().is_none();
-        read_rows_ahead(missed, self.passes, 0);
+        self.attempt.is_atomic &= new_keys().next().is_none();
+        read_rows_ahead(missed, self.attempt.passes, 0);
         self.inputs.earlier_bytes = self.inputs.bytes();
         if self.inputs.limits.policy().reads_in_pages {
             self.inputs.widen(missed);
@@ -283,10 +286,10 @@ impl Job {
 
     fn request_missed(&mut self, cx: &mut Context<'_>) -> Progress {
         let mode = if cx.backend.level.has(Feature::Collections) { Mode::Peek } else { Mode::Confirmed };
-        self.supplement_start = cx.now;
-        self.effort.begin_read(cx.now);
+        self.attempt.supplement_start = cx.now;
+        self.attempt.effort.begin_read(cx.now);
         let mut wants = Wants::from(&self.evaluation.view.misses.needs);
-        if self.is_pinned {
+        if self.attempt.is_pinned {
             wants.pin(|key| self.inputs.pinning_of(key));
         }
         self.begin_round(cx, mode, wants, Purpose::Supplement)
@@ -298,25 +301,25 @@ impl Job {
         cx: &mut Context<'_>,
         mut read: Vec<Seen>,
     ) -> Result<Progress, Failure> {
-        self.effort.end(cx.now);
+        self.attempt.effort.end(cx.now);
         let misses = std::mem::take(&mut self.evaluation.view.misses);
         self.follow(cx, misses.needs.keys().zip(&mut read));
-        self.stalled.retain(|group| misses.needs.keys().all(|key| cx.backend.partition(key) != Some(*group)));
+        self.fallbacks
+            .stalled
+            .retain(|group| misses.needs.keys().all(|key| cx.backend.partition(key) != Some(*group)));
         if misses.has_interrupted {
             // The view shares the rows read so far, which would have to be copied before more are added.
             self.evaluation.view = Default::default();
         }
         match self.inputs.supplement(&misses, read) {
             Supplement::Confirms => self.conclude(cx),
-            Supplement::Extends if !misses.has_interrupted && mutated!(cx.backend, GuessCommitted) => {
-                self.conclude(cx)
-            }
             Supplement::Extends => {
+                mutate!(cx.backend, GuessCommitted => if !misses.has_interrupted { return self.conclude(cx) });
                 // An answer holds about 1 MiB of rows. A pass for each would take quadratic time.
                 // But a delivery needs no more than it can return, so there is one whenever the bytes have doubled.
                 let delivered_bytes = self.inputs.limits.delivered_bytes;
                 let doublings = |bytes: usize| (bytes as u64 / delivered_bytes).checked_ilog2();
-                if self.inputs.limits.policy().reads_in_pages
+                if self.policy().reads_in_pages
                     && doublings(self.inputs.earlier_bytes) == doublings(self.read_bytes)
                     && let needs = self.inputs.unanswered(&misses.needs)
                     && !needs.is_empty()
@@ -328,7 +331,7 @@ impl Job {
                     return Ok(self.request_missed(cx));
                 }
                 drop(misses);
-                self.evaluation.repeat(&self.inputs, self.passes >= SHARED_PASSES_MAX);
+                self.evaluation.repeat(&self.inputs, self.attempt.passes >= SHARED_PASSES_MAX);
                 self.evaluate(cx)
             }
             Supplement::Conflicts(key) => {

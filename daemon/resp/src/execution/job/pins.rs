@@ -31,7 +31,7 @@ impl Job {
             self.evaluate_pinned(cx, seen)
         } else {
             // The job keeps its turn, and validates its reads at the end like any other.
-            self.is_pinned = false;
+            self.attempt.is_pinned = false;
             self.begin_evaluation(cx, seen, false)
         }
     }

@@ -1,5 +1,5 @@
 //! Postpones reads from partitions that may be unavailable, since only a wrong guess may have asked for them
-//! (daemon/resp/src/commands/script/guesses.rs).
+//! (daemon/commands/src/script/guesses.rs).
 //!
 //! The next pass misses a postponed key again if it still uses it. The job waits for it once nothing else is missing.
 
@@ -7,10 +7,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
+use haystack_commands::limits::KEYS_MAX;
 
 use super::{Context, Job, Phase, Progress, Purpose};
 use crate::execution::backend::{Backend, Failure, Reader};
-use crate::limits::KEYS_MAX;
 
 /// A partition counts as stalled if it takes this much longer than the others, in addition to its usual time.
 const STRAGGLER_TIME: Duration = Duration::from_millis(200);
@@ -22,7 +22,7 @@ impl Job {
     /// The guess for a postponed key can keep a loop from ending, so the job must read the key before it reaches a limit.
     fn may_postpone_keys(&self) -> bool {
         let keys_max = self.inputs.limits.probed_keys.min(KEYS_MAX) / POSTPONING_KEYS_SHARE;
-        self.passes <= POSTPONING_PASSES_MAX
+        self.attempt.passes <= POSTPONING_PASSES_MAX
             && self.inputs.needs.len() + self.evaluation.view.misses.needs.len() <= keys_max
     }
 
@@ -30,7 +30,8 @@ impl Job {
     pub(in crate::execution) fn has_stragglers(&self, backend: &Backend) -> bool {
         let Phase::Reading(round, Purpose::Supplement) = &self.phase else { return false };
         !self.policy().reads_in_pages
-            && self.last_answer + STRAGGLER_TIME + backend.client.answer_time().smoothed() * 4 <= backend.now
+            && self.attempt.last_answer + STRAGGLER_TIME + backend.client.answer_time().smoothed() * 4
+                <= backend.now
             && self.may_postpone_keys()
             && round.unanswered().count() < round.seen.len()
             && round.unanswered().all(|key| !self.inputs.needs.contains_key(key))
@@ -49,7 +50,7 @@ impl Job {
         let misses = &mut self.evaluation.view.misses;
         let answered = misses.needs.keys().zip(round.seen).filter(|(key, _)| !skipped.contains(*key));
         let read = answered.map(|(_, seen)| seen).collect();
-        self.stalled.extend(skipped.iter().filter_map(|key| cx.backend.partition(key)));
+        self.fallbacks.stalled.extend(skipped.iter().filter_map(|key| cx.backend.partition(key)));
         self.first_missed.retain(|key, _| !skipped.contains(key));
         misses.needs.retain(|key, _| !skipped.contains(key));
         misses.has_interrupted = true;
@@ -62,7 +63,7 @@ impl Job {
             return;
         }
         let uncertain_keys = self.units.iter().flat_map(|unit| &unit.uncertain_keys);
-        let mut avoided = self.stalled.clone();
+        let mut avoided = self.fallbacks.stalled.clone();
         avoided.extend(uncertain_keys.filter_map(|key| backend.partition(key)));
         let is_avoided = |key: &Bytes| backend.partition(key).is_some_and(|group| avoided.contains(&group));
         let misses = &mut self.evaluation.view.misses;

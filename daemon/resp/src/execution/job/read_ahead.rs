@@ -5,12 +5,12 @@
 //! ahead for the names that they will probably build.
 
 use bytes::Bytes;
+use haystack_commands::script::Call;
+use haystack_commands::view::Needs;
 use haystack_wire::database::Database;
 use haystack_wire::message::rows::End;
 
-use crate::commands::script::Call;
-use crate::commands::view::Needs;
-use crate::execution::inputs::Inputs;
+use super::inputs::Inputs;
 
 /// Only this many of the demanded keys, and of the declared ones, are examined.
 const EXAMINED_KEYS_MAX: usize = 16;

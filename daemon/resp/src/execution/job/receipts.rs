@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use haystack_instrument::mutated;
+use haystack_commands::pubsub::{Publication, posting_database};
+use haystack_instrument::mutate;
 use haystack_wire::ids::LogIndex;
 use haystack_wire::message::data::{Action, Op, OpResult, Transaction};
 use haystack_wire::message::forward::Receipt;
 
 use super::{Context, Job, Progress};
-use crate::commands::pubsub::{Publication, posting_database};
 use crate::execution::audience::Posted;
 use crate::execution::payload::FORWARDED_BYTES_MAX;
 use crate::execution::report::{Decline, Report, Results, with_position};
@@ -143,9 +143,8 @@ pub(super) fn receipts(
         return None;
     }
     reported(units).for_each(|remote| remote.has_receipt = true);
-    let is_omitted = mutated!(cx.backend, ReceiptOmitted);
+    mutate!(cx.backend, ReceiptOmitted => return Some(Vec::new()));
     reported(units)
-        .filter(|_| !is_omitted)
         .map(|remote| Some(Receipt { number: remote.number, reply: remote.report.clone()? }))
         .collect()
 }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use haystack_client_core::data::{Answer, Request};
+use haystack_commands::pubsub::mailbox;
 use haystack_wire::Instant;
 use haystack_wire::database::Database;
 use haystack_wire::ids::{ClusterId, HistoryId, LogIndex, Slot};
@@ -11,9 +12,8 @@ use haystack_wire::message::data::{Event, Feed, Pattern, Query, Response};
 use haystack_wire::slot::{SLOTS, slot_of};
 use haystack_wire::time::earliest;
 
-use crate::commands::pubsub::mailbox;
 use crate::execution::audience::Position;
-use crate::execution::backend::{Backend, Failure, Owner, PubSubRequest};
+use crate::execution::backend::{Backend, Failure, Outcome, Owner, PubSubRequest};
 
 /// How long a leader may hold a poll. A leader that fails silently goes unnoticed for about this long.
 const WAIT_MS: u32 = 1000;
@@ -150,7 +150,7 @@ impl Follower {
         &mut self,
         now: Instant,
         request: u64,
-        outcome: Result<Answer, Failure>,
+        outcome: Outcome,
     ) -> Result<Option<Page>, Gap> {
         let Some(cursor) = self.cursors.iter_mut().find(|cursor| cursor.request == Some(request)) else {
             return Ok(None);

@@ -8,7 +8,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use haystack_client_core::data::{Answer, Request};
+use haystack_client_core::data::Request;
+use haystack_commands::limits::{SUBSCRIPTION_BYTES_MAX, TIMEOUT};
+use haystack_commands::pubsub::{Topic, database_of_mailbox, mailbox};
 use haystack_wire::Instant;
 use haystack_wire::codec::{Reader, VARINT_MAX, put_varint};
 use haystack_wire::database::Database;
@@ -17,10 +19,8 @@ use haystack_wire::time::earliest;
 
 use super::follower::{Follower, Gap};
 use super::subscriptions::Subscribers;
-use crate::commands::pubsub::{Topic, database_of_mailbox, mailbox};
-use crate::execution::backend::{Backend, Failure, Owner, PubSubRequest};
+use crate::execution::backend::{Backend, Outcome, Owner, PubSubRequest};
 use crate::execution::topics::Topics;
-use crate::limits::{SUBSCRIPTION_BYTES_MAX, TIMEOUT};
 
 /// A gateway with subscribers announces itself this often, and is forgotten after this long a silence.
 const HEARTBEAT_PERIOD: Duration = Duration::from_secs(2);
@@ -266,7 +266,7 @@ impl Roster {
         &mut self,
         backend: &mut Backend,
         subscribers: &Subscribers,
-        (request, outcome): (u64, Result<Answer, Failure>),
+        (request, outcome): (u64, Outcome),
     ) {
         let now = backend.now;
         let events = match self.follower.handle_answer(now, request, outcome) {

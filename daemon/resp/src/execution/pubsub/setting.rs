@@ -4,16 +4,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use haystack_client_core::data::{Answer, Request};
+use haystack_commands::event_classes::EventClasses;
+use haystack_commands::native::{Change, Native, Output};
+use haystack_commands::op::Op;
 use haystack_wire::Instant;
 use haystack_wire::level::Feature;
 use haystack_wire::message::data::{Expiry, Observed, Response, Wanted};
 use haystack_wire::message::turn::TurnRequest;
 
-use crate::commands::event_classes::EventClasses;
-use crate::commands::native::{Change, Native, Output};
-use crate::commands::op::Op;
 use crate::execution::audience::Audience;
-use crate::execution::backend::{Backend, Failure, Owner, PubSubRequest};
+use crate::execution::backend::{Backend, Outcome, Owner, PubSubRequest};
 
 /// The key exists only while the setting is not empty.
 const KEY: Bytes = Bytes::from_static(b"{haystack.pubsub.bbei}.notify-keyspace-events");
@@ -60,7 +60,7 @@ impl Setting {
         now: Instant,
         audience: &Audience,
         changes: u64,
-        outcome: Result<Answer, Failure>,
+        outcome: Outcome,
     ) {
         self.due = Some(now + READ_PERIOD);
         let Ok(Answer::Response(Response::Observed { keys, .. })) = outcome else { return };

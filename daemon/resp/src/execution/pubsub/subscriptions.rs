@@ -3,23 +3,23 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
+use haystack_commands::event_classes::{EVICTED, EXPIRED, EventClasses};
+use haystack_commands::glob;
+use haystack_commands::limits::SHARED_BYTES_MIN;
+use haystack_commands::protocol::{Protocol, Reply};
+use haystack_commands::pubsub::{
+    Message, Publication, Topic, TopicKind, database_of_mailbox, is_notified, messages_of,
+};
 use haystack_wire::database::Database;
 use haystack_wire::ids::LogIndex;
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::data::EventKind;
 
 use super::follower::{Page, has_mailbox};
-use crate::commands::event_classes::{EVICTED, EXPIRED, EventClasses};
-use crate::commands::glob;
-use crate::commands::pubsub::{
-    Message, Publication, Topic, TopicKind, database_of_mailbox, is_notified, messages_of,
-};
 use crate::execution::audience::{Local, Position};
 use crate::execution::backend::ConnectionId;
 use crate::execution::reservations::Reservations;
 use crate::execution::topics::{LOOKUP_COST, Topics, match_cost};
-use crate::limits::SHARED_BYTES_MIN;
-use crate::protocol::reply::{Protocol, Reply};
 
 /// No further page is requested while this much waits for delivery.
 const INBOX_BYTES_MAX: usize = 16 << 20;

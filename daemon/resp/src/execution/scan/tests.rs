@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use haystack_commands::context::Context;
 use haystack_wire::database::Database;
 use haystack_wire::ids::{ClusterId, Epoch, GroupId, HistoryId, ViewId};
 use haystack_wire::message::census::Census;
@@ -9,7 +10,6 @@ use haystack_wire::message::data::{Item, UNCOMMITTED, Verdict};
 use haystack_wire::message::directory::{GroupView, Partition};
 
 use super::*;
-use crate::commands::context::Context;
 use crate::execution::task::{Outcome, Task};
 
 struct Store {

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use haystack_commands::view::Stored;
 use haystack_wire::codec::Encode as _;
 use haystack_wire::message::data::Observed;
 use haystack_wire::message::rows::{Excerpt, Selection};
 
 use super::{Mode, Round, SELECTION_BYTES_MAX, selections_of};
-use crate::commands::view::Stored;
 use crate::execution::backend::Backend;
 
 const KEYS_MAX: usize = 1024;

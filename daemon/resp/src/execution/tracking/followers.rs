@@ -22,7 +22,7 @@ use haystack_wire::message::tracking::{
     BATCH_BYTES, BATCH_KEYS_MAX, CachedKey, Prefixes, Step, TrackRequest,
 };
 
-use crate::execution::backend::{Backend, Failure, Owner, TrackerRequest};
+use crate::execution::backend::{Backend, Failure, Outcome, Owner, TrackerRequest};
 
 /// How long a leader may hold a poll.
 const WAIT_MS: u32 = 1000;
@@ -253,12 +253,7 @@ impl Followers {
         self.cover_at = None;
     }
 
-    pub(super) fn handle_answer(
-        &mut self,
-        now: Instant,
-        request: TrackerRequest,
-        outcome: Result<Answer, Failure>,
-    ) {
+    pub(super) fn handle_answer(&mut self, now: Instant, request: TrackerRequest, outcome: Outcome) {
         let (first, id) = request.follower;
         let Some(follower) = self.all.get_mut(&first).filter(|follower| follower.id == id) else { return };
         self.due.insert(first);

@@ -4,12 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Included, Unbounded};
 
 use bytes::Bytes;
+use haystack_commands::protocol::{Limit, Reply};
 use haystack_wire::message::client::KEY_LIMIT;
 use haystack_wire::message::tracking::BATCH_KEYS_MAX;
 
 use crate::execution::backend::ConnectionId;
-use crate::protocol::limit::Limit;
-use crate::protocol::reply::Reply;
 
 /// The most prefixes of all clients together, counted once for each client.
 const USES_MAX: usize = 100_000;

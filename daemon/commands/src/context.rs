@@ -1,0 +1,132 @@
+//! What a command depends on besides its arguments and keys, and the argument checks that many commands share.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use haystack_wire::database::Database;
+use haystack_wire::level::{Feature, Level};
+use haystack_wire::message::client::{VALUE_LIMIT, value_limit_below_level_5};
+use haystack_wire::message::data::parse_number;
+use haystack_wire::message::large::LARGE_VALUE_LIMIT;
+use haystack_wire::message::rows::ROW_BYTES_MAX;
+use serde::{Deserialize, Serialize};
+
+use crate::float::parse_double;
+use crate::limits::PATTERN_BYTES_MAX;
+use crate::protocol::{Limit, NOT_AN_INTEGER, Reply, SYNTAX, lowercase};
+
+/// What a command depends on, apart from its words and its keys.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub struct Context {
+    /// The wall clock time, for absolute expiry times and stream IDs.
+    pub unix_ms: u64,
+    /// The most bytes in a value.
+    pub value_limit: usize,
+    /// The database that the connection has selected.
+    pub database: Database,
+    /// The cluster's feature level.
+    pub level: Level,
+    /// Whether the caller may write, which lets a read update a cache in its key.
+    pub may_write: bool,
+    /// Whether the client uses the cluster port, which has only database 0.
+    pub is_cluster: bool,
+}
+
+impl Context {
+    /// Checks the length of a value or an element.
+    pub fn check_value(self, bytes: usize) -> Result<(), Reply> {
+        let fits = bytes <= self.value_limit
+            && (self.level.has(Feature::LargeValues) || bytes <= value_limit_below_level_5(self.value_limit));
+        if fits { Ok(()) } else { Err(value_too_long(bytes, self.value_limit)) }
+    }
+
+    /// The most bytes in the row of a stream's entry.
+    pub(crate) fn entry_limit(self) -> usize {
+        let growth = if self.level.has(Feature::LargeValues) {
+            self.value_limit.saturating_sub(VALUE_LIMIT)
+        } else {
+            0
+        };
+        ROW_BYTES_MAX + 2 * growth
+    }
+
+    /// Refuses a command that needs collections, databases or pub/sub before the cluster allows them.
+    #[inline]
+    pub fn check_level(self) -> Result<(), Reply> {
+        if self.level.has(Feature::Collections) {
+            return Ok(());
+        }
+        Err(Limit::FeatureLevel.error(
+            "ERR this command needs feature level 4: upgrade all daemons, then run `haystackctl upgrade finalize`",
+        ))
+    }
+
+    /// Splits a stored key into its database and its name there. Below feature level 4, all keys are in database 0.
+    pub(crate) fn split(self, key: &[u8]) -> (Database, &[u8]) {
+        if self.level.has(Feature::Collections) { Database::split(key) } else { (Database::default(), key) }
+    }
+
+    /// Parses the number of a database.
+    pub fn parse_database(self, word: &[u8]) -> Result<Database, Reply> {
+        let number = i32::try_from(integer(word)?).map_err(|_| {
+            Reply::error("ERR value is out of range, value must between -2147483648 and 2147483647")
+        })?;
+        let database = Database::new(number).ok_or(Reply::error("ERR DB index is out of range"))?;
+        if number != 0 && self.is_cluster {
+            return Err(Reply::error(
+                "ERR DB index is out of range: the cluster port has only database 0; use the `resp` port",
+            ));
+        }
+        if number == 0 { Ok(database) } else { self.check_level().map(|()| database) }
+    }
+}
+
+/// Parses an argument as an integer, with Redis's rules and error.
+pub fn integer(word: &[u8]) -> Result<i64, Reply> {
+    parse_number(word).ok_or(NOT_AN_INTEGER)
+}
+
+/// `ASYNC` and `SYNC` mean the same here.
+pub fn check_flush_mode(options: &[Bytes]) -> Result<(), Reply> {
+    let is_mode = |word: &Bytes| matches!(&*lowercase(word), b"async" | b"sync");
+    if options.len() <= 1 && options.iter().all(is_mode) { Ok(()) } else { Err(SYNTAX) }
+}
+
+/// Parses the timeout of a blocking command, which is given in seconds. `None` means no limit.
+pub(crate) fn timeout(word: &[u8]) -> Result<Option<Duration>, Reply> {
+    let hexadecimal = || u64::from_str_radix(str::from_utf8(word.strip_prefix(b"0x")?).ok()?, 16).ok();
+    let seconds = parse_double(word).or_else(|| hexadecimal().map(|seconds| seconds as f64));
+    let seconds = seconds.ok_or(Reply::error("ERR timeout is not a float or out of range"))?;
+    match (seconds * 1000.0).ceil() as i64 {
+        ..0 => Err(Reply::error("ERR timeout is negative")),
+        0 => Ok(None),
+        i64::MAX => Err(Reply::error("ERR timeout is out of range")),
+        ms => Ok(Some(Duration::from_millis(ms.unsigned_abs()))),
+    }
+}
+
+#[cold]
+fn value_too_long(bytes: usize, limit: usize) -> Reply {
+    if bytes <= limit {
+        return Limit::ValueSize.error(format!(
+            "ERR string exceeds maximum allowed size ({bytes} > {} bytes). Longer ones need feature level 5: \
+             upgrade all daemons, then run `haystackctl upgrade finalize`",
+            value_limit_below_level_5(limit)
+        ));
+    }
+    let setting = if bytes <= LARGE_VALUE_LIMIT {
+        "Alternatively, set `value_limit` in the config of all daemons and restart them; it can be up to"
+    } else {
+        "No setting allows this size, since `value_limit` is at most"
+    };
+    Limit::ValueSize.final_error(format!(
+        "ERR string exceeds maximum allowed size ({bytes} > {limit} bytes): compress it, or split it across keys. \
+         {setting} {}MiB",
+        LARGE_VALUE_LIMIT >> 20
+    ))
+}
+
+/// The refusal of a pattern above [`PATTERN_BYTES_MAX`].
+pub fn pattern_too_long() -> Reply {
+    Limit::NameSize.error(format!("ERR the pattern is longer than {PATTERN_BYTES_MAX} bytes"))
+}

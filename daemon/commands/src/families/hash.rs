@@ -1,0 +1,175 @@
+//! Hashes.
+
+use bytes::Bytes;
+use haystack_wire::layout::hash::{self, Field};
+use haystack_wire::layout::names;
+use haystack_wire::message::data::parse_number;
+use haystack_wire::message::rows::{Index, Row, Type};
+
+use super::{arguments, cursor};
+use crate::event_classes::HASH;
+use crate::family::Access::{Read, Write};
+use crate::family::Prefetch::{Head, Names, Preview};
+use crate::family::{Definition, Request, command};
+use crate::float::Float;
+use crate::protocol::{OK, Reply, wrong_arity};
+use crate::view::{Collection, View};
+
+pub(super) static COMMANDS: &[Definition] = &[
+    command("hdel", -3, Write, Names(1), hdel).notifies(HASH, "hdel"),
+    command("hexists", 3, Read, Names(1), hexists),
+    command("hget", 3, Read, Names(1), hget),
+    command("hgetall", 2, Read, Preview, hgetall),
+    command("hincrby", 4, Write, Names(2), hincrby).notifies(HASH, "hincrby"),
+    command("hincrbyfloat", 4, Write, Names(2), hincrbyfloat).notifies(HASH, "hincrbyfloat"),
+    command("hkeys", 2, Read, Preview, hkeys),
+    command("hlen", 2, Read, Head, hlen),
+    command("hmget", -3, Read, Names(1), hmget),
+    command("hmset", -4, Write, Names(2), |request, view| hset(request, view).map(|_| OK))
+        .notifies(HASH, "hset"),
+    command("hrandfield", -2, Read, Preview, hrandfield),
+    command("hscan", -3, Read, Preview, hscan),
+    command("hset", -4, Write, Names(2), hset).notifies(HASH, "hset"),
+    command("hsetnx", 4, Write, Names(2), hsetnx).notifies(HASH, "hset"),
+    command("hstrlen", 3, Read, Names(1), hstrlen),
+    command("hvals", 2, Read, Preview, hvals),
+];
+
+fn open<'a>(request: &Request, view: &'a mut View) -> Result<Collection<'a>, Reply> {
+    view.collection(request.key(1), Type::Hash)
+}
+
+fn find(hash: &mut Collection<'_>, subkey: &Bytes) -> Option<Field> {
+    hash.get(Index::Names, subkey).map(|value| Field::from_row(&Row { subkey: subkey.clone(), value }))
+}
+
+/// The value of a field.
+pub(super) fn get(hash: &mut Collection<'_>, name: &[u8]) -> Option<Bytes> {
+    find(hash, &names::subkey(name)).map(|field| field.value)
+}
+
+/// Sets a field, and returns whether it is new.
+fn set(hash: &mut Collection<'_>, name: &Bytes, value: Bytes) -> bool {
+    let subkey = names::subkey(name);
+    if let Some(old) = find(hash, &subkey) {
+        hash.replace(Index::Names, Row { subkey, value: Field { value, ..old }.row_value() });
+        return false;
+    }
+    let ordinal = hash::next_ordinal(hash.metadata());
+    hash.insert(
+        Index::Names,
+        Row { subkey, value: Field { ordinal, name: name.clone(), value }.row_value() },
+    );
+    hash.set_metadata(hash::metadata(ordinal.wrapping_add(1)));
+    true
+}
+
+fn in_insertion_order(rows: &[Row]) -> impl Iterator<Item = Field> + use<> {
+    let mut fields: Vec<Field> = rows.iter().map(Field::from_row).collect();
+    fields.sort_by_key(|field| field.ordinal);
+    fields.into_iter()
+}
+
+fn pair(field: Field) -> (Reply, Reply) {
+    (Reply::Bulk(field.name), Reply::Bulk(field.value))
+}
+
+fn hdel(request: &Request, view: &mut View) -> Result<Reply, Reply> {
+    let mut hash = open(request, view)?;
+    Ok(Reply::count(
+        request.words[2..].iter().filter_map(|name| hash.take(Index::Names, names::subkey(name))).count(),
+    ))
+}
+
+fn hexists(request: &Request, view: &mut View) -> Result<Reply, Reply> {
+    Ok(Reply::count(get(&mut open(request, view)?, &request.words[2]).is_some()))
+}
+
+fn hget(request: &Request, view: &mut View) -> Result<Reply, Reply> {
+    Ok(get(&mut open(request, view)?, &request.words[2]).map_or(Reply::Nil, Reply::Bulk))
+}
+
+fn hgetall(request: &Request, view: &mut View) -> Result<Reply, Reply> {
+    Ok(Reply::Map(in_insertion_order(&open(request, view)?.all()?).map(pair).collect()))
+}
+
+fn hincrby(request: &Request, view: &mut View) -> Result<Reply, Reply> {
+    let name = &request.words[2];
+    let increment = request.integer(3)?;
+    let mut hash = open(request, view)?;
+    let old = get(&mut hash, name).map_or(Some(0), |value| parse_number(&value));
+    let old = old.ok_or(Reply::error("ERR hash value is not an integer"))?;
+    let new = old.checked_add(increment).ok_or(Reply::error("ERR increment or decrement would overflow"))?;
+    set(&mut hash, name, new.to_string().into());
+    Ok(Reply::Integer(new))
+}
+
+fn hincrbyfloat(request: &Request, view: &mut View) -> Result<Reply, Reply> {
+    let name = &request.words[2];
+    let increment = Float::parse(&request.words[3])?;
+    if !increment.is_finite() {
+        return Err(Reply::error("ERR value is NaN or Infinity"));
+    }
+    let mut hash = open(request, view)?;
+    let old = Float::parse(get(&mut hash, name).as_deref().unwrap_or(b"0"));
+    let old = old.map_err(|error| match error {
+        Reply::Error(_) => Reply::error("ERR hash value is not a float"),
+        refused => refused,
+    });
+    let new = Bytes::from(old?.add(increment)?);
+    set(&mut hash, name, new.clone());
+    Ok(Reply::Bulk(new))
+}
+
+fn hkeys(request: &Request, view: &mut View) -> Result<Reply, Reply> {
+    Ok(Reply::strings(in_insertion_order(&open(request, view)?.all()?).map(|field| field.name)))
+}
+
+fn hlen(request: &Request, view: &mut View) -> Result<Reply, Reply> {
+    Ok(Reply::count(open(request, view)?.len()))
+}
+
+fn hmget(request: &Request, view: &mut View) -> Result<Reply, Reply> {
+    let mut hash = open(request, view)?;
+    let values = request.words[2..].iter().map(|name| get(&mut hash, name).map_or(Reply::Nil, Reply::Bulk));
+    Ok(Reply::Array(values.collect()))
+}
+
+fn hrandfield(request: &Request, view: &mut View) -> Result<Reply, Reply> {
+    let (count, has_values) = arguments::sample_options(&request.words, b"withvalues")?;
+    let rows = open(request, view)?.sample(count.unwrap_or(1))?;
+    let mut fields = rows.iter().map(Field::from_row);
+    Ok(match count {
+        None => fields.next().map_or(Reply::Nil, |field| Reply::Bulk(field.name)),
+        Some(_) if has_values => Reply::Pairs(fields.map(pair).collect()),
+        Some(_) => Reply::strings(fields.map(|field| field.name)),
+    })
+}
+
+fn hscan(request: &Request, view: &mut View) -> Result<Reply, Reply> {
+    cursor::scan(request, view, Type::Hash, |rows| {
+        in_insertion_order(rows).map(|field| (field.name, Some(field.value))).collect()
+    })
+}
+
+fn hset(request: &Request, view: &mut View) -> Result<Reply, Reply> {
+    let (pairs, []) = request.words[2..].as_chunks() else {
+        return Err(wrong_arity(request.definition.name));
+    };
+    let mut hash = open(request, view)?;
+    Ok(Reply::count(pairs.iter().filter(|[name, value]| set(&mut hash, name, value.clone())).count()))
+}
+
+fn hsetnx(request: &Request, view: &mut View) -> Result<Reply, Reply> {
+    let mut hash = open(request, view)?;
+    let name = &request.words[2];
+    Ok(Reply::count(get(&mut hash, name).is_none() && set(&mut hash, name, request.words[3].clone())))
+}
+
+fn hstrlen(request: &Request, view: &mut View) -> Result<Reply, Reply> {
+    Ok(Reply::count(get(&mut open(request, view)?, &request.words[2]).map_or(0, |value| value.len())))
+}
+
+fn hvals(request: &Request, view: &mut View) -> Result<Reply, Reply> {
+    Ok(Reply::strings(in_insertion_order(&open(request, view)?.all()?).map(|field| field.value)))
+}

@@ -1,0 +1,270 @@
+//! Lists. The blocking commands make a single attempt here, as they do within a transaction.
+
+mod insertion;
+
+use bytes::Bytes;
+use haystack_wire::layout::list::Pushes;
+use haystack_wire::message::rows::End::{self, Back, Front};
+use haystack_wire::message::rows::{Index, Row, SEARCHED_BYTES_MAX, Type};
+
+use super::arguments::{self, EndNames, MultiPop};
+use super::ranks::{self, Walk};
+use crate::context::timeout;
+use crate::event_classes::{Event, LIST};
+use crate::family::Access::{Read, ReadWrite, Write};
+use crate::family::Keys::{Between, Counted};
+use crate::family::Prefetch::{self, Head, Preview};
+use crate::family::{Definition, Request, command};
+use crate::protocol::{OK, Reply, SYNTAX, lowercase, wrong_arity};
+use crate::view::{Collection, View};
+
+const ENDS: EndNames = ["left", "right"];
+/// A search of more bytes lets the leader compare the elements, instead of reading them all.
+const READ_SEARCH_BYTES_MAX: u64 = 2 << 20;
+
+pub(super) static COMMANDS: &[Definition] = &[
+    command("blmove", 6, ReadWrite, Preview, lmove).with_keys(Between(1, 2)),
+    command("blmpop", -5, ReadWrite, Preview, blmpop).with_keys(Counted(2)),
+    command("blpop", -3, ReadWrite, Prefetch::End(Front), |request, view| bpop(request, view, Front))
+        .with_keys(Between(1, -2))
+        .notifies(LIST, "lpop"),
+    command("brpop", -3, ReadWrite, Prefetch::End(Back), |request, view| bpop(request, view, Back))
+        .with_keys(Between(1, -2))
+        .notifies(LIST, "rpop"),
+    command("brpoplpush", 4, ReadWrite, Prefetch::End(Back), rpoplpush).with_keys(Between(1, 2)),
+    command("lindex", 3, Read, Preview, lindex),
+    command("linsert", 5, Write, Preview, linsert).notifies(LIST, "linsert"),
+    command("llen", 2, Read, Head, llen),
+    command("lmove", 5, ReadWrite, Preview, lmove).with_keys(Between(1, 2)),
+    command("lmpop", -4, ReadWrite, Preview, lmpop).with_keys(Counted(1)),
+    command("lpop", -2, ReadWrite, Prefetch::End(Front), |request, view| pop(request, view, Front))
+        .notifies(LIST, "lpop"),
+    command("lpos", -3, Read, Preview, lpos),
+    command("lpush", -3, Write, Head, |request, view| push(request, view, Front)).notifies(LIST, "lpush"),
+    command("lpushx", -3, Write, Head, |request, view| pushx(request, view, Front)).notifies(LIST, "lpush"),
+    command("lrange", 4, Read, Preview, lrange),
+    command("lrem", 4, Write, Preview, lrem).notifies(LIST, "lrem"),
+    command("lset", 4, Write, Preview, lset).notifies(LIST, "lset"),
+    command("ltrim", 4, Write, Preview, ltrim).notifies(LIST, "ltrim"),
+    command("rpop", -2, ReadWrite, Prefetch::End(Back), |request, view| pop(request, view, Back))
+        .notifies(LIST, "rpop"),
+    command("rpoplpush", 3, ReadWrite, Prefetch::End(Back), rpoplpush).with_keys(Between(1, 2)),
+    command("rpush", -3, Write, Head, |request, view| push(request, view, Back)).notifies(LIST, "rpush"),
+    command("rpushx", -3, Write, Head, |request, view| pushx(request, view, Back)).notifies(LIST, "rpush"),
+];
+
+fn open<'a>(request: &Request, view: &'a mut View) -> Result<Collection<'a>, Reply> {
+    view.collection(request.key(1), Type::List)
+}
+
+/// Pushes elements one after the other.
+pub(super) fn extend(list: &mut Collection<'_>, end: End, elements: impl IntoIterator<Item = Bytes>) {
+    let mut pushes = Pushes::decode(list.metadata());
+    for value in elements {
+        list.push(end, Row { subkey: pushes.next(end), value });
+    }
+    list.set_metadata(pushes.encode());
+}
+
+fn elements(rows: Vec<Row>) -> Reply {
+    Reply::strings(rows.into_iter().map(|row| row.value))
+}
+
+fn row_at(list: &mut Collection<'_>, index: i64) -> Result<Option<Row>, Reply> {
+    Ok(list.range(Index::Order, ranks::between(index, index, list.len()))?.pop())
+}
+
+/// Redis uses 0 for "no limit".
+const fn limit_or_max(limit: u64) -> u64 {
+    if limit == 0 { u64::MAX } else { limit }
+}
+
+/// The ranks and rows of the first `wanted` occurrences of an element, among the `depth` elements at one end.
+fn search(
+    list: &mut Collection<'_>,
+    element: &Bytes,
+    from: End,
+    wanted: u64,
+    depth: u64,
+) -> Result<Vec<(u64, Row)>, Reply> {
+    let skips = depth.min(list.len()) > list.elements_in(READ_SEARCH_BYTES_MAX)
+        && element.len() <= SEARCHED_BYTES_MAX;
+    let mut walk = Walk::new(list, from, depth, !skips && wanted >= list.len())?;
+    let mut found = Vec::new();
+    let wanted = usize::try_from(wanted).unwrap_or(usize::MAX);
+    while found.len() < wanted
+        && let Some(window) = walk.next(list)?
+    {
+        found.extend(window.into_iter().filter(|(_, row)| row.value == element));
+        if skips && found.len() < wanted {
+            walk.skip_to(list, element)?;
+        }
+    }
+    found.truncate(wanted);
+    Ok(found)
+}
+
+fn push(request: &Request, view: &mut View, end: End) -> Result<Reply, Reply> {
+    let mut list = open(request, view)?;
+    extend(&mut list, end, request.words[2..].iter().cloned());
+    Ok(Reply::count(list.len()))
+}
+
+fn pushx(request: &Request, view: &mut View, end: End) -> Result<Reply, Reply> {
+    if open(request, view)?.exists() { push(request, view, end) } else { Ok(Reply::Integer(0)) }
+}
+
+fn pop(request: &Request, view: &mut View, end: End) -> Result<Reply, Reply> {
+    if request.words.len() > 3 {
+        return Err(wrong_arity(request.definition.name));
+    }
+    let count = arguments::pop_count(&request.words)?;
+    let mut list = open(request, view)?;
+    Ok(match count {
+        None => ranks::pop(&mut list, end, 1)?.pop().map_or(Reply::Nil, |row| Reply::Bulk(row.value)),
+        Some(count) if list.exists() => elements(ranks::pop(&mut list, end, count)?),
+        Some(_) => Reply::NilArray,
+    })
+}
+
+fn bpop(request: &Request, view: &mut View, end: End) -> Result<Reply, Reply> {
+    let popped = ranks::try_pop(request, view, Type::List, end)?;
+    Ok(popped.map_or(Reply::NilArray, |(name, row)| Reply::strings([name, row.value])))
+}
+
+fn pop_event(end: End) -> Event {
+    (LIST, if end == Front { "lpop" } else { "rpop" })
+}
+
+fn pop_many(request: &Request, view: &mut View, pop: MultiPop) -> Result<Reply, Reply> {
+    let event = pop_event(pop.end);
+    let popped = ranks::pop_first(request, view, Type::List, pop)?;
+    request.keys.iter().for_each(|key| view.report(key, &[event]));
+    Ok(popped.map_or(Reply::NilArray, |(name, rows)| Reply::Array(vec![Reply::Bulk(name), elements(rows)])))
+}
+
+fn lmpop(request: &Request, view: &mut View) -> Result<Reply, Reply> {
+    pop_many(request, view, MultiPop::parse(&request.words, 1, ENDS)?)
+}
+
+fn blmpop(request: &Request, view: &mut View) -> Result<Reply, Reply> {
+    let pop = MultiPop::parse(&request.words, 2, ENDS)?;
+    timeout(&request.words[1])?;
+    pop_many(request, view, pop)
+}
+
+fn move_element(request: &Request, view: &mut View, from: End, to: End) -> Result<Reply, Reply> {
+    if open(request, view)?.exists() {
+        // A destination of the wrong type must fail the command before the element is removed.
+        view.collection(request.key(2), Type::List)?;
+    }
+    let Some(row) = ranks::pop(&mut open(request, view)?, from, 1)?.pop() else { return Ok(Reply::Nil) };
+    extend(&mut view.collection(request.key(2), Type::List)?, to, [row.value.clone()]);
+    let events = [(LIST, if to == Front { "lpush" } else { "rpush" }), pop_event(from)];
+    view.report(&request.keys[1], if request.keys[0] == request.keys[1] { &events } else { &events[..1] });
+    view.report(&request.keys[0], &events[1..]);
+    Ok(Reply::Bulk(row.value))
+}
+
+/// `LMOVE`, and `BLMOVE`, which adds a timeout.
+fn lmove(request: &Request, view: &mut View) -> Result<Reply, Reply> {
+    let from = arguments::end(&request.words[3], ENDS)?;
+    let to = arguments::end(&request.words[4], ENDS)?;
+    request.words.get(5).map(|word| timeout(word)).transpose()?;
+    move_element(request, view, from, to)
+}
+
+/// `RPOPLPUSH`, and `BRPOPLPUSH`, which adds a timeout.
+fn rpoplpush(request: &Request, view: &mut View) -> Result<Reply, Reply> {
+    request.words.get(3).map(|word| timeout(word)).transpose()?;
+    move_element(request, view, Back, Front)
+}
+
+fn lindex(request: &Request, view: &mut View) -> Result<Reply, Reply> {
+    let mut list = open(request, view)?;
+    let row = if list.exists() { row_at(&mut list, request.integer(2)?)? } else { None };
+    Ok(row.map_or(Reply::Nil, |row| Reply::Bulk(row.value)))
+}
+
+fn linsert(request: &Request, view: &mut View) -> Result<Reply, Reply> {
+    let side = arguments::end(&request.words[2], ["before", "after"])?;
+    let mut list = open(request, view)?;
+    let element = request.words[4].clone();
+    let Some((pivot, _)) = search(&mut list, &request.words[3], Front, 1, u64::MAX)?.pop() else {
+        return Ok(Reply::Integer(if list.exists() { -1 } else { 0 }));
+    };
+    let rank = pivot + u64::from(side == Back);
+    if rank == 0 || rank == list.len() {
+        extend(&mut list, side, [element]);
+    } else {
+        insertion::insert(&mut list, rank, element)?;
+    }
+    Ok(Reply::count(list.len()))
+}
+
+fn llen(request: &Request, view: &mut View) -> Result<Reply, Reply> {
+    Ok(Reply::count(open(request, view)?.len()))
+}
+
+fn lpos(request: &Request, view: &mut View) -> Result<Reply, Reply> {
+    let mut occurrence = 1;
+    let mut count = None;
+    let mut depth = 0;
+    for option in request.words[3..].chunks(2) {
+        let [name, value] = option else { return Err(SYNTAX) };
+        match &*lowercase(name) {
+            b"rank" if value == "0" => {
+                return Err(Reply::error(
+                    "ERR RANK can't be zero: use 1 to start from the first match, 2 from the second ... or use negative \
+                     to start from the end of the list",
+                ));
+            }
+            b"rank" => occurrence = arguments::signed_count(value)?,
+            b"count" => count = Some(arguments::at_least(0, value, "ERR COUNT can't be negative")?),
+            b"maxlen" => depth = arguments::at_least(0, value, "ERR MAXLEN can't be negative")?,
+            _ => return Err(SYNTAX),
+        }
+    }
+    let from = if occurrence < 0 { Back } else { Front };
+    let skipped = occurrence.unsigned_abs() - 1;
+    let wanted = count.map_or(1, limit_or_max).saturating_add(skipped);
+    let found = search(&mut open(request, view)?, &request.words[2], from, wanted, limit_or_max(depth))?;
+    let mut ranks =
+        found.iter().skip(skipped.try_into().unwrap_or(usize::MAX)).map(|(rank, _)| Reply::count(*rank));
+    Ok(if count.is_some() { Reply::Array(ranks.collect()) } else { ranks.next().unwrap_or(Reply::Nil) })
+}
+
+fn lrange(request: &Request, view: &mut View) -> Result<Reply, Reply> {
+    let first = request.integer(2)?;
+    let last = request.integer(3)?;
+    let mut list = open(request, view)?;
+    list.range(Index::Order, ranks::between(first, last, list.len())).map(elements)
+}
+
+fn lrem(request: &Request, view: &mut View) -> Result<Reply, Reply> {
+    let count = request.integer(2)?;
+    let mut list = open(request, view)?;
+    let from = if count < 0 { Back } else { Front };
+    let found = search(&mut list, &request.words[3], from, limit_or_max(count.unsigned_abs()), u64::MAX)?;
+    let rows: Vec<Row> = found.into_iter().map(|(_, row)| row).collect();
+    ranks::remove(&mut list, &rows).map(|()| Reply::count(rows.len()))
+}
+
+fn lset(request: &Request, view: &mut View) -> Result<Reply, Reply> {
+    let mut list = open(request, view)?;
+    if !list.exists() {
+        return Err(Reply::error("ERR no such key"));
+    }
+    let old = row_at(&mut list, request.integer(2)?)?.ok_or(Reply::error("ERR index out of range"))?;
+    list.replace(Index::Order, Row { value: request.words[3].clone(), ..old });
+    Ok(OK)
+}
+
+fn ltrim(request: &Request, view: &mut View) -> Result<Reply, Reply> {
+    let first = request.integer(2)?;
+    let last = request.integer(3)?;
+    let mut list = open(request, view)?;
+    let kept = ranks::between(first, last, list.len());
+    let removed = [0..kept.start, kept.end..list.len()];
+    ranks::trim(&mut list, removed, [kept, 0..0]).map(|()| OK)
+}

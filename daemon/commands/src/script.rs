@@ -1,0 +1,515 @@
+//! The messages between the gateway and a script interpreter.
+//!
+//! A script runs on a partial copy of the store, and has no effect but its [`Outcome`]. It can therefore run in another
+//! process, be killed at any time, and be run again when a key has changed meanwhile.
+
+mod allowance;
+mod demands;
+mod guesses;
+mod sources;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::time::Duration;
+
+use bytes::Bytes;
+use haystack_wire::database::{Database, SCRIPT_PREFIX};
+use haystack_wire::keys::Rights;
+use haystack_wire::message::data::Expiry;
+use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, SHA1_OUTPUT_LEN, digest};
+use serde::{Deserialize, Serialize};
+
+use crate::access::check_key;
+use crate::context::Context;
+use crate::limits::{Limits, SCRIPT_STEP_BYTES, SCRIPT_STEP_INPUT_BYTES, SCRIPT_STEP_TIME, SCRIPT_STEPS_MAX};
+use crate::op::Op;
+use crate::protocol::{Limit, LimitError, OK, Protocol, Reply, size_of_words};
+use crate::pubsub::{Publication, Topic, TopicKind};
+use crate::stateless;
+use crate::table::{Alone, Command, Kind, Local, unsupported};
+pub use crate::view::Supply;
+use crate::view::{Effects, Listing, View};
+pub use allowance::Allowance;
+pub use demands::{Demand, Quota, Supplier};
+pub use guesses::Guessing;
+use guesses::{Guess, Guesser};
+pub use sources::{SourceList, Sources};
+
+/// A batch stops growing at this size, and stops running once its outcomes have this size.
+const BATCH_BYTES_MAX: usize = 256 << 10;
+/// The same in the bulk lane. Each batch of a transaction carries all its keys, so there must be few.
+const BULK_BATCH_BYTES_MAX: usize = 32 << 20;
+
+const fn batch_bytes(limits: &Limits) -> usize {
+    if limits.policy().runs_long_scripts { BULK_BATCH_BYTES_MAX } else { BATCH_BYTES_MAX }
+}
+
+/// The SHA-1 hash that identifies a script. It is displayed in lowercase hexadecimal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Hash([u8; SHA1_OUTPUT_LEN]);
+
+impl Hash {
+    /// The hash of `source`.
+    pub fn of(source: &[u8]) -> Self {
+        let mut hash = [0; SHA1_OUTPUT_LEN];
+        hash.copy_from_slice(digest(&SHA1_FOR_LEGACY_USE_ONLY, source).as_ref());
+        Self(hash)
+    }
+
+    /// Parses hexadecimal digits of either case.
+    pub fn parse(digits: &[u8]) -> Option<Self> {
+        let digit = |at: usize| char::from(*digits.get(at)?).to_digit(16);
+        let mut hash = [0; SHA1_OUTPUT_LEN];
+        for (at, byte) in hash.iter_mut().enumerate() {
+            *byte = (digit(2 * at)? << 4 | digit(2 * at + 1)?) as u8;
+        }
+        (digits.len() == 2 * SHA1_OUTPUT_LEN).then_some(Self(hash))
+    }
+
+    /// The key that stores the loaded script.
+    pub fn key(self) -> Bytes {
+        format!("{SCRIPT_PREFIX}{self}").into()
+    }
+}
+
+impl fmt::Display for Hash {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.iter().try_for_each(|byte| write!(formatter, "{byte:02x}"))
+    }
+}
+
+/// A script to run.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Call {
+    /// The Lua source.
+    #[serde(skip)]
+    pub source: Bytes,
+    /// The hash of the source.
+    pub hash: Hash,
+    /// Whether to compile and [load](Scope::load) the script without running it.
+    pub only_loads: bool,
+    /// The stored keys that the script declares.
+    pub keys: Vec<Bytes>,
+    /// The script's `ARGV` table.
+    pub arguments: Vec<Bytes>,
+    /// The protocol of the caller's connection.
+    pub protocol: Protocol,
+    /// The data that the script may read and change.
+    pub scope: Scope,
+}
+
+impl Call {
+    /// The script's `KEYS` table.
+    pub fn key_names(&self) -> impl Iterator<Item = &[u8]> + Clone {
+        self.keys.iter().map(|key| self.scope.context.split(key).1)
+    }
+
+    /// Whether the caller may use this stored key.
+    pub fn may_use(&self, key: &Bytes) -> bool {
+        let (database, name) = self.scope.context.split(key);
+        if self.only_loads { self.keys.contains(key) } else { self.scope.check_key(database, name).is_ok() }
+    }
+
+    /// Whether the caller's rights allow these effects on a view. The interpreter checks this too, but is not trusted.
+    pub fn permits(&self, effects: &Effects, view: &View) -> bool {
+        let may_publish = |(_, publication): &(Database, Publication)| match publication {
+            Publication::Message(message) => {
+                message.channel.kind != TopicKind::Pattern
+                    && self.scope.check_channel(&message.channel).is_ok()
+            }
+            Publication::Event { key, classes, .. } => self.may_use(key) && *classes == view.outbox.classes,
+        };
+        // The missed rows of a renamed collection are read under its old key, which the view has.
+        effects.missed().keys().all(|key| view.has(key) || self.may_use(key))
+            && effects.missed_listings().all(|it| self.scope.may_read && it.prefixes == self.scope.user.1)
+            && effects.publications.iter().all(|it| self.scope.writes() && may_publish(it))
+            && effects.written_keys().all(|key| self.scope.writes() && self.may_use(key))
+    }
+
+    /// The CPU time that the script may use.
+    pub fn time_limit(&self) -> Duration {
+        self.scope.limits().script_time + SCRIPT_STEP_TIME * self.input_steps() as u32
+    }
+
+    /// The bytes of memory that the script may use.
+    pub fn memory_limit(&self) -> usize {
+        self.scope.limits().script_bytes + SCRIPT_STEP_BYTES * self.input_steps()
+    }
+
+    fn input_steps(&self) -> usize {
+        if self.scope.limits().policy().runs_long_scripts {
+            return 0;
+        }
+        let bytes = self.scope.view.read_bytes()
+            + self.scope.view.written_bytes()
+            + self.arguments.iter().map(Bytes::len).sum::<usize>();
+        (bytes / SCRIPT_STEP_INPUT_BYTES).min(SCRIPT_STEPS_MAX)
+    }
+}
+
+/// The keys of a running script, and its rights.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Scope {
+    #[serde(skip)]
+    view: View,
+    /// The context of the script's commands.
+    pub context: Context,
+    /// The seed of the script's random numbers. It stays the same when the script runs again with more data.
+    pub seed: u64,
+    /// How commands that miss data are answered.
+    pub guessing: Guessing,
+    /// How often the script may demand data instead.
+    pub quota: Quota,
+    #[serde(skip)]
+    guesser: Guesser,
+    /// The error that has stopped the script.
+    #[serde(skip)]
+    refusal: Option<LimitError>,
+    /// The caller's name and key prefixes.
+    user: (String, Vec<Bytes>),
+    is_admin: bool,
+    may_read: bool,
+    /// Whether the caller has the right to write.
+    pub may_write: bool,
+    /// Whether the script was called, or has declared itself, as read-only.
+    pub is_read_only: bool,
+    /// If the caller tracks its reads, the keys of the read-only commands so far.
+    pub reads: Option<BTreeSet<Bytes>>,
+}
+
+/// The result of a script that has run to its end, to an error of its own, or to a refused command.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Outcome {
+    /// The reply, already encoded so that the gateway never decodes nested values from the interpreter.
+    pub reply: Result<Bytes, LimitError>,
+    /// The script's writes, messages and misses.
+    pub effects: Effects,
+    /// See [`Scope::reads`].
+    pub reads: BTreeSet<Bytes>,
+    /// The view, which stays in the interpreter for the next script of the sequence.
+    #[serde(skip)]
+    view: View,
+}
+
+/// For the first scripts of a [`Batch`], in order: the outcome, or the reason why the script was aborted.
+pub type Outcomes = Vec<Result<Outcome, LimitError>>;
+
+/// Identifies a [`Batch`] until its outcomes are reported.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct BatchId(pub u64);
+
+/// Scripts that travel to an interpreter together.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Batch {
+    /// The sources by hash. The calls travel without them, and so does a batch whose interpreter [has](Sources) them.
+    sources: BTreeMap<Hash, Bytes>,
+    /// Independent sequences of calls, each with the initial state of its keys. A call sees the writes of the earlier
+    /// calls in its sequence.
+    sequences: Vec<(View, Vec<Call>)>,
+    bytes: usize,
+    #[serde(skip)]
+    allowance: Option<Allowance>,
+}
+
+impl Batch {
+    /// An empty batch whose job has reserved the memory of its interpreter.
+    pub fn within(allowance: Allowance) -> Self {
+        Self { allowance: Some(allowance), ..Self::default() }
+    }
+
+    /// In the bulk lane, the memory that is reserved for the interpreter until the batch's outcomes are reported.
+    pub const fn allowance(&self) -> Option<Allowance> {
+        self.allowance
+    }
+
+    /// Whether the batch is small enough to take further scripts.
+    pub const fn has_room(&self) -> bool {
+        self.bytes < BATCH_BYTES_MAX
+    }
+
+    /// Adds a sequence of as many of the calls as fit, and returns their number. The calls get their declared keys and
+    /// the `undeclared` ones.
+    pub fn add<'a>(
+        &mut self,
+        view: &View,
+        mut undeclared: impl Iterator<Item = &'a Bytes>,
+        mut calls: impl Iterator<Item = Call>,
+    ) -> usize {
+        let mut part = View::journaled(view.limits);
+        let mut added = Vec::new();
+        part.outbox = view.outbox.emptied();
+        if view.limits.policy().runs_long_scripts {
+            // These are most of the keys, and a view takes keys fastest in ascending order.
+            undeclared.by_ref().for_each(|key| _ = part.borrow_key(view, key));
+        }
+        while self.bytes < batch_bytes(&view.limits)
+            && let Some(call) = calls.next()
+        {
+            self.sources.entry(call.hash).or_insert_with(|| {
+                self.bytes += call.source.len();
+                call.source.clone()
+            });
+            self.bytes += call.keys.iter().map(|key| part.borrow_key(view, key)).sum::<usize>();
+            self.bytes += size_of::<Call>() + size_of_words(&call.keys) + size_of_words(&call.arguments);
+            added.push(call);
+        }
+        self.bytes += undeclared.map(|key| part.borrow_key(view, key)).sum::<usize>();
+        self.bytes += part.borrow_listings(view);
+        if view.limits.policy().runs_long_scripts {
+            // The scripts of other jobs must not wait for these.
+            self.bytes = self.bytes.max(BATCH_BYTES_MAX);
+        }
+        let count = added.len();
+        self.sequences.push((part, added));
+        count
+    }
+
+    /// Runs the scripts in order. It stops early once their outcomes are large, a script is aborted, or `run` returns
+    /// `None`, which it must not do for the first script.
+    pub fn run(self, mut run: impl FnMut(Call) -> Option<Result<Outcome, LimitError>>) -> Outcomes {
+        let mut outcomes = Vec::new();
+        let mut bytes = 0;
+        for (mut view, calls) in self.sequences {
+            let bytes_max = batch_bytes(&view.limits);
+            for mut call in calls {
+                call.source = self.sources.get(&call.hash).cloned().unwrap_or_default();
+                view.seed = call.scope.seed;
+                if view.limits.policy().runs_long_scripts {
+                    call.scope.guesser.allow_for(view.read_bytes() + size_of_words(&call.arguments));
+                }
+                call.scope.view = view;
+                match (bytes < bytes_max).then_some(call).and_then(&mut run) {
+                    Some(Ok(mut outcome)) => {
+                        bytes += outcome.reply.as_ref().map_or(0, Bytes::len) + outcome.effects.bytes();
+                        view = std::mem::take(&mut outcome.view);
+                        outcomes.push(Ok(outcome));
+                    }
+                    // An aborted script's writes cannot be undone here, so the gateway sends the view again.
+                    ended => {
+                        outcomes.extend(ended);
+                        return outcomes;
+                    }
+                }
+            }
+        }
+        outcomes
+    }
+}
+
+impl Scope {
+    /// A scope without data, for a user with these rights on these key prefixes.
+    pub fn new(context: Context, user: &str, prefixes: &[Bytes], rights: Rights) -> Self {
+        Self {
+            view: View::default(),
+            context,
+            seed: 0,
+            guessing: Guessing::default(),
+            quota: Quota::default(),
+            guesser: Guesser::default(),
+            refusal: None,
+            user: (user.to_owned(), prefixes.to_vec()),
+            is_admin: rights.admin,
+            may_read: rights.read,
+            may_write: rights.write,
+            is_read_only: false,
+            reads: None,
+        }
+    }
+
+    fn check_key(&self, database: Database, name: &[u8]) -> Result<(), Reply> {
+        check_key(&self.user.0, &self.user.1, Context { database, ..self.context }, name)
+    }
+
+    fn check_channel(&self, channel: &Topic) -> Result<(), Reply> {
+        channel.check(&self.user.0, &self.user.1)
+    }
+
+    /// The limits of the script's lane.
+    pub const fn limits(&self) -> &Limits {
+        &self.view.limits
+    }
+
+    /// Whether the script must stop, because a command was refused or needs more data. Its reply will be discarded.
+    pub const fn is_interrupted(&self) -> bool {
+        self.view.misses.has_interrupted || self.refusal.is_some()
+    }
+
+    /// Whether the script may call commands that write.
+    pub const fn writes(&self) -> bool {
+        self.may_write && !self.is_read_only
+    }
+
+    /// Runs a command without reading on demand.
+    pub fn call(&mut self, words: &[Bytes]) -> Reply {
+        self.call_with(words, &|_| Supply::default())
+    }
+
+    /// Runs a command for the script. As with `redis.pcall`, an error is returned as a reply.
+    pub fn call_with(&mut self, words: &[Bytes], supplier: &Supplier) -> Reply {
+        let reply = self.try_call(words, supplier).unwrap_or_else(|error| error);
+        if let Reply::Refused(error) = &reply {
+            self.refusal = Some(error.of_whole_unit());
+        }
+        reply
+    }
+
+    fn try_call(&mut self, words: &[Bytes], supplier: &Supplier) -> Result<Reply, Reply> {
+        let name = words
+            .first()
+            .ok_or(Reply::error("ERR Please specify at least one argument for this redis lib call"))?;
+        let command = Command::of(words).map_err(|_| match Command::named(name) {
+            Some(_) => Reply::error("ERR Wrong number of args calling Redis command from script"),
+            None => {
+                unsupported(words).unwrap_or(Reply::error("ERR Unknown Redis command called from script"))
+            }
+        })?;
+        let op = match command.kind {
+            _ if self.is_read_only && command.may_replicate() => {
+                return Err(Reply::error("ERR Write commands are not allowed from read-only scripts."));
+            }
+            Kind::Data(definition) => {
+                Op::parse(definition, words, Context { may_write: self.writes(), ..self.context })?
+            }
+            Kind::Alone(Alone::Flush) => Op::flush(words, self.context, &self.user.1)?,
+            Kind::Alone(alone) if alone.is_listing() => {
+                let database = self.context.database;
+                let prefixes = self.user.1.clone();
+                Op::List(Box::new(Listing { words: words.to_vec(), database, prefixes }))
+            }
+            Kind::Local(Local::Select) => {
+                self.context.database = self.context.parse_database(&words[1])?;
+                return Ok(OK);
+            }
+            Kind::Local(local @ (Local::Echo | Local::Ping | Local::Time)) => {
+                return stateless::answer(local, words, self.context.unix_ms);
+            }
+            _ if command.is_scriptable_in_redis() => {
+                return Err(Limit::Unsupported.error(format!(
+                    "ERR This Redis command is not allowed from script: send {} by itself",
+                    command.name.to_uppercase()
+                )));
+            }
+            _ => return Err(Reply::error("ERR This Redis command is not allowed from script")),
+        };
+        command.check_keys(words, |name| self.check_key(self.context.database, name))?;
+        op.channel().map_or(Ok(()), |channel| self.check_channel(channel))?;
+        if op.writes() && !self.may_write
+            || op.reads() && !self.may_read
+            || matches!(op, Op::Flush(_)) && !self.is_admin
+        {
+            return Err(Reply::error(format!(
+                "NOPERM this user has no permissions to run the '{}' command",
+                command.name
+            )));
+        }
+        Ok(self.execute(&op, words, supplier))
+    }
+
+    fn execute(&mut self, op: &Op, words: &[Bytes], supplier: &Supplier) -> Reply {
+        let misses_before = self.view.misses.count;
+        let reply = self.quota.execute(op, &mut self.view, supplier);
+        if let Some(reads) = self.reads.as_mut().filter(|_| op.is_read_only()) {
+            // The view's limits then bound these keys too. A missed key voids this run anyway.
+            op.for_each_key(|key, _| reads.extend(self.view.has(key).then(|| key.clone())));
+        }
+        if self.view.misses.is_empty() {
+            self.guesser.observe(self.guessing, words, &reply);
+        }
+        if self.view.misses.count == misses_before {
+            return reply;
+        }
+        // The misses lie outside Lua's memory, and need their own bound.
+        if self.view.misses.bytes() > self.view.limits.script_bytes {
+            return self.view.interrupt();
+        }
+        match self.guesser.guess(self.guessing, words) {
+            Guess::Stop => self.view.interrupt(),
+            Guess::Keep => reply,
+            Guess::Replace(reply) => {
+                // The script continues, and `finish` marks its result as void.
+                self.view.misses.has_interrupted = false;
+                reply
+            }
+        }
+    }
+
+    /// Completes `SCRIPT LOAD` for a script that compiles, and returns the reply. The source is stored unless it is
+    /// already there, or the caller may not write.
+    pub fn load(&mut self, hash: Hash, source: Bytes) -> Reply {
+        let key = hash.key();
+        if self.writes()
+            && self.view.get(&key).is_none_or(|stored| stored.value != source)
+            && let Err(error) = self.view.put(&key, source, Expiry::Never)
+        {
+            return error;
+        }
+        Reply::bulk(hash.to_string())
+    }
+
+    /// Ends the script with this reply.
+    pub fn finish(mut self, reply: &Reply, protocol: Protocol) -> Outcome {
+        self.view.misses.has_interrupted |= self.guesser.has_imitated();
+        let mut encoded = Vec::with_capacity(reply.size());
+        reply.encode(protocol, &mut encoded);
+        let reply = self.refusal.map_or(Ok(encoded.into()), Err);
+        Outcome {
+            reply,
+            effects: self.view.take_effects(),
+            reads: self.reads.unwrap_or_default(),
+            view: self.view,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use haystack_wire::level::Level;
+
+    use super::*;
+
+    pub(crate) fn call(argument_bytes: usize) -> Call {
+        let context = Context {
+            unix_ms: 0,
+            value_limit: 1 << 20,
+            database: Database::default(),
+            level: Level::LATEST,
+            may_write: true,
+            is_cluster: false,
+        };
+        let scope = Scope::new(context, "default", &[Bytes::new()], Rights::ALL);
+        let keys = vec!["k".into()];
+        let arguments = vec![vec![0; argument_bytes].into()];
+        Call {
+            source: Bytes::new(),
+            hash: Hash::of(b""),
+            only_loads: false,
+            keys,
+            arguments,
+            protocol: Protocol::V2,
+            scope,
+        }
+    }
+
+    #[test]
+    fn limits_grow_with_the_input_up_to_a_maximum() {
+        let limits = [1000, 1 << 20, 8 << 20]
+            .map(call)
+            .map(|call| (call.time_limit().as_millis(), call.memory_limit() >> 20));
+        assert_eq!(limits, [(100, 32), (1124, 96), (1124, 96)]);
+    }
+
+    #[test]
+    fn script_sees_only_the_writes_of_its_own_sequence() {
+        let mut batch = Batch::default();
+        for len in [2, 1] {
+            batch.add(&View::default(), std::iter::empty(), std::iter::repeat_n(call(0), len));
+        }
+        let outcomes = batch.run(|Call { mut scope, protocol, .. }| {
+            let reply = scope.call(&["incr".into(), "k".into()]);
+            Some(Ok(scope.finish(&reply, protocol)))
+        });
+        let replies: Vec<Bytes> =
+            outcomes.into_iter().map(|outcome| outcome.unwrap().reply.unwrap()).collect();
+        assert_eq!(replies.concat(), b":1\r\n:2\r\n:1\r\n");
+    }
+}

@@ -1,0 +1,95 @@
+//! Lets an interpreter keep the sources that it was sent, so that they travel only once.
+//!
+//! The gateway's driver and the interpreter each have a [`Sources`]. Both get the same lists in the same order, so the
+//! driver knows what the interpreter has.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use super::{Batch, Hash};
+
+/// Beyond this, all sources are forgotten. A queue library's scripts take about half of it.
+const BYTES_MAX: usize = 1 << 20;
+/// A longer source travels with each batch.
+const SOURCE_BYTES_MAX: usize = BYTES_MAX / 4;
+/// The memory of an entry, in addition to its source.
+const ENTRY_BYTES: usize = 128;
+
+/// The hashes and the lengths of a batch's sources.
+#[derive(Debug)]
+pub struct SourceList(Vec<(Hash, usize)>);
+
+/// The sources that one interpreter keeps. The driver's copy has only their hashes.
+#[derive(Debug, Default)]
+pub struct Sources {
+    kept: BTreeMap<Hash, Bytes>,
+    bytes: usize,
+}
+
+impl Sources {
+    fn keep(&mut self, hash: Hash, len: usize, source: Bytes) {
+        if len > SOURCE_BYTES_MAX || self.kept.contains_key(&hash) {
+            return;
+        }
+        if self.bytes + ENTRY_BYTES + len > BYTES_MAX {
+            *self = Self::default();
+        }
+        self.bytes += ENTRY_BYTES + len;
+        self.kept.insert(hash, source);
+    }
+
+    /// In the driver, removes what the interpreter has from a batch. If the batch is sent, [`Self::note_sent`] must follow.
+    pub fn omit_from(&self, batch: &mut Batch) -> SourceList {
+        let list = batch.sources.iter().map(|(hash, source)| (*hash, source.len())).collect();
+        batch.sources.retain(|hash, _| !self.kept.contains_key(hash));
+        SourceList(list)
+    }
+
+    /// In the driver, notes what the interpreter will keep of a batch.
+    pub fn note_sent(&mut self, list: SourceList) {
+        list.0.into_iter().for_each(|(hash, len)| self.keep(hash, len, Bytes::new()));
+    }
+
+    /// In the interpreter, adds the omitted sources to a batch, and keeps the others.
+    pub fn restore(&mut self, batch: &mut Batch) {
+        for call in batch.sequences.iter().flat_map(|(_, calls)| calls) {
+            if let Some(source) = self.kept.get(&call.hash) {
+                batch.sources.entry(call.hash).or_insert_with(|| source.clone());
+            }
+        }
+        batch.sources.iter().for_each(|(hash, source)| self.keep(*hash, source.len(), source.clone()));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::tests::call;
+    use super::*;
+    use crate::script::Call;
+    use crate::view::View;
+
+    #[test]
+    fn every_call_gets_its_source_and_a_kept_one_travels_once() {
+        let (mut driver, mut interpreter): (Sources, Sources) = Default::default();
+        let mut send = |numbers: &[u8], len: usize| {
+            let sources = numbers.iter().map(|number| Bytes::from(vec![*number; len]));
+            let calls = sources.map(|source| Call { hash: Hash::of(&source), source, ..call(0) });
+            let mut batch = Batch::default();
+            batch.add(&View::default(), std::iter::empty(), calls);
+            let all = batch.sources.clone();
+            let list = driver.omit_from(&mut batch);
+            driver.note_sent(list);
+            let travelled = batch.sources.len();
+            interpreter.restore(&mut batch);
+            assert_eq!(batch.sources, all);
+            assert!(interpreter.bytes <= BYTES_MAX);
+            travelled
+        };
+        assert_eq!([send(&[1, 2], 100), send(&[2, 3, 3], 100), send(&[1, 3], 100)], [2, 1, 0]);
+        assert_eq!([(); 2].map(|()| send(&[1], SOURCE_BYTES_MAX + 1)), [1, 1]);
+        for number in 0..40 {
+            send(&[number, number / 2, 0], 100_000);
+        }
+    }
+}

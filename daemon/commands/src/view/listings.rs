@@ -1,0 +1,212 @@
+//! `KEYS`, `SCAN`, `DBSIZE` and the flushes in scripts and transactions (daemon/resp/src/execution/lister.rs).
+//!
+//! A listing is missed and read like a key. The view then corrects it for its own writes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use haystack_wire::database::{Database, reserved_prefix};
+use serde::{Deserialize, Serialize};
+
+use super::{Cell, View, costs};
+use crate::glob;
+use crate::protocol::{LimitError, OK, Reply, lowercase, size_of_words};
+
+/// Visiting a key costs as much as comparing this many bytes.
+const KEY_STEPS: usize = 128;
+
+/// A command that lists keys, and the keys that its caller may see.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Listing {
+    /// The command and its arguments.
+    pub words: Vec<Bytes>,
+    /// The database to list.
+    pub database: Database,
+    /// The key prefixes that the caller may see.
+    pub prefixes: Vec<Bytes>,
+}
+
+/// The result of a listing, without any uncommitted writes.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum Listed {
+    /// The result of `KEYS`.
+    Names(Vec<Bytes>),
+    /// The result of `SCAN`.
+    Page {
+        /// Where the next page starts.
+        cursor: Bytes,
+        /// The keys of this page.
+        names: Vec<Bytes>,
+    },
+    /// The result of `DBSIZE`.
+    Count(i64),
+    /// An error that Redis has too.
+    Error(String),
+    /// An exceeded limit.
+    Refused(LimitError),
+}
+
+/// The listings that a job has read.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Listings {
+    results: BTreeMap<Listing, Arc<Listed>>,
+    /// The memory of the listed names.
+    pub bytes: usize,
+}
+
+impl Listings {
+    /// Stores the result of a listing.
+    pub fn insert(&mut self, listing: Listing, listed: Listed) {
+        if let Listed::Names(names) | Listed::Page { names, .. } = &listed {
+            self.bytes += size_of_words(names);
+        }
+        self.bytes +=
+            size_of::<(Listing, Listed)>() + size_of_words(&listing.words) + size_of_words(&listing.prefixes);
+        self.results.insert(listing, Arc::new(listed));
+    }
+
+    /// Whether no listing has been read.
+    pub fn is_empty(&self) -> bool {
+        self.results.is_empty()
+    }
+
+    /// If a listing continues a scan, the number of pages that were read with the same options.
+    pub fn pages_like(&self, listing: &Listing) -> usize {
+        let is_page = |it: &Listing| it.words.first().is_some_and(|name| name.eq_ignore_ascii_case(b"scan"));
+        if !is_page(listing) || listing.words.get(1).is_none_or(|cursor| cursor == "0") {
+            return 0;
+        }
+        self.results.keys().filter(|it| is_page(it) && it.words.get(2..) == listing.words.get(2..)).count()
+    }
+}
+
+impl Listing {
+    /// The value of an option of `SCAN`.
+    fn option(&self, name: &[u8]) -> Option<&Bytes> {
+        let (options, _) = self.words.get(2..)?.as_chunks();
+        options.iter().rfind(|[option, _]| option.eq_ignore_ascii_case(name)).map(|[_, value]| value)
+    }
+
+    fn covers(&self, name: &[u8]) -> bool {
+        reserved_prefix(name, true).is_none() && self.prefixes.iter().any(|prefix| name.starts_with(prefix))
+    }
+
+    /// Whether a key exists, and has the type that the listing asks for.
+    fn accepts(&self, cell: &Cell) -> bool {
+        let found = cell.entry.as_ref().map(|entry| entry.kind.map_or("string", |kind| kind.name()));
+        found.is_some_and(|found| {
+            self.option(b"type").is_none_or(|wanted| *lowercase(wanted) == *found.as_bytes())
+        })
+    }
+}
+
+impl View {
+    /// Runs `KEYS`, `SCAN` or `DBSIZE`.
+    pub(crate) fn list(&mut self, listing: &Listing) -> Result<Reply, Reply> {
+        let Some(listed) = self.listings.results.get(listing).cloned() else {
+            self.misses.list(listing.clone());
+            return Err(self.interrupt());
+        };
+        match &*listed {
+            Listed::Error(text) => Err(Reply::error(text.clone())),
+            Listed::Refused(error) => Err(error.clone().into()),
+            Listed::Count(count) => {
+                let (created, deleted) = self.changed_names(listing, None)?;
+                Ok(Reply::Integer((count + created.len() as i64 - deleted).max(0)))
+            }
+            Listed::Names(names) => {
+                let (created, _) = self.changed_names(listing, listing.words.get(1))?;
+                self.corrected(listing, names, created)
+            }
+            Listed::Page { cursor, names } => {
+                // A scan need not return the keys that are created after its first page.
+                let created = match &listing.words[1][..] {
+                    b"0" => self.changed_names(listing, listing.option(b"match"))?.0,
+                    _ => BTreeSet::new(),
+                };
+                Ok(Reply::Array(vec![Reply::Bulk(cursor.clone()), self.corrected(listing, names, created)?]))
+            }
+        }
+    }
+
+    /// Deletes the listed keys, and all others in their scope that the view has. The commands that follow thus find none
+    /// of their keys, even if another client has created one since the listing.
+    pub(crate) fn flush(&mut self, listings: &[Listing]) -> Result<Reply, Reply> {
+        let mut keys = BTreeSet::new();
+        for listing @ Listing { database, .. } in listings {
+            match self.listings.results.get(listing).map(|listed| &**listed) {
+                Some(Listed::Names(names)) if !self.meter.has_room(names.len() * costs::GUESSED_KEY) => {}
+                Some(Listed::Names(names)) => keys.extend(names.iter().map(|name| database.key(name))),
+                _ => self.misses.list(listing.clone()),
+            }
+            let prefix = database.key(&Bytes::new());
+            let present = self.cells.with_prefix(&prefix).filter(|(_, cell)| cell.entry.is_some());
+            keys.extend(
+                present.map(|(key, _)| key).filter(|key| listing.covers(&key[prefix.len()..])).cloned(),
+            );
+        }
+        self.spend((keys.len() + self.cells.len()) as u64, 0)?;
+        if !self.misses.listings.is_empty() {
+            return Err(self.interrupt());
+        }
+        for key in keys {
+            self.require(&key, false)?;
+            self.delete(&key);
+        }
+        Ok(OK)
+    }
+
+    /// The names that the view's writes add to a listing, and the number of its keys that they delete.
+    fn changed_names(
+        &mut self,
+        listing: &Listing,
+        pattern: Option<&Bytes>,
+    ) -> Result<(BTreeSet<Bytes>, i64), Reply> {
+        let pattern = pattern.map_or(&b"*"[..], |pattern| pattern);
+        let database = listing.database;
+        let start = database.key(&glob::prefix(pattern).into());
+        let cells = || self.cells.with_prefix(&start);
+        let steps: usize = cells().map(|(key, _)| KEY_STEPS + key.len() * pattern.len().max(1)).sum();
+        self.spend(0, steps as u64)?;
+        let mut created = BTreeSet::new();
+        let mut deleted = 0;
+        // A stored key may have changed its type. If it has not, the scan returns it twice, which is allowed.
+        let is_by_type = listing.option(b"type").is_some();
+        for (key, cell) in self.cells.with_prefix(&start) {
+            let name = key.slice(database.prefix().len()..);
+            if cell.is_written && glob::matches(pattern, &name) && listing.covers(&name) {
+                deleted += i64::from(cell.is_stored && cell.entry.is_none());
+                created.extend((listing.accepts(cell) && (!cell.is_stored || is_by_type)).then_some(name));
+            }
+        }
+        Ok((created, deleted))
+    }
+
+    /// The created names, and the listed ones except those that the view knows to be gone.
+    fn corrected(
+        &mut self,
+        listing: &Listing,
+        listed: &[Bytes],
+        created: BTreeSet<Bytes>,
+    ) -> Result<Reply, Reply> {
+        self.spend((listed.len() + created.len()) as u64, size_of_words(listed) as u64)?;
+        self.allocate((listed.len() + created.len()) * costs::REPLY_ELEMENT)?;
+        let remains = |name: &&Bytes| {
+            let cell = self.cells.get(&listing.database.key(name));
+            !created.contains(*name) && cell.is_none_or(|cell| cell.is_guess || listing.accepts(cell))
+        };
+        Ok(Reply::Array(listed.iter().filter(remains).chain(&created).cloned().map(Reply::Bulk).collect()))
+    }
+
+    /// Copies another view's listings, and the written keys that affect them. Returns the bytes added.
+    pub(crate) fn borrow_listings(&mut self, lender: &Self) -> usize {
+        if lender.listings.is_empty() {
+            return 0;
+        }
+        self.listings = lender.listings.clone();
+        self.read_bytes += lender.listings.bytes;
+        let written = lender.cells.iter().filter(|(_, cell)| cell.is_written);
+        lender.listings.bytes + written.map(|(key, _)| self.borrow_key(lender, key)).sum::<usize>()
+    }
+}

@@ -1,0 +1,7 @@
+//! The wrong code of the executor's mutations (docs/internals/testing.md#mutations).
+
+use crate::execution::unit::{Kind, Unit};
+
+pub(super) fn without_watches(unit: Unit) -> Unit {
+    if unit.watches().is_empty() { unit } else { Unit { kind: Kind::Atomic(Vec::new()), ..unit } }
+}

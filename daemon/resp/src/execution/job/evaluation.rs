@@ -1,0 +1,270 @@
+//! Evaluates a batch of units in order, on one reading of their keys.
+//!
+//! An error that Redis does not have, such as an exceeded limit, is a `LimitError`, and ends the job's pass. If other
+//! commands precede the refused unit, they commit without it, and it runs first in the next job. Otherwise its writes are
+//! discarded, and it moves to the bulk lane if that has a higher limit. A final refusal is validated like a read.
+//!
+//! A timeout becomes a refusal if the unit's own scripts and reads have used two thirds of the time (`job/effort.rs`),
+//! since a retry would end in the same way.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use haystack_commands::limits::Limits;
+use haystack_commands::protocol::{Limit, LimitError, Reply};
+use haystack_commands::script::{Call, Outcome};
+use haystack_commands::view::View;
+use haystack_wire::message::rows::Type;
+
+use super::inputs::Inputs;
+use crate::execution::backend::too_much_data;
+use crate::execution::lookups::Lookups;
+use crate::execution::unit::{Done, Step, Unit, Watch};
+
+/// A pass ends once this many commands of a transaction wait for searches, since one answer rarely serves more.
+const SEARCHES_MAX: u32 = 8;
+
+/// The most lengths that an origin is told. The leader's `Wait` queries cover any further keys.
+const LENGTHS_MAX: usize = 16;
+
+/// The index of a unit, and of a step in it.
+type Position = (usize, usize);
+
+/// One pass over the units.
+#[derive(Debug, Default)]
+pub(in crate::execution) struct Evaluation {
+    /// The steps derive their random numbers from this.
+    seed: u64,
+    limits: Limits,
+    /// Where this pass and the later ones end, if that is before the last step.
+    end: Option<Position>,
+    /// The last position before the first miss at which the pass could have ended.
+    before_misses: Position,
+    pub(in crate::execution) view: View,
+    /// The results of the finished units.
+    pub(in crate::execution) results: Vec<Result<Done, LimitError>>,
+    /// For each independent write so far, the index of its unit. Only a pipeline appears more than once.
+    pub(in crate::execution) writers: Vec<usize>,
+    /// For each message so far, the index of its unit.
+    pub(super) publishers: Vec<usize>,
+    /// The replies of the current unit's finished steps.
+    replies: Vec<Reply>,
+    reply_bytes: usize,
+    /// The lookups of each unit, up to the last that has any.
+    pub(in crate::execution) lookups: Vec<Lookups>,
+    /// The keys of each unit's read-only commands, up to the last unit that [records](Unit::records_reads) any.
+    pub(super) reads: Vec<BTreeSet<Bytes>>,
+    /// The view's count of writes when the current step began.
+    writes_before: u64,
+    /// The refusal that has ended this pass, and where its transaction or command begins.
+    refusal: Option<(Position, LimitError)>,
+}
+
+impl Evaluation {
+    pub(super) fn new(inputs: &Inputs, seed: u64) -> Self {
+        Self { view: inputs.view(), seed, limits: inputs.limits, ..Self::default() }
+    }
+
+    /// Starts the next pass. With `defers_misses`, it ends before the first step that missed data, unless nothing
+    /// precedes that step.
+    pub(super) fn repeat(&mut self, inputs: &Inputs, defers_misses: bool) {
+        let end =
+            if defers_misses && self.before_misses > (0, 0) { Some(self.before_misses) } else { self.end };
+        *self = Self { end, ..Self::new(inputs, self.seed) };
+    }
+
+    pub(super) const fn position(&self) -> Position {
+        (self.results.len(), self.replies.len())
+    }
+
+    const fn seed_at(&self, (unit, step): Position) -> u64 {
+        self.seed ^ ((unit as u64) << 20 | step as u64)
+    }
+
+    /// An upper bound on the memory of the writes, misses and replies.
+    pub(super) const fn bytes(&self) -> usize {
+        self.view.written_bytes() + self.view.meter.used() + self.view.misses.bytes() + self.reply_bytes
+    }
+
+    /// The lengths of the written collections for which clients may be blocked.
+    pub(in crate::execution) fn queue_lengths(&self) -> Vec<(Bytes, Type, u64)> {
+        let queues =
+            self.view.written_collections().filter(|(_, kind, _)| !matches!(kind, Type::Hash | Type::Set));
+        queues.take(LENGTHS_MAX).map(|(key, kind, len)| (key.clone(), kind, len)).collect()
+    }
+
+    /// Evaluates steps until a script must run. Returns whether the pass has ended.
+    pub(super) fn advance(&mut self, units: &[Unit], inputs: &Inputs) -> bool {
+        while self.refusal.is_none()
+            && let Some(unit) = units.get(self.results.len())
+        {
+            if self.end.is_some_and(|end| end <= self.position()) && self.stop_early(units) {
+                break;
+            }
+            let is_independent = self.replies.is_empty() || unit.is_pipeline();
+            // A search can take many passes, each of which would evaluate the later commands in vain.
+            if self.view.misses.searches >= if is_independent { 1 } else { SEARCHES_MAX } {
+                break;
+            }
+            if self.view.misses.is_empty() && is_independent {
+                self.before_misses = self.position();
+            }
+            let has_changed = |Watch { key, version, at }: &Watch| {
+                self.view.is_written(key) || !inputs.seen[key].is_still(*version, *at)
+            };
+            if self.replies.is_empty() && unit.watches().iter().any(has_changed) {
+                self.results.push(Ok(Done::Aborted));
+                continue;
+            }
+            match unit.steps.get(self.replies.len()) {
+                Some(Step::Op(op)) => {
+                    self.view.seed = self.seed_at(self.position());
+                    if !op.writes() {
+                        self.lookups.resize(self.results.len() + 1, Lookups::default());
+                        op.for_each_key(|key, _| {
+                            self.lookups[self.results.len()].note(self.view.get(key).is_some())
+                        });
+                    }
+                    if unit.records_reads() && op.is_read_only() {
+                        op.for_each_key(|key, _| self.note_read(key.clone()));
+                    }
+                    let reply = op.execute(&mut self.view);
+                    self.end_step(unit, reply);
+                }
+                Some(Step::Reply(reply)) => self.end_step(unit, reply.clone()),
+                Some(Step::Script(_)) => return false,
+                None => self.end_unit(),
+            }
+        }
+        true
+    }
+
+    fn note_read(&mut self, key: Bytes) {
+        self.reads.resize(self.results.len() + 1, BTreeSet::new());
+        self.reads[self.results.len()].insert(key);
+    }
+
+    fn end_step(&mut self, unit: &Unit, mut reply: Reply) {
+        let has_written =
+            std::mem::replace(&mut self.writes_before, self.view.writes()) != self.view.writes();
+        if has_written && (unit.is_pipeline() || self.writers.last() != Some(&self.results.len())) {
+            self.writers.push(self.results.len());
+        }
+        self.publishers.resize(self.view.outbox.publications.len(), self.results.len());
+        self.reply_bytes += reply.size();
+        if self.limits.policy().reserves_memory && !self.view.meter.keeps_reply(reply.footprint()) {
+            reply = Reply::Nil;
+        }
+        let error = match reply {
+            _ if self.view.is_exhausted() || self.reply_bytes > self.limits.result_bytes => {
+                too_much_data(&self.limits)
+            }
+            // The command will run in the bulk lane, and the later ones of its pipeline must not overtake it.
+            Reply::Refused(error) if unit.is_pipeline() && error.moves_to_bulk_lane(&self.limits) => error,
+            Reply::Refused(error) if has_written || !unit.is_pipeline() && unit.steps.len() > 1 => {
+                error.of_whole_unit()
+            }
+            // A lone step that has written nothing leaves nothing to undo, so the pass continues.
+            Reply::Refused(error) if !unit.is_pipeline() => return self.results.push(Err(error)),
+            reply => return self.replies.push(reply),
+        };
+        self.refuse(unit, error);
+    }
+
+    fn refuse(&mut self, unit: &Unit, error: LimitError) {
+        let step = if unit.is_pipeline() { self.replies.len() } else { 0 };
+        self.refusal = Some(((self.results.len(), step), error));
+    }
+
+    /// Discards a pass that a refusal has ended, and returns whether it did. The next pass has either only the commands
+    /// before the refused one, or only the refusal. A command thus never fails because others have used up a shared limit.
+    ///
+    /// The job validates a refusal like any other result, since reading a state that never existed may have caused it.
+    pub(super) fn undo_refused(&mut self, units: &[Unit], inputs: &Inputs) -> Result<bool, LimitError> {
+        let Some((start, error)) = self.refusal.take() else { return Ok(false) };
+        // A pipeline's ticket covers all steps before the first that may miss data, so no commit may end among those.
+        let is_covered = start.1 > 0 && !units[start.0].steps[start.1].may_miss();
+        // Only a command that runs by itself can move to the bulk lane.
+        if is_covered || start == (0, 0) && units[0].is_pipeline() && error.moves_to_bulk_lane(&self.limits) {
+            return Err(error);
+        }
+        *self = Self { end: Some(start), ..Self::new(inputs, self.seed) };
+        if start == (0, 0) {
+            self.results.push(if units[0].is_pipeline() {
+                Ok(Done::Replies(vec![error.into()]))
+            } else {
+                Err(error)
+            });
+        }
+        Ok(true)
+    }
+
+    /// Removes a finished unit, unless it has written or failed. Returns whether it did.
+    pub(super) fn forget(&mut self, unit: usize) -> bool {
+        if self.writers.contains(&unit) || self.results[unit].is_err() {
+            return false;
+        }
+        drop(self.results.remove(unit));
+        if unit < self.lookups.len() {
+            self.lookups.remove(unit);
+        }
+        if unit < self.reads.len() {
+            self.reads.remove(unit);
+        }
+        self.writers.iter_mut().chain(&mut self.publishers).filter(|at| **at > unit).for_each(|at| *at -= 1);
+        true
+    }
+
+    fn end_unit(&mut self) {
+        self.results.push(Ok(Done::Replies(std::mem::take(&mut self.replies))));
+    }
+
+    /// Ends the evaluation before the next step, unless that would cut a transaction in two. Returns whether it did.
+    pub(super) fn stop_early(&mut self, units: &[Unit]) -> bool {
+        if !self.replies.is_empty() && !units[self.results.len()].is_pipeline() {
+            return false;
+        }
+        self.end = Some(self.position());
+        if !self.replies.is_empty() {
+            self.end_unit();
+        }
+        true
+    }
+
+    /// The consecutive scripts that come next, with their seeds. They end before a unit that `WATCH` may abort.
+    pub(super) fn scripts<'a>(&self, units: &'a [Unit]) -> impl Iterator<Item = (&'a Call, u64)> {
+        let (first, done) = self.position();
+        let indexes =
+            (first..units.len()).take_while(move |at| *at == first || units[*at].watches().is_empty());
+        let positions = indexes.flat_map(move |at| {
+            (if at == first { done } else { 0 }..units[at].steps.len()).map(move |step| (at, step))
+        });
+        positions.take_while(|at| self.end.is_none_or(|end| *at < end)).map_while(|at| {
+            match &units[at.0].steps[at.1] {
+                Step::Script(call) => Some((&**call, self.seed_at(at))),
+                _ => None,
+            }
+        })
+    }
+
+    /// Takes the outcome of the next script.
+    pub(super) fn handle_script(&mut self, units: &[Unit], outcome: Result<Outcome, LimitError>) {
+        let Some((call, _)) = self.scripts(units).next() else { return };
+        let reply = match outcome {
+            Ok(Outcome { reply, effects, reads, .. }) if call.permits(&effects, &self.view) => {
+                reads.into_iter().for_each(|key| self.note_read(key));
+                self.view.replay(effects);
+                reply.map_or_else(Reply::Refused, Reply::Encoded)
+            }
+            // The interpreter's later scripts have seen these effects, so the pass must end.
+            Ok(_) => {
+                return self.refuse(
+                    &units[self.results.len()],
+                    Limit::Internal.abort("it used keys that its caller may not use"),
+                );
+            }
+            Err(error) => error.into(),
+        };
+        self.end_step(&units[self.results.len()], reply);
+    }
+}

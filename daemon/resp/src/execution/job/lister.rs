@@ -1,0 +1,119 @@
+//! Reads the listings that a job's pass has missed, one request at a time.
+//!
+//! Partitions have no version for their set of keys, so a commit does not validate a listing. After a conflict the job
+//! keeps its listings, since new ones could bring keys that its turn does not cover, and conflict again. It repeats them
+//! only if a declared key has changed.
+
+use std::collections::BTreeSet;
+
+use haystack_commands::locked::Locked;
+use haystack_commands::protocol::{Reply, SYNTAX, lowercase};
+use haystack_commands::view::{Listed, Listing, Listings};
+use haystack_wire::level::Feature;
+
+use crate::execution::backend::{Backend, Failure};
+use crate::execution::cursors::Cursors;
+use crate::execution::keyspace::Keyspace;
+use crate::execution::scan::{Goal, Status, Walk};
+use crate::execution::task::{Io, Task};
+
+/// A page of `SCAN` examines at least this many keys, since all requests of a job share one timeout.
+const PAGE_KEYS_MIN: usize = 256;
+/// A script that asks for a second page is probably in a loop. It gets this many more pages for each one read so far.
+const PAGES_AHEAD: usize = 3;
+
+#[derive(Clone, Debug)]
+pub(in crate::execution) struct Lister {
+    /// The job's earlier listings, and the finished ones.
+    pub(super) results: Locked<Listings>,
+    /// The status of the unfinished listing.
+    pub(super) status: Locked<Status>,
+    cursors: Locked<Cursors>,
+    may_have_claims: bool,
+    bytes_max: usize,
+}
+
+fn listed(reply: &Reply) -> Result<Listed, Failure> {
+    let name = |item: &Reply| if let Reply::Bulk(name) = item { Some(name.clone()) } else { None };
+    Ok(match reply {
+        Reply::Error(text) => Listed::Error(text.to_string()),
+        Reply::Refused(error) => Listed::Refused(error.clone()),
+        Reply::Integer(count) => Listed::Count(*count),
+        Reply::Array(items) => match &items[..] {
+            [Reply::Bulk(cursor), Reply::Array(names)] => {
+                Listed::Page { cursor: cursor.clone(), names: names.iter().filter_map(name).collect() }
+            }
+            names => Listed::Names(names.iter().filter_map(name).collect()),
+        },
+        _ => return Err(Failure::unexpected()),
+    })
+}
+
+impl Lister {
+    pub(super) fn start(
+        backend: &Backend,
+        missed: BTreeSet<Listing>,
+        earlier: Listings,
+        bytes_max: usize,
+    ) -> (Self, Task<Result<(), Failure>>) {
+        let lister = Self {
+            results: Locked::new(earlier),
+            status: Locked::default(),
+            cursors: backend.cursors.clone(),
+            may_have_claims: backend.may_have_claims(),
+            bytes_max,
+        };
+        (lister.clone(), Task::new(|io| lister.read_all(io, missed)))
+    }
+
+    async fn read_all(self, io: Io, missed: BTreeSet<Listing>) -> Result<(), Failure> {
+        for mut listing in missed {
+            let mut pages_ahead = None;
+            loop {
+                let result = self.read(&io, &listing).await?;
+                let mut results = self.results.write();
+                let mut next = None;
+                if let Listed::Page { cursor, .. } = &result
+                    && cursor != "0"
+                    && results.bytes < self.bytes_max / 2
+                {
+                    // Counting visits all results, so it must not happen for listings that end without a request.
+                    let ahead = pages_ahead.unwrap_or_else(|| PAGES_AHEAD * results.pages_like(&listing));
+                    pages_ahead = ahead.checked_sub(1);
+                    next = pages_ahead.map(|_| cursor.clone());
+                }
+                results.insert(listing.clone(), result);
+                let Some(cursor) = next else { break };
+                listing.words[1] = cursor;
+            }
+        }
+        Ok(())
+    }
+
+    async fn read(&self, io: &Io, listing: &Listing) -> Result<Listed, Failure> {
+        let is_level_4 = io.read().level.has(Feature::Collections);
+        let mut walk = match self.walk(listing, is_level_4) {
+            Ok(walk) => walk.with_bytes_max(self.bytes_max),
+            Err(error) => return listed(&error),
+        };
+        walk.status = self.status.clone();
+        walk.run(io).await?;
+        self.status.write().bytes = 0;
+        listed(&walk.finish(&mut self.cursors.write()))
+    }
+
+    /// The words are checked again, since they may come from an untrusted interpreter.
+    fn walk(&self, Listing { words, database, prefixes }: &Listing, is_level_4: bool) -> Result<Walk, Reply> {
+        let keyspace = Keyspace::new(is_level_4, [*database].into_iter(), prefixes);
+        let (name, arguments) = words.split_first().ok_or(SYNTAX)?;
+        match (&*lowercase(name), arguments) {
+            (b"dbsize", []) => Walk::new(Goal::Count, keyspace, None),
+            (b"flushdb", []) => Walk::flush(Goal::List, keyspace, self.may_have_claims),
+            (b"keys", [pattern]) => Walk::new(Goal::List, keyspace, Some(pattern.clone())),
+            (b"scan", [_, ..]) => {
+                Ok(Walk::scan(words, keyspace, &self.cursors.read())?.with_count_min(PAGE_KEYS_MIN))
+            }
+            _ => Err(SYNTAX),
+        }
+    }
+}
