@@ -63,9 +63,10 @@ pub enum Source {
 /// A popped element, with all that is needed to put it back.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Element {
-    pub(crate) source: Source,
+    /// Where to put it back.
+    pub source: Source,
     /// The key's time to live at the pop. The key gets it again if the element's return has to create the key.
-    pub(crate) ttl_ms: Option<u64>,
+    pub ttl_ms: Option<u64>,
     /// The list's element, or the sorted set's member.
     pub value: Bytes,
 }
