@@ -32,6 +32,7 @@ mod findings;
 mod fixtures;
 mod health;
 mod hosts;
+pub mod json;
 mod level;
 mod memory;
 mod overview;
