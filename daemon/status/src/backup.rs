@@ -11,7 +11,8 @@ use haystack_input::units::format_millis;
 use haystack_wire::history::CLOCK_COUNTER;
 use haystack_wire::message::ledger::{BACKUP_AT, BACKUP_EVERY, HostReport, Ledger, Record};
 use haystack_wire::message::shared::{BackupVerdict, InheritedCopy, Summary};
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use crate::units::about_time;
 use crate::view::{View, counter};
@@ -238,36 +239,54 @@ pub(crate) fn warnings(view: &View) -> Vec<String> {
     warnings.into_iter().flatten().chain(unusable).collect()
 }
 
-pub(crate) fn json(view: &View) -> Value {
-    let Some(state) = State::of(view) else { return Value::Null };
+#[derive(Serialize, JsonSchema)]
+struct BackupFailureJson {
+    /// The time since it failed.
+    age_s: u64,
+    /// The host that made it.
+    host: String,
+    /// The cause.
+    message: String,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct ScheduledBackupsJson {
+    /// Whether a schedule is active.
+    scheduled: bool,
+    /// Whether a backup is overdue.
+    overdue: bool,
+    /// The age of the last good backup.
+    age_s: Option<u64>,
+    /// Where that backup is.
+    place: Option<String>,
+    /// Whether that backup was copied off its host.
+    copied: Option<bool>,
+    /// The databases whose evictable keys that backup omits, because of `caches = false`.
+    omitted_caches: Vec<u8>,
+    /// Whether a backup counts only once it is copied.
+    requires_copy: bool,
+    /// The time between backups.
+    every_s: Option<u64>,
+    /// The latest failed attempt.
+    last_failure: Option<BackupFailureJson>,
+}
+
+pub(crate) fn json(view: &View) -> Option<ScheduledBackupsJson> {
+    let state = State::of(view)?;
     let failure = state.ledger.failure.as_ref();
-    json!({
-        // JSON of ScheduledBackups.
-        // (boolean) Whether a schedule is active.
-        "scheduled": state.verdict.overdue_ms > 0,
-        // (boolean) Whether a backup is overdue.
-        "overdue": state.is_overdue(),
-        // (integer or null) The age of the last good backup.
-        "age_s": state.age().map(|age| age.as_secs()),
-        // (string or null) Where that backup is.
-        "place": Some(&state.verdict.place).filter(|place| !place.is_empty()),
-        // (boolean or null) Whether that backup was copied off its host.
-        "copied": state.good().map(|record| record.is_copied),
-        // (array of integer) The databases whose evictable keys that backup omits, because of `caches = false`.
-        "omitted_caches": state.omission().map_or_else(Vec::new, |it| Vec::from_iter(it.0)),
-        // (boolean) Whether a backup counts only once it is copied.
-        "requires_copy": state.verdict.requires_copy,
-        // (integer or null) The time between backups.
-        "every_s": state.verdict.schedule.map(|schedule| schedule.every_ms / 1000),
-        // (BackupFailure or null) The latest failed attempt.
-        "last_failure": failure.map(|it| json!({
-            // JSON of BackupFailure.
-            // (integer) The time since it failed.
-            "age_s": state.since(it.at_ms).as_secs(),
-            // (string) The host that made it.
-            "host": it.host,
-            // (string) The cause.
-            "message": it.message,
-        })),
+    Some(ScheduledBackupsJson {
+        scheduled: state.verdict.overdue_ms > 0,
+        overdue: state.is_overdue(),
+        age_s: state.age().map(|age| age.as_secs()),
+        place: Some(&state.verdict.place).filter(|place| !place.is_empty()).cloned(),
+        copied: state.good().map(|record| record.is_copied),
+        omitted_caches: state.omission().map_or_else(Vec::new, |it| Vec::from_iter(it.0)),
+        requires_copy: state.verdict.requires_copy,
+        every_s: state.verdict.schedule.map(|schedule| schedule.every_ms / 1000),
+        last_failure: failure.map(|it| BackupFailureJson {
+            age_s: state.since(it.at_ms).as_secs(),
+            host: it.host.clone(),
+            message: it.message.clone(),
+        }),
     })
 }

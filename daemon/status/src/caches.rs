@@ -1,7 +1,8 @@
 //! The cache rules, and the memory by rule and by database (docs/operations/applications.md#caches).
 
 use haystack_wire::message::caches::{CacheRules, CacheUsage, RuleUsage};
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use crate::text::{self, Column, count};
 use crate::units::about;
@@ -40,15 +41,14 @@ pub fn table(view: &View) -> Option<String> {
     Some(format!("{}\n\n{}", text::table(&columns, usage.rules.iter().map(row)), lines(usage).join("\n")))
 }
 
-fn databases(usage: &CacheUsage) -> impl Iterator<Item = (usize, u64)> {
-    usage.databases.iter().copied().enumerate().filter(|(_, bytes)| *bytes > 0)
+fn databases(usage: &CacheUsage) -> impl Iterator<Item = DatabaseSize> {
+    (0..).zip(&usage.databases).map(|(db, &bytes)| DatabaseSize { db, bytes }).filter(|it| it.bytes > 0)
 }
 
 /// The memory by database, and the counters.
 fn lines(usage: &CacheUsage) -> Vec<String> {
     let CacheUsage { hits, misses, evictions, .. } = *usage;
-    let sizes =
-        Vec::from_iter(databases(usage).map(|(number, bytes)| format!("db{number} {}", about(bytes))));
+    let sizes = Vec::from_iter(databases(usage).map(|it| format!("db{} {}", it.db, about(it.bytes))));
     let sizes =
         (!sizes.is_empty()).then(|| format!("memory by database, for one replica: {}", sizes.join(", ")));
     let ratio = match hits.saturating_add(misses) {
@@ -81,43 +81,58 @@ pub(crate) fn notes(view: &View) -> Vec<String> {
     usage.rules.iter().take(NOTED_RULES_MAX).map(note).chain(more).chain(lines(usage)).collect()
 }
 
+#[derive(Serialize, JsonSchema)]
+struct CacheRuleJson {
+    /// The database.
+    db: u8,
+    /// The prefix; empty for the whole database.
+    prefix: String,
+    /// The eviction policy.
+    policy: &'static str,
+    /// The number of evictable keys.
+    keys: u64,
+    /// Their size in one replica.
+    bytes: u64,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct DatabaseSize {
+    /// The database.
+    db: usize,
+    /// Its size in one replica.
+    bytes: u64,
+}
+
+/// The cache rules and their usage.
+#[derive(Serialize, JsonSchema)]
+pub struct CachesJson {
+    /// The cache rules.
+    rules: Vec<CacheRuleJson>,
+    /// The sizes of the databases.
+    databases: Vec<DatabaseSize>,
+    /// The keys that Redis commands have read and found.
+    keyspace_hits: u64,
+    /// The keys that Redis commands have read and not found.
+    keyspace_misses: u64,
+    /// The keys that were evicted.
+    evicted_keys: u64,
+}
+
 /// The `caches` field of a status, which is null without rules.
-pub fn json(view: &View) -> Value {
-    let rule = |RuleUsage { rule, keys, bytes }: &RuleUsage| {
-        json!({
-            // JSON of CacheRule.
-            // (integer) The database.
-            "db": rule.scope.database.number(),
-            // (string) The prefix; empty for the whole database.
-            "prefix": String::from_utf8_lossy(&rule.scope.prefix),
-            // (string) The eviction policy.
-            "policy": rule.policy.name(),
-            // (integer) The number of evictable keys.
-            "keys": keys,
-            // (integer) Their size in one replica.
-            "bytes": bytes,
-        })
+pub fn json(view: &View) -> Option<CachesJson> {
+    let rule = |RuleUsage { rule, keys, bytes }: &RuleUsage| CacheRuleJson {
+        db: rule.scope.database.number(),
+        prefix: String::from_utf8_lossy(&rule.scope.prefix).into_owned(),
+        policy: rule.policy.name(),
+        keys: *keys,
+        bytes: *bytes,
     };
-    usage(view).map_or(Value::Null, |usage| {
-        json!({
-            // JSON of Caches, `cache list`. Without rules, the command prints only the empty `rules`.
-            // (array of CacheRule) The cache rules.
-            "rules": Vec::from_iter(usage.rules.iter().map(rule)),
-            // (array of DatabaseSize) The sizes of the databases.
-            "databases": Vec::from_iter(databases(usage).map(|(number, bytes)| json!({
-                // JSON of DatabaseSize.
-                // (integer) The database.
-                "db": number,
-                // (integer) Its size in one replica.
-                "bytes": bytes,
-            }))),
-            // (integer) The keys that Redis commands have read and found.
-            "keyspace_hits": usage.hits,
-            // (integer) The keys that Redis commands have read and not found.
-            "keyspace_misses": usage.misses,
-            // (integer) The keys that were evicted.
-            "evicted_keys": usage.evictions,
-        })
+    usage(view).map(|usage| CachesJson {
+        rules: Vec::from_iter(usage.rules.iter().map(rule)),
+        databases: databases(usage).collect(),
+        keyspace_hits: usage.hits,
+        keyspace_misses: usage.misses,
+        evicted_keys: usage.evictions,
     })
 }
 

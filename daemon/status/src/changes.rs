@@ -1,7 +1,8 @@
 //! Ongoing changes in `status`: joining and draining nodes, and open plans.
 
 use haystack_wire::message::directory::NodeState;
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use crate::plans::{in_short, sum};
 use crate::text::count;
@@ -32,19 +33,26 @@ pub(crate) fn lines(view: &View) -> Vec<String> {
     lines
 }
 
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct PlanTotalsJson {
+    /// The number of open plans.
+    open: usize,
+    /// The bytes that have been copied so far.
+    copied: u64,
+    /// The bytes to copy.
+    bytes: u64,
+    /// Why progress is blocked.
+    held_up: Option<String>,
+}
+
 /// The totals of the open plans, or null if they are unknown.
-pub(crate) fn json(view: &View) -> Value {
-    let Some(plans) = &view.plans else { return Value::Null };
+pub(crate) fn json(view: &View) -> Option<PlanTotalsJson> {
+    let plans = view.plans.as_ref()?;
     let (copied, bytes) = sum(view, plans);
-    json!({
-        // JSON of PlanTotals.
-        // (integer) The number of open plans.
-        "open": plans.plans.len(),
-        // (integer) The bytes that have been copied so far.
-        "copied": copied,
-        // (integer) The bytes to copy.
-        "bytes": bytes,
-        // (string or null) Why progress is blocked.
-        "held_up": view.held_up(),
+    Some(PlanTotalsJson {
+        open: plans.plans.len(),
+        copied,
+        bytes,
+        held_up: view.held_up().map(str::to_owned),
     })
 }

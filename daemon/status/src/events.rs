@@ -8,9 +8,11 @@ use haystack_wire::message::actions::{Action, ActionRecord};
 use haystack_wire::message::admin::{ClusterEvent, EventRecord};
 use haystack_wire::message::directory::NodeState;
 use haystack_wire::message::splitting::SplitReason;
-use serde_json::{Map, Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
 use time::OffsetDateTime;
 
+use crate::json::NodeName;
 use crate::plans::purpose as purpose_word;
 use crate::show::state_word;
 use crate::splits::explanation;
@@ -26,13 +28,9 @@ pub fn time(wall: SystemTime, age_ms: u64) -> String {
     let at =
         time::Duration::try_from(since).ok().and_then(|since| OffsetDateTime::UNIX_EPOCH.checked_add(since));
     let at = at.unwrap_or(OffsetDateTime::UNIX_EPOCH);
-    let year = at.year();
-    let month = u8::from(at.month());
-    let day = at.day();
-    let hour = at.hour();
-    let minute = at.minute();
-    let second = at.second();
-    let millisecond = at.millisecond();
+    let (year, month, day) = at.to_calendar_date();
+    let month = u8::from(month);
+    let (hour, minute, second, millisecond) = at.to_hms_milli();
     format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{millisecond:03}Z")
 }
 
@@ -58,23 +56,6 @@ pub fn action_text(record: &ActionRecord, time: &str) -> String {
         "{time} {:>6} {ACTION:<11} {description}, by {actor} from {addr} on {}",
         record.after_event, record.via
     )
-}
-
-/// An action as JSON (docs/reference/json.md).
-pub fn action_json(record: &ActionRecord, time: &str, seen_by: &str) -> Value {
-    let Action { actor, addr, description } = &record.action;
-    json!({
-        "number": record.after_event, "time": time, "seen_by": seen_by, "event": ACTION,
-        // JSON of `events`.
-        // (string) In `action`: what the client did.
-        "action": description,
-        // (string) In `action`: the user or key that did it.
-        "actor": actor,
-        // (string) In `action`: the client's address.
-        "client": addr.to_string(),
-        // (string) In `action`: the node that the client used.
-        "via": record.via,
-    })
 }
 
 /// The kind of an event, for people. JSON keeps the names of the protocol, some of which mean something else to an operator.
@@ -131,97 +112,149 @@ pub(crate) fn subject(
     }
 }
 
-/// An event as JSON (docs/reference/json.md).
-pub fn json(
-    record: &EventRecord,
+/// One line of `events`.
+#[derive(Serialize, JsonSchema)]
+pub struct EventJson<'a> {
+    /// The number of the event on this node. An `action` has that of the preceding event.
+    number: u64,
+    /// The time in UTC, such as `2026-01-31T12:34:56.789Z`.
+    time: &'a str,
+    /// The name of the reporting node.
+    seen_by: &'a str,
+    /// The kind of event.
+    event: &'a str,
+    #[serde(flatten)]
+    details: Details<'a>,
+}
+
+/// The fields that depend on the kind of event. Each is documented where it first appears.
+#[derive(Serialize, JsonSchema)]
+#[serde(untagged)]
+enum Details<'a> {
+    Alive {
+        /// In `alive`, `suspect`, `restore`, `dead`, `left` and `decided`: the node.
+        node: NodeName,
+        /// In `alive`: the node's address.
+        address: String,
+        /// In `alive`: the node's zone.
+        zone: &'a str,
+        /// In `alive`: the node's host label.
+        host: &'a str,
+    },
+    Node {
+        node: NodeName,
+        /// In `decided`: the node's new state.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        state: Option<&'a str>,
+    },
+    Leader {
+        /// In `leader`, `view` and the events of plans: the group.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        group: Option<u32>,
+        /// In `leader` and `coordinator`: the new leader.
+        leader: Option<NewLeader>,
+    },
+    View {
+        group: u32,
+        /// In `view`: the new view.
+        view: u32,
+    },
+    Map {
+        /// In `map`: the new version of the partition map.
+        epoch: u64,
+    },
+    Conflict {
+        /// In `conflict`: the contradiction.
+        message: &'a str,
+    },
+    Planned {
+        /// In `planned`, `done` and `aborted`: the number of the plan.
+        plan: u64,
+        group: u32,
+        /// In `planned`: the purpose, as in `plans`.
+        purpose: &'a str,
+        /// In `planned`: the final replicas.
+        replicas: Vec<NodeName>,
+        /// In `planned`, for the last 64 splits: `manual`, `size`, `nodes`, `load`, `watchers` or `balance`.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        reason: Option<&'a str>,
+    },
+    Closed {
+        plan: u64,
+        group: u32,
+    },
+    Action {
+        /// In `action`: what the client did.
+        action: &'a str,
+        /// In `action`: the user or key that did it.
+        actor: &'a str,
+        /// In `action`: the client's address.
+        client: String,
+        /// In `action`: the node that the client used.
+        via: &'a str,
+    },
+}
+
+#[derive(Serialize, JsonSchema)]
+struct NewLeader {
+    #[serde(flatten)]
+    node: NodeName,
+    /// The ballot with which it leads.
+    ballot: u64,
+}
+
+/// An action as JSON.
+pub fn action_json<'a>(record: &'a ActionRecord, time: &'a str, seen_by: &'a str) -> EventJson<'a> {
+    let Action { actor, addr, description } = &record.action;
+    let details = Details::Action { action: description, actor, client: addr.to_string(), via: &record.via };
+    EventJson { number: record.after_event, time, seen_by, event: ACTION, details }
+}
+
+/// An event as JSON.
+pub fn json<'a>(
+    record: &'a EventRecord,
     reason: Option<SplitReason>,
-    time: &str,
-    seen_by: &str,
+    time: &'a str,
+    seen_by: &'a str,
     names: &BTreeMap<NodeId, String>,
-) -> Value {
-    let mut object = Map::new();
-    // JSON of `events`. The command prints one object for each event. `alive`: a node joined or returned. `suspect` and
-    // `restore`: the failure detector lost or regained a peer. `dead` and `left`: gossip declared a node dead, or it
-    // exited. `decided`: the directory changed the state of a node. `leader`: a local group changed or lost its leader.
-    // `view`: a group changed its replicas. `coordinator` and `map`: the coordinator or the partition map changed.
-    // `conflict`: two processes contradict each other. `planned`, `done` and `aborted`: a plan was opened, completed or
-    // abandoned, which only replicas of the directory record. `action`: a client administered or flushed the cluster.
-    // (integer) The number of the event on this node. An `action` has that of the preceding event.
-    object.insert("number".into(), record.number.into());
-    // (string) The time in UTC, such as `2026-01-31T12:34:56.789Z`.
-    object.insert("time".into(), time.into());
-    // (string) The name of the reporting node.
-    object.insert("seen_by".into(), seen_by.into());
-    // (string) The kind of event.
-    object.insert("event".into(), record.event.name().into());
-    let node = |node: NodeId| {
-        json!({
-            // JSON of EventNode.
-            // (string) The ID of the node.
-            "id": node.to_string(),
-            // (string or null) The name of the node.
-            "name": names.get(&node),
-        })
-    };
-    let leader = |ballot: &Ballot| {
-        json!({
-            // JSON of EventLeader.
-            // (string) The ID of the node.
-            "id": ballot.node.to_string(),
-            // (string or null) The name of the node.
-            "name": names.get(&ballot.node),
-            // (integer) The ballot with which it leads.
-            "ballot": ballot.n,
-        })
-    };
-    let fields = match &record.event {
-        ClusterEvent::Alive { info } => vec![
-            // (EventNode) In `alive`, `suspect`, `restore`, `dead`, `left` and `decided`: the node.
-            ("node", node(info.node)),
-            // (string) In `alive`: the node's address.
-            ("address", info.addr.to_string().into()),
-            // (string) In `alive`: the node's zone.
-            ("zone", info.zone.clone().into()),
-            // (string) In `alive`: the node's host label.
-            ("host", info.host.clone().into()),
-        ],
-        ClusterEvent::Decided { node: about, state } => {
-            // (state: string) In `decided`: the node's new state.
-            vec![("node", node(*about)), ("state", state_word(*state).into())]
+) -> EventJson<'a> {
+    let name = |node: &NodeId| NodeName::new(*node, names.get(node).map(String::as_str));
+    let elected = |ballot: Ballot| NewLeader { node: name(&ballot.node), ballot: ballot.n };
+    let details = match &record.event {
+        ClusterEvent::Alive { info } => Details::Alive {
+            node: name(&info.node),
+            address: info.addr.to_string(),
+            zone: &info.zone,
+            host: &info.host,
+        },
+        ClusterEvent::Decided { node, state } => {
+            Details::Node { node: name(node), state: Some(state_word(*state)) }
         }
-        ClusterEvent::Suspect { node: about }
-        | ClusterEvent::Restore { node: about }
-        | ClusterEvent::Dead { node: about }
-        | ClusterEvent::Left { node: about } => vec![("node", node(*about))],
-        ClusterEvent::Leader { group, leader: led } => {
-            vec![("group", group.0.into()), ("leader", led.as_ref().map_or(Value::Null, leader))]
+        ClusterEvent::Suspect { node }
+        | ClusterEvent::Restore { node }
+        | ClusterEvent::Dead { node }
+        | ClusterEvent::Left { node } => Details::Node { node: name(node), state: None },
+        ClusterEvent::Leader { group, leader } => {
+            Details::Leader { group: Some(group.0), leader: leader.map(elected) }
         }
-        // (view: integer) In `view`: the new view.
-        ClusterEvent::View { group, view } => vec![("group", group.0.into()), ("view", view.0.into())],
-        // (EventLeader or null) In `leader` and `coordinator`: the new leader.
-        ClusterEvent::Coordinator { leader: ballot } => vec![("leader", leader(ballot))],
-        // (integer) In `map`: the new version of the partition map.
-        ClusterEvent::Map { epoch } => vec![("epoch", epoch.0.into())],
-        // (string) In `conflict`: the contradiction.
-        ClusterEvent::Conflict(what) => vec![("message", what.clone().into())],
-        ClusterEvent::Planned { plan, group, purpose, replicas } => vec![
-            // (integer) In `planned`, `done` and `aborted`: the number of the plan.
-            ("plan", plan.0.into()),
-            // (integer) In `leader`, `view` and the events of plans: the group.
-            ("group", group.0.into()),
-            // (string) In `planned`: the purpose, as in `plans`.
-            ("purpose", purpose_word(*purpose).into()),
-            // (array of EventNode) In `planned`: the final replicas.
-            ("replicas", replicas.iter().map(|about| node(*about)).collect()),
-        ],
+        ClusterEvent::View { group, view } => Details::View { group: group.0, view: view.0 },
+        ClusterEvent::Coordinator { leader } => {
+            Details::Leader { group: None, leader: Some(elected(*leader)) }
+        }
+        ClusterEvent::Map { epoch } => Details::Map { epoch: epoch.0 },
+        ClusterEvent::Conflict(message) => Details::Conflict { message },
+        ClusterEvent::Planned { plan, group, purpose, replicas } => Details::Planned {
+            plan: plan.0,
+            group: group.0,
+            purpose: purpose_word(*purpose),
+            replicas: replicas.iter().map(name).collect(),
+            reason: reason.map(SplitReason::name),
+        },
         ClusterEvent::Done { plan, group } | ClusterEvent::Aborted { plan, group } => {
-            vec![("plan", plan.0.into()), ("group", group.0.into())]
+            Details::Closed { plan: plan.0, group: group.0 }
         }
     };
-    object.extend(fields.into_iter().map(|(name, value)| (name.to_owned(), value)));
-    // (string) In `planned`, for the last 64 splits: `manual`, `size`, `nodes`, `load`, `watchers` or `balance`.
-    object.extend(reason.map(|reason| ("reason".to_owned(), reason.name().into())));
-    Value::Object(object)
+    EventJson { number: record.number, time, seen_by, event: record.event.name(), details }
 }
 
 #[cfg(test)]

@@ -2,6 +2,8 @@
 
 use haystack_wire::ids::{GroupId, LogIndex};
 use haystack_wire::message::admin::{GroupStatus, ReplicaReport, ReplicaStatus};
+use schemars::JsonSchema;
+use serde::Serialize;
 
 /// A summary of the reports of one group's replicas.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -77,18 +79,20 @@ pub fn lag(group: &GroupStatus, replica: &ReplicaStatus) -> Option<u64> {
 }
 
 /// The replicas, leaders and majorities that the cluster is missing.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, JsonSchema)]
 pub(crate) struct Deficit {
-    /// Missing replicas of partitions.
+    /// The number of missing replicas of partitions.
     pub(crate) replicas: usize,
-    /// Partitions with missing replicas.
+    /// The number of partitions that lack a replica.
     pub(crate) partitions: usize,
-    /// Missing replicas of the directory.
+    /// The number of missing replicas of the directory.
+    #[serde(rename = "directory_replicas")]
     pub(crate) directory: usize,
-    /// Groups without a leader.
-    pub(crate) leaderless: Vec<GroupId>,
-    /// Groups without a majority of replicas.
-    pub(crate) without_majority: Vec<GroupId>,
+    /// The groups without a leader.
+    #[serde(rename = "without_leader")]
+    pub(crate) leaderless: Vec<u32>,
+    /// The groups without a reachable majority.
+    pub(crate) without_majority: Vec<u32>,
 }
 
 impl Deficit {
@@ -104,10 +108,10 @@ impl Deficit {
                 deficit.partitions += usize::from(facts.missing() > 0);
             }
             if group.leader.is_none() {
-                deficit.leaderless.push(group.group);
+                deficit.leaderless.push(group.group.0);
             }
             if !facts.has_majority() {
-                deficit.without_majority.push(group.group);
+                deficit.without_majority.push(group.group.0);
             }
         }
         deficit

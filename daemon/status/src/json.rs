@@ -3,6 +3,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use haystack_wire::ids::NodeId;
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::Value;
@@ -23,6 +24,20 @@ impl Bytes {
     pub fn new(bytes: &[u8]) -> Self {
         str::from_utf8(bytes)
             .map_or_else(|_| Self::Base64(STANDARD.encode(bytes)), |text| Self::Text(text.into()))
+    }
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct NodeName {
+    /// The ID of the node.
+    id: String,
+    /// The name of the node.
+    name: Option<String>,
+}
+
+impl NodeName {
+    pub(crate) fn new(node: NodeId, name: Option<&str>) -> Self {
+        Self { id: node.to_string(), name: name.map(str::to_owned) }
     }
 }
 

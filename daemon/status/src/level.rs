@@ -2,7 +2,8 @@
 
 use haystack_wire::level::{Feature, Level};
 use haystack_wire::message::admin::{NodeStatus, Status};
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use crate::view::{View, counter};
 
@@ -85,16 +86,19 @@ pub(crate) fn line(view: &View) -> Option<String> {
     Some(format!("feature level: {}{advice}{missing}", levels.current))
 }
 
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct FeatureLevelJson {
+    /// The level in force.
+    current: u32,
+    /// The higher level that `upgrade finalize` would set.
+    can_raise_to: Option<u32>,
+}
+
 /// The `feature_level` field of the JSON status.
-pub(crate) fn json(view: &View) -> Value {
+pub(crate) fn json(view: &View) -> Option<FeatureLevelJson> {
     let levels = Levels::of(view).filter(|_| !view.groups.is_empty());
-    levels.map_or(Value::Null, |levels| {
-        json!({
-            // JSON of FeatureLevel.
-            // (integer) The level in force.
-            "current": levels.current.number(),
-            // (integer or null) The higher level that `upgrade finalize` would set.
-            "can_raise_to": raisable(view, levels).map(Level::number),
-        })
+    levels.map(|levels| FeatureLevelJson {
+        current: levels.current.number(),
+        can_raise_to: raisable(view, levels).map(Level::number),
     })
 }

@@ -4,7 +4,8 @@ use haystack_wire::ids::NodeId;
 use haystack_wire::message::admin::NodeStatus;
 use haystack_wire::message::details::NodeDetails;
 use haystack_wire::message::memory::{Footprint, MemoryUsage, Pressure};
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use crate::plans::learners;
 use crate::view::{View, group_name, who};
@@ -112,27 +113,35 @@ pub(crate) fn resident_cell(view: &View, node: &NodeStatus) -> String {
     footprint(view, node).map_or_else(|| "-".to_owned(), describe_footprint)
 }
 
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct MemoryJson {
+    /// The bytes that count towards the memory limit.
+    used_bytes: u64,
+    /// The memory limit.
+    limit_bytes: u64,
+    /// The part of `used_bytes` that caches would give up.
+    evictable_bytes: u64,
+    /// Whether the memory limit is reached, even without the evictable bytes.
+    full: bool,
+    /// The resident memory of the daemon.
+    resident_bytes: Option<u64>,
+    /// The memory that the daemon must stay below.
+    ceiling_bytes: Option<u64>,
+    /// Whether the daemon refuses new data because of that ceiling.
+    near_ceiling: Option<bool>,
+}
+
 /// The `memory` field of a node.
-pub(crate) fn json(view: &View, node: &NodeStatus) -> Value {
+pub(crate) fn json(view: &View, node: &NodeStatus) -> Option<MemoryJson> {
     let footprint = footprint(view, node);
-    usage(view, node.node).zip(protected(view, node.node)).map_or(Value::Null, |(usage, protected)| {
-        json!({
-            // JSON of Memory.
-            // (integer) The bytes that count towards the memory limit.
-            "used_bytes": usage.used,
-            // (integer) The memory limit.
-            "limit_bytes": usage.limit,
-            // (integer) The part of `used_bytes` that caches would give up.
-            "evictable_bytes": usage.used - protected.used,
-            // (boolean) Whether the memory limit is reached, even without the evictable bytes.
-            "full": protected.pressure() == Pressure::Full,
-            // (integer or null) The resident memory of the daemon.
-            "resident_bytes": footprint.map(|it| it.resident),
-            // (integer or null) The memory that the daemon must stay below.
-            "ceiling_bytes": footprint.map(|it| it.ceiling),
-            // (boolean or null) Whether the daemon refuses new data because of that ceiling.
-            "near_ceiling": footprint.map(|it| it.is_near_ceiling),
-        })
+    usage(view, node.node).zip(protected(view, node.node)).map(|(usage, protected)| MemoryJson {
+        used_bytes: usage.used,
+        limit_bytes: usage.limit,
+        evictable_bytes: usage.used - protected.used,
+        full: protected.pressure() == Pressure::Full,
+        resident_bytes: footprint.map(|it| it.resident),
+        ceiling_bytes: footprint.map(|it| it.ceiling),
+        near_ceiling: footprint.map(|it| it.is_near_ceiling),
     })
 }
 
@@ -159,8 +168,7 @@ mod tests {
         let [problem] = &verdict.problems[..] else { panic!("{:?}", verdict.problems) };
         assert!(problem.starts_with("n2") && problem.contains("`memory_ceiling`"), "{problem}");
         assert!(text_of(&view).to_lowercase().contains("  resident"));
-        let near: Vec<_> =
-            view.nodes.iter().map(|node| json(&view, node)["near_ceiling"].as_bool()).collect();
+        let near: Vec<_> = view.nodes.iter().map(|node| json(&view, node)?.near_ceiling).collect();
         assert_eq!(near, [Some(false), Some(true), None]);
     }
 }

@@ -16,6 +16,7 @@ use haystack_wire::message::directory::NodeState;
 use serde_json::{Value, json};
 
 use crate::health::{Health, Report, judge, meaning};
+use crate::json::to_value;
 use crate::roster::{Row, rows};
 use crate::show::{self, Load};
 use crate::splits::Reasons;
@@ -115,7 +116,7 @@ impl Overview {
         let loads = show::loads(view);
         let sample = |row: &Row<'_>| self.samples.get(&row.current.node?);
         let node = |row: &Row<'_>| {
-            let mut fields = show::node_json(view, row, Load::of(row, &loads));
+            let mut fields = to_value(&show::node_json(view, row, Load::of(row, &loads)));
             fields["impaired"] = findings::is_impaired(view, row.current).into();
             fields["version"] = sample(row).map(|sample| &*sample.version).into();
             fields["disk"] = sample(row).map_or(Value::Null, |sample| sample.disk.clone());

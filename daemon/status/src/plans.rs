@@ -4,8 +4,10 @@ use std::time::Duration;
 
 use haystack_wire::ids::{GroupId, NodeId};
 use haystack_wire::message::plan::{Plan, PlanStatus, Plans, Purpose};
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
 
+use crate::json::NodeName;
 use crate::text::{self, Column};
 use crate::units;
 use crate::view::View;
@@ -109,61 +111,71 @@ pub const fn purpose(purpose: Purpose) -> &'static str {
     }
 }
 
+#[derive(Serialize, JsonSchema)]
+struct NewPartitionJson {
+    /// Its number.
+    group: u32,
+    /// Its first and last slot.
+    slots: [u16; 2],
+}
+
+#[derive(Serialize, JsonSchema)]
+struct PlanJson {
+    /// The number of the plan, or null in a preview with `--plan`.
+    plan: Option<u64>,
+    /// The group that it changes.
+    group: u32,
+    /// `repair`, `drain`, `replace`, `degree`, `balance` or `split`.
+    purpose: &'static str,
+    /// The departing replicas.
+    from: Vec<NodeName>,
+    /// The arriving replicas.
+    to: Vec<NodeName>,
+    /// The final replicas.
+    replicas: Vec<NodeName>,
+    /// The partition that a split creates.
+    split: Option<NewPartitionJson>,
+    /// The bytes that have been copied so far.
+    copied: u64,
+    /// The bytes to copy, or null if nothing is copied.
+    bytes: Option<u64>,
+    /// The time since the current coordinator learned of the plan, or null in a preview.
+    age_ms: Option<u64>,
+}
+
+/// The output of `plans`, and of a preview with `--plan`.
+#[derive(Serialize, JsonSchema)]
+pub struct PlansJson {
+    /// The open plans.
+    plans: Vec<PlanJson>,
+    /// Why a needed change is not planned, or cannot finish.
+    held_up: Option<String>,
+}
+
 /// The plans as JSON (docs/reference/json.md).
-pub fn shape(view: &View, plans: &Plans, dry: bool) -> Value {
-    let nodes = |nodes: Vec<NodeId>| -> Vec<Value> {
-        nodes
-            .into_iter()
-            .map(|node| {
-                json!({
-                    // JSON of PlanNode.
-                    // (string) The ID of the node.
-                    "id": node.to_string(),
-                    // (string or null) The name of the node.
-                    "name": view.known_name(node),
-                })
-            })
-            .collect()
-    };
+pub fn shape(view: &View, plans: &Plans, dry: bool) -> PlansJson {
+    let name = |node| NodeName::new(node, view.known_name(node));
     let one = |status: &PlanStatus| {
         let Plan { id, group, replicas, purpose: why, split, .. } = &status.plan;
-        json!({
-            // JSON of Plan.
-            // (integer or null) The number of the plan, or null in a preview with `--plan`.
-            "plan": (!dry).then_some(id.0),
-            // (integer) The group that it changes.
-            "group": group.0,
-            // (string) `repair`, `drain`, `replace`, `degree`, `balance` or `split`.
-            "purpose": purpose(*why),
-            // (array of PlanNode) The departing replicas.
-            "from": nodes(leavers(status).collect()),
-            // (array of PlanNode) The arriving replicas.
-            "to": nodes(learners(status).collect()),
-            // (array of PlanNode) The final replicas.
-            "replicas": nodes(replicas.clone()),
-            // (NewPartition or null) The partition that a split creates.
-            "split": split.as_ref().map(|new| json!({
-                // JSON of NewPartition.
-                // (integer) Its number.
-                "group": new.group.0,
-                // (array of integer) Its first and last slot.
-                "slots": [new.first.0, new.last.0],
-            })),
-            // (integer) The bytes that have been copied so far.
-            "copied": status.copied,
-            // (integer or null) The bytes to copy, or null if nothing is copied.
-            "bytes": bytes(view, status),
-            // (integer or null) The time since the current coordinator learned of the plan, or null in a preview.
-            "age_ms": (!dry).then_some(status.age_ms),
-        })
+        PlanJson {
+            plan: (!dry).then_some(id.0),
+            group: group.0,
+            purpose: purpose(*why),
+            from: leavers(status).map(name).collect(),
+            to: learners(status).map(name).collect(),
+            replicas: replicas.iter().copied().map(name).collect(),
+            split: split
+                .as_ref()
+                .map(|new| NewPartitionJson { group: new.group.0, slots: [new.first.0, new.last.0] }),
+            copied: status.copied,
+            bytes: bytes(view, status),
+            age_ms: (!dry).then_some(status.age_ms),
+        }
     };
-    json!({
-        // JSON of `plans`.
-        // (array of Plan) The open plans.
-        "plans": plans.plans.iter().map(one).collect::<Vec<_>>(),
-        // (string or null) Why a needed change is not planned, or cannot finish.
-        "held_up": (!plans.held_up.is_empty()).then_some(&plans.held_up),
-    })
+    PlansJson {
+        plans: plans.plans.iter().map(one).collect(),
+        held_up: (!plans.held_up.is_empty()).then(|| plans.held_up.clone()),
+    }
 }
 
 #[cfg(test)]

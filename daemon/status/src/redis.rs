@@ -6,7 +6,8 @@ use haystack_wire::ids::NodeId;
 use haystack_wire::message::admin::NodeStatus;
 use haystack_wire::message::inspection::RedisLoad;
 use haystack_wire::message::membership::{RESP_CLUSTER_TAG, RESP_SENTINEL_TAG, RESP_TAG};
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use crate::text::{self, Column};
 use crate::units::{about_micros, about_rate, per_second};
@@ -38,23 +39,31 @@ pub(crate) fn table(view: &View) -> Option<String> {
     rows.peek().is_some().then(|| text::table(&[&[Column::left("Redis on")], &figures[..]].concat(), rows))
 }
 
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct RedisLoadJson {
+    /// The number of open connections.
+    connections: u64,
+    /// The rate of commands over the last 5 s.
+    commands_per_s: f64,
+    /// The rate of errors over the last 5 s.
+    errors_per_s: f64,
+    /// The median latency over the last 5 s.
+    p50_us: Option<u64>,
+    /// The 99th percentile of the latency over the last 5 s.
+    p99_us: Option<u64>,
+}
+
 /// The `redis` field of a node.
-pub(crate) fn json(view: &View, node: &NodeStatus) -> Value {
-    load(view, node).map_or(Value::Null, |load| {
-        let [p50, p99] = latencies(load);
-        json!({
-            // JSON of RedisLoad.
-            // (integer) The number of open connections.
-            "connections": load.connections,
-            // (number) The rate of commands over the last 5 s.
-            "commands_per_s": per_second(load.commands_per_minute),
-            // (number) The rate of errors over the last 5 s.
-            "errors_per_s": per_second(load.errors_per_minute),
-            // (integer or null) The median latency over the last 5 s.
-            "p50_us": p50,
-            // (integer or null) The 99th percentile of the latency over the last 5 s.
-            "p99_us": p99,
-        })
+pub(crate) fn json(view: &View, node: &NodeStatus) -> Option<RedisLoadJson> {
+    load(view, node).map(|load| {
+        let [p50_us, p99_us] = latencies(load);
+        RedisLoadJson {
+            connections: load.connections,
+            commands_per_s: per_second(load.commands_per_minute),
+            errors_per_s: per_second(load.errors_per_minute),
+            p50_us,
+            p99_us,
+        }
     })
 }
 

@@ -1,7 +1,8 @@
 //! The shared configuration in `status` (docs/reference/settings.md#precedence).
 
 use haystack_wire::message::shared::Summary;
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use crate::text::count;
 use crate::units::about;
@@ -38,21 +39,27 @@ pub(crate) fn warnings(view: &View) -> impl Iterator<Item = String> {
     passwords.into_iter().chain(keys)
 }
 
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct SharedJson {
+    /// The number of users that the cluster sets or removes.
+    users: u64,
+    /// The number of those that have two passwords.
+    users_with_two_passwords: u64,
+    /// Whether the cluster sets the cluster keys, as after `key rotate`.
+    has_keys: bool,
+    /// The steps that an unfinished key rotation has taken, of three.
+    rotation_steps: u64,
+    /// The cluster-wide memory limit in bytes.
+    memory_limit: Option<u64>,
+}
+
 /// Null if the daemon's release has no shared configuration.
-pub(crate) fn json(view: &View) -> Value {
-    Summary::from_status(&view.base).map_or(Value::Null, |summary| {
-        json!({
-            // JSON of Shared.
-            // (integer) The number of users that the cluster sets or removes.
-            "users": summary.users,
-            // (integer) The number of those that have two passwords.
-            "users_with_two_passwords": summary.changing_users,
-            // (boolean) Whether the cluster sets the cluster keys, as after `key rotate`.
-            "has_keys": summary.has_keys,
-            // (integer) The steps that an unfinished key rotation has taken, of three.
-            "rotation_steps": summary.rotation_steps,
-            // (integer or null) The cluster-wide memory limit in bytes.
-            "memory_limit": summary.memory_limit,
-        })
+pub(crate) fn json(view: &View) -> Option<SharedJson> {
+    Summary::from_status(&view.base).map(|summary| SharedJson {
+        users: summary.users,
+        users_with_two_passwords: summary.changing_users,
+        has_keys: summary.has_keys,
+        rotation_steps: summary.rotation_steps,
+        memory_limit: summary.memory_limit,
     })
 }

@@ -6,7 +6,8 @@ use haystack_wire::ids::{GroupId, NodeId};
 use haystack_wire::message::admin::{GroupStatus, NodeStatus};
 use haystack_wire::message::directory::NodeState;
 use haystack_wire::message::maintenance::{Condition, DiskState};
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use crate::text::count;
 use crate::view::{View, is_restoring, who};
@@ -15,46 +16,46 @@ use crate::view::{View, is_restoring, who};
 pub(crate) const RESTORING: &str = "a restore is unfinished, so other clients are refused: wait for it, or resume it with \
      `haystackctl restore` and the same file";
 
-/// The durability guarantee that results from the storage modes of all voters.
-#[derive(Clone, Debug, PartialEq, Eq)]
-enum Guarantee {
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+enum Mode {
     Durable,
-    /// The named durable voters keep their files on a memory file system.
-    Volatile(Vec<String>),
+    Volatile,
     Memory,
-    /// Only some voters are durable. The named ones have yet to be converted.
-    Mixed(Vec<String>),
+    Mixed,
+}
+
+/// The durability guarantee that results from the storage modes of all voters.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct Guarantee {
+    /// `durable`, which alone survives a power cut; `memory`; `mixed`; or `volatile` if a durable voter keeps its files on
+    /// tmpfs.
+    mode: Mode,
+    /// In the modes `mixed` and `volatile`, the nodes that keep the cluster from being durable.
+    to_convert: BTreeSet<String>,
 }
 
 impl Guarantee {
     /// The cluster's durability guarantee, or `None` if it has no groups yet.
-    fn of(view: &View) -> Option<Self> {
-        let (durable, memory): (Vec<NodeId>, Vec<NodeId>) = voters(view).partition(NodeId::is_durable);
-        match (durable.is_empty(), memory.is_empty()) {
-            (true, true) => None,
-            (true, false) => Some(Self::Memory),
-            (false, true) => {
-                let is_volatile =
-                    |node: &NodeId| view.condition(Some(*node)).is_some_and(|condition| condition.volatile);
-                let names: BTreeSet<String> = BTreeSet::from_iter(durable)
-                    .into_iter()
-                    .filter(is_volatile)
-                    .map(|node| view.name_of(node))
-                    .collect();
-                Some(if names.is_empty() { Self::Durable } else { Self::Volatile(Vec::from_iter(names)) })
-            }
-            (false, false) => {
-                // Do not list a node that was just converted to durable mode. Its old memory-mode ID remains a voter
-                // until its replicas are rebuilt.
-                let converted =
-                    view.nodes.iter().filter(|row| row.up && row.node.is_some_and(|node| node.is_durable()));
-                let mut names: BTreeSet<String> = memory.into_iter().map(|node| view.name_of(node)).collect();
-                for row in converted {
-                    names.remove(&row.name);
-                }
-                Some(Self::Mixed(Vec::from_iter(names)))
-            }
+    pub(crate) fn of(view: &View) -> Option<Self> {
+        let (durable, memory): (BTreeSet<NodeId>, _) = voters(view).partition(NodeId::is_durable);
+        let name = |node| view.name_of(node);
+        if durable.is_empty() {
+            return (!memory.is_empty()).then(|| Self { mode: Mode::Memory, to_convert: BTreeSet::new() });
         }
+        if memory.is_empty() {
+            let is_volatile = |node: &NodeId| view.condition(Some(*node)).is_some_and(|it| it.volatile);
+            let to_convert = BTreeSet::from_iter(durable.into_iter().filter(is_volatile).map(name));
+            let mode = if to_convert.is_empty() { Mode::Durable } else { Mode::Volatile };
+            return Some(Self { mode, to_convert });
+        }
+        // Do not list a node that was just converted to durable mode. Its old memory-mode ID remains a voter until its
+        // replicas are rebuilt.
+        let mut to_convert = BTreeSet::from_iter(memory.into_iter().map(name));
+        for row in view.nodes.iter().filter(|row| row.up && row.node.is_some_and(|node| node.is_durable())) {
+            to_convert.remove(&row.name);
+        }
+        Some(Self { mode: Mode::Mixed, to_convert })
     }
 }
 
@@ -64,52 +65,29 @@ fn voters(view: &View) -> impl Iterator<Item = NodeId> {
 
 /// The status line that shows the cluster's current durability guarantee.
 pub(crate) fn line(view: &View) -> Option<String> {
-    Some(match Guarantee::of(view)? {
-        Guarantee::Durable => {
-            "storage: durable; acknowledged writes survive a power cut of all hosts".to_owned()
+    let Guarantee { mode, to_convert } = Guarantee::of(view)?;
+    let names = Vec::from_iter(to_convert).join(", ");
+    let description = match mode {
+        Mode::Durable => "durable; acknowledged writes survive a power cut of all hosts",
+        Mode::Volatile => {
+            "volatile; a power cut can lose data. To move from a memory file system to a disk: "
         }
-        Guarantee::Volatile(names) => format!(
-            "storage: volatile; a power cut can lose data. To move from a memory file system to a disk: {}",
-            names.join(", ")
-        ),
-        Guarantee::Memory => {
-            "storage: memory; a partition is lost if most of its nodes stop at once. To convert, restart one node at a \
-             time with `durable = true`".to_owned()
+        Mode::Memory => {
+            "memory; a partition is lost if most of its nodes stop at once. To convert, restart one node at a time with \
+             `durable = true`"
         }
-        Guarantee::Mixed(names) if names.is_empty() => {
-            "storage: mixed; a power cut can still lose data until the converted nodes have their replicas"
-                .to_owned()
+        Mode::Mixed if names.is_empty() => {
+            "mixed; a power cut can still lose data until the converted nodes have their replicas"
         }
-        Guarantee::Mixed(names) => format!(
-            "storage: mixed; a power cut can still lose data. To convert with `durable = true`: {}",
-            names.join(", ")
-        ),
-    })
-}
-
-/// The `storage` field of the JSON status.
-pub(crate) fn json(view: &View) -> Value {
-    let (mode, to_convert) = match Guarantee::of(view) {
-        None => return Value::Null,
-        Some(Guarantee::Durable) => ("durable", Vec::new()),
-        Some(Guarantee::Volatile(names)) => ("volatile", names),
-        Some(Guarantee::Memory) => ("memory", Vec::new()),
-        Some(Guarantee::Mixed(names)) => ("mixed", names),
+        Mode::Mixed => "mixed; a power cut can still lose data. To convert with `durable = true`: ",
     };
-    json!({
-        // JSON of Storage.
-        // (string) `durable`, which alone survives a power cut; `memory`; `mixed`; or `volatile` if a durable voter keeps
-        // its files on tmpfs.
-        "mode": mode,
-        // (array of string) In the modes `mixed` and `volatile`, the nodes that keep the cluster from being durable.
-        "to_convert": to_convert,
-    })
+    Some(format!("storage: {description}{names}"))
 }
 
 /// Warnings about nodes with quarantined files, and about memory-mode nodes in a durable cluster, which would stop
 /// being durable if they received a replica.
 pub(crate) fn warnings(view: &View) -> impl Iterator<Item = String> {
-    let is_durable = Guarantee::of(view) == Some(Guarantee::Durable);
+    let is_durable = Guarantee::of(view).is_some_and(|it| it.mode == Mode::Durable);
     let may_vote = |row: &&NodeStatus| row.up && row.state != Some(NodeState::Draining);
     let in_memory = move |row: &&NodeStatus| is_durable && row.node.is_some_and(|node| !node.is_durable());
     let has_quarantine =
@@ -204,27 +182,35 @@ fn troubles(Condition { disk, halted, vacant, .. }: Condition) -> impl Iterator<
     disk.map(str::to_owned).into_iter().chain(halted).chain(vacant)
 }
 
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct ConditionJson {
+    /// The highest feature level of its release.
+    feature_level_max: u32,
+    /// `ok`, `low`, `full` or `stalled`; null in memory mode.
+    disk: Option<&'static str>,
+    /// The replicas that a command of a newer release has stopped.
+    halted_replicas: u32,
+    /// The damaged or diverged replicas that wait to be rebuilt.
+    rebuilding_replicas: u32,
+    /// The files and directories in quarantine.
+    quarantined: u32,
+}
+
 /// The `condition` field of a node.
-pub(crate) fn condition_json(view: &View, node: &NodeStatus) -> Value {
-    let Some(condition) = view.condition(node.node) else { return Value::Null };
+pub(crate) fn condition_json(view: &View, node: &NodeStatus) -> Option<ConditionJson> {
+    let condition = view.condition(node.node)?;
     let disk = match condition.disk {
         DiskState::Healthy => "ok",
         DiskState::Low => "low",
         DiskState::Full => "full",
         DiskState::Stalled => "stalled",
     };
-    json!({
-        // JSON of Condition.
-        // (integer) The highest feature level of its release.
-        "feature_level_max": condition.supported.number(),
-        // (string or null) `ok`, `low`, `full` or `stalled`; null in memory mode.
-        "disk": node.node.is_some_and(|node| node.is_durable()).then_some(disk),
-        // (integer) The replicas that a command of a newer release has stopped.
-        "halted_replicas": condition.halted,
-        // (integer) The damaged or diverged replicas that wait to be rebuilt.
-        "rebuilding_replicas": condition.vacant,
-        // (integer) The files and directories in quarantine.
-        "quarantined": condition.quarantined,
+    Some(ConditionJson {
+        feature_level_max: condition.supported.number(),
+        disk: node.node.is_some_and(|node| node.is_durable()).then_some(disk),
+        halted_replicas: condition.halted,
+        rebuilding_replicas: condition.vacant,
+        quarantined: condition.quarantined,
     })
 }
 

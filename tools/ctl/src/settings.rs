@@ -14,6 +14,8 @@ use haystack_wire::message::maintenance::ClusterMode;
 use haystack_wire::message::plan::{PLANS_LIMIT, Settings};
 use haystack_wire::message::shared::{BACKUP_ISOLATION, MEMORY_LIMIT_MIN, Summary};
 use haystack_wire::message::splitting::{PARTITION_SIZE_MIN, SplitSetting};
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use crate::failure::Failure;
 use kind::Kind;
@@ -21,6 +23,15 @@ pub(crate) use kind::{INTERVALS, interval_ms, time_of_day_ms};
 
 /// A count, milliseconds, bytes, or 0 or 1 for a switch. `None` is spelled `default`.
 pub(crate) type Value = Option<u64>;
+
+/// One field for each cluster setting, even if the command names one. Durations and times of day are milliseconds, and add
+/// `_ms` to the name; sizes are bytes. `default` is null, and `unlimited`, `never` and a lease that is `off` are 0.
+#[derive(Serialize, JsonSchema)]
+#[serde(untagged)]
+pub(crate) enum SettingJson {
+    Number(Value),
+    Switch(Option<bool>),
+}
 
 /// One row of the table.
 pub(crate) struct Setting {
@@ -244,19 +255,15 @@ impl Setting {
     }
 
     /// The name and the value of its field in JSON (docs/reference/json.md).
-    pub(crate) fn to_json(&self, value: Value) -> (String, serde_json::Value) {
-        // JSON of `config get`, `config set`.
-        // (NAME: integer or boolean or null) One field for each cluster setting, even if the command names one. Durations
-        // and times of day are milliseconds, and add `_ms` to the name; sizes are bytes. `default` is null, and
-        // `unlimited`, `never` and a lease that is `off` are 0.
+    pub(crate) fn to_json(&self, value: Value) -> (String, SettingJson) {
         match self.kind {
             Kind::Duration { .. } | Kind::Lease | Kind::Interval | Kind::TimeOfDay => {
-                (format!("{}_ms", self.name), value.into())
+                (format!("{}_ms", self.name), SettingJson::Number(value))
             }
-            Kind::Choice => (self.name.to_owned(), value.map(|value| value > 0).into()),
-            Kind::Switch => (self.name.to_owned(), (value == Some(1)).into()),
+            Kind::Choice => (self.name.to_owned(), SettingJson::Switch(value.map(|value| value > 0))),
+            Kind::Switch => (self.name.to_owned(), SettingJson::Switch(Some(value == Some(1)))),
             Kind::Count { .. } | Kind::Size { .. } | Kind::Rate { .. } => {
-                (self.name.to_owned(), value.into())
+                (self.name.to_owned(), SettingJson::Number(value))
             }
         }
     }

@@ -1,9 +1,11 @@
 use haystack_wire::message::caches::CacheRules;
 use haystack_wire::message::details::Details;
 use haystack_wire::message::ledger::{FailedRun, Schedule};
+use serde_json::json;
 
 use super::*;
 use crate::fixtures::{node, status_of, view_of};
+use crate::json::to_value;
 
 /// The view of a daemon that reports only counters.
 fn counted(backup_good_ms: u64, backup_overdue_ms: u64) -> View {
@@ -33,7 +35,7 @@ fn with_counters_alone_only_a_missed_deadline_is_a_warning() {
     assert!(warnings(&counted(1000, 2000))[0].contains("is 8 s old"));
     assert_eq!(line(&counted(1000, 9001)).unwrap(), "last good backup: 8 s ago");
     assert_eq!(
-        json(&counted(1000, 2000)),
+        to_value(&json(&counted(1000, 2000))),
         json!({
             "scheduled": true, "overdue": true, "age_s": 8, "place": null, "copied": null, "requires_copy": false,
             "every_s": null, "last_failure": null, "omitted_caches": []
@@ -96,7 +98,7 @@ fn the_status_says_what_the_last_good_backup_omits_whatever_the_rules_are_now() 
     let label = Omission::of(&rules).label();
     let partial = with_backup(&format!("/b/2027Z_1a_{label}5-keys"), &[]);
     assert!(line(&partial).unwrap().contains("omits the evictable keys of database 0, database 12,"));
-    assert_eq!(json(&partial)["omitted_caches"], json!([0, 12]));
+    assert_eq!(to_value(&json(&partial))["omitted_caches"], json!([0, 12]));
     let complete = with_backup(&format!("/b_{label}/2027Z_1a_5-keys"), &[]);
     assert_eq!(line(&complete).unwrap(), "last good backup: 8 s ago");
 }

@@ -1,9 +1,11 @@
 use haystack_wire::ids::{Epoch, GroupId, ViewId};
 use haystack_wire::message::directory::NodeInfo;
 use haystack_wire::message::plan::{PlanId, Purpose};
+use serde_json::json;
 
 use super::*;
 use crate::fixtures::{ballot, node};
+use crate::json::to_value;
 
 /// One event of each kind.
 fn all() -> Vec<ClusterEvent> {
@@ -99,7 +101,7 @@ fn events_have_the_documented_shape() {
             ("time".into(), "T".into()),
             ("seen_by".into(), "n1".into()),
         ]);
-        assert_eq!(json(&record, None, "T", "n1", &names()), expected);
+        assert_eq!(to_value(&json(&record, None, "T", "n1", &names())), expected);
     }
 }
 

@@ -1,5 +1,8 @@
+use serde_json::json;
+
 use super::*;
 use crate::fixtures::{plan, plans, split, status_of, view_of, words};
+use crate::json::to_value;
 
 #[test]
 fn a_plan_is_described_by_its_source_and_destination() {
@@ -54,10 +57,10 @@ fn an_empty_plan_list_is_shown_with_the_reason() {
 #[test]
 fn json_for_a_split_and_for_a_dry_run_has_the_documented_shape() {
     let view = view_of([status_of(1)]);
-    let json = shape(&view, &plans([split()]), true);
+    let json = to_value(&shape(&view, &plans([split()]), true));
     assert_eq!(json["held_up"], json!(null));
     assert_eq!(json["plans"][0]["split"], json!({ "group": 9, "slots": [12_288, 16_383] }));
     assert_eq!((&json["plans"][0]["plan"], &json["plans"][0]["age_ms"]), (&json!(null), &json!(null)));
-    let stranger = shape(&view, &plans([plan(1, 1, &[4], Purpose::Drain)]), false);
+    let stranger = to_value(&shape(&view, &plans([plan(1, 1, &[4], Purpose::Drain)]), false));
     assert_eq!(stranger["plans"][0]["to"], json!([{ "id": "04".repeat(16), "name": null }]));
 }

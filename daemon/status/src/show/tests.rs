@@ -1,9 +1,10 @@
 use haystack_wire::ids::{LogIndex, ViewId};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::super::health::judge;
 use super::*;
 use crate::fixtures::{founding, group, node, status_of, view_of, without, words};
+use crate::json::to_value;
 use crate::tests::text_of;
 
 #[test]
@@ -117,7 +118,7 @@ fn an_unreachable_node_is_never_shown_as_up() {
 }
 
 fn json_of(view: &View) -> Value {
-    json(view, &judge(view))
+    to_value(&json(view, &judge(view)))
 }
 
 #[test]

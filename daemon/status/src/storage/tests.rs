@@ -1,11 +1,13 @@
 use haystack_wire::level::Level;
 use haystack_wire::message::admin::Status;
 use haystack_wire::message::plan::Plans;
+use serde_json::{Value, json};
 
 use super::super::health::{Health, before_restart, judge, missing, why_full, why_not_ready};
 use super::super::show;
 use super::*;
 use crate::fixtures::{durable, node, status_of, view_of, without};
+use crate::json::to_value;
 use crate::tests::{change, text_of};
 
 /// A cluster at `level` whose nodes are in these conditions.
@@ -20,7 +22,7 @@ fn with(level: u64, conditions: &[Condition]) -> View {
 
 #[test]
 fn the_cluster_is_durable_only_when_all_voters_are() {
-    let storage = |status| json(&view_of([status]));
+    let storage = |status| to_value(&Guarantee::of(&view_of([status])));
     assert_eq!(storage(status_of(1)), json!({"mode": "memory", "to_convert": []}));
     assert_eq!(storage(durable(status_of(1), &[1, 2, 3])), json!({"mode": "durable", "to_convert": []}));
     let mixed = durable(without(status_of(1), 3), &[1, 2]);
@@ -159,7 +161,7 @@ fn upgrade_finalize_is_suggested_only_if_all_nodes_report_support_for_a_higher_l
     let old = Condition::healthy(Level::new(1));
     let new = Condition::healthy(Level::new(2));
     let suggests = |view: View| {
-        let field = &show::json(&view, &judge(&view))["feature_level"];
+        let field = &to_value(&show::json(&view, &judge(&view)))["feature_level"];
         assert_eq!(field["can_raise_to"] == 2, text_of(&view).contains("`haystackctl upgrade finalize`"));
         !field["can_raise_to"].is_null()
     };

@@ -82,7 +82,7 @@ fn keeps_its_promise(seed: u64) -> bool {
     let asked = running[sim.world.dice.index(running.len())];
     let view = view_from(&mut sim, asked);
     let report = judge(&view);
-    let tolerated = show::json(&view, &report)["tolerated_host_failures"].as_u64().unwrap_or(0) as usize;
+    let tolerated = show::json(&view, &report).tolerated_host_failures.unwrap_or(0);
     if tolerated == 0 && report.health != Health::Ok {
         return false;
     }

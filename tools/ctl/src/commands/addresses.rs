@@ -6,7 +6,8 @@ use haystack_client::{DEFAULT_PORT, NodeId, NodeStatus};
 use haystack_wire::address::Address;
 use haystack_wire::message::directory::NodeState;
 use haystack_wire::message::membership::{RESP_SENTINEL_TAG, RESP_TAG};
-use serde_json::json;
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use super::status::{self, View};
 use crate::context::{Context, say};
@@ -39,14 +40,22 @@ impl Names {
 }
 
 /// The addresses of the members that run and are not leaving.
-struct Endpoints {
+#[derive(Serialize, JsonSchema)]
+pub(super) struct Endpoints {
+    /// A URL for Redis clients, without a password. It needs this host's config, so it is null with `--connect`.
+    url: Option<String>,
+    /// The addresses of the Redis ports.
     redis: Vec<String>,
+    /// The addresses of the Sentinel ports.
     sentinels: Vec<String>,
+    /// The master name for Sentinel clients; null with `--connect`.
+    master_name: Option<String>,
+    /// The addresses for native clients and `--connect`.
     native: Vec<String>,
 }
 
 impl Endpoints {
-    fn of(view: &View, names: &Names, without: Option<NodeId>) -> Self {
+    fn of(view: &View, config: Option<&Config>, names: &Names, without: Option<NodeId>) -> Self {
         let stays =
             |row: &&NodeStatus| row.up && row.state != Some(NodeState::Draining) && row.node != without;
         let mut rows: Vec<&NodeStatus> = view.members().filter(stays).collect();
@@ -56,10 +65,16 @@ impl Endpoints {
                 let port = view.about(row.node, |it| it.port(tag))?;
                 Some(names.endpoint(row.addr, port.try_into().ok()?))
             };
-            rows.iter().filter_map(endpoint).collect()
+            Vec::from_iter(rows.iter().filter_map(endpoint))
         };
         let native = rows.iter().map(|row| names.endpoint(row.addr, row.addr.port())).collect();
-        Self { redis: of_tag(RESP_TAG), sentinels: of_tag(RESP_SENTINEL_TAG), native }
+        let [redis, sentinels] = [RESP_TAG, RESP_SENTINEL_TAG].map(of_tag);
+        // A status includes neither whether a port uses TLS, nor the master names.
+        let url = config.zip(redis.first()).map(|(config, first)| {
+            format!("{}://{first}", if config.resp_tls_cert.is_some() { "rediss" } else { "redis" })
+        });
+        let master_name = config.filter(|_| !sentinels.is_empty()).map(|it| it.master_name().to_owned());
+        Self { url, redis, sentinels, master_name, native }
     }
 }
 
@@ -80,37 +95,19 @@ pub(crate) fn addresses(context: &Context) -> Result<Exit, Failure> {
     let view = status::ask(context)?;
     view.founded()?;
     let config = own_config(context);
-    let Endpoints { redis, sentinels, native } = Endpoints::of(&view, &names(config.as_ref()), None);
+    let endpoints = Endpoints::of(&view, config.as_ref(), &names(config.as_ref()), None);
     for row in view.members().filter(|row| !row.up) {
         say(&format!("warning: {} does not answer, so its addresses are missing", row.name));
     }
-    // A status tells neither whether a port uses TLS, nor the master names.
-    let url = config.as_ref().zip(redis.first()).map(|(config, first)| {
-        format!("{}://{first}", if config.resp_tls_cert.is_some() { "rediss" } else { "redis" })
-    });
-    let master_name = config.as_ref().filter(|_| !sentinels.is_empty()).map(Config::master_name);
     if context.json {
-        let shape = json!({
-            // JSON of `addresses`.
-            // (string or null) A URL for Redis clients, without a password. It needs this host's config, so it is null
-            // with `--connect`.
-            "url": url,
-            // (array of string) The addresses of the Redis ports.
-            "redis": redis,
-            // (array of string) The addresses of the Sentinel ports.
-            "sentinels": sentinels,
-            // (string or null) The master name for Sentinel clients; null with `--connect`.
-            "master_name": master_name,
-            // (array of string) The addresses for native clients and `--connect`.
-            "native": native,
-        });
-        return output::json(&shape).map(|()| Exit::Done);
+        return output::json(&endpoints).map(|()| Exit::Done);
     }
+    let Endpoints { url, redis, sentinels, master_name, native } = endpoints;
     let lines = [
         ("URL", url.unwrap_or_default()),
         ("Redis ports", redis.join(",")),
         ("Sentinels", sentinels.join(",")),
-        ("Master name", master_name.unwrap_or_default().to_owned()),
+        ("Master name", master_name.unwrap_or_default()),
         ("Native clients", native.join(",")),
     ];
     let mut lines = lines.iter().filter(|(_, value)| !value.is_empty());
@@ -124,7 +121,7 @@ pub(super) fn warn_of_departure(view: &View, node: NodeId, context: &Context) {
         return;
     }
     let names = names(own_config(context).as_ref());
-    let Endpoints { redis, sentinels, native } = Endpoints::of(view, &names, Some(node));
+    let Endpoints { redis, sentinels, native, .. } = Endpoints::of(view, None, &names, Some(node));
     let lists = [("Sentinels", sentinels), ("Redis ports", redis), ("nodes", native)];
     let Some((kind, rest)) = lists.into_iter().find(|(_, list)| !list.is_empty()) else { return };
     let endpoint = names.endpoint(addr, addr.port());

@@ -19,7 +19,8 @@ use std::thread;
 use std::time::Duration;
 
 use haystack_status::events::time;
-use serde_json::json;
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use crate::cli::{BugReport, Options};
 use crate::clock::{Limit, wall};
@@ -71,6 +72,14 @@ pub(crate) fn options(given: Options, dir: &Path) -> Options {
     options
 }
 
+#[derive(Serialize, JsonSchema)]
+pub(super) struct BugReportJson {
+    /// The path of the report.
+    written: [String; 1],
+    /// The titles of the parts that could not be collected.
+    unavailable: Vec<String>,
+}
+
 /// Writes the report.
 ///
 /// # Errors
@@ -93,13 +102,7 @@ pub(crate) fn bug_report(asked: &BugReport, context: &Context) -> Result<Exit, F
     let (text, unavailable) = collect(&asked.dir, &now, context);
     file.write_all(text.as_bytes()).map_err(cannot_write)?;
     if context.json {
-        output::json(&json!({
-            // JSON of `bug-report`.
-            // (array of string) The path of the report.
-            "written": [path.to_string_lossy()],
-            // (array of string) The titles of the parts that could not be collected.
-            "unavailable": unavailable,
-        }))?;
+        output::json(&BugReportJson { written: [path.display().to_string()], unavailable })?;
     } else {
         output::line(&format!(
             "wrote {}\nIt has host names, addresses and paths, but no secrets or stored data. Read it before you share it.",

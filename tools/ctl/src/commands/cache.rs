@@ -4,7 +4,8 @@ use haystack_status::caches;
 use haystack_wire::level::Feature;
 use haystack_wire::message::caches::{CacheRule, Policy, Scope};
 use haystack_wire::message::shared::Change;
-use serde_json::json;
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use super::shared::Editor;
 use super::status;
@@ -25,18 +26,36 @@ pub(crate) fn cache(command: &CacheCommand, context: &Context) -> Result<Exit, F
     }
 }
 
+#[derive(Serialize, JsonSchema)]
+struct NoRulesJson {
+    /// Always empty.
+    rules: [(); 0],
+}
+
 fn list(context: &Context) -> Result<Exit, Failure> {
     let view = status::ask(context)?;
     view.founded()?;
     match caches::table(&view) {
         Some(_) if context.json => output::json(&caches::json(&view))?,
-        None if context.json => output::json(&json!({ "rules": [] }))?,
+        None if context.json => output::json(&NoRulesJson { rules: [] })?,
         Some(table) => output::line(&table)?,
         None => say(
             "there are no cache rules, so no key is ever evicted. Add one with `haystackctl cache add --db N`",
         ),
     }
     Ok(Exit::Done)
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct RuleChangeJson {
+    /// The database.
+    db: u8,
+    /// The prefix; empty for the whole database.
+    prefix: String,
+    /// The new policy, or null if the rule was removed.
+    policy: Option<&'static str>,
+    /// The earlier policy, or null if there was no rule.
+    previous: Option<&'static str>,
 }
 
 fn change(scope: Scope, policy: Option<Policy>, context: &Context) -> Result<Exit, Failure> {
@@ -79,17 +98,12 @@ fn change(scope: Scope, policy: Option<Policy>, context: &Context) -> Result<Exi
         ));
     }
     if context.json {
-        output::json(&json!({
-            // JSON of `cache add`, `cache remove`.
-            // (integer) The database.
-            "db": scope.database.number(),
-            // (string) The prefix; empty for the whole database.
-            "prefix": prefix,
-            // (string or null) The new policy, or null if the rule was removed.
-            "policy": policy.map(Policy::name),
-            // (string or null) The earlier policy, or null if there was no rule.
-            "previous": previous.map(Policy::name),
-        }))?;
+        output::json(&RuleChangeJson {
+            db: scope.database.number(),
+            prefix: prefix.into_owned(),
+            policy: policy.map(Policy::name),
+            previous: previous.map(Policy::name),
+        })?;
     }
     Ok(if policy.or(previous).is_some() { Exit::Done } else { Exit::No })
 }

@@ -1,5 +1,6 @@
 //! `config get` and `config set`: reads and changes the cluster-wide [settings].
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use haystack_client::{AdminTarget, Connection};
@@ -44,7 +45,7 @@ pub(crate) fn config(asked: &Config, context: &Context) -> Result<Exit, Failure>
         }
     };
     if context.json {
-        output::json(&values.into_iter().map(|(setting, value)| setting.to_json(value)).collect())?;
+        output::json(&BTreeMap::from_iter(values.into_iter().map(|(it, value)| it.to_json(value))))?;
     }
     Ok(Exit::Done)
 }

@@ -1,11 +1,12 @@
 //! `coordinator`: shows the directory's leader.
 
-use serde_json::{Value, json};
+use haystack_status::show::{CoordinatorJson, coordinator_json};
+use schemars::JsonSchema;
+use serde::Serialize;
 
-use super::status::{View, ask, coordinator_json};
+use super::status::{View, ask};
 use crate::context::Context;
 use crate::failure::{Exit, Failure};
-use crate::output;
 
 /// Prints the current coordinator.
 ///
@@ -18,11 +19,7 @@ pub(crate) fn coordinator(context: &Context) -> Result<Exit, Failure> {
         let said = format!("{} reports no coordinator; see `haystackctl status`", view.base.name);
         return Err(Failure::new(Exit::Unreachable, said));
     };
-    if context.json {
-        output::json(&shape(&view))?;
-    } else {
-        output::line(&text(&view))?;
-    }
+    context.print(&text(&view), &shape(&view))?;
     Ok(if known.answers { Exit::Done } else { Exit::Unreachable })
 }
 
@@ -39,22 +36,32 @@ fn text(view: &View) -> String {
     )
 }
 
-fn shape(view: &View) -> Value {
-    json!({
-        // JSON of `coordinator`.
-        // (string or null) The ID of the cluster.
-        "cluster": view.base.cluster.map(|cluster| cluster.to_string()),
-        // (integer) The version of the partition map.
-        "epoch": view.base.epoch.0,
-        // (string) The name of the reporting node.
-        "seen_by": view.base.name,
-        // (Coordinator or null) The leader of the directory.
-        "coordinator": coordinator_json(view),
-    })
+#[derive(Serialize, JsonSchema)]
+pub(super) struct CoordinatorReport {
+    /// The ID of the cluster.
+    cluster: Option<String>,
+    /// The version of the partition map.
+    epoch: u64,
+    /// The name of the reporting node.
+    seen_by: String,
+    /// The leader of the directory.
+    coordinator: Option<CoordinatorJson>,
+}
+
+fn shape(view: &View) -> CoordinatorReport {
+    CoordinatorReport {
+        cluster: view.base.cluster.map(|cluster| cluster.to_string()),
+        epoch: view.base.epoch.0,
+        seen_by: view.base.name.clone(),
+        coordinator: coordinator_json(view),
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use haystack_status::json::to_value;
+    use serde_json::json;
+
     use super::*;
     use crate::fixtures::{ballot, founding, status_of, view_of, without};
 
@@ -73,7 +80,7 @@ mod tests {
     #[test]
     fn coordinator_json_has_the_documented_shape() {
         assert_eq!(
-            shape(&view_of([without(status_of(2), 1)])),
+            to_value(&shape(&view_of([without(status_of(2), 1)]))),
             json!({
                 "cluster": "09".repeat(16), "epoch": 1, "seen_by": "n2",
                 "coordinator": {

@@ -34,7 +34,7 @@ pub(crate) fn events(asked: &Events, context: &Context) -> Result<Exit, Failure>
     let mut follower = Follower::new(asked.from);
     loop {
         match follower.poll(&mut source) {
-            Ok(told) => told.iter().try_for_each(|told| tell(told, &follower, context.json))?,
+            Ok(told) => told.iter().try_for_each(|told| tell(told, &follower, context))?,
             Err(error) if !follower.is_lost() => return Err(context.failure(&error, false)),
             // The loss of the daemon has already been reported. Keep polling until one answers.
             Err(_) => {}
@@ -69,24 +69,18 @@ pub(super) fn retained(context: &Context, edit: fn(Action) -> Action) -> Result<
     Ok(Vec::from_iter(updates.into_iter().map(line)).join("\n"))
 }
 
-fn tell(told: &Update, follower: &Follower, as_json: bool) -> Result<(), Failure> {
+fn tell(told: &Update, follower: &Follower, context: &Context) -> Result<(), Failure> {
     match told {
         Update::Event { seen_by, record } => {
             let time = time(wall(), record.age_ms);
             let reason = follower.reasons().of(&record.event);
-            if as_json {
-                output::json(&show::json(record, reason, &time, seen_by, follower.names()))
-            } else {
-                output::line(&show::text(record, reason, &time, follower.names()))
-            }
+            let json = show::json(record, reason, &time, seen_by, follower.names());
+            context.print(&show::text(record, reason, &time, follower.names()), &json)
         }
         Update::Action { seen_by, record } => {
             let time = time(wall(), record.age_ms);
-            if as_json {
-                output::json(&show::action_json(record, &time, seen_by))
-            } else {
-                output::line(&show::action_text(record, &time))
-            }
+            let json = show::action_json(record, &time, seen_by);
+            context.print(&show::action_text(record, &time), &json)
         }
         other => {
             say(&notice(other));

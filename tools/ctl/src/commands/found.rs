@@ -14,7 +14,8 @@ use haystack_wire::ids::ClusterId;
 use haystack_wire::message::directory::Standing;
 use haystack_wire::message::maintenance::Condition;
 use haystack_wire::message::shared::Change;
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use super::each::{ask_each, ask_each_with};
 use crate::cli::Found;
@@ -263,39 +264,40 @@ fn exit(said: &[Response]) -> Exit {
     }
 }
 
-fn shape(answers: &[(&String, &Response)], exit: Exit) -> Value {
-    let daemons: Vec<Value> = answers
-        .iter()
-        .map(|(address, said)| {
-            let (result, message) = match said {
-                Response::Done(what) => ("done", what),
-                Response::Refused(why) => ("refused", why),
-                Response::Silent(why) => ("unreachable", why),
-            };
-            json!({
-                // JSON of FoundingAnswer.
-                // (string) The address of the daemon.
-                "address": address,
-                // (string) `done`, `refused` or `unreachable`. After `unreachable`, the request may have taken effect
-                // unless the message says otherwise.
-                "result": result,
-                // (string) Its answer, or why there is none.
-                "message": message,
-            })
-        })
-        .collect();
-    json!({
-        // JSON of `found`.
-        // (string) The overall result, such as `done` or `refused`, matching the exit status.
-        "result": exit.word(),
-        // (array of FoundingAnswer) One entry for each initial member.
-        "daemons": daemons,
-    })
+#[derive(Serialize, JsonSchema)]
+struct DaemonJson<'a> {
+    /// The address of the daemon.
+    address: &'a str,
+    /// `done`, `refused` or `unreachable`. After `unreachable`, the request may have taken effect unless the message says
+    /// otherwise.
+    result: &'a str,
+    /// Its answer, or why there is none.
+    message: &'a str,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct FoundJson<'a> {
+    /// The overall result, such as `done` or `refused`, matching the exit status.
+    result: &'a str,
+    /// One entry for each initial member.
+    daemons: Vec<DaemonJson<'a>>,
+}
+
+fn shape<'a>(answers: &[(&'a String, &'a Response)], exit: Exit) -> FoundJson<'a> {
+    let daemons = answers.iter().map(|(address, response)| match response {
+        Response::Done(message) => DaemonJson { address, result: "done", message },
+        Response::Refused(message) => DaemonJson { address, result: "refused", message },
+        Response::Silent(message) => DaemonJson { address, result: "unreachable", message },
+    });
+    FoundJson { result: exit.word(), daemons: daemons.collect() }
 }
 
 #[cfg(test)]
 mod tests {
     use std::io::{self, IsTerminal as _};
+
+    use haystack_status::json::to_value;
+    use serde_json::json;
 
     use super::*;
 
@@ -329,7 +331,7 @@ mod tests {
         let address = "a:1".to_owned();
         let said = Response::Refused("lives".into());
         assert_eq!(
-            shape(&[(&address, &said)], Exit::Refused),
+            to_value(&shape(&[(&address, &said)], Exit::Refused)),
             json!({
                 "result": "refused",
                 "daemons": [{ "address": "a:1", "result": "refused", "message": "lives" }]

@@ -1,7 +1,7 @@
 //! `init` and the other commands that write a host's config directory.
 
 mod bundle;
-mod files;
+pub(super) mod files;
 mod host;
 mod install;
 mod layout;
@@ -24,6 +24,8 @@ use haystack_wire::address::Address;
 use haystack_wire::keys::{KeyRing, Rights, new_cluster_key};
 use haystack_wire::message::caches::CacheRules;
 use haystack_wire::message::directory::FOUNDERS_LIMIT;
+use schemars::JsonSchema;
+use serde::Serialize;
 use serde_json::Value;
 
 use super::key::random;
@@ -31,7 +33,7 @@ use crate::cli::{Init, METRICS_PORT};
 use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
 use crate::instances::{self, BACKUP_TEMPLATE, CONFIG_DIR};
-use crate::{output, platform};
+use crate::platform;
 use files::{ADMIN_KEY, BACKUP, BOOTSTRAP, CLUSTER_KEY, CONFIG, Files};
 use host::own_address;
 pub(crate) use install::{certificate, install};
@@ -93,9 +95,19 @@ pub(crate) fn init(asked: &Init, context: &Context) -> Result<Exit, Failure> {
     report(context, &format!("{written}\n{}", advice(&files, asked)), &json)
 }
 
+#[derive(Serialize, JsonSchema)]
+pub(super) struct InitJson {
+    #[serde(flatten)]
+    written: files::WrittenJson,
+    /// The memory limit of a daemon on this host.
+    memory_limit_bytes: Option<u64>,
+    #[serde(flatten)]
+    redis: Option<redis::RedisJson>,
+}
+
 /// The written files, and the size of the store that their config gives on this host, as text and as JSON.
-fn summary(asked: &Init, files: &Files) -> (String, Value) {
-    let (mut text, mut json) = files::written(&asked.dir, files::names(files));
+fn summary(asked: &Init, files: &Files) -> (String, InitJson) {
+    let (mut text, written) = files::written(&asked.dir, files::names(files));
     let instances = files::names(files).filter(|name| instances::is_file_name(name)).count() as u64;
     let share = platform::memory().map(|bytes| bytes / instances.max(1));
     let limit = share.map(most_limit);
@@ -111,10 +123,7 @@ fn summary(asked: &Init, files: &Files) -> (String, Value) {
             "\nThe service takes a backup every night. To copy it elsewhere, set `copy` in {BACKUP}."
         );
     }
-    // JSON of `init`.
-    // (integer or null) The memory limit of a daemon on this host.
-    json["memory_limit_bytes"] = limit.into();
-    (text, json)
+    (text, InitJson { written, memory_limit_bytes: limit, redis: None })
 }
 
 /// Writes the files, unless one of them exists.
@@ -131,8 +140,8 @@ fn create_cluster_files(dir: &Path, files: &Files) -> Result<(), Failure> {
     }
 }
 
-fn report(context: &Context, text: &str, json: &Value) -> Result<Exit, Failure> {
-    if context.json { output::json(json) } else { output::line(text) }.map(|()| Exit::Done)
+fn report(context: &Context, text: &str, json: &(impl Serialize + JsonSchema)) -> Result<Exit, Failure> {
+    context.print(text, json).map(|()| Exit::Done)
 }
 
 /// Checks that the other arguments suit `--redis`, or its absence.

@@ -6,14 +6,21 @@ mod rotate;
 
 use std::io::IsTerminal as _;
 
-use haystack_wire::keys::new_cluster_key;
-use serde_json::json;
+use haystack_wire::keys::{KeyId, new_cluster_key};
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use crate::cli::{KeyClient, KeyCommand};
 use crate::context::{Context, read_keys, say};
 use crate::failure::{Exit, Failure};
 use crate::output;
 use ring::Step;
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct NewKeyJson<'a> {
+    /// The key, as a line of a key file.
+    key: &'a str,
+}
 
 /// Makes a key, rotates the cluster's, or changes a key file.
 ///
@@ -29,11 +36,7 @@ pub(crate) fn key(command: &KeyCommand, context: &Context) -> Result<Exit, Failu
         KeyCommand::Remove(asked) => return ring::change(Step::Remove, asked, context),
     };
     if context.json {
-        output::json(&json!({
-            // JSON of `key new`, `key client`.
-            // (string) The key, as a line of a key file.
-            "key": text.trim_end(),
-        }))?;
+        output::json(&NewKeyJson { key: text.trim_end() })?;
     } else {
         output::write(text.as_bytes())?;
     }
@@ -41,6 +44,25 @@ pub(crate) fn key(command: &KeyCommand, context: &Context) -> Result<Exit, Failu
         say("this key is a secret: store it in a file that only its owner can read (umask 077)");
     }
     Ok(Exit::Done)
+}
+
+/// The cluster keys after a step of a rotation.
+#[derive(Serialize, JsonSchema)]
+pub(super) struct KeyRingJson<'a> {
+    /// Whether the key file changed. Always true for `key rotate`.
+    changed: bool,
+    /// The ID of the primary key.
+    speaks: &'a str,
+    /// The IDs of all accepted keys.
+    hears: &'a [String],
+}
+
+/// Prints the accepted keys, of which the first is the primary one.
+fn print_keys(keys: impl Iterator<Item = KeyId>, changed: bool, context: &Context) -> Result<Exit, Failure> {
+    let ids = Vec::from_iter(keys.map(|id| id.to_string()));
+    let note = if changed { "" } else { " (unchanged)" };
+    let text = format!("primary key {}, accepted keys {}{note}", ids[0], ids.join(" "));
+    context.print(&text, &KeyRingJson { changed, speaks: &ids[0], hears: &ids }).map(|()| Exit::Done)
 }
 
 /// Random bytes for a key.

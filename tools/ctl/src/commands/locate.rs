@@ -3,16 +3,18 @@
 use std::os::unix::ffi::OsStrExt as _;
 
 use haystack_client::GroupStatus;
+use haystack_status::json::Bytes;
+use haystack_status::show::{GroupJson, group_json};
 use haystack_wire::ids::Slot;
 use haystack_wire::slot::slot_of;
-use serde_json::Value;
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use super::partitions::replicas;
-use super::status::{View, ask, group_json};
+use super::status::{View, ask};
 use crate::cli::Where;
 use crate::context::Context;
 use crate::failure::{Exit, Failure};
-use crate::output;
 
 /// Shows the slot, the partition and the nodes of a key.
 ///
@@ -26,11 +28,7 @@ pub(crate) fn locate(asked: &Where, context: &Context) -> Result<Exit, Failure> 
     let group = group_of(&view, slot).ok_or_else(|| {
         Failure::new(Exit::Unreachable, format!("{} reports no partition for slot {slot}", view.base.name))
     })?;
-    if context.json {
-        output::json(&shape(&view, group, key, slot))?;
-    } else {
-        output::line(&text(&view, group, slot))?;
-    }
+    context.print(&text(&view, group, slot), &shape(&view, group, key, slot))?;
     Ok(Exit::Done)
 }
 
@@ -54,20 +52,24 @@ fn text(view: &View, group: &GroupStatus, slot: Slot) -> String {
     )
 }
 
-fn shape(view: &View, group: &GroupStatus, key: &[u8], slot: Slot) -> Value {
-    // JSON of `where`.
-    // (key: bytes) The key.
-    let mut object = output::about(key);
-    // (integer) The slot of the key.
-    object.insert("slot".into(), slot.0.into());
-    if let Value::Object(group) = group_json(view, group) {
-        object.extend(group);
-    }
-    Value::Object(object)
+#[derive(Serialize, JsonSchema)]
+pub(super) struct WhereJson {
+    /// The key.
+    key: Bytes,
+    /// The slot of the key.
+    slot: u16,
+    #[serde(flatten)]
+    group: GroupJson,
+}
+
+fn shape(view: &View, group: &GroupStatus, key: &[u8], slot: Slot) -> WhereJson {
+    WhereJson { key: Bytes::new(key), slot: slot.0, group: group_json(view, group) }
 }
 
 #[cfg(test)]
 mod tests {
+    use haystack_status::json::to_value;
+
     use super::*;
     use crate::fixtures::{status_of, view_of, without};
 
@@ -92,7 +94,7 @@ mod tests {
         let view = view_of([status_of(1)]);
         let slot = Slot(5);
         let group = group_of(&view, Slot(5)).unwrap();
-        let json = shape(&view, group, b"\xff", slot);
+        let json = to_value(&shape(&view, group, b"\xff", slot));
         assert_eq!((&json["key_b64"], &json["slot"], &json["group"]), (&"/w==".into(), &5.into(), &1.into()));
         assert_eq!(json["leader"]["name"], "n1");
         assert_eq!(json["replicas"], serde_json::json!(["n1", "n2", "n3"]));

@@ -3,10 +3,12 @@
 use std::time::Duration;
 
 use haystack_client::{AdminReply, AdminRequest, NodeStatus};
-use serde_json::{Value, json};
+use haystack_status::show::{MembershipJson, member_word, membership_json, node_state, standing_word};
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use super::each::ask_each;
-use super::status::{View, ask_one, member_word, node_state, standing_word};
+use super::status::{View, ask_one};
 use crate::clock::Limit;
 use crate::context::Context;
 use crate::failure::{Exit, Failure};
@@ -24,11 +26,7 @@ const CONCURRENCY_MAX: usize = 32;
 pub(crate) fn members(context: &Context) -> Result<Exit, Failure> {
     let mut view = ask_one(context)?;
     ask_for_versions(&mut view, context);
-    if context.json {
-        output::json(&shape(&view))?;
-    } else {
-        output::line(&text(&view))?;
-    }
+    context.print(&text(&view), &shape(&view))?;
     Ok(Exit::Done)
 }
 
@@ -73,49 +71,42 @@ fn version<'a>(view: &'a View, row: &NodeStatus) -> Option<&'a str> {
     own.map(|(_, status)| &*status.version)
 }
 
-fn shape(view: &View) -> Value {
-    let members: Vec<Value> = view
-        .nodes
-        .iter()
-        .map(|row| {
-            json!({
-                // JSON of Member.
-                // (string or null) The ID of the node.
-                "id": row.node.map(|node| node.to_string()),
-                // (string) The name of the node.
-                "name": row.name,
-                // (string) The address that it advertises.
-                "address": row.addr.to_string(),
-                // (string or null) Its state in gossip: `alive`, `suspect`, `dead` or `left`.
-                "member": row.member.map(member_word),
-                // (string or null) Its state in the directory: `joining`, `up`, `suspect`, `down`, `draining` or `gone`.
-                "state": node_state(row),
-                // (string or null) Its phase: `founding`, `member` or `standby`.
-                "standing": row.standing.map(standing_word),
-                // (string) Its zone; empty if unset.
-                "zone": row.zone,
-                // (string) Its host label; empty if unset.
-                "host": row.host,
-                // (string or null) The version of its daemon.
-                "version": version(view, row),
-            })
-        })
-        .collect();
-    json!({
-        // JSON of `members`.
-        // (string or null) The ID of the cluster.
-        "cluster": view.base.cluster.map(|cluster| cluster.to_string()),
-        // (string) The name of the reporting node.
-        "seen_by": view.base.name,
-        // (string) What the reporting node is waiting for; empty if nothing.
-        "waits_for": view.base.waits_for,
-        // (array of Member) The members that it knows.
-        "members": members,
-    })
+#[derive(Serialize, JsonSchema)]
+struct MemberJson {
+    #[serde(flatten)]
+    node: MembershipJson,
+    /// The version of its daemon.
+    version: Option<String>,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct MembersJson {
+    /// The ID of the cluster.
+    cluster: Option<String>,
+    /// The name of the reporting node.
+    seen_by: String,
+    /// What the reporting node is waiting for; empty if nothing.
+    waits_for: String,
+    /// The members that it knows.
+    members: Vec<MemberJson>,
+}
+
+fn shape(view: &View) -> MembersJson {
+    let member =
+        |row| MemberJson { node: membership_json(row), version: version(view, row).map(str::to_owned) };
+    MembersJson {
+        cluster: view.base.cluster.map(|cluster| cluster.to_string()),
+        seen_by: view.base.name.clone(),
+        waits_for: view.base.waits_for.clone(),
+        members: view.nodes.iter().map(member).collect(),
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use haystack_status::json::to_value;
+    use serde_json::json;
+
     use super::*;
     use crate::fixtures::{founding, status_of, view_of, without, words};
 
@@ -144,7 +135,7 @@ mod tests {
 
     #[test]
     fn members_json_has_the_documented_shape() {
-        let json = shape(&view_of([without(status_of(1), 3)]));
+        let json = to_value(&shape(&view_of([without(status_of(1), 3)])));
         assert_eq!((&json["seen_by"], &json["waits_for"]), (&"n1".into(), &"".into()));
         assert_eq!(json["cluster"], "09".repeat(16));
         let row = |number: u8, member: &str, state: &str, version: Option<&str>| {
@@ -162,6 +153,6 @@ mod tests {
                 row(3, "dead", "suspect", None)
             ])
         );
-        assert_eq!(shape(&view_of([founding()]))["members"][2]["id"], json!(null));
+        assert_eq!(to_value(&shape(&view_of([founding()])))["members"][2]["id"], json!(null));
     }
 }

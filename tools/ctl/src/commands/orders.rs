@@ -5,14 +5,15 @@ use haystack_client::{Connection, GroupId, GroupStatus, NodeId};
 use haystack_status::plans;
 use haystack_wire::message::directory::NodeState;
 use haystack_wire::message::plan::Order;
-use serde_json::json;
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use super::addresses::warn_of_departure;
 use super::ask::{self, Accepted, Denial};
 use super::node::{find_node, find_replaced_node, find_silent_node};
 use super::status;
-use super::status::{View, look};
-use super::until::{Goal, wait};
+use super::status::{View, connect};
+use super::until::{Goal, Waited, wait};
 use crate::cli::{
     Abort, How, Keep, Leave, Rebalance, Remove, Replace, Set, SetCommand, Split, TransferLeader,
 };
@@ -137,8 +138,7 @@ pub(crate) fn abort(asked: &Abort, context: &Context) -> Result<Exit, Failure> {
 
 impl<'a> Admin<'a> {
     fn open(context: &'a Context) -> Result<Self, Failure> {
-        let mut connection = context.open_for_status()?;
-        let view = look(&mut connection, context.timeout).map_err(|error| context.failure(&error, false))?;
+        let (mut connection, view) = connect(context)?;
         view.founded()?;
         connection.set_timeout(context.timeout);
         Ok(Self { context, connection, view })
@@ -211,17 +211,20 @@ impl<'a> Admin<'a> {
         say(&next);
         let waited = how.wait.then(|| wait(goal, &mut self.connection, context)).transpose()?;
         if context.json {
-            // JSON of `abort`, `drain`, `keep`, `rebalance`, `remove`, `replace`, `set replicas`, `split`,
-            // `transfer-leader`. If a command takes `--plan` and it is given, the output is that of `plans`.
-            // (complete: boolean or null) Whether the change is complete, or null without `--wait`.
-            // (missing: array of string) With `--wait`, the conditions that are still unmet.
-            let mut shape = waited
-                .as_ref()
-                .map_or_else(|| json!({ "complete": null, "missing": [] }), |waited| waited.to_json());
-            // (string) The coordinator's reply.
-            shape["message"] = next.into();
-            output::json(&shape)?;
+            let complete = waited.as_ref().map(|waited| *waited == Waited::Reached);
+            let missing = waited.as_ref().map(Waited::missing).unwrap_or_default();
+            output::json(&OrderJson { complete, missing, message: next })?;
         }
         Ok(waited.map_or(Exit::Done, |waited| waited.exit()))
     }
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct OrderJson<'a> {
+    /// Whether the change is complete, or null without `--wait`.
+    complete: Option<bool>,
+    /// With `--wait`, the conditions that are still unmet.
+    missing: &'a [String],
+    /// The coordinator's reply.
+    message: String,
 }

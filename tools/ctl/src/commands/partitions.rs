@@ -1,12 +1,14 @@
 //! `partitions`: which slots are served by which nodes, and how much they hold.
 
 use haystack_client::{GroupStatus, NodeId};
+use haystack_status::show::{GroupJson, group_json};
 use haystack_wire::message::admin::ReplicaStatus;
 use haystack_wire::message::plan::PlanStatus;
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use super::node::find_node;
-use super::status::{View, ask, group_json, lag};
+use super::status::{View, ask, lag};
 use crate::cli::Partitions;
 use crate::context::Context;
 use crate::failure::{Exit, Failure};
@@ -23,11 +25,7 @@ pub(crate) fn partitions(asked: &Partitions, context: &Context) -> Result<Exit, 
     view.founded()?;
     let of = asked.of.as_deref().map(|text| find_node(&view, text)).transpose()?;
     let shown = shown(&view, of);
-    if context.json {
-        output::json(&shape(&view, &shown))?;
-    } else {
-        output::line(&text(&view, &shown))?;
-    }
+    context.print(&text(&view, &shown), &shape(&view, &shown))?;
     Ok(Exit::Done)
 }
 
@@ -89,23 +87,32 @@ pub(crate) fn replicas(view: &View, group: &GroupStatus) -> String {
     group.replicas.iter().map(one).collect::<Vec<_>>().join(", ")
 }
 
-fn shape(view: &View, shown: &[&GroupStatus]) -> Value {
-    json!({
-        // JSON of `partitions`.
-        // (integer) The version of the partition map.
-        "epoch": view.base.epoch.0,
-        // (integer) The replication factor.
-        "degree": view.base.degree,
-        // (string) The name of the reporting node.
-        "seen_by": view.base.name,
-        // (array of Group) The listed groups.
-        "groups": shown.iter().map(|group| group_json(view, group)).collect::<Vec<_>>(),
-    })
+#[derive(Serialize, JsonSchema)]
+pub(super) struct PartitionsJson {
+    /// The version of the partition map.
+    epoch: u64,
+    /// The replication factor.
+    degree: u32,
+    /// The name of the reporting node.
+    seen_by: String,
+    /// The listed groups.
+    groups: Vec<GroupJson>,
+}
+
+fn shape(view: &View, shown: &[&GroupStatus]) -> PartitionsJson {
+    PartitionsJson {
+        epoch: view.base.epoch.0,
+        degree: view.base.degree,
+        seen_by: view.base.name.clone(),
+        groups: shown.iter().map(|group| group_json(view, group)).collect(),
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use haystack_client::LogIndex;
+    use haystack_status::json::to_value;
+    use serde_json::json;
 
     use super::*;
     use crate::fixtures::{node, status_of, view_of, without, words};
@@ -169,7 +176,7 @@ mod tests {
     #[test]
     fn partitions_json_has_the_documented_shape() {
         let view = view_of([status_of(1)]);
-        let json = shape(&view, &shown(&view, None));
+        let json = to_value(&shape(&view, &shown(&view, None)));
         assert_eq!((&json["epoch"], &json["degree"], &json["seen_by"]), (&1.into(), &3.into(), &"n1".into()));
         assert_eq!(json["groups"][0]["slots"], json!(null));
         assert_eq!(json["groups"][2]["slots"], json!([8192, 16383]));

@@ -10,9 +10,10 @@ use haystack_client::{
 };
 use haystack_wire::message::admin::{NodeStatus, ReplicaReport};
 use haystack_wire::message::directory::NodeState;
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
 
-use super::status::{View, can_return, is_restoring, look};
+use super::status::{View, can_return, group_name, is_restoring, look};
 use crate::cli::Recover;
 use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
@@ -52,11 +53,15 @@ fn reports(group: &GroupStatus, node: NodeId) -> bool {
 }
 
 /// The result of recovering one group.
-#[derive(Debug)]
+#[derive(Serialize, JsonSchema)]
 struct Attempt {
-    group: GroupId,
+    /// The number of the group.
+    group: u32,
+    /// The node that was asked to continue it.
     node: String,
-    exit: Exit,
+    /// `done`, `refused` or `unknown`.
+    result: Exit,
+    /// The node's answer, or why there is none.
     message: String,
 }
 
@@ -95,7 +100,7 @@ pub(crate) fn recover(asked: &Recover, context: &Context) -> Result<Exit, Failur
     let lost = lost(&view, asked.group, &quarantine);
     if lost.is_empty() {
         let what = match asked.group {
-            Some(group) => format!("{} has a majority of its replicas", called(group)),
+            Some(group) => format!("{} has a majority of its replicas", group_name(group)),
             None => "the directory and every partition have a majority of their replicas".to_owned(),
         };
         return Err(Failure::new(Exit::Refused, format!("{what}: there is nothing to recover")));
@@ -131,13 +136,13 @@ pub(crate) fn recover(asked: &Recover, context: &Context) -> Result<Exit, Failur
         output::json(&shape(&view, &lost, &told))?;
     }
     for Attempt { group, node, message, .. } in &told {
-        say(&format!("{}: {node} {message}", called(*group)));
+        say(&format!("{}: {node} {message}", group_name(GroupId(*group))));
     }
     say(
         "follow the repair with `haystackctl status`. Until it completes, another node failure may lose the \
          remaining data",
     );
-    Ok(told.iter().map(|told| told.exit).max().unwrap_or(Exit::Done))
+    Ok(told.iter().map(|told| told.result).max().unwrap_or(Exit::Done))
 }
 
 fn lost<'a>(view: &'a View, asked: Option<GroupId>, quarantine: &Quarantine) -> Vec<Lost<'a>> {
@@ -209,8 +214,8 @@ fn recover_group(view: &View, connection: &mut Connection, lost: &Lost<'_>) -> A
         .map_or(lost.group.history, |(_, report)| report.history);
     let node = view.name_of(lost.survivor);
     let at = target(view, connection, lost.survivor);
-    let (exit, message) = outcome(connection.admin(at, AdminRequest::Recover { group, history }));
-    Attempt { group, node, exit, message }
+    let (result, message) = outcome(connection.admin(at, AdminRequest::Recover { group, history }));
+    Attempt { group: group.0, node, result, message }
 }
 
 /// Chooses how to address a node. Prefers an existing link, because peers may know the node at an address that cannot
@@ -244,11 +249,7 @@ fn spare(view: &View, lost: &Lost<'_>) -> Attempt {
          wait if they can return. If they are permanently lost, add --accept-empty",
         silent(view, lost.group).join(", ")
     );
-    Attempt { group: lost.group.group, node: view.name_of(lost.survivor), exit: Exit::Refused, message }
-}
-
-fn called(group: GroupId) -> String {
-    if group == GroupId::DIRECTORY { "the directory".to_owned() } else { format!("partition {group}") }
+    Attempt { group: lost.group.group.0, node: view.name_of(lost.survivor), result: Exit::Refused, message }
 }
 
 /// The names of the nodes whose replicas did not report. Marks those that a restarted process has replaced, since they
@@ -355,59 +356,63 @@ fn table(view: &View, lost: &[Lost<'_>]) -> String {
     output::table(&columns, rows)
 }
 
-fn shape(view: &View, lost: &[Lost<'_>], told: &[Attempt]) -> Value {
+#[derive(Serialize, JsonSchema)]
+struct SurvivorJson {
+    /// The name of its node.
+    node: String,
+    /// Its history number.
+    history: u64,
+    /// Its view.
+    view: u32,
+    /// The length of its log.
+    len: u64,
+    /// The number of decided log entries.
+    decided: u64,
+    /// The number of its keys.
+    keys: u64,
+    /// Whether it consists of quarantined files, and is not running.
+    quarantined: bool,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct LostGroupJson {
+    /// The number of the group.
+    group: u32,
+    /// The unreachable replicas.
+    silent: Vec<String>,
+    /// The surviving replicas, best first.
+    left: Vec<SurvivorJson>,
+    /// The node from which the group continues.
+    goes_on: String,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct RecoverJson<'a> {
+    /// The groups that have lost their majority.
+    lost: Vec<LostGroupJson>,
+    /// With `--apply`, one entry for each of those groups.
+    results: &'a [Attempt],
+}
+
+fn shape<'a>(view: &View, lost: &[Lost<'_>], results: &'a [Attempt]) -> RecoverJson<'a> {
     let one = |lost: &Lost<'_>| {
-        let left = lost.left.iter().map(|(node, report)| {
-            json!({
-                // JSON of Survivor.
-                // (string) The name of its node.
-                "node": view.name_of(*node),
-                // (integer) Its history number.
-                "history": report.history.0,
-                // (integer) Its view.
-                "view": report.view.0,
-                // (integer) The length of its log.
-                "len": report.len.0,
-                // (integer) The number of decided log entries.
-                "decided": report.decided.0,
-                // (integer) The number of its keys.
-                "keys": report.keys,
-                // (boolean) Whether it consists of quarantined files, and is not running.
-                "quarantined": lost.is_quarantined(*node),
-            })
+        let left = lost.left.iter().map(|(node, report)| SurvivorJson {
+            node: view.name_of(*node),
+            history: report.history.0,
+            view: report.view.0,
+            len: report.len.0,
+            decided: report.decided.0,
+            keys: report.keys,
+            quarantined: lost.is_quarantined(*node),
         });
-        json!({
-            // JSON of LostGroup.
-            // (integer) The number of the group.
-            "group": lost.group.group.0,
-            // (array of string) The unreachable replicas.
-            "silent": silent(view, lost.group),
-            // (array of Survivor) The surviving replicas, best first.
-            "left": left.collect::<Vec<_>>(),
-            // (string) The node from which the group continues.
-            "goes_on": view.name_of(lost.survivor),
-        })
+        LostGroupJson {
+            group: lost.group.group.0,
+            silent: silent(view, lost.group),
+            left: left.collect(),
+            goes_on: view.name_of(lost.survivor),
+        }
     };
-    let result = |told: &Attempt| {
-        json!({
-            // JSON of Recovery.
-            // (integer) The number of the group.
-            "group": told.group.0,
-            // (string) The node that was asked to continue it.
-            "node": told.node,
-            // (string) `done`, `refused` or `unknown`.
-            "result": told.exit.word(),
-            // (string) The node's answer, or why there is none.
-            "message": told.message,
-        })
-    };
-    json!({
-        // JSON of `recover`.
-        // (array of LostGroup) The groups that have lost their majority.
-        "lost": lost.iter().map(one).collect::<Vec<_>>(),
-        // (array of Recovery) With `--apply`, one entry for each of those groups.
-        "results": told.iter().map(result).collect::<Vec<_>>(),
-    })
+    RecoverJson { lost: lost.iter().map(one).collect(), results }
 }
 
 #[cfg(test)]

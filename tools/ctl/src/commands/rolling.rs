@@ -1,8 +1,9 @@
 //! `rolling-check`: whether the next daemon or host may be restarted.
 
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
 
-use super::status::look;
+use super::status::{connect, look};
 use super::until::hosts::unknown_host;
 use super::until::{Goal, Seen, Waited, Watch, wait};
 use crate::cli::RollingCheck;
@@ -15,8 +16,7 @@ use crate::output;
 /// # Errors
 /// If no daemon answers, or the host is unknown.
 pub(crate) fn rolling_check(asked: &RollingCheck, context: &Context) -> Result<Exit, Failure> {
-    let mut connection = context.open_for_status()?;
-    let view = look(&mut connection, context.timeout).map_err(|error| context.failure(&error, false))?;
+    let (mut connection, view) = connect(context)?;
     if let Some(Some(host)) = &asked.host
         && let Some(problem) = unknown_host(&view, host)
     {
@@ -37,7 +37,7 @@ pub(crate) fn rolling_check(asked: &RollingCheck, context: &Context) -> Result<E
         haystack_status::restart_risks(&view).iter().for_each(|risk| say(&format!("warning: {risk}")));
     }
     if context.json {
-        output::json(&shape(&waited))?;
+        output::json(&RollingCheckJson { ready: waited == Waited::Reached, missing: waited.missing() })?;
     } else if !asked.wait {
         output::line(&text(&goal, &waited))?;
     }
@@ -52,13 +52,10 @@ fn text(goal: &Goal, waited: &Waited) -> String {
     }
 }
 
-fn shape(waited: &Waited) -> Value {
-    let missing: &[String] = if let Waited::Open(missing) = waited { missing } else { &[] };
-    json!({
-        // JSON of `rolling-check`.
-        // (boolean) Whether it is safe to restart the next node.
-        "ready": *waited == Waited::Reached,
-        // (array of string) The conditions that are still unmet.
-        "missing": missing,
-    })
+#[derive(Serialize, JsonSchema)]
+pub(super) struct RollingCheckJson<'a> {
+    /// Whether it is safe to restart the next node.
+    ready: bool,
+    /// The conditions that are still unmet.
+    missing: &'a [String],
 }

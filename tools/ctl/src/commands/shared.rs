@@ -6,7 +6,7 @@ use haystack_wire::level::{Feature, Level};
 use haystack_wire::message::shared::{Change, Reading};
 
 use super::ask::{Denial, ask_with};
-use super::status::look;
+use super::status::connect;
 use crate::context::{Context, say};
 use crate::failure::Failure;
 
@@ -40,8 +40,7 @@ impl Editor {
     /// # Errors
     /// As [`open`](Self::open).
     pub(crate) fn open_with_view(context: &Context, needed: Feature) -> Result<(Self, View), Failure> {
-        let mut connection = context.open_for_status()?;
-        let view = look(&mut connection, context.timeout).map_err(|error| context.failure(&error, false))?;
+        let (mut connection, view) = connect(context)?;
         view.founded()?;
         Levels::current(&view.base).require(needed)?;
         Ok((Self::over(connection, &view, context)?, view))

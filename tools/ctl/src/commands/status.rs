@@ -6,19 +6,17 @@ use std::time::Duration;
 
 use haystack_client::{Connection, Error};
 use haystack_status::{Health, Survey, judge, show};
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use super::ask;
 use crate::cli::Status as Asked;
 use crate::clock::{Limit, pause};
 use crate::context::{Context, say};
-use crate::failure::{Exit, Failure};
+use crate::failure::{Exit, Failure, FailureJson};
 use crate::output;
 use survey::survey;
 
-pub(crate) use haystack_status::show::{
-    coordinator_json, group_json, member_word, node_state, standing_word,
-};
 pub(crate) use haystack_status::{
     Levels, View, before_restart, can_return, counter, group_name, is_restoring, lag, names, who,
 };
@@ -43,12 +41,15 @@ pub(crate) fn status(asked: &Asked, context: &Context) -> Result<Exit, Failure> 
         Err(error) => return unseen(&context.failure(&error, false), context),
     };
     let report = judge(&view);
-    if context.json {
-        output::json(&show::json(&view, &report))?;
-    } else {
-        output::line(&show::text(&view, &report, asked.groups))?;
-    }
+    context.print(&show::text(&view, &report, asked.groups), &show::json(&view, &report))?;
     Ok(exit(report.health))
+}
+
+/// Connects, and fetches the cluster status without the plans.
+pub(super) fn connect(context: &Context) -> Result<(Connection, View), Failure> {
+    let mut connection = context.open_for_status()?;
+    let view = look(&mut connection, context.timeout).map_err(|error| context.failure(&error, false))?;
+    Ok((connection, view))
 }
 
 /// Fetches the cluster status for another command.
@@ -56,8 +57,7 @@ pub(crate) fn status(asked: &Asked, context: &Context) -> Result<Exit, Failure> 
 /// # Errors
 /// If no daemon answers.
 pub(crate) fn ask(context: &Context) -> Result<View, Failure> {
-    let mut connection = context.open_for_status()?;
-    let view = look(&mut connection, context.timeout).map_err(|error| context.failure(&error, false))?;
+    let (mut connection, view) = connect(context)?;
     Ok(with_plans(view, &mut connection, context))
 }
 
@@ -95,11 +95,22 @@ fn unseen(failure: &Failure, context: &Context) -> Result<Exit, Failure> {
     Ok(exit(Health::Unavailable))
 }
 
-fn unseen_json(failure: &Failure) -> Value {
-    let mut shape = failure.to_json();
-    shape["health"] = Health::Unavailable.word().into();
-    shape["problems"] = json!([failure.message]);
-    shape
+#[derive(Serialize, JsonSchema)]
+struct UnavailableJson<'a> {
+    /// Always `unavailable`.
+    health: &'a str,
+    /// The message of the failure.
+    problems: [&'a str; 1],
+    #[serde(flatten)]
+    failure: FailureJson,
+}
+
+fn unseen_json(failure: &Failure) -> UnavailableJson<'_> {
+    UnavailableJson {
+        health: Health::Unavailable.word(),
+        problems: [&failure.message],
+        failure: failure.to_json(),
+    }
 }
 
 /// Adds the open plans, if the coordinator answers soon.
@@ -161,6 +172,9 @@ const fn exit(health: Health) -> Exit {
 
 #[cfg(test)]
 mod tests {
+    use haystack_status::json::to_value;
+    use serde_json::json;
+
     use super::*;
 
     #[test]
@@ -172,7 +186,7 @@ mod tests {
     #[test]
     fn an_unreachable_cluster_is_reported_as_unavailable_in_json() {
         assert_eq!(
-            unseen_json(&Failure::new(Exit::Unreachable, "nobody")),
+            to_value(&unseen_json(&Failure::new(Exit::Unreachable, "nobody"))),
             json!({
                 "health": "unavailable", "problems": ["nobody"],
                 "error": { "kind": "unreachable", "message": "nobody" }

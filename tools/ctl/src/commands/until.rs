@@ -11,7 +11,6 @@ use std::time::Duration;
 use haystack_client::{Connection, GroupId, LogIndex, NodeId};
 use haystack_wire::ids::{ClusterId, Epoch};
 use haystack_wire::message::plan::{Order, Plans};
-use serde_json::{Value, json};
 
 use super::ask::{self, Accepted, Denial};
 use super::status::{View, look};
@@ -46,16 +45,9 @@ impl Waited {
         }
     }
 
-    /// The result as JSON (docs/reference/json.md).
-    pub(crate) fn to_json(&self) -> Value {
-        let missing: &[String] = if let Self::Open(missing) = self { missing } else { &[] };
-        json!({
-            // JSON of `plans --wait`.
-            // (boolean) Whether all plans are complete.
-            "complete": *self == Self::Reached,
-            // (array of string) The conditions that are still unmet.
-            "missing": missing,
-        })
+    /// The conditions that are still unmet.
+    pub(crate) fn missing(&self) -> &[String] {
+        if let Self::Open(missing) = self { missing } else { &[] }
     }
 }
 

@@ -6,10 +6,11 @@ use bytes::Bytes;
 use haystack_client::{AdminTarget, Connection, Error, Maintenance, NodeStatus, Refusal, SlotRange};
 use haystack_wire::database::LEVEL_4_PREFIXES;
 use haystack_wire::level::{Feature, Level};
-use serde_json::json;
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use super::ask;
-use super::status::{Levels, View, look};
+use super::status::{Levels, View, connect};
 use crate::clock::{Limit, pause};
 use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
@@ -19,14 +20,23 @@ use crate::output;
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(3);
 const POLL_PERIOD: Duration = Duration::from_millis(20);
 
+#[derive(Serialize, JsonSchema)]
+pub(super) struct FinalizeJson {
+    /// The feature level after the command.
+    level: u32,
+    /// The feature level before it.
+    previous_level: u32,
+    /// What the command did.
+    message: String,
+}
+
 /// Raises the feature level to the highest that all nodes support.
 ///
 /// # Errors
 /// If some nodes still run an older release, keys have a prefix that the level reserves, or the
 /// coordinator does not confirm the change.
 pub(crate) fn finalize(context: &Context) -> Result<Exit, Failure> {
-    let mut connection = context.open_for_status()?;
-    let view = look(&mut connection, context.timeout).map_err(|error| context.failure(&error, false))?;
+    let (mut connection, view) = connect(context)?;
     view.founded()?;
     let Some(levels) = Levels::of(&view) else { return Err(too_old(&view, &mut connection, context)) };
     let level = levels.common.max(levels.current);
@@ -52,19 +62,8 @@ pub(crate) fn finalize(context: &Context) -> Result<Exit, Failure> {
     )
     .map_err(|denial| denial.failure_of_order(context))?;
     await_level(&view, &mut connection, level, context);
-    if context.json {
-        output::json(&json!({
-            // JSON of `upgrade finalize`.
-            // (integer) The feature level after the command.
-            "level": level.number(),
-            // (integer) The feature level before it.
-            "previous_level": levels.current.number(),
-            // (string) What the command did.
-            "message": message,
-        }))?;
-    } else {
-        output::line(&message)?;
-    }
+    let json = FinalizeJson { level: level.number(), previous_level: levels.current.number(), message };
+    context.print(&json.message, &json)?;
     Ok(Exit::Done)
 }
 

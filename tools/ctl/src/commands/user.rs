@@ -9,7 +9,8 @@ use bytes::Bytes;
 use haystack_password::Credential;
 use haystack_wire::level::Feature;
 use haystack_wire::message::shared::{Change, Reading, User, UserEntry};
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use super::key::random;
 use super::shared::{CATCHES_UP, Editor};
@@ -104,6 +105,14 @@ pub(crate) fn user(command: &UserCommand, context: &Context) -> Result<Exit, Fai
 /// The user's new entry in the shared configuration and a description of the change, or why there is none.
 type Edited = Result<(Option<User>, String), String>;
 
+#[derive(Serialize, JsonSchema)]
+pub(super) struct UserChangeJson<'a> {
+    /// The name of the user.
+    name: &'a str,
+    /// The new token, if the command made one.
+    token: Option<String>,
+}
+
 /// Replaces the user that is in effect, and prints its new `token`.
 fn apply(
     context: &Context,
@@ -146,11 +155,7 @@ fn apply(
     if let Err(mut failure) = changed {
         if let Some(token) = token.filter(|_| failure.exit == Exit::Unknown) {
             failure.message += "\n`haystackctl user list` shows whether it was. If so, the token on standard output is valid";
-            output::line(&if context.json {
-                json!({ "name": name, "token": token }).to_string()
-            } else {
-                token
-            })?;
+            context.print(&token, &UserChangeJson { name, token: Some(token.clone()) })?;
         }
         return Err(failure);
     }
@@ -163,13 +168,7 @@ fn apply(
         );
     }
     if context.json {
-        output::json(&json!({
-            // JSON of `user add`, `user passwd`, `user remove`, `user reset`, `user revoke`, `user rights`.
-            // (string) The name of the user.
-            "name": name,
-            // (string or null) The new token, if the command made one.
-            "token": token,
-        }))?;
+        output::json(&UserChangeJson { name, token })?;
     } else if let Some(token) = token {
         say(if io::stdout().is_terminal() {
             "this token is its password, and is shown only once:"
@@ -218,15 +217,15 @@ fn without_password(mut user: User, is_newer: bool) -> Edited {
     Ok((Some(user), format!("the {} password of {name} is revoked", if is_newer { "new" } else { "old" })))
 }
 
-struct Secret {
+pub(super) struct Secret {
     clear: String,
-    hash: String,
+    pub(super) hash: String,
     /// The same as `clear`, unless the operator has chosen it.
-    token: Option<String>,
+    pub(super) token: Option<String>,
 }
 
 /// The password in this file, or else a new token.
-fn new_secret(password_file: Option<&Path>) -> Result<Secret, Failure> {
+pub(super) fn new_secret(password_file: Option<&Path>) -> Result<Secret, Failure> {
     let random = random()?;
     let Some(file) = password_file else {
         let token = haystack_password::token(random);
@@ -260,6 +259,30 @@ fn grants(user: &User) -> String {
     format!("{} on {}", user.rights.to_words(), keys_of(user))
 }
 
+#[derive(Serialize, JsonSchema)]
+struct UserJson {
+    /// The name of the user.
+    name: String,
+    /// Any of `read`, `write` and `admin`, with commas.
+    rights: String,
+    /// The prefixes of the keys that it may use; empty for all keys.
+    prefixes: Vec<String>,
+    /// The number of its passwords; 0 for a removed user.
+    passwords: usize,
+    /// Where it is defined: `cluster` or `file`.
+    source: &'static str,
+    /// Whether the host's file has an edit of this user that has no effect.
+    ignores_file: bool,
+    /// The number of connections for each password, or null unless every node has answered.
+    connections: Option<Vec<u64>>,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct UsersJson {
+    /// The users.
+    users: Vec<UserJson>,
+}
+
 fn list(reading: &Reading, logins: &Logins, context: &Context) -> Result<Exit, Failure> {
     let shared = &reading.shared;
     let local = local_users(reading);
@@ -270,34 +293,16 @@ fn list(reading: &Reading, logins: &Logins, context: &Context) -> Result<Exit, F
     let connections =
         |user: &User| Vec::from_iter(user.hashes.iter().map(|hash| logins.of(&user.name, hash)));
     if context.json {
-        let shape = |user: &&User| {
-            let prefixes: Vec<_> =
-                user.prefixes.iter().map(|prefix| String::from_utf8_lossy(prefix)).collect();
-            json!({
-                // JSON of User.
-                // (string) The name of the user.
-                "name": user.name,
-                // (string) Any of `read`, `write` and `admin`, with commas.
-                "rights": user.rights.to_words(),
-                // (array of string) The prefixes of the keys that it may use; empty for all keys.
-                "prefixes": prefixes,
-                // (integer) The number of its passwords; 0 for a removed user.
-                "passwords": user.hashes.len(),
-                // (string) Where it is defined: `cluster` or `file`.
-                "source": source(user),
-                // (boolean) Whether the host's file has an edit of this user that has no effect.
-                "ignores_file": is_ignored(user),
-                // (array of integer or null) The number of connections for each password, or null unless every node has
-                // answered.
-                "connections": logins.is_complete().then(|| connections(user)),
-            })
+        let shape = |user: &&User| UserJson {
+            name: user.name.clone(),
+            rights: user.rights.to_words(),
+            prefixes: user.prefixes.iter().map(|prefix| String::from_utf8_lossy(prefix).into()).collect(),
+            passwords: user.hashes.len(),
+            source: source(user),
+            ignores_file: is_ignored(user),
+            connections: logins.is_complete().then(|| connections(user)),
         };
-        return output::json(&json!({
-            // JSON of `user list`.
-            // (array of User) The users.
-            "users": users.iter().map(shape).collect::<Vec<Value>>(),
-        }))
-        .map(|()| Exit::Done);
+        return output::json(&UsersJson { users: users.iter().map(shape).collect() }).map(|()| Exit::Done);
     }
     let row = |user: &&User| {
         let note = if is_ignored(user) { "; the edit of this host's file is ignored" } else { "" };

@@ -1,10 +1,10 @@
 //! `verify`: tests a live cluster for linearizability, with one scratch key per partition.
 
 mod client;
-mod file;
+pub(super) mod file;
 mod history;
 mod plan;
-mod report;
+pub(super) mod report;
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -77,7 +77,7 @@ pub(crate) fn verify(asked: &Verify, context: &Context) -> Result<Exit, Failure>
         }
         None => {}
     }
-    if context.json { output::json(&report.json()) } else { output::line(&report.text()) }?;
+    context.print(&report.text(), &report.json())?;
     Ok(report.exit())
 }
 

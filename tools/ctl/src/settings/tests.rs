@@ -1,3 +1,6 @@
+use std::collections::BTreeMap;
+
+use haystack_status::json::to_value;
 use serde_json::json;
 
 use super::*;
@@ -83,9 +86,9 @@ fn an_unknown_setting_error_suggests_a_name_and_lists_all() {
 
 #[test]
 fn settings_json_has_the_documented_shape() {
-    let fields: serde_json::Value = initial_records().values().map(|(it, value)| it.to_json(value)).collect();
+    let fields: BTreeMap<_, _> = initial_records().values().map(|(it, value)| it.to_json(value)).collect();
     assert_eq!(
-        fields,
+        to_value(&fields),
         json!({
             "min_replicas_for_writes": 1, "repair_after_ms": null, "max_concurrent_repairs": 8,
             "snapshot_rate": 0, "pause_repairs": false, "auto_split": false, "partition_size": null,

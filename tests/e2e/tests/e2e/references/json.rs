@@ -1,100 +1,64 @@
-//! The page of JSON output. The commands build theirs with `json!`, so no Rust type describes it. The page comes from the
-//! [`comments`] on the fields, which are checked against the output of real commands.
+//! Checks the page of JSON output against the real commands. A unit test of `haystackctl` generates it from their types.
 
-mod comments;
-
+use std::collections::BTreeMap;
 use std::fs;
 
 use haystack_e2e::process::PATIENCE;
-use haystack_e2e::{Cluster, binary, feed, ports, text};
+use haystack_e2e::{Cluster, binary, feed, ports, root, text};
 use serde_json::Value;
 
-use super::{check_page, help, table};
-use comments::{Field, Object, Objects, objects};
+use super::help;
 
-/// Whether a type is described elsewhere, as a nested object.
-fn is_nested(kind: &str) -> bool {
-    kind.starts_with(char::is_uppercase)
-}
+/// The documented type of each field, by its path.
+type Fields = BTreeMap<String, String>;
 
-/// The nested object of a field, if it has one, and the suffix of its path.
-fn nested(field: &Field) -> Option<(&str, &str)> {
-    let mut kinds =
-        field.types.iter().map(|kind| kind.strip_prefix("array of ").map_or((&**kind, ""), |it| (it, "[]")));
-    kinds.find(|(kind, _)| is_nested(kind))
-}
-
-/// One row for each field of an object and of the objects within it.
-fn rows(objects: &Objects, name: &str, path: &str) -> Vec<[String; 3]> {
-    let object = objects.get(name).unwrap_or_else(|| panic!("no comment begins with `JSON of {name}`"));
-    let mut all = Vec::new();
-    for (name, field) in &object.fields {
-        let types = field.types.join(" or ");
-        let types = nested(field).map_or(types.clone(), |(inner, _)| types.replace(inner, "object"));
-        all.push([format!("`{path}{name}`"), types, field.meaning.clone()]);
-        if let Some((inner, suffix)) = nested(field) {
-            all.extend(rows(objects, inner, &format!("{path}{name}{suffix}.")));
-        }
+/// The table of each command.
+fn tables() -> BTreeMap<String, Fields> {
+    let page = fs::read_to_string(root().join("docs/reference/json.md")).unwrap();
+    let field = |row: &str| {
+        let (path, cells) = row.strip_prefix("| `")?.split_once("` | ")?;
+        Some((path.to_owned(), cells.split_once(" | ")?.0.to_owned()))
+    };
+    let mut tables = BTreeMap::<String, Fields>::new();
+    for (name, body) in page.split("\n## ").skip(1).filter_map(|section| section.split_once('\n')) {
+        let fields = match body.split_once("the same as that of [`") {
+            Some((_, link)) => tables[link.split('`').next().unwrap()].clone(),
+            None => body.lines().filter_map(field).collect(),
+        };
+        tables.insert(name.to_owned(), fields);
     }
-    all
-}
-
-#[test]
-fn the_page_of_json_output_is_current() {
-    let objects = objects();
-    let mut page = "# JSON output\n\n\
-        This page lists what `haystackctl --json` prints, according to these [conventions](settings.md#json). The path\n\
-        `nodes[].name` means the field `name` of each element of `nodes`, and `NAME` stands for several names. A field of the\n\
-        type bytes is a string; if its bytes are not UTF-8, it is in base64 and its name ends with `_b64`.\n"
-        .to_owned();
-    let fields = || objects.values().flat_map(|object| object.fields.values());
-    let is_outermost = |name: &str| !fields().filter_map(nested).any(|(inner, _)| inner == name);
-    let outermost = Vec::from_iter(objects.iter().filter(|(name, _)| is_outermost(name)));
-    for &(name, object) in &outermost {
-        page += &format!("\n## {name}\n");
-        let (first, _) = outermost.iter().find(|(_, other)| *other == object).unwrap();
-        if *first != name && !object.fields.is_empty() {
-            page +=
-                &format!("\nThe output is the same as that of [`{first}`](#{}).\n", first.replace(' ', "-"));
-            continue;
-        }
-        if !object.introduction.is_empty() {
-            page += &format!("\n{}\n", object.introduction.trim_start());
-        }
-        if !object.fields.is_empty() {
-            page += &table(["Field", "Type", "Meaning"], rows(&objects, name, ""));
-        }
-    }
-    check_page("json.md", "the comments on the fields in `tools/ctl/src` and `daemon/status/src`", &page);
+    tables
 }
 
 #[test]
 fn the_json_of_every_command_is_described() {
-    let objects = objects();
+    let tables = tables();
     let commands = help::commands("haystackctl");
     let names = commands.iter().filter_map(|command| command.strip_prefix("haystackctl "));
     for name in
         names.filter(|name| !commands.iter().any(|it| it.starts_with(&format!("haystackctl {name} "))))
     {
         assert!(
-            objects.contains_key(name) || objects.contains_key(name.split(' ').next().unwrap()),
-            "describe the JSON of `{name}` as in references/json/comments.rs, and run `tools/references`"
+            tables.contains_key(name) || tables.contains_key(name.split(' ').next().unwrap()),
+            "list the output of `{name}` in tools/ctl/src/commands/tests/references.rs, and run `tools/references`"
         );
     }
 }
 
-/// Whether a value has a type. It panics at a field of a nested object that is not as described.
-fn has_type(objects: &Objects, value: &Value, kind: &str) -> bool {
+/// Whether the value at `path` has a type. It panics at a field of a nested object that is not as described.
+fn has_type(fields: &Fields, path: &str, value: &Value, kind: &str) -> bool {
     match (value, kind.strip_prefix("array of ")) {
         (Value::Array(elements), Some(kind)) => {
-            elements.iter().all(|element| has_type(objects, element, kind))
+            elements.iter().all(|element| has_type(fields, &format!("{path}[]"), element, kind))
         }
         (Value::Array(_), None) => kind == "array",
-        (Value::Object(_), _) if is_nested(kind) => {
-            check_fields(objects, value, kind);
-            true
+        (Value::Object(_), _) => {
+            let prefix = format!("{path}.");
+            if fields.keys().any(|path| path.starts_with(&prefix)) {
+                check_fields(fields, &prefix, value);
+            }
+            kind == "object"
         }
-        (Value::Object(_), _) => kind == "object",
         (Value::String(_), _) => kind == "string" || kind == "bytes",
         (Value::Number(number), _) => kind == "number" || kind == "integer" && !number.is_f64(),
         (Value::Bool(_), _) => kind == "boolean",
@@ -102,26 +66,26 @@ fn has_type(objects: &Objects, value: &Value, kind: &str) -> bool {
     }
 }
 
-fn check_fields(objects: &Objects, value: &Value, owner: &str) {
-    let Object { fields, .. } = &objects[owner];
-    for (name, value) in value.as_object().unwrap() {
-        let types = fields.get(name).or(fields.get("NAME")).map_or(&[][..], |field| &field.types);
+fn check_fields(fields: &Fields, prefix: &str, object: &Value) {
+    for (name, value) in object.as_object().unwrap() {
+        let row = [name, "NAME"].iter().find_map(|name| fields.get_key_value(&format!("{prefix}{name}")));
+        let (path, types) = row.unwrap_or_else(|| panic!("`{prefix}{name}` is not described: {object}"));
         assert!(
-            types.iter().any(|kind| has_type(objects, value, kind)),
-            "`{name}` of {owner} is {value}, but is described as {types:?}: correct its comment, and run `tools/references`"
+            types.split(" or ").any(|kind| has_type(fields, path, value, kind)),
+            "`{path}` is described as {types}: {object}"
         );
     }
 }
 
 #[test]
 fn commands_print_the_described_fields_and_types() {
-    let objects = objects();
+    let tables = tables();
     let flags = ["--partitions=2", "--replicas=1", "--durable=true", "--resp", &ports::address()];
     let cluster = Cluster::bootstrap_keyed(binary("haystackd"), 1, &flags);
     let dir = tempfile::tempdir().unwrap();
     let check = |name: &str, lines: &str| {
         assert!(!lines.is_empty(), "`{name}` printed nothing");
-        lines.lines().for_each(|line| check_fields(&objects, &serde_json::from_str(line).unwrap(), name));
+        lines.lines().for_each(|line| check_fields(&tables[name], "", &serde_json::from_str(line).unwrap()));
     };
     let run = |name: &str, command: &str, input: &str| {
         let timeout = format!("--timeout={}", PATIENCE.as_secs());

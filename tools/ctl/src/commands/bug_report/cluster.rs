@@ -1,5 +1,6 @@
 //! The cluster's status, settings and events.
 
+use haystack_status::json::to_value;
 use haystack_status::{judge, show};
 use haystack_wire::message::actions::Action;
 use haystack_wire::message::details::Details;
@@ -14,7 +15,7 @@ pub(super) fn status(context: &Context) -> Found {
     let mut view = status::ask(context).map_err(|failure| failure.message)?;
     view.details.values_mut().for_each(omit_private);
     let report = judge(&view);
-    Ok(format!("{}\n\n{:#}", show::text(&view, &report, true), show::json(&view, &report)))
+    Ok(format!("{}\n\n{:#}", show::text(&view, &report, true), to_value(&show::json(&view, &report))))
 }
 
 /// The output of `config get`. No cluster setting is text.

@@ -5,7 +5,8 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, fchown};
 use std::path::Path;
 
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use crate::failure::Failure;
 use crate::instances::{self, CONFIG_DIR};
@@ -144,22 +145,21 @@ fn write(dir: &Path, name: &str, text: &str, old: Option<&Metadata>) -> Result<(
     written.inspect_err(|_| drop(fs::remove_file(&next))).map_err(|error| cannot("write", &path, &error))
 }
 
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct WrittenJson {
+    /// The paths of the written files.
+    written: Vec<String>,
+}
+
 /// The report of the written files, as text and as JSON.
-pub(super) fn written<'a>(dir: &Path, names: impl IntoIterator<Item = &'a str>) -> (String, Value) {
+pub(super) fn written<'a>(dir: &Path, names: impl IntoIterator<Item = &'a str>) -> (String, WrittenJson) {
     let names: Vec<&str> = names.into_iter().collect();
     let paths: Vec<String> = names.iter().map(|name| dir.join(name).display().to_string()).collect();
     let text = match &names[..] {
         [] => format!("{} has this cluster's files already", dir.display()),
         _ => format!("wrote {} in {}", names.join(", "), dir.display()),
     };
-    (
-        text,
-        json!({
-            // JSON of `init`, `install`, `bundle`, `certificate`, `refresh`.
-            // (array of string) The paths of the written files.
-            "written": paths,
-        }),
-    )
+    (text, WrittenJson { written: paths })
 }
 
 pub(super) fn names(files: &Files) -> impl Iterator<Item = &str> {

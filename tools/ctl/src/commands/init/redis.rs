@@ -2,10 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::net::{Ipv6Addr, ToSocketAddrs as _};
-use std::path::Path;
 
-use haystack_password::Credential;
-use serde_json::json;
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use super::bundle::Bundle;
 use super::files::{
@@ -18,7 +17,7 @@ use super::tls::{Authority, Identity, subject_name};
 use super::{create_cluster_files, mandate, report, site, start_command, summary};
 use crate::cli::Init;
 use crate::clock::unix_ms;
-use crate::commands::key::random;
+use crate::commands::user::new_secret;
 use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
 use crate::instances::Config;
@@ -52,10 +51,10 @@ pub(super) fn init(asked: &Init, shared: Files, context: &Context) -> Result<Exi
     }
     let mut token = None;
     if !shared.contains_key(USERS) {
-        let credential;
-        (credential, token) = new_credential(asked.password_file.as_deref())?;
+        let secret = new_secret(asked.password_file.as_deref())?;
         let header = "# Users of the Redis port; see `haystackd user`.";
-        shared.insert(USERS.to_owned(), format!("{header}\ndefault {credential} read,write,admin\n"));
+        shared.insert(USERS.to_owned(), format!("{header}\ndefault {} read,write,admin\n", secret.hash));
+        token = secret.token;
     }
     let header = "# Every host's certificate has these names; see `haystackctl certificate`.";
     let listed = shared.entry(TLS_NAMES.to_owned()).or_insert_with(|| header.to_owned());
@@ -133,29 +132,21 @@ pub(super) fn init(asked: &Init, shared: Files, context: &Context) -> Result<Exi
         sentinels.join(","),
         ca_cert.as_deref().map_or("CA_FILE".to_owned(), |path| shell_word(path).to_string()),
     );
-    // JSON of `init`.
-    // (string) With `--redis`: the URL for applications. It has `PASSWORD` in place of a password that you chose.
-    json["url"] = json!(url);
-    // (string or null) With `--redis`: the path of the CA certificate, or null with your own certificate.
-    json["ca_cert"] = json!(ca_cert);
-    // (array of string) With `--redis`: the addresses of the Sentinel ports.
-    json["sentinels"] = json!(sentinels);
-    // (string) With `--redis`: the master name for Sentinel clients.
-    json["master_name"] = json!(master_name);
+    json.redis = Some(RedisJson { url, ca_cert, sentinels, master_name: master_name.to_owned() });
     report(context, &text, &json)
 }
 
-/// The stored form of the chosen password or of a new token, and that token, which needs no escaping in a URL.
-fn new_credential(file: Option<&Path>) -> Result<(Credential, Option<String>), Failure> {
-    let random = random()?;
-    let Some(file) = file else {
-        let token = haystack_password::token(random);
-        return Ok((Credential::of_token(token.as_bytes()), Some(token)));
-    };
-    let password = haystack_password::read_file(file)
-        .map_err(|problem| Failure::usage(problem).prefixed("--password-file"))?;
-    let salt = *random.first_chunk().expect("a salt is shorter than a token");
-    Ok((Credential::of_password(password.as_bytes(), salt), None))
+#[derive(Serialize, JsonSchema)]
+pub(super) struct RedisJson {
+    /// With `--redis`: the URL for applications. It has `PASSWORD` in place of a password that you chose.
+    url: String,
+    /// With `--redis`: the path of the CA certificate, or null with your own certificate.
+    #[schemars(extend("nullable" = true))]
+    ca_cert: Option<String>,
+    /// With `--redis`: the addresses of the Sentinel ports.
+    sentinels: Vec<String>,
+    /// With `--redis`: the master name for Sentinel clients.
+    master_name: String,
 }
 
 fn endpoint(host: &str, port: u16) -> String {

@@ -3,13 +3,11 @@
 use std::path::Path;
 
 use haystack_wire::keys::{KeyId, KeyRing};
-use serde_json::json;
 
 use super::file::replace;
 use crate::cli::KeyChange;
 use crate::context::{Context, read_key_file, say};
 use crate::failure::{Exit, Failure};
-use crate::output;
 
 /// A step of a key rotation.
 #[derive(Clone, Copy)]
@@ -72,20 +70,8 @@ pub(super) fn change(step: Step, asked: &KeyChange, context: &Context) -> Result
         written
             .map_err(|error| about(&asked.ring, Exit::Usage, &format!("cannot rewrite the file: {error}")))?;
     }
-    let hears: Vec<String> = after.iter().map(|(_, id)| id.to_string()).collect();
-    if context.json {
-        output::json(&json!({
-            // JSON of `key add`, `key use`, `key remove`.
-            // (boolean) Whether the key file changed.
-            "changed": changed,
-            // (string) The ID of the primary key.
-            "speaks": hears[0],
-            // (array of string) The IDs of all accepted keys.
-            "hears": hears,
-        }))?;
-    } else {
-        let how = if changed { "" } else { " (unchanged)" };
-        output::line(&format!("primary key {}, accepted keys {}{how}", hears[0], hears.join(" ")))?;
+    super::print_keys(after.iter().map(|(_, id)| *id), changed, context)?;
+    if !context.json {
         say(
             "run `systemctl reload haystackd` to apply this. Finish this step on all hosts before starting the next",
         );

@@ -5,7 +5,6 @@ use std::path::Path;
 
 use haystack_wire::keys::{KeyId, KeyRing};
 use haystack_wire::message::shared::{Change, Reading, Rotation};
-use serde_json::json;
 
 use super::file::replace;
 use crate::cli::KeyRotate;
@@ -123,19 +122,5 @@ fn report(keys: &[KeyId], file: &Path, context: &Context) -> Result<Exit, Failur
     say(
         "the package's hosts update cluster.key, admin.key and the bundle by themselves. Elsewhere, run `haystackctl refresh`",
     );
-    let hears: Vec<String> = keys.iter().map(KeyId::to_string).collect();
-    if context.json {
-        output::json(&json!({
-            // JSON of `key rotate`.
-            // (boolean) Always true.
-            "changed": true,
-            // (string) The ID of the primary key.
-            "speaks": hears[0],
-            // (array of string) The IDs of all accepted keys.
-            "hears": hears,
-        }))?;
-    } else {
-        output::line(&format!("primary key {}, accepted keys {}", hears[0], hears.join(" ")))?;
-    }
-    Ok(Exit::Done)
+    super::print_keys(keys.iter().copied(), true, context)
 }

@@ -3,10 +3,12 @@
 use std::time::Duration;
 
 use haystack_client::CollectionType;
+use haystack_status::json::Bytes;
 use haystack_status::units::{about, about_micros, about_rate, about_time, per_second};
 use haystack_wire::database::Database;
 use haystack_wire::message::inspection::{ClientRate, KeyName, KeySize};
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use super::gather::Gathered;
 use super::rankings::{Rankings, Slow};
@@ -121,107 +123,145 @@ pub(super) fn text(rankings: &Rankings<'_>, gathered: &Gathered) -> String {
     parts.join("\n\n")
 }
 
-/// An object with these fields, and with the fields that name a key.
-fn with_key(key: &KeyName, mut fields: Value) -> Value {
-    let (database, name) = Database::split(&key.start);
-    // JSON of HotKey, LargeKey.
-    // (integer) The database.
-    fields["db"] = database.number().into();
-    // (boolean) Whether the key is longer than the 512 bytes that are shown.
-    fields["truncated"] = (key.len > key.start.len() as u64).into();
-    // (key: bytes) The key.
-    output::about(name).into_iter().for_each(|(field, value)| fields[field] = value);
-    fields
+#[derive(Serialize, JsonSchema)]
+struct RankedKey {
+    /// The database.
+    db: u8,
+    /// The key.
+    key: Bytes,
+    /// Whether the key is longer than the 512 bytes that are shown.
+    truncated: bool,
 }
 
-pub(super) fn json(rankings: &Rankings<'_>, gathered: &Gathered) -> Value {
-    let hottest = rankings.hottest.iter().map(|(key, heat)| {
-        with_key(
-            key,
-            json!({
-                // JSON of HotKey.
-                // (number) The rate of Redis commands on the key.
-                "commands_per_s": per_second(heat.commands),
-                // (number) The rate of requests for the key that reach its leader.
-                "requests_per_s": per_second(heat.requests),
-            }),
-        )
+fn ranked(key: &KeyName) -> RankedKey {
+    let (database, name) = Database::split(&key.start);
+    RankedKey { db: database.number(), key: Bytes::new(name), truncated: key.len > key.start.len() as u64 }
+}
+
+#[derive(Serialize, JsonSchema)]
+struct HotKeyJson {
+    #[serde(flatten)]
+    key: RankedKey,
+    /// The rate of Redis commands on the key.
+    commands_per_s: f64,
+    /// The rate of requests for the key that reach its leader.
+    requests_per_s: f64,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct LargeKeyJson {
+    #[serde(flatten)]
+    key: RankedKey,
+    /// Its size.
+    bytes: u64,
+    /// Its type.
+    r#type: &'static str,
+    /// The number of its elements, or null for a string.
+    elements: Option<u64>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct SlowCommandJson {
+    /// The time that the command took.
+    duration_us: u64,
+    /// The number of logged commands with this name and first argument, of which this is the slowest.
+    count: usize,
+    /// When it ran, in Unix time.
+    unix_s: u64,
+    /// The node that served it.
+    node: String,
+    /// The client's address.
+    address: String,
+    /// The client's user.
+    user: String,
+    /// The name that the client has set.
+    name: String,
+    /// The words of the command.
+    command: Vec<String>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct BusyClientJson {
+    /// The rate of its requests.
+    requests_per_s: f64,
+    /// `redis` or `native`.
+    protocol: &'static str,
+    /// Its address, without a port if it has several connections.
+    address: String,
+    /// Its user.
+    user: String,
+    /// The name that it has set.
+    name: String,
+    /// The nodes that it uses.
+    nodes: Vec<String>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct MissingNodeJson {
+    /// The name of the node.
+    name: String,
+    /// Why it is missing.
+    reason: &'static str,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct TopJson {
+    /// The most used keys.
+    hottest_keys: Vec<HotKeyJson>,
+    /// The largest keys.
+    largest_keys: Vec<LargeKeyJson>,
+    /// The slowest Redis commands.
+    slowest_commands: Vec<SlowCommandJson>,
+    /// The clients with the most requests, or null without the admin right.
+    busiest_clients: Option<Vec<BusyClientJson>>,
+    /// The nodes that the rankings do not cover.
+    missing_nodes: Vec<MissingNodeJson>,
+    /// The partitions that the rankings do not cover.
+    missing_partitions: Vec<u32>,
+}
+
+pub(super) fn json(rankings: &Rankings<'_>, gathered: &Gathered) -> TopJson {
+    let hottest = rankings.hottest.iter().map(|(key, heat)| HotKeyJson {
+        key: ranked(key),
+        commands_per_s: per_second(heat.commands),
+        requests_per_s: per_second(heat.requests),
     });
-    let largest = rankings.largest.iter().map(|size| {
-        with_key(
-            &size.key,
-            json!({
-                // JSON of LargeKey.
-                // (integer) Its size.
-                "bytes": size.bytes,
-                // (string) Its type.
-                "type": type_name(size),
-                // (integer or null) The number of its elements, or null for a string.
-                "elements": size.kind.map(|_| size.elements),
-            }),
-        )
+    let largest = rankings.largest.iter().map(|size| LargeKeyJson {
+        key: ranked(&size.key),
+        bytes: size.bytes,
+        r#type: type_name(size),
+        elements: size.kind.map(|_| size.elements),
     });
-    let slowest = rankings.slowest.iter().map(|Slow { node, entry, count }| {
-        json!({
-            // JSON of SlowCommand.
-            // (integer) The time that the command took.
-            "duration_us": entry.micros,
-            // (integer) The number of logged commands with this name and first argument, of which this is the slowest.
-            "count": count,
-            // (integer) When it ran, in Unix time.
-            "unix_s": entry.unix_s,
-            // (string) The node that served it.
-            "node": node,
-            // (string) The client's address.
-            "address": entry.addr.to_string(),
-            // (string) The client's user.
-            "user": entry.user,
-            // (string) The name that the client has set.
-            "name": entry.name,
-            // (array of string) The words of the command.
-            "command": Vec::from_iter(entry.words.iter().map(|word| String::from_utf8_lossy(word))),
-        })
+    let slowest = rankings.slowest.iter().map(|&Slow { node, entry, count }| SlowCommandJson {
+        duration_us: entry.micros,
+        count,
+        unix_s: entry.unix_s,
+        node: node.to_owned(),
+        address: entry.addr.to_string(),
+        user: entry.user.clone(),
+        name: entry.name.clone(),
+        command: entry.words.iter().map(|word| String::from_utf8_lossy(word).into()).collect(),
     });
     let busiest = rankings.busiest.as_ref().map(|clients| {
-        Vec::from_iter(clients.iter().map(|(client, nodes)| {
-            json!({
-                // JSON of BusyClient.
-                // (number) The rate of its requests.
-                "requests_per_s": per_second(client.per_minute),
-                // (string) `redis` or `native`.
-                "protocol": protocol(client),
-                // (string) Its address, without a port if it has several connections.
-                "address": address(client),
-                // (string) Its user.
-                "user": client.user,
-                // (string) The name that it has set.
-                "name": client.name,
-                // (array of string) The nodes that it uses.
-                "nodes": nodes,
-            })
+        Vec::from_iter(clients.iter().map(|(client, nodes)| BusyClientJson {
+            requests_per_s: per_second(client.per_minute),
+            protocol: protocol(client),
+            address: address(client),
+            user: client.user.clone(),
+            name: client.name.clone(),
+            nodes: nodes.iter().copied().map(str::to_owned).collect(),
         }))
     });
-    json!({
-        // JSON of `top`.
-        // (array of HotKey) The most used keys.
-        "hottest_keys": Vec::from_iter(hottest),
-        // (array of LargeKey) The largest keys.
-        "largest_keys": Vec::from_iter(largest),
-        // (array of SlowCommand) The slowest Redis commands.
-        "slowest_commands": Vec::from_iter(slowest),
-        // (array of BusyClient or null) The clients with the most requests, or null without the admin right.
-        "busiest_clients": busiest,
-        // (array of MissingNode) The nodes that the rankings do not cover.
-        "missing_nodes": Vec::from_iter(gathered.missing_nodes.iter().map(|(name, reason)| json!({
-            // JSON of MissingNode.
-            // (string) The name of the node.
-            "name": name,
-            // (string) Why it is missing.
-            "reason": reason,
-        }))),
-        // (array of integer) The partitions that the rankings do not cover.
-        "missing_partitions": Vec::from_iter(gathered.missing_partitions.iter().map(|group| group.0)),
-    })
+    let missing =
+        gathered.missing_nodes.iter().map(|(name, reason)| MissingNodeJson { name: name.clone(), reason });
+    TopJson {
+        hottest_keys: Vec::from_iter(hottest),
+        largest_keys: Vec::from_iter(largest),
+        slowest_commands: Vec::from_iter(slowest),
+        busiest_clients: busiest,
+        missing_nodes: Vec::from_iter(missing),
+        missing_partitions: Vec::from_iter(gathered.missing_partitions.iter().map(|group| group.0)),
+    }
 }
 
 #[cfg(test)]

@@ -5,7 +5,9 @@ use std::io::{self, BufWriter, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 
 use haystack_linear::{Action, Answer};
-use serde_json::{Value, json};
+use haystack_status::json::to_value;
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use super::history::{KINDS, Record, kind};
 use super::plan::Plan;
@@ -14,6 +16,38 @@ use crate::failure::Failure;
 /// The prefix of every line, by which an existing history file is recognized. `begin_ns` comes first because fields are
 /// sorted by name.
 const LINE_START: &[u8] = b"{\"begin_ns\":";
+
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct HistoryLine {
+    /// When the operation began, since the start of the run.
+    begin_ns: u64,
+    /// When it ended, since the start of the run.
+    end_ns: u64,
+    /// The client, from 1 to 4, or 0 for the final reads.
+    client: u32,
+    /// The key.
+    key: String,
+    /// Its partition.
+    partition: u32,
+    /// `get`, `put` or `cas`.
+    op: &'static str,
+    /// For `put` and `cas`: the value to write.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value: Option<String>,
+    /// For `cas`: the expected value, or null for an absent key.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("nullable" = true))]
+    expect: Option<Option<String>>,
+    /// The value that was seen, or null for an absent key.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("nullable" = true))]
+    found: Option<Option<String>>,
+    /// With the outcomes `failed` and `unknown`: the error.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<String>,
+    /// `ok`, `mismatch`, `failed` (no effect) or `unknown` (may take effect at any later time).
+    outcome: &'static str,
+}
 
 pub(super) struct HistoryFile {
     path: PathBuf,
@@ -44,47 +78,33 @@ impl HistoryFile {
 
     pub(super) fn write(&mut self, plan: &Plan, record: &Record) -> Result<(), Failure> {
         let key = &plan.keys[record.key];
-        // JSON of `verify --history`. The file has one object for each operation, in about the order of their ends.
-        let mut line = json!({
-            // (integer) When the operation began, since the start of the run.
-            "begin_ns": record.begun.as_nanos() as u64,
-            // (integer) When it ended, since the start of the run.
-            "end_ns": record.ended.as_nanos() as u64,
-            // (integer) The client, from 1 to 4, or 0 for the final reads.
-            "client": record.client,
-            // (string) The key.
-            "key": String::from_utf8_lossy(&key.name),
-            // (integer) Its partition.
-            "partition": key.partition.0,
-            // (string) `get`, `put` or `cas`.
-            "op": KINDS[kind(record.action)],
-        });
-        let text = |value: Option<u64>| Value::from(value.map(|value| value.to_string()));
-        match record.action {
-            // (string) For `put` and `cas`: the value to write.
-            Action::Put(new) => line["value"] = text(Some(new)),
-            Action::Cas { expect, new } => {
-                // (string or null) For `cas`: the expected value, or null for an absent key.
-                line["expect"] = text(expect);
-                line["value"] = text(Some(new));
-            }
-            Action::Get | Action::Delete => {}
-        }
-        match &record.outcome {
-            // (string or null) The value that was seen, or null for an absent key.
-            Ok(Answer::Found(value) | Answer::Kept(value)) => line["found"] = text(*value),
-            Ok(_) => {}
-            // (string) With the outcomes `failed` and `unknown`: the error.
-            Err(error) => line["error"] = error.to_string().into(),
-        }
-        // (string) `ok`, `mismatch`, `failed` (no effect) or `unknown` (may take effect at any later time).
-        line["outcome"] = Value::from(match &record.outcome {
-            Ok(Answer::Kept(_)) => "mismatch",
-            Ok(_) => "ok",
-            Err(_) if record.is_unknown() => "unknown",
-            Err(_) => "failed",
-        });
-        writeln!(self.writer, "{line}").map_err(|error| cannot_write(&self.path, &error))
+        let text = |value: Option<u64>| value.map(|value| value.to_string());
+        let (expect, value) = match record.action {
+            Action::Put(new) => (None, Some(new)),
+            Action::Cas { expect, new } => (Some(expect), Some(new)),
+            Action::Get | Action::Delete => (None, None),
+        };
+        let (outcome, found) = match record.outcome {
+            Ok(Answer::Kept(found)) => ("mismatch", Some(found)),
+            Ok(Answer::Found(found)) => ("ok", Some(found)),
+            Ok(_) => ("ok", None),
+            Err(_) if record.is_unknown() => ("unknown", None),
+            Err(_) => ("failed", None),
+        };
+        let line = HistoryLine {
+            begin_ns: record.begun.as_nanos() as u64,
+            end_ns: record.ended.as_nanos() as u64,
+            client: record.client,
+            key: String::from_utf8_lossy(&key.name).into_owned(),
+            partition: key.partition.0,
+            op: KINDS[kind(record.action)],
+            value: text(value),
+            expect: expect.map(text),
+            found: found.map(text),
+            error: record.outcome.as_ref().err().map(ToString::to_string),
+            outcome,
+        };
+        writeln!(self.writer, "{}", to_value(&line)).map_err(|error| cannot_write(&self.path, &error))
     }
 
     pub(super) fn finish(mut self) -> Result<(), Failure> {

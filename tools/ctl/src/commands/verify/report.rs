@@ -1,13 +1,15 @@
 //! The result of `verify`, as text and as JSON.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
 use haystack_client::Error;
 use haystack_linear::{Action, Answer, Operation, Violation};
 use haystack_status::events::time;
 use haystack_status::names_of;
-use serde_json::{Map, Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use super::history::{History, KINDS, SLOW, Tally, Window};
 use super::plan::Plan;
@@ -16,7 +18,83 @@ use crate::output::{self, Column, count};
 
 /// Maximum outage windows, and maximum violations, in the text output. The JSON lists all.
 const LISTED_MAX: usize = 10;
-const QUANTILES: [(&str, f64); 3] = [("p50", 0.5), ("p99", 0.99), ("max", 1.0)];
+
+/// The operations of one kind: `get`, `put` or `cas`.
+#[derive(Clone, Copy, Serialize, JsonSchema)]
+struct Totals {
+    /// The number that were answered.
+    answered: u64,
+    /// The number that failed without effect.
+    failed: u64,
+    /// The number whose outcome is unknown.
+    unknown: u64,
+    /// The median latency.
+    p50_us: Option<u32>,
+    /// The 99th percentile of the latency.
+    p99_us: Option<u32>,
+    /// The highest latency.
+    max_us: Option<u32>,
+}
+
+fn totals(Tally { mut latencies_us, failed, unknown }: Tally) -> Totals {
+    latencies_us.sort_unstable();
+    let last = latencies_us.len().checked_sub(1);
+    let quantile = |share: f64| Some(latencies_us[(last? as f64 * share).round() as usize]);
+    let [p50_us, p99_us, max_us] = [0.5, 0.99, 1.0].map(quantile);
+    Totals { answered: latencies_us.len() as u64, failed, unknown, p50_us, p99_us, max_us }
+}
+
+#[derive(Serialize, JsonSchema)]
+struct WindowJson {
+    /// When it began, in UTC.
+    start: String,
+    /// When it began, since the start of the run.
+    at_ms: u64,
+    /// How long it lasted.
+    duration_ms: u64,
+    /// The affected partitions.
+    partitions: Vec<u32>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct ViolationJson {
+    /// The partition.
+    partition: u32,
+    /// The key.
+    key: String,
+    /// When the offending operation began, as in the file of `--history`.
+    begin_ns: u64,
+    /// The explanation.
+    message: String,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct VerifyJson {
+    /// `passed`, `violation` or `inconclusive`.
+    result: &'static str,
+    /// Whether no violation was found.
+    linearizable: bool,
+    /// The first violation of each key.
+    violations: Vec<ViolationJson>,
+    /// The partitions that acknowledged no write or no final read.
+    untested: Vec<u32>,
+    /// The number of tested partitions.
+    partitions: usize,
+    /// The length of the run.
+    duration_ms: u64,
+    /// Whether a signal ended the run.
+    interrupted: bool,
+    /// The counts and latencies of the operations.
+    operations: BTreeMap<&'static str, Totals>,
+    /// The periods in which partitions did not answer.
+    unavailable: Vec<WindowJson>,
+    /// The first error of an operation.
+    first_error: Option<String>,
+    /// The prefix of the test's keys.
+    prefix: String,
+    /// How many of those keys may remain.
+    keys_left: usize,
+}
 
 pub(super) struct Report<'a> {
     plan: &'a Plan,
@@ -24,8 +102,7 @@ pub(super) struct Report<'a> {
     duration: Duration,
     is_interrupted: bool,
     answered: u64,
-    /// Totals per kind of operation, with sorted latencies.
-    tallies: [Tally; KINDS.len()],
+    totals: [Totals; KINDS.len()],
     first_error: Option<Error>,
     windows: Vec<Window>,
     violations: Vec<(usize, Box<Violation>)>,
@@ -44,16 +121,13 @@ impl<'a> Report<'a> {
         left: usize,
         is_interrupted: bool,
     ) -> Self {
-        let answered = history.answered();
-        let mut tallies = std::mem::take(&mut history.tallies);
-        tallies.iter_mut().for_each(|tally| tally.latencies_us.sort_unstable());
         Self {
             plan,
             started,
             duration,
             is_interrupted,
-            answered,
-            tallies,
+            answered: history.answered(),
+            totals: std::mem::take(&mut history.tallies).map(totals),
             first_error: history.first_error.take(),
             windows: history.windows(),
             untested: (0..plan.keys.len()).filter(|key| !history.is_tested(*key)).collect(),
@@ -121,16 +195,13 @@ impl<'a> Report<'a> {
 
     fn latency_table(&self) -> String {
         let mut columns = vec![Column::left("operation")];
-        columns.extend(["answered", "failed", "unknown"].map(Column::right));
-        columns.extend(QUANTILES.map(|(name, _)| Column::right(name)));
+        columns.extend(["answered", "failed", "unknown", "p50", "p99", "max"].map(Column::right));
         let millis =
             |us: Option<u32>| us.map_or("-".to_owned(), |us| format!("{:.2} ms", f64::from(us) / 1e3));
-        let rows = KINDS.iter().zip(&self.tallies).map(|(kind, tally)| {
-            let mut cells = vec![(*kind).to_owned()];
-            cells.extend(
-                [tally.latencies_us.len() as u64, tally.failed, tally.unknown].map(|n| n.to_string()),
-            );
-            cells.extend(QUANTILES.map(|(_, share)| millis(quantile(tally, share))));
+        let rows = KINDS.into_iter().zip(self.totals).map(|(kind, totals)| {
+            let mut cells = vec![kind.to_owned()];
+            cells.extend([totals.answered, totals.failed, totals.unknown].map(|n| n.to_string()));
+            cells.extend([totals.p50_us, totals.p99_us, totals.max_us].map(millis));
             cells
         });
         output::table(&columns, rows)
@@ -163,92 +234,39 @@ impl<'a> Report<'a> {
         )
     }
 
-    pub(super) fn json(&self) -> Value {
+    pub(super) fn json(&self) -> VerifyJson {
         let partition = |key: &usize| self.plan.keys[*key].partition.0;
-        let tally = |(kind, tally): (&&str, &Tally)| {
-            let mut fields = json!({
-                // JSON of Tally.
-                // (integer) The number that were answered.
-                "answered": tally.latencies_us.len(),
-                // (integer) The number that failed without effect.
-                "failed": tally.failed,
-                // (integer) The number whose outcome is unknown.
-                "unknown": tally.unknown,
-            });
-            // JSON of Tally.
-            // (p50_us: integer or null) The median latency.
-            // (p99_us: integer or null) The 99th percentile of the latency.
-            // (max_us: integer or null) The highest latency.
-            for (name, share) in QUANTILES {
-                fields[format!("{name}_us")] = quantile(tally, share).into();
-            }
-            // JSON of Tallies.
-            // (NAME: Tally) The operations of one kind: `get`, `put` or `cas`.
-            ((*kind).to_owned(), fields)
+        let window = |window: &Window| WindowJson {
+            start: time(self.started + window.begun, 0),
+            at_ms: window.begun.as_millis() as u64,
+            duration_ms: (window.ended - window.begun).as_millis() as u64,
+            partitions: window.keys.iter().map(partition).collect(),
         };
-        let window = |window: &Window| {
-            json!({
-                // JSON of Window.
-                // (string) When it began, in UTC.
-                "start": time(self.started + window.begun, 0),
-                // (integer) When it began, since the start of the run.
-                "at_ms": window.begun.as_millis() as u64,
-                // (integer) How long it lasted.
-                "duration_ms": (window.ended - window.begun).as_millis() as u64,
-                // (array of integer) The affected partitions.
-                "partitions": window.keys.iter().map(partition).collect::<Vec<_>>(),
-            })
+        let violation = |(key, violation): &(usize, Box<Violation>)| ViolationJson {
+            partition: partition(key),
+            key: String::from_utf8_lossy(&self.plan.keys[*key].name).into_owned(),
+            begin_ns: violation.operation.begun.as_nanos() as u64,
+            message: explain(violation),
         };
-        let violation = |(key, violation): &(usize, Box<Violation>)| {
-            json!({
-                // JSON of Violation.
-                // (integer) The partition.
-                "partition": partition(key),
-                // (string) The key.
-                "key": String::from_utf8_lossy(&self.plan.keys[*key].name),
-                // (integer) When the offending operation began, as in the file of `--history`.
-                "begin_ns": violation.operation.begun.as_nanos() as u64,
-                // (string) The explanation.
-                "message": explain(violation),
-            })
-        };
-        json!({
-            // JSON of `verify`.
-            // (string) `passed`, `violation` or `inconclusive`.
-            "result": match self.exit() {
+        VerifyJson {
+            result: match self.exit() {
                 Exit::No => "violation",
                 Exit::Unreachable => "inconclusive",
                 _ => "passed",
             },
-            // (boolean) Whether no violation was found.
-            "linearizable": self.violations.is_empty(),
-            // (array of Violation) The first violation of each key.
-            "violations": self.violations.iter().map(violation).collect::<Vec<_>>(),
-            // (array of integer) The partitions that acknowledged no write or no final read.
-            "untested": self.untested.iter().map(partition).collect::<Vec<_>>(),
-            // (integer) The number of tested partitions.
-            "partitions": self.plan.keys.len(),
-            // (integer) The length of the run.
-            "duration_ms": self.duration.as_millis() as u64,
-            // (boolean) Whether a signal ended the run.
-            "interrupted": self.is_interrupted,
-            // (Tallies) The counts and latencies of the operations.
-            "operations": KINDS.iter().zip(&self.tallies).map(tally).collect::<Map<_, _>>(),
-            // (array of Window) The periods in which partitions did not answer.
-            "unavailable": self.windows.iter().map(window).collect::<Vec<_>>(),
-            // (string or null) The first error of an operation.
-            "first_error": self.first_error.as_ref().map(Error::to_string),
-            // (string) The prefix of the test's keys.
-            "prefix": self.plan.prefix,
-            // (integer) How many of those keys may remain.
-            "keys_left": self.left,
-        })
+            linearizable: self.violations.is_empty(),
+            violations: self.violations.iter().map(violation).collect(),
+            untested: self.untested.iter().map(partition).collect(),
+            partitions: self.plan.keys.len(),
+            duration_ms: self.duration.as_millis() as u64,
+            interrupted: self.is_interrupted,
+            operations: KINDS.into_iter().zip(self.totals).collect(),
+            unavailable: self.windows.iter().map(window).collect(),
+            first_error: self.first_error.as_ref().map(Error::to_string),
+            prefix: self.plan.prefix.clone(),
+            keys_left: self.left,
+        }
     }
-}
-
-fn quantile(tally: &Tally, share: f64) -> Option<u32> {
-    let last = tally.latencies_us.len().checked_sub(1)?;
-    Some(tally.latencies_us[(last as f64 * share).round() as usize])
 }
 
 fn explain(Violation { operation, possible, concurrent }: &Violation) -> String {
