@@ -1,1 +1,40 @@
 //! Copies data into and out of a cluster.
+//!
+//! # Contract
+//! | Modules | Other side |
+//! |---|---|
+//! | [`dump`], [`load`] | A text file of [`lines`] |
+//! | [`backup`], [`restore`] | A backup file |
+//! | [`migrate`] | A running Redis |
+//!
+//! Each reports its own progress. The caller parses arguments, schedules backups and prepares a cluster for a restore.
+//!
+//! # Invariants
+//! Each key is read at one instant, and appears atomically. The records of a key are written in order. A write of unknown
+//! outcome is never sent again before it has been resolved or its session has expired ([`Fate`]).
+//!
+//! # Where to start
+//! Keys travel as [`lines::Record`]. [`reader`] reads them, and `writer.rs` writes them.
+
+mod archive;
+pub mod backup;
+mod collections;
+pub mod dump;
+mod fate;
+#[cfg(test)]
+#[path = "../../../daemon/status/src/fixtures.rs"]
+#[expect(dead_code, reason = "other crates use the rest")]
+mod fixtures;
+pub mod fuzz;
+pub mod lines;
+pub mod load;
+pub mod migrate;
+pub mod restore;
+mod walk;
+mod writer;
+
+pub use collections::{NEEDS_LEVEL, check_database, reader};
+pub use fate::{Fate, Settled};
+use haystack_console::{clock, context, failure, meter, output, signals};
+use haystack_status::units;
+pub use writer::claims::{JOBS_RETURN, delete_claims, holds_claims};

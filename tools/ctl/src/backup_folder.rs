@@ -5,6 +5,7 @@ use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::Path;
 
+pub(crate) use haystack_copy::backup::DATA;
 use haystack_status::Omission;
 use haystack_wire::message::shared::{BACKUP_ISOLATION, SHARED_FILE, SharedConfig};
 use xxhash_rust::xxh3::xxh3_64;
@@ -16,8 +17,6 @@ use crate::instances::{self, BOOTSTRAP, BUNDLE, CLUSTER_KEY};
 use crate::settings::{self, MEMORY_LIMIT, Records, Setting, Value};
 use crate::state_dir;
 
-/// The backup file.
-pub(crate) const DATA: &str = "data.backup";
 /// The copy of the host's config directory.
 pub(crate) const CONFIG_COPY: &str = "config";
 /// The cluster's settings, as `config get` prints them.

@@ -36,7 +36,7 @@ use haystack_wire::message::inspection::RANKING_MAX;
 use structopt::StructOpt;
 use structopt::clap::{AppSettings, ArgGroup, Error, ErrorKind, Shell};
 
-use crate::failure::{EXIT_STATUS, Failure};
+use crate::failure::Failure;
 pub(crate) use admin::{
     Abort, Config, ConfigCommand, How, Keep, Leave, Plans, Rebalance, Recover, Remove, Replace, RollingCheck,
     Set, SetCommand, Split, TransferLeader, Upgrade,
@@ -51,9 +51,9 @@ pub(crate) use init::{
 };
 pub(crate) use key::{KeyChange, KeyClient, KeyCommand, KeyRotate};
 pub(crate) use kubernetes::{Kubernetes, KubernetesCommand, Pod};
-pub(crate) use load::{Format, Load};
+pub(crate) use load::Load;
 pub(crate) use lock::Lock;
-pub(crate) use migrate::{Migration, Redis};
+pub(crate) use migrate::Migration;
 pub(crate) use restore::Restore;
 pub(crate) use txn::Txn;
 pub(crate) use user::{User, UserCommand};
@@ -64,7 +64,7 @@ pub(crate) use watch::Watch;
 #[derive(Debug, StructOpt)]
 #[structopt(
     name = "haystackctl",
-    after_help = EXIT_STATUS,
+    after_help = groups::EXIT_STATUS,
     setting = AppSettings::SubcommandRequiredElseHelp,
     global_setting = AppSettings::VersionlessSubcommands,
     global_setting = AppSettings::UnifiedHelpMessage,

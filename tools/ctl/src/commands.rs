@@ -2,11 +2,11 @@
 
 mod addresses;
 mod ask;
+mod backup;
 pub(crate) mod bug_report;
 mod cache;
 mod config;
 mod coordinator;
-pub(crate) mod copy;
 mod each;
 mod events;
 mod found;
@@ -23,6 +23,7 @@ mod partitions;
 mod plans;
 mod prefix;
 mod recover;
+mod restore;
 mod rolling;
 mod shared;
 mod status;
@@ -35,14 +36,13 @@ mod verify;
 mod watch;
 mod write;
 
+use haystack_copy::{check_database, dump, load, migrate};
 use haystack_wire::message::data::Expiry;
 
 use crate::cli::Command;
 use crate::context::Context;
 use crate::failure::{Exit, Failure};
 use crate::output;
-use copy::collections::check_database;
-use copy::{backup, dump, load, migrate, restore};
 pub(crate) use lock::run_if_helper;
 
 /// Runs a command.
@@ -76,10 +76,13 @@ pub(crate) fn run(command: &Command, context: &Context) -> Result<Exit, Failure>
         Command::Wait(_) => status::wait_ready(context),
         Command::Verify(asked) => verify::verify(asked, context),
         Command::BugReport(asked) => bug_report::bug_report(asked, context),
-        Command::Load(asked) => load::load(asked, context),
-        Command::Import(asked) => migrate::migrate(migrate::Direction::Import, asked, context),
-        Command::Export(asked) => migrate::migrate(migrate::Direction::Export, asked, context),
-        Command::Dump(asked) => dump::dump(asked, context),
+        Command::Load(asked) => load::load(&asked.into(), context),
+        Command::Import(asked) => migrate::migrate(migrate::Direction::Import, &asked.into(), context),
+        Command::Export(asked) => migrate::migrate(migrate::Direction::Export, &asked.into(), context),
+        Command::Dump(asked) if asked.prefix.is_none() && asked.db.given.is_none() => dump::dump(context),
+        Command::Dump(asked) => {
+            dump::dump_prefix(&asked.db.key(asked.prefix.as_deref().unwrap_or_default()), context)
+        }
         Command::Backup(asked) => backup::backup(asked, context),
         Command::Restore(asked) => restore::restore(asked, context),
         Command::Drain(asked) => orders::drain(asked, context),

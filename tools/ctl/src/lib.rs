@@ -5,11 +5,11 @@
 //! `docs/reference/json.md` and `docs/reference/errors.md`.
 //!
 //! # Invariants
-//! A write of unknown outcome is never sent again before it has been resolved or its session has expired (`fate.rs`).
+//! A write of unknown outcome is never sent again before it has been resolved or its session has expired.
 //! An outcome that stays unknown has an exit status of its own.
 //!
 //! # Where to start
-//! `commands.rs` dispatches the commands that `cli.rs` declares. Those that copy data are in `commands/copy.rs`.
+//! `commands.rs` dispatches the commands that `cli.rs` declares. Those that copy data call [`haystack_copy`].
 
 mod backup_folder;
 mod backup_settings;
@@ -17,18 +17,12 @@ mod cli;
 mod clock;
 mod commands;
 mod context;
-mod failure;
-mod fate;
 #[cfg(test)]
 #[path = "../../../daemon/status/src/fixtures.rs"]
 mod fixtures;
-pub mod fuzz;
 mod instances;
-mod meter;
-mod output;
 mod platform;
 mod settings;
-mod signals;
 mod state_dir;
 
 use std::process::ExitCode;
@@ -36,6 +30,8 @@ use std::process::ExitCode;
 use cli::{Asked, Command};
 use context::{Context, say};
 use failure::{Exit, Failure};
+use haystack_console::{failure, meter, output, signals};
+pub use haystack_copy::fuzz;
 use haystack_status::units;
 
 /// Parses the command line and runs the command.
@@ -64,7 +60,7 @@ pub fn main() -> ExitCode {
                     _ => instances::complete(options.over(outer), instances::CONFIG_DIR.as_ref()),
                 })
             };
-            let context = options.and_then(Context::new);
+            let context = options.and_then(Context::try_from);
             (context.and_then(|context| commands::run(&command, &context)), json)
         }
         Err(failure) => (Err(failure), false),

@@ -41,9 +41,6 @@ pub(crate) struct Backup {
     /// --scheduled, take a backup even if none is due
     #[structopt(long, conflicts_with = "verify")]
     pub(crate) force: bool,
-    /// The caches that a scheduled backup leaves out.
-    #[structopt(skip)]
-    pub(crate) omitted: CacheRules,
     #[structopt(flatten)]
     pub(super) options: Options,
 }
@@ -52,5 +49,16 @@ impl Backup {
     /// With `--scheduled`, the directory of the settings file.
     pub(crate) fn config_dir(&self) -> &Path {
         self.file.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."))
+    }
+}
+
+impl From<&Backup> for haystack_copy::backup::Backup {
+    fn from(asked: &Backup) -> Self {
+        Self {
+            file: asked.file.clone(),
+            consistent: asked.consistent,
+            force: asked.force,
+            omitted: CacheRules::default(),
+        }
     }
 }

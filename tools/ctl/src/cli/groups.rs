@@ -2,6 +2,27 @@
 
 use std::sync::LazyLock;
 
+/// The exit statuses, for `--help`.
+pub(super) const EXIT_STATUS: &str = "EXIT STATUS:
+    0  success; `status`: ok
+    1  key not found, comparison failed, or lock held; `status`: degraded; `--wait`, `rolling-check`: not yet complete
+    2  invalid command line, invalid or unreadable input, or failed output
+    3  refused: nothing was changed
+    4  outcome unknown: the write or admin request may have been applied
+    5  unreachable: no node or leader responded in time, and nothing was changed; `status`: unavailable
+
+Put `--` before keys and values that may start with `-`: haystackctl put -- -5 minus
+
+SIGNALS:
+    Ctrl-C, SIGTERM and SIGHUP end a command with the status 128 plus the signal. These commands clean up first:
+    watch                     prints its resume token, and exits 0
+    load                      finishes the records in flight, and prints where to resume
+    backup                    removes its temporary file, and exits 1
+    restore, delete --prefix  say what is left, and exit 1; so does --wait after Ctrl-C
+    events --follow           exits 0 after Ctrl-C
+    verify                    removes its keys, and reports its result
+    A second signal skips the cleanup, except in `backup`";
+
 /// Each heading with its commands. A test checks that every command is here once.
 const GROUPS: [(&str, &[&str]); 7] = [
     (

@@ -1,8 +1,8 @@
 //! Arguments of `load`.
 
 use std::path::PathBuf;
-use std::str::FromStr;
 
+use haystack_copy::load::Format;
 use structopt::StructOpt;
 
 use super::{Db, Options};
@@ -39,44 +39,22 @@ pub(crate) struct Load {
     pub(super) options: Options,
 }
 
-/// A value of `--format`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Format {
-    Auto,
-    Tsv,
-    Dump,
-    Csv,
-    JsonLines,
-    Json,
-    Consul,
-    ConsulNamespaces,
-    Etcd,
-}
-
-impl FromStr for Format {
-    type Err = String;
-    fn from_str(text: &str) -> Result<Self, String> {
-        match &*text.to_ascii_lowercase() {
-            "auto" => Ok(Self::Auto),
-            "tsv" => Ok(Self::Tsv),
-            "dump" => Ok(Self::Dump),
-            "csv" => Ok(Self::Csv),
-            "jsonl" | "ndjson" => Ok(Self::JsonLines),
-            "json" => Ok(Self::Json),
-            "consul" => Ok(Self::Consul),
-            "consul-namespaces" => Ok(Self::ConsulNamespaces),
-            "etcd" => Ok(Self::Etcd),
-            _ => Err(format!(
-                "unknown format `{text}`: use auto, tsv, dump, csv, jsonl, json, consul, consul-namespaces or etcd"
-            )),
-        }
-    }
-}
-
 fn delimiter(text: &str) -> Result<u8, String> {
     match text.as_bytes() {
         b"tab" | b"\\t" => Ok(b'\t'),
         [byte] if !b"\"\r\n".contains(byte) => Ok(*byte),
         _ => Err(format!("invalid delimiter `{text}`: use one ASCII character, such as `;`, or `tab`")),
+    }
+}
+
+impl From<&Load> for haystack_copy::load::Load {
+    fn from(asked: &Load) -> Self {
+        Self {
+            file: asked.file.clone(),
+            format: asked.format,
+            delimiter: asked.delimiter,
+            header: (asked.header || asked.no_header).then_some(asked.header),
+            db: asked.db.given,
+        }
     }
 }

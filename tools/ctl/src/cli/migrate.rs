@@ -120,3 +120,39 @@ pub(super) fn expand_host_flag(args: impl IntoIterator<Item = OsString>) -> Vec<
     }
     args
 }
+
+impl From<&Migration> for haystack_copy::migrate::Migration {
+    fn from(asked: &Migration) -> Self {
+        Self {
+            overwrite: asked.overwrite,
+            mirror: asked.mirror,
+            yes: asked.yes,
+            db: asked.db,
+            prefix: asked.prefix.clone(),
+            redis: (&asked.redis).into(),
+        }
+    }
+}
+
+impl From<&Redis> for haystack_copy::migrate::Redis {
+    fn from(asked: &Redis) -> Self {
+        Self {
+            url: asked.url.as_ref().or(asked.uri.as_ref()).cloned(),
+            host: asked.host.clone(),
+            port: asked.port,
+            socket: asked.socket.clone(),
+            number: asked.number,
+            user: asked.user.clone(),
+            password_file: asked.password_file.clone(),
+            askpass: asked.askpass,
+            pass: asked.pass.clone(),
+            tls: asked.tls,
+            cacert: asked.cacert.clone(),
+            cacertdir: asked.cacertdir.clone(),
+            cert: asked.cert.clone(),
+            key: asked.key.clone(),
+            sni: asked.sni.clone(),
+            insecure: asked.insecure,
+        }
+    }
+}

@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use haystack_client::{Connection, Error, Refusal, StaleRead, Version, Versioned};
+use haystack_copy::lines::fits_plain;
+use haystack_copy::reader::{self, ReadError};
 use haystack_elements::{Typed, elements_of};
 use haystack_wire::database::Database;
 use haystack_wire::layout::part::Part;
 use serde_json::{Value, json};
 
-use super::copy::collections::reader::{self, ReadError};
-use super::copy::lines::fits_plain;
 use crate::cli::Get;
 use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};

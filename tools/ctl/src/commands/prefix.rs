@@ -9,13 +9,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use haystack_client::{BlockingClient, Entry, ListOptions};
+use haystack_copy::delete_claims;
+use haystack_copy::lines;
 use haystack_wire::database::{COMMON_PREFIX, Database};
 use haystack_wire::message::client::KEY_LIMIT;
 use haystack_wire::message::data::Pattern;
 use serde_json::Value;
 
-use super::copy::collections::claims::delete_claims;
-use super::copy::lines;
 use crate::cli::{Db, List};
 use crate::context::{Context, confirm, say, warn_of_glob};
 use crate::failure::{Exit, Failure};

@@ -9,12 +9,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use haystack_client::{OpResult, Ttl, TxnOutcome};
+use haystack_copy::lines::{self, Record};
+use haystack_copy::reader::type_of;
 use haystack_wire::message::data::{Action, Condition, Expiry, Op, Test, Transaction, UNCOMMITTED};
 use haystack_wire::message::rows::Type;
 use serde_json::{Map, Value, json};
 
-use super::copy::collections::reader::type_of;
-use super::copy::lines::{self, Record};
 use super::write::{execute, out_of_turn};
 use crate::cli::{Db, Incr, OneKey};
 use crate::context::{Context, say};

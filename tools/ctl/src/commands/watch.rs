@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use haystack_client::{ClientError, Event, EventKind, ResumeToken, WatchOptions};
+use haystack_copy::lines::{self, Record};
 use haystack_wire::internal::is_listed;
 use serde_json::Value;
 
-use super::copy::lines::{self, Record};
 use crate::cli::Watch;
 use crate::context::{Context, say, say_contact};
 use crate::failure::{Exit, Failure};

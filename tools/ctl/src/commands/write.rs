@@ -10,19 +10,19 @@ use haystack_client::{
     Answer, BlockingClient, ClientError, Connection, Effect, Error, Expect, OpResult, Operation, Refusal,
     Resolution, Ticket, TxnOutcome, Version, Versioned, Write,
 };
+use haystack_copy::delete_claims;
+use haystack_copy::reader::type_of;
+use haystack_copy::{Fate, Settled};
 use haystack_wire::message::data::{Expiry, Pattern, Transaction};
 use haystack_wire::message::large::LARGE_VALUE_LIMIT;
 use haystack_wire::message::rows::Type;
 use serde_json::{Value, json};
 
-use super::copy::collections::claims::delete_claims;
-use super::copy::collections::reader::type_of;
 use super::prefix;
 use crate::cli::{Cas, Delete, Put};
 use crate::clock::Limit;
 use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
-use crate::fate::{Fate, Settled};
 use crate::output;
 
 /// Sets a key.

@@ -3,16 +3,16 @@
 use std::io::{Cursor, Read};
 
 use bytes::Bytes;
+use haystack_copy::lines::{BYTE_ORDER_MARK, BadLine, LINE_LIMIT, field};
 use haystack_input::near::did_you_mean;
 use haystack_input::text::{ByteOrder, Utf16Reader};
 use haystack_wire::message::data::{Action, Condition, Expiry, Op, TTL_MAX_MS, Test, Transaction};
 use serde::{Deserialize, Deserializer};
 
 use crate::cli::{ttl_ms, version};
-use crate::commands::copy::lines::{BYTE_ORDER_MARK, BadLine, LINE_LIMIT, field};
 
 /// The maximum input size in bytes. It fits the longest value with every byte escaped, plus the JSON syntax.
-const INPUT_BYTES_MAX: usize = LINE_LIMIT;
+const INPUT_BYTES_MAX: usize = if cfg!(test) { 4 << 20 } else { LINE_LIMIT };
 const OPERATIONS: [&str; 7] = ["get", "put", "delete", "incr", "ttl", "expire", "persist"];
 const INCR_WITH_TTL: &str = r#"`incr` takes no `ttl`. To set one only when the counter is created, use `haystackctl incr KEY --ttl 60s`, or:
 {"if": [{"key": "k", "absent": true}],

@@ -1,0 +1,276 @@
+//! `backup`: writes all keys and values to a checksummed file.
+
+mod consistent;
+mod destination;
+mod signals;
+pub(super) mod source;
+
+use std::fmt::Display;
+use std::fs::File;
+use std::io::{self, Seek as _, Write};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+use haystack_client::{ClusterId, Connection, Error, PartitionMap, Refusal, SlotRange};
+use haystack_status::events::time;
+use haystack_wire::message::caches::CacheRules;
+use serde_json::{Value, json};
+
+pub use super::archive::{Header, Summary, Totals};
+use super::archive::{Item, Reader, Writer};
+use super::collections::reader::ReadError;
+use super::lines::Record;
+use super::walk::{Order, Pages as _, Walk, slots_of};
+use crate::clock::unix_ms;
+use crate::context::{Context, say};
+use crate::failure::{Exit, Failure};
+use crate::meter::Meter;
+use crate::{output, units};
+use consistent::Stop;
+use destination::Destination;
+pub use signals::Signals;
+pub use source::{DATA, Source};
+
+/// What to back up.
+pub struct Backup {
+    /// The destination, or `-` for standard output.
+    pub file: PathBuf,
+    /// Whether to fail if a point-in-time copy is impossible.
+    pub consistent: bool,
+    /// Whether to replace the file whatever it holds.
+    pub force: bool,
+    /// The caches to leave out.
+    pub omitted: CacheRules,
+}
+
+/// Takes a backup, and returns its summary and the name of its destination.
+pub fn take(asked: &Backup, signals: &Signals, context: &Context) -> Result<(Summary, String), Failure> {
+    let mut destination = Destination::create(&asked.file, context.json)?;
+    if let Some(temporary) = destination.temporary() {
+        signals.set_temporary(temporary.path());
+    }
+    let name = destination.name().to_owned();
+    let summary =
+        fill(asked, &mut destination, signals, context).map_err(|failure| destination.abandoned(failure))?;
+    if summary.totals.records == 0
+        && !asked.force
+        && destination.temporary().is_some()
+        && holds_keys(&asked.file)
+    {
+        let problem = "the cluster has no keys, and the earlier backup in that file has some. Choose another name, or pass \
+                       --force to replace it";
+        return Err(destination.abandoned(Failure::new(Exit::Refused, problem)));
+    }
+    destination.commit()?;
+    Ok((summary, name))
+}
+
+/// Writes a point-in-time backup if possible. Otherwise falls back to a page-by-page copy, unless `--consistent` was
+/// given.
+fn fill(
+    asked: &Backup,
+    destination: &mut Destination,
+    signals: &Signals,
+    context: &Context,
+) -> Result<Summary, Failure> {
+    let connection = &mut context.open()?;
+    if !asked.force && asked.file.as_os_str() != "-" {
+        let map = connection.map().map_err(|error| context.failure(&error, false))?;
+        check_replaceable(&asked.file, map.cluster)?;
+    }
+    let result = match destination.temporary() {
+        Some(temporary) => {
+            consistent::write(connection, &asked.omitted, temporary.as_file(), signals, context)
+        }
+        None => spool(connection, &asked.omitted, destination.writer(), signals, context),
+    };
+    let reason = match result {
+        Ok(summary) => return Ok(summary),
+        Err(Stop::Failed(failure)) => return Err(failure),
+        Err(Stop::Unwritable(error)) => return Err(cannot_write(error)),
+        Err(Stop::Prevented(reason)) => format!("cannot take a consistent backup: {reason}"),
+    };
+    // Try a read to find out whether the key lacks the `r` right, without which the fallback would fail too. The
+    // backup's own refusal does not say which right is missing.
+    if let Err(error @ Error::Refused(Refusal::Forbidden)) = connection.get("backup") {
+        return Err(context.failure(&error, false).prefixed("a backup needs a key with the `r` right"));
+    }
+    if asked.consistent {
+        return Err(Failure::new(Exit::Refused, reason));
+    }
+    let is_downgrade = destination.temporary().is_some() && holds_consistent_backup(&asked.file);
+    let loss = if is_downgrade { ", which REPLACES an earlier consistent backup" } else { "" };
+    say(&format!(
+        "warning: {reason}. Continuing without a common instant{loss}; pass --consistent to fail instead"
+    ));
+    if let Some(temporary) = destination.temporary() {
+        consistent::clear(temporary.as_file()).map_err(cannot_write)?;
+    }
+    copy(connection, &asked.omitted, destination.writer(), signals, context)
+}
+
+/// Writes a point-in-time backup to a temporary file, and then copies it to the stream. A failed attempt must be
+/// discarded, which is impossible once it has been written to a stream.
+fn spool(
+    connection: &mut Connection,
+    omitted: &CacheRules,
+    out: &mut dyn Write,
+    signals: &Signals,
+    context: &Context,
+) -> Result<Summary, Stop> {
+    let no_room = |error| {
+        let directory = std::env::temp_dir();
+        Stop::Prevented(format!(
+            "cannot buffer it in {}: {error}. Name a file instead, or set TMPDIR",
+            directory.display()
+        ))
+    };
+    let mut file = tempfile::tempfile().map_err(no_room)?;
+    let summary = match consistent::write(connection, omitted, &file, signals, context) {
+        Err(Stop::Unwritable(error)) => return Err(no_room(error)),
+        result => result?,
+    };
+    file.rewind()?;
+    io::copy(&mut file, out)?;
+    out.flush()?;
+    Ok(summary)
+}
+
+/// A backup that turns out to be damaged counts too, since part of it may be salvaged.
+fn holds_keys(file: &Path) -> bool {
+    let Some(mut reader) = File::open(file).ok().and_then(|file| Reader::new(file).ok()) else {
+        return false;
+    };
+    loop {
+        match reader.next() {
+            Ok(Item::Records(records)) if records.is_empty() => {}
+            Ok(Item::End(_)) => return false,
+            _ => return true,
+        }
+    }
+}
+
+fn holds_consistent_backup(file: &Path) -> bool {
+    File::open(file).is_ok_and(|file| Reader::new(file).is_ok_and(Reader::starts_consistent))
+}
+
+/// Refuses to overwrite a non-empty file unless it is a backup of this cluster. Otherwise, typing `backup` instead of
+/// `restore` could replace the only copy of the data with a backup of an empty cluster.
+fn check_replaceable(file: &Path, cluster: ClusterId) -> Result<(), Failure> {
+    if !file.metadata().is_ok_and(|metadata| metadata.is_file() && metadata.len() > 0) {
+        return Ok(());
+    }
+    let what = match File::open(file).ok().and_then(|file| Reader::new(file).ok()) {
+        Some(old) if old.header.cluster == cluster => return Ok(()),
+        Some(old) => format!("it holds a backup of another cluster, {}", old.header.cluster.short()),
+        None => "it exists, and is not a readable backup".to_owned(),
+    };
+    Err(Failure::usage(format!("{what}. Choose another name, or pass --force to replace it")))
+}
+
+/// Writes a backup that is not a point-in-time copy: each page is a separate linearizable read.
+fn copy(
+    connection: &mut Connection,
+    omitted: &CacheRules,
+    out: &mut dyn Write,
+    signals: &Signals,
+    context: &Context,
+) -> Result<Summary, Failure> {
+    let map = connection.map().map_err(|error| context.failure(&error, false))?;
+    let mut writer = Writer::new(out, header(&map)).map_err(cannot_write)?;
+    // Interleaved pages let a restore keep all partitions busy.
+    let mut walk = Walk::new(&slots_of(&map), Order::Interleaved);
+    let mut scanned = Vec::new();
+    let mut meter = Meter::new();
+    while let Some((slots, page)) =
+        walk.next(connection).map_err(|(slots, error)| unreadable(slots, &error, context))?
+    {
+        signals.check()?;
+        scanned.extend((!page.more).then_some(slots));
+        let add = &mut |record: Record, _| add_unless_cached(&mut writer, &record, omitted);
+        connection.expand(page, add).map_err(|error| match error {
+            ReadError::Cluster(error) => unreadable(slots, &error, context),
+            ReadError::Output(error) => cannot_write(error),
+        })?;
+        meter.show(|| format!("backed up {} so far", describe(writer.totals())));
+    }
+    check_history(&map, connection, context)?;
+    writer.finish(scanned).map_err(cannot_write)
+}
+
+fn add_unless_cached<W: Write>(
+    writer: &mut Writer<W>,
+    record: &Record,
+    omitted: &CacheRules,
+) -> io::Result<()> {
+    if omitted.covers(&record.key, || record.ttl_ms.is_some()) { Ok(()) } else { writer.add(record) }
+}
+
+fn header(map: &PartitionMap) -> Header {
+    Header { cluster: map.cluster, history: map.newest_history(), created_ms: unix_ms() }
+}
+
+fn cannot_write(error: impl Display) -> Failure {
+    Failure::usage(format!("cannot write: {error}. Check the destination and its free space"))
+}
+
+fn unreadable(SlotRange { first, last }: SlotRange, error: &Error, context: &Context) -> Failure {
+    context.failure(error, false).prefixed(&format!("cannot read slots {first} to {last}"))
+}
+
+fn check_history(
+    before: &PartitionMap,
+    connection: &mut Connection,
+    context: &Context,
+) -> Result<(), Failure> {
+    if continues(before, &connection.map().map_err(|error| context.failure(&error, false))?) {
+        return Ok(());
+    }
+    Err(Failure::new(
+        Exit::Refused,
+        "the cluster was recovered or replaced in the meantime. Run the backup again",
+    ))
+}
+
+/// Whether both maps show the same cluster and the same history for every slot. If not, the backup may lack
+/// acknowledged writes.
+fn continues(before: &PartitionMap, after: &PartitionMap) -> bool {
+    before.cluster == after.cluster
+        && after
+            .partitions
+            .iter()
+            .all(|now| before.partition_of(now.first).is_some_and(|then| then.history == now.history))
+}
+
+/// Formats totals, such as `1000 keys (1.5 MiB)`.
+pub fn describe(totals: Totals) -> String {
+    format!("{} ({})", output::count(totals.records, "key"), units::about(totals.bytes))
+}
+
+/// When the backup was taken, in UTC.
+pub fn created(summary: &Summary) -> String {
+    time(SystemTime::UNIX_EPOCH + Duration::from_millis(summary.header.created_ms), 0)
+}
+
+/// The JSON object of `backup` and `restore`.
+pub fn shape(summary: &Summary, elapsed: Duration) -> Value {
+    json!({
+        // JSON of `backup`, `backup --verify`, `restore`, `restore --prefix`.
+        // (string) The ID of the backup.
+        "id": format!("{:016x}", summary.id),
+        // (string) The ID of the cluster from which the backup was taken.
+        "cluster": summary.header.cluster.to_string(),
+        // (string) When the backup was taken, in UTC.
+        "created": created(summary),
+        // (boolean) Whether the backup is a point-in-time copy.
+        "consistent": summary.is_consistent,
+        // (integer) The number of keys in the backup.
+        "keys": summary.totals.records,
+        // (integer) The size of the keys and values in the backup.
+        "bytes": summary.totals.bytes,
+        // (integer) The size of the backup file.
+        "file_bytes": summary.file_bytes,
+        // (number) The time that the command took.
+        "seconds": elapsed.as_secs_f64(),
+    })
+}

@@ -1,0 +1,107 @@
+//! Writes a point-in-time backup.
+
+use std::fs::File;
+use std::io::{self, Seek as _};
+use std::time::Duration;
+
+use haystack_client::Connection;
+use haystack_client::core::data::{BackupError, BackupOutput};
+use haystack_wire::internal::is_draft;
+use haystack_wire::message::caches::CacheRules;
+
+use super::signals::Signals;
+use super::{add_unless_cached, check_history, describe, header, unreadable};
+use crate::archive::{Summary, Writer};
+use crate::collections::frozen::Driver;
+use crate::context::{Context, say};
+use crate::failure::Failure;
+use crate::lines::Record;
+use crate::meter::Meter;
+
+/// How long interrupted attempts are retried: long enough to outlast a series of splits or moves.
+const RETRY_PERIOD: Duration = Duration::from_secs(90);
+
+/// Why no point-in-time backup was written.
+pub(super) enum Stop {
+    /// A point-in-time backup is impossible for this reason, but a page-by-page copy may still work.
+    Prevented(String),
+    Unwritable(io::Error),
+    Failed(Failure),
+}
+
+impl From<Failure> for Stop {
+    fn from(failure: Failure) -> Self {
+        Self::Failed(failure)
+    }
+}
+
+impl From<io::Error> for Stop {
+    fn from(error: io::Error) -> Self {
+        Self::Unwritable(error)
+    }
+}
+
+/// Empties a file for another attempt.
+pub(super) fn clear(mut file: &File) -> io::Result<()> {
+    file.set_len(0)?;
+    file.rewind()
+}
+
+/// Writes the backup to `file`. Whether or not that succeeds, the partitions are then told to free their frozen states.
+pub(super) fn write(
+    connection: &mut Connection,
+    omitted: &CacheRules,
+    file: &File,
+    signals: &Signals,
+    context: &Context,
+) -> Result<Summary, Stop> {
+    let mut driver = Driver::new(connection, |task| task.without(omitted), RETRY_PERIOD)
+        .map_err(|error| context.failure(&error, false))?;
+    let first_map = driver.map.clone();
+    let mut writer = Writer::new(file, header(&first_map))?;
+    let mut meter = Meter::new();
+    let mut announced = None;
+    loop {
+        signals.check()?;
+        let cause = match driver.task.retry_cause() {
+            Some(BackupError::Unstable) => Some("a partition split, moved or failed during the backup"),
+            Some(BackupError::TooSlow) => {
+                Some("the partitions did not all answer in time for a common instant")
+            }
+            _ => None,
+        };
+        if let Some(cause) = cause.filter(|cause| announced.replace(*cause) != Some(*cause)) {
+            say(&format!("{cause}; retrying for up to {} s", RETRY_PERIOD.as_secs()));
+        }
+        meter.show(|| format!("backed up {} so far", describe(writer.totals())));
+        match driver.task.poll_output() {
+            None => driver.step().map_err(|error| context.failure(&error, false))?,
+            Some(BackupOutput::Begin) => {
+                clear(file)?;
+                writer = Writer::consistent(file, header(&first_map))?;
+            }
+            Some(BackupOutput::Entries(entries)) => {
+                entries.into_iter().try_for_each(|listed| {
+                    add_unless_cached(&mut writer, &Record::stored(listed, None), omitted)
+                })?;
+            }
+            Some(BackupOutput::Parts(parts)) => {
+                let mut kept = parts.into_iter().filter(|(listed, _)| !is_draft(&listed.key));
+                kept.try_for_each(|(listed, part)| {
+                    add_unless_cached(&mut writer, &Record::stored(listed, Some(part)), omitted)
+                })?;
+            }
+            Some(BackupOutput::Complete(slots)) => {
+                check_history(&first_map, driver.connection, context)?;
+                return Ok(writer.finish(slots)?);
+            }
+            Some(BackupOutput::Failed(BackupError::Request(slots, error))) => {
+                return Err(unreadable(slots, &error, context).into());
+            }
+            Some(BackupOutput::Failed(error)) => {
+                check_history(&first_map, driver.connection, context)?;
+                return Err(Stop::Prevented(error.to_string()));
+            }
+        }
+    }
+}

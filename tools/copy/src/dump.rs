@@ -1,0 +1,210 @@
+//! `dump`: writes all keys and values as `load` reads them.
+//!
+//! Keys are sorted within each partition. With a prefix, they are sorted across all partitions.
+
+use std::io::{self, BufWriter, IsTerminal as _, Write};
+
+use haystack_client::{Entry, Error, ListOptions, SlotRange, Version};
+use haystack_wire::claims::claims_prefix;
+use haystack_wire::database::Database;
+use haystack_wire::internal::{claimed_queue, is_listed};
+use haystack_wire::message::data::{Item, Listed, TypedEntry};
+
+use super::collections::reader::ReadError;
+use super::lines::{self, DumpWriter, Record};
+use super::walk::{Order, Page, Pages, Walk, slots_of};
+use crate::clock::now;
+use crate::context::{Context, say, warn_of_glob};
+use crate::failure::{Exit, Failure};
+use crate::meter::Meter;
+use crate::output;
+
+/// With a prefix, keys are collected up to this memory, so that their collections are read together.
+const PAGE_BYTES: usize = 256 << 10;
+
+/// Writes all keys and values.
+///
+/// # Errors
+/// If a page cannot be read in time, or standard output cannot be written.
+pub fn dump(context: &Context) -> Result<Exit, Failure> {
+    let start = now();
+    let mut connection = context.open()?;
+    let map = connection.map().map_err(|error| context.failure(&error, false))?;
+    // A spinner would be drawn between the records on a terminal.
+    let meter = (!io::stdout().is_terminal()).then(Meter::new);
+    let mut tally = Tally::default();
+    let ended = write_all(
+        &slots_of(&map),
+        &mut connection,
+        context.json,
+        &mut io::stdout().lock(),
+        &mut tally,
+        |tally| {
+            if let Some(bar) = meter.as_ref().and_then(Meter::bar) {
+                bar.set_message(format!("{} keys from {} partitions", tally.keys, tally.parts));
+            }
+        },
+    );
+    drop(meter);
+    let seconds = (now() - start).as_secs_f64();
+    let done = tally.text();
+    match ended {
+        Ok(()) => {
+            say(&format!("dumped {done} from {} partitions in {seconds:.2} s", tally.parts));
+            Ok(Exit::Done)
+        }
+        Err(Ended::PipeClosed) => Ok(Exit::Done),
+        Err(Ended::Output(error)) => unwritable(error),
+        Err(Ended::Cluster(SlotRange { first, last }, error)) => {
+            let mut failure = context.failure(&error, false);
+            failure.message = format!(
+                "the dump is NOT complete: it stopped in the partition of slots {first} to {last}, after {done}: {}",
+                failure.message
+            );
+            Err(failure)
+        }
+    }
+}
+
+/// Like [`dump`], for the keys with a stored prefix.
+pub fn dump_prefix(prefix: &[u8], context: &Context) -> Result<Exit, Failure> {
+    let start = now();
+    let mut output = Output::new(io::stdout().lock(), context.json);
+    let mut tally = Tally::default();
+    let stopped = |failure: Failure, tally: Tally| {
+        failure.prefixed(&format!("the dump is NOT complete: it stopped after {}", tally.text()))
+    };
+    let client = context.client()?;
+    let list = |prefix: &[u8]| client.list_with(ListOptions::prefix(prefix).with_collections());
+    // Elements that await redelivery belong to their queue.
+    let lacks = |entry: &Entry| {
+        entry.collection.is_some()
+            && !is_listed(prefix, &entry.key)
+            && claimed_queue(&entry.key).is_some_and(|queue| is_listed(prefix, queue))
+    };
+    let claims = list(&claims_prefix(prefix)).filter(|entry| entry.as_ref().map_or(true, lacks));
+    let mut entries = list(prefix).chain(claims).peekable();
+    let mut connection = context.open()?;
+    let mut page = Page::default();
+    let mut bytes = 0;
+    while let Some(entry) = entries.next() {
+        let Entry { key, value, version, ttl, collection: kind, .. } =
+            entry.map_err(|error| stopped(context.client_failure(&error, false), tally))?;
+        bytes += size_of::<Record>() + key.len() + value.len();
+        let item = Item { value, version, ttl_ms: output::millis(ttl), date: None };
+        // A page must be sorted.
+        let is_continued = matches!(entries.peek(), Some(Ok(next)) if next.key > key);
+        page.push(TypedEntry { listed: Listed { key, item }, kind });
+        if bytes >= PAGE_BYTES || !is_continued {
+            match output.write_page(&mut connection, std::mem::take(&mut page), &mut tally) {
+                Ok(()) => bytes = 0,
+                Err(ReadError::Output(error)) => return unwritable(error),
+                Err(error) => return Err(stopped(error.failure(context), tally)),
+            }
+        }
+    }
+    if tally.keys == 0 {
+        warn_of_glob(Database::split(prefix).1);
+    }
+    say(&format!("dumped {} in {:.2} s", tally.text(), (now() - start).as_secs_f64()));
+    Ok(Exit::Done)
+}
+
+/// Writes records as lines.
+struct Output<W: Write> {
+    out: BufWriter<W>,
+    writer: DumpWriter,
+    json: bool,
+}
+
+impl<W: Write> Output<W> {
+    fn new(out: W, json: bool) -> Self {
+        Self { out: BufWriter::with_capacity(PAGE_BYTES, out), writer: DumpWriter::default(), json }
+    }
+
+    fn write_page(&mut self, pages: &mut impl Pages, page: Page, tally: &mut Tally) -> Result<(), ReadError> {
+        let mut line = Vec::new();
+        pages.expand(page, &mut |record, version: Version| {
+            line.clear();
+            if self.json {
+                lines::write_json(&record, version, &mut line);
+            } else {
+                self.writer.write(&record, &mut line);
+            }
+            tally.add(&record);
+            self.out.write_all(&line)
+        })?;
+        Ok(self.out.flush()?)
+    }
+}
+
+fn unwritable(error: io::Error) -> Result<Exit, Failure> {
+    match error.kind() {
+        io::ErrorKind::BrokenPipe => Ok(Exit::Done),
+        _ => Err(output::cannot_write(&error).prefixed("the dump is NOT complete")),
+    }
+}
+
+/// Totals of the output so far.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Tally {
+    /// Completed partitions.
+    parts: usize,
+    keys: u64,
+    /// Bytes of keys and values.
+    bytes: u64,
+}
+
+impl Tally {
+    fn add(&mut self, record: &Record) {
+        self.keys += u64::from(record.is_last());
+        self.bytes += record.bytes() as u64;
+    }
+
+    fn text(&self) -> String {
+        format!("{} keys ({} bytes of keys and values)", self.keys, self.bytes)
+    }
+}
+
+/// Why a dump ended early.
+#[derive(Debug)]
+enum Ended {
+    /// The reader closed the pipe, as `head` does.
+    PipeClosed,
+    /// Writing to standard output failed.
+    Output(io::Error),
+    /// A page of the partition with these slots could not be read.
+    Cluster(SlotRange, Error),
+}
+
+impl From<io::Error> for Ended {
+    fn from(error: io::Error) -> Self {
+        if error.kind() == io::ErrorKind::BrokenPipe { Self::PipeClosed } else { Self::Output(error) }
+    }
+}
+
+/// Writes the pages of all partitions.
+fn write_all(
+    parts: &[SlotRange],
+    pages: &mut impl Pages,
+    json: bool,
+    out: &mut impl Write,
+    tally: &mut Tally,
+    mut progress: impl FnMut(&Tally),
+) -> Result<(), Ended> {
+    let mut output = Output::new(out, json);
+    let mut walk = Walk::new(parts, Order::Sequential);
+    while let Some((slots, page)) = walk.next(pages).map_err(|(slots, error)| Ended::Cluster(slots, error))? {
+        let is_last = !page.more;
+        output.write_page(pages, page, tally).map_err(|error| match error {
+            ReadError::Cluster(error) => Ended::Cluster(slots, error),
+            ReadError::Output(error) => error.into(),
+        })?;
+        tally.parts += usize::from(is_last);
+        progress(tally);
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,139 @@
+//! `import` and `export`: copy keys from or to a running Redis, and verify the copy (docs/operations/import.md).
+
+mod access;
+mod databases;
+mod digest;
+mod direction;
+mod encode;
+mod groups;
+mod keys;
+mod link;
+mod remote;
+mod reply;
+mod report;
+mod sender;
+mod server;
+mod tls;
+mod transfer;
+mod url;
+
+use std::ffi::OsString;
+
+use haystack_client::AdminTarget;
+use haystack_status::{Levels, counter};
+use haystack_wire::database::Database;
+use haystack_wire::level::Feature;
+use haystack_wire::message::client::VALUE_LIMIT;
+use haystack_wire::message::large::LARGE_VALUE_LIMIT;
+
+use super::collections::NEEDS_LEVEL;
+use crate::context::{Context, confirm, say, warn_of_glob};
+use crate::failure::{Exit, Failure};
+use crate::output;
+use access::Access;
+pub use access::Redis;
+pub use direction::Direction;
+use keys::Limits;
+use remote::Remote;
+use transfer::Transfer;
+
+/// The most times that the copy starts over because Redis has restarted.
+const RESTARTS_MAX: u32 = 5;
+
+/// What to import or export.
+pub struct Migration {
+    /// Whether to replace existing keys.
+    pub overwrite: bool,
+    /// Like `overwrite`, and also deletes the keys that only the destination has.
+    pub mirror: bool,
+    /// Whether to empty a database without confirmation.
+    pub yes: bool,
+    /// The cluster's database, if its number differs from Redis's.
+    pub db: Option<Database>,
+    /// Selects the keys.
+    pub prefix: Option<OsString>,
+    /// The other side.
+    pub redis: Redis,
+}
+
+/// Copies and verifies, and prints a report even if it cannot finish.
+///
+/// # Errors
+/// If Redis or the cluster is unsuitable. Nothing was written then.
+pub fn migrate(direction: Direction, asked: &Migration, context: &Context) -> Result<Exit, Failure> {
+    let mut access = Access::new(direction, &asked.redis, context)?;
+    access.database = redis_database(direction, access.database, asked.db)?;
+    let remote = Remote::open(access)?;
+    let limits = check_cluster(direction, &remote, context)?;
+    let mut transfer = Transfer::new(direction, asked, limits, context)?;
+    let danger = match direction {
+        Direction::Import => transfer.prepare_import(&remote)?,
+        Direction::Export => transfer.prepare_export(&remote)?,
+    };
+    danger.filter(|_| !asked.yes).map_or(Ok(()), |danger| confirm(&danger))?;
+    crate::signals::stop_after_cleanup()?;
+    let stop = loop {
+        let result = match direction {
+            Direction::Import => transfer.import(&remote),
+            Direction::Export => transfer.export(&remote),
+        };
+        if !remote.take_restart() || transfer.report.restarts == RESTARTS_MAX {
+            break result.err();
+        }
+        say(&format!("{} has restarted or failed over; starting over", remote.name));
+        transfer.report.start_over();
+    };
+    let report = transfer.finish(stop);
+    say(&report.text(&remote.name));
+    if let Some(prefix) = asked.prefix.as_ref().filter(|_| report.copied + report.kept == 0) {
+        warn_of_glob(prefix.as_encoded_bytes());
+    }
+    if context.json {
+        output::json(&report.to_json(&remote.name))?;
+    }
+    Ok(report.exit())
+}
+
+/// Redis's database if only one is copied, given the one that the URL names and the cluster's.
+fn redis_database(
+    direction: Direction,
+    named: Option<u32>,
+    own: Option<Database>,
+) -> Result<Option<u32>, Failure> {
+    match (named, own) {
+        (None, Some(_)) if direction == Direction::Import => {
+            Err(Failure::usage("--db needs one source database: end the URL with /DB, such as /0"))
+        }
+        (Some(number), None) if Database::new(number).is_none() => Err(Failure::usage(format!(
+            "the cluster has databases 0 to 15: pass --db N to choose one of them for database {number} of Redis"
+        ))),
+        _ => Ok(named.or(own.map(|own| own.number().into()))),
+    }
+}
+
+/// Checks the feature level and that Redis is not this cluster.
+fn check_cluster(direction: Direction, remote: &Remote, context: &Context) -> Result<Limits, Failure> {
+    let mut connection = context.open_for_status()?;
+    let map = connection.map().map_err(|error| context.failure(&error, false))?;
+    if remote.cluster_id == Some(map.cluster.to_string()) {
+        return Err(Failure::usage(format!(
+            "{} is this cluster's own Redis port. Name the Redis server to copy {}",
+            remote.name,
+            direction.toward()
+        )));
+    }
+    let status = connection.status_of(AdminTarget::Any);
+    let status = status.map_err(|error| context.failure(&error, false))?;
+    if !Levels::current(&status).has(Feature::Collections) {
+        return Err(
+            Failure::new(Exit::Refused, NEEDS_LEVEL).prefixed(&format!("cannot {}", direction.verb()))
+        );
+    }
+    let value_limit = counter(&status, "limits.value_bytes").map_or(VALUE_LIMIT, |limit| limit as usize);
+    Ok(Limits {
+        // The cluster may hold values from a time when its limit was higher, and an export reads them back from Redis.
+        value_bytes: direction.pick(value_limit, LARGE_VALUE_LIMIT),
+        allows_dates: Levels::current(&status).has(Feature::Dates),
+        allows_groups: Levels::current(&status).has(Feature::ConsumerGroups),
+    })
+}

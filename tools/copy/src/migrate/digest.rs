@@ -1,0 +1,157 @@
+//! Compares a key in the source and in the destination, without holding its elements.
+
+use bytes::Bytes;
+use haystack_elements::{elements_of, groups_of};
+use haystack_wire::layout::stream::Metadata;
+use haystack_wire::layout::stream::groups::{self, Consumer, Group, Pending};
+use haystack_wire::message::data::Date;
+use haystack_wire::message::rows::{Row, Type};
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+use super::server::Features;
+use crate::lines::Record;
+
+/// A summary of one key. It does not depend on how the elements are divided into records.
+#[derive(Debug, Default)]
+pub(super) struct Digest {
+    /// `None` for a string.
+    kind: Option<Type>,
+    length: u64,
+    /// The sum of the hashes of the elements. The hash of a list's element includes its position.
+    sum: u64,
+    /// The like for a stream's consumer groups. The times of consumers are left out, because Redis cannot set them.
+    groups: u64,
+    /// The like for what older versions of Redis do not report.
+    delivery_times: u64,
+    counters: u64,
+    /// The hash of each group, and its number of entries read. They join `counters` with the stream's last part.
+    entries_read: Vec<(u64, u64)>,
+    /// When the key expires, in milliseconds since the start of the transfer.
+    deadline_ms: Option<u64>,
+    date: Option<Date>,
+}
+
+impl Digest {
+    /// Adds a record whose time to live counts from the start of the transfer.
+    pub(super) fn add(&mut self, record: &Record) {
+        self.deadline_ms = record.ttl_ms;
+        self.date = record.date;
+        let Some(part) = &record.part else { return self.sum = hash_string(&record.value) };
+        let elements = elements_of(part);
+        self.kind = Some(part.kind);
+        self.length += elements.len() as u64;
+        groups_of(part).for_each(|record| self.add_group(record));
+        let chain = |seed, word: &Bytes| xxh3_64_with_seed(word, seed);
+        for (element, position) in elements.iter().zip(part.offset..) {
+            let seed = xxh3_64(&if part.kind == Type::List { position } else { 0 }.to_le_bytes());
+            self.sum = self.sum.wrapping_add(element.words().iter().fold(seed, chain));
+        }
+        if part.kind == Type::Stream && part.is_last {
+            // A stream that has never had an entry stores no metadata, so only the decoded form is comparable.
+            let stream = Metadata::decode(&part.metadata);
+            self.sum = chain(self.sum, &stream.last_id.subkey());
+            // Newer servers cap a group's count at the stream's.
+            let groups =
+                self.entries_read.drain(..).map(|(hash, read)| mix(hash, read.min(stream.entries_added)));
+            self.counters = chain(groups.fold(0, u64::wrapping_add), &stream.encode());
+        }
+    }
+
+    fn add_group(&mut self, record: groups::Record) {
+        let hash_of = |row: Row| xxh3_64_with_seed(&row.value, xxh3_64(&row.subkey));
+        let hash = match record {
+            groups::Record::Group(group @ Group { entries_read, .. }) => {
+                let hash = hash_of(Group { entries_read: None, ..group }.row());
+                self.entries_read.extend(entries_read.map(|read| (hash, read)));
+                hash
+            }
+            groups::Record::Consumer(consumer) => {
+                hash_of(Consumer { seen_ms: 0, active_ms: None, ..consumer }.row())
+            }
+            groups::Record::Pending(pending @ Pending { delivered_ms, .. }) => {
+                let hash = hash_of(Pending { delivered_ms: 0, ..pending }.row());
+                self.delivery_times = self.delivery_times.wrapping_add(mix(hash, delivered_ms));
+                hash
+            }
+        };
+        self.groups = self.groups.wrapping_add(hash);
+    }
+}
+
+fn mix(hash: u64, number: u64) -> u64 {
+    xxh3_64_with_seed(&number.to_le_bytes(), hash)
+}
+
+/// The hash omits the cached count of a HyperLogLog, which a mere `PFCOUNT` changes.
+fn hash_string(value: &[u8]) -> u64 {
+    match value.split_at_checked(16) {
+        Some(([b'H', b'Y', b'L', b'L', encoding @ (0 | 1), 0, 0, 0, ..], registers)) => {
+            xxh3_64_with_seed(registers, u64::from(*encoding) + 1)
+        }
+        _ => xxh3_64(value),
+    }
+}
+
+/// How a key differs at the time `now_ms`, if it does. Deadlines count as equal within `tolerance_ms`.
+pub(super) fn difference(
+    source: Option<&Digest>,
+    copy: Option<&Digest>,
+    now_ms: u64,
+    tolerance_ms: u64,
+    features: Features,
+) -> Option<&'static str> {
+    let is_expiring = |key: &Digest| key.deadline_ms.is_some_and(|at| at <= now_ms + tolerance_ms);
+    let deadline = |key: &Digest| key.deadline_ms.unwrap_or(u64::MAX);
+    match (source, copy) {
+        (None, None) => None,
+        (Some(key), None) => (!is_expiring(key)).then_some("only in the source"),
+        (None, Some(key)) => (!is_expiring(key)).then_some("deleted from the source"),
+        (Some(a), Some(b)) if a.kind != b.kind => Some("another type"),
+        (Some(a), Some(b)) if (a.length, a.sum) != (b.length, b.sum) => Some("other contents"),
+        (Some(a), Some(b)) if a.groups != b.groups => Some("other consumer groups"),
+        (Some(a), Some(b)) if features.has_delivery_times && a.delivery_times != b.delivery_times => {
+            Some("other delivery times; check that the clocks agree")
+        }
+        (Some(a), Some(b)) if features.has_stream_counters && a.counters != b.counters => {
+            Some("other stream counters")
+        }
+        // Clocks that disagree give one date two times to live.
+        (Some(a), Some(b)) if a.date.is_some() && a.date == b.date => None,
+        (Some(a), Some(b)) => (deadline(a).abs_diff(deadline(b)) > tolerance_ms).then_some("another expiry"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn digest(kind: &str, elements: &str, ttl_ms: Option<u64>) -> Digest {
+        let line = format!(r#"{{"key":"k","type":"{kind}","elements":[{elements}]}}"#);
+        let mut digest = Digest::default();
+        digest.add(&Record { ttl_ms, ..crate::lines::parse_json(line.as_bytes()).unwrap() });
+        digest
+    }
+
+    #[test]
+    fn every_change_of_the_contents_counts_but_the_order_of_a_set_does_not() {
+        for (kind, a, b, differs) in [
+            ("set", r#""a","b""#, r#""b","a""#, false),
+            ("list", r#""a","b""#, r#""b","a""#, true),
+            ("hash", r#"["a","1"],["b","2"]"#, r#"["b","2"],["a","1"]"#, false),
+            ("hash", r#"["a","1"],["b","2"]"#, r#"["a","2"],["b","1"]"#, true),
+            ("zset", r#"["a",0.3]"#, r#"["a",0.30000000000000004]"#, true),
+            ("stream", r#"["1-1",["ab",""]]"#, r#"["1-1",["a","b"]]"#, true),
+        ] {
+            let [a, b] = [a, b].map(|elements| digest(kind, elements, None));
+            assert_eq!(difference(Some(&a), Some(&b), 0, 0, Features::ALL).is_some(), differs, "{kind}");
+        }
+    }
+
+    #[test]
+    fn a_key_that_expires_between_the_two_reads_is_no_difference() {
+        let [soon, late, never] = [Some(105), Some(200), None].map(|ttl| digest("set", r#""a""#, ttl));
+        assert_eq!(difference(None, Some(&soon), 100, 10, Features::ALL), None);
+        assert_eq!(difference(None, Some(&late), 100, 10, Features::ALL), Some("deleted from the source"));
+        assert_eq!(difference(Some(&late), Some(&never), 100, 10, Features::ALL), Some("another expiry"));
+    }
+}

@@ -1,0 +1,259 @@
+//! What the passes of an import and of an export share.
+
+mod export;
+mod import;
+mod mirror;
+mod verify;
+
+use std::collections::HashMap;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use haystack_client::{BlockingClient, Connection, Entry, ListOptions};
+use haystack_wire::database::Database;
+
+use super::Migration;
+use super::digest::{Digest, difference};
+use super::direction::Direction;
+use super::keys::{Batch, Limits, Reader};
+use super::remote::Shard;
+use super::report::{Cause, Report};
+use super::server::{Presence, Server};
+use crate::clock::{now, unix_ms};
+use crate::collections::reader::{self, ReadError, Visit};
+use crate::collections::spool::Spool;
+use crate::context::Context;
+use crate::failure::{Exit, Failure};
+use crate::lines::Record;
+use crate::meter::Meter;
+use crate::signals::has_stop_signal;
+use crate::writer::{Mode, Writer};
+
+/// The number of the cluster's keys that are looked up in Redis at once.
+const LOOKUP_KEYS: usize = 2048;
+/// A copied key expires later than its original by the time that its write took, which can include a change of leader.
+const EXPIRY_TOLERANCE_MS: u64 = 5000;
+
+pub(super) struct Transfer<'a> {
+    context: &'a Context,
+    direction: Direction,
+    mode: Mode,
+    /// The cluster's database, if it has another number than Redis's.
+    database: Option<Database>,
+    prefix: &'a [u8],
+    connection: Connection,
+    /// Lists and deletes the cluster's keys.
+    client: BlockingClient,
+    writer: Writer,
+    limits: Limits,
+    start: Instant,
+    meter: Meter,
+    /// The bytes that were read, which show progress within a large collection.
+    read_bytes: u64,
+    pub(super) report: Report,
+}
+
+impl<'a> Transfer<'a> {
+    pub(super) fn new(
+        direction: Direction,
+        asked: &'a Migration,
+        limits: Limits,
+        context: &'a Context,
+    ) -> Result<Self, Failure> {
+        let mode = if asked.overwrite || asked.mirror { Mode::Overwrite } else { Mode::Keep };
+        Ok(Self {
+            context,
+            direction,
+            mode,
+            database: asked.db,
+            prefix: asked.prefix.as_deref().unwrap_or_default().as_encoded_bytes(),
+            connection: context.open()?,
+            client: context.client()?,
+            writer: Writer::new(mode),
+            limits,
+            start: now(),
+            meter: Meter::new(),
+            read_bytes: 0,
+            report: Report::new(direction, asked.mirror),
+        })
+    }
+
+    pub(super) fn finish(mut self, stop: Option<Failure>) -> Report {
+        self.writer.discard_drafts(&mut self.connection);
+        self.report.elapsed = self.elapsed();
+        self.report.stop = stop;
+        self.report
+    }
+
+    /// Reports the copied keys that the source has deleted since, which the verification would take for extra keys.
+    fn find_deleted(&mut self, shard: &Shard<'_>, database: Database, names: Spool) -> Result<(), Failure> {
+        let mut server = shard.connect()?;
+        let context = self.context;
+        let failed = |error| context.failure(&error, false);
+        for batch in names.batches().map_err(failed)? {
+            let names = Vec::from_iter(batch.map_err(failed)?.into_iter().map(|record| record.key));
+            let missing = match self.direction {
+                Direction::Import => {
+                    let found = server.look_up(names)?.into_iter();
+                    found.filter(|(_, presence)| *presence != Presence::Present).map(|it| it.0).collect()
+                }
+                Direction::Export => self.lacking(database, &names)?,
+            };
+            self.compare(&mut server, database, missing, Cause::Changed)?;
+        }
+        Ok(())
+    }
+
+    fn elapsed(&self) -> Duration {
+        now() - self.start
+    }
+
+    const fn reader(&self, database: Database) -> Reader {
+        Reader { database, limits: self.limits, origin: self.start }
+    }
+
+    /// Pairs Redis's databases with the cluster's, where there is one.
+    fn paired<'s>(&self, shards: &'s [Shard<'s>]) -> Vec<(&'s Shard<'s>, Database)> {
+        shards
+            .iter()
+            .filter_map(|shard| Some((shard, self.database.or(Database::new(shard.number))?)))
+            .collect()
+    }
+
+    /// Whether Redis has a selected key in a database that exists. Some servers do not count their keys.
+    fn has_keys(&self, shard: &Shard<'_>) -> Result<bool, Failure> {
+        let mut has_keys = shard.keys > 0 && self.prefix.is_empty();
+        if !has_keys {
+            shard.connect()?.scan(|_, names| {
+                has_keys |= names.iter().any(|name| name.starts_with(self.prefix));
+                Ok(())
+            })?;
+        }
+        Ok(has_keys)
+    }
+
+    fn remember(&self, spool: &mut Spool, names: impl IntoIterator<Item = Bytes>) -> Result<(), Failure> {
+        let names = names.into_iter().map(|name| Record::string(name, Bytes::new()));
+        spool.push(names).map_err(|error| self.context.failure(&error, false))
+    }
+
+    /// Passes the cluster's keys that belong to `shard` to `visit`, in batches. Internal keys are left out.
+    fn list_cluster(
+        &mut self,
+        shard: &Shard<'_>,
+        database: Database,
+        mut visit: impl FnMut(&mut Self, Vec<Entry>) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        let mut list =
+            self.client.list_with(ListOptions::prefix([database.prefix(), self.prefix].concat()).keys_only());
+        loop {
+            self.progress(&[])?;
+            let entries: Result<Vec<_>, _> = list.by_ref().take(LOOKUP_KEYS).collect();
+            let mut entries = entries.map_err(|error| self.context.client_failure(&error, false))?;
+            if entries.is_empty() {
+                return Ok(());
+            }
+            entries
+                .retain(|it| Database::showing(&it.key) == Some(database) && shard.owns(&name_of(&it.key)));
+            visit(self, entries)?;
+        }
+    }
+
+    /// Those of `names` that the cluster does not have.
+    fn lacking(&mut self, database: Database, names: &[Bytes]) -> Result<Vec<Bytes>, Failure> {
+        let redis = self.reader(database);
+        let (valid, mut lacking): (Vec<_>, Vec<_>) =
+            names.iter().cloned().partition(|it| redis.check_name(it).is_ok());
+        let keys = Vec::from_iter(valid.iter().map(|name| database.key(name)));
+        let absent = reader::absent(&mut self.connection, &keys)
+            .map_err(|error| self.context.failure(&error, false))?;
+        lacking.extend(absent.iter().map(name_of));
+        Ok(lacking)
+    }
+
+    /// Reads keys from both sides, reports those that differ with `cause`, and returns the number of equal ones.
+    fn compare(
+        &mut self,
+        server: &mut Server,
+        database: Database,
+        mut names: Vec<Bytes>,
+        cause: Cause,
+    ) -> Result<u64, Failure> {
+        let redis = self.reader(database);
+        let mut equal = 0;
+        let [mut theirs, mut ours]: [HashMap<Bytes, Digest>; 2] = Default::default();
+        names.retain(|name| !self.report.has_failed(database, name));
+        let begun_ms = redis.elapsed_ms();
+        redis.read(server, &names, |Batch { records, problems }| {
+            for (key, problem) in problems {
+                // What the cluster cannot hold cannot equal a key that it has.
+                let is_foreign = self.direction == Direction::Export && problem.is_about_contents();
+                self.report.add(
+                    database,
+                    &key,
+                    if is_foreign { cause.with("other contents") } else { problem },
+                );
+            }
+            records.iter().for_each(|record| theirs.entry(record.key.clone()).or_default().add(record));
+            self.progress(&records)
+        })?;
+        names.retain(|name| !self.report.has_failed(database, name));
+        let keys: Vec<Bytes> = names.iter().map(|name| database.key(name)).collect();
+        let read = read_timed(&redis, &mut self.connection, &keys, &mut |record, _| {
+            ours.entry(record.key.to_vec().into()).or_default().add(&record);
+            Ok(())
+        });
+        read.map_err(|error| error.failure(self.context))?;
+        let now_ms = redis.elapsed_ms();
+        let features = server.features();
+        let [originals, copies] = self.direction.pick([&theirs, &ours], [&ours, &theirs]);
+        for key in &keys {
+            match difference(
+                originals.get(key),
+                copies.get(key),
+                now_ms,
+                EXPIRY_TOLERANCE_MS + now_ms - begun_ms,
+                features,
+            ) {
+                Some(detail) => self.report.add(database, key, cause.with(detail)),
+                None => equal += u64::from(originals.contains_key(key) && copies.contains_key(key)),
+            }
+        }
+        Ok(equal)
+    }
+
+    /// Shows the progress after `records` were read. Fails once a signal has arrived.
+    fn progress(&mut self, records: &[Record]) -> Result<(), Failure> {
+        self.read_bytes += records.iter().map(Record::bytes).sum::<usize>() as u64;
+        let Report { total, copied, kept, verified, .. } = self.report;
+        self.meter.show(|| {
+            let read = crate::units::about(self.read_bytes);
+            format!(
+                "of about {total} keys, copied {copied}, kept {kept} and verified {verified}; read {read}"
+            )
+        });
+        if has_stop_signal() { Err(Failure::new(Exit::No, "interrupted")) } else { Ok(()) }
+    }
+}
+
+/// Reads keys of the cluster with their dates, and with times to live that count from the same origin as `redis`'s.
+fn read_timed(
+    redis: &Reader,
+    connection: &mut Connection,
+    keys: &[Bytes],
+    visit: Visit<'_>,
+) -> Result<(), ReadError> {
+    let dates = reader::dates(connection, if redis.limits.allows_dates { keys } else { &[] })?;
+    reader::read(connection, keys, &mut |record, version| {
+        let date = record.ttl_ms.and_then(|_| dates.get(&record.key).copied());
+        // The cluster may keep a key beyond its date, but Redis will not.
+        let left_ms = date.map_or(u64::MAX, |date| date.get().saturating_sub(unix_ms()));
+        let ttl_ms = record.ttl_ms.map(|ms| ms.min(left_ms) + redis.elapsed_ms());
+        visit(Record { ttl_ms, date, ..record }, version)
+    })
+}
+
+/// A stored key without its database's prefix.
+fn name_of(key: &Bytes) -> Bytes {
+    key.slice_ref(Database::split(key).1)
+}

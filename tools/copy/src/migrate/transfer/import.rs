@@ -1,0 +1,133 @@
+//! The passes of an import.
+
+use bytes::Bytes;
+use haystack_wire::database::Database;
+use haystack_wire::message::data::TTL_MAX_MS;
+
+use super::super::keys::{Batch, Reader};
+use super::super::remote::{Remote, Shard};
+use super::super::report::Cause;
+use super::{Transfer, name_of};
+use crate::collections::spool::Spool;
+use crate::context::say;
+use crate::failure::{Exit, Failure};
+use crate::lines::Record;
+use crate::output::count;
+use crate::writer::Outcome;
+
+impl Transfer<'_> {
+    /// Returns a warning if `--mirror` would delete everything.
+    pub(in super::super) fn prepare_import(&mut self, remote: &Remote) -> Result<Option<String>, Failure> {
+        self.report.libraries = remote.libraries;
+        self.report.scripts = remote.scripts;
+        if !self.report.is_mirror {
+            return Ok(None);
+        }
+        let shards = remote.shards(true)?;
+        self.report.total = shards.iter().map(|shard| shard.keys).sum();
+        for (shard, _) in self.paired(&shards) {
+            if shard.exists && self.has_keys(shard)? {
+                return Ok(None);
+            }
+        }
+        Ok(Some(format!(
+            "{} has no keys in the selected databases, so --mirror would delete ALL of the cluster's selected keys. \
+             Check the URL's host, port and database",
+            remote.name
+        )))
+    }
+
+    pub(in super::super) fn import(&mut self, remote: &Remote) -> Result<(), Failure> {
+        let shards = remote.shards(self.report.is_mirror)?;
+        let total = shards.iter().map(|shard| shard.keys).sum();
+        if self.report.restarts > 0 && total < self.report.total {
+            // What remains must not replace or delete the keys that the cluster has.
+            let before = self.report.total;
+            let message = format!(
+                "the source had {before} keys before its restart, but now has {total}. Check that it has lost no data"
+            );
+            return Err(Failure::new(Exit::No, message));
+        }
+        self.report.total = total;
+        say(&match total {
+            0 => format!("importing from {}, which reports no keys", remote.name),
+            keys => format!("importing about {} from {}", count(keys, "key"), remote.name),
+        });
+        let mut copies = Vec::new();
+        for (shard, database) in self.paired(&shards).into_iter().filter(|(shard, _)| shard.exists) {
+            copies.push((shard, database, self.copy(shard, database)?));
+        }
+        // This precedes the verification, so that an element which is just being redelivered is seen by one of the two.
+        if self.report.is_mirror {
+            self.find_claims(&Vec::from_iter(copies.iter().map(|(_, database, _)| *database)))?;
+        }
+        // The verification finds the databases anew, instead of relying on the copy's list.
+        let current = remote.shards(self.report.is_mirror)?;
+        let mut extras = Vec::new();
+        copies
+            .into_iter()
+            .try_for_each(|(shard, database, names)| self.find_deleted(shard, database, names))?;
+        for shard in &current {
+            match self.database.or(Database::new(shard.number)) {
+                Some(database) if shard.exists => {
+                    extras.push((shard, database, self.verify(shard, database)?))
+                }
+                Some(database) => self.count_foreign(shard, database)?,
+                None if shard.keys > 0 && self.has_keys(shard)? => {
+                    self.report.add_database(shard.number, shard.keys, Cause::Database.into())
+                }
+                None => {}
+            }
+        }
+        extras.into_iter().try_for_each(|(shard, database, names)| self.settle_extra(shard, database, names))
+    }
+
+    /// Copies all keys, and returns their names for [`Self::find_deleted`].
+    fn copy(&mut self, shard: &Shard<'_>, database: Database) -> Result<Spool, Failure> {
+        let reader = self.reader(database);
+        let mut spool = Spool::new();
+        shard.connect()?.scan(|server, mut names| {
+            names.retain(|name| name.starts_with(self.prefix));
+            let mut kept = Vec::new();
+            reader.read(server, &names, |batch| self.write(&reader, batch, &mut kept))?;
+            // A draft remains if its key vanished, or has an element that is too large.
+            self.writer.discard_drafts(&mut self.connection);
+            self.compare(server, database, kept, Cause::Conflict)?;
+            self.remember(&mut spool, names)
+        })?;
+        Ok(spool)
+    }
+
+    /// Writes a batch, and adds the names of the keys that existed already to `kept`.
+    fn write(
+        &mut self,
+        reader: &Reader,
+        Batch { records, mut problems }: Batch,
+        kept: &mut Vec<Bytes>,
+    ) -> Result<(), Failure> {
+        self.progress(&records)?;
+        let remaining =
+            |record: &Record| Some(record.ttl_ms?.saturating_sub(reader.elapsed_ms()).clamp(1, TTL_MAX_MS));
+        let outcomes = self.writer.write(&mut self.connection, &records, &remaining);
+        let mut stop = None;
+        for (Record { key, .. }, outcome) in records.into_iter().zip(outcomes) {
+            match outcome {
+                Outcome::Written { existed } => {
+                    self.report.copied += 1;
+                    self.report.overwritten += u64::from(existed);
+                }
+                Outcome::Kept => {
+                    self.report.kept += 1;
+                    kept.push(name_of(&key));
+                }
+                Outcome::Drafted | Outcome::Skipped | Outcome::NotSent => {}
+                Outcome::Invalid(reason) => problems.push((key, Cause::Changed.with(reason))),
+                Outcome::Oversized(error) => problems.push((key, Cause::TooLarge.with(error.to_string()))),
+                Outcome::Failed(error) => stop = stop.or(Some(error)),
+                Outcome::Unknown(error) => stop = Some(error),
+            }
+        }
+        problems.into_iter().for_each(|(key, problem)| self.report.add(reader.database, &key, problem));
+        stop.map_or(Ok(()), |error| Err(self.context.failure(&error, true)))
+    }
+}

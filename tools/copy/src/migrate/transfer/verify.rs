@@ -1,0 +1,203 @@
+//! Verifies the import of one database.
+//!
+//! The copy relies on the source's `SCAN`. The verification starts from the cluster's own listing instead, and then
+//! requires the keys that it found to add up to the source's counts.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bytes::Bytes;
+use haystack_client::Entry;
+use haystack_wire::database::Database;
+
+use super::super::remote::Shard;
+use super::super::report::Cause;
+use super::super::server::{Presence, Server};
+use super::{EXPIRY_TOLERANCE_MS, Transfer, name_of};
+use crate::collections::spool::Spool;
+use crate::context::say;
+use crate::failure::Failure;
+use crate::output::count;
+
+/// The number of random keys that test a listing which the source's counts cannot confirm.
+const SAMPLE_KEYS: usize = 1024;
+/// The most names to remember that the source lists but does not have.
+const VANISHED_MAX: usize = 1024;
+
+/// What the two listings found of a source's database.
+#[derive(Default)]
+struct Census {
+    /// Keys that the source has, and that were compared, reported or outside the prefix.
+    found: u64,
+    /// Keys on both sides that never expire.
+    permanent: u64,
+    /// The latest expiry of a key on both sides, since the start of the import.
+    last_expiry: Duration,
+    /// Names that `SCAN` returned, with repetitions.
+    listed: u64,
+    /// Names that `SCAN` returned, and neither side has.
+    vanished: BTreeSet<Bytes>,
+}
+
+impl Transfer<'_> {
+    /// Compares both sides, and returns the names that only the cluster has.
+    pub(super) fn verify(&mut self, shard: &Shard<'_>, database: Database) -> Result<Spool, Failure> {
+        let mut server = shard.connect()?;
+        let mut census = Census::default();
+        let mut extra = Spool::new();
+        self.list_cluster(shard, database, |this, entries| {
+            let names = this.check_copies(&mut server, database, &entries, &mut census)?;
+            this.remember(&mut extra, names)
+        })?;
+        server.scan(|server, mut names| {
+            census.listed += names.len() as u64;
+            census.found += names.extract_if(.., |name| !name.starts_with(self.prefix)).count() as u64;
+            self.check_originals(server, database, &names, &mut census)
+        })?;
+        self.check_listing(&mut server, shard, database, census)?;
+        Ok(extra)
+    }
+
+    /// Reports the cluster's keys in a database that the source does not have at all.
+    pub(super) fn count_foreign(&mut self, shard: &Shard<'_>, database: Database) -> Result<(), Failure> {
+        self.list_cluster(shard, database, |this, entries| {
+            entries
+                .iter()
+                .for_each(|entry| this.report.add_extra(database.number().into(), &name_of(&entry.key)));
+            Ok(())
+        })
+    }
+
+    /// Compares keys of the cluster with the source's, and returns the names that the source lacks.
+    fn check_copies(
+        &mut self,
+        server: &mut Server,
+        database: Database,
+        entries: &[Entry],
+        census: &mut Census,
+    ) -> Result<Vec<Bytes>, Failure> {
+        let mut shared = Vec::new();
+        let mut extra = Vec::new();
+        let elapsed = self.elapsed();
+        let names = entries.iter().map(|entry| name_of(&entry.key)).collect();
+        for (Entry { key, ttl, .. }, (name, presence)) in entries.iter().zip(server.look_up(names)?) {
+            let is_expiring = ttl.is_some_and(|ttl| ttl <= Duration::from_millis(EXPIRY_TOLERANCE_MS));
+            match presence {
+                Presence::Present => {
+                    census.found += 1;
+                    census.permanent += u64::from(ttl.is_none() && !self.report.has_failed(database, &name));
+                    census.last_expiry =
+                        census.last_expiry.max(ttl.map_or(Duration::MAX, |ttl| elapsed + ttl));
+                    shared.push(name);
+                }
+                Presence::Unknown if self.report.is_mirror => {
+                    self.report.add(database, key, Cause::Unreadable.into())
+                }
+                _ if self.report.has_failed(database, &name) => {}
+                // A copy outlives its original by a moment.
+                _ if is_expiring && !self.report.is_mirror => {}
+                _ => extra.push(name),
+            }
+        }
+        self.report.verified += self.compare(server, database, shared, Cause::Changed)?;
+        Ok(extra)
+    }
+
+    /// Reports those of the source's `names` that the cluster lacks.
+    fn check_originals(
+        &mut self,
+        server: &mut Server,
+        database: Database,
+        names: &[Bytes],
+        census: &mut Census,
+    ) -> Result<(), Failure> {
+        let mut uncopied = Vec::new();
+        for (name, presence) in server.look_up(self.lacking(database, names)?)? {
+            if presence != Presence::Absent {
+                uncopied.push(name);
+            } else if census.vanished.len() < VANISHED_MAX {
+                census.vanished.insert(name);
+            }
+        }
+        census.found += uncopied.len() as u64;
+        self.compare(server, database, uncopied, Cause::Changed).map(drop)
+    }
+
+    /// Reports the database if there is evidence of keys that `SCAN` did not return.
+    fn check_listing(
+        &mut self,
+        server: &mut Server,
+        shard: &Shard<'_>,
+        database: Database,
+        census: Census,
+    ) -> Result<(), Failure> {
+        // The size is read last, so keys that expire during the verification cannot make it too large.
+        let size = shard.size(server)?;
+        let expected = size.keys.max(census.permanent);
+        let found = census.found.min(census.listed);
+        let unlisted = expected.saturating_sub(found);
+        if unlisted == 0 {
+            return if size.keys == 0 {
+                self.check_uncounted(server, shard, database, &census)
+            } else {
+                Ok(())
+            };
+        }
+        // A replica or a paused primary counts expired keys, but does not list them.
+        let may_be_expired = unlisted <= size.expiring
+            && census.permanent <= census.listed
+            && (census.permanent + size.expiring + self.report.failed_keys() >= size.keys
+                || !self.prefix.is_empty());
+        // `RANDOMKEY` looks for a key that has not expired, and a paused primary without one may never answer.
+        let can_sample = census.last_expiry > self.elapsed() + self.context.timeout;
+        if may_be_expired && can_sample && self.sample(server, database)? == Some(0) {
+            say(&format!(
+                "warning: database {} of the source counts {} that neither SCAN nor RANDOMKEY returns; taken as expired",
+                shard.number,
+                count(unlisted, "key")
+            ));
+        } else {
+            let detail = format!("it has at least {expected}, but {found} were found");
+            self.report.add_database(shard.number, unlisted, Cause::Unlisted.with(detail));
+        }
+        Ok(())
+    }
+
+    /// Tests the listing of a database that is empty, or whose server does not count keys.
+    fn check_uncounted(
+        &mut self,
+        server: &mut Server,
+        shard: &Shard<'_>,
+        database: Database,
+        census: &Census,
+    ) -> Result<(), Failure> {
+        if let Some(keys @ 1..) = self.sample(server, database)? {
+            self.report.add_database(shard.number, keys, Cause::Unlisted.with("found by RANDOMKEY"));
+        }
+        if census.vanished.is_empty() {
+            return Ok(());
+        }
+        // A key that had merely expired is not listed again.
+        server.scan(|_, names| {
+            for name in names.iter().filter(|name| census.vanished.contains(*name)) {
+                self.report.add(
+                    database,
+                    &database.key(name),
+                    Cause::Unreadable.with("listed, but not found"),
+                );
+            }
+            self.progress(&[])
+        })
+    }
+
+    /// Counts the keys of a random sample that were neither copied nor reported. `None` if the source gives no sample.
+    fn sample(&mut self, server: &mut Server, database: Database) -> Result<Option<u64>, Failure> {
+        if server.random_names(1)?.is_empty() {
+            return Ok(None);
+        }
+        let mut names = server.random_names(SAMPLE_KEYS)?;
+        names.retain(|name| name.starts_with(self.prefix) && !self.report.has_failed(database, name));
+        let lacking = server.look_up(self.lacking(database, &names)?)?;
+        Ok(Some(lacking.iter().filter(|(_, presence)| *presence != Presence::Absent).count() as u64))
+    }
+}

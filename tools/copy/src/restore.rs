@@ -1,0 +1,14 @@
+//! Writes a backup's records: [`write_all`] to a cluster that is reserved for it, [`restore_prefix`] to one that serves.
+
+mod clocks;
+mod feed;
+mod merge;
+mod prefix;
+mod queues;
+mod selection;
+
+pub use crate::load::engine::FLIGHTS;
+pub use clocks::Clocks;
+pub use feed::write_all;
+pub use prefix::{restore_prefix, with_wait_advice};
+pub use selection::{Expiries, Selection};

@@ -1,0 +1,122 @@
+//! Writes a backup's records with the engine of `load`.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{SyncSender, sync_channel};
+use std::thread;
+use std::time::Duration;
+
+use haystack_client::{Connection, Error, Refusal};
+
+use super::super::load::{Batch, ConnectionPipe, Content, Engine, Line, Report, Watcher};
+use super::selection::{Chunks, Expiries, Selection};
+use crate::archive::{Summary, Totals};
+use crate::backup::source::Source;
+use crate::context::Context;
+use crate::failure::{Exit, Failure};
+use crate::meter::Meter;
+use crate::writer::claims::Claims;
+use crate::writer::{Mode, Writer};
+
+/// Records that are handed to the engine at a time.
+const BATCH_RECORDS: usize = 256;
+/// A batch is sent once its records take this many bytes.
+const BATCH_BYTES: usize = 256 << 10;
+/// The maximum number of batches queued for the load engine.
+const BATCHES: usize = 16;
+
+/// Writes a verified backup's records to the cluster. The totals exclude records that were skipped as expired.
+pub fn write_all(
+    connection: &mut Connection,
+    source: &Source,
+    summary: &Summary,
+    selection: &Selection<'_>,
+    resumed: bool,
+    interrupted: &AtomicBool,
+    context: &Context,
+) -> Result<(Totals, Expiries), Failure> {
+    let chunks = Chunks::new(source, summary, selection)?;
+    // Only the cluster of the backup can have a gateway that owns its claims.
+    let is_origin =
+        connection.map().map_err(|error| context.failure(&error, false))?.cluster == summary.header.cluster;
+    let (sender, receiver) = sync_channel(BATCHES);
+    let mut progress = Progress { meter: Meter::new(), total: summary.totals.records };
+    let (report, read) = thread::scope(|scope| {
+        let reader = scope.spawn(move || read(chunks, selection, resumed, interrupted, &sender));
+        let mut pipe = ConnectionPipe::new(connection, Writer::for_backup(Mode::InPlace));
+        pipe.claims = is_origin.then(Claims::default);
+        let report = Engine::new(&mut pipe, receiver, &mut progress).run();
+        (report, reader.join().expect("the reader does not panic"))
+    });
+    if let Some(stop) = report.stop {
+        return Err(match stop.error {
+            Error::Refused(Refusal::Forbidden) => Failure::new(
+                Exit::Refused,
+                "permission denied: the key file lacks the right to write, or another restore has taken over",
+            ),
+            error => context.failure(&error, true),
+        });
+    }
+    report.bad.into_iter().next().map_or(read, |(_, problem)| Err(Failure::new(Exit::Refused, problem)))
+}
+
+/// Sends the records until the end of the backup, or until the engine stops.
+fn read(
+    mut chunks: Chunks<'_>,
+    selection: &Selection<'_>,
+    resumed: bool,
+    interrupted: &AtomicBool,
+    sender: &SyncSender<Batch>,
+) -> Result<(Totals, Expiries), Failure> {
+    let mut written = Totals::default();
+    let mut expiries = Expiries::default();
+    while let Some(chunk) = chunks.next()? {
+        let mut records = chunk.into_iter();
+        while records.len() > 0 {
+            if interrupted.load(Ordering::Relaxed) {
+                return Err(Failure::new(Exit::No, "interrupted"));
+            }
+            let mut batch = Vec::new();
+            let mut bytes = 0;
+            while batch.len() < BATCH_RECORDS
+                && bytes < BATCH_BYTES
+                && let Some(mut record) = records.next()
+            {
+                let has_expired = selection.has_expired(&record);
+                expiries.expired += u64::from(has_expired && record.is_last());
+                if !(has_expired && selection.drops_expired) {
+                    written.add(&record);
+                    expiries.expiring += u64::from(record.ttl_ms.is_some() && record.is_last());
+                } else if resumed && record.is_last() {
+                    // An earlier run of the restore may have written this expired key. An empty value that expires at
+                    // once removes it.
+                    record.value.clear();
+                    record.part = None;
+                } else {
+                    continue;
+                }
+                record.ttl_ms = selection.ttl_ms(&record);
+                bytes += record.memory();
+                batch.push(Line { number: 0, span: 0, content: Content::Record(record) });
+            }
+            if sender.send(Ok(batch)).is_err() {
+                return Ok((written, expiries));
+            }
+        }
+    }
+    Ok((written, expiries))
+}
+
+struct Progress {
+    meter: Meter,
+    total: u64,
+}
+
+impl Watcher for Progress {
+    /// Does nothing, because the first refused record is reported at the end.
+    fn bad(&mut self, _: u64, _: &str) {}
+
+    fn progress(&mut self, report: &Report, _: Duration) {
+        self.meter
+            .show(|| format!("restored {} of {} keys", report.lines - report.continuations, self.total));
+    }
+}

@@ -1,0 +1,66 @@
+//! Decides whose claims a restore without `--overwrite` brings back (daemon/resp/src/commands/claims.rs).
+
+use std::collections::HashSet;
+
+use bytes::Bytes;
+use haystack_client::core::data::Request;
+use haystack_client::{Connection, Error};
+use haystack_wire::internal::claimed_queue;
+use haystack_wire::message::data::{Action, Expiry, Transaction};
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::collections::{ask, reader};
+use crate::writer::draft::temporary_key;
+
+/// How long an interrupted restore can be resumed with its claims.
+const MARKER_TTL_MS: u64 = 7 * 24 * 3600 * 1000;
+
+/// The queues that have claims in the backup.
+#[derive(Default)]
+pub(super) struct Queues {
+    absent: HashSet<Bytes>,
+    kept: HashSet<Bytes>,
+    markers: Vec<Bytes>,
+}
+
+impl Queues {
+    /// Marks the absent queues before they are written, so that a later run can tell them from live queues.
+    pub(super) fn mark(connection: &mut Connection, backup: &[u8], queues: &[Bytes]) -> Result<Self, Error> {
+        let marker = |queue: &Bytes| temporary_key(queue, xxh3_64(&[backup, &queue[..]].concat()));
+        let markers = Vec::from_iter(queues.iter().map(marker));
+        let unmarked: HashSet<_> = reader::absent(connection, &markers)?.into_iter().collect();
+        let mut this =
+            Self { absent: reader::absent(connection, queues)?.into_iter().collect(), ..Self::default() };
+        for (queue, marker) in queues.iter().zip(markers) {
+            if this.absent.contains(queue) {
+                let put = Action::Put { value: Bytes::new(), expiry: Expiry::After(MARKER_TTL_MS) };
+                ask(connection, Request::Transaction(Transaction::single(marker.clone(), put)))?;
+            } else if unmarked.contains(&marker) {
+                this.kept.insert(queue.clone());
+                continue;
+            }
+            this.markers.push(marker);
+        }
+        Ok(this)
+    }
+
+    /// Notes a key that was kept. Another client may have created it after the check.
+    pub(super) fn note_kept(&mut self, key: &Bytes) {
+        self.kept.extend(self.absent.take(key));
+    }
+
+    /// Notes a key that was written. Workers may have emptied it after the check.
+    pub(super) fn note_written(&mut self, key: &Bytes) {
+        self.kept.remove(key);
+    }
+
+    /// Whether a key holds claims on a queue that was kept.
+    pub(super) fn skips(&self, key: &[u8]) -> bool {
+        claimed_queue(key).is_some_and(|queue| self.kept.contains(queue))
+    }
+
+    /// Deletes the markers. All claims must have been written.
+    pub(super) fn unmark(self, connection: &mut Connection) -> Result<(), Error> {
+        crate::writer::claims::delete(connection, self.markers.into_iter())
+    }
+}

@@ -1,0 +1,177 @@
+//! Which records of a backup are restored, and with what time to live.
+
+use std::fs::File;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use haystack_wire::database::Database;
+use haystack_wire::internal::{claimed_queue, is_listed};
+use serde_json::Value;
+
+use super::clocks::SKEW_MAX_MS;
+use crate::archive::{Header, Item, Reader, Summary};
+use crate::backup::source::{Source, unusable};
+use crate::clock::{now, unix_ms};
+use crate::context::say;
+use crate::failure::{Exit, Failure};
+use crate::lines::Record;
+use crate::output::{count, will_expire};
+use crate::units::about_time;
+
+/// Records are sorted by key in chunks of this size, which interleaves the pages of about 64 partitions so that they
+/// are written in parallel. In file order, a whole page would go to one partition while the others are idle.
+const CHUNK_BYTES: usize = 24 << 20;
+
+/// The records to restore.
+pub struct Selection<'a> {
+    pub(super) prefix: &'a [u8],
+    /// The stored form of the prefix, or `None` to select all keys of all databases.
+    scope: Option<Bytes>,
+    pub(super) drops_expired: bool,
+    /// The backup's age at `start`. It is counted from the backup's beginning, so no key outlives its original deadline.
+    age: Duration,
+    start: Instant,
+}
+
+/// Counts of the records that have a time to live.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Expiries {
+    /// Records that were written with a time to live.
+    pub(super) expiring: u64,
+    /// Records past their original expiry time, whether they were dropped or restored.
+    pub(super) expired: u64,
+}
+
+impl<'a> Selection<'a> {
+    /// An empty `prefix` without a `db` selects all databases. Dropping expired keys fails for a backup from the future.
+    pub fn new(
+        prefix: &'a [u8],
+        db: Option<Database>,
+        drops_expired: bool,
+        header: &Header,
+    ) -> Result<Self, Failure> {
+        let time = unix_ms();
+        let ahead = header.created_ms.saturating_sub(time);
+        if drops_expired && ahead > SKEW_MAX_MS {
+            let reason = format!(
+                "its age is unknown, as it is dated {} ahead of this host's clock. Correct the clock, or omit --drop-expired",
+                about_time(Duration::from_millis(ahead))
+            );
+            return Err(Failure::new(Exit::Refused, reason));
+        }
+        Ok(Self {
+            prefix,
+            scope: (!prefix.is_empty() || db.is_some())
+                .then(|| [db.unwrap_or_default().prefix(), prefix].concat().into()),
+            drops_expired,
+            age: Duration::from_millis(time.saturating_sub(header.created_ms)),
+            start: now(),
+        })
+    }
+
+    pub(super) fn matches(&self, record: &Record) -> bool {
+        // Elements that await their acknowledgement are restored with their queue.
+        let key = claimed_queue(&record.key).unwrap_or(&record.key);
+        self.scope.as_ref().is_none_or(|prefix| is_listed(prefix, key))
+    }
+
+    /// Whether the key would have expired by now in the original cluster.
+    pub(super) fn has_expired(&self, record: &Record) -> bool {
+        // All parts of a collection need the same answer, so they use the age at the start of the restore.
+        let is_partial = record.part.as_ref().is_some_and(|part| !part.is_whole());
+        record
+            .ttl_ms
+            .is_some_and(|ms| ms <= if is_partial { self.age.as_millis() as u64 } else { self.age_ms() })
+    }
+
+    /// Whether the record is left out as expired.
+    pub fn drops(&self, record: &Record) -> bool {
+        self.drops_expired && self.has_expired(record)
+    }
+
+    /// The time to live for a write that is sent now. It is at least 1 ms.
+    pub(super) fn ttl_ms(&self, record: &Record) -> Option<u64> {
+        record.ttl_ms.map(|ms| if self.drops_expired { ms.saturating_sub(self.age_ms()).max(1) } else { ms })
+    }
+
+    fn age_ms(&self) -> u64 {
+        (self.age + (now() - self.start)).as_millis() as u64
+    }
+
+    /// Reports the counts on standard error, and adds them to the command's JSON object.
+    pub fn report(&self, Expiries { expiring, expired }: Expiries, object: &mut Value) {
+        let keys = count(expired, "key");
+        let age = about_time(self.age);
+        if self.drops_expired {
+            say(&format!(
+                "dropped {keys} that expired in the {age} since the backup; {} will expire at the original time",
+                count(expiring, "key")
+            ));
+        } else if expiring > 0 {
+            say(&will_expire(expiring));
+            let advice = if expired > 0 { "; --drop-expired leaves such keys out" } else { "" };
+            say(&format!("{keys} would have expired in the {age} since the backup{advice}"));
+        }
+        // JSON of `restore`, `restore --prefix`.
+        // (number) The age of the backup.
+        object["age_seconds"] = self.age.as_secs_f64().into();
+        // (integer) The number of written keys that have a time to live.
+        object["expiring"] = expiring.into();
+        // (integer) The number of written or dropped keys that would have expired by now.
+        object["expired"] = expired.into();
+        // (integer) The number of keys that `--drop-expired` left out.
+        object["dropped"] = if self.drops_expired { expired } else { 0 }.into();
+    }
+}
+
+/// Reads the matching records of a verified backup again.
+pub(super) struct Chunks<'a> {
+    name: &'a str,
+    /// The backup's reader; `None` once it has reached the end.
+    reader: Option<Reader<&'a File>>,
+    summary: &'a Summary,
+    selection: &'a Selection<'a>,
+}
+
+impl<'a> Chunks<'a> {
+    pub(super) fn new(
+        source: &'a Source,
+        summary: &'a Summary,
+        selection: &'a Selection<'a>,
+    ) -> Result<Self, Failure> {
+        let name = source.name();
+        let reader = source.reread().map_err(|defect| unusable(name, &defect))?;
+        Ok(Self { name, reader: Some(reader), summary, selection })
+    }
+
+    /// The matching records in the next [`CHUNK_BYTES`] of the backup, in key order. Returns an empty vector if no
+    /// record matches, and `None` after the last chunk.
+    pub(super) fn next(&mut self) -> Result<Option<Vec<Record>>, Failure> {
+        let Some(reader) = &mut self.reader else { return Ok(None) };
+        let mut chunk = Vec::new();
+        let mut bytes = 0;
+        while bytes < CHUNK_BYTES {
+            match reader.next().map_err(|defect| unusable(self.name, &defect))? {
+                Item::Records(records) => {
+                    // Count non-matching records towards the chunk size too, because one matching record keeps its
+                    // whole block in memory.
+                    bytes += records.iter().map(Record::memory).sum::<usize>();
+                    chunk.extend(records.into_iter().filter(|record| self.selection.matches(record)));
+                }
+                Item::End(again) if again == *self.summary => {
+                    self.reader = None;
+                    break;
+                }
+                Item::End(_) => {
+                    return Err(Failure::usage(
+                        "the file was modified during the restore, so the cluster may have keys of another backup",
+                    ));
+                }
+            }
+        }
+        // Each page is already sorted, so the stable sort only has to merge the pages. It keeps the parts of a
+        // collection in order.
+        chunk.sort_by(|a, b| a.key.cmp(&b.key));
+        Ok(Some(chunk))
+    }
+}

@@ -1,0 +1,188 @@
+//! Keeps the claims on a queue consistent with the queue (daemon/resp/src/commands/claims.rs).
+
+use std::collections::HashMap;
+
+use bytes::Bytes;
+use haystack_client::core::data::Request;
+use haystack_client::{Connection, Error, Refusal, SlotRange, Usage};
+use haystack_wire::claims::{is_ownerless, ownerless_key};
+use haystack_wire::database::CLAIMS_PREFIX;
+use haystack_wire::ids::Slot;
+use haystack_wire::internal::{claimed_queue, is_listed};
+use haystack_wire::message::data::{Action, Pattern, Query, Transaction};
+use haystack_wire::message::rows::Type;
+use haystack_wire::slot::{SLOTS, slot_of};
+
+use super::{Mode, Outcome, Writer};
+use crate::collections::ask;
+use crate::collections::pages::next_page;
+use crate::context::{Context, say};
+use crate::lines::Record;
+
+/// The most memory for claims whose queues may still follow in the input.
+const KEPT_BYTES_MAX: usize = 256 << 20;
+const PAGE_BYTES: u32 = 64 << 10;
+/// The most splits that may interrupt the listing of one slot.
+const SPLITS_MAX: u32 = SLOTS.ilog2();
+
+/// What to tell the operator after writing claims.
+pub const JOBS_RETURN: &str = "jobs that workers had claimed return to their queues within 15 s";
+
+/// The claims in a cluster whose gateways may be running.
+#[derive(Default)]
+pub(crate) struct Claims {
+    /// The partitions that were listed, and the keys of their claims by queue.
+    listed: Vec<SlotRange>,
+    existing: HashMap<Vec<u8>, Vec<Bytes>>,
+    /// By queue, the claims that were written.
+    written: HashMap<Vec<u8>, Vec<Record>>,
+    written_bytes: usize,
+    /// Whether a key of claims was written in full.
+    pub(crate) has_written: bool,
+}
+
+impl Claims {
+    /// Like [`Writer::write`]. A queue that is replaced loses its old claims, and keeps those among the records.
+    pub(crate) fn write(
+        &mut self,
+        writer: &mut Writer,
+        connection: &mut Connection,
+        records: &[Record],
+        ttl_ms: &dyn Fn(&Record) -> Option<u64>,
+    ) -> Vec<Outcome> {
+        // Afterwards, the same keys could already hold claims on the new elements.
+        let mut replaced =
+            records.iter().filter(|record| writer.mode == Mode::Overwrite && ends_queue(record));
+        if let Err(error) = replaced.try_for_each(|record| self.delete_owned(connection, &record.key)) {
+            let mut outcomes = vec![Outcome::NotSent; records.len()];
+            outcomes[0] = Outcome::Failed(error);
+            return outcomes;
+        }
+        let renamed: Option<Vec<_>> =
+            records.iter().any(holds_claims).then(|| records.iter().map(disowned).collect());
+        let records = renamed.as_deref().unwrap_or(records);
+        let is_stored = |outcome: &Outcome| matches!(outcome, Outcome::Written { .. } | Outcome::Drafted);
+        let mut outcomes = writer.write(connection, records, ttl_ms);
+        for (record, outcome) in records.iter().zip(&mut outcomes).filter(|(_, outcome)| is_stored(outcome)) {
+            if let Some(queue) = claimed_queue(&record.key) {
+                self.has_written |= holds_claims(record) && record.is_last();
+                self.written_bytes += record.memory();
+                if self.written_bytes <= KEPT_BYTES_MAX {
+                    self.written.entry(queue.to_vec()).or_default().push(record.clone());
+                }
+            } else if *outcome == (Outcome::Written { existed: true })
+                // A gateway may have returned these claims' elements to the queue that was just replaced.
+                && let Some(claims) = self.written.remove(&record.key[..])
+                && let Some(failed) = writer.write(connection, &claims, ttl_ms).into_iter().find(|it| !is_stored(it))
+            {
+                *outcome = failed;
+                break;
+            }
+        }
+        outcomes
+    }
+
+    /// Claims without an owner stay, since the first part of a resumed load may have written them.
+    fn delete_owned(&mut self, connection: &mut Connection, queue: &[u8]) -> Result<(), Error> {
+        self.list(connection, slot_of(queue))?;
+        delete(connection, self.existing.remove(queue).into_iter().flatten().filter(|key| !is_ownerless(key)))
+    }
+
+    /// Lists the claims in a slot's partition, unless that has been done.
+    fn list(&mut self, connection: &mut Connection, slot: Slot) -> Result<(), Error> {
+        let mut splits = 0..SPLITS_MAX;
+        while !self.listed.iter().any(|slots| (slots.first..=slots.last).contains(&slot)) {
+            let Some(slots) = connection.map()?.partition_of(slot).map(|partition| partition.slots()) else {
+                break;
+            };
+            match self.list_partition(connection, slots) {
+                // There are no claims below feature level 4, and a key without the right to read may still write.
+                Ok(()) | Err(Error::Refused(Refusal::Malformed | Refusal::Forbidden)) => {
+                    self.listed.push(slots)
+                }
+                Err(Error::Usage(Usage::NoPartition { .. })) if splits.next().is_some() => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
+    fn list_partition(&mut self, connection: &mut Connection, slots: SlotRange) -> Result<(), Error> {
+        let query = |after| Query::ListTyped {
+            slots,
+            prefix: CLAIMS_PREFIX.into(),
+            after,
+            limit: PAGE_BYTES,
+            values: false,
+        };
+        let mut after = None;
+        loop {
+            let (entries, more) = next_page(connection, &mut after, query)?;
+            let keys = entries.iter().map(|entry| &entry.listed.key);
+            for (key, queue) in keys.filter_map(|key| Some((key, claimed_queue(key)?))) {
+                self.existing.entry(queue.to_vec()).or_default().push(key.clone());
+            }
+            if !more || entries.is_empty() {
+                return Ok(());
+            }
+        }
+    }
+}
+
+/// Deletes the claims on keys that were deleted. A failure is only a warning, because the keys are gone.
+pub fn delete_claims(deleted: &Pattern, context: &Context) {
+    let is_deleted = |queue: &[u8]| match deleted {
+        Pattern::Key(key) => key == queue,
+        Pattern::Prefix(prefix) => is_listed(prefix, queue),
+        Pattern::Feed(_) => false,
+    };
+    let run = |connection: &mut Connection| {
+        let mut claims = Claims::default();
+        deleted
+            .slot()
+            .map_or(0..SLOTS, |slot| slot.0..slot.0 + 1)
+            .try_for_each(|slot| claims.list(connection, Slot(slot)))?;
+        delete(
+            connection,
+            claims.existing.into_iter().filter(|(queue, _)| is_deleted(queue)).flat_map(|(_, keys)| keys),
+        )
+    };
+    if let Err(failure) =
+        context.open().and_then(|mut it| run(&mut it).map_err(|error| context.failure(&error, false)))
+    {
+        say(&format!(
+            "warning: popped jobs of a deleted queue may still return; run the command again: {}",
+            failure.message
+        ));
+    }
+}
+
+pub(crate) fn delete(
+    connection: &mut Connection,
+    mut keys: impl Iterator<Item = Bytes>,
+) -> Result<(), Error> {
+    keys.try_for_each(|key| {
+        ask(connection, Request::Transaction(Transaction::single(key, Action::Delete))).map(drop)
+    })
+}
+
+fn ends_queue(record: &Record) -> bool {
+    record.is_last()
+        && record.part.as_ref().is_some_and(|part| matches!(part.kind, Type::List | Type::SortedSet))
+}
+
+/// Below feature level 4, a user's string may have the name of a key of claims.
+pub fn holds_claims(record: &Record) -> bool {
+    record.part.is_some() && claimed_queue(&record.key).is_some()
+}
+
+/// Takes claims from their gateway. If it still runs, it would renew their lease forever, and its own claims have that key.
+fn disowned(record: &Record) -> Record {
+    let may_have_owner = |queue: &&[u8]| {
+        holds_claims(record) && !is_ownerless(&record.key) && slot_of(queue) == slot_of(&record.key)
+    };
+    match claimed_queue(&record.key).filter(may_have_owner) {
+        Some(queue) => Record { key: ownerless_key(&record.key, queue), ..record.clone() },
+        None => record.clone(),
+    }
+}

@@ -1,0 +1,290 @@
+//! Checks whether a backup can be restored into a cluster.
+
+use haystack_client::{SlotRange, Status};
+use haystack_copy::holds_claims;
+use haystack_copy::lines::Record;
+use haystack_copy::restore::FLIGHTS;
+use haystack_elements::{Element, elements_of};
+use haystack_wire::codec::VARINT_MAX;
+use haystack_wire::database::Database;
+use haystack_wire::layout::part::Part;
+use haystack_wire::layout::size::{Size, estimate};
+use haystack_wire::level::Feature;
+use haystack_wire::message::client::VALUE_LIMIT;
+use haystack_wire::message::data::LEVEL_3_TTL_MAX_MS;
+use haystack_wire::message::memory::MemoryUsage;
+use haystack_wire::message::rows::{Head, Index, ROW_BYTES_MAX, Type};
+use haystack_wire::slot::{SLOTS, slot_of};
+
+use crate::commands::status::{Levels, View, counter};
+use crate::{output, units};
+
+/// The memory that a write takes until its reply is acknowledged.
+const REPLY_BYTES: u64 = 80;
+/// A leader overestimates the writes in flight. The allowance for that is 1 % of a share, up to this many bytes.
+const ESTIMATE_BYTES_MAX: u64 = 4 << 20;
+
+/// A row may have this many bytes beyond two values.
+const ROW_FRAMING_BYTES: u64 = (ROW_BYTES_MAX - 2 * VALUE_LIMIT) as u64;
+
+#[derive(Default)]
+struct Longest {
+    bytes: u64,
+    key: Vec<u8>,
+}
+
+impl Longest {
+    fn add(&mut self, bytes: usize, key: &[u8]) {
+        if bytes as u64 > self.bytes {
+            *self = Self { bytes: bytes as u64, key: key.to_vec() };
+        }
+    }
+}
+
+/// The records that a replica would store for some slots, including heads, rows and deadlines.
+#[derive(Clone, Copy, Default)]
+struct Share {
+    size: Size,
+    /// Their estimated memory in blocks.
+    packed: u64,
+}
+
+impl Share {
+    fn add(&mut self, size: Size, packed: u64) {
+        self.size += size;
+        self.packed += packed;
+    }
+
+    /// What the records count in the cluster of the daemon that sent `status`.
+    fn memory(self, status: &Status) -> u64 {
+        let is_packed = Levels::current(status).has(Feature::PackedRecords);
+        if is_packed { self.packed } else { self.size.unpacked() }
+    }
+}
+
+/// The sizes of a backup's records.
+pub(super) struct Sizes {
+    slots: Vec<Share>,
+    /// The key and the time to live of the previous record. A backup lists the keys of each partition in order.
+    last_key: Vec<u8>,
+    last_ttl_ms: Option<u64>,
+    /// The number of collections so far. No partition gives one a higher number.
+    collections: u64,
+    /// The length and key of the longest value.
+    longest: Longest,
+    /// The same for rows, which may hold several values.
+    longest_row: Longest,
+    /// The number of records with a time to live, including any that are dropped.
+    pub(super) expiring: u64,
+    /// The number of records whose time to live is too long for feature level 3.
+    pub(super) long_lived: u64,
+    /// Whether the backup has collections, or keys outside database 0.
+    pub(super) is_typed: bool,
+    pub(super) has_groups: bool,
+}
+
+impl Sizes {
+    pub(super) fn new() -> Self {
+        Self {
+            slots: vec![Share::default(); SLOTS.into()],
+            last_key: Vec::new(),
+            last_ttl_ms: None,
+            collections: 0,
+            longest: Longest::default(),
+            longest_row: Longest::default(),
+            expiring: 0,
+            long_lived: 0,
+            is_typed: false,
+            has_groups: false,
+        }
+    }
+
+    pub(super) fn add(&mut self, record @ Record { key, value, ttl_ms, part, .. }: &Record) {
+        let slot = &mut self.slots[usize::from(slot_of(key).0)];
+        self.collections += u64::from(part.as_ref().is_some_and(|part| part.offset == 0));
+        if record.is_last() {
+            self.expiring += u64::from(ttl_ms.is_some());
+            self.long_lived += u64::from(*ttl_ms > Some(LEVEL_3_TTL_MAX_MS));
+            self.is_typed |= part.is_some() || Database::split(key).0.number() > 0;
+            let head = part.as_deref().map(head_of);
+            let size = head.as_ref().map_or(Size::of_record(key.len(), value.len()), |head| {
+                Size::of_collection(key.len(), self.collections, head)
+            });
+            let shared = shared(&self.last_key, key);
+            slot.add(size, estimate::record(key.len(), shared, value.len(), head.as_ref()));
+            if ttl_ms.is_some() {
+                // Collections are written one by one, so their deadlines differ.
+                let is_same_time = self.last_ttl_ms == *ttl_ms && part.is_none();
+                let packed = if is_same_time {
+                    estimate::repeated_expiry(key.len(), shared)
+                } else {
+                    estimate::expiry(key.len())
+                };
+                slot.add(Size::of_expiry(key.len()), packed);
+            }
+            self.last_ttl_ms = *ttl_ms;
+            key[..].clone_into(&mut self.last_key);
+        }
+        self.has_groups |= part.as_ref().is_some_and(|part| part.has_groups());
+        let mut rows: Vec<_> = part.iter().flat_map(|part| part.stored_rows()).collect();
+        rows.sort_unstable_by(|a, b| (a.index, &a.subkey).cmp(&(b.index, &b.subkey)));
+        // The parts of a sorted set follow its scores, so neighbors among its names come from different log entries.
+        let is_mixed = part.as_ref().is_some_and(|part| part.kind == Type::SortedSet && !part.is_whole());
+        for (at, row) in rows.iter().enumerate() {
+            let previous = rows[..at].last().filter(|previous| previous.index == row.index);
+            let shared = previous.map_or(0, |previous| shared(&previous.subkey, &row.subkey));
+            let has_version = at == 0 || is_mixed && row.index == Index::Names;
+            let bytes = row.value.as_ref().map_or(0, |value| value.len());
+            let packed = estimate::row(row.subkey.len(), shared, bytes, has_version);
+            slot.add(Size::of_row(self.collections, row.subkey.len(), bytes), packed);
+            self.longest_row.add(bytes, key);
+        }
+        // A claim is longer than the element that it holds, so only the limit on rows applies to it.
+        if !holds_claims(record) {
+            let longest = part.as_ref().and_then(|part| elements_of(part).iter().map(Element::longest).max());
+            self.longest.add(longest.unwrap_or(value.len()), key);
+        }
+    }
+
+    /// The memory that the records of each of these slots take, in the cluster of the daemon that sent `status`.
+    pub(super) fn memory(&self, slots: SlotRange, status: &Status) -> impl Iterator<Item = u64> + Clone {
+        let slots =
+            self.slots.get(usize::from(slots.first.0)..=usize::from(slots.last.0)).unwrap_or_default();
+        slots.iter().map(|slot| slot.memory(status))
+    }
+
+    /// The further memory that a node needs while it takes a share of this size.
+    pub(super) fn overhead(&self, share: u64) -> u64 {
+        total(&self.slots).size.records.min(FLIGHTS as u64) * REPLY_BYTES
+            + ESTIMATE_BYTES_MAX.min(share / 100)
+    }
+
+    /// How much of the backup fits on the disk of the daemon that sent `status`, in the unit of [`Self::memory`]. `None` if
+    /// the whole backup fits, or the daemon uses no disk.
+    pub(super) fn disk_room(&self, status: &Status) -> Option<u64> {
+        let needed = counter(status, "storage.needed_bytes").unwrap_or(0);
+        let free = counter(status, "storage.free_bytes")?.saturating_sub(needed);
+        let all = total(&self.slots);
+        (free < all.size.bytes)
+            .then(|| (u128::from(free) * u128::from(all.memory(status)) / u128::from(all.size.bytes)) as u64)
+    }
+
+    /// Returns the reason if the daemon that sent `status` would refuse the longest value.
+    pub(super) fn oversized_value(&self, status: &Status) -> Option<String> {
+        let name = &status.name;
+        let limit = counter(status, "limits.value_bytes")?;
+        let row_limit = limit.saturating_mul(2).saturating_add(ROW_FRAMING_BYTES);
+        let limits = [("the value", &self.longest, limit), ("an element", &self.longest_row, row_limit)];
+        let (what, Longest { bytes, key }, limit) =
+            limits.into_iter().find(|(_, longest, limit)| longest.bytes > *limit)?;
+        Some(format!(
+            "{what} of {} has {bytes} bytes, and {name} allows {limit}. Raise `value_limit` on all nodes. \
+             Below feature level 5, run `haystackctl upgrade finalize` first",
+            output::quoted_key(key)
+        ))
+    }
+
+    /// Returns the reason if the daemon that sent `status` cannot hold its share of the backup. Skips the disk check
+    /// for a resumed restore, whose earlier run has already used some of the space.
+    pub(super) fn misfit(&self, view: &View, status: &Status, resumed: bool) -> Option<String> {
+        let name = &status.name;
+        if let Some(reason) = self.oversized_value(status) {
+            return Some(reason);
+        }
+        let held =
+            view.partitions().filter(|group| group.replicas.iter().any(|held| held.node == status.node));
+        let slots = held
+            .filter_map(|group| group.slots)
+            .filter_map(|slots| self.slots.get(usize::from(slots.first.0)..=usize::from(slots.last.0)))
+            .flatten();
+        let share = total(slots);
+        let memory = share.memory(status) + self.overhead(share.memory(status));
+        if let Some(usage) =
+            MemoryUsage::from_status(status, status.node).filter(|usage| memory > usage.limit)
+        {
+            return Some(format!(
+                "{name} needs {}, and its memory limit is {}. Add nodes, or raise `memory_limit` with \
+                 `haystackctl config set memory_limit SIZE`",
+                units::at_least(memory),
+                units::about(usage.limit)
+            ));
+        }
+        let disk = share.size.bytes + counter(status, "storage.needed_bytes").unwrap_or(0);
+        let free = counter(status, "storage.free_bytes").filter(|free| !resumed && disk > *free)?;
+        Some(format!(
+            "{name} needs at least {} of disk space, and has {}. Free some in its `state_dir`, or add nodes",
+            units::at_least(disk),
+            units::about(free)
+        ))
+    }
+}
+
+fn total<'a>(slots: impl IntoIterator<Item = &'a Share>) -> Share {
+    let mut total = Share::default();
+    slots.into_iter().for_each(|slot| total.add(slot.size, slot.packed));
+    total
+}
+
+/// The length of the longest common prefix.
+fn shared(a: &[u8], b: &[u8]) -> usize {
+    a.iter().zip(b).take_while(|(a, b)| a == b).count()
+}
+
+/// A head that is no shorter than that of the collection which this part completes.
+fn head_of(part: &Part) -> Head {
+    // A collection has at most two rows for each of a part's.
+    let (rows, bytes) =
+        if part.is_whole() { (part.end(), 2 * part.bytes() as u64) } else { (VARINT_MAX, VARINT_MAX) };
+    Head { kind: part.kind, metadata: part.metadata.clone(), names: rows, order: rows, bytes }
+}
+
+#[cfg(test)]
+mod tests {
+    use haystack_wire::claims::claim_key;
+    use serde_json::json;
+
+    use super::*;
+    use crate::fixtures::{node, status_of, view_of};
+
+    #[test]
+    fn restore_checks_a_nodes_limits_against_its_share_of_the_backup() {
+        let mut sizes = Sizes::new();
+        (0..100).for_each(|n| sizes.add(&Record::string(format!("k{n:02}").into(), vec![0; 63].into())));
+        let status = |value, memory, free| {
+            let mut status = status_of(1);
+            status.counters.extend(MemoryUsage { used: 0, limit: memory }.to_counters(node(1)));
+            status
+                .counters
+                .extend([("limits.value_bytes".into(), value), ("storage.free_bytes".into(), free)]);
+            status
+        };
+        let view = view_of([status_of(1)]);
+        let misfit = |status| sizes.misfit(&view, &status, false).unwrap_or_default();
+        assert_eq!(misfit(status(63, 18_100, 6600)), "");
+        assert!(misfit(status(62, 18_100, 6600)).contains("`k00` has 63 bytes, and n1 allows 62"));
+        assert!(misfit(status(63, 18_099, 6600)).contains("`memory_limit`"));
+        assert!(misfit(status(63, 18_100, 6599)).contains("disk space"));
+        assert_eq!(sizes.misfit(&view, &status(63, 18_100, 0), true), None);
+
+        let mut half = status_of(1);
+        half.groups[2].replicas.remove(0);
+        assert_eq!(sizes.misfit(&view_of([half]), &status(63, 15_000, 6600), false), None);
+    }
+
+    #[test]
+    fn restore_applies_the_limit_on_rows_to_stream_entries_and_claims() {
+        let mut status = status_of(1);
+        status.counters.push(("limits.value_bytes".into(), 100));
+        let refusal = |line: serde_json::Value| {
+            let mut sizes = Sizes::new();
+            sizes.add(&haystack_copy::lines::parse_json(line.to_string().as_bytes()).unwrap());
+            sizes.oversized_value(&status).unwrap_or_default()
+        };
+        let words = vec!["v".repeat(99); 4];
+        let entry = refusal(json!({ "key": "s", "type": "stream", "elements": [["1-1", words]] }));
+        assert!(entry.contains("`s` has 404 bytes, and n1 allows 264"), "{entry}");
+        let list = |key: &str| refusal(json!({ "key": key, "type": "list", "elements": ["v".repeat(120)] }));
+        assert!(list("queue").contains("120 bytes"));
+        assert_eq!(list(str::from_utf8(&claim_key(7, b"queue")).unwrap()), "");
+    }
+}

@@ -1,0 +1,128 @@
+//! Decides which partitions of an automatically splitting cluster are halved before a restore.
+//!
+//! The coordinator splits nothing during a restore, and an empty partition splits and moves at almost no cost.
+
+use std::time::{Duration, Instant};
+
+use haystack_client::{SlotRange, Status};
+use haystack_wire::ids::Slot;
+use haystack_wire::message::memory::MemoryUsage;
+use haystack_wire::message::splitting::SplitSettings;
+use haystack_wire::slot::SLOTS;
+
+use super::checks::Sizes;
+use crate::commands::status::View;
+
+/// The largest default of `partition_size` (docs/operations/sizing.md#automatic-splits).
+const DEFAULT_SIZE_MAX: u64 = 1 << 30;
+/// A partition with less than the backup's size divided by this is never split. The coordinator can continue later.
+const PIECES_MAX: u64 = 128;
+/// To fit a backup, partitions are not made smaller than a node's memory limit divided by this.
+const PIECES_PER_NODE_MAX: u64 = 16;
+/// A split is requested again after this long, since its plan may have been aborted. Repeating the request at once could
+/// split one of the halves, because a status may be older than the split.
+const REPEAT_AFTER: Duration = Duration::from_secs(5);
+
+/// The splits that the coordinator has recently accepted.
+#[derive(Default)]
+pub(super) struct Requests(Vec<(SlotRange, Instant)>);
+
+impl Requests {
+    /// Whether to request the split of a partition that still has these slots.
+    pub(super) fn is_due(&mut self, now: Instant, slots: SlotRange) -> bool {
+        self.0.retain(|(_, at)| now < *at + REPEAT_AFTER);
+        self.0.iter().all(|(requested, _)| *requested != slots)
+    }
+
+    pub(super) fn record(&mut self, now: Instant, slots: SlotRange) {
+        self.0.push((slots, now));
+    }
+}
+
+/// The changes that a cluster needs before it takes a backup.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Splits {
+    /// The bytes above which a partition is split.
+    size: u64,
+    /// Whether there are more nodes than replicas, so that moving partitions changes each node's share.
+    pub(super) spreads: bool,
+}
+
+impl Splits {
+    /// Returns `None` if the partitions are to stay as they are. `statuses` are those of all nodes.
+    pub(super) fn needed(sizes: &Sizes, view: &View, statuses: &[Status]) -> Option<Self> {
+        let settings = SplitSettings::from_status(&view.base).filter(|settings| settings.auto_split)?;
+        let limit = |status: &Status| Some(MemoryUsage::from_status(status, status.node)?.limit);
+        let mut limits: Vec<u64> = statuses.iter().filter_map(limit).collect();
+        limits.sort_unstable();
+        let smallest = *limits.first()?;
+        let nodes = limits.len() as u64;
+        let degree = u64::from(view.base.degree);
+        let all = sizes.memory(SlotRange { first: Slot(0), last: Slot(SLOTS - 1) }, &view.base);
+        let total: u64 = all.clone().sum();
+        // Splits cannot be undone, so make none for a backup that would still be refused. Empty partitions are spread by
+        // count, which gives the smallest node an equal share.
+        let share = (total * degree.min(nodes) / nodes).max(all.max()?);
+        let spare = smallest.checked_sub(share + sizes.overhead(share))?;
+        let spreads = nodes > degree;
+        let must_spread =
+            spreads && statuses.iter().any(|status| sizes.misfit(view, status, false).is_some());
+        let mut size = settings.partition_size.unwrap_or(DEFAULT_SIZE_MAX.min(limits[limits.len() / 2] / 4));
+        if must_spread {
+            // A node may get one partition more than its equal share.
+            size = size.min(spare.max(smallest / PIECES_PER_NODE_MAX));
+        }
+        if let Some(room) = statuses.iter().filter_map(|status| sizes.disk_room(status)).min() {
+            // The smallest disk must hold an equal share and one more partition.
+            size = size.min(room.checked_sub(share).filter(|spare| *spare >= total / PIECES_MAX)?);
+        }
+        let splits = Self { size: size.max(total / PIECES_MAX), spreads };
+        let mut ranges = view.partitions().filter_map(|group| group.slots);
+        (must_spread || ranges.any(|slots| splits.includes(sizes, view, slots))).then_some(splits)
+    }
+
+    /// Whether the partition with these slots is split. It is not if one slot has nearly all of its data.
+    pub(super) fn includes(self, sizes: &Sizes, view: &View, slots: SlotRange) -> bool {
+        let total = sizes.memory(slots, &view.base).sum::<u64>();
+        let heaviest = sizes.memory(slots, &view.base).max().unwrap_or(0);
+        total > self.size && total - heaviest >= total / 8
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::{node, status_of, view_of};
+    use haystack_copy::lines::Record;
+
+    #[test]
+    fn nothing_is_split_unless_every_disk_has_room_for_its_share() {
+        let mut sizes = Sizes::new();
+        for number in 0..900 {
+            sizes.add(&Record::string(format!("k{number:03}").into(), vec![0; 96].into()));
+        }
+        for (free, splits) in [(29_000, false), (30_100, false), (40_000, true)] {
+            let statuses = [1, 2, 3].map(|number| {
+                let mut status = Status { degree: 1, ..status_of(number) };
+                status.counters.extend(MemoryUsage { used: 0, limit: 1 << 30 }.to_counters(node(number)));
+                status
+                    .counters
+                    .extend(SplitSettings { auto_split: true, partition_size: None }.to_counters());
+                status.counters.push(("storage.free_bytes".into(), free));
+                status
+            });
+            let needed = Splits::needed(&sizes, &view_of([statuses[0].clone()]), &statuses);
+            assert_eq!(needed.map(|needed| needed.size), splits.then_some(13_400), "{free}");
+        }
+    }
+
+    #[test]
+    fn accepted_split_that_does_not_happen_is_requested_again() {
+        let mut requests = Requests::default();
+        let now = crate::clock::now();
+        let [whole, half] = [7, 3].map(|last| SlotRange { first: Slot(0), last: Slot(last) });
+        requests.record(now, whole);
+        assert!(!requests.is_due(now, whole) && requests.is_due(now, half));
+        assert!(requests.is_due(now + REPEAT_AFTER, whole));
+    }
+}
