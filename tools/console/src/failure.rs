@@ -7,7 +7,8 @@ use std::time::Duration;
 use haystack_client::{Error, Refusal, Ticket, Usage, Wait};
 use haystack_status::{NotBootstrapped, View, why_full, why_not_ready};
 use haystack_wire::level::LevelTooLow;
-use serde_json::{Map, Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
 
 /// The advice when the cluster does not serve a request.
 const SEE_STATUS: &str = "see `haystackctl status`";
@@ -125,26 +126,41 @@ impl Failure {
     }
 
     /// The object that `--json` prints.
-    pub fn to_json(&self) -> Value {
-        let mut error = Map::new();
-        // JSON of Error.
-        // (string) `usage`, `refused`, `unknown` or `unreachable`, matching the exit status.
-        error.insert("kind".into(), self.exit.word().into());
-        // (string) The message that standard error also shows.
-        error.insert("message".into(), self.message.clone().into());
-        if let Some(ticket) = &self.ticket {
-            let session = format!("{}.{}", ticket.session.group, ticket.session.index);
-            // (string) Only for a write of unknown outcome: its session.
-            error.insert("session".into(), session.into());
-            // (integer) Only for a write of unknown outcome: its number in that session.
-            error.insert("number".into(), ticket.seq.into());
+    pub fn to_json(&self) -> FailureJson {
+        let session = self.ticket.as_ref().map(session_of);
+        let number = self.ticket.as_ref().map(|ticket| ticket.seq);
+        FailureJson {
+            error: ErrorJson { kind: self.exit.word(), message: self.message.clone(), session, number },
         }
-        json!({
-            // JSON of Failure. Any command prints this object when it fails, unless its command line is invalid.
-            // (Error) The failure.
-            "error": error,
-        })
     }
+}
+
+/// The output of a command that has failed.
+#[derive(Serialize, JsonSchema)]
+pub struct FailureJson {
+    /// The failure.
+    pub error: ErrorJson,
+}
+
+/// A [`Failure`] in JSON.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Error")]
+pub struct ErrorJson {
+    /// `usage`, `refused`, `unknown` or `unreachable`, matching the exit status.
+    kind: &'static str,
+    /// The message that standard error also shows.
+    message: String,
+    /// Only for a write of unknown outcome: its session.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    session: Option<String>,
+    /// Only for a write of unknown outcome: its number in that session.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    number: Option<u64>,
+}
+
+/// Names the session of a write.
+pub fn session_of(ticket: &Ticket) -> String {
+    format!("{}.{}", ticket.session.group, ticket.session.index)
 }
 
 /// The message when no daemon answered: the addresses tried, and the likely causes.

@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use haystack_client::Versioned;
 pub use haystack_status::text::{Column, count, table};
 use haystack_wire::database::Database;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
+use schemars::JsonSchema;
+use serde::Serialize;
 use serde_json::{Map, Value};
 
 use crate::failure::{Exit, Failure};
@@ -43,8 +44,8 @@ pub fn line(text: &str) -> Result<(), Failure> {
 ///
 /// # Errors
 /// As [`write()`].
-pub fn json(value: &Value) -> Result<(), Failure> {
-    line(&value.to_string())
+pub fn json(value: &(impl Serialize + JsonSchema)) -> Result<(), Failure> {
+    line(&haystack_status::json::to_value(value).to_string())
 }
 
 /// Writes a stored value unchanged, and appends a newline only if standard output is a terminal.
@@ -80,19 +81,6 @@ pub fn about(key: &[u8]) -> Map<String, Value> {
     let mut object = Map::new();
     insert(&mut object, "key", key);
     object
-}
-
-/// A stored value and its version as JSON, or null.
-pub fn stored(found: Option<&Versioned>) -> Value {
-    found.map_or(Value::Null, |found| {
-        let mut object = Map::new();
-        // JSON of `get`, Actual.
-        // (bytes) The value of an existing string.
-        insert(&mut object, "value", &found.value);
-        // (string) The version of an existing key.
-        object.insert("version".into(), found.version.to_string().into());
-        Value::Object(object)
-    })
 }
 
 /// Converts a time to live to milliseconds, the unit used in JSON and files.

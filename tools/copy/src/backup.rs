@@ -14,7 +14,8 @@ use std::time::{Duration, SystemTime};
 use haystack_client::{ClusterId, Connection, Error, PartitionMap, Refusal, SlotRange};
 use haystack_status::events::time;
 use haystack_wire::message::caches::CacheRules;
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
 
 pub use super::archive::{Header, Summary, Totals};
 use super::archive::{Item, Reader, Writer};
@@ -253,24 +254,36 @@ pub fn created(summary: &Summary) -> String {
 }
 
 /// The JSON object of `backup` and `restore`.
-pub fn shape(summary: &Summary, elapsed: Duration) -> Value {
-    json!({
-        // JSON of `backup`, `backup --verify`, `restore`, `restore --prefix`.
-        // (string) The ID of the backup.
-        "id": format!("{:016x}", summary.id),
-        // (string) The ID of the cluster from which the backup was taken.
-        "cluster": summary.header.cluster.to_string(),
-        // (string) When the backup was taken, in UTC.
-        "created": created(summary),
-        // (boolean) Whether the backup is a point-in-time copy.
-        "consistent": summary.is_consistent,
-        // (integer) The number of keys in the backup.
-        "keys": summary.totals.records,
-        // (integer) The size of the keys and values in the backup.
-        "bytes": summary.totals.bytes,
-        // (integer) The size of the backup file.
-        "file_bytes": summary.file_bytes,
-        // (number) The time that the command took.
-        "seconds": elapsed.as_secs_f64(),
-    })
+pub fn shape(summary: &Summary, elapsed: Duration) -> BackupJson {
+    BackupJson {
+        id: format!("{:016x}", summary.id),
+        cluster: summary.header.cluster.to_string(),
+        created: created(summary),
+        consistent: summary.is_consistent,
+        keys: summary.totals.records,
+        bytes: summary.totals.bytes,
+        file_bytes: summary.file_bytes,
+        seconds: elapsed.as_secs_f64(),
+    }
+}
+
+/// Describes a backup.
+#[derive(Serialize, JsonSchema)]
+pub struct BackupJson {
+    /// The ID of the backup.
+    id: String,
+    /// The ID of the cluster from which the backup was taken.
+    cluster: String,
+    /// When the backup was taken, in UTC.
+    created: String,
+    /// Whether the backup is a point-in-time copy.
+    consistent: bool,
+    /// The number of keys in the backup.
+    keys: u64,
+    /// The size of the keys and values in the backup.
+    bytes: u64,
+    /// The size of the backup file.
+    file_bytes: u64,
+    /// The time that the command took.
+    seconds: f64,
 }

@@ -20,14 +20,16 @@ use base64::Engine as _;
 use bytes::Bytes;
 use haystack_client::Version;
 use haystack_elements::{BASE64, Typed};
+use haystack_status::json;
 use haystack_wire::database::Database;
 use haystack_wire::layout::part::Part;
 use haystack_wire::message::client::KEY_LIMIT;
 use haystack_wire::message::data::{Date, Listed, TTL_MAX_MS};
 use haystack_wire::message::large::LARGE_VALUE_LIMIT;
+use schemars::JsonSchema;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
-use serde_json::Number;
+use serde_json::{Number, Value};
 
 /// The maximum line length in bytes: the longest key and value with every byte escaped, plus the JSON syntax. Unit
 /// tests have a lower one, which they can reach quickly.
@@ -180,31 +182,47 @@ struct Fields<'a> {
     typed: Typed,
 }
 
-#[derive(Serialize)]
-struct Written<'a> {
-    // JSON of `dump`. The command prints one object for each string, and one or more for each collection.
-    // (key: bytes) The key.
+/// A record as JSON. The fields are written in this order.
+#[derive(Serialize, JsonSchema)]
+pub struct DumpJson<'a> {
+    /// The key.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<json::Bytes>")]
     key: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(skip)]
     key_b64: Option<String>,
-    // (db: integer) The database, unless it is 0.
-    // (type: string) Only for a collection: its type.
-    // (elements: array) Only for a collection: its elements. Large collections and streams have [further
-    // fields](load-dump.md#collections).
-    #[serde(flatten)]
-    typed: Typed,
-    // (value: bytes) The value of a string.
+    /// The database, unless it is 0.
     #[serde(skip_serializing_if = "Option::is_none")]
+    db: Option<u8>,
+    #[serde(flatten)]
+    #[schemars(with = "TypedSchema")]
+    typed: Typed,
+    /// The value of a string.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<json::Bytes>")]
     value: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(skip)]
     value_b64: Option<String>,
-    // (version: string) The version.
+    /// The version.
     #[serde(skip_serializing_if = "Option::is_none")]
     version: Option<String>,
-    // (ttl_ms: integer) The remaining time to live, if the key expires.
+    /// The remaining time to live, if the key expires.
     #[serde(skip_serializing_if = "Option::is_none")]
     ttl_ms: Option<u64>,
+}
+
+/// Documents the fields of [`Typed`] that every collection has.
+#[derive(Serialize, JsonSchema)]
+pub struct TypedSchema {
+    /// Only for a collection: its type.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    r#type: Option<String>,
+    /// Only for a collection: its elements. Large collections and streams have [further
+    /// fields](load-dump.md#collections).
+    #[serde(skip_serializing_if = "Option::is_none")]
+    elements: Option<Vec<Value>>,
 }
 
 /// Reads a line without its line feed. `None` if it is blank.
@@ -364,16 +382,14 @@ fn write_fields(
     version: Option<Version>,
     out: &mut Vec<u8>,
 ) {
-    let text =
-        |plain: Option<&'_ [u8]>| plain.and_then(|bytes| str::from_utf8(bytes).ok().map(str::to_owned));
-    let key_text = text(plain_key);
-    let value_text = text(plain_value);
+    let [key_text, value_text] = [plain_key, plain_value].map(|plain| str::from_utf8(plain?).ok());
     let (database, key) = Database::split(key);
-    let written = Written {
-        typed: Typed::new(database, part.as_deref()),
-        key: key_text.as_deref(),
+    let written = DumpJson {
+        db: Some(database.number()).filter(|number| *number > 0),
+        typed: Typed::new(Database::default(), part.as_deref()),
+        key: key_text,
         key_b64: key_text.is_none().then(|| BASE64.encode(key)),
-        value: value_text.as_deref().filter(|_| part.is_none()),
+        value: value_text.filter(|_| part.is_none()),
         value_b64: value_text.is_none().then(|| BASE64.encode(value)),
         version: version.map(|version| version.to_string()),
         ttl_ms: *ttl_ms,

@@ -35,6 +35,7 @@ pub(super) use engine::{Engine, Watcher};
 pub(super) use pipe::ConnectionPipe;
 use progress::Progress;
 use renumber::Renumbering;
+pub use report::LoadJson;
 pub(super) use report::Report;
 
 /// What to load.

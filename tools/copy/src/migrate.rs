@@ -35,6 +35,7 @@ pub use access::Redis;
 pub use direction::Direction;
 use keys::Limits;
 use remote::Remote;
+pub use report::MigrationJson;
 use transfer::Transfer;
 
 /// The most times that the copy starts over because Redis has restarted.

@@ -10,5 +10,5 @@ mod selection;
 pub use crate::load::engine::FLIGHTS;
 pub use clocks::Clocks;
 pub use feed::write_all;
-pub use prefix::{restore_prefix, with_wait_advice};
-pub use selection::{Expiries, Selection};
+pub use prefix::{RestorePrefixJson, restore_prefix, with_wait_advice};
+pub use selection::{Expiries, ExpiryJson, Selection};

@@ -63,7 +63,6 @@ pub(crate) fn run(command: &Command, context: &Context) -> Result<Exit, Failure>
         Command::Txn(asked) => txn::txn(asked.db, context),
         Command::List(asked) => prefix::list(asked, context),
         Command::Watch(asked) => watch::watch(asked, context),
-        // JSON of `lock`, `kubernetes`, `completions`. The command prints JSON only for a failure.
         Command::Lock(asked) => lock::lock(asked, context),
         Command::Status(asked) => status::status(asked, context),
         Command::Top(asked) => top::top(asked, context),

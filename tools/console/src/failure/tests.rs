@@ -1,5 +1,7 @@
 use haystack_client::{ClusterId, GroupId, LogIndex};
+use haystack_status::json::to_value;
 use haystack_wire::ids::{HistoryId, SessionId};
+use serde_json::json;
 
 use super::*;
 
@@ -81,9 +83,9 @@ fn timeout_messages_name_the_addresses_and_the_cause() {
 fn unknown_outcome_error_includes_the_session_and_sequence_number() {
     let failure = Failure::of(&Error::Unknown(ticket()), &how(true), || None);
     assert!(failure.message.contains("session 2.9, number 4"), "{}", failure.message);
-    let json = failure.to_json();
+    let json = to_value(&failure.to_json());
     assert_eq!(json["error"]["kind"], "unknown");
     assert_eq!((&json["error"]["session"], &json["error"]["number"]), (&"2.9".into(), &4.into()));
-    let plain = Failure::usage("no").to_json();
+    let plain = to_value(&Failure::usage("no").to_json());
     assert_eq!(plain, json!({ "error": { "kind": "usage", "message": "no" } }));
 }

@@ -15,7 +15,7 @@ use haystack_wire::database::Database;
 use super::batch::{Batch, Content, Line};
 use super::flight::{Flight, Next, Step};
 use super::renumber::Renumbering;
-use super::report::{Report, Stop, UnknownLine};
+use super::report::{Report, Stop};
 use crate::clock::now;
 use crate::lines::Record;
 use crate::writer::Outcome;
@@ -304,7 +304,7 @@ impl<'a, P: Pipe, W: Watcher> Engine<'a, P, W> {
     }
 
     fn unknown(&mut self, flight: &Flight, ticket: Option<haystack_client::Ticket>, error: &Error) {
-        self.report.unknown.push(UnknownLine { number: flight.number, ticket });
+        self.report.note_unknown(flight.number, ticket.as_ref());
         self.note_first_missing(flight.number);
         self.forget(flight);
         self.stop(flight.number, error.clone());

@@ -3,65 +3,91 @@
 use std::time::Duration;
 
 use haystack_client::{Error, Ticket};
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
 
-use crate::failure::{Exit, Failure};
+use crate::failure::{Exit, Failure, session_of};
 use crate::output::{count, shell_word, will_expire};
 
 /// The maximum number of bad lines that are listed. The rest are only counted.
 pub(crate) const BAD_LINES_LISTED: usize = 100;
 
 /// The counts and failures of a load.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, JsonSchema)]
 pub(crate) struct Report {
-    /// Lines written.
+    /// The number of records written.
     pub(crate) lines: u64,
     /// Written lines that continue a collection, and so add no key.
+    #[serde(skip)]
     pub(crate) continuations: u64,
-    /// Written lines that have a time to live.
+    /// The number of those that have a time to live.
     pub(crate) expiring: u64,
-    /// Bytes of keys and values written.
+    /// The size of their keys and values.
     pub(crate) bytes: u64,
     /// Bytes of input processed.
+    #[serde(skip)]
     pub(crate) input_bytes: u64,
+    /// The number of skipped blank lines.
+    #[serde(rename = "blank_lines")]
     pub(crate) blank: u64,
-    /// The first lines that cannot be loaded, with the reasons.
-    pub(crate) bad: Vec<(u64, String)>,
+    /// The first 100 invalid lines.
+    #[serde(rename = "problems")]
+    pub(crate) bad: Vec<BadLine>,
     /// Lines that could not be parsed.
+    #[serde(skip)]
     pub(crate) malformed: u64,
     /// Lines that the cluster refused.
+    #[serde(skip)]
     pub(crate) refused: u64,
-    /// The number of retries, both those within the client library and writes that the load submitted again.
+    /// The number of repeated attempts.
     pub(crate) retries: u64,
-    /// The number of follow-up operations, such as `Resolve`, sent for writes of unknown outcome.
+    /// The number of requests that resolved an unknown outcome.
     pub(crate) settled: u64,
-    /// Lines that were submitted but definitely not written.
+    /// The number of lines that were in flight, and definitely not written.
+    #[serde(rename = "missing_lines")]
     pub(crate) missing: u64,
-    /// Lines whose outcome is unknown.
+    /// The lines that may have been written.
+    #[serde(rename = "unknown_lines")]
     pub(crate) unknown: Vec<UnknownLine>,
-    /// The first line that is not known to be written. All earlier valid lines are written.
+    /// The line at which to resume. All earlier valid lines are loaded.
     pub(crate) first_missing: Option<u64>,
     /// Why the load stopped early.
+    #[serde(skip)]
     pub(crate) stop: Option<Stop>,
     /// Whether the load stopped because the cluster did not take a collection.
+    #[serde(skip)]
     pub(crate) stopped_at_collection: bool,
     /// Whether a signal ended the load.
+    #[serde(skip)]
     pub(crate) is_interrupted: bool,
-    /// Why the input could not be read to its end.
+    /// The error that ended the input.
     pub(crate) unreadable: Option<String>,
     /// The flags for resuming with `tail`, if the input is a plain file of lines.
+    #[serde(skip)]
     pub(crate) resume_flags: Option<String>,
     /// The longest time in which writes were pending and none succeeded.
+    #[serde(skip)]
     pub(crate) longest_silence: Duration,
+    #[serde(skip)]
     pub(crate) elapsed: Duration,
 }
 
-/// A line whose outcome is unknown.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+pub(crate) struct BadLine {
+    /// The number of the line.
+    line: u64,
+    /// What is wrong with it.
+    pub(crate) message: String,
+}
+
+#[derive(Clone, Debug, Serialize, JsonSchema)]
 pub(crate) struct UnknownLine {
-    pub(crate) number: u64,
-    /// Identifies the write, if it had a sequence number.
-    pub(crate) ticket: Option<Ticket>,
+    /// The number of the line.
+    pub(crate) line: u64,
+    /// The session of its write.
+    session: Option<String>,
+    /// The number of its write in that session.
+    pub(crate) number: Option<u64>,
 }
 
 /// The error that stopped a load early.
@@ -78,8 +104,14 @@ impl Report {
         let count = if by_cluster { &mut self.refused } else { &mut self.malformed };
         *count += 1;
         if self.bad.len() < BAD_LINES_LISTED {
-            self.bad.push((number, problem.to_owned()));
+            self.bad.push(BadLine { line: number, message: problem.to_owned() });
         }
+    }
+
+    /// Notes a line whose outcome is unknown.
+    pub(crate) fn note_unknown(&mut self, line: u64, ticket: Option<&Ticket>) {
+        let session = ticket.map(session_of);
+        self.unknown.push(UnknownLine { line, session, number: ticket.map(|ticket| ticket.seq) });
     }
 
     /// The exit status of the most severe problem.
@@ -132,12 +164,12 @@ impl Report {
                 "\nThe exit status reflects only the stop. Resuming does not load the bad lines: correct them",
             );
         }
-        if let Some(UnknownLine { number, ticket }) = self.unknown.iter().min_by_key(|line| line.number) {
-            let write = ticket.as_ref().map_or_else(String::new, |ticket| {
-                format!(" (session {}.{}, number {})", ticket.session.group, ticket.session.index, ticket.seq)
-            });
+        if let Some(UnknownLine { line, session, number }) = self.unknown.iter().min_by_key(|it| it.line) {
+            let write =
+                session.as_ref().zip(*number).map(|(id, number)| format!(" (session {id}, number {number})"));
+            let write = write.unwrap_or_default();
             let lines = count(self.unknown.len() as u64, "line");
-            text.push_str(&format!("\n{lines} may have been written, starting with line {number}{write}"));
+            text.push_str(&format!("\n{lines} may have been written, starting with line {line}{write}"));
         }
         if matches!(&self.stop, Some(Stop { error: Error::HistoryForked { .. }, .. })) {
             text.push_str("\nloaded data may have been lost in a recovery or a new bootstrap: load the whole file again");
@@ -157,75 +189,48 @@ impl Report {
     }
 
     /// The report as JSON (docs/reference/json.md).
-    pub(crate) fn to_json(&self, stop: Option<&Failure>, exit: Exit) -> Value {
-        let stopped = stop.zip(self.stop.as_ref()).map(|(stop, at)| {
-            json!({
-                // JSON of LoadStop.
-                // (integer or null) The line at which the command stopped.
-                "line": at.number,
-                // (string) The kind of failure, named as in `result`.
-                "kind": stop.exit.word(),
-                // (string) The cause.
-                "message": stop.message,
-            })
+    pub(crate) fn to_json<'a>(&'a self, stop: Option<&'a Failure>, exit: Exit) -> LoadJson<'a> {
+        let stopped = stop.zip(self.stop.as_ref()).map(|(stop, at)| LoadStop {
+            line: Some(at.number),
+            kind: stop.exit.word(),
+            message: &stop.message,
         });
-        let interrupted = self.is_interrupted.then(
-            || json!({ "line": self.first_missing, "kind": Exit::No.word(), "message": "interrupted" }),
-        );
-        json!({
-            // JSON of `load`.
-            // (string) `done`, `no`, `usage`, `refused`, `unknown` or `unreachable`, matching the exit status.
-            "result": exit.word(),
-            // (integer) The number of records written.
-            "lines": self.lines,
-            // (integer) The number of those that have a time to live.
-            "expiring": self.expiring,
-            // (integer) The size of their keys and values.
-            "bytes": self.bytes,
-            // (number) The time that the command took.
-            "seconds": self.elapsed.as_secs_f64(),
-            // (integer) The number of repeated attempts.
-            "retries": self.retries,
-            // (integer) The number of requests that resolved an unknown outcome.
-            "settled": self.settled,
-            // (integer) The longest wait without an acknowledgement.
-            "longest_silence_ms": self.longest_silence.as_millis() as u64,
-            // (integer) The number of skipped blank lines.
-            "blank_lines": self.blank,
-            // (integer) The number of invalid lines.
-            "bad_lines": self.malformed + self.refused,
-            // (array of BadLine) The first 100 invalid lines.
-            "problems": self.bad.iter().map(|(line, problem)| json!({
-                // JSON of BadLine.
-                // (integer) The number of the line.
-                "line": line,
-                // (string) What is wrong with it.
-                "message": problem,
-            }))
-                .collect::<Vec<_>>(),
-            // (integer) The number of lines that were in flight, and definitely not written.
-            "missing_lines": self.missing,
-            // (array of UnknownLine) The lines that may have been written.
-            "unknown_lines": self.unknown.iter().map(unknown_json).collect::<Vec<_>>(),
-            // (integer or null) The line at which to resume. All earlier valid lines are loaded.
-            "first_missing": self.first_missing,
-            // (LoadStop or null) The reason for an early stop.
-            "stopped": stopped.or(interrupted),
-            // (string or null) The error that ended the input.
-            "unreadable": self.unreadable,
-        })
+        let interrupted =
+            LoadStop { line: self.first_missing, kind: Exit::No.word(), message: "interrupted" };
+        LoadJson {
+            result: exit.word(),
+            report: self,
+            seconds: self.elapsed.as_secs_f64(),
+            longest_silence_ms: self.longest_silence.as_millis() as u64,
+            bad_lines: self.malformed + self.refused,
+            stopped: stopped.or(self.is_interrupted.then_some(interrupted)),
+        }
     }
 }
 
-fn unknown_json(unknown: &UnknownLine) -> Value {
-    let session = |ticket: &Ticket| format!("{}.{}", ticket.session.group, ticket.session.index);
-    json!({
-        // JSON of UnknownLine.
-        // (integer) The number of the line.
-        "line": unknown.number,
-        // (string or null) The session of its write.
-        "session": unknown.ticket.as_ref().map(session),
-        // (integer or null) The number of its write in that session.
-        "number": unknown.ticket.as_ref().map(|ticket| ticket.seq),
-    })
+/// The output of a load.
+#[derive(Serialize, JsonSchema)]
+pub struct LoadJson<'a> {
+    /// `done`, `no`, `usage`, `refused`, `unknown` or `unreachable`, matching the exit status.
+    result: &'static str,
+    #[serde(flatten)]
+    report: &'a Report,
+    /// The time that the command took.
+    seconds: f64,
+    /// The longest wait without an acknowledgement.
+    longest_silence_ms: u64,
+    /// The number of invalid lines.
+    bad_lines: u64,
+    /// The reason for an early stop.
+    stopped: Option<LoadStop<'a>>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct LoadStop<'a> {
+    /// The line at which the command stopped.
+    line: Option<u64>,
+    /// The kind of failure, named as in `result`.
+    kind: &'static str,
+    /// The cause.
+    message: &'a str,
 }

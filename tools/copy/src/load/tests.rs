@@ -334,14 +334,14 @@ fn a_refusal_stops_the_load_and_all_lines_before_the_reported_one_are_loaded() {
 fn an_unresolved_write_is_reported_with_its_session_and_sequence_number() {
     let faults = Faults { lost: 0.01, mute: true, ..Faults::default() };
     let (report, ..) = load(file(5000).0, 3, faults);
-    let first = report.unknown.iter().min_by_key(|line| line.number).unwrap();
+    let first = report.unknown.iter().min_by_key(|unknown| unknown.line).unwrap();
     let failure = Failure::new(Exit::Unreachable, "no answer");
     assert_eq!(report.exit(Some(&failure)), Exit::Unknown);
-    let number = first.ticket.as_ref().unwrap().seq;
+    let number = first.number.unwrap();
     let said = report.text(Some(&failure), "f");
-    assert!(said.contains(&format!("line {} (session 1.1, number {number})", first.number)), "{said}");
-    assert!(report.first_missing.unwrap() <= first.number);
-    let json = report.to_json(Some(&failure), Exit::Unknown);
+    assert!(said.contains(&format!("line {} (session 1.1, number {number})", first.line)), "{said}");
+    assert!(report.first_missing.unwrap() <= first.line);
+    let json = haystack_status::json::to_value(&report.to_json(Some(&failure), Exit::Unknown));
     assert_eq!(json["unknown_lines"].as_array().unwrap().len(), report.unknown.len());
     assert_eq!(json["unknown_lines"][0]["session"], "1.1");
 }
@@ -351,7 +351,7 @@ fn a_socket_failure_leaves_the_lines_in_flight_unknown() {
     let faults = Faults { broken: Some(200), ..Faults::default() };
     let (report, fake, _) = load(file(1000).0, 4, faults);
     assert_eq!(report.unknown.len(), fake.pending.len());
-    assert!(report.unknown.is_sorted_by_key(|line| line.number));
+    assert!(report.unknown.is_sorted_by_key(|unknown| unknown.line));
     assert_eq!(report.exit(None), Exit::Unknown);
     assert!(matches!(report.stop.unwrap().error, Error::Io { .. }));
 }
@@ -409,7 +409,7 @@ fn load_report_json_has_the_documented_shape() {
     report.retries = 3;
     report.elapsed = Duration::from_millis(1500);
     report.longest_silence = Duration::from_millis(412);
-    let json = report.to_json(None, Exit::Usage);
+    let json = haystack_status::json::to_value(&report.to_json(None, Exit::Usage));
     let problem = json["problems"][0]["message"].clone();
     assert_eq!(
         json,

@@ -4,13 +4,15 @@ use std::collections::{BTreeMap, HashSet};
 use std::time::Duration;
 
 use bytes::Bytes;
+use haystack_status::json;
 use haystack_wire::database::Database;
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::direction::Direction;
-use crate::failure::{Exit, Failure};
-use crate::output::{self, count, quoted};
+use crate::failure::{ErrorJson, Exit, Failure};
+use crate::output::{count, quoted};
 
 /// The most keys that the JSON report names for each cause.
 const EXAMPLES_MAX: usize = 100;
@@ -172,24 +174,13 @@ impl Affected {
         text
     }
 
-    fn to_json(&self) -> Value {
-        let example = |Example { database, name, detail }: &Example| {
-            // JSON of Example.
-            // (key: bytes) The key. It is absent if the entry concerns a whole database.
-            let mut object = Value::Object(name.as_deref().map(output::about).unwrap_or_default());
-            // (integer) The database.
-            object["db"] = json!(database);
-            // (string or null) Further detail on this key.
-            object["detail"] = json!(detail);
-            object
-        };
-        json!({
-            // JSON of ExtraKeys, CopyProblem.
-            // (integer) The number of such keys.
-            "keys": self.keys,
-            // (array of Example) Up to 100 of them.
-            "examples": Vec::from_iter(self.examples.iter().map(example)),
-        })
+    fn to_json(&self) -> ExtraKeys<'_> {
+        let examples = self.examples.iter().map(|example| ExampleJson {
+            key: example.name.as_deref().map(json::Bytes::new),
+            db: example.database,
+            detail: example.detail.as_deref(),
+        });
+        ExtraKeys { keys: self.keys, examples: examples.collect() }
     }
 }
 
@@ -333,53 +324,100 @@ impl Report {
     }
 
     /// The report as JSON (docs/reference/json.md#export).
-    pub(super) fn to_json(&self, redis: &str) -> Value {
-        let problem = |(cause, affected): (&Cause, &Affected)| {
-            let mut object = affected.to_json();
+    pub(super) fn to_json<'a>(&'a self, redis: &'a str) -> MigrationJson<'a> {
+        let problems = self.problems.iter().map(|(cause, affected)| {
             let (kind, message) = cause.describe(self.direction);
-            // JSON of CopyProblem.
-            // (string) The kind of problem.
-            object["kind"] = kind.into();
-            // (string) Its description and remedy.
-            object["message"] = message.into();
-            object
-        };
-        json!({
-            // JSON of `import`, `export`.
-            // (string) `done`, `no`, `usage`, `refused`, `unknown` or `unreachable`, matching the exit status.
-            "result": self.exit().word(),
-            // (source: string) For `import`: the address of Redis.
-            // (destination: string) For `export`: the address of Redis.
-            self.direction.pick("source", "destination"): redis,
-            // (integer) The number of keys in the source at the start.
-            "source_keys": self.total,
-            // (integer) The number of keys written. This count, `overwritten` and `kept` include keys that the source's
-            // `SCAN` repeated.
-            "copied": self.copied,
-            // (integer) The number of written keys that already existed.
-            "overwritten": self.overwritten,
-            // (integer) The number of existing keys that were left alone.
-            "kept": self.kept,
-            // (integer) The number of keys that `--mirror` deleted.
-            "deleted": self.deleted,
-            // (integer) The number of keys that were equal on both sides.
-            "verified": self.verified,
-            // (number) The time that the command took.
-            "seconds": self.elapsed.as_secs_f64(),
-            // (LeftBehind) What the source has besides keys, which is not copied.
-            "left_behind": {
-                // JSON of LeftBehind.
-                // (integer) The number of function libraries.
-                "function_libraries": self.libraries,
-                // (integer) The number of cached scripts.
-                "scripts": self.scripts,
-            },
-            // (ExtraKeys) The keys that only the destination has, and that were kept.
-            "extra": self.extra.to_json(),
-            // (array of CopyProblem) The keys that differ or cannot be copied, by kind of problem.
-            "problems": Vec::from_iter(self.problems.iter().map(problem)),
-            // (Error or null) Why the command stopped early.
-            "error": self.stop.as_ref().map(|stop| stop.to_json()["error"].take()),
-        })
+            CopyProblem { affected: affected.to_json(), kind, message }
+        });
+        MigrationJson {
+            result: self.exit().word(),
+            source: self.direction.pick(Some(redis), None),
+            destination: self.direction.pick(None, Some(redis)),
+            source_keys: self.total,
+            copied: self.copied,
+            overwritten: self.overwritten,
+            kept: self.kept,
+            deleted: self.deleted,
+            verified: self.verified,
+            seconds: self.elapsed.as_secs_f64(),
+            left_behind: LeftBehind { function_libraries: self.libraries, scripts: self.scripts },
+            extra: self.extra.to_json(),
+            problems: problems.collect(),
+            error: self.stop.as_ref().map(|stop| stop.to_json().error),
+        }
     }
+}
+
+/// The output of an import or export.
+#[derive(Serialize, JsonSchema)]
+pub struct MigrationJson<'a> {
+    /// `done`, `no`, `usage`, `refused`, `unknown` or `unreachable`, matching the exit status.
+    result: &'static str,
+    /// For `import`: the address of Redis.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    source: Option<&'a str>,
+    /// For `export`: the address of Redis.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    destination: Option<&'a str>,
+    /// The number of keys in the source at the start.
+    source_keys: u64,
+    /// The number of keys written. This count, `overwritten` and `kept` include keys that the source's
+    /// `SCAN` repeated.
+    copied: u64,
+    /// The number of written keys that already existed.
+    overwritten: u64,
+    /// The number of existing keys that were left alone.
+    kept: u64,
+    /// The number of keys that `--mirror` deleted.
+    deleted: u64,
+    /// The number of keys that were equal on both sides.
+    verified: u64,
+    /// The time that the command took.
+    seconds: f64,
+    /// What the source has besides keys, which is not copied.
+    left_behind: LeftBehind,
+    /// The keys that only the destination has, and that were kept.
+    extra: ExtraKeys<'a>,
+    /// The keys that differ or cannot be copied, by kind of problem.
+    problems: Vec<CopyProblem<'a>>,
+    /// Why the command stopped early.
+    error: Option<ErrorJson>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct LeftBehind {
+    /// The number of function libraries.
+    function_libraries: u64,
+    /// The number of cached scripts.
+    scripts: u64,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct CopyProblem<'a> {
+    #[serde(flatten)]
+    affected: ExtraKeys<'a>,
+    /// The kind of problem.
+    kind: &'static str,
+    /// Its description and remedy.
+    message: String,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct ExtraKeys<'a> {
+    /// The number of such keys.
+    keys: u64,
+    /// Up to 100 of them.
+    examples: Vec<ExampleJson<'a>>,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Example")]
+struct ExampleJson<'a> {
+    /// The key. It is absent if the entry concerns a whole database.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key: Option<json::Bytes>,
+    /// The database.
+    db: u32,
+    /// Further detail on this key.
+    detail: Option<&'a str>,
 }

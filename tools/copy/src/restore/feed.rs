@@ -56,7 +56,7 @@ pub fn write_all(
             error => context.failure(&error, true),
         });
     }
-    report.bad.into_iter().next().map_or(read, |(_, problem)| Err(Failure::new(Exit::Refused, problem)))
+    report.bad.into_iter().next().map_or(read, |bad| Err(Failure::new(Exit::Refused, bad.message)))
 }
 
 /// Sends the records until the end of the backup, or until the engine stops.

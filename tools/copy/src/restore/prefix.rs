@@ -5,21 +5,49 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use haystack_client::{AdminTarget, ClientError, Connection, Error, Refusal};
+use haystack_status::json;
 use haystack_wire::internal::claimed_queue;
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use super::clocks::Clocks;
 use super::merge::{Merge, Tally};
-use super::selection::{Chunks, Selection};
-use crate::archive::Summary;
-use crate::backup::shape;
-use crate::backup::source::Source;
+use super::selection::{Chunks, ExpiryJson, Selection};
+use crate::backup::{BackupJson, Source, Summary, shape};
 use crate::clock::{now, unix_ms};
 use crate::collections::NEEDS_LEVEL;
 use crate::context::{Context, confirm, say};
-use crate::failure::{Exit, Failure};
+use crate::failure::{ErrorJson, Exit, Failure};
 use crate::output::{self, count, quoted, quoted_key};
 use crate::signals::stop_after_cleanup;
 use crate::writer::claims::{JOBS_RETURN, holds_claims};
+
+/// The output of [`restore_prefix`].
+#[derive(Serialize, JsonSchema)]
+pub struct RestorePrefixJson {
+    #[serde(flatten)]
+    backup: BackupJson,
+    #[serde(flatten)]
+    expiry: ExpiryJson,
+    /// The prefix.
+    prefix: json::Bytes,
+    /// The number of the backup's keys with the prefix: the sum of `restored`, `dropped`, `kept`, `unknown`
+    /// and `remaining`.
+    matched: u64,
+    /// The number of keys written.
+    restored: u64,
+    /// The number of written keys that already existed.
+    overwritten: u64,
+    /// The number of existing keys that were left alone.
+    kept: u64,
+    /// The number of keys that may have been written.
+    unknown: u64,
+    /// The number of keys that were not written.
+    remaining: u64,
+    /// Only if the restore is unfinished: the cause.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<ErrorJson>,
+}
 
 /// Restores the selected keys, and reports the counts even if it cannot finish.
 /// Overwriting all keys needs a confirmation, unless it `is_confirmed`.
@@ -98,40 +126,27 @@ pub fn restore_prefix(
     if tally.has_claims {
         say(JOBS_RETURN);
     }
-    let mut object = shape(&summary, elapsed);
-    selection.report(expiries, &mut object);
-    let fields = object.as_object_mut().expect("the shape is an object");
-    // JSON of `restore --prefix`.
-    // (bytes) The prefix.
-    output::insert(fields, "prefix", selection.prefix);
-    let counts = [
-        // (integer) The number of the backup's keys with the prefix: the sum of `restored`, `dropped`, `kept`, `unknown`
-        // and `remaining`.
-        ("matched", matched),
-        // (integer) The number of keys written.
-        ("restored", restored),
-        // (integer) The number of written keys that already existed.
-        ("overwritten", overwritten),
-        // (integer) The number of existing keys that were left alone.
-        ("kept", kept + skipped),
-        // (integer) The number of keys that may have been written.
-        ("unknown", unknown),
-        // (integer) The number of keys that were not written.
-        ("remaining", remaining),
-    ];
-    fields.extend(counts.map(|(field, count)| (field.to_owned(), count.into())));
-
+    let expiry = selection.report(expiries);
     let failure = read
         .err()
         .or_else(|| (remaining + unknown > 0 || tally.stop.is_some()).then(|| cause(&tally, context)));
     let failure = failure.map(|cause| unfinished(&cause, &tally, remaining));
     if let Some(failure) = &failure {
         say(&failure.message);
-        // (Error) Only if the restore is unfinished: the cause.
-        object["error"] = failure.to_json()["error"].take();
     }
     if context.json {
-        output::json(&object)?;
+        output::json(&RestorePrefixJson {
+            backup: shape(&summary, elapsed),
+            expiry,
+            prefix: json::Bytes::new(selection.prefix),
+            matched,
+            restored,
+            overwritten,
+            kept: kept + skipped,
+            unknown,
+            remaining,
+            error: failure.as_ref().map(|failure| failure.to_json().error),
+        })?;
     }
     Ok(failure.map_or(Exit::Done, |failure| failure.exit))
 }

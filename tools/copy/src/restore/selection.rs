@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use haystack_wire::database::Database;
 use haystack_wire::internal::{claimed_queue, is_listed};
-use serde_json::Value;
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use super::clocks::SKEW_MAX_MS;
 use crate::archive::{Header, Item, Reader, Summary};
@@ -98,8 +99,8 @@ impl<'a> Selection<'a> {
         (self.age + (now() - self.start)).as_millis() as u64
     }
 
-    /// Reports the counts on standard error, and adds them to the command's JSON object.
-    pub fn report(&self, Expiries { expiring, expired }: Expiries, object: &mut Value) {
+    /// Reports the counts on standard error, and returns them for the JSON output.
+    pub fn report(&self, Expiries { expiring, expired }: Expiries) -> ExpiryJson {
         let keys = count(expired, "key");
         let age = about_time(self.age);
         if self.drops_expired {
@@ -112,16 +113,22 @@ impl<'a> Selection<'a> {
             let advice = if expired > 0 { "; --drop-expired leaves such keys out" } else { "" };
             say(&format!("{keys} would have expired in the {age} since the backup{advice}"));
         }
-        // JSON of `restore`, `restore --prefix`.
-        // (number) The age of the backup.
-        object["age_seconds"] = self.age.as_secs_f64().into();
-        // (integer) The number of written keys that have a time to live.
-        object["expiring"] = expiring.into();
-        // (integer) The number of written or dropped keys that would have expired by now.
-        object["expired"] = expired.into();
-        // (integer) The number of keys that `--drop-expired` left out.
-        object["dropped"] = if self.drops_expired { expired } else { 0 }.into();
+        let dropped = if self.drops_expired { expired } else { 0 };
+        ExpiryJson { age_seconds: self.age.as_secs_f64(), expiring, expired, dropped }
     }
+}
+
+/// What a restore did with the keys that have a time to live.
+#[derive(Serialize, JsonSchema)]
+pub struct ExpiryJson {
+    /// The age of the backup.
+    age_seconds: f64,
+    /// The number of written keys that have a time to live.
+    expiring: u64,
+    /// The number of written or dropped keys that would have expired by now.
+    expired: u64,
+    /// The number of keys that `--drop-expired` left out.
+    dropped: u64,
 }
 
 /// Reads the matching records of a verified backup again.

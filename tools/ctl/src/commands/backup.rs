@@ -1,6 +1,6 @@
 //! `backup`: takes, schedules or verifies a backup.
 
-mod scheduled;
+pub(super) mod scheduled;
 mod verify;
 
 use haystack_copy::backup::{Signals, Source, Summary, created, describe, shape, take};

@@ -6,12 +6,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use haystack_client::{Connection, Error, Refusal, StaleRead, Version, Versioned};
-use haystack_copy::lines::fits_plain;
+use haystack_copy::lines::{TypedSchema, fits_plain};
 use haystack_copy::reader::{self, ReadError};
 use haystack_elements::{Typed, elements_of};
+use haystack_status::json;
 use haystack_wire::database::Database;
 use haystack_wire::layout::part::Part;
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use crate::cli::Get;
 use crate::context::{Context, say};
@@ -83,15 +85,10 @@ fn is_collection_now(connection: &mut Connection, key: &Bytes, context: &Context
 fn print_part(key: &[u8], part: &Part, version: Version, json: bool, length: &mut u64) -> io::Result<()> {
     let mut text = Vec::new();
     if json {
-        // JSON of `get`. For a collection, the command prints one object for each part.
-        // (type: string) Only for a collection: its type.
-        // (elements: array) Only for a collection: its elements. Large collections and streams have [further
-        // fields](load-dump.md#collections).
-        let mut object = json!(Typed::new(Database::default(), Some(part)));
-        output::about(key).into_iter().for_each(|(name, value)| object[name] = value);
-        object["found"] = true.into();
-        object["version"] = version.to_string().into();
-        return writeln!(io::stdout(), "{object}");
+        let typed = Typed::new(Database::default(), Some(part));
+        let object =
+            GetJson { found: true, version: Some(version.to_string()), typed, ..shape(key, None, None) };
+        return writeln!(io::stdout(), "{}", json::to_value(&object));
     }
     for element in elements_of(part) {
         *length += 1;
@@ -118,38 +115,52 @@ fn age(read: &StaleRead) -> String {
     format!("read from {from} as of {} ms ago, at position {}", read.age_ms, read.at)
 }
 
-fn shape(key: &[u8], found: Option<&Versioned>, stale: Option<&StaleRead>) -> Value {
-    // JSON of `get`.
-    // (key: bytes) The key.
-    let mut object = output::about(key);
-    // (boolean) Whether the key exists.
-    object.insert("found".into(), found.is_some().into());
-    if let Value::Object(stored) = output::stored(found) {
-        object.extend(stored);
+#[derive(Serialize, JsonSchema)]
+pub(super) struct GetJson {
+    /// The key.
+    key: json::Bytes,
+    /// Whether the key exists.
+    found: bool,
+    /// The value of an existing string.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value: Option<json::Bytes>,
+    /// The version of an existing key.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    version: Option<String>,
+    #[serde(flatten)]
+    #[schemars(with = "TypedSchema")]
+    typed: Typed,
+    /// Only with `--stale`, for a string: how old the answer may be.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    stale: Option<Staleness>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Staleness {
+    /// The time since the replica heard from a leader.
+    age_ms: u64,
+    /// Its position in the log.
+    at: u64,
+    /// Its view, or null if the leader answered.
+    view: Option<u32>,
+}
+
+fn shape(key: &[u8], found: Option<&Versioned>, stale: Option<&StaleRead>) -> GetJson {
+    GetJson {
+        key: json::Bytes::new(key),
+        found: found.is_some(),
+        value: found.map(|found| json::Bytes::new(&found.value)),
+        version: found.map(|found| found.version.to_string()),
+        typed: Typed::default(),
+        stale: stale.map(|it| Staleness { age_ms: it.age_ms, at: it.at.0, view: it.view.map(|view| view.0) }),
     }
-    if let Some(read) = stale {
-        let view = read.view.map(|view| view.0);
-        // (stale: Staleness) Only with `--stale`, for a string: how old the answer may be.
-        object.insert(
-            "stale".into(),
-            json!({
-                // JSON of Staleness.
-                // (integer) The time since the replica heard from a leader.
-                "age_ms": read.age_ms,
-                // (integer) Its position in the log.
-                "at": read.at.0,
-                // (integer or null) Its view, or null if the leader answered.
-                "view": view,
-            }),
-        );
-    }
-    Value::Object(object)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use haystack_client::{GroupId, LogIndex, Version};
+    use serde_json::json;
 
     fn versioned(value: &'static [u8]) -> Versioned {
         let version = Version { group: GroupId(3), index: LogIndex(17) };
@@ -159,11 +170,11 @@ mod tests {
     #[test]
     fn get_json_has_the_documented_shape() {
         let found = versioned(b"v");
-        let text = shape(b"k", Some(&found), None);
+        let text = json::to_value(&shape(b"k", Some(&found), None));
         assert_eq!(text, json!({ "key": "k", "found": true, "value": "v", "version": "3.17" }));
-        assert_eq!(shape(b"k", None, None), json!({ "key": "k", "found": false }));
+        assert_eq!(json::to_value(&shape(b"k", None, None)), json!({ "key": "k", "found": false }));
         let found = versioned(b"\xff");
-        let bytes = shape(b"\x80", Some(&found), None);
+        let bytes = json::to_value(&shape(b"\x80", Some(&found), None));
         assert_eq!(
             bytes,
             json!({ "key_b64": "gA==", "found": true, "value_b64": "/w==", "version": "3.17" })
@@ -173,7 +184,7 @@ mod tests {
     #[test]
     fn a_stale_read_says_how_old_it_is() {
         let read = StaleRead { view: None, at: LogIndex(5), age_ms: 0, found: None };
-        let text = shape(b"k", None, Some(&read));
+        let text = json::to_value(&shape(b"k", None, Some(&read)));
         assert_eq!(text["stale"], json!({ "age_ms": 0, "at": 5, "view": null }));
         assert!(age(&read).contains("the leader"));
     }

@@ -11,10 +11,12 @@ use bytes::Bytes;
 use haystack_client::{BlockingClient, Entry, ListOptions};
 use haystack_copy::delete_claims;
 use haystack_copy::lines;
+use haystack_status::json;
 use haystack_wire::database::{COMMON_PREFIX, Database};
 use haystack_wire::message::client::KEY_LIMIT;
 use haystack_wire::message::data::Pattern;
-use serde_json::Value;
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use crate::cli::{Db, List};
 use crate::context::{Context, confirm, say, warn_of_glob};
@@ -62,7 +64,7 @@ pub(crate) fn list(asked: &List, context: &Context) -> Result<Exit, Failure> {
         entry.key = asked.db.name(&entry.key);
         line.clear();
         if context.json {
-            line.extend(format!("{}\n", shape(&entry)).bytes());
+            line.extend(format!("{}\n", json::to_value(&shape(&entry))).bytes());
         } else if asked.null {
             line.extend_from_slice(&entry.key);
             line.push(0);
@@ -91,17 +93,34 @@ fn suggest_database(client: &BlockingClient) {
     }
 }
 
-fn shape(entry: &Entry) -> Value {
-    // JSON of `list`. The command prints one object for each key.
-    // (key: bytes) The key.
-    let mut object = output::about(&entry.key);
-    // (string) The version.
-    object.insert("version".into(), entry.version.to_string().into());
-    // (integer or null) The remaining time to live, or null without expiry.
-    object.insert("ttl_ms".into(), output::millis(entry.ttl).into());
-    // (string) Only for a collection: its type.
-    object.extend(entry.collection.map(|kind| ("type".into(), kind.name().into())));
-    Value::Object(object)
+#[derive(Serialize, JsonSchema)]
+pub(super) struct ListJson {
+    /// The key.
+    key: json::Bytes,
+    /// The version.
+    version: String,
+    /// The remaining time to live, or null without expiry.
+    ttl_ms: Option<u64>,
+    /// Only for a collection: its type.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    r#type: Option<&'static str>,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct DeletePrefixJson {
+    /// The prefix.
+    prefix: json::Bytes,
+    /// The number of deleted keys.
+    deleted: u64,
+}
+
+fn shape(entry: &Entry) -> ListJson {
+    ListJson {
+        key: json::Bytes::new(&entry.key),
+        version: entry.version.to_string(),
+        ttl_ms: output::millis(entry.ttl),
+        r#type: entry.collection.map(|kind| kind.name()),
+    }
 }
 
 /// Leaves a trace in `events`, since the daemons see only single deletions. The deletion does not depend on it.
@@ -160,14 +179,8 @@ pub(crate) fn delete(prefix: &OsStr, db: Db, is_confirmed: bool, context: &Conte
     if deleted == 0 {
         warn_of_glob(prefix.as_bytes());
     }
-    let mut object = serde_json::Map::new();
-    // JSON of `delete --prefix`.
-    // (bytes) The prefix.
-    output::insert(&mut object, "prefix", prefix.as_bytes());
-    // (integer) The number of deleted keys.
-    object.insert("deleted".into(), deleted.into());
-    let printed =
-        if context.json { output::json(&Value::Object(object)) } else { output::line(&deleted.to_string()) };
+    let object = DeletePrefixJson { prefix: json::Bytes::new(prefix.as_bytes()), deleted };
+    let printed = if context.json { output::json(&object) } else { output::line(&deleted.to_string()) };
     printed.map_err(|failure| failure.prefixed(&format!("deleted {}", count(deleted, "key"))))?;
     Ok(Exit::Done)
 }

@@ -19,9 +19,11 @@ mod saved;
 mod splits;
 mod target;
 
-use haystack_copy::backup::{Source, describe, shape};
-use haystack_copy::restore::{Selection, restore_prefix};
+use haystack_copy::backup::{BackupJson, Source, describe, shape};
+use haystack_copy::restore::{ExpiryJson, Selection, restore_prefix};
 use haystack_copy::{JOBS_RETURN, holds_claims};
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use crate::cli::Restore;
 use crate::clock::now;
@@ -122,15 +124,22 @@ pub(crate) fn restore(asked: &Restore, context: &Context) -> Result<Exit, Failur
     if let Some(warning) = isolated {
         say(&warning);
     }
-    let mut shape = shape(&summary, elapsed);
-    selection.report(expiries, &mut shape);
+    let expiry = selection.report(expiries);
     if context.json {
-        // JSON of `restore`.
-        // (boolean) Whether the command continued an unfinished restore.
-        shape["resumed"] = resumed.into();
-        // (integer) The number of keys written.
-        shape["restored"] = written.records.into();
-        output::json(&shape)?;
+        let backup = shape(&summary, elapsed);
+        output::json(&RestoreJson { backup, expiry, resumed, restored: written.records })?;
     }
     Ok(Exit::Done)
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct RestoreJson {
+    #[serde(flatten)]
+    backup: BackupJson,
+    #[serde(flatten)]
+    expiry: ExpiryJson,
+    /// Whether the command continued an unfinished restore.
+    resumed: bool,
+    /// The number of keys written.
+    restored: u64,
 }

@@ -11,15 +11,100 @@ use bytes::Bytes;
 use haystack_client::{OpResult, Ttl, TxnOutcome};
 use haystack_copy::lines::{self, Record};
 use haystack_copy::reader::type_of;
+use haystack_status::json;
 use haystack_wire::message::data::{Action, Condition, Expiry, Op, Test, Transaction, UNCOMMITTED};
 use haystack_wire::message::rows::Type;
-use serde_json::{Map, Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use super::write::{execute, out_of_turn};
 use crate::cli::{Db, Incr, OneKey};
 use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
 use crate::output;
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct TxnJson {
+    /// Whether all conditions held.
+    succeeded: bool,
+    /// The branch that ran: `then` or `else`.
+    branch: &'static str,
+    /// One entry for each operation of that branch.
+    results: Vec<Operation>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Operation {
+    /// The operation, as in the input.
+    op: &'static str,
+    /// For `get` of a collection: its type.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    r#type: Option<&'static str>,
+    /// The key.
+    key: json::Bytes,
+    /// For `get` of an existing key, its value. For `incr`, the new number.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value: Option<Value>,
+    /// For `put`: whether the key is new.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    created: Option<bool>,
+    /// For `delete`: whether the key existed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    deleted: Option<bool>,
+    /// For `get`, `ttl`, `expire` and `persist`: whether the key exists.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    found: Option<bool>,
+    /// For `get` and `ttl` of an existing key: its version, or null if this transaction wrote it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("nullable" = true))]
+    version: Option<Option<String>>,
+    /// For `get` and `ttl` of an existing key: its time to live, or null without expiry.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("nullable" = true))]
+    ttl_ms: Option<Option<u64>>,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[serde(untagged)]
+enum Value {
+    Read(json::Bytes),
+    Number(i64),
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct IncrJson {
+    /// The key.
+    key: json::Bytes,
+    /// The new value, which may exceed the 53 bits of some JSON parsers.
+    value: i64,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct FoundJson {
+    /// The key.
+    key: json::Bytes,
+    /// Whether the key exists.
+    found: bool,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct TtlJson {
+    #[serde(flatten)]
+    found: FoundJson,
+    /// Only if the key exists: its remaining time to live, or null without expiry.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("nullable" = true))]
+    ttl_ms: Option<Option<u64>>,
+}
+
+/// The line of text for a key that is absent, or holds a collection.
+#[derive(Serialize)]
+struct Valueless {
+    #[serde(flatten)]
+    found: FoundJson,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    r#type: Option<&'static str>,
+}
 
 /// Reads a transaction from standard input and runs it.
 ///
@@ -39,16 +124,8 @@ pub(crate) fn txn(db: Db, context: &Context) -> Result<Exit, Failure> {
         if succeeded { ("then", &transaction.then) } else { ("else", &transaction.otherwise) };
     let results = ops.iter().zip(&results).zip(collection_types(ops, &results, db, context));
     let printed = if context.json {
-        let results: Vec<Value> = results.map(|((op, result), kind)| shape(op, result, kind)).collect();
-        output::json(&json!({
-            // JSON of `txn`.
-            // (boolean) Whether all conditions held.
-            "succeeded": succeeded,
-            // (string) The branch that ran: `then` or `else`.
-            "branch": branch,
-            // (array of Operation) One entry for each operation of that branch.
-            "results": results,
-        }))
+        let results = results.map(|((op, result), kind)| shape(op, result, kind)).collect();
+        output::json(&TxnJson { succeeded, branch, results })
     } else {
         if !succeeded {
             say(if ops.is_empty() {
@@ -93,10 +170,9 @@ fn collection_types(ops: &[Op], results: &[OpResult], db: Db, context: &Context)
 fn write_line(Op { key, action }: &Op, result: &OpResult, kind: Option<Type>, out: &mut Vec<u8>) {
     let value = match result {
         OpResult::Read(found) if found.is_none() || kind.is_some() => {
-            let mut object = output::about(key);
-            object.insert("found".into(), found.is_some().into());
-            object.extend(kind.map(|kind| ("type".into(), kind.name().into())));
-            return out.extend(format!("{}\n", Value::Object(object)).bytes());
+            let found = FoundJson { key: json::Bytes::new(key), found: found.is_some() };
+            let object = Valueless { found, r#type: kind.map(Type::name) };
+            return out.extend(format!("{}\n", json::to_value(&object)).bytes());
         }
         OpResult::Read(Some(found)) if *action == Action::Inspect => ttl_text(found.ttl).into(),
         OpResult::Read(Some(found)) => found.value.clone(),
@@ -107,7 +183,7 @@ fn write_line(Op { key, action }: &Op, result: &OpResult, kind: Option<Type>, ou
 }
 
 /// The result of one operation of a transaction, as JSON.
-fn shape(op: &Op, result: &OpResult, kind: Option<Type>) -> Value {
+fn shape(op: &Op, result: &OpResult, kind: Option<Type>) -> Operation {
     let name = match op.action {
         Action::Get => "get",
         Action::Inspect => "ttl",
@@ -120,40 +196,24 @@ fn shape(op: &Op, result: &OpResult, kind: Option<Type>) -> Value {
         Action::Post { .. } => "post",
         Action::Edit(_) => "edit",
     };
-    let mut object = fields(op, result);
-    // JSON of Operation.
-    // (string) The operation, as in the input.
-    object.insert("op".into(), name.into());
-    // (string) For `get` of a collection: its type.
-    object.extend(kind.map(|kind| ("type".into(), kind.name().into())));
-    Value::Object(object)
-}
-
-fn fields(Op { key, action }: &Op, result: &OpResult) -> Map<String, Value> {
-    // JSON of Operation.
-    // (key: bytes) The key.
-    let mut object = output::about(key);
-    let (name, value): (_, Value) = match (result, action) {
-        // (bytes or integer) For `get` of an existing key, its value. For `incr`, the new number.
-        (OpResult::Number(number), _) => ("value", (*number).into()),
-        // (boolean) For `put`: whether the key is new.
-        (OpResult::Done { previous }, Action::Put { .. }) => ("created", previous.is_none().into()),
-        // (boolean) For `delete`: whether the key existed.
-        (OpResult::Done { previous }, Action::Delete) => ("deleted", previous.is_some().into()),
-        // (boolean) For `get`, `ttl`, `expire` and `persist`: whether the key exists.
-        (OpResult::Done { previous }, _) => ("found", previous.is_some().into()),
-        (result, _) => ("found", result.record().is_some().into()),
+    let record = result.record();
+    let mut object = Operation {
+        op: name,
+        key: json::Bytes::new(&op.key),
+        r#type: kind.map(Type::name),
+        value: record.filter(|_| op.action == Action::Get).map(|it| Value::Read(json::Bytes::new(&it.value))),
+        created: None,
+        deleted: None,
+        found: None,
+        version: record.map(|found| (found.version != UNCOMMITTED).then(|| found.version.to_string())),
+        ttl_ms: record.map(|found| output::millis(found.ttl)),
     };
-    object.insert(name.into(), value);
-    if let Some(found) = result.record() {
-        let version = (found.version != UNCOMMITTED).then(|| found.version.to_string());
-        // (string or null) For `get` and `ttl` of an existing key: its version, or null if this transaction wrote it.
-        object.insert("version".into(), version.into());
-        // (integer or null) For `get` and `ttl` of an existing key: its time to live, or null without expiry.
-        object.insert("ttl_ms".into(), output::millis(found.ttl).into());
-        if *action == Action::Get {
-            output::insert(&mut object, "value", &found.value);
-        }
+    match (result, &op.action) {
+        (OpResult::Number(number), _) => object.value = Some(Value::Number(*number)),
+        (OpResult::Done { previous }, Action::Put { .. }) => object.created = Some(previous.is_none()),
+        (OpResult::Done { previous }, Action::Delete) => object.deleted = Some(previous.is_some()),
+        (OpResult::Done { previous }, _) => object.found = Some(previous.is_some()),
+        _ => object.found = Some(record.is_some()),
     }
     object
 }
@@ -173,11 +233,9 @@ pub(crate) fn incr(asked: &Incr, context: &Context) -> Result<Exit, Failure> {
             otherwise: vec![add.clone()],
         },
     };
-    // JSON of `incr`.
-    // (key: bytes) The key.
-    // (value: integer) The new value, which may exceed the 53 bits of some JSON parsers.
-    let (result, object) = first_result(in_database(transaction, asked.db), &add, context)?;
+    let result = first_result(in_database(transaction, asked.db), context)?;
     let OpResult::Number(number) = result else { return Err(out_of_turn()) };
+    let object = IncrJson { key: json::Bytes::new(&add.key), value: number };
     let printed = if context.json { output::json(&object) } else { output::line(&number.to_string()) };
     printed.map_err(|failure| failure.prefixed(&format!("the counter was set to {number}")))?;
     Ok(Exit::Done)
@@ -188,13 +246,10 @@ pub(crate) fn incr(asked: &Incr, context: &Context) -> Result<Exit, Failure> {
 /// # Errors
 /// If the request is refused, or its outcome is unknown.
 pub(crate) fn expire(key: &OsStr, db: Db, expiry: Expiry, context: &Context) -> Result<Exit, Failure> {
-    let op = Op { key: Bytes::copy_from_slice(key.as_bytes()), action: Action::Expire(expiry) };
-    // JSON of `expire`, `persist`.
-    // (key: bytes) The key.
-    // (found: boolean) Whether the key exists.
-    let (result, object) = first_result(Transaction::single(db.key(key), op.action.clone()), &op, context)?;
+    let result = first_result(Transaction::single(db.key(key), Action::Expire(expiry)), context)?;
     let exists = result != OpResult::Done { previous: None };
     if context.json {
+        let object = FoundJson { key: json::Bytes::new(key.as_bytes()), found: exists };
         output::json(&object).map_err(|failure| failure.prefixed("the request was applied"))?;
     } else if !exists {
         say(&format!("there is no key {}", output::quoted(key.as_bytes())));
@@ -217,14 +272,8 @@ pub(crate) fn ttl(asked: &OneKey, context: &Context) -> Result<Exit, Failure> {
         other => (other != Ttl::Absent, None),
     };
     if context.json {
-        // JSON of `ttl`.
-        // (key: bytes) The key.
-        let mut object = output::about(key);
-        // (boolean) Whether the key exists.
-        object.insert("found".into(), exists.into());
-        // (integer or null) Only if the key exists: its remaining time to live, or null without expiry.
-        object.extend(exists.then(|| ("ttl_ms".into(), output::millis(ttl).into())));
-        output::json(&Value::Object(object))?;
+        let ttl_ms = exists.then(|| output::millis(ttl));
+        output::json(&TtlJson { found: FoundJson { key: json::Bytes::new(key), found: exists }, ttl_ms })?;
     } else if exists {
         output::line(&ttl_text(ttl))?;
     } else {
@@ -238,10 +287,7 @@ fn ttl_text(ttl: Option<Duration>) -> String {
     ttl.map_or_else(|| "none".to_owned(), |ttl| format!("{}.{:03}s", ttl.as_secs(), ttl.subsec_millis()))
 }
 
-/// Runs a transaction whose first operation is `op`. Returns the result of `op`, and the same result as an object for
-/// `--json`.
-fn first_result(transaction: Transaction, op: &Op, context: &Context) -> Result<(OpResult, Value), Failure> {
-    let result = execute(transaction, context)?.results.into_iter().next().ok_or_else(out_of_turn)?;
-    let object = Value::Object(fields(op, &result));
-    Ok((result, object))
+/// Runs a transaction, and returns the result of its first operation.
+fn first_result(transaction: Transaction, context: &Context) -> Result<OpResult, Failure> {
+    execute(transaction, context)?.results.into_iter().next().ok_or_else(out_of_turn)
 }

@@ -8,8 +8,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use haystack_client::{ClientError, Event, EventKind, ResumeToken, WatchOptions};
 use haystack_copy::lines::{self, Record};
+use haystack_status::json;
 use haystack_wire::internal::is_listed;
-use serde_json::Value;
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use crate::cli::Watch;
 use crate::context::{Context, say, say_contact};
@@ -80,35 +82,49 @@ pub(crate) fn watch(asked: &Watch, context: &Context) -> Result<Exit, Failure> {
     ended
 }
 
+#[derive(Serialize, JsonSchema)]
+struct Subject {
+    /// The key.
+    key: json::Bytes,
+    /// Only for the `put` of a collection: its type.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    r#type: Option<&'static str>,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct WatchJson {
+    #[serde(flatten)]
+    subject: Subject,
+    /// `put`, `delete` or `expire`.
+    event: &'static str,
+    /// The version of the change.
+    version: String,
+    /// The token with which `--resume` continues after this change.
+    resume_token: String,
+    /// Only for `put`: the new value, which is empty for a collection.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value: Option<json::Bytes>,
+}
+
 fn print(event: &Event, key: Bytes, token: &ResumeToken, json: bool) -> io::Result<()> {
     let name = match event.kind {
         EventKind::Put(_) => "put",
         EventKind::Expired => "expire",
         _ => "delete",
     };
-    // JSON of `watch`. The command prints one object for each change.
-    let about = || {
-        // (key: bytes) The key.
-        let mut object = output::about(&key);
-        // (string) Only for the `put` of a collection: its type.
-        object.extend(event.collection.map(|kind| ("type".into(), kind.name().into())));
-        object
-    };
+    let subject =
+        || Subject { key: json::Bytes::new(&key), r#type: event.collection.map(|kind| kind.name()) };
     let line = if json {
-        let mut object = about();
-        // (string) `put`, `delete` or `expire`.
-        object.insert("event".into(), name.into());
-        // (string) The version of the change.
-        object.insert("version".into(), event.version.to_string().into());
-        // (string) The token with which `--resume` continues after this change.
-        object.insert("resume_token".into(), token.to_string().into());
-        if let Some(value) = event.value() {
-            // (bytes) Only for `put`: the new value, which is empty for a collection.
-            output::insert(&mut object, "value", value);
-        }
-        format!("{}\n", Value::Object(object)).into_bytes()
+        let change = WatchJson {
+            subject: subject(),
+            event: name,
+            version: event.version.to_string(),
+            resume_token: token.to_string(),
+            value: event.value().map(|value| json::Bytes::new(value)),
+        };
+        format!("{}\n", json::to_value(&change)).into_bytes()
     } else if event.collection.is_some() {
-        format!("{name}\t{}\n", Value::Object(about())).into_bytes()
+        format!("{name}\t{}\n", json::to_value(&subject())).into_bytes()
     } else {
         let mut line = format!("{name}\t").into_bytes();
         match event.value().cloned() {

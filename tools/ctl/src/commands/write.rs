@@ -13,10 +13,12 @@ use haystack_client::{
 use haystack_copy::delete_claims;
 use haystack_copy::reader::type_of;
 use haystack_copy::{Fate, Settled};
+use haystack_status::json;
 use haystack_wire::message::data::{Expiry, Pattern, Transaction};
 use haystack_wire::message::large::LARGE_VALUE_LIMIT;
 use haystack_wire::message::rows::Type;
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use super::prefix;
 use crate::cli::{Cas, Delete, Put};
@@ -34,12 +36,8 @@ pub(crate) fn put(asked: &Put, context: &Context) -> Result<Exit, Failure> {
     let value = argument(&asked.value)?;
     let (at, _) = write(Write::Put { key: asked.db.get().key(&key), value }, asked.ttl, context)?;
     if context.json {
-        // JSON of `put`.
-        // (key: bytes) The key.
-        let mut object = output::about(&key);
-        // (string) The new version.
-        object.insert("version".into(), at.to_string().into());
-        output::json(&Value::Object(object)).map_err(applied(at))?;
+        output::json(&PutJson { key: json::Bytes::new(&key), version: at.to_string() })
+            .map_err(applied(at))?;
     } else {
         output::line(&at.to_string()).map_err(applied(at))?;
     }
@@ -87,11 +85,7 @@ pub(crate) fn cas(asked: &Cas, context: &Context) -> Result<Exit, Failure> {
             let empty = actual.as_ref().filter(|found| found.value.is_empty());
             let kind = empty.and_then(|_| explain(&asked.db.key(&asked.key), context));
             if context.json {
-                let mut object = mismatch(&key, actual.as_ref());
-                // JSON of Actual.
-                // (type: string) Only for a collection: its type.
-                kind.inspect(|kind| object["actual"]["type"] = kind.name().into());
-                output::json(&object)?;
+                output::json(&mismatch(&key, actual.as_ref(), kind))?;
             } else if let Some((kind, Versioned { version, .. })) = kind.zip(empty) {
                 let key = output::quoted(&key);
                 let kind = kind.name();
@@ -119,44 +113,74 @@ fn applied(at: Version) -> impl FnOnce(Failure) -> Failure {
     }
 }
 
-fn deleted(key: &[u8], at: Version, previous: Option<Version>) -> Value {
-    // JSON of `delete`.
-    // (key: bytes) The key.
-    let mut object = output::about(key);
-    // (boolean) Whether the key existed.
-    object.insert("deleted".into(), previous.is_some().into());
-    // (string) The position of the delete among the versions.
-    object.insert("version".into(), at.to_string().into());
-    let previous = previous.map_or(Value::Null, |version| {
-        json!({
-            // JSON of Previous.
-            // (string) Its version.
-            "version": version.to_string(),
-        })
+#[derive(Serialize, JsonSchema)]
+pub(super) struct PutJson {
+    /// The key.
+    key: json::Bytes,
+    /// The new version.
+    version: String,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct DeleteJson {
+    /// The key.
+    key: json::Bytes,
+    /// Whether the key existed.
+    deleted: bool,
+    /// The position of the delete among the versions.
+    version: String,
+    /// The deleted record.
+    previous: Option<Previous>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Previous {
+    /// Its version.
+    version: String,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct CasJson {
+    /// The key.
+    key: json::Bytes,
+    /// Whether the condition held, so that the value was written.
+    swapped: bool,
+    /// Only if swapped: the new version.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    version: Option<String>,
+    /// Only if not swapped: what the key holds, or null if it is absent.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("nullable" = true))]
+    actual: Option<Option<Actual>>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Actual {
+    /// The value of an existing string.
+    value: json::Bytes,
+    /// The version of an existing key.
+    version: String,
+    /// Only for a collection: its type.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    r#type: Option<&'static str>,
+}
+
+fn deleted(key: &[u8], at: Version, previous: Option<Version>) -> DeleteJson {
+    let previous = previous.map(|version| Previous { version: version.to_string() });
+    DeleteJson { key: json::Bytes::new(key), deleted: previous.is_some(), version: at.to_string(), previous }
+}
+
+fn swapped(key: &[u8], at: Version) -> CasJson {
+    CasJson { key: json::Bytes::new(key), swapped: true, version: Some(at.to_string()), actual: None }
+}
+
+fn mismatch(key: &[u8], actual: Option<&Versioned>, kind: Option<Type>) -> CasJson {
+    let actual = actual.map(|found| Actual {
+        value: json::Bytes::new(&found.value),
+        version: found.version.to_string(),
+        r#type: kind.map(Type::name),
     });
-    // (Previous or null) The deleted record.
-    object.insert("previous".into(), previous);
-    Value::Object(object)
-}
-
-fn swapped(key: &[u8], at: Version) -> Value {
-    // JSON of `cas`.
-    // (key: bytes) The key.
-    let mut object = output::about(key);
-    // (boolean) Whether the condition held, so that the value was written.
-    object.insert("swapped".into(), true.into());
-    // (string) Only if swapped: the new version.
-    object.insert("version".into(), at.to_string().into());
-    Value::Object(object)
-}
-
-fn mismatch(key: &[u8], actual: Option<&Versioned>) -> Value {
-    let mut object = output::about(key);
-    object.insert("swapped".into(), false.into());
-    // JSON of `cas`.
-    // (Actual or null) Only if not swapped: what the key holds, or null if it is absent.
-    object.insert("actual".into(), output::stored(actual));
-    Value::Object(object)
+    CasJson { key: json::Bytes::new(key), swapped: false, version: None, actual: Some(actual) }
 }
 
 fn found_instead(key: &[u8], actual: Option<&Versioned>) -> String {

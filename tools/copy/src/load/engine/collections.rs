@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, HashSet};
 
 use bytes::Bytes;
 
-use super::super::report::UnknownLine;
 use super::{Engine, Pipe, Watcher};
 use crate::clock::now;
 use crate::lines::Record;
@@ -91,7 +90,7 @@ impl<P: Pipe, W: Watcher> Engine<'_, P, W> {
                 self.stop(number, error);
             }
             Outcome::Unknown(error) => {
-                self.report.unknown.push(UnknownLine { number, ticket: error.ticket().cloned() });
+                self.report.note_unknown(number, error.ticket());
                 self.note_first_missing(all.first_line);
                 self.stop(number, error);
             }

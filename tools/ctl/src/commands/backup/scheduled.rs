@@ -24,7 +24,8 @@ use haystack_wire::level::Feature;
 use haystack_wire::message::caches::CacheRules;
 use haystack_wire::message::ledger::{Ledger, Period};
 use haystack_wire::message::shared::{Backups, Change, SharedConfig};
-use serde_json::json;
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use super::verify::verify_folder;
 use crate::backup_folder::{self, DATA};
@@ -360,16 +361,18 @@ fn unwritable(dir: &Path, error: &io::Error) -> Failure {
     Failure::usage(format!("cannot write in {}: {error}. Check its owner and its free space", dir.display()))
 }
 
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct ScheduledJson<'a> {
+    /// The new backup, or null if this run took none.
+    path: Option<String>,
+    /// What the run did.
+    message: &'a str,
+}
+
 fn report(context: &Context, text: &str, path: Option<&Path>) -> Result<Exit, Failure> {
     say(text);
     if context.json {
-        output::json(&json!({
-            // JSON of `backup --scheduled`.
-            // (string or null) The new backup, or null if this run took none.
-            "path": path.map(Path::to_string_lossy),
-            // (string) What the run did.
-            "message": text,
-        }))?;
+        output::json(&ScheduledJson { path: path.map(|it| it.display().to_string()), message: text })?;
     }
     Ok(Exit::Done)
 }

@@ -111,19 +111,22 @@ fn a_refused_write_is_not_retried() {
 fn write_result_json_has_the_documented_shape() {
     let found = Versioned { value: "old".into(), version: AT };
     assert_eq!(
-        deleted(b"k", AT, Some(AT)),
+        json::to_value(&deleted(b"k", AT, Some(AT))),
         json!({ "key": "k", "deleted": true, "version": "2.40", "previous": { "version": "2.40" } })
     );
     assert_eq!(
-        deleted(b"k", AT, None),
+        json::to_value(&deleted(b"k", AT, None)),
         json!({ "key": "k", "deleted": false, "version": "2.40", "previous": null })
     );
-    assert_eq!(swapped(b"k", AT), json!({ "key": "k", "swapped": true, "version": "2.40" }));
+    assert_eq!(json::to_value(&swapped(b"k", AT)), json!({ "key": "k", "swapped": true, "version": "2.40" }));
     assert_eq!(
-        mismatch(b"k", Some(&found)),
+        json::to_value(&mismatch(b"k", Some(&found), None)),
         json!({ "key": "k", "swapped": false, "actual": { "value": "old", "version": "2.40" } })
     );
-    assert_eq!(mismatch(b"k", None), json!({ "key": "k", "swapped": false, "actual": null }));
+    assert_eq!(
+        json::to_value(&mismatch(b"k", None, None)),
+        json!({ "key": "k", "swapped": false, "actual": null })
+    );
 }
 
 #[test]
