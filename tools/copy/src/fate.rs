@@ -3,8 +3,7 @@
 //! A repetition could undo another client's later write, so only [`Fate::Unapplied`] allows one. A write of unknown
 //! outcome is resolved first. Callers choose only which errors are worth another attempt, and how many they make.
 
-use haystack_client::core::data;
-use haystack_client::{Answer, Effect, Error, Refusal, Resolved, Ticket, Usage, Version, Wait};
+use haystack_client::{Effect, Error, Refusal, Resolved, Ticket, Usage, Version, Wait};
 
 /// The cluster's answer to a write, or to the request that resolves it.
 pub enum Settled<T> {
@@ -22,26 +21,6 @@ impl From<Resolved> for Settled<(Version, Effect)> {
             Resolved::Applied { at, effect } => Self::Applied((at, effect)),
             Resolved::NeverApplies => Self::NeverApplies,
             Resolved::Expired => Self::Expired,
-        }
-    }
-}
-
-impl From<Answer> for Settled<Answer> {
-    fn from(answer: Answer) -> Self {
-        match answer {
-            Answer::NeverApplies => Self::NeverApplies,
-            Answer::Expired => Self::Expired,
-            answer => Self::Applied(answer),
-        }
-    }
-}
-
-impl From<data::Answer> for Settled<data::Answer> {
-    fn from(answer: data::Answer) -> Self {
-        match answer {
-            data::Answer::NeverApplies => Self::NeverApplies,
-            data::Answer::Expired => Self::Expired,
-            answer => Self::Applied(answer),
         }
     }
 }

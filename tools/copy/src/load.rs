@@ -4,11 +4,9 @@ mod batch;
 mod binary;
 mod consul;
 mod detect;
-pub(crate) mod engine;
-mod flight;
 mod input;
 mod json;
-mod pipe;
+pub(crate) mod loader;
 mod progress;
 mod renumber;
 mod report;
@@ -31,8 +29,7 @@ use crate::{output, signals};
 pub(super) use batch::{Batch, Content, Line};
 pub use detect::Format;
 use detect::Parser;
-pub(super) use engine::{Engine, Watcher};
-pub(super) use pipe::ConnectionPipe;
+pub(super) use loader::{Loader, Watcher};
 use progress::Progress;
 use renumber::Renumbering;
 pub use report::LoadJson;
@@ -93,12 +90,12 @@ pub fn load(asked: &Load, context: &Context) -> Result<Exit, Failure> {
     let size = size.filter(|_| !source.is_decoded);
     let interrupt = signals::stop_after_report()?;
     let mut progress = Progress::new(size);
-    let mut pipe = ConnectionPipe::new(&mut connection, Writer::new(Mode::Overwrite));
-    pipe.claims = Some(Claims::default());
-    let mut report = Engine::new(&mut pipe, input::start(source.reader, source.parser), &mut progress)
+    let mut writer = Writer::new(Mode::Overwrite);
+    writer.claims = Some(Claims::default());
+    let mut report = Loader::new(&mut connection, input::start(source.reader, source.parser), &mut progress)
         .with_database(asked.db)
         .until(&interrupt)
-        .run();
+        .run(&mut writer);
     if let (Parser::Lines { syntax, .. }, Some(_)) = (source.parser, size) {
         let database = asked.db.map(|it| format!(" --db {}", it.number())).unwrap_or_default();
         report.resume_flags =
@@ -120,7 +117,7 @@ pub fn load(asked: &Load, context: &Context) -> Result<Exit, Failure> {
         say(&format!("warning: {name} has no records; check that its export succeeded"));
     }
     say(&report.text(stop.as_ref(), &name));
-    if pipe.claims.is_some_and(|claims| claims.has_written) {
+    if writer.claims.is_some_and(|claims| claims.has_written) {
         say(JOBS_RETURN);
     }
     if context.json {

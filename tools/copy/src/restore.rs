@@ -7,7 +7,7 @@ mod prefix;
 mod queues;
 mod selection;
 
-pub use crate::load::engine::FLIGHTS;
+pub use crate::load::loader::FLIGHTS;
 pub use clocks::Clocks;
 pub use feed::write_all;
 pub use prefix::{RestorePrefixJson, restore_prefix, with_wait_advice};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-pub(crate) use haystack_console::clock::*;
+pub(crate) use haystack_console::clock::{Limit, now, pause, unix_ms, wall};
 
 /// A monotonic time that all processes of this host share.
 pub(crate) fn uptime() -> Duration {

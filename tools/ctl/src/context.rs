@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use haystack_client::{DEFAULT_CLUSTER_NAME, KeyRing, SendErrors};
-pub(crate) use haystack_console::context::*;
+pub(crate) use haystack_console::context::{Context, confirm, say, say_contact, warn_of_glob};
 
 use crate::cli::{Addresses, Options};
 use crate::failure::Failure;

@@ -1,4 +1,4 @@
-//! The batches of lines that the parsers hand to the engine.
+//! The batches of lines that the parsers hand to the loader.
 
 use std::cell::{Cell, RefCell};
 use std::io::{self, Read};

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressDrawTarget};
 
-use super::engine::Watcher;
+use super::loader::Watcher;
 use super::report::{BAD_LINES_LISTED, Report};
 use crate::clock::now;
 use crate::meter::Meter;

@@ -4,22 +4,25 @@ use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
 use bytes::Bytes;
+use haystack_client::core::data;
 use haystack_client::{
-    Answer, ClusterId, Effect, Error, Expect, GroupId, LogIndex, Operation, Refusal, Ticket, Version,
-    Versioned, Wait, Write,
+    Answer, ClusterId, Connection, Effect, Error, Expect, GroupId, LogIndex, Operation, Refusal, Ticket,
+    Version, Versioned, Wait, Write,
 };
 use haystack_wire::ids::{HistoryId, SessionId};
+use haystack_wire::message::data::Verdict;
 use haystack_wire::rng::Rng;
 use serde_json::json;
 
 use super::batch::Batch;
 use super::detect::{Parser, Syntax};
-use super::engine::{End, Engine, Pipe, Watcher};
 use super::input;
+use super::loader::{Loader, Watcher};
 use super::report::{Report, Stop};
 use crate::failure::{Exit, Failure};
-use crate::lines::Record;
-use crate::writer::Outcome;
+use crate::writer::flight::{Reply, Request};
+use crate::writer::pipeline::{Completion, Pipe};
+use crate::writer::{Mode, Writer};
 
 const TSV: Parser = Parser::Lines { syntax: Syntax::Tsv, header: None };
 
@@ -50,6 +53,8 @@ struct Fake {
     pending: Vec<(u64, Operation)>,
     /// The writes whose answer was lost, by operation number, each with its effect or `None` if it was not applied.
     lost: BTreeMap<u64, (Write, Option<Effect>)>,
+    /// The collections that are written, but not acknowledged yet.
+    transactions: Vec<u64>,
     next: u64,
     most: usize,
 }
@@ -65,6 +70,7 @@ impl Fake {
             applied: Vec::new(),
             pending: Vec::new(),
             lost: BTreeMap::new(),
+            transactions: Vec::new(),
             next: 0,
             most: 0,
         }
@@ -155,30 +161,31 @@ impl Fake {
 impl Pipe for Fake {
     type Id = u64;
 
-    fn submit(&mut self, operation: Operation, _: Option<u64>) -> Result<u64, Error> {
+    fn send(&mut self, request: Request) -> Result<u64, Error> {
         self.next += 1;
-        self.pending.push((self.next, operation));
+        match request {
+            Request::Plain(operation) => self.pending.push((self.next, operation)),
+            Request::Data(data::Request::Transaction(transaction)) => {
+                assert!(self.pending.is_empty(), "strings are still in flight");
+                self.apply(&Write::Put { key: transaction.then[0].key.clone(), value: "collection".into() });
+                self.transactions.push(self.next);
+            }
+            Request::Data(other) => panic!("{other:?}"),
+        }
         self.most = self.most.max(self.pending.len());
         Ok(self.next)
     }
 
-    fn write_collections(&mut self, records: &[Record]) -> Vec<Outcome> {
-        assert!(self.pending.is_empty(), "strings are still in flight");
-        let write = |record: &Record| {
-            if !record.is_last() {
-                return Outcome::Drafted;
-            }
-            self.apply(&Write::Put { key: record.key.clone(), value: "collection".into() });
-            Outcome::Written { existed: false }
-        };
-        records.iter().map(write).collect()
+    fn connection(&mut self) -> &mut Connection {
+        panic!("these loads need no blocking request")
     }
 
-    fn discard_drafts(&mut self) {
-        assert!(self.pending.is_empty() || self.faults.broken.is_some(), "strings are still in flight");
-    }
-
-    fn completion(&mut self, _: Duration) -> Result<Option<End<u64>>, Error> {
+    fn receive(&mut self, is_data: bool, _: Duration) -> Result<Option<Completion<u64>>, Error> {
+        if is_data {
+            let at = Version { group: GROUP, index: LogIndex(1) };
+            let answer = data::Answer::Executed { at, verdict: Verdict::Then(Vec::new()) };
+            return Ok(self.transactions.pop().map(|number| (number, Ok(Reply::Data(answer)), 1)));
+        }
         if self.faults.broken.is_some_and(|at| self.next >= at) {
             return Err(Error::Io {
                 doing: "receiving",
@@ -193,7 +200,7 @@ impl Pipe for Fake {
         let place = self.rng.below(self.pending.len() as u64) as usize;
         let (number, operation) = self.pending.swap_remove(place);
         let outcome = self.answer(number, operation);
-        Ok(Some((number, outcome, 1 + self.rng.below(2) as u32)))
+        Ok(Some((number, outcome.map(Reply::Plain), 1 + self.rng.below(2) as u32)))
     }
 }
 
@@ -215,7 +222,8 @@ fn load(text: impl Into<Vec<u8>>, seed: u64, faults: Faults) -> (Report, Fake, V
     let (sender, input) = channel();
     batches.into_iter().for_each(|batch| sender.send(batch).unwrap());
     drop(sender);
-    let report = Engine::new(&mut fake, input, &mut told).run();
+    let report = Loader::new(&mut fake, input, &mut told).run(&mut Writer::new(Mode::Overwrite));
+    assert!(fake.pending.is_empty() || fake.faults.broken.is_some(), "strings are still in flight");
     (report, fake, told.0)
 }
 
@@ -378,7 +386,8 @@ fn a_read_error_is_reported_and_the_earlier_lines_are_loaded() {
         }
     }
     let mut fake = Fake::new(1, Faults::default());
-    let report = Engine::new(&mut fake, input::start(Broken(false), TSV), &mut Told::default()).run();
+    let report = Loader::new(&mut fake, input::start(Broken(false), TSV), &mut Told::default())
+        .run(&mut Writer::new(Mode::Overwrite));
     assert_eq!((report.lines, report.unreadable.as_deref()), (2, Some("bad sector")));
     assert_eq!(report.exit(None), Exit::Usage);
     assert!(report.text(None, "f").contains("cannot read all of f: bad sector"));

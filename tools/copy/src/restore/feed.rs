@@ -1,4 +1,4 @@
-//! Writes a backup's records with the engine of `load`.
+//! Writes a backup's records with the [`Loader`].
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{SyncSender, sync_channel};
@@ -7,21 +7,21 @@ use std::time::Duration;
 
 use haystack_client::{Connection, Error, Refusal};
 
-use super::super::load::{Batch, ConnectionPipe, Content, Engine, Line, Report, Watcher};
 use super::selection::{Chunks, Expiries, Selection};
 use crate::archive::{Summary, Totals};
 use crate::backup::source::Source;
 use crate::context::Context;
 use crate::failure::{Exit, Failure};
+use crate::load::{Batch, Content, Line, Loader, Report, Watcher};
 use crate::meter::Meter;
 use crate::writer::claims::Claims;
 use crate::writer::{Mode, Writer};
 
-/// Records that are handed to the engine at a time.
+/// Records that are handed to the loader at a time.
 const BATCH_RECORDS: usize = 256;
 /// A batch is sent once its records take this many bytes.
 const BATCH_BYTES: usize = 256 << 10;
-/// The maximum number of batches queued for the load engine.
+/// The maximum number of batches queued for the loader.
 const BATCHES: usize = 16;
 
 /// Writes a verified backup's records to the cluster. The totals exclude records that were skipped as expired.
@@ -42,9 +42,9 @@ pub fn write_all(
     let mut progress = Progress { meter: Meter::new(), total: summary.totals.records };
     let (report, read) = thread::scope(|scope| {
         let reader = scope.spawn(move || read(chunks, selection, resumed, interrupted, &sender));
-        let mut pipe = ConnectionPipe::new(connection, Writer::for_backup(Mode::InPlace));
-        pipe.claims = is_origin.then(Claims::default);
-        let report = Engine::new(&mut pipe, receiver, &mut progress).run();
+        let mut writer = Writer::for_backup(Mode::InPlace);
+        writer.claims = is_origin.then(Claims::default);
+        let report = Loader::new(connection, receiver, &mut progress).run(&mut writer);
         (report, reader.join().expect("the reader does not panic"))
     });
     if let Some(stop) = report.stop {
@@ -59,7 +59,7 @@ pub fn write_all(
     report.bad.into_iter().next().map_or(read, |bad| Err(Failure::new(Exit::Refused, bad.message)))
 }
 
-/// Sends the records until the end of the backup, or until the engine stops.
+/// Sends the records until the end of the backup, or until the loader stops.
 fn read(
     mut chunks: Chunks<'_>,
     selection: &Selection<'_>,

@@ -42,7 +42,6 @@ pub(super) struct Merge<'a> {
     connection: Connection,
     selection: &'a Selection<'a>,
     writer: Writer,
-    claims: Claims,
     queues: Queues,
     meter: Meter,
     tally: Tally,
@@ -50,12 +49,12 @@ pub(super) struct Merge<'a> {
 
 impl<'a> Merge<'a> {
     pub(super) fn new(connection: Connection, selection: &'a Selection<'a>, overwrites: bool) -> Self {
-        let writer = Writer::for_backup(if overwrites { Mode::Overwrite } else { Mode::Keep });
+        let mut writer = Writer::for_backup(if overwrites { Mode::Overwrite } else { Mode::Keep });
+        writer.claims = Some(Claims::default());
         Self {
             connection,
             selection,
             writer,
-            claims: Claims::default(),
             queues: Queues::default(),
             meter: Meter::new(),
             tally: Tally::default(),
@@ -86,9 +85,8 @@ impl<'a> Merge<'a> {
             let (skipped, batch): (Vec<_>, Vec<_>) =
                 batch.into_iter().partition(|record| self.queues.skips(&record.key));
             self.tally.skipped += skipped.iter().filter(|record| record.is_last()).count() as u64;
-            let outcomes = self.claims.write(&mut self.writer, &mut self.connection, &batch, &|record| {
-                self.selection.ttl_ms(record)
-            });
+            let outcomes =
+                self.writer.write(&mut self.connection, &batch, &|record| self.selection.ttl_ms(record));
             batch.into_iter().zip(outcomes).for_each(|(record, outcome)| self.count(record, outcome));
             let Tally { restored, kept, .. } = self.tally;
             self.meter.show(|| format!("restored {restored} keys and kept {kept} so far"));
@@ -100,14 +98,14 @@ impl<'a> Merge<'a> {
         if has_read_all && self.tally.stop.is_none() && self.tally.refused.is_none() {
             self.tally.stop = self.queues.unmark(&mut self.connection).err();
         }
-        self.tally.has_claims = self.claims.has_written;
+        self.tally.has_claims = self.writer.claims.as_ref().is_some_and(|claims| claims.has_written);
         self.writer.discard_drafts(&mut self.connection);
         self.tally
     }
 
     fn count(&mut self, record: Record, outcome: Outcome) {
         let tally = &mut self.tally;
-        tally.unknown += u64::from(matches!(outcome, Outcome::Unknown(_)));
+        tally.unknown += u64::from(matches!(outcome, Outcome::Unknown(..)));
         match outcome {
             Outcome::Written { existed } => {
                 let is_revived = !self.selection.drops_expired && self.selection.has_expired(&record);
@@ -124,7 +122,7 @@ impl<'a> Merge<'a> {
             Outcome::Drafted | Outcome::Skipped | Outcome::NotSent => {}
             Outcome::Invalid(reason) => _ = tally.refused.get_or_insert((record.key, reason)),
             Outcome::Oversized(error) => _ = tally.refused.get_or_insert((record.key, error.to_string())),
-            Outcome::Failed(error) | Outcome::Unknown(error) => {
+            Outcome::Failed(error) | Outcome::Unknown(_, error) => {
                 tally.stopped_at_collection |= record.part.is_some();
                 tally.stop.get_or_insert(error);
             }

@@ -13,7 +13,7 @@ use haystack_wire::message::data::{Action, Pattern, Query, Transaction};
 use haystack_wire::message::rows::Type;
 use haystack_wire::slot::{SLOTS, slot_of};
 
-use super::{Mode, Outcome, Writer};
+use super::{Mode, Outcome, Pipe, Ttl, Writer};
 use crate::collections::ask;
 use crate::collections::pages::next_page;
 use crate::context::{Context, say};
@@ -43,17 +43,18 @@ pub(crate) struct Claims {
 
 impl Claims {
     /// Like [`Writer::write`]. A queue that is replaced loses its old claims, and keeps those among the records.
-    pub(crate) fn write(
+    pub(super) fn write(
         &mut self,
         writer: &mut Writer,
-        connection: &mut Connection,
+        pipe: &mut impl Pipe,
         records: &[Record],
-        ttl_ms: &dyn Fn(&Record) -> Option<u64>,
+        ttl_ms: Ttl<'_>,
     ) -> Vec<Outcome> {
         // Afterwards, the same keys could already hold claims on the new elements.
         let mut replaced =
             records.iter().filter(|record| writer.mode == Mode::Overwrite && ends_queue(record));
-        if let Err(error) = replaced.try_for_each(|record| self.delete_owned(connection, &record.key)) {
+        if let Err(error) = replaced.try_for_each(|record| self.delete_owned(pipe.connection(), &record.key))
+        {
             let mut outcomes = vec![Outcome::NotSent; records.len()];
             outcomes[0] = Outcome::Failed(error);
             return outcomes;
@@ -62,7 +63,7 @@ impl Claims {
             records.iter().any(holds_claims).then(|| records.iter().map(disowned).collect());
         let records = renamed.as_deref().unwrap_or(records);
         let is_stored = |outcome: &Outcome| matches!(outcome, Outcome::Written { .. } | Outcome::Drafted);
-        let mut outcomes = writer.write(connection, records, ttl_ms);
+        let mut outcomes = writer.write_batch(pipe, records, ttl_ms);
         for (record, outcome) in records.iter().zip(&mut outcomes).filter(|(_, outcome)| is_stored(outcome)) {
             if let Some(queue) = claimed_queue(&record.key) {
                 self.has_written |= holds_claims(record) && record.is_last();
@@ -73,7 +74,7 @@ impl Claims {
             } else if *outcome == (Outcome::Written { existed: true })
                 // A gateway may have returned these claims' elements to the queue that was just replaced.
                 && let Some(claims) = self.written.remove(&record.key[..])
-                && let Some(failed) = writer.write(connection, &claims, ttl_ms).into_iter().find(|it| !is_stored(it))
+                && let Some(failed) = writer.write_batch(pipe, &claims, ttl_ms).into_iter().find(|it| !is_stored(it))
             {
                 *outcome = failed;
                 break;

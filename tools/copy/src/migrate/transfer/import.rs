@@ -124,7 +124,7 @@ impl Transfer<'_> {
                 Outcome::Invalid(reason) => problems.push((key, Cause::Changed.with(reason))),
                 Outcome::Oversized(error) => problems.push((key, Cause::TooLarge.with(error.to_string()))),
                 Outcome::Failed(error) => stop = stop.or(Some(error)),
-                Outcome::Unknown(error) => stop = Some(error),
+                Outcome::Unknown(_, error) => stop = Some(error),
             }
         }
         problems.into_iter().for_each(|(key, problem)| self.report.add(reader.database, &key, problem));

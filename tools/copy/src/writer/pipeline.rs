@@ -1,0 +1,185 @@
+//! Keeps many records in flight: submits their requests, dispatches the replies, and applies back-pressure.
+
+use std::collections::{HashMap, HashSet, VecDeque};
+use std::hash::Hash;
+use std::time::Duration;
+
+use bytes::Bytes;
+use haystack_client::{Connection, Error, OpId};
+
+use super::Outcome;
+use super::flight::{Flight, Reply, Request, Step};
+use crate::lines::Record;
+
+/// The longest wait on one of the client's two completion queues while requests for both are in flight.
+const WAIT_MIXED: Duration = Duration::from_millis(1);
+
+/// A completed request: its ID, its outcome and the number of attempts.
+pub(crate) type Completion<I> = (I, Result<Reply, Error>, u32);
+
+/// The destination of the records: a connection, or a test double.
+pub(crate) trait Pipe {
+    type Id: Copy + Eq + Hash;
+    fn send(&mut self, request: Request) -> Result<Self::Id, Error>;
+    /// Waits for any data request, or else for any plain one.
+    fn receive(&mut self, is_data: bool, wait: Duration) -> Result<Option<Completion<Self::Id>>, Error>;
+    /// The connection for blocking requests. They discard other replies, so no record may be in flight.
+    fn connection(&mut self) -> &mut Connection;
+}
+
+impl Pipe for Connection {
+    type Id = OpId;
+
+    fn send(&mut self, request: Request) -> Result<OpId, Error> {
+        match request {
+            Request::Plain(operation) => self.submit(operation),
+            Request::Data(request) => self.submit_data(request),
+        }
+    }
+
+    fn receive(&mut self, is_data: bool, wait: Duration) -> Result<Option<Completion<OpId>>, Error> {
+        Ok(if is_data {
+            self.data_completion(wait)?.map(|done| (done.op, done.outcome.map(Reply::Data), 1))
+        } else {
+            self.completion(wait)?.map(|done| (done.op, done.outcome.map(Reply::Plain), done.attempts))
+        })
+    }
+
+    fn connection(&mut self) -> &mut Connection {
+        self
+    }
+}
+
+/// No record starts while this many records, or bytes, are in flight.
+pub(crate) struct Window {
+    pub(crate) records: usize,
+    pub(crate) bytes: usize,
+}
+
+/// The records in flight. Each has the caller's tag `T`, which increases in input order.
+pub(crate) struct Pipeline<'a, P: Pipe, T> {
+    pub(crate) pipe: &'a mut P,
+    window: Window,
+    flights: HashMap<P::Id, (T, Flight<'a>)>,
+    keys: HashSet<Bytes>,
+    bytes: usize,
+    /// The number of plain requests in `flights`.
+    plain: usize,
+    /// The completion queue to poll first. It changes whenever that one is empty.
+    polls_data: bool,
+    written: u64,
+    /// Set by the first failure that is not specific to a record. Nothing is retried after it.
+    pub(crate) is_stopped: bool,
+    /// Repeated attempts, including those within the client library.
+    pub(crate) retries: u64,
+    /// Requests that followed up an unknown outcome.
+    pub(crate) settled: u64,
+    /// The records that have ended, for the caller to take.
+    pub(crate) ended: VecDeque<(T, Flight<'a>, Outcome)>,
+}
+
+impl<'a, P: Pipe, T: Copy + Ord> Pipeline<'a, P, T> {
+    pub(crate) fn new(pipe: &'a mut P, window: Window) -> Self {
+        Self {
+            pipe,
+            window,
+            flights: HashMap::new(),
+            keys: HashSet::new(),
+            bytes: 0,
+            plain: 0,
+            polls_data: false,
+            written: 0,
+            is_stopped: false,
+            retries: 0,
+            settled: 0,
+            ended: VecDeque::new(),
+        }
+    }
+
+    pub(crate) fn is_idle(&self) -> bool {
+        self.flights.is_empty()
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        self.flights.len() >= self.window.records || self.bytes >= self.window.bytes
+    }
+
+    /// Whether the record's key is in flight. It must then wait, because concurrent writes are unordered.
+    pub(crate) fn delays(&self, record: &Record) -> bool {
+        self.keys.contains(&record.key)
+    }
+
+    /// Starts to write a record, unless it already has an `outcome`.
+    pub(crate) fn start(&mut self, tag: T, flight: Flight<'a>, outcome: Option<Outcome>) {
+        self.keys.insert(flight.record.key.clone());
+        self.bytes += flight.record.bytes();
+        self.follow(tag, flight, outcome.map_or(Step::Continue, Step::End));
+    }
+
+    /// Handles one reply, and returns whether one arrived within `wait`.
+    pub(crate) fn poll(&mut self, wait: Duration) -> bool {
+        let received = self.receive(wait).inspect_err(|error| self.abort(error));
+        let Ok(Some((id, reply, attempts))) = received else { return false };
+        if let Some((tag, mut flight)) = self.flights.remove(&id) {
+            self.plain -= usize::from(flight.is_plain());
+            self.retries += u64::from(attempts.saturating_sub(1));
+            let step = flight.step(reply, self.written);
+            self.follow(tag, flight, step);
+        }
+        true
+    }
+
+    fn receive(&mut self, wait: Duration) -> Result<Option<Completion<P::Id>>, Error> {
+        if self.plain == 0 || self.plain == self.flights.len() {
+            return self.pipe.receive(self.plain == 0, wait);
+        }
+        if let Some(completion) = self.pipe.receive(self.polls_data, wait.min(WAIT_MIXED))? {
+            return Ok(Some(completion));
+        }
+        self.polls_data = !self.polls_data;
+        self.pipe.receive(self.polls_data, wait.min(WAIT_MIXED))
+    }
+
+    fn follow(&mut self, tag: T, mut flight: Flight<'a>, step: Step) {
+        match step {
+            Step::End(outcome) => return self.end(tag, flight, outcome),
+            Step::Retry(error) if self.is_stopped => return self.end(tag, flight, Outcome::Failed(error)),
+            Step::Retry(_) => self.retries += 1,
+            Step::Settle => self.settled += 1,
+            Step::Continue => {}
+        }
+        flight.written_before = self.written;
+        match self.pipe.send(flight.request()) {
+            Ok(id) => {
+                self.plain += usize::from(flight.is_plain());
+                self.flights.insert(id, (tag, flight));
+            }
+            Err(error @ Error::Io { .. }) if !flight.is_transaction() => {
+                self.end(tag, flight, Outcome::Unknown(None, error.clone()));
+                self.abort(&error);
+            }
+            Err(error) => {
+                let step = flight.step(Err(error), self.written);
+                self.follow(tag, flight, step);
+            }
+        }
+    }
+
+    /// After a socket failure, every record in flight may have been written.
+    fn abort(&mut self, error: &Error) {
+        let mut flights = Vec::from_iter(std::mem::take(&mut self.flights).into_values());
+        flights.sort_by_key(|(tag, _)| *tag);
+        self.plain = 0;
+        for (tag, flight) in flights {
+            self.end(tag, flight, Outcome::Unknown(None, error.clone()));
+        }
+    }
+
+    fn end(&mut self, tag: T, flight: Flight<'a>, outcome: Outcome) {
+        self.keys.remove(&flight.record.key);
+        self.bytes -= flight.record.bytes();
+        self.written += u64::from(matches!(outcome, Outcome::Written { .. }));
+        self.is_stopped |= matches!(outcome, Outcome::Failed(_) | Outcome::Unknown(..));
+        self.ended.push_back((tag, flight, outcome));
+    }
+}
