@@ -1,4 +1,4 @@
-//! Groups the commands of `--help` by task, which clap cannot do.
+//! The layout of `--help`. It groups the commands by task, which clap cannot do.
 
 use std::sync::LazyLock;
 
@@ -23,10 +23,13 @@ SIGNALS:
     verify                    removes its keys, and reports its result
     A second signal skips the cleanup, except in `backup`";
 
+/// The commands that the help lists first, instead of in their groups.
+const EVERYDAY: [&str; 9] = ["status", "get", "put", "delete", "list", "watch", "top", "events", "backup"];
+
 /// Each heading with its commands. A test checks that every command is here once.
 const GROUPS: [(&str, &[&str]); 7] = [
     (
-        "Read and write keys",
+        "Update, expire and lock keys",
         &["get", "put", "delete", "cas", "incr", "ttl", "expire", "persist", "txn", "list", "watch", "lock"],
     ),
     ("Set up hosts", &["init", "install", "bundle", "certificate", "refresh", "kubernetes", "completions"]),
@@ -47,7 +50,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
         ],
     ),
     ("Manage users, keys and settings", &["user", "key", "config", "cache"]),
-    ("Back up and copy data", &["backup", "restore", "dump", "load", "import", "export"]),
+    ("Restore and copy data", &["backup", "restore", "dump", "load", "import", "export"]),
     (
         "Change nodes and partitions",
         &[
@@ -86,9 +89,12 @@ pub(super) fn regroup(help: &str) -> String {
     let entry = |command: &&str| {
         entries.iter().find(|entry| entry.split_whitespace().next() == Some(command)).cloned()
     };
-    let group = |(heading, commands): &(&str, &[&str])| {
-        Some(format!("  {heading}:\n{}\n", commands.iter().map(entry).collect::<Option<String>>()?))
+    let group = |(heading, commands): (&str, Vec<&&str>)| {
+        Some(format!("  {heading}:\n{}\n", commands.into_iter().map(entry).collect::<Option<String>>()?))
     };
-    let groups: Option<String> = GROUPS.iter().map(group).collect();
+    let everyday = [("Everyday commands", EVERYDAY.iter().collect())];
+    let others =
+        GROUPS.map(|(heading, all)| (heading, all.iter().filter(|it| !EVERYDAY.contains(it)).collect()));
+    let groups: Option<String> = everyday.into_iter().chain(others).map(group).collect();
     groups.map_or_else(|| help.to_owned(), |groups| format!("{before}{TITLE}{groups}{after}"))
 }

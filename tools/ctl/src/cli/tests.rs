@@ -201,6 +201,20 @@ fn every_suggested_command_and_flag_exists() {
 }
 
 #[test]
+fn help_lists_the_everyday_commands_first_and_each_command_once() {
+    let Ok(Asked::Text(help)) = parse(["haystackctl", "--help"].map(OsString::from)) else {
+        panic!("no help")
+    };
+    let (_, list) = help.split_once("SUBCOMMANDS:\n  Everyday commands:\n").unwrap();
+    let (list, _) = list.split_once("EXIT STATUS").unwrap();
+    let names = Vec::from_iter(list.lines().filter_map(|line| line.strip_prefix("    ")?.split(' ').next()));
+    assert_eq!(names[..4], ["status", "get", "put", "delete"]);
+    for command in COMMANDS.iter() {
+        assert_eq!(names.iter().filter(|name| *name == command).count(), 1, "{command}");
+    }
+}
+
+#[test]
 fn every_haystackctl_command_in_the_operations_docs_parses() {
     let pages = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/operations")).unwrap();
     let text: String = pages.map(|page| std::fs::read_to_string(page.unwrap().path()).unwrap()).collect();
