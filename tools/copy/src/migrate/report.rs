@@ -1,0 +1,423 @@
+//! The counts and problems of an import or export.
+
+use std::collections::{BTreeMap, HashSet};
+use std::time::Duration;
+
+use bytes::Bytes;
+use haystack_status::json;
+use haystack_wire::database::Database;
+use schemars::JsonSchema;
+use serde::Serialize;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::direction::Direction;
+use crate::failure::{ErrorJson, Exit, Failure};
+use crate::output::{count, quoted};
+
+/// The most keys that the JSON report names for each cause.
+const EXAMPLES_MAX: usize = 100;
+/// The most keys that the text names for each cause.
+const EXAMPLES_SHOWN: usize = 5;
+
+/// Why a key in the destination is not the same as in the source.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Cause {
+    Changed,
+    Conflict,
+    TooLarge,
+    Module,
+    Name,
+    Database,
+    Unreadable,
+    Rejected,
+    Unlisted,
+    Claimed,
+    ConsumerGroups,
+    FieldExpiry,
+}
+
+impl Cause {
+    pub(super) fn with(self, detail: impl Into<String>) -> Problem {
+        Problem { cause: self, detail: Some(detail.into()) }
+    }
+
+    /// Whether the key's data is copied, although a feature of the key is lost.
+    const fn is_copied(self) -> bool {
+        matches!(self, Self::ConsumerGroups | Self::FieldExpiry)
+    }
+
+    /// The name in JSON, and the explanation with its remedy.
+    fn describe(self, direction: Direction) -> (&'static str, String) {
+        let verb = direction.verb();
+        let destination = direction.destination();
+        let (kind, message) = match self {
+            Self::Changed => (
+                "changed",
+                &*format!(
+                    "changed during the {verb}. Stop the writers of both sides, and {verb} again with --mirror, which \
+                     also deletes the keys that only {destination} has, or with --overwrite"
+                ),
+            ),
+            Self::Conflict => (
+                "conflict",
+                &*format!("NOT copied: {destination} has a different key of that name. --overwrite replaces it"),
+            ),
+            Self::TooLarge => (
+                "too_large",
+                "NOT copied: a value is too large. Raise `value_limit` on all nodes, to at most 64 MiB (1.5 MiB before `haystackctl upgrade finalize`), or shorten the value",
+            ),
+            Self::Module => (
+                "module_type",
+                "NOT copied: module types are not supported. Convert the data to strings or hashes",
+            ),
+            Self::Name => {
+                ("invalid_name", "NOT copied: the name is reserved or too long. Rename the key in the source")
+            }
+            Self::Database => (
+                "database",
+                direction.pick(
+                    "NOT copied: the cluster has databases 0 to 15. Import each higher one with /DB in the URL and --db N",
+                    "NOT copied: the destination has no such database. Export each with --db N and another /DB in the URL",
+                ),
+            ),
+            Self::Unreadable => (
+                "unreadable",
+                &*format!(
+                    "NOT readable in {}. Grant the user `~* +@read`, let any resharding finish, and {verb} again",
+                    direction.pick("the source", destination)
+                ),
+            ),
+            Self::Rejected => (
+                "rejected",
+                "NOT written: the destination answered with an error. Grant the user `~*`, let any resharding finish, \
+                 and export again",
+            ),
+            Self::Unlisted => (
+                "unlisted",
+                "NOT listed by the source's SCAN. Stop its writers, and name the primary instead of a proxy or replica. If \
+                 its counts are stale, refresh them (Kvrocks: DBSIZE SCAN)",
+            ),
+            Self::Claimed => (
+                "claimed",
+                &*format!(
+                    "with popped elements that the cluster may redeliver. Stop the cluster's workers, wait until the \
+                     elements have returned, and {verb} again{}",
+                    direction.pick("", " with --overwrite")
+                ),
+            ),
+            Self::ConsumerGroups => (
+                "consumer_groups",
+                "copied WITHOUT consumer groups. Shorten any name above 1000 bytes, or run `haystackctl upgrade finalize` \
+                 if the feature level is below 5. Then import again with --overwrite",
+            ),
+            Self::FieldExpiry => (
+                "field_expiry",
+                "copied WITHOUT the expiry of fields, which is not supported. Delete those fields, or store them as keys",
+            ),
+        };
+        (kind, message.to_owned())
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Problem {
+    cause: Cause,
+    detail: Option<String>,
+}
+
+impl Problem {
+    pub(super) const fn is_copied(&self) -> bool {
+        self.cause.is_copied()
+    }
+
+    /// Whether Redis's key holds something that the cluster cannot.
+    pub(super) const fn is_about_contents(&self) -> bool {
+        matches!(self.cause, Cause::TooLarge | Cause::Module | Cause::FieldExpiry | Cause::ConsumerGroups)
+    }
+}
+
+impl From<Cause> for Problem {
+    fn from(cause: Cause) -> Self {
+        Self { cause, detail: None }
+    }
+}
+
+/// An affected key, or a whole database if `name` is `None`.
+struct Example {
+    database: u32,
+    name: Option<Bytes>,
+    detail: Option<String>,
+}
+
+#[derive(Default)]
+struct Affected {
+    keys: u64,
+    examples: Vec<Example>,
+}
+
+impl Affected {
+    fn add(&mut self, keys: u64, example: Example) {
+        self.keys += keys;
+        self.examples.extend((self.examples.len() < EXAMPLES_MAX).then_some(example));
+    }
+
+    fn text(&self, message: &str) -> String {
+        let mut text = format!("\n{} {message}", count(self.keys, "key"));
+        for Example { database, name, detail } in self.examples.iter().take(EXAMPLES_SHOWN) {
+            text += &format!("\n  database {database}");
+            text.extend(name.as_deref().map(|name| format!(": {}", quoted(name))));
+            text.extend(detail.as_ref().map(|detail| format!(" ({detail})")));
+        }
+        if self.examples.len() > EXAMPLES_SHOWN {
+            text += &format!("\n  and others; --json names up to {EXAMPLES_MAX}");
+        }
+        text
+    }
+
+    fn to_json(&self) -> ExtraKeys<'_> {
+        let examples = self.examples.iter().map(|example| ExampleJson {
+            key: example.name.as_deref().map(json::Bytes::new),
+            db: example.database,
+            detail: example.detail.as_deref(),
+        });
+        ExtraKeys { keys: self.keys, examples: examples.collect() }
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Report {
+    direction: Direction,
+    /// Whether the keys that only the destination has are to be deleted.
+    pub(super) is_mirror: bool,
+    pub(super) deleted: u64,
+    /// The number of keys that the source reported at the start.
+    pub(super) total: u64,
+    pub(super) copied: u64,
+    /// Copied keys that replaced an existing key.
+    pub(super) overwritten: u64,
+    /// Keys that existed in the destination, and were left alone.
+    pub(super) kept: u64,
+    /// Keys that were the same on both sides after the copy.
+    pub(super) verified: u64,
+    pub(super) elapsed: Duration,
+    /// Whether the destination may have changed in ways that the counts do not show.
+    pub(super) is_uncertain: bool,
+    /// The times that the copy started over.
+    pub(super) restarts: u32,
+    /// The source's function libraries and loaded scripts, which are not copied.
+    pub(super) libraries: u64,
+    pub(super) scripts: u64,
+    /// Why the transfer ended early.
+    pub(super) stop: Option<Failure>,
+    /// Keys that only the destination has, and that were kept.
+    extra: Affected,
+    problems: BTreeMap<Cause, Affected>,
+    /// A hash of each key with a problem, and whether its data was copied. This keeps a key from being counted twice.
+    reported: HashSet<(u8, u64, bool)>,
+}
+
+impl Report {
+    pub(super) fn new(direction: Direction, is_mirror: bool) -> Self {
+        Self { direction, is_mirror, ..Self::default() }
+    }
+
+    /// Forgets what was compared, but not what was changed.
+    pub(super) fn start_over(&mut self) {
+        self.kept = 0;
+        self.verified = 0;
+        self.restarts += 1;
+        (self.extra, self.problems, self.reported) = Default::default();
+    }
+
+    /// Notes a problem of the stored key `key` of `database`.
+    pub(super) fn add(&mut self, database: Database, key: &[u8], Problem { cause, detail }: Problem) {
+        let name = &key[database.prefix().len()..];
+        if self.reported.insert((database.number(), xxh3_64(name), cause.is_copied())) {
+            let example =
+                Example { database: database.number().into(), name: Some(name.to_vec().into()), detail };
+            self.problems.entry(cause).or_default().add(1, example);
+        }
+    }
+
+    /// Whether the key with this name is already reported as missing or different.
+    pub(super) fn has_failed(&self, database: Database, name: &[u8]) -> bool {
+        self.reported.contains(&(database.number(), xxh3_64(name), false))
+    }
+
+    /// Notes a key that only the destination has, in its database with this number.
+    pub(super) fn add_extra(&mut self, database: u32, name: &[u8]) {
+        self.extra.add(1, Example { database, name: Some(name.to_vec().into()), detail: None });
+    }
+
+    /// Notes a problem of `keys` keys of the source's `database`, without their names.
+    pub(super) fn add_database(&mut self, database: u32, keys: u64, Problem { cause, detail }: Problem) {
+        self.problems.entry(cause).or_default().add(keys, Example { database, name: None, detail });
+    }
+
+    /// The number of named keys that are missing or different.
+    pub(super) fn failed_keys(&self) -> u64 {
+        self.reported.iter().filter(|(_, _, is_copied)| !is_copied).count() as u64
+    }
+
+    /// Whether extra keys are deleted. A source that changes or hides keys may be the wrong one, or have lost its data.
+    pub(super) fn may_delete(&self) -> bool {
+        let doubts = [Cause::Changed, Cause::Unreadable, Cause::Unlisted];
+        self.is_mirror && !doubts.iter().any(|cause| self.problems.contains_key(cause))
+    }
+
+    pub(super) fn exit(&self) -> Exit {
+        match &self.stop {
+            // Statuses 2, 3 and 5 mean that nothing was changed.
+            Some(stop) if (self.copied + self.deleted > 0 || self.is_uncertain) && stop.exit != Exit::No => {
+                Exit::Unknown
+            }
+            Some(stop) => stop.exit,
+            None if self.problems.is_empty() => Exit::Done,
+            None => Exit::No,
+        }
+    }
+
+    pub(super) fn text(&self, redis: &str) -> String {
+        let direction = self.direction;
+        let verb = direction.verb();
+        let toward = direction.toward();
+        let destination = direction.destination();
+        let copied = count(self.copied, "key");
+        let seconds = self.elapsed.as_secs_f64();
+        let mut text =
+            format!("copied {copied} {toward} {redis} and verified {} in {seconds:.2} s", self.verified);
+        for (verb, keys) in [("overwrote", self.overwritten), ("kept", self.kept), ("deleted", self.deleted)]
+        {
+            text.extend((keys > 0).then(|| format!("; {verb} {}", count(keys, "existing key"))));
+        }
+        if self.libraries > 0 {
+            text += &format!(
+                "\nthe source's function libraries ({}) were NOT copied: the cluster runs only EVAL scripts",
+                self.libraries
+            );
+        }
+        if self.scripts > 0 {
+            text += &format!(
+                "\nthe source's loaded scripts ({}) were not copied; most clients load theirs again",
+                self.scripts
+            );
+        }
+        if self.extra.keys > 0 {
+            let reason = match (self.is_mirror, self.may_delete()) {
+                (false, _) => &format!(". If they are left from an earlier {verb}, --mirror deletes them"),
+                (true, false) => ", because the source changed or could not be read completely",
+                (true, true) => ", because the source has no such database",
+            };
+            text += &self.extra.text(&format!("found only in {destination}, and kept{reason}"));
+        }
+        text.extend(
+            self.problems.iter().map(|(cause, affected)| affected.text(&cause.describe(direction).1)),
+        );
+        match &self.stop {
+            Some(stop) => format!(
+                "{text}\nthe {verb} is NOT complete: {}\nRun the same command again to continue",
+                stop.message
+            ),
+            None if self.problems.is_empty() => text,
+            None => format!("{text}\n{destination} DIFFERS from the source in these keys"),
+        }
+    }
+
+    /// The report as JSON (docs/reference/json.md#export).
+    pub(super) fn to_json<'a>(&'a self, redis: &'a str) -> MigrationJson<'a> {
+        let problems = self.problems.iter().map(|(cause, affected)| {
+            let (kind, message) = cause.describe(self.direction);
+            CopyProblem { affected: affected.to_json(), kind, message }
+        });
+        MigrationJson {
+            result: self.exit().word(),
+            source: self.direction.pick(Some(redis), None),
+            destination: self.direction.pick(None, Some(redis)),
+            source_keys: self.total,
+            copied: self.copied,
+            overwritten: self.overwritten,
+            kept: self.kept,
+            deleted: self.deleted,
+            verified: self.verified,
+            seconds: self.elapsed.as_secs_f64(),
+            left_behind: LeftBehind { function_libraries: self.libraries, scripts: self.scripts },
+            extra: self.extra.to_json(),
+            problems: problems.collect(),
+            error: self.stop.as_ref().map(|stop| stop.to_json().error),
+        }
+    }
+}
+
+/// The output of an import or export.
+#[derive(Serialize, JsonSchema)]
+pub struct MigrationJson<'a> {
+    /// `done`, `no`, `usage`, `refused`, `unknown` or `unreachable`, matching the exit status.
+    result: &'static str,
+    /// For `import`: the address of Redis.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    source: Option<&'a str>,
+    /// For `export`: the address of Redis.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    destination: Option<&'a str>,
+    /// The number of keys in the source at the start.
+    source_keys: u64,
+    /// The number of keys written. This count, `overwritten` and `kept` include keys that the source's
+    /// `SCAN` repeated.
+    copied: u64,
+    /// The number of written keys that already existed.
+    overwritten: u64,
+    /// The number of existing keys that were left alone.
+    kept: u64,
+    /// The number of keys that `--mirror` deleted.
+    deleted: u64,
+    /// The number of keys that were equal on both sides.
+    verified: u64,
+    /// The time that the command took.
+    seconds: f64,
+    /// What the source has besides keys, which is not copied.
+    left_behind: LeftBehind,
+    /// The keys that only the destination has, and that were kept.
+    extra: ExtraKeys<'a>,
+    /// The keys that differ or cannot be copied, by kind of problem.
+    problems: Vec<CopyProblem<'a>>,
+    /// Why the command stopped early.
+    error: Option<ErrorJson>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct LeftBehind {
+    /// The number of function libraries.
+    function_libraries: u64,
+    /// The number of cached scripts.
+    scripts: u64,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct CopyProblem<'a> {
+    #[serde(flatten)]
+    affected: ExtraKeys<'a>,
+    /// The kind of problem.
+    kind: &'static str,
+    /// Its description and remedy.
+    message: String,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct ExtraKeys<'a> {
+    /// The number of such keys.
+    keys: u64,
+    /// Up to 100 of them.
+    examples: Vec<ExampleJson<'a>>,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Example")]
+struct ExampleJson<'a> {
+    /// The key. It is absent if the entry concerns a whole database.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key: Option<json::Bytes>,
+    /// The database.
+    db: u32,
+    /// Further detail on this key.
+    detail: Option<&'a str>,
+}
