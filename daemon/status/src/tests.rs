@@ -344,7 +344,7 @@ fn the_deficit_counts_missing_replicas_exactly() {
     let two = groups(without(without(status_of(2), 3), 1));
     assert_eq!((two.replicas, two.partitions, two.directory), (4, 2, 2));
     assert_eq!(two.leaderless, [0, 1], "partition 2 still has a leader");
-    assert_eq!(two.without_majority, [GroupId(0), GroupId(1), GroupId(2)]);
+    assert_eq!(two.without_majority, [0, 1, 2]);
     let mut wanting = status_of(1);
     wanting.degree = 5;
     let wanting = groups(wanting);

@@ -8,8 +8,11 @@ use haystack_client::{
     BlockingClient, ClientError, Connection, DEFAULT_CLUSTER_NAME, Error, KeyRing, SendErrors, Timeouts,
 };
 use haystack_status::{Survey, View};
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use crate::failure::{Exit, Failure, RequestDetails};
+use crate::output;
 use crate::output::{quoted, shell_word};
 
 /// The wait for a status before another daemon is tried: twice the 400 ms that a daemon waits for its peers.
@@ -41,9 +44,12 @@ pub struct Context {
 }
 
 impl Context {
-    /// Applies the defaults to the global options.
-    pub fn new(options: impl TryInto<Self, Error = Failure>) -> Result<Self, Failure> {
-        options.try_into()
+    /// Prints a command's result as a line of text or, with `--json`, of JSON.
+    ///
+    /// # Errors
+    /// As [`output::write`].
+    pub fn print(&self, text: &str, json: &(impl Serialize + JsonSchema)) -> Result<(), Failure> {
+        if self.json { output::json(json) } else { output::line(text) }
     }
 
     /// The file from which the key was read.

@@ -14,7 +14,8 @@ use serde::Serialize;
 const SEE_STATUS: &str = "see `haystackctl status`";
 
 /// A command's exit status.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
 pub enum Exit {
     /// Success.
     Done = 0,

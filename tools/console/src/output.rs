@@ -3,15 +3,12 @@
 use std::io::{self, IsTerminal as _, Write as _};
 use std::time::Duration;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 pub use haystack_status::text::{Column, count, table};
 use haystack_wire::database::Database;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 use schemars::JsonSchema;
 use serde::Serialize;
-use serde_json::{Map, Value};
 
 use crate::failure::{Exit, Failure};
 
@@ -65,22 +62,6 @@ pub fn is_read_for(time: Duration) -> bool {
     // With no events requested, poll(2) reports only errors and hang-ups.
     let time = Timespec::try_from(time).ok();
     matches!(poll(&mut watched, time.as_ref()), Ok(0) | Err(Errno::INTR))
-}
-
-/// Inserts `bytes` into a JSON object: as the field `<name>` if they are valid UTF-8, and otherwise base64-encoded as
-/// `<name>_b64`.
-pub fn insert(object: &mut Map<String, Value>, name: &str, bytes: &[u8]) {
-    match str::from_utf8(bytes) {
-        Ok(text) => object.insert(name.to_owned(), text.into()),
-        Err(_) => object.insert(format!("{name}_b64"), STANDARD.encode(bytes).into()),
-    };
-}
-
-/// A JSON object with the field `key` or `key_b64`.
-pub fn about(key: &[u8]) -> Map<String, Value> {
-    let mut object = Map::new();
-    insert(&mut object, "key", key);
-    object
 }
 
 /// Converts a time to live to milliseconds, the unit used in JSON and files.

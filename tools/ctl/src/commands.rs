@@ -27,6 +27,8 @@ mod restore;
 mod rolling;
 mod shared;
 mod status;
+#[cfg(test)]
+mod tests;
 mod top;
 mod txn;
 mod until;

@@ -1,7 +1,7 @@
 use haystack_wire::level::Level;
 use haystack_wire::message::admin::Status;
 use haystack_wire::message::plan::Plans;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::super::health::{Health, before_restart, judge, missing, why_full, why_not_ready};
 use super::super::show;

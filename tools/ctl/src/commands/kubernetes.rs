@@ -78,7 +78,7 @@ fn sidecar(asked: &Kubernetes, api: &Api, replicas: u32, secrets: &[PathBuf]) ->
     let mut log = Log::default();
     let mut scale = || {
         // A new context reads the key file again, which may have been rotated.
-        let context = Context::new(asked.options.clone().over(Options::of_environment()?))?;
+        let context = Context::try_from(asked.options.clone().over(Options::of_environment()?))?;
         let (mut connection, view) = survey(&context)?;
         // Read the count after the status. A pod that has just joined is then never taken for a surplus one.
         let target = Target { pod: &asked.pod, count: api.count()?, replicas };

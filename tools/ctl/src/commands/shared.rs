@@ -40,7 +40,7 @@ impl Editor {
     /// # Errors
     /// As [`open`](Self::open).
     pub(crate) fn open_with_view(context: &Context, needed: Feature) -> Result<(Self, View), Failure> {
-        let (mut connection, view) = connect(context)?;
+        let (connection, view) = connect(context)?;
         view.founded()?;
         Levels::current(&view.base).require(needed)?;
         Ok((Self::over(connection, &view, context)?, view))

@@ -20,7 +20,7 @@ use crate::clock::{now, wall};
 use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
 use crate::meter::Meter;
-use crate::output::{self, count, quoted};
+use crate::output::{count, quoted};
 use crate::signals::stop_after_cleanup;
 use client::Client;
 use file::HistoryFile;

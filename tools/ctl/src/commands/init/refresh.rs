@@ -148,7 +148,7 @@ fn members(dir: &Path, written: &mut Vec<&'static str>) -> Result<(), Failure> {
         return Ok(());
     }
     let options = instances::of_host(Options { timeout: Some(STATUS_TIMEOUT), ..Options::default() }, dir);
-    let view = Context::new(options).and_then(|context| status::ask_one(&context));
+    let view = Context::try_from(options).and_then(|context| status::ask_one(&context));
     let Some(view) = view.ok().filter(|view| view.base.standing == Standing::Member) else { return Ok(()) };
     let configured = config.members();
     let names = Names::resolve(&configured);

@@ -1,0 +1,4 @@
+//! The reference of the commands' JSON output.
+
+mod references;
+mod schema;
