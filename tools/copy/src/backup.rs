@@ -44,6 +44,25 @@ pub struct Backup {
     pub omitted: CacheRules,
 }
 
+/// What the steps of a backup share.
+#[derive(Clone, Copy)]
+struct Job<'a> {
+    asked: &'a Backup,
+    signals: &'a Signals,
+    context: &'a Context,
+}
+
+impl Job<'_> {
+    /// Adds a record, unless it belongs to an omitted cache.
+    fn add(self, writer: &mut Writer<impl Write>, record: &Record) -> io::Result<()> {
+        if self.asked.omitted.covers(&record.key, || record.ttl_ms.is_some()) {
+            Ok(())
+        } else {
+            writer.add(record)
+        }
+    }
+}
+
 /// Takes a backup, and returns its summary and the name of its destination.
 pub fn take(asked: &Backup, signals: &Signals, context: &Context) -> Result<(Summary, String), Failure> {
     let mut destination = Destination::create(&asked.file, context.json)?;
@@ -51,8 +70,8 @@ pub fn take(asked: &Backup, signals: &Signals, context: &Context) -> Result<(Sum
         signals.set_temporary(temporary.path());
     }
     let name = destination.name().to_owned();
-    let summary =
-        fill(asked, &mut destination, signals, context).map_err(|failure| destination.abandoned(failure))?;
+    let summary = fill(Job { asked, signals, context }, &mut destination)
+        .map_err(|failure| destination.abandoned(failure))?;
     if summary.totals.records == 0
         && !asked.force
         && destination.temporary().is_some()
@@ -68,22 +87,16 @@ pub fn take(asked: &Backup, signals: &Signals, context: &Context) -> Result<(Sum
 
 /// Writes a point-in-time backup if possible. Otherwise falls back to a page-by-page copy, unless `--consistent` was
 /// given.
-fn fill(
-    asked: &Backup,
-    destination: &mut Destination,
-    signals: &Signals,
-    context: &Context,
-) -> Result<Summary, Failure> {
+fn fill(job: Job<'_>, destination: &mut Destination) -> Result<Summary, Failure> {
+    let Job { asked, context, .. } = job;
     let connection = &mut context.open()?;
     if !asked.force && asked.file.as_os_str() != "-" {
         let map = connection.map().map_err(|error| context.failure(&error, false))?;
         check_replaceable(&asked.file, map.cluster)?;
     }
     let result = match destination.temporary() {
-        Some(temporary) => {
-            consistent::write(connection, &asked.omitted, temporary.as_file(), signals, context)
-        }
-        None => spool(connection, &asked.omitted, destination.writer(), signals, context),
+        Some(temporary) => consistent::write(job, connection, temporary.as_file()),
+        None => spool(job, connection, destination.writer()),
     };
     let reason = match result {
         Ok(summary) => return Ok(summary),
@@ -107,18 +120,12 @@ fn fill(
     if let Some(temporary) = destination.temporary() {
         consistent::clear(temporary.as_file()).map_err(cannot_write)?;
     }
-    copy(connection, &asked.omitted, destination.writer(), signals, context)
+    copy(job, connection, destination.writer())
 }
 
 /// Writes a point-in-time backup to a temporary file, and then copies it to the stream. A failed attempt must be
 /// discarded, which is impossible once it has been written to a stream.
-fn spool(
-    connection: &mut Connection,
-    omitted: &CacheRules,
-    out: &mut dyn Write,
-    signals: &Signals,
-    context: &Context,
-) -> Result<Summary, Stop> {
+fn spool(job: Job<'_>, connection: &mut Connection, out: &mut dyn Write) -> Result<Summary, Stop> {
     let no_room = |error| {
         let directory = std::env::temp_dir();
         Stop::Prevented(format!(
@@ -127,7 +134,7 @@ fn spool(
         ))
     };
     let mut file = tempfile::tempfile().map_err(no_room)?;
-    let summary = match consistent::write(connection, omitted, &file, signals, context) {
+    let summary = match consistent::write(job, connection, &file) {
         Err(Stop::Unwritable(error)) => return Err(no_room(error)),
         result => result?,
     };
@@ -170,13 +177,8 @@ fn check_replaceable(file: &Path, cluster: ClusterId) -> Result<(), Failure> {
 }
 
 /// Writes a backup that is not a point-in-time copy: each page is a separate linearizable read.
-fn copy(
-    connection: &mut Connection,
-    omitted: &CacheRules,
-    out: &mut dyn Write,
-    signals: &Signals,
-    context: &Context,
-) -> Result<Summary, Failure> {
+fn copy(job: Job<'_>, connection: &mut Connection, out: &mut dyn Write) -> Result<Summary, Failure> {
+    let Job { signals, context, .. } = job;
     let map = connection.map().map_err(|error| context.failure(&error, false))?;
     let mut writer = Writer::new(out, header(&map)).map_err(cannot_write)?;
     // Interleaved pages let a restore keep all partitions busy.
@@ -188,7 +190,7 @@ fn copy(
     {
         signals.check()?;
         scanned.extend((!page.more).then_some(slots));
-        let add = &mut |record: Record, _| add_unless_cached(&mut writer, &record, omitted);
+        let add = &mut |record: Record, _| job.add(&mut writer, &record);
         connection.expand(page, add).map_err(|error| match error {
             ReadError::Cluster(error) => unreadable(slots, &error, context),
             ReadError::Output(error) => cannot_write(error),
@@ -197,14 +199,6 @@ fn copy(
     }
     check_history(&map, connection, context)?;
     writer.finish(scanned).map_err(cannot_write)
-}
-
-fn add_unless_cached<W: Write>(
-    writer: &mut Writer<W>,
-    record: &Record,
-    omitted: &CacheRules,
-) -> io::Result<()> {
-    if omitted.covers(&record.key, || record.ttl_ms.is_some()) { Ok(()) } else { writer.add(record) }
 }
 
 fn header(map: &PartitionMap) -> Header {

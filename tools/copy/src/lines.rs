@@ -13,7 +13,6 @@
 pub(crate) mod redis;
 
 use std::borrow::Cow;
-use std::fmt;
 use std::io::{self, BufRead as _, BufReader, Read};
 
 use base64::Engine as _;
@@ -111,56 +110,40 @@ impl Record {
 }
 
 /// Why a line cannot be loaded.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadLine {
     /// The line exceeds [`LINE_LIMIT`].
+    #[error("the line has {0} bytes; the maximum is {LINE_LIMIT}")]
     TooLong(u64),
     /// The line ends with a carriage return.
+    #[error(
+        "it ends with CR LF but the first line does not, so the CR may be data. Remove the CRs (`tr -d '\\r'`), \
+         or write this line as JSON"
+    )]
     CarriageReturn,
     /// The line looks like JSON, but is invalid or has the wrong fields.
+    #[error("expected the JSON object {{\"key\": \"...\", \"value\": \"...\"}}: {0}")]
     Json(String),
     /// This field is not valid base64.
+    #[error("`{0}` is not base64")]
     Base64(&'static str),
     /// Exactly one of these two fields is required.
+    #[error("it must have either `{0}` or `{1}`")]
     Fields(&'static str, &'static str),
     /// The key is longer than any configuration allows.
+    #[error("the key has {0} bytes; the maximum is {KEY_LIMIT}")]
     Key(usize),
     /// The value is longer than any configuration allows.
+    #[error("the value has {0} bytes; the maximum is {LARGE_VALUE_LIMIT}")]
     Value(usize),
     /// The time to live is not a whole number in range.
+    #[error(
+        "`ttl_ms` must be a whole number from 1 to {TTL_MAX_MS} (100,000 years); omit it for a key that does not expire"
+    )]
     Ttl,
     /// A problem specific to the input format.
+    #[error("{0}")]
     Other(String),
-}
-
-impl fmt::Display for BadLine {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::TooLong(bytes) => {
-                write!(f, "the line has {bytes} bytes; the maximum is {LINE_LIMIT}")
-            }
-            Self::CarriageReturn => f.write_str(
-                "it ends with CR LF but the first line does not, so the CR may be data. Remove the CRs (`tr -d '\\r'`), \
-                 or write this line as JSON",
-            ),
-            Self::Json(problem) => {
-                write!(f, "expected the JSON object {{\"key\": \"...\", \"value\": \"...\"}}: {problem}")
-            }
-            Self::Other(problem) => f.write_str(problem),
-            Self::Ttl => write!(
-                f,
-                "`ttl_ms` must be a whole number from 1 to {TTL_MAX_MS} (100,000 years); omit it for a key that does not expire"
-            ),
-            Self::Base64(field) => write!(f, "`{field}` is not base64"),
-            Self::Fields(plain, base64) => write!(f, "it must have either `{plain}` or `{base64}`"),
-            Self::Key(bytes) => {
-                write!(f, "the key has {bytes} bytes; the maximum is {KEY_LIMIT}")
-            }
-            Self::Value(bytes) => {
-                write!(f, "the value has {bytes} bytes; the maximum is {LARGE_VALUE_LIMIT}")
-            }
-        }
-    }
 }
 
 #[derive(Deserialize)]

@@ -18,6 +18,7 @@ mod transfer;
 mod url;
 
 use std::ffi::OsString;
+use std::path::PathBuf;
 
 use haystack_client::AdminTarget;
 use haystack_status::{Levels, counter};
@@ -31,7 +32,6 @@ use crate::context::{Context, confirm, say, warn_of_glob};
 use crate::failure::{Exit, Failure};
 use crate::output;
 use access::Access;
-pub use access::Redis;
 pub use direction::Direction;
 use keys::Limits;
 use remote::Remote;
@@ -55,6 +55,27 @@ pub struct Migration {
     pub prefix: Option<OsString>,
     /// The other side.
     pub redis: Redis,
+}
+
+/// How to reach Redis.
+#[expect(missing_docs, reason = "each field is the flag of that name in docs/reference/cli.md")]
+pub struct Redis {
+    pub url: Option<String>,
+    pub host: Option<String>,
+    pub port: Option<u16>,
+    pub socket: Option<PathBuf>,
+    pub number: Option<u32>,
+    pub user: Option<String>,
+    pub password_file: Option<PathBuf>,
+    pub askpass: bool,
+    pub pass: Option<OsString>,
+    pub tls: bool,
+    pub cacert: Option<PathBuf>,
+    pub cacertdir: Option<PathBuf>,
+    pub cert: Option<PathBuf>,
+    pub key: Option<PathBuf>,
+    pub sni: Option<String>,
+    pub insecure: bool,
 }
 
 /// Copies and verifies, and prints a report even if it cannot finish.

@@ -7,7 +7,7 @@ use super::*;
 use crate::fuzz::{self, read, with_checksums};
 
 /// A file of format 1, which every later release must read. It is also the seed of the fuzz target.
-const GOLDEN: &[u8] = include_bytes!("../../../../../../tests/fuzz/seeds/backup/format-1");
+const GOLDEN: &[u8] = include_bytes!("../../../../tests/fuzz/seeds/backup/format-1");
 const GOLDEN_HEADER: Header =
     Header { cluster: ClusterId([7; 16]), history: HistoryId(0x20_0001), created_ms: 1_790_000_000_000 };
 /// The offsets of the golden file's blocks after the header.
@@ -51,7 +51,7 @@ fn the_writer_reproduces_the_golden_file_and_the_reader_recovers_its_records() {
 
 #[test]
 fn the_golden_file_with_expiry_round_trips_and_an_out_of_range_ttl_is_rejected() {
-    let golden = include_bytes!("../../../../../../tests/fuzz/seeds/backup/format-1-expiry");
+    let golden = include_bytes!("../../../../tests/fuzz/seeds/backup/format-1-expiry");
     let with = |ttl_ms| [Record { ttl_ms: Some(ttl_ms), ..record(b"lease", b"n1") }, record(b"key", b"")];
     let (file, summary) = write(&with(1), ranges(1)).unwrap();
     assert_eq!(file, golden);
@@ -64,13 +64,13 @@ fn the_golden_file_with_expiry_round_trips_and_an_out_of_range_ttl_is_rejected()
 
 /// A list in two parts, with a string between them, and then one collection of each other type.
 fn collections() -> Vec<Record> {
-    let lines = include_str!("../../../../../../tests/fuzz/seeds/lines/collections").lines();
+    let lines = include_str!("../../../../tests/fuzz/seeds/lines/collections").lines();
     lines.map(|line| crate::lines::parse_json(line.as_bytes()).unwrap()).collect()
 }
 
 #[test]
 fn the_golden_file_with_collections_round_trips() {
-    let golden = include_bytes!("../../../../../../tests/fuzz/seeds/backup/format-1-collections");
+    let golden = include_bytes!("../../../../tests/fuzz/seeds/backup/format-1-collections");
     let (file, summary) = write(&collections(), ranges(1)).unwrap();
     assert_eq!((&file[..], summary.totals.records), (&golden[..], 6));
     assert_eq!(read(golden).unwrap(), (collections(), summary));

@@ -7,13 +7,11 @@ use std::time::Duration;
 use haystack_client::Connection;
 use haystack_client::core::data::{BackupError, BackupOutput};
 use haystack_wire::internal::is_draft;
-use haystack_wire::message::caches::CacheRules;
 
-use super::signals::Signals;
-use super::{add_unless_cached, check_history, describe, header, unreadable};
+use super::{Job, check_history, describe, header, unreadable};
 use crate::archive::{Summary, Writer};
 use crate::collections::frozen::Driver;
-use crate::context::{Context, say};
+use crate::context::say;
 use crate::failure::Failure;
 use crate::lines::Record;
 use crate::meter::Meter;
@@ -48,14 +46,9 @@ pub(super) fn clear(mut file: &File) -> io::Result<()> {
 }
 
 /// Writes the backup to `file`. Whether or not that succeeds, the partitions are then told to free their frozen states.
-pub(super) fn write(
-    connection: &mut Connection,
-    omitted: &CacheRules,
-    file: &File,
-    signals: &Signals,
-    context: &Context,
-) -> Result<Summary, Stop> {
-    let mut driver = Driver::new(connection, |task| task.without(omitted), RETRY_PERIOD)
+pub(super) fn write(job: Job<'_>, connection: &mut Connection, file: &File) -> Result<Summary, Stop> {
+    let Job { asked, signals, context } = job;
+    let mut driver = Driver::new(connection, |task| task.without(&asked.omitted), RETRY_PERIOD)
         .map_err(|error| context.failure(&error, false))?;
     let first_map = driver.map.clone();
     let mut writer = Writer::new(file, header(&first_map))?;
@@ -81,14 +74,14 @@ pub(super) fn write(
                 writer = Writer::consistent(file, header(&first_map))?;
             }
             Some(BackupOutput::Entries(entries)) => {
-                entries.into_iter().try_for_each(|listed| {
-                    add_unless_cached(&mut writer, &Record::stored(listed, None), omitted)
-                })?;
+                entries
+                    .into_iter()
+                    .try_for_each(|listed| job.add(&mut writer, &Record::stored(listed, None)))?;
             }
             Some(BackupOutput::Parts(parts)) => {
                 let mut kept = parts.into_iter().filter(|(listed, _)| !is_draft(&listed.key));
                 kept.try_for_each(|(listed, part)| {
-                    add_unless_cached(&mut writer, &Record::stored(listed, Some(part)), omitted)
+                    job.add(&mut writer, &Record::stored(listed, Some(part)))
                 })?;
             }
             Some(BackupOutput::Complete(slots)) => {

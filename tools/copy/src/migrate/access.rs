@@ -4,10 +4,10 @@ use std::ffi::OsString;
 use std::io::{self, IsTerminal as _};
 use std::os::unix::ffi::OsStringExt as _;
 use std::os::unix::fs::FileTypeExt as _;
-use std::path::PathBuf;
 use std::time::Duration;
 use std::{env, fs};
 
+use super::Redis;
 use super::direction::Direction;
 use super::tls::Tls;
 use super::url::{Address, DEFAULT_HOST, DEFAULT_PORT, Url};
@@ -16,27 +16,6 @@ use crate::failure::Failure;
 
 /// How long a lost server may stay away without `--timeout`. That covers a restart or a failover.
 const DEFAULT_PATIENCE: Duration = Duration::from_secs(60);
-
-/// How to reach Redis.
-#[expect(missing_docs, reason = "each field is the flag of that name in docs/reference/cli.md")]
-pub struct Redis {
-    pub url: Option<String>,
-    pub host: Option<String>,
-    pub port: Option<u16>,
-    pub socket: Option<PathBuf>,
-    pub number: Option<u32>,
-    pub user: Option<String>,
-    pub password_file: Option<PathBuf>,
-    pub askpass: bool,
-    pub pass: Option<OsString>,
-    pub tls: bool,
-    pub cacert: Option<PathBuf>,
-    pub cacertdir: Option<PathBuf>,
-    pub cert: Option<PathBuf>,
-    pub key: Option<PathBuf>,
-    pub sni: Option<String>,
-    pub insecure: bool,
-}
 
 /// The settings that all connections share.
 pub(super) struct Access {

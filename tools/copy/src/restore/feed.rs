@@ -8,8 +8,7 @@ use std::time::Duration;
 use haystack_client::{Connection, Error, Refusal};
 
 use super::selection::{Chunks, Expiries, Selection};
-use crate::archive::{Summary, Totals};
-use crate::backup::source::Source;
+use crate::backup::{Source, Summary, Totals};
 use crate::context::Context;
 use crate::failure::{Exit, Failure};
 use crate::load::{Batch, Content, Line, Loader, Report, Watcher};

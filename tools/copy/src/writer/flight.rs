@@ -311,7 +311,7 @@ mod tests {
         assert_eq!(unresolved.step(Err(Error::Unknown(ticket())), 0), Step::Settle);
         assert!(matches!(unresolved.request(), Request::Data(data::Request::Resolve(it)) if it == ticket()));
         assert_eq!(step(Err(expired(false)), None), Step::Retry(expired(false)));
-        assert_eq!(step(Err(expired(true)), None), unknown(expired(true)));
+        assert_eq!(step(Err(expired(true)), None), Step::End(Outcome::Unknown(None, expired(true))));
 
         let resolved = |outcome| step(outcome, Some(ticket()));
         let executed = |verdict| resolved(Ok(Answer::Executed { at: UNCOMMITTED, verdict }));

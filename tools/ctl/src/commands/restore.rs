@@ -20,7 +20,7 @@ mod splits;
 mod target;
 
 use haystack_copy::backup::{BackupJson, Source, describe, shape};
-use haystack_copy::restore::{ExpiryJson, Selection, restore_prefix};
+use haystack_copy::restore::{ExpiryJson, Selection, restore_prefix, write_all};
 use haystack_copy::{JOBS_RETURN, holds_claims};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -99,7 +99,16 @@ pub(crate) fn restore(asked: &Restore, context: &Context) -> Result<Exit, Failur
             .and_then(|()| target.renew_histories(asked.tokens_above))
             .map_err(|failure| if target.release() { not_begun(failure) } else { unfinished(failure) }),
     }?;
-    let (written, expiries) = target.write(&source, &summary, &selection, resumed).map_err(unfinished)?;
+    let (written, expiries) = write_all(
+        &mut target.connection,
+        &source,
+        &summary,
+        &selection,
+        resumed,
+        &target.interrupted,
+        context,
+    )
+    .map_err(unfinished)?;
     target.await_records(summary.totals.records, sizes.expiring).map_err(unfinished)?;
     if let Some(saved) = &saved {
         saved.restore_caches(context).map_err(unfinished)?;

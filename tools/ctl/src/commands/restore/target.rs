@@ -10,8 +10,8 @@ use haystack_client::{
     AdminReply, AdminTarget, Connection, GroupStatus, Maintenance, NodeStatus, SlotRange, Status,
 };
 use haystack_copy::NEEDS_LEVEL;
-use haystack_copy::backup::{Header, Source, Summary, Totals};
-use haystack_copy::restore::{Clocks, Expiries, Selection, with_wait_advice, write_all};
+use haystack_copy::backup::Header;
+use haystack_copy::restore::{Clocks, with_wait_advice};
 use haystack_status::awaits_restore;
 use haystack_wire::history::{TIMED_MIN, counted_at, covering, first_of};
 use haystack_wire::ids::HistoryId;
@@ -44,8 +44,8 @@ type Histories = Vec<(SlotRange, HistoryId)>;
 
 pub(super) struct Target<'a> {
     context: &'a Context,
-    connection: Connection,
-    interrupted: Arc<AtomicBool>,
+    pub(super) connection: Connection,
+    pub(super) interrupted: Arc<AtomicBool>,
     /// The histories that the records are written to.
     histories: Histories,
 }
@@ -279,16 +279,6 @@ impl<'a> Target<'a> {
         };
         view.partitions().any(is_old)
             && ask::maintain(&mut self.connection, view.admin_target(), Maintenance::EndRestore).is_ok()
-    }
-
-    pub(super) fn write(
-        &mut self,
-        source: &Source,
-        summary: &Summary,
-        selection: &Selection<'_>,
-        resumed: bool,
-    ) -> Result<(Totals, Expiries), Failure> {
-        write_all(&mut self.connection, source, summary, selection, resumed, &self.interrupted, self.context)
     }
 
     /// Waits until every replica has the restored records. `records` is the expected key count, of which up to

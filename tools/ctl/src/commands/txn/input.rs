@@ -12,6 +12,7 @@ use serde::{Deserialize, Deserializer};
 use crate::cli::{ttl_ms, version};
 
 /// The maximum input size in bytes. It fits the longest value with every byte escaped, plus the JSON syntax.
+/// Unit tests have a lower limit, which they can reach quickly.
 const INPUT_BYTES_MAX: usize = if cfg!(test) { 4 << 20 } else { LINE_LIMIT };
 const OPERATIONS: [&str; 7] = ["get", "put", "delete", "incr", "ttl", "expire", "persist"];
 const INCR_WITH_TTL: &str = r#"`incr` takes no `ttl`. To set one only when the counter is created, use `haystackctl incr KEY --ttl 60s`, or:
