@@ -2,11 +2,11 @@
 
 mod addresses;
 mod ask;
+mod backup;
 pub(crate) mod bug_report;
 mod cache;
 mod config;
 mod coordinator;
-pub(crate) mod copy;
 mod each;
 mod events;
 mod found;
@@ -23,9 +23,12 @@ mod partitions;
 mod plans;
 mod prefix;
 mod recover;
+mod restore;
 mod rolling;
 mod shared;
 mod status;
+#[cfg(test)]
+mod tests;
 mod top;
 mod txn;
 mod until;
@@ -35,14 +38,13 @@ mod verify;
 mod watch;
 mod write;
 
+use haystack_copy::{check_database, dump, load, migrate};
 use haystack_wire::message::data::Expiry;
 
 use crate::cli::Command;
 use crate::context::Context;
 use crate::failure::{Exit, Failure};
 use crate::output;
-use copy::collections::check_database;
-use copy::{backup, dump, load, migrate, restore};
 pub(crate) use lock::run_if_helper;
 
 /// Runs a command.
@@ -63,7 +65,6 @@ pub(crate) fn run(command: &Command, context: &Context) -> Result<Exit, Failure>
         Command::Txn(asked) => txn::txn(asked.db, context),
         Command::List(asked) => prefix::list(asked, context),
         Command::Watch(asked) => watch::watch(asked, context),
-        // JSON of `lock`, `kubernetes`, `completions`. The command prints JSON only for a failure.
         Command::Lock(asked) => lock::lock(asked, context),
         Command::Status(asked) => status::status(asked, context),
         Command::Top(asked) => top::top(asked, context),
@@ -76,10 +77,13 @@ pub(crate) fn run(command: &Command, context: &Context) -> Result<Exit, Failure>
         Command::Wait(_) => status::wait_ready(context),
         Command::Verify(asked) => verify::verify(asked, context),
         Command::BugReport(asked) => bug_report::bug_report(asked, context),
-        Command::Load(asked) => load::load(asked, context),
-        Command::Import(asked) => migrate::migrate(migrate::Direction::Import, asked, context),
-        Command::Export(asked) => migrate::migrate(migrate::Direction::Export, asked, context),
-        Command::Dump(asked) => dump::dump(asked, context),
+        Command::Load(asked) => load::load(&asked.into(), context),
+        Command::Import(asked) => migrate::migrate(migrate::Direction::Import, &asked.into(), context),
+        Command::Export(asked) => migrate::migrate(migrate::Direction::Export, &asked.into(), context),
+        Command::Dump(asked) if asked.prefix.is_none() && asked.db.given.is_none() => dump::dump(context),
+        Command::Dump(asked) => {
+            dump::dump_prefix(&asked.db.key(asked.prefix.as_deref().unwrap_or_default()), context)
+        }
         Command::Backup(asked) => backup::backup(asked, context),
         Command::Restore(asked) => restore::restore(asked, context),
         Command::Drain(asked) => orders::drain(asked, context),

@@ -1,11 +1,35 @@
-//! Groups the commands of `--help` by task, which clap cannot do.
+//! The layout of `--help`. It groups the commands by task, which clap cannot do.
 
 use std::sync::LazyLock;
+
+/// The exit statuses, for `--help`.
+pub(super) const EXIT_STATUS: &str = "EXIT STATUS:
+    0  success; `status`: ok
+    1  key not found, comparison failed, or lock held; `status`: degraded; `--wait`, `rolling-check`: not yet complete
+    2  invalid command line, invalid or unreadable input, or failed output
+    3  refused: nothing was changed
+    4  outcome unknown: the write or admin request may have been applied
+    5  unreachable: no node or leader responded in time, and nothing was changed; `status`: unavailable
+
+Put `--` before keys and values that may start with `-`: haystackctl put -- -5 minus
+
+SIGNALS:
+    Ctrl-C, SIGTERM and SIGHUP end a command with the status 128 plus the signal. These commands clean up first:
+    watch                     prints its resume token, and exits 0
+    load                      finishes the records in flight, and prints where to resume
+    backup                    removes its temporary file, and exits 1
+    restore, delete --prefix  say what is left, and exit 1; so does --wait after Ctrl-C
+    events --follow           exits 0 after Ctrl-C
+    verify                    removes its keys, and reports its result
+    A second signal skips the cleanup, except in `backup`";
+
+/// The commands that the help lists first, instead of in their groups.
+const EVERYDAY: [&str; 9] = ["status", "get", "put", "delete", "list", "watch", "top", "events", "backup"];
 
 /// Each heading with its commands. A test checks that every command is here once.
 const GROUPS: [(&str, &[&str]); 7] = [
     (
-        "Read and write keys",
+        "Update, expire and lock keys",
         &["get", "put", "delete", "cas", "incr", "ttl", "expire", "persist", "txn", "list", "watch", "lock"],
     ),
     ("Set up hosts", &["init", "install", "bundle", "certificate", "refresh", "kubernetes", "completions"]),
@@ -26,7 +50,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
         ],
     ),
     ("Manage users, keys and settings", &["user", "key", "config", "cache"]),
-    ("Back up and copy data", &["backup", "restore", "dump", "load", "import", "export"]),
+    ("Restore and copy data", &["backup", "restore", "dump", "load", "import", "export"]),
     (
         "Change nodes and partitions",
         &[
@@ -65,9 +89,12 @@ pub(super) fn regroup(help: &str) -> String {
     let entry = |command: &&str| {
         entries.iter().find(|entry| entry.split_whitespace().next() == Some(command)).cloned()
     };
-    let group = |(heading, commands): &(&str, &[&str])| {
-        Some(format!("  {heading}:\n{}\n", commands.iter().map(entry).collect::<Option<String>>()?))
+    let group = |(heading, commands): (&str, Vec<&&str>)| {
+        Some(format!("  {heading}:\n{}\n", commands.into_iter().map(entry).collect::<Option<String>>()?))
     };
-    let groups: Option<String> = GROUPS.iter().map(group).collect();
+    let everyday = [("Everyday commands", EVERYDAY.iter().collect())];
+    let others =
+        GROUPS.map(|(heading, all)| (heading, all.iter().filter(|it| !EVERYDAY.contains(it)).collect()));
+    let groups: Option<String> = everyday.into_iter().chain(others).map(group).collect();
     groups.map_or_else(|| help.to_owned(), |groups| format!("{before}{TITLE}{groups}{after}"))
 }
