@@ -103,6 +103,7 @@ pub mod details;
 pub mod directory;
 pub mod download;
 pub mod election;
+pub mod fetch;
 pub(crate) mod format;
 pub mod forward;
 pub mod gateways;
@@ -452,7 +453,7 @@ pub enum ClientMessage {
         /// The request ID.
         id: u64,
     },
-    /// Changes a setting for automatic splits. Answered by [`ServerMessage::Admin`].
+    /// Changes a setting of the cluster mode. Answered by [`ServerMessage::Admin`].
     SetSplitting {
         /// The request ID, echoed in the reply.
         id: u64,

@@ -1,9 +1,11 @@
 //! Memory usage, as nodes report it to each other and to administrators.
 
+use bytes::BufMut;
+
 use super::admin::Status;
 use super::directory::GROUPS_LIMIT;
-use super::format::{Amount, Flag, Many, Plain, record};
-use crate::codec::VARINT_MAX;
+use super::format::{Amount, Flag, Format as _, Many, Plain, record};
+use crate::codec::{Decode, DecodeError, Encode, Reader, VARINT_MAX};
 use crate::ids::{GroupId, NodeId};
 
 /// Upper bound on the bytes that one write adds to a store: the largest key and value, with their overhead.
@@ -14,33 +16,19 @@ pub const WRITE_GROWTH_MAX: u64 = 2 << 20;
 pub struct MemoryReport {
     /// The sender's memory limit in bytes.
     pub limit: u64,
+    /// The part of the limit that the sender cannot use, because its memory ceiling is too close.
+    pub withheld: u64,
     /// The sender's partitions that the receiver does not replicate.
-    ///
-    /// A first entry for group 2^32 - 1 is the part of the limit that the sender withholds.
     pub unshared: Vec<PartitionSize>,
 }
 
 impl MemoryReport {
-    /// No partition has this ID. Its entry is the part of the limit that the sender cannot use, because its memory ceiling
-    /// is too close. Releases without a ceiling count that part as used, which has the same effect.
-    const WITHHELD: GroupId = GroupId(u32::MAX);
-
     /// A report with as many of the `unshared` partitions as fit.
     pub fn new(limit: u64, withheld: u64, unshared: impl Iterator<Item = PartitionSize>) -> Self {
         // Both numbers saturate on the wire, but their difference must survive.
         let withheld = withheld.saturating_sub(limit.saturating_sub(VARINT_MAX));
-        let sizes = [PartitionSize { group: Self::WITHHELD, bytes: withheld }].into_iter().chain(unshared);
-        Self { limit, unshared: sizes.filter(|size| size.bytes > 0).take(GROUPS_LIMIT).collect() }
-    }
-
-    /// The part of the limit that the sender cannot use.
-    pub fn withheld(&self) -> u64 {
-        self.unshared.first().filter(|size| size.group == Self::WITHHELD).map_or(0, |size| size.bytes)
-    }
-
-    /// The entries of real partitions.
-    pub fn partitions(&self) -> impl Iterator<Item = &PartitionSize> {
-        self.unshared.iter().filter(|size| size.group != Self::WITHHELD)
+        let room = GROUPS_LIMIT - usize::from(withheld > 0);
+        Self { limit, withheld, unshared: unshared.filter(|size| size.bytes > 0).take(room).collect() }
     }
 }
 
@@ -53,7 +41,29 @@ pub struct PartitionSize {
     pub bytes: u64,
 }
 
-record!(MemoryReport { limit: Amount, unshared: Many::of(GROUPS_LIMIT, 2, Plain) });
+/// Withheld memory is encoded as a first partition with this ID. Releases without a ceiling count it as used, which has
+/// the same effect.
+const WITHHELD: GroupId = GroupId(u32::MAX);
+const SIZES: Many<Plain> = Many::of(GROUPS_LIMIT, 2, Plain);
+
+impl Encode for MemoryReport {
+    fn encode<B: BufMut>(&self, out: &mut B) {
+        let withheld = (self.withheld > 0).then_some(PartitionSize { group: WITHHELD, bytes: self.withheld });
+        Amount.put(&self.limit, out);
+        SIZES.put(&[withheld.as_slice(), &self.unshared].concat(), out);
+    }
+}
+
+impl Decode for MemoryReport {
+    fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let limit = Amount.get(reader, "MemoryReport.limit")?;
+        let mut unshared: Vec<PartitionSize> = SIZES.get(reader, "MemoryReport.unshared")?;
+        let withholds = unshared.first().is_some_and(|size| size.group == WITHHELD && size.bytes > 0);
+        let withheld = if withholds { unshared.remove(0).bytes } else { 0 };
+        Ok(Self { limit, withheld, unshared })
+    }
+}
+
 record!(MemoryUsage { used: Amount, limit: Amount });
 record!(PartitionSize { group: Plain, bytes: Amount });
 

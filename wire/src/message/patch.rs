@@ -8,7 +8,7 @@
 //!
 //! - A patch is an edit with `Base::Own`. Each row is in `Index::Order`, has an offset of 4 bytes as its subkey, and holds
 //!   the bytes to write there.
-//! - A read asks for parts with `Select::Dates` and one row to read ahead, for a key whose value it requests. The key's
+//! - A read asks for parts with `Selector::Parts`, for a key whose value it requests. The key's
 //!   `Select::Range` selections then count bytes, up to 1 MiB each.
 //! - For a string above 16 KiB, the answer has an empty value and an excerpt. Each range in it has an offset as its first
 //!   rank, and one row with an empty subkey.
@@ -20,7 +20,7 @@ use bytes::Bytes;
 
 use super::expiry::Expiry;
 use super::metadata::{lengths_in, metadata_of};
-use super::rows::{Base, Edit, Excerpt, Found, Head, Index, Row, RowState, Select, Selection, Type};
+use super::rows::{Base, Edit, Excerpt, Found, Head, Index, Row, RowState, Type};
 
 /// A string of up to this length is always returned whole.
 pub const WHOLE_BYTES_MAX: usize = 16 << 10;
@@ -97,22 +97,11 @@ impl Patch {
 pub struct Parts {
     /// The string's length.
     pub len: usize,
-    /// The bytes that the key's [`Select::Range`] selections name, as far as the answer has room.
+    /// The bytes that the key's `Select::Range` selections name, as far as the answer has room.
     pub runs: Vec<Run>,
 }
 
 impl Parts {
-    /// The selection that asks for parts, if the key at this position holds a string beyond [`WHOLE_BYTES_MAX`]. Leaders
-    /// of feature level 5 ignore it.
-    pub const fn selection(key: u32) -> Selection {
-        Selection { key, select: Select::Dates, ahead: 1 }
-    }
-
-    /// Whether a selection asks for parts.
-    pub const fn are_selected_by(selection: &Selection) -> bool {
-        matches!(selection, Selection { select: Select::Dates, ahead: 1, .. })
-    }
-
     /// The parts for which an excerpt stands, if any.
     pub fn of(excerpt: &Excerpt) -> Option<Self> {
         let [len, _] = lengths_in(&excerpt.head.metadata)?;

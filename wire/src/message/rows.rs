@@ -16,8 +16,7 @@ use super::format::{Amount, Blob, Format, Many, Maybe, Plain, record, tagged};
 pub use super::limits::METADATA_BYTES_MAX;
 use super::limits::{KEY_LIMIT, VALUE_LIMIT};
 use super::metadata::Metadata;
-use crate::codec::{Decode, DecodeError, Encode, Reader, VARINT_MAX};
-use crate::ids::LogIndex;
+use crate::codec::{Decode, DecodeError, Encode, Reader};
 
 /// The most bytes in a subkey.
 pub const SUBKEY_BYTES_MAX: usize = 2048;
@@ -235,46 +234,6 @@ impl Selection {
     pub const DATES: Self = Self { key: 0, select: Select::Dates, ahead: 0 };
 }
 
-/// Lets a client read one version of a collection in many requests, while others write it
-/// (daemon/store/src/pins.rs).
-///
-/// It travels as an empty range beyond all rows, so a leader of an earlier release ignores it.
-///
-/// The range is in `Index::Names` and has a count of 0. `Keep` skips `2^62 - 1` rows from the front, and `AsOf(i)`
-/// skips `2^62 - 1 - i` from the back.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Pinning {
-    /// Asks the leader to keep the version that this read finds.
-    Keep,
-    /// Reads the version that the entry at this index has written if the leader has kept it, and else the current one.
-    AsOf(LogIndex),
-}
-
-impl Pinning {
-    /// The selection that applies this to the key at a position of the request.
-    pub const fn selection(self, key: u32) -> Selection {
-        let (from, skip) = match self {
-            Self::Keep => (End::Front, VARINT_MAX),
-            Self::AsOf(index) => (End::Back, VARINT_MAX - index.0),
-        };
-        Selection { key, select: Select::Range { index: Index::Names, from, skip, count: 0 }, ahead: 0 }
-    }
-
-    /// Reverses [`Self::selection`].
-    pub const fn of(selection: &Selection) -> Option<Self> {
-        let Select::Range { index: Index::Names, from, skip, count: 0 } = selection.select else {
-            return None;
-        };
-        match (from, skip) {
-            (End::Front, VARINT_MAX) => Some(Self::Keep),
-            (End::Back, _) if skip > VARINT_MAX / 2 => {
-                Some(Self::AsOf(LogIndex(VARINT_MAX.saturating_sub(skip))))
-            }
-            _ => None,
-        }
-    }
-}
-
 /// A fact about a collection's rows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Found {
@@ -381,17 +340,3 @@ record!(Edit {
 });
 record!(Selection { key: Amount, select: Plain, ahead: Amount });
 record!(Excerpt { key: Amount, head: HEAD, found: PAGE });
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::codec::{decode_whole, encode_whole};
-
-    #[test]
-    fn a_pinning_survives_encoding() {
-        for pinning in [Pinning::Keep, Pinning::AsOf(LogIndex(0)), Pinning::AsOf(LogIndex(1 << 50))] {
-            let selection = decode_whole(&encode_whole(&pinning.selection(3)), "selection").unwrap();
-            assert_eq!(Pinning::of(&selection), Some(pinning));
-        }
-    }
-}

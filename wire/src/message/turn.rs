@@ -8,6 +8,7 @@ use bytes::Bytes;
 
 use super::client::KEY_LIMIT;
 use super::data::{Call, KEYS_MAX, Wanted};
+use super::fetch::KeyRequest;
 use super::format::{Amount, Blob, Fixed, Flag, Many, Maybe, Plain, record, tagged};
 use super::rows::{SELECTIONS_MAX, Selection};
 use crate::codec::{Decode as _, Encode as _, Reader, decode_whole, encode_whole};
@@ -16,12 +17,6 @@ use crate::key_filter::KeyFilter;
 
 /// The longest time for which a leader reserves keys for a silent client.
 pub const HOLD_MAX_MS: u32 = 2000;
-/// From feature level 5, a `Take` with this `hold_ms` asks for a renewable turn. Each further such `Take` of the granted
-/// turn renews it, and adds its keys without waiting.
-pub const HOLD_RENEWABLE: u32 = u32::MAX - 1;
-/// From feature level 5, a `Release` of this turn asks whether a renewable turn or a large commit is making progress in
-/// the partition. The answer is [`Response::Count`](super::data::Response::Count) with 1 or 0.
-pub const PROGRESS_INQUIRY: u64 = u64::MAX;
 
 const KEYS: Many<Plain> = Many::of(KEYS_MAX, 1, Plain);
 const SELECTIONS: Many<Plain> = Many::of(SELECTIONS_MAX, 3, Plain);
@@ -73,13 +68,9 @@ impl TurnRequest {
         keys.iter().map(|wanted| &wanted.key).chain(key)
     }
 
-    /// Whether the bytes of a command are a [`PROGRESS_INQUIRY`].
+    /// Whether the bytes of a command ask for the partition's progress.
     pub fn is_inquiry(command: &Bytes) -> bool {
-        matches!(command[..], [39, ..])
-            && matches!(
-                decode_whole(command, "turn request"),
-                Ok(Self::Release { turn: PROGRESS_INQUIRY, .. })
-            )
+        matches!(decode_whole(command, "turn request"), Ok(KeyRequest::Progress(_)))
     }
 
     /// Whether the bytes of a command are an encoded turn request, judged by their tag.

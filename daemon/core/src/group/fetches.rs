@@ -7,6 +7,7 @@ use haystack_wire::Instant;
 use haystack_wire::codec::Encode as _;
 use haystack_wire::ids::LogIndex;
 use haystack_wire::message::data::{Observed, Response, TRANSACTION_BYTES_MAX, Wanted};
+use haystack_wire::message::fetch::Selector;
 use haystack_wire::message::rows::{ROW_BYTES_MAX, Select, Selection};
 
 use super::reads::Read;
@@ -44,7 +45,7 @@ impl Fetches {
         at: LogIndex,
         wanted: &[Wanted],
         mut keys: Vec<Observed>,
-        selections: &[Selection],
+        selections: &[Selector],
         downloads: bool,
     ) -> Option<Response> {
         let strings = LongStrings::take(&mut keys, selections);
@@ -58,7 +59,11 @@ impl Fetches {
         };
         let room = match is_busy {
             false => usize::MAX,
-            true if self.spent_on_small >= PERIOD_BYTES || selections.iter().any(is_long) => 0,
+            true if self.spent_on_small >= PERIOD_BYTES
+                || selections.iter().filter_map(Selector::rows).any(is_long) =>
+            {
+                0
+            }
             true => SMALL_BYTES_MAX,
         };
         let left = if downloads { usize::MAX } else { TRANSACTION_BYTES_MAX.saturating_sub(used) };

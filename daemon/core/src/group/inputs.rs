@@ -10,10 +10,10 @@ use haystack_wire::keys::Rights;
 use haystack_wire::message::backup::{BackupRequest, Loss};
 use haystack_wire::message::broadcast::{BroadcastMessage, Entry, EntryKind};
 use haystack_wire::message::client::{Outcome, Refusal, Request, RequestBody};
-use haystack_wire::message::data::{Kind, Response};
+use haystack_wire::message::data::Kind;
 use haystack_wire::message::election::{GroupHeartbeat, HeartbeatBody, LeaderCheck, ReadVote};
+use haystack_wire::message::fetch::KeyRequest;
 use haystack_wire::message::large::LargeCall;
-use haystack_wire::message::turn::TurnRequest;
 use haystack_wire::message::{PeerMessage, SnapshotId};
 use haystack_wire::time::earliest;
 
@@ -116,10 +116,8 @@ impl Group {
                 if BackupRequest::matches(query) {
                     return self.on_backup(now, reply_to, id, query, sink);
                 }
-                if TurnRequest::is_inquiry(query) {
-                    let is_active = self.requests.has_renewable_turn() || self.large.is_active(now);
-                    cx.reply(reply_to, id, Response::Count(is_active.into()).into());
-                    return Handled::Taken;
+                if KeyRequest::matches(query) {
+                    return self.requests.on_key_request(cx, reply_to, id, query, self.large.is_active(now));
                 }
                 self.requests.on_query(cx, reply_to, id, query)
             }

@@ -17,7 +17,7 @@ use haystack_wire::codec::Encode as _;
 use haystack_wire::ids::{LogIndex, Slot};
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::data::Wanted;
-use haystack_wire::message::rows::Selection;
+use haystack_wire::message::fetch::Selector;
 
 use super::ReplyTo;
 use crate::store::PAGE_LIMIT;
@@ -52,7 +52,7 @@ pub(super) enum Target {
     Items(Vec<Wanted>),
     /// Several keys. For each absent key, the result also gives a log position since which the key has not been set.
     /// For each collection, it gives the summary and the selected rows.
-    Fetch(Vec<Wanted>, Vec<Selection>),
+    Fetch(Vec<Wanted>, Vec<Selector>),
     /// Nothing: a backup only needs to know that this replica still leads.
     Leadership,
     /// Nothing: a `Wait` or a tracker's poll has timed out. A deposed leader must not answer it, or the client would keep waiting there.
@@ -105,8 +105,8 @@ fn key_bytes(keys: &[Wanted]) -> usize {
 }
 
 /// The memory that a pending request holds for its selections.
-pub(super) fn selection_bytes(selections: &[Selection]) -> usize {
-    selections.iter().map(|selection| size_of::<Selection>() + selection.encoded_len()).sum()
+pub(super) fn selection_bytes(selections: &[Selector]) -> usize {
+    selections.iter().map(|selection| size_of::<Selector>() + selection.encoded_len()).sum()
 }
 
 /// A pending read.

@@ -11,9 +11,10 @@ use haystack_wire::key_filter::KeyFilter;
 use haystack_wire::message::broadcast::{Entry, EntryKind};
 use haystack_wire::message::client::{BorrowedChange, BorrowedWrite, Command, Outcome, Refusal, RequestBody};
 use haystack_wire::message::data::{Call, Kind, Query, Response, unstamp};
+use haystack_wire::message::fetch::{Hold, KeyRequest};
 use haystack_wire::message::large::LargeCall;
 use haystack_wire::message::tracking::TrackRequest;
-use haystack_wire::message::turn::{CommitOptions, Envelope, Guard, HOLD_RENEWABLE, TurnRequest};
+use haystack_wire::message::turn::{CommitOptions, Envelope, Guard};
 use haystack_wire::time::earliest;
 
 use super::blocked::Blocked;
@@ -197,9 +198,6 @@ impl Requests {
         id: u64,
         query: &Bytes,
     ) -> Handled {
-        if TurnRequest::matches(query) {
-            return self.on_turn_request(cx, reply_to, id, query);
-        }
         if TrackRequest::matches(query) {
             return self.on_track_request(cx, reply_to, id, query);
         }
@@ -278,19 +276,16 @@ impl Requests {
         self.turns.as_ref().is_some_and(|turns| turns.is_reserved(now, key))
     }
 
-    pub(super) fn has_renewable_turn(&self) -> bool {
-        self.turns.as_ref().is_some_and(|turns| turns.has_renewable())
-    }
-
-    fn on_turn_request(
+    pub(super) fn on_key_request(
         &mut self,
         cx: &mut Context<'_>,
         reply_to: ReplyTo,
         id: u64,
         request: &Bytes,
+        has_large_commit: bool,
     ) -> Handled {
         let (Ok(request), Some(store)) =
-            (decode_whole::<TurnRequest>(request, "turn request"), cx.replica.store())
+            (decode_whole::<KeyRequest>(request, "turn request"), cx.replica.store())
         else {
             return cx.refuse(reply_to, id, Refusal::Malformed);
         };
@@ -298,7 +293,7 @@ impl Requests {
             return cx.refuse(reply_to, id, cx.replica.with_epoch(refusal));
         }
         match request {
-            TurnRequest::Fetch { is_peek: true, keys, selections } if cx.replica.is_settled() => {
+            KeyRequest::Fetch { is_peek: true, keys, selections } if cx.replica.is_settled() => {
                 let time = cx.clock.time(cx.now, cx.replica);
                 self.blocked.serve_read(
                     cx,
@@ -306,10 +301,10 @@ impl Requests {
                     time,
                 );
             }
-            TurnRequest::Take { turn, hold_ms, keys, selections }
+            KeyRequest::Take { turn, hold, keys, selections }
                 if self.turns.as_ref().is_none_or(|turns| turns.may_take(turn, &keys)) =>
             {
-                let work = Work::Take { keys, selections, hold_ms };
+                let work = Work::Take { keys, selections, hold };
                 self.turns.get_or_insert_default().take(
                     cx,
                     &mut self.reads,
@@ -317,15 +312,20 @@ impl Requests {
                     Attempt { reply_to, id, work },
                 );
             }
-            TurnRequest::Take { turn, hold_ms: HOLD_RENEWABLE, keys, selections } => {
+            KeyRequest::Take { turn, hold: Hold::Renewable, keys, selections } => {
                 self.turns.iter_mut().for_each(|turns| turns.renew(cx.now, turn, &keys));
                 return self.on_read(cx, reply_to, id, Target::Fetch(keys, selections));
             }
             // A peek at a new leader, and a repeated or late `Take`, are ordinary reads.
-            TurnRequest::Fetch { keys, selections, .. } | TurnRequest::Take { keys, selections, .. } => {
+            KeyRequest::Fetch { keys, selections, .. } | KeyRequest::Take { keys, selections, .. } => {
                 return self.on_read(cx, reply_to, id, Target::Fetch(keys, selections));
             }
-            TurnRequest::Release { turn, .. } => {
+            KeyRequest::Progress(_) => {
+                let is_active =
+                    has_large_commit || self.turns.as_ref().is_some_and(|turns| turns.has_renewable());
+                cx.reply(reply_to, id, Response::Count(is_active.into()).into());
+            }
+            KeyRequest::Release { turn, .. } => {
                 self.turns.get_or_insert_default().end_turn(cx, turn);
                 let at = cx.replica.broadcast.applied();
                 cx.reply(reply_to, id, Response::Observed { at, keys: Vec::new() }.into());

@@ -7,8 +7,9 @@ use haystack_wire::message::backup::BackupRequest;
 use haystack_wire::message::client::{Request, RequestBody};
 use haystack_wire::message::data::{Call, Kind};
 use haystack_wire::message::download::DownloadRequest;
+use haystack_wire::message::fetch::KeyRequest;
 use haystack_wire::message::forward::ForwardRequest;
-use haystack_wire::message::turn::{Envelope, TurnRequest};
+use haystack_wire::message::turn::Envelope;
 
 /// Whether a client with these rights may make the request.
 pub(crate) fn is_permitted(rights: Rights, request: &Request) -> bool {
@@ -21,7 +22,7 @@ pub(crate) fn is_permitted(rights: Rights, request: &Request) -> bool {
             Kind::Query if ForwardRequest::matches(bytes) => false,
             Kind::Query if DownloadRequest::matches(bytes) => permits_download(rights, request, bytes),
             Kind::Call => rights.write && (rights.read || !returns_values(bytes)),
-            Kind::Query if TurnRequest::matches(bytes) => {
+            Kind::Query if KeyRequest::matches(bytes) => {
                 rights.read && rights.write || permits_turn_request(rights, bytes)
             }
             Kind::Query => rights.read && (rights.admin || !BackupRequest::needs_admin(bytes)),
@@ -45,9 +46,9 @@ fn permits_download(rights: Rights, request: &Request, bytes: &Bytes) -> bool {
 /// A turn delays other writers, so taking or releasing one needs the right to write.
 fn permits_turn_request(rights: Rights, request: &Bytes) -> bool {
     match decode_whole(request, "turn request") {
-        Ok(TurnRequest::Fetch { .. }) | Err(_) => rights.read,
-        Ok(TurnRequest::Take { .. }) => rights.read && rights.write,
-        Ok(TurnRequest::Release { .. }) => rights.write,
+        Ok(KeyRequest::Fetch { .. }) | Err(_) => rights.read,
+        Ok(KeyRequest::Take { .. }) => rights.read && rights.write,
+        Ok(KeyRequest::Release { .. } | KeyRequest::Progress(_)) => rights.write,
     }
 }
 

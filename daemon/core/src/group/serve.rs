@@ -9,8 +9,7 @@ use haystack_wire::message::client::{Outcome, Pair, Refusal, Versioned};
 use haystack_wire::message::data::{
     Item, Listed, Observed, Response, TRANSACTION_BYTES_MAX, TypedEntry, Wanted,
 };
-use haystack_wire::message::patch::Parts;
-use haystack_wire::message::rows::Selection;
+use haystack_wire::message::fetch::Selector;
 
 use super::fetches::Fetches;
 use super::reads::Target;
@@ -40,7 +39,7 @@ fn check_key(store: &Store, key: &Bytes, time: u64) -> Result<(), Unserved> {
 fn observe(
     store: &Store,
     keys: &[Wanted],
-    selections: &[Selection],
+    selections: &[Selector],
     time: u64,
 ) -> Result<Vec<Observed>, Unserved> {
     store.keys().prefetch_keys(keys.iter().map(|wanted| &wanted.key));
@@ -49,7 +48,7 @@ fn observe(
         let mut observed = store.keys().observe(key, *needs_value, time);
         // Clients of earlier releases could not decode a date, and never ask for one.
         if let Observed::Present(Item { ttl_ms: Some(_), date, .. }) = &mut observed
-            && selections.last() == Some(&Selection::DATES)
+            && selections.last() == Some(&Selector::Dates)
         {
             *date = store.keys().date(key);
         }
@@ -109,7 +108,8 @@ pub(super) fn evaluate(
             bounded(Response::Items { at, items })
         }
         Target::Fetch(keys, selections)
-            if store.keys().has_collections() || selections.iter().any(Parts::are_selected_by) =>
+            if store.keys().has_collections()
+                || selections.iter().any(|it| matches!(it, Selector::Parts(_))) =>
         {
             bounded(
                 fetches

@@ -375,10 +375,10 @@ impl Turns {
                 // The drained entries may include a `Prepare` that had no place, such as one from an earlier leader.
                 if place.is_blocked(store, &self.reservations) {
                     place.state = State::Waiting;
-                } else if let Some(Attempt { reply_to, id, work: Work::Take { keys, selections, hold_ms } }) =
+                } else if let Some(Attempt { reply_to, id, work: Work::Take { keys, selections, hold } }) =
                     place.attempt.take()
                 {
-                    place.grant(cx.now, hold_ms);
+                    place.grant(cx.now, hold);
                     store.stats_mut().turns_granted += 1;
                     let time = cx.clock.time(cx.now, cx.replica);
                     blocked.serve_read(

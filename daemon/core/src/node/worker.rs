@@ -49,11 +49,12 @@ use haystack_wire::message::client::{Outcome, Refusal, Reply, Request, RequestBo
 use haystack_wire::message::data::{Call, Kind, LEVEL_3_OPERATIONS_MAX, Pattern, Query};
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::election::{GroupHeartbeat, LeaderCheck, ReadVote};
+use haystack_wire::message::fetch::KeyRequest;
 use haystack_wire::message::forward::ForwardRequest;
 use haystack_wire::message::large::LargeCall;
 use haystack_wire::message::maintenance::ClusterMode;
 use haystack_wire::message::memory::{Footprint, MemoryReport, MemoryUsage};
-use haystack_wire::message::turn::{Envelope, TurnRequest};
+use haystack_wire::message::turn::Envelope;
 use haystack_wire::message::view::ViewStart;
 use haystack_wire::queue::Queue as _;
 use haystack_wire::rng::Rng;
@@ -715,8 +716,8 @@ fn is_ahead_of(level: Level, command: &Bytes) -> bool {
 
 /// The number of keys that an encoded query or turn request lists.
 fn queried_keys(query: &Bytes) -> usize {
-    if TurnRequest::matches(query) {
-        return decode_whole::<TurnRequest>(query, "turn").map_or(0, |request| request.keys().count());
+    if KeyRequest::matches(query) {
+        return decode_whole::<KeyRequest>(query, "turn").map_or(0, |request| request.keys().count());
     }
     match decode_whole(query, "query") {
         Ok(Query::Read { keys } | Query::Observe { keys }) => keys.len(),
@@ -728,6 +729,7 @@ fn queried_keys(query: &Bytes) -> usize {
 mod tests {
     use haystack_wire::codec::encode_whole;
     use haystack_wire::message::data::Wanted;
+    use haystack_wire::message::turn::TurnRequest;
 
     use super::*;
 

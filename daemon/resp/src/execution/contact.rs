@@ -32,7 +32,7 @@ use haystack_wire::claims::claims_tag;
 use haystack_wire::ids::{GroupId, Slot};
 use haystack_wire::level::Feature;
 use haystack_wire::message::data::{Action, Transaction, Wanted};
-use haystack_wire::message::turn::TurnRequest;
+use haystack_wire::message::fetch::KeyRequest;
 use haystack_wire::sorted::SortedMap;
 
 use super::backend::{Backend, Owner};
@@ -190,7 +190,7 @@ impl Contact {
         let key = Bytes::copy_from_slice(&claims_tag(slot));
         let request = if backend.level.has(Feature::Collections) {
             let keys = vec![Wanted { key, needs_value: false }];
-            Request::Turn(TurnRequest::Fetch { is_peek: false, keys, selections: Vec::new() })
+            Request::from(KeyRequest::Fetch { is_peek: false, keys, selections: Vec::new() })
         } else {
             Request::Transaction(Transaction::single(key, Action::Get))
         };

@@ -8,7 +8,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use haystack_wire::ids::Slot;
 use haystack_wire::message::data::{Action, Condition, Op, Test};
-use haystack_wire::message::rows::{Base, Index, Pinning, RowState, Select, Type};
+use haystack_wire::message::fetch::Pinning;
+use haystack_wire::message::rows::{Base, Index, RowState, Select, Type};
 use haystack_wire::slot::slot_of;
 
 use super::backend::Backend;

@@ -39,7 +39,7 @@ use haystack_wire::Instant;
 use haystack_wire::ids::GroupId;
 use haystack_wire::level::Feature;
 use haystack_wire::message::data::Transaction;
-use haystack_wire::message::rows::Pinning;
+use haystack_wire::message::fetch::Pinning;
 use haystack_wire::slot::slot_of;
 use haystack_wire::sorted::SortedSet;
 

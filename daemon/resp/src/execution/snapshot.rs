@@ -17,9 +17,10 @@ use haystack_wire::ids::{LogIndex, Slot, Version};
 use haystack_wire::level::Feature;
 use haystack_wire::message::chain::placeholder;
 use haystack_wire::message::data::{Item, Observed, Query, Response, Wanted};
+use haystack_wire::message::fetch::{Hold, KeyRequest, Pinning, Selector};
 use haystack_wire::message::patch::Parts;
-use haystack_wire::message::rows::{Excerpt, Pinning, SELECTIONS_MAX, Selection};
-use haystack_wire::message::turn::{HOLD_MAX_MS, HOLD_RENEWABLE, TurnRequest};
+use haystack_wire::message::rows::{Excerpt, SELECTIONS_MAX, Selection};
+use haystack_wire::message::turn::HOLD_MAX_MS;
 use haystack_wire::slot::slot_of;
 
 use super::backend::{Backend, Deadline, Failure, Owner, Reader};
@@ -127,8 +128,8 @@ fn first_slot(backend: &Backend, key: &[u8]) -> Option<Slot> {
 }
 
 /// The selections of the key with this index.
-fn selections_of(all: &[Selection], at: usize) -> &[Selection] {
-    let [start, end] = [at, at + 1].map(|bound| all.partition_point(|it| (it.key as usize) < bound));
+fn selections_of(all: &[Selector], at: usize) -> &[Selector] {
+    let [start, end] = [at, at + 1].map(|bound| all.partition_point(|it| it.key() < Some(bound as u32)));
     &all[start..end]
 }
 
@@ -138,7 +139,7 @@ pub(super) fn release_turn<'a>(backend: &mut Backend, turn: u64, keys: impl Iter
     for key in partitions.into_values().cloned() {
         let _ = backend.client.submit_data(
             backend.now,
-            Request::Turn(TurnRequest::Release { turn, key }),
+            Request::from(KeyRequest::Release { turn, key }),
             backend.now + HOLD,
         );
     }
@@ -168,7 +169,7 @@ pub(super) struct Round {
 pub(super) struct Wants {
     keys: Vec<Wanted>,
     /// The rows to read, in the order of their keys.
-    selections: Vec<Selection>,
+    selections: Vec<Selector>,
     /// For each key, whether a turn can do without reserving it. Empty if it reserves all.
     optional: Vec<bool>,
     /// The pinning of each key, which all its requests repeat. Empty if no key has one.
@@ -181,9 +182,11 @@ impl Wants {
     }
 
     pub(super) fn for_each_selection(&mut self, mut visit: impl FnMut(&Bytes, &mut Selection)) {
-        self.selections
-            .iter_mut()
-            .for_each(|selection| visit(&self.keys[selection.key as usize].key, selection));
+        for selector in &mut self.selections {
+            if let Selector::Rows(selection) = selector {
+                visit(&self.keys[selection.key as usize].key, selection);
+            }
+        }
     }
 
     pub(super) fn reserve_only(&mut self, is_needed: impl Fn(&Bytes) -> bool) {
@@ -205,12 +208,13 @@ impl From<&Needs> for Wants {
     fn from(needs: &Needs) -> Self {
         let keys = needs.iter().map(|(key, need)| Wanted { key: key.clone(), needs_value: need.value });
         let selections = (0..).zip(needs.values()).flat_map(|(key, need)| {
-            let parts = need.allows_parts.then(|| Parts::selection(key));
-            parts.into_iter().chain(need.selects.iter().map(move |(select, ahead)| Selection {
+            let parts = need.allows_parts.then_some(Selector::Parts(key));
+            let rows = need.selects.iter().map(move |(select, ahead)| Selection {
                 key,
                 select: select.clone(),
                 ahead: *ahead,
-            }))
+            });
+            parts.into_iter().chain(rows.map(Selector::Rows))
         });
         Self { keys: keys.collect(), selections: selections.collect(), ..Self::default() }
     }
@@ -256,19 +260,19 @@ impl Round {
     }
 
     /// The selections for a request that reads the keys with these indexes.
-    fn selections(&self, part: &[usize]) -> Vec<Selection> {
+    fn selections(&self, part: &[usize]) -> Vec<Selector> {
         if self.wants.selections.is_empty() {
             return Vec::new();
         }
         let all = (0..).zip(part).flat_map(|(key, at)| {
-            selections_of(&self.wants.selections, *at).iter().map(move |it| Selection { key, ..it.clone() })
+            selections_of(&self.wants.selections, *at).iter().map(move |it| it.at(key))
         });
         let mut bytes = 0;
-        let fits = |selection: &Selection| {
+        let fits = |selection: &Selector| {
             bytes += selection.encoded_len();
             bytes <= SELECTION_BYTES_MAX
         };
-        // One place remains for `Selection::DATES`.
+        // One place remains for `Selector::Dates`.
         all.take(SELECTIONS_MAX - 1).take_while(fits).collect()
     }
 
@@ -288,30 +292,30 @@ impl Round {
         &mut self,
         backend: &mut Backend,
         mode: Mode,
-        (part, mut selections): (Vec<usize>, Vec<Selection>),
+        (part, mut selections): (Vec<usize>, Vec<Selector>),
     ) {
         if !self.wants.pinnings.is_empty() {
             selections.extend(
-                (0..).zip(&part).filter_map(|(key, at)| Some(self.wants.pinnings[*at]?.selection(key))),
+                (0..).zip(&part).filter_map(|(key, at)| Some(Selector::Pin(key, self.wants.pinnings[*at]?))),
             );
         }
         if backend.level.has(Feature::Dates) {
-            selections.push(Selection::DATES);
+            selections.push(Selector::Dates);
         }
         let keys = part.iter().map(|at| self.wants.keys[*at].clone()).collect();
         let request = match mode {
             Mode::Confirmed if !backend.level.has(Feature::Collections) => {
                 Request::Query(Query::Observe { keys })
             }
-            Mode::Confirmed => Request::Turn(TurnRequest::Fetch { is_peek: false, keys, selections }),
-            Mode::Peek => Request::Turn(TurnRequest::Fetch { is_peek: true, keys, selections }),
+            Mode::Confirmed => Request::from(KeyRequest::Fetch { is_peek: false, keys, selections }),
+            Mode::Peek => Request::from(KeyRequest::Fetch { is_peek: true, keys, selections }),
             Mode::Turn { turn, lost } => {
                 let requests = backend.client.answer_time().smoothed() * 2 * (self.unsent.len() as u32 + 1);
                 let hold_ms = ((HOLD + requests).as_millis() << lost.min(8)).min(HOLD_MAX_MS.into()) as u32;
-                Request::Turn(TurnRequest::Take { turn, hold_ms, keys, selections })
+                Request::from(KeyRequest::Take { turn, hold: Hold::Millis(hold_ms), keys, selections })
             }
             Mode::Renewable { turn } => {
-                Request::Turn(TurnRequest::Take { turn, hold_ms: HOLD_RENEWABLE, keys, selections })
+                Request::from(KeyRequest::Take { turn, hold: Hold::Renewable, keys, selections })
             }
         };
         backend.submit(Owner::Part(self.reader, self.parts.len()), request, self.deadline);
@@ -403,7 +407,7 @@ impl Round {
         // No transaction locks the tag of a slot's claims.
         let key = Bytes::copy_from_slice(&claims_tag(slot_of(self.unanswered().next()?)));
         let keys = vec![Wanted { key, needs_value: false }];
-        Some(Request::Turn(TurnRequest::Fetch {
+        Some(Request::from(KeyRequest::Fetch {
             is_peek: matches!(self.mode, Mode::Peek),
             keys,
             selections: Vec::new(),

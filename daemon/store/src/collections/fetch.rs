@@ -5,9 +5,8 @@ use std::collections::BTreeMap;
 use bytes::{Bytes, BytesMut};
 use haystack_wire::codec::Encode as _;
 use haystack_wire::message::data::{Observed, Wanted};
-use haystack_wire::message::rows::{
-    End, Excerpt, Found, Index, Pinning, Row, RowState, Select, Selection, Type,
-};
+use haystack_wire::message::fetch::{Pinning, Selector};
+use haystack_wire::message::rows::{End, Excerpt, Found, Index, Row, RowState, Select, Selection, Type};
 
 use super::{Collections, PREFETCHED_ROWS, Visible};
 use crate::layout::Collection;
@@ -212,11 +211,11 @@ fn to_rows(records: &[Record<'_>], prefix: usize) -> Vec<Row> {
 
 impl<'a> Collections<'a> {
     /// The pins that the selections ask for, by the positions of their keys.
-    fn pins(self, keys: &[Wanted], selections: &[Selection]) -> BTreeMap<u32, &'a Pin> {
+    fn pins(self, keys: &[Wanted], selections: &[Selector]) -> BTreeMap<u32, &'a Pin> {
         let pins = &self.0.overlays.pins;
-        let pin = |selection: &Selection| {
-            let Pinning::AsOf(index) = Pinning::of(selection)? else { return None };
-            Some((selection.key, pins.get(&keys.get(selection.key as usize)?.key, index)?))
+        let pin = |selector: &Selector| {
+            let Selector::Pin(key, Pinning::AsOf(index)) = *selector else { return None };
+            Some((key, pins.get(&keys.get(key as usize)?.key, index)?))
         };
         if pins.is_empty() { BTreeMap::new() } else { selections.iter().filter_map(pin).collect() }
     }
@@ -226,7 +225,7 @@ impl<'a> Collections<'a> {
         self,
         keys: &[Wanted],
         observed: &mut [Observed],
-        selections: &[Selection],
+        selections: &[Selector],
         budget: &mut FetchBudget,
     ) -> Vec<Excerpt> {
         let mut readings = Vec::new();
@@ -265,17 +264,18 @@ impl<'a> Collections<'a> {
     fn read_required(
         self,
         readings: &mut [Reading<'_>],
-        selections: &[Selection],
+        selections: &[Selector],
         budget: &mut FetchBudget,
     ) -> Vec<(usize, Span)> {
         let position = |readings: &[Reading<'_>], key| readings.binary_search_by_key(&key, |it| it.key).ok();
         let mut ahead = Vec::new();
         for selections in selections.chunks(PREFETCHED_ROWS) {
-            let keys = selections.iter().filter_map(|selection| match &selection.select {
+            let selections = selections.iter().filter_map(Selector::rows);
+            let keys = selections.clone().filter_map(|selection| match &selection.select {
                 Select::Row { index, subkey } | Select::Rank { index, subkey } => {
                     Some(readings[position(readings, selection.key)?].collection.id.row_key(*index, subkey))
                 }
-                Select::Range { .. } | Select::Search { .. } | Select::Preview | Select::Dates => None,
+                _ => None,
             });
             self.prefetch_rows(&keys.collect::<Vec<_>>());
             for selection in selections {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use haystack_wire::message::data::Observed;
+use haystack_wire::message::fetch::Selector;
 use haystack_wire::message::patch::{Parts, WHOLE_BYTES_MAX};
 use haystack_wire::message::rows::{End, Excerpt, Select, Selection};
 
@@ -15,10 +16,11 @@ pub struct LongStrings(BTreeMap<u32, (Bytes, Parts)>);
 
 impl LongStrings {
     /// Takes the values of those strings out of the keys' states.
-    pub fn take(observed: &mut [Observed], selections: &[Selection]) -> Self {
+    pub fn take(observed: &mut [Observed], selections: &[Selector]) -> Self {
         let mut strings = BTreeMap::new();
-        for Selection { key, .. } in selections.iter().filter(|it| Parts::are_selected_by(it)) {
-            if let Some(Observed::Present(item)) = observed.get_mut(*key as usize)
+        for selector in selections {
+            if let Selector::Parts(key) = selector
+                && let Some(Observed::Present(item)) = observed.get_mut(*key as usize)
                 && item.value.len() > WHOLE_BYTES_MAX
             {
                 let parts = Parts { len: item.value.len(), runs: Vec::new() };
@@ -31,10 +33,10 @@ impl LongStrings {
     /// An excerpt of each string. A range counts bytes instead of rows.
     pub fn excerpts(
         mut self,
-        selections: &[Selection],
+        selections: &[Selector],
         budget: &mut FetchBudget,
     ) -> impl Iterator<Item = Excerpt> + use<> {
-        for Selection { key, select, .. } in selections {
+        for Selection { key, select, .. } in selections.iter().filter_map(Selector::rows) {
             if let Select::Range { from, skip, count, .. } = *select
                 && let Some((value, parts)) = self.0.get_mut(key)
                 && let Some(rest) = (value.len() as u64).checked_sub(skip)

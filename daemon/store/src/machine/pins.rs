@@ -1,14 +1,15 @@
 //! Pins the collections that a leader's clients read in many requests.
 
 use haystack_wire::message::data::{Observed, Wanted};
-use haystack_wire::message::rows::{Pinning, Selection};
+use haystack_wire::message::fetch::{Pinning, Selector};
 
 use super::Store;
 
 impl Store {
     /// Pins and renews what a read has asked for. Call this right after answering it, at the same `time`.
-    pub fn pin(&mut self, keys: &[Wanted], selections: &[Selection], time: u64) {
-        for (at, pinning) in selections.iter().filter_map(|it| Some((it.key, Pinning::of(it)?))) {
+    pub fn pin(&mut self, keys: &[Wanted], selections: &[Selector], time: u64) {
+        for selector in selections {
+            let Selector::Pin(at, pinning) = *selector else { continue };
             let Some(Wanted { key, .. }) = keys.get(at as usize) else { continue };
             if let Pinning::AsOf(index) = pinning {
                 self.keys.rows.overlays.pins.renew(key, index);

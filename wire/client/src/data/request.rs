@@ -14,6 +14,7 @@ use haystack_wire::message::data::{
     Action, Expiry, KEYS_MAX, OPERATIONS_MAX, Query, Response, TRANSACTION_BYTES_MAX, TTL_MAX_MS, Test,
     Transaction, Verdict,
 };
+use haystack_wire::message::fetch::KeyRequest;
 use haystack_wire::message::forward::Receipt;
 use haystack_wire::message::large::Cut;
 use haystack_wire::message::tracking::TrackRequest;
@@ -115,6 +116,13 @@ pub struct LargeCommit {
 
 /// Keys that were read as absent, each with the log position of that read.
 pub type Absences = BTreeMap<Bytes, LogIndex>;
+
+#[doc(hidden)]
+impl From<KeyRequest> for Request {
+    fn from(request: KeyRequest) -> Self {
+        Self::Turn(request.into())
+    }
+}
 
 impl Request {
     /// How long the leader may hold the request. Its deadline should allow for this on top of the usual timeout.

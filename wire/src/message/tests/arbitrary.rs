@@ -465,8 +465,8 @@ pub(super) fn peer_message() -> BoxedStrategy<PeerMessage> {
         1 => (token(), request()).prop_map(|(token, request)| Forward { token, request }),
         1 => (token(), reply()).prop_map(|(token, reply)| Forwarded { token, reply }),
         1 => any::<bool>().prop_map(|exiting| Stopping { exiting }),
-        1 => (amount(), vec((group(), amount()).prop_map(|(group, bytes)| PartitionSize { group, bytes }), 0..4))
-            .prop_map(|(limit, unshared)| Memory(MemoryReport { limit, unshared })),
+        1 => (amount(), 1..9_u64, vec((group(), amount()).prop_map(|(group, bytes)| PartitionSize { group, bytes }), 0..4))
+            .prop_map(|(limit, withheld, unshared)| Memory(MemoryReport { limit, withheld, unshared })),
         1 => (any::<bool>(), 0..1_u64 << 40, 0..1024_u32, option::of(node())).prop_map(|(is_serving, term, partitions, node)| {
             Gateway(GatewayReport { is_serving, grace_ms: 3 * partitions, hears_primary: term & 1 == 0, operations: term / 3, partitions, choice: node.map(|node| PrimaryChoice { term, node }) })
         }),

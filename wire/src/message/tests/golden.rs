@@ -386,6 +386,7 @@ fn peers() -> Vec<(PeerMessage, String)> {
         (
             PeerMessage::Memory(MemoryReport {
                 limit: 77,
+                withheld: 0,
                 unshared: vec![PartitionSize { group: GroupId(2), bytes: 9 }],
             }),
             "11 404d 01 02 09".to_owned(),

@@ -8,7 +8,8 @@ use haystack_wire::message::data::{
     self, Action, Call, Condition, Expiry, Observed, Op, Pattern, Query, Response, Test, Transaction,
     TransactionId, Update, Wanted, stamp,
 };
-use haystack_wire::message::turn::{CommitOptions, Envelope, HOLD_MAX_MS, HOLD_RENEWABLE, TurnRequest};
+use haystack_wire::message::fetch::{Hold, KeyRequest};
+use haystack_wire::message::turn::{CommitOptions, Envelope, HOLD_MAX_MS, TurnRequest};
 
 use super::splits::{OLD, Three};
 use super::*;
@@ -294,11 +295,13 @@ fn no_write_is_appended_between_a_turn_and_its_lock() {
 #[test]
 fn a_renewal_extends_a_turn_and_adds_keys_to_it() {
     let mut leader = Leader::new();
-    let renew = |names| TurnRequest::Take {
-        turn: 1,
-        hold_ms: HOLD_RENEWABLE,
-        keys: wanted(names),
-        selections: Vec::new(),
+    let renew = |names| {
+        TurnRequest::from(KeyRequest::Take {
+            turn: 1,
+            hold: Hold::Renewable,
+            keys: wanted(names),
+            selections: Vec::new(),
+        })
     };
     leader.send(&renew("a"));
     leader.pass(4000);

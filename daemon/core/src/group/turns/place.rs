@@ -8,8 +8,8 @@ use haystack_wire::Instant;
 use haystack_wire::ids::LogIndex;
 use haystack_wire::message::client::Refusal;
 use haystack_wire::message::data::Wanted;
-use haystack_wire::message::rows::Selection;
-use haystack_wire::message::turn::{HOLD_MAX_MS, HOLD_RENEWABLE};
+use haystack_wire::message::fetch::{Hold, Selector};
+use haystack_wire::message::turn::HOLD_MAX_MS;
 
 use super::reservations::{Rank, Reservation, Reservations};
 use super::writer::Writer;
@@ -40,8 +40,8 @@ pub(in crate::group) enum Work {
     Command(Bytes),
     Take {
         keys: Vec<Wanted>,
-        selections: Vec<Selection>,
-        hold_ms: u32,
+        selections: Vec<Selector>,
+        hold: Hold,
     },
 }
 
@@ -142,9 +142,10 @@ impl Place {
         self.attempt = Some(attempt);
     }
 
-    pub(super) fn grant(&mut self, now: Instant, hold_ms: u32) {
-        self.state = State::Granted { until: now + Duration::from_millis(hold_ms.min(HOLD_MAX_MS).into()) };
-        self.renewable_until = (hold_ms == HOLD_RENEWABLE).then(|| now + RENEWED_HOLD_MAX);
+    pub(super) fn grant(&mut self, now: Instant, hold: Hold) {
+        let millis = if let Hold::Millis(millis) = hold { millis.min(HOLD_MAX_MS) } else { HOLD_MAX_MS };
+        self.state = State::Granted { until: now + Duration::from_millis(millis.into()) };
+        self.renewable_until = (hold == Hold::Renewable).then(|| now + RENEWED_HOLD_MAX);
         self.renew(now);
     }
 

@@ -14,7 +14,7 @@ use haystack_wire::Instant;
 use haystack_wire::claims::claims_tag;
 use haystack_wire::ids::{GroupId, Slot};
 use haystack_wire::message::data::Response;
-use haystack_wire::message::turn::{PROGRESS_INQUIRY, TurnRequest};
+use haystack_wire::message::fetch::KeyRequest;
 use haystack_wire::slot::slot_of;
 use haystack_wire::sorted::SortedMap;
 
@@ -119,11 +119,8 @@ impl Executor {
         for (group, slot) in partitions {
             self.activity.next_inquiry = now + INQUIRY_PERIOD;
             // The tag of a slot's claims is a key in that slot.
-            let inquiry = TurnRequest::Release {
-                turn: PROGRESS_INQUIRY,
-                key: Bytes::copy_from_slice(&claims_tag(slot)),
-            };
-            backend.submit(Owner::Inquiry(group), Request::Turn(inquiry), now + ANSWER_TIME);
+            let inquiry = KeyRequest::Progress(Bytes::copy_from_slice(&claims_tag(slot)));
+            backend.submit(Owner::Inquiry(group), Request::from(inquiry), now + ANSWER_TIME);
         }
     }
 }

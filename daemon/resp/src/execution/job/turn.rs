@@ -23,7 +23,7 @@ use haystack_client_core::data::Request;
 use haystack_wire::Instant;
 use haystack_wire::ids::GroupId;
 use haystack_wire::message::data::Wanted;
-use haystack_wire::message::turn::{HOLD_RENEWABLE, TurnRequest};
+use haystack_wire::message::fetch::{Hold, KeyRequest};
 
 use super::Context;
 
@@ -69,8 +69,8 @@ impl Turn {
         self.renew_at = cx.now + RENEWAL_PERIOD;
         for key in self.granted.values().cloned() {
             let keys = vec![Wanted { key, needs_value: false }];
-            let take = TurnRequest::Take { turn, hold_ms: HOLD_RENEWABLE, keys, selections: Vec::new() };
-            let _ = cx.backend.client.submit_data(cx.now, Request::Turn(take), self.renew_at);
+            let take = KeyRequest::Take { turn, hold: Hold::Renewable, keys, selections: Vec::new() };
+            let _ = cx.backend.client.submit_data(cx.now, Request::from(take), self.renew_at);
         }
     }
 }

@@ -7,7 +7,7 @@ use haystack_client_core::data::{Answer, Request};
 use haystack_wire::Instant;
 use haystack_wire::level::Feature;
 use haystack_wire::message::data::{Expiry, Observed, Response, Wanted};
-use haystack_wire::message::turn::TurnRequest;
+use haystack_wire::message::fetch::KeyRequest;
 
 use crate::commands::event_classes::EventClasses;
 use crate::commands::native::{Change, Native, Output};
@@ -45,7 +45,7 @@ impl Setting {
         if backend.level.has(Feature::Collections) && self.due.take_if(|due| *due <= backend.now).is_some() {
             // A peek involves only the leader, so it does not keep an idle partition's replicas busy.
             let keys = vec![Wanted { key: KEY, needs_value: true }];
-            let request = Request::Turn(TurnRequest::Fetch { is_peek: true, keys, selections: Vec::new() });
+            let request = Request::from(KeyRequest::Fetch { is_peek: true, keys, selections: Vec::new() });
             let changes = backend.audience.local().read().setting_changes;
             backend.submit(
                 Owner::PubSub(PubSubRequest::Setting(changes)),

@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use haystack_wire::codec::Encode as _;
 use haystack_wire::message::data::Observed;
-use haystack_wire::message::rows::{Excerpt, Selection};
+use haystack_wire::message::fetch::Selector;
+use haystack_wire::message::rows::Excerpt;
 
 use super::{Mode, Round, SELECTION_BYTES_MAX, selections_of};
 use crate::commands::view::Stored;
@@ -66,7 +67,7 @@ impl Round {
     }
 
     /// Takes keys from the end of the first partition's list. A key with too many selections has pages of its own.
-    fn next_page(&mut self) -> Option<(Vec<usize>, Vec<Selection>)> {
+    fn next_page(&mut self) -> Option<(Vec<usize>, Vec<Selector>)> {
         let pages = self.pages.as_mut()?;
         let mut unsent = self.unsent.first_entry()?;
         let mut part = Vec::new();
@@ -82,7 +83,7 @@ impl Round {
             let is_useless = seen.at != Default::default() && seen.collection.is_none();
             let own = if is_useless { &[] } else { &own[requested.unwrap_or(0)..] };
             bytes += self.wants.keys[at].key.len();
-            let fits = |selection: &&Selection| {
+            let fits = |selection: &&Selector| {
                 bytes += selection.encoded_len();
                 bytes <= SELECTION_BYTES_MAX
             };
@@ -91,8 +92,7 @@ impl Round {
             if !part.is_empty() && (is_alone || bytes > SELECTION_BYTES_MAX) {
                 break;
             }
-            selections
-                .extend(own[..count].iter().map(|it| Selection { key: part.len() as u32, ..it.clone() }));
+            selections.extend(own[..count].iter().map(|it| it.at(part.len() as u32)));
             part.push(at);
             if count == own.len() {
                 unsent.get_mut().pop();

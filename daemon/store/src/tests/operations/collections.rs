@@ -11,6 +11,7 @@ mod random;
 use std::ops::Range;
 
 use haystack_wire::message::data::{Failure, Feed, TRANSACTION_BYTES_MAX, Verdict};
+use haystack_wire::message::fetch::Selector;
 use haystack_wire::message::rows::{
     Base, EDITED_ROWS_MAX, Edit, End, Found, Index, ROW_BYTES_MAX, RowState, Select, Selection, Type,
 };
@@ -68,7 +69,7 @@ fn with_list(rows: u32) -> Log {
 fn fetch(store: &Store, key: &Bytes, select: Select, ahead: u32) -> Vec<Found> {
     let wanted = Wanted { key: key.clone(), needs_value: true };
     let observed = store.keys().observe(key, true, 0);
-    let selection = Selection { key: 0, select, ahead };
+    let selection = Selector::Rows(Selection { key: 0, select, ahead });
     let mut budget = FetchBudget::new(TRANSACTION_BYTES_MAX);
     store.collections().excerpts(&[wanted], &mut [observed], &[selection], &mut budget).remove(0).found
 }

@@ -6,8 +6,9 @@ use haystack_wire::ids::Slot;
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::client::{BorrowedWrite, RequestBody};
 use haystack_wire::message::data::{Call, Kind, Query, Wanted};
+use haystack_wire::message::fetch::KeyRequest;
 use haystack_wire::message::splitting::SAMPLE_LEN;
-use haystack_wire::message::turn::{Envelope, TurnRequest};
+use haystack_wire::message::turn::Envelope;
 use haystack_wire::slot::slot_of;
 
 /// Keeps the keys within `owned`, and returns the range of their slots. `None` if there are no such keys.
@@ -35,8 +36,8 @@ pub(super) fn keys_of(request: &RequestBody) -> Option<Vec<Bytes>> {
     let of_wanted = |keys: Vec<Wanted>| keys.into_iter().map(|wanted| wanted.key).collect();
     match Kind::of(command) {
         Kind::Command => Some(vec![command.slice_ref(BorrowedWrite::of(command)?.change.key())]),
-        Kind::Query if TurnRequest::matches(command) => match decode_whole(command, "turn").ok()? {
-            TurnRequest::Fetch { is_peek: false, keys, .. } => Some(of_wanted(keys)),
+        Kind::Query if KeyRequest::matches(command) => match decode_whole(command, "turn").ok()? {
+            KeyRequest::Fetch { is_peek: false, keys, .. } => Some(of_wanted(keys)),
             // The commit or read that validates these keys names them all. Counted one by one, a script's reads would
             // pass for independent requests.
             _ => None,
@@ -80,6 +81,7 @@ mod tests {
     use haystack_wire::ids::{GroupId, LogIndex, SessionId};
     use haystack_wire::message::data::{Action, Transaction};
     use haystack_wire::message::turn::CommitOptions;
+    use haystack_wire::message::turn::TurnRequest;
 
     use super::*;
 

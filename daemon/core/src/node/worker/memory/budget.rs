@@ -243,7 +243,7 @@ impl Budget {
                 ),
                 Some(peer) if !peer.is_down => {
                     let stored = stored + packing.saved - packing.saved_on(&peer.caches);
-                    (peer.usage(groups, node, stored), peer.report.withheld())
+                    (peer.usage(groups, node, stored), peer.report.withheld)
                 }
                 _ => continue,
             };
@@ -276,9 +276,9 @@ impl Peer {
     /// report. A report from before a reconfiguration may list shared partitions, which are skipped.
     fn usage(&self, groups: &Groups, node: NodeId, shared: u64) -> MemoryUsage {
         let is_counted = |group| groups.get(&group).is_some_and(|group| is_shared(group, node));
-        let unshared = self.report.partitions().filter(|size| !is_counted(size.group));
+        let unshared = self.report.unshared.iter().filter(|size| !is_counted(size.group));
         let used = unshared.fold(shared, |sum, size| sum.saturating_add(size.bytes));
-        MemoryUsage { used, limit: self.report.limit.saturating_sub(self.report.withheld()) }
+        MemoryUsage { used, limit: self.report.limit.saturating_sub(self.report.withheld) }
     }
 }
 

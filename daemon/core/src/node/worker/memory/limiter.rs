@@ -242,7 +242,7 @@ impl MemoryLimiter {
             let report = MemoryReport::new(self.limit, withheld, sizes);
             let last = previous.remove(link);
             let is_current = last.as_ref().is_some_and(|last| {
-                distance(last, &report) <= tolerance && (last.withheld() > 0) == (withheld > 0)
+                distance(last, &report) <= tolerance && (last.withheld > 0) == (withheld > 0)
             });
             let is_sent = !is_current && send(*link, &PeerMessage::Memory(report.clone()));
             let Some(known) = is_sent.then_some(report).or(last) else { continue };
@@ -299,7 +299,7 @@ fn distance(a: &MemoryReport, b: &MemoryReport) -> u64 {
     let mut sizes: SortedMap<GroupId, u64> = a.unshared.iter().map(|size| (size.group, size.bytes)).collect();
     let changed: u64 =
         b.unshared.iter().map(|size| size.bytes.abs_diff(sizes.remove(&size.group).unwrap_or(0))).sum();
-    changed + sizes.values().sum::<u64>()
+    a.withheld.abs_diff(b.withheld) + changed + sizes.values().sum::<u64>()
 }
 
 fn name(map: Option<&PartitionMap>, node: NodeId) -> String {

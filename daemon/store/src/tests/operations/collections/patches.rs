@@ -155,15 +155,17 @@ fn one_transaction_patches_a_limited_amount_of_strings() {
 
 #[test]
 fn a_read_gets_parts_only_of_long_strings_and_only_on_request() {
-    let range = |from, skip, count| Selection {
-        key: 0,
-        select: Select::Range { index: Index::Order, from, skip, count },
-        ahead: 0,
+    let range = |from, skip, count| {
+        Selector::Rows(Selection {
+            key: 0,
+            select: Select::Range { index: Index::Order, from, skip, count },
+            ahead: 0,
+        })
     };
     let len = WHOLE_BYTES_MAX + 1;
     let selections =
-        [Parts::selection(0), range(End::Front, 3, 2), range(End::Back, 0, 1), range(End::Front, 1 << 40, 9)];
-    let read = |len, selections: &[Selection]| {
+        [Selector::Parts(0), range(End::Front, 3, 2), range(End::Back, 0, 1), range(End::Front, 1 << 40, 9)];
+    let read = |len, selections: &[Selector]| {
         let mut observed = [with_string(len).store.keys().observe(&A, true, 1)];
         let strings = LongStrings::take(&mut observed, selections);
         let parts = strings.excerpts(selections, &mut FetchBudget::new(1000)).find_map(|it| Parts::of(&it));

@@ -1,14 +1,15 @@
 //! A pinned collection reads as it did, whatever happens to it.
 
 use haystack_kit::scaled;
-use haystack_wire::message::rows::{Excerpt, Pinning};
+use haystack_wire::message::fetch::Pinning;
+use haystack_wire::message::rows::Excerpt;
 use haystack_wire::rng::Rng;
 
 use super::*;
 
 const WANTED: [Wanted; 1] = [Wanted { key: A, needs_value: false }];
 
-fn selections(rng: &mut Rng) -> Vec<Selection> {
+fn selections(rng: &mut Rng) -> Vec<Selector> {
     let mut selects = Vec::new();
     for from in [End::Front, End::Back].repeat(20) {
         let index = Index::Order;
@@ -17,10 +18,10 @@ fn selections(rng: &mut Rng) -> Vec<Selection> {
         selects.push(Select::Rank { index, subkey: subkey.clone() });
         selects.push(Select::Row { index, subkey });
     }
-    selects.into_iter().map(|select| Selection { key: 0, select, ahead: 2 }).collect()
+    selects.into_iter().map(|select| Selector::Rows(Selection { key: 0, select, ahead: 2 })).collect()
 }
 
-fn read(store: &Store, selections: &[Selection]) -> (Observed, Vec<Excerpt>) {
+fn read(store: &Store, selections: &[Selector]) -> (Observed, Vec<Excerpt>) {
     let mut observed = [store.keys().observe(&A, false, 0)];
     let mut budget = FetchBudget::new(TRANSACTION_BYTES_MAX);
     let excerpts = store.collections().excerpts(&WANTED, &mut observed, selections, &mut budget);
@@ -28,10 +29,10 @@ fn read(store: &Store, selections: &[Selection]) -> (Observed, Vec<Excerpt>) {
 }
 
 /// Pins the list, and returns the selection that reads the pin.
-fn pin(log: &mut Log) -> Selection {
+fn pin(log: &mut Log) -> Selector {
     let Observed::Present(item) = log.store.keys().observe(&A, false, 0) else { panic!("no list") };
-    log.store.pin(&WANTED, &[Pinning::Keep.selection(0)], 0);
-    Pinning::AsOf(item.version.index).selection(0)
+    log.store.pin(&WANTED, &[Selector::Pin(0, Pinning::Keep)], 0);
+    Selector::Pin(0, Pinning::AsOf(item.version.index))
 }
 
 fn change(log: &mut Log, rng: &mut Rng) {

@@ -1,0 +1,114 @@
+//! The reads and turns that precede a commit (docs/internals/partitions.md#turns), as gateways and leaders see them.
+
+mod codec;
+
+use bytes::Bytes;
+
+use super::data::Wanted;
+use super::rows::Selection;
+use crate::ids::LogIndex;
+
+/// A request about keys of one partition. It extends the released [`TurnRequest`](super::turn::TurnRequest), which
+/// describes the answers and the rights of the first three variants.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum KeyRequest {
+    /// Reads keys.
+    Fetch {
+        /// Whether the leader answers without confirming that it still leads.
+        is_peek: bool,
+        /// The keys to read.
+        keys: Vec<Wanted>,
+        /// What to read of them.
+        selections: Vec<Selector>,
+    },
+    /// Reserves keys, and then reads them.
+    Take {
+        /// A random number that identifies the turn.
+        turn: u64,
+        /// How long the keys stay reserved.
+        hold: Hold,
+        /// The keys to reserve and read.
+        keys: Vec<Wanted>,
+        /// What to read of them.
+        selections: Vec<Selector>,
+    },
+    /// Ends or cancels a turn without a commit.
+    Release {
+        /// The turn to end.
+        turn: u64,
+        /// Any key of the turn in this partition, for routing.
+        key: Bytes,
+    },
+    /// Asks whether a renewable turn or a large commit is making progress in the partition of this key. The answer is
+    /// [`Response::Count`](super::data::Response::Count) with 1 or 0. Needs feature level 5, and the right to write.
+    Progress(Bytes),
+}
+
+impl KeyRequest {
+    /// The keys that the partition must own.
+    pub fn keys(&self) -> impl Iterator<Item = &Bytes> {
+        let (keys, key) = match self {
+            Self::Fetch { keys, .. } | Self::Take { keys, .. } => (&keys[..], None),
+            Self::Release { key, .. } => (&[][..], Some(key)),
+            Self::Progress(_) => (&[][..], None),
+        };
+        keys.iter().map(|wanted| &wanted.key).chain(key)
+    }
+}
+
+/// How long a turn lasts after it is granted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Hold {
+    /// This long, up to [`HOLD_MAX_MS`](super::turn::HOLD_MAX_MS).
+    Millis(u32),
+    /// Each further such `Take` renews the turn, and adds its keys without waiting. Needs feature level 5.
+    Renewable,
+}
+
+/// Something that a read asks for. A number is the position of a key in the request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Selector {
+    /// Rows of a collection, or bytes of a string whose parts are selected.
+    Rows(Selection),
+    /// [`Parts`](super::patch::Parts) instead of the whole value of a long string. Leaders of feature level 5 ignore it.
+    Parts(u32),
+    /// One version of a collection. Leaders of earlier releases ignore it.
+    Pin(u32, Pinning),
+    /// As the last selector, the [dates](super::data::Item::date) of all keys. Needs feature level 5.
+    Dates,
+}
+
+impl Selector {
+    /// The position of the key, unless the selector applies to all.
+    pub const fn key(&self) -> Option<u32> {
+        match self {
+            Self::Rows(Selection { key, .. }) | Self::Parts(key) | Self::Pin(key, _) => Some(*key),
+            Self::Dates => None,
+        }
+    }
+
+    /// The same for a request that has the key at another position.
+    #[must_use]
+    #[inline]
+    pub fn at(&self, position: u32) -> Self {
+        let mut moved = self.clone();
+        if let Self::Rows(Selection { key, .. }) | Self::Parts(key) | Self::Pin(key, _) = &mut moved {
+            *key = position;
+        }
+        moved
+    }
+
+    /// The selected rows, if any.
+    pub const fn rows(&self) -> Option<&Selection> {
+        if let Self::Rows(selection) = self { Some(selection) } else { None }
+    }
+}
+
+/// Lets a client read one version of a collection in many requests, while others write it (daemon/store/src/pins.rs).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Pinning {
+    /// Asks the leader to keep the version that this read finds.
+    Keep,
+    /// Reads the version that the entry at this index has written if the leader has kept it, and else the current one.
+    AsOf(LogIndex),
+}
