@@ -4,6 +4,7 @@
 
 mod docs;
 mod guarantees;
+mod homes;
 mod imports;
 mod rules;
 mod suites;

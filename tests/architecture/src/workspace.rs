@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 
 pub(crate) fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").canonicalize().unwrap()
@@ -31,6 +32,29 @@ pub(crate) fn code(path: &Path) -> Vec<(usize, String)> {
         .map(|(at, line)| (at + 1, line.split("//").next().unwrap_or_default().to_owned()))
         .filter(|(_, line)| !line.trim().is_empty())
         .collect()
+}
+
+/// A line of code, in a file whose path is relative to the root.
+pub(crate) struct Line {
+    pub(crate) file: String,
+    pub(crate) number: usize,
+    pub(crate) text: String,
+}
+
+/// The code of the daemon, the libraries and the tools, without comments and tests.
+pub(crate) fn product_code() -> impl Iterator<Item = &'static Line> {
+    static LINES: LazyLock<Vec<Line>> = LazyLock::new(|| {
+        let mut lines = Vec::new();
+        for path in ["daemon", "tools", "wire"].iter().flat_map(|dir| sources(&root().join(dir))) {
+            let file = path.strip_prefix(root()).unwrap().to_str().unwrap();
+            if !file.contains("/tests/") && !file.ends_with("tests.rs") {
+                let shipped = code(&path).into_iter().take_while(|(_, text)| text != "mod tests {");
+                lines.extend(shipped.map(|(number, text)| Line { file: file.to_owned(), number, text }));
+            }
+        }
+        lines
+    });
+    LINES.iter()
 }
 
 pub(crate) fn report(breaches: &[String]) {
