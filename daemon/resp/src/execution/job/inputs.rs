@@ -10,7 +10,8 @@ use haystack_commands::limits::Limits;
 use haystack_commands::view::{Listings, Meter, Misses, Need, Needs, Outbox, View};
 use haystack_wire::ids::Slot;
 use haystack_wire::message::data::{Action, Condition, Op, Test};
-use haystack_wire::message::rows::{Base, Index, Pinning, RowState, Select, Type};
+use haystack_wire::message::fetch::Pinning;
+use haystack_wire::message::rows::{Base, Index, RowState, Select, Type};
 use haystack_wire::slot::slot_of;
 
 use crate::execution::backend::Backend;
