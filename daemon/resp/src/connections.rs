@@ -1,4 +1,4 @@
-//! Layer 4: client connections, grouped by subject (docs/internals/redis.md#connections).
+//! The upper layer: client connections, grouped by subject (docs/internals/redis.md#connections).
 
 mod admin;
 mod alarms;

@@ -9,11 +9,11 @@
 //!
 //! - Commands are evaluated here, on a private copy of their keys. Replicas know only native transactions.
 //! - A write that was computed from a read commits only if the data that it read is unchanged.
-//! - The layers are `protocol`, `commands`, `execution` and `connections`. Each imports only the earlier ones.
+//! - `connections` builds on `execution`, and both on [`haystack_commands`]. No import goes the other way.
 //!
 //! # Where to start
 //!
-//! `connections/gateway.rs` is the interface to the driver. `commands/families/hash.rs` shows how commands are defined.
+//! `connections/gateway.rs` is the interface to the driver. `execution/job.rs` shows how commands run.
 //!
 //! # Terms
 //!
@@ -27,22 +27,21 @@
 //! | Gateway | The state machine that turns Redis commands into requests of the native client. Each Redis thread has one |
 //! | Job | The optimistic execution of a batch of units: read, evaluate, then commit or validate |
 //! | Lane | Where a unit runs: in the *ordinary lane* of the gateways with connections, or in the *bulk lane*, a further gateway for large units |
-//! | Partial view | A job's private copy of some keys and rows, on which it evaluates commands. `View` in `daemon/resp` |
+//! | Partial view | A job's private copy of some keys and rows, on which it evaluates commands. `View` in `daemon/commands` |
 //! | Queue job | An application's task in a queue. The guides say *job* |
 //! | Unit | Commands of one connection that take effect together: one command, a transaction, a script or a part of a pipeline |
 
 mod cache;
-mod commands;
 mod connections;
 mod execution;
 mod id_map;
-mod lane;
-pub mod limits;
-mod locked;
-mod protocol;
 
-pub use commands::script;
-pub use commands::table::command_names;
+pub use haystack_commands::protocol::{
+    Limit, LimitError, Parsed, Parser, Protocol, ProtocolError, Reply, StreamEntry,
+};
+pub use haystack_commands::table::command_names;
+pub use haystack_commands::{limits, script};
+
 pub use connections::clients::{Confirmation, Interrupt, Pledge, User, Users};
 pub use connections::cluster::Peer;
 pub use connections::config::{Config, Port};
@@ -55,7 +54,3 @@ pub use execution::backend::ConnectionId;
 pub use execution::contact::Service;
 pub use execution::obstacles::Obstacles;
 pub use id_map::IdMap;
-pub use protocol::entry::StreamEntry;
-pub use protocol::limit::{Limit, LimitError};
-pub use protocol::parser::{Parsed, Parser, ProtocolError};
-pub use protocol::reply::{Protocol, Reply};

@@ -14,6 +14,10 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 
 use bytes::Bytes;
+use haystack_commands::context::integer;
+use haystack_commands::locked::Locked;
+use haystack_commands::protocol::{Reply, SYNTAX, echoed, lowercase};
+use haystack_commands::table::{COMMANDS, Command};
 use haystack_wire::Instant;
 use haystack_wire::database::Database;
 use haystack_wire::message::inspection::{RedisCommand, Share};
@@ -27,12 +31,7 @@ use self::interrupts::Inbox;
 pub use self::interrupts::Interrupt;
 pub(super) use self::library::{Library, Refresh, Resends};
 pub use self::users::{User, Users};
-use crate::commands::context::integer;
-use crate::commands::table::{COMMANDS, Command};
 use crate::execution::backend::ConnectionId;
-use crate::locked::Locked;
-use crate::protocol::reply::{Reply, SYNTAX, echoed};
-use crate::protocol::words::lowercase;
 
 /// The properties of a connection that commands on keys do not change.
 #[derive(Debug, Default)]

@@ -5,6 +5,8 @@ mod topology;
 
 use std::time::Duration;
 
+use haystack_commands::locked::Locked;
+use haystack_commands::protocol::Reply;
 use haystack_wire::Instant;
 use haystack_wire::ids::{Epoch, NodeId};
 use haystack_wire::level::{Feature, Level};
@@ -15,8 +17,6 @@ pub(super) use self::discovery::{Knowledge, Primaries};
 pub use self::topology::Peer;
 pub(super) use self::topology::{Topology, run_id};
 use crate::execution::backend::Backend;
-use crate::locked::Locked;
-use crate::protocol::reply::Reply;
 
 /// The shortest time between two requests for a newer partition map.
 const MAP_REQUEST_PAUSE: Duration = Duration::from_millis(50);

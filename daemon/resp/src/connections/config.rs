@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use haystack_commands::limits::{self, Bulk, CONNECTIONS_MAX};
+
 use super::clients::Users;
-use crate::limits::{self, Bulk, CONNECTIONS_MAX};
 
 /// The Redis version that the gateway reports. Clients use it to choose features.
 pub(super) const REDIS_VERSION: &str = "7.2.4";

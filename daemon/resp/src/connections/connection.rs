@@ -5,6 +5,9 @@ mod awaited;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use haystack_commands::limits::CONNECTION_BYTES_MAX;
+use haystack_commands::protocol::{Limit, LimitError, Parser, Reply};
+use haystack_commands::pubsub::TopicKind;
 use haystack_wire::Instant;
 
 pub(super) use self::awaited::{Awaited, Unconfirmed, Walking};
@@ -23,12 +26,7 @@ use super::shared::Shared;
 use super::statistics::{Running, Stats};
 use super::tracking::ClientCache;
 use super::work::Form;
-use crate::commands::pubsub::TopicKind;
 use crate::execution::backend::ConnectionId;
-use crate::limits::CONNECTION_BYTES_MAX;
-use crate::protocol::limit::{Limit, LimitError};
-use crate::protocol::parser::Parser;
-use crate::protocol::reply::Reply;
 
 /// Commands pause at this many unsent bytes, unless the input buffer is full.
 const OUTPUT_PAUSE_BYTES: usize = 1 << 20;

@@ -19,6 +19,12 @@ use std::mem::take;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use haystack_commands::blocking::Blocking;
+use haystack_commands::context::{check_flush_mode, integer};
+use haystack_commands::native::{Native, Output};
+use haystack_commands::op::Op;
+use haystack_commands::protocol::{OK, Parsed, Reply, size_of_words};
+use haystack_commands::table::{Alone, Command, Kind, Local};
 
 use super::admin::{needs_census, set_policy, sets_only, survey_for};
 use super::connection::{Awaited, Connection};
@@ -27,17 +33,9 @@ use super::scripts::{Loads, is_flush};
 use super::session::{defer, deferrable, parse_step};
 use super::shared::Shared;
 use super::work::{Form, Work};
-use crate::commands::blocking::Blocking;
-use crate::commands::context::{check_flush_mode, integer};
-use crate::commands::native::{Native, Output};
-use crate::commands::op::Op;
-use crate::commands::table::{Alone, Command, Kind, Local};
 use crate::execution::keyspace::Keyspace;
 use crate::execution::scan::{Goal, Walk};
 use crate::execution::unit::{self, Step, Unit};
-use crate::protocol::parser::Parsed;
-use crate::protocol::reply::{OK, Reply};
-use crate::protocol::words::size_of_words;
 
 fn as_blocking(step: &Step) -> Option<Blocking> {
     if let Step::Op(Op::Family(request)) = step { Blocking::of(request) } else { None }

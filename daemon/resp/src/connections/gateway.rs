@@ -16,6 +16,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use haystack_client_core::{self as core, Client, Error, Limits, OPERATIONS_LIMIT};
+use haystack_commands::protocol::{Limit, LimitError};
+use haystack_commands::script::{Batch, BatchId, Demand, Outcomes, Supply};
 use haystack_instrument::mutation::Mutations;
 use haystack_wire::Instant;
 use haystack_wire::ids::{Epoch, NodeId};
@@ -41,7 +43,6 @@ use super::pool::{Allowances, Pool};
 use super::resends::{Guard, Progress};
 use super::shared::{Process, Shared};
 use super::statistics::{Refused, Statistics, Stats};
-use crate::commands::script::{Batch, BatchId, Demand, Outcomes, Supply};
 use crate::execution::backend::{Backend, ConnectionId, Owner, Reader};
 use crate::execution::contact::Contact;
 use crate::execution::executor::{Counts, Executor};
@@ -50,7 +51,6 @@ use crate::execution::pubsub::PubSub;
 use crate::execution::returns::Returns;
 use crate::execution::threads::{BLOCKING_THREAD, Thread};
 use crate::id_map::IdMap;
-use crate::protocol::limit::{Limit, LimitError};
 
 /// Connections that one call of [`Gateway::run`] advances.
 const CONNECTIONS_BUDGET: usize = 256;
@@ -684,10 +684,10 @@ impl Gateway {
 #[cfg(test)]
 mod tests {
     use haystack_client_core::Ticket;
+    use haystack_commands::table::Command;
     use haystack_wire::ids::{ClusterId, GroupId, LogIndex, SessionId};
 
     use super::*;
-    use crate::commands::table::Command;
     use crate::connections::work::Form;
     use crate::execution::backend::{Failure, UncertainWrite};
     use crate::execution::returns::Popped;

@@ -10,6 +10,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use haystack_commands::context::integer;
+use haystack_commands::limits::PASSWORDS_WAITING_MAX;
+use haystack_commands::locked::Locked;
+use haystack_commands::protocol::{Limit, OK, Protocol, Reply, SYNTAX, echoed, lowercase};
 use haystack_password::{Credential, PASSWORD_BYTES_MAX};
 use haystack_wire::message::shared::USER_NAME_LIMIT;
 
@@ -19,12 +23,6 @@ pub use self::verifier::{Attempt, Verdict};
 use super::clients::{User, Users};
 use super::config::{Port, REDIS_VERSION};
 use super::session::{Session, label};
-use crate::commands::context::integer;
-use crate::limits::PASSWORDS_WAITING_MAX;
-use crate::locked::Locked;
-use crate::protocol::limit::Limit;
-use crate::protocol::reply::{OK, Protocol, Reply, SYNTAX, echoed};
-use crate::protocol::words::lowercase;
 
 /// The version that `HELLO 3` reports. redis-py refuses to cache below it.
 const RESP3_VERSION: &str = "7.4.0";

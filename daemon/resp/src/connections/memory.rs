@@ -3,14 +3,14 @@
 
 mod holders;
 
+use haystack_commands::limits::{
+    BLOCKED_BYTES_MAX, RETURNED_BYTES_MAX, RequestLimits, SUBSCRIPTION_BYTES_MAX, TRACKING_BYTES_MAX,
+};
 use haystack_memory::{Budget, Share, Use};
 use haystack_wire::Instant;
 
 use self::holders::Holders;
 pub(super) use self::holders::Intake;
-use crate::limits::{
-    BLOCKED_BYTES_MAX, RETURNED_BYTES_MAX, RequestLimits, SUBSCRIPTION_BYTES_MAX, TRACKING_BYTES_MAX,
-};
 
 /// The share exceeds the memory in use by this much, so that small commands rarely lock the budget.
 const STEP_BYTES: usize = 128 << 10;

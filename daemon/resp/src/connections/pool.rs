@@ -9,6 +9,8 @@ mod load;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use haystack_commands::locked::Locked;
+use haystack_commands::protocol::Limit;
 use haystack_memory::Budget;
 use haystack_wire::ids::{GroupId, NodeId};
 use haystack_wire::message::actions::Action;
@@ -28,8 +30,6 @@ use crate::execution::backend::{ConnectionId, Tickets};
 use crate::execution::cursors::Cursors;
 use crate::execution::reservations::Reservations;
 use crate::execution::threads::{AwaitedKeys, thread_of};
-use crate::locked::Locked;
-use crate::protocol::limit::Limit;
 
 /// Client IDs stay below 10^14, which Lua and JavaScript print exactly.
 const ID_BASES: u64 = 1 << 46;

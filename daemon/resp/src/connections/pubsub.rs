@@ -5,6 +5,10 @@ mod channels;
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use haystack_commands::limits::SUBSCRIBER_BYTES_MAX;
+use haystack_commands::protocol::{Limit, Protocol, Reply};
+use haystack_commands::pubsub::{Topic, TopicKind};
+use haystack_commands::table::{Command, Kind, Local, PubSub as Verb};
 use haystack_wire::Instant;
 use haystack_wire::level::Feature;
 
@@ -13,14 +17,9 @@ use super::clients::User;
 use super::config::Port;
 use super::pipeline::Output;
 use super::session::Session;
-use crate::commands::pubsub::{Topic, TopicKind};
-use crate::commands::table::{Command, Kind, Local, PubSub as Verb};
 use crate::execution::audience::Audience;
 use crate::execution::backend::{Backend, ConnectionId};
 use crate::execution::pubsub::{Gate, Horizon, PubSub};
-use crate::limits::SUBSCRIBER_BYTES_MAX;
-use crate::protocol::limit::Limit;
-use crate::protocol::reply::{Protocol, Reply};
 
 #[derive(Debug, Default)]
 pub(super) struct Subscriber {

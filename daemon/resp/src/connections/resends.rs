@@ -10,6 +10,8 @@ mod uncertain_writes;
 
 use std::time::Duration;
 
+use haystack_commands::limits::TIMEOUT;
+use haystack_commands::locked::Locked;
 use haystack_instrument::mutated;
 use haystack_instrument::mutation::Mutations;
 use haystack_wire::Instant;
@@ -24,8 +26,6 @@ use super::clients::Resends;
 use super::config::Config;
 use super::pipeline::{Arrival, Input, Life, PIECE_BYTES_MIN, PIECE_GAP_MAX};
 use super::session::Session;
-use crate::limits::TIMEOUT;
-use crate::locked::Locked;
 
 /// A resend follows this soon after the client's timeout. Redisson pauses for up to 2 s.
 const RESEND_DELAY_MAX: Duration = Duration::from_secs(3);

@@ -3,20 +3,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use haystack_commands::context::Context;
+use haystack_commands::locked::Locked;
+use haystack_commands::native::{Native, Output};
+use haystack_commands::op::Op;
+use haystack_commands::protocol::{Limit, Reply, echoed, lowercase, unknown_subcommand, wrong_arity};
+use haystack_commands::script::{Call, Hash, Scope};
+use haystack_commands::table::{Alone, Command, Kind, split_arguments};
 use haystack_wire::Instant;
 
 use super::session::Session;
 use crate::cache::Cache;
-use crate::commands::context::Context;
-use crate::commands::native::{Native, Output};
-use crate::commands::op::Op;
-use crate::commands::script::{Call, Hash, Scope};
-use crate::commands::table::{Alone, Command, Kind, split_arguments};
 use crate::execution::unit::Step;
-use crate::locked::Locked;
-use crate::protocol::limit::Limit;
-use crate::protocol::reply::{Reply, echoed, unknown_subcommand, wrong_arity};
-use crate::protocol::words::lowercase;
 
 /// The most scripts that [`Scripts::flushing`] remembers.
 const SCRIPTS_MAX: usize = 1024;

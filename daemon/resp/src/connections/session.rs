@@ -8,6 +8,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use haystack_commands::limits::{KEYS_MAX, NAME_BYTES_MAX, REQUEST_BYTES_MAX, RequestLimits};
+use haystack_commands::locked::Locked;
+use haystack_commands::protocol::{Limit, OK, Protocol, Reply, SYNTAX, lowercase, size_of_words};
+use haystack_commands::table::{Command, Kind};
 use haystack_wire::Instant;
 use haystack_wire::database::Database;
 use haystack_wire::message::actions::Action;
@@ -15,14 +19,8 @@ use haystack_wire::message::actions::Action;
 pub(super) use self::parsing::{check_op, defer, deferrable, parse_step};
 use super::clients::{Client, Effects, Library, User};
 use super::config::Port;
-use crate::commands::table::{Command, Kind};
 use crate::execution::backend::Failure;
 use crate::execution::unit::Watch;
-use crate::limits::{KEYS_MAX, NAME_BYTES_MAX, REQUEST_BYTES_MAX, RequestLimits};
-use crate::locked::Locked;
-use crate::protocol::limit::Limit;
-use crate::protocol::reply::{OK, Protocol, Reply, SYNTAX};
-use crate::protocol::words::{lowercase, size_of_words};
 
 /// The memory of a queued command, in addition to that of its words.
 const COMMAND_BYTES: usize = 128;

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use haystack_commands::context::Context;
 use haystack_wire::Instant;
 use haystack_wire::database::Database;
 use haystack_wire::level::Level;
@@ -19,7 +20,6 @@ use super::resends::Guard;
 use super::scripts::Scripts;
 use super::session::Session;
 use super::statistics::Statistics;
-use crate::commands::context::Context;
 use crate::execution::backend::{Backend, ConnectionId};
 use crate::execution::census::KeyCounter;
 use crate::execution::executor::Executor;

@@ -8,6 +8,9 @@ mod slow_log;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use haystack_commands::locked::Locked;
+use haystack_commands::protocol::size_of_words;
+use haystack_commands::table::{Alone, Kind};
 use haystack_wire::Instant;
 use haystack_wire::message::inspection::SlowCommand;
 
@@ -20,9 +23,6 @@ use self::samples::Sampler;
 use self::slow_log::abridge;
 pub(super) use self::slow_log::{Setting, SlowLog, anonymize};
 use super::session::Session;
-use crate::commands::table::{Alone, Kind};
-use crate::locked::Locked;
-use crate::protocol::words::size_of_words;
 
 /// The most keys of one command that are sampled.
 const SAMPLED_KEYS_MAX: usize = 16;

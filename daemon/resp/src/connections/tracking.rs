@@ -6,17 +6,17 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use haystack_commands::locked::Locked;
+use haystack_commands::protocol::{Protocol, Reply};
+use haystack_commands::pubsub::INVALIDATIONS;
 
 use super::clients::{Action, Client, Clients};
 use super::session::Session;
 use super::work::{Form, Work};
-use crate::commands::pubsub::INVALIDATIONS;
 use crate::execution::backend::{Backend, ConnectionId};
 use crate::execution::footprint::Footprint;
 use crate::execution::tracking::{Invalidation, Tracking};
 use crate::execution::unit::{Step, Unit};
-use crate::locked::Locked;
-use crate::protocol::reply::{Protocol, Reply};
 
 /// The state of client-side caching in one connection. [`Tracking`] has the keys of the whole gateway.
 #[derive(Debug, Default)]

@@ -1,13 +1,14 @@
 //! What a command asks of the store.
 
+use haystack_commands::blocking::Blocking;
+use haystack_commands::event_classes::EventClasses;
+use haystack_commands::protocol::Reply;
+
 use super::pipeline::Request;
 use super::scripts::Loads;
-use crate::commands::blocking::Blocking;
-use crate::commands::event_classes::EventClasses;
 use crate::execution::backend::UncertainWrite;
 use crate::execution::scan::Walk;
 use crate::execution::unit::Unit;
-use crate::protocol::reply::Reply;
 
 /// Stands for the stream offset of commands that were not refused for their place in the input.
 pub(super) const ADMITTED: u64 = u64::MAX;

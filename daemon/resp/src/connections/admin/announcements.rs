@@ -2,9 +2,9 @@
 //! (docs/internals/redis.md#confirmations).
 
 use bytes::Bytes;
+use haystack_commands::event_classes::EventClasses;
 use haystack_wire::Instant;
 
-use crate::commands::event_classes::EventClasses;
 use crate::connections::scripts::Scripts;
 use crate::execution::audience::Audience;
 use crate::execution::pubsub::Setting;

@@ -6,21 +6,21 @@ use std::cmp::Reverse;
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
+use haystack_commands::context::integer;
+use haystack_commands::protocol::{
+    Limit, OK, Reply, SYNTAX, echoed, lowercase, unknown_subcommand, wrong_arity,
+};
+use haystack_commands::table::Local;
 use haystack_wire::Instant;
 use haystack_wire::message::inspection::{RedisCommand, Share, SlowCommand};
 
 use super::settings::config;
-use crate::commands::context::integer;
-use crate::commands::table::Local;
 use crate::connections::clients::{Clients, Effects, Filter, unconfirmed_by_daemon};
 use crate::connections::config::Port;
 use crate::connections::session::Session;
 use crate::connections::shared::Shared;
 use crate::connections::statistics::{Setting, SlowLog, anonymize};
 use crate::execution::survey::{SURVEY_BYTES_MAX, Total};
-use crate::protocol::limit::Limit;
-use crate::protocol::reply::{OK, Reply, SYNTAX, echoed, unknown_subcommand, wrong_arity};
-use crate::protocol::words::lowercase;
 
 /// `CLIENT KILL` has six filters, and each costs a pass over all connections.
 const FILTERS_MAX: usize = 6;

@@ -4,19 +4,19 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use bytes::Bytes;
+use haystack_commands::protocol::Reply;
+use haystack_commands::pubsub::TopicKind;
+use haystack_commands::table::{COMMANDS, Command};
 use haystack_wire::database::Database;
 use haystack_wire::level::Feature;
 use haystack_wire::message::census::KeyCounts;
 use haystack_wire::slot::SLOTS;
 
 use super::policy::policy_name;
-use crate::commands::pubsub::TopicKind;
-use crate::commands::table::{COMMANDS, Command};
 use crate::connections::config::{Port, REDIS_VERSION};
 use crate::connections::session::Session;
 use crate::connections::shared::Shared;
 use crate::connections::statistics::{Figure, Stats};
-use crate::protocol::reply::Reply;
 
 /// Formats the lines of a section.
 macro_rules! fields {

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use haystack_commands::protocol::{OK, Reply};
 use haystack_wire::Instant;
 use haystack_wire::message::caches::{NO_EVICTION, Policy, Scope};
 use haystack_wire::message::shared::Change;
@@ -10,7 +11,6 @@ use crate::connections::pool::Pool;
 use crate::connections::session::Session;
 use crate::execution::backend::Failure;
 use crate::execution::task::{Call, Io, Task};
-use crate::protocol::reply::{OK, Reply};
 
 /// How long a change waits before it is submitted again, while the coordinator is busy or the nodes store it.
 const REPEAT_PAUSE: Duration = Duration::from_millis(20);

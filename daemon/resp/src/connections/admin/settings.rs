@@ -1,20 +1,18 @@
 //! `CONFIG`, and the command for the latency monitor, which its settings report as turned off.
 
 use bytes::Bytes;
+use haystack_commands::context::integer;
+use haystack_commands::glob;
+use haystack_commands::limits::{PATTERN_BYTES_MAX, SPARSE_COUNTER_BYTES_MAX};
+use haystack_commands::protocol::{Limit, OK, Reply, lowercase, unknown_subcommand, wrong_arity};
 use haystack_wire::database::Database;
 use haystack_wire::level::Feature;
 
 use super::info::reset_info;
 use super::policy::policy_name;
-use crate::commands::context::integer;
-use crate::commands::glob;
 use crate::connections::session::Session;
 use crate::connections::shared::Shared;
 use crate::connections::statistics::Setting;
-use crate::limits::{PATTERN_BYTES_MAX, SPARSE_COUNTER_BYTES_MAX};
-use crate::protocol::limit::Limit;
-use crate::protocol::reply::{OK, Reply, unknown_subcommand, wrong_arity};
-use crate::protocol::words::lowercase;
 
 /// The settings that tune Redis's encodings and its sampling of keys to evict, with their defaults. They change no result,
 /// so any number is accepted and remembered.

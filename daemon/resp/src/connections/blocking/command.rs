@@ -5,6 +5,12 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use haystack_client_core::data::Answer;
+use haystack_commands::blocking::{Attempt, Blocking, Findings, Progress};
+use haystack_commands::claims::Element;
+use haystack_commands::family::Access;
+use haystack_commands::limits::BLOCKED_KEY_BYTES;
+use haystack_commands::locked::Locked;
+use haystack_commands::protocol::{Limit, Reply};
 use haystack_instrument::mutate;
 use haystack_wire::Instant;
 use haystack_wire::claims::{CLAIM_KEY_OVERHEAD, claim_key};
@@ -13,9 +19,6 @@ use haystack_wire::message::rows::Type;
 use haystack_wire::time::earliest;
 
 use super::BlockedClients;
-use crate::commands::blocking::{Attempt, Blocking, Findings, Progress};
-use crate::commands::claims::Element;
-use crate::commands::family::Access;
 use crate::connections::clients::{Client, Outcome, Pledge, User};
 use crate::connections::failover::Failover;
 use crate::connections::memory::Memory;
@@ -29,10 +32,6 @@ use crate::execution::returns::Popped;
 use crate::execution::unit::{Kind, Method, Step, Unit};
 use crate::execution::waiters::{LINGER_TIME, Place, Waiters};
 use crate::execution::{report, task};
-use crate::limits::BLOCKED_KEY_BYTES;
-use crate::locked::Locked;
-use crate::protocol::limit::Limit;
-use crate::protocol::reply::Reply;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// A command that has never been able to read its keys fails this long after its timeout.

@@ -3,8 +3,9 @@
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 
+use haystack_commands::protocol::size_of_words;
+
 use crate::execution::tracking::Invalidation;
-use crate::protocol::words::size_of_words;
 
 /// Beyond this, one flush replaces all further invalidations.
 const BYTES_MAX: usize = 1 << 20;

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use haystack_commands::protocol::Reply;
+
 use super::Client;
 use super::confirmation::{Confirmation, Outcome};
 use super::interrupts::{Action, Interrupt};
-use crate::protocol::reply::Reply;
 
 /// How often a waiting command looks for its confirmations.
 pub(crate) const POLL_PERIOD: Duration = Duration::from_millis(1);

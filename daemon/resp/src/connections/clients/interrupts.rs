@@ -3,10 +3,11 @@
 //! A request waits in the connection's [`Inbox`], which all threads share. It therefore reaches a connection that moves
 //! between threads, and precedes whatever the client sends afterwards.
 
+use haystack_commands::protocol::Reply;
+
 use super::confirmation::{Confirmation, Pledge};
 use crate::execution::backend::ConnectionId;
 use crate::execution::tracking::Invalidation;
-use crate::protocol::reply::Reply;
 
 /// Tells a gateway of the pool that requests are waiting for one of its connections.
 #[derive(Clone, Debug)]

@@ -4,9 +4,8 @@
 
 use std::time::Duration;
 
+use haystack_commands::limits::TIMEOUT;
 use haystack_wire::Instant;
-
-use crate::limits::TIMEOUT;
 
 /// A command of an unknown library gets this much time, however old its pipeline is.
 const UNKNOWN_TIMEOUT_MIN: Duration = Duration::from_millis(1500);

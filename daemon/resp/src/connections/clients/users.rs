@@ -5,14 +5,12 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use haystack_commands::access::check_key;
+use haystack_commands::context::Context;
+use haystack_commands::protocol::{self, Reply};
 use haystack_password::Credential;
 use haystack_wire::keys::Rights;
 use haystack_wire::message::shared;
-
-use crate::commands::access::check_key;
-use crate::commands::context::Context;
-use crate::protocol::reply::Reply;
-use crate::protocol::words;
 
 /// The user of a client that sends no name.
 const DEFAULT_NAME: &str = "default";
@@ -71,7 +69,7 @@ impl User {
     }
 
     fn parse(line: &str) -> Result<Self, String> {
-        let words = words::split(line.as_bytes()).ok_or("a quote is not closed")?;
+        let words = protocol::split(line.as_bytes()).ok_or("a quote is not closed")?;
         let [name, hash, rights, prefixes @ ..] = &words[..] else {
             return Err(
                 "expected NAME HASH RIGHTS [PREFIX...]; `haystackd user add` writes such a line".to_owned()
@@ -105,7 +103,7 @@ impl User {
         let prefixes = self.prefixes.iter().filter(|prefix| !prefix.is_empty());
         // Within quotes, a `#` may follow a space, and a `*` may precede one.
         prefixes.fold(self.rights.to_words(), |line, prefix| {
-            format!("{line} {}", words::quote(prefix).replace('#', "\\x23").replace("* ", "\\x2a "))
+            format!("{line} {}", protocol::quote(prefix).replace('#', "\\x23").replace("* ", "\\x2a "))
         })
     }
 

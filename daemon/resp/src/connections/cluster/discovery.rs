@@ -10,6 +10,8 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
+use haystack_commands::protocol::{Reply, lowercase};
+use haystack_commands::table::{Alone, Command, Kind, Local};
 use haystack_wire::Instant;
 use haystack_wire::ids::{Boot, Epoch, NodeId, Slot};
 use haystack_wire::slot::slot_of;
@@ -17,12 +19,9 @@ use haystack_wire::slot::slot_of;
 use super::Cluster;
 use super::topology::{Peer, Topology};
 use crate::cache::Cache;
-use crate::commands::table::{Alone, Command, Kind, Local};
 use crate::connections::clients::Refresh;
 use crate::connections::session::Session;
 use crate::execution::backend::Backend;
-use crate::protocol::reply::Reply;
-use crate::protocol::words::lowercase;
 
 /// The redirects per connection and generation. redis-py fetches the topology after five.
 const REDIRECTS_MAX: u32 = 5;

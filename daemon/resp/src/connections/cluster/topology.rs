@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use bytes::Bytes;
+use haystack_commands::protocol::{Reply, echoed, hex, lowercase, unknown_subcommand, wrong_arity};
 use haystack_wire::ids::{Boot, NodeId};
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::directory::{Partition, PartitionMap};
@@ -15,8 +16,6 @@ use haystack_wire::slot::{SLOTS, slot_of};
 use haystack_wire::sorted::SortedSet;
 
 use crate::connections::clients::Library;
-use crate::protocol::reply::{Reply, echoed, unknown_subcommand, wrong_arity};
-use crate::protocol::words::{hex, lowercase};
 
 /// A running daemon with a cluster port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

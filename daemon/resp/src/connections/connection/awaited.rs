@@ -1,6 +1,8 @@
 //! What a connection's command can wait for.
 
 use bytes::Bytes;
+use haystack_commands::locked::Locked;
+use haystack_commands::protocol::Reply;
 use haystack_wire::Instant;
 use haystack_wire::ids::NodeId;
 use haystack_wire::message::inspection::RedisCommand;
@@ -13,8 +15,6 @@ use crate::connections::work::{Form, Work};
 use crate::execution::backend::Failure;
 use crate::execution::scan::{Status, Walk};
 use crate::execution::task::Task;
-use crate::locked::Locked;
-use crate::protocol::reply::Reply;
 
 /// A running walk.
 #[derive(Debug)]

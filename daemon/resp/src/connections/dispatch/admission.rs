@@ -1,8 +1,9 @@
 //! Checks a request, and makes it wait for whatever it needs before it can run.
 
 use bytes::Bytes;
+use haystack_commands::protocol::Reply;
+use haystack_commands::table::{Alone, Command, Kind, Local};
 
-use crate::commands::table::{Alone, Command, Kind, Local};
 use crate::connections::config::Port;
 use crate::connections::connection::{Awaited, Connection};
 use crate::connections::pipeline::Request;
@@ -10,7 +11,6 @@ use crate::connections::scripts::is_flush;
 use crate::connections::shared::Shared;
 use crate::connections::statistics::Figure;
 use crate::connections::work::{Form, Work};
-use crate::protocol::reply::Reply;
 
 impl Connection {
     /// Returns the request's command, if this connection may run it here.

@@ -3,10 +3,11 @@
 
 use std::time::Duration;
 
+use haystack_commands::event_classes::EventClasses;
+use haystack_commands::protocol::{OK, Reply};
 use haystack_wire::Instant;
 use haystack_wire::message::inspection::RedisCommand;
 
-use crate::commands::event_classes::EventClasses;
 use crate::connections::admin::Announcement;
 use crate::connections::alarms::Alarm;
 use crate::connections::clients::{Action, Clients, Effects, Outcome, POLL_PERIOD, unconfirmed_by_daemon};
@@ -19,7 +20,6 @@ use crate::connections::work::{ADMITTED, Form, Work};
 use crate::execution::backend::{Backend, Owner};
 use crate::execution::pubsub::Setting;
 use crate::execution::unit::Step;
-use crate::protocol::reply::{OK, Reply};
 
 /// A command waits for its remaining time divided by this, since its transaction must still commit.
 const WAIT_SHARE: u32 = 2;

@@ -3,6 +3,7 @@
 //!
 //! A failure gets an error that invites a resend only if [`Connection::is_resend_safe`].
 
+use haystack_commands::protocol::Protocol;
 use haystack_instrument::mutated;
 
 use crate::connections::clients::Outcome;
@@ -13,7 +14,6 @@ use crate::connections::shared::Shared;
 use crate::connections::work::Form;
 use crate::execution::backend::Failure;
 use crate::execution::unit::Step;
-use crate::protocol::reply::Protocol;
 
 /// A pipeline counts as complete once the client has been silent for a command's time limit divided by this.
 const SILENCE_SHARE: u32 = 2;

@@ -3,10 +3,12 @@
 //! A connection reserves memory only while it runs no command. Otherwise that command could wait for the reservation.
 
 use bytes::Bytes;
+use haystack_commands::family::Access;
+use haystack_commands::limits::{ENCODED_BYTES_MIN, SHARED_BYTES_MIN};
+use haystack_commands::protocol::Reply;
+use haystack_commands::table::{Command, Kind};
 use haystack_wire::message::client::KEY_LIMIT;
 
-use crate::commands::family::Access;
-use crate::commands::table::{Command, Kind};
 use crate::connections::connection::{Awaited, Connection};
 use crate::connections::memory::Intake;
 use crate::connections::shared::Shared;
@@ -15,8 +17,6 @@ use crate::execution::backend::Failure;
 use crate::execution::executor::{Disconnect, WRITTEN_WORD_BYTES};
 use crate::execution::reservations::{Wait, no_memory};
 use crate::execution::unit::Unit;
-use crate::limits::{ENCODED_BYTES_MIN, SHARED_BYTES_MIN};
-use crate::protocol::reply::Reply;
 
 /// A reservation grows by this fraction more than is needed, so that few commands of a transaction lock the budget.
 const SPARE_SHARE: usize = 16;

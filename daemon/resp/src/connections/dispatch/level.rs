@@ -9,13 +9,14 @@
 
 use bytes::Bytes;
 use haystack_client_core::data::Request as Native;
+use haystack_commands::context::Context;
+use haystack_commands::family;
+use haystack_commands::protocol::{OK, Parsed, Reply};
+use haystack_commands::table::{Alone, Command, Kind, Local};
 use haystack_wire::ids::Slot;
 use haystack_wire::level::Feature;
 use haystack_wire::message::data::Query;
 
-use crate::commands::context::Context;
-use crate::commands::family;
-use crate::commands::table::{Alone, Command, Kind, Local};
 use crate::connections::admin::sets_only;
 use crate::connections::connection::{Awaited, Connection};
 use crate::connections::pipeline::Request;
@@ -23,8 +24,6 @@ use crate::connections::shared::Shared;
 use crate::connections::work::Form;
 use crate::execution::backend::{Failure, Owner};
 use crate::execution::task::Outcome;
-use crate::protocol::parser::Parsed;
-use crate::protocol::reply::{OK, Reply};
 
 const fn uses_store(command: &Command) -> bool {
     !matches!(

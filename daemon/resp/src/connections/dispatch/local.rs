@@ -1,11 +1,14 @@
 //! The commands that the gateway answers by itself, including all those of the Sentinel port.
 
 use bytes::Bytes;
+use haystack_commands::context::integer;
+use haystack_commands::protocol::{
+    Limit, OK, Protocol, Reply, SYNTAX, echoed, lowercase, unknown_subcommand, wrong_arity,
+};
+use haystack_commands::stateless;
+use haystack_commands::table::{Alone, COMMANDS, Command, Kind, Local, PubSub, command_names};
 use haystack_wire::message::gateways::Failover;
 
-use crate::commands::context::integer;
-use crate::commands::stateless;
-use crate::commands::table::{Alone, COMMANDS, Command, Kind, Local, PubSub, command_names};
 use crate::connections::admin::{ThisDaemon, config, info, latency, role, upstream};
 use crate::connections::clients::Library;
 use crate::connections::config::Port;
@@ -16,9 +19,6 @@ use crate::connections::pipeline::Request;
 use crate::connections::session::label;
 use crate::connections::shared::Shared;
 use crate::execution::backend::Failure;
-use crate::protocol::limit::Limit;
-use crate::protocol::reply::{OK, Protocol, Reply, SYNTAX, echoed, unknown_subcommand, wrong_arity};
-use crate::protocol::words::lowercase;
 
 fn command(words: &[Bytes]) -> Result<Reply, Reply> {
     let all = || Reply::Array(COMMANDS.iter().map(Command::describe).collect());

@@ -1,8 +1,10 @@
 //! Applies the decisions of pub/sub and tracking to a connection.
 
 use bytes::Bytes;
+use haystack_commands::limits::SUBSCRIBER_BYTES_MAX;
+use haystack_commands::protocol::Reply;
+use haystack_commands::table::{Command, Kind, PubSub};
 
-use crate::commands::table::{Command, Kind, PubSub};
 use crate::connections::clients::Clients;
 use crate::connections::connection::{Awaited, Connection};
 use crate::connections::pubsub::{check_pubsub, inspect_pubsub, push};
@@ -12,8 +14,6 @@ use crate::connections::tracking::Notice;
 use crate::connections::work::Form;
 use crate::execution::backend::{Backend, Failure};
 use crate::execution::tracking::Invalidation;
-use crate::limits::SUBSCRIBER_BYTES_MAX;
-use crate::protocol::reply::Reply;
 
 impl Connection {
     /// Ends the wait at a gate.

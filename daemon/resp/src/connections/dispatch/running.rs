@@ -2,11 +2,12 @@
 
 use bytes::Bytes;
 use haystack_client_core::data::Answer;
+use haystack_commands::op::Op;
+use haystack_commands::protocol::{OK, Reply};
+use haystack_commands::view::Listing;
 use haystack_instrument::mutate;
 use haystack_wire::level::Feature;
 
-use crate::commands::op::Op;
-use crate::commands::view::Listing;
 use crate::connections::admin::{Announcement, info};
 use crate::connections::alarms::Alarm;
 use crate::connections::blocking::Next;
@@ -20,7 +21,6 @@ use crate::execution::executor::Executor;
 use crate::execution::scan::Walk;
 use crate::execution::task::{Call, Io, Outcome, Task};
 use crate::execution::unit::{Done, Kind, Step};
-use crate::protocol::reply::{OK, Reply};
 
 /// Commands up to this size run however much memory the others hold.
 const SMALL_BYTES_MAX: usize = 16 << 10;

@@ -3,9 +3,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use haystack_commands::limits::RESULT_BYTES_MAX;
+use haystack_commands::op::Op;
+use haystack_commands::protocol::{Limit, Reply};
+use haystack_commands::table::{Alone, Command, Kind, Local};
 
-use crate::commands::op::Op;
-use crate::commands::table::{Alone, Command, Kind, Local};
 use crate::connections::clients::Effects;
 use crate::connections::connection::Connection;
 use crate::connections::pubsub::check_pubsub;
@@ -14,9 +16,6 @@ use crate::connections::session::{Multi, check_op, defer, deferrable};
 use crate::connections::shared::Shared;
 use crate::connections::work::{Form, Work};
 use crate::execution::unit::{self, Step};
-use crate::limits::RESULT_BYTES_MAX;
-use crate::protocol::limit::Limit;
-use crate::protocol::reply::Reply;
 
 impl Connection {
     /// As in Redis, wrong arguments fail only their own command, when the transaction runs.

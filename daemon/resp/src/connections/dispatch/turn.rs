@@ -1,14 +1,12 @@
 //! A connection's share of a loop iteration, in which it begins commands until one must wait.
 
+use haystack_commands::protocol::{Limit, Parsed, ProtocolError, Reply, size_of_words};
+
 use crate::connections::config::Port;
 use crate::connections::connection::{Awaited, Connection};
 use crate::connections::failover::has_finished;
 use crate::connections::pipeline::{Request, Stage};
 use crate::connections::shared::Shared;
-use crate::protocol::limit::Limit;
-use crate::protocol::parser::{Parsed, ProtocolError};
-use crate::protocol::reply::Reply;
-use crate::protocol::words::size_of_words;
 
 /// Commands that one connection may begin before the others get their turn.
 const COMMANDS_BUDGET: usize = 64;

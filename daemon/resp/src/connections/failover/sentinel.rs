@@ -15,18 +15,17 @@ use std::collections::{BTreeSet, VecDeque};
 use std::fmt::Display;
 
 use bytes::Bytes;
+use haystack_commands::glob;
+use haystack_commands::locked::Locked;
+use haystack_commands::protocol::{OK, Protocol, Reply, echoed, lowercase, unknown_subcommand, wrong_arity};
+use haystack_commands::pubsub::{Topic, TopicKind};
 use haystack_wire::ids::NodeId;
 use haystack_wire::message::gateways::Failover;
 
-use crate::commands::glob;
-use crate::commands::pubsub::{Topic, TopicKind};
 use crate::connections::cluster::run_id;
 use crate::connections::config::REDIS_VERSION;
 use crate::connections::pubsub::push;
 use crate::execution::survey::Total;
-use crate::locked::Locked;
-use crate::protocol::reply::{OK, Protocol, Reply, echoed, unknown_subcommand, wrong_arity};
-use crate::protocol::words::lowercase;
 
 /// The port needs no user, so it keeps this many names, and subscriptions per connection, of at most this length.
 const NAMES_MAX: usize = 64;

@@ -24,18 +24,18 @@
 //! upgrade is finalized.
 
 use bytes::Bytes;
+use haystack_commands::protocol::{Protocol, Reply};
+use haystack_commands::pubsub::{Topic, TopicKind};
 use haystack_wire::Instant;
 use haystack_wire::ids::GroupId;
 use haystack_wire::level::Feature;
 
 use super::Gateway;
-use crate::commands::pubsub::{Topic, TopicKind};
 use crate::connections::config::Port;
 use crate::connections::connection::Connection;
 use crate::connections::failover::{Daemons, Endpoint, Event, Failover};
 use crate::connections::shared::Shared;
 use crate::execution::contact::Service;
-use crate::protocol::reply::{Protocol, Reply};
 
 /// Any message on this channel makes StackExchange.Redis examine its servers again.
 const RECONFIGURATION_CHANNEL: &str = "__Booksleeve_MasterChanged";

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 
 use haystack_client_core::DOWNLOAD_LIMIT;
+use haystack_commands::limits::{Bulk, ENCODED_BYTES_MIN, Limits, RequestLimits, TIMEOUT};
+use haystack_commands::protocol::{Protocol, Reply};
 use haystack_wire::level::Feature;
 use haystack_wire::message::rows::ROW_BYTES_MAX;
 
@@ -13,8 +15,6 @@ use crate::execution::backend::ConnectionId;
 use crate::execution::executor::Transfer;
 use crate::execution::reservations::Reservation;
 use crate::execution::unit::Done;
-use crate::limits::{Bulk, ENCODED_BYTES_MIN, Limits, RequestLimits, TIMEOUT};
-use crate::protocol::reply::{Protocol, Reply};
 
 /// A message to or from the bulk lane.
 #[derive(Debug)]

@@ -20,13 +20,13 @@
 
 use std::time::Duration;
 
+use haystack_commands::limits::JOB_BYTES_MAX;
 use haystack_wire::Instant;
 
 use super::Gateway;
 use crate::connections::connection::{Connection, EVICTABLE_BYTES_MIN};
 use crate::connections::shared::Shared;
 use crate::execution::backend::ConnectionId;
-use crate::limits::JOB_BYTES_MAX;
 
 /// How often a gateway that is busy, or holds much, looks at the budget. Other threads change it without notice.
 const REVIEW_PERIOD: Duration = Duration::from_millis(50);
@@ -194,12 +194,12 @@ impl Gateway {
 mod tests {
     use std::net::SocketAddr;
 
+    use haystack_commands::limits::{Bulk, SCRIPT_TIMEOUT};
     use haystack_memory::{Budget, Share, Use};
     use haystack_wire::level::Feature;
     use haystack_wire::rng::Rng;
 
     use super::*;
-    use crate::limits::{Bulk, SCRIPT_TIMEOUT};
     use crate::{Config, Pool, Port, Reply};
 
     /// A gateway with one connection, in a daemon of 256 MiB.

@@ -1,9 +1,9 @@
 use std::net::SocketAddr;
 
+use haystack_commands::limits::PASSWORDS_WAITING_MAX;
 use haystack_wire::Instant;
 use haystack_wire::rng::Rng;
 
-use crate::limits::PASSWORDS_WAITING_MAX;
 use crate::{Config, ConnectionId, Gateway, Pool, Port, Users};
 
 /// The hashes of the passwords `right` and `other`, with few iterations, and of the token `test`.

@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv6Addr};
 
+use haystack_commands::limits::PASSWORDS_WAITING_MAX;
 use haystack_password::Credential;
 use ring::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
 
 use crate::cache::Cache;
-use crate::limits::PASSWORDS_WAITING_MAX;
 
 /// Identifies a credential, a name and a password. The credential's salt makes it unpredictable for clients.
 pub(super) type Key = [u8; SHA256_OUTPUT_LEN];

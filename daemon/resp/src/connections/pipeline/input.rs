@@ -1,9 +1,8 @@
 //! The requests that a connection has received, but not dispatched.
 
 use bytes::Bytes;
-
-use crate::limits::RequestLimits;
-use crate::protocol::parser::{Parsed, Parser, ProtocolError};
+use haystack_commands::limits::RequestLimits;
+use haystack_commands::protocol::{Parsed, Parser, ProtocolError};
 
 /// A request that was taken from the input.
 #[derive(Debug)]

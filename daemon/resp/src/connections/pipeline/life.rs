@@ -1,6 +1,6 @@
 //! How far a connection has closed.
 
-use crate::protocol::reply::Reply;
+use haystack_commands::protocol::Reply;
 
 #[derive(Debug, Default)]
 pub(crate) enum Stage {

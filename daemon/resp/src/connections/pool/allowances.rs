@@ -1,9 +1,9 @@
-//! The memory of an ordinary gateway's interpreters (daemon/resp/src/commands/script/allowance.rs).
+//! The memory of an ordinary gateway's interpreters (daemon/commands/src/script/allowance.rs).
 
+use haystack_commands::script::Allowance;
 use haystack_memory::{Share, Use};
 
 use super::Pool;
-use crate::commands::script::Allowance;
 
 /// The standing allowance of each interpreter is this part of its gateway's share of the ceiling, within these bounds.
 const STANDING_DIVISOR: usize = 128;

@@ -3,18 +3,16 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use haystack_commands::context::pattern_too_long;
+use haystack_commands::glob;
+use haystack_commands::limits::{PATTERN_BYTES_MAX, RESULT_BYTES_MAX};
+use haystack_commands::protocol::{Limit, Reply, echoed, lowercase, unknown_subcommand, wrong_arity};
+use haystack_commands::pubsub::{Topic, TopicKind};
 
-use crate::commands::context::pattern_too_long;
-use crate::commands::glob;
-use crate::commands::pubsub::{Topic, TopicKind};
 use crate::connections::config::Port;
 use crate::connections::session::Session;
 use crate::execution::audience::Audience;
 use crate::execution::topics::match_cost;
-use crate::limits::{PATTERN_BYTES_MAX, RESULT_BYTES_MAX};
-use crate::protocol::limit::Limit;
-use crate::protocol::reply::{Reply, echoed, unknown_subcommand, wrong_arity};
-use crate::protocol::words::lowercase;
 
 /// Cluster clients ask every primary and add up the answers, so on their port a daemon reports only its own subscribers.
 pub(crate) fn inspect_pubsub(

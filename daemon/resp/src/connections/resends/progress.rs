@@ -10,10 +10,10 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
+use haystack_commands::locked::Locked;
 use haystack_wire::Instant;
 
 use super::overdue::{Entry, Key, Overdue};
-use crate::locked::Locked;
 
 /// How often a gateway with writes looks for the oldest.
 const REVIEW_PERIOD: Duration = Duration::from_millis(100);

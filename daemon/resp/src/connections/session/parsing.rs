@@ -5,18 +5,17 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use haystack_commands::context::Context;
+use haystack_commands::family::Definition;
+use haystack_commands::limits::ARGUMENTS_MAX;
+use haystack_commands::op::Op;
+use haystack_commands::protocol::{Limit, Reply};
+use haystack_commands::table::{Alone, Command, Kind};
+use haystack_commands::view::Listing;
 
 use super::Session;
-use crate::commands::context::Context;
-use crate::commands::family::Definition;
-use crate::commands::op::Op;
-use crate::commands::table::{Alone, Command, Kind};
-use crate::commands::view::Listing;
 use crate::connections::clients::User;
 use crate::execution::unit::{Deferred, Step};
-use crate::limits::ARGUMENTS_MAX;
-use crate::protocol::limit::Limit;
-use crate::protocol::reply::Reply;
 
 #[cold]
 fn too_many_words(command: &Command) -> Reply {

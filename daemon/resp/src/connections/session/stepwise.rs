@@ -6,13 +6,13 @@
 
 use std::time::Duration;
 
+use haystack_commands::protocol::Protocol;
 use haystack_wire::Instant;
 
 use super::{FailedExec, Session};
 use crate::connections::alarms::{Alarm, Alarms};
 use crate::connections::config::Port;
 use crate::execution::backend::Failure;
-use crate::protocol::reply::Protocol;
 
 /// How long the daemon watches what a client does after the error.
 const REACTION_TIME: Duration = Duration::from_secs(1);

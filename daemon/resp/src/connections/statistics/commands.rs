@@ -7,13 +7,12 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
+use haystack_commands::locked::Locked;
+use haystack_commands::protocol::{Limit, LimitError, Reply};
+use haystack_commands::table::{COMMANDS, Command, Kind};
 use haystack_wire::Instant;
 
 use super::slow_log::abridge;
-use crate::commands::table::{COMMANDS, Command, Kind};
-use crate::locked::Locked;
-use crate::protocol::limit::{Limit, LimitError};
-use crate::protocol::reply::Reply;
 
 /// Scripts choose their error codes. Any beyond this number or this length count as `ERR`.
 const ERROR_CODES_MAX: usize = 128;

@@ -6,14 +6,11 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicI64, AtomicUsize};
 
 use bytes::Bytes;
+use haystack_commands::context::integer;
+use haystack_commands::locked::Locked;
+use haystack_commands::protocol::{Limit, Reply, lowercase};
 use haystack_wire::codec::Encode as _;
 use haystack_wire::message::inspection::{RANKING_MAX, Share, SlowCommand};
-
-use crate::commands::context::integer;
-use crate::locked::Locked;
-use crate::protocol::limit::Limit;
-use crate::protocol::reply::Reply;
-use crate::protocol::words::lowercase;
 
 const THRESHOLD: &str = "slowlog-log-slower-than";
 const LENGTH: &str = "slowlog-max-len";

@@ -5,17 +5,16 @@ use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use haystack_commands::context::integer;
+use haystack_commands::protocol::{OK, Reply, SYNTAX, echoed, lowercase};
 use haystack_wire::Instant;
 use haystack_wire::level::{Feature, Level};
 
 use super::{ClientCache, Mode, Settings};
-use crate::commands::context::integer;
 use crate::connections::clients::{Client, Clients};
 use crate::connections::session::Session;
 use crate::execution::backend::{ConnectionId, Failure};
 use crate::execution::tracking::Tracking;
-use crate::protocol::reply::{OK, Reply, SYNTAX, echoed};
-use crate::protocol::words::lowercase;
 
 /// The arguments of `CLIENT TRACKING ON`.
 #[derive(Default)]
