@@ -1,4 +1,4 @@
-//! The keys that keep popped elements for redelivery (daemon/resp/src/commands/claims.rs).
+//! The keys that keep popped elements for redelivery (daemon/commands/src/claims.rs).
 //!
 //! Such a key is a hash tag, the ID of its owner, and the key of the queue. This format is stored.
 

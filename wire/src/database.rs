@@ -12,7 +12,7 @@ use crate::slot::slot_of;
 pub const COMMON_PREFIX: &str = "{haystack.db";
 /// A loaded script is stored under this prefix plus its hash. The hash tag keeps all scripts in one partition.
 pub const SCRIPT_PREFIX: &str = "{haystack}.script.";
-/// The start of the keys that keep popped elements for redelivery (daemon/resp/src/commands/claims.rs).
+/// The start of the keys that keep popped elements for redelivery (daemon/commands/src/claims.rs).
 pub const CLAIMS_PREFIX: &str = "{haystack.claims.";
 /// The start of the temporary keys under which `haystackctl` builds large collections.
 pub const DRAFT_PREFIX: &str = "{haystack.draft.";

@@ -157,7 +157,7 @@ use membership::{Beat, Gossip};
 use memory::{Footprint, MemoryReport};
 use shared::{Change, Reading, SharedMessage};
 use snapshot::Part;
-use splitting::{LoadReport, OVERSIZED_MAX, Oversized, SplitSetting};
+use splitting::{LoadReport, ModeSetting, OVERSIZED_MAX, Oversized};
 use view::ViewMessage;
 
 /// Longest message that links carry: 16 MiB.
@@ -344,11 +344,11 @@ pub enum PeerMessage {
     /// A report to the coordinator. Class 1: each report replaces the previous one.
     Load(Box<LoadReport>),
     /// A change of a setting, forwarded to the coordinator and answered by [`Self::Ordered`]. Class 2.
-    SetSplitting {
+    SetMode {
         /// The request ID, echoed in the reply.
         mark: u64,
         /// The change.
-        setting: SplitSetting,
+        setting: ModeSetting,
     },
     /// The partitions that the coordinator cannot split, if there are any. Class 2: it precedes [`Self::Report`].
     Oversized(Vec<Oversized>),
@@ -454,11 +454,11 @@ pub enum ClientMessage {
         id: u64,
     },
     /// Changes a setting of the cluster mode. Answered by [`ServerMessage::Admin`].
-    SetSplitting {
+    SetMode {
         /// The request ID, echoed in the reply.
         id: u64,
         /// The change.
-        setting: SplitSetting,
+        setting: ModeSetting,
     },
     /// A question for diagnosis. Answered by [`ServerMessage::Inspected`].
     Inspect {
@@ -581,7 +581,7 @@ tagged!(PeerMessage {
     24 => Inventory(inventory: Boxed),
     25 => Misaddressed { addr: Addr },
     26 => Load(report: Boxed),
-    27 => SetSplitting { mark: Mark, setting: Plain },
+    27 => SetMode { mark: Mark, setting: Plain },
     28 => Oversized(partitions: Many::cut(OVERSIZED_MAX, 3, Plain)),
     29 => CheckLeader(checks: Many::of(LEADER_CHECKS_LIMIT, LEADER_CHECK_MIN, Plain)),
     30 => LeaderConfirmed(checks: Many::of(LEADER_CHECKS_LIMIT, LEADER_CHECK_MIN, Plain)),
@@ -607,7 +607,7 @@ tagged!(ClientMessage {
     3 => Admin { id: Mark, request: Plain },
     4 => Maintain { id: Mark, request: Plain },
     5 => ReadQuarantine { id: Mark },
-    6 => SetSplitting { id: Mark, setting: Plain },
+    6 => SetMode { id: Mark, setting: Plain },
     7 => Inspect { id: Mark, node: Plain, question: Boxed },
     8 => Configure { id: Mark, change: Boxed },
     9 => ReadConfig { id: Mark },

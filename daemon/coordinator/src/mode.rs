@@ -6,7 +6,7 @@ use haystack_wire::level::{Feature, Level};
 use haystack_wire::message::directory::{NodeState, PartitionMap};
 use haystack_wire::message::election::{LEASE_MAX, LEASE_MIN};
 use haystack_wire::message::maintenance::{ClusterMode, Maintenance, Restore};
-use haystack_wire::message::splitting::{PARTITION_SIZE_MIN, SplitSetting};
+use haystack_wire::message::splitting::{ModeSetting, PARTITION_SIZE_MIN};
 
 /// The mode after `client`'s request, and a description of the result. `supported` gives a node's highest feature level.
 ///
@@ -97,29 +97,29 @@ pub fn mode_without_restore(mode: ClusterMode) -> Result<(ClusterMode, String), 
 }
 
 /// The feature that a change of the setting needs.
-pub const fn feature_of(setting: SplitSetting) -> Feature {
-    if matches!(setting, SplitSetting::ReadLease(_)) { Feature::ReadVotes } else { Feature::Splitting }
+pub const fn feature_of(setting: ModeSetting) -> Feature {
+    if matches!(setting, ModeSetting::ReadLease(_)) { Feature::ReadVotes } else { Feature::Splitting }
 }
 
 /// The mode after a change of a setting, and a description of the result.
 ///
 /// # Errors
 /// Why the change is refused, and the remedy.
-pub fn mode_with_setting(mode: ClusterMode, setting: SplitSetting) -> Result<(ClusterMode, String), String> {
+pub fn mode_with_setting(mode: ClusterMode, setting: ModeSetting) -> Result<(ClusterMode, String), String> {
     mode.level.require(feature_of(setting)).map_err(|too_low| too_low.to_string())?;
     let mode = mode.with(setting);
     let done = match setting {
-        SplitSetting::PartitionSize(Some(..PARTITION_SIZE_MIN)) => {
+        ModeSetting::PartitionSize(Some(..PARTITION_SIZE_MIN)) => {
             return Err(format!("partition_size must be at least {PARTITION_SIZE_MIN} bytes"));
         }
-        SplitSetting::ReadLease(None) => {
+        ModeSetting::ReadLease(None) => {
             "each daemon follows its own config file, and has no leases unless that sets read_lease"
         }
-        SplitSetting::ReadLease(Some(0)) => "reads consult a majority",
-        SplitSetting::ReadLease(Some(LEASE_MIN..=LEASE_MAX)) => {
+        ModeSetting::ReadLease(Some(0)) => "reads consult a majority",
+        ModeSetting::ReadLease(Some(LEASE_MIN..=LEASE_MAX)) => {
             "leaders serve reads alone, and one whose clock stops can return stale data"
         }
-        SplitSetting::ReadLease(_) => {
+        ModeSetting::ReadLease(_) => {
             return Err(format!("read_lease must be 0 or {LEASE_MIN} to {LEASE_MAX} milliseconds"));
         }
         _ if mode.splitting.auto_split => "partitions are split automatically",

@@ -662,7 +662,7 @@ impl Node {
                 ClientMessage::Maintain { id, request } => {
                     self.with_control(now, |control, cx| control.handle_maintenance(cx, link, *id, *request));
                 }
-                ClientMessage::SetSplitting { id, setting } => {
+                ClientMessage::SetMode { id, setting } => {
                     self.with_control(now, |control, cx| {
                         control.handle_split_setting(cx, link, *id, *setting)
                     });
@@ -868,7 +868,7 @@ impl Node {
             PeerMessage::Inspect { token, id, is_admin, question } => {
                 let cx = &mut Context { now, transport: &mut self.transport, worker: &mut self.worker };
                 let asker = Asker { from: Requester::Peer(link, token), id };
-                self.inspector.handle(cx, Inspection { asker, is_admin, question: *question });
+                self.inspector.handle(cx, asker, is_admin, *question);
             }
             PeerMessage::Inspected { token, id, findings } => {
                 self.answer_inspection(now, Asker { from: Requester::Client(LinkId(token.0)), id }, *findings)

@@ -1,12 +1,12 @@
 //! Rules that keep a subject in one place.
 
-use crate::workspace::{is_under, product_code, report};
+use crate::workspace::{Line, is_under, product_code, report};
 
-/// Reports each line of product code that `is_match` accepts, unless it lies in one of the `homes`.
-fn confine(homes: &[&str], remedy: &str, is_match: impl Fn(&str) -> bool) {
-    let found = Vec::from_iter(product_code().filter(|line| is_match(&line.text)));
-    let (inside, outside): (Vec<_>, Vec<_>) =
-        found.iter().partition(|line| is_under(line.file.trim_end_matches(".rs"), homes));
+/// Reports each line of product code below `dir` that `is_match` accepts, unless it lies in one of the `homes`.
+fn confine(dir: &str, homes: &[&str], remedy: &str, is_match: impl Fn(&str) -> bool) {
+    let found = product_code().filter(|line| line.file.starts_with(dir) && is_match(&line.text));
+    let (inside, outside): (Vec<&Line>, Vec<&Line>) =
+        found.partition(|line| is_under(line.file.trim_end_matches(".rs"), homes));
     assert!(!inside.is_empty(), "the rule matches nothing in {homes:?}, so it is outdated");
     report(&Vec::from_iter(outside.iter().map(|line| format!("{}:{}: {remedy}", line.file, line.number))));
 }
@@ -22,11 +22,11 @@ fn only_codecs_name_a_sentinel() {
     for sentinel in
         ["HOLD_RENEWABLE", "PROGRESS_INQUIRY", "PIN_SKIP", "Selection::DATES", "::PASSWORDS ", "WITHHELD:"]
     {
-        confine(&codecs, remedy, |text| {
+        confine("", &codecs, remedy, |text| {
             format!("{} ", text.replace(['.', ',', ')', ';'], " ")).contains(sentinel)
         });
     }
-    confine(&["wire/src/message/metadata", "wire/src/message/patch"], "use `Patch` or `Parts`", |text| {
+    confine("", &["wire/src/message/metadata", "wire/src/message/patch"], "use `Patch` or `Parts`", |text| {
         words(text).any(|word| ["lengths_in", "metadata_of"].contains(&word))
     });
 }
@@ -34,8 +34,8 @@ fn only_codecs_name_a_sentinel() {
 /// Code that handled these types would have to know their sentinels.
 #[test]
 fn only_codecs_and_the_client_library_use_the_released_forms() {
-    for (released, internal) in [("TurnRequest", "KeyRequest"), ("SplitSetting", "ModeSetting")] {
-        confine(&["wire", "tools/client"], &format!("use `{internal}`"), |text| {
+    for (released, internal) in [("TurnRequest", "KeyRequest"), ("ModeSetting", "ModeSetting")] {
+        confine("", &["wire", "tools/client"], &format!("use `{internal}`"), |text| {
             words(text).any(|word| word == released)
         });
     }
@@ -60,4 +60,32 @@ fn only_the_table_compares_feature_levels() {
     report(&Vec::from_iter(breaches.map(|line| {
         format!("{}:{}: declare a `Feature` in {table}, and ask `level.has(feature)`", line.file, line.number)
     })));
+}
+
+#[test]
+fn only_the_gateway_and_its_dispatch_change_all_shared_state() {
+    let gateway = "daemon/resp/src/connections/gateway";
+    let dispatch = "daemon/resp/src/connections/dispatch";
+    let remedy = "pass a subject only the state that it needs, and let the dispatch apply its decision";
+    confine("daemon/resp", &[gateway, dispatch], remedy, |text| text.contains("mut Shared"));
+    // A method of either type could reach the state of every subject.
+    let owners =
+        [gateway, dispatch, "daemon/resp/src/connections/connection", "daemon/resp/src/connections/shared"];
+    confine("daemon/resp", &owners, remedy, |text| ["impl Connection {", "impl Shared {"].contains(&text));
+}
+
+#[test]
+fn copies_have_one_writer() {
+    confine("tools/copy", &["tools/copy/src/writer"], "write through `writer`", |text| {
+        text.contains("Fate::of")
+    });
+}
+
+#[test]
+fn json_output_has_types() {
+    let remedy = "declare a type that derives `Serialize` and `JsonSchema`, so that the reference lists it";
+    let is_untyped = |text: &str| text.contains("json!(");
+    // Neither the requests to Kubernetes nor the private document of the status page are output for users.
+    confine("tools", &["tools/ctl/src/commands/kubernetes/api"], remedy, is_untyped);
+    confine("daemon/status", &["daemon/status/src/overview"], remedy, is_untyped);
 }

@@ -6,6 +6,7 @@ mod docs;
 mod guarantees;
 mod homes;
 mod imports;
+mod mutations;
 mod rules;
 mod suites;
 mod workspace;

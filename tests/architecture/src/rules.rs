@@ -33,13 +33,15 @@ const DIRECTIONS: &[(&str, &[&str])] = &[
         "daemon/resp",
         &[
             "haystack-wire",
+            "haystack-commands",
             "haystack-client-core",
             "haystack-instrument",
             "haystack-memory",
             "haystack-password",
         ],
     ),
-    ("daemon/script", &["haystack-resp"]),
+    ("daemon/commands", &["haystack-wire"]),
+    ("daemon/script", &["haystack-commands"]),
     (
         "daemon/haystackd",
         &[
@@ -64,11 +66,26 @@ const DIRECTIONS: &[(&str, &[&str])] = &[
         "tools/ctl",
         &[
             "haystack-wire",
+            "haystack-console",
+            "haystack-copy",
             "haystack-client",
             "haystack-elements",
             "haystack-input",
             "haystack-linear",
             "haystack-password",
+            "haystack-signals",
+            "haystack-status",
+        ],
+    ),
+    ("tools/console", &["haystack-wire", "haystack-client", "haystack-signals", "haystack-status"]),
+    (
+        "tools/copy",
+        &[
+            "haystack-wire",
+            "haystack-client",
+            "haystack-console",
+            "haystack-elements",
+            "haystack-input",
             "haystack-signals",
             "haystack-status",
         ],

@@ -13,7 +13,7 @@ use haystack_wire::message::ledger::{BACKUP_AT, BACKUP_COPY, BACKUP_EVERY};
 use haystack_wire::message::maintenance::ClusterMode;
 use haystack_wire::message::plan::{PLANS_LIMIT, Settings};
 use haystack_wire::message::shared::{BACKUP_ISOLATION, MEMORY_LIMIT_MIN, Summary};
-use haystack_wire::message::splitting::{PARTITION_SIZE_MIN, SplitSetting};
+use haystack_wire::message::splitting::{ModeSetting, PARTITION_SIZE_MIN};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -49,7 +49,7 @@ pub(crate) enum Home {
     /// The settings in the partition map, which are replaced as a whole.
     Map { get: fn(&Settings) -> Value, set: fn(&mut Settings, Value) },
     /// The cluster's mode.
-    Mode { get: fn(&ClusterMode) -> Value, change: fn(Value) -> SplitSetting },
+    Mode { get: fn(&ClusterMode) -> Value, change: fn(Value) -> ModeSetting },
     /// The field of that name in the shared configuration.
     MemoryLimit,
     /// The named settings of the shared configuration. All new settings go there, and need nothing but their row.
@@ -123,7 +123,7 @@ pub(crate) static ALL: [Setting; 13] = [
         level: Feature::Splitting.level(),
         home: Home::Mode {
             get: |mode| Some(mode.splitting.auto_split.into()),
-            change: |value| SplitSetting::AutoSplit(value == Some(1)),
+            change: |value| ModeSetting::AutoSplit(value == Some(1)),
         },
         help: "Split partitions automatically. A bootstrap with `partitions = \"auto\"` turns this on",
     },
@@ -131,7 +131,7 @@ pub(crate) static ALL: [Setting; 13] = [
         name: "partition_size",
         kind: Kind::Size { min: PARTITION_SIZE_MIN, max: u64::MAX },
         level: Feature::Splitting.level(),
-        home: Home::Mode { get: |mode| mode.splitting.partition_size, change: SplitSetting::PartitionSize },
+        home: Home::Mode { get: |mode| mode.splitting.partition_size, change: ModeSetting::PartitionSize },
         help: "The size above which auto_split splits. The default is 1GiB, or a quarter of the median memory limit if less",
     },
     Setting {
@@ -140,7 +140,7 @@ pub(crate) static ALL: [Setting; 13] = [
         level: Feature::ReadVotes.level(),
         home: Home::Mode {
             get: |mode| mode.read_lease_ms.map(u64::from),
-            change: |value| SplitSetting::ReadLease(value.map(|millis| millis as u16)),
+            change: |value| ModeSetting::ReadLease(value.map(|millis| millis as u16)),
         },
         help: "Let leaders serve reads alone, although one whose clock stops can then return stale data. `on` is \
                400ms. The default is in each node's config file",

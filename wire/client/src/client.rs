@@ -279,7 +279,7 @@ impl Client {
         setting: SplitSetting,
         deadline: Instant,
     ) -> Result<OpId, Error> {
-        let request = Control::SetSplitting(setting);
+        let request = Control::SetMode(setting);
         self.admit(now, Op::new(Work::Admin { target, request }, deadline, GroupId::DIRECTORY))
     }
 

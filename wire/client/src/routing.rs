@@ -308,7 +308,7 @@ fn send(endpoint: &mut Endpoint, now: Instant, link: LinkId, key: Key, op: &mut 
                 Control::Admin(request) => ClientMessage::Admin { id, request: request.clone() },
                 Control::Maintain(request) => ClientMessage::Maintain { id, request: *request },
                 Control::ReadQuarantine => ClientMessage::ReadQuarantine { id },
-                Control::SetSplitting(setting) => ClientMessage::SetSplitting { id, setting: *setting },
+                Control::SetMode(setting) => ClientMessage::SetMode { id, setting: *setting },
                 Control::Configure(change) => ClientMessage::Configure { id, change: change.clone() },
                 Control::ReadConfig => ClientMessage::ReadConfig { id },
                 Control::ReadActions(from) => ClientMessage::ReadActions { id, from: *from },

@@ -30,7 +30,7 @@ pub(super) enum Control {
     Admin(AdminRequest),
     Maintain(Maintenance),
     ReadQuarantine,
-    SetSplitting(SplitSetting),
+    SetMode(SplitSetting),
     Inspect(NodeId, Box<Question>),
     Configure(Box<shared::Change>),
     ReadConfig,
@@ -139,7 +139,7 @@ impl Work {
             self,
             Self::Admin {
                 request: Control::Maintain(_)
-                    | Control::SetSplitting(_)
+                    | Control::SetMode(_)
                     | Control::Inspect(..)
                     | Control::Configure(_)
                     | Control::Admin(AdminRequest::AbandonOldData | AdminRequest::Order { dry: false, .. }),

@@ -40,11 +40,6 @@ pub enum Failover {
     NoSuccessor = 3,
 }
 
-impl Failover {
-    /// The command with which a gateway asks the primary.
-    pub const WORDS: [&str; 2] = ["sentinel", "failover"];
-}
-
 record!(PrimaryChoice { term: Counter, node: Plain });
 record!(GatewayReport {
     is_serving: Flag,

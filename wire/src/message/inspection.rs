@@ -2,6 +2,8 @@
 //!
 //! They bypass the log, so a node answers them even without a majority.
 
+mod port;
+
 use core::net::SocketAddr;
 
 use bytes::Bytes;
@@ -12,6 +14,7 @@ use super::client::KEY_LIMIT;
 use super::format::{Addr, Amount, Blob, Boxed, Many, Maybe, Plain, Text, record, tagged};
 use super::rows::Type;
 use crate::ids::{GroupId, NodeId};
+pub use port::{Control, PortQuestion};
 
 /// The most items in each ranking of a node.
 pub const RANKING_MAX: usize = 100;

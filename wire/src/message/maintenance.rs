@@ -5,7 +5,7 @@ use bytes::BufMut;
 use super::admin::Status;
 use super::election::LEASE_MAX;
 use super::format::{Amount, Counter, Fixed, Flag, Format, Maybe, Plain, record, tagged};
-use super::splitting::{SplitSetting, SplitSettings};
+use super::splitting::{ModeSetting, SplitSettings};
 use crate::codec::{Decode, DecodeError, Encode, Reader};
 use crate::ids::{Boot, ClusterId, Epoch, GroupId, HistoryId, NodeId};
 use crate::level::Level;
@@ -77,7 +77,7 @@ pub struct ClusterMode {
     pub restore: Option<Restore>,
     /// The settings for automatic splits. They keep their defaults below feature level 4.
     pub splitting: SplitSettings,
-    /// See [`SplitSetting::ReadLease`]. It is `None` below feature level 6.
+    /// See [`ModeSetting::ReadLease`]. It is `None` below feature level 6.
     pub read_lease_ms: Option<u16>,
     /// Whether the cluster was created for a restore that has not completed. It then serves only a restoring client.
     pub awaits_restore: bool,
@@ -88,11 +88,11 @@ impl ClusterMode {
 
     /// The mode after a change.
     #[must_use]
-    pub const fn with(mut self, change: SplitSetting) -> Self {
+    pub const fn with(mut self, change: ModeSetting) -> Self {
         match change {
-            SplitSetting::AutoSplit(is_on) => self.splitting.auto_split = is_on,
-            SplitSetting::PartitionSize(bytes) => self.splitting.partition_size = bytes,
-            SplitSetting::ReadLease(millis) => self.read_lease_ms = millis,
+            ModeSetting::AutoSplit(is_on) => self.splitting.auto_split = is_on,
+            ModeSetting::PartitionSize(bytes) => self.splitting.partition_size = bytes,
+            ModeSetting::ReadLease(millis) => self.read_lease_ms = millis,
         }
         self
     }

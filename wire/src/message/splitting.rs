@@ -22,10 +22,13 @@ pub struct SplitSettings {
     pub partition_size: Option<u64>,
 }
 
-/// A change to one of the [`SplitSettings`], or to another setting that the partition map has no room for.
+// The name under which the client library has released it.
+pub use ModeSetting as SplitSetting;
+
+/// A change to a setting of the cluster mode, which has those that the partition map has no room for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum SplitSetting {
+pub enum ModeSetting {
     /// Sets [`SplitSettings::auto_split`].
     AutoSplit(bool),
     /// Sets [`SplitSettings::partition_size`].
@@ -167,7 +170,7 @@ impl Oversized {
 const SAMPLE: Many<Plain> = Many::of(SAMPLE_LEN, 2, Plain);
 
 record!(SplitSettings { auto_split: Flag, partition_size: Maybe(Amount) });
-tagged!(SplitSetting { 1 => AutoSplit(is_on: Flag), 2 => PartitionSize(bytes: Maybe(Amount)), 3 => ReadLease(millis: Maybe(Amount)) });
+tagged!(ModeSetting { 1 => AutoSplit(is_on: Flag), 2 => PartitionSize(bytes: Maybe(Amount)), 3 => ReadLease(millis: Maybe(Amount)) });
 record!(LoadReport {
     memory_limit: Amount,
     processor_percent: Amount,

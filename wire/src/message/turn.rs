@@ -68,6 +68,12 @@ impl TurnRequest {
         keys.iter().map(|wanted| &wanted.key).chain(key)
     }
 
+    /// Whether the answer may be stale.
+    #[doc(hidden)]
+    pub const fn is_peek(&self) -> bool {
+        matches!(self, Self::Fetch { is_peek: true, .. })
+    }
+
     /// Whether the bytes of a command ask for the partition's progress.
     pub fn is_inquiry(command: &Bytes) -> bool {
         matches!(decode_whole(command, "turn request"), Ok(KeyRequest::Progress(_)))

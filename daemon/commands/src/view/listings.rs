@@ -1,4 +1,4 @@
-//! `KEYS`, `SCAN`, `DBSIZE` and the flushes in scripts and transactions (daemon/resp/src/execution/lister.rs).
+//! `KEYS`, `SCAN`, `DBSIZE` and the flushes in scripts and transactions (daemon/resp/src/execution/job/lister.rs).
 //!
 //! A listing is missed and read like a key. The view then corrects it for its own writes.
 

@@ -26,7 +26,7 @@ use haystack_wire::message::health::{Finding, Term};
 use haystack_wire::message::inspection::RedisLoad;
 use haystack_wire::message::maintenance::Maintenance;
 use haystack_wire::message::shared::Change;
-use haystack_wire::message::splitting::SplitSetting;
+use haystack_wire::message::splitting::ModeSetting;
 use haystack_wire::message::view::{GroupReport, ViewMessage};
 use haystack_wire::message::{PeerMessage, ServerMessage};
 use haystack_wire::rng::Rng;
@@ -161,8 +161,8 @@ impl Control {
             PeerMessage::Maintain { mark, client, request } => {
                 self.submit(cx, Caller::Peer { link, mark }, Request::Maintain(client, request));
             }
-            PeerMessage::SetSplitting { mark, setting } => {
-                self.submit(cx, Caller::Peer { link, mark }, Request::SetSplitting(setting));
+            PeerMessage::SetMode { mark, setting } => {
+                self.submit(cx, Caller::Peer { link, mark }, Request::SetMode(setting));
             }
             PeerMessage::Configure { mark, change } => {
                 self.submit(cx, Caller::Peer { link, mark }, Request::Configure(&change));
@@ -299,9 +299,9 @@ impl Control {
         cx: &mut Context<'_>,
         link: LinkId,
         id: u64,
-        setting: SplitSetting,
+        setting: ModeSetting,
     ) {
-        self.submit(cx, Caller::Client { link, id }, Request::SetSplitting(setting));
+        self.submit(cx, Caller::Client { link, id }, Request::SetMode(setting));
         self.settle(cx);
     }
 

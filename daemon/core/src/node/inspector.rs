@@ -5,7 +5,7 @@ use haystack_wire::ids::NodeId;
 use haystack_wire::keys::Rights;
 use haystack_wire::level::Feature;
 use haystack_wire::link::LinkId;
-use haystack_wire::message::inspection::{Activity, ClientRate, Findings, KeyRate, Question};
+use haystack_wire::message::inspection::{Activity, ClientRate, Findings, KeyRate, PortQuestion, Question};
 use haystack_wire::message::{ForwardToken, PeerMessage, ServerMessage};
 
 use super::control::{Cluster, Context};
@@ -27,7 +27,7 @@ pub struct Inspection {
     /// Whether the client may learn about other clients.
     pub is_admin: bool,
     /// The question.
-    pub question: Question,
+    pub question: PortQuestion,
 }
 
 impl Asker {
@@ -69,7 +69,7 @@ impl Inspector {
         if !rights.read || matches!(question, Question::Redis(_)) && rights != Rights::ALL {
             asker.answer(cx, Findings::Forbidden);
         } else if node == cluster.me() {
-            self.handle(cx, Inspection { asker, is_admin, question });
+            self.handle(cx, asker, is_admin, question);
         } else if let Some(peer) = cx.transport.link_to(node)
             && cluster.profiles().supported_by(node).has(Feature::Inspection)
             && cx.transport.hears(cx.now, node)
@@ -86,22 +86,22 @@ impl Inspector {
     }
 
     /// Handles a question to this node, whose rights are checked.
-    pub(super) fn handle(&mut self, cx: &mut Context<'_>, inspection: Inspection) {
-        let findings = match &inspection.question {
-            Question::Requests => Findings::Activity(Box::new(activity(cx, inspection.is_admin))),
-            Question::Sizes { group, after } => match cx.worker.group(*group).and_then(Group::store) {
+    pub(super) fn handle(&mut self, cx: &mut Context<'_>, asker: Asker, is_admin: bool, question: Question) {
+        let for_port = |question| Inspection { asker, is_admin, question };
+        let findings = match question {
+            Question::Requests => Findings::Activity(Box::new(activity(cx, is_admin))),
+            Question::Sizes { group, after } => match cx.worker.group(group).and_then(Group::store) {
                 Some(store) => {
                     let (keys, next) = store.keys().largest(after.as_deref());
                     Findings::Sizes { keys, next }
                 }
                 None => Findings::Absent,
             },
-            Question::Commands | Question::Redis(_) if self.has_redis_port => {
-                return self.for_redis_port.push(inspection);
-            }
-            Question::Commands | Question::Redis(_) => Findings::Absent,
+            _ if !self.has_redis_port => Findings::Absent,
+            Question::Commands => return self.for_redis_port.push(for_port(PortQuestion::Activity)),
+            Question::Redis(command) => return self.for_redis_port.push(for_port(PortQuestion::of(command))),
         };
-        inspection.asker.answer(cx, findings);
+        asker.answer(cx, findings);
     }
 }
 

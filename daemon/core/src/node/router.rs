@@ -161,7 +161,7 @@ impl Router {
                     AdminRequest::Order { .. } | AdminRequest::AbandonOldData | AdminRequest::Recover { .. },
             }
             | ClientMessage::Maintain { id, .. }
-            | ClientMessage::SetSplitting { id, .. }
+            | ClientMessage::SetMode { id, .. }
             | ClientMessage::Configure { id, .. }
             | ClientMessage::ReadConfig { id }
             | ClientMessage::ReadActions { id, .. }

@@ -5,8 +5,7 @@ use std::sync::mpsc;
 
 use haystack_core::node::Node;
 use haystack_wire::Instant;
-use haystack_wire::message::gateways::Failover;
-use haystack_wire::message::inspection::{Findings, Question, Share};
+use haystack_wire::message::inspection::{Control, Findings, PortQuestion, Share};
 
 use super::threads::{Answer, Threads};
 
@@ -32,7 +31,7 @@ impl Inspections {
     pub(super) fn exchange(&mut self, now: Instant, node: &mut Node, threads: &Threads, is_woken: bool) {
         while let Some(inspection) = node.poll_inspection() {
             let asker = inspection.asker;
-            if matches!(&inspection.question, Question::Redis(command) if command.words == Failover::WORDS) {
+            if inspection.question == PortQuestion::Control(Control::Failover) {
                 let share = Share { count: node.resign_as_primary(now) as u64, ..Share::default() };
                 node.answer_inspection(now, asker, Findings::Share(share));
             } else if self.open == OPEN_MAX {

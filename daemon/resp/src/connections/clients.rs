@@ -247,7 +247,7 @@ impl Clients {
         self.kept_pledges.push(pledge);
     }
 
-    /// The answer to [`RedisCommand::PASSWORDS`].
+    /// The answer to `Control::CountLogins`.
     pub(super) fn count_passwords(&self) -> Share {
         let clients = Vec::from_iter(self.registry.read().values().cloned());
         let mut counts: BTreeMap<String, u64> = BTreeMap::new();

@@ -27,7 +27,7 @@ use haystack_wire::message::data::{
 };
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::shared::Change;
-use haystack_wire::message::turn::{CommitOptions, TurnRequest};
+use haystack_wire::message::turn::CommitOptions;
 use haystack_wire::rng::Rng;
 use haystack_wire::slot::{SLOTS, slot_of};
 
@@ -573,7 +573,7 @@ impl Backend {
             _ if transaction.is_some_and(|it| !it.is_read_only()) => (write, leaving(RESOLVE_SHARE)),
             // With predecessors, even a read has a number, which must be fenced after a timeout.
             _ if riders.is_some_and(|it| !it.after.is_empty()) => (write, leaving(RESOLVE_SHARE)),
-            Request::Turn(TurnRequest::Fetch { is_peek: true, .. }) => (Purpose::Peek, attempt),
+            Request::Turn(read) if read.is_peek() => (Purpose::Peek, attempt),
             _ if owner.only_peeks() => (Purpose::Peek, attempt),
             _ => (Purpose::Read, attempt),
         };

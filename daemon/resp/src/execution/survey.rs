@@ -9,7 +9,7 @@ use haystack_client_core::{AdminTarget, Client, OpId};
 use haystack_wire::Instant;
 use haystack_wire::codec::Encode as _;
 use haystack_wire::ids::NodeId;
-use haystack_wire::message::inspection::{Findings, Question, RedisCommand, Share, SlowCommand};
+use haystack_wire::message::inspection::{Control, Findings, Question, RedisCommand, Share, SlowCommand};
 
 use super::backend::ConnectionId;
 
@@ -84,14 +84,8 @@ impl Surveys {
     }
 
     /// Lets a connection wait until one daemon has answered a command, or counts as silent.
-    pub(crate) fn ask(&mut self, now: Instant, id: ConnectionId, node: NodeId, words: &[&'static str]) {
-        let command = RedisCommand {
-            words: words.iter().map(|word| (*word).into()).collect(),
-            owner: None,
-            caller: None,
-            after: None,
-        };
-        self.enqueue(now, id, &command, Some(node));
+    pub(crate) fn ask(&mut self, now: Instant, id: ConnectionId, node: NodeId, control: Control) {
+        self.enqueue(now, id, &control.into(), Some(node));
     }
 
     fn enqueue(&mut self, now: Instant, id: ConnectionId, command: &RedisCommand, only: Option<NodeId>) {

@@ -10,8 +10,8 @@
 //!   moves there when it blocks, or writes to a key that a client waits for, and later moves back. A connection that
 //!   subscribes or tracks keys stays where it is.
 //! - A pipeline that may repeat an unanswered one of another thread waits until that thread has seen every close that
-//!   arrived before it. If that takes too long, it is refused (`connections/progress.rs`).
-//! - A command that affects a connection is answered only once that has confirmed it (`connections/confirming.rs`).
+//!   arrived before it. If that takes too long, it is refused (`connections/resends/progress.rs`).
+//! - A command that affects a connection is answered only once that has confirmed it (`connections/dispatch/effects.rs`).
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU32;

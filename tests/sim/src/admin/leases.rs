@@ -5,7 +5,7 @@ use haystack_core::directory::machine::DirectoryCommand;
 use haystack_kit::Dice;
 use haystack_wire::message::admin::AdminReply;
 use haystack_wire::message::election::{LEASE_MAX, LEASE_MIN};
-use haystack_wire::message::splitting::SplitSetting;
+use haystack_wire::message::splitting::ModeSetting;
 
 use super::TIMEOUT;
 use crate::check::{Check, ensure};
@@ -74,7 +74,7 @@ impl LeaseChanger {
         let any = self.dice.range(LEASE_MIN.into(), LEASE_MAX.into()) as u16;
         let choices = [None, Some(0), Some(0), Some(LEASE_MIN), Some(LEASE_MAX), Some(any)];
         let setting = choices[self.dice.index(choices.len())];
-        let request = SplitSetting::ReadLease(setting);
+        let request = ModeSetting::ReadLease(setting);
         let sent =
             core.submit_set_splitting(clock.at(now), AdminTarget::Any, request, clock.at(now + TIMEOUT));
         self.asked = sent.ok().map(|id| PendingChange { id, setting, since: commands.len() });

@@ -199,7 +199,7 @@ fn client_message(message: ClientMessage) -> String {
         ClientMessage::ReadActions { .. } => "ReadActions".to_owned(),
         ClientMessage::DeletesPrefix { .. } => "DeletesPrefix".to_owned(),
         ClientMessage::ReadConfig { .. } => "ReadConfig".to_owned(),
-        ClientMessage::SetSplitting { .. } => "SetSplitting".to_owned(),
+        ClientMessage::SetMode { .. } => "SetMode".to_owned(),
         ClientMessage::Inspect { .. } => "Inspect".to_owned(),
     }
 }

@@ -43,7 +43,7 @@ impl Script for Store {
             }
             ClientMessage::Maintain { .. }
             | ClientMessage::ReadQuarantine { .. }
-            | ClientMessage::SetSplitting { .. }
+            | ClientMessage::SetMode { .. }
             | ClientMessage::Configure { .. }
             | ClientMessage::ReadConfig { .. }
             | ClientMessage::ReadActions { .. }

@@ -12,8 +12,8 @@ use haystack_client::core::data::{Answer, BackupError, BackupOutput, Request};
 use haystack_client::{Connection, Error, Refusal, Usage, Version};
 use haystack_wire::layout::part::{PART_BYTES_MAX, PART_ROWS_MAX, Part, copied_indexes, copied_subkey};
 use haystack_wire::message::data::{Date, Item, Listed, Observed, Response, UNCOMMITTED, Wanted};
+use haystack_wire::message::fetch::{KeyRequest, Selector};
 use haystack_wire::message::rows::{End, Excerpt, Found, Head, Row, Select, Selection, Type};
-use haystack_wire::message::turn::TurnRequest;
 use haystack_wire::slot::slot_of;
 
 use super::ask;
@@ -120,7 +120,7 @@ pub(crate) fn dates(connection: &mut Connection, keys: &[Bytes]) -> Result<HashM
         let states = fetch_with(connection, keys.iter(), |positions| {
             let keys =
                 positions.iter().map(|at| Wanted { key: keys[*at].clone(), needs_value: false }).collect();
-            Request::Turn(TurnRequest::Fetch { is_peek: false, keys, selections: vec![Selection::DATES] })
+            Request::from(KeyRequest::Fetch { is_peek: false, keys, selections: vec![Selector::Dates] })
         })?;
         for (key, state) in keys.iter().zip(states) {
             if let State::String(item) | State::Collection(item, _) = state {
@@ -247,11 +247,11 @@ fn request<'a>(wanted: impl Iterator<Item = (&'a Bytes, Option<&'a Head>)>) -> R
     for (key, head) in wanted {
         for &index in head.map_or(&[][..], |head| copied_indexes(head.kind)) {
             let select = Select::Range { index, from: End::Front, skip: 0, count: PART_ROWS_MAX as u64 };
-            selections.push(Selection { key: keys.len() as u32, select, ahead: 0 });
+            selections.push(Selector::Rows(Selection { key: keys.len() as u32, select, ahead: 0 }));
         }
         keys.push(Wanted { key: key.clone(), needs_value: true });
     }
-    Request::Turn(TurnRequest::Fetch { is_peek: false, keys, selections })
+    Request::from(KeyRequest::Fetch { is_peek: false, keys, selections })
 }
 
 /// The states of the keys of one fetch. There are none if the keys must be read one at a time.

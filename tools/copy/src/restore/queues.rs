@@ -1,4 +1,4 @@
-//! Decides whose claims a restore without `--overwrite` brings back (daemon/resp/src/commands/claims.rs).
+//! Decides whose claims a restore without `--overwrite` brings back (daemon/commands/src/claims.rs).
 
 use std::collections::HashSet;
 

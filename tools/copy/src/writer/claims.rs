@@ -1,4 +1,4 @@
-//! Keeps the claims on a queue consistent with the queue (daemon/resp/src/commands/claims.rs).
+//! Keeps the claims on a queue consistent with the queue (daemon/commands/src/claims.rs).
 
 use std::collections::HashMap;
 

@@ -17,8 +17,8 @@ use haystack_wire::layout::part::Part;
 use haystack_wire::message::data::{
     Action, Condition, Expiry, OpResult, Response, Test, Transaction, Verdict, Wanted,
 };
+use haystack_wire::message::fetch::KeyRequest;
 use haystack_wire::message::rows::Base;
-use haystack_wire::message::turn::TurnRequest;
 
 use super::draft::{self, Draft};
 use super::{Mode, Outcome, Ttl, invalid};
@@ -144,7 +144,7 @@ impl<'a> Flight<'a> {
     fn transaction(&self, mode: Mode, ttl_ms: Ttl<'_>) -> data::Request {
         if let Some(draft) = self.checked_draft() {
             let keys = vec![Wanted { key: draft.key.clone(), needs_value: false }];
-            return data::Request::Turn(TurnRequest::Fetch { is_peek: false, keys, selections: Vec::new() });
+            return data::Request::from(KeyRequest::Fetch { is_peek: false, keys, selections: Vec::new() });
         }
         let record @ Record { key, value, .. } = &*self.record;
         let expiry = Expiry::of(ttl_ms(record), record.date);

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use haystack_client::{AdminReply, AdminRequest, AdminTarget, Connection, Error, Maintenance, SplitSetting};
+use haystack_client::{AdminReply, AdminRequest, AdminTarget, Connection, Error, Maintenance};
 use haystack_wire::message::plan::{Order, Plans, Settings};
+use haystack_wire::message::splitting::ModeSetting;
 
 use crate::clock::{self, Limit};
 use crate::context::Context;
@@ -124,7 +125,7 @@ pub(crate) fn maintain(
 pub(crate) fn set_splitting(
     connection: &mut Connection,
     target: AdminTarget,
-    setting: SplitSetting,
+    setting: ModeSetting,
 ) -> Result<String, Denial> {
     match ask_with(connection, |connection| connection.set_splitting(target, setting))? {
         AdminReply::Done(result) => Ok(result),

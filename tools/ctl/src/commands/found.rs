@@ -6,13 +6,10 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use haystack_client::{
-    AdminReply, AdminRequest, AdminTarget, ClusterConflict, Connection, Error, Status, Wait,
-};
-use haystack_status::{Levels, awaits_restore};
+use haystack_client::{AdminReply, AdminRequest, ClusterConflict, Error, Status, Wait};
+use haystack_status::awaits_restore;
 use haystack_wire::ids::ClusterId;
 use haystack_wire::message::directory::Standing;
-use haystack_wire::message::maintenance::Condition;
 use haystack_wire::message::shared::Change;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -86,7 +83,12 @@ pub(crate) fn found(asked: &Found, context: &Context) -> Result<Exit, Failure> {
     let mut said: Vec<Response> =
         vec![Response::Silent(silence(&Error::Unreachable(Wait::Connection))); addresses.len()];
     let replies = if asked.without_restore {
-        ask_each_with(context, &addresses, skip_restore, left)
+        ask_each_with(
+            context,
+            &addresses,
+            |connection, target| connection.configure(target, Change::SkipRestore),
+            left,
+        )
     } else {
         ask_each(context, &addresses, &AdminRequest::AbandonOldData, left)
     };
@@ -118,17 +120,6 @@ pub(crate) fn found(asked: &Found, context: &Context) -> Result<Exit, Failure> {
         say("run `haystackctl wait --ready` to wait for the new cluster");
     }
     Ok(exit)
-}
-
-fn skip_restore(connection: &mut Connection, target: AdminTarget) -> Result<AdminReply, Error> {
-    let status = connection.status_of(target)?;
-    let feature = Change::SkipRestore.feature();
-    // A daemon of an earlier release would drop the request without an answer.
-    let is_old = Condition::from_status(&status, status.node).is_some_and(|it| !it.supported.has(feature));
-    match Levels::current(&status).require(feature) {
-        Err(too_low) if is_old => Ok(AdminReply::Refused(too_low.to_string())),
-        _ => connection.configure(target, Change::SkipRestore),
-    }
 }
 
 /// Counts a refusal as success if that daemon is now in a cluster that was founded after the `earlier` statuses.

@@ -425,12 +425,7 @@ fn a_command_that_needs_a_higher_level_says_so_at_once() {
                 (1..=4).flat_map(|number| Condition::healthy(Level::new(level)).to_counters(node(number))),
             );
         });
-        for command in [
-            "cache add --db 1",
-            "cache remove --db 1",
-            "config set backup_every 1d",
-            "found --without-restore --yes",
-        ] {
+        for command in ["cache add --db 1", "cache remove --db 1", "config set backup_every 1d"] {
             let (status, printed, said) = ctl(&daemon, command);
             let said = printed + &said;
             assert!(status == 3 && said.contains("needs feature level 7"), "{command}: {status}: {said}");

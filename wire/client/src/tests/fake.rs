@@ -253,7 +253,7 @@ impl ClientSim {
                     self.answer(index, link, &ServerMessage::Map { id, map });
                 }
                 ClientMessage::ReadQuarantine { .. }
-                | ClientMessage::SetSplitting { .. }
+                | ClientMessage::SetMode { .. }
                 | ClientMessage::Configure { .. }
                 | ClientMessage::ReadConfig { .. }
                 | ClientMessage::ReadActions { .. }

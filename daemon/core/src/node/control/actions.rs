@@ -8,7 +8,7 @@ use haystack_wire::message::ledger::{BACKUP_AT, BACKUP_EVERY};
 use haystack_wire::message::maintenance::Maintenance;
 use haystack_wire::message::plan::{Order, Settings};
 use haystack_wire::message::shared::{Change, UserEntry};
-use haystack_wire::message::splitting::SplitSetting;
+use haystack_wire::message::splitting::ModeSetting;
 
 use super::cluster::Cluster;
 use super::coordinator::Request;
@@ -33,12 +33,12 @@ pub(super) fn describe(cluster: &Cluster, request: Request<'_>) -> Option<String
         }
         Request::Maintain(_, Maintenance::BeginRestore { .. }) => "begin a restore".to_owned(),
         Request::Maintain(_, Maintenance::EndRestore) => "end the restore".to_owned(),
-        Request::SetSplitting(SplitSetting::AutoSplit(is_on)) => config_set("auto_split", Some(is_on)),
-        Request::SetSplitting(SplitSetting::PartitionSize(bytes)) => config_set("partition_size", bytes),
-        Request::SetSplitting(SplitSetting::ReadLease(millis)) => {
+        Request::SetMode(ModeSetting::AutoSplit(is_on)) => config_set("auto_split", Some(is_on)),
+        Request::SetMode(ModeSetting::PartitionSize(bytes)) => config_set("partition_size", bytes),
+        Request::SetMode(ModeSetting::ReadLease(millis)) => {
             config_set("read_lease", millis.map(|millis| format!("{millis}ms")))
         }
-        Request::SetSplitting(other) => format!("config set {other:?}"),
+        Request::SetMode(other) => format!("config set {other:?}"),
         Request::Configure(Change::MemoryLimit(bytes)) => config_set("memory_limit", *bytes),
         Request::Configure(Change::Setting { name, value }) => {
             config_set(name, value.map(|value| named_value(name, value)))

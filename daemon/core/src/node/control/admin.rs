@@ -178,13 +178,13 @@ impl AdminRequests {
             .ok_or_else(|| no_coordinator(cx, cluster))?;
         self.last_mark += 1;
         let feature = match request {
-            Request::SetSplitting(setting) => feature_of(setting),
+            Request::SetMode(setting) => feature_of(setting),
             Request::Configure(change) => change.feature(),
             Request::Admin(_) | Request::Maintain(..) => Feature::Profiles,
         };
         let message = match request {
             Request::Admin(request) => PeerMessage::Order { mark: self.last_mark, request: request.clone() },
-            Request::Maintain(..) | Request::SetSplitting(_) | Request::Configure(_)
+            Request::Maintain(..) | Request::SetMode(_) | Request::Configure(_)
                 if let Some(old) = coordinator
                     .filter(|ballot| !cluster.profiles().supported_by(ballot.node).has(feature)) =>
             {
@@ -193,7 +193,7 @@ impl AdminRequests {
                     cluster.name_of(old.node)
                 )));
             }
-            Request::SetSplitting(setting) => PeerMessage::SetSplitting { mark: self.last_mark, setting },
+            Request::SetMode(setting) => PeerMessage::SetMode { mark: self.last_mark, setting },
             Request::Configure(change) => {
                 PeerMessage::Configure { mark: self.last_mark, change: Box::new(change.clone()) }
             }

@@ -11,7 +11,7 @@ use haystack_wire::message::maintenance::{ClusterMode, Maintenance};
 use haystack_wire::message::membership::MemberState;
 use haystack_wire::message::plan::{Order, Plans};
 use haystack_wire::message::shared::Change;
-use haystack_wire::message::splitting::{LoadReport, Oversized, SplitReason, SplitSetting};
+use haystack_wire::message::splitting::{LoadReport, ModeSetting, Oversized, SplitReason};
 use haystack_wire::message::view::{GroupReport, ViewMessage};
 use haystack_wire::sorted::{SortedMap, SortedSet};
 
@@ -36,7 +36,7 @@ pub(super) enum Request<'a> {
     Admin(&'a AdminRequest),
     /// A maintenance request, with the ID of the client that sent it.
     Maintain(NodeId, Maintenance),
-    SetSplitting(SplitSetting),
+    SetMode(ModeSetting),
     Configure(&'a Change),
 }
 
@@ -170,7 +170,7 @@ impl CoordinatorRole {
                 };
                 return decide_mode(directory, next_mode(map, directory.mode(), request, client, supported));
             }
-            Request::SetSplitting(setting) => {
+            Request::SetMode(setting) => {
                 return decide_mode(directory, mode_with_setting(directory.mode(), setting));
             }
             Request::Configure(Change::SkipRestore) => {

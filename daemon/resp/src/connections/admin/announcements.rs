@@ -1,18 +1,14 @@
 //! Updates each daemon's copy of something that a command has changed in the store, before that command is answered
 //! (docs/internals/redis.md#confirmations).
 
-use bytes::Bytes;
 use haystack_commands::event_classes::EventClasses;
 use haystack_wire::Instant;
+use haystack_wire::message::inspection::Control;
 
 use crate::connections::scripts::Scripts;
 use crate::execution::audience::Audience;
 use crate::execution::pubsub::Setting;
 
-const SCRIPT_FLUSH: [&str; 2] = ["script", "flush"];
-const SET_EVENT_CLASSES: [&str; 3] = ["config", "set", "notify-keyspace-events"];
-
-/// It travels as the words of its command, which a daemon of an earlier release ignores.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Announcement {
     ScriptsFlushed,
@@ -20,21 +16,18 @@ pub(crate) enum Announcement {
 }
 
 impl Announcement {
-    pub(crate) fn parse(words: &[Bytes]) -> Option<Self> {
-        match words {
-            [name @ .., letters] if name == SET_EVENT_CLASSES => {
-                EventClasses::parse(letters).ok().map(Self::EventClasses)
-            }
-            _ => (words == SCRIPT_FLUSH).then_some(Self::ScriptsFlushed),
+    pub(crate) fn of(control: &Control) -> Option<Self> {
+        match control {
+            Control::ScriptsFlushed => Some(Self::ScriptsFlushed),
+            Control::EventClasses(letters) => EventClasses::parse(letters).ok().map(Self::EventClasses),
+            _ => None,
         }
     }
 
-    pub(crate) fn words(self) -> Vec<Bytes> {
+    pub(crate) fn to_control(self) -> Control {
         match self {
-            Self::ScriptsFlushed => SCRIPT_FLUSH.map(Bytes::from).into(),
-            Self::EventClasses(classes) => {
-                SET_EVENT_CLASSES.into_iter().map(Bytes::from).chain([classes.to_string().into()]).collect()
-            }
+            Self::ScriptsFlushed => Control::ScriptsFlushed,
+            Self::EventClasses(classes) => Control::EventClasses(classes.to_string().into()),
         }
     }
 

@@ -135,7 +135,7 @@ impl Connection {
             }
         };
         announcement.apply(shared.now, &shared.scripts, &shared.backend.audience);
-        let command = RedisCommand { words: announcement.words(), owner: None, caller: None, after: None };
+        let command = RedisCommand::from(announcement.to_control());
         shared.surveys.join(shared.now, self.id, &command);
         self.awaited = Some(Awaited::Announcement { announcement, is_news });
     }

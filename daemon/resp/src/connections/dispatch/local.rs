@@ -7,7 +7,7 @@ use haystack_commands::protocol::{
 };
 use haystack_commands::stateless;
 use haystack_commands::table::{Alone, COMMANDS, Command, Kind, Local, PubSub, command_names};
-use haystack_wire::message::gateways::Failover;
+use haystack_wire::message::inspection::Control;
 
 use crate::connections::admin::{ThisDaemon, config, info, latency, role, upstream};
 use crate::connections::clients::Library;
@@ -172,13 +172,13 @@ impl Connection {
                 }
             }
             Err(Wait::Failover(node)) => {
-                shared.surveys.ask(shared.now, self.id, node, &Failover::WORDS);
+                shared.surveys.ask(shared.now, self.id, node, Control::Failover);
                 self.awaited = Some(Awaited::Failover);
             }
             Err(wait) => {
                 self.input.held = Some(Request::resumed(words, position));
                 if let Wait::Ping(node) = wait {
-                    shared.surveys.ask(shared.now, self.id, node, &["ping"]);
+                    shared.surveys.ask(shared.now, self.id, node, Control::Ping);
                     self.awaited = Some(Awaited::Ping(node));
                 }
             }

@@ -1,7 +1,7 @@
 //! The questions that this gateway asks other daemons, and those that it answers for its own.
 
 use haystack_wire::Instant;
-use haystack_wire::message::inspection::{Activity, Findings, Question, RedisCommand, Share};
+use haystack_wire::message::inspection::{Activity, Control, Findings, PortQuestion, Share};
 
 use super::Gateway;
 use crate::connections::admin::{Announcement, ThisDaemon, sees_clients};
@@ -43,11 +43,11 @@ impl PendingFindings {
 
 impl Gateway {
     /// Answers a question to this daemon's Redis port. The node has checked the client's right to ask it.
-    pub fn inspect(&mut self, question: &Question, is_admin: bool) -> PendingFindings {
+    pub fn inspect(&mut self, question: &PortQuestion, is_admin: bool) -> PendingFindings {
         let Shared { now, ref pool, .. } = self.shared;
         let mut effects = Effects::default();
         let findings = match question {
-            Question::Commands => {
+            PortQuestion::Activity => {
                 let mut slow = pool.slow_log.slowest(self.shared.unix_ms / 1000);
                 let gateways = pool.native_ids.read().clone();
                 slow.iter_mut().filter(|_| !is_admin).for_each(anonymize);
@@ -56,20 +56,20 @@ impl Gateway {
                 let clients = is_admin.then(|| recent.clients(now));
                 Findings::Activity(Box::new(Activity { keys, clients, slow, gateways }))
             }
-            Question::Redis(command) if command.words == RedisCommand::PASSWORDS => {
+            PortQuestion::Control(Control::CountLogins) => {
                 Findings::Share(self.shared.clients.count_passwords())
             }
-            Question::Redis(command) if let Some(announcement) = Announcement::parse(&command.words) => {
+            PortQuestion::Control(control) if let Some(announcement) = Announcement::of(control) => {
                 announcement.apply(now, &pool.scripts, &self.shared.backend.audience);
                 Findings::Share(Share::default())
             }
-            Question::Redis(command) => {
+            PortQuestion::Command(command) => {
                 let mut daemon = ThisDaemon::new(now, &mut self.shared.clients, &pool.slow_log);
                 let share = daemon.share(command, PAGE_BYTES);
                 effects = daemon.effects;
                 share.map_or(Findings::Absent, Findings::Share)
             }
-            Question::Requests | Question::Sizes { .. } => Findings::Absent,
+            PortQuestion::Control(_) => Findings::Absent,
         };
         PendingFindings { findings, effects, until: now + self.shared.config.timeout / TIMEOUT_SHARE }
     }

@@ -15,7 +15,7 @@
 //! | Was forwarded and has no receipt, so its origin may run it again | Has no effect, and runs again after the reply |
 //!
 //! Units that only read or that publish do not start early. Nor do the units of a connection that tracks keys, or has a
-//! write of unknown outcome. Scripts also wait while the connection's writes are slow (`connections/flights.rs`).
+//! write of unknown outcome. Scripts also wait while the connection's writes are slow (`connections/pipeline/flights.rs`).
 
 use haystack_wire::message::chain::Predecessor;
 

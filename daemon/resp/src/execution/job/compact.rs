@@ -1,5 +1,5 @@
 //! Commits a transaction whose ordinary optimistic commit would be too long for feature level 3
-//! (daemon/resp/src/connections/level.rs).
+//! (daemon/resp/src/connections/dispatch/level.rs).
 //!
 //! A *compact* commit is the unit's native transaction, with a condition on the version in place of each `Get`. The job
 //! has read those keys with their types. No command of such a unit passes data between keys, so the job's replies stand

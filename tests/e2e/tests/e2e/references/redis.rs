@@ -41,5 +41,5 @@ fn the_page_of_redis_commands_is_current() {
          in the [Redis reference](redis.md). Key positions count the arguments from 1, and the flags are those of `COMMAND`.\n{}",
         table(["Command", "Arguments", "Key positions", "Flags"], rows)
     );
-    check_page("redis-commands.md", "the command table in `daemon/resp/src/commands/table.rs`", &page);
+    check_page("redis-commands.md", "the command table in `daemon/commands/src/table.rs`", &page);
 }

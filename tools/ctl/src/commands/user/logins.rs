@@ -6,7 +6,7 @@ use std::time::Duration;
 use haystack_client::Connection;
 use haystack_status::View;
 use haystack_wire::level::Feature;
-use haystack_wire::message::inspection::{Findings, Question, RedisCommand};
+use haystack_wire::message::inspection::{Control, Findings, Question};
 
 use crate::output::count;
 
@@ -24,8 +24,7 @@ pub(super) struct Logins {
 impl Logins {
     /// Asks all nodes at once.
     pub(super) fn gather(connection: &mut Connection, view: &View) -> Self {
-        let words = RedisCommand::PASSWORDS.map(Into::into).into();
-        let question = Question::Redis(RedisCommand { words, owner: None, caller: None, after: None });
+        let question = Question::Redis(Control::CountLogins.into());
         let timeout = connection.timeout();
         connection.set_timeout(timeout.min(TIMEOUT));
         let mut logins = Self::default();

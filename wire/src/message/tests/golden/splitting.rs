@@ -12,7 +12,7 @@ pub(super) const SETTINGS: SplitSettings = SplitSettings { auto_split: true, par
 
 pub(super) fn clients() -> [(ClientMessage, String); 2] {
     [(SplitSetting::AutoSplit(true), "01 01"), (SplitSetting::PartitionSize(Some(9)), "02 01 09")]
-        .map(|(setting, bytes)| (ClientMessage::SetSplitting { id: 77, setting }, format!("06 404d {bytes}")))
+        .map(|(setting, bytes)| (ClientMessage::SetMode { id: 77, setting }, format!("06 404d {bytes}")))
 }
 
 pub(super) fn peers() -> [(PeerMessage, String); 4] {
@@ -31,10 +31,10 @@ pub(super) fn peers() -> [(PeerMessage, String); 4] {
             "1a 404d 0a 01 01 05 0001 0004 09 08 01 07 01 0002 01 0001 0004 01 0003",
         ),
         (
-            PeerMessage::SetSplitting { mark: 77, setting: SplitSetting::ReadLease(Some(400)) },
+            PeerMessage::SetMode { mark: 77, setting: SplitSetting::ReadLease(Some(400)) },
             "1b 404d 03 01 4190",
         ),
-        (PeerMessage::SetSplitting { mark: 77, setting: SplitSetting::PartitionSize(None) }, "1b 404d 02 00"),
+        (PeerMessage::SetMode { mark: 77, setting: SplitSetting::PartitionSize(None) }, "1b 404d 02 00"),
         (PeerMessage::Oversized(vec![Oversized { group: GROUP, slot: Slot(2) }]), "1c 01 05 0002"),
     ]
     .map(|(message, bytes)| (message, bytes.to_owned()))

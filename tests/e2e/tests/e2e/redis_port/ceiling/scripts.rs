@@ -1,4 +1,4 @@
-//! Scripts and their interpreters stay below the ceiling (daemon/resp/src/commands/script/allowance.rs).
+//! Scripts and their interpreters stay below the ceiling (daemon/commands/src/script/allowance.rs).
 
 use std::fs;
 use std::thread;
