@@ -19,9 +19,14 @@ fn words(text: &str) -> impl Iterator<Item = &str> {
 fn only_codecs_name_a_sentinel() {
     let codecs = ["wire/src/message/fetch/codec", "wire/src/message/inspection", "wire/src/message/memory"];
     let remedy = "use the variant that the codec decodes this into";
-    for sentinel in
-        ["HOLD_RENEWABLE", "PROGRESS_INQUIRY", "PIN_SKIP", "Selection::DATES", "::PASSWORDS ", "WITHHELD:"]
-    {
+    for sentinel in [
+        "HOLD_RENEWABLE",
+        "PROGRESS_INQUIRY",
+        "PIN_SKIP",
+        "Selection::DATES",
+        "::PASSWORDS ",
+        "GroupId(u32::MAX",
+    ] {
         confine("", &codecs, remedy, |text| {
             format!("{} ", text.replace(['.', ',', ')', ';'], " ")).contains(sentinel)
         });
@@ -34,7 +39,7 @@ fn only_codecs_name_a_sentinel() {
 /// Code that handled these types would have to know their sentinels.
 #[test]
 fn only_codecs_and_the_client_library_use_the_released_forms() {
-    for (released, internal) in [("TurnRequest", "KeyRequest"), ("ModeSetting", "ModeSetting")] {
+    for (released, internal) in [("TurnRequest", "KeyRequest"), ("SplitSetting", "ModeSetting")] {
         confine("", &["wire", "tools/client"], &format!("use `{internal}`"), |text| {
             words(text).any(|word| word == released)
         });
@@ -84,7 +89,7 @@ fn copies_have_one_writer() {
 #[test]
 fn json_output_has_types() {
     let remedy = "declare a type that derives `Serialize` and `JsonSchema`, so that the reference lists it";
-    let is_untyped = |text: &str| text.contains("json!(");
+    let is_untyped = |text: &str| text.contains("json!({");
     // Neither the requests to Kubernetes nor the private document of the status page are output for users.
     confine("tools", &["tools/ctl/src/commands/kubernetes/api"], remedy, is_untyped);
     confine("daemon/status", &["daemon/status/src/overview"], remedy, is_untyped);

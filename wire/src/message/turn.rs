@@ -8,10 +8,9 @@ use bytes::Bytes;
 
 use super::client::KEY_LIMIT;
 use super::data::{Call, KEYS_MAX, Wanted};
-use super::fetch::KeyRequest;
 use super::format::{Amount, Blob, Fixed, Flag, Many, Maybe, Plain, record, tagged};
 use super::rows::{SELECTIONS_MAX, Selection};
-use crate::codec::{Decode as _, Encode as _, Reader, decode_whole, encode_whole};
+use crate::codec::{Decode as _, Encode as _, Reader, encode_whole};
 use crate::ids::LogIndex;
 use crate::key_filter::KeyFilter;
 
@@ -72,11 +71,6 @@ impl TurnRequest {
     #[doc(hidden)]
     pub const fn is_peek(&self) -> bool {
         matches!(self, Self::Fetch { is_peek: true, .. })
-    }
-
-    /// Whether the bytes of a command ask for the partition's progress.
-    pub fn is_inquiry(command: &Bytes) -> bool {
-        matches!(decode_whole(command, "turn request"), Ok(KeyRequest::Progress(_)))
     }
 
     /// Whether the bytes of a command are an encoded turn request, judged by their tag.

@@ -1,10 +1,10 @@
 //! Encodes a [`KeyRequest`] as a [`TurnRequest`], which the client library has released as an exhaustive type. The newer
 //! variants use values that no earlier client sends.
 
-use bytes::BufMut;
+use bytes::{BufMut, Bytes};
 
 use super::{Hold, KeyRequest, Pinning, Selector};
-use crate::codec::{Decode, DecodeError, Encode, Reader, VARINT_MAX};
+use crate::codec::{Decode, DecodeError, Encode, Reader, VARINT_MAX, decode_whole};
 use crate::ids::LogIndex;
 use crate::message::rows::{End, Index, Select, Selection};
 use crate::message::turn::TurnRequest;
@@ -109,10 +109,17 @@ impl KeyRequest {
     }
 }
 
+impl TurnRequest {
+    /// Whether the bytes of a command ask for the partition's progress.
+    pub fn is_inquiry(command: &Bytes) -> bool {
+        matches!(decode_whole(command, "turn request"), Ok(KeyRequest::Progress(_)))
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::codec::{decode_whole, encode_whole};
+    use crate::codec::encode_whole;
 
     #[test]
     fn the_newer_variants_have_their_released_bytes() {
