@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use bytes::{BufMut, Bytes, BytesMut};
-use haystack_wire::codec::{Decode, DecodeError, Encode, Reader, put_varint};
+use bytes::{BufMut, Bytes};
+use haystack_wire::codec::{Decode, DecodeError, Encode, Reader, encode_whole, put_varint};
 use haystack_wire::ids::{Epoch, GroupId, NodeId, Slot, ViewId};
 use haystack_wire::level::Level;
 use haystack_wire::message::directory::{GROUPS_LIMIT, NodeInfo, NodeState, PartitionMap, REPLICAS_LIMIT};
@@ -110,6 +110,12 @@ fn put_maybe<T: Encode, B: BufMut>(value: Option<&T>, out: &mut B) {
     }
 }
 
+/// Writes a command's tag and its first field.
+fn put_tagged<T: Encode, B: BufMut>(tag: u8, first: &T, out: &mut B) {
+    out.put_u8(tag);
+    first.encode(out);
+}
+
 fn maybe<T: Decode>(reader: &mut Reader<'_>, field: &'static str) -> Result<Option<T>, DecodeError> {
     if reader.bool(field)? { T::decode(reader).map(Some) } else { Ok(None) }
 }
@@ -149,57 +155,32 @@ impl Decode for Proposal {
 impl Encode for DirectoryCommand {
     fn encode<B: BufMut>(&self, out: &mut B) {
         match self {
-            Self::Found(map) => {
-                out.put_u8(1);
-                map.encode(out);
-            }
-            Self::Admit(info) => {
-                out.put_u8(2);
-                info.encode(out);
-            }
+            Self::Found(map) => put_tagged(1, map, out),
+            Self::Admit(info) => put_tagged(2, info, out),
             Self::Decide { node, state } => {
-                out.put_u8(3);
-                node.encode(out);
+                put_tagged(3, node, out);
                 state.encode(out);
             }
-            Self::Describe(info) => {
-                out.put_u8(4);
-                info.encode(out);
-            }
+            Self::Describe(info) => put_tagged(4, info, out),
             Self::All(commands) => {
                 out.put_u8(5);
                 put_varint(out, commands.len() as u64);
                 commands.iter().for_each(|command| command.encode(out));
             }
             Self::Drain { node, heir } => {
-                out.put_u8(6);
-                node.encode(out);
+                put_tagged(6, node, out);
                 put_maybe(heir.as_ref(), out);
             }
-            Self::Keep { node } => {
-                out.put_u8(7);
-                node.encode(out);
-            }
-            Self::Open(proposal) => {
-                out.put_u8(8);
-                proposal.encode(out);
-            }
+            Self::Keep { node } => put_tagged(7, node, out),
+            Self::Open(proposal) => put_tagged(8, proposal, out),
             Self::AutoSplit(proposal, reason) => {
-                out.put_u8(16);
-                proposal.encode(out);
+                put_tagged(16, proposal, out);
                 reason.encode(out);
             }
-            Self::Abort { plan } => {
-                out.put_u8(9);
-                plan.encode(out);
-            }
-            Self::Record(report) => {
-                out.put_u8(10);
-                report.encode(out);
-            }
+            Self::Abort { plan } => put_tagged(9, plan, out),
+            Self::Record(report) => put_tagged(10, report, out),
             Self::Divide { old, new } => {
-                out.put_u8(13);
-                old.encode(out);
+                put_tagged(13, old, out);
                 put_varint(out, new.len() as u64);
                 new.iter().for_each(|report| report.encode(out));
             }
@@ -207,24 +188,16 @@ impl Encode for DirectoryCommand {
                 out.put_u8(11);
                 put_varint(out, u64::from(*degree));
             }
-            Self::Set(settings) => {
-                out.put_u8(12);
-                settings.encode(out);
-            }
+            Self::Set(settings) => put_tagged(12, settings, out),
             Self::FoundAt(map, mode) => {
-                out.put_u8(14);
-                map.encode(out);
+                put_tagged(14, &**map, out);
                 mode.encode(out);
             }
             Self::SetMode { epoch, mode } => {
-                out.put_u8(15);
-                epoch.encode(out);
+                put_tagged(15, epoch, out);
                 mode.encode(out);
             }
-            Self::Share(shared) => {
-                out.put_u8(17);
-                shared.encode(out);
-            }
+            Self::Share(shared) => put_tagged(17, &**shared, out),
         }
     }
 }
@@ -281,9 +254,7 @@ impl DirectoryCommand {
 
     /// The command as the body of an entry.
     pub fn to_bytes(&self) -> Bytes {
-        let mut out = BytesMut::new();
-        self.encode(&mut out);
-        out.freeze()
+        encode_whole(self)
     }
 
     /// Batches the commands into as few log entries as possible.

@@ -50,6 +50,12 @@ pub struct Effect {
     pub split_reasons: SortedMap<PlanId, SplitReason>,
 }
 
+impl Effect {
+    const fn new(map: bool, verdict: Result<Option<PlanId>, Rejection>) -> Self {
+        Self { map, verdict, news: Vec::new(), split_reasons: SortedMap::new() }
+    }
+}
+
 /// The directory's replicated state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DirectoryMachine {
@@ -112,12 +118,7 @@ impl DirectoryMachine {
 
     /// Applies an entry and returns its result.
     pub fn execute(&mut self, body: &Bytes) -> Effect {
-        let mut effect = Effect {
-            map: false,
-            verdict: Err(Rejection::Unreadable),
-            news: Vec::new(),
-            split_reasons: SortedMap::new(),
-        };
+        let mut effect = Effect::new(false, Err(Rejection::Unreadable));
         let Ok(command) = decode_whole::<DirectoryCommand>(body, "directory command") else { return effect };
         let commands = match command {
             DirectoryCommand::Found(map) => return self.found(map, ClusterMode::default()),
@@ -158,12 +159,7 @@ impl DirectoryMachine {
             self.map = Some(map);
             self.mode = mode;
         }
-        Effect {
-            map: first,
-            verdict: if first { Ok(None) } else { Err(Rejection::Founding) },
-            news: Vec::new(),
-            split_reasons: SortedMap::new(),
-        }
+        Effect::new(first, if first { Ok(None) } else { Err(Rejection::Founding) })
     }
 
     fn set_mode(&mut self, epoch: Epoch, mode: ClusterMode) -> Result<(), Rejection> {

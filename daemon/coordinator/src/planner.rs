@@ -117,8 +117,7 @@ pub fn plan(situation: &Situation<'_>) -> Intent {
 /// All groups, the most urgent first.
 fn present(survey: &Survey<'_>) -> Vec<Present> {
     let map = survey.map;
-    let ids = |replicas: &[NodeId]| replicas.iter().filter_map(|node| survey.at(*node)).collect();
-    let replicas: Vec<usize> = ids(&map.directory.replicas);
+    let replicas = survey.places(&map.directory.replicas);
     let candidates = survey.directory_candidates(&replicas);
     let degree = separated_directory_degree(&candidates);
     let must_shrink = degree < directory_degree(candidates.len()) && excess(&survey.infos, &replicas) > 0;
@@ -130,7 +129,7 @@ fn present(survey: &Survey<'_>) -> Vec<Present> {
     let partitions = map.partitions.iter().map(|partition| Present {
         group: partition.group,
         view: partition.view,
-        replicas: ids(&partition.replicas),
+        replicas: survey.places(&partition.replicas),
         degree: map.degree as usize,
     });
     let mut groups: Vec<Present> = core::iter::once(directory).chain(partitions).collect();
@@ -152,7 +151,7 @@ fn is_over(situation: &Situation<'_>, survey: &Survey<'_>, now: &Present, plan: 
         return survey.has_majority(&now.replicas)
             && matches!(next, Next::Change { purpose: Purpose::Repair, .. });
     }
-    let next: Vec<usize> = plan.replicas.iter().filter_map(|node| survey.at(*node)).collect();
+    let next = survey.places(&plan.replicas);
     let learners = next.iter().filter(|at| !now.replicas.contains(at));
     if next.len() < plan.replicas.len() || learners.clone().any(|at| !survey.nodes[*at].may_come()) {
         return true;

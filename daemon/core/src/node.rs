@@ -289,7 +289,7 @@ impl Node {
 
     /// Sets whether Redis clients may be sent to this daemon, and how long it may take to answer their writes if it fails.
     pub fn set_serving(&mut self, now: Instant, is_serving: bool, grace_ms: u32) {
-        self.with_control(now, |control, cx| control.set_serving(cx, is_serving, grace_ms));
+        self.with_control(now, |control, cx| control.cluster_mut().set_serving(cx, is_serving, grace_ms));
     }
 
     /// The daemon to which Sentinel clients should be sent. `None` while one is being chosen.
@@ -299,7 +299,7 @@ impl Node {
 
     /// Starts to move the Sentinel clients to another daemon, if this one is their primary.
     pub fn resign_as_primary(&mut self, now: Instant) -> Failover {
-        self.with_control(now, Control::resign_as_primary)
+        self.with_control(now, |control, cx| control.cluster_mut().resign_as_primary(cx))
     }
 
     /// Whether the driver must drain the Redis port and refuse its clients, until another daemon is the primary.
@@ -394,7 +394,7 @@ impl Node {
     /// The next record to write. Groups are flushed first, so the records cover everything that this iteration will send.
     pub fn poll_persist(&mut self, now: Instant) -> Option<Record> {
         self.flush_groups(now);
-        self.control.poll_persist()
+        self.control.cluster_mut().poll_persist()
     }
 
     /// The next disk job of a durable node. All changes since the previous log write are batched into the next one.
@@ -617,7 +617,7 @@ impl Node {
                 Incoming::Peer { link, from, bytes } => self.on_peer_bytes(now, link, from, &bytes),
                 Incoming::Unblocked { link, peer } => {
                     self.worker.handle_writable(now, peer, self.transport.take_blocked(peer));
-                    self.with_control(now, |control, cx| control.handle_writable(cx, link));
+                    self.with_control(now, |control, cx| control.cluster_mut().handle_writable(cx, link));
                 }
                 Incoming::Membership(event) => {
                     self.with_control(now, |control, cx| control.handle_peer_event(cx, event))
@@ -638,16 +638,10 @@ impl Node {
             match message {
                 ClientMessage::Request(request) => {
                     self.router.count_request();
+                    let from = Requester::Client(link);
                     match &refusal {
-                        None => self.on_request(now, Requester::Client(link), rights, request),
-                        Some(refusal) => {
-                            self.worker.refuse(
-                                Requester::Client(link).reply_to(now),
-                                request,
-                                refusal.clone(),
-                            );
-                            self.drain_worker(now);
-                        }
+                        None => self.on_request(now, from, rights, request),
+                        Some(refusal) => self.refuse(now, from.reply_to(now), request, refusal.clone()),
                     }
                 }
                 _ if is_batch => return Err(DecodeError::Invalid("batch")),
@@ -663,12 +657,12 @@ impl Node {
                     self.with_control(now, |control, cx| control.handle_maintenance(cx, link, *id, *request));
                 }
                 ClientMessage::SetMode { id, setting } => {
-                    self.with_control(now, |control, cx| {
-                        control.handle_split_setting(cx, link, *id, *setting)
-                    });
+                    let change = control::Request::SetMode(*setting);
+                    self.with_control(now, |control, cx| control.handle_change(cx, link, *id, change));
                 }
                 ClientMessage::Configure { id, change } => {
-                    self.with_control(now, |control, cx| control.handle_configure(cx, link, *id, change));
+                    let change = control::Request::Configure(change);
+                    self.with_control(now, |control, cx| control.handle_change(cx, link, *id, change));
                 }
                 ClientMessage::ReadConfig { id } => self.on_read_config(link, *id),
                 ClientMessage::ReadActions { id, from } => {
@@ -736,8 +730,7 @@ impl Node {
         received: &Request,
     ) {
         if self.control.cluster().fences(request) {
-            self.worker.refuse(to, request, Refusal::NotReady);
-            return self.drain_worker(now);
+            return self.refuse(now, to, request, Refusal::NotReady);
         }
         match self.worker.handle_request(now, to, rights, request) {
             Handled::Taken => self.drain_worker(now),
@@ -780,11 +773,13 @@ impl Node {
                 self.router.handle_reply(now, &mut self.transport, to, reply);
             }
             Ok(DownloadRequest::End(token)) => self.downloads.end(token),
-            Ok(DownloadRequest::Wrapped(_)) | Err(_) => {
-                self.worker.refuse(to, request, Refusal::Malformed);
-                self.drain_worker(now);
-            }
+            Ok(DownloadRequest::Wrapped(_)) | Err(_) => self.refuse(now, to, request, Refusal::Malformed),
         }
+    }
+
+    fn refuse(&mut self, now: Instant, to: ReplyTo, request: &Request, refusal: Refusal) {
+        self.worker.refuse(to, request, refusal);
+        self.drain_worker(now);
     }
 
     /// Routes a local group's call to the partition that owns `slot`, in the same way as a client's request.

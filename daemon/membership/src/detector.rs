@@ -118,7 +118,7 @@ pub enum Output {
 ///
 /// After every call the outputs must be taken by [`Detector::poll_output`] until there are none: a call produces at
 /// most three per peer.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Detector {
     timing: DetectorTiming,
     peers: SortedMap<NodeId, Peer>,
@@ -155,19 +155,7 @@ impl Detector {
             "floor <= floor_limit <= DELAY_LIMIT"
         );
         assert!(timing.step > Duration::ZERO, "the timeout step must be positive");
-        Self {
-            timing,
-            peers: SortedMap::new(),
-            checks: BTreeSet::new(),
-            floors: SortedMap::new(),
-            outputs: VecDeque::new(),
-            stats: Stats::default(),
-            next_beat: None,
-            stalled: Duration::ZERO,
-            credited: now,
-            awake: now,
-            woken: now,
-        }
+        Self { timing, credited: now, awake: now, woken: now, ..Self::default() }
     }
 
     /// Replaces the monitored peers, which must not include this node. A new peer starts with a full timeout and keeps

@@ -89,7 +89,7 @@ struct Worst {
 }
 
 /// One node's health, and the verdicts of its peers.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Health {
     peers: SortedMap<NodeId, Peer>,
     host: Host,
@@ -116,17 +116,7 @@ struct Links {
 impl Health {
     /// A fit node without peers. Unless it `may_be_impaired`, it stays fit, and only measures.
     pub fn new(may_be_impaired: bool, mutations: Mutations) -> Self {
-        Self {
-            peers: SortedMap::new(),
-            host: Host::default(),
-            worst: Worst::default(),
-            verdict: Verdict::new(mutations),
-            may_be_impaired,
-            shared_loss_percent: 0,
-            sequence: 0,
-            next_tick: None,
-            mutations,
-        }
+        Self { verdict: Verdict::new(mutations), may_be_impaired, mutations, ..Self::default() }
     }
 
     /// Replaces the peers. Messages from other nodes are ignored.

@@ -30,7 +30,7 @@ const RESIGNATION_PAUSE: Duration = Duration::from_secs(60);
 const RESIGNATION_LINGER: Duration = Duration::from_millis(500);
 
 /// One node's view of the choice of the primary.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Primary {
     me: NodeId,
     /// This node's report to its peers.
@@ -53,17 +53,7 @@ pub struct Primary {
 impl Primary {
     /// The state of the node `me` before any report.
     pub fn new(me: NodeId) -> Self {
-        Self {
-            me,
-            own: GatewayReport::default(),
-            peers: SortedMap::new(),
-            replace_at: None,
-            named: None,
-            is_offered: false,
-            has_successor: false,
-            resign_at: None,
-            resigning_until: None,
-        }
+        Self { me, ..Self::default() }
     }
 
     /// Whether another daemon could take this one's clients.

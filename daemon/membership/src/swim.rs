@@ -95,11 +95,7 @@ impl Swim {
     pub fn new(config: Config, now: Instant, mut rng: Rng) -> Self {
         let Config { node, boot, addr, versions, mut name, mut meta, .. } = config;
         meta.cut();
-        let mut end = name.len().min(haystack_wire::message::directory::NAME_LIMIT);
-        while !name.is_char_boundary(end) {
-            end -= 1;
-        }
-        name.truncate(end);
+        name.truncate(name.floor_char_boundary(haystack_wire::message::directory::NAME_LIMIT));
         let state = MemberState::Alive;
         let me = Member { node, boot, incarnation: 0, state, addr, versions, name, meta };
         let mut swim = Self {
@@ -467,8 +463,7 @@ impl Swim {
 
     /// Sends to an unknown node or address. Omits the variable-length beacon to prevent amplification.
     fn send_stranger(&mut self, to: SocketAddr, node: NodeId, body: GossipBody, updates: Vec<Update>) {
-        let beacon = Beacon::default();
-        let gossip = Gossip { cluster: Some(self.cluster), from: self.me.node, beacon, body, updates };
+        let gossip = Gossip { beacon: Beacon::default(), ..self.compose(body, updates) };
         self.send(to, Some(node), gossip, false);
     }
 

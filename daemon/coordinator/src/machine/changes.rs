@@ -128,10 +128,7 @@ impl DirectoryMachine {
         if leaves && replicas.len() < kept {
             return Err(Rejection::DegreePassed);
         }
-        let split = match split {
-            Some(at) => Some(self.new_partition(map, group, at)?),
-            None => None,
-        };
+        let split = split.map(|at| self.new_partition(map, group, at)).transpose()?;
         // The group ID is used up even if the plan is aborted, since the group may split all the same.
         if let Some(new) = &split {
             self.last_group = self.last_group.max(new.group.0);

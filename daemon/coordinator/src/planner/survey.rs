@@ -214,7 +214,7 @@ impl<'a> Survey<'a> {
         (0..self.nodes.len()).filter(|at| self.nodes[*at].fit()).collect()
     }
 
-    fn places(&self, nodes: &[NodeId]) -> Vec<usize> {
+    pub(super) fn places(&self, nodes: &[NodeId]) -> Vec<usize> {
         nodes.iter().filter_map(|node| self.at(*node)).collect()
     }
 

@@ -575,8 +575,12 @@ impl Bootstrap {
     }
 
     fn enter(&mut self, phase: Phase) {
-        let (standing, cluster) = announced(&phase);
         self.phase = phase;
+        self.announce();
+    }
+
+    fn announce(&mut self) {
+        let (standing, cluster) = announced(&self.phase);
         self.push(Output::Announce(standing, cluster));
     }
 

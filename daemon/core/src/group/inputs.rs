@@ -68,13 +68,9 @@ impl Group {
         sink: &mut Sink,
     ) -> Handled {
         let id = request.id;
-        if request.history != self.history() {
-            return self.replica.refuse(
-                reply_to,
-                id,
-                Refusal::HistoryForked { history: self.history() },
-                sink,
-            );
+        let history = self.history();
+        if request.history != history {
+            return self.replica.refuse(reply_to, id, Refusal::HistoryForked { history }, sink);
         }
         if !is_permitted(rights, request) {
             return self.replica.refuse(reply_to, id, Refusal::Forbidden, sink);
@@ -168,9 +164,7 @@ impl Group {
                 Handled::Taken
             }
             Action::Confirm => self.requests.on_read(cx, reply_to, id, Target::Leadership),
-            Action::Refuse(refusal) => {
-                self.replica.refuse(reply_to, id, self.replica.with_epoch(refusal), sink)
-            }
+            Action::Refuse(refusal) => cx.refuse(reply_to, id, cx.replica.with_epoch(refusal)),
             Action::Forward(to) => {
                 self.backups.take_if(|backups| backups.is_empty());
                 return Handled::NotLeader(to);

@@ -100,12 +100,8 @@ impl Machine {
     /// Whether `snapshot` is still frozen in a partition's store, which drops a snapshot once too much data has
     /// changed. Always false for the directory.
     pub(super) fn is_frozen(&self, snapshot: SnapshotId) -> bool {
-        match self {
-            Self::Directory { .. } => false,
-            Self::Data(store) => {
-                store.frozen() == Some(FrozenId { index: snapshot.index, digest: snapshot.digest })
-            }
-        }
+        self.store().and_then(Store::frozen)
+            == Some(FrozenId { index: snapshot.index, digest: snapshot.digest })
     }
 
     /// Reads about `limit` bytes from the start of `part` of the frozen snapshot.

@@ -228,10 +228,7 @@ impl Replica {
     }
 
     pub(super) fn slots(&self) -> Option<SlotRange> {
-        match &self.machine {
-            Machine::Directory { .. } => None,
-            Machine::Data(store) => Some(store.slots()),
-        }
+        self.store().map(Store::slots)
     }
 
     /// Whether the stop-sign is decided, so that the next view may already accept writes.

@@ -203,26 +203,19 @@ impl Requests {
         if TrackRequest::matches(query) {
             return self.on_track_request(cx, reply_to, id, query);
         }
+        let mut read = |target| self.on_read(cx, reply_to, id, target);
         match decode_whole(query, "query") {
-            Ok(Query::Read { keys }) => {
-                return self.on_read(cx, reply_to, id, Target::Items(keys));
-            }
-            Ok(Query::Observe { keys }) => {
-                return self.on_read(cx, reply_to, id, Target::Fetch(keys, Vec::new()));
-            }
-            Ok(Query::Count { slots }) => {
-                return self.on_read(cx, reply_to, id, Target::Count(slots, LogIndex::ZERO));
-            }
-            Ok(Query::Census { slot }) => {
-                return self.on_read(cx, reply_to, id, Target::Census(slot, LogIndex::ZERO));
-            }
+            Ok(Query::Read { keys }) => return read(Target::Items(keys)),
+            Ok(Query::Observe { keys }) => return read(Target::Fetch(keys, Vec::new())),
+            Ok(Query::Count { slots }) => return read(Target::Count(slots, LogIndex::ZERO)),
+            Ok(Query::Census { slot }) => return read(Target::Census(slot, LogIndex::ZERO)),
             Ok(Query::ListTyped { slots, prefix, after, limit, values }) => {
                 let list = Some(ListOptions { prefix, values, is_typed: true });
-                return self.on_read(cx, reply_to, id, Target::Page { slots, after, limit, list });
+                return read(Target::Page { slots, after, limit, list });
             }
             Ok(Query::List { slots, prefix, after, limit, values }) => {
                 let list = Some(ListOptions { prefix, values, is_typed: false });
-                return self.on_read(cx, reply_to, id, Target::Page { slots, after, limit, list });
+                return read(Target::Page { slots, after, limit, list });
             }
             Ok(Query::Wait { keys, wait_ms }) => {
                 if let Err(refusal) =

@@ -45,7 +45,7 @@ const SWEEP_KEYS: usize = 2 * BATCH_KEYS_MAX;
 /// A held poll: where its reply goes, and its request ID.
 pub(super) type Poll = (ReplyTo, u64);
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Tracker {
     /// The number of this tracker's entries in [`Trackers::keys`].
     keys: usize,
@@ -133,7 +133,7 @@ impl Tracker {
     }
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Trackers {
     by_token: BTreeMap<u64, Tracker>,
     /// The hash of each tracked key, with the token of its tracker.
@@ -153,14 +153,7 @@ impl Trackers {
         store.rows_mut().journal = Some(Box::default());
         let SlotRange { first, last } = store.rows().slots();
         let part = ceiling / CEILING_DIVISOR / u64::from(SLOTS) * u64::from(last.0 - first.0 + 1);
-        Self {
-            by_token: BTreeMap::new(),
-            keys: BTreeSet::new(),
-            broadcasting: BTreeSet::new(),
-            sweep_from: (0, 0),
-            review_at: now,
-            bytes_max: part.clamp(BYTES_MIN, BYTES_MAX) as usize,
-        }
+        Self { review_at: now, bytes_max: part.clamp(BYTES_MIN, BYTES_MAX) as usize, ..Self::default() }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -205,17 +198,7 @@ impl Trackers {
             edit_hash(format!("{nonce} {} {}", cx.replica.me, cx.now.as_nanos()).as_bytes()) % COUNTER_LIMIT;
         let deadline = cx.now + IDLE_MAX;
         self.review_at = self.review_at.min(deadline);
-        self.by_token.entry(token).or_insert_with(|| Tracker {
-            keys: 0,
-            prefixes: Prefixes::default(),
-            changes: VecDeque::new(),
-            acknowledged: 0,
-            additions: VecDeque::new(),
-            listed_bytes: 0,
-            is_lost: false,
-            poll: None,
-            deadline,
-        });
+        self.by_token.entry(token).or_insert_with(|| Tracker { deadline, ..Tracker::default() });
         Response::Count(token)
     }
 

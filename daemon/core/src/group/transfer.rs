@@ -276,8 +276,7 @@ impl Transfer {
             Progress::Under => fetch.ask(now, sink),
             Progress::Whole => {
                 // The digest covers the whole state, so it verifies the result whichever sources the pieces came from.
-                let machine = self.fetch.take().and_then(|fetch| fetch.finish().map(Box::new));
-                if let Some(machine) = machine {
+                if let Some(machine) = self.fetch.take().and_then(|fetch| fetch.finish().map(Box::new)) {
                     // The state is only set aside. The broadcast installs it with the entries after it (rule 4).
                     self.ready = Some((snapshot, machine));
                     broadcast.snapshot_fetched(now, snapshot);

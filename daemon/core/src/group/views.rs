@@ -16,7 +16,6 @@ use std::time::Duration;
 
 use haystack_wire::Instant;
 use haystack_wire::ids::{Ballot, GroupId, LogIndex, NodeId, ViewId};
-use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::client::Refusal;
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::election::LEASE_MAX;
@@ -208,10 +207,7 @@ impl Group {
             _ if self.id() == GroupId::DIRECTORY => {
                 (map.history, map.directory.view, None, &map.directory.replicas)
             }
-            Some(part) => {
-                let slots = SlotRange { first: part.first, last: part.last };
-                (part.history, part.view, Some(slots), &part.replicas)
-            }
+            Some(part) => (part.history, part.view, Some(part.slots()), &part.replicas),
             // The map predates the split that created this group, or a recovered directory has lost that split.
             None => {
                 self.reconfiguration.set_mapped(None);

@@ -21,19 +21,16 @@ use haystack_wire::ids::{Epoch, GroupId, NodeId};
 use haystack_wire::level::Feature;
 use haystack_wire::link::{Features, LinkId};
 use haystack_wire::message::admin::{AdminReply, AdminRequest, ClusterEvent, ReplicaStatus, Status};
-use haystack_wire::message::gateways::Failover;
 use haystack_wire::message::health::{Finding, Term};
 use haystack_wire::message::inspection::RedisLoad;
 use haystack_wire::message::maintenance::Maintenance;
-use haystack_wire::message::shared::Change;
-use haystack_wire::message::splitting::ModeSetting;
 use haystack_wire::message::view::{GroupReport, ViewMessage};
 use haystack_wire::message::{PeerMessage, ServerMessage};
 use haystack_wire::rng::Rng;
 use slog::Logger;
 
 use super::transport::{PeerEvent, Transport};
-use super::types::{Command, Event, Identity, Lsn, Record, Rejected, Unready};
+use super::types::{Command, Event, Identity, Lsn, Rejected, Unready};
 use super::worker::Worker;
 use crate::config::Config;
 use crate::directory::identity_file::Intent;
@@ -41,7 +38,8 @@ use crate::group::{Out, Trouble};
 use crate::membership::health::Processor;
 use admin::{AdminRequests, Caller};
 pub(super) use cluster::Cluster;
-use coordinator::{CoordinatorRole, Request};
+use coordinator::CoordinatorRole;
+pub(super) use coordinator::Request;
 use leave::Leave;
 use load_reporter::LoadReporter;
 pub use quorum_guard::REPAIR_WAIT_MAX;
@@ -141,10 +139,6 @@ impl Control {
             PeerEvent::Reference { node, reference } => self.cluster.handle_reference(cx, node, &reference),
         }
         self.settle(cx);
-    }
-
-    pub(super) fn handle_writable(&mut self, cx: &mut Context<'_>, link: LinkId) {
-        self.cluster.handle_writable(cx, link);
     }
 
     pub(super) fn handle_peer_message(
@@ -293,21 +287,9 @@ impl Control {
         self.settle(cx);
     }
 
-    /// Handles a client's change of a split setting, whose rights the router has checked.
-    pub(super) fn handle_split_setting(
-        &mut self,
-        cx: &mut Context<'_>,
-        link: LinkId,
-        id: u64,
-        setting: ModeSetting,
-    ) {
-        self.submit(cx, Caller::Client { link, id }, Request::SetMode(setting));
-        self.settle(cx);
-    }
-
-    /// Handles a client's change of the shared configuration, whose rights the router has checked.
-    pub(super) fn handle_configure(&mut self, cx: &mut Context<'_>, link: LinkId, id: u64, change: &Change) {
-        self.submit(cx, Caller::Client { link, id }, Request::Configure(change));
+    /// Handles a client's change of a mode setting or the shared configuration, whose rights the router has checked.
+    pub(super) fn handle_change(&mut self, cx: &mut Context<'_>, link: LinkId, id: u64, change: Request<'_>) {
+        self.submit(cx, Caller::Client { link, id }, change);
         self.settle(cx);
     }
 
@@ -438,21 +420,9 @@ impl Control {
         self.settle(cx);
     }
 
-    pub(super) fn set_serving(&mut self, cx: &mut Context<'_>, is_serving: bool, grace_ms: u32) {
-        self.cluster.set_serving(cx, is_serving, grace_ms);
-    }
-
-    pub(super) fn resign_as_primary(&mut self, cx: &mut Context<'_>) -> Failover {
-        self.cluster.resign_as_primary(cx)
-    }
-
     pub(super) fn set_addr(&mut self, cx: &mut Context<'_>, addr: SocketAddr) {
         self.cluster.set_addr(cx.now, addr);
         self.settle(cx);
-    }
-
-    pub(super) fn poll_persist(&mut self) -> Option<Record> {
-        self.cluster.poll_persist()
     }
 
     pub(super) fn poll_event(&mut self) -> Option<Event> {

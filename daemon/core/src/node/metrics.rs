@@ -183,150 +183,107 @@ impl Source<'_> {
     }
 
     fn gauges(&self, now: Instant) -> Vec<PartCounter> {
-        let gauge = |part, name, about, count| PartCounter { part, counter: Counter { name, about, count } };
+        let gauge_of =
+            |part| move |name, about, count| PartCounter { part, counter: Counter { name, about, count } };
+        let [store, cluster, backup, node, storage] =
+            ["store", "cluster", "backup", "node", "storage"].map(gauge_of);
         let mode = self.worker.mode();
-        let storage = self.worker.journal().map(Journal::metrics);
+        let journal = self.worker.journal().map(Journal::metrics);
         let watchers = self.worker.groups().map(Group::watchers).sum::<usize>() as u64;
         let stores =
             |count: fn(&Store) -> u64| self.worker.groups().filter_map(Group::store).map(count).sum();
         let backups = self.control.cluster().backup_verdict(now, self.transport);
         let mut gauges = vec![
-            gauge(
-                "store",
-                "expiring_keys",
-                "Keys with a time to live.",
-                stores(|store| store.keys().expiring()),
-            ),
-            gauge(
-                "store",
+            store("expiring_keys", "Keys with a time to live.", stores(|store| store.keys().expiring())),
+            store(
                 "locked_keys",
                 "Keys locked by transactions in progress.",
                 stores(|store| store.locks().count()),
             ),
-            gauge(
-                "store",
+            store(
                 "overdue_transactions",
                 "Transactions that hold locks beyond their time, in the partitions that this node leads.",
                 self.worker.groups().map(Group::overdue_transactions).sum::<usize>() as u64,
             ),
-            gauge(
-                "store",
+            store(
                 "watched_patterns",
                 "Watched keys and prefixes, per partition.",
                 stores(|store| store.watches().subscriptions()),
             ),
-            gauge("store", "watchers", "Watch requests that wait at this node.", watchers),
-            gauge("cluster", "feature_level", "The cluster's feature level.", mode.level.number().into()),
-            gauge(
-                "cluster",
+            store("watchers", "Watch requests that wait at this node.", watchers),
+            cluster("feature_level", "The cluster's feature level.", mode.level.number().into()),
+            cluster(
                 "replication_factor",
                 "Replicas that each partition should have; 0 before bootstrap, and 1 until a second node joins.",
                 self.control.cluster().replicas_wanted().into(),
             ),
-            gauge(
-                "cluster",
+            cluster(
                 "fenced",
                 "1 while this node refuses clients because an older cluster has the same name.",
                 self.control.cluster().is_fenced().into(),
             ),
-            gauge(
-                "backup",
+            backup(
                 "last_good_seconds",
                 "When the last good scheduled backup began, in Unix time, or 0.",
                 backups.good_ms / 1000,
             ),
-            gauge(
-                "backup",
+            backup(
                 "overdue_seconds",
                 "From when the scheduled backup is overdue, in Unix time, or 0 without a schedule.",
                 backups.overdue_ms.div_ceil(1000),
             ),
-            gauge("cluster", "restoring", "1 while a restore is unfinished.", mode.restore.is_some().into()),
-            gauge(
-                "cluster",
+            cluster("restoring", "1 while a restore is unfinished.", mode.restore.is_some().into()),
+            cluster(
                 "awaiting_restore",
                 "1 while a cluster that was set up for a restore refuses clients.",
                 mode.awaits_restore.into(),
             ),
-            gauge(
-                "node",
+            node(
                 "feature_level_max",
                 "The highest feature level of this release.",
                 self.control.cluster().config().feature_level.number().into(),
             ),
-            gauge(
-                "node",
+            node(
                 "replicas_halted",
                 "Replicas stopped by a command of a newer release.",
                 self.worker.groups().filter(|group| group.is_halted()).count() as u64,
             ),
-            gauge(
-                "node",
+            node(
                 "replicas_vacant",
                 "Damaged or diverged replicas that wait to be rebuilt.",
                 self.worker.vacancies().count() as u64,
             ),
-            gauge(
-                "store",
-                "collections",
-                "Keys that hold collections.",
-                stores(|store| store.collections().count()),
-            ),
-            gauge(
-                "store",
+            store("collections", "Keys that hold collections.", stores(|store| store.collections().count())),
+            store(
                 "rows",
                 "Rows of collections, including deleted ones.",
                 stores(|store| store.collections().row_count()),
             ),
-            gauge(
-                "store",
+            store(
                 "deleted_collections",
                 "Deleted collections whose rows are being freed.",
                 stores(|store| store.collections().garbage()),
             ),
-            gauge(
-                "storage",
-                "durable",
-                "1 if this node keeps its replicas on disk.",
-                storage.is_some().into(),
-            ),
+            storage("durable", "1 if this node keeps its replicas on disk.", journal.is_some().into()),
         ];
-        let Some(storage) = storage else { return gauges };
-        let is = |state| u64::from(storage.state == state);
+        let Some(journal) = journal else { return gauges };
+        let is = |state| u64::from(journal.state == state);
         gauges.extend([
-            gauge("storage", "wal_bytes", "Write-ahead log that a restart would read.", storage.wal_bytes),
-            gauge(
-                "storage",
-                "queued_bytes",
-                "Records that wait to be written to the log.",
-                storage.queued_bytes,
-            ),
-            gauge(
-                "storage",
-                "checkpointing",
-                "1 while a checkpoint is being written.",
-                storage.checkpointing.into(),
-            ),
-            gauge("storage", "quarantined", "Files and directories in quarantine.", storage.quarantined),
-            gauge(
-                "storage",
-                "needed_bytes",
-                "Free space below which the disk counts as low.",
-                storage.needed_bytes,
-            ),
-            gauge("storage", "disk_low", "1 while there is no space for more data.", is(DiskState::Low)),
-            gauge("storage", "disk_full", "1 while there is no space for any write.", is(DiskState::Full)),
-            gauge(
-                "storage",
+            storage("wal_bytes", "Write-ahead log that a restart would read.", journal.wal_bytes),
+            storage("queued_bytes", "Records that wait to be written to the log.", journal.queued_bytes),
+            storage("checkpointing", "1 while a checkpoint is being written.", journal.checkpointing.into()),
+            storage("quarantined", "Files and directories in quarantine.", journal.quarantined),
+            storage("needed_bytes", "Free space below which the disk counts as low.", journal.needed_bytes),
+            storage("disk_low", "1 while there is no space for more data.", is(DiskState::Low)),
+            storage("disk_full", "1 while there is no space for any write.", is(DiskState::Full)),
+            storage(
                 "disk_stalled",
                 "1 while writes have waited 2 s for the disk, or wait for checkpoints that fail.",
                 is(DiskState::Stalled),
             ),
         ]);
         gauges.extend(
-            storage
-                .free_bytes
-                .map(|free| gauge("storage", "free_bytes", "Free space for the state directory.", free)),
+            journal.free_bytes.map(|free| storage("free_bytes", "Free space for the state directory.", free)),
         );
         gauges
     }

@@ -44,14 +44,11 @@ impl Requester {
     pub(super) const LOCAL: Self = Self::Client(LOCAL);
 
     pub(super) const fn reply_to(self, received: Instant) -> ReplyTo {
-        match self {
-            Self::Client(link) => {
-                ReplyTo { handle: [link.0, 0], forwarded: false, downloads: false, received }
-            }
-            Self::Peer(link, token) => {
-                ReplyTo { handle: [link.0, token.0], forwarded: true, downloads: false, received }
-            }
-        }
+        let (handle, forwarded) = match self {
+            Self::Client(link) => ([link.0, 0], false),
+            Self::Peer(link, token) => ([link.0, token.0], true),
+        };
+        ReplyTo { handle, forwarded, downloads: false, received }
     }
 
     const fn of(ReplyTo { handle: [link, token], forwarded, .. }: ReplyTo) -> Self {

@@ -1,6 +1,5 @@
 //! The types that a node and its driver exchange.
 
-use std::fmt;
 use std::net::SocketAddr;
 
 use haystack_wire::ids::{Ballot, Boot, GroupId, NodeId};
@@ -147,35 +146,28 @@ impl Outlook {
 }
 
 /// Why a node is not ready.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unready {
     /// The cluster has not admitted the node.
+    #[error("this node has not joined the cluster yet")]
     NotMember,
     /// A local replica has no leader.
+    #[error("some partitions have no reachable leader")]
     NoLeader,
     /// The node holds no replica and cannot reach a majority of the directory.
+    #[error("this node cannot reach a majority of the directory's replicas")]
     Isolated,
     /// The node has restarted, and lacks writes that it missed.
+    #[error("this node is catching up on the writes that it missed")]
     CatchingUp,
     /// Stopping another node could lose data.
+    #[error(
+        "some partitions are under-replicated, so it is not safe to stop another node; see `haystackctl status`"
+    )]
     UnderReplicated,
     /// An older cluster has the same name.
+    #[error("an older cluster has the same name; see `haystackctl status`")]
     Fenced,
-}
-
-impl fmt::Display for Unready {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::NotMember => "this node has not joined the cluster yet",
-            Self::NoLeader => "some partitions have no reachable leader",
-            Self::Isolated => "this node cannot reach a majority of the directory's replicas",
-            Self::CatchingUp => "this node is catching up on the writes that it missed",
-            Self::Fenced => "an older cluster has the same name; see `haystackctl status`",
-            Self::UnderReplicated => {
-                "some partitions are under-replicated, so it is not safe to stop another node; see `haystackctl status`"
-            }
-        })
-    }
 }
 
 /// The part of the node whose timer is due next.

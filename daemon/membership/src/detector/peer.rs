@@ -6,7 +6,7 @@ use haystack_wire::time::Duration;
 use super::loss::Loss;
 
 /// The state of a monitored peer. Instants use the detector's waking time, which excludes local stalls.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Peer {
     /// When the peer's last packet arrived, or when monitoring began if none has.
     pub(super) heard: Instant,
@@ -40,18 +40,12 @@ impl Peer {
     pub(super) fn new(awake: Instant, floor: Duration) -> Self {
         Self {
             heard: awake,
-            ever: false,
-            suspected: false,
             check: awake,
             timeout: floor,
             floor,
-            path: Duration::ZERO,
-            sent: 0,
-            loss: Loss::default(),
-            excused: false,
             beat_at: awake,
             since: awake,
-            deaf: false,
+            ..Self::default()
         }
     }
 

@@ -27,7 +27,7 @@ const PROBATION_MAX: Duration = Duration::from_secs(3600);
 /// An impairment that begins within this time after a probation is a relapse.
 const RELAPSE_WITHIN: Duration = Duration::from_secs(3600);
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Verdict {
     fitness: Fitness,
     /// The symptom of the latest impairment.
@@ -44,17 +44,8 @@ pub(super) struct Verdict {
 }
 
 impl Verdict {
-    pub(super) const fn new(mutations: Mutations) -> Self {
-        Self {
-            fitness: Fitness::Fit,
-            cause: None,
-            ticks: 0,
-            is_relapse: false,
-            is_held: false,
-            probation: PROBATION_MIN,
-            until: None,
-            mutations,
-        }
+    pub(super) fn new(mutations: Mutations) -> Self {
+        Self { probation: PROBATION_MIN, mutations, ..Self::default() }
     }
 
     pub(super) const fn fitness(&self) -> Fitness {

@@ -119,9 +119,7 @@ impl Swim {
         if tried < tries {
             flight.tries.push(now);
             flight.due = now + flight.wait;
-            let due = flight.due;
-            let target = flight.target;
-            let addr = flight.addr;
+            let Flight { due, target, addr, .. } = *flight;
             self.timers.set(due, Timer::Flight(id));
             self.ping(target, addr, id << TRY_BITS | u64::from(tried));
             return;
@@ -175,10 +173,7 @@ impl Swim {
     /// Starts indirect probes after the direct ones failed. Returns whether there are helpers.
     fn ask_helpers(&mut self, now: Instant, id: u64) -> bool {
         let Some(flight) = self.flights.get(&id) else { return false };
-        let target = flight.target;
-        let addr = flight.addr;
-        let wait = flight.wait;
-        let begun = flight.begun;
+        let Flight { target, addr, wait, begun, .. } = *flight;
         // The claimed successor cannot verify its own claim.
         let claimant = if let Purpose::Succession { by, .. } = flight.purpose { Some(by) } else { None };
         let count = self.timing.indirect + usize::from(claimant.is_some());
@@ -350,12 +345,9 @@ impl Swim {
     }
 
     pub(super) fn on_nack(&mut self, from: NodeId, sequence: u64) {
-        let flight = self.flights.get_mut(&(sequence >> TRY_BITS));
-        let Some(Flight { purpose, .. }) = flight else {
-            self.counters.drop_late += 1;
-            return;
-        };
-        let (Purpose::Probe { helpers, nacks } | Purpose::Succession { helpers, nacks, .. }) = purpose else {
+        let purpose = self.flights.get_mut(&(sequence >> TRY_BITS)).map(|flight| &mut flight.purpose);
+        let Some(Purpose::Probe { helpers, nacks } | Purpose::Succession { helpers, nacks, .. }) = purpose
+        else {
             self.counters.drop_late += 1;
             return;
         };

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use haystack_wire::Instant;
 use haystack_wire::ids::{ClusterId, NodeId};
 
-use super::{Bootstrap, Output, Phase, announced, founders_hash};
+use super::{Bootstrap, Phase, founders_hash};
 
 impl Bootstrap {
     /// Whether there is a cluster or proposal to [`abandon`](Self::abandon).
@@ -35,8 +35,7 @@ impl Bootstrap {
         if core::mem::replace(&mut self.is_fenced, is_fenced) != is_fenced {
             self.identity.set_fenced(is_fenced);
             self.save();
-            let (standing, cluster) = announced(&self.phase);
-            self.push(Output::Announce(standing, cluster));
+            self.announce();
         }
     }
 
@@ -54,8 +53,7 @@ impl Bootstrap {
     pub fn set_addr(&mut self, addr: SocketAddr) {
         self.me.addr = addr;
         self.config.advertise = addr;
-        let (standing, cluster) = announced(&self.phase);
-        self.push(Output::Announce(standing, cluster));
+        self.announce();
     }
 
     /// Updates the initial members' addresses, unless a proposal was made or granted. Returns whether it did.
@@ -68,8 +66,7 @@ impl Bootstrap {
         if self.config.founders != founders {
             self.config.founders = founders.to_vec();
             self.founders_hash = founders_hash(founders);
-            let (standing, cluster) = announced(&self.phase);
-            self.push(Output::Announce(standing, cluster));
+            self.announce();
             self.reconsider(now);
         }
         true
@@ -83,7 +80,6 @@ impl Bootstrap {
         }
         self.identity.nodes.retain(|node| *node != old);
         self.save();
-        let (standing, cluster) = announced(&self.phase);
-        self.push(Output::Announce(standing, cluster));
+        self.announce();
     }
 }

@@ -12,7 +12,7 @@ use haystack_wire::ids::NodeId;
 use haystack_wire::message::directory::{BootstrapProposal, DirectoryMessage, ListId, ProposalStatus};
 
 use super::super::identity_file::{Grant, Intent, list_id};
-use super::{Bootstrap, Discovery, Output, Phase, announced};
+use super::{Bootstrap, Discovery, Phase};
 
 /// How many bootstraps one process may abandon. Each requires an administrator's command, so the limit is rarely
 /// reached.
@@ -114,8 +114,7 @@ impl Bootstrap {
         let done = self.leave_old_cluster()?;
         self.is_ordered = true;
         // The other initial members learn of the order with the next introduction.
-        let (standing, cluster) = announced(&self.phase);
-        self.push(Output::Announce(standing, cluster));
+        self.announce();
         self.reconsider(now);
         Ok(done)
     }

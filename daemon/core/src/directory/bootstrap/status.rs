@@ -132,10 +132,8 @@ impl Bootstrap {
     /// The configuration mismatch, if any, that prevents a bootstrap with the linked peer `node`.
     pub fn differs_from(&self, node: NodeId) -> Option<String> {
         let seen = self.seen.get(&node)?;
-        let founder =
-            self.config.founders.contains(&seen.at) || self.config.founders.contains(&seen.info.addr);
         if self.phase != Phase::Seeking
-            || !founder
+            || !seen.is_among(&self.config.founders)
             || !self.config.is_founder()
             || seen.standing != Standing::Founding
         {

@@ -177,13 +177,14 @@ impl AdminRequests {
             .and_then(|ballot| cx.transport.link_to(ballot.node))
             .ok_or_else(|| no_coordinator(cx, cluster))?;
         self.last_mark += 1;
+        let mark = self.last_mark;
         let feature = match request {
             Request::SetMode(setting) => feature_of(setting),
             Request::Configure(change) => change.feature(),
             Request::Admin(_) | Request::Maintain(..) => Feature::Profiles,
         };
         let message = match request {
-            Request::Admin(request) => PeerMessage::Order { mark: self.last_mark, request: request.clone() },
+            Request::Admin(request) => PeerMessage::Order { mark, request: request.clone() },
             Request::Maintain(..) | Request::SetMode(_) | Request::Configure(_)
                 if let Some(old) = coordinator
                     .filter(|ballot| !cluster.profiles().supported_by(ballot.node).has(feature)) =>
@@ -193,20 +194,16 @@ impl AdminRequests {
                     cluster.name_of(old.node)
                 )));
             }
-            Request::SetMode(setting) => PeerMessage::SetMode { mark: self.last_mark, setting },
-            Request::Configure(change) => {
-                PeerMessage::Configure { mark: self.last_mark, change: Box::new(change.clone()) }
-            }
-            Request::Maintain(client, request) => {
-                PeerMessage::Maintain { mark: self.last_mark, client, request }
-            }
+            Request::SetMode(setting) => PeerMessage::SetMode { mark, setting },
+            Request::Configure(change) => PeerMessage::Configure { mark, change: Box::new(change.clone()) },
+            Request::Maintain(client, request) => PeerMessage::Maintain { mark, client, request },
         };
         if self.forwarded.len() >= PENDING_MAX
             || !cx.transport.try_send(cx.now, link, Class::Client, &message)
         {
             return Err(overloaded());
         }
-        self.forwarded.insert(self.last_mark, (caller, cx.now + TIMEOUT));
+        self.forwarded.insert(mark, (caller, cx.now + TIMEOUT));
         Ok(())
     }
 

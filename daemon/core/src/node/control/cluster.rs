@@ -329,12 +329,12 @@ impl Cluster {
         }
     }
 
-    pub(super) fn set_serving(&mut self, cx: &mut Context<'_>, is_serving: bool, grace_ms: u32) {
+    pub(in crate::node) fn set_serving(&mut self, cx: &mut Context<'_>, is_serving: bool, grace_ms: u32) {
         self.gateways.set_serving(is_serving, grace_ms);
         self.review_gateways(cx);
     }
 
-    pub(super) fn resign_as_primary(&mut self, cx: &mut Context<'_>) -> Failover {
+    pub(in crate::node) fn resign_as_primary(&mut self, cx: &mut Context<'_>) -> Failover {
         let outcome = self.gateways.primary.resign(cx.now);
         self.review_gateways(cx);
         outcome

@@ -32,7 +32,7 @@ const REVIEW_PERIOD: Duration = Duration::from_millis(200);
 
 /// A request for the coordinator.
 #[derive(Clone, Copy)]
-pub(super) enum Request<'a> {
+pub(in crate::node) enum Request<'a> {
     Admin(&'a AdminRequest),
     /// A maintenance request, with the ID of the client that sent it.
     Maintain(NodeId, Maintenance),

@@ -70,7 +70,7 @@ struct Running {
     resume_at: Instant,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Checkpointer {
     running: Option<Running>,
     exports: VecDeque<Export>,
@@ -104,18 +104,11 @@ impl Checkpointer {
             exports.push_back(Export { stream, view: image.view, machine: image.machine });
         }
         Self {
-            running: None,
             exports,
-            remains: Vec::new(),
-            horizon: 0,
-            refresh_horizon: 0,
-            failing_since: None,
-            retry_at: Instant::default(),
             piece: config.storage.piece,
-            is_awaited: false,
             overlay_target: u64::MAX,
-            is_pinned: false,
             mutations: config.mutations,
+            ..Self::default()
         }
     }
 

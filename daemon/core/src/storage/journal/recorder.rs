@@ -53,7 +53,7 @@ struct Replica {
     checkpointed_bytes: u64,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Recorder {
     catalog: Catalog,
     replicas: SortedMap<GroupId, Replica>,
@@ -101,15 +101,10 @@ impl Recorder {
             catalog,
             replicas,
             baseless,
-            transaction: Rope::default(),
-            votes: Vec::new(),
             batch,
-            metadata_pin: 0,
-            base_pin: 0,
             bases_changed: true,
-            has_ballots: false,
-            long_bytes: 0,
             mutations,
+            ..Self::default()
         }
     }
 

@@ -19,7 +19,7 @@ const LOW_SEGMENTS: u64 = 2;
 /// Deleting the spare segments alone cannot reach this threshold, but any healthy disk does.
 const RESUME_SEGMENTS: u64 = SPARES + 1;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Space {
     log_min: u64,
     segment: u64,
@@ -40,18 +40,7 @@ pub(super) struct Space {
 
 impl Space {
     pub(super) fn new(limits: StorageLimits, segment: u64) -> Self {
-        Self {
-            log_min: limits.log_min.max(4 * segment),
-            segment,
-            state_bytes: 0,
-            reserve: 0,
-            free: None,
-            log_bytes: 0,
-            state: DiskState::Healthy,
-            backs_off: false,
-            is_blocked: false,
-            is_rationed: false,
-        }
+        Self { log_min: limits.log_min.max(4 * segment), segment, ..Self::default() }
     }
 
     /// Recomputes the budgets. `groups` pairs each replica with its size at its last checkpoint, and `exports` is the

@@ -140,7 +140,7 @@ impl Cluster {
 
     pub(super) fn on_bootstrap_output(&mut self, cx: &mut Context<'_>, output: Output) {
         match output {
-            Output::Send { to, message } => send(cx, to, message),
+            Output::Send { to, message } => send(cx, &[to], message),
             Output::Announce(..) => {
                 self.follow_cluster_id(cx);
                 for (link, _) in cx.transport.peers().collect::<Vec<_>>() {
@@ -185,7 +185,7 @@ impl Cluster {
                     None => self.note_superseded(cx, from, succeeds),
                 }
                 if standing == Standing::Member && self.map.is_none() {
-                    send(cx, from, DirectoryMessage::MapPull { held: self.epoch() });
+                    send(cx, &[from], DirectoryMessage::MapPull { held: self.epoch() });
                 }
             }
             DirectoryMessage::MapPull { held } => self.on_map_pull(cx, link, from, held),
@@ -309,8 +309,8 @@ impl Cluster {
     }
 }
 
-fn send(cx: &mut Context<'_>, to: NodeId, message: DirectoryMessage) {
-    cx.transport.send_control(cx.now, &[to], &PeerMessage::Directory(message));
+pub(super) fn send(cx: &mut Context<'_>, to: &[NodeId], message: DirectoryMessage) {
+    cx.transport.send_control(cx.now, to, &PeerMessage::Directory(message));
 }
 
 /// A hint about the likely configuration mismatch, based on the reasons for which datagrams were dropped.

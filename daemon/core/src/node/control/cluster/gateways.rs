@@ -25,7 +25,7 @@ const REPEAT_PAUSE: Duration = Duration::from_millis(200);
 /// A datagram may arrive after a newer report, so all peers get the report again this long after the last datagram.
 const CONFIRMATION_DELAY: Duration = Duration::from_secs(5);
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Gateways {
     me: NodeId,
     pub(super) primary: Primary,
@@ -37,14 +37,7 @@ pub(super) struct Gateways {
 
 impl Gateways {
     pub(super) fn new(me: NodeId) -> Self {
-        Self {
-            me,
-            primary: Primary::new(me),
-            sent: BTreeMap::new(),
-            next_review: Instant::ZERO,
-            next_repeat: Instant::ZERO,
-            confirm_at: None,
-        }
+        Self { me, primary: Primary::new(me), ..Self::default() }
     }
 
     pub(super) fn handle_link_down(&mut self, link: LinkId) {

@@ -24,7 +24,7 @@ struct Peer {
     received: Option<Profile>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(in crate::node) struct Profiles {
     me: NodeId,
     supported: Level,
@@ -38,15 +38,7 @@ pub(in crate::node) struct Profiles {
 
 impl Profiles {
     pub(super) fn new(me: NodeId, supported: Level) -> Self {
-        Self {
-            me,
-            supported,
-            cluster: None,
-            mode: ClusterMode::default(),
-            epoch: Epoch(0),
-            peers: SortedMap::new(),
-            marks: SortedMap::new(),
-        }
+        Self { me, supported, ..Self::default() }
     }
 
     /// Sets or clears the cluster, and adopts its mode from the disk and the peers.

@@ -59,9 +59,10 @@ struct Peer {
     is_down: bool,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Mode {
     /// The accounts must be recomputed before the next write.
+    #[default]
     Stale,
     /// Any write fits on every node until `credit` bytes are spent. The accounts are not maintained.
     Ample { credit: u64 },
@@ -70,7 +71,7 @@ enum Mode {
 }
 
 /// Decides how much the partitions led by this node may grow.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Budget {
     me: NodeId,
     limit: u64,
@@ -87,16 +88,7 @@ pub(super) struct Budget {
 
 impl Budget {
     pub(super) fn new(me: NodeId, limit: u64) -> Self {
-        Self {
-            me,
-            limit,
-            withheld: 0,
-            peers: SortedMap::new(),
-            accounts: SortedMap::new(),
-            mode: Mode::Stale,
-            has_caches: false,
-            requests: Requests::default(),
-        }
+        Self { me, limit, ..Self::default() }
     }
 
     pub(super) const fn set_limit(&mut self, limit: u64) {

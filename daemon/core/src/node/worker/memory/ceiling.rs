@@ -28,7 +28,7 @@ const HYSTERESIS: u64 = 50;
 /// The time that the memory of evicted keys gets to return to the kernel.
 const RETURN_TIME: Duration = Duration::from_secs(2);
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct CeilingGuard {
     memory: Budget,
     /// The counted bytes that the daemon has memory for, whatever its `memory_limit` is.
@@ -43,13 +43,7 @@ pub(super) struct CeilingGuard {
 
 impl CeilingGuard {
     pub(super) fn new(memory: Budget) -> Self {
-        Self {
-            memory,
-            allowed: u64::MAX,
-            is_refusing: false,
-            is_lowered: false,
-            next_lowering: Instant::ZERO,
-        }
+        Self { memory, allowed: u64::MAX, ..Self::default() }
     }
 
     pub(super) fn handle_tick(&mut self, now: Instant) {
