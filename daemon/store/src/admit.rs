@@ -176,9 +176,7 @@ impl Admitter<'_> {
             growth: grown + REPLY_OVERHEAD,
             pins: estimate.pins,
             sets: Some(value.map_or(0, |value| value.len() as u64)),
-            opens: false,
-            posts: 0,
-            rows: 0,
+            ..Admission::default()
         }))
     }
 
@@ -206,13 +204,8 @@ impl Admitter<'_> {
     }
 
     fn check_sizes(&self, key: &[u8], value: Option<&[u8]>) -> Result<(), Refusal> {
-        if key.len() > self.limits().key {
-            return Err(Refusal::TooLarge { limit: self.limits().key as u64 });
-        }
-        if value.is_some_and(|value| value.len() > self.limits().value) {
-            return Err(Refusal::TooLarge { limit: self.limits().value as u64 });
-        }
-        Ok(())
+        check_len(key.len(), self.limits().key)?;
+        check_len(value.map_or(0, <[u8]>::len), self.limits().value)
     }
 
     /// Estimates a write's growth. For a PUT it skips the lookup of the old value, which matters only near the limit.
@@ -284,4 +277,8 @@ fn cached_len(found: Option<Stored<'_>>) -> u64 {
 
 fn bytes_of(key: &[u8], found: Option<Stored<'_>>) -> u64 {
     found.map_or(0, |record| record_bytes(key, record.value))
+}
+
+const fn check_len(len: usize, limit: usize) -> Result<(), Refusal> {
+    if len > limit { Err(Refusal::TooLarge { limit: limit as u64 }) } else { Ok(()) }
 }

@@ -18,32 +18,10 @@ use haystack_wire::message::data::{Item, Listed, TransactionId, Update};
 use crate::frozen::{drop_saved, merged};
 use crate::layout::{Collection, CollectionId, holder, is_large, remaining_ms};
 use crate::limits::{BYTES_PER_SKIP, PAGE_LIMIT, PAIR_OVERHEAD, RECORD_OVERHEAD, REPLY_OVERHEAD};
-use crate::records::Records;
+use crate::records::{Progress as Received, Records};
 use crate::sessions::{Session, Sessions, decisions_of, updates_of};
 use crate::tables::{Table, Trees, leading_number};
 use crate::tree::{Column, Key, Record, Shape, Stored, Tree};
-
-/// The keys that the client has acknowledged. Ordered by progress.
-#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Received {
-    Nothing,
-    UpTo(Box<[u8]>),
-    All,
-}
-
-impl Received {
-    fn up_to(key: Option<&[u8]>) -> Self {
-        key.map_or(Self::Nothing, |key| Self::UpTo(key.into()))
-    }
-
-    fn covers(&self, key: &[u8]) -> bool {
-        match self {
-            Self::Nothing => false,
-            Self::UpTo(last) => key <= &**last,
-            Self::All => true,
-        }
-    }
-}
 
 /// The size and the memory of a page that is being filled. Its keys and small values share one allocation.
 struct PageBuffer {
@@ -83,6 +61,7 @@ pub(super) struct Backup {
     clock: u64,
     /// The leader's estimate of the clock at the freeze. Remaining times to live are relative to it.
     pub(super) time: u64,
+    /// The keys that the client has acknowledged.
     received: Received,
     records: Tree,
     deadlines: Tree,

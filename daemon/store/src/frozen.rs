@@ -441,11 +441,8 @@ fn write_answer(answer: &Answer, out: &mut Vec<u8>) {
     let (kind, version, value) = match &effect {
         Effect::Written => (1, None, None),
         Effect::Deleted { previous } => (2 + u8::from(previous.is_some()), *previous, None),
-        Effect::Mismatch { actual } => {
-            let version = actual.as_ref().map(|actual| actual.version);
-            let value = actual.as_ref();
-            (4 + u8::from(actual.is_some()), version, value.map(|actual| &actual.value))
-        }
+        Effect::Mismatch { actual: None } => (4, None, None),
+        Effect::Mismatch { actual: Some(actual) } => (5, Some(actual.version), Some(&actual.value)),
     };
     out.put_u8(kind);
     at.encode(out);

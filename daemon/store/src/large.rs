@@ -104,14 +104,11 @@ pub(super) fn keep_joined(rows: &mut Rows, id: TransactionId, slot: Slot, joined
 
 /// Removes what [`keep_joined`] has kept. This copies nothing, unless a frozen state shares the buffer.
 pub(super) fn take_joined(rows: &mut Rows, id: TransactionId) -> Vec<u8> {
-    let Some((row_key, joined)) = rows
-        .table(Table::Parts)
-        .range(&prefix(JOINED, id), None)
-        .next()
-        .map(|row| (row.share_key(), row.share()))
-    else {
+    let Some(row) = rows.table(Table::Parts).range(&prefix(JOINED, id), None).next() else {
         return Vec::new();
     };
+    let row_key = row.share_key();
+    let joined = row.share();
     rows.set_row(Table::Parts, &row_key, None);
     joined.into()
 }
@@ -227,8 +224,7 @@ impl<'a> LargeCommits<'a> {
     }
 
     fn first_row(self, id: TransactionId) -> Option<Record<'a>> {
-        let prefix = prefix(PART, id);
-        self.0.table(Table::Parts).iter_from(&prefix).next().filter(|row| row.key.starts_with(&prefix))
+        self.0.table(Table::Parts).range(&prefix(PART, id), None).next()
     }
 
     /// Whether the transaction is a large commit with parts here. Only its slices may then release its locks.

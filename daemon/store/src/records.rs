@@ -140,3 +140,25 @@ impl<'a> Iterator for Walk<'a> {
         }
     }
 }
+
+/// The keys that a walk in key order has passed. Ordered by progress.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Progress {
+    Nothing,
+    UpTo(Box<[u8]>),
+    All,
+}
+
+impl Progress {
+    pub(super) fn up_to(key: Option<&[u8]>) -> Self {
+        key.map_or(Self::Nothing, |key| Self::UpTo(key.into()))
+    }
+
+    pub(super) fn covers(&self, key: &[u8]) -> bool {
+        match self {
+            Self::Nothing => false,
+            Self::UpTo(last) => key <= &**last,
+            Self::All => true,
+        }
+    }
+}

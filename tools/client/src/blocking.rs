@@ -254,7 +254,7 @@ impl Connection {
     /// # Errors
     /// [`Error::Unreachable`] if the request could not be sent, [`Error::Timeout`] if it was sent but got no response.
     pub fn admin(&mut self, target: AdminTarget, request: AdminRequest) -> Result<AdminReply, Error> {
-        answer::admin(self.driver().admin(target, request)?)
+        self.driver().admin(|client, now, deadline| client.submit_admin(now, target, request, deadline))
     }
 
     /// Sends a maintenance request to `target`, once.
@@ -262,7 +262,7 @@ impl Connection {
     /// # Errors
     /// As [`admin`](Self::admin). A node whose release predates feature levels never responds.
     pub fn maintain(&mut self, target: AdminTarget, request: Maintenance) -> Result<AdminReply, Error> {
-        answer::admin(self.driver().maintain(target, request)?)
+        self.driver().admin(|client, now, deadline| client.submit_maintenance(now, target, request, deadline))
     }
 
     /// Changes a cluster setting for automatic splits. The request is sent to `target`, once.
@@ -270,7 +270,8 @@ impl Connection {
     /// # Errors
     /// As [`admin`](Self::admin). A node of version 0.1.0 never responds.
     pub fn set_splitting(&mut self, target: AdminTarget, setting: SplitSetting) -> Result<AdminReply, Error> {
-        answer::admin(self.driver().set_splitting(target, setting)?)
+        self.driver()
+            .admin(|client, now, deadline| client.submit_set_splitting(now, target, setting, deadline))
     }
 
     /// Changes the shared configuration, for `haystackctl`. The request is sent to `target`, once.
@@ -279,7 +280,7 @@ impl Connection {
     /// As [`admin`](Self::admin). A node whose release has no shared configuration never responds.
     #[doc(hidden)]
     pub fn configure(&mut self, target: AdminTarget, change: Change) -> Result<AdminReply, Error> {
-        answer::admin(self.driver().configure(target, change)?)
+        self.driver().admin(|client, now, deadline| client.submit_configure(now, target, change, deadline))
     }
 
     /// Returns a node's configuration or its refusal, for `haystackctl`.
@@ -288,8 +289,9 @@ impl Connection {
     /// As [`configure`](Self::configure).
     #[doc(hidden)]
     pub fn read_config(&mut self, target: AdminTarget) -> Result<Result<Reading, AdminReply>, Error> {
-        let (answer, reading) = self.driver().read_config(target)?;
-        Ok(reading.ok_or(answer::admin(answer)?))
+        let mut driver = self.driver();
+        let reply = driver.admin(|client, now, deadline| client.submit_read_config(now, target, deadline))?;
+        Ok(driver.io.client.take_reading().ok_or(reply))
     }
 
     /// Returns the details of the latest status from `node`, if its release sends any, for `haystackctl`.
@@ -305,7 +307,9 @@ impl Connection {
     /// As [`admin`](Self::admin). A node that sends no [details](Self::details_of) never responds.
     #[doc(hidden)]
     pub fn read_actions(&mut self, node: NodeId, from: u64) -> Result<Vec<ActionRecord>, Error> {
-        self.driver().read_actions(node, from)
+        let mut driver = self.driver();
+        driver.admin(|client, now, deadline| client.submit_read_actions(now, node, from, deadline))?;
+        Ok(driver.io.client.take_actions())
     }
 
     /// Has `node` record that this client deletes the keys with a prefix, for `haystackctl`.
@@ -314,7 +318,7 @@ impl Connection {
     /// As [`read_actions`](Self::read_actions).
     #[doc(hidden)]
     pub fn deletes_prefix(&mut self, node: NodeId, prefix: Bytes) -> Result<AdminReply, Error> {
-        answer::admin(self.driver().deletes_prefix(node, prefix)?)
+        self.driver().admin(|client, now, deadline| client.submit_deletes_prefix(now, node, prefix, deadline))
     }
 
     /// Makes a node load its quarantined replicas, which [`AdminRequest::Recover`] can then use for two minutes. The
@@ -324,7 +328,7 @@ impl Connection {
     /// # Errors
     /// As [`admin`](Self::admin). A node of version 0.1.0 never responds.
     pub fn read_quarantine(&mut self, target: AdminTarget) -> Result<AdminReply, Error> {
-        answer::admin(self.driver().read_quarantine(target)?)
+        self.driver().admin(|client, now, deadline| client.submit_read_quarantine(now, target, deadline))
     }
 
     /// Returns the partition map, waiting for a node to send it if necessary.
@@ -376,7 +380,7 @@ impl Connection {
     /// # Errors
     /// As [`submit`](Self::submit).
     pub fn submit_admin(&mut self, target: AdminTarget, request: AdminRequest) -> Result<OpId, Error> {
-        self.driver().submit_admin(target, request)
+        self.driver().start(|client, now, deadline| client.submit_admin(now, target, request, deadline))
     }
 
     /// Starts a [question for diagnosis](crate::core::Client::submit_inspection).
@@ -389,7 +393,8 @@ impl Connection {
         node: NodeId,
         question: Question,
     ) -> Result<OpId, Error> {
-        self.driver().submit_inspection(via, node, question)
+        self.driver()
+            .start(|client, now, deadline| client.submit_inspection(now, via, node, question, deadline))
     }
 
     /// Waits for the next result of [`submit_inspection`](Self::submit_inspection). Returns `None` once no operation is in

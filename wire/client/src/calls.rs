@@ -30,8 +30,13 @@ pub(super) fn work_time(operations: usize) -> Duration {
 /// The smallest range that contains all of `slots`, or `None` if there are none.
 pub(super) fn span(slots: impl Iterator<Item = Slot>) -> Option<SlotRange> {
     slots
-        .map(|slot| SlotRange { first: slot, last: slot })
+        .map(single)
         .reduce(|all, one| SlotRange { first: all.first.min(one.first), last: all.last.max(one.last) })
+}
+
+/// The range that consists of `slot`.
+pub(super) const fn single(slot: Slot) -> SlotRange {
+    SlotRange { first: slot, last: slot }
 }
 
 pub(super) fn fence(session: SessionId, seq: u64, key: &Bytes) -> Bytes {
@@ -102,23 +107,19 @@ impl Request {
 }
 
 pub(super) fn keys_of(query: &Query) -> impl Iterator<Item = &Bytes> {
-    let (keys, first, second) = match query {
-        Query::Read { keys } | Query::Observe { keys } => (&keys[..], None, None),
-        Query::Count { .. } | Query::Census { .. } => (&[][..], None, None),
+    let (keys, awaited, others): (&[_], &[_], _) = match query {
+        Query::Read { keys } | Query::Observe { keys } => (keys, &[], [None; 2]),
+        Query::Wait { keys, .. } => (&[], keys, [None; 2]),
+        Query::Count { .. } | Query::Census { .. } => (&[], &[], [None; 2]),
         Query::List { prefix, after, .. } | Query::ListTyped { prefix, after, .. } => {
-            (&[][..], Some(prefix), after.as_ref())
+            (&[], &[], [Some(prefix), after.as_ref()])
         }
         Query::Watch { pattern, .. } | Query::ChangesTyped { pattern, .. } => {
-            (&[][..], Some(pattern.bytes()), None)
+            (&[], &[], [Some(pattern.bytes()), None])
         }
-        Query::Wait { .. } => (&[][..], None, None),
     };
-    let awaited = if let Query::Wait { keys, .. } = query { &keys[..] } else { &[] };
-    keys.iter()
-        .map(|wanted| &wanted.key)
-        .chain(first)
-        .chain(second)
-        .chain(awaited.iter().map(|awaited| &awaited.key))
+    let awaited = awaited.iter().map(|awaited| &awaited.key);
+    keys.iter().map(|wanted| &wanted.key).chain(awaited).chain(others.into_iter().flatten())
 }
 
 const fn check_size(bytes: usize, limit: usize) -> Result<(), Invalid> {

@@ -248,8 +248,7 @@ impl Client {
         request: AdminRequest,
         deadline: Instant,
     ) -> Result<OpId, Error> {
-        let request = Control::Admin(request);
-        self.admit(now, Op::new(Work::Admin { target, request }, deadline, GroupId::DIRECTORY))
+        self.admit(now, Op::of_control(target, Control::Admin(request), deadline))
     }
 
     /// Begins a maintenance request. It is sent once, and answered with [`Answer::Admin`](crate::Answer::Admin). A daemon whose release
@@ -264,8 +263,7 @@ impl Client {
         request: Maintenance,
         deadline: Instant,
     ) -> Result<OpId, Error> {
-        let request = Control::Maintain(request);
-        self.admit(now, Op::new(Work::Admin { target, request }, deadline, GroupId::DIRECTORY))
+        self.admit(now, Op::of_control(target, Control::Maintain(request), deadline))
     }
 
     /// Begins a change of a setting for automatic splits or read leases, which is answered with [`Answer::Admin`](crate::Answer::Admin).
@@ -279,8 +277,7 @@ impl Client {
         setting: SplitSetting,
         deadline: Instant,
     ) -> Result<OpId, Error> {
-        let request = Control::SetMode(setting);
-        self.admit(now, Op::new(Work::Admin { target, request }, deadline, GroupId::DIRECTORY))
+        self.admit(now, Op::of_control(target, Control::SetMode(setting), deadline))
     }
 
     /// Begins a change of the shared configuration. It is sent once, and answered with [`Answer::Admin`](crate::Answer::Admin).
@@ -295,8 +292,7 @@ impl Client {
         change: Change,
         deadline: Instant,
     ) -> Result<OpId, Error> {
-        let request = Control::Configure(Box::new(change));
-        self.admit(now, Op::new(Work::Admin { target, request }, deadline, GroupId::DIRECTORY))
+        self.admit(now, Op::of_control(target, Control::Configure(Box::new(change)), deadline))
     }
 
     /// Begins a request for a daemon's configuration. Once it is answered with `Done`,
@@ -311,10 +307,7 @@ impl Client {
         target: AdminTarget,
         deadline: Instant,
     ) -> Result<OpId, Error> {
-        self.admit(
-            now,
-            Op::new(Work::Admin { target, request: Control::ReadConfig }, deadline, GroupId::DIRECTORY),
-        )
+        self.admit(now, Op::of_control(target, Control::ReadConfig, deadline))
     }
 
     /// Returns the latest result of [`submit_read_config`](Self::submit_read_config).
@@ -343,8 +336,7 @@ impl Client {
         from: u64,
         deadline: Instant,
     ) -> Result<OpId, Error> {
-        let work = Work::Admin { target: AdminTarget::Node(node), request: Control::ReadActions(from) };
-        self.admit(now, Op::new(work, deadline, GroupId::DIRECTORY))
+        self.admit(now, Op::of_control(AdminTarget::Node(node), Control::ReadActions(from), deadline))
     }
 
     /// Returns the latest result of [`submit_read_actions`](Self::submit_read_actions).
@@ -365,8 +357,7 @@ impl Client {
         prefix: Bytes,
         deadline: Instant,
     ) -> Result<OpId, Error> {
-        let work = Work::Admin { target: AdminTarget::Node(node), request: Control::DeletesPrefix(prefix) };
-        self.admit(now, Op::new(work, deadline, GroupId::DIRECTORY))
+        self.admit(now, Op::of_control(AdminTarget::Node(node), Control::DeletesPrefix(prefix), deadline))
     }
 
     /// Begins a request for a daemon's quarantine, which is answered with [`Answer::Admin`](crate::Answer::Admin).
@@ -379,8 +370,7 @@ impl Client {
         target: AdminTarget,
         deadline: Instant,
     ) -> Result<OpId, Error> {
-        let request = Control::ReadQuarantine;
-        self.admit(now, Op::new(Work::Admin { target, request }, deadline, GroupId::DIRECTORY))
+        self.admit(now, Op::of_control(target, Control::ReadQuarantine, deadline))
     }
 
     /// Asks `node` a question, by way of the daemon `via`. It is sent once. Ask only daemons that support
@@ -396,8 +386,7 @@ impl Client {
         question: Question,
         deadline: Instant,
     ) -> Result<OpId, Error> {
-        let request = Control::Inspect(node, Box::new(question));
-        self.admit(now, Op::new(Work::Admin { target: via, request }, deadline, GroupId::DIRECTORY))
+        self.admit(now, Op::of_control(via, Control::Inspect(node, Box::new(question)), deadline))
     }
 
     /// The session and the sequence number of a pending transaction's first try, once it has them.

@@ -54,7 +54,7 @@ pub enum Error {
         .0.session.group, .0.session.index, .0.seq)]
     Unknown(Ticket),
     /// The write's session has expired, so the write cannot be applied later. Subsequent writes use a new session.
-    #[error("the client session expired; the write was {}", Perhaps(*.maybe_applied))]
+    #[error("the client session expired; the write was {}", perhaps(*.maybe_applied))]
     SessionExpired {
         /// Identifies the affected write.
         ticket: Ticket,
@@ -62,7 +62,7 @@ pub enum Error {
         maybe_applied: bool,
     },
     /// The partition started a new history in a recovery that may have lost data, or the cluster was replaced.
-    #[error("the partition was recovered or recreated (history {history}); the write was {}", Perhaps(*.maybe_applied))]
+    #[error("the partition was recovered or recreated (history {history}); the write was {}", perhaps(*.maybe_applied))]
     HistoryForked {
         /// The current history.
         history: HistoryId,
@@ -220,12 +220,8 @@ pub(crate) const fn level_advice(may_help: bool) -> &'static str {
     }
 }
 
-struct Perhaps(bool);
-
-impl fmt::Display for Perhaps {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if self.0 { "possibly applied" } else { "not applied" })
-    }
+const fn perhaps(maybe_applied: bool) -> &'static str {
+    if maybe_applied { "possibly applied" } else { "not applied" }
 }
 
 struct Reason<'a>(&'a Refusal);

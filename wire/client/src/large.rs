@@ -30,7 +30,7 @@ use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::large::{LargeCall, LargeReply, OPEN_PATIENCE_MS, Share};
 use haystack_wire::slot::slot_of;
 
-use crate::calls::span;
+use crate::calls::{single, span};
 use crate::data::{Answer, LargeCommit};
 use crate::error::{Error, Usage};
 use crate::key::Key;
@@ -170,13 +170,7 @@ impl Run {
     }
 
     fn home_step(&self, parent: Option<Key>, call: &LargeCall) -> LargeStep {
-        let home = slot_of(&self.home_key);
-        LargeStep {
-            parent,
-            share: None,
-            slots: SlotRange { first: home, last: home },
-            command: call.to_command(),
-        }
+        LargeStep { parent, share: None, slots: single(slot_of(&self.home_key)), command: call.to_command() }
     }
 
     /// If a partition has started a new history during this attempt, and so may have lost parts, returns that history.

@@ -15,11 +15,11 @@ use crate::coordinator::Coordinator;
 use crate::error::{Error, Ticket, Wait};
 use crate::key::{ATTEMPTS, GENERATION_MASK, Key, PLACE_BITS};
 use crate::large::Run;
-use crate::operation::Operation;
+use crate::operation::{AdminTarget, Operation};
 use crate::participants::Participants;
 use crate::step::Step;
 use crate::wheel::Wheel;
-use crate::work::{Data, Work};
+use crate::work::{Control, Data, Work};
 
 /// How often the client checks its spare sessions and saved `Finish` calls for expiry, while it has any.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(2);
@@ -162,6 +162,10 @@ impl Op {
         let mut op = Self::new(Work::Data(Box::new(data)), deadline, GroupId::DIRECTORY);
         op.bound = bound;
         op
+    }
+
+    pub(super) fn of_control(target: AdminTarget, request: Control, deadline: Instant) -> Self {
+        Self::new(Work::Admin { target, request }, deadline, GroupId::DIRECTORY)
     }
 
     pub(super) fn coordinator(&mut self) -> Option<&mut Coordinator> {

@@ -273,11 +273,7 @@ fn send(endpoint: &mut Endpoint, now: Instant, link: LinkId, key: Key, op: &mut 
         Work::User(Operation::Write(write)) if op.is_fencing => {
             // The reply is the result of an earlier attempt, or else a fence that keeps all of them from applying.
             let Some((session, seq)) = op.session else { return Ok(()) };
-            RequestBody::Command(RequestBody::command(&Command::Resolve {
-                session,
-                seq,
-                key: write.key().clone(),
-            }))
+            RequestBody::Command(fence(session, seq, write.key()))
         }
         Work::User(Operation::Write(write)) => {
             let Some((session, seq)) = op.session else { return Ok(()) };
@@ -289,10 +285,7 @@ fn send(endpoint: &mut Endpoint, now: Instant, link: LinkId, key: Key, op: &mut 
             RequestBody::Scan { slots: *slots, after: after.clone(), limit: *limit }
         }
         Work::User(Operation::Resolve(ticket)) => {
-            let session = ticket.session;
-            let seq = ticket.seq;
-            let key = ticket.key.clone();
-            RequestBody::Command(RequestBody::command(&Command::Resolve { session, seq, key }))
+            RequestBody::Command(fence(ticket.session, ticket.seq, &ticket.key))
         }
         Work::Data(_) => {
             let Some(command) = encode_data(op) else { return Ok(()) };

@@ -103,10 +103,9 @@ impl Selection {
             // for the other.
             let is_twin =
                 |other: SocketAddr| other.port() == addr.port() && other.is_ipv4() != addr.is_ipv4();
-            match servers.attached().map(|(_, server)| server).find(|server| server.addr == *addr) {
-                Some(server) => (!server.answered).then_some(linked),
-                None => (!servers.attached().map(|(_, server)| server).any(|server| is_twin(server.addr)))
-                    .then_some(silent),
+            match servers.attached().find(|(_, server)| server.addr == *addr) {
+                Some((_, server)) => (!server.answered).then_some(linked),
+                None => (!servers.attached().any(|(_, server)| is_twin(server.addr))).then_some(silent),
             }
         };
         servers.addresses.iter().filter_map(deadline).max()
@@ -119,19 +118,15 @@ impl Selection {
         if self.phase == Phase::Connecting || is_awaiting {
             return false;
         }
-        let is_ambiguous = servers.attached().map(|(_, server)| server).any(|server| {
+        let is_ambiguous = servers.attached().any(|(_, server)| {
             server.foreign.is_some_and(|foreign| foreign.concurrent)
                 && servers.addresses.contains(&server.addr)
                 && !self.own.contains(&server.addr)
         });
         self.conflict = if is_ambiguous { servers.cluster_conflict() } else { None };
-        let is_own = |addr: &SocketAddr| match servers
-            .attached()
-            .map(|(_, server)| server)
-            .find(|server| server.addr == *addr)
-        {
+        let is_own = |addr: &SocketAddr| match servers.attached().find(|(_, server)| server.addr == *addr) {
             _ if self.own.contains(addr) => true,
-            Some(server) => server.member,
+            Some((_, server)) => server.member,
             None => servers.map.iter().flat_map(|map| &map.nodes).any(|record| record.info.addr == *addr),
         };
         self.own = servers.addresses.iter().copied().filter(is_own).collect();

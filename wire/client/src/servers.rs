@@ -484,9 +484,8 @@ impl Servers {
         }
         self.dialled = kept;
         let directory = map.directory.replicas.iter().filter_map(|node| there.get(node));
-        let wanted: Vec<SocketAddr> =
-            if are_few { there.values().copied().collect() } else { directory.copied().collect() };
-        for addr in wanted {
+        let wanted: Vec<_> = if are_few { there.values().collect() } else { directory.collect() };
+        for &addr in wanted {
             if self.dialled.len() < DIAL_LIMIT && self.dialled.insert(addr) {
                 self.endpoint.connect(now, addr);
             }

@@ -15,7 +15,7 @@ use haystack_wire::message::tracking::TrackRequest;
 use haystack_wire::message::turn::{CommitOptions, TurnRequest};
 use haystack_wire::slot::slot_of;
 
-use crate::calls::{keys_of, span, work_time};
+use crate::calls::{keys_of, single, span, work_time};
 use crate::coordinator::Coordinator;
 use crate::data::{Absences, Request, Riders};
 use crate::error::{Error, Ticket};
@@ -217,12 +217,12 @@ impl Data {
     pub(super) fn slots(&self) -> SlotRange {
         let slots = match self {
             Self::Transaction(coordinator) => Some(coordinator.local),
-            Self::Resolve(ticket) | Self::Fence(ticket, _) => span([slot_of(&ticket.key)].into_iter()),
+            Self::Resolve(ticket) | Self::Fence(ticket, _) => Some(single(slot_of(&ticket.key))),
             Self::Query(Query::Read { keys } | Query::Observe { keys }) => {
                 span(keys.iter().map(|wanted| slot_of(&wanted.key)))
             }
-            Self::Forward(forward) => span([slot_of(&forward.key)].into_iter()),
-            Self::Query(Query::Census { slot }) => span([*slot].into_iter()),
+            Self::Forward(forward) => Some(single(slot_of(&forward.key))),
+            Self::Query(Query::Census { slot }) => Some(single(*slot)),
             Self::Query(
                 Query::List { slots, .. }
                 | Query::ListTyped { slots, .. }
@@ -235,10 +235,10 @@ impl Data {
             Self::Backup(request) => Some(request.slots),
             Self::Track(request) => Some(request.slots),
             Self::Part(part) => Some(part.slots),
-            Self::Large(run) => span([slot_of(run.home_key())].into_iter()),
+            Self::Large(run) => Some(single(slot_of(run.home_key()))),
             Self::LargeStep(step) => Some(step.slots),
         };
-        slots.unwrap_or(SlotRange { first: Slot(0), last: Slot(0) })
+        slots.unwrap_or(single(Slot(0)))
     }
 
     /// How long the leader may hold the request, if it is a long poll.

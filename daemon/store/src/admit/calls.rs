@@ -20,7 +20,7 @@ use haystack_wire::slot::slot_of;
 
 use super::balance::Amount;
 use super::edits::move_sources;
-use super::{Admitted, Admitter, Request, cached_len, record_bytes};
+use super::{Admitted, Admitter, Request, cached_len, check_len, record_bytes};
 use crate::keyspace::{Remotes, local_keys, remotes};
 use crate::limits::REPLY_OVERHEAD;
 use crate::pending::{Admission, Pending};
@@ -60,18 +60,14 @@ impl Admitter<'_> {
         let call = decode_whole(bytes, "call").map_err(|_| Refusal::Malformed)?;
         let limit =
             if matches!(call, Call::Finish { .. }) { FINISH_BYTES_MAX } else { TRANSACTION_BYTES_MAX };
-        if bytes.len() > limit {
-            return Err(Refusal::TooLarge { limit: limit as u64 });
-        }
+        check_len(bytes.len(), limit)?;
         let mut rows = 0;
         let growth = match call {
             Call::Execute { session, seq, ack_below, transaction, remote } => {
                 return self.admit_execute((session, seq), ack_below, &transaction, &remote, &[], pending);
             }
             Call::ExecuteFor { after, receipts, session, seq, ack_below, transaction, remote } => {
-                if reply_lens(&receipts).sum::<u64>() > RECEIPT_BYTES_MAX as u64 {
-                    return Err(Refusal::TooLarge { limit: RECEIPT_BYTES_MAX as u64 });
-                }
+                check_len(receipts.iter().map(|receipt| receipt.reply.len()).sum(), RECEIPT_BYTES_MAX)?;
                 let admitted =
                     self.admit_execute((session, seq), ack_below, &transaction, &remote, &receipts, pending)?;
                 // Beyond the memory limit, admission relies on a trial evaluation, which the predecessors would falsify.
@@ -253,7 +249,8 @@ impl Admitter<'_> {
             return Err(Refusal::Overloaded);
         }
         let large_reply = if pins > SMALL_REPLY_BYTES { pins.min(TRANSACTION_BYTES_MAX as u64) } else { 0 };
-        let large_receipts: u64 = reply_lens(receipts).filter(|len| *len > SMALL_REPLY_BYTES).sum();
+        let large_receipts: u64 =
+            receipts.iter().map(|it| it.reply.len() as u64).filter(|len| *len > SMALL_REPLY_BYTES).sum();
         let large_reply = large_reply + large_receipts;
         let pins = (pins + deleted).min(TRANSACTION_BYTES_MAX as u64);
         let results = RESULT_OVERHEAD * operations;
@@ -433,10 +430,6 @@ impl Admitter<'_> {
         };
         growth <= self.limits().overdraft && growth <= keys.iter().filter_map(replaceable).sum()
     }
-}
-
-fn reply_lens(receipts: &[Receipt]) -> impl Iterator<Item = u64> {
-    receipts.iter().map(|receipt| receipt.reply.len() as u64)
 }
 
 fn is_number(value: &[u8]) -> bool {

@@ -9,7 +9,7 @@ use haystack_wire::message::patch::{PATCHED_BYTES_MAX, Patch};
 use haystack_wire::message::rows::{Base, EDITED_ROWS_MAX, Edit, ROW_BYTES_MAX};
 use haystack_wire::slot::slot_of;
 
-use super::Admitter;
+use super::{Admitter, check_len};
 
 fn edits(ops: &[Op]) -> impl Iterator<Item = (&Bytes, &Edit)> + Clone {
     ops.iter()
@@ -67,14 +67,12 @@ impl Admitter<'_> {
         // A row can hold a field and a value.
         let limit = ROW_BYTES_MAX - 2 * VALUE_LIMIT.saturating_sub(self.limits().value);
         for ops in [&transaction.then, &transaction.otherwise] {
-            let mut rows = edits(ops).flat_map(|(_, edit)| &edit.rows);
+            let rows = edits(ops).flat_map(|(_, edit)| &edit.rows);
             if rows.clone().count() > EDITED_ROWS_MAX || !is_well_formed(ops) || !are_patches_well_formed(ops)
             {
                 return Err(Refusal::Malformed);
             }
-            if rows.any(|row| row.value.as_ref().is_some_and(|value| value.len() > limit)) {
-                return Err(Refusal::TooLarge { limit: limit as u64 });
-            }
+            rows.filter_map(|row| row.value.as_ref()).try_for_each(|value| check_len(value.len(), limit))?;
             self.check_patches(edits(ops))?;
         }
         Ok(())

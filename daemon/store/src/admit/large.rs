@@ -20,7 +20,7 @@ use haystack_wire::message::patch::Patch;
 use haystack_wire::message::rows::Base;
 use haystack_wire::slot::slot_of;
 
-use super::{Admitted, Admitter, record_bytes};
+use super::{Admitted, Admitter, check_len, record_bytes};
 use crate::limits::{RECORD_OVERHEAD, REPLY_OVERHEAD};
 use crate::pending::{Admission, Pending};
 use crate::sessions::{Window, window};
@@ -60,10 +60,6 @@ fn check_form(id: TransactionId, mut ranges: impl Iterator<Item = SlotRange>) ->
     (id.seq == LARGE_SEQ && ranges.all(|slots| slots.first <= slots.last))
         .then_some(())
         .ok_or(Refusal::Malformed)
-}
-
-const fn check_len(len: usize, limit: usize) -> Result<(), Refusal> {
-    if len > limit { Err(Refusal::TooLarge { limit: limit as u64 }) } else { Ok(()) }
 }
 
 impl Admitter<'_> {

@@ -11,6 +11,7 @@ use haystack_wire::message::caches::CacheRules;
 use haystack_wire::named_lock;
 
 use super::weight::{Weight, has_deadline};
+use crate::records::Progress;
 use crate::tables::Trees;
 
 /// What the tally needs to know of a record's value.
@@ -27,7 +28,7 @@ impl Summary {
 }
 
 /// The sums over a store's keys.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Totals {
     pub(crate) all: Weight,
     pub(crate) evictable: Weight,
@@ -51,58 +52,37 @@ impl Totals {
     }
 }
 
-/// How far the walk has come.
-#[derive(Debug)]
-enum Counted {
-    Nothing,
-    UpTo(Box<[u8]>),
-    All,
-}
-
 #[derive(Debug)]
 pub(crate) struct Tally {
     rules: CacheRules,
     pub(crate) totals: Totals,
-    counted: Counted,
+    /// How far the walk has come.
+    counted: Progress,
     /// While the walk runs: whether any key is evictable.
     pub(crate) has_candidates: bool,
 }
 
 impl Tally {
     pub(super) fn new(rules: &CacheRules) -> Self {
-        let totals = Totals {
-            all: Weight::default(),
-            evictable: Weight::default(),
-            databases: [Weight::default(); _],
-            rules: vec![Weight::default(); rules.len()],
-            locks: 0,
-        };
-        Self { rules: rules.clone(), totals, counted: Counted::Nothing, has_candidates: true }
+        let totals = Totals { rules: vec![Weight::default(); rules.len()], ..Totals::default() };
+        Self { rules: rules.clone(), totals, counted: Progress::Nothing, has_candidates: true }
     }
 
     pub(crate) const fn is_complete(&self) -> bool {
-        matches!(self.counted, Counted::All)
-    }
-
-    fn has_counted(&self, key: &[u8]) -> bool {
-        match &self.counted {
-            Counted::Nothing => false,
-            Counted::UpTo(last) => key <= &**last,
-            Counted::All => true,
-        }
+        matches!(self.counted, Progress::All)
     }
 
     /// Counts up to `budget` further keys, and returns how many. It must run between two log entries.
     pub(crate) fn count(&mut self, trees: &Trees, budget: usize) -> usize {
         let mut records = match &self.counted {
-            Counted::Nothing => trees.records().iter(None),
-            Counted::UpTo(last) => trees.records().iter(Some(last)),
-            Counted::All => return 0,
+            Progress::Nothing => trees.records().iter(None),
+            Progress::UpTo(last) => trees.records().iter(Some(last)),
+            Progress::All => return 0,
         };
         let mut last = None;
         for done in 0..budget {
             let Some(record) = records.next() else {
-                self.counted = Counted::All;
+                self.counted = Progress::All;
                 return done;
             };
             let weight = Weight::of(trees, &record.key, record.value);
@@ -111,7 +91,7 @@ impl Tally {
             last = Some(record.key);
         }
         if let Some(last) = last {
-            self.counted = Counted::UpTo(last[..].into());
+            self.counted = Progress::UpTo(last[..].into());
         }
         budget
     }
@@ -151,7 +131,7 @@ impl Tally {
         old: Option<Summary>,
         new: Option<Summary>,
     ) {
-        if old != new && self.has_counted(key) {
+        if old != new && self.counted.covers(key) {
             let weight = |value: Option<Summary>| Weight::of_record(key, value.map(|it| it.len));
             let has_deadline = || has_deadline(trees, key);
             self.add(key, weight(new) + -weight(old), has_deadline);
@@ -162,14 +142,14 @@ impl Tally {
 
     /// Follows a change of a key's head, given the [weight of its collection](Weight::of_collection) before.
     pub(crate) fn note_head(&mut self, trees: &Trees, key: &[u8], old: Weight) {
-        if self.has_counted(key) {
+        if self.counted.covers(key) {
             self.add(key, Weight::of_collection(trees, key) + -old, || has_deadline(trees, key));
         }
     }
 
     /// Follows a key that has gained or lost its deadline. Under a volatile rule, the whole key changes sides.
     pub(crate) fn note_deadline(&mut self, trees: &Trees, key: &[u8], is_gained: bool) {
-        if !self.has_counted(key) {
+        if !self.counted.covers(key) {
             return;
         }
         if self.totals.locks > 0 {

@@ -108,14 +108,11 @@ impl Store {
             Ok(slot) => slot,
             Err(refusal) => return self.keys.rows.refuse_slot(refusal),
         };
+        let reply = |answer| CachedReply { seq, slot, answer };
         // Parts are discarded only after their commit is closed, so an open commit still has all that it has staged.
         let is_open = self.keys.large_commits().record(id).is_some_and(|record| record.phase == Phase::Open);
         if !is_open && !mutated!(self.keys.rows.limits, AbortedCommitDecided) {
-            return self.remember(
-                session,
-                ack_below,
-                CachedReply { seq, slot, answer: Answer::NeverApplies },
-            );
+            return self.remember(session, ack_below, reply(Answer::NeverApplies));
         }
         // This is the commit point. The shares fix which parts belong to the commit, whatever is staged later.
         let record = CommitRecord { phase: Phase::Committed { session, seq }, shares: shares.to_vec() };
@@ -123,11 +120,7 @@ impl Store {
         self.keys.rows.stats.transactions += 1;
         let at = self.keys.rows.current_version();
         let decision = encode_whole(&Decision { updates: Vec::new(), verdict: Verdict::Then(Vec::new()) });
-        self.remember(
-            session,
-            ack_below,
-            CachedReply { seq, slot, answer: Answer::Executed(Box::new((at, decision))) },
-        );
+        self.remember(session, ack_below, reply(Answer::Executed(Box::new((at, decision)))));
         LargeReply::Applying { at, progress: 0 }.into()
     }
 

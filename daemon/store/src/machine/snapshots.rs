@@ -47,14 +47,7 @@ impl Store {
 
     /// Drops the snapshot if its overlay exceeds the limit.
     pub(super) fn end_overrun(&mut self) {
-        if self
-            .keys
-            .rows
-            .overlays
-            .snapshot
-            .as_ref()
-            .is_some_and(|frozen| frozen.limited_bytes() > self.keys.rows.limits.overlay)
-        {
+        if self.is_overrun(self.overlays().snapshot.as_deref()) {
             self.keys.rows.overlays.discard_snapshot();
             self.keys.rows.stats.overrun += 1;
         }
@@ -113,12 +106,11 @@ impl Store {
 
     /// Whether so much has changed during the checkpoint that writes must wait for it.
     pub fn is_checkpoint_overrun(&self) -> bool {
-        self.keys
-            .rows
-            .overlays
-            .checkpoint
-            .as_ref()
-            .is_some_and(|frozen| frozen.limited_bytes() > self.keys.rows.limits.overlay)
+        self.is_overrun(self.overlays().checkpoint.as_deref())
+    }
+
+    fn is_overrun(&self, frozen: Option<&Frozen>) -> bool {
+        frozen.is_some_and(|frozen| frozen.limited_bytes() > self.limits().overlay)
     }
 
     /// The lowest format that can hold the state, so that older releases can read it if they could have produced it.

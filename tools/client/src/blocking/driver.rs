@@ -3,19 +3,13 @@
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
 
-use bytes::Bytes;
 use haystack_client_core::{Error, Wait};
 use haystack_wire::Instant;
-use haystack_wire::ids::NodeId;
-use haystack_wire::message::actions::ActionRecord;
-use haystack_wire::message::admin::AdminRequest;
+use haystack_wire::message::admin::AdminReply;
 use haystack_wire::message::directory::PartitionMap;
-use haystack_wire::message::inspection::Question;
-use haystack_wire::message::maintenance::Maintenance;
-use haystack_wire::message::shared::{Change, Reading};
-use haystack_wire::message::splitting::SplitSetting;
 
-use crate::core::{AdminTarget, Answer, Completion, Inspected, OpId, Operation, data};
+use super::answer;
+use crate::core::{Answer, Client, Completion, Inspected, OpId, Operation, data};
 use crate::event_loop::EventLoop;
 
 /// The socket is serviced after this many submissions, so that sending overlaps with submitting.
@@ -107,59 +101,19 @@ impl Driver {
         self.io.map()
     }
 
-    pub(super) fn admin(&mut self, target: AdminTarget, request: AdminRequest) -> End {
-        let op = self.submit_admin(target, request)?;
-        self.finish(op)
-    }
-
-    pub(super) fn submit_admin(&mut self, target: AdminTarget, request: AdminRequest) -> Result<OpId, Error> {
+    /// Starts a request with `submit`, which receives the current time and the deadline.
+    pub(super) fn start<T>(&mut self, submit: impl FnOnce(&mut Client, Instant, Instant) -> T) -> T {
         let now = self.io.now();
-        self.io.client.submit_admin(now, target, request, now + self.timeout)
+        submit(&mut self.io.client, now, now + self.timeout)
     }
 
-    pub(super) fn maintain(&mut self, target: AdminTarget, request: Maintenance) -> End {
-        let now = self.io.now();
-        let op = self.io.client.submit_maintenance(now, target, request, now + self.timeout)?;
-        self.finish(op)
-    }
-
-    pub(super) fn set_splitting(&mut self, target: AdminTarget, setting: SplitSetting) -> End {
-        let op = self.io.client.submit_set_splitting(self.io.now(), target, setting, self.deadline())?;
-        self.finish(op)
-    }
-
-    pub(super) fn configure(&mut self, target: AdminTarget, change: Change) -> End {
-        let op = self.io.client.submit_configure(self.io.now(), target, change, self.deadline())?;
-        self.finish(op)
-    }
-
-    pub(super) fn read_config(&mut self, target: AdminTarget) -> Result<(Answer, Option<Reading>), Error> {
-        let op = self.io.client.submit_read_config(self.io.now(), target, self.deadline())?;
-        Ok((self.finish(op)?, self.io.client.take_reading()))
-    }
-
-    pub(super) fn read_actions(&mut self, node: NodeId, from: u64) -> Result<Vec<ActionRecord>, Error> {
-        let op = self.io.client.submit_read_actions(self.io.now(), node, from, self.deadline())?;
-        self.finish(op).map(|_| self.io.client.take_actions())
-    }
-
-    pub(super) fn deletes_prefix(&mut self, node: NodeId, prefix: Bytes) -> End {
-        let op = self.io.client.submit_deletes_prefix(self.io.now(), node, prefix, self.deadline())?;
-        self.finish(op)
-    }
-
-    pub(super) fn read_quarantine(&mut self, target: AdminTarget) -> End {
-        let op = self.io.client.submit_read_quarantine(self.io.now(), target, self.deadline())?;
-        self.finish(op)
-    }
-
-    pub(super) fn submit_inspection(
+    /// Starts an admin request as [`Self::start`] does, and waits for its reply.
+    pub(super) fn admin(
         &mut self,
-        via: AdminTarget,
-        node: NodeId,
-        question: Question,
-    ) -> Result<OpId, Error> {
-        self.io.client.submit_inspection(self.io.now(), via, node, question, self.deadline())
+        submit: impl FnOnce(&mut Client, Instant, Instant) -> Result<OpId, Error>,
+    ) -> Result<AdminReply, Error> {
+        let op = self.start(submit)?;
+        answer::admin(self.finish(op)?)
     }
 
     pub(super) fn inspection(&mut self) -> Result<Option<Inspected>, Error> {
@@ -237,9 +191,7 @@ impl Driver {
                 Err(error @ Error::Io { .. }) => return Err(error),
                 Err(error) => pipe.ends.push(Err(error)),
             }
-            while let Some(completion) = self.ready.pop_front() {
-                pipe.end(completion);
-            }
+            self.ready.drain(..).for_each(|completion| pipe.end(completion));
         }
         while !pipe.places.is_empty() {
             match self.completion(self.timeout)? {

@@ -84,19 +84,14 @@ impl Names {
 
     /// Returns the old and the new addresses, once after each completed lookup.
     pub(crate) fn news(&mut self) -> Option<(Vec<SocketAddr>, Vec<SocketAddr>)> {
-        match self.under_way.as_ref()?.try_recv() {
-            Ok(all) => {
-                let before = self.addresses();
-                self.all = all;
-                self.under_way = None;
-                Some((before, self.addresses()))
-            }
-            Err(TryRecvError::Empty) => None,
-            Err(TryRecvError::Disconnected) => {
-                self.under_way = None;
-                None
-            }
+        let received = self.under_way.as_ref()?.try_recv();
+        if matches!(received, Err(TryRecvError::Empty)) {
+            return None;
         }
+        self.under_way = None;
+        let before = self.addresses();
+        self.all = received.ok()?;
+        Some((before, self.addresses()))
     }
 }
 
