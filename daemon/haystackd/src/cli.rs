@@ -274,30 +274,22 @@ fn port(text: &str) -> Result<u16, String> {
     text.parse().map_err(|_| format!("invalid port `{text}`: use 1 to 65535, or 0 to pick free ports"))
 }
 
-/// The result of parsing the command line.
-#[derive(Debug)]
-pub(crate) enum Asked {
-    Command(Cli),
-    /// The help or the version was printed, and there is no command to run.
-    Nothing,
-}
-
-/// Reads the command line.
+/// Reads the command line. Returns `None` if the help or the version was printed.
 ///
 /// # Errors
 /// [`Failure::Usage`] if the arguments are invalid. It replaces clap's own exit, which would use status 1.
-pub(crate) fn parse() -> Result<Asked, Failure> {
+pub(crate) fn parse() -> Result<Option<Cli>, Failure> {
     User::refuse_password(&std::env::args_os().collect::<Vec<_>>())?;
     refuse_secrets(
         &std::env::args_os().skip(1).map(|arg| arg.to_string_lossy().into_owned()).collect::<Vec<_>>(),
     )?;
     let Checked::Args(args) = args::check(&Cli::clap(), std::env::args_os()).map_err(Failure::Usage)? else {
-        return print_help(concat!("haystackd ", env!("CARGO_PKG_VERSION")));
+        return print_help(concat!("haystackd ", env!("CARGO_PKG_VERSION"))).map(|()| None);
     };
     match Cli::from_iter_safe(args) {
-        Ok(cli) => Ok(Asked::Command(cli)),
+        Ok(cli) => Ok(Some(cli)),
         Err(error) => match error.kind {
-            ErrorKind::HelpDisplayed => print_help(&error.message),
+            ErrorKind::HelpDisplayed => print_help(&error.message).map(|()| None),
             // For this error, clap's message is the full help text.
             ErrorKind::MissingArgumentOrSubcommand => {
                 Err(Failure::Usage(format!("missing command\n\n{}", error.message)))
@@ -329,16 +321,16 @@ fn refuse_secrets(args: &[String]) -> Result<(), Failure> {
 }
 
 pub(crate) fn print_completions(shell: Shell) -> Result<(), Failure> {
-    print_help(&completions::script(Cli::clap(), shell)).map(|_| ())
+    print_help(&completions::script(Cli::clap(), shell))
 }
 
 /// Prints help or the version. Ignores a broken pipe, since a pager may exit early.
-fn print_help(text: &str) -> Result<Asked, Failure> {
+fn print_help(text: &str) -> Result<(), Failure> {
     match crate::report::try_print(text) {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
             Err(Failure::system("write to standard output")(error))
         }
-        _ => Ok(Asked::Nothing),
+        _ => Ok(()),
     }
 }
 

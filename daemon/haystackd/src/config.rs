@@ -141,14 +141,10 @@ impl fmt::Display for Resolved {
             }
             let founders = node.founder_names.len();
             if node.replicas as usize > founders {
-                let count = if founders == 1 {
-                    "limited to 1 by the number of founders".to_owned()
-                } else {
-                    format!("limited to {founders} by the number of founders")
-                };
                 writeln!(
                     f,
-                    "replicas = {} # {count}: a node holds at most one replica of a partition",
+                    "replicas = {} # limited to {founders} by the number of founders: a node holds at most one \
+                     replica of a partition",
                     node.replicas
                 )?;
             } else {

@@ -120,23 +120,20 @@ impl Cluster {
 
     fn start(&mut self) -> Result<(), Failure> {
         let count = self.addrs.len();
+
+        // Validate here, so that an invalid flag is reported once rather than by every daemon.
+        config::Source { flags: self.settings(0), ..config::Source::default() }.load()?.complete()?;
+        self.home.store(&self.layout)?;
+        let ends = match self.home.is_kept() {
+            true => format!("Data is kept in {}.", self.home.path().display()),
+            false => "Data is kept in memory and discarded on exit.".to_owned(),
+        };
+        print(format_args!(
+            "starting {count} daemon{} with {} partitions. {ends}",
+            if count == 1 { "" } else { "s" },
+            self.layout.partitions
+        ));
         for position in 0..count {
-            if position == 0 {
-                // Validate here, so that an invalid flag is reported once rather than by every daemon.
-                config::Source { flags: self.settings(position), ..config::Source::default() }
-                    .load()?
-                    .complete()?;
-                self.home.store(&self.layout)?;
-                let ends = match self.home.is_kept() {
-                    true => format!("Data is kept in {}.", self.home.path().display()),
-                    false => "Data is kept in memory and discarded on exit.".to_owned(),
-                };
-                print(format_args!(
-                    "starting {count} daemon{} with {} partitions. {ends}",
-                    if count == 1 { "" } else { "s" },
-                    self.layout.partitions
-                ));
-            }
             let member = self.start_one(position)?;
             self.members.push(member);
         }

@@ -4,7 +4,6 @@ use std::fmt;
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::ExitCode;
 use std::time::Duration;
 
 use haystack_core::membership::vetting::Evidence;
@@ -174,14 +173,13 @@ impl Failure {
         match self {
             Self::Usage(_) => 2,
             Self::IdentityDamaged { .. } | Self::Copy { .. } | Self::Rejoins { .. } | Self::Damaged(_) => 65,
-            Self::MountedData { .. } => 78,
             Self::Storage { error, .. } => advice::exit_code(error),
             Self::Listen { .. } | Self::Metrics { .. } | Self::Resp { .. } | Self::Dev(_) => 69,
             Self::System { .. } => 71,
             Self::Locked { .. } | Self::StateDir { .. } | Self::DataDir { .. } | Self::InUse { .. } => 73,
             Self::IdentityWrite { .. } | Self::Stalled { .. } => 74,
             Self::Unresolved(_) => 75,
-            Self::Config(_) | Self::NotDurable { .. } => 78,
+            Self::Config(_) | Self::NotDurable { .. } | Self::MountedData { .. } => 78,
             Self::Logged(failure) => failure.code(),
         }
     }
@@ -194,12 +192,6 @@ impl Failure {
     /// Wraps an I/O error: `.map_err(Failure::system("wait for events"))`.
     pub(crate) fn system(what: &'static str) -> impl FnOnce(io::Error) -> Self {
         move |source| Self::System { what, source }
-    }
-}
-
-impl From<&Failure> for ExitCode {
-    fn from(failure: &Failure) -> Self {
-        Self::from(failure.code())
     }
 }
 

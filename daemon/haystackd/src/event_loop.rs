@@ -273,7 +273,7 @@ impl EventLoop {
             phase: Phase::Running,
             stop_signal_at: None,
             end: End::Stopped,
-            inflow: Inflow::new(),
+            inflow: Inflow::default(),
             channel,
             unsent: false,
             ready: false,
@@ -334,7 +334,7 @@ impl EventLoop {
         if self.log_writes.is_gathering() {
             self.gather()?;
         } else {
-            self.wait(if has_work { Some(Duration::ZERO) } else { self.timeout(due) })?;
+            self.wait(if has_work { Duration::ZERO } else { self.timeout(due) })?;
         }
         self.step(due)
     }
@@ -356,7 +356,7 @@ impl EventLoop {
     }
 
     /// How long the loop may sleep, given the node's next deadline.
-    fn timeout(&self, due: Option<Instant>) -> Option<Duration> {
+    fn timeout(&self, due: Option<Instant>) -> Duration {
         let stop = match self.phase {
             Phase::Leaving(limit, _) | Phase::Stopping(limit) => Some(limit),
             Phase::Draining => Some(self.now + DRAIN_CHECK_PERIOD),
@@ -364,20 +364,17 @@ impl EventLoop {
         };
         let feed = self.watchdog.as_ref().map(Watchdog::next);
         let more = self.inflow.is_waiting() || self.unsent;
-        match (more, earliest([due, stop, feed, Some(self.janitor_at)])) {
-            (true, _) => Some(Duration::ZERO),
-            (false, Some(at)) => Some(at.saturating_since(self.now)),
-            (false, None) => None,
-        }
+        let at = earliest([due, stop, feed]).map_or(self.janitor_at, |at| at.min(self.janitor_at));
+        if more { Duration::ZERO } else { at.saturating_since(self.now) }
     }
 
     /// Sleeps until an event or the timeout. The poller rounds up to milliseconds, so it never wakes before a deadline.
-    fn wait(&mut self, timeout: Option<Duration>) -> Result<(), Failure> {
-        let patience = self.parts.busy_poll.patience().min(timeout.unwrap_or(Duration::MAX));
+    fn wait(&mut self, timeout: Duration) -> Result<(), Failure> {
+        let patience = self.parts.busy_poll.patience().min(timeout);
         if !patience.is_zero() {
             let until = self.now + patience;
             while self.parts.clock.now() < until {
-                self.poll_events(Some(Duration::ZERO))?;
+                self.poll_events(Duration::ZERO)?;
                 if !self.events.is_empty() {
                     self.counters.sleeps_spared += 1;
                     return Ok(());
@@ -386,12 +383,12 @@ impl EventLoop {
                 std::thread::yield_now();
             }
         }
-        let left = timeout.map(|timeout| timeout - patience);
-        let (Some(channel), Some(timeout)) = (&self.channel, timeout.filter(|it| *it > patience)) else {
+        let left = timeout - patience;
+        let Some(channel) = self.channel.as_ref().filter(|_| !left.is_zero()) else {
             return self.poll_events(left);
         };
         let Parts { node, socket, clock, .. } = &mut self.parts;
-        let sleep = || poll_events(&mut self.poll, &mut self.events, left);
+        let sleep = || poll_events(&mut self.poll, &mut self.events, Some(left));
         let (result, visits) = channel.lend_during((node, socket), *clock, self.now + timeout, sleep);
         self.inflow.arrivals.received += visits.received;
         self.visits_took += visits.took;
@@ -400,8 +397,8 @@ impl EventLoop {
     }
 
     /// Polls for events for up to `timeout`.
-    fn poll_events(&mut self, timeout: Option<Duration>) -> Result<(), Failure> {
-        poll_events(&mut self.poll, &mut self.events, timeout)
+    fn poll_events(&mut self, timeout: Duration) -> Result<(), Failure> {
+        poll_events(&mut self.poll, &mut self.events, Some(timeout))
     }
 
     /// Handles input and timers, submits disk writes, and sends output.

@@ -86,16 +86,9 @@ impl IdentityFile {
     /// # Errors
     /// If the contents may not be durable. Retrying is safe, since each call writes a new file.
     pub(crate) fn store(&self, bytes: &[u8]) -> Result<(), Failure> {
-        self.replace(bytes).map_err(|source| Failure::IdentityWrite { path: self.path.clone(), source })
-    }
-
-    fn replace(&self, bytes: &[u8]) -> io::Result<()> {
-        let next = self.path.with_extension("next");
-        let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o640).open(&next)?;
-        file.write_all(bytes)?;
-        file.sync_all()?;
-        std::fs::rename(&next, &self.path)?;
-        self.dir.sync_all()
+        replace(&self.path, 0o640, bytes)
+            .and_then(|()| self.dir.sync_all())
+            .map_err(|source| Failure::IdentityWrite { path: self.path.clone(), source })
     }
 }
 
@@ -168,6 +161,15 @@ fn lock_holder(dir: &File) -> Option<u32> {
         let ours = fields.get(1) == Some(&"FLOCK") && fields.get(5)?.ends_with(&inode);
         if ours { fields.get(4)?.parse().ok() } else { None }
     })
+}
+
+/// Replaces a file atomically. The change is durable once the caller has synced the directory.
+pub(crate) fn replace(path: &Path, mode: u32, bytes: &[u8]) -> io::Result<()> {
+    let next = path.with_extension("next");
+    let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(&next)?;
+    file.write_all(bytes)?;
+    file.sync_all()?;
+    std::fs::rename(&next, path)
 }
 
 #[cfg(test)]

@@ -58,6 +58,7 @@ impl Receiver for Node {
 }
 
 /// The event loop's receive path. An iteration takes `BUDGET` datagrams before it sends.
+#[derive(Default)]
 pub(crate) struct Inflow<const BUDGET: usize = READ_BUDGET> {
     pub(crate) intake: Intake,
     pub(crate) arrivals: Arrivals,
@@ -67,15 +68,6 @@ pub(crate) struct Inflow<const BUDGET: usize = READ_BUDGET> {
 }
 
 impl<const BUDGET: usize> Inflow<BUDGET> {
-    pub(crate) fn new() -> Self {
-        Self {
-            intake: Intake::default(),
-            arrivals: Arrivals::default(),
-            backlog: Backlog::default(),
-            failures: 0,
-        }
-    }
-
     /// Whether datagrams may be pending.
     pub(crate) fn is_waiting(&self) -> bool {
         self.intake.is_waiting() || !self.backlog.is_empty()
@@ -226,7 +218,7 @@ mod tests {
                 sender.connect(socket.local_addr().unwrap()).unwrap();
             }
             let ears = Ears { peer: peer.local_addr().unwrap(), heard: Vec::new() };
-            Self { socket, inflow: Inflow::new(), client, peer, ears, time: Cell::new(0) }
+            Self { socket, inflow: Inflow::default(), client, peer, ears, time: Cell::new(0) }
         }
 
         /// Sends one datagram per number. On loopback, each is in the receiver's queue when `send` returns.

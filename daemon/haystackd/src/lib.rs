@@ -50,7 +50,7 @@ mod waiting;
 use std::io::Write as _;
 use std::process::ExitCode;
 
-use cli::{Asked, Cli};
+use cli::Cli;
 use error::Failure;
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::process::{DumpableBehavior, set_dumpable_behavior};
@@ -66,16 +66,14 @@ pub fn main() -> ExitCode {
         let _ = poll(&mut [PollFd::new(&std::io::stdin(), PollFlags::IN)], None);
     }
     disable_core_dumps();
-    match cli::parse().and_then(start) {
+    match cli::parse().and_then(|command| command.map_or(Ok(()), start)) {
         Ok(()) => ExitCode::SUCCESS,
+        Err(failure @ Failure::Logged(_)) => ExitCode::from(failure.code()),
         Err(failure) => {
-            if matches!(failure, Failure::Logged(_)) {
-                return ExitCode::from(&failure);
-            }
             // Not `eprintln!`, which would turn a closed standard error into a crash.
             let line = config::Environment::of_process().respell(&format!("haystackd: {failure}\n"));
             background::with_timeout(move || drop(std::io::stderr().write_all(line.as_bytes())));
-            ExitCode::from(&failure)
+            ExitCode::from(failure.code())
         }
     }
 }
@@ -90,8 +88,7 @@ fn disable_core_dumps() {
     }
 }
 
-fn start(asked: Asked) -> Result<(), Failure> {
-    let Asked::Command(command) = asked else { return Ok(()) };
+fn start(command: Cli) -> Result<(), Failure> {
     haystack_signals::emulate_defaults().map_err(Failure::system("install signal handlers"))?;
     if matches!(command, Cli::Run(_) | Cli::Dev(_)) {
         // Log rotation scripts may send these signals on all hosts at once. By default they would kill every daemon,

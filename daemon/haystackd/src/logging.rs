@@ -158,14 +158,6 @@ static GATE: Gate = Gate {
 };
 
 impl Gate {
-    fn set(&self, levels: &Levels) {
-        for (name, gate) in COMPONENTS.iter().zip(&self.components) {
-            gate.store(levels.of(name).as_usize(), Ordering::Relaxed);
-        }
-        self.others.store(levels.all.as_usize(), Ordering::Relaxed);
-        self.max.store(levels.max().as_usize(), Ordering::Relaxed);
-    }
-
     fn lets_pass(&self, component: &str, level: Level) -> bool {
         let place = COMPONENTS.iter().position(|name| *name == component);
         let gate = place.map_or(&self.others, |place| &self.components[place]);
@@ -175,7 +167,11 @@ impl Gate {
 
 /// Logs at these levels from now on.
 pub(crate) fn set_levels(levels: &Levels) {
-    GATE.set(levels);
+    for (name, gate) in COMPONENTS.iter().zip(&GATE.components) {
+        gate.store(levels.of(name).as_usize(), Ordering::Relaxed);
+    }
+    GATE.others.store(levels.all.as_usize(), Ordering::Relaxed);
+    GATE.max.store(levels.max().as_usize(), Ordering::Relaxed);
 }
 
 /// Drops records below their component's level before they are queued.

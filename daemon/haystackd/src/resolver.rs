@@ -2,7 +2,7 @@
 
 use std::io;
 use std::sync::Arc;
-use std::sync::mpsc::{self, Receiver, SyncSender, TrySendError};
+use std::sync::mpsc::{self, Receiver, SyncSender};
 use std::thread;
 use std::time::Duration;
 
@@ -75,8 +75,7 @@ impl Resolver {
             self.pause = (self.pause * 3 / 2).min(PAUSE_MAX);
             // Sending fails if a request is pending or the thread has ended. That only skips a DNS refresh, so ignore
             // it.
-            if let Err(TrySendError::Full(()) | TrySendError::Disconnected(())) = self.requests.try_send(()) {
-            }
+            let _ = self.requests.try_send(());
         }
     }
 

@@ -1,8 +1,7 @@
 //! The node's copy of the shared configuration, `state_dir/shared` (docs/internals/membership.md#shared-configuration).
 
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::fs::{self, File};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, Sender};
@@ -13,6 +12,7 @@ use haystack_wire::message::shared::{SHARED_FILE, SharedConfig};
 use slog::{Logger, warn};
 
 use crate::error::Failure;
+use crate::identity_file;
 
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
@@ -93,11 +93,6 @@ fn store_until_done(state_dir: &Path, bytes: &[u8], log: &Logger) {
 }
 
 fn store(state_dir: &Path, bytes: &[u8]) -> io::Result<()> {
-    let path = state_dir.join(SHARED_FILE);
-    let next = path.with_extension("next");
-    let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&next)?;
-    file.write_all(bytes)?;
-    file.sync_all()?;
-    fs::rename(&next, &path)?;
+    identity_file::replace(&state_dir.join(SHARED_FILE), 0o600, bytes)?;
     File::open(state_dir)?.sync_all()
 }

@@ -15,7 +15,7 @@ use haystack_launcher::requests::{Client, Request, Tally};
 use structopt::StructOpt;
 
 use crate::daemons::Daemons;
-use crate::hosts::{HOSTS, Hosts};
+use crate::hosts::HOSTS;
 use crate::others::{Other, Running};
 use crate::process::{family_resident, now, pause};
 use crate::report::machine;
@@ -90,9 +90,7 @@ impl System {
             let daemons = Daemons::with_redis_ports(VARIANT, &options.dir, "", options.port, over)?;
             return Ok(Self::Cluster(Box::new(daemons)));
         }
-        Ok(Self::Redis(
-            Other::Redis.start(Hosts::Loopback, options.port)?.ok_or("redis-server is not installed")?,
-        ))
+        Ok(Self::Redis(Other::Redis.start(options.port)?.ok_or("redis-server is not installed")?))
     }
 
     fn name(&self) -> String {

@@ -130,12 +130,8 @@ impl Daemons {
         exited.map_or(Ok(()), |name| Err(format!("{name} has exited; see its log above")))
     }
 
-    pub(crate) fn pid(&self, name: &str) -> u32 {
-        self.cluster.pid(name)
-    }
-
     pub(crate) fn pids(&self) -> Vec<u32> {
-        self.names.iter().map(|name| self.pid(name)).collect()
+        self.names.iter().map(|name| self.cluster.pid(name)).collect()
     }
 
     pub(crate) fn connect(&self) -> Result<Connection, String> {

@@ -5,7 +5,7 @@ mod source;
 use std::cell::RefCell;
 use std::collections::{BTreeSet, VecDeque};
 use std::io::{self, ErrorKind, IsTerminal, Write};
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant as Wall};
@@ -116,16 +116,16 @@ impl Mail {
 
 impl Member {
     fn read(&self, buf: &mut [u8]) -> Result<Option<(usize, SocketAddr)>, String> {
-        udp::receive(&self.socket, buf).map_err(|error| format!("receiving: {error}"))
+        udp::if_any(self.socket.recv_from(buf)).map_err(|error| format!("receiving: {error}"))
     }
 
     /// Reads all pending datagrams, and returns the time afterwards.
-    fn drain(&mut self, buf: &mut [u8], now: &dyn Fn() -> Instant) -> Result<Instant, String> {
+    fn drain(&mut self, buf: &mut [u8], origin: Wall) -> Result<Instant, String> {
         while let Some((len, from)) = self.read(buf)? {
-            self.client.handle_datagram(now(), from, &mut buf[..len]);
+            self.client.handle_datagram(since(origin), from, &mut buf[..len]);
         }
         self.unread = false;
-        Ok(now())
+        Ok(since(origin))
     }
 
     /// Records completed operations. If `source` is given, submits a new operation for each completed one.
@@ -194,29 +194,23 @@ pub(crate) fn run(load: &Load) -> Result<Measured, String> {
 }
 
 /// Runs the load until it completes or `over` is set.
-#[expect(clippy::disallowed_methods, reason = "a benchmark is where time is measured")]
 pub(crate) fn run_until(load: &Load, over: &AtomicBool) -> Result<Measured, String> {
-    let origin = Wall::now();
-    let now = || since(origin);
-    let mut fleet = Fleet::new(load, origin)?;
-    fleet.connect(over, &now)?;
-    fleet.measure(load, over, &now)
+    let mut fleet = Fleet::new(load)?;
+    fleet.connect(over)?;
+    fleet.measure(load, over)
 }
 
 /// Prepares a load that is measured in time slices alternating with other loads. Its connections stay open between
 /// slices, because reconnecting would leave the sessions of every earlier slice in the cluster.
-#[expect(clippy::disallowed_methods, reason = "a benchmark is where time is measured")]
 pub(crate) fn in_turns(load: Load, over: &AtomicBool) -> Result<Run<'_>, String> {
-    let origin = Wall::now();
-    let now = move || since(origin);
-    let mut fleet = Fleet::new(&load, origin)?;
-    fleet.connect(over, &now)?;
-    fleet.settle(over, &now)?;
+    let mut fleet = Fleet::new(&load)?;
+    fleet.connect(over)?;
+    fleet.settle(over)?;
     let fleet = RefCell::new(fleet);
     Ok(Box::new(move |duration| {
         let mut fleet = fleet.borrow_mut();
-        let mut measured = fleet.measure(&Load { duration, warm_up: WARM_UP, ..load.clone() }, over, &now)?;
-        measured.failed += fleet.settle(over, &now)?;
+        let mut measured = fleet.measure(&Load { duration, warm_up: WARM_UP, ..load.clone() }, over)?;
+        measured.failed += fleet.settle(over)?;
         Ok(measured)
     }))
 }
@@ -242,7 +236,8 @@ struct Fleet {
 }
 
 impl Fleet {
-    fn new(load: &Load, origin: Wall) -> Result<Self, String> {
+    fn new(load: &Load) -> Result<Self, String> {
+        let origin = crate::process::now();
         let now = since(origin);
         let poll = Poll::new().map_err(|error| format!("opening an event queue: {error}"))?;
         let mut seed = [0; 32];
@@ -252,11 +247,10 @@ impl Fleet {
         let number = rng.below(1 << 39);
         let mut members = Vec::with_capacity(load.connections);
         for token in 0..load.connections {
-            let any = match load.client.addresses.first() {
-                Some(SocketAddr::V6(_)) => "[::]:0",
-                _ => "0.0.0.0:0",
+            let any: SocketAddr = match load.client.addresses.first() {
+                Some(SocketAddr::V6(_)) => (Ipv6Addr::UNSPECIFIED, 0).into(),
+                _ => (Ipv4Addr::UNSPECIFIED, 0).into(),
             };
-            let any: SocketAddr = any.parse().map_err(|error| format!("{any}: {error}"))?;
             let mut socket = udp::bind(any).map_err(|error| format!("opening a socket: {error}"))?;
             poll.registry()
                 .register(&mut socket, Token(token), Interest::READABLE)
@@ -295,9 +289,9 @@ impl Fleet {
 
     /// Writes once to every partition from every connection, so that the links, the partition map and the sessions are
     /// set up before the measurement starts.
-    fn connect(&mut self, over: &AtomicBool, now: &dyn Fn() -> Instant) -> Result<(), String> {
+    fn connect(&mut self, over: &AtomicBool) -> Result<(), String> {
         let key = |number: u32| Bytes::from(format!("bench-warm-{number}"));
-        self.enter(0..1, &[key(0)], over, now)?;
+        self.enter(0..1, &[key(0)], over)?;
         let Some(map) = self.members[0].client.map() else { return Ok(()) };
         let mut groups = BTreeSet::new();
         let keys = (0..).map(key).filter(|key| groups.insert(map.group_of(slot_of(key))));
@@ -306,22 +300,16 @@ impl Fleet {
             let last = self.members.len().min(first + ENTERING);
             // Stay within the load's pipeline depth, or the connections would grow larger buffers than the load needs.
             for keys in keys.chunks(self.members[0].owned.len()) {
-                self.enter(first..last, keys, over, now)?;
+                self.enter(first..last, keys, over)?;
             }
         }
         Ok(())
     }
 
     /// Writes these keys from a batch of connections, and waits for the replies.
-    fn enter(
-        &mut self,
-        members: Range<usize>,
-        keys: &[Bytes],
-        over: &AtomicBool,
-        now: &dyn Fn() -> Instant,
-    ) -> Result<(), String> {
+    fn enter(&mut self, members: Range<usize>, keys: &[Bytes], over: &AtomicBool) -> Result<(), String> {
         let mut waiting = members.len() * keys.len();
-        let at = now();
+        let at = since(self.origin);
         for member in members {
             for key in keys {
                 let operation = Operation::put(key.clone(), Bytes::new());
@@ -334,7 +322,7 @@ impl Fleet {
         }
         let mut failed = None;
         while waiting > 0 && !over.load(Ordering::Relaxed) {
-            self.turn(now, |member, _| {
+            self.turn(|member, _| {
                 while let Some(completion) = member.client.poll_completion() {
                     waiting -= 1;
                     failed = completion.outcome.err().or(failed.take());
@@ -347,25 +335,20 @@ impl Fleet {
 
     /// Waits until nothing is in flight, so that the cluster is idle while another system is measured. Returns how many of
     /// the remaining operations failed.
-    fn settle(&mut self, over: &AtomicBool, now: &dyn Fn() -> Instant) -> Result<u64, String> {
+    fn settle(&mut self, over: &AtomicBool) -> Result<u64, String> {
         let mut rest = Measured::new("");
-        let mut busy_at = now();
-        while now().saturating_since(busy_at) < LAST_ACKS && !over.load(Ordering::Relaxed) {
-            self.turn(now, |member, at| member.go_on(None, &mut rest, at))?;
+        let mut busy_at = since(self.origin);
+        while since(self.origin).saturating_since(busy_at) < LAST_ACKS && !over.load(Ordering::Relaxed) {
+            self.turn(|member, at| member.go_on(None, &mut rest, at))?;
             if self.members.iter().any(|member| member.client.outstanding() + member.client.closing() > 0) {
-                busy_at = now();
+                busy_at = since(self.origin);
             }
         }
         Ok(rest.failed)
     }
 
     #[expect(clippy::disallowed_methods, reason = "a benchmark is where time is measured")]
-    fn measure(
-        &mut self,
-        load: &Load,
-        over: &AtomicBool,
-        now: &dyn Fn() -> Instant,
-    ) -> Result<Measured, String> {
+    fn measure(&mut self, load: &Load, over: &AtomicBool) -> Result<Measured, String> {
         let mut measured = Measured::new(&load.name);
         let live = io::stderr().is_terminal();
         let mut watch = Stopwatch::start(load.warm_up);
@@ -373,14 +356,14 @@ impl Fleet {
         let mut source = Source::new(load, self.rng.fork());
         for member in 0..self.members.len() {
             (0..load.outstanding)
-                .try_for_each(|slot| self.members[member].submit(&mut source, slot, now()))?;
-            self.collect(member, now());
+                .try_for_each(|slot| self.members[member].submit(&mut source, slot, since(self.origin)))?;
+            self.collect(member, since(self.origin));
         }
         while watch.read(&mut measured) < load.duration
             && measured.done < load.operations
             && !over.load(Ordering::Relaxed)
         {
-            self.turn(now, |member, at| member.go_on(Some(&mut source), &mut measured, at))?;
+            self.turn(|member, at| member.go_on(Some(&mut source), &mut measured, at))?;
             if live && shown.elapsed() >= LIVE {
                 shown = Wall::now();
                 measured.took = watch.read(&mut measured);
@@ -401,7 +384,6 @@ impl Fleet {
     /// daemon, system calls are made back to back, because each one evicts data from the CPU caches.
     fn turn(
         &mut self,
-        now: &dyn Fn() -> Instant,
         mut go_on: impl FnMut(&mut Member, Instant) -> Result<(), String>,
     ) -> Result<(), String> {
         self.send();
@@ -417,33 +399,37 @@ impl Fleet {
         }
         for (place, from, datagram) in arrived.letters.drain(..) {
             let member = &mut self.members[place];
-            let mut at = now();
+            let mut at = since(self.origin);
             member.client.handle_datagram(at, from, &mut arrived.bytes[datagram]);
             // Stop reading once no reply is outstanding, which saves a system call. Remaining datagrams are read with
             // the next reply, or before a timer fires.
             member.unread = true;
             if member.client.is_awaiting() {
-                at = member.drain(&mut self.inbound, now)?;
+                at = member.drain(&mut self.inbound, self.origin)?;
             }
             go_on(member, at)?;
             self.collect(place, at);
         }
         arrived.bytes.clear();
         self.arrived = arrived;
-        let looks = now();
+        let looks = since(self.origin);
         if looks.saturating_since(self.looked) < self.timers {
             return Ok(());
         }
         for place in 0..self.members.len() {
             let member = &mut self.members[place];
             if member.client.poll_timeout().is_some_and(|due| due <= looks) {
-                let at = if member.unread { member.drain(&mut self.inbound, now)? } else { now() };
+                let at = if member.unread {
+                    member.drain(&mut self.inbound, self.origin)?
+                } else {
+                    since(self.origin)
+                };
                 member.client.handle_timeout(at);
                 go_on(member, at)?;
                 self.collect(place, at);
             }
         }
-        self.looked = now();
+        self.looked = since(self.origin);
         Ok(())
     }
 

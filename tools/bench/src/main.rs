@@ -34,7 +34,7 @@ mod udp;
 mod variants;
 mod zones;
 
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::ToSocketAddrs;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -42,7 +42,6 @@ use std::time::Duration;
 use haystack_client::core::Config;
 use haystack_wire::ids::NetworkId;
 use haystack_wire::keys::KeyRing;
-use haystack_wire::link::Congestion;
 use mimalloc::MiMalloc;
 use structopt::StructOpt;
 
@@ -70,9 +69,9 @@ enum Command {
     /// Measure throughput by cluster size, with an equal CPU quota per daemon; needs the right to create cgroups
     ScaleOut(scale_out::Options),
     /// Run operations deterministically in memory, without the kernel, for profiling
-    Path(PathOptions),
+    Path(path::Options),
     /// Measure goodput between two hosts in Mbit/s: start the receiver, then the sender with --to
-    Stream(StreamOptions),
+    Stream(stream::Options),
 }
 
 #[derive(StructOpt)]
@@ -124,50 +123,6 @@ struct LoadOptions {
     duration: f64,
 }
 
-#[derive(StructOpt)]
-struct PathOptions {
-    /// Total number of operations
-    #[structopt(long, default_value = "200000")]
-    operations: u64,
-    /// Number of clients
-    #[structopt(long, default_value = "1")]
-    clients: usize,
-    /// Operations in flight per client
-    #[structopt(long, default_value = "1")]
-    outstanding: usize,
-    /// Value size in bytes
-    #[structopt(long, default_value = "100")]
-    value: usize,
-    /// Read instead of writing
-    #[structopt(long)]
-    get: bool,
-    /// Number of partitions
-    #[structopt(long, default_value = "8")]
-    partitions: u32,
-    /// Choose among a million keys at random, instead of 10,000 sequentially
-    #[structopt(long)]
-    random: bool,
-}
-
-#[derive(StructOpt)]
-struct StreamOptions {
-    /// Local UDP address, as IP:PORT
-    #[structopt(long, default_value = "0.0.0.0:7480")]
-    listen: SocketAddr,
-    /// Send to the receiver at this IP:PORT
-    #[structopt(long)]
-    to: Option<SocketAddr>,
-    /// Congestion control: cubic or model
-    #[structopt(long, default_value)]
-    congestion: Congestion,
-    /// Message size in bytes; keep it small enough for the path to deliver several per second
-    #[structopt(long, default_value = "8192")]
-    message: usize,
-    /// Duration in seconds, measured from connection
-    #[structopt(long, default_value = "10")]
-    duration: f64,
-}
-
 fn main() -> ExitCode {
     let result = match Command::from_args() {
         Command::Load(options) => load(&options),
@@ -177,23 +132,8 @@ fn main() -> ExitCode {
         Command::Cache(options) => cache::run(&options).map_err(|error| error.to_string()),
         Command::Memory(options) => memory::run(&options),
         Command::ScaleOut(options) => scale_out::run(&options),
-        Command::Path(options) => path::run(&path::Path {
-            operations: options.operations,
-            clients: options.clients,
-            outstanding: options.outstanding,
-            value: options.value,
-            get: options.get,
-            partitions: options.partitions,
-            random: options.random,
-        }),
-        Command::Stream(options) => stream::run(&stream::Stream {
-            listen: options.listen,
-            to: options.to,
-            congestion: options.congestion,
-            message: options.message,
-            duration: Duration::from_secs_f64(options.duration),
-        })
-        .map_err(|error| error.to_string()),
+        Command::Path(options) => path::run(&options),
+        Command::Stream(options) => stream::run(&options).map_err(|error| error.to_string()),
     };
     match result {
         Ok(()) => ExitCode::SUCCESS,

@@ -10,7 +10,7 @@ use structopt::StructOpt;
 
 use crate::collection::{Collection, Kind};
 use crate::daemons::Daemons;
-use crate::hosts::{HOSTS, Hosts};
+use crate::hosts::HOSTS;
 use crate::keys::Choice;
 use crate::load::{self, Load, Mix};
 use crate::others::Other;
@@ -68,8 +68,7 @@ fn records(options: &Options, over: &AtomicBool) -> Result<Samples, String> {
     let values = if options.values.is_empty() { &VALUES[..] } else { &options.values };
     for &value in (0..options.variants.runs.get()).flat_map(|_| values) {
         let row = format!("Values of {value} B");
-        let redis =
-            Other::Redis.start(Hosts::Loopback, options.port)?.ok_or("redis-server is not installed")?;
+        let redis = Other::Redis.start(options.port)?.ok_or("redis-server is not installed")?;
         redis.fill(keys, value).map_err(|error| format!("filling {}: {error}", redis.version))?;
         process::pause(IDLE);
         let baseline = redis.resident()?;
@@ -103,8 +102,7 @@ fn elements(options: &Options, over: &AtomicBool) -> Result<Samples, String> {
             process::pause(IDLE);
             resident().map(|full| (full - empty) * 1e6 / f64::from(count))
         };
-        let redis =
-            Other::Redis.start(Hosts::Loopback, options.port)?.ok_or("redis-server is not installed")?;
+        let redis = Other::Redis.start(options.port)?.ok_or("redis-server is not installed")?;
         let baseline = growth(options.port, &|| redis.resident())?;
         table.add(&row, &redis.version, Unit::Number, baseline.round());
         drop(redis);

@@ -13,7 +13,7 @@ use tempfile::TempDir;
 use crate::hosts::{HOSTS, Hosts};
 use crate::keys::{Choice, randomize};
 use crate::load::numbered;
-use crate::process::Process;
+use crate::process::{Process, memory};
 
 /// The start-up timeout.
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -36,8 +36,8 @@ impl Other {
     ///
     /// # Errors
     /// If it does not become ready.
-    pub(crate) fn start(self, hosts: Hosts, port: u16) -> Result<Option<Running>, String> {
-        self.start_in(hosts, Path::new(MEMORY), port, false)
+    pub(crate) fn start(self, port: u16) -> Result<Option<Running>, String> {
+        self.start_in(Hosts::Loopback, Path::new(MEMORY), port, false)
     }
 
     /// Starts the system with its files in `parent`. If `durable`, it syncs every write.
@@ -123,6 +123,6 @@ impl Running {
 
     /// The primary's resident memory in MB.
     pub(crate) fn resident(&self) -> Result<f64, String> {
-        self.processes[0].resident()
+        memory(self.processes[0].0.id(), "VmRSS:")
     }
 }

@@ -14,6 +14,7 @@ use haystack_wire::Instant;
 use haystack_wire::ids::{Boot, NodeId};
 use haystack_wire::rng::Rng;
 use slog::{Logger, o};
+use structopt::StructOpt;
 
 use crate::load::numbered;
 
@@ -23,19 +24,29 @@ const WAY: Duration = Duration::from_micros(20);
 /// The timeout for bootstrap and for each operation, in virtual time.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// The parameters of a run.
-pub(crate) struct Path {
-    pub(crate) operations: u64,
-    pub(crate) clients: usize,
-    /// Operations in flight per client.
-    pub(crate) outstanding: usize,
-    /// Bytes of each value.
-    pub(crate) value: usize,
-    /// Whether to read instead of writing.
-    pub(crate) get: bool,
-    pub(crate) partitions: u32,
-    /// Whether to pick keys at random from a million, instead of cycling through 10,000 keys in order.
-    pub(crate) random: bool,
+#[derive(StructOpt)]
+pub(crate) struct Options {
+    /// Total number of operations
+    #[structopt(long, default_value = "200000")]
+    operations: u64,
+    /// Number of clients
+    #[structopt(long, default_value = "1")]
+    clients: usize,
+    /// Operations in flight per client
+    #[structopt(long, default_value = "1")]
+    outstanding: usize,
+    /// Value size in bytes
+    #[structopt(long, default_value = "100")]
+    value: usize,
+    /// Read instead of writing
+    #[structopt(long)]
+    get: bool,
+    /// Number of partitions
+    #[structopt(long, default_value = "8")]
+    partitions: u32,
+    /// Choose among a million keys at random, instead of 10,000 sequentially
+    #[structopt(long)]
+    random: bool,
 }
 
 struct World {
@@ -54,12 +65,12 @@ fn addr(at: usize) -> SocketAddr {
 }
 
 impl World {
-    fn new(path: &Path) -> Result<Self, String> {
+    fn new(options: &Options) -> Result<Self, String> {
         let founders: Vec<SocketAddr> = (0..NODES).map(addr).collect();
         let node = |at: usize| {
             let mut config = Config::new(&format!("n{at}"), addr(at), founders.clone());
             config.bootstrap_delay = Duration::ZERO;
-            config.partitions = path.partitions;
+            config.partitions = options.partitions;
             let id = NodeId([at as u8 + 1; 16]);
             let mut persisted = IdentityRecord::fresh(&config.name);
             persisted.begin(id);
@@ -74,7 +85,7 @@ impl World {
         Ok(Self {
             now: Instant::ZERO,
             nodes: (0..NODES).map(node).collect(),
-            clients: (0..path.clients)
+            clients: (0..options.clients)
                 .map(client)
                 .collect::<Result<_, _>>()
                 .map_err(|error| error.to_string())?,
@@ -128,19 +139,19 @@ impl World {
     }
 
     /// Runs operations to completion, and returns how many failed.
-    fn run(&mut self, path: &Path, operations: u64) -> Result<u64, String> {
+    fn run(&mut self, options: &Options, operations: u64) -> Result<u64, String> {
         let mut begun = 0;
         let mut done = 0;
         let mut failed = 0;
-        let value = Bytes::from(vec![b'v'; path.value]);
-        let mut free: Vec<usize> = vec![path.outstanding; self.clients.len()];
+        let value = Bytes::from(vec![b'v'; options.value]);
+        let mut free: Vec<usize> = vec![options.outstanding; self.clients.len()];
         while done < operations {
             for (client, free) in self.clients.iter_mut().zip(&mut free) {
                 while *free > 0 && begun < operations {
-                    let number = if path.random { self.rng.below(1_000_000) } else { begun % 10_000 };
+                    let number = if options.random { self.rng.below(1_000_000) } else { begun % 10_000 };
                     let key = Bytes::copy_from_slice(&numbered(number));
                     let operation =
-                        if path.get { Operation::get(key) } else { Operation::put(key, value.clone()) };
+                        if options.get { Operation::get(key) } else { Operation::put(key, value.clone()) };
                     client
                         .submit(self.now, operation, self.now + PATIENCE)
                         .map_err(|error| error.to_string())?;
@@ -166,24 +177,24 @@ impl World {
 /// # Errors
 /// If an operation fails.
 #[expect(clippy::disallowed_methods, reason = "a benchmark is where time is measured")]
-pub(crate) fn run(path: &Path) -> Result<(), String> {
-    let mut world = World::new(path)?;
+pub(crate) fn run(options: &Options) -> Result<(), String> {
+    let mut world = World::new(options)?;
     // Warm up links, sessions and maps.
-    let failed = world.run(path, 1_000.min(path.operations))?;
+    let failed = world.run(options, 1_000.min(options.operations))?;
     let begin = Wall::now();
     let before = world.datagrams;
-    let failed = failed + world.run(path, path.operations)?;
+    let failed = failed + world.run(options, options.operations)?;
     let took = begin.elapsed();
     if failed > 0 {
         return Err(format!("{failed} operations failed"));
     }
-    let each = |total: f64| total / path.operations as f64;
+    let each = |total: f64| total / options.operations as f64;
     println!(
         "{} operations, {} clients with {} each: {:.0} ns and {:.2} datagrams per operation, summed over clients \
          and nodes",
-        path.operations,
-        path.clients,
-        path.outstanding,
+        options.operations,
+        options.clients,
+        options.outstanding,
         each(took.as_nanos() as f64),
         each((world.datagrams - before) as f64),
     );

@@ -29,14 +29,6 @@ impl Process {
     pub(crate) fn has_ended(&mut self) -> bool {
         !matches!(self.0.try_wait(), Ok(None))
     }
-
-    /// Resident memory, in MB.
-    ///
-    /// # Errors
-    /// If the process has exited.
-    pub(crate) fn resident(&self) -> Result<f64, String> {
-        memory(self.0.id(), "VmRSS:")
-    }
 }
 
 impl Drop for Process {

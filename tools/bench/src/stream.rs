@@ -14,6 +14,7 @@ use haystack_wire::link::{Congestion, Endpoint, EndpointConfig, Limits, LinkEven
 use haystack_wire::rng::Rng;
 use haystack_wire::time::Instant;
 use mio::{Events, Interest, Poll, Token};
+use structopt::StructOpt;
 
 use crate::udp;
 
@@ -22,17 +23,23 @@ const TURN: usize = 512;
 /// The clock is read again after this many datagrams, as in the daemon.
 const BATCH: usize = 16;
 
-/// One end of the link.
-pub(crate) struct Stream {
-    /// The address of this end.
-    pub(crate) listen: SocketAddr,
-    /// The receiver's address, or `None` if this end is the receiver.
-    pub(crate) to: Option<SocketAddr>,
-    pub(crate) congestion: Congestion,
-    /// Bytes of each message.
-    pub(crate) message: usize,
-    /// The measured time, from when the link is up.
-    pub(crate) duration: Duration,
+#[derive(StructOpt)]
+pub(crate) struct Options {
+    /// Local UDP address, as IP:PORT
+    #[structopt(long, default_value = "0.0.0.0:7480")]
+    listen: SocketAddr,
+    /// Send to the receiver at this IP:PORT
+    #[structopt(long)]
+    to: Option<SocketAddr>,
+    /// Congestion control: cubic or model
+    #[structopt(long, default_value)]
+    congestion: Congestion,
+    /// Message size in bytes; keep it small enough for the path to deliver several per second
+    #[structopt(long, default_value = "8192")]
+    message: usize,
+    /// Duration in seconds, measured from connection
+    #[structopt(long, default_value = "10")]
+    duration: f64,
 }
 
 /// Runs one end. The receiver prints the goodput in Mbit/s.
@@ -40,7 +47,8 @@ pub(crate) struct Stream {
 /// # Errors
 /// If the socket cannot be bound or an I/O call fails.
 #[expect(clippy::disallowed_methods, reason = "a benchmark is where time is measured")]
-pub(crate) fn run(stream: &Stream) -> io::Result<()> {
+pub(crate) fn run(options: &Options) -> io::Result<()> {
+    let duration = Duration::from_secs_f64(options.duration);
     let mut seed = [0; 32];
     getrandom::fill(&mut seed).map_err(io::Error::other)?;
     let mut rng = Rng::from_seed(seed);
@@ -50,20 +58,20 @@ pub(crate) fn run(stream: &Stream) -> io::Result<()> {
         network: NetworkId::of_cluster("haystack-bench stream"),
         keys: KeyRing::empty(),
         accepts: true,
-        limits: Limits { congestion: stream.congestion, ..Limits::default() },
+        limits: Limits { congestion: options.congestion, ..Limits::default() },
     };
     let clock = std::time::Instant::now();
     let clock = || Instant::from_nanos(clock.elapsed().as_nanos() as u64);
     let mut now = clock();
     let mut endpoint = Endpoint::new(config, now, rng);
-    let mut socket = Socket::bind(stream.listen)?;
+    let mut socket = Socket::bind(options.listen)?;
     let mut poll = Poll::new()?;
     poll.registry().register(&mut socket, Token(0), Interest::READABLE)?;
     let mut events = Events::with_capacity(4);
-    if let Some(to) = stream.to {
+    if let Some(to) = options.to {
         endpoint.connect(now, to);
     }
-    let message = Bytes::from(vec![7; stream.message]);
+    let message = Bytes::from(vec![7; options.message]);
     let mut intake = Intake::default();
     let mut outflow = Outflow::default();
     let mut up = None;
@@ -77,7 +85,7 @@ pub(crate) fn run(stream: &Stream) -> io::Result<()> {
             endpoint.handle_datagram(now, from, datagram);
             while let Some(event) = endpoint.poll_event() {
                 match event {
-                    LinkEvent::Up { link, .. } => up = Some((link, now + stream.duration)),
+                    LinkEvent::Up { link, .. } => up = Some((link, now + duration)),
                     LinkEvent::Deliver { message, .. } => delivered += message.len(),
                     _ => {}
                 }
@@ -90,7 +98,7 @@ pub(crate) fn run(stream: &Stream) -> io::Result<()> {
         if endpoint.poll_timeout().is_some_and(|at| at <= now) {
             endpoint.handle_timeout(now);
         }
-        if let (Some((link, _)), true) = (up, stream.to.is_some()) {
+        if let (Some((link, _)), true) = (up, options.to.is_some()) {
             while endpoint.send(now, link, Class::Bulk, message.clone()).is_ok() {}
         }
         let mut count = 0;
@@ -118,8 +126,8 @@ pub(crate) fn run(stream: &Stream) -> io::Result<()> {
             intake.set_readable();
         }
     }
-    if stream.to.is_none() {
-        println!("{:.3}", delivered as f64 * 8.0 / 1e6 / stream.duration.as_secs_f64());
+    if options.to.is_none() {
+        println!("{:.3}", delivered as f64 * 8.0 / 1e6 / duration.as_secs_f64());
     }
     Ok(())
 }

@@ -35,12 +35,8 @@ pub(crate) fn check(over: &AtomicBool) -> Result<(), String> {
     if over.load(Ordering::Relaxed) { Err("interrupted".to_owned()) } else { Ok(()) }
 }
 
-/// Measures each run for `duration` in total.
-pub(crate) fn alternate(
-    runs: &[Run<'_>],
-    duration: Duration,
-    over: &AtomicBool,
-) -> Result<Vec<Measured>, String> {
+/// Measures each run for `duration` in total, and prints the results.
+pub(crate) fn alternate(runs: &[Run<'_>], duration: Duration, over: &AtomicBool) -> Result<(), String> {
     let mut all: Vec<Option<Measured>> = runs.iter().map(|_| None).collect();
     let mut order = (0..runs.len()).collect::<Vec<_>>();
     let mut rng = Rng::from_u64(0);
@@ -57,7 +53,6 @@ pub(crate) fn alternate(
             }
         }
     }
-    let all: Vec<Measured> = all.into_iter().flatten().collect();
-    all.iter().for_each(|measured| eprintln!("{}", measured.line()));
-    Ok(all)
+    all.iter().flatten().for_each(|measured| eprintln!("{}", measured.line()));
+    Ok(())
 }

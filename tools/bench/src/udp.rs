@@ -16,11 +16,6 @@ pub(crate) fn bind(addr: SocketAddr) -> io::Result<UdpSocket> {
     Ok(UdpSocket::from_std(socket.into()))
 }
 
-/// Receives the next datagram, or returns `None` if there is none waiting.
-pub(crate) fn receive(socket: &UdpSocket, buf: &mut [u8]) -> io::Result<Option<(usize, SocketAddr)>> {
-    if_any(socket.recv_from(buf))
-}
-
 /// Maps `WouldBlock` (nothing to read) and `ConnectionRefused` (the peer is not running) to `None`.
 pub(crate) fn if_any<T>(received: io::Result<T>) -> io::Result<Option<T>> {
     match received {

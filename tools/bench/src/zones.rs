@@ -93,7 +93,7 @@ pub(crate) fn run(options: &Options) -> Fallible<()> {
     for (layout, index) in options.systems.iter().zip(0..) {
         let mut system = System::start(layout, index, options)?;
         if layout.grows {
-            system.grow(options)?;
+            system.grow()?;
             let end = Instant::now() + options.growth;
             let mut errors = 0;
             for row in rows.iter().cycle().take_while(|_| Instant::now() < end) {
@@ -133,7 +133,7 @@ pub(crate) fn run(options: &Options) -> Fallible<()> {
         machine()
     );
     for system in &systems {
-        println!("{}: {}", system.layout.name, system.describe(options)?);
+        println!("{}: {}", system.layout.name, system.describe()?);
     }
     if bench.errors > 0 { Err(format!("{} errors; see above", bench.errors).into()) } else { Ok(()) }
 }

@@ -27,7 +27,7 @@ const INIT_SETTINGS: [(&str, &str); 3] =
 #[derive(Debug)]
 pub struct Cluster {
     /// `None` only during `drop`.
-    dir: Option<TempDir>,
+    dir: TempDir,
     /// The cluster key, which is also written to `cluster.key`. `None` for an unencrypted cluster.
     key: Option<String>,
     flags: Vec<String>,
@@ -161,7 +161,7 @@ impl Cluster {
         }
         let timing = Timing::Default;
         let daemons = BTreeMap::new();
-        let mut cluster = Self { dir: Some(dir), key, flags, founders, haystackd, timing, daemons };
+        let mut cluster = Self { dir, key, flags, founders, haystackd, timing, daemons };
         for (place, number) in places.into_iter().zip(1..) {
             cluster.daemons.insert(format!("n{number}"), Daemon { place, flags: Vec::new(), process: None });
         }
@@ -194,7 +194,7 @@ impl Cluster {
 
     /// Starts a stopped daemon. `is_new` says that the cluster has never run.
     fn spawn(&mut self, name: &str, is_new: bool) {
-        let dir = self.dir.as_ref().unwrap().path();
+        let dir = self.dir.path();
         let daemon = self.daemons.get_mut(name).unwrap();
         let is_founder = self.founders.contains(&daemon.place.addr);
         let log = File::options().append(true).create(true).open(dir.join(format!("{name}.log"))).unwrap();
@@ -264,7 +264,7 @@ impl Cluster {
 
     /// A daemon's state directory.
     pub fn state_dir(&self, name: &str) -> PathBuf {
-        self.dir.as_ref().unwrap().path().join(name)
+        self.dir.path().join(name)
     }
 
     /// Sends SIGKILL to all daemons before waiting for any.
@@ -385,13 +385,13 @@ impl Cluster {
 
     /// All that a daemon has logged.
     pub fn log(&self, name: &str) -> String {
-        let dir = self.dir.as_ref().unwrap().path();
+        let dir = self.dir.path();
         fs::read_to_string(dir.join(format!("{name}.log"))).unwrap()
     }
 
     /// Keeps the logs and state directories when the cluster is dropped.
     pub fn keep_logs(&mut self) {
-        self.dir.as_mut().unwrap().disable_cleanup(true);
+        self.dir.disable_cleanup(true);
     }
 
     /// Runs `haystackctl` with these arguments against the running daemons.
@@ -403,7 +403,7 @@ impl Cluster {
     pub fn ctl_command(&self, args: &[&str]) -> Command {
         let mut command = ctl_command(&self.addresses().join(","), args);
         if self.key.is_some() {
-            command.arg("--key-file").arg(self.dir.as_ref().unwrap().path().join("cluster.key"));
+            command.arg("--key-file").arg(self.dir.path().join("cluster.key"));
         }
         command
     }
@@ -486,10 +486,9 @@ const CTL_POLL_INTERVAL: Duration = Duration::from_millis(50);
 impl Drop for Cluster {
     fn drop(&mut self) {
         self.kill_all();
-        if std::thread::panicking()
-            && let Some(dir) = self.dir.take()
-        {
-            eprintln!("the logs of the daemons are in {}", dir.keep().display());
+        if std::thread::panicking() {
+            self.keep_logs();
+            eprintln!("the logs of the daemons are in {}", self.dir.path().display());
         }
     }
 }

@@ -138,25 +138,19 @@ impl Check<'_> {
 
     pub(super) fn listen(&mut self, text: Option<&str>) -> SocketAddr {
         let default = SocketAddr::from((Ipv4Addr::LOCALHOST, DEFAULT_PORT));
-        match text.map(str::parse) {
-            None => default,
+        let problem = match text.map(str::parse) {
+            None => return default,
             Some(Ok(Address::Ip(addr))) if addr.ip().is_multicast() => {
-                self.wrong("listen", format!("{addr} is not a unicast address: use an address of this host"));
-                default
+                format!("{addr} is not a unicast address: use an address of this host")
             }
-            Some(Ok(Address::Ip(addr))) => addr,
+            Some(Ok(Address::Ip(addr))) => return addr,
             Some(Ok(Address::Name(name, _))) => {
-                self.wrong(
-                    "listen",
-                    format!("`{name}` is a hostname: use an IP address, or `[::]:7400` for all addresses"),
-                );
-                default
+                format!("`{name}` is a hostname: use an IP address, or `[::]:7400` for all addresses")
             }
-            Some(Err(problem)) => {
-                self.wrong("listen", problem);
-                default
-            }
-        }
+            Some(Err(problem)) => problem,
+        };
+        self.wrong("listen", problem);
+        default
     }
 
     /// Resolves the seeds. An unresolved seed is not an error, since it may resolve later.
@@ -219,13 +213,9 @@ impl Check<'_> {
 
     /// The address that `text` stands for, if a socket bound to `listen` can use it.
     fn address(&mut self, key: &str, text: &str, listen: SocketAddr) -> Option<SocketAddr> {
-        let addr = match text.parse() {
-            Err(problem) => {
-                self.wrong(key, problem);
-                return None;
-            }
-            Ok(Address::Ip(addr)) => addr,
-            Ok(Address::Name(name, _)) => match self.answers.address(text, Some(listen)) {
+        let addr = match self.accept(key, text.parse())? {
+            Address::Ip(addr) => addr,
+            Address::Name(name, _) => match self.answers.address(text, Some(listen)) {
                 Some(addr) => addr,
                 None => {
                     let kind = if listen.is_ipv4() { "IPv4 " } else { "" };

@@ -76,29 +76,22 @@ impl Check<'_> {
         node.memory = Budget::new(ceilings.for_limit(limit));
         let Some(ceiling) = ceiling else { return ceilings };
         let shown = Size(ceiling);
-        if ceiling < CEILING_MIN {
-            self.wrong(
-                "memory_ceiling",
-                format!(
-                    "{shown} is too small: the minimum is {}, and a bare number is bytes",
-                    Size(CEILING_MIN)
-                ),
-            );
+        let problem = if ceiling < CEILING_MIN {
+            format!("{shown} is too small: the minimum is {}, and a bare number is bytes", Size(CEILING_MIN))
         } else if ceiling > available {
             let most = Size(available / MIB * MIB);
-            self.wrong(
-                "memory_ceiling",
-                format!("{shown} exceeds the RAM or cgroup limit of {most}: lower it, or remove it"),
-            );
+            format!("{shown} exceeds the RAM or cgroup limit of {most}: lower it, or remove it")
         } else if ceiling <= limit {
-            let text = format!(
+            format!(
                 "{shown} must be above `memory_limit`, which is {}: raise it to {}, or lower that to {}",
                 Size(limit),
                 Size(ceiling_for(limit)),
                 Size(auto_limit(ceiling))
-            );
-            self.wrong("memory_ceiling", text);
-        }
+            )
+        } else {
+            return ceilings;
+        };
+        self.wrong("memory_ceiling", problem);
         ceilings
     }
 }

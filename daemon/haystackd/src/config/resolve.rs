@@ -54,7 +54,7 @@ pub(crate) fn resolve_on(
     let mut node = Config::new("", listen, Vec::new());
     let names = check.addresses(&settings, listen, (host.members)(&state_dir).as_deref(), &mut node);
     let key_file = settings.key_file.as_ref().map(|file| check.path("key_file", file));
-    let keys = key_file.as_deref().and_then(|path| check.file("key_file", read_keys(path)));
+    let keys = key_file.as_deref().and_then(|path| check.accept("key_file", read_keys(path)));
     check.exposure(listen, keys.as_ref(), settings.insecure_listen_without_key.as_deref());
     let instance = settings.instance.as_deref().and_then(|text| check.instance(text));
     let daemons = instance.map_or(1, |(_, count)| count);
@@ -78,10 +78,8 @@ pub(crate) fn resolve_on(
             check.name(key, value);
         }
     }
-    match settings.bootstrap.as_deref().map(mandate::parse).transpose() {
-        Ok(given) => node.mandate = given.unwrap_or_default(),
-        Err(problem) => check.wrong("bootstrap", problem),
-    }
+    let mandate = settings.bootstrap.and_then(|text| check.accept("bootstrap", mandate::parse(&text)));
+    node.mandate = mandate.unwrap_or_default();
     if let Some(replicas) = settings.replicas {
         check.range("replicas", u64::from(replicas), 1, REPLICAS_LIMIT as u64, |n| n.to_string());
         node.replicas = replicas;
@@ -209,10 +207,7 @@ impl Check<'_> {
     }
 
     fn parsed<T: FromStr<Err = String> + Default>(&mut self, key: &str, text: Option<&str>) -> T {
-        text.map_or_else(|| Ok(T::default()), str::parse).unwrap_or_else(|problem| {
-            self.wrong(key, problem);
-            T::default()
-        })
+        text.and_then(|text| self.accept(key, text.parse())).unwrap_or_default()
     }
 
     pub(super) fn range(&mut self, key: &str, value: u64, least: u64, most: u64, show: fn(u64) -> String) {
@@ -247,8 +242,9 @@ impl Check<'_> {
         self.places.base(key).join(path)
     }
 
-    pub(super) fn file<T>(&mut self, key: &str, read: Result<T, String>) -> Option<T> {
-        read.map_err(|problem| self.wrong(key, problem)).ok()
+    /// Returns the value, or records the problem with `key`.
+    pub(super) fn accept<T>(&mut self, key: &str, result: Result<T, String>) -> Option<T> {
+        result.map_err(|problem| self.wrong(key, problem)).ok()
     }
 
     /// Rejects a non-loopback listener without a key, unless explicitly allowed: anyone who reached the port would have

@@ -209,22 +209,22 @@ impl Check<'_> {
         password_file: Option<&Path>,
         password: Option<&[u8]>,
     ) -> Option<Users> {
-        let users = file.and_then(|path| self.file("resp_users", read_users(path))).map(|(_, users)| users);
+        let users = file.and_then(|path| self.accept("resp_users", read_users(path))).map(|(_, users)| users);
         let password = match (password_file, password) {
             (None, None) => return users,
             (None, Some(password)) => {
                 // A secret that was made with `echo` ends with a line break.
                 let text = str::from_utf8(password).map_err(|_| "the password is not UTF-8 text".to_owned());
                 let text = text.map(|text| text.trim_end_matches(['\r', '\n']).to_owned());
-                self.file(PASSWORD, text.and_then(|text| haystack_password::check(&text).map(|()| text)))?
+                self.accept(PASSWORD, text.and_then(|text| haystack_password::check(&text).map(|()| text)))?
             }
-            (Some(path), None) => self.file("resp_password_file", read_password(path))?,
+            (Some(path), None) => self.accept("resp_password_file", read_password(path))?,
             (Some(_), Some(_)) => {
                 self.wrong("resp_password_file", "HAYSTACK_RESP_PASSWORD is set too: use only one of them");
                 return None;
             }
         };
-        self.file("resp_users", users.unwrap_or_default().with_default_password(password.as_bytes()))
+        self.accept("resp_users", users.unwrap_or_default().with_default_password(password.as_bytes()))
     }
 
     pub(super) fn tcp_address(&mut self, key: &str, text: Option<&str>, port: u16) -> Option<SocketAddr> {
@@ -259,8 +259,8 @@ impl Check<'_> {
             return None;
         }
         let texts = self
-            .file("resp_tls_cert", read_pem(cert, Others::Anything))
-            .zip(self.file("resp_tls_key", read_pem(key, Others::Nothing)))?;
+            .accept("resp_tls_cert", read_pem(cert, Others::Anything))
+            .zip(self.accept("resp_tls_key", read_pem(key, Others::Nothing)))?;
         let invalid = |invalid| match invalid {
             Invalid::Certificate(problem) => {
                 self.wrong("resp_tls_cert", format!("{}: {problem}", cert.display()))

@@ -28,12 +28,6 @@ impl fmt::Display for Size {
     }
 }
 
-impl<'de> Deserialize<'de> for Size {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        scalar(deserializer, str::parse)
-    }
-}
-
 /// The setting `memory_ceiling`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Ceiling {
@@ -58,12 +52,6 @@ impl fmt::Display for Ceiling {
     }
 }
 
-impl<'de> Deserialize<'de> for Ceiling {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        scalar(deserializer, str::parse)
-    }
-}
-
 /// The setting `memory_share`: how much of the ceiling the default `memory_limit` is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum MemoryShare {
@@ -81,12 +69,6 @@ impl FromStr for MemoryShare {
                 "expected `half` or `most`, found `{text}`; for another amount, set `memory_limit`"
             )),
         }
-    }
-}
-
-impl<'de> Deserialize<'de> for MemoryShare {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        scalar(deserializer, str::parse)
     }
 }
 
@@ -116,12 +98,6 @@ impl fmt::Display for Partitions {
             Self::Auto => f.write_str("auto"),
             Self::Count(count) => count.fmt(f),
         }
-    }
-}
-
-impl<'de> Deserialize<'de> for Partitions {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        scalar(deserializer, str::parse)
     }
 }
 
@@ -157,12 +133,6 @@ impl FromStr for Threads {
     }
 }
 
-impl<'de> Deserialize<'de> for Threads {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        scalar(deserializer, str::parse)
-    }
-}
-
 /// The setting `resp_redeliver`: which popped elements return when their connection ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Redelivery {
@@ -192,12 +162,6 @@ impl fmt::Display for Redelivery {
             Self::Unread => "unread",
             Self::Unconfirmed => "true",
         })
-    }
-}
-
-impl<'de> Deserialize<'de> for Redelivery {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        scalar(deserializer, str::parse)
     }
 }
 
@@ -267,3 +231,15 @@ fn scalar<'de, D: Deserializer<'de>, T>(
     }
     .map_err(D::Error::custom)
 }
+
+/// Implements `Deserialize` through `FromStr`, so that the file accepts the same values as the flags.
+macro_rules! deserialize_from_str {
+    ($($name:ty),+) => {$(
+        impl<'de> Deserialize<'de> for $name {
+            fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+                scalar(deserializer, str::parse)
+            }
+        }
+    )+};
+}
+deserialize_from_str!(Size, Ceiling, MemoryShare, Partitions, Threads, Redelivery);

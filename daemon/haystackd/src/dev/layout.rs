@@ -1,7 +1,7 @@
 //! The nodes of a local cluster, and the directory that keeps them between runs.
 
 use std::fs::{self, File};
-use std::io::{self, Write as _};
+use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
@@ -140,7 +140,6 @@ impl Home {
     pub(super) fn store(&self, Layout { ports, partitions, replicas }: &Layout) -> Result<(), Failure> {
         let Self::Kept(dir, lock) = self else { return Ok(()) };
         let path = dir.join(FILE);
-        let next = dir.join(FILE).with_extension("next");
         let partitions = match partitions {
             Partitions::Auto => "\"auto\"".to_owned(),
             Partitions::Count(count) => count.to_string(),
@@ -148,9 +147,7 @@ impl Home {
         let text = format!(
             "# Written by `haystackd dev`.\nports = {ports:?}\npartitions = {partitions}\nreplicas = {replicas}\n"
         );
-        File::create(&next)
-            .and_then(|mut file| file.write_all(text.as_bytes()).and_then(|()| file.sync_all()))
-            .and_then(|()| fs::rename(&next, &path))
+        identity_file::replace(&path, 0o666, text.as_bytes())
             .and_then(|()| lock.sync_all())
             .map_err(|source| Failure::DataDir { path, source })
     }

@@ -52,7 +52,7 @@ impl EventLoop {
         let before = self.parts.clock.now();
         std::thread::yield_now();
         let now = self.parts.clock.now();
-        self.poll_events(Some(Duration::ZERO))?;
+        self.poll_events(Duration::ZERO)?;
         self.log_writes.handle_poll(
             now,
             now.saturating_since(before),

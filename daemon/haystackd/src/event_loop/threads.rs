@@ -97,14 +97,14 @@ impl EventLoop {
         let (timeout, wake) = match write {
             // A blocking write may delay timers, but not checkpoints and snapshots, which must keep up with the writes.
             Some(Placement::Blocking) if due.is_none_or(|(_, why)| why != Wakeup::Snapshots) => {
-                (self.timeout(Some(self.now + BLOCKING_MAX))?, Wake::AtDeadline)
+                (self.timeout(Some(self.now + BLOCKING_MAX)), Wake::AtDeadline)
             }
             Some(Placement::Blocking) => {
-                (self.timeout(due.map(|(at, _)| at))?.min(BLOCKING_MAX), Wake::AtDeadline)
+                (self.timeout(due.map(|(at, _)| at)).min(BLOCKING_MAX), Wake::AtDeadline)
             }
             Some(Placement::Background) => return None,
             None if !self.is_writing_in_loop => return None,
-            Some(Placement::Interruptible) | None => (self.timeout(due.map(|(at, _)| at))?, Wake::OnEvent),
+            Some(Placement::Interruptible) | None => (self.timeout(due.map(|(at, _)| at)), Wake::OnEvent),
         };
         (!timeout.is_zero()).then_some((timeout, wake))
     }

@@ -79,7 +79,7 @@ impl Exposition {
 struct Page(Snapshot);
 
 impl Collector for Page {
-    fn encode(&self, encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
+    fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let mut page = Families(encoder);
         let Snapshot { ready, measures, memory, counters, turns, reload_failed, redis, .. } = &self.0;
         page.gauge(
@@ -87,11 +87,11 @@ impl Collector for Page {
             "The version of the daemon.",
             [(&[("version", env!("CARGO_PKG_VERSION"))], 1.0)],
         )?;
-        page.gauge("ready", "Whether /readyz returns 200.", [(&PLAIN, f64::from(*ready))])?;
-        page.gauge(
+        page.plain_gauge("ready", "Whether /readyz returns 200.", f64::from(*ready))?;
+        page.plain_gauge(
             "config_reload_failed",
             "Whether the latest reload failed, and left the previous config in force.",
-            [(&PLAIN, f64::from(*reload_failed))],
+            f64::from(*reload_failed),
         )?;
         let concerns: Vec<_> = Concern::ALL.iter().map(|it| (*it, [("concern", it.name())])).collect();
         let applies = |concern: Concern| measures.findings.iter().any(|finding| finding.concern == concern);
@@ -115,7 +115,7 @@ impl Collector for Page {
             ("memory_program_bytes", "Resident memory used by the executable and its libraries.", "RssFile:"),
         ] {
             if let Some(bytes) = process_bytes(field) {
-                page.gauge(name, about, [(&PLAIN, bytes as f64)])?;
+                page.plain_gauge(name, about, bytes as f64)?;
             }
         }
         let is_near = measures.footprint.is_some_and(|footprint| footprint.is_near_ceiling);
@@ -146,36 +146,28 @@ impl Collector for Page {
                 f64::from(is_near),
             ),
         ] {
-            page.gauge(name, about, [(&PLAIN, value)])?;
+            page.plain_gauge(name, about, value)?;
         }
         page.gauge(
             "memory_budget_bytes",
             "Memory that is reserved in the daemon's budget, by use.",
             USES.iter().map(|(purpose, label)| (label, memory.held(*purpose) as f64)),
         )?;
-        page.durations(
-            "turn_duration_seconds",
-            "Duration of event loop iterations.",
-            [("kind", "all", turns)],
-        )?;
+        page.durations("turn_duration_seconds", "Duration of event loop iterations.", &[("all", turns)])?;
         let served = &measures.latencies;
         page.durations(
             "request_duration_seconds",
             "Latency of requests answered by a local replica, measured from their arrival at this node.",
-            [
-                ("kind", "read", &served.reads),
-                ("kind", "write", &served.writes),
-                ("kind", "refused", &served.refused),
-            ],
+            &[("read", &served.reads), ("write", &served.writes), ("refused", &served.refused)],
         )?;
         for PartCounter { part, counter } in &measures.gauges {
-            page.gauge(&format!("{part}_{}", counter.name), counter.about, [(&PLAIN, counter.count as f64)])?;
+            page.plain_gauge(&format!("{part}_{}", counter.name), counter.about, counter.count as f64)?;
         }
         if let Some(syncs) = &measures.syncs {
             page.durations(
                 "storage_sync_duration_seconds",
                 "Time to write and sync a batch of the write-ahead log.",
-                [("kind", "wal", syncs)],
+                &[("wal", syncs)],
             )?;
         }
         for counter in counters {
@@ -184,18 +176,18 @@ impl Collector for Page {
         if let Some(redis) = redis {
             if let Some(expiry) = redis.expiry.and_then(|at| at.duration_since(std::time::UNIX_EPOCH).ok()) {
                 let about = "When the certificate of the Redis port expires, in Unix time.";
-                page.gauge("resp_certificate_expiry_seconds", about, [(&PLAIN, expiry.as_secs_f64())])?;
+                page.plain_gauge("resp_certificate_expiry_seconds", about, expiry.as_secs_f64())?;
             }
-            page.gauge(
+            page.plain_gauge(
                 "resp_serving",
                 "Whether /servingz returns 200.",
-                [(&PLAIN, f64::from(self.0.refusal().is_none()))],
+                f64::from(self.0.refusal().is_none()),
             )?;
             redis.stats.counters().try_for_each(|counter| page.counted("resp", &counter))?;
             let refusals = redis.refusals.map(|(limit, count)| ([("limit", limit.name())], count));
             page.counter("resp_refused", "Redis requests refused without effect, by limit.", refusals)?;
             for gauge in redis.stats.gauges() {
-                page.gauge(&format!("resp_{}", gauge.name), gauge.about, [(&PLAIN, gauge.count as f64)])?;
+                page.plain_gauge(&format!("resp_{}", gauge.name), gauge.about, gauge.count as f64)?;
             }
         }
         let (drops, others): (Vec<&PartCounter>, Vec<&PartCounter>) =
@@ -214,12 +206,16 @@ impl Collector for Page {
 struct Families<'a>(DescriptorEncoder<'a>);
 
 impl Families<'_> {
+    fn plain_gauge(&mut self, name: &str, about: &str, value: f64) -> fmt::Result {
+        self.gauge(name, about, [(&PLAIN, value)])
+    }
+
     fn gauge<'a, L: EncodeLabelSet + 'a>(
         &mut self,
         name: &str,
         about: &str,
         values: impl IntoIterator<Item = (&'a L, f64)>,
-    ) -> Result<(), fmt::Error> {
+    ) -> fmt::Result {
         let mut family = self.0.encode_descriptor(name, about, None, MetricType::Gauge)?;
         values.into_iter().try_for_each(|(labels, value)| family.encode_family(labels)?.encode_gauge(&value))
     }
@@ -229,7 +225,7 @@ impl Families<'_> {
         name: &str,
         about: &str,
         values: impl IntoIterator<Item = (L, u64)>,
-    ) -> Result<(), fmt::Error> {
+    ) -> fmt::Result {
         let mut family = self.0.encode_descriptor(name, about, None, MetricType::Counter)?;
         values.into_iter().try_for_each(|(labels, value)| {
             family.encode_family(&labels)?.encode_counter::<NoLabelSet, u64, u64>(&value, None)
@@ -237,35 +233,30 @@ impl Families<'_> {
     }
 
     /// Writes one of a component's counters.
-    fn counted(&mut self, part: &str, counter: &Counter) -> Result<(), fmt::Error> {
+    fn counted(&mut self, part: &str, counter: &Counter) -> fmt::Result {
         let renamed = RENAMED.iter().find(|(name, _)| *name == counter.name);
         let name = format!("{part}_{}", renamed.map_or(counter.name, |(_, name)| name));
         if is_gauge(part, counter) {
-            return self.gauge(&name, counter.about, [(&PLAIN, counter.count as f64)]);
+            return self.plain_gauge(&name, counter.about, counter.count as f64);
         }
         self.counter(&name, counter.about, [(PLAIN, counter.count)])
     }
 
-    fn durations<'a>(
-        &mut self,
-        name: &str,
-        about: &str,
-        values: impl IntoIterator<Item = (&'static str, &'static str, &'a Durations)>,
-    ) -> Result<(), fmt::Error> {
+    fn durations(&mut self, name: &str, about: &str, kinds: &[(&str, &Durations)]) -> fmt::Result {
         let mut family = self.0.encode_descriptor(name, about, None, MetricType::Histogram)?;
         let bounds = Durations::BOUNDS_US.map(|micros| micros as f64 / 1e6);
-        values.into_iter().try_for_each(|(label, value, durations)| {
+        kinds.iter().try_for_each(|&(kind, durations)| {
             let buckets: Vec<(f64, u64)> =
                 bounds.into_iter().chain([f64::INFINITY]).zip(durations.counts).collect();
             let sum = durations.sum.as_secs_f64();
             let count = durations.counts.iter().sum();
             family
-                .encode_family(&[(label, value)])?
+                .encode_family(&[("kind", kind)])?
                 .encode_histogram::<NoLabelSet>(sum, count, &buckets, None)
         })
     }
 
-    fn peers(&mut self, peers: &[PeerMetrics]) -> Result<(), fmt::Error> {
+    fn peers(&mut self, peers: &[PeerMetrics]) -> fmt::Result {
         // A restarted peer may briefly appear twice under one name, so add its node ID.
         let labels: Vec<_> =
             peers.iter().map(|peer| [("peer", peer.name.clone()), ("process", peer.node.short())]).collect();
@@ -285,7 +276,7 @@ impl Families<'_> {
         self.counter("peer_sent_bytes", "Datagram bytes sent to the peer.", sent)
     }
 
-    fn replicas(&mut self, replicas: &[ReplicaMetrics]) -> Result<(), fmt::Error> {
+    fn replicas(&mut self, replicas: &[ReplicaMetrics]) -> fmt::Result {
         let groups: Vec<String> = replicas.iter().map(|replica| replica.group.to_string()).collect();
         let labels: Vec<_> = groups.iter().map(|group| [("group", group.as_str())]).collect();
         let roles: Vec<_> = groups

@@ -590,7 +590,7 @@ impl Server {
             Err(error) if error.kind() == ErrorKind::WouldBlock => {}
             Err(error) if error.kind() == ErrorKind::InvalidData => {
                 self.gateway.handle_tls_failure();
-                self.refusals.tls(&self.log, self.clock.now(), stream.peer(), error);
+                self.refusals.tls(&self.log, self.clock.now(), stream.socket.peer_addr().ok(), error);
                 return self.close(id, true);
             }
             Err(_) => return self.close(id, false),

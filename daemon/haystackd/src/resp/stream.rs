@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind, Read as _, Write as _};
-use std::net::{Shutdown, SocketAddr};
+use std::net::Shutdown;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -91,10 +91,6 @@ impl Stream {
 
     pub(super) const fn is_readable(&self) -> bool {
         self.is_readable
-    }
-
-    pub(super) fn peer(&self) -> Option<SocketAddr> {
-        self.socket.peer_addr().ok()
     }
 
     pub(super) fn is_handshaking(&self) -> bool {

@@ -9,7 +9,6 @@ use haystack_wire::rng::Rng;
 use redis::{Connection, InfoDict};
 
 use super::{Options, Outcome, connect};
-use crate::hosts::Hosts;
 use crate::others::Other;
 use crate::samples::{Samples, Unit};
 use crate::turns;
@@ -96,8 +95,7 @@ pub(super) fn measure(
 ) -> Outcome<()> {
     for (row, trace) in TRACES {
         let _daemons = options.start(variant, LIMIT_MIB, true, over)?;
-        let other =
-            Other::Redis.start(Hosts::Loopback, options.port)?.ok_or("redis-server is not installed")?;
+        let other = Other::Redis.start(options.port)?.ok_or("redis-server is not installed")?;
         let ours = &mut connect(options.port + 1)?;
         let theirs = &mut connect(options.port)?;
         fill(ours, (LIMIT_MIB << 20) / VALUE.len() as u64)?;

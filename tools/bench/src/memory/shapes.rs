@@ -9,7 +9,6 @@ use redis::{Cmd, cmd};
 
 use super::{IDLE, Options};
 use crate::daemons::Daemons;
-use crate::hosts::Hosts;
 use crate::others::{Other, Running};
 use crate::samples::{Samples, Unit};
 use crate::variants::Variant;
@@ -176,7 +175,7 @@ impl Pair {
         options: &Options,
         over: &AtomicBool,
     ) -> Result<Self, String> {
-        let other = Other::Redis.start(Hosts::Loopback, port)?.ok_or("valkey-server is not installed")?;
+        let other = Other::Redis.start(port)?.ok_or("valkey-server is not installed")?;
         let daemon = Daemons::create(variant, 1, &options.variants.dir, "", Some(port + 1), over)?;
         let mut pair = Self { shape, port, daemon, other, base: [0.0; _] };
         let first = 0..pair.measured().start;

@@ -7,7 +7,7 @@ use std::sync::atomic::AtomicBool;
 
 use super::Options;
 use crate::daemons::{Daemons, partitions};
-use crate::hosts::{HOSTS, Hosts};
+use crate::hosts::HOSTS;
 use crate::others::{Other, Running};
 use crate::report::Measured;
 use crate::samples::{Samples, Unit};
@@ -34,8 +34,7 @@ pub(super) struct Comparison<'a> {
 impl<'a> Comparison<'a> {
     pub(super) fn start(options: &'a Options, over: &'a AtomicBool) -> Result<Self, String> {
         // The replicas are asynchronous, because no workload sends WAIT.
-        let redis =
-            Other::Replicated.start(Hosts::Loopback, options.port)?.ok_or("redis-server is not installed")?;
+        let redis = Other::Replicated.start(options.port)?.ok_or("redis-server is not installed")?;
         let mut clusters = Vec::new();
         for (variant, port) in
             options.variants.all().into_iter().zip((options.port + HOSTS..).step_by(HOSTS.into()))

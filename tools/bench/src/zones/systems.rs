@@ -59,6 +59,7 @@ impl FromStr for Layout {
 
 pub(super) struct System<'a> {
     pub(super) layout: &'a Layout,
+    options: &'a Options,
     port: u16,
     /// Daemon `n` is in zone `n % HOSTS`. Clients use the first daemon of their zone.
     daemons: Vec<Process>,
@@ -67,9 +68,9 @@ pub(super) struct System<'a> {
 }
 
 impl<'a> System<'a> {
-    pub(super) fn start(layout: &'a Layout, index: u16, options: &Options) -> Fallible<Self> {
+    pub(super) fn start(layout: &'a Layout, index: u16, options: &'a Options) -> Fallible<Self> {
         let port = FIRST_PORT + index * PORTS;
-        let mut system = Self { layout, port, daemons: Vec::new(), valkeys: Vec::new() };
+        let mut system = Self { layout, options, port, daemons: Vec::new(), valkeys: Vec::new() };
         if system.is_valkey() {
             for (port, durable) in [(port, true), (port + HOSTS, false)] {
                 let valkey = Other::Replicated.start_in(Hosts::Zones, Path::new(SCRATCH), port, durable)?;
@@ -77,10 +78,10 @@ impl<'a> System<'a> {
             }
             return system.enable_events().map(|()| system);
         }
-        system.start_daemons(0..layout.founders, options)?;
-        system.ask("wait --ready", options)?;
+        system.start_daemons(0..layout.founders)?;
+        system.ask("wait --ready")?;
         if layout.founders > 1 {
-            system.ask("rolling-check --wait", options)?;
+            system.ask("rolling-check --wait")?;
         }
         // A new cluster enables collections shortly after it is ready.
         let push = |zone| -> Fallible<()> {
@@ -89,7 +90,7 @@ impl<'a> System<'a> {
         process::until(PATIENCE, || (0..HOSTS).try_for_each(push).is_ok());
         (0..HOSTS).try_for_each(push)?;
         if layout.has_leases {
-            system.ask("config set read_lease on", options)?;
+            system.ask("config set read_lease on")?;
         }
         system.enable_events().map(|()| system)
     }
@@ -113,10 +114,10 @@ impl<'a> System<'a> {
     }
 
     /// Starts a second daemon in each zone, without waiting for it to join.
-    pub(super) fn grow(&mut self, options: &Options) -> Fallible<()> {
+    pub(super) fn grow(&mut self) -> Fallible<()> {
         std::fs::create_dir(self.dir(HOSTS))?;
         std::fs::copy(self.dir(0) + "/cluster.key", self.dir(HOSTS) + "/cluster.key")?;
-        self.start_daemons(HOSTS..2 * HOSTS, options)
+        self.start_daemons(HOSTS..2 * HOSTS)
     }
 
     /// The directory of the daemons that were started together with daemon `first`.
@@ -128,13 +129,13 @@ impl<'a> System<'a> {
         Hosts::Zones.addr(daemon, self.port + daemon / HOSTS)
     }
 
-    fn start_daemons(&mut self, numbers: Range<u16>, options: &Options) -> Fallible<()> {
+    fn start_daemons(&mut self, numbers: Range<u16>) -> Fallible<()> {
         let dir = self.dir(numbers.start);
         let mut init = format!("init --dir {dir}");
         init.extend((numbers.start > 0).then_some(" --join"));
-        init.extend(options.in_memory.then_some(" --in-memory"));
+        init.extend(self.options.in_memory.then_some(" --in-memory"));
         init.extend((0..self.layout.founders).map(|founder| format!(" {}", self.listen(founder))));
-        self.ctl(&init, options)?;
+        self.ctl(&init)?;
         for number in numbers {
             let listen = self.listen(number);
             let zone = number % HOSTS;
@@ -147,7 +148,7 @@ impl<'a> System<'a> {
             flags.extend(self.layout.partitions.map(|partitions| format!(" --partitions {partitions}")));
             let state_dir = Path::new(&dir).join(number.to_string());
             let mut command = hosts::place(zone, listen).command(
-                &self.program("haystackd", options)?,
+                &self.program("haystackd")?,
                 &format!("n{number}"),
                 &state_dir,
             );
@@ -157,23 +158,19 @@ impl<'a> System<'a> {
         Ok(())
     }
 
-    fn ask(&self, command: &str, options: &Options) -> Fallible<std::process::Output> {
+    fn ask(&self, command: &str) -> Fallible<std::process::Output> {
         let address = self.listen(0);
         let dir = self.dir(0);
         let timeout = PATIENCE.as_secs();
-        self.ctl(
-            &format!("--connect {address} --key-file {dir}/admin.key --timeout {timeout} {command}"),
-            options,
-        )
+        self.ctl(&format!("--connect {address} --key-file {dir}/admin.key --timeout {timeout} {command}"))
     }
 
-    fn program(&self, name: &str, options: &Options) -> Result<PathBuf, String> {
-        process::program_in(self.layout.binaries.as_deref().or(options.binaries.as_deref()), name)
+    fn program(&self, name: &str) -> Result<PathBuf, String> {
+        process::program_in(self.layout.binaries.as_deref().or(self.options.binaries.as_deref()), name)
     }
 
-    fn ctl(&self, arguments: &str, options: &Options) -> Fallible<std::process::Output> {
-        let output =
-            Command::new(self.program("haystackctl", options)?).args(arguments.split(' ')).output()?;
+    fn ctl(&self, arguments: &str) -> Fallible<std::process::Output> {
+        let output = Command::new(self.program("haystackctl")?).args(arguments.split(' ')).output()?;
         if !output.status.success() {
             return Err(
                 format!("haystackctl {arguments}: {}{}", text(&output.stdout), text(&output.stderr)).into()
@@ -183,11 +180,11 @@ impl<'a> System<'a> {
     }
 
     /// Valkey's version, or how the cluster is divided now.
-    pub(super) fn describe(&self, options: &Options) -> Fallible<String> {
+    pub(super) fn describe(&self) -> Fallible<String> {
         if let Some(valkey) = self.valkeys.first() {
             return Ok(format!("{}, synced with WAIT 1; asynchronous for bullmq", valkey.version));
         }
-        let status = json(&self.ask("--json status", options)?);
+        let status = json(&self.ask("--json status")?);
         let nodes = status["nodes"].as_array().into_iter().flatten();
         let replicas: Vec<_> = nodes.filter_map(|node| node["replicas"].as_u64()).collect();
         Ok(format!("replicas per daemon at the end: {replicas:?}"))

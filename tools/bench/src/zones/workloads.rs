@@ -157,11 +157,7 @@ impl Workload {
                 for stream in (0..usize::from(clients)).map(|client| self.stream(client)) {
                     if !cmd("EXISTS").arg(&stream).query::<bool>(connection)? {
                         cmd("XGROUP")
-                            .arg("CREATE")
-                            .arg(&stream)
-                            .arg("workers")
-                            .arg(0)
-                            .arg("MKSTREAM")
+                            .arg(&["CREATE", &stream, "workers", "0", "MKSTREAM"])
                             .exec(connection)?;
                     }
                 }
