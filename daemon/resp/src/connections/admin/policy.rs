@@ -58,8 +58,9 @@ pub(crate) fn set_policy(
                 "UNCERTAIN not all nodes have confirmed the policy; see `haystackctl status`, then use `haystackctl cache`",
             )),
             outcome => {
-                // A change without effect confirms no earlier one.
-                unconfirmed.write().take_if(|latest| *latest == id && (outcome.is_ok() || earlier.is_none()));
+                // A change that has not reached the coordinator says nothing about an earlier one.
+                let is_settled = earlier.is_none() || !matches!(outcome, Err(Failure::Unavailable(_)));
+                unconfirmed.write().take_if(|latest| *latest == id && is_settled);
                 outcome.map(|()| OK)
             }
         }

@@ -160,6 +160,8 @@ impl Connection {
             .and_then(|()| shared.context(&self.session).check_level());
         if allowed.is_ok() && classes != shared.backend.audience.classes() {
             self.session.record_action(&format!("CONFIG SET notify-keyspace-events {classes}"));
+            // The daemon may read the stored value back before it is announced.
+            *shared.pool.unconfirmed_classes.write() = Some(self.id);
         }
         match allowed {
             Ok(()) => Ok(Work::Unit(

@@ -140,3 +140,21 @@ fn repeating_an_unconfirmed_policy_does_not_confirm_it() {
         assert!(reply.starts_with("-UNCERTAIN"), "{reply}");
     }
 }
+
+#[test]
+#[ignore = "tests/run e2e: needs strace"]
+fn repeating_unconfirmed_event_classes_does_not_confirm_them() {
+    let store = Store::start_with(3, &["--resp-threads", "2", "--resp-timeout", "5s"], |_| {});
+    let mut other = store.raw(0);
+    other.pipeline("CLIENT SETNAME remote");
+    let mut admin = store.raw(1);
+    poll("an answer of n1", || admin.pipeline("CLIENT LIST").contains("name=remote").then_some(()));
+    let set = "CONFIG SET notify-keyspace-events Ex";
+    let stall = Stall::begin(&store, 0);
+    for _ in 0..2 {
+        let reply = admin.pipeline(set);
+        assert!(reply.starts_with("-UNCERTAIN"), "{reply}");
+    }
+    drop(stall);
+    assert_eq!(admin.pipeline(set), "+OK");
+}

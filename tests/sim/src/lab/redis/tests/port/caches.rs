@@ -140,9 +140,9 @@ fn values_that_are_staged_in_parts_get_their_room_from_a_cache() {
 
 #[test]
 fn without_a_coordinator_a_change_of_policy_can_be_tried_again() {
-    let store = Settings { daemons: 3, replicas: 3, ..Settings::single(1) }.start();
+    let store = Settings { withdraws: false, ..Settings::default() }.start();
     [1, 2].into_iter().for_each(|daemon| store.set_paused(daemon, true));
     store.pass(20 * SECONDS);
-    let reply = ask(&mut store.raw(0), AS_CACHE);
+    let reply = ask(&mut store.raw(0), "CONFIG SET maxmemory-policy allkeys-lru");
     assert!(reply.contains("had no effect: there is no coordinator"), "{reply}");
 }

@@ -56,6 +56,7 @@ pub(super) struct Settings {
     pub(super) redelivery: Redelivery,
     pub(super) memory_limit: Option<u64>,
     pub(super) value_limit: usize,
+    pub(super) withdraws: bool,
 }
 
 impl Default for Settings {
@@ -72,6 +73,7 @@ impl Default for Settings {
             redelivery: if is_durable { Redelivery::Unread } else { Redelivery::Off },
             memory_limit: None,
             value_limit: DEFAULT_VALUE_LIMIT,
+            withdraws: true,
         }
     }
 }
@@ -118,7 +120,7 @@ impl Settings {
             batches: true,
             executors: self.daemons,
             further_threads: self.threads - 1,
-            withdraws: true,
+            withdraws: self.withdraws,
             redelivers: self.redelivery != Redelivery::Off,
             value_limit: Some(self.value_limit),
             ..Gateways::default()

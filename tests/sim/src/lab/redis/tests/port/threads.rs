@@ -98,23 +98,6 @@ fn a_kill_is_uncertain_while_a_write_of_its_victim_is_undecided() {
 }
 
 #[test]
-fn repeating_a_setting_does_not_confirm_it_while_a_daemon_is_silent() {
-    let store = start(3);
-    let set = "CONFIG SET notify-keyspace-events Ex";
-    store.lead("any", 0);
-    let mut admin = store.raw(0);
-    check(&mut admin, "SET any 1", "+OK");
-    store.set_paused(2, true);
-    assert_uncertain(&ask(&mut admin, set));
-    assert_uncertain(&ask(&mut admin, set));
-    store.set_paused(2, false);
-    store.pass(5 * SECONDS);
-    check(&mut admin, set, "+OK");
-    store.set_paused(2, true);
-    check(&mut admin, set, "+OK");
-}
-
-#[test]
 fn connections_can_kill_each_other_and_themselves() {
     let store = start(1);
     let mut clients = [1, 2].map(|thread| store.on_thread(thread));
