@@ -89,8 +89,8 @@ fn copies_have_one_writer() {
 #[test]
 fn json_output_has_types() {
     let remedy = "declare a type that derives `Serialize` and `JsonSchema`, so that the reference lists it";
-    let is_untyped = |text: &str| text.contains("json!({");
-    // Neither the requests to Kubernetes nor the private document of the status page are output for users.
-    confine("tools", &["tools/ctl/src/commands/kubernetes/api"], remedy, is_untyped);
+    let is_untyped = |text: &str| text.contains("json!(");
+    // Requests to Kubernetes, escaped keys in text output and the status page's private document are no `--json` output.
+    confine("tools", &["tools/ctl/src/commands/kubernetes/api", "tools/copy/src/lines"], remedy, is_untyped);
     confine("daemon/status", &["daemon/status/src/overview"], remedy, is_untyped);
 }

@@ -96,7 +96,7 @@ pub(crate) struct Options {
     /// `verify` [default: 10s; with `--wait`, `watch` and `lock`, only for the first response]
     #[structopt(long, value_name = "DURATION", parse(try_from_str = timeout), allow_hyphen_values = true)]
     pub(crate) timeout: Option<Duration>,
-    /// Print JSON to standard output
+    /// Print JSON to standard output, also for errors other than an invalid command line
     #[structopt(long)]
     pub(crate) json: bool,
     /// The config directory that has supplied the addresses.
@@ -161,7 +161,7 @@ pub(crate) enum Command {
     Verify(Verify),
     /// Collect what a bug report needs into one file, without secrets or stored data
     BugReport(BugReport),
-    /// Import records from a dump, TSV, CSV, JSON, or a Consul or etcd export
+    /// Create or overwrite keys from a dump, TSV, CSV, JSON, or a Consul or etcd export
     Load(Load),
     /// Copy the keys of a running Redis or Valkey, and verify the copy; exit 1 if any differ
     #[structopt(after_help = migrate::HELP)]
@@ -439,6 +439,7 @@ fn near_miss(error: &Error) -> String {
         ("del", _) if known == *COMMANDS => ". Did you mean `delete`?".to_owned(),
         ("decr", _) if known == *COMMANDS => ". Did you mean `incr KEY -1`?".to_owned(),
         ("keys", _) if known == *COMMANDS => ". Did you mean `list`?".to_owned(),
+        ("show" | "list", _) if known == ["get", "set"] => ". Did you mean `get`?".to_owned(),
         ("partitions", _) if known == ["replicas"] => {
             ". Did you mean `config set auto_split yes`?".to_owned()
         }

@@ -195,7 +195,7 @@ proptest! {
 
     #[test]
     fn random_bytes_after_valid_tags_are_rejected_or_round_trip(
-        tags in vec(1..23_u8, 1..6),
+        tags in vec(prop_oneof![1..23_u8, 1..64_u8], 1..6),
         bytes in vec(prop_oneof![3 => 0..4_u8, 1 => any::<u8>()], 0..120),
     ) {
         all_survive(&Bytes::from([tags, bytes].concat()));

@@ -49,7 +49,8 @@ pub(crate) struct Keys {
 pub(crate) struct Add {
     #[structopt(flatten)]
     pub(crate) keys: Keys,
-    /// `allkeys-lru`, or `volatile-lru` to evict only keys with a time to live. The `lfu` and `random` names mean the same
+    /// `allkeys-lru`, or `volatile-lru` to evict only keys with a time to live. Redis's other names, such as
+    /// `allkeys-lfu` and `volatile-random`, also evict the least recently used keys
     #[structopt(long, value_name = "POLICY", default_value = "allkeys-lru", parse(try_from_str = policy))]
     pub(crate) policy: Policy,
 }

@@ -15,7 +15,7 @@ use super::{Options, version};
 /// The option that selects a database.
 #[derive(Clone, Copy, Debug, StructOpt)]
 pub(crate) struct Db {
-    /// Redis database, from 0 to 15
+    /// Redis database, from 0 to 15. Keys and prefixes are in database 0 by default
     #[structopt(long = "db", value_name = "N", parse(try_from_str = database), allow_hyphen_values = true)]
     pub(crate) given: Option<Database>,
 }

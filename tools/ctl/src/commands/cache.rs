@@ -85,7 +85,7 @@ fn change(scope: Scope, policy: Option<Policy>, context: &Context) -> Result<Exi
             format!("removed the rule for {scope}. The rule for {outer} still covers its keys")
         }
         (None, Some(_), None) => {
-            format!("removed the rule for {scope}. Its keys stay, and no longer give way to writes")
+            format!("removed the rule for {scope}. Its keys stay, and this rule no longer evicts them")
         }
     });
     // `--prefix` is literal, but people also write the syntax of `init --cache` there.

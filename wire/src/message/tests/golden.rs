@@ -458,13 +458,17 @@ fn borrowed<T>(samples: Vec<(T, String)>) -> Vec<(T, &'static str)> {
     samples.into_iter().map(|(value, bytes)| (value, &*bytes.leak())).collect()
 }
 
+fn all_peers() -> Vec<(PeerMessage, String)> {
+    [peers(), copies::peers(), shared::peers(), details::peers(), caches::peers()].concat()
+}
+
 /// The bytes of all samples that are whole messages, commands or stored values.
 pub(super) fn all_bytes() -> Vec<Bytes> {
     let outcomes = outcomes().into_iter().map(|(_, bytes)| unhex(&format!("01 404d 00 {bytes}")));
     let commands = commands().into_iter().map(|(_, bytes)| unhex(bytes));
     let requests = requests().into_iter().map(|(_, bytes)| unhex(bytes));
     let servers = servers().into_iter().map(|(_, bytes)| unhex(&bytes));
-    let peers = peers().into_iter().map(|(_, bytes)| unhex(&bytes));
+    let peers = all_peers().into_iter().map(|(_, bytes)| unhex(&bytes));
     let rest = maintenance::clients().into_iter().map(|(_, bytes)| unhex(&bytes)).chain(storage::all_bytes());
     outcomes
         .chain(commands)
@@ -560,8 +564,7 @@ fn server_messages_match_golden_bytes() {
 
 #[test]
 fn peer_messages_match_golden_bytes() {
-    let samples =
-        borrowed([peers(), copies::peers(), shared::peers(), details::peers(), caches::peers()].concat());
+    let samples = borrowed(all_peers());
     check(&samples);
     has_all_kinds(&samples, 0, 44);
 }

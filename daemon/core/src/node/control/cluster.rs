@@ -314,7 +314,7 @@ impl Cluster {
                     self.handle_gossip(cx.now, path.addr, *gossip);
                 }
             }
-            // Drop gossip whose claimed sender is not the peer on this link.
+            // Drop gossip whose claimed sender is not the peer on this link, and any message that has no handler.
             _ => self.stats.drop_stranger += 1,
         }
     }
