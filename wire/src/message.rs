@@ -25,7 +25,7 @@
 //! | `Counter` | A varint of at most 2^60, which leaves room to increment it |
 //! | `Mark` | A varint that the receiver only echoes |
 //! | `Amount` | A varint that fits the field's type |
-//! | `Fixed` | The 8 or 16 bytes of a `u64` or `u128` |
+//! | `Fixed` | An integer in the full width of its type, in two's complement if signed |
 //! | `Flag` | One byte, 0 or 1 |
 //! | `Blob(max)`, `Shared(max)`, `Text(max)` | A varint length, then that many bytes. Text is UTF-8 |
 //! | `Maybe(F)` | A flag, then the value if the flag is 1 |
@@ -104,7 +104,8 @@ pub mod directory;
 pub mod download;
 pub mod election;
 pub mod fetch;
-pub(crate) mod format;
+#[doc(hidden)]
+pub mod format;
 pub mod forward;
 pub mod gateways;
 pub mod health;
@@ -135,7 +136,7 @@ use core::net::SocketAddr;
 use bytes::{BufMut, Bytes};
 
 pub use crate::codec::COUNTER_LIMIT;
-use crate::codec::{Decode, DecodeError, Encode, Reader};
+use crate::codec::Encode;
 use crate::frame::MESSAGE_MAX_BYTES;
 use crate::ids::{Epoch, GroupId, LogIndex, NodeId, ViewId};
 use crate::rope::Rope;
@@ -647,21 +648,6 @@ impl Encode for ReplyMessage<'_> {
 }
 
 record!(SnapshotId { index: Plain, digest: Fixed, chain: Fixed });
-
-impl Encode for ForwardToken {
-    fn encode<B: BufMut>(&self, out: &mut B) {
-        out.put_u64(self.0);
-    }
-    fn encoded_len(&self) -> usize {
-        8
-    }
-}
-
-impl Decode for ForwardToken {
-    fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        reader.u64("ForwardToken").map(Self)
-    }
-}
 
 #[cfg(test)]
 mod tests;

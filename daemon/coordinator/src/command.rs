@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes};
-use haystack_wire::codec::{Decode, DecodeError, Encode, Reader, encode_whole, put_varint};
+use haystack_wire::codec::{Decode, DecodeError, Encode, Reader, encode_whole};
 use haystack_wire::ids::{Epoch, GroupId, NodeId, Slot, ViewId};
 use haystack_wire::level::Level;
 use haystack_wire::message::directory::{GROUPS_LIMIT, NodeInfo, NodeState, PartitionMap, REPLICAS_LIMIT};
+use haystack_wire::message::format::{Amount, Boxed, Checked, Format, Many, Maybe, Plain, record, tagged};
 use haystack_wire::message::maintenance::ClusterMode;
 use haystack_wire::message::plan::{PlanId, Purpose, Settings};
 use haystack_wire::message::shared::SharedConfig;
@@ -103,121 +104,54 @@ pub struct Proposal {
     pub split: Option<Slot>,
 }
 
-fn put_maybe<T: Encode, B: BufMut>(value: Option<&T>, out: &mut B) {
-    out.put_u8(u8::from(value.is_some()));
-    if let Some(value) = value {
-        value.encode(out);
+/// Whether this release supports the mode's feature level.
+pub(super) fn is_supported(mode: &ClusterMode) -> bool {
+    Level::LATEST.includes(mode.level)
+}
+
+record!(Proposal {
+    group: Plain,
+    view: Plain,
+    // Only the decoder checks the limit, so that an oversized proposal is rejected without a panic.
+    replicas: Checked(Many::of(usize::MAX, 16, Plain), |nodes: &Vec<NodeId>| nodes.len() <= REPLICAS_LIMIT),
+    purpose: Plain,
+    split: Maybe(Plain),
+});
+
+tagged!(DirectoryCommand {
+    1 => Found(map: Plain),
+    2 => Admit(info: Plain),
+    3 => Decide { node: Plain, state: Plain },
+    4 => Describe(info: Plain),
+    5 => All(commands: Many::of(BATCH_COMMANDS_MAX, 1, Batched)),
+    6 => Drain { node: Plain, heir: Maybe(Plain) },
+    7 => Keep { node: Plain },
+    8 => Open(proposal: Plain),
+    9 => Abort { plan: Plain },
+    10 => Record(report: Plain),
+    11 => Degree { degree: Checked(Amount, |degree: &u32| *degree as usize <= REPLICAS_LIMIT) },
+    12 => Set(settings: Plain),
+    13 => Divide { old: Plain, new: Many::of(GROUPS_LIMIT, 1, Plain) },
+    14 => FoundAt(map: Boxed, mode: Checked(Plain, is_supported)),
+    15 => SetMode { epoch: Plain, mode: Checked(Plain, is_supported) },
+    16 => AutoSplit(proposal: Plain, reason: Plain),
+    17 => Share(shared: Boxed),
+});
+
+/// A command that is allowed inside a batch. The decoder checks the tag first, which bounds its recursion.
+struct Batched;
+
+impl Format<DirectoryCommand> for Batched {
+    fn len(&self, command: &DirectoryCommand) -> usize {
+        command.encoded_len()
     }
-}
-
-/// Writes a command's tag and its first field.
-fn put_tagged<T: Encode, B: BufMut>(tag: u8, first: &T, out: &mut B) {
-    out.put_u8(tag);
-    first.encode(out);
-}
-
-fn maybe<T: Decode>(reader: &mut Reader<'_>, field: &'static str) -> Result<Option<T>, DecodeError> {
-    if reader.bool(field)? { T::decode(reader).map(Some) } else { Ok(None) }
-}
-
-/// Decodes a cluster mode, and rejects a feature level that this release does not support.
-pub(super) fn known_mode(reader: &mut Reader<'_>) -> Result<ClusterMode, DecodeError> {
-    let mode = ClusterMode::decode(reader)?;
-    if Level::LATEST.includes(mode.level) { Ok(mode) } else { Err(DecodeError::Invalid("feature level")) }
-}
-
-impl Encode for Proposal {
-    fn encode<B: BufMut>(&self, out: &mut B) {
-        self.group.encode(out);
-        self.view.encode(out);
-        put_varint(out, self.replicas.len() as u64);
-        self.replicas.iter().for_each(|node| node.encode(out));
-        self.purpose.encode(out);
-        put_maybe(self.split.as_ref(), out);
+    fn put<B: BufMut>(&self, command: &DirectoryCommand, out: &mut B) {
+        command.encode(out);
     }
-}
-
-impl Decode for Proposal {
-    fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let group = GroupId::decode(reader)?;
-        let view = ViewId::decode(reader)?;
-        let count = reader.size(REPLICAS_LIMIT, "Proposal.replicas")?;
-        Ok(Self {
-            group,
-            view,
-            replicas: (0..count).map(|_| NodeId::decode(reader)).collect::<Result<_, _>>()?,
-            purpose: Purpose::decode(reader)?,
-            split: maybe(reader, "Proposal.split")?,
-        })
-    }
-}
-
-impl Encode for DirectoryCommand {
-    fn encode<B: BufMut>(&self, out: &mut B) {
-        match self {
-            Self::Found(map) => put_tagged(1, map, out),
-            Self::Admit(info) => put_tagged(2, info, out),
-            Self::Decide { node, state } => {
-                put_tagged(3, node, out);
-                state.encode(out);
-            }
-            Self::Describe(info) => put_tagged(4, info, out),
-            Self::All(commands) => {
-                out.put_u8(5);
-                put_varint(out, commands.len() as u64);
-                commands.iter().for_each(|command| command.encode(out));
-            }
-            Self::Drain { node, heir } => {
-                put_tagged(6, node, out);
-                put_maybe(heir.as_ref(), out);
-            }
-            Self::Keep { node } => put_tagged(7, node, out),
-            Self::Open(proposal) => put_tagged(8, proposal, out),
-            Self::AutoSplit(proposal, reason) => {
-                put_tagged(16, proposal, out);
-                reason.encode(out);
-            }
-            Self::Abort { plan } => put_tagged(9, plan, out),
-            Self::Record(report) => put_tagged(10, report, out),
-            Self::Divide { old, new } => {
-                put_tagged(13, old, out);
-                put_varint(out, new.len() as u64);
-                new.iter().for_each(|report| report.encode(out));
-            }
-            Self::Degree { degree } => {
-                out.put_u8(11);
-                put_varint(out, u64::from(*degree));
-            }
-            Self::Set(settings) => put_tagged(12, settings, out),
-            Self::FoundAt(map, mode) => {
-                put_tagged(14, &**map, out);
-                mode.encode(out);
-            }
-            Self::SetMode { epoch, mode } => {
-                put_tagged(15, epoch, out);
-                mode.encode(out);
-            }
-            Self::Share(shared) => put_tagged(17, &**shared, out),
-        }
-    }
-}
-
-impl Decode for DirectoryCommand {
-    fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        match reader.u8("directory command")? {
-            1 => Ok(Self::Found(PartitionMap::decode(reader)?)),
-            5 => {
-                let count = reader.size(BATCH_COMMANDS_MAX, "directory commands")?;
-                let one = |_| {
-                    let tag = reader.u8("directory command")?;
-                    Self::decode_single(tag, reader)
-                };
-                (0..count).map(one).collect::<Result<_, _>>().map(Self::All)
-            }
-            14 => Ok(Self::FoundAt(PartitionMap::decode(reader)?.into(), known_mode(reader)?)),
-            15 => Ok(Self::SetMode { epoch: Epoch::decode(reader)?, mode: known_mode(reader)? }),
-            17 => Ok(Self::Share(SharedConfig::decode(reader)?.into())),
-            tag => Self::decode_single(tag, reader),
+    fn get(&self, reader: &mut Reader<'_>, field: &'static str) -> Result<DirectoryCommand, DecodeError> {
+        match reader.rest().first() {
+            Some(2..=4 | 6..=13 | 16) => DirectoryCommand::decode(reader),
+            _ => Err(DecodeError::Invalid(field)),
         }
     }
 }
@@ -226,30 +160,6 @@ impl DirectoryCommand {
     /// The command that sets the first map, in the oldest format that can express `mode`.
     pub fn found(map: PartitionMap, mode: ClusterMode) -> Self {
         if mode == ClusterMode::default() { Self::Found(map) } else { Self::FoundAt(Box::new(map), mode) }
-    }
-
-    /// Decodes a command that is allowed inside a batch.
-    fn decode_single(tag: u8, reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(match tag {
-            2 => Self::Admit(NodeInfo::decode(reader)?),
-            3 => Self::Decide { node: NodeId::decode(reader)?, state: NodeState::decode(reader)? },
-            4 => Self::Describe(NodeInfo::decode(reader)?),
-            6 => Self::Drain { node: NodeId::decode(reader)?, heir: maybe(reader, "Drain.heir")? },
-            7 => Self::Keep { node: NodeId::decode(reader)? },
-            8 => Self::Open(Proposal::decode(reader)?),
-            9 => Self::Abort { plan: PlanId::decode(reader)? },
-            10 => Self::Record(GroupReport::decode(reader)?),
-            11 => Self::Degree { degree: reader.size(REPLICAS_LIMIT, "Degree")? as u32 },
-            12 => Self::Set(Settings::decode(reader)?),
-            13 => {
-                let old = GroupReport::decode(reader)?;
-                let count = reader.size(GROUPS_LIMIT, "Divide.new")?;
-                let new = (0..count).map(|_| GroupReport::decode(reader)).collect::<Result<_, _>>()?;
-                Self::Divide { old, new }
-            }
-            16 => Self::AutoSplit(Proposal::decode(reader)?, SplitReason::decode(reader)?),
-            _ => return Err(DecodeError::Invalid("directory command")),
-        })
     }
 
     /// The command as the body of an entry.

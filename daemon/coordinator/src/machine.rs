@@ -11,6 +11,7 @@ use bytes::{Bytes, BytesMut};
 use haystack_wire::codec::{Decode, DecodeError, Encode, Reader, decode_whole, put_varint};
 use haystack_wire::ids::{Epoch, GroupId, HistoryId, NodeId};
 use haystack_wire::message::directory::{NODES_LIMIT, NodeInfo, NodeRecord, NodeState, PartitionMap};
+use haystack_wire::message::format::{Checked, Format, Plain};
 use haystack_wire::message::maintenance::ClusterMode;
 use haystack_wire::message::plan::{PLANS_LIMIT, Plan, PlanId};
 use haystack_wire::message::shared::SharedConfig;
@@ -20,7 +21,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 pub use super::command::{DirectoryCommand, Proposal};
 pub use super::rejection::Rejection;
-use crate::command::known_mode;
+use crate::command::is_supported;
 
 /// How many removed node IDs are remembered to prevent their readmission.
 const GONE_KEPT: usize = 1024;
@@ -338,7 +339,11 @@ impl DirectoryMachine {
         let heirs = (0..count).map(pair).collect::<Result<_, DecodeError>>()?;
         let last_plan = reader.varint("last plan")?;
         let last_group = reader.size(u32::MAX as usize, "last group")? as u32;
-        let mode = if reader.remaining() > 0 { known_mode(&mut reader)? } else { ClusterMode::default() };
+        let mode = if reader.remaining() > 0 {
+            Checked(Plain, is_supported).get(&mut reader, "feature level")?
+        } else {
+            ClusterMode::default()
+        };
         let shared =
             if reader.remaining() > 0 { SharedConfig::decode(&mut reader)?.into() } else { Arc::default() };
         reader.finish("directory")?;

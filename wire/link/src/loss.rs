@@ -130,7 +130,7 @@ pub(super) struct Lost {
 pub(super) struct NeverSent;
 
 /// The sent packets of one association that may still be acknowledged.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Sent {
     /// Number of the packet at the front of the ring.
     base: u64,
@@ -170,26 +170,11 @@ impl Sent {
 
     pub(super) fn new(now: Instant) -> Self {
         Self {
-            base: 0,
-            packets: VecDeque::new(),
-            runs: VecDeque::new(),
-            runs_base: 0,
-            acked: RangeSet::default(),
-            cursor: 0,
-            largest_acked: None,
             threshold: THRESHOLD_INITIAL,
-            patience: Duration::ZERO,
-            lost_unproven: 0,
-            in_flight: 0,
-            eliciting_in_flight: 0,
             last_eliciting: now,
-            loss_at: None,
-            timeouts: 0,
-            linear_timeouts: 0,
-            delivered: 0,
             delivered_at: now,
             delivered_sent_at: now,
-            app_limited_until: 0,
+            ..Self::default()
         }
     }
 

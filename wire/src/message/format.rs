@@ -4,10 +4,14 @@
 //! Tags start at 1 and are only ever appended. Numbers are QUIC varints unless a field is random or a hash.
 
 use core::net::{IpAddr, SocketAddr};
+use core::ops::Deref;
 use std::collections::BTreeMap;
 
 use bytes::{BufMut, Bytes};
 
+use super::ForwardToken;
+use super::directory::ListId;
+use super::plan::PlanId;
 use crate::codec::{Decode, DecodeError, Encode, Reader, VARINT_MAX, put_bytes, put_varint, varint_len};
 use crate::ids::{Ballot, Epoch, GroupId, HistoryId, LogIndex, NodeId, SessionId, Slot, Version, ViewId};
 use crate::level::Level;
@@ -15,7 +19,7 @@ use crate::rope::Rope;
 use crate::slot::SLOTS;
 
 /// The wire encoding of a field of type `T`.
-pub(crate) trait Format<T> {
+pub trait Format<T> {
     /// Bytes that `value` takes.
     fn len(&self, value: &T) -> usize;
     /// Appends `value`.
@@ -30,7 +34,7 @@ pub(crate) trait Format<T> {
 }
 
 /// Uses the type's own [`Encode`] and [`Decode`].
-pub(crate) struct Plain;
+pub struct Plain;
 
 impl<T: Encode + Decode> Format<T> for Plain {
     fn len(&self, value: &T) -> usize {
@@ -48,22 +52,22 @@ impl<T: Encode + Decode> Format<T> for Plain {
     }
 }
 
-/// Like [`Plain`], for a boxed value.
-pub(crate) struct Boxed;
+/// Like [`Plain`], for a value in a `Box` or an `Arc`.
+pub struct Boxed;
 
-impl<T: Encode + Decode> Format<Box<T>> for Boxed {
-    fn len(&self, value: &Box<T>) -> usize {
-        value.as_ref().encoded_len()
+impl<T: Encode + Decode, P: Deref<Target = T> + From<T>> Format<P> for Boxed {
+    fn len(&self, value: &P) -> usize {
+        value.encoded_len()
     }
-    fn put<B: BufMut>(&self, value: &Box<T>, out: &mut B) {
-        value.as_ref().encode(out);
+    fn put<B: BufMut>(&self, value: &P, out: &mut B) {
+        value.encode(out);
     }
     #[inline]
-    fn share(&self, value: &Box<T>, out: &mut Rope) {
-        value.as_ref().encode_shared(out);
+    fn share(&self, value: &P, out: &mut Rope) {
+        value.encode_shared(out);
     }
-    fn get(&self, reader: &mut Reader<'_>, _: &'static str) -> Result<Box<T>, DecodeError> {
-        T::decode(reader).map(Box::new)
+    fn get(&self, reader: &mut Reader<'_>, _: &'static str) -> Result<P, DecodeError> {
+        T::decode(reader).map(P::from)
     }
 }
 
@@ -98,7 +102,7 @@ impl Format<u64> for Mark {
 }
 
 /// A varint for measurements, which saturates at 2^62 - 1.
-pub(crate) struct Amount;
+pub struct Amount;
 
 impl Format<u64> for Amount {
     fn len(&self, value: &u64) -> usize {
@@ -148,30 +152,40 @@ impl Format<Level> for Amount {
     }
 }
 
-/// A fixed-width big-endian number, for random values and hashes.
+/// A fixed-width big-endian number, mainly for random values and hashes.
 pub(crate) struct Fixed;
 
-impl Format<u64> for Fixed {
-    fn len(&self, _: &u64) -> usize {
-        8
-    }
-    fn put<B: BufMut>(&self, value: &u64, out: &mut B) {
-        out.put_u64(*value);
-    }
-    fn get(&self, reader: &mut Reader<'_>, field: &'static str) -> Result<u64, DecodeError> {
-        reader.u64(field)
-    }
+macro_rules! fixed {
+    ($($number:ty),+) => {
+        $(impl Format<$number> for Fixed {
+            fn len(&self, _: &$number) -> usize {
+                size_of::<$number>()
+            }
+            fn put<B: BufMut>(&self, value: &$number, out: &mut B) {
+                out.put_slice(&value.to_be_bytes());
+            }
+            fn get(&self, reader: &mut Reader<'_>, field: &'static str) -> Result<$number, DecodeError> {
+                reader.array(field).map(<$number>::from_be_bytes)
+            }
+        })+
+    };
 }
 
-impl Format<u128> for Fixed {
-    fn len(&self, _: &u128) -> usize {
-        16
+fixed!(u8, u16, u64, u128, i64);
+
+/// The format `F`, whose decoder rejects a value that fails the predicate `P`. The encoder does not check.
+pub struct Checked<F, P>(pub F, pub P);
+
+impl<T, F: Format<T>, P: Fn(&T) -> bool> Format<T> for Checked<F, P> {
+    fn len(&self, value: &T) -> usize {
+        self.0.len(value)
     }
-    fn put<B: BufMut>(&self, value: &u128, out: &mut B) {
-        out.put_u128(*value);
+    fn put<B: BufMut>(&self, value: &T, out: &mut B) {
+        self.0.put(value, out);
     }
-    fn get(&self, reader: &mut Reader<'_>, field: &'static str) -> Result<u128, DecodeError> {
-        reader.array(field).map(u128::from_be_bytes)
+    fn get(&self, reader: &mut Reader<'_>, field: &'static str) -> Result<T, DecodeError> {
+        let value = self.0.get(reader, field)?;
+        if self.1(&value) { Ok(value) } else { Err(DecodeError::Invalid(field)) }
     }
 }
 
@@ -256,7 +270,7 @@ impl Format<String> for Text {
 }
 
 /// An option: a flag byte, followed by the value if the flag is 1.
-pub(crate) struct Maybe<F>(pub(crate) F);
+pub struct Maybe<F>(pub F);
 
 impl<T, F: Format<T>> Format<Option<T>> for Maybe<F> {
     fn len(&self, value: &Option<T>) -> usize {
@@ -281,7 +295,7 @@ impl<T, F: Format<T>> Format<Option<T>> for Maybe<F> {
 }
 
 /// A list: a varint count followed by the values.
-pub(crate) struct Many<F> {
+pub struct Many<F> {
     limit: usize,
     least: usize,
     each: F,
@@ -291,7 +305,7 @@ pub(crate) struct Many<F> {
 impl<F> Many<F> {
     /// A list of at most `limit` values; encoding a longer one panics. `least` is the minimum encoded size of a value,
     /// which lets the decoder reject a count too large for the remaining input before it allocates.
-    pub(crate) const fn of(limit: usize, least: usize, each: F) -> Self {
+    pub const fn of(limit: usize, least: usize, each: F) -> Self {
         Self { limit, least, each, cut: false }
     }
 
@@ -414,8 +428,11 @@ impl Format<SocketAddr> for Addr {
 }
 
 /// Implements `Encode` and `Decode` for a struct. The fields are encoded in the listed order, each in its given format.
+/// With `where method`, the decoder also calls that method to validate the value.
+#[doc(hidden)]
+#[macro_export]
 macro_rules! record {
-    ($name:ident { $($field:ident: $format:expr),+ $(,)? }) => {
+    ($name:ident { $($field:ident: $format:expr),+ $(,)? } $(where $validate:ident)?) => {
         impl $crate::codec::Encode for $name {
             fn encode<B: bytes::BufMut>(&self, out: &mut B) {
                 use $crate::message::format::Format as _;
@@ -435,14 +452,16 @@ macro_rules! record {
         impl $crate::codec::Decode for $name {
             fn decode(reader: &mut $crate::codec::Reader<'_>) -> Result<Self, $crate::codec::DecodeError> {
                 use $crate::message::format::Format as _;
-                Ok(Self {
+                let value = Self {
                     $($field: $format.get(reader, concat!(stringify!($name), ".", stringify!($field)))?,)+
-                })
+                };
+                $(value.$validate()?;)?
+                Ok(value)
             }
         }
     };
 }
-pub(crate) use record;
+pub use record;
 
 /// Implements `Encode` and `Decode` for a struct to which later releases may add fields. Each field that differs from its
 /// default is a tag byte, a varint length and the value, and a zero byte ends the struct. The decoder skips the fields that
@@ -484,11 +503,13 @@ pub(crate) use extensible;
 
 /// Implements `Encode` and `Decode` for an enum. The encoding is a tag byte, then the variant's fields in the listed
 /// order.
+#[doc(hidden)]
+#[macro_export]
 macro_rules! tagged {
     ($name:ident {
         $($tag:literal => $variant:ident
             $({ $($field:ident: $format:expr),+ $(,)? })?
-            $(($inner:ident: $inner_format:expr))?
+            $(($($inner:ident: $inner_format:expr),+))?
         ),+ $(,)?
     }) => {
         impl $crate::codec::Encode for $name {
@@ -496,10 +517,10 @@ macro_rules! tagged {
                 #[allow(unused_imports, reason = "an enum may have no fields")]
                 use $crate::message::format::Format as _;
                 match self {
-                    $(Self::$variant $({ $($field),+ })? $(($inner))? => {
+                    $(Self::$variant $({ $($field),+ })? $(($($inner),+))? => {
                         out.put_u8($tag);
                         $($($format.put($field, out);)+)?
-                        $($inner_format.put($inner, out);)?
+                        $($($inner_format.put($inner, out);)+)?
                     })+
                 }
             }
@@ -508,10 +529,10 @@ macro_rules! tagged {
                 #[allow(unused_imports, reason = "an enum may have no fields")]
                 use $crate::message::format::Format as _;
                 match self {
-                    $(Self::$variant $({ $($field),+ })? $(($inner))? => {
+                    $(Self::$variant $({ $($field),+ })? $(($($inner),+))? => {
                         out.own().push($tag);
                         $($($format.share($field, out);)+)?
-                        $($inner_format.share($inner, out);)?
+                        $($($inner_format.share($inner, out);)+)?
                     })+
                 }
             }
@@ -519,8 +540,8 @@ macro_rules! tagged {
                 #[allow(unused_imports, reason = "an enum may have no fields")]
                 use $crate::message::format::Format as _;
                 match self {
-                    $(Self::$variant $({ $($field),+ })? $(($inner))? => {
-                        1 $($(+ $format.len($field))+)? $(+ $inner_format.len($inner))?
+                    $(Self::$variant $({ $($field),+ })? $(($($inner),+))? => {
+                        1 $($(+ $format.len($field))+)? $($(+ $inner_format.len($inner))+)?
                     })+
                 }
             }
@@ -536,10 +557,10 @@ macro_rules! tagged {
                             reader,
                             concat!(stringify!($name), "::", stringify!($variant), ".", stringify!($field)),
                         )?),+ })?
-                        $(($inner_format.get(
+                        $(($($inner_format.get(
                             reader,
                             concat!(stringify!($name), "::", stringify!($variant), ".", stringify!($inner)),
-                        )?))?,
+                        )?),+))?,
                     )+
                     _ => return Err($crate::codec::DecodeError::Invalid(stringify!($name))),
                 })
@@ -547,7 +568,7 @@ macro_rules! tagged {
         }
     };
 }
-pub(crate) use tagged;
+pub use tagged;
 
 macro_rules! wrapped {
     ($($name:ident: $format:expr),+ $(,)?) => {
@@ -568,29 +589,16 @@ macro_rules! wrapped {
     };
 }
 
-/// A slot: two bytes, below 16,384.
-struct SlotNumber;
-
-impl Format<u16> for SlotNumber {
-    fn len(&self, _: &u16) -> usize {
-        2
-    }
-    fn put<B: BufMut>(&self, value: &u16, out: &mut B) {
-        out.put_u16(*value);
-    }
-    fn get(&self, reader: &mut Reader<'_>, field: &'static str) -> Result<u16, DecodeError> {
-        let slot = reader.u16(field)?;
-        if slot < SLOTS { Ok(slot) } else { Err(DecodeError::Invalid(field)) }
-    }
-}
-
 wrapped! {
     GroupId: Amount,
     ViewId: Amount,
     Epoch: Counter,
     HistoryId: Counter,
     LogIndex: Counter,
-    Slot: SlotNumber,
+    PlanId: Counter,
+    ForwardToken: Fixed,
+    ListId: Fixed,
+    Slot: Checked(Fixed, |slot: &u16| *slot < SLOTS),
 }
 
 record!(Ballot { n: Counter, priority: Amount, node: Plain });

@@ -35,7 +35,7 @@ use core::net::SocketAddr;
 use bytes::BufMut;
 
 use super::directory::{NAME_LIMIT, SUCCEEDS_LIMIT};
-use super::format::{ADDR_MIN, Addr, Amount, Counter, Fixed, Format, Many, Mark, Maybe, Plain, Text};
+use super::format::{ADDR_MIN, Addr, Amount, Counter, Fixed, Format, Many, Mark, Maybe, Pair, Plain, Text};
 use super::format::{record, tagged};
 use crate::codec::{Decode, DecodeError, Encode, Reader, put_varint, varint_len};
 use crate::ids::{Ballot, Boot, ClusterId, Epoch, HistoryId, NodeId, ViewId};
@@ -339,38 +339,6 @@ const UPDATE_MIN: usize = 1 + ENTRY_MIN;
 const MEMBER_MIN: usize = 16 + 1 + 1 + 1 + ADDR_MIN + 2 + 1 + 3;
 const _: () = assert!(UPDATE_MIN <= 1 + MEMBER_MIN);
 
-/// Encodes a pair of `u8` values as two bytes.
-struct Pair;
-
-impl Format<(u8, u8)> for Pair {
-    fn len(&self, _: &(u8, u8)) -> usize {
-        2
-    }
-    fn put<B: BufMut>(&self, value: &(u8, u8), out: &mut B) {
-        out.put_u8(value.0);
-        out.put_u8(value.1);
-    }
-    fn get(&self, reader: &mut Reader<'_>, field: &'static str) -> Result<(u8, u8), DecodeError> {
-        Ok((reader.u8(field)?, reader.u8(field)?))
-    }
-}
-
-/// The encoding of a metadata tag: its key, then its value.
-struct Tag;
-
-impl Format<(String, String)> for Tag {
-    fn len(&self, (key, value): &(String, String)) -> usize {
-        Text(META_TEXT_LIMIT).len(key) + Text(META_TEXT_LIMIT).len(value)
-    }
-    fn put<B: BufMut>(&self, (key, value): &(String, String), out: &mut B) {
-        Text(META_TEXT_LIMIT).put(key, out);
-        Text(META_TEXT_LIMIT).put(value, out);
-    }
-    fn get(&self, reader: &mut Reader<'_>, field: &'static str) -> Result<(String, String), DecodeError> {
-        Ok((Text(META_TEXT_LIMIT).get(reader, field)?, Text(META_TEXT_LIMIT).get(reader, field)?))
-    }
-}
-
 /// Metadata of at most [`META_LIMIT`] bytes.
 struct Bounded;
 
@@ -410,7 +378,7 @@ tagged!(MemberState { 1 => Alive, 2 => Suspect, 3 => Dead, 4 => Left });
 record!(Meta {
     zone: Text(META_TEXT_LIMIT),
     host: Text(META_TEXT_LIMIT),
-    tags: Many::cut(TAGS_LIMIT, 2, Tag),
+    tags: Many::cut(TAGS_LIMIT, 2, Pair(Text(META_TEXT_LIMIT), Text(META_TEXT_LIMIT))),
 });
 
 record!(Member {
@@ -419,7 +387,7 @@ record!(Member {
     incarnation: Counter,
     state: Plain,
     addr: Addr,
-    versions: Pair,
+    versions: Pair(Fixed, Fixed),
     name: Text(NAME_LIMIT),
     meta: Bounded,
 });

@@ -1,10 +1,7 @@
 //! Reconfiguration plans, and admin requests to the coordinator.
 
-use bytes::BufMut;
-
 use super::directory::{Partition, REPLICAS_LIMIT};
-use super::format::{Amount, Counter, Flag, Format, Many, Maybe, Plain, Text, record, tagged};
-use crate::codec::{Decode, DecodeError, Encode, Reader};
+use super::format::{Amount, Flag, Many, Maybe, Plain, Text, record, tagged};
 use crate::ids::{GroupId, NodeId, ViewId};
 
 pub use super::directory::Settings;
@@ -16,21 +13,6 @@ pub struct PlanId(pub u64);
 impl core::fmt::Display for PlanId {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         self.0.fmt(f)
-    }
-}
-
-impl Encode for PlanId {
-    fn encode<B: BufMut>(&self, out: &mut B) {
-        Counter.put(&self.0, out);
-    }
-    fn encoded_len(&self) -> usize {
-        Counter.len(&self.0)
-    }
-}
-
-impl Decode for PlanId {
-    fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Counter.get(reader, "PlanId").map(Self)
     }
 }
 

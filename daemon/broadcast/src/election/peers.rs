@@ -12,7 +12,7 @@ pub(super) type Seq = u64;
 pub(super) const SILENT_ROUNDS: u8 = 4;
 
 /// Another replica.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Peer {
     pub(super) node: NodeId,
     /// The latest request that the peer answered.
@@ -42,21 +42,7 @@ pub(super) struct Peer {
 
 impl Peer {
     fn new(node: NodeId) -> Self {
-        let none = Ballot::default();
-        Self {
-            node,
-            answered: 0,
-            confirmed: 0,
-            late: (0, 0),
-            silent: 0,
-            doubted: 0,
-            promised: none,
-            leader: none,
-            happy: false,
-            is_disk_slow: false,
-            lease_start: None,
-            position: (none, LogIndex::ZERO, LogIndex::ZERO),
-        }
+        Self { node, ..Self::default() }
     }
 
     /// The decided index in the peer's latest response.

@@ -36,7 +36,7 @@ struct Record {
 }
 
 /// The log entries that are not yet compacted, with indexes `start..len`.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Log {
     start: LogIndex,
     start_chain: u64,
@@ -55,17 +55,7 @@ pub(super) struct Log {
 impl Log {
     /// An empty log of a view whose own entries begin at `base`.
     pub(super) fn new(base: LogIndex) -> Self {
-        Self {
-            start: LogIndex::ZERO,
-            start_chain: digest::EMPTY,
-            start_weight: 0,
-            records: VecDeque::new(),
-            pages: Pages::default(),
-            end_chain: digest::EMPTY,
-            end_weight: 0,
-            base,
-            stop: None,
-        }
+        Self { start_chain: digest::EMPTY, end_chain: digest::EMPTY, base, ..Self::default() }
     }
 
     /// Prefetches the entry at `index` and the end of the log into the CPU cache.

@@ -72,21 +72,6 @@ pub fn unstamp(entry: &[u8]) -> Option<(u64, &[u8])> {
     Some((time, reader.rest()))
 }
 
-/// Eight bytes in two's complement.
-struct Signed;
-
-impl Format<i64> for Signed {
-    fn len(&self, _: &i64) -> usize {
-        8
-    }
-    fn put<B: BufMut>(&self, value: &i64, out: &mut B) {
-        out.put_i64(*value);
-    }
-    fn get(&self, reader: &mut Reader<'_>, field: &'static str) -> Result<i64, DecodeError> {
-        reader.array(field).map(i64::from_be_bytes)
-    }
-}
-
 impl Item {
     /// Appends what follows the value. A byte counts which of the time to live and the date follow, so an item without a
     /// date has the bytes of earlier releases.
@@ -255,8 +240,8 @@ tagged!(Test {
     2 => Present,
     3 => Value(value: VALUE),
     4 => Version(version: Plain),
-    5 => AtLeast(bound: Signed),
-    6 => AtMost(bound: Signed),
+    5 => AtLeast(bound: Fixed),
+    6 => AtMost(bound: Fixed),
 });
 
 tagged!(Action {
@@ -264,7 +249,7 @@ tagged!(Action {
     2 => Inspect,
     3 => Put { value: VALUE, expiry: Plain },
     4 => Delete,
-    5 => Increment(by: Signed),
+    5 => Increment(by: Fixed),
     6 => Expire(expiry: Plain),
     7 => Touch(expiry: Plain),
     8 => Edit(edit: Boxed),
@@ -280,7 +265,7 @@ tagged!(Change {
     5 => Touch(expiry: Plain),
 });
 
-tagged!(OpResult { 1 => Got(item: Maybe(Plain)), 2 => Done { previous: Maybe(Plain) }, 3 => Number(number: Signed) });
+tagged!(OpResult { 1 => Got(item: Maybe(Plain)), 2 => Done { previous: Maybe(Plain) }, 3 => Number(number: Fixed) });
 tagged!(Verdict { 1 => Then(results: LIST), 2 => Otherwise(results: LIST), 3 => Failed(failure: Plain) });
 tagged!(Failure { 1 => NotANumber(key: KEY), 2 => Overflow(key: KEY), 3 => TooLarge, 4 => Empty });
 tagged!(Observed { 1 => Present(item: Plain), 2 => Absent { unset_from: Plain } });

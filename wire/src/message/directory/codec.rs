@@ -3,11 +3,11 @@
 use bytes::BufMut;
 
 use super::{
-    AUTO_PARTITIONS, BootstrapProposal, DirectoryMessage, FOUNDERS_LIMIT, GROUPS_LIMIT, GroupView, ListId,
-    MapDelta, NAME_LIMIT, NODES_LIMIT, NodeInfo, NodeRecord, NodeState, Partition, PartitionMap,
-    ProposalStatus, REPLICAS_LIMIT, SUCCEEDS_LIMIT, Settings, SlotRange, Standing,
+    AUTO_PARTITIONS, BootstrapProposal, DirectoryMessage, FOUNDERS_LIMIT, GROUPS_LIMIT, GroupView, MapDelta,
+    NAME_LIMIT, NODES_LIMIT, NodeInfo, NodeRecord, NodeState, Partition, PartitionMap, ProposalStatus,
+    REPLICAS_LIMIT, SUCCEEDS_LIMIT, Settings, SlotRange, Standing,
 };
-use crate::codec::{Decode, DecodeError, Encode, Reader};
+use crate::codec::{DecodeError, Reader};
 use crate::message::format::{
     ADDR_MIN, Addr, Amount, Fixed, Flag, Format, Many, Maybe, Plain, Text, record, tagged,
 };
@@ -146,21 +146,6 @@ impl Format<u32> for Degree {
     }
 }
 
-impl Encode for ListId {
-    fn encode<B: BufMut>(&self, out: &mut B) {
-        out.put_u64(self.0);
-    }
-    fn encoded_len(&self) -> usize {
-        8
-    }
-}
-
-impl Decode for ListId {
-    fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        reader.u64("ListId").map(Self)
-    }
-}
-
 /// Minimum encoded size of a [`Partition`].
 const PARTITION_MIN: usize = 1 + 1 + 1 + 2 + 2 + 1;
 const PARTITIONS: Many<Plain> = Many::of(GROUPS_LIMIT, PARTITION_MIN, Plain);
@@ -177,44 +162,14 @@ record!(MapDelta {
     checksum: Fixed,
 });
 
-impl Encode for PartitionMap {
-    fn encode<B: BufMut>(&self, out: &mut B) {
-        self.cluster.encode(out);
-        self.history.encode(out);
-        self.epoch.encode(out);
-        Degree.put(&self.degree, out);
-        self.settings.encode(out);
-        self.directory.encode(out);
-        RECORDS.put(&self.nodes, out);
-        PARTITIONS.put(&self.partitions, out);
-    }
-
-    fn encoded_len(&self) -> usize {
-        self.cluster.encoded_len()
-            + self.history.encoded_len()
-            + self.epoch.encoded_len()
-            + Degree.len(&self.degree)
-            + self.settings.encoded_len()
-            + self.directory.encoded_len()
-            + RECORDS.len(&self.nodes)
-            + PARTITIONS.len(&self.partitions)
-    }
-}
-
-/// Decoding validates the map, so callers need not.
-impl Decode for PartitionMap {
-    fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let map = Self {
-            cluster: Decode::decode(reader)?,
-            history: Decode::decode(reader)?,
-            epoch: Decode::decode(reader)?,
-            degree: Degree.get(reader, "PartitionMap.degree")?,
-            settings: Decode::decode(reader)?,
-            directory: Decode::decode(reader)?,
-            nodes: RECORDS.get(reader, "PartitionMap.nodes")?,
-            partitions: PARTITIONS.get(reader, "PartitionMap.partitions")?,
-        };
-        map.validate()?;
-        Ok(map)
-    }
-}
+// Decoding validates the map, so callers need not.
+record!(PartitionMap {
+    cluster: Plain,
+    history: Plain,
+    epoch: Plain,
+    degree: Degree,
+    settings: Plain,
+    directory: Plain,
+    nodes: RECORDS,
+    partitions: PARTITIONS,
+} where validate);
