@@ -12,10 +12,7 @@ use crate::view::{View, who};
 pub(crate) fn lines(view: &View) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
     for row in view.nodes.iter().filter(|row| !view.is_superseded(row)) {
-        let has = |group: &&haystack_wire::message::admin::GroupStatus| {
-            group.replicas.iter().any(|replica| Some(replica.node) == row.node)
-        };
-        match (row.state, view.groups.iter().filter(has).count()) {
+        match (row.state, row.node.map_or(0, |node| view.replicas_on(node))) {
             (Some(NodeState::Draining), 0) => {
                 lines.push(format!("{} is drained: it has no replicas", who(row)))
             }

@@ -348,11 +348,9 @@ pub(crate) fn cause(view: &View, row: &Row<'_>) -> Option<String> {
     let conflict = refusal(view, row.current)
         .or_else(|| row.conflict(view))
         .map(|conflict| format!("{} {conflict}", who(row.current)));
-    let holds_replicas =
-        |node| view.groups.iter().flat_map(|group| &group.replicas).any(|held| held.node == node);
     let is_stopped = |node| {
         storage::can_return(view, node)
-            && holds_replicas(node)
+            && view.replicas_on(node) > 0
             && !view.answered(Some(node))
             && !view.has_other_key(row.current)
             && !findings::is_cut_off(view, row.current)

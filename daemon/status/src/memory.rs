@@ -93,24 +93,14 @@ pub(crate) fn warnings(view: &View) -> Vec<String> {
     high.chain(blocked).collect()
 }
 
-/// Whether the table of nodes has a memory column.
-pub(crate) fn is_reported(view: &View) -> bool {
-    view.nodes.iter().any(|node| usage(view, node.node).is_some())
-}
-
 /// A node's cell in the memory column.
-pub(crate) fn cell(view: &View, node: &NodeStatus) -> String {
-    usage(view, node.node).map_or_else(|| "-".to_owned(), describe)
+pub(crate) fn cell(view: &View, node: &NodeStatus) -> Option<String> {
+    usage(view, node.node).map(describe)
 }
 
-/// Whether the table of nodes has a column for resident memory.
-pub(crate) fn is_measured(view: &View) -> bool {
-    view.nodes.iter().any(|node| footprint(view, node).is_some())
-}
-
-/// A node's cell in that column.
-pub(crate) fn resident_cell(view: &View, node: &NodeStatus) -> String {
-    footprint(view, node).map_or_else(|| "-".to_owned(), describe_footprint)
+/// A node's cell in the column for resident memory.
+pub(crate) fn resident_cell(view: &View, node: &NodeStatus) -> Option<String> {
+    footprint(view, node).map(describe_footprint)
 }
 
 #[derive(Serialize, JsonSchema)]

@@ -15,7 +15,7 @@ use haystack_wire::message::details::Details;
 use haystack_wire::message::directory::NodeState;
 use serde_json::{Value, json};
 
-use crate::health::{Health, Report, judge, meaning};
+use crate::health::{Health, judge, meaning};
 use crate::json::to_value;
 use crate::roster::{Row, rows};
 use crate::show::{self, Load};
@@ -107,10 +107,8 @@ impl Overview {
         let cuts = matrix.problems();
         let remedies = remedies::of(view, &rows, !cuts.is_empty());
         if !cuts.is_empty() {
-            report = Report {
-                health: report.health.max(Health::Degraded),
-                problems: [cuts, report.problems].concat(),
-            };
+            report.health = report.health.max(Health::Degraded);
+            report.problems.splice(..0, cuts);
         }
         let warnings = show::warnings(view);
         let loads = show::loads(view);

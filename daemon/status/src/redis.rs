@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use haystack_wire::ids::NodeId;
 use haystack_wire::message::admin::NodeStatus;
 use haystack_wire::message::inspection::RedisLoad;
 use haystack_wire::message::membership::{RESP_CLUSTER_TAG, RESP_SENTINEL_TAG, RESP_TAG};
@@ -67,11 +66,6 @@ pub(crate) fn json(view: &View, node: &NodeStatus) -> Option<RedisLoadJson> {
     })
 }
 
-/// The TCP port that a node announces under a tag.
-fn port(view: &View, tag: &str, node: Option<NodeId>) -> Option<u64> {
-    view.about(node, |it| it.port(tag))
-}
-
 /// The name of the node to which Sentinel clients are sent.
 fn primary(view: &View) -> Option<&str> {
     let is_named = |node| view.details.values().any(|details| details.sentinel_primary == Some(node));
@@ -88,9 +82,9 @@ pub(crate) fn lines(view: &View) -> impl Iterator<Item = String> {
     kinds.into_iter().filter_map(|(title, tag)| {
         let mut by_port: BTreeMap<u64, Vec<&str>> = BTreeMap::new();
         for row in &view.nodes {
-            port(view, tag, row.node)
-                .into_iter()
-                .for_each(|port| by_port.entry(port).or_default().push(&row.name));
+            if let Some(port) = view.about(row.node, |it| it.port(tag)) {
+                by_port.entry(port).or_default().push(&row.name);
+            }
         }
         let parts: Vec<String> =
             by_port.iter().map(|(port, names)| format!("{port} on {}", names.join(", "))).collect();

@@ -43,9 +43,8 @@ impl Row<'_> {
             }
             return Some("was restarted and is standby until a coordinator admits it".to_owned());
         }
-        let mut replicas = view.groups.iter().flat_map(|group| &group.replicas);
         let is_rebuilding =
-            replicas.any(|replica| self.others.iter().any(|old| old.node == Some(replica.node)));
+            self.others.iter().filter_map(|old| old.node).any(|old| view.replicas_on(old) > 0);
         is_rebuilding.then(|| "was restarted and does not have its replicas back yet".to_owned())
     }
 

@@ -9,6 +9,7 @@ use haystack_wire::message::admin::GroupStatus;
 use haystack_wire::message::maintenance::{Condition, DiskState};
 use haystack_wire::message::plan::Settings;
 
+use crate::storage::can_log;
 use crate::view::{View, counter};
 use crate::{findings, memory};
 
@@ -74,9 +75,4 @@ pub(crate) fn writers_needed(view: &View, group: &GroupStatus) -> usize {
     let least =
         counter(&view.base, Settings::MIN_REPLICAS_COUNTER).filter(|_| group.group != GroupId::DIRECTORY);
     group.replicas.len().min(least.unwrap_or(1) as usize)
-}
-
-/// Whether a node's replicas can take new entries. It does not say which have halted, so that counts for all.
-fn can_log(condition: &Condition) -> bool {
-    matches!(condition.disk, DiskState::Healthy | DiskState::Low) && condition.halted == 0
 }

@@ -119,11 +119,9 @@ fn headline(view: &View, with_epoch: bool) -> String {
 /// Each reason for which daemons are waiting, with the names of those daemons.
 fn waits(view: &View) -> Vec<(Vec<&str>, &str)> {
     let mut said: Vec<(Vec<&str>, &str)> = Vec::new();
-    let waits = |status: &haystack_wire::message::admin::Status| {
-        // Skip members, whose `waits_for` text is listed under the problems instead.
-        status.standing != Standing::Member && !status.waits_for.is_empty()
-    };
-    for (_, status) in view.answers.iter().filter(|(_, status)| waits(status)) {
+    // Skip members, whose `waits_for` text is listed under the problems instead.
+    let outsiders = view.answers.iter().filter(|(_, status)| status.standing != Standing::Member);
+    for (_, status) in outsiders.filter(|(_, status)| !status.waits_for.is_empty()) {
         match said.iter_mut().find(|(_, text)| *text == status.waits_for) {
             Some((names, _)) => names.push(&status.name),
             None => said.push((vec![&status.name], &status.waits_for)),
@@ -214,9 +212,9 @@ fn nodes(view: &View) -> String {
     columns.extend(has_hosts.then(|| Column::left("host")));
     columns.extend(["state", "reachable"].map(Column::left));
     columns.extend(["replicas", "leads", "rtt", "loss"].map(Column::right));
-    let has_memory = memory::is_reported(view);
+    let has_memory = view.nodes.iter().any(|node| memory::cell(view, node).is_some());
     columns.extend(has_memory.then(|| Column::right("memory")));
-    let has_resident = memory::is_measured(view);
+    let has_resident = view.nodes.iter().any(|node| memory::resident_cell(view, node).is_some());
     columns.extend(has_resident.then(|| Column::right("resident")));
     let loads = loads(view);
     let rows = rows(view).into_iter().map(|row| {
@@ -236,8 +234,8 @@ fn nodes(view: &View) -> String {
         cells.push(load.leads.to_string());
         cells.push(measured(format!("{:.2} ms", node.rtt_us as f64 / 1000.0)));
         cells.push(measured(format!("{:.2} %", f64::from(node.loss_ppm) / 10_000.0)));
-        cells.extend(has_memory.then(|| memory::cell(view, node)));
-        cells.extend(has_resident.then(|| memory::resident_cell(view, node)));
+        cells.extend(has_memory.then(|| memory::cell(view, node).unwrap_or_else(|| "-".into())));
+        cells.extend(has_resident.then(|| memory::resident_cell(view, node).unwrap_or_else(|| "-".into())));
         cells
     });
     text::table(&columns, rows)

@@ -38,7 +38,8 @@ pub(crate) struct Guarantee {
 impl Guarantee {
     /// The cluster's durability guarantee, or `None` if it has no groups yet.
     pub(crate) fn of(view: &View) -> Option<Self> {
-        let (durable, memory): (BTreeSet<NodeId>, _) = voters(view).partition(NodeId::is_durable);
+        let voters = view.groups.iter().flat_map(|group| &group.replicas).map(|replica| replica.node);
+        let (durable, memory): (BTreeSet<NodeId>, _) = voters.partition(NodeId::is_durable);
         let name = |node| view.name_of(node);
         if durable.is_empty() {
             return (!memory.is_empty()).then(|| Self { mode: Mode::Memory, to_convert: BTreeSet::new() });
@@ -57,10 +58,6 @@ impl Guarantee {
         }
         Some(Self { mode: Mode::Mixed, to_convert })
     }
-}
-
-fn voters(view: &View) -> impl Iterator<Item = NodeId> {
-    view.groups.iter().flat_map(|group| &group.replicas).map(|replica| replica.node)
 }
 
 /// The status line that shows the cluster's current durability guarantee.
@@ -152,9 +149,12 @@ pub(crate) fn problems(view: &View, wanted: fn(&Condition) -> bool) -> impl Iter
 
 /// Whether all of a node's replicas can vote.
 pub(crate) fn can_vote(condition: &Condition) -> bool {
-    matches!(condition.disk, DiskState::Healthy | DiskState::Low)
-        && condition.halted == 0
-        && condition.vacant == 0
+    can_log(condition) && condition.vacant == 0
+}
+
+/// Whether a node's replicas can take new entries. It does not say which have halted, so that counts for all.
+pub(crate) fn can_log(condition: &Condition) -> bool {
+    matches!(condition.disk, DiskState::Healthy | DiskState::Low) && condition.halted == 0
 }
 
 fn troubles(Condition { disk, halted, vacant, .. }: Condition) -> impl Iterator<Item = String> {

@@ -127,12 +127,14 @@ impl View {
         self.nodes.iter().find(|row| row.node == Some(node))
     }
 
+    /// The number of groups that have a replica on `node`.
+    pub fn replicas_on(&self, node: NodeId) -> usize {
+        self.groups.iter().filter(|group| group.replicas.iter().any(|replica| replica.node == node)).count()
+    }
+
     /// Whether `row` is a dead process without replicas, whose name has passed to another member.
     pub fn is_superseded(&self, row: &NodeStatus) -> bool {
-        let matters = |row: &NodeStatus| {
-            let mut replicas = self.groups.iter().flat_map(|group| &group.replicas);
-            row.up || replicas.any(|replica| Some(replica.node) == row.node)
-        };
+        let matters = |row: &NodeStatus| row.up || row.node.is_some_and(|node| self.replicas_on(node) > 0);
         !matters(row)
             && self
                 .nodes

@@ -116,7 +116,7 @@ impl Config {
 }
 
 /// The host and the port of an address.
-fn split(text: &str) -> Option<(String, u16)> {
+pub(crate) fn split(text: &str) -> Option<(String, u16)> {
     match text.parse().ok()? {
         Address::Ip(addr) => Some((addr.ip().to_string(), addr.port())),
         Address::Name(name, port) => Some((name.to_ascii_lowercase(), port)),

@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use haystack_client::{AdminReply, AdminRequest, AdminTarget, Connection, Error, Maintenance};
+use haystack_client::{AdminReply, AdminRequest, AdminTarget, Connection, Error};
 use haystack_wire::message::plan::{Order, Plans, Settings};
-use haystack_wire::message::splitting::ModeSetting;
 
 use crate::clock::{self, Limit};
 use crate::context::Context;
@@ -39,7 +38,7 @@ impl Denial {
     /// Converts this to the failure of a read-only command.
     pub(crate) fn failure(&self, context: &Context) -> Failure {
         match self {
-            Self::Refused(why) => Failure::new(Exit::Refused, format!("refused: {why}")),
+            Self::Refused(why) => refused(why),
             Self::Unknown(why) => Failure::new(Exit::Unreachable, why.clone()),
             Self::Error(error) => context.failure(error, false),
         }
@@ -64,6 +63,11 @@ impl Denial {
     }
 }
 
+/// The failure of a request that was refused for `reason`.
+pub(crate) fn refused(reason: &str) -> Failure {
+    Failure::new(Exit::Refused, format!("refused: {reason}"))
+}
+
 /// Sends an admin request through `target` to the coordinator. With `dry`, only returns the plans that it would create.
 ///
 /// # Errors
@@ -74,7 +78,7 @@ pub(crate) fn order(
     order: Order,
     dry: bool,
 ) -> Result<Accepted, Denial> {
-    match ask(connection, target, AdminRequest::Order { order, dry })? {
+    match ask_with(connection, |it| it.admin(target, AdminRequest::Order { order: order.clone(), dry }))? {
         AdminReply::Done(next) if !dry => Ok(Accepted::Done(next)),
         AdminReply::Plans(plans) if dry => Ok(Accepted::Would(plans)),
         other => Err(out_of_turn(&other)),
@@ -86,7 +90,7 @@ pub(crate) fn order(
 /// # Errors
 /// If the coordinator does not answer.
 pub(crate) fn plans(connection: &mut Connection, target: AdminTarget) -> Result<Plans, Denial> {
-    match ask(connection, target, AdminRequest::Plans)? {
+    match ask_with(connection, |it| it.admin(target, AdminRequest::Plans))? {
         AdminReply::Plans(plans) => Ok(plans),
         other => Err(out_of_turn(&other)),
     }
@@ -97,48 +101,24 @@ pub(crate) fn plans(connection: &mut Connection, target: AdminTarget) -> Result<
 /// # Errors
 /// If the coordinator does not answer.
 pub(crate) fn settings(connection: &mut Connection, target: AdminTarget) -> Result<Settings, Denial> {
-    match ask(connection, target, AdminRequest::Settings)? {
+    match ask_with(connection, |it| it.admin(target, AdminRequest::Settings))? {
         AdminReply::Settings(settings) => Ok(settings),
         other => Err(out_of_turn(&other)),
     }
 }
 
-/// Sends a maintenance request, and returns the description of its result.
+/// Sends a request with `send`, and returns the description of its result.
 ///
 /// # Errors
 /// If the request was refused, or its outcome is unknown.
-pub(crate) fn maintain(
+pub(crate) fn execute(
     connection: &mut Connection,
-    target: AdminTarget,
-    request: Maintenance,
+    send: impl FnMut(&mut Connection) -> Result<AdminReply, Error>,
 ) -> Result<String, Denial> {
-    match ask_with(connection, |connection| connection.maintain(target, request))? {
+    match ask_with(connection, send)? {
         AdminReply::Done(result) => Ok(result),
         other => Err(out_of_turn(&other)),
     }
-}
-
-/// Changes a setting for automatic splits, and returns the description of the result.
-///
-/// # Errors
-/// If the request was refused, or its outcome is unknown.
-pub(crate) fn set_splitting(
-    connection: &mut Connection,
-    target: AdminTarget,
-    setting: ModeSetting,
-) -> Result<String, Denial> {
-    match ask_with(connection, |connection| connection.set_splitting(target, setting))? {
-        AdminReply::Done(result) => Ok(result),
-        other => Err(out_of_turn(&other)),
-    }
-}
-
-fn ask(
-    connection: &mut Connection,
-    target: AdminTarget,
-    request: AdminRequest,
-) -> Result<AdminReply, Denial> {
-    ask_with(connection, |connection| connection.admin(target, request.clone()))
 }
 
 /// Repeats `send` while the reply says that nothing was done and that a retry may succeed.

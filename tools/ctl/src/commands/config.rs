@@ -12,7 +12,7 @@ use haystack_wire::message::shared::{Change, Summary};
 
 use super::ask::{self, Accepted};
 use super::shared::{self, CATCHES_UP, Editor};
-use super::status::look;
+use super::status::connect_founded;
 use crate::cli::{Config, ConfigCommand};
 use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
@@ -55,7 +55,8 @@ pub(crate) fn config(asked: &Config, context: &Context) -> Result<Exit, Failure>
 /// # Errors
 /// If the coordinator does not answer.
 pub(crate) fn read(context: &Context) -> Result<Records, Failure> {
-    Ok(newest(&mut context.open_for_status()?, context)?.0)
+    let (mut connection, view) = connect_founded(context)?;
+    newest(&mut connection, &view, context)
 }
 
 /// Changes a setting, and says so. Returns the settings from before.
@@ -63,8 +64,8 @@ pub(crate) fn read(context: &Context) -> Result<Records, Failure> {
 /// # Errors
 /// If the change is refused, or its outcome is unknown.
 pub(crate) fn set(setting: &Setting, value: Value, context: &Context) -> Result<Records, Failure> {
-    let mut connection = context.open_for_status()?;
-    let (before, view) = newest(&mut connection, context)?;
+    let (mut connection, view) = connect_founded(context)?;
+    let before = newest(&mut connection, &view, context)?;
     check_support(setting, &before, &view)?;
     let name = setting.name;
     let text = setting.format(value);
@@ -74,8 +75,10 @@ pub(crate) fn set(setting: &Setting, value: Value, context: &Context) -> Result<
             return Ok(before);
         }
         Home::Map { set, .. } => change_map(connection, &view, before.map, |map| set(map, value), context)?,
-        Home::Mode { change, .. } => ask::set_splitting(&mut connection, view.admin_target(), change(value))
-            .map_err(|denial| denial.failure_of_order(context))?,
+        Home::Mode { change, .. } => {
+            ask::execute(&mut connection, |it| it.set_splitting(view.admin_target(), change(value)))
+                .map_err(|denial| denial.failure_of_order(context))?
+        }
         Home::MemoryLimit => set_memory_limit(connection, &view, value, context)?,
         Home::Named => {
             let mut editor = Editor::over(connection, &view, context)?;
@@ -88,21 +91,15 @@ pub(crate) fn set(setting: &Setting, value: Value, context: &Context) -> Result<
     Ok(before)
 }
 
-/// Returns the coordinator's current settings, and the view of the daemon through which to change them.
-fn newest(connection: &mut Connection, context: &Context) -> Result<(Records, View), Failure> {
-    let view = look(connection, context.timeout).map_err(|error| context.failure(&error, false))?;
-    view.founded()?;
-    connection.set_timeout(context.timeout);
+/// Returns the coordinator's current settings.
+fn newest(connection: &mut Connection, view: &View, context: &Context) -> Result<Records, Failure> {
     let map = ask::settings(connection, view.admin_target()).map_err(|denial| denial.failure(context))?;
-    Ok((
-        Records {
-            map,
-            mode: newest_mode(connection, &view),
-            shared: Summary::from_status(&view.base),
-            named: view.base_details().settings.clone(),
-        },
-        view,
-    ))
+    Ok(Records {
+        map,
+        mode: newest_mode(connection, view),
+        shared: Summary::from_status(&view.base),
+        named: view.base_details().settings.clone(),
+    })
 }
 
 /// Reads the mode from the coordinator if possible, since other nodes learn of a change slightly later.
@@ -126,7 +123,7 @@ fn check_support(setting: &Setting, records: &Records, view: &View) -> Result<()
         return Ok(());
     }
     let remedy = "upgrade all nodes, and run `haystackctl upgrade finalize`";
-    Err(Failure::new(Exit::Refused, format!("refused: this setting needs feature level {level}: {remedy}")))
+    Err(ask::refused(&format!("this setting needs feature level {level}: {remedy}")))
 }
 
 /// Changes the settings in the partition map, which were `before`, and describes the effect.
@@ -172,10 +169,7 @@ fn set_memory_limit(
         if let Some(MemoryUsage { used, .. }) = usage.filter(is_too_low) {
             let used = units::about(used);
             let remedy = "choose a higher limit, or delete keys first";
-            return Err(Failure::new(
-                Exit::Refused,
-                format!("refused: {} already stores {used}: {remedy}", node.name),
-            ));
+            return Err(ask::refused(&format!("{} already stores {used}: {remedy}", node.name)));
         }
     }
     let mut editor = Editor::over(connection, view, context)?;

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use haystack_client::{AdminReply, AdminRequest, ClusterConflict, Error, Status, Wait};
+use haystack_client::{AdminReply, AdminRequest, ClusterConflict, Connection, Error, Status, Wait};
 use haystack_status::awaits_restore;
 use haystack_wire::ids::ClusterId;
 use haystack_wire::message::directory::Standing;
@@ -14,7 +14,7 @@ use haystack_wire::message::shared::Change;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::each::{ask_each, ask_each_with};
+use super::each::{ask_each, status_of_each};
 use crate::cli::Found;
 use crate::clock::Limit;
 use crate::context::{self, Context, say};
@@ -82,17 +82,12 @@ pub(crate) fn found(asked: &Found, context: &Context) -> Result<Exit, Failure> {
     let limit = Limit::of(left);
     let mut said: Vec<Response> =
         vec![Response::Silent(silence(&Error::Unreachable(Wait::Connection))); addresses.len()];
-    let replies = if asked.without_restore {
-        ask_each_with(
-            context,
-            &addresses,
-            |connection, target| connection.configure(target, Change::SkipRestore),
-            left,
-        )
+    let request: fn(&mut Connection, _) -> _ = if asked.without_restore {
+        |connection, target| connection.configure(target, Change::SkipRestore)
     } else {
-        ask_each(context, &addresses, &AdminRequest::AbandonOldData, left)
+        |connection, target| connection.admin(target, AdminRequest::AbandonOldData)
     };
-    for (place, answer) in replies {
+    for (place, answer) in ask_each(context, &addresses, request, left) {
         said[place] = match answer {
             Ok(AdminReply::Done(what)) => Response::Done(what),
             Ok(AdminReply::Unknown(why)) => Response::Silent(format!("SENT, outcome unknown: {why}")),
@@ -139,7 +134,7 @@ fn accept_new_members(
     let (refusers, mut responses): (Vec<String>, Vec<&mut Response>) =
         addresses.iter().cloned().zip(said).filter(|(_, said)| matches!(said, Response::Refused(_))).unzip();
     // A silent daemon may have used up the time limit.
-    for (place, answer) in ask_each(context, &refusers, &AdminRequest::Status, limit.left().max(GRACE)) {
+    for (place, answer) in status_of_each(context, &refusers, limit.left().max(GRACE)) {
         if let Ok(AdminReply::Status(status)) = answer
             && let Some(cluster) = new_cluster(&status, earlier)
         {
@@ -187,7 +182,7 @@ fn statuses(
 ) -> Result<Vec<(String, Status)>, Error> {
     let mut answers = Vec::new();
     let mut reason = None;
-    let asked = ask_each(context, addresses, &AdminRequest::Status, context.timeout);
+    let asked = status_of_each(context, addresses, context.timeout);
     while let Ok((place, answer)) = asked.recv_timeout(limit.left()) {
         match answer {
             Ok(AdminReply::Status(status)) => {

@@ -128,16 +128,14 @@ fn summary(asked: &Init, files: &Files) -> (String, InitJson) {
 
 /// Writes the files, unless one of them exists.
 fn create_cluster_files(dir: &Path, files: &Files) -> Result<(), Failure> {
-    match files::names(files).find(|name| *name != BOOTSTRAP && files::is_taken(dir, name)) {
-        Some(name) => Err(files::in_the_way(dir, name)),
-        None => {
-            // They would be those of an earlier cluster.
-            for name in [instances::MEMBERS, BOOTSTRAP] {
-                drop(std::fs::remove_file(dir.join(name)));
-            }
-            files::create(dir, files)
-        }
+    if let Some(name) = files::names(files).find(|name| *name != BOOTSTRAP && files::is_taken(dir, name)) {
+        return Err(files::in_the_way(dir, name));
     }
+    // They would be those of an earlier cluster.
+    for name in [instances::MEMBERS, BOOTSTRAP] {
+        drop(std::fs::remove_file(dir.join(name)));
+    }
+    files::create(dir, files)
 }
 
 fn report(context: &Context, text: &str, json: &(impl Serialize + JsonSchema)) -> Result<Exit, Failure> {

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use haystack_client::{AdminReply, AdminRequest, NodeStatus};
+use haystack_client::{AdminReply, NodeStatus};
 use haystack_status::show::{MembershipJson, member_word, membership_json, node_state, standing_word};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::each::ask_each;
+use super::each::status_of_each;
 use super::status::{View, ask_one};
 use crate::clock::Limit;
 use crate::context::Context;
@@ -37,7 +37,7 @@ fn ask_for_versions(view: &mut View, context: &Context) {
     let addresses: Vec<String> = others.map(|row| row.addr.to_string()).collect();
     let limit = Limit::of(context.timeout).at_most(VERSIONS_TIMEOUT);
     for batch in addresses.chunks(CONCURRENCY_MAX).take_while(|_| !limit.left().is_zero()) {
-        for (index, reply) in ask_each(context, batch, &AdminRequest::Status, limit.left()) {
+        for (index, reply) in status_of_each(context, batch, limit.left()) {
             if let Ok(AdminReply::Status(status)) = reply {
                 view.answers.push((batch[index].clone(), *status));
             }

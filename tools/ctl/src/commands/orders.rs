@@ -12,7 +12,7 @@ use super::addresses::warn_of_departure;
 use super::ask::{self, Accepted, Denial};
 use super::node::{find_node, find_replaced_node, find_silent_node};
 use super::status;
-use super::status::{View, connect};
+use super::status::{View, connect_founded};
 use super::until::{Goal, Waited, wait};
 use crate::cli::{
     Abort, How, Keep, Leave, Rebalance, Remove, Replace, Set, SetCommand, Split, TransferLeader,
@@ -138,9 +138,7 @@ pub(crate) fn abort(asked: &Abort, context: &Context) -> Result<Exit, Failure> {
 
 impl<'a> Admin<'a> {
     fn open(context: &'a Context) -> Result<Self, Failure> {
-        let (mut connection, view) = connect(context)?;
-        view.founded()?;
-        connection.set_timeout(context.timeout);
+        let (connection, view) = connect_founded(context)?;
         Ok(Self { context, connection, view })
     }
 

@@ -180,7 +180,7 @@ pub(crate) fn delete(prefix: &OsStr, db: Db, is_confirmed: bool, context: &Conte
         warn_of_glob(prefix.as_bytes());
     }
     let object = DeletePrefixJson { prefix: json::Bytes::new(prefix.as_bytes()), deleted };
-    let printed = if context.json { output::json(&object) } else { output::line(&deleted.to_string()) };
+    let printed = context.print(&deleted.to_string(), &object);
     printed.map_err(|failure| failure.prefixed(&format!("deleted {}", count(deleted, "key"))))?;
     Ok(Exit::Done)
 }

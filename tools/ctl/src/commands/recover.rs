@@ -9,7 +9,6 @@ use haystack_client::{
     AdminReply, AdminRequest, AdminTarget, Connection, Error, GroupId, GroupStatus, NodeId,
 };
 use haystack_wire::message::admin::{NodeStatus, ReplicaReport};
-use haystack_wire::message::directory::NodeState;
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -179,20 +178,13 @@ fn judge<'a>(view: &View, group: &'a GroupStatus, quarantine: &Quarantine) -> Op
     });
     // The choice must be deterministic, so that two operators pick the same node. Skip nodes that are not admitted, as
     // they may still be rejected.
-    let admitted =
-        |row: &&NodeStatus| row.reported && row.state.is_some_and(|state| state != NodeState::Gone);
+    let admitted = view.members().filter(|row| row.reported).filter_map(|row| row.node);
     // During a restore, prefer the nodes that held the group's replicas. The restore may have started a new history
     // that only they know of, because the partition map does not record it yet.
     let knows_less = |node: &NodeId| {
         is_restoring(view) == Some(true) && group.replicas.iter().all(|replica| replica.node != *node)
     };
-    let any = || {
-        view.nodes
-            .iter()
-            .filter(admitted)
-            .filter_map(|row| row.node)
-            .min_by_key(|node| (knows_less(node), *node))
-    };
+    let any = || admitted.min_by_key(|node| (knows_less(node), *node));
     let survivor = left.first().map(|(node, _)| *node).or_else(any).unwrap_or(view.base.node);
     Some(Lost { group, left, survivor })
 }

@@ -5,7 +5,7 @@ use haystack_status::{Levels, View};
 use haystack_wire::level::{Feature, Level};
 use haystack_wire::message::shared::{Change, Reading};
 
-use super::ask::{Denial, ask_with};
+use super::ask::{Denial, ask_with, refused};
 use super::status::connect;
 use crate::context::{Context, say};
 use crate::failure::Failure;
@@ -131,7 +131,7 @@ impl Editor {
 fn read(connection: &mut Connection, target: AdminTarget, context: &Context) -> Result<Reading, Failure> {
     match connection.read_config(target).map_err(|error| context.failure(&error, false))? {
         Ok(reading) => Ok(reading),
-        Err(AdminReply::Refused(why)) => Err(Denial::Refused(why).failure(context)),
-        Err(other) => Err(Denial::Refused(format!("{other:?}")).failure(context)),
+        Err(AdminReply::Refused(why)) => Err(refused(&why)),
+        Err(other) => Err(refused(&format!("{other:?}"))),
     }
 }

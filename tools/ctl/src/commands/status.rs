@@ -52,6 +52,14 @@ pub(super) fn connect(context: &Context) -> Result<(Connection, View), Failure> 
     Ok((connection, view))
 }
 
+/// Like [`connect`], but fails before bootstrap, and gives further requests the full timeout.
+pub(super) fn connect_founded(context: &Context) -> Result<(Connection, View), Failure> {
+    let (mut connection, view) = connect(context)?;
+    view.founded()?;
+    connection.set_timeout(context.timeout);
+    Ok((connection, view))
+}
+
 /// Fetches the cluster status for another command.
 ///
 /// # Errors

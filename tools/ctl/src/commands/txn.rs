@@ -185,14 +185,13 @@ fn write_line(Op { key, action }: &Op, result: &OpResult, kind: Option<Type>, ou
 /// The result of one operation of a transaction, as JSON.
 fn shape(op: &Op, result: &OpResult, kind: Option<Type>) -> Operation {
     let name = match op.action {
-        Action::Get => "get",
+        Action::Get | Action::GetNonEmpty => "get",
         Action::Inspect => "ttl",
         Action::Put { .. } => "put",
         Action::Delete => "delete",
         Action::Increment(_) => "incr",
         Action::Expire(Expiry::After(_)) | Action::Touch(Expiry::After(_)) => "expire",
         Action::Expire(_) | Action::Touch(_) => "persist",
-        Action::GetNonEmpty => "get",
         Action::Post { .. } => "post",
         Action::Edit(_) => "edit",
     };
@@ -236,7 +235,7 @@ pub(crate) fn incr(asked: &Incr, context: &Context) -> Result<Exit, Failure> {
     let result = first_result(in_database(transaction, asked.db), context)?;
     let OpResult::Number(number) = result else { return Err(out_of_turn()) };
     let object = IncrJson { key: json::Bytes::new(&add.key), value: number };
-    let printed = if context.json { output::json(&object) } else { output::line(&number.to_string()) };
+    let printed = context.print(&number.to_string(), &object);
     printed.map_err(|failure| failure.prefixed(&format!("the counter was set to {number}")))?;
     Ok(Exit::Done)
 }

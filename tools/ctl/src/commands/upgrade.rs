@@ -55,12 +55,9 @@ pub(crate) fn finalize(context: &Context) -> Result<Exit, Failure> {
     if !levels.current.has(Feature::Collections) && level.has(Feature::Collections) {
         check_reserved_prefixes(&mut connection, context)?;
     }
-    let message = ask::maintain(
-        &mut connection,
-        view.admin_target(),
-        Maintenance::RaiseLevel { level: level.number() },
-    )
-    .map_err(|denial| denial.failure_of_order(context))?;
+    let request = Maintenance::RaiseLevel { level: level.number() };
+    let message = ask::execute(&mut connection, |it| it.maintain(view.admin_target(), request))
+        .map_err(|denial| denial.failure_of_order(context))?;
     await_level(&view, &mut connection, level, context);
     let json = FinalizeJson { level: level.number(), previous_level: levels.current.number(), message };
     context.print(&json.message, &json)?;
@@ -71,7 +68,7 @@ pub(crate) fn finalize(context: &Context) -> Result<Exit, Failure> {
 /// The level is raised even if this wait fails.
 fn await_level(view: &View, connection: &mut Connection, level: Level, context: &Context) {
     let limit = Limit::of(context.timeout).at_most(SURVEY_TIMEOUT);
-    let running = view.members().filter(|row| row.up && row.state.is_some());
+    let running = view.members().filter(|row| row.up);
     for node in running.filter_map(|row| row.node) {
         while !limit.left().is_zero() {
             connection.set_timeout(limit.left());
@@ -93,14 +90,11 @@ fn check_reserved_prefixes(connection: &mut Connection, context: &Context) -> Re
         format!("feature level {} reserves the key prefixes `{prefixes}`", Feature::Collections.level());
     match find_reserved_key(connection) {
         Ok(None) => Ok(()),
-        Ok(Some(key)) => Err(Failure::new(
-            Exit::Refused,
-            format!(
-                "refused: {reserved}, and the key {} has one of them. Rename or delete all such keys, which \
+        Ok(Some(key)) => Err(ask::refused(&format!(
+            "{reserved}, and the key {} has one of them. Rename or delete all such keys, which \
              `haystackctl dump` shows, and run this command again",
-                output::quoted(&key)
-            ),
-        )),
+            output::quoted(&key)
+        ))),
         Err(Error::Refused(Refusal::Forbidden)) => {
             say(&format!(
                 "warning: {reserved}. Without the read right, this command cannot check that they are unused"
@@ -147,7 +141,7 @@ fn first_key_from(
 fn behind(view: &View, levels: Levels) -> Failure {
     let names = supporting_at_most(view, levels.current);
     let reason = format!("feature level {} is not supported by {names}", levels.current.number() + 1);
-    Failure::new(Exit::Refused, format!("refused: {reason}: upgrade all nodes first"))
+    ask::refused(&format!("{reason}: upgrade all nodes first"))
 }
 
 /// The names of the members whose release supports no feature level above `level`.
@@ -172,7 +166,8 @@ pub(crate) fn too_old(view: &View, connection: &mut Connection, context: &Contex
     }
     old.sort_unstable();
     let verb = if old.len() == 1 { "runs" } else { "run" };
-    let reason =
-        format!("{} {verb} a release without feature levels: upgrade all nodes first", old.join(", "));
-    Failure::new(Exit::Refused, format!("refused: {reason}"))
+    ask::refused(&format!(
+        "{} {verb} a release without feature levels: upgrade all nodes first",
+        old.join(", ")
+    ))
 }

@@ -12,6 +12,7 @@ use haystack_wire::message::shared::{Change, Reading, User, UserEntry};
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use super::ask::refused;
 use super::key::random;
 use super::shared::{CATCHES_UP, Editor};
 use crate::cli::UserCommand;
@@ -25,12 +26,11 @@ use logins::Logins;
 /// # Errors
 /// If the change does not suit the user, is refused, or has an unknown outcome.
 pub(crate) fn user(command: &UserCommand, context: &Context) -> Result<Exit, Failure> {
-    let edit = |name, token, edit: &dyn Fn(Option<&User>) -> Edited| apply(context, name, token, edit);
     match command {
         UserCommand::Add(asked) => {
             let name = &asked.user.name;
             let Secret { hash, token, .. } = new_secret(asked.password_file.as_deref())?;
-            edit(name, token, &|old| match old {
+            apply(context, name, token, &|old| match old {
                 Some(_) => Err(format!(
                     "user {name} exists already; `haystackctl user passwd {name}` gives it a new password"
                 )),
@@ -50,7 +50,7 @@ pub(crate) fn user(command: &UserCommand, context: &Context) -> Result<Exit, Fai
         UserCommand::Passwd(asked) => {
             let name = &asked.user.name;
             let Secret { clear, hash, token } = new_secret(asked.password_file.as_deref())?;
-            edit(name, token, &|old| {
+            apply(context, name, token, &|old| {
                 let user = existing(name, old)?;
                 if user
                     .hashes
@@ -63,10 +63,10 @@ pub(crate) fn user(command: &UserCommand, context: &Context) -> Result<Exit, Fai
                 with_password(user, &hash, asked.revoke_old)
             })
         }
-        UserCommand::Revoke(asked) => {
-            edit(&asked.user.name, None, &|old| without_password(existing(&asked.user.name, old)?, asked.new))
-        }
-        UserCommand::Rights(asked) => edit(&asked.user.name, None, &|old| {
+        UserCommand::Revoke(asked) => apply(context, &asked.user.name, None, &|old| {
+            without_password(existing(&asked.user.name, old)?, asked.new)
+        }),
+        UserCommand::Rights(asked) => apply(context, &asked.user.name, None, &|old| {
             let mut user = existing(&asked.user.name, old)?;
             user.rights = asked.rights.unwrap_or(user.rights);
             if asked.all_keys || !asked.prefix.is_empty() {
@@ -75,7 +75,7 @@ pub(crate) fn user(command: &UserCommand, context: &Context) -> Result<Exit, Fai
             let done = format!("{} now has {}", user.name, grants(&user));
             Ok((Some(user), done))
         }),
-        UserCommand::Remove(asked) => edit(&asked.name, None, &|old| {
+        UserCommand::Remove(asked) => apply(context, &asked.name, None, &|old| {
             let user = User { hashes: Vec::new(), prefixes: Vec::new(), ..existing(&asked.name, old)? };
             Ok((Some(user), format!("removed {}", asked.name)))
         }),
@@ -86,7 +86,7 @@ pub(crate) fn user(command: &UserCommand, context: &Context) -> Result<Exit, Fai
                     "{name} will be as each host's files define it, even if they have a password that was revoked"
                 ))?;
             }
-            edit(name, None, &|_| {
+            apply(context, name, None, &|_| {
                 Ok((
                     None,
                     format!(
@@ -139,13 +139,9 @@ fn apply(
         has_logins = reading.local.users.is_some();
         let local = local_users(reading);
         let old = reading.shared.users_over(local).into_iter().find(|user| user.name == name);
-        let (user, done) =
-            edit(old).map_err(|problem| Failure::new(Exit::Refused, format!("refused: {problem}")))?;
+        let (user, done) = edit(old).map_err(|problem| refused(&problem))?;
         if user.is_none() && reading.shared.entry(name).is_none() {
-            return Err(Failure::new(
-                Exit::Refused,
-                format!("refused: nothing is set for {name}: see `haystackctl user list`"),
-            ));
+            return Err(refused(&format!("nothing is set for {name}: see `haystackctl user list`")));
         }
         description = done;
         let replaces = local.iter().find(|user| user.name == name).map(User::fingerprint);

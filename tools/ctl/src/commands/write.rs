@@ -20,6 +20,7 @@ use haystack_wire::message::rows::Type;
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use super::ask::refused;
 use super::prefix;
 use crate::cli::{Cas, Delete, Put};
 use crate::clock::Limit;
@@ -35,12 +36,8 @@ pub(crate) fn put(asked: &Put, context: &Context) -> Result<Exit, Failure> {
     let key = Bytes::copy_from_slice(asked.key.as_bytes());
     let value = argument(&asked.value)?;
     let (at, _) = write(Write::Put { key: asked.db.get().key(&key), value }, asked.ttl, context)?;
-    if context.json {
-        output::json(&PutJson { key: json::Bytes::new(&key), version: at.to_string() })
-            .map_err(applied(at))?;
-    } else {
-        output::line(&at.to_string()).map_err(applied(at))?;
-    }
+    let object = PutJson { key: json::Bytes::new(&key), version: at.to_string() };
+    context.print(&object.version, &object).map_err(applied(at))?;
     Ok(Exit::Done)
 }
 
@@ -79,8 +76,7 @@ pub(crate) fn cas(asked: &Cas, context: &Context) -> Result<Exit, Failure> {
     let (at, effect) =
         write(Write::Cas { key: asked.db.get().key(&key), expect, value }, asked.ttl, context)?;
     match effect {
-        Effect::Written if context.json => output::json(&swapped(&key, at)).map_err(applied(at))?,
-        Effect::Written => output::line(&at.to_string()).map_err(applied(at))?,
+        Effect::Written => context.print(&at.to_string(), &swapped(&key, at)).map_err(applied(at))?,
         Effect::Mismatch { actual } => {
             let empty = actual.as_ref().filter(|found| found.value.is_empty());
             let kind = empty.and_then(|_| explain(&asked.db.key(&asked.key), context));
@@ -242,10 +238,7 @@ pub(super) fn execute(transaction: Transaction, context: &Context) -> Result<Txn
         ClientError::NotANumber { key, .. } if let Some(kind) = explain(key, context) => {
             let key = output::quoted_key(key);
             let kind = kind.name();
-            Failure::new(
-                Exit::Refused,
-                format!("refused: {key} holds a {kind}, not a counter: use another key"),
-            )
+            refused(&format!("{key} holds a {kind}, not a counter: use another key"))
         }
         error => context.client_failure(error, true),
     })

@@ -55,7 +55,7 @@ struct Daemon {
 }
 
 /// Polls one daemon's event log, and switches to another daemon if that one stops answering.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Follower {
     daemon: Option<Daemon>,
     /// The previously followed daemon, from when it stops answering until a poll succeeds again.
@@ -75,16 +75,7 @@ pub(super) struct Follower {
 impl Follower {
     /// Starts at event number `from`.
     pub(super) fn new(from: u64) -> Self {
-        Self {
-            daemon: None,
-            lost: None,
-            next: from,
-            next_action: 0,
-            heard: Duration::ZERO,
-            names: BTreeMap::new(),
-            nameless: BTreeSet::new(),
-            reasons: Reasons::default(),
-        }
+        Self { next: from, ..Self::default() }
     }
 
     /// Whether the followed daemon has stopped answering and no poll has succeeded since.
@@ -127,9 +118,9 @@ impl Follower {
         };
         let was_lost = self.lost.take().is_some();
         // A durable daemon restarts under the same ID, with new numbers.
-        let mut actions = source.actions(daemon.node, if was_lost { 0 } else { self.next_action });
-        self.next_action =
-            actions.last().map_or(if was_lost { 0 } else { self.next_action }, |it| it.number + 1);
+        let next_action = if was_lost { 0 } else { self.next_action };
+        let mut actions = source.actions(daemon.node, next_action);
+        self.next_action = actions.last().map_or(next_action, |it| it.number + 1);
         if was_lost {
             let since = source.elapsed().saturating_sub(self.heard);
             actions.retain(|record| Duration::from_millis(record.age_ms) <= since);

@@ -7,6 +7,7 @@ use haystack_input::routes::{is_local, source_for};
 use haystack_wire::address::Address;
 
 use crate::failure::Failure;
+use crate::instances;
 
 /// This host, as seen from a cluster's members.
 pub(super) struct Host {
@@ -60,11 +61,7 @@ pub(super) fn own_entry(members: &[String], announced: Option<&String>) -> Optio
 /// The distinct names and IP addresses in a list of `HOST[:PORT]`.
 pub(super) fn without_ports(members: &[String]) -> Vec<String> {
     let mut hosts = Vec::new();
-    for address in members.iter().filter_map(|member| member.parse().ok()) {
-        let host = match address {
-            Address::Ip(addr) => addr.ip().to_string(),
-            Address::Name(name, _) => name.to_ascii_lowercase(),
-        };
+    for (host, _) in members.iter().filter_map(|member| instances::split(member)) {
         if !hosts.contains(&host) {
             hosts.push(host);
         }

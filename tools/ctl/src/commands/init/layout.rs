@@ -10,7 +10,7 @@ use super::files::{TLS, USERS};
 use super::host::without_ports;
 use crate::cli::Init;
 use crate::failure::Failure;
-use crate::instances::MASTER_NAME;
+use crate::instances::{MASTER_NAME, split};
 
 /// The TCP ports of a host's first daemon.
 pub(super) const RESP_PORT: u16 = 6379;
@@ -19,10 +19,7 @@ pub(super) const RESP_SENTINEL_PORT: u16 = 26379;
 
 /// The hosts' common port, or `None` if their ports differ.
 pub(super) fn shared_port(hosts: &[String]) -> Option<u16> {
-    let mut ports = hosts.iter().filter_map(|host| host.parse().ok()).map(|address| match address {
-        Address::Name(_, port) => port,
-        Address::Ip(addr) => addr.port(),
-    });
+    let mut ports = hosts.iter().filter_map(|host| split(host)).map(|(_, port)| port);
     ports.next().filter(|first| ports.all(|port| port == *first))
 }
 

@@ -8,6 +8,7 @@ use haystack_wire::message::shared::{Change, Reading, Rotation};
 
 use super::file::replace;
 use crate::cli::KeyRotate;
+use crate::commands::ask::refused;
 use crate::commands::shared::Editor;
 use crate::context::{Context, confirm, read_key_file, say};
 use crate::failure::{Exit, Failure};
@@ -80,10 +81,7 @@ fn keys_in_effect(known: &KeyRing, reading: &Reading) -> Result<KeyRing, Failure
         lines.iter().find(|line| parse(line).is_some_and(|it| it.cluster_keys().eq([*id]))).cloned()
     };
     reading.keys.iter().map(line_of).collect::<Option<String>>().and_then(|text| parse(&text)).ok_or_else(|| {
-        Failure::new(
-            Exit::Refused,
-            "refused: the daemon accepts a key that the key file lacks: use the `key_file` of the daemon as --key-file",
-        )
+        refused("the daemon accepts a key that the key file lacks: use the `key_file` of the daemon as --key-file")
     })
 }
 

@@ -92,7 +92,7 @@ impl Target<'_> {
         }
         for Member { node, row, .. } in surplus {
             // Removal is final, so it waits until no group can need the node's volume.
-            if !row.up && !holds_replicas(view, node) {
+            if !row.up && view.replicas_on(node) == 0 {
                 orders.push(Order::Remove { node, accept_data_loss: false });
             } else if row.state != Some(NodeState::Draining) {
                 orders.push(Order::Drain { node });
@@ -117,7 +117,7 @@ impl Target<'_> {
         // A daemon without a map lists no members.
         !view.groups.is_empty()
             && self.members(view).filter(|member| self.is_surplus(member.ordinal)).all(|member| {
-                member.row.state == Some(NodeState::Draining) && !holds_replicas(view, member.node)
+                member.row.state == Some(NodeState::Draining) && view.replicas_on(member.node) == 0
             })
     }
 
@@ -126,10 +126,6 @@ impl Target<'_> {
             Some(Member { node: row.node?, ordinal: self.pod.ordinal_of(&row.name)?, row })
         })
     }
-}
-
-fn holds_replicas(view: &View, node: NodeId) -> bool {
-    view.groups.iter().flat_map(|group| &group.replicas).any(|replica| replica.node == node)
 }
 
 /// A temporary increase of the count, to drain pods that were stopped with data.

@@ -63,6 +63,7 @@ impl Share {
 }
 
 /// The sizes of a backup's records.
+#[derive(Default)]
 pub(super) struct Sizes {
     slots: Vec<Share>,
     /// The key and the time to live of the previous record. A backup lists the keys of each partition in order.
@@ -85,18 +86,7 @@ pub(super) struct Sizes {
 
 impl Sizes {
     pub(super) fn new() -> Self {
-        Self {
-            slots: vec![Share::default(); SLOTS.into()],
-            last_key: Vec::new(),
-            last_ttl_ms: None,
-            collections: 0,
-            longest: Longest::default(),
-            longest_row: Longest::default(),
-            expiring: 0,
-            long_lived: 0,
-            is_typed: false,
-            has_groups: false,
-        }
+        Self { slots: vec![Share::default(); SLOTS.into()], ..Self::default() }
     }
 
     pub(super) fn add(&mut self, record @ Record { key, value, ttl_ms, part, .. }: &Record) {

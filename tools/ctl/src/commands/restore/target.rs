@@ -226,7 +226,7 @@ impl<'a> Target<'a> {
     pub(super) fn begin(&mut self, backup: u64, floor: HistoryId) -> Result<(), Failure> {
         let admin_target = self.look()?.admin_target();
         let request = Maintenance::BeginRestore { backup, history: floor };
-        let begun = ask::maintain(&mut self.connection, admin_target, request);
+        let begun = ask::execute(&mut self.connection, |it| it.maintain(admin_target, request));
         begun.map(drop).map_err(|denial| denial.failure_of_order(self.context))
     }
 
@@ -278,7 +278,10 @@ impl<'a> Target<'a> {
             history.zip(floor(&view.base)).is_some_and(|(history, floor)| history <= floor)
         };
         view.partitions().any(is_old)
-            && ask::maintain(&mut self.connection, view.admin_target(), Maintenance::EndRestore).is_ok()
+            && ask::execute(&mut self.connection, |it| {
+                it.maintain(view.admin_target(), Maintenance::EndRestore)
+            })
+            .is_ok()
     }
 
     /// Waits until every replica has the restored records. `records` is the expected key count, of which up to
@@ -312,7 +315,9 @@ impl<'a> Target<'a> {
     pub(super) fn end(&mut self) -> Result<(), Failure> {
         // Unlike `BeginRestore`, `EndRestore` is safe to repeat.
         self.wait(self.stall_timeout(), |target, view| {
-            match ask::maintain(&mut target.connection, view.admin_target(), Maintenance::EndRestore) {
+            match ask::execute(&mut target.connection, |it| {
+                it.maintain(view.admin_target(), Maintenance::EndRestore)
+            }) {
                 Ok(_) => Ok(None),
                 Err(denial @ Denial::Refused(_)) => Err(denial.failure(target.context)),
                 Err(_) => Ok(Some("the coordinator has not confirmed the end of the restore".to_owned())),

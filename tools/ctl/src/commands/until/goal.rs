@@ -125,17 +125,8 @@ impl Goal {
     }
 }
 
-fn replicas_of(view: &View, node: NodeId) -> usize {
-    let has = |group: &&_| has_replica(group, node);
-    view.groups.iter().filter(has).count()
-}
-
-fn has_replica(group: &GroupStatus, node: NodeId) -> bool {
-    group.replicas.iter().any(|replica| replica.node == node)
-}
-
 fn empty(view: &View, plans: &Plans, node: NodeId, name: &str, is_in_force: bool) -> (usize, Vec<String>) {
-    let replicas = replicas_of(view, node);
+    let replicas = view.replicas_on(node);
     let concerns = |nodes: &[NodeId]| nodes.contains(&node);
     let moving = plans.plans.iter().filter(|plan| concerns(&plan.before) || concerns(&plan.plan.replicas));
     match (replicas, moving.count()) {
@@ -170,7 +161,7 @@ fn level(view: &View, plans: &Plans) -> (usize, Vec<String>) {
     }
     let is_missing = |row: &&NodeStatus| {
         let is_up = row.up && row.state == Some(NodeState::Up);
-        !is_up && row.node.is_some_and(|node| replicas_of(view, node) > 0)
+        !is_up && row.node.is_some_and(|node| view.replicas_on(node) > 0)
     };
     let missing = view.nodes.iter().filter(is_missing);
     let what: Vec<_> = missing
@@ -199,7 +190,7 @@ fn divided(view: &View, group: GroupId, slots: Option<SlotRange>) -> (usize, Vec
 fn calm(view: &View, plans: &Plans) -> (usize, Vec<String>) {
     let leaves = |state| matches!(state, Some(NodeState::Draining | NodeState::Down | NodeState::Gone));
     let leavers = view.nodes.iter().filter(|row| leaves(row.state)).filter_map(|row| {
-        let replicas = replicas_of(view, row.node?);
+        let replicas = view.replicas_on(row.node?);
         (replicas > 0)
             .then(|| (replicas, format!("{} still has {}", row.name, count(replicas as u64, "replica"))))
     });

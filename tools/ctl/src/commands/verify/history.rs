@@ -60,7 +60,7 @@ pub(super) struct Window {
     pub(super) keys: BTreeSet<usize>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct History {
     period: Duration,
     last_answer: Duration,
@@ -76,15 +76,7 @@ pub(super) struct History {
 
 impl History {
     pub(super) fn new(plan: &Plan) -> Self {
-        Self {
-            period: plan.period,
-            last_answer: Duration::ZERO,
-            operations: vec![Vec::new(); plan.keys.len()],
-            outages: Vec::new(),
-            unread: BTreeSet::new(),
-            tallies: Default::default(),
-            first_error: None,
-        }
+        Self { period: plan.period, operations: vec![Vec::new(); plan.keys.len()], ..Self::default() }
     }
 
     pub(super) fn add(&mut self, record: &Record) {
