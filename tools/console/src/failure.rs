@@ -188,24 +188,15 @@ const fn exit_of(error: &Error, is_write: bool) -> Exit {
         Error::Refused(Refusal::NotLeader | Refusal::NotReady) => Exit::Unreachable,
         Error::Refused(_) | Error::Busy | Error::NeverApplied => Exit::Refused,
         Error::Unknown(_) => Exit::Unknown,
-        Error::SessionExpired { maybe_applied, .. } | Error::HistoryForked { maybe_applied, .. } => {
-            if *maybe_applied {
-                Exit::Unknown
-            } else {
-                Exit::Refused
-            }
-        }
+        Error::SessionExpired { maybe_applied: true, .. } => Exit::Unknown,
+        Error::HistoryForked { maybe_applied: true, .. } => Exit::Unknown,
+        Error::SessionExpired { .. } | Error::HistoryForked { .. } => Exit::Refused,
         Error::Unreachable(_) | Error::Timeout(_) => Exit::Unreachable,
         Error::Usage(Usage::KeyTooLong { .. } | Usage::ValueTooLong { .. }) => Exit::Refused,
         Error::Usage(_) => Exit::Usage,
         Error::Io { kind: ErrorKind::InvalidInput, .. } => Exit::Usage,
-        Error::Protocol(_) | Error::Io { .. } => {
-            if is_write {
-                Exit::Unknown
-            } else {
-                Exit::Unreachable
-            }
-        }
+        Error::Protocol(_) | Error::Io { .. } if is_write => Exit::Unknown,
+        Error::Protocol(_) | Error::Io { .. } => Exit::Unreachable,
     }
 }
 

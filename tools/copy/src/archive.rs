@@ -102,11 +102,8 @@ pub(crate) enum Defect {
 /// Writes a backup. It is complete only after [`Self::finish`].
 pub(crate) struct Writer<W> {
     out: W,
-    header: Header,
-    checksum: u64,
-    file_bytes: u64,
-    totals: Totals,
-    is_consistent: bool,
+    /// Describes the file so far. Its ID is the latest checksum.
+    summary: Summary,
     /// Encoded records that have not been written as a block yet.
     pending: Vec<u8>,
 }
@@ -120,15 +117,9 @@ impl<W: Write> Writer<W> {
         preamble.put_u64_le(checksum);
         out.write_all(&preamble)?;
         let file_bytes = preamble.len() as u64;
-        let mut writer = Self {
-            out,
-            header,
-            checksum,
-            file_bytes,
-            totals: Totals::default(),
-            is_consistent: false,
-            pending: Vec::new(),
-        };
+        let summary =
+            Summary { header, totals: Totals::default(), id: checksum, file_bytes, is_consistent: false };
+        let mut writer = Self { out, summary, pending: Vec::new() };
         writer.pending.put_slice(&header.cluster.0);
         writer.pending.put_u64_le(header.history.0);
         writer.pending.put_u64_le(header.created_ms);
@@ -139,7 +130,8 @@ impl<W: Write> Writer<W> {
     /// Writes the start of a point-in-time backup. Such a backup is marked by an initial empty block of records, which
     /// older releases accept but never write.
     pub(crate) fn consistent(out: W, header: Header) -> io::Result<Self> {
-        let mut writer = Self { is_consistent: true, ..Self::new(out, header)? };
+        let mut writer = Self::new(out, header)?;
+        writer.summary.is_consistent = true;
         writer.write_block(RECORDS)?;
         Ok(writer)
     }
@@ -147,12 +139,12 @@ impl<W: Write> Writer<W> {
     /// Adds a record within the store's size limits. A part of a collection must be a result of `Part::split`.
     pub(crate) fn add(&mut self, record: &Record) -> io::Result<()> {
         record::encode(record, &mut self.pending);
-        self.totals.add(record);
+        self.summary.totals.add(record);
         if self.pending.len() >= BLOCK_BYTES { self.write_block(RECORDS) } else { Ok(()) }
     }
 
     pub(crate) const fn totals(&self) -> Totals {
-        self.totals
+        self.summary.totals
     }
 
     /// Writes the trailer and flushes. `scanned` are the slot ranges that were read to their end, in any order.
@@ -164,16 +156,15 @@ impl<W: Write> Writer<W> {
         if !self.pending.is_empty() {
             self.write_block(RECORDS)?;
         }
-        self.pending.put_u64_le(self.totals.records);
-        self.pending.put_u64_le(self.totals.bytes);
+        self.pending.put_u64_le(self.summary.totals.records);
+        self.pending.put_u64_le(self.summary.totals.bytes);
         for range in scanned {
             self.pending.put_u16_le(range.first.0);
             self.pending.put_u16_le(range.last.0);
         }
         self.write_block(TRAILER)?;
         self.out.flush()?;
-        let Self { header, totals, checksum: id, file_bytes, is_consistent, .. } = self;
-        Ok(Summary { header, totals, id, file_bytes, is_consistent })
+        Ok(self.summary)
     }
 
     fn write_block(&mut self, kind: u8) -> io::Result<()> {
@@ -188,11 +179,11 @@ impl<W: Write> Writer<W> {
     fn write_pending(&mut self, kind: u8) -> io::Result<()> {
         let mut prefix = [kind; 5];
         prefix[1..].copy_from_slice(&(self.pending.len() as u32).to_le_bytes());
-        self.checksum = chain(self.checksum, &prefix, &self.pending);
-        self.pending.put_u64_le(self.checksum);
+        self.summary.id = chain(self.summary.id, &prefix, &self.pending);
+        self.pending.put_u64_le(self.summary.id);
         self.out.write_all(&prefix)?;
         self.out.write_all(&self.pending)?;
-        self.file_bytes += (prefix.len() + self.pending.len()) as u64;
+        self.summary.file_bytes += (prefix.len() + self.pending.len()) as u64;
         self.pending.clear();
         Ok(())
     }
@@ -211,7 +202,7 @@ pub(crate) enum Item {
 pub(crate) struct Reader<R> {
     blocks: Blocks<R>,
     pub(crate) header: Header,
-    totals: Totals,
+    pub(crate) totals: Totals,
     is_consistent: bool,
     /// The type and the next offset of each collection that lacks its last part.
     open: HashMap<Vec<u8>, (Type, u64)>,

@@ -69,7 +69,7 @@ pub fn take(asked: &Backup, signals: &Signals, context: &Context) -> Result<(Sum
     if let Some(temporary) = destination.temporary() {
         signals.set_temporary(temporary.path());
     }
-    let name = destination.name().to_owned();
+    let name = destination.name.clone();
     let summary = fill(Job { asked, signals, context }, &mut destination)
         .map_err(|failure| destination.abandoned(failure))?;
     if summary.totals.records == 0
@@ -112,7 +112,8 @@ fn fill(job: Job<'_>, destination: &mut Destination) -> Result<Summary, Failure>
     if asked.consistent {
         return Err(Failure::new(Exit::Refused, reason));
     }
-    let is_downgrade = destination.temporary().is_some() && holds_consistent_backup(&asked.file);
+    let is_downgrade =
+        destination.temporary().is_some() && open_backup(&asked.file).is_some_and(Reader::starts_consistent);
     let loss = if is_downgrade { ", which REPLACES an earlier consistent backup" } else { "" };
     say(&format!(
         "warning: {reason}. Continuing without a common instant{loss}; pass --consistent to fail instead"
@@ -146,9 +147,7 @@ fn spool(job: Job<'_>, connection: &mut Connection, out: &mut dyn Write) -> Resu
 
 /// A backup that turns out to be damaged counts too, since part of it may be salvaged.
 fn holds_keys(file: &Path) -> bool {
-    let Some(mut reader) = File::open(file).ok().and_then(|file| Reader::new(file).ok()) else {
-        return false;
-    };
+    let Some(mut reader) = open_backup(file) else { return false };
     loop {
         match reader.next() {
             Ok(Item::Records(records)) if records.is_empty() => {}
@@ -158,8 +157,8 @@ fn holds_keys(file: &Path) -> bool {
     }
 }
 
-fn holds_consistent_backup(file: &Path) -> bool {
-    File::open(file).is_ok_and(|file| Reader::new(file).is_ok_and(Reader::starts_consistent))
+fn open_backup(file: &Path) -> Option<Reader<File>> {
+    Reader::new(File::open(file).ok()?).ok()
 }
 
 /// Refuses to overwrite a non-empty file unless it is a backup of this cluster. Otherwise, typing `backup` instead of
@@ -168,7 +167,7 @@ fn check_replaceable(file: &Path, cluster: ClusterId) -> Result<(), Failure> {
     if !file.metadata().is_ok_and(|metadata| metadata.is_file() && metadata.len() > 0) {
         return Ok(());
     }
-    let what = match File::open(file).ok().and_then(|file| Reader::new(file).ok()) {
+    let what = match open_backup(file) {
         Some(old) if old.header.cluster == cluster => return Ok(()),
         Some(old) => format!("it holds a backup of another cluster, {}", old.header.cluster.short()),
         None => "it exists, and is not a readable backup".to_owned(),

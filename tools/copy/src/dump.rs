@@ -56,12 +56,10 @@ pub fn dump(context: &Context) -> Result<Exit, Failure> {
         Err(Ended::PipeClosed) => Ok(Exit::Done),
         Err(Ended::Output(error)) => unwritable(error),
         Err(Ended::Cluster(SlotRange { first, last }, error)) => {
-            let mut failure = context.failure(&error, false);
-            failure.message = format!(
-                "the dump is NOT complete: it stopped in the partition of slots {first} to {last}, after {done}: {}",
-                failure.message
-            );
-            Err(failure)
+            let place = format!("in the partition of slots {first} to {last}, after {done}");
+            Err(context
+                .failure(&error, false)
+                .prefixed(&format!("the dump is NOT complete: it stopped {place}")))
         }
     }
 }

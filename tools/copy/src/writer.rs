@@ -37,9 +37,10 @@ const OPEN_MAX: usize = 4096;
 type Ttl<'a> = &'a dyn Fn(&Record) -> Option<u64>;
 
 /// How keys are written.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Mode {
     /// Existing keys are left alone.
+    #[default]
     Keep,
     /// Existing keys are replaced.
     Overwrite,
@@ -70,6 +71,7 @@ pub(crate) enum Outcome {
     NotSent,
 }
 
+#[derive(Default)]
 pub(crate) struct Writer {
     mode: Mode,
     /// Without this, claims are written like any other list.
@@ -87,14 +89,7 @@ pub(crate) struct Writer {
 impl Writer {
     /// A writer for the records of a backup, which are known to be consistent with each other.
     pub(crate) fn for_backup(mode: Mode) -> Self {
-        Self {
-            mode,
-            claims: None,
-            checks_members: false,
-            open: HashMap::new(),
-            abandoned: Vec::new(),
-            allows_groups: None,
-        }
+        Self { mode, ..Self::default() }
     }
 
     /// A writer for records from any source.

@@ -44,7 +44,7 @@ pub struct Measurement {
     pub allowed: u64,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Ledger {
     ceiling: u64,
     /// What the host or the container allows now.
@@ -115,18 +115,7 @@ impl Budget {
     /// A budget for a daemon whose processes must stay below `ceiling` bytes together.
     pub fn new(ceiling: u64) -> Self {
         let ceiling = ceiling.min(UNLIMITED);
-        let ledger = Ledger {
-            ceiling,
-            outer_limit: UNLIMITED,
-            fixed: PROGRAM_BYTES,
-            held: [0; _],
-            passing: 0,
-            resident: 0,
-            uncovered: 0,
-            refusals: 0,
-            returned: 0,
-            is_near_ceiling: false,
-        };
+        let ledger = Ledger { ceiling, outer_limit: UNLIMITED, fixed: PROGRAM_BYTES, ..Ledger::default() };
         Self(Arc::new(Mutex::new(ledger)))
     }
 

@@ -9,7 +9,7 @@ use tempfile::NamedTempFile;
 use crate::failure::Failure;
 
 pub(super) struct Destination {
-    name: String,
+    pub(super) name: String,
     kind: Kind,
 }
 
@@ -24,10 +24,8 @@ impl Destination {
     pub(super) fn create(path: &Path, json: bool) -> Result<Self, Failure> {
         if path.as_os_str() != "-" {
             let name = path.display().to_string();
-            return match open(path) {
-                Ok(kind) => Ok(Self { name, kind }),
-                Err(error) => Err(Failure::usage(format!("cannot write {name}: {error}"))),
-            };
+            let kind = open(path).map_err(|error| Failure::usage(format!("cannot write {name}: {error}")))?;
+            return Ok(Self { name, kind });
         }
         if json {
             return Err(Failure::usage("the backup and --json cannot share standard output: name a file"));
@@ -36,10 +34,6 @@ impl Destination {
             return Err(Failure::usage("a backup is binary: redirect standard output, or name a file"));
         }
         Ok(Self { name: "standard output".to_owned(), kind: Kind::Stream(Box::new(io::stdout())) })
-    }
-
-    pub(super) fn name(&self) -> &str {
-        &self.name
     }
 
     /// The temporary file, unless the destination is a stream.
@@ -63,7 +57,7 @@ impl Destination {
             Kind::Stream(_) => "is NOT a complete backup",
             Kind::File { .. } => "was not written",
         };
-        Failure { message: format!("{} {state}: {}", self.name, failure.message), ..failure }
+        failure.prefixed(&format!("{} {state}", self.name))
     }
 
     /// Syncs the file, renames it, and syncs its directory.

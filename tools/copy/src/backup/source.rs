@@ -6,7 +6,7 @@ use std::os::fd::AsFd as _;
 use std::path::Path;
 
 use super::describe;
-use crate::archive::{Defect, Header, Item, Reader, Summary, Totals};
+use crate::archive::{Defect, Header, Item, Reader, Summary};
 use crate::failure::Failure;
 use crate::lines::Record;
 use crate::meter::Meter;
@@ -32,10 +32,8 @@ impl Source {
             let path = if path.is_dir() { path.join(DATA) } else { path.to_owned() };
             (path.display().to_string(), File::open(path))
         };
-        match file {
-            Ok(file) => Ok(Self { name, file }),
-            Err(error) => Err(unusable(&name, &error.into())),
-        }
+        let file = file.map_err(|error| unusable(&name, &error.into()))?;
+        Ok(Self { name, file })
     }
 
     /// The name for messages.
@@ -67,19 +65,13 @@ impl Source {
     pub fn verify(&mut self, mut visit: impl FnMut(&Record)) -> Result<Summary, Failure> {
         let failed = |defect| unusable(&self.name, &defect);
         let mut reader = Reader::new(&self.file).map_err(failed)?;
-        let mut totals = Totals::default();
         let mut meter = Meter::new();
         loop {
             match reader.next().map_err(failed)? {
                 Item::End(summary) => return Ok(summary),
-                Item::Records(records) => {
-                    for record in &records {
-                        totals.add(record);
-                        visit(record);
-                    }
-                }
+                Item::Records(records) => records.iter().for_each(&mut visit),
             }
-            meter.show(|| format!("verified {} so far", describe(totals)));
+            meter.show(|| format!("verified {} so far", describe(reader.totals)));
         }
     }
 

@@ -35,13 +35,10 @@ impl Progress {
 impl Watcher for Progress {
     fn bad(&mut self, number: u64, problem: &str) {
         self.bad += 1;
-        match self.bad.cmp(&BAD_LINES_LISTED) {
-            std::cmp::Ordering::Less => self.meter.say(&format!("line {number}: {problem}")),
-            std::cmp::Ordering::Equal => {
-                self.meter
-                    .say(&format!("line {number}: {problem}\nfurther bad lines are counted but not shown"));
-            }
-            std::cmp::Ordering::Greater => {}
+        if self.bad < BAD_LINES_LISTED {
+            self.meter.say(&format!("line {number}: {problem}"));
+        } else if self.bad == BAD_LINES_LISTED {
+            self.meter.say(&format!("line {number}: {problem}\nfurther bad lines are counted but not shown"));
         }
     }
 

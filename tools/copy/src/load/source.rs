@@ -73,6 +73,7 @@ pub(super) fn open(mut reader: Reader, is_pipe: bool, args: &Load) -> Result<Sou
         is_complete = count == 0;
         reads += 1;
     };
+    let text = start.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&start);
     match parser {
         Parser::Json(Schema::Records | Schema::Consul) => consul::check_sample(&start)?,
         Parser::Lines { .. }
@@ -84,9 +85,7 @@ pub(super) fn open(mut reader: Reader, is_pipe: bool, args: &Load) -> Result<Sou
             );
         }
         Parser::Lines { syntax: Syntax::Tsv, .. }
-            if args.format == Format::Auto
-                && Sample::new(start.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&start), is_complete)
-                    .has_stray_text(&args.file) =>
+            if args.format == Format::Auto && Sample::new(text, is_complete).has_stray_text(&args.file) =>
         {
             say(
                 "warning: lines that are not JSON are loaded as keys, as in a dump; --format jsonl rejects them",

@@ -62,11 +62,11 @@ impl Verifier {
         let own = Certificate::parse(der)?;
         let all = self.algorithms.all;
         let has_signed = |issuer: Certificate<'_>| {
-            let fitting = all.iter().filter(|it| *it.signature_alg_id() == *own.algorithm);
-            issuer.subject == own.issuer && issuer.has_signed(fitting, &own.body, own.signature)
+            let fitting = all.iter().filter(|it| *it.signature_alg_id() == *own.fields.algorithm.value());
+            issuer.fields.subject == own.fields.issuer && issuer.has_signed(fitting, &own.body, own.signature)
         };
         if !self.trusted.iter().any(|trusted| trusted == der) {
-            if own.has_version {
+            if own.fields.has_version {
                 let parsed = ParsedCertificate::try_from(der)?;
                 return verify_server_cert_signed_by_trust_anchor(
                     &parsed,
@@ -157,14 +157,10 @@ impl ServerCertVerifier for Verifier {
 
 /// A certificate whose signature and dates are well-formed.
 struct Certificate<'a> {
+    fields: Fields<'a>,
     /// The bytes that the issuer has signed.
     body: Vec<u8>,
-    algorithm: &'a [u8],
     signature: &'a [u8],
-    /// False for version 1.
-    has_version: bool,
-    issuer: AnyRef<'a>,
-    subject: AnyRef<'a>,
     /// The first and last time, since 1970.
     validity: [Duration; 2],
     key: SubjectPublicKeyInfoDer<'static>,
@@ -176,22 +172,18 @@ impl<'a> Certificate<'a> {
     }
 
     fn decode(der: &'a [u8]) -> Option<Self> {
-        let Fields { body, algorithm, signature, has_version, issuer, validity: [start, end], subject, key } =
-            Fields::of(der)?;
+        let fields = Fields::of(der)?;
         Some(Self {
-            body: body.to_der().ok()?,
-            algorithm: algorithm.value(),
-            signature: signature.decode_as::<BitStringRef<'a>>().ok()?.as_bytes()?,
-            has_version,
-            issuer,
-            subject,
-            validity: [start?, end?],
-            key: key.to_der().ok()?.into(),
+            body: fields.body.to_der().ok()?,
+            signature: fields.signature.decode_as::<BitStringRef<'a>>().ok()?.as_bytes()?,
+            validity: [fields.validity[0]?, fields.validity[1]?],
+            key: fields.key.to_der().ok()?.into(),
+            fields,
         })
     }
 
     fn common_name(&self) -> Option<&'a [u8]> {
-        self.subject.decode_as::<Vec<AnyRef<'a>>>().ok()?.into_iter().find_map(|set| {
+        self.fields.subject.decode_as::<Vec<AnyRef<'a>>>().ok()?.into_iter().find_map(|set| {
             let [kind, value] = *Vec::<AnyRef<'a>>::from_der(set.value()).ok()?.first_chunk()?;
             (kind.value() == COMMON_NAME.as_bytes()).then(|| value.value())
         })
