@@ -82,14 +82,13 @@ impl Client {
         addresses: (SocketAddr, SocketAddr),
         now: Instant,
     ) -> Self {
-        let (profile, is_blocked) = Default::default();
         Self {
             id,
             number: id_base + id.0,
             gateway,
             addresses,
-            profile,
-            is_blocked,
+            profile: Locked::default(),
+            is_blocked: false.into(),
             inbox: Locked::new(Inbox::new(gateway, id)),
             backlog: Backlog::default(),
             opened: now,

@@ -597,46 +597,38 @@ impl Gateway {
                     self.update(ended.client, |connection, shared| connection.handle_ended(shared, ended));
                 }
             } else {
-                match backend.poll() {
-                    Some((Owner::Part(Reader::Census, tag), outcome)) => {
+                let Some((owner, outcome)) = backend.poll() else { return };
+                match owner {
+                    Owner::Part(Reader::Census, tag) => {
                         for id in key_counter.resume(backend, Some((tag, outcome))) {
                             self.update(id, |connection, shared| connection.handle_census(shared));
                         }
                     }
-                    Some((Owner::Forward(id), outcome)) => executor.handle_report(backend, id, outcome),
-                    Some((Owner::Decided(id), outcome)) => executor.handle_decided(backend, id, outcome),
-                    Some((Owner::Marker(id, round), _)) => executor.handle_marker(backend, id, round),
-                    Some((Owner::Unlocked(id), _)) => executor.handle_unlocked(backend, id),
-                    Some((Owner::Parking(id), _)) => executor.handle_parking(backend, id),
-                    Some((Owner::Direct(id), outcome)) => executor.handle_direct(backend, id, outcome),
-                    Some((Owner::Part(Reader::Batch(id), part), outcome)) => {
+                    Owner::Forward(id) => executor.handle_report(backend, id, outcome),
+                    Owner::Decided(id) => executor.handle_decided(backend, id, outcome),
+                    Owner::Marker(id, round) => executor.handle_marker(backend, id, round),
+                    Owner::Unlocked(id) => executor.handle_unlocked(backend, id),
+                    Owner::Parking(id) => executor.handle_parking(backend, id),
+                    Owner::Direct(id) => executor.handle_direct(backend, id, outcome),
+                    Owner::Part(Reader::Batch(id), part) => {
                         executor.handle_reads(backend, (id, part), outcome)
                     }
-                    Some((Owner::Part(Reader::Job(id), part), outcome)) => {
-                        executor.handle_job(backend, (id, part), outcome)
-                    }
-                    Some((Owner::Part(Reader::Probe(owner, id), part), outcome)) => {
+                    Owner::Part(Reader::Job(id), part) => executor.handle_job(backend, (id, part), outcome),
+                    Owner::Part(Reader::Probe(owner, id), part) => {
                         executor.handle_probe(backend, (owner, id, part), outcome)
                     }
-                    Some((Owner::PubSub(request), outcome)) => {
-                        pubsub.handle_answer(backend, request, outcome)
-                    }
-                    Some((Owner::Tracker(request), outcome)) => tracking.handle_answer(now, request, outcome),
-                    Some((Owner::Inquiry(group), outcome)) => {
-                        executor.activity.handle_answer(now, group, &outcome)
-                    }
-                    Some((Owner::Probe(group), _)) => self.handle_probe(group),
-                    Some((Owner::Wait(id), outcome)) => executor.waiters.handle_answer(now, id, &outcome),
-                    Some((Owner::Part(Reader::Orphans, tag), outcome)) => {
-                        blocking.find_orphans(backend, Some((tag, outcome)))
-                    }
-                    Some((Owner::Connection(id), outcome)) if Returns::owns(id) => {
+                    Owner::PubSub(request) => pubsub.handle_answer(backend, request, outcome),
+                    Owner::Tracker(request) => tracking.handle_answer(now, request, outcome),
+                    Owner::Inquiry(group) => executor.activity.handle_answer(now, group, &outcome),
+                    Owner::Probe(group) => self.handle_probe(group),
+                    Owner::Wait(id) => executor.waiters.handle_answer(now, id, &outcome),
+                    Owner::Part(Reader::Orphans, tag) => blocking.find_orphans(backend, Some((tag, outcome))),
+                    Owner::Connection(id) if Returns::owns(id) => {
                         blocking.returns.handle_resolved(now, id, outcome)
                     }
-                    Some((Owner::Connection(id), outcome)) => {
+                    Owner::Connection(id) => {
                         self.update(id, |connection, shared| connection.handle_answer(shared, outcome));
                     }
-                    None => return,
                 }
             }
             self.enforce_memory_limit();

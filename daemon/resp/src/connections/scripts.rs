@@ -91,9 +91,7 @@ impl Scripts {
             }
             (b"exists", hashes @ [_, ..]) => {
                 let found = hashes.iter().enumerate().map(|(item, digits)| loads.find(self, digits, item));
-                Ok(Step::Reply(Reply::Array(
-                    found.map(|script| Reply::Integer(script.is_some().into())).collect(),
-                )))
+                Ok(Step::Reply(Reply::Array(found.map(|script| Reply::count(script.is_some())).collect())))
             }
             (b"kill", []) => Err(Reply::error("NOTBUSY No scripts in execution right now.")),
             (name @ (b"load" | b"exists" | b"kill"), _) => {

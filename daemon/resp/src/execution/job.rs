@@ -129,6 +129,9 @@ pub(super) enum Progress {
     Done,
 }
 
+/// The result of one step of a job. A failure ends the job.
+pub(super) type JobResult = Result<Progress, Failure>;
+
 /// Why a job reads.
 #[derive(Debug)]
 pub(super) enum Purpose {
@@ -366,7 +369,7 @@ impl Job {
         }
     }
 
-    pub(super) fn start(&mut self, cx: &mut Context<'_>) -> Result<Progress, Failure> {
+    pub(super) fn start(&mut self, cx: &mut Context<'_>) -> JobResult {
         if self.units.len() > 1 {
             // The mark must not expire while the keys are busy, since new units would then bypass their queues.
             self.units[0].contention.hot_keys.iter().for_each(|(key, _)| cx.mark_contended(key));
@@ -489,12 +492,7 @@ impl Job {
         self.read(cx, mode)
     }
 
-    pub(super) fn handle_answer(
-        &mut self,
-        cx: &mut Context<'_>,
-        part: usize,
-        outcome: Outcome,
-    ) -> Result<Progress, Failure> {
+    pub(super) fn handle_answer(&mut self, cx: &mut Context<'_>, part: usize, outcome: Outcome) -> JobResult {
         self.attempt.last_answer = cx.now;
         if !self.phase.may_abandon()
             && let Some(progress) = self.end_link(cx, &outcome)
@@ -539,7 +537,7 @@ impl Job {
     }
 
     /// Continues after an answer to the current round.
-    fn on_read(&mut self, cx: &mut Context<'_>, handled: Result<(), Failure>) -> Result<Progress, Failure> {
+    fn on_read(&mut self, cx: &mut Context<'_>, handled: Result<(), Failure>) -> JobResult {
         let Phase::Reading(round, purpose) = std::mem::take(&mut self.phase) else {
             unreachable!("the job reads")
         };
@@ -569,7 +567,7 @@ impl Job {
         }
     }
 
-    fn on_started(&mut self, cx: &mut Context<'_>, round: Round) -> Result<Progress, Failure> {
+    fn on_started(&mut self, cx: &mut Context<'_>, round: Round) -> JobResult {
         if matches!(self.units[0].kind, Kind::Watch) {
             let watch = |(key, seen): (&Bytes, Seen)| Watch {
                 key: Bytes::copy_from_slice(key),
@@ -594,7 +592,7 @@ impl Job {
     }
 
     /// Starts over after a key has changed between two reads.
-    fn on_changed(&mut self, cx: &mut Context<'_>) -> Result<Progress, Failure> {
+    fn on_changed(&mut self, cx: &mut Context<'_>) -> JobResult {
         if self.may_take_turn()
             && !cx.backend.level.has(Feature::Collections)
             && self.units[0].is_native_read()

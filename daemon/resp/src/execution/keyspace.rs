@@ -79,12 +79,8 @@ impl Keyspace {
     }
 
     pub(crate) fn scripts() -> Self {
-        let ranges = vec![KeyRange {
-            database: Database::default(),
-            prefix: SCRIPT_PREFIX.into(),
-            is_of_claims: false,
-        }];
-        Self { ranges, is_level_4: false, is_of_scripts: true }
+        let keyspace = Self::new(false, [Database::default()].into_iter(), &[SCRIPT_PREFIX.into()]);
+        Self { is_of_scripts: true, ..keyspace }
     }
 
     /// Keeps only the names that begin with `literal`.

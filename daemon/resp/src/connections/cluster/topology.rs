@@ -198,9 +198,7 @@ impl Topology<'_> {
         match self.shards().iter().find(|shard| shard.members().any(has_id)) {
             None => Reply::error(format!("ERR Unknown node {}", echoed(id))),
             Some(shard) if !has_id(shard.primary) => Reply::error("ERR The specified node is not a master"),
-            Some(shard) => Reply::Array(
-                shard.replicas.iter().map(|peer| Reply::bulk(self.node_line(shard, peer))).collect(),
-            ),
+            Some(shard) => Reply::strings(shard.replicas.iter().map(|it| self.node_line(shard, it).into())),
         }
     }
 

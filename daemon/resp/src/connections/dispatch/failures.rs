@@ -123,11 +123,10 @@ impl Connection {
             Form::Lookup(..) if self.session.is_in_transaction() => drop(self.session.end_transaction()),
             _ => {}
         }
-        match failure {
-            Failure::Refused(_) | Failure::Skipped => return,
-            Failure::Unsettled => self.uncertain_writes.blocks_scripts = true,
-            _ => {}
+        if !stops_pipeline {
+            return;
         }
+        self.uncertain_writes.blocks_scripts |= matches!(failure, Failure::Unsettled);
         if !goes_on {
             self.input.refuse_pipeline();
         }

@@ -50,8 +50,7 @@ pub(crate) fn inspect_pubsub(
             Err(pattern_too_long())
         }
         (b"channels" | b"shardchannels", pattern @ ([] | [_])) => {
-            let names = list(kind, pattern.first().map_or(b"*", |pattern| pattern))?;
-            Ok(Reply::Array(names.into_iter().map(Reply::Bulk).collect()))
+            list(kind, pattern.first().map_or(b"*", |pattern| pattern)).map(Reply::strings)
         }
         (b"numpat", []) => Ok(Reply::count(list(TopicKind::Pattern, b"*")?.len())),
         (b"numsub" | b"shardnumsub", names) => {

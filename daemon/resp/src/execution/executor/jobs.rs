@@ -14,7 +14,7 @@ use crate::IdMap;
 use crate::cache::Cache;
 use crate::execution::backend::{Backend, Failure, Outcome, Owner, Reader};
 use crate::execution::chain::Chain;
-use crate::execution::job::{Context, Evaluation, Job, Progress, too_slow};
+use crate::execution::job::{Context, Evaluation, Job, JobResult, Progress, too_slow};
 use crate::execution::sequences::Sequences;
 use crate::execution::unit::{Route, Unit};
 
@@ -118,7 +118,7 @@ impl Executor {
         &mut self,
         backend: &mut Backend,
         id: u64,
-        step: impl FnOnce(&mut Job, &mut Context<'_>) -> Result<Progress, Failure>,
+        step: impl FnOnce(&mut Job, &mut Context<'_>) -> JobResult,
     ) {
         let Some(job) = self.jobs.running.get(&id) else { return };
         let before = job.bytes();

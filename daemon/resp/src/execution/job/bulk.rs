@@ -10,8 +10,8 @@ use haystack_wire::message::patch::{PATCHED_BYTES_MAX, Patch};
 use haystack_wire::message::rows::{Found, ROW_BYTES_MAX};
 
 use super::evaluation::Evaluation;
-use super::{Context, Job, Phase, Progress, Purpose};
-use crate::execution::backend::{Failure, Outcome, Owner, Reader};
+use super::{Context, Job, JobResult, Phase, Progress, Purpose};
+use crate::execution::backend::{Outcome, Owner, Reader};
 use crate::execution::snapshot::Mode;
 use crate::execution::unit::Unit;
 
@@ -85,7 +85,7 @@ impl Job {
     }
 
     /// Evaluates the unit again, so that it copies the collections that it would have moved.
-    pub(super) fn copy_instead(&mut self, cx: &mut Context<'_>) -> Result<Progress, Failure> {
+    pub(super) fn copy_instead(&mut self, cx: &mut Context<'_>) -> JobResult {
         self.inputs.limits.allows_moves = false;
         self.repeat_pass(cx)
     }

@@ -21,7 +21,7 @@ use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::data::{Action, Expiry, Listed, Op, Transaction};
 use haystack_wire::slot::slot_of;
 
-use super::{Context, Job, Phase, Progress, check_key_count};
+use super::{Context, Job, JobResult, Phase, Progress, check_key_count};
 use crate::execution::backend::{Failure, Outcome, Owner, Reader};
 use crate::execution::claim_pages::ClaimPage;
 
@@ -62,7 +62,7 @@ impl Job {
 
     /// Finds the claims, and then commits. The queues were read earlier, so a pop or return that the search misses
     /// changes a version that the commit tests.
-    pub(super) fn search_claims(&mut self, cx: &mut Context<'_>) -> Result<Progress, Failure> {
+    pub(super) fn search_claims(&mut self, cx: &mut Context<'_>) -> JobResult {
         if self.is_gathered {
             return Ok(self.abandon());
         }
@@ -78,11 +78,7 @@ impl Job {
         self.continue_search(cx, Box::new(ClaimSearch { slots, ..ClaimSearch::default() }))
     }
 
-    fn continue_search(
-        &mut self,
-        cx: &mut Context<'_>,
-        mut search: Box<ClaimSearch>,
-    ) -> Result<Progress, Failure> {
+    fn continue_search(&mut self, cx: &mut Context<'_>, mut search: Box<ClaimSearch>) -> JobResult {
         let Some(&first) = search.slots.first() else {
             let mut then = self.take_changes();
             then.extend(
@@ -118,7 +114,7 @@ impl Job {
         cx: &mut Context<'_>,
         mut search: Box<ClaimSearch>,
         outcome: Outcome,
-    ) -> Result<Progress, Failure> {
+    ) -> JobResult {
         match outcome {
             Ok(answer) => {
                 let ClaimPage { entries, next } = ClaimPage::of(answer).ok_or_else(Failure::unexpected)?;

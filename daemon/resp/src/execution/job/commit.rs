@@ -31,14 +31,14 @@ use haystack_wire::message::turn::CommitOptions;
 
 use super::bulk::fits_entry;
 use super::receipts::receipts;
-use super::{Context, Job, Phase, Progress, Purpose};
+use super::{Context, Job, JobResult, Phase, Progress, Purpose};
 use crate::execution::backend::{Failure, Outcome, Owner, Reader};
 use crate::execution::snapshot::{Mode, Round, Seen, Wants};
 use crate::execution::unit::{Done, Unit};
 
 impl Job {
     /// Ends a pass. Unless it has missed data, commits its writes, or validates its reads if it has no writes.
-    pub(super) fn conclude(&mut self, cx: &mut Context<'_>) -> Result<Progress, Failure> {
+    pub(super) fn conclude(&mut self, cx: &mut Context<'_>) -> JobResult {
         if self.policy().reserves_memory && self.evaluation.view.meter.is_void() {
             return self.restart_with_more();
         }
@@ -100,7 +100,7 @@ impl Job {
     }
 
     /// Commits these writes and the job's messages, or validates its reads if there are none.
-    pub(super) fn commit(&mut self, cx: &mut Context<'_>, then: Vec<Op>) -> Result<Progress, Failure> {
+    pub(super) fn commit(&mut self, cx: &mut Context<'_>, then: Vec<Op>) -> JobResult {
         if self.policy().reserves_memory
             && let Some(progress) = self.reserve_end()?
         {
@@ -141,11 +141,7 @@ impl Job {
         }
     }
 
-    fn commit_and_post(
-        &mut self,
-        cx: &mut Context<'_>,
-        mut transaction: Transaction,
-    ) -> Result<Progress, Failure> {
+    fn commit_and_post(&mut self, cx: &mut Context<'_>, mut transaction: Transaction) -> JobResult {
         add_post(
             &mut transaction,
             &self.evaluation.view.outbox.publications,
@@ -183,11 +179,7 @@ impl Job {
             .collect()
     }
 
-    pub(super) fn submit(
-        &mut self,
-        cx: &mut Context<'_>,
-        mut transaction: Transaction,
-    ) -> Result<Progress, Failure> {
+    pub(super) fn submit(&mut self, cx: &mut Context<'_>, mut transaction: Transaction) -> JobResult {
         if self.policy().commits_in_parts && self.needs_large_commit(&transaction) {
             return Ok(self.submit_large(cx, transaction));
         }
@@ -231,11 +223,7 @@ impl Job {
         Ok(Progress::Waits)
     }
 
-    pub(super) fn on_committed(
-        &mut self,
-        cx: &mut Context<'_>,
-        outcome: Outcome,
-    ) -> Result<Progress, Failure> {
+    pub(super) fn on_committed(&mut self, cx: &mut Context<'_>, outcome: Outcome) -> JobResult {
         if outcome.as_ref().is_err_and(Failure::is_level_too_low)
             && !self.fallbacks.is_unguarded
             && !self.absences().is_empty()
@@ -302,7 +290,7 @@ impl Job {
         }
     }
 
-    pub(super) fn on_validated(&mut self, cx: &mut Context<'_>, round: &Round) -> Result<Progress, Failure> {
+    pub(super) fn on_validated(&mut self, cx: &mut Context<'_>, round: &Round) -> JobResult {
         if !self.note_changes(cx, round) {
             Ok(Progress::Done)
         } else if (self.policy().commits_in_parts || self.turn.is_held() && self.absences().is_empty())

@@ -11,7 +11,7 @@ use haystack_wire::level::Feature;
 use haystack_wire::message::chain::{PREDECESSORS_MAX, Predecessor};
 use haystack_wire::message::data::{Transaction, UNCOMMITTED, Verdict};
 
-use super::{Context, Job, Phase, Progress};
+use super::{Context, Job, JobResult, Phase, Progress};
 use crate::execution::backend::{Failure, Outcome};
 use crate::execution::chain::News;
 use crate::execution::sequences::{Standing, completes};
@@ -119,7 +119,7 @@ impl Job {
     }
 
     /// Repeats the pass once all predecessors have succeeded.
-    pub(super) fn await_predecessors(&mut self, cx: &mut Context<'_>) -> Result<Progress, Failure> {
+    pub(super) fn await_predecessors(&mut self, cx: &mut Context<'_>) -> JobResult {
         if self.attempt.link.has_predecessors() {
             self.phase = Phase::Following;
             return Ok(Progress::Waits);
@@ -133,7 +133,7 @@ impl Job {
         &mut self,
         cx: &mut Context<'_>,
         News { predecessor, version, .. }: News,
-    ) -> Result<Progress, Failure> {
+    ) -> JobResult {
         mutate!(cx.backend, ChainOutlivesFailure => if version.is_none() { return Ok(Progress::Waits) });
         if !self.attempt.link.predecessors.remove(&predecessor) {
             return Ok(Progress::Waits);
@@ -222,11 +222,7 @@ impl Job {
 
     /// Tells the successors how the commit has ended. Returns the job's progress if the outcome needs
     /// no further handling, because it is due to the predecessors or the commit has had only conditions.
-    pub(super) fn end_link(
-        &mut self,
-        cx: &mut Context<'_>,
-        outcome: &Outcome,
-    ) -> Option<Result<Progress, Failure>> {
+    pub(super) fn end_link(&mut self, cx: &mut Context<'_>, outcome: &Outcome) -> Option<JobResult> {
         let version = match outcome {
             Ok(Answer::Executed { at, verdict: Verdict::Then(_) }) => Some(*at),
             _ => None,

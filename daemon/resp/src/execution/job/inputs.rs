@@ -196,31 +196,29 @@ impl Inputs {
     pub(super) fn is_of_groups(&self, Op { key, action }: &Op) -> bool {
         let is_of_group = |row: &RowState| row.index == Index::Names || row.value.is_none();
         matches!(action, Action::Edit(edit) if edit.kind == Type::Stream && edit.rows.iter().all(is_of_group))
-            && self.seen.get(key).is_some_and(|seen| seen.collection.is_some())
+            && self.collection(key).is_some()
     }
 
     /// Whether there are edits, and none of them grows the collection that was read.
     pub(super) fn only_overwrites(&self, ops: &[Op]) -> bool {
         let verdict = |Op { key, action }: &Op| {
             let Action::Edit(edit) = action else { return None };
-            let stored = self.seen.get(key).and_then(|seen| seen.collection.as_deref());
-            Some(stored.is_some_and(|stored| !stored.may_grow_by(edit)))
+            Some(self.collection(key).is_some_and(|stored| !stored.may_grow_by(edit)))
         };
         ops.iter().filter_map(verdict).reduce(|a, b| a && b).unwrap_or(false)
     }
 
     /// Whether an operation deletes a collection, or removes more of its rows than it sets.
     pub(super) fn is_drained_by(&self, Op { key, action }: &Op) -> bool {
-        let stored = || self.seen.get(key).and_then(|seen| seen.collection.as_deref());
         match action {
-            Action::Edit(edit) if edit.base == Base::Empty => stored().is_some_and(|stored| {
+            Action::Edit(edit) if edit.base == Base::Empty => self.collection(key).is_some_and(|stored| {
                 Index::ALL.into_iter().map(|index| stored.progress(index).0).sum::<u64>()
                     > 2 * edit.rows.len() as u64
             }),
             Action::Edit(edit) => {
                 2 * edit.rows.iter().filter(|row| row.value.is_none()).count() > edit.rows.len()
             }
-            Action::Delete => stored().is_some(),
+            Action::Delete => self.collection(key).is_some(),
             _ => false,
         }
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use haystack_commands::view::{Lender, STEP_BYTES, costs};
 use haystack_memory::Budget;
 
-use super::{Job, Progress};
+use super::{Job, JobResult, Progress};
 use crate::execution::backend::Failure;
 use crate::execution::reservations::Reservation;
 
@@ -116,7 +116,7 @@ impl Job {
     }
 
     /// Ends a job whose pass has lacked memory. Nothing has an effect before the commit, so the unit can start again.
-    pub(super) fn restart_with_more(&mut self) -> Result<Progress, Failure> {
+    pub(super) fn restart_with_more(&mut self) -> JobResult {
         if let Some((reservation, _)) = self.units[0].reservation() {
             reservation.check(self.memory.peak)?;
         }

@@ -21,7 +21,7 @@ use haystack_wire::message::rows::Select;
 use super::evaluation::Evaluation;
 use super::inputs::Supplement;
 use super::lister::Lister;
-use super::{Context, Job, Phase, Progress, Purpose, check_key_count, is_contended};
+use super::{Context, Job, JobResult, Phase, Progress, Purpose, check_key_count, is_contended};
 use crate::execution::backend::{Failure, Owner, Reader};
 use crate::execution::snapshot::{Mode, Seen, Wants};
 use crate::execution::task::{self, Task};
@@ -60,7 +60,7 @@ impl Job {
         cx: &mut Context<'_>,
         seen: Vec<Seen>,
         is_atomic: bool,
-    ) -> Result<Progress, Failure> {
+    ) -> JobResult {
         self.inputs.reset(&self.units, seen);
         self.inputs.may_have_claims = cx.backend.may_have_claims();
         self.inputs.outbox.classes = cx.backend.audience.classes();
@@ -71,12 +71,12 @@ impl Job {
     }
 
     /// Evaluates the units again, on the same inputs.
-    pub(super) fn repeat_pass(&mut self, cx: &mut Context<'_>) -> Result<Progress, Failure> {
+    pub(super) fn repeat_pass(&mut self, cx: &mut Context<'_>) -> JobResult {
         self.evaluation.repeat(&self.inputs, false);
         self.evaluate(cx)
     }
 
-    pub(super) fn evaluate(&mut self, cx: &mut Context<'_>) -> Result<Progress, Failure> {
+    pub(super) fn evaluate(&mut self, cx: &mut Context<'_>) -> JobResult {
         self.attempt.pass_start = cx.now;
         self.attempt.interruptions = 0;
         if self.metered(|job| job.evaluation.advance(&job.units, &job.inputs)) {
@@ -131,7 +131,7 @@ impl Job {
         cx: &mut Context<'_>,
         outcomes: Vec<Result<Outcome, LimitError>>,
         sent: usize,
-    ) -> Result<Progress, Failure> {
+    ) -> JobResult {
         self.attempt.effort.end(cx.now);
         self.attempt.interruptions += u32::from(outcomes.len() < sent);
         let may_stop = self.attempt.interruptions >= INTERRUPTIONS_MAX
@@ -157,7 +157,7 @@ impl Job {
     }
 
     /// Reads what the finished pass has missed.
-    pub(super) fn supplement(&mut self, cx: &mut Context<'_>) -> Result<Progress, Failure> {
+    pub(super) fn supplement(&mut self, cx: &mut Context<'_>) -> JobResult {
         self.attempt.passes += 1;
         if self.is_gathered && self.attempt.passes > GATHERED_PASSES_MAX {
             return Ok(self.abandon());
@@ -198,7 +198,7 @@ impl Job {
         cx: &mut Context<'_>,
         (lister, mut task): (Lister, Task<Result<(), Failure>>),
         answer: Option<(usize, task::Outcome)>,
-    ) -> Result<Progress, Failure> {
+    ) -> JobResult {
         let before = lister.results.read().bytes;
         let calls = (|tag| Owner::Part(Reader::Job(self.id), tag), self.deadline);
         let ended = task.resume(cx.backend, calls, answer).transpose()?;
@@ -223,7 +223,7 @@ impl Job {
     }
 
     /// Runs a script again in a new job if it has exceeded a limit, since guesses make it read keys that it may not need.
-    pub(super) fn retry_without_guesses(&mut self, failure: Failure) -> Result<Progress, Failure> {
+    pub(super) fn retry_without_guesses(&mut self, failure: Failure) -> JobResult {
         match (&mut self.units[..], &failure) {
             // The bulk lane can afford to read the keys that wrong guesses have added.
             (_, Failure::Refused(error)) if error.moves_to_bulk_lane(&self.inputs.limits) => Err(failure),
@@ -244,7 +244,7 @@ impl Job {
         }
     }
 
-    fn read_missed(&mut self, cx: &mut Context<'_>) -> Result<Progress, Failure> {
+    fn read_missed(&mut self, cx: &mut Context<'_>) -> JobResult {
         self.postpone_misses(cx.backend);
         if self.evaluation.view.misses.needs.keys().any(|key| self.would_stall(cx, key))
             && !mutated!(cx.backend, TurnKeptWhileStalled)
@@ -296,11 +296,7 @@ impl Job {
     }
 
     /// Continues with the state that was read for each missed key.
-    pub(super) fn add_missed(
-        &mut self,
-        cx: &mut Context<'_>,
-        mut read: Vec<Seen>,
-    ) -> Result<Progress, Failure> {
+    pub(super) fn add_missed(&mut self, cx: &mut Context<'_>, mut read: Vec<Seen>) -> JobResult {
         self.attempt.effort.end(cx.now);
         let misses = std::mem::take(&mut self.evaluation.view.misses);
         self.follow(cx, misses.needs.keys().zip(&mut read));

@@ -6,14 +6,13 @@
 //! asks the leaders to pin the versions that it finds, and it reads the further pages as of those versions. Every page
 //! states its version, so a lost pin is an ordinary conflict, after which the job keeps its turn until it ends.
 
-use super::{Context, Job, Progress, Purpose};
-use crate::execution::backend::Failure;
+use super::{Context, Job, JobResult, Purpose};
 use crate::execution::snapshot::{Mode, Round, Seen, Wants};
 
 impl Job {
     /// Continues after the round that has asked for the pins. Its versions must have existed together, and only now can
     /// that be checked, since the writers are about to go on.
-    pub(super) fn on_pinned(&mut self, cx: &mut Context<'_>, round: Round) -> Result<Progress, Failure> {
+    pub(super) fn on_pinned(&mut self, cx: &mut Context<'_>, round: Round) -> JobResult {
         if round.is_atomic() {
             return self.evaluate_pinned(cx, round.into_seen());
         }
@@ -26,7 +25,7 @@ impl Job {
         cx: &mut Context<'_>,
         check: &Round,
         seen: Vec<Seen>,
-    ) -> Result<Progress, Failure> {
+    ) -> JobResult {
         if check.seen.iter().zip(&seen).all(|(new, old)| new.is_unchanged_since(old)) {
             self.evaluate_pinned(cx, seen)
         } else {
@@ -37,7 +36,7 @@ impl Job {
     }
 
     /// Every further answer states its version, so a lost pin is a conflict like any other.
-    fn evaluate_pinned(&mut self, cx: &mut Context<'_>, seen: Vec<Seen>) -> Result<Progress, Failure> {
+    fn evaluate_pinned(&mut self, cx: &mut Context<'_>, seen: Vec<Seen>) -> JobResult {
         self.release(cx);
         self.begin_evaluation(cx, seen, true)
     }

@@ -9,8 +9,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use haystack_commands::limits::KEYS_MAX;
 
-use super::{Context, Job, Phase, Progress, Purpose};
-use crate::execution::backend::{Backend, Failure, Reader};
+use super::{Context, Job, JobResult, Phase, Purpose};
+use crate::execution::backend::{Backend, Reader};
 
 /// A partition counts as stalled if it takes this much longer than the others, in addition to its usual time.
 const STRAGGLER_TIME: Duration = Duration::from_millis(200);
@@ -38,10 +38,7 @@ impl Job {
     }
 
     /// Starts the next pass with the keys that were answered.
-    pub(in crate::execution) fn skip_stragglers(
-        &mut self,
-        cx: &mut Context<'_>,
-    ) -> Result<Progress, Failure> {
+    pub(in crate::execution) fn skip_stragglers(&mut self, cx: &mut Context<'_>) -> JobResult {
         let Phase::Reading(round, Purpose::Supplement) = std::mem::take(&mut self.phase) else {
             unreachable!("the job has stragglers")
         };

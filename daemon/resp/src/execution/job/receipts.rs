@@ -112,12 +112,10 @@ impl Job {
 }
 
 fn reported(units: &mut [Unit]) -> impl Iterator<Item = &mut Remote> {
-    units
-        .iter_mut()
-        .filter_map(
-            |unit| if let Route::Remote(remote) = &mut unit.route { Some(&mut **remote) } else { None },
-        )
-        .filter(|remote| remote.report.is_some())
+    units.iter_mut().filter_map(|unit| match &mut unit.route {
+        Route::Remote(remote) if remote.report.is_some() => Some(&mut **remote),
+        _ => None,
+    })
 }
 
 /// The receipts for a commit, which this makes their partition decide. Returns `None` if that partition cannot.

@@ -62,15 +62,11 @@ impl Header {
 
     fn decode(reader: &mut Reader<'_>) -> Option<Self> {
         let mut next = || reader.varint("announcement").ok();
-        let daemon = next()?;
-        let gateway = next()?;
-        let sequence = next()?;
-        let epoch = next()?;
         Some(Self {
-            daemon,
-            gateway,
-            sequence,
-            epoch,
+            daemon: next()?,
+            gateway: next()?,
+            sequence: next()?,
+            epoch: next()?,
             calls_roll: next()? != 0,
             topics: next()?.checked_sub(1),
         })

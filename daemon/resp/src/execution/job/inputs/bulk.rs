@@ -34,7 +34,7 @@ fn extend_walks(need: &mut Need, stored: &Stored, budget: &mut u64) {
 }
 
 impl Inputs {
-    fn collection(&self, key: &[u8]) -> Option<&Stored> {
+    pub(super) fn collection(&self, key: &[u8]) -> Option<&Stored> {
         self.seen.get(key)?.collection.as_deref()
     }
 
