@@ -52,7 +52,7 @@ impl Endpoint {
         if sender.node == local.node && (sender.boot == local.boot || opened.header.kind != LongKind::Gossip)
         {
             self.stats.drop_conflict += 1;
-        } else if opened.header.kind != LongKind::Gossip && self.is_gone(opened.header.sender()) {
+        } else if opened.header.kind != LongKind::Gossip && self.gone.contains(&sender) {
             // A process declared dead gets no link. Its gossip is still accepted, so that it can learn of its removal.
             self.stats.drop_gone += 1;
         } else if opened.header.kind != LongKind::Gossip

@@ -128,10 +128,6 @@ impl LongKind {
     pub const fn binds_receiver(self) -> bool {
         matches!(self, Self::Retry | Self::Welcome | Self::Confirm)
     }
-
-    fn from_byte(byte: u8) -> Option<Self> {
-        Self::ALL.into_iter().find(|kind| *kind as u8 == byte)
-    }
 }
 
 /// A range of wire versions, both ends included.
@@ -409,7 +405,7 @@ impl LongHeader {
         let Peeked::Long { version, kind, dst_cid, src_cid } = peek(datagram)? else {
             return Err(DropReason::Kind);
         };
-        let kind = LongKind::from_byte(kind).ok_or(DropReason::Kind)?;
+        let kind = LongKind::ALL.into_iter().find(|known| *known as u8 == kind).ok_or(DropReason::Kind)?;
         if matches!(kind, LongKind::Reset | LongKind::VerNeg) {
             return Err(DropReason::Kind);
         }

@@ -92,6 +92,20 @@ pub struct Endpoint {
     pub(super) paced_until: Instant,
 }
 
+/// Borrows the fields of an endpoint that its links share. A method would also borrow the table of links.
+macro_rules! context {
+    ($endpoint:ident) => {
+        Context {
+            stats: &mut $endpoint.stats,
+            arena: &mut $endpoint.arena,
+            events: &mut $endpoint.events,
+            runs: &mut $endpoint.runs,
+            limits: &$endpoint.config.limits,
+            assembly_full: false,
+        }
+    };
+}
+
 impl Endpoint {
     /// An endpoint without links.
     ///
@@ -258,14 +272,7 @@ impl Endpoint {
         let kept = link.buffered();
         let owed = link.owed();
         let suspect = link.is_suspect(now);
-        let mut context = Context {
-            stats: &mut self.stats,
-            arena: &mut self.arena,
-            events: &mut self.events,
-            runs: &mut self.runs,
-            limits: &self.config.limits,
-            assembly_full,
-        };
+        let mut context = Context { assembly_full, ..context!(self) };
         let result = link.handle(now, datagram, &mut context);
         let kept_now = link.buffered();
         self.owed -= owed - link.owed();
@@ -329,22 +336,11 @@ impl Endpoint {
 
     fn handle_link_timeout(&mut self, now: Instant, id: LinkId) {
         let Some(link) = self.table.get_mut(id) else { return };
-        if link.id != id {
-            return;
-        }
         link.deadline = None;
         if self.owed > self.config.limits.unacknowledged_bytes / 2 && link.is_stalled_client(now) {
             return self.end(now, id, DownReason::Idle);
         }
-        let mut context = Context {
-            stats: &mut self.stats,
-            arena: &mut self.arena,
-            events: &mut self.events,
-            runs: &mut self.runs,
-            limits: &self.config.limits,
-            assembly_full: false,
-        };
-        match link.handle_timeout(now, &mut context) {
+        match link.handle_timeout(now, &mut context!(self)) {
             Ok(()) => {
                 let suspect = link.is_suspect(now);
                 // The link's next deadline is registered after it has transmitted.
@@ -369,7 +365,6 @@ impl Endpoint {
         self.gossip_waiting -= usize::from(matches!(event, LinkEvent::Gossip { .. }));
         if let LinkEvent::Deliver { link, class, message } = &event
             && let Some(found) = self.table.get_mut(*link)
-            && found.id == *link
             && found.recv[class.index()].on_consumed(message.len())
             && !core::mem::replace(&mut found.queued, true)
         {
@@ -426,15 +421,7 @@ impl Endpoint {
                     self.check_key_usage(now, id);
                     continue;
                 }
-                let mut context = Context {
-                    stats: &mut self.stats,
-                    arena: &mut self.arena,
-                    events: &mut self.events,
-                    runs: &mut self.runs,
-                    limits: &self.config.limits,
-                    assembly_full: false,
-                };
-                if let Some((to, more)) = link.transmit(now, buf, &mut context) {
+                if let Some((to, more)) = link.transmit(now, buf, &mut context!(self)) {
                     if more {
                         self.ready.sent();
                     } else {

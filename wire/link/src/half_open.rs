@@ -1,36 +1,28 @@
 //! Half-open handshakes: the responder has sent WELCOME and awaits the initiator's first short datagram.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 
 use haystack_base::ids::LinkEnd;
 use haystack_base::time::Instant;
 
-use super::config::Features;
+use super::path::Agreed;
 use crate::datagram::{ConnectionId, LongHeader};
-use crate::keys::{KeyId, ResetToken, Role};
-use crate::seal::Sealer;
+use crate::keys::Role;
 
 /// The responder's state between its WELCOME and the initiator's first short datagram.
 #[derive(Debug)]
 pub(super) struct HalfOpen {
-    pub(super) from: SocketAddr,
+    pub(super) agreed: Agreed,
     pub(super) remote: LinkEnd,
     pub(super) role: Role,
-    pub(super) key: KeyId,
     pub(super) version: u8,
-    pub(super) remote_id: ConnectionId,
     pub(super) random_a: [u8; 16],
     /// The `process_random` and `counter` fields of the HELLO's header, used to recognize older HELLOs.
     pub(super) hello_id: ([u8; 16], u64),
     pub(super) random_b: [u8; 16],
     /// The session that the WELCOME named, 0 for none.
     pub(super) offered: u64,
-    pub(super) reset_token: Option<ResetToken>,
-    pub(super) features: Features,
     pub(super) expires: Instant,
-    pub(super) tx: Sealer,
-    pub(super) rx: Sealer,
 }
 
 impl HalfOpen {

@@ -19,7 +19,7 @@ pub(super) const HELLO_PAUSE: Duration = Duration::from_millis(100);
 pub(super) const HELLO_PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// An outgoing handshake in progress.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Attempt {
     pub(super) began: Instant,
     pub(super) local_id: ConnectionId,
@@ -73,9 +73,9 @@ impl Handshakes {
         }
     }
 
-    /// Whether a half-open handshake uses this connection ID.
-    pub(super) fn knows(&self, id: ConnectionId) -> bool {
-        self.half_open.get(id).is_some()
+    /// The handshake that this endpoint has initiated with `addr`, if one is in progress.
+    pub(super) fn attempt(&mut self, addr: SocketAddr) -> Option<&mut Attempt> {
+        self.dials.get_mut(&addr)?.attempt.as_mut()
     }
 }
 

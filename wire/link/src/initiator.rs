@@ -72,12 +72,9 @@ impl Endpoint {
             began: now,
             local_id,
             random,
-            cookie: Vec::new(),
             version: self.config.limits.versions.max,
             pause: HELLO_PAUSE,
-            hellos: 0,
-            retried: false,
-            negotiated: false,
+            ..Attempt::default()
         });
     }
 
@@ -176,7 +173,7 @@ impl Endpoint {
 
     /// Answers a RETRY or VERNEG with another HELLO. The responder is alive, so the backoff is reset.
     fn follow_up(&mut self, now: Instant, addr: SocketAddr) {
-        if let Some(attempt) = self.handshakes.dials.get_mut(&addr).and_then(|dial| dial.attempt.as_mut()) {
+        if let Some(attempt) = self.handshakes.attempt(addr) {
             attempt.pause = HELLO_PAUSE;
         }
         self.set_dial_timer(addr, Some(now + HELLO_PAUSE));
@@ -184,19 +181,13 @@ impl Endpoint {
     }
 
     pub(super) fn handle_retry(&mut self, now: Instant, from: SocketAddr, opened: &OpenedLong<'_>) {
-        let dial = self.handshakes.dials.get_mut(&from);
-        let attempt = dial.and_then(|dial| dial.attempt.as_mut());
+        // A delayed RETRY of an earlier attempt could replace a valid cookie with an expired one.
+        let attempt = self.handshakes.attempt(from).filter(|it| it.local_id == opened.header.dst_cid);
         let (Some(attempt), Some(cookie)) = (attempt, opened.parameters.cookie) else {
             self.stats.drop_stale_answer += 1;
             return;
         };
-        // A delayed RETRY of an earlier attempt could replace a valid cookie with an expired one.
-        if attempt.local_id != opened.header.dst_cid {
-            self.stats.drop_stale_answer += 1;
-            return;
-        }
-        attempt.cookie.clear();
-        attempt.cookie.extend_from_slice(cookie);
+        cookie.clone_into(&mut attempt.cookie);
         // Answer at most one RETRY per timer tick, to prevent an endless HELLO/RETRY exchange.
         if !core::mem::replace(&mut attempt.retried, true) {
             self.follow_up(now, from);
@@ -211,10 +202,8 @@ impl Endpoint {
         dst_cid: ConnectionId,
         versions: Versions,
     ) {
-        let dial = self.handshakes.dials.get_mut(&from);
-        let attempt =
-            dial.and_then(|dial| dial.attempt.as_mut()).filter(|attempt| attempt.local_id == dst_cid);
-        let Some(attempt) = attempt else {
+        let Some(attempt) = self.handshakes.attempt(from).filter(|attempt| attempt.local_id == dst_cid)
+        else {
             self.stats.drop_stale_answer += 1;
             return;
         };

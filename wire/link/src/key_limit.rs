@@ -53,7 +53,7 @@ impl Endpoint {
                 self.stats.reset_out += 1;
                 self.post(addr, reset);
             }
-        } else if self.handshakes.dials.get(&addr).is_none_or(|dial| dial.attempt.is_none()) {
+        } else if self.handshakes.attempt(addr).is_none() {
             self.dial(now, addr);
         }
         if usage >= limit {

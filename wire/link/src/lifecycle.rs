@@ -2,7 +2,6 @@
 
 use std::net::SocketAddr;
 
-use haystack_base::ids::LinkEnd;
 use haystack_base::time::Instant;
 
 use super::endpoint::{Endpoint, Timer};
@@ -30,10 +29,6 @@ impl Endpoint {
     pub(super) fn has_room(&self, role: Role) -> bool {
         let more = if role == Role::Peer { PEER_LINK_RESERVE } else { 0 };
         self.table.len() < self.config.limits.links + more
-    }
-
-    pub(super) fn is_gone(&self, remote: LinkEnd) -> bool {
-        self.gone.contains(&remote)
     }
 
     /// Attaches a new association to a link, and detaches any other link at the same address.
@@ -81,15 +76,12 @@ impl Endpoint {
     /// Removes a link and emits [`LinkEvent::Down`].
     pub(super) fn end(&mut self, now: Instant, id: LinkId, reason: DownReason) {
         self.detach(now, id);
-        let Some(link) = self.link_mut(id) else { return };
+        let Some(link) = self.table.get(id) else { return };
         let remote = link.remote;
-        let role = link.role;
         let unacked = link.unacked();
-        let kept = link.buffered();
-        let owed = link.owed();
         // Return the link's share of the endpoint's budgets, which would otherwise shrink with every link that ends.
-        self.owed -= owed;
-        self.forget_kept(id, role, kept);
+        self.owed -= link.owed();
+        self.forget_kept(id, link.role, link.buffered());
         self.on_suspect(now, id);
         if let Some(at) = self.link_mut(id).and_then(|link| link.deadline) {
             self.timers.remove(&(at, Timer::Link(id)));
@@ -137,11 +129,10 @@ impl Endpoint {
 
     /// Schedules the link for transmission.
     pub(super) fn enqueue(&mut self, id: LinkId) {
-        if let Some(link) = self.link_mut(id)
+        if let Some(link) = self.table.get_mut(id)
             && !core::mem::replace(&mut link.queued, true)
         {
-            let of_client = link.of_client;
-            self.ready.push(id, of_client);
+            self.ready.push(id, link.of_client);
         }
     }
 
@@ -171,7 +162,10 @@ impl Endpoint {
     pub(super) fn new_connection_id(&mut self) -> ConnectionId {
         loop {
             let id = base_id(ConnectionId(self.rng.u64()));
-            if id.0 != 0 && !self.table.by_id.contains_key(&id.0) && !self.handshakes.knows(id) {
+            if id.0 != 0
+                && !self.table.by_id.contains_key(&id.0)
+                && self.handshakes.half_open.get(id).is_none()
+            {
                 return id;
             }
         }

@@ -29,7 +29,7 @@ const RAISE_AFTER: Duration = Duration::from_secs(600);
 const BLACK_HOLE_LOSSES: u32 = 4;
 
 /// The MTU discovery state of a path.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Mtu {
     /// The current path MTU: the longest datagram known to arrive, in bytes.
     now: usize,
@@ -55,18 +55,7 @@ impl Mtu {
     pub(super) fn new(now: Instant, addr: SocketAddr) -> Self {
         let base = base_mtu(addr);
         let headers = if addr.ip().to_canonical().is_ipv4() { IPV4_HEADERS } else { IPV6_HEADERS };
-        Self {
-            now: base,
-            base,
-            headers,
-            wanted: false,
-            probes: 0,
-            under_way: None,
-            next_probe_at: now,
-            losses: 0,
-            smallest_lost: usize::MAX,
-            short_arrives: false,
-        }
+        Self { now: base, base, headers, next_probe_at: now, smallest_lost: usize::MAX, ..Self::default() }
     }
 
     /// Carries the state over to a new association, whose packet numbers restart.

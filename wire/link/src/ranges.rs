@@ -48,23 +48,16 @@ impl RangeSet {
         if new.is_empty() {
             return;
         }
-        match self.ranges.back_mut() {
-            None => {
-                fresh(new.clone());
-                return self.ranges.push_back(new);
+        let Some(last) = self.ranges.back_mut().filter(|last| new.start <= last.end) else {
+            fresh(new.clone());
+            return self.ranges.push_back(new);
+        };
+        if new.start >= last.start {
+            if new.end > last.end {
+                fresh(last.end..new.end);
+                last.end = new.end;
             }
-            Some(last) if new.start > last.end => {
-                fresh(new.clone());
-                return self.ranges.push_back(new);
-            }
-            Some(last) if new.start >= last.start => {
-                if new.end > last.end {
-                    fresh(last.end..new.end);
-                    last.end = new.end;
-                }
-                return;
-            }
-            Some(_) => {}
+            return;
         }
         // The ranges `from..to` overlap or touch the new range and merge with it.
         let from = self.ranges.partition_point(|range| range.end < new.start);

@@ -31,8 +31,8 @@ impl Endpoint {
         self.handshakes.sealer.set_keys(keys.clone())?;
         self.config.keys = keys;
         // Half-open handshakes hold derived keys, so they could otherwise complete under a removed key.
-        let known = &self.config.keys;
-        self.handshakes.half_open.retain(|half| half.key == KeyId::NONE || known.find(half.key).is_some());
+        let is_known = |key| key == KeyId::NONE || self.config.keys.find(key).is_some();
+        self.handshakes.half_open.retain(|half| is_known(half.agreed.key));
         self.stats.half_open = self.handshakes.half_open.len() as u64;
         let changed = self.handshakes.sealer.active_key() != before;
         let links: Vec<(LinkId, Role, SocketAddr, Option<KeyId>)> = self

@@ -41,15 +41,12 @@ impl Endpoint {
         let network = self.config.network;
         let link = self.table.by_addr.get(&from).and_then(|id| self.link(*id));
         let path = link.and_then(|link| link.path.as_deref());
+        // A RESET for an earlier association says nothing about the current one.
+        let path = path.filter(|path| base_id(path.agreed.remote_id) == reset.unknown);
         let (Some(link), Some(path)) = (link, path) else {
             self.stats.drop_stale_reset += 1;
             return;
         };
-        // A RESET for an earlier association says nothing about the current one.
-        if base_id(path.agreed.remote_id) != reset.unknown {
-            self.stats.drop_stale_reset += 1;
-            return;
-        }
         if let Err(reason) = reset.verify(network, path.agreed.reset_token.as_ref()) {
             self.stats.dropped[reason.index()] += 1;
             return;
@@ -58,7 +55,7 @@ impl Endpoint {
         // whether the remote still holds the session.
         let client = link.role != Role::Peer;
         self.stats.reset_in += 1;
-        let called = self.handshakes.dials.get(&from).is_some_and(|dial| dial.attempt.is_some());
+        let called = self.handshakes.attempt(from).is_some();
         // Clients do not accept HELLOs; they reconnect on their own.
         if !client && !called {
             self.dial(now, from);

@@ -23,7 +23,7 @@ const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
 impl Endpoint {
     /// Returns whether to drop a HELLO, and counts the drop.
     fn ignore_hello(&mut self, from: SocketAddr, header: &LongHeader) -> bool {
-        let calling = self.handshakes.dials.get(&from).is_some_and(|dial| dial.attempt.is_some());
+        let calling = self.handshakes.attempt(from).is_some();
         let peers = self.config.role == Role::Peer && header.role == Role::Peer;
         let counter = if !self.config.accepts {
             &mut self.stats.drop_not_accepting
@@ -67,13 +67,14 @@ impl Endpoint {
             return;
         }
         // Simultaneous open: the node with the higher ID defers its own handshake.
-        if let Some(dial) = self.handshakes.dials.get(&from)
-            && dial.attempt.is_some()
-        {
+        if self.handshakes.attempt(from).is_some() {
             self.set_dial_timer(from, Some(now + HELLO_PAUSE_MAX));
         }
         if let Some((local_id, half)) = self.handshakes.half_open.of(remote, header.role) {
-            if half.from == from && half.remote_id == header.src_cid && half.random_a == random_a {
+            if half.agreed.addr == from
+                && half.agreed.remote_id == header.src_cid
+                && half.random_a == random_a
+            {
                 // A retransmitted HELLO gets the same connection ID and random, so it does not matter which WELCOME
                 // arrives.
                 return self.send_welcome(local_id);
@@ -116,22 +117,26 @@ impl Endpoint {
         let local_id = self.new_connection_id();
         // The link stays untouched until the third leg, because a HELLO alone may be a replay.
         let offered = self.session_with(remote, header.role);
+        let agreed = Agreed {
+            addr: from,
+            key: header.key_id,
+            local_id,
+            remote_id: header.src_cid,
+            tx,
+            rx,
+            reset_token: parameters.reset_token,
+            features: self.config.limits.features.shared(parameters.features),
+        };
         let half = HalfOpen {
-            from,
+            agreed,
             remote,
             role: header.role,
-            key: header.key_id,
             version,
-            remote_id: header.src_cid,
             random_a,
             hello_id: (header.process_random, header.counter),
             random_b,
             offered,
-            reset_token: parameters.reset_token,
-            features: self.config.limits.features.shared(parameters.features),
             expires: now + HALF_OPEN_KEPT,
-            tx,
-            rx,
         };
         if !core::mem::replace(&mut self.handshakes.half_open_timed, true) {
             self.timers.insert((half.expires, Timer::HalfOpen));
@@ -166,9 +171,9 @@ impl Endpoint {
         let envelope = Envelope {
             kind: LongKind::Welcome,
             version: half.version,
-            dst_cid: half.remote_id,
+            dst_cid: half.agreed.remote_id,
             src_cid: local_id,
-            key_id: half.key,
+            key_id: half.agreed.key,
             receiver: Some(half.remote),
         };
         let parameters = Parameters {
@@ -179,7 +184,7 @@ impl Endpoint {
             session: Some(half.offered),
             ..Parameters::default()
         };
-        let to = half.from;
+        let to = half.agreed.addr;
         let mut out = Vec::new();
         if sealer.seal(&mut out, &envelope, &parameters).is_ok() {
             self.stats.welcome_out += 1;
@@ -201,12 +206,12 @@ impl Endpoint {
             return self.send_reset(now, from, local_id, datagram.len());
         };
         // The cookie validated only the address of the HELLO, and the association will send to this one.
-        if half.from != from {
+        if half.agreed.addr != from {
             self.stats.drop_unknown_connection += 1;
             return;
         }
         // Authenticate a copy before changing any state. `handle_short` decrypts the original.
-        if let Err(reason) = half.rx.open(&mut datagram.to_vec()) {
+        if let Err(reason) = half.agreed.rx.open(&mut datagram.to_vec()) {
             self.stats.dropped[reason.index()] += 1;
             return;
         }
@@ -215,17 +220,7 @@ impl Endpoint {
         let Some(half) = self.handshakes.half_open.remove(local_id) else { return };
         self.stats.half_open = self.handshakes.half_open.len() as u64;
         let Some(id) = self.settle_as_responder(now, &half, is_fresh(dst_cid)) else { return };
-        let agreed = Agreed {
-            addr: from,
-            key: half.key,
-            local_id,
-            remote_id: half.remote_id,
-            tx: half.tx,
-            rx: half.rx,
-            reset_token: half.reset_token,
-            features: half.features,
-        };
-        self.attach(now, id, Box::new(Path::new(now, agreed, self.config.limits.congestion)));
+        self.attach(now, id, Box::new(Path::new(now, half.agreed, self.config.limits.congestion)));
         self.finish_dial(from, id);
         self.handle_short(now, from, id, datagram);
     }
@@ -262,7 +257,7 @@ impl Endpoint {
             // them as duplicates, and the initiator would not recognize this end's retransmissions.
             self.end(now, id, DownReason::Replaced);
         }
-        self.begin_session(now, half.from, party, session)
+        self.begin_session(now, half.agreed.addr, party, session)
     }
 
     /// Removes expired half-open handshakes and schedules the next scan.

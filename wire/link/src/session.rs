@@ -12,7 +12,7 @@ use haystack_base::time::{Duration, Instant, earliest, span};
 
 use super::config::{Credit, Features, Limits};
 use super::congestion::LossSample;
-use super::inbox::{RecvClass, Taken, Violation};
+use super::inbox::{RecvClass, Taken};
 use super::path::Path;
 use super::recv::Stale;
 use super::rtt::ACK_HOLD;
@@ -230,21 +230,17 @@ impl Link {
     /// Removes the association and queues its in-flight data for retransmission. The session continues.
     pub(super) fn detach(&mut self) -> Option<Box<Path>> {
         let mut path = self.path.take()?;
-        let send = &mut self.send;
-        let recv = &mut self.recv;
         // PL1: packet numbers end with the association, so no ACK for these packets can follow. Those that did arrive
         // are sent again too, and the receiver discards their messages by sequence.
-        path.sent.lose_all(|run| requeue(send, recv, run));
+        path.sent.lose_all(|run| requeue(&mut self.send, &mut self.recv, run));
         Some(path)
     }
 
     /// Migrates to a validated address and retransmits everything in flight.
     pub(super) fn follow(&mut self, now: Instant, addr: SocketAddr, limits: &Limits) {
         self.addr = addr;
-        let send = &mut self.send;
-        let recv = &mut self.recv;
         if let Some(path) = self.path.as_deref_mut() {
-            path.sent.lose_all(|run| requeue(send, recv, run));
+            path.sent.lose_all(|run| requeue(&mut self.send, &mut self.recv, run));
             path.follow(now, addr, limits.congestion);
         }
     }
@@ -275,16 +271,12 @@ impl Link {
         self.bytes_in += len as u64;
         // A replay is authentic too. Dropping it here keeps fair-loss messages, which have no sequence, from being
         // delivered twice.
-        match path.received.stale(opened.packet_number) {
-            Some(Stale::Duplicate) => {
-                context.stats.drop_duplicate += 1;
-                return Ok(Heard::default());
+        if let Some(stale) = path.received.stale(opened.packet_number) {
+            match stale {
+                Stale::Duplicate => context.stats.drop_duplicate += 1,
+                Stale::Old => context.stats.drop_old += 1,
             }
-            Some(Stale::Old) => {
-                context.stats.drop_old += 1;
-                return Ok(Heard::default());
-            }
-            None => {}
+            return Ok(Heard::default());
         }
         let refuse = context.assembly_full && self.keeps(opened.frames);
         let Some(path) = self.path.as_deref_mut() else { return Ok(Heard::default()) };
@@ -395,26 +387,17 @@ impl Link {
             }
             Frame::Message { class, sequence, part, payload } => {
                 let link = self.id;
-                let events = &mut *context.events;
-                let stats = &mut *context.stats;
                 let recv = &mut self.recv[class.index()];
                 let before = recv.buffered();
                 let taken = recv.receive(sequence, part, payload, context.arena, |message| {
-                    stats.messages_in += 1;
-                    events.push_back(LinkEvent::Deliver { link, class, message });
+                    context.stats.messages_in += 1;
+                    context.events.push_back(LinkEvent::Deliver { link, class, message });
                 });
                 self.buffered = self.buffered - before + recv.buffered();
                 match taken {
                     Ok(Taken::Delivered | Taken::Kept) => {}
                     Ok(Taken::Duplicate) => context.stats.duplicate_messages += 1,
-                    Err(
-                        Violation::OverCredit
-                        | Violation::TooLong
-                        | Violation::Corrupt
-                        | Violation::Scattered,
-                    ) => {
-                        return Err(Ended(DownReason::Violation));
-                    }
+                    Err(_) => return Err(Ended(DownReason::Violation)),
                 }
             }
             Frame::Unknown { .. } if frame.closes_if_unknown() => return Err(Ended(DownReason::Violation)),
@@ -463,9 +446,7 @@ impl Link {
 
     fn detect_loss(&mut self, now: Instant, context: &mut Context<'_>) {
         let Some(path) = self.path.as_deref_mut() else { return };
-        let send = &mut self.send;
-        let recv = &mut self.recv;
-        let lost = path.sent.detect_loss(now, &path.rtt, |run| requeue(send, recv, run));
+        let lost = path.sent.detect_loss(now, &path.rtt, |run| requeue(&mut self.send, &mut self.recv, run));
         context.stats.packets_lost += lost.packets;
         if path.mtu.on_lost(now, lost.shortest) {
             path.on_narrowed(context.stats);
@@ -517,9 +498,8 @@ impl Link {
         const PROBES: u8 = 2;
         let Some(path) = self.path.as_deref_mut() else { return };
         context.stats.probe_timeouts += 1;
-        let send = &mut self.send;
-        let recv = &mut self.recv;
-        let lost = path.sent.on_probe_timeout(path.is_lossy(), |run| requeue(send, recv, run));
+        let lost =
+            path.sent.on_probe_timeout(path.is_lossy(), |run| requeue(&mut self.send, &mut self.recv, run));
         context.stats.packets_lost += lost.packets;
         if path.mtu.on_silence(now, lost.shortest) {
             path.on_narrowed(context.stats);

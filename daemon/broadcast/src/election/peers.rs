@@ -41,10 +41,6 @@ pub(super) struct Peer {
 }
 
 impl Peer {
-    fn new(node: NodeId) -> Self {
-        Self { node, ..Self::default() }
-    }
-
     /// The decided index in the peer's latest response.
     pub(super) const fn decided(&self) -> LogIndex {
         self.position.2
@@ -105,7 +101,8 @@ impl Peers {
         nodes.dedup();
         assert_eq!(nodes.len(), replicas.len(), "a replica is named twice");
         assert!(nodes.contains(&me), "only a replica takes part in an election");
-        let peers = replicas.iter().filter(|node| **node != me).map(|node| Peer::new(*node)).collect();
+        let others = replicas.iter().filter(|node| **node != me);
+        let peers = others.map(|&node| Peer { node, ..Peer::default() }).collect();
         Self { peers, majority: replicas.len() / 2 + 1 }
     }
 

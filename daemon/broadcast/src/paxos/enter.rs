@@ -57,10 +57,7 @@ impl Broadcast {
     /// Starts a new replica's log at `start`. Its state machine already holds all earlier entries.
     pub fn begin_at(&mut self, start: LogIndex, chain: u64) {
         assert!(self.is_empty(), "only an empty log can be given a start index");
-        self.log.reset(start, chain);
-        self.note_replaced();
-        self.decided = start;
-        self.applied = start;
+        self.reset_log(start, chain);
     }
 
     /// Marks the whole local log as decided. Only for forced recovery, since it bypasses rule 7. An emptied replica
@@ -83,6 +80,11 @@ impl Broadcast {
             "a log leaps from its applied end, and ahead"
         );
         self.thaw();
+        self.reset_log(start, chain);
+    }
+
+    /// Replaces the log with an empty one at `start`, below which everything is decided and applied.
+    fn reset_log(&mut self, start: LogIndex, chain: u64) {
         self.log.reset(start, chain);
         self.note_replaced();
         self.decided = start;

@@ -117,10 +117,7 @@ impl Follower {
 
     /// Removes and returns the first buffered chunk, unless a gap separates it from a log of length `len`.
     fn reachable(&mut self, len: LogIndex) -> Option<AcceptPiece> {
-        if *self.gap.first_key_value()?.0 > len {
-            return None;
-        }
-        let (_, piece) = self.gap.pop_first()?;
+        let piece = self.gap.first_entry().filter(|first| *first.key() <= len)?.remove();
         self.gap_weight -= piece.weight();
         Some(piece)
     }

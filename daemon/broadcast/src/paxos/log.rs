@@ -189,14 +189,12 @@ impl Log {
 
     /// Empties the log and restarts it after a snapshot.
     pub(super) fn reset(&mut self, start: LogIndex, chain: u64) {
-        let start_weight = self.start_weight;
-        let end_weight = self.start_weight;
         *self = Self {
             start,
             start_chain: chain,
             end_chain: chain,
-            start_weight,
-            end_weight,
+            start_weight: self.start_weight,
+            end_weight: self.start_weight,
             ..Self::new(self.base)
         };
     }

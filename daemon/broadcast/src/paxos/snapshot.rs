@@ -241,12 +241,8 @@ impl Broadcast {
     /// Reports that fetching or verifying `snapshot` failed. The next chunk of the Sync or adoption restarts the fetch,
     /// or names a newer snapshot.
     pub fn snapshot_lost(&mut self, now: Instant, snapshot: SnapshotId) {
-        if self.snapshots.wanted.is_some_and(|(_, wanted)| wanted == snapshot) {
-            self.snapshots.wanted = None;
-        }
-        if self.snapshots.fetched == Some(snapshot) {
-            self.snapshots.fetched = None;
-        }
+        self.snapshots.wanted.take_if(|(_, wanted)| *wanted == snapshot);
+        self.snapshots.fetched.take_if(|fetched| *fetched == snapshot);
         self.settle(now);
     }
 

@@ -45,16 +45,8 @@ impl Staged {
     }
 
     /// Starts staging the entries that follow `snapshot`.
-    pub(super) const fn on_snapshot(snapshot: SnapshotId, end: LogIndex) -> Self {
-        Self {
-            snapshot: Some(snapshot),
-            base: snapshot.index,
-            end,
-            pieces: Vec::new(),
-            chains: Vec::new(),
-            chain: snapshot.chain,
-            weight: 0,
-        }
+    pub(super) fn on_snapshot(snapshot: SnapshotId, end: LogIndex) -> Self {
+        Self { snapshot: Some(snapshot), ..Self::on_log(snapshot.index, snapshot.chain, end) }
     }
 
     pub(super) const fn weight(&self) -> u64 {

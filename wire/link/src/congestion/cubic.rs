@@ -38,7 +38,7 @@ struct Before {
 }
 
 /// The CUBIC congestion controller.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Cubic {
     packet: u64,
     window: u64,
@@ -60,17 +60,7 @@ impl Cubic {
     /// `packet` is the largest datagram of the path, in bytes.
     pub(crate) fn new(packet: usize) -> Self {
         let packet = packet as u64;
-        Self {
-            packet,
-            window: initial_window(packet),
-            threshold: u64::MAX,
-            plateau: 0,
-            epoch: None,
-            start: SlowStart::new(),
-            recovery_since: None,
-            recovery_window: 0,
-            before: None,
-        }
+        Self { packet, window: initial_window(packet), threshold: u64::MAX, ..Self::default() }
     }
 
     fn remember(&mut self) {
@@ -94,13 +84,12 @@ impl Cubic {
     fn grow(&mut self, sample: &AckSample) {
         let packet = self.packet;
         let window = self.window;
-        if self.epoch.is_none() {
+        let epoch = self.epoch.get_or_insert_with(|| {
             self.plateau = self.plateau.max(window);
             let missing = (self.plateau - window) * (MS_CUBED_PER_PACKET / packet);
             let plateau_after = cube_root(missing);
-            self.epoch = Some(Epoch { began: sample.now, plateau_after, reno: window << 10 });
-        }
-        let Some(epoch) = &mut self.epoch else { return };
+            Epoch { began: sample.now, plateau_after, reno: window << 10 }
+        });
         // Above W_max, the estimate grows at Reno's full rate.
         let share = if epoch.reno >> 10 < self.plateau { RENO_GROWTH } else { 1 << 10 };
         epoch.reno += share * packet * sample.acked / window;

@@ -14,7 +14,7 @@ const GROWTH_DIVISOR: u64 = 4;
 const CONSERVATIVE_ROUNDS: u32 = 5;
 
 /// HyStart++ state, used only during a path's initial slow start.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct SlowStart {
     /// The round ends when a packet sent at or after this time is acknowledged.
     round_began: Instant,
@@ -27,10 +27,6 @@ pub(super) struct SlowStart {
 }
 
 impl SlowStart {
-    pub(super) const fn new() -> Self {
-        Self { round_began: Instant::ZERO, last: None, current: None, samples: 0, conservative: None }
-    }
-
     /// Processes the RTT sample of a packet sent at `sent_at`. Returns whether slow start has ended.
     pub(super) fn on_round_trip(&mut self, now: Instant, sent_at: Instant, rtt: Duration) -> bool {
         if sent_at >= self.round_began {
@@ -80,7 +76,7 @@ mod tests {
 
     #[test]
     fn sustained_rtt_increase_ends_slow_start() {
-        let mut start = SlowStart::new();
+        let mut start = SlowStart::default();
         assert!(!round(&mut start, 0, 40 * MS) && !round(&mut start, 1, 44 * MS));
         assert_eq!(start.growth(1000), 1000, "growth by less than an eighth is noise");
         assert!(!round(&mut start, 2, 50 * MS));
