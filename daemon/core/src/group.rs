@@ -148,8 +148,7 @@ impl Group {
         now: Instant,
         rng: Rng,
     ) -> Self {
-        let at = start.start;
-        let chain = start.chain;
+        let ViewStart { start: at, chain, .. } = start;
         let mut group = Self::new(config, me, start, Limits::default(), now, rng);
         group.replica.broadcast.begin_at(at, chain);
 
@@ -204,8 +203,7 @@ impl Group {
         now: Instant,
         rng: Rng,
     ) -> Self {
-        let start = began.start;
-        let chain = began.chain;
+        let ViewStart { start, chain, .. } = began;
         let mut group = Self::new(config, me, began, *state.limits(), now, rng);
         group.replica.broadcast.begin_at(start, chain);
         group.clock = Clock::new(now, Some(&state));
@@ -320,7 +318,7 @@ impl Group {
     /// the nearest majority. `backlog` is the queueing delay caused by other groups, which must not count as a stall of
     /// this leader.
     pub fn set_delays(&mut self, rtt: Duration, min_rtt: Duration, backlog: Duration) {
-        self.requests.set_min_rtt(min_rtt);
+        self.requests.reads.set_min_rtt(min_rtt);
         self.replica.set_delays(rtt, backlog);
     }
 
@@ -331,7 +329,7 @@ impl Group {
 
     /// The shortest round trip to the nearest majority.
     pub(crate) const fn min_rtt(&self) -> Duration {
-        self.requests.min_rtt()
+        self.requests.reads.min_rtt()
     }
 
     /// Whether this replica leads, and `node` could take over without fetching much of the log first.
@@ -341,7 +339,7 @@ impl Group {
 
     /// The node with the oldest pending request for a snapshot piece.
     pub fn next_puller(&self) -> Option<NodeId> {
-        self.transfer.next_puller()
+        self.transfer.serving.next_puller()
     }
 
     /// Whether [`Self::take_piece`] has a snapshot piece to restore or a replaced state to free.
@@ -412,7 +410,7 @@ impl Group {
 
     /// Upper bound on the bytes that this leader's writes in flight will add.
     pub const fn reserved_bytes(&self) -> u64 {
-        self.requests.reserved_bytes()
+        self.requests.proposals.reserved_bytes()
     }
 
     /// By how much [`Self::stored_bytes`] has changed, in either direction, since the previous call.
@@ -451,7 +449,7 @@ impl Group {
 
     /// Limits how many bytes the next command may add to the store. `None` means that any write fits.
     pub const fn set_headroom(&mut self, headroom: Option<Headroom>) {
-        self.requests.set_headroom(headroom);
+        self.requests.headroom = headroom;
     }
 
     /// Sets [`Limits::are_feeds_crowded`].
@@ -476,7 +474,7 @@ impl Group {
     /// The key lookups to prefetch when the oldest read round is confirmed. Empty for a long batch, which the replica
     /// prefetches itself.
     pub(crate) fn confirmed_lookups(&self) -> impl Iterator<Item = Lookup<'_>> {
-        prefetch::confirmed_lookups(&self.replica, self.requests.reads_in_round())
+        prefetch::confirmed_lookups(&self.replica, self.requests.reads.asked())
     }
 
     /// How many transactions hold locks in this partition past their timeout, as far as this leader knows.
@@ -511,7 +509,7 @@ impl Group {
 
     /// The number of watch requests waiting at this replica.
     pub const fn watchers(&self) -> usize {
-        self.requests.watchers()
+        self.requests.watchers.len()
     }
 
     /// The number of subscriptions that this leader has proposed but not applied yet.
@@ -521,7 +519,7 @@ impl Group {
 
     /// The slots of the waiting watch requests that match only one slot, with the number of requests per pattern.
     pub fn watched_slots(&self) -> Vec<(Slot, u64)> {
-        self.requests.watched_slots()
+        self.requests.watchers.slots()
     }
 }
 

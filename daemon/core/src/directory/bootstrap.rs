@@ -185,8 +185,7 @@ impl Bootstrap {
     fn give_up_inherited(&mut self) {
         let Phase::Granted { list } = &self.phase else { return };
         if self.identity.knows(list.proposer) {
-            let list = list_id(list);
-            self.drop_grant(list);
+            self.drop_grant(list_id(list));
         }
     }
 
@@ -504,9 +503,7 @@ impl Bootstrap {
             Phase::Granted { list } => {
                 let id = list_id(list);
                 let proposer = list.proposer;
-                let subjects: Vec<_> =
-                    list.founders.iter().map(|founder| (founder.node, founder.addr)).collect();
-                for (subject, addr) in subjects {
+                for NodeInfo { node: subject, addr, .. } in list.founders.clone() {
                     let asked = self.seen_at(addr).filter(|seen| seen.up).map(|seen| seen.info.node);
                     if let Some(to) = asked {
                         self.send(to, DirectoryMessage::Query { list: id, subject, proposer });
@@ -558,11 +555,7 @@ impl Bootstrap {
 
     /// The next output, once the state that it depends on is persisted.
     pub fn poll_output(&mut self) -> Option<Output> {
-        let (lsn, _) = self.out.front()?;
-        if *lsn > self.persisted_lsn {
-            return None;
-        }
-        let (_, output) = self.out.pop_front()?;
+        let (_, output) = self.out.pop_front_if(|(lsn, _)| *lsn <= self.persisted_lsn)?;
         if let Output::Announce(standing, cluster) = output {
             self.announced = (standing, cluster);
         }

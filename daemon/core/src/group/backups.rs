@@ -285,10 +285,5 @@ const DONE: Action = Action::Reply(BackupReply::Done);
 
 /// Checks that this leader owns exactly `slots` and has applied every decided entry. It cannot rule out a newer leader.
 fn check_current(replica: &Replica, slots: SlotRange) -> Result<(), Refusal> {
-    replica
-        .store()
-        .filter(|_| replica.is_settled() && !replica.is_over())
-        .ok_or(Refusal::NotReady)?
-        .rows()
-        .has_slots(slots)
+    replica.current_store()?.rows().has_slots(slots)
 }

@@ -9,12 +9,12 @@ use haystack_wire::ids::LogIndex;
 use haystack_wire::message::client::{Outcome, Refusal};
 use haystack_wire::time::earliest;
 
+use super::Machine;
 use super::context::Context;
 use super::fetches::Fetches;
 use super::reads::{Read, Target};
 use super::serve::{Unserved, evaluate, note_found};
 use super::types::WAIT_MAX;
-use super::{Machine, ReplyTo};
 use crate::store::Obstacle;
 
 /// How long after its arrival a read may wait for a tick. The limit is generous because each retry of a refused read
@@ -30,9 +30,7 @@ const BYTES_MAX: usize = 16 << 20;
 
 #[derive(Debug)]
 pub(super) struct Waiter {
-    pub(super) reply_to: ReplyTo,
-    pub(super) id: u64,
-    target: Target,
+    pub(super) read: Read,
     /// The partition's clock when the read was first tried.
     time: u64,
     obstacle: Obstacle,
@@ -40,7 +38,7 @@ pub(super) struct Waiter {
 
 impl Waiter {
     fn deadline(&self) -> Instant {
-        self.reply_to.received
+        self.read.reply_to.received
             + match self.obstacle {
                 Obstacle::Lock(_) => WAIT_MAX,
                 Obstacle::EarlierLock(..) => COUNT_WAIT_MAX,
@@ -66,7 +64,7 @@ impl Blocked {
     }
 
     fn push(&mut self, waiter: Waiter) {
-        self.bytes += waiter.target.bytes();
+        self.bytes += waiter.read.target.bytes();
         self.deadline = Some(self.deadline.map_or(waiter.deadline(), |at| at.min(waiter.deadline())));
         self.waiters.push_back(waiter);
     }
@@ -82,10 +80,10 @@ impl Blocked {
         // One stuck lock holds up all counts, which must leave room for the reads of other keys.
         let divisor = if matches!(waiter.obstacle, Obstacle::EarlierLock(..)) { 2 } else { 1 };
         let is_full = self.waiters.len() >= WAITERS_MAX / divisor
-            || self.bytes + waiter.target.bytes() > BYTES_MAX / divisor;
+            || self.bytes + waiter.read.target.bytes() > BYTES_MAX / divisor;
         let lacks_tick = matches!(waiter.obstacle, Obstacle::Clock(time) if !cx.clock.advance_clock_to(cx.now, cx.replica, time));
         if is_full || lacks_tick {
-            cx.refuse(waiter.reply_to, waiter.id, Refusal::Overloaded);
+            cx.refuse(waiter.read.reply_to, waiter.read.id, Refusal::Overloaded);
         } else {
             self.push(waiter);
         }
@@ -123,13 +121,12 @@ impl Blocked {
                 Obstacle::EarlierLock(key, end) => store.locks().is_locked_before(key, *end),
                 Obstacle::Clock(time) => store.clock() < *time,
             };
-            let Waiter { reply_to, id, time, .. } = waiter;
             if !is_blocked {
-                self.serve_read(cx, Read { reply_to, id, target: waiter.target }, time);
+                self.serve_read(cx, waiter.read, waiter.time);
             } else if cx.now < waiter.deadline() {
                 self.push(waiter);
             } else {
-                cx.refuse(reply_to, id, Refusal::Overloaded);
+                cx.refuse(waiter.read.reply_to, waiter.read.id, Refusal::Overloaded);
             }
         }
     }
@@ -137,27 +134,20 @@ impl Blocked {
     /// Serves a confirmed read, or queues it if it is blocked. A queued read needs no new read round, since reading any
     /// later decided state is still linearizable.
     pub(super) fn serve_read(&mut self, cx: &mut Context<'_>, read: Read, time: u64) {
-        let Read { reply_to, id, target } = read;
+        let Read { reply_to, id, ref target } = read;
         // Once the view has ended, the next view may accept writes, so this store may be stale.
         let store =
             cx.replica.store().filter(|_| !cx.replica.is_over()).ok_or(Unserved::Refused(Refusal::NotReady));
-        match store.and_then(|store| {
-            evaluate(
-                store,
-                &target,
-                cx.replica.broadcast.applied(),
-                time,
-                reply_to.downloads,
-                &mut self.fetches,
-            )
-        }) {
+        let at = cx.replica.broadcast.applied();
+        let fetches = &mut self.fetches;
+        match store.and_then(|store| evaluate(store, target, at, time, reply_to.downloads, fetches)) {
             Ok(outcome) => {
                 if let Machine::Data(store) = &mut cx.replica.machine {
-                    if let Target::Fetch(keys, selections) = &target {
+                    if let Target::Fetch(keys, selections) = target {
                         store.pin(keys, selections, time);
                     }
                     if store.rows().tracks_reads() {
-                        note_found(store.rows_mut(), &target, &outcome);
+                        note_found(store.rows_mut(), target, &outcome);
                     }
                 }
                 cx.reply(reply_to, id, outcome)
@@ -166,13 +156,11 @@ impl Blocked {
                 cx.reply(reply_to, id, Outcome::Refused(cx.replica.with_epoch(refusal)))
             }
             Err(Unserved::Busy) => {
-                if !self.fetches.defer(Read { reply_to, id, target }, time) {
+                if !self.fetches.defer(read, time) {
                     cx.refuse(reply_to, id, Refusal::Overloaded);
                 }
             }
-            Err(Unserved::Blocked(obstacle)) => {
-                self.block(cx, Waiter { reply_to, id, target, time, obstacle });
-            }
+            Err(Unserved::Blocked(obstacle)) => self.block(cx, Waiter { read, time, obstacle }),
         }
     }
 }

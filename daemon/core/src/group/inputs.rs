@@ -21,7 +21,7 @@ use super::backups::Action;
 use super::context::Context;
 use super::reads::Target;
 use super::reconfiguration::close;
-use super::replica::Applying;
+use super::replica::{Applying, Replica};
 use super::requests::Requests;
 use super::rights::is_permitted;
 use super::{Group, Handled, Heard, Machine, ReplyTo, Sink};
@@ -279,7 +279,7 @@ impl Group {
 
     /// Whether reads still wait for confirmations of `check`. Those that arrive after a majority's can be dropped.
     pub fn awaits_confirmation(&self, check: &LeaderCheck) -> bool {
-        self.requests.has_read_round(check.nonce)
+        self.requests.reads.has_round(check.nonce)
     }
 
     /// Handles a voter's confirmation of this leader's check.
@@ -399,7 +399,7 @@ impl Group {
             self.replica.broadcast.poll_timeout(),
             self.transfer.poll_timeout(),
             self.splitter.poll_timeout(),
-            self.leads().then_some(self.requests.next_session_expiry()),
+            self.leads().then_some(self.requests.proposals.poll_timeout()),
             self.reconfiguration.poll_timeout(&self.replica),
             self.requests.next_turn_timeout(),
             self.requests.next_wait_timeout(),
@@ -462,14 +462,9 @@ impl Group {
 
     /// Sends a snapshot piece of about `limit` bytes to [`Self::next_puller`], and returns its size.
     pub fn serve_piece(&mut self, now: Instant, limit: usize, sink: &mut Sink) -> u64 {
-        let given = self.transfer.give(
-            now,
-            self.id(),
-            limit,
-            &self.replica.machine,
-            &mut self.replica.broadcast,
-            sink,
-        );
+        let group = self.id();
+        let Replica { machine, broadcast, .. } = &mut self.replica;
+        let given = self.transfer.give(now, group, limit, machine, broadcast, sink);
         self.pump(now, sink);
         given
     }

@@ -44,7 +44,7 @@ impl Group {
     /// Does the periodic work for lagging peers and long reads. The node calls this a few times a second.
     pub(crate) fn handle_tick(&mut self, now: Instant, sink: &mut Sink) {
         self.review_lags(now, sink);
-        self.replica.broadcast.share(self.transfer.serving().helps().map(|snapshot| snapshot.index));
+        self.replica.broadcast.share(self.transfer.serving.helps().map(|snapshot| snapshot.index));
         self.retention.handle_tick(now, &mut self.replica);
         if let Machine::Data(store) = &mut self.replica.machine {
             store.expire_pins();

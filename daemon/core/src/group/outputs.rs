@@ -93,7 +93,7 @@ impl Group {
             }
             broadcast::Output::Freeze => self.transfer.freeze(now, &mut self.replica, sink),
             broadcast::Output::Thaw { snapshot } => {
-                self.transfer.serving().thaw(snapshot, &mut self.replica.machine)
+                self.transfer.serving.thaw(snapshot, &mut self.replica.machine)
             }
             broadcast::Output::Fetch { from, snapshot } => {
                 if self.fetch(now, from, snapshot, sink) {
@@ -150,8 +150,8 @@ impl Group {
             if self.audit.audit_at(&self.replica, index, sink) {
                 self.retire_diverged(sink);
             }
-            if self.transfer.serving().awaits(index) {
-                self.transfer.serving().freeze_if_due(now, index, &mut self.replica.machine);
+            if self.transfer.serving.awaits(index) {
+                self.transfer.serving.freeze_if_due(now, index, &mut self.replica.machine);
             }
             let Some(entry) = self.replica.broadcast.entry(index) else {
                 unreachable!("decided entries stay until they are applied");
@@ -202,8 +202,8 @@ impl Group {
         if self.audit.audit_at(&self.replica, index, sink) {
             self.retire_diverged(sink);
         }
-        self.transfer.serving().freeze_if_due(now, index, &mut self.replica.machine);
-        self.replica.broadcast.share(self.transfer.serving().helps().map(|snapshot| snapshot.index));
+        self.transfer.serving.freeze_if_due(now, index, &mut self.replica.machine);
+        self.replica.broadcast.share(self.transfer.serving.helps().map(|snapshot| snapshot.index));
         self.replica.broadcast.applied_to(index);
     }
 
@@ -229,11 +229,8 @@ impl Group {
             self.initial_map = None;
             return;
         }
-        let settled = self
-            .replica
-            .broadcast
-            .read_floor()
-            .is_some_and(|floor| self.replica.broadcast.decided() >= floor);
+        let log = &self.replica.broadcast;
+        let settled = log.read_floor().is_some_and(|floor| log.decided() >= floor);
         if self.leads() && settled && !self.initial_map_proposed {
             let body = DirectoryCommand::found(map.clone(), *mode).to_bytes();
             self.initial_map_proposed =

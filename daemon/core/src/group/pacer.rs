@@ -205,7 +205,7 @@ impl Pacer {
         let store = replica.store()?;
         let budget = replica.broadcast.tails().transfer;
         let (phase, done) = match lag.needs_snapshot {
-            true => (Phase::Fetching(lag.from), transfer.served(lag.node)),
+            true => (Phase::Fetching(lag.from), transfer.serving.served(lag.node)),
             false => (Phase::Replaying, lag.position),
         };
         let progress = self.peers.entry(lag.node).or_insert(Progress::new(now, phase, done));

@@ -56,7 +56,7 @@ pub(super) struct Placement {
 pub(super) struct Reconfiguration {
     /// The view change that the coordinator has proposed. Set only on the leader.
     proposed: Option<Proposed>,
-    mapped: Option<Placement>,
+    pub(super) mapped: Option<Placement>,
     /// What this replica, as leader, last reported to the coordinator.
     reported: Option<Placement>,
     /// When a leader next resends its messages, or a learner next asks for the new view.
@@ -158,10 +158,6 @@ impl Reconfiguration {
             replicas: change.replicas.clone(),
             division: change.division,
         })
-    }
-
-    pub(super) const fn set_mapped(&mut self, mapped: Option<Placement>) {
-        self.mapped = mapped;
     }
 
     /// The placement to report to the coordinator, if any. `is_held` says whether a majority has the current view's
@@ -294,7 +290,7 @@ impl Reconfiguration {
         };
         let sent = |node: &NodeId| {
             let needs_snapshot = replica.broadcast.lacks(now, *node, LEARNER_TIMEOUT).is_none();
-            (needs_snapshot && !pacer.is_saving(now, *node)).then(|| transfer.served(*node))
+            (needs_snapshot && !pacer.is_saving(now, *node)).then(|| transfer.serving.served(*node))
         };
         let sent: Vec<_> = replica.broadcast.learners().iter().map(sent).collect();
         let progress = self.progress(replica.store().map_or(0, Store::unpacked_bytes), &sent);

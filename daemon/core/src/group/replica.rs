@@ -261,6 +261,11 @@ impl Replica {
         self.broadcast.read_floor().is_some_and(|floor| self.broadcast.applied() >= floor)
     }
 
+    /// The store, if this replica is a [settled](Self::is_settled) leader whose view has not ended.
+    pub(super) fn current_store(&self) -> Result<&Store, Refusal> {
+        self.store().filter(|_| self.is_settled() && !self.is_over()).ok_or(Refusal::NotReady)
+    }
+
     pub(super) fn has_lease(&mut self, now: Instant) -> bool {
         if !self.election().is_some_and(Election::uses_leases) {
             return false;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use haystack_wire::Instant;
 use haystack_wire::codec::decode_whole;
-use haystack_wire::ids::{LogIndex, SessionId, Slot};
+use haystack_wire::ids::{LogIndex, SessionId};
 use haystack_wire::key_filter::KeyFilter;
 use haystack_wire::message::broadcast::{Entry, EntryKind};
 use haystack_wire::message::client::{BorrowedChange, BorrowedWrite, Command, Outcome, Refusal, RequestBody};
@@ -109,21 +109,21 @@ struct Submission<'a> {
 /// The client requests that a leader has accepted and not yet answered.
 #[derive(Debug)]
 pub(super) struct Requests {
-    proposals: Proposals,
-    reads: Reads,
+    pub(super) proposals: Proposals,
+    pub(super) reads: Reads,
     blocked: Blocked,
     /// `None` unless a writer has recently held or waited for a key.
     turns: Option<Box<Turns>>,
     /// `None` once the entries that guards were checked against are applied.
     guards: Option<Box<Guards>>,
-    watchers: Watchers,
+    pub(super) watchers: Watchers,
     /// `None` unless clients wait for collections.
     waits: Option<Box<Waits>>,
     /// `None` unless clients cache keys.
     trackers: Option<Box<Trackers>>,
     /// The indexes of this leader's `Subscribe` entries. Applied entries are dropped when another entry is added.
     subscribes: VecDeque<LogIndex>,
-    headroom: Option<Headroom>,
+    pub(super) headroom: Option<Headroom>,
     /// The free bytes that the latest write needs, if only evictions can provide them.
     pub(super) wanted_room: u64,
     /// The partition's size when this leader first met the current shortage of disk space.
@@ -152,14 +152,6 @@ impl Requests {
         }
     }
 
-    pub(super) const fn reserved_bytes(&self) -> u64 {
-        self.proposals.reserved_bytes()
-    }
-
-    pub(super) const fn watchers(&self) -> usize {
-        self.watchers.len()
-    }
-
     pub(super) fn pending_subscriptions(&self, applied: LogIndex) -> usize {
         self.subscribes.len() - self.subscribes.partition_point(|index| *index < applied)
     }
@@ -167,30 +159,6 @@ impl Requests {
     /// The log index after this leader's last `Subscribe` entry.
     fn subscribe_end(&self) -> LogIndex {
         self.subscribes.back().map_or(LogIndex::ZERO, |last| *last + 1)
-    }
-
-    pub(super) fn watched_slots(&self) -> Vec<(Slot, u64)> {
-        self.watchers.slots()
-    }
-
-    pub(super) fn has_read_round(&self, nonce: u64) -> bool {
-        self.reads.has_round(nonce)
-    }
-
-    pub(super) const fn min_rtt(&self) -> Duration {
-        self.reads.min_rtt()
-    }
-
-    pub(super) const fn set_min_rtt(&mut self, min_rtt: Duration) {
-        self.reads.set_min_rtt(min_rtt);
-    }
-
-    pub(super) fn reads_in_round(&self) -> &VecDeque<Read> {
-        self.reads.asked()
-    }
-
-    pub(super) const fn set_headroom(&mut self, headroom: Option<Headroom>) {
-        self.headroom = headroom;
     }
 
     pub(super) fn on_query(
@@ -290,22 +258,14 @@ impl Requests {
         match request {
             KeyRequest::Fetch { is_peek: true, keys, selections } if cx.replica.is_settled() => {
                 let time = cx.clock.time(cx.now, cx.replica);
-                self.blocked.serve_read(
-                    cx,
-                    Read { reply_to, id, target: Target::Fetch(keys, selections) },
-                    time,
-                );
+                let read = Read { reply_to, id, target: Target::Fetch(keys, selections) };
+                self.blocked.serve_read(cx, read, time);
             }
             KeyRequest::Take { turn, hold, keys, selections }
                 if self.turns.as_ref().is_none_or(|turns| turns.may_take(turn, &keys)) =>
             {
-                let work = Work::Take { keys, selections, hold };
-                self.turns.get_or_insert_default().take(
-                    cx,
-                    &mut self.reads,
-                    turn,
-                    Attempt { reply_to, id, work },
-                );
+                let attempt = Attempt { reply_to, id, work: Work::Take { keys, selections, hold } };
+                self.turns.get_or_insert_default().take(cx, &mut self.reads, turn, attempt);
             }
             KeyRequest::Take { turn, hold: Hold::Renewable, keys, selections } => {
                 self.turns.iter_mut().for_each(|turns| turns.renew(cx.now, turn, &keys));
@@ -415,12 +375,8 @@ impl Requests {
                 if let Some(turn) = options.turn {
                     turns.end_turn(cx, turn);
                 }
-                return turns.enqueue(
-                    cx,
-                    writer,
-                    Attempt { reply_to, id, work: Work::Command(request.clone()) },
-                    true,
-                );
+                let attempt = Attempt { reply_to, id, work: Work::Command(request.clone()) };
+                return turns.enqueue(cx, writer, attempt, true);
             }
         } else if let Ok(Call::Finish { id, updates, .. }) = decode_whole(command, "call") {
             turns.handle_finish(cx, id, !updates.is_empty());
@@ -587,11 +543,8 @@ impl Requests {
     /// Replies to the client whose command was applied at `index`.
     #[inline]
     pub(super) fn answer(&mut self, cx: &mut Context<'_>, index: LogIndex, outcome: Outcome) {
-        let Some(Proposal { reply_to, id, is_merged, is_immediate, is_draining, checks_claims, .. }) =
-            self.proposals.complete(index)
-        else {
-            return;
-        };
+        let Some(proposal) = self.proposals.complete(index) else { return };
+        let Proposal { reply_to, id, is_merged, is_immediate, is_draining, checks_claims, .. } = proposal;
         // `Overloaded` here means that a key was locked after the command was admitted. The entry had no effect, so
         // submit the command again.
         if matches!(outcome, Outcome::Refused(Refusal::Overloaded))
@@ -667,7 +620,7 @@ impl Requests {
     /// Serves the reads of the round with this nonce, and of earlier rounds. The reads of later rounds may have arrived
     /// after the majority answered, and after another leader's write.
     pub(super) fn on_confirmed(&mut self, cx: &mut Context<'_>, nonce: u64) {
-        while (self.has_read_round(nonce) || mutated!(cx.replica, LaterRoundsConfirmed))
+        while (self.reads.has_round(nonce) || mutated!(cx.replica, LaterRoundsConfirmed))
             && let Some(asked) = self.reads.take_oldest_round()
         {
             self.serve(cx, asked);
@@ -752,10 +705,6 @@ impl Requests {
         self.turns.as_ref()?.poll_timeout()
     }
 
-    pub(super) const fn next_session_expiry(&self) -> Instant {
-        self.proposals.poll_timeout()
-    }
-
     pub(super) fn expire_sessions(&mut self, now: Instant, replica: &mut Replica, resolver: &mut Resolver) {
         let store = replica.machine.store().filter(|_| replica.leads());
         let sessions = self.proposals.poll_expiry(now, store);
@@ -795,8 +744,8 @@ impl Requests {
         for (reply_to, id) in self.trackers.iter_mut().flat_map(|trackers| trackers.clear()) {
             replica.refuse(reply_to, id, why.clone(), sink);
         }
-        for waiter in self.blocked.take() {
-            replica.refuse(waiter.reply_to, waiter.id, why.clone(), sink);
+        for read in self.blocked.take().into_iter().map(|waiter| waiter.read) {
+            replica.refuse(read.reply_to, read.id, why.clone(), sink);
         }
         for poll in
             self.watchers.take_until(Instant::from_nanos(u64::MAX)).into_iter().flat_map(|(_, polls)| polls)

@@ -172,8 +172,7 @@ impl Trackers {
     ) -> Result<(), Refusal> {
         // A key that is added now is compared with the current state, so earlier changes must not be reported for it.
         self.report_changes(cx);
-        let is_current = cx.replica.is_settled() && !cx.replica.is_over();
-        let store = cx.replica.store().filter(|_| is_current).ok_or(Refusal::NotReady)?;
+        let store = cx.replica.current_store()?;
         store.rows().has_slots(slots).map_err(|refusal| cx.replica.with_epoch(refusal))?;
         let response = match step {
             Step::Open { .. } if self.by_token.len() >= TRACKERS_MAX => Some(Response::TooManyWatchers),

@@ -33,7 +33,7 @@ const IN_FLIGHT_DIVISOR: u64 = 4;
 /// The snapshot transfers of one replica, which serves at most one snapshot and fetches at most one at a time.
 #[derive(Debug)]
 pub(super) struct Transfer {
-    serving: Serving,
+    pub(super) serving: Serving,
     fetch: Option<Box<Fetch>>,
     ready: Option<(SnapshotId, Box<Machine>)>,
     /// Discarded states that are being freed incrementally.
@@ -116,15 +116,6 @@ impl Transfer {
         }
     }
 
-    pub(super) const fn serving(&mut self) -> &mut Serving {
-        &mut self.serving
-    }
-
-    /// How many bytes of the served snapshot `node` has received so far.
-    pub(super) fn served(&self, node: NodeId) -> u64 {
-        self.serving.served(node)
-    }
-
     /// Starts fetching `snapshot` from `source` and `others`, unless the fetch is already running. Returns true if the
     /// snapshot has been fetched completely.
     pub(super) fn fetch(
@@ -158,9 +149,7 @@ impl Transfer {
     /// Discards the incoming snapshot, whether it is complete or not.
     fn drop_snapshot(&mut self) {
         self.drop_fetch();
-        if let Some((_, machine)) = self.ready.take() {
-            self.discard(*machine);
-        }
+        self.remains.extend(self.ready.take().and_then(|(_, machine)| machine.into_remains()));
     }
 
     /// Queues a state machine to be freed incrementally.
@@ -224,11 +213,6 @@ impl Transfer {
             }
             _ => {}
         }
-    }
-
-    /// The node whose request is served next.
-    pub(super) fn next_puller(&self) -> Option<NodeId> {
-        self.serving.next()
     }
 
     /// Serves the next request with a piece of about `limit` bytes, and returns its size.

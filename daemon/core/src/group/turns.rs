@@ -379,11 +379,8 @@ impl Turns {
                     place.grant(cx.now, hold);
                     store.stats_mut().turns_granted += 1;
                     let time = cx.clock.time(cx.now, cx.replica);
-                    blocked.serve_read(
-                        cx,
-                        Read { reply_to, id, target: Target::Fetch(keys, selections) },
-                        time,
-                    );
+                    let read = Read { reply_to, id, target: Target::Fetch(keys, selections) };
+                    blocked.serve_read(cx, read, time);
                 }
             }
             place.update_reservation(cx.now, &mut self.reservations);

@@ -138,7 +138,7 @@ impl Group {
         successor: Option<NodeId>,
         sink: &mut Sink,
     ) {
-        self.transfer.serving().stop_helping(&mut self.replica.machine);
+        self.transfer.serving.stop_helping(&mut self.replica.machine);
         // A split in the old view's stop-sign takes effect between the two views.
         let passed = self.replica.stop_sign().filter(|(stop, _)| self.replica.broadcast.applied() > *stop);
         self.replica.enter(now, start);
@@ -210,11 +210,11 @@ impl Group {
             Some(part) => (part.history, part.view, Some(part.slots()), &part.replicas),
             // The map predates the split that created this group, or a recovered directory has lost that split.
             None => {
-                self.reconfiguration.set_mapped(None);
+                self.reconfiguration.mapped = None;
                 return;
             }
         };
-        self.reconfiguration.set_mapped(Some(Placement { history, view, slots }));
+        self.reconfiguration.mapped = Some(Placement { history, view, slots });
         // An older map may omit this replica only because it has joined since, so the map must be ahead of it.
         if (history, view) > (self.history(), self.view()) && !replicas.contains(&self.replica.me) {
             self.retire(None, sink);

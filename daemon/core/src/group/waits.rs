@@ -54,8 +54,7 @@ impl Waits {
     ) -> Result<(), Refusal> {
         // Earlier edits must not wake the new query.
         self.wake(cx);
-        let is_current = cx.replica.is_settled() && !cx.replica.is_over();
-        let store = cx.replica.store().filter(|_| is_current).ok_or(Refusal::NotReady)?;
+        let store = cx.replica.current_store()?;
         let mut changed = Vec::new();
         for (position, AwaitedKey { key, seen }) in (0..).zip(keys) {
             store.rows().owned_slot(key).map_err(|refusal| cx.replica.with_epoch(refusal))?;

@@ -73,18 +73,17 @@ impl Watchers {
     /// Removes the requests that match a change at or after [`Self::seen`].
     fn take_changed(&mut self, store: &Store) -> Vec<(Pattern, Vec<Poll>)> {
         let mut taken = Vec::new();
-        for key in store.watches().changed_keys(self.seen) {
-            for (pattern, polls) in self.waiting.matching(&key).filter(|(_, polls)| !polls.is_empty()) {
+        let mut take = |(pattern, polls): &mut (Pattern, Vec<Poll>)| {
+            if !polls.is_empty() {
                 self.len -= polls.len();
                 taken.push((pattern.clone(), std::mem::take(polls)));
             }
+        };
+        for key in store.watches().changed_keys(self.seen) {
+            self.waiting.matching(&key).for_each(&mut take);
         }
         for feed in store.watches().changed_feeds(self.seen) {
-            if let Some((pattern, polls)) = self.waiting.of_feed(feed).filter(|(_, polls)| !polls.is_empty())
-            {
-                self.len -= polls.len();
-                taken.push((pattern.clone(), std::mem::take(polls)));
-            }
+            self.waiting.of_feed(feed).into_iter().for_each(&mut take);
         }
         taken
     }

@@ -86,12 +86,8 @@ impl Catalog {
                 // The matching `Begin` may have been trimmed from the log. A later record then supersedes this
                 // `Commit`.
                 self.bases.remove(&stream);
-                self.bases.extend(
-                    self.begun
-                        .remove(&group)
-                        .filter(|begun| begun.number == base)
-                        .map(|begun| (stream, begun)),
-                );
+                let begun = self.begun.remove(&group).filter(|begun| begun.number == base);
+                self.bases.extend(begun.map(|begun| (stream, begun)));
             }
             Record::Drop { group, overruled } => {
                 self.begun.remove(&group);

@@ -24,11 +24,7 @@ pub(super) type Loaded = Result<(SnapshotId, Machine), Error>;
 ///
 /// # Errors
 /// If the file is unreadable, damaged or of a newer release.
-pub fn read_checkpoint(
-    disk: &mut dyn Disk,
-    path: &str,
-    limits: Limits,
-) -> Result<(SnapshotId, Machine), Error> {
+pub fn read_checkpoint(disk: &mut dyn Disk, path: &str, limits: Limits) -> Loaded {
     read_checkpoints(disk, &[path.to_owned()], limits).remove(0)
 }
 

@@ -120,6 +120,14 @@ impl Error {
     }
 }
 
+/// Treats a missing or damaged file as absent.
+pub(super) fn if_intact<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
+    match result {
+        Err(Error::Damaged { .. }) => Ok(None),
+        result => result.map(Some),
+    }
+}
+
 /// Replaces a file atomically. The replacement is durable once its directory is synced.
 pub(super) fn replace(disk: &mut dyn Disk, path: &str, bytes: &[u8]) -> Result<(), Error> {
     let next = format!("{path}.next");

@@ -415,7 +415,7 @@ impl Journal {
 
     /// Sets the bytes of old values that checkpoints should stay below.
     pub(crate) const fn set_overlay_target(&mut self, bytes: u64) {
-        self.checkpointer.set_overlay_target(bytes);
+        self.checkpointer.overlay_target = bytes;
     }
 
     /// Takes the states that were exported to quarantine, for the caller to free incrementally.
@@ -561,7 +561,7 @@ impl Journal {
             self.wal.submit(transaction);
         }
         let work = self.wal.poll_work()?;
-        self.recorder.set_batch(self.wal.next_batch());
+        self.recorder.batch = self.wal.next_batch();
         self.write_began = now;
         Some(work)
     }
@@ -574,11 +574,8 @@ impl Journal {
                 self.awaits_retry = true;
                 self.space.block(!is_manifest);
                 // On a copy-on-write file system, spare segments reserve no blocks, so delete them to free space.
-                let spares = std::iter::from_fn(|| self.wal.take_spare()).take(if is_manifest {
-                    1
-                } else {
-                    usize::MAX
-                });
+                let count = if is_manifest { 1 } else { usize::MAX };
+                let spares = std::iter::from_fn(|| self.wal.take_spare()).take(count);
                 self.garbage.extend(spares.map(|file| layout::segment(DATA, file)));
                 self.on_failure(now, &error);
             } else {
@@ -637,7 +634,7 @@ impl Journal {
             {
                 self.checkpointer.unpin(end);
             }
-            self.checkpointer.set_awaited(self.priority.holds_long_writes());
+            self.checkpointer.is_awaited = self.priority.holds_long_writes();
             let (work, bytes) = self.checkpointer.poll_work(now, groups, &mut self.recorder, &self.space)?;
             self.stats.checkpoint_written_bytes += bytes;
             self.priority.handle_piece(bytes);

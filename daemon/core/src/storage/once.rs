@@ -8,7 +8,7 @@ use haystack_wire::ids::{ClusterId, NodeId};
 use haystack_wire::message::directory::{NodeState, PartitionMap};
 use haystack_wire::storage::Manifest;
 
-use super::disk::{Disk, Error};
+use super::disk::{Disk, Error, if_intact};
 use super::layout::has_data;
 use super::layout::{self, DATA, FORKED};
 use super::open::{exists, read_identity};
@@ -131,14 +131,7 @@ fn unrecorded(disk: &mut dyn Disk, label: Option<&str>) -> Result<Option<String>
     Ok((!exists(disk, &marker)?).then_some(marker))
 }
 
-/// Treats a missing or damaged file as absent. Opening the directory deals with the damage.
-fn if_intact<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
-    match result {
-        Err(Error::Damaged { .. }) => Ok(None),
-        result => result.map(Some),
-    }
-}
-
+/// The manifest, unless it is damaged. Opening the directory deals with the damage.
 fn intact_manifest(disk: &mut dyn Disk) -> Result<Option<Manifest>, Error> {
     if_intact(manifest::read(disk, DATA))
 }

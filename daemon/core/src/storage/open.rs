@@ -13,7 +13,7 @@ use haystack_wire::rng::Rng;
 use haystack_wire::storage::{Extent, Manifest, Revocation};
 
 use super::catalog::{Catalog, Metadata};
-use super::disk::{Disk, Error, replace, sync_dir};
+use super::disk::{Disk, Error, if_intact, replace, sync_dir};
 use super::job::{Job, Work};
 use super::layout::{self, DATA, DATA_NEXT, DISCARD, FORKED, IDENTITY, QUARANTINE, has_data};
 use super::operator::{create_marker, pending_fork};
@@ -117,14 +117,10 @@ impl Opener<'_> {
         let persisted = read_identity(self.disk);
         if let Ok(persisted) = &persisted
             && exists(self.disk, DATA_NEXT)?
+            && let Some(next) = if_intact(manifest::read(self.disk, DATA_NEXT))?
+            && persisted.durable_node() == Some(next.node)
         {
-            match manifest::read(self.disk, DATA_NEXT) {
-                Ok(next) if persisted.durable_node() == Some(next.node) => {
-                    self.switch_directory(persisted)?
-                }
-                Ok(_) | Err(Error::Damaged { .. }) => {}
-                Err(error) => return Err(error),
-            }
+            self.switch_directory(persisted)?;
         }
         if let Some(origin) = pending_fork(self.disk)?
             && persisted.as_ref().map_or_else(

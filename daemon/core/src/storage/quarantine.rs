@@ -6,7 +6,7 @@ use haystack_wire::message::copies::ReplicaPosition;
 use haystack_wire::sorted::SortedMap;
 use haystack_wire::storage::PeerFacts;
 
-use super::disk::{Disk, Error};
+use super::disk::{Disk, Error, if_intact};
 use super::layout::{self, DATA, QUARANTINE};
 use super::replay::inspect_slots;
 use crate::config::Config;
@@ -32,10 +32,7 @@ pub(super) fn read(
     let mut newest: SortedMap<GroupId, Quarantined> = SortedMap::new();
     let names = disk.list("").map_err(Error::io("list", ""))?;
     for dir in names.iter().filter(|name| name.starts_with(QUARANTINE) && name.ends_with(DATA)) {
-        let contents = match inspect_slots(disk, dir, slots, config) {
-            Err(Error::Damaged { .. }) => continue,
-            contents => contents?,
-        };
+        let Some(contents) = if_intact(inspect_slots(disk, dir, slots, config))? else { continue };
         // Damage may have destroyed the stored map. The directory's name then identifies the cluster.
         let has_lineage = dir.starts_with(&layout::quarantine(layout::lineage(Some(cluster), None)));
         if !contents.metadata.map.map_or(has_lineage, |map| map.cluster == cluster) {

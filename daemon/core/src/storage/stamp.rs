@@ -9,7 +9,7 @@
 
 use haystack_wire::storage::Stamp;
 
-use super::disk::{Disk, Error, sync_dir};
+use super::disk::{Disk, Error, if_intact, sync_dir};
 use super::envelope::{self, Magic};
 use super::layout::{self, DATA, STAMP};
 
@@ -27,15 +27,11 @@ pub(super) enum Provenance {
 }
 
 pub(super) fn check(disk: &mut dyn Disk) -> Result<Provenance, Error> {
-    let stored: Stamp = match envelope::read(disk, STAMP, MAGIC, &mut 0) {
+    let Some(stored) = if_intact(envelope::read::<Stamp>(disk, STAMP, MAGIC, &mut 0))? else {
         // Version 0.1.0 wrote no stamp, so check the manifest: a copy that preserves timestamps has a creation time
         // after its modification time.
-        Err(Error::Damaged { .. }) => {
-            let is_copy =
-                disk.times(&layout::manifest(DATA)).is_some_and(|times| times.born > times.modified);
-            return Ok(if is_copy { Provenance::Restored } else { Provenance::Original });
-        }
-        stamp => stamp?,
+        let is_copy = disk.times(&layout::manifest(DATA)).is_some_and(|times| times.born > times.modified);
+        return Ok(if is_copy { Provenance::Restored } else { Provenance::Original });
     };
     let found = describe(disk, STAMP, false)?;
     let differ = |a: Option<u64>, b: Option<u64>| a.zip(b).is_some_and(|(a, b)| a != b);

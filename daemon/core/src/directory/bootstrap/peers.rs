@@ -87,7 +87,7 @@ impl Bootstrap {
     }
 
     pub(super) fn seen_at(&self, addr: SocketAddr) -> Option<&Seen> {
-        self.seen.values().find(|seen| seen.at == addr || seen.info.addr == addr)
+        self.seen.values().find(|seen| seen.is_among([&addr]))
     }
 
     /// Handles the introduction of the peer `from`, received from the address `at`.

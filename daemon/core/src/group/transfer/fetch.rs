@@ -196,24 +196,23 @@ impl Fetch {
         }
     }
 
+    /// The sources that may get another request, each with its number of outstanding ones.
+    fn free_sources(&self, now: Instant) -> impl Iterator<Item = (usize, &Source)> {
+        let usable = self.sources.iter().filter(move |peer| peer.skipped_until <= now);
+        usable.map(|peer| (self.outstanding(peer.node), peer)).filter(|(owed, peer)| *owed < peer.window)
+    }
+
     /// The least loaded source with room in its window. The table of contents comes only from the offering source.
     fn idlest(&self, now: Instant) -> Option<NodeId> {
         let begun = self.next_mark > 0;
-        let free = self
-            .sources
-            .iter()
-            .filter(|peer| peer.skipped_until <= now && (begun || peer.node == self.source));
-        let owing = free.map(|peer| (self.outstanding(peer.node), peer));
+        let free = self.free_sources(now).filter(|(_, peer)| begun || peer.node == self.source);
         let weight = |peer: &Source| match peer.node == self.source {
             // The leader paces writes by the progress that requests report, so it must get some of them.
             true if now >= self.reported + LATE => 0,
             true => LEADER_WEIGHT,
             false => 1,
         };
-        owing
-            .filter(|(outstanding, peer)| *outstanding < peer.window)
-            .min_by_key(|(outstanding, peer)| (outstanding + 1) * weight(peer))
-            .map(|(_, peer)| peer.node)
+        free.min_by_key(|(outstanding, peer)| (outstanding + 1) * weight(peer)).map(|(_, peer)| peer.node)
     }
 
     /// Requests each overdue part from an additional source, or from the offering source once the part's retry delay
@@ -242,11 +241,8 @@ impl Fetch {
     /// The least loaded source that has not been asked for this part.
     fn another(&self, now: Instant, mark: u64) -> Option<NodeId> {
         let asked = self.asked.get(&mark)?;
-        let others = self.sources.iter().filter(|peer| peer.skipped_until <= now);
-        others
-            .filter(|peer| !asked.of.iter().any(|(of, _)| *of == peer.node))
-            .map(|peer| (self.outstanding(peer.node), peer))
-            .filter(|(outstanding, peer)| *outstanding < peer.window)
+        self.free_sources(now)
+            .filter(|(_, peer)| !asked.of.iter().any(|(of, _)| *of == peer.node))
             .min_by_key(|(outstanding, _)| *outstanding)
             .map(|(_, peer)| peer.node)
     }
@@ -258,14 +254,11 @@ impl Fetch {
         if node == self.source {
             self.reported = now;
         }
-        let group = self.group;
-        let snapshot = self.snapshot;
+        let Self { group, snapshot, .. } = *self;
         let part = asked.part.clone();
         let have = self.collected.received();
-        sink.push_back(Out::Bulk {
-            to: node,
-            message: PeerMessage::SnapshotPull { group, snapshot, mark, part, have },
-        });
+        let message = PeerMessage::SnapshotPull { group, snapshot, mark, part, have };
+        sink.push_back(Out::Bulk { to: node, message });
     }
 
     pub(super) fn on_piece(

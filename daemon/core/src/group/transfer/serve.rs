@@ -52,7 +52,8 @@ impl Serving {
         self.frozen = Some(Frozen { snapshot, helps: None });
     }
 
-    pub(super) fn served(&self, node: NodeId) -> u64 {
+    /// How many bytes of the served snapshot `node` has received so far.
+    pub(in crate::group) fn served(&self, node: NodeId) -> u64 {
         self.pullers.get(&node).copied().unwrap_or_default()
     }
 
@@ -131,7 +132,8 @@ impl Serving {
         true
     }
 
-    pub(super) fn next(&self) -> Option<NodeId> {
+    /// The node whose request is served next.
+    pub(in crate::group) fn next_puller(&self) -> Option<NodeId> {
         self.pulls.front().map(|pull| pull.from)
     }
 

@@ -84,9 +84,9 @@ pub(super) struct Checkpointer {
     retry_at: Instant,
     piece: usize,
     /// Whether long writes wait for the checkpoint.
-    is_awaited: bool,
+    pub(super) is_awaited: bool,
     /// The bytes that the overlay should stay below, if that is less than its limit.
-    overlay_target: u64,
+    pub(super) overlay_target: u64,
     /// Whether a checkpoint is due for an emptied replica.
     is_pinned: bool,
     mutations: Mutations,
@@ -121,14 +121,6 @@ impl Checkpointer {
     pub(super) fn refresh(&mut self, batch: u64) {
         self.unpin(batch);
         self.refresh_horizon = batch;
-    }
-
-    pub(super) const fn set_awaited(&mut self, is_awaited: bool) {
-        self.is_awaited = is_awaited;
-    }
-
-    pub(super) const fn set_overlay_target(&mut self, bytes: u64) {
-        self.overlay_target = bytes;
     }
 
     fn overlay_max(&self, store: &Store) -> u64 {
@@ -225,9 +217,8 @@ impl Checkpointer {
 
     /// Gives up this replica's checkpoint, if it is in progress, and returns its file.
     pub(super) fn cancel(&mut self, replica: &mut Group, recorder: &mut Recorder) -> Option<String> {
-        let running = self.running.take_if(
-            |running| matches!(running.source, Source::Replica { group, .. } if group == replica.id()),
-        )?;
+        let is_writing = self.is_writing(replica.id());
+        let running = self.running.take_if(|_| is_writing)?;
         replica.machine_mut().end_checkpoint();
         recorder.abandon(replica.id());
         Some(running.path)
@@ -275,10 +266,7 @@ impl Checkpointer {
 
     /// The bytes of `id`'s checkpoint that have been handed to the disk, or 0 if that checkpoint is not in progress.
     pub(super) fn written_bytes(&self, id: GroupId) -> u64 {
-        match &self.running {
-            Some(Running { source: Source::Replica { group, .. }, offset, .. }) if *group == id => *offset,
-            _ => 0,
-        }
+        self.running.as_ref().filter(|_| self.is_writing(id)).map_or(0, |running| running.offset)
     }
 
     /// Whether the log or the overlay may reach its limit before the checkpoint in progress is complete.
@@ -343,8 +331,7 @@ impl Checkpointer {
         group.machine_mut().begin_checkpoint(snapshot.index);
         mutate!(self, CheckpointOffByOne => let snapshot = mutations::one_later(group, snapshot));
         recorder.begin(group, base, Origin::Checkpoint { file: base }, snapshot);
-        let source =
-            Source::Replica { group: id, base, pin: recorder.batch(), bytes: group.unpacked_bytes() };
+        let source = Source::Replica { group: id, base, pin: recorder.batch, bytes: group.unpacked_bytes() };
         Some(running(source, layout::checkpoint(DATA, base), group.began(), snapshot))
     }
 

@@ -63,7 +63,7 @@ pub(super) struct Recorder {
     transaction: Rope,
     votes: Vec<LoggedVote>,
     /// A lower bound on the number of the open transaction's first batch.
-    batch: u64,
+    pub(super) batch: u64,
     /// The first log batch that is needed to rebuild the node's metadata.
     metadata_pin: u64,
     /// The committed checkpoint files as of the last transaction. `base_pin` is the oldest log batch that any replica
@@ -86,15 +86,8 @@ impl Recorder {
             if matches!(catalog.bases[&stream].origin, Origin::Split { .. }) {
                 baseless.insert(view.group);
             }
-            replicas.insert(
-                view.group,
-                Replica {
-                    stream,
-                    is_detached: false,
-                    logged: Some((view.view, log.vote())),
-                    checkpointed_bytes,
-                },
-            );
+            let logged = Some((view.view, log.vote()));
+            replicas.insert(view.group, Replica { stream, is_detached: false, logged, checkpointed_bytes });
         }
         Self {
             files: catalog.files(),
@@ -133,25 +126,17 @@ impl Recorder {
         let view = group.view();
         let vote = group.broadcast().vote();
         let Some(replica) = self.replicas.get_mut(&group.id()) else { return };
-        let stream = replica.stream;
-        let is_detached = replica.is_detached;
-        let Some((old_view, old)) =
-            replica.logged.as_mut().map(|logged| std::mem::replace(logged, (view, vote)))
-        else {
-            return;
-        };
+        let Replica { stream, is_detached, logged: Some((old_view, old)), .. } = *replica else { return };
+        replica.logged = Some((view, vote));
         if (old_view, old, first) == (view, vote, vote.len) && !with_decided {
             return;
         }
         if view != old_view && !mutated!(self, ViewUnlogged) {
             self.push(Record::View { stream, view: group.began() });
         }
-        if (old.promised, old.accepted_round) != (vote.promised, vote.accepted_round) {
-            self.push(Record::Ballots {
-                stream,
-                promised: vote.promised,
-                accepted_round: vote.accepted_round,
-            });
+        let Vote { promised, accepted_round, .. } = vote;
+        if (old.promised, old.accepted_round) != (promised, accepted_round) {
+            self.push(Record::Ballots { stream, promised, accepted_round });
         }
         self.push_entries(group, stream, first);
         if !is_detached {
@@ -250,14 +235,6 @@ impl Recorder {
             std::mem::replace(&mut self.transaction, next.into()),
             Effects { votes: std::mem::replace(&mut self.votes, votes), floor, obsolete },
         )
-    }
-
-    pub(super) const fn set_batch(&mut self, batch: u64) {
-        self.batch = batch;
-    }
-
-    pub(super) const fn batch(&self) -> u64 {
-        self.batch
     }
 
     pub(super) const fn bytes(&self) -> u64 {

@@ -6,7 +6,7 @@ use haystack_wire::ids::NodeId;
 use haystack_wire::storage::{Extent, Manifest};
 
 use super::SEGMENT_MAX;
-use crate::storage::disk::{Disk, Error};
+use crate::storage::disk::{Disk, Error, if_intact};
 use crate::storage::layout;
 use crate::storage::scan::{find_extents, read_segment};
 
@@ -19,10 +19,7 @@ pub(in crate::storage) fn infer(disk: &mut dyn Disk, dir: &str) -> Result<Option
     let names = disk.list(dir).map_err(Error::reading(dir))?;
     for file in names.iter().filter_map(|name| layout::segment_number(name)) {
         // The segment size was in the lost manifest, so read each file to its end.
-        match read_segment(disk, &layout::segment(dir, file), SEGMENT_MAX, &mut bytes) {
-            Ok(()) | Err(Error::Damaged { .. }) => {}
-            Err(error) => return Err(error),
-        }
+        if_intact(read_segment(disk, &layout::segment(dir, file), SEGMENT_MAX, &mut bytes))?;
         segment_bytes = segment_bytes.max(bytes.len() as u64);
         found.extend(find_extents(&bytes, file));
     }
