@@ -143,15 +143,8 @@ impl Node {
     /// Starts a durable node from its [opened](crate::storage::open()) state directory.
     pub fn durable(config: Config, opened: Opened, now: Instant, rng: Rng, log: Logger) -> Self {
         let Opened { node, boot, persisted, stored, .. } = opened;
-        Self::start(
-            config,
-            Identity { node, boot, persisted },
-            stored.intent.clone(),
-            Some(stored),
-            now,
-            rng,
-            log,
-        )
+        let identity = Identity { node, boot, persisted };
+        Self::start(config, identity, stored.intent.clone(), Some(stored), now, rng, log)
     }
 
     fn start(
@@ -294,7 +287,7 @@ impl Node {
 
     /// The daemon to which Sentinel clients should be sent. `None` while one is being chosen.
     pub const fn sentinel_primary(&self) -> Option<NodeId> {
-        self.control.cluster().sentinel_primary()
+        self.control.cluster().primary().named
     }
 
     /// Starts to move the Sentinel clients to another daemon, if this one is their primary.
@@ -304,7 +297,7 @@ impl Node {
 
     /// Whether the driver must drain the Redis port and refuse its clients, until another daemon is the primary.
     pub const fn is_resigning(&self) -> bool {
-        self.control.cluster().is_resigning()
+        self.control.cluster().primary().is_resigning()
     }
 
     /// How well this node is suited for roles.
@@ -314,7 +307,7 @@ impl Node {
 
     /// The linked peers that have served Redis clients and now refuse them, in the order of their IDs.
     pub fn withdrawn_peers(&self) -> impl Iterator<Item = NodeId> {
-        self.control.cluster().withdrawn_peers()
+        self.control.cluster().primary().withdrawn()
     }
 
     /// Which of this node and its linked peers have a disk that is low on space, or full.
@@ -445,7 +438,7 @@ impl Node {
     pub fn append_transmit(&mut self, now: Instant, buf: &mut Vec<u8>) -> Option<Transmit> {
         self.router.end_iteration();
         self.flush_groups(now);
-        if self.worker.is_memory_review_due() {
+        if self.worker.limiter.is_review_due() {
             self.review_memory(now);
         }
         self.transport.append_transmit(now, buf)
@@ -576,14 +569,14 @@ impl Node {
     /// Injects faults at these rates from now on.
     #[cfg(feature = "fault-injection")]
     pub fn set_fault_rates(&mut self, rates: FaultRates) {
-        self.transport.set_fault_rates(rates);
-        self.worker.set_fault_rates(rates);
+        self.transport.faults.set_rates(rates);
+        self.worker.faults.set_rates(rates);
     }
 
     /// The faults injected so far.
     #[cfg(feature = "fault-injection")]
     pub fn fault_counters(&self) -> FaultCounters {
-        self.transport.fault_counters() + self.worker.fault_counters()
+        self.transport.faults.counters() + self.worker.faults.counters()
     }
 
     const fn metrics_source(&self) -> metrics::Source<'_> {

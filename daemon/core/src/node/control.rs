@@ -176,7 +176,7 @@ impl Control {
                 {
                     cx.transport.reply_to_peer(cx.now, link, &PeerMessage::RedisLoad(load));
                 }
-                if let Some(footprint) = cx.worker.footprint()
+                if let Some(footprint) = cx.worker.limiter.footprint()
                     && cx.transport.endpoint().has_feature(link, Features::FOOTPRINTS)
                 {
                     cx.transport.reply_to_peer(cx.now, link, &PeerMessage::Footprint(footprint));

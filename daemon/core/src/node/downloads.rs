@@ -31,7 +31,7 @@ struct Download {
     used: Instant,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Downloads {
     me: NodeId,
     open: BTreeMap<Token, Download>,
@@ -48,9 +48,7 @@ fn identity(value: &Bytes) -> Identity {
 
 impl Downloads {
     pub(super) fn new(me: NodeId, memory_limit: u64) -> Self {
-        let open = BTreeMap::new();
-        let buffers = BTreeMap::new();
-        Self { me, open, buffers, bytes: 0, bytes_max: memory_limit / MEMORY_DIVISOR }
+        Self { me, bytes_max: memory_limit / MEMORY_DIVISOR, ..Self::default() }
     }
 
     pub(super) const fn set_memory_limit(&mut self, memory_limit: u64) {

@@ -132,7 +132,7 @@ impl Source<'_> {
             replicas: self.worker.groups().map(replica).collect(),
             memory: self.worker.memory_usage(),
             evictable_bytes: self.worker.evictable_bytes(),
-            footprint: self.worker.footprint(),
+            footprint: self.worker.limiter.footprint(),
             latencies: self.router.latencies(),
             gauges: self.gauges(now),
             syncs: self.worker.journal().map(|journal| journal.metrics().syncs),

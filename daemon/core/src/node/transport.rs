@@ -101,7 +101,7 @@ pub(super) struct Transport {
     /// Reused for each message that is copied into batches.
     encoded: Vec<u8>,
     stats: Stats,
-    faults: Injector,
+    pub(super) faults: Injector,
 }
 
 impl Transport {
@@ -566,16 +566,6 @@ impl Transport {
             delays.sort_unstable_by_key(|link| link[kind]);
             delays.get(rank).or(delays.last()).map_or(Duration::ZERO, |link| link[kind])
         })
-    }
-
-    #[cfg(feature = "fault-injection")]
-    pub(super) fn set_fault_rates(&mut self, rates: crate::faults::FaultRates) {
-        self.faults.set_rates(rates);
-    }
-
-    #[cfg(feature = "fault-injection")]
-    pub(super) const fn fault_counters(&self) -> crate::faults::FaultCounters {
-        self.faults.counters()
     }
 
     #[inline(never)]

@@ -53,7 +53,7 @@ use haystack_wire::message::fetch::KeyRequest;
 use haystack_wire::message::forward::ForwardRequest;
 use haystack_wire::message::large::LargeCall;
 use haystack_wire::message::maintenance::ClusterMode;
-use haystack_wire::message::memory::{Footprint, MemoryReport, MemoryUsage};
+use haystack_wire::message::memory::{MemoryReport, MemoryUsage};
 use haystack_wire::message::turn::Envelope;
 use haystack_wire::message::view::ViewStart;
 use haystack_wire::queue::Queue as _;
@@ -126,7 +126,7 @@ pub(super) struct Worker {
     quarantine: Quarantine,
     integrity: Integrity,
     snapshots: SnapshotScheduler,
-    limiter: MemoryLimiter,
+    pub(super) limiter: MemoryLimiter,
     pub(super) caches: Caches,
     pub(super) shares: Shares,
     allowances: Allowances,
@@ -134,7 +134,7 @@ pub(super) struct Worker {
     /// An upper bound on the bytes of the frozen states of backups.
     backup_bytes: u64,
     stats: Stats,
-    faults: Injector,
+    pub(super) faults: Injector,
 }
 
 impl Worker {
@@ -613,14 +613,6 @@ impl Worker {
         self.groups.get_mut(&id).unwrap()
     }
 
-    pub(super) const fn schedule_memory_review(&mut self) {
-        self.limiter.invalidate();
-    }
-
-    pub(super) const fn is_memory_review_due(&self) -> bool {
-        self.limiter.is_review_due()
-    }
-
     /// Calls `send` with a memory report for each peer whose last report is out of date.
     pub(super) fn review_memory(
         &mut self,
@@ -633,15 +625,6 @@ impl Worker {
 
     pub(super) fn memory_usage(&self) -> MemoryUsage {
         self.limiter.usage(&self.groups)
-    }
-
-    pub(super) fn footprint(&self) -> Option<Footprint> {
-        self.limiter.footprint()
-    }
-
-    /// The memory limit of this node, or of a peer that has reported it.
-    pub(super) fn memory_limit_of(&self, node: NodeId) -> Option<u64> {
-        self.limiter.limit_of(node)
     }
 
     pub(super) fn groups(&self) -> impl Iterator<Item = &Group> {
@@ -664,16 +647,6 @@ impl Worker {
 
     pub(super) const fn stats(&self) -> Stats {
         self.stats
-    }
-
-    #[cfg(feature = "fault-injection")]
-    pub(super) fn set_fault_rates(&mut self, rates: crate::faults::FaultRates) {
-        self.faults.set_rates(rates);
-    }
-
-    #[cfg(feature = "fault-injection")]
-    pub(super) const fn fault_counters(&self) -> crate::faults::FaultCounters {
-        self.faults.counters()
     }
 }
 

@@ -47,6 +47,7 @@ use crate::directory::fork::Inventories;
 use crate::directory::identity_file::Intent;
 use crate::group::Group;
 use crate::membership::detector;
+use crate::membership::primary::Primary;
 use crate::membership::swim::{self, Conflict};
 use crate::membership::vetting::{Situation, Vetting};
 use crate::node::transport::Transport;
@@ -251,7 +252,7 @@ impl Cluster {
         }
         self.membership.handle_link_up(cx.now, node);
         self.checkups.health.handle_link_up(node);
-        cx.worker.schedule_memory_review();
+        cx.worker.limiter.invalidate();
         self.profiles.handle_link_up(cx, link, node);
         self.introduce(cx, link);
         self.shared.handle_link_up(cx, link, node);
@@ -344,21 +345,13 @@ impl Cluster {
         self.gateways.review(cx, &self.membership, &self.profiles, |node| self.checkups.fitness_of(node));
     }
 
-    pub(in crate::node) const fn is_resigning(&self) -> bool {
-        self.gateways.primary.is_resigning()
+    pub(in crate::node) const fn primary(&self) -> &Primary {
+        &self.gateways.primary
     }
 
     /// Whether load balancers should send Redis clients to other daemons.
     pub(in crate::node) const fn sheds_clients(&self) -> bool {
         self.checkups.health.fitness().is_avoided() && self.gateways.primary.has_successor()
-    }
-
-    pub(in crate::node) const fn sentinel_primary(&self) -> Option<NodeId> {
-        self.gateways.primary.named
-    }
-
-    pub(in crate::node) fn withdrawn_peers(&self) -> impl Iterator<Item = NodeId> {
-        self.gateways.primary.withdrawn()
     }
 
     /// Announces that this process is ending.

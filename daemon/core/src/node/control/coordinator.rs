@@ -6,7 +6,7 @@ use haystack_wire::Instant;
 use haystack_wire::ids::{GroupId, NodeId};
 use haystack_wire::level::Level;
 use haystack_wire::message::admin::{AdminReply, AdminRequest, ClusterEvent};
-use haystack_wire::message::directory::NodeState;
+use haystack_wire::message::directory::{NodeInfo, NodeState};
 use haystack_wire::message::maintenance::{ClusterMode, Maintenance};
 use haystack_wire::message::membership::MemberState;
 use haystack_wire::message::plan::{Order, Plans};
@@ -294,6 +294,10 @@ fn member_statuses(
     // An unapplied entry may raise the feature level before a new node's admission is applied. So while any entry is
     // unapplied, require the highest level that this node supports.
     let level = if is_settled(cx) { directory.mode().level } else { cluster.config().feature_level };
+    let status = |info: NodeInfo, health, silence| {
+        let fitness = cluster.checkups().fitness_of(info.node);
+        MemberStatus { is_namesake: cluster.is_namesake(info.node), info, health, fitness, silence }
+    };
     let mut statuses = SortedMap::new();
     for member in membership.members() {
         let is_compatible = member.versions.0 <= versions.max
@@ -307,13 +311,7 @@ fn member_statuses(
             MemberState::Alive | MemberState::Suspect => Health::Doubtful,
             MemberState::Dead => Health::Silent,
         };
-        let silence = membership.silence(member.node);
-        let is_namesake = cluster.is_namesake(member.node);
-        let fitness = cluster.checkups().fitness_of(member.node);
-        statuses.insert(
-            member.node,
-            MemberStatus { info: node_info(member), health, fitness, silence, is_namesake },
-        );
+        statuses.insert(member.node, status(node_info(member), health, membership.silence(member.node)));
     }
     let peers = cluster.liveness(cx.now, cx.transport);
     for record in directory.map().into_iter().flat_map(|map| &map.nodes) {
@@ -326,10 +324,7 @@ fn member_statuses(
         } else {
             continue;
         };
-        let info = record.info.clone();
-        let is_namesake = cluster.is_namesake(node);
-        let fitness = cluster.checkups().fitness_of(node);
-        statuses.insert(node, MemberStatus { info, health, fitness, silence: Duration::ZERO, is_namesake });
+        statuses.insert(node, status(record.info.clone(), health, Duration::ZERO));
     }
     statuses
 }

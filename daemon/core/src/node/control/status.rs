@@ -157,7 +157,7 @@ impl StatusCollector {
     fn begin_round(&mut self, cx: &mut Context<'_>, cluster: &Cluster, request: (LinkId, u64)) {
         self.mark += 1;
         self.redis_loads = self.redis_load.map(|load| (cluster.me(), load)).into_iter().collect();
-        self.footprints = cx.worker.footprint().map(|own| (cluster.me(), own)).into_iter().collect();
+        self.footprints = cx.worker.limiter.footprint().map(|own| (cluster.me(), own)).into_iter().collect();
         self.caches = cx.worker.cache_usage();
         self.evictable = self.caches.iter().map(|own| (cluster.me(), own.evictable)).collect();
         let liveness = cluster.liveness(cx.now, cx.transport);
@@ -205,7 +205,7 @@ impl StatusCollector {
             |addr: &SocketAddr| cx.transport.endpoint().other_keys(cx.now).any(|it| it.0 == *addr);
         let mut details = Details {
             nodes: status.nodes.iter().filter_map(about).collect(),
-            sentinel_primary: cluster.sentinel_primary(),
+            sentinel_primary: cluster.primary().named,
             other_keys: status.nodes.iter().map(|row| row.addr).filter(has_other_key).collect(),
             settings: Some(settings),
             backups: Some(backups),
@@ -242,10 +242,9 @@ impl StatusCollector {
         }
         if let Some(replicas) = reports.get(&node) {
             let used = replicas.iter().map(|replica| replica.bytes).fold(0, u64::saturating_add);
-            details.memory = cx.worker.memory_limit_of(node).map(|limit| MemoryUsage { used, limit });
+            details.memory = cx.worker.limiter.limit_of(node).map(|limit| MemoryUsage { used, limit });
             details.condition = cluster.profiles().condition_of(cx.worker, node);
-            let own = cluster.membership().members().next().filter(|own| own.node == node);
-            let member = own.or_else(|| cluster.membership().member(node));
+            let member = cluster.membership().member_or_me(node);
             let port = |tag: &str| Some((tag.to_owned(), member?.meta.address(tag)?.port().into()));
             details.ports = PORT_TAGS.into_iter().filter_map(port).collect();
         }

@@ -319,7 +319,7 @@ fn any_replica_near_its_ceiling_stops_growth_until_it_has_memory_again() {
         assert!(cluster.write("a", Some(VALUE)) && cluster.write("b", None));
         assert!(cluster.sim.node(at).metrics(cluster.sim.now).footprint.unwrap().is_near_ceiling);
         let id = cluster.sim.node(at).id();
-        assert!(cluster.sim.live().all(|node| node.worker.memory_limit_of(id) == Some(112 * MIB)));
+        assert!(cluster.sim.live().all(|node| node.worker.limiter.limit_of(id) == Some(112 * MIB)));
         budget.observe(Measurement { resident: 200 * MIB, ..Measurement::default() });
         cluster.sim.pass(Duration::from_secs(1));
         assert!(!cluster.sim.node(at).metrics(cluster.sim.now).footprint.unwrap().is_near_ceiling);

@@ -6,13 +6,12 @@ use haystack_wire::message::backup::Loss;
 use slog::warn;
 
 use super::Worker;
+use crate::group::Group;
 
 impl Worker {
     /// Whether any replica keeps a frozen state for a backup.
     pub(in crate::node) fn has_backup(&self) -> bool {
-        self.groups()
-            .filter_map(|group| group.store())
-            .any(|store| store.overlays().backups().next().is_some())
+        self.groups().filter_map(Group::store).any(|store| store.overlays().backups().next().is_some())
     }
 
     /// Accounts for `bytes` of backup growth, and aborts the largest backups until the rest fit the memory budget.

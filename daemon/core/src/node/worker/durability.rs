@@ -51,7 +51,7 @@ const FULL_SYNC_MAX: usize = 128 << 10;
 pub(in crate::node) struct Durability {
     /// A restarted node promises no ballot before this time. Granted leases are not stored, so it waits out the longest
     /// possible lease.
-    still_until: Instant,
+    pub(super) still_until: Instant,
     /// Whether the node started with replicas.
     resumed: bool,
     /// Whether the node may be a copy, and serves nothing until that is ruled out.
@@ -78,10 +78,6 @@ impl Durability {
 
     pub(in crate::node) const fn is_held(&self) -> bool {
         self.is_held
-    }
-
-    pub(super) const fn still_until(&self) -> Instant {
-        self.still_until
     }
 }
 
@@ -267,10 +263,7 @@ impl Worker {
     /// Refuses a request that the group's disks cannot take now. Returns zero headroom if the leader or a majority is
     /// short of space, and otherwise `None`.
     pub(super) fn check_disk(&mut self, request: &Request) -> Result<Option<Headroom>, Refusal> {
-        if self.durability.is_held
-            || self.durability.recovering.contains(&request.group)
-            || self.journal().is_some_and(Journal::is_closed)
-        {
+        if self.durability.is_held || self.durability.recovering.contains(&request.group) || self.is_muted() {
             return Err(Refusal::NotReady);
         }
         let (Some(journal), RequestBody::Command(command), Some(group)) =

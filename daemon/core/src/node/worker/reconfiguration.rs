@@ -218,7 +218,7 @@ impl Worker {
                 Group::with_state(&self.config, self.me, start.clone(), state, now, self.rng.fork());
             self.outputs.push_back(Out::Entered(start));
             // A node that has just restarted may have granted a lease in this group, and does not remember it.
-            child.broadcast_mut().defer_promises(self.durability.still_until());
+            child.broadcast_mut().defer_promises(self.durability.still_until);
             child.succeed(now, leader, &mut self.outputs);
             self.insert(child, Some(parent));
         }
@@ -333,7 +333,7 @@ impl Worker {
 
     pub(super) fn place(&mut self, mut group: Group) {
         // Leases are not stored, so after a restart any replica may still be bound by one.
-        group.broadcast_mut().defer_promises(self.durability.still_until());
+        group.broadcast_mut().defer_promises(self.durability.still_until);
         let id = group.id();
         self.outputs.push_back(Out::Created { group: id });
         // The map may already exclude this replica, and no newer map may come to retire it.

@@ -102,15 +102,9 @@ impl Worker {
 
     /// Checks that a view has lost its majority, and returns its reachable voters.
     fn survivors(&self, view: &ViewStart, responds: Responds<'_>) -> Result<Vec<NodeId>, String> {
-        let live: Vec<NodeId> = view
-            .replicas
-            .iter()
-            .copied()
-            .filter(|node| responds(*node) && !self.is_vacant(view, *node))
-            .collect();
-        let is_stuck = self
-            .group(view.group)
-            .is_some_and(|own| own.is_stuck(|node| responds(node) && !self.is_vacant(view, node)));
+        let survives = |node| responds(node) && !self.is_vacant(view, node);
+        let live: Vec<NodeId> = view.replicas.iter().copied().filter(|node| survives(*node)).collect();
+        let is_stuck = self.group(view.group).is_some_and(|own| own.is_stuck(survives));
         if 2 * live.len() > view.replicas.len() && !is_stuck {
             let live = live.len();
             let all = view.replicas.len();

@@ -258,9 +258,8 @@ impl Cluster {
     /// The addresses to join through: the configured ones, plus the last known members in case all configured hosts
     /// have been replaced.
     pub(super) fn seeds(&self) -> Vec<SocketAddr> {
-        let all = self.config.founders.iter().chain(&self.config.seeds).chain(self.bootstrap.members());
-        let mut distinct: BTreeSet<SocketAddr> =
-            all.copied().filter(|addr| *addr != self.config.advertise).collect();
+        let all = self.configured().chain(self.bootstrap.members().iter().copied());
+        let mut distinct: BTreeSet<SocketAddr> = all.filter(|addr| *addr != self.config.advertise).collect();
         self.retain_vetted(&mut distinct);
         distinct.into_iter().collect()
     }

@@ -212,10 +212,9 @@ impl Membership {
         swim.chain(self.detector.counters().map(|counter| ("detector", counter)))
     }
 
-    /// The address of a member, which may be this node.
-    pub(super) fn addr_of(&self, node: NodeId) -> Option<SocketAddr> {
-        let member = if node == self.me { self.members().next() } else { self.member(node) };
-        member.map(|member| member.addr)
+    /// A member, which may be this node.
+    pub(in crate::node) fn member_or_me(&self, node: NodeId) -> Option<&Member> {
+        if node == self.me { self.members().next() } else { self.member(node) }
     }
 
     pub(in crate::node) fn member(&self, node: NodeId) -> Option<&Member> {

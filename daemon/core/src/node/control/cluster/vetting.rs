@@ -164,7 +164,7 @@ impl Cluster {
         for NodeInfo { node, addr, .. } in map.nodes.iter_mut().map(|record| &mut record.info) {
             let is_unvetted = self.vetting.situation().moved_from.is_some() && self.vetting.withholds(*addr);
             if is_unvetted || self.is_concealed(*addr) {
-                *addr = self.membership.addr_of(*node).unwrap_or(NodeInfo::UNLOCATED);
+                *addr = self.membership.member_or_me(*node).map_or(NodeInfo::UNLOCATED, |it| it.addr);
             }
         }
         Some(map)
@@ -280,6 +280,6 @@ impl Cluster {
     /// A node's latest known address.
     fn addr_of(&self, node: NodeId) -> Option<SocketAddr> {
         let mapped = || self.map()?.record(node).map(|record| &record.info).filter(|info| info.is_located());
-        self.membership.addr_of(node).or_else(|| Some(mapped()?.addr))
+        self.membership.member_or_me(node).map(|member| member.addr).or_else(|| Some(mapped()?.addr))
     }
 }

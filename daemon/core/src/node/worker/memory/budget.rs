@@ -74,7 +74,7 @@ enum Mode {
 #[derive(Debug, Default)]
 pub(super) struct Budget {
     me: NodeId,
-    limit: u64,
+    pub(super) limit: u64,
     /// The part of `limit` that this node cannot use, because of its ceiling.
     withheld: u64,
     /// The linked peers' memory reports. A peer whose release sends none has no entry, and limits no writes.
@@ -89,10 +89,6 @@ pub(super) struct Budget {
 impl Budget {
     pub(super) fn new(me: NodeId, limit: u64) -> Self {
         Self { me, limit, ..Self::default() }
-    }
-
-    pub(super) const fn set_limit(&mut self, limit: u64) {
-        self.limit = limit;
     }
 
     pub(super) const fn withhold(&mut self, bytes: u64) {

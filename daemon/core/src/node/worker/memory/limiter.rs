@@ -33,7 +33,6 @@ const REMEDY: &str = "delete keys, add nodes, or raise memory_limit";
 /// can enforce its limit.
 #[derive(Debug)]
 pub(in crate::node) struct MemoryLimiter {
-    limit: u64,
     log: Logger,
     budget: Budget,
     guard: CeilingGuard,
@@ -52,11 +51,9 @@ pub(in crate::node) struct MemoryLimiter {
 
 impl MemoryLimiter {
     pub(in crate::node) fn new(me: NodeId, config: &Config, log: Logger) -> Self {
-        let limit = config.memory_limit;
         Self {
-            limit,
             log,
-            budget: Budget::new(me, limit),
+            budget: Budget::new(me, config.memory_limit),
             guard: CeilingGuard::new(config.memory.clone()),
             step: step_of(config),
             sent: BTreeMap::new(),
@@ -71,16 +68,15 @@ impl MemoryLimiter {
 
     /// Follows a change of the limit. The next review tells every peer.
     pub(in crate::node) fn set_limit(&mut self, config: &Config) {
-        self.limit = config.memory_limit;
+        self.budget.limit = config.memory_limit;
         self.step = step_of(config);
-        self.budget.set_limit(self.limit);
         self.sent.clear();
         self.invalidate();
     }
 
     /// This node's usage.
     pub(in crate::node) fn usage(&self, groups: &Groups) -> MemoryUsage {
-        MemoryUsage { used: groups.values().map(Group::stored_bytes).sum(), limit: self.limit }
+        MemoryUsage { used: groups.values().map(Group::stored_bytes).sum(), limit: self.budget.limit }
     }
 
     /// The part of this node's usage that caches would give up.
@@ -225,7 +221,7 @@ impl MemoryLimiter {
         let reclaimable = self.reclaimable(groups);
         self.log_pressure(usage.without(reclaimable));
         self.guard.review(usage, reclaimable, &self.log);
-        let withheld = self.guard.withheld(self.limit);
+        let withheld = self.guard.withheld(self.budget.limit);
         self.budget.withhold(withheld);
         // A full node reports every change, since even a small delete can decide whether the next write fits.
         let tolerance = if self.logged == Pressure::Full { 0 } else { self.step };
@@ -237,7 +233,7 @@ impl MemoryLimiter {
             let unshared = groups.values().filter(|group| !group.replicas().contains(node));
             let sizes =
                 unshared.map(|group| PartitionSize { group: group.id(), bytes: group.expected_bytes() });
-            let report = MemoryReport::new(self.limit, withheld, sizes);
+            let report = MemoryReport::new(self.budget.limit, withheld, sizes);
             let last = previous.remove(link);
             let is_current = last.as_ref().is_some_and(|last| {
                 distance(last, &report) <= tolerance && (last.withheld > 0) == (withheld > 0)
@@ -247,16 +243,12 @@ impl MemoryLimiter {
             self.sent.insert(*link, known);
             // Without caches and blocks, the report is empty, and is never sent to an earlier release.
             let Packing { unpacked, saved } = Packing::for_peer(groups, *node);
-            let mut report = CacheReport { unpacked, saved, ..CacheReport::default() };
+            let mut report = CacheReport::default();
             if self.budget.has_caches {
-                report = CacheReport {
-                    unpacked,
-                    saved,
-                    wanted,
-                    asked: self.budget.requests.on(*node),
-                    ..caches::report_for(groups, *node)
-                };
+                let asked = self.budget.requests.on(*node);
+                report = CacheReport { wanted, asked, ..caches::report_for(groups, *node) };
             }
+            let report = CacheReport { unpacked, saved, ..report };
             let last = previous_caches.remove(link).unwrap_or_default();
             let is_sent =
                 !caches::is_current(&last, &report, tolerance) && send(*link, &PeerMessage::Caches(report));
