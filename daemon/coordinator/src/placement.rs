@@ -230,11 +230,6 @@ impl Load<'_> {
         }
     }
 
-    /// A node's load.
-    fn of(self, groups: &[Vec<usize>], node: usize) -> usize {
-        groups.iter().filter(|replicas| self.carriers(replicas).contains(&node)).count()
-    }
-
     /// Whether a group's replica or leadership may move between these nodes.
     pub(super) fn may_move(self, replicas: &[usize], from: usize, to: usize) -> bool {
         match self {
@@ -262,7 +257,8 @@ impl Load<'_> {
     /// Balances the load with augmenting paths: repeatedly applies the shortest chain of moves from a heavily loaded
     /// node to a node whose load is lower by at least two.
     pub(super) fn level(self, nodes: usize, groups: &mut [Vec<usize>]) {
-        let mut loads: Vec<usize> = (0..nodes).map(|at| self.of(groups, at)).collect();
+        let load = |at| groups.iter().filter(|replicas| self.carriers(replicas).contains(&at)).count();
+        let mut loads: Vec<usize> = (0..nodes).map(load).collect();
         while let Some(chain) = self.chain(groups, &loads) {
             // Apply the moves in reverse, so that each sees its group as it was when the chain was found.
             for (group, from, to) in chain.into_iter().rev() {

@@ -118,7 +118,7 @@ impl Swim {
             beacon: Beacon::default(),
             beacon_sends: 0,
             gossiping: false,
-            sync: Sync::default(),
+            sync: Sync::starting(),
             presence: Presence::default(),
             name_clashes: VecDeque::new(),
             reported: BTreeSet::new(),

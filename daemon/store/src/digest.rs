@@ -155,9 +155,7 @@ impl Digest {
 
     /// Replaces the slot range in the digest.
     pub(super) fn with_slots(self, group: GroupId, old: (Slot, Slot), new: (Slot, Slot)) -> Self {
-        let old = Self::new(group, old.0, old.1);
-        let new = Self::new(group, new.0, new.1);
-        Self(self.0.wrapping_sub(old.0).wrapping_add(new.0))
+        self.without(Self::new(group, old.0, old.1)).with(Self::new(group, new.0, new.1))
     }
 
     /// Adds the elements of `part`.

@@ -224,11 +224,8 @@ impl Store {
     /// Makes this replica's digest differ from the others', as a bug in `apply` would.
     #[cfg(feature = "fault-injection")]
     pub fn diverge(&mut self) {
-        self.keys.rows.digest = self.keys.rows.digest.with(Digest::new(
-            self.keys.rows.group,
-            self.slots().first,
-            self.slots().last,
-        ));
+        let rows = &mut self.keys.rows;
+        rows.digest = rows.digest.with(Digest::new(rows.group, rows.first, rows.last));
     }
 
     /// Takes the old records of frozen states that have ended, for the caller to free incrementally.

@@ -126,24 +126,20 @@ impl Restore {
         self.received += bytes.len() as u64;
         self.store.keys.rows.digest = self.store.keys.rows.digest.with(digest.0);
         let mut reader = Reader::new(bytes);
+        let mut parts = Vec::new();
         let result = match part {
-            Part::Contents => self.contents(&mut reader),
-            Part::Sessions { .. } => self.take_sessions(&mut reader).map(|()| Vec::new()),
-            Part::Records { from, until } => {
-                self.take_range(&mut reader, None, from, until.as_ref(), left).map(|()| Vec::new())
-            }
+            Part::Contents => self.contents(&mut reader).map(|announced| parts = announced),
+            Part::Sessions { .. } => self.take_sessions(&mut reader),
+            Part::Records { from, until } => self.take_range(&mut reader, None, from, until.as_ref(), left),
             Part::Range { table, from, until } => {
-                self.take_range(&mut reader, Some(*table), from, until.as_ref(), left).map(|()| Vec::new())
+                self.take_range(&mut reader, Some(*table), from, until.as_ref(), left)
             }
-            Part::Table { table, from } => {
-                self.take_range(&mut reader, Some(*table), from, None, left).map(|()| Vec::new())
-            }
+            Part::Table { table, from } => self.take_range(&mut reader, Some(*table), from, None, left),
             Part::Long { table, key, offset, until } => {
-                self.take_long(&mut reader, (*table, key), *offset, until.as_ref(), left).map(|()| Vec::new())
+                self.take_long(&mut reader, (*table, key), *offset, until.as_ref(), left)
             }
         };
-        self.failed = result.as_ref().err().copied();
-        let mut parts = result?;
+        result.inspect_err(|error| self.failed = Some(*error))?;
         if !self.has_records && self.loaders.first().is_some_and(|records| records.missing == 0) {
             self.has_records = true;
             self.store.keys.rows.trees.tree_mut(None).fill(self.loaders[0].take_tree());
@@ -286,10 +282,7 @@ impl Restore {
         let records = core::iter::from_fn(|| {
             (reader.remaining() > 0).then(|| read_record(reader, &self.store.keys.rows, table))
         });
-        let copies = records.map(|record| {
-            record.map(|(key, version, value, is_patched)| (key, version, Contents::Copy(value), is_patched))
-        });
-        loader.push(copies, from, until, left)
+        loader.push(records, from, until, left)
     }
 
     /// Adds a piece of the long value under this table number and key.
@@ -340,7 +333,7 @@ impl Restore {
             }
             // The piece's digest covers the row already.
             let is_duplicate = rows.trees.update(Some(table), key, &mut rows.digest, |old, _| {
-                (Change::Put(version, Contents::Copy(value)), old.is_some())
+                (Change::Put(version, value), old.is_some())
             });
             if is_duplicate {
                 return Err(RestoreError::Malformed("duplicate row"));
@@ -412,10 +405,8 @@ impl Restore {
                 Effect::Mismatch { actual: Some(Versioned { value, version }) }
             }
             6 => {
-                return Ok(Answer::Executed(Box::new((
-                    at,
-                    reader.bytes(TRANSACTION_BYTES_MAX, "decision")?,
-                ))));
+                let decision = reader.bytes(TRANSACTION_BYTES_MAX, "decision")?;
+                return Ok(Answer::Executed(Box::new((at, decision))));
             }
             _ => return Err(RestoreError::Malformed("invalid reply")),
         };
@@ -439,7 +430,7 @@ fn size_limits(table: Option<Table>) -> (usize, usize) {
 }
 
 /// A key, a version, a value, and whether the value is a patched one.
-type Decoded<'a> = (&'a [u8], Version, &'a [u8], bool);
+type Decoded<'a> = (&'a [u8], Version, Contents<'a>, bool);
 
 /// Decodes and validates the key, version and value of a record, or of a row of `table`.
 fn read_record<'a>(
@@ -469,7 +460,7 @@ fn decode_record<'a>(reader: &mut Reader<'a>, table: Option<Table>) -> Result<De
     let key_len = reader.size(key_limit, "key")?;
     let version = Version::decode(reader)?;
     let (value_len, is_patched) = decode_len(reader, value_limit.min(COPIED_MAX))?;
-    Ok((reader.take(key_len, "key")?, version, reader.take(value_len, "value")?, is_patched))
+    Ok((reader.take(key_len, "key")?, version, Contents::Copy(reader.take(value_len, "value")?), is_patched))
 }
 
 /// The digest of the records or rows in one piece of a snapshot.
@@ -487,7 +478,8 @@ impl PieceDigest {
             None
         };
         if table.is_some() || matches!(part, Part::Records { .. }) {
-            while let Ok((key, version, value, is_patched)) = decode_record(&mut reader, table) {
+            while let Ok((key, version, contents, is_patched)) = decode_record(&mut reader, table) {
+                let value = contents.value();
                 let sum = is_patched.then(|| BlockSum::of(value));
                 digest.add_record(KeyHash::new(key), sum.as_ref().map_or(value, |sum| &sum.0), version);
             }

@@ -220,18 +220,15 @@ impl Rows {
         let mut old_summary = None;
         let old = self.trees.update(table, key, &mut self.digest, |old, digest| {
             old_summary = old.filter(|_| is_tallied).map(|old| Summary::of(old.value));
-            match value {
-                Some(value) => {
-                    (change.put(old, value, digest), old.map(|old| (old.version, old.value.len())))
-                }
-                None => {
-                    if let (None, Some(old)) = (table, &old) {
-                        self.removals.note(key, old.version.index);
-                    }
-                    change.leave(old, digest);
-                    (Change::Remove, old.map(|old| (old.version, old.value.len())))
-                }
+            let previous = old.map(|old| (old.version, old.value.len()));
+            if let Some(value) = value {
+                return (change.put(old, value, digest), previous);
             }
+            if let (None, Some(old)) = (table, &old) {
+                self.removals.note(key, old.version.index);
+            }
+            change.leave(old, digest);
+            (Change::Remove, previous)
         });
         if let Some(journal) = &mut self.journal
             && matches!(table, None | Some(Table::Deadlines))
@@ -363,18 +360,13 @@ impl<'s> Changing<'s> {
         write: &BorrowedChange<'w>,
         digest: &mut Digest,
     ) -> (Change<'w>, Effect) {
-        let found =
-            |old: Option<Stored<'_>>| old.map(|old| Versioned { value: old.share(), version: old.version });
         match *write {
-            BorrowedChange::Put { value, .. } => {
-                (self.put(old, Contents::Copy(value), digest), Effect::Written)
+            BorrowedChange::Cas { expect, .. } if is_collection || !is_as_expected(expect, old.as_ref()) => {
+                let actual = old.map(|old| Versioned { value: old.share(), version: old.version });
+                (Change::Keep, Effect::Mismatch { actual })
             }
-            BorrowedChange::Cas { expect, value, .. } => {
-                if is_as_expected(expect, old.as_ref()) && !is_collection {
-                    (self.put(old, Contents::Copy(value), digest), Effect::Written)
-                } else {
-                    (Change::Keep, Effect::Mismatch { actual: found(old) })
-                }
+            BorrowedChange::Put { value, .. } | BorrowedChange::Cas { value, .. } => {
+                (self.put(old, Contents::Copy(value), digest), Effect::Written)
             }
             BorrowedChange::Delete { .. } => {
                 let previous = old.as_ref().map(|old| old.version);

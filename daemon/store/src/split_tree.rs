@@ -62,23 +62,13 @@ struct Outgoing {
     digest: Digest,
     /// Records up to and including this key were moved back, because the split was abandoned.
     from: Option<Box<[u8]>>,
-    upto: Upto,
-}
-
-/// The progress of split preparation.
-#[derive(Debug)]
-enum Upto {
-    /// The outgoing records up to and including this key have been moved.
-    Key(Box<[u8]>),
-    End,
+    /// The outgoing records up to and including this key have been moved. `None` once all have been.
+    upto: Option<Box<[u8]>>,
 }
 
 impl Outgoing {
     fn has(&self, key: &[u8]) -> bool {
-        let is_gathered = match &self.upto {
-            Upto::Key(upto) => key <= &**upto,
-            Upto::End => true,
-        };
+        let is_gathered = self.upto.as_deref().is_none_or(|upto| key <= upto);
         is_gathered && self.from.as_deref().is_none_or(|from| key > from) && self.goes(key)
     }
 
@@ -203,11 +193,10 @@ impl SplitTree {
             let batch = left.min(BATCH);
             let spent = match &mut self.outgoing {
                 Some(outgoing) if outgoing.at != at || outgoing.from.is_some() => self.put_back(batch),
-                Some(outgoing) if matches!(outgoing.upto, Upto::End) => return true,
+                Some(outgoing) if outgoing.upto.is_none() => return true,
                 Some(_) => self.gather_some(batch),
                 None => {
-                    let shape = self.tree.shape();
-                    let tree = Tree::new(new, shape);
+                    let tree = Tree::new(new, self.tree.shape());
                     let digest = Digest::NOTHING;
                     let start: Box<[u8]> = match self.rule {
                         // Starting after the empty key misses nothing: it has slot 0, which never moves.
@@ -215,7 +204,7 @@ impl SplitTree {
                         SlotRule::Leading => at.0.to_be_bytes().into(),
                     };
                     let from = None;
-                    let upto = Upto::Key(start);
+                    let upto = Some(start);
                     self.outgoing =
                         Some(Box::new(Outgoing { at, rule: self.rule, tree, digest, from, upto }));
                     0
@@ -238,9 +227,9 @@ impl SplitTree {
     }
 
     pub(super) fn is_gathered(&self, at: Slot) -> bool {
-        self.outgoing.as_ref().is_some_and(|outgoing| {
-            outgoing.at == at && outgoing.from.is_none() && matches!(outgoing.upto, Upto::End)
-        })
+        self.outgoing
+            .as_ref()
+            .is_some_and(|outgoing| outgoing.at == at && outgoing.from.is_none() && outgoing.upto.is_none())
     }
 
     pub(super) fn split_cost(&self) -> u64 {
@@ -254,15 +243,15 @@ impl SplitTree {
     /// Moves one batch to the outgoing tree and returns its cost.
     fn gather_some(&mut self, batch: usize) -> usize {
         let Some(outgoing) = &mut self.outgoing else { return 0 };
-        let Upto::Key(upto) = &outgoing.upto else { return 0 };
+        let Some(upto) = &outgoing.upto else { return 0 };
         let mut moved = Vec::new();
         let mut records = self.tree.iter_all(Some(upto));
         let mut last = Key::new();
         let mut cost = 0;
         outgoing.upto = loop {
-            let Some((key, column, stored)) = records.step() else { break Upto::End };
+            let Some((key, column, stored)) = records.step() else { break None };
             if cost >= batch && key != &*last {
-                break Upto::Key(last[..].into());
+                break Some(last[..].into());
             }
             cost += 1;
             last = Key::from_slice(key);

@@ -227,12 +227,9 @@ impl DirectoryMachine {
         // Any plan was made for the placement that this report replaces, and so ends, whether or not it was followed.
         self.loose.remove(&group);
         if let Some(plan) = self.plans.remove(&group) {
-            let fits = |plan: &Plan| {
-                let planned: SortedSet<_> = plan.replicas.iter().copied().collect();
-                let is: SortedSet<_> = report.replicas.iter().copied().collect();
-                plan.view < report.view && planned == is
-            };
-            let done = if plan.split.is_some() { divided } else { fits(&plan) };
+            let set = |nodes: &[NodeId]| nodes.iter().copied().collect::<SortedSet<_>>();
+            let fits = || plan.view < report.view && set(&plan.replicas) == set(&report.replicas);
+            let done = if plan.split.is_some() { divided } else { fits() };
             news.push(if done { News::Done(plan) } else { News::Aborted(plan) });
         }
         Ok(())

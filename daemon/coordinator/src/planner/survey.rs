@@ -80,15 +80,13 @@ pub(super) enum Next {
 }
 
 /// One step from a set of replicas to a better one.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 enum Step {
     Swap(usize, usize),
     Add(usize),
     Drop(usize),
-    /// A new replica is needed, but no node can take it.
-    Short,
-    /// A new replica is needed, but every free node would give its host a majority.
-    Crowded,
+    /// A new replica is needed, but no node can take it, or every free node would give its host a majority.
+    Blocked(Next),
 }
 
 /// The health and load of all nodes, indexed like the map's node table.
@@ -304,12 +302,8 @@ impl<'a> Survey<'a> {
         let mut unchanged = Next::Fine;
         while let Some(step) = self.step(group, &next, degree, separates) {
             let trial = match step {
-                Step::Short => {
-                    unchanged = Next::NoSpare;
-                    break;
-                }
-                Step::Crowded => {
-                    unchanged = Next::NoHost;
+                Step::Blocked(why) => {
+                    unchanged = why;
                     break;
                 }
                 Step::Swap(old, new) => put(&next, Some(old), Some(new)),
@@ -370,9 +364,10 @@ impl<'a> Survey<'a> {
                 }
             }
             if self.pick_target(group, next, out, |_| true).is_some() {
-                return Some(Step::Crowded);
+                return Some(Step::Blocked(Next::NoHost));
             }
-            return Some(lost.filter(|at| self.is_better_without(next, *at)).map_or(Step::Short, Step::Drop));
+            let dropped = lost.filter(|at| self.is_better_without(next, *at));
+            return Some(dropped.map_or(Step::Blocked(Next::NoSpare), Step::Drop));
         }
         if next.len() > degree {
             let out = lost.or(leaver).or_else(|| self.surplus(group, next))?;

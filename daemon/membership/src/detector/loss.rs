@@ -71,13 +71,9 @@ impl Loss {
         }
         let gap = sequence - newest - 1;
         let excused = gap > 0 && (excused || gap > GAP_LIMIT);
-        if excused {
-            self.known = Some((sequence, sequence));
-            self.push(0);
-        } else {
-            self.known = Some((sequence, base));
-            self.push(gap as u32);
-        }
+        let (base, lost) = if excused { (sequence, 0) } else { (base, gap as u32) };
+        self.known = Some((sequence, base));
+        self.push(lost);
         Arrival::Newest { excused }
     }
 

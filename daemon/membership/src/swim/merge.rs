@@ -5,7 +5,7 @@ use haystack_wire::ids::{Boot, NodeId};
 use haystack_wire::message::membership::{Accused, GossipBody, Member, MemberState, Update};
 
 use super::config::{DOUBLES_MAX, INCARNATION_MAX, LEAP_MAX, MEMBERS_MAX};
-use super::table::{Suspicion, Tombstone};
+use super::table::{Record, Suspicion, Tombstone};
 use super::timers::Timer;
 use super::{Conflict, Output, Swim};
 
@@ -293,8 +293,7 @@ impl Swim {
         }
         suspicion.next = (now + every).min(suspicion.deadline);
         self.timers.set(suspicion.next, Timer::Suspicion(node));
-        let accusation = self.table.get(node).and_then(Self::accusation);
-        self.tell(node, GossipBody::Delta, accusation.into_iter().collect(), true);
+        self.answer(node, GossipBody::Delta);
     }
 
     /// Interval at which a suspect is notified, so that it can repeat a lost refutation. Grows with the cluster to
@@ -311,9 +310,8 @@ impl Swim {
         if whom.boot != known.boot || whom.incarnation < known.incarnation || !record.live() {
             return;
         }
-        let flights = record.flights.clone();
         self.clear_suspicion(node);
-        self.drop_flights(flights);
+        self.drop_flights(node);
         self.table.change(now, node, &mut self.rng, |member| {
             member.incarnation = whom.incarnation;
             member.state = MemberState::Dead;
@@ -331,9 +329,8 @@ impl Swim {
     /// Replaces a departed member with a tombstone.
     pub(super) fn end(&mut self, now: Instant, whom: Accused, proven: bool) {
         let node = whom.node;
-        let known =
-            self.table.get(node).map(|record| (record.accused(), record.live(), record.flights.clone()));
-        if !proven && known.as_ref().is_some_and(|(known, ..)| whom.boot < known.boot) {
+        let known = self.table.get(node);
+        if !proven && known.is_some_and(|known| whom.boot < known.member.boot) {
             return;
         }
         let before = self.table.tombstone(node);
@@ -346,9 +343,9 @@ impl Swim {
         let tombstone =
             Tombstone { boot: whom.boot, incarnation: whom.incarnation, until, proven: is_proven };
         let met = known.is_some();
-        let live = known.as_ref().is_some_and(|(_, live, _)| *live);
+        let live = known.is_some_and(Record::live);
         self.clear_suspicion(node);
-        self.drop_flights(known.map(|(.., flights)| flights).unwrap_or_default());
+        self.drop_flights(node);
         self.table.add_tombstone(node, tombstone);
         // Gossip and report a departure even if the member is unknown here, since this node may be the coordinator or
         // the only receiver of the message. Proven exits of unknown members are skipped, because the directory

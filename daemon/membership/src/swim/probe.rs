@@ -29,6 +29,10 @@ pub(super) struct Flight {
     wait: Duration,
     /// When each ping was sent.
     tries: Vec<Instant>,
+    /// Members asked to probe the target indirectly.
+    pub(super) helpers: Vec<NodeId>,
+    /// The helpers that replied with Nack.
+    pub(super) nacks: Vec<NodeId>,
     pub(super) purpose: Purpose,
     /// The probe's next timeout.
     due: Instant,
@@ -36,20 +40,9 @@ pub(super) struct Flight {
 
 pub(super) enum Purpose {
     /// A regular liveness check.
-    Probe {
-        /// Members asked to probe the target indirectly.
-        helpers: Vec<NodeId>,
-        /// The helpers that replied with Nack.
-        nacks: Vec<NodeId>,
-    },
+    Probe,
     /// A check that a predecessor of `by` has exited.
-    Succession {
-        by: NodeId,
-        /// Members asked to probe the target indirectly.
-        helpers: Vec<NodeId>,
-        /// The helpers that replied with Nack.
-        nacks: Vec<NodeId>,
-    },
+    Succession { by: NodeId },
     /// An indirect probe on behalf of the member at `addr`.
     Relay { addr: SocketAddr, sequence: u64 },
 }
@@ -58,10 +51,8 @@ impl Flight {
     /// Restarts the direct and indirect attempts.
     fn again(&mut self) {
         self.tries.clear();
-        if let Purpose::Succession { helpers, nacks, .. } = &mut self.purpose {
-            helpers.clear();
-            nacks.clear();
-        }
+        self.helpers.clear();
+        self.nacks.clear();
     }
 }
 
@@ -85,8 +76,7 @@ impl Swim {
         let Some(addr) = self.table.get(target).map(|record| record.member.addr) else { return };
         self.counters.probes += 1;
         let wait = self.try_wait(target) * (self.health + 1);
-        let purpose = Purpose::Probe { helpers: Vec::new(), nacks: Vec::new() };
-        self.launch(now, target, addr, wait, purpose);
+        self.launch(now, target, addr, wait, Purpose::Probe);
     }
 
     pub(super) fn launch(
@@ -104,7 +94,17 @@ impl Swim {
         {
             record.flights.push(id);
         }
-        let flight = Flight { target, addr, begun: now, wait, tries: Vec::new(), purpose, due: now };
+        let flight = Flight {
+            target,
+            addr,
+            begun: now,
+            wait,
+            tries: Vec::new(),
+            helpers: Vec::new(),
+            nacks: Vec::new(),
+            purpose,
+            due: now,
+        };
         self.flights.insert(id, flight);
         self.on_flight_due(now, id);
     }
@@ -125,15 +125,13 @@ impl Swim {
             return;
         }
         match flight.purpose {
-            Purpose::Probe { ref helpers, .. } => {
-                let asked = !helpers.is_empty();
-                if asked || !self.ask_helpers(now, id) {
+            Purpose::Probe => {
+                if !flight.helpers.is_empty() || !self.ask_helpers(now, id) {
                     self.probe_failed(now, id);
                 }
             }
-            Purpose::Succession { ref helpers, .. } => {
-                let asked = !helpers.is_empty();
-                if asked || !self.ask_helpers(now, id) {
+            Purpose::Succession { .. } => {
+                if !flight.helpers.is_empty() || !self.ask_helpers(now, id) {
                     self.predecessor_silent(now, id);
                 }
             }
@@ -175,7 +173,7 @@ impl Swim {
         let Some(flight) = self.flights.get(&id) else { return false };
         let Flight { target, addr, wait, begun, .. } = *flight;
         // The claimed successor cannot verify its own claim.
-        let claimant = if let Purpose::Succession { by, .. } = flight.purpose { Some(by) } else { None };
+        let claimant = if let Purpose::Succession { by } = flight.purpose { Some(by) } else { None };
         let count = self.timing.indirect + usize::from(claimant.is_some());
         let mut chosen = self.table.some_live(&mut self.rng, count, Some(target));
         chosen.retain(|helper| Some(*helper) != claimant);
@@ -190,10 +188,7 @@ impl Swim {
         // Allow time for the helpers' two attempts, or the rest of the probe period if that is longer.
         let due = (begun + self.timing.period * (self.health + 1)).max(now + 3 * wait);
         if let Some(flight) = self.flights.get_mut(&id) {
-            if let Purpose::Probe { helpers, .. } | Purpose::Succession { helpers, .. } = &mut flight.purpose
-            {
-                *helpers = chosen;
-            }
+            flight.helpers = chosen;
             flight.due = due;
         }
         self.timers.set(due, Timer::Flight(id));
@@ -203,9 +198,7 @@ impl Swim {
     fn probe_failed(&mut self, now: Instant, id: u64) {
         let Some(flight) = self.drop_flight(id) else { return };
         self.counters.probes_failed += 1;
-        if let Purpose::Probe { helpers, nacks } = &flight.purpose
-            && (helpers.is_empty() || nacks.len() < helpers.len())
-        {
+        if flight.helpers.is_empty() || flight.nacks.len() < flight.helpers.len() {
             // The helpers did not respond either, so this node itself may be slow.
             self.health = (self.health + 1).min(self.timing.health_max);
         }
@@ -222,7 +215,7 @@ impl Swim {
         match flight.purpose {
             Purpose::Relay { .. } => self.relays -= 1,
             Purpose::Succession { .. } => self.successions -= 1,
-            Purpose::Probe { .. } => {}
+            Purpose::Probe => {}
         }
         if let Some(record) = self.table.get_mut(flight.target) {
             record.flights.retain(|flight| *flight != id);
@@ -233,8 +226,7 @@ impl Swim {
     /// Treats a new link packet from `node` as the answer to its probes that started before `at`. A probe that checks
     /// whether a predecessor has exited restarts instead, since the packet may have been sent before the exit.
     pub fn heard(&mut self, at: Instant, node: NodeId) {
-        let flights = self.table.get(node).map(|record| record.flights.clone()).unwrap_or_default();
-        for id in flights {
+        for id in self.flights_of(node) {
             let Some(flight) = self.flights.get_mut(&id).filter(|flight| flight.begun < at) else { continue };
             if matches!(flight.purpose, Purpose::Succession { .. }) {
                 flight.again();
@@ -244,9 +236,13 @@ impl Swim {
         }
     }
 
+    fn flights_of(&self, node: NodeId) -> Vec<u64> {
+        self.table.get(node).map(|record| record.flights.clone()).unwrap_or_default()
+    }
+
     /// Cancels the probes of a departed member.
-    pub(super) fn drop_flights(&mut self, flights: Vec<u64>) {
-        for id in flights {
+    pub(super) fn drop_flights(&mut self, node: NodeId) {
+        for id in self.flights_of(node) {
             self.drop_flight(id);
         }
     }
@@ -255,8 +251,8 @@ impl Swim {
     pub(super) fn land(&mut self, id: u64) {
         let Some(flight) = self.drop_flight(id) else { return };
         match flight.purpose {
-            Purpose::Probe { .. } => self.health = self.health.saturating_sub(1),
-            Purpose::Succession { by, .. } => self.refute(flight.target, by),
+            Purpose::Probe => self.health = self.health.saturating_sub(1),
+            Purpose::Succession { by } => self.refute(flight.target, by),
             Purpose::Relay { addr, sequence } => {
                 let ack = GossipBody::Ack { sequence, of: Some(flight.target) };
                 let ack = self.compose(ack, Vec::new());
@@ -345,8 +341,9 @@ impl Swim {
     }
 
     pub(super) fn on_nack(&mut self, from: NodeId, sequence: u64) {
-        let purpose = self.flights.get_mut(&(sequence >> TRY_BITS)).map(|flight| &mut flight.purpose);
-        let Some(Purpose::Probe { helpers, nacks } | Purpose::Succession { helpers, nacks, .. }) = purpose
+        let flight = self.flights.get_mut(&(sequence >> TRY_BITS));
+        let Some(Flight { helpers, nacks, purpose: Purpose::Probe | Purpose::Succession { .. }, .. }) =
+            flight
         else {
             self.counters.drop_late += 1;
             return;

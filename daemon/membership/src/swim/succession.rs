@@ -8,7 +8,7 @@ use haystack_wire::Instant;
 use haystack_wire::ids::NodeId;
 
 use super::config::{REFUTED_MAX, SUCCESSIONS_MAX};
-use super::probe::Purpose;
+use super::probe::{Flight, Purpose};
 use super::{Conflict, Output, Swim};
 
 impl Swim {
@@ -85,21 +85,14 @@ impl Swim {
         self.successions += 1;
         // The verdict is permanent, so wait long enough to hear a live node on a lossy link.
         let wait = self.timing.try_ceiling * (self.health + 1);
-        self.launch(
-            now,
-            target,
-            addr,
-            wait,
-            Purpose::Succession { by, helpers: Vec::new(), nacks: Vec::new() },
-        );
+        self.launch(now, target, addr, wait, Purpose::Succession { by });
     }
 
     /// Concludes an unanswered probe of a predecessor. The predecessor is declared dead only if most helpers sent a
     /// Nack, since silent helpers could mean that this node is isolated.
     pub(super) fn predecessor_silent(&mut self, now: Instant, id: u64) {
-        let Some(flight) = self.drop_flight(id) else { return };
-        let Purpose::Succession { by, helpers, nacks } = flight.purpose else { return };
-        let old = flight.target;
+        let Some(Flight { target: old, helpers, nacks, purpose, .. }) = self.drop_flight(id) else { return };
+        let Purpose::Succession { by } = purpose else { return };
         if nacks.len() * 2 < helpers.len() + usize::from(!helpers.is_empty()) {
             self.counters.successions_open += 1;
             return;

@@ -33,6 +33,7 @@ const SETTLING: core::time::Duration = core::time::Duration::from_secs(5);
 const FAST_SYNC_WINDOW: core::time::Duration = core::time::Duration::from_secs(30);
 
 /// Join and anti-entropy state.
+#[derive(Default)]
 pub(super) struct Sync {
     pub(super) seeds: Vec<SocketAddr>,
     /// When any member was last heard.
@@ -55,27 +56,12 @@ pub(super) struct Sync {
     pages: (Instant, u32),
 }
 
-impl Default for Sync {
-    fn default() -> Self {
-        Self {
-            seeds: Vec::new(),
-            heard: None,
-            lonely: true,
-            joined: None,
-            joining: true,
-            tries: 0,
-            next_seed: 0,
-            asked: (Instant::ZERO, NodeId::default()),
-            asks: 0,
-            resyncing: false,
-            fruitless: 0,
-            hash: 0,
-            pages: (Instant::ZERO, 0),
-        }
-    }
-}
-
 impl Sync {
+    /// The state of a node that has heard from no member, and starts to join.
+    pub(super) fn starting() -> Self {
+        Self { lonely: true, joining: true, ..Self::default() }
+    }
+
     /// Marks this node as joined, after another member has shown that it knows this node.
     pub(super) fn note_known(&mut self, now: Instant) {
         self.joined.get_or_insert(now);
@@ -179,16 +165,14 @@ impl Swim {
             self.counters.founders_differ += 1;
         }
         if self.table.get(from).is_none() {
-            if self.table.tombstone(from).is_some() {
-                self.remind(from, from_addr);
-            }
+            self.remind(from, from_addr);
             return;
         }
         self.succeeded(now, from, succeeds);
         self.answer_join(from_addr, from, question);
     }
 
-    /// Notifies a process that it was removed. The reply is no larger than the message that triggered it, to prevent
+    /// Notifies a process if it was removed. The reply is no larger than the message that triggered it, to prevent
     /// amplification.
     pub(super) fn remind(&mut self, node: NodeId, addr: SocketAddr) {
         let Some(tombstone) = self.table.tombstone(node) else { return };
@@ -272,9 +256,8 @@ impl Swim {
         if self.leaving.is_some() {
             return;
         }
-        let silence =
+        self.sync.lonely =
             self.sync.heard.is_none_or(|heard| now.saturating_since(heard) >= self.timing.ask_period);
-        self.sync.lonely = silence;
         self.sync.asks += 1;
         let dead_first = self.sync.asks.is_multiple_of(2);
         if dead_first && self.ask_dead() {
@@ -311,7 +294,7 @@ impl Swim {
     }
 
     /// Replies to a member's recorded address, including any accusation against it.
-    fn answer(&mut self, node: NodeId, body: GossipBody) {
+    pub(super) fn answer(&mut self, node: NodeId, body: GossipBody) {
         let accusation = self.table.get(node).and_then(Self::accusation);
         self.tell(node, body, accusation.into_iter().collect(), true);
     }
@@ -345,8 +328,7 @@ impl Swim {
         differing.sort_by_key(|(entries, _)| entries.len());
         let mut parts = 0;
         let mut page = Vec::new();
-        let room = GOSSIP_LIMIT - self.compose(GossipBody::Delta, Vec::new()).encoded_len() - 64;
-        let mut left = room;
+        let mut left = GOSSIP_LIMIT - self.compose(GossipBody::Delta, Vec::new()).encoded_len() - 64;
         for (entries, part) in differing {
             let len: usize = entries.iter().map(DigestEntry::encoded_len).sum();
             let fits = len <= left && page.len() + entries.len() <= ENTRIES_LIMIT;
@@ -459,7 +441,7 @@ impl Swim {
         let known = record.accused();
         let order = (whom.boot, whom.incarnation).cmp(&(known.boot, known.incarnation));
         if order.is_lt() {
-            give.extend(Self::correction(record, self.me.node));
+            give.push(Self::correction(record, self.me.node));
         } else if order.is_gt() && there {
             pull.push(whom.node);
         } else if here && !there {
@@ -467,16 +449,16 @@ impl Swim {
             // refute.
             self.learn(now, from, Update::Suspect { whom, by: from });
         } else if order.is_eq() && there && !here {
-            give.extend(Self::correction(record, self.me.node));
+            give.push(Self::correction(record, self.me.node));
         }
     }
 
     /// The update that corrects a peer's outdated entry for this member.
-    fn correction(record: &Record, me: NodeId) -> Option<Update> {
+    fn correction(record: &Record, me: NodeId) -> Update {
         if record.live() {
-            Some(Update::Member(record.member.clone()))
+            Update::Member(record.member.clone())
         } else {
-            Some(Update::Suspect { whom: record.accused(), by: me })
+            Update::Suspect { whom: record.accused(), by: me }
         }
     }
 

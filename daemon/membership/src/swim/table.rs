@@ -161,11 +161,7 @@ impl Table {
 
     /// The combined hash of all digest buckets.
     pub(super) fn hash(&self) -> u64 {
-        let mut bytes = [0; BUCKETS * 8];
-        for (chunk, hash) in bytes.chunks_exact_mut(8).zip(self.hashes) {
-            chunk.copy_from_slice(&hash.to_be_bytes());
-        }
-        xxh3_64(&bytes)
+        xxh3_64(self.hashes.map(u64::to_be_bytes).as_flattened())
     }
 
     /// The records in a digest bucket.
@@ -353,8 +349,8 @@ impl Table {
         self.tombstones.get(&node)
     }
 
-    /// Replaces a member's record with a tombstone, and returns the record.
-    pub(super) fn add_tombstone(&mut self, node: NodeId, tombstone: Tombstone) -> Option<Record> {
+    /// Replaces a member's record with a tombstone.
+    pub(super) fn add_tombstone(&mut self, node: NodeId, tombstone: Tombstone) {
         self.remove_tombstone(node);
         self.tombstones.insert(node, tombstone);
         self.tombstones_by_age.insert((tombstone.until, node));
@@ -363,11 +359,10 @@ impl Table {
         {
             self.remove_tombstone(oldest);
         }
-        let record = self.unlink(node);
+        self.unlink(node);
         if self.stale * 2 > self.order.len() {
             self.tidy();
         }
-        record
     }
 
     /// Removes the tombstone of a node that has restarted.

@@ -87,16 +87,13 @@ impl Admitter<'_> {
         {
             padded += patch.growth;
             patched += self.keys.rows.records().get(key).map_or(patch.len, |stored| stored.value.len());
-            let limit = if patch.growth > 0 && patch.len > self.limits().value {
-                self.limits().value
-            } else if padded > TRANSACTION_BYTES_MAX {
-                TRANSACTION_BYTES_MAX
-            } else if earlier > 0 && patched > PATCHED_BYTES_MAX {
-                PATCHED_BYTES_MAX
-            } else {
-                continue;
-            };
-            return Err(Refusal::TooLarge { limit: limit as u64 });
+            if patch.growth > 0 {
+                check_len(patch.len, self.limits().value)?;
+            }
+            check_len(padded, TRANSACTION_BYTES_MAX)?;
+            if earlier > 0 {
+                check_len(patched, PATCHED_BYTES_MAX)?;
+            }
         }
         Ok(())
     }

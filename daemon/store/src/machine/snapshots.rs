@@ -73,24 +73,17 @@ impl Store {
     /// records that it covers.
     pub fn checkpoint_piece(&mut self, part: &Part, limit: usize) -> Option<(Bytes, Option<Part>)> {
         let frozen = self.keys.rows.overlays.checkpoint.as_deref()?;
+        let read = |following: Option<Part>| {
+            let (bytes, rest) = frozen.read(&self.keys.rows.trees, &self.sessions, part, limit);
+            (bytes, rest.or(following))
+        };
         let (bytes, next) = match part {
             // The header lists no dividing keys, so all records form a single part.
             Part::Contents => (frozen.header.clone().into(), Some(Part::Sessions { after: None, skip: 0 })),
-            Part::Sessions { .. } => {
-                let (bytes, rest) = frozen.read(&self.keys.rows.trees, &self.sessions, part, limit);
-                (bytes, rest.or(Some(Part::Records { from: Bytes::new(), until: None })))
-            }
-            Part::Records { .. } | Part::Table { .. } | Part::Range { .. } | Part::Long { .. } => {
-                let (bytes, rest) = frozen.read(&self.keys.rows.trees, &self.sessions, part, limit);
-                let table = if let Part::Table { table, .. }
-                | Part::Range { table, .. }
-                | Part::Long { table: Some(table), .. } = part
-                {
-                    table + 1
-                } else {
-                    0
-                };
-                (bytes, rest.or(frozen.whole_table(table)))
+            Part::Sessions { .. } => read(Some(Part::Records { from: Bytes::new(), until: None })),
+            Part::Records { .. } | Part::Long { table: None, .. } => read(frozen.whole_table(0)),
+            Part::Table { table, .. } | Part::Range { table, .. } | Part::Long { table: Some(table), .. } => {
+                read(frozen.whole_table(table + 1))
             }
         };
         if let (Some(frozen), Some(next)) = (&mut self.keys.rows.overlays.checkpoint, &next) {

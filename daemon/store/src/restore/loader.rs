@@ -4,10 +4,10 @@ use core::ops::Bound;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use haystack_wire::ids::{GroupId, Version};
+use haystack_wire::ids::GroupId;
 use haystack_wire::layout::size::Size;
 
-use super::RestoreError;
+use super::{Decoded, RestoreError};
 use crate::digest::BlockSum;
 use crate::tree::{Contents, Heap, Large, Remains, Run, Shape, Tree};
 
@@ -59,7 +59,7 @@ impl Loader {
     /// of a patched value.
     pub(super) fn push<'a>(
         &mut self,
-        records: impl Iterator<Item = Result<(&'a [u8], Version, Contents<'a>, bool), RestoreError>>,
+        records: impl Iterator<Item = Result<Decoded<'a>, RestoreError>>,
         from: &Bytes,
         until: Option<&Bytes>,
         left: bool,

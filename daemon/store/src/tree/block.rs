@@ -23,11 +23,6 @@ pub(super) struct Spot {
 }
 
 impl Spot {
-    #[inline]
-    pub(super) fn new(address: Address, block: Block<'_>, name: Name<'_>) -> Self {
-        Self::at_start(address, None).resumed(block, 0, name)
-    }
-
     pub(super) fn at_start(address: Address, slot: Option<usize>) -> Self {
         let slot = slot.map(|slot| slot as u16);
         Self { address, slot, position: Position::default(), start: Position::default() }

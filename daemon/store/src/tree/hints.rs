@@ -67,7 +67,7 @@ impl Hint<'_> {
         let Entry { slab, index, .. } = Some(entry.get()).filter(|entry| entry.tag == tag)?;
         let address = Address { slab, index };
         let block = heap.get(address)?;
-        let spot = Spot::new(address, block, name);
+        let spot = Spot::at_start(address, None).resumed(block, 0, name);
         spot.is_within(block).then_some((spot, block))
     }
 }

@@ -77,11 +77,9 @@ impl Watches<'_> {
         // The entry that is being read, and how many events precede it.
         let mut entry = from;
         let mut before = 0;
-        let feed = if let Pattern::Feed(feed) = pattern { Some(*feed) } else { None };
-        let (table, payloads) = if feed.is_some() {
-            (Table::Feeds, Payloads::POSTS)
-        } else {
-            (Table::History, Payloads::CHANGES)
+        let (feed, table, payloads) = match pattern {
+            Pattern::Feed(feed) => (Some(*feed), Table::Feeds, Payloads::POSTS),
+            _ => (None, Table::History, Payloads::CHANGES),
         };
         for (walked, row) in self.rows.table(table).iter_from(&from.0.to_be_bytes()).enumerate() {
             if index_of(&row) != entry {
