@@ -22,23 +22,6 @@ struct Queue {
     bytes: usize,
 }
 
-impl Queue {
-    fn push(&mut self, from: SocketAddr, datagram: &[u8]) {
-        self.bytes += datagram.len() + OVERHEAD;
-        self.datagrams.push_back((from, datagram.into()));
-    }
-
-    fn pop(&mut self) -> Option<(SocketAddr, Box<[u8]>)> {
-        let (from, datagram) = self.datagrams.pop_front()?;
-        self.bytes -= datagram.len() + OVERHEAD;
-        if self.datagrams.is_empty() {
-            // Floods are rare, so free the queue's memory.
-            self.datagrams = VecDeque::new();
-        }
-        Some((from, datagram))
-    }
-}
-
 /// Stochastic fair queuing: senders are hashed to buckets that are served round-robin, so a flood delays only its own
 /// bucket.
 #[derive(Debug)]
@@ -67,16 +50,22 @@ impl FairQueue {
         if bucket.datagrams.is_empty() {
             self.active.push_back(index);
         }
-        bucket.push(from, datagram);
+        bucket.datagrams.push_back((from, datagram.into()));
+        bucket.bytes += size;
         self.bytes += size;
         true
     }
 
     fn pop(&mut self) -> Option<(SocketAddr, Box<[u8]>)> {
         let index = self.active.pop_front()?;
-        let (from, datagram) = self.buckets[index].pop()?;
+        let bucket = &mut self.buckets[index];
+        let (from, datagram) = bucket.datagrams.pop_front()?;
+        bucket.bytes -= datagram.len() + OVERHEAD;
         self.bytes -= datagram.len() + OVERHEAD;
-        if !self.buckets[index].datagrams.is_empty() {
+        if bucket.datagrams.is_empty() {
+            // Floods are rare, so free the queue's memory.
+            bucket.datagrams = VecDeque::new();
+        } else {
             self.active.push_back(index);
         }
         Some((from, datagram))

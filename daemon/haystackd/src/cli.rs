@@ -279,11 +279,10 @@ fn port(text: &str) -> Result<u16, String> {
 /// # Errors
 /// [`Failure::Usage`] if the arguments are invalid. It replaces clap's own exit, which would use status 1.
 pub(crate) fn parse() -> Result<Option<Cli>, Failure> {
-    User::refuse_password(&std::env::args_os().collect::<Vec<_>>())?;
-    refuse_secrets(
-        &std::env::args_os().skip(1).map(|arg| arg.to_string_lossy().into_owned()).collect::<Vec<_>>(),
-    )?;
-    let Checked::Args(args) = args::check(&Cli::clap(), std::env::args_os()).map_err(Failure::Usage)? else {
+    let args: Vec<_> = std::env::args_os().collect();
+    User::refuse_password(&args)?;
+    refuse_secrets(&args.iter().skip(1).map(|arg| arg.to_string_lossy().into_owned()).collect::<Vec<_>>())?;
+    let Checked::Args(args) = args::check(&Cli::clap(), args).map_err(Failure::Usage)? else {
         return print_help(concat!("haystackd ", env!("CARGO_PKG_VERSION"))).map(|()| None);
     };
     match Cli::from_iter_safe(args) {

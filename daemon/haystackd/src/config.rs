@@ -140,16 +140,12 @@ impl fmt::Display for Resolved {
                 count => writeln!(f, "partitions = {count}")?,
             }
             let founders = node.founder_names.len();
+            write!(f, "replicas = {}", node.replicas)?;
             if node.replicas as usize > founders {
-                writeln!(
-                    f,
-                    "replicas = {} # limited to {founders} by the number of founders: a node holds at most one \
-                     replica of a partition",
-                    node.replicas
-                )?;
-            } else {
-                writeln!(f, "replicas = {}", node.replicas)?;
+                let reason = "a node holds at most one replica of a partition";
+                write!(f, " # limited to {founders} by the number of founders: {reason}")?;
             }
+            writeln!(f)?;
         }
         let seeds: Vec<String> = node.seed_names.iter().map(|name| quoted(name)).collect();
         if !seeds.is_empty() {

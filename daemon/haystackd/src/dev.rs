@@ -18,8 +18,9 @@ use signal_hook_mio::v1_0::Signals;
 
 use crate::cli::Dev;
 use crate::clock::Clock;
-use crate::config::{self, Redelivery};
+use crate::config::{self, Ceiling, Redelivery, Settings, Size, memory};
 use crate::error::Failure;
+use crate::footprint::share_of_memory;
 use crate::outlook::Replicas;
 use crate::report::print;
 use layout::{Home, Layout, NODES_LIMIT};
@@ -140,18 +141,39 @@ impl Cluster {
         Ok(())
     }
 
-    fn settings(&self, position: usize) -> config::Settings {
+    /// The flags of the daemon at `position`.
+    fn settings(&self, position: usize) -> Settings {
+        let Self { options, layout, addrs, ports, home, .. } = self;
         let name = format!("n{}", position + 1);
-        config::Settings {
-            resp: self.ports.standalone.get(position).map(SocketAddr::to_string),
-            resp_redeliver: Some(if self.options.resp_redeliver {
-                Redelivery::Unconfirmed
-            } else {
-                Redelivery::Unread
-            }),
-            resp_cluster: self.ports.cluster.get(position).map(SocketAddr::to_string),
-            metrics: self.ports.metrics.get(position).map(SocketAddr::to_string),
-            ..member::settings(&self.options, &name, self.addrs[position], &self.layout, &self.home)
+        let redelivery = if options.resp_redeliver { Redelivery::Unconfirmed } else { Redelivery::Unread };
+        let available = share_of_memory(1);
+        let daemons = addrs.len().max(1) as u64;
+        let limit =
+            options.memory_limit.map_or(memory::default_limit(available / daemons), |Size(bytes)| bytes);
+        let ceiling = memory::default_ceiling(available, daemons, limit);
+        Settings {
+            name: Some(name.clone()),
+            listen: Some(addrs[position].to_string()),
+            founders: addrs.iter().map(SocketAddr::to_string).collect(),
+            partitions: Some(layout.partitions),
+            replicas: Some(layout.replicas),
+            memory_limit: Some(Size(limit)),
+            // The whole memory is the daemon's own default, and need not be valid as a setting.
+            memory_ceiling: (ceiling < available).then_some(Ceiling::Bytes(Size(ceiling))),
+            value_limit: options.value_limit,
+            resp_users: options.resp_users.clone(),
+            key_file: options.key_file.clone(),
+            durable: home.is_kept().then_some(true),
+            state_dir: Some(home.path().join(name)),
+            read_lease: options.read_lease,
+            busy_poll: options.busy_poll,
+            log_level: Some(options.log_level.clone()),
+            log_format: Some(options.log_format.clone()),
+            resp: ports.standalone.get(position).map(SocketAddr::to_string),
+            resp_redeliver: Some(redelivery),
+            resp_cluster: ports.cluster.get(position).map(SocketAddr::to_string),
+            metrics: ports.metrics.get(position).map(SocketAddr::to_string),
+            ..Settings::default()
         }
     }
 

@@ -14,9 +14,6 @@ pub(crate) fn sentence(alone: bool, groups: &[(GroupId, Outlook)]) -> Option<Str
     let lost = with(groups, Outlook::Lost);
     let last = with(groups, Outlook::LastMajority);
     let all = groups.len();
-    if lost.is_empty() && last.is_empty() {
-        return None;
-    }
     let mut said = String::new();
     if !lost.is_empty() {
         said += &format!(
@@ -34,8 +31,7 @@ pub(crate) fn sentence(alone: bool, groups: &[(GroupId, Outlook)]) -> Option<Str
             which(&last, all)
         );
     }
-    said.pop();
-    Some(said.trim_start().to_owned())
+    said.trim_start().strip_suffix('.').map(str::to_owned)
 }
 
 /// The stop warning for a durable node, whose stop affects only availability.

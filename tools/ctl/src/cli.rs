@@ -34,7 +34,7 @@ use haystack_wire::database::Database;
 use haystack_wire::keys::Rights;
 use haystack_wire::message::inspection::RANKING_MAX;
 use structopt::StructOpt;
-use structopt::clap::{AppSettings, ArgGroup, Error, ErrorKind, Shell};
+use structopt::clap::{AppSettings, ArgGroup, ArgMatches, Error, ErrorKind, Shell};
 
 use crate::failure::Failure;
 pub(crate) use admin::{
@@ -73,12 +73,13 @@ pub(crate) use watch::Watch;
 )]
 pub(crate) struct Cli {
     #[structopt(flatten)]
-    options: Options,
+    _options: Options,
     #[structopt(subcommand)]
     command: Command,
 }
 
 /// Options of every command, before or after its name.
+// The `_options` fields only declare them to clap. `of_all_levels` reads their values.
 #[derive(Clone, Debug, Default, PartialEq, StructOpt)]
 pub(crate) struct Options {
     /// Nodes to contact; one reachable node is enough [default: $HAYSTACK_CONNECT, or the cluster and key that
@@ -114,6 +115,7 @@ pub(crate) struct Addresses(pub(crate) Vec<String>);
 /// Read, write and administer a stormy-haystack cluster
 // structopt uses this doc comment, not the one on `Cli`, as the description of the program.
 #[derive(Debug, StructOpt)]
+#[expect(dead_code, reason = "some fields only declare arguments to clap")]
 pub(crate) enum Command {
     /// Print the value or the elements of a key; exit 1 if it does not exist
     Get(Get),
@@ -231,7 +233,7 @@ pub(crate) enum Command {
 #[derive(Debug, StructOpt)]
 pub(crate) struct Plain {
     #[structopt(flatten)]
-    options: Options,
+    _options: Options,
 }
 
 /// Arguments of `status`.
@@ -241,7 +243,7 @@ pub(crate) struct Status {
     #[structopt(long)]
     pub(crate) groups: bool,
     #[structopt(flatten)]
-    options: Options,
+    _options: Options,
 }
 
 /// Arguments of `top`.
@@ -253,7 +255,7 @@ pub(crate) struct Top {
     #[structopt(long, value_name = "N", default_value = "10", parse(try_from_str = rows), allow_hyphen_values = true)]
     pub(crate) limit: usize,
     #[structopt(flatten)]
-    options: Options,
+    _options: Options,
 }
 
 /// Arguments of `partitions`.
@@ -263,7 +265,7 @@ pub(crate) struct Partitions {
     #[structopt(long, value_name = "NODE")]
     pub(crate) of: Option<String>,
     #[structopt(flatten)]
-    options: Options,
+    _options: Options,
 }
 
 /// Arguments of `where`.
@@ -275,7 +277,7 @@ pub(crate) struct Where {
     #[structopt(flatten)]
     pub(crate) db: Db,
     #[structopt(flatten)]
-    options: Options,
+    _options: Options,
 }
 
 /// Arguments of `events`.
@@ -298,7 +300,7 @@ pub(crate) struct Events {
     )]
     pub(crate) from: u64,
     #[structopt(flatten)]
-    options: Options,
+    _options: Options,
 }
 
 /// Arguments of `wait`.
@@ -310,7 +312,7 @@ pub(crate) struct Wait {
     #[structopt(long = "ready", group = "until")]
     _ready: bool,
     #[structopt(flatten)]
-    options: Options,
+    _options: Options,
 }
 
 /// Arguments of `key`.
@@ -318,7 +320,7 @@ pub(crate) struct Wait {
 #[structopt(setting = AppSettings::SubcommandRequiredElseHelp)]
 pub(crate) struct Key {
     #[structopt(flatten)]
-    options: Options,
+    _options: Options,
     #[structopt(subcommand)]
     pub(crate) command: KeyCommand,
 }
@@ -340,7 +342,7 @@ pub(crate) struct Found {
     #[structopt(long)]
     pub(crate) yes: bool,
     #[structopt(flatten)]
-    options: Options,
+    _options: Options,
 }
 
 /// Arguments of `completions`.
@@ -378,10 +380,9 @@ pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Asked, F
         return Ok(Asked::Text(concat!("haystackctl ", env!("CARGO_PKG_VERSION")).to_owned()));
     };
     let has_dash = args.iter().any(|arg| arg.as_encoded_bytes().starts_with(b"-"));
-    match Cli::from_iter_safe(&args) {
-        Ok(Cli { options, command }) => {
-            let options = command.options().over(options);
-            Ok(Asked::Command(Box::new(command), options))
+    match Cli::clap().get_matches_from_safe(&args) {
+        Ok(matches) => {
+            Ok(Asked::Command(Box::new(Cli::from_clap(&matches).command), Options::of_all_levels(&matches)))
         }
         Err(error) => match error.kind {
             ErrorKind::HelpDisplayed => Ok(Asked::Text(groups::regroup(&error.message))),
@@ -561,70 +562,14 @@ impl Command {
             _ => Database::default(),
         }
     }
-
-    /// The options given after the subcommand's name. clap does not propagate them to the parent command, so `parse`
-    /// merges the two sets.
-    fn options(&self) -> Options {
-        match self {
-            Self::Get(Get { options, .. })
-            | Self::Put(Put { options, .. })
-            | Self::Delete(Delete { options, .. })
-            | Self::Cas(Cas { options, .. })
-            | Self::Status(Status { options, .. })
-            | Self::Top(Top { options, .. })
-            | Self::Members(Plain { options })
-            | Self::Addresses(Plain { options })
-            | Self::Coordinator(Plain { options })
-            | Self::Partitions(Partitions { options, .. })
-            | Self::Where(Where { options, .. })
-            | Self::Events(Events { options, .. })
-            | Self::Dump(Dump { options, .. })
-            | Self::Incr(Incr { options, .. })
-            | Self::Ttl(OneKey { options, .. })
-            | Self::Expire(Expire { options, .. })
-            | Self::Persist(OneKey { options, .. })
-            | Self::Txn(Txn { options, .. })
-            | Self::List(List { options, .. })
-            | Self::Watch(Watch { options, .. })
-            | Self::Lock(Lock { options, .. })
-            | Self::Wait(Wait { options, .. })
-            | Self::Verify(Verify { options, .. })
-            | Self::BugReport(BugReport { options, .. })
-            | Self::Import(Migration { options, .. })
-            | Self::Export(Migration { options, .. })
-            | Self::Load(Load { options, .. })
-            | Self::Backup(Backup { options, .. })
-            | Self::Restore(Restore { options, .. })
-            | Self::Drain(Leave { options, .. })
-            | Self::Keep(Keep { options, .. })
-            | Self::Remove(Remove { options, .. })
-            | Self::Replace(Replace { options, .. })
-            | Self::Rebalance(Rebalance { options, .. })
-            | Self::Split(Split { options, .. })
-            | Self::TransferLeader(TransferLeader { options, .. })
-            | Self::Plans(Plans { options, .. })
-            | Self::Abort(Abort { options, .. })
-            | Self::RollingCheck(RollingCheck { options, .. })
-            | Self::Recover(Recover { options, .. })
-            | Self::Init(Init { options, .. })
-            | Self::Kubernetes(Kubernetes { options, .. })
-            | Self::Install(Install { options, .. })
-            | Self::Bundle(Bundle { options, .. })
-            | Self::Refresh(Bundle { options, .. })
-            | Self::Certificate(Certificate { options, .. })
-            | Self::Found(Found { options, .. }) => options.clone(),
-            Self::Completions(_) => Options::default(),
-            Self::Upgrade(upgrade) => upgrade.all_options(),
-            Self::User(user) => user.all_options(),
-            Self::Cache(cache) => cache.all_options(),
-            Self::Set(set) => set.all_options(),
-            Self::Config(config) => config.all_options(),
-            Self::Key(Key { options, command }) => command.options().clone().over(options.clone()),
-        }
-    }
 }
 
 impl Options {
+    /// Merges the options from before and after each subcommand's name, which clap keeps apart. Later ones win.
+    fn of_all_levels(matches: &ArgMatches<'_>) -> Self {
+        matches.subcommand().1.map(Self::of_all_levels).unwrap_or_default().over(Self::from_clap(matches))
+    }
+
     /// Reads the options from environment variables.
     ///
     /// # Errors

@@ -170,10 +170,9 @@ pub(super) struct Check<'a> {
 
 impl Check<'_> {
     pub(super) fn wrong(&mut self, key: &str, text: impl Into<String>) {
-        if self.places.is_broken(key) {
-            return;
+        if !self.places.is_broken(key) {
+            self.problems.push(Problem { place: self.places.of(key), text: text.into() });
         }
-        self.problems.push(Problem { place: self.places.of(key), text: text.into() });
     }
 
     /// Records a problem with an address. If all problems are transient, the daemon waits for them to clear.

@@ -72,15 +72,19 @@ impl FromStr for MemoryShare {
     }
 }
 
-/// The setting `partitions`.
+/// The setting `partitions`. With `auto`, the cluster starts with few partitions, and splits them by itself.
+pub(crate) type Partitions = AutoCount<{ GROUPS_LIMIT as u64 }>;
+/// The setting `resp_threads`. With `auto`, there are as many as the daemon's cores and memory make useful.
+pub(crate) type Threads = AutoCount<THREADS_MAX>;
+
+/// A number or `auto`. `MAX` is for the error message; the range is checked when the settings are resolved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Partitions {
-    /// The cluster starts with few partitions, and splits them by itself.
+pub(crate) enum AutoCount<const MAX: u64> {
     Auto,
     Count(u32),
 }
 
-impl FromStr for Partitions {
+impl<const MAX: u64> FromStr for AutoCount<MAX> {
     type Err = String;
     fn from_str(text: &str) -> Result<Self, String> {
         if text.eq_ignore_ascii_case("auto") {
@@ -88,7 +92,7 @@ impl FromStr for Partitions {
         }
         text.parse()
             .map(Self::Count)
-            .map_err(|_| format!("`{text}` is neither `auto` nor a number from 1 to {GROUPS_LIMIT}"))
+            .map_err(|_| format!("`{text}` is neither `auto` nor a number from 1 to {MAX}"))
     }
 }
 
@@ -111,26 +115,6 @@ const CEILING_PER_THREAD: u64 = 256 << 20;
 /// What `resp_threads = "auto"` means. Half of the cores are left to the node, the disk and the kernel's network stack.
 pub(super) fn auto_threads(cores: u64, ceiling: u64) -> usize {
     (cores / 2).min(ceiling / CEILING_PER_THREAD).clamp(1, AUTO_THREADS_MAX) as usize
-}
-
-/// The setting `resp_threads`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Threads {
-    /// As many as the daemon's cores and memory make useful.
-    Auto,
-    Count(u32),
-}
-
-impl FromStr for Threads {
-    type Err = String;
-    fn from_str(text: &str) -> Result<Self, String> {
-        if text.eq_ignore_ascii_case("auto") {
-            return Ok(Self::Auto);
-        }
-        text.parse()
-            .map(Self::Count)
-            .map_err(|_| format!("`{text}` is neither `auto` nor a number from 1 to {THREADS_MAX}"))
-    }
 }
 
 /// The setting `resp_redeliver`: which popped elements return when their connection ends.

@@ -8,10 +8,7 @@ use std::process::{Child, ChildStdin, Command, ExitStatus, Stdio};
 use mio::unix::pipe::Receiver;
 use mio::{Interest, Registry, Token};
 
-use super::layout::{Home, Layout};
-use crate::cli::Dev;
-use crate::config::{Ceiling, Settings, Size, memory};
-use crate::footprint::share_of_memory;
+use crate::config::Settings;
 use crate::outlook::Replicas;
 use crate::report::{Report, signal_name};
 
@@ -49,41 +46,6 @@ pub(super) struct Member {
     stopped_by: Option<String>,
     reports: Receiver,
     line: Vec<u8>,
-}
-
-/// The flags of the daemon called `name`.
-pub(super) fn settings(
-    options: &Dev,
-    name: &str,
-    addr: SocketAddr,
-    layout: &Layout,
-    home: &Home,
-) -> Settings {
-    let all = layout.addrs();
-    let available = share_of_memory(1);
-    let daemons = all.len().max(1) as u64;
-    let limit = options.memory_limit.map_or(memory::default_limit(available / daemons), |Size(bytes)| bytes);
-    let ceiling = memory::default_ceiling(available, daemons, limit);
-    Settings {
-        name: Some(name.to_owned()),
-        listen: Some(addr.to_string()),
-        founders: all.iter().map(SocketAddr::to_string).collect(),
-        partitions: Some(layout.partitions),
-        replicas: Some(layout.replicas),
-        memory_limit: Some(Size(limit)),
-        // The whole memory is the daemon's own default, and need not be valid as a setting.
-        memory_ceiling: (ceiling < available).then_some(Ceiling::Bytes(Size(ceiling))),
-        value_limit: options.value_limit,
-        resp_users: options.resp_users.clone(),
-        key_file: options.key_file.clone(),
-        durable: home.is_kept().then_some(true),
-        state_dir: Some(home.path().join(name)),
-        read_lease: options.read_lease,
-        busy_poll: options.busy_poll,
-        log_level: Some(options.log_level.clone()),
-        log_format: Some(options.log_format.clone()),
-        ..Settings::default()
-    }
 }
 
 impl Member {
@@ -194,10 +156,14 @@ impl Member {
 
     /// Describes the process's exit, or returns `None` while it runs.
     pub(super) fn how_it_ended(&self) -> Option<String> {
-        match self.state {
-            State::Ended(status) => Some(how(status, self.stopped_by.as_deref())),
-            _ => None,
-        }
+        let State::Ended(status) = self.state else { return None };
+        Some(match (status.code(), status.signal()) {
+            (Some(0), _) if let Some(signal) = &self.stopped_by => format!("was stopped by {signal}"),
+            (Some(0), _) => "exited".to_owned(),
+            (Some(code), _) => format!("exited with code {code}"),
+            (None, Some(signal)) => format!("was killed by {}", signal_name(signal)),
+            (None, None) => "ended".to_owned(),
+        })
     }
 
     /// Makes the daemon exit without a leader transfer, since the whole cluster is stopping.
@@ -223,18 +189,5 @@ fn flag(command: &mut Command, name: &str, value: Option<impl AsRef<std::ffi::Os
         word.push("=");
         word.push(value);
         command.arg(word);
-    }
-}
-
-/// Describes an exit status. `stopped_by` is the stop signal that the daemon reported.
-fn how(status: ExitStatus, stopped_by: Option<&str>) -> String {
-    match (status.code(), status.signal()) {
-        (Some(0), _) => match stopped_by {
-            Some(signal) => format!("was stopped by {signal}"),
-            None => "exited".to_owned(),
-        },
-        (Some(code), _) => format!("exited with code {code}"),
-        (None, Some(signal)) => format!("was killed by {}", signal_name(signal)),
-        (None, None) => "ended".to_owned(),
     }
 }

@@ -59,7 +59,7 @@ impl Exposition {
             }
         }
         let mut registry = Registry::with_prefix("haystack");
-        registry.register_collector(Box::new(Page(snapshot)));
+        registry.register_collector(Box::new(snapshot));
         let mut text = String::new();
         prometheus_text::encode(&mut text, &registry)?;
         Ok(text)
@@ -75,13 +75,10 @@ impl Exposition {
     }
 }
 
-#[derive(Debug)]
-struct Page(Snapshot);
-
-impl Collector for Page {
+impl Collector for Snapshot {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let mut page = Families(encoder);
-        let Snapshot { ready, measures, memory, counters, turns, reload_failed, redis, .. } = &self.0;
+        let Self { ready, measures, memory, counters, turns, reload_failed, redis, .. } = self;
         page.gauge(
             "build_info",
             "The version of the daemon.",
@@ -181,7 +178,7 @@ impl Collector for Page {
             page.plain_gauge(
                 "resp_serving",
                 "Whether /servingz returns 200.",
-                f64::from(self.0.refusal().is_none()),
+                f64::from(self.refusal().is_none()),
             )?;
             redis.stats.counters().try_for_each(|counter| page.counted("resp", &counter))?;
             let refusals = redis.refusals.map(|(limit, count)| ([("limit", limit.name())], count));

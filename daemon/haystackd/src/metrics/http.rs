@@ -46,10 +46,9 @@ impl Answer {
             _ => "Internal Server Error",
         };
         let allow = if self.status == 405 { "Allow: GET, HEAD, OPTIONS\r\n" } else { "" };
-        let status = self.status;
-        let kind = self.kind;
-        let len = self.body.len();
-        let body = if head { "" } else { &self.body };
+        let Self { status, kind, body } = self;
+        let len = body.len();
+        let body = if head { "" } else { body };
         format!(
             "HTTP/1.1 {status} {reason}\r\nContent-Type: {kind}\r\nContent-Length: {len}\r\n{allow}{POLICY}Connection: close\r\n\r\n{body}"
         )

@@ -105,14 +105,9 @@ impl Surveyor {
                         access.keys = keys;
                         session = None;
                     }
-                    let document = session
-                        .take()
-                        .map_or_else(|| Session::open(&access, self.clock), Ok)
-                        .and_then(|mut open| {
-                            let document = open.survey(&access, self.clock)?;
-                            session = Some(open);
-                            Ok(document)
-                        });
+                    let opened = session.take().map_or_else(|| Session::open(&access, self.clock), Ok);
+                    let document = opened.and_then(|open| session.insert(open).survey(&access, self.clock));
+                    session.take_if(|_| document.is_err());
                     let document =
                         document.map_err(|error| format!("the daemon does not report its status: {error}"));
                     self.lock().latest = Some((self.clock.now(), document));

@@ -132,11 +132,8 @@ impl Threads {
 
     /// The bulk lane has no connections to drain, and stops only once no other thread needs it.
     pub(super) fn broadcast(&self, order: &Order) {
-        for index in 0..if matches!(order, Order::Stop | Order::Exit | Order::Resign(_)) {
-            self.serving()
-        } else {
-            self.queues.len()
-        } {
+        let includes_bulk_lane = !matches!(order, Order::Stop | Order::Exit | Order::Resign(_));
+        for index in 0..self.serving() + usize::from(includes_bulk_lane) {
             self.send(index, Message::Order(order.clone()));
         }
     }

@@ -28,7 +28,7 @@ pub(crate) struct Leave {
     #[structopt(flatten)]
     pub(crate) how: How,
     #[structopt(flatten)]
-    pub(super) options: Options,
+    _options: Options,
 }
 
 /// Arguments of `remove`.
@@ -45,7 +45,7 @@ pub(crate) struct Remove {
     #[structopt(flatten)]
     pub(crate) how: How,
     #[structopt(flatten)]
-    pub(super) options: Options,
+    _options: Options,
 }
 
 /// Arguments of `keep`.
@@ -55,7 +55,7 @@ pub(crate) struct Keep {
     #[structopt(value_name = "NODE")]
     pub(crate) node: String,
     #[structopt(flatten)]
-    pub(super) options: Options,
+    _options: Options,
 }
 
 /// Arguments of `replace`.
@@ -70,7 +70,7 @@ pub(crate) struct Replace {
     #[structopt(flatten)]
     pub(crate) how: How,
     #[structopt(flatten)]
-    pub(super) options: Options,
+    _options: Options,
 }
 
 /// Arguments of `rebalance`.
@@ -79,7 +79,7 @@ pub(crate) struct Rebalance {
     #[structopt(flatten)]
     pub(crate) how: How,
     #[structopt(flatten)]
-    pub(super) options: Options,
+    _options: Options,
 }
 
 /// Arguments of `set`.
@@ -87,7 +87,7 @@ pub(crate) struct Rebalance {
 #[structopt(setting = AppSettings::SubcommandRequiredElseHelp)]
 pub(crate) struct Set {
     #[structopt(flatten)]
-    pub(super) options: Options,
+    _options: Options,
     #[structopt(subcommand)]
     pub(crate) command: SetCommand,
 }
@@ -108,7 +108,7 @@ pub(crate) struct SetReplicas {
     #[structopt(flatten)]
     pub(crate) how: How,
     #[structopt(flatten)]
-    pub(super) options: Options,
+    _options: Options,
 }
 
 /// Arguments of `split`.
@@ -122,7 +122,7 @@ pub(crate) struct Split {
     #[structopt(flatten)]
     pub(crate) how: How,
     #[structopt(flatten)]
-    pub(super) options: Options,
+    _options: Options,
 }
 
 /// Arguments of `transfer-leader`.
@@ -135,7 +135,7 @@ pub(crate) struct TransferLeader {
     #[structopt(value_name = "NODE")]
     pub(crate) node: String,
     #[structopt(flatten)]
-    pub(super) options: Options,
+    _options: Options,
 }
 
 /// Arguments of `recover`.
@@ -154,7 +154,7 @@ pub(crate) struct Recover {
     #[structopt(long)]
     pub(crate) accept_empty: bool,
     #[structopt(flatten)]
-    pub(super) options: Options,
+    _options: Options,
 }
 
 /// Arguments of `plans`.
@@ -164,7 +164,7 @@ pub(crate) struct Plans {
     #[structopt(long)]
     pub(crate) wait: bool,
     #[structopt(flatten)]
-    pub(super) options: Options,
+    _options: Options,
 }
 
 /// Arguments of `abort`.
@@ -174,7 +174,7 @@ pub(crate) struct Abort {
     #[structopt(value_name = "PLAN", parse(try_from_str = plan), allow_hyphen_values = true)]
     pub(crate) plan: PlanId,
     #[structopt(flatten)]
-    pub(super) options: Options,
+    _options: Options,
 }
 
 /// Arguments of `config`.
@@ -182,7 +182,7 @@ pub(crate) struct Abort {
 #[structopt(setting = AppSettings::SubcommandRequiredElseHelp)]
 pub(crate) struct Config {
     #[structopt(flatten)]
-    pub(super) options: Options,
+    _options: Options,
     #[structopt(subcommand)]
     pub(crate) command: ConfigCommand,
 }
@@ -203,7 +203,7 @@ pub(crate) struct ConfigGet {
     #[structopt(value_name = "KEY")]
     pub(crate) key: Option<String>,
     #[structopt(flatten)]
-    pub(super) options: Options,
+    _options: Options,
 }
 
 /// Arguments of `config set`.
@@ -217,7 +217,7 @@ pub(crate) struct ConfigSet {
     #[structopt(value_name = "VALUE", allow_hyphen_values = true)]
     pub(crate) value: String,
     #[structopt(flatten)]
-    pub(super) options: Options,
+    _options: Options,
 }
 
 /// Arguments of `rolling-check`.
@@ -232,7 +232,7 @@ pub(crate) struct RollingCheck {
     #[structopt(long)]
     pub(crate) wait: bool,
     #[structopt(flatten)]
-    pub(super) options: Options,
+    _options: Options,
 }
 
 /// Arguments of `upgrade`.
@@ -240,13 +240,14 @@ pub(crate) struct RollingCheck {
 #[structopt(setting = AppSettings::SubcommandRequiredElseHelp)]
 pub(crate) struct Upgrade {
     #[structopt(flatten)]
-    options: Options,
+    _options: Options,
     #[structopt(subcommand)]
-    command: UpgradeCommand,
+    _command: UpgradeCommand,
 }
 
 /// Complete an upgrade of the cluster
 #[derive(Debug, StructOpt)]
+#[expect(dead_code, reason = "some fields only declare arguments to clap")]
 enum UpgradeCommand {
     /// Raise the feature level to the highest that all nodes support. Older releases cannot join afterwards. Level 2
     /// enables `restore`; level 3 enables expiry, counters, transactions, prefixes, watches and locks; level 4 enables
@@ -255,30 +256,6 @@ enum UpgradeCommand {
     /// cluster-wide memory_limit, scheduled backups and client-side caching; level 7 enables caches, and one backup schedule
     /// for all hosts
     Finalize(Plain),
-}
-
-impl Upgrade {
-    pub(super) fn all_options(&self) -> Options {
-        let UpgradeCommand::Finalize(Plain { options }) = &self.command;
-        options.clone().over(self.options.clone())
-    }
-}
-
-impl Set {
-    pub(super) fn all_options(&self) -> Options {
-        let SetCommand::Replicas(SetReplicas { options, .. }) = &self.command;
-        options.clone().over(self.options.clone())
-    }
-}
-
-impl Config {
-    pub(super) fn all_options(&self) -> Options {
-        match &self.command {
-            ConfigCommand::Get(ConfigGet { options, .. }) | ConfigCommand::Set(ConfigSet { options, .. }) => {
-                options.clone().over(self.options.clone())
-            }
-        }
-    }
 }
 
 fn replicas(text: &str) -> Result<u32, String> {

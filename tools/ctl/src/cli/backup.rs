@@ -42,7 +42,7 @@ pub(crate) struct Backup {
     #[structopt(long, conflicts_with = "verify")]
     pub(crate) force: bool,
     #[structopt(flatten)]
-    pub(super) options: Options,
+    _options: Options,
 }
 
 impl Backup {

@@ -26,5 +26,5 @@ pub(crate) struct BugReport {
     #[structopt(long, value_name = "DIR", default_value = "/etc/haystack", parse(from_os_str))]
     pub(crate) dir: PathBuf,
     #[structopt(flatten)]
-    pub(super) options: Options,
+    _options: Options,
 }

@@ -13,13 +13,14 @@ use super::{Options, Plain};
 #[structopt(setting = AppSettings::SubcommandRequiredElseHelp)]
 pub(crate) struct Cache {
     #[structopt(flatten)]
-    options: Options,
+    _options: Options,
     #[structopt(subcommand)]
     pub(crate) command: CacheCommand,
 }
 
 /// Mark databases or prefixes as caches, whose keys are evicted when memory is short
 #[derive(Debug, StructOpt)]
+#[expect(dead_code, reason = "some fields only declare arguments to clap")]
 pub(crate) enum CacheCommand {
     /// Let the least recently used keys of a database or prefix be evicted, or change a rule's policy
     ///
@@ -41,7 +42,7 @@ pub(crate) struct Keys {
     #[structopt(long, value_name = "TEXT", parse(try_from_str = Scope::parse_prefix), allow_hyphen_values = true)]
     prefix: Option<Bytes>,
     #[structopt(flatten)]
-    options: Options,
+    _options: Options,
 }
 
 /// Arguments of `cache add`.
@@ -60,15 +61,6 @@ impl Keys {
         let mut scope = Scope::of(self.db.get());
         scope.prefix = self.prefix.clone().unwrap_or_default();
         scope
-    }
-}
-
-impl Cache {
-    pub(super) fn all_options(&self) -> Options {
-        let (CacheCommand::Add(Add { keys: Keys { options, .. }, .. })
-        | CacheCommand::Remove(Keys { options, .. })
-        | CacheCommand::List(Plain { options })) = &self.command;
-        options.clone().over(self.options.clone())
     }
 }
 

@@ -68,7 +68,7 @@ pub(crate) struct Get {
     #[structopt(flatten)]
     pub(crate) db: Db,
     #[structopt(flatten)]
-    pub(super) options: Options,
+    _options: Options,
 }
 
 /// Arguments of `put`.
@@ -87,7 +87,7 @@ pub(crate) struct Put {
     #[structopt(flatten)]
     pub(crate) db: Db,
     #[structopt(flatten)]
-    pub(super) options: Options,
+    _options: Options,
 }
 
 /// Arguments of `delete`.
@@ -109,7 +109,7 @@ pub(crate) struct Delete {
     #[structopt(flatten)]
     pub(crate) db: Db,
     #[structopt(flatten)]
-    pub(super) options: Options,
+    _options: Options,
 }
 
 /// Arguments of `cas`.
@@ -147,7 +147,7 @@ pub(crate) struct Cas {
     #[structopt(flatten)]
     pub(crate) db: Db,
     #[structopt(flatten)]
-    pub(super) options: Options,
+    _options: Options,
 }
 
 /// Arguments of `ttl` and `persist`.
@@ -159,7 +159,7 @@ pub(crate) struct OneKey {
     #[structopt(flatten)]
     pub(crate) db: Db,
     #[structopt(flatten)]
-    pub(super) options: Options,
+    _options: Options,
 }
 
 /// Arguments of `expire`.
@@ -174,7 +174,7 @@ pub(crate) struct Expire {
     #[structopt(flatten)]
     pub(crate) db: Db,
     #[structopt(flatten)]
-    pub(super) options: Options,
+    _options: Options,
 }
 
 /// Arguments of `incr`.
@@ -194,7 +194,7 @@ pub(crate) struct Incr {
     #[structopt(flatten)]
     pub(crate) db: Db,
     #[structopt(flatten)]
-    pub(super) options: Options,
+    _options: Options,
 }
 
 const LIST_HELP: &str = r#"OUTPUT:
@@ -218,7 +218,7 @@ pub(crate) struct List {
     #[structopt(flatten)]
     pub(crate) db: Db,
     #[structopt(flatten)]
-    pub(super) options: Options,
+    _options: Options,
 }
 
 impl List {
@@ -250,7 +250,7 @@ pub(crate) struct Dump {
     #[structopt(flatten)]
     pub(crate) db: Db,
     #[structopt(flatten)]
-    pub(super) options: Options,
+    _options: Options,
 }
 
 /// Parses a time to live, and rounds it up to milliseconds. A unit is required, because other stores disagree on

@@ -71,7 +71,7 @@ pub(crate) struct Init {
     #[structopt(long, value_name = "DIR", default_value = "/etc/haystack", parse(from_os_str))]
     pub(crate) dir: PathBuf,
     #[structopt(flatten)]
-    pub(super) options: Options,
+    _options: Options,
 }
 
 /// Arguments of `install`.
@@ -95,7 +95,7 @@ pub(crate) struct Install {
     #[structopt(long, value_name = "DIR", default_value = "/etc/haystack", parse(from_os_str))]
     pub(crate) dir: PathBuf,
     #[structopt(flatten)]
-    pub(super) options: Options,
+    _options: Options,
 }
 
 /// Arguments of `bundle` and `refresh`.
@@ -105,7 +105,7 @@ pub(crate) struct Bundle {
     #[structopt(long, value_name = "DIR", default_value = "/etc/haystack", parse(from_os_str))]
     pub(crate) dir: PathBuf,
     #[structopt(flatten)]
-    pub(super) options: Options,
+    _options: Options,
 }
 
 /// Arguments of `certificate`.
@@ -120,7 +120,7 @@ pub(crate) struct Certificate {
     #[structopt(long, value_name = "DIR", default_value = "/etc/haystack", parse(from_os_str))]
     pub(crate) dir: PathBuf,
     #[structopt(flatten)]
-    pub(super) options: Options,
+    _options: Options,
 }
 
 // A doc comment here would replace the description of the commands.

@@ -9,6 +9,7 @@ use super::{Options, Plain, rights};
 
 /// Create and rotate encryption keys
 #[derive(Debug, StructOpt)]
+#[expect(dead_code, reason = "some fields only declare arguments to clap")]
 pub(crate) enum KeyCommand {
     /// Generate a cluster key for the `key_file` of every node
     New(Plain),
@@ -24,18 +25,6 @@ pub(crate) enum KeyCommand {
     Remove(KeyChange),
 }
 
-impl KeyCommand {
-    /// The options given after the subcommand.
-    pub(super) const fn options(&self) -> &Options {
-        match self {
-            Self::New(Plain { options })
-            | Self::Client(KeyClient { options, .. })
-            | Self::Rotate(KeyRotate { options, .. }) => options,
-            Self::Add(change) | Self::Use(change) | Self::Remove(change) => &change.options,
-        }
-    }
-}
-
 /// Arguments of `key client`.
 #[derive(Debug, StructOpt)]
 pub(crate) struct KeyClient {
@@ -46,7 +35,7 @@ pub(crate) struct KeyClient {
     #[structopt(long, value_name = "RIGHTS", parse(try_from_str = rights))]
     pub(crate) rights: Rights,
     #[structopt(flatten)]
-    options: Options,
+    _options: Options,
 }
 
 /// Arguments of `key rotate`.
@@ -64,7 +53,7 @@ pub(crate) struct KeyRotate {
     #[structopt(long)]
     pub(crate) yes: bool,
     #[structopt(flatten)]
-    options: Options,
+    _options: Options,
 }
 
 /// Arguments of `key add`, `key use` and `key remove`.
@@ -77,5 +66,5 @@ pub(crate) struct KeyChange {
     #[structopt(long, value_name = "FILE", default_value = "/etc/haystack/cluster.key", parse(from_os_str))]
     pub(crate) ring: PathBuf,
     #[structopt(flatten)]
-    options: Options,
+    _options: Options,
 }

@@ -36,7 +36,7 @@ pub(crate) struct Load {
     #[structopt(flatten)]
     pub(crate) db: Db,
     #[structopt(flatten)]
-    pub(super) options: Options,
+    _options: Options,
 }
 
 fn delimiter(text: &str) -> Result<u8, String> {

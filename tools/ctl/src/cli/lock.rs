@@ -57,7 +57,7 @@ pub(crate) struct Lock {
     #[structopt(value_name = "COMMAND", parse(from_os_str), required = true, last = true)]
     pub(crate) command: Vec<OsString>,
     #[structopt(flatten)]
-    pub(super) options: Options,
+    _options: Options,
 }
 
 fn ttl(text: &str) -> Result<Duration, String> {

@@ -44,7 +44,7 @@ pub(crate) struct Migration {
     #[structopt(flatten)]
     pub(crate) redis: Redis,
     #[structopt(flatten)]
-    pub(super) options: Options,
+    _options: Options,
 }
 
 /// How to reach Redis. The flags are those of `valkey-cli`.

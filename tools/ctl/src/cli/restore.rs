@@ -46,7 +46,7 @@ pub(crate) struct Restore {
     #[structopt(flatten)]
     pub(crate) db: Db,
     #[structopt(flatten)]
-    pub(super) options: Options,
+    _options: Options,
 }
 
 fn token(text: &str) -> Result<u64, String> {

@@ -42,5 +42,5 @@ pub(crate) struct Txn {
     #[structopt(flatten)]
     pub(crate) db: Db,
     #[structopt(flatten)]
-    pub(super) options: Options,
+    _options: Options,
 }

@@ -14,13 +14,14 @@ use super::{Options, Plain};
 #[structopt(setting = AppSettings::SubcommandRequiredElseHelp)]
 pub(crate) struct User {
     #[structopt(flatten)]
-    options: Options,
+    _options: Options,
     #[structopt(subcommand)]
     pub(crate) command: UserCommand,
 }
 
 /// Manage the users of the Redis port on all nodes
 #[derive(Debug, StructOpt)]
+#[expect(dead_code, reason = "some fields only declare arguments to clap")]
 pub(crate) enum UserCommand {
     /// Add a user, and print its random token unless you choose a password
     Add(Add),
@@ -45,7 +46,7 @@ pub(crate) struct Named {
     #[structopt(value_name = "NAME", parse(try_from_str = name))]
     pub(crate) name: String,
     #[structopt(flatten)]
-    options: Options,
+    _options: Options,
 }
 
 /// Arguments of `user add`.
@@ -111,21 +112,6 @@ pub(crate) struct Reset {
     /// Do not ask for confirmation
     #[structopt(long)]
     pub(crate) yes: bool,
-}
-
-impl User {
-    pub(super) fn all_options(&self) -> Options {
-        let options = match &self.command {
-            UserCommand::Add(Add { user, .. })
-            | UserCommand::Passwd(Passwd { user, .. })
-            | UserCommand::Revoke(Revoke { user, .. })
-            | UserCommand::Rights(Grant { user, .. })
-            | UserCommand::Reset(Reset { user, .. })
-            | UserCommand::Remove(user) => &user.options,
-            UserCommand::List(Plain { options }) => options,
-        };
-        options.clone().over(self.options.clone())
-    }
 }
 
 fn name(text: &str) -> Result<String, String> {

@@ -35,7 +35,7 @@ pub(crate) struct Verify {
     #[structopt(long, value_name = "FILE", parse(from_os_str))]
     pub(crate) history: Option<PathBuf>,
     #[structopt(flatten)]
-    pub(super) options: Options,
+    _options: Options,
 }
 
 fn rate(text: &str) -> Result<u32, String> {

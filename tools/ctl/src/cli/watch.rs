@@ -36,5 +36,5 @@ pub(crate) struct Watch {
     #[structopt(flatten)]
     pub(crate) db: Db,
     #[structopt(flatten)]
-    pub(super) options: Options,
+    _options: Options,
 }

@@ -69,17 +69,9 @@ impl Kind {
     /// Returns `None` for an invalid text, and `Some(None)` for `default`.
     pub(super) fn parse(self, text: &str) -> Option<Option<u64>> {
         let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+        let has_default = !matches!(self, Self::Count { .. } | Self::Switch | Self::Rate { .. });
         let number = match self {
-            Self::Duration { .. }
-            | Self::Size { .. }
-            | Self::Lease
-            | Self::Choice
-            | Self::Interval
-            | Self::TimeOfDay
-                if text.eq_ignore_ascii_case("default") =>
-            {
-                return Some(None);
-            }
+            _ if has_default && text.eq_ignore_ascii_case("default") => return Some(None),
             Self::Count { max } => text.parse().ok().filter(|count| (1..=max).contains(count)),
             Self::Interval => interval_ms(&text.to_ascii_lowercase()),
             Self::TimeOfDay => time_of_day_ms(&text.to_ascii_lowercase()),
