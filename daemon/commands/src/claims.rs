@@ -196,9 +196,8 @@ impl Settle {
         }
         for task in &self.tasks {
             if let Task::Clear(claim) | Task::Requeue(claim) = *task
-                && let Some(value) = claims.get(Index::Order, &subkey(claim))
+                && let Some(value) = claims.take(Index::Order, subkey(claim))
             {
-                claims.remove(Index::Order, subkey(claim));
                 elements.extend(decode(&value).filter(|_| matches!(task, Task::Requeue(_))));
             }
         }

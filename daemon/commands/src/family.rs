@@ -150,15 +150,13 @@ pub(crate) const fn publish(name: &'static str, kind: TopicKind) -> Definition {
 
 impl Definition {
     const fn new(name: &'static str, arity: i32, access: Access, form: Form) -> Self {
-        let keys = Keys::Between(1, 1);
-        let prefetch = Prefetch::Head;
         Self {
             name,
             arity,
             subcommands: &[],
             access,
-            keys,
-            prefetch,
+            keys: Keys::Between(1, 1),
+            prefetch: Prefetch::Head,
             form,
             whole: None,
             needs_level_4: true,
@@ -185,7 +183,7 @@ impl Definition {
 
     /// Makes the first argument a subcommand, and the second its key.
     pub(crate) const fn with_subcommands(self, subcommands: &'static [(&'static str, i32)]) -> Self {
-        Self { subcommands, keys: Keys::Found(|words| 2..words.len().min(3)), ..self }
+        Self { subcommands, keys: Keys::AFTER_SUBCOMMAND, ..self }
     }
 
     pub(crate) const fn with_keys(self, keys: Keys) -> Self {
@@ -195,6 +193,8 @@ impl Definition {
 
 impl Keys {
     pub(crate) const ALL: Self = Self::Between(1, -1);
+    /// The word after the subcommand, if there is one.
+    pub(crate) const AFTER_SUBCOMMAND: Self = Self::Found(|words| 2..words.len().min(3));
 
     /// The positions of the keys, in two runs. An invalid count covers no keys, and pairs include their values.
     pub fn positions(self, words: &[Bytes]) -> [Range<usize>; 2] {

@@ -173,19 +173,16 @@ impl Limits {
             read_rows: BULK_READ_ROWS_MAX,
             searched_rows: 20_000_000,
             edited_rows: BULK_ITEMS_MAX as u64,
-            delivered_entries: DELIVERED_ENTRIES_MAX,
-            delivered_bytes: DELIVERED_BYTES_MAX,
             // 256 MiB of elements, and up to 64 bytes for the subkey and the framing of each.
             result_bytes: (256 + 128) << 20,
             commit_bytes: BULK_BYTES_MAX,
             message_bytes: BULK_BYTES_MAX,
             script_time,
             script_bytes,
-            passes: 1000,
             allows_cuts: true,
             allows_moves: true,
-            allows_patches: false,
             lane: Lane::Bulk,
+            ..Self::ONE_ENTRY
         }
     }
 

@@ -2,7 +2,7 @@
 
 use bytes::BufMut;
 
-use super::format::{Amount, Fixed, Format, tagged};
+use super::format::{Amount, Checked, Fixed, Format, tagged};
 use crate::codec::{DecodeError, Reader};
 
 /// Longest time to live: 100,000 years. It is exact as a JSON number, and a deadline in microseconds fits 62 bits.
@@ -66,19 +66,8 @@ impl Expiry {
 }
 
 /// A varint from 1 to [`TTL_MAX_MS`].
-struct Ttl;
-
-impl Format<u64> for Ttl {
-    fn len(&self, value: &u64) -> usize {
-        Amount.len(value)
-    }
-    fn put<B: BufMut>(&self, value: &u64, out: &mut B) {
-        Amount.put(value, out);
-    }
-    fn get(&self, reader: &mut Reader<'_>, field: &'static str) -> Result<u64, DecodeError> {
-        let ms = reader.varint(field)?;
-        if (1..=TTL_MAX_MS).contains(&ms) { Ok(ms) } else { Err(DecodeError::Invalid(field)) }
-    }
+const fn ttl() -> impl Format<u64> {
+    Checked(Amount, |ms: &u64| (1..=TTL_MAX_MS).contains(ms))
 }
 
 impl Format<Date> for Fixed {
@@ -93,4 +82,4 @@ impl Format<Date> for Fixed {
     }
 }
 
-tagged!(Expiry { 1 => Keep, 2 => Never, 3 => After(ms: Ttl), 4 => At { ttl_ms: Ttl, date: Fixed } });
+tagged!(Expiry { 1 => Keep, 2 => Never, 3 => After(ms: ttl()), 4 => At { ttl_ms: ttl(), date: Fixed } });

@@ -116,29 +116,23 @@ impl Format<u64> for Amount {
     }
 }
 
-impl Format<u16> for Amount {
-    fn len(&self, value: &u16) -> usize {
-        varint_len(u64::from(*value))
-    }
-    fn put<B: BufMut>(&self, value: &u16, out: &mut B) {
-        put_varint(out, u64::from(*value));
-    }
-    fn get(&self, reader: &mut Reader<'_>, field: &'static str) -> Result<u16, DecodeError> {
-        u16::try_from(reader.varint(field)?).map_err(|_| DecodeError::TooLong(field))
-    }
+macro_rules! narrow_amount {
+    ($($number:ty),+) => {
+        $(impl Format<$number> for Amount {
+            fn len(&self, value: &$number) -> usize {
+                varint_len(u64::from(*value))
+            }
+            fn put<B: BufMut>(&self, value: &$number, out: &mut B) {
+                put_varint(out, u64::from(*value));
+            }
+            fn get(&self, reader: &mut Reader<'_>, field: &'static str) -> Result<$number, DecodeError> {
+                <$number>::try_from(reader.varint(field)?).map_err(|_| DecodeError::TooLong(field))
+            }
+        })+
+    };
 }
 
-impl Format<u32> for Amount {
-    fn len(&self, value: &u32) -> usize {
-        varint_len(u64::from(*value))
-    }
-    fn put<B: BufMut>(&self, value: &u32, out: &mut B) {
-        put_varint(out, u64::from(*value));
-    }
-    fn get(&self, reader: &mut Reader<'_>, field: &'static str) -> Result<u32, DecodeError> {
-        u32::try_from(reader.varint(field)?).map_err(|_| DecodeError::TooLong(field))
-    }
-}
+narrow_amount!(u16, u32);
 
 impl Format<Level> for Amount {
     fn len(&self, value: &Level) -> usize {
@@ -246,11 +240,7 @@ pub(crate) struct Text(pub(crate) usize);
 
 impl Text {
     fn cut<'a>(&self, text: &'a str) -> &'a str {
-        let mut end = text.len().min(self.0);
-        while !text.is_char_boundary(end) {
-            end -= 1;
-        }
-        &text[..end]
+        &text[..text.floor_char_boundary(self.0)]
     }
 }
 

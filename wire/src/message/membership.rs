@@ -167,9 +167,7 @@ impl Beacon {
     /// Adopts the newer epoch and, independently, the newer (history, view, ballot). Returns whether anything changed.
     pub fn merge(&mut self, other: &Self) -> bool {
         let newer_epoch = other.epoch > self.epoch;
-        if newer_epoch {
-            self.epoch = other.epoch;
-        }
+        self.epoch = self.epoch.max(other.epoch);
         let newer_group = other.group_order(self).is_gt();
         if newer_group {
             *self = Self { epoch: self.epoch, ..*other };

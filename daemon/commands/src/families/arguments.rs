@@ -6,7 +6,8 @@ use bytes::Bytes;
 use haystack_wire::message::data::parse_number;
 use haystack_wire::message::rows::End;
 
-use crate::context::integer;
+use crate::context::{integer, timeout};
+use crate::family::Request;
 use crate::protocol::{Reply, SYNTAX};
 
 /// The keywords for the front and the back of a collection.
@@ -76,8 +77,11 @@ pub(super) struct MultiPop {
 }
 
 impl MultiPop {
-    /// Parses `numkeys key... end [COUNT count]`, which starts at position `at`.
-    pub(super) fn parse(words: &[Bytes], at: usize, names: EndNames) -> Result<Self, Reply> {
+    /// Parses `[timeout] numkeys key... end [COUNT count]`. The timeout of a blocking form is checked last.
+    pub(super) fn parse(request: &Request, names: EndNames) -> Result<Self, Reply> {
+        let words = &request.words;
+        let is_blocking = matches!(request.definition.name, "blmpop" | "bzmpop");
+        let at = if is_blocking { 2 } else { 1 };
         let keys = at + 1..key_count(&words[at])?.saturating_add(at + 1);
         let end = end(words.get(keys.end).ok_or(SYNTAX)?, names)?;
         let (count, rest) = match &words[keys.end + 1..] {
@@ -86,6 +90,12 @@ impl MultiPop {
             }
             rest => (1, rest),
         };
-        if rest.is_empty() { Ok(Self { keys, end, count }) } else { Err(SYNTAX) }
+        if !rest.is_empty() {
+            return Err(SYNTAX);
+        }
+        if is_blocking {
+            timeout(&words[1])?;
+        }
+        Ok(Self { keys, end, count })
     }
 }

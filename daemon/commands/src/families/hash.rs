@@ -6,7 +6,7 @@ use haystack_wire::layout::names;
 use haystack_wire::message::data::parse_number;
 use haystack_wire::message::rows::{Index, Row, Type};
 
-use super::{arguments, cursor};
+use super::{arguments, cursor, ranks};
 use crate::event_classes::HASH;
 use crate::family::Access::{Read, Write};
 use crate::family::Prefetch::{Head, Names, Preview};
@@ -23,7 +23,7 @@ pub(super) static COMMANDS: &[Definition] = &[
     command("hincrby", 4, Write, Names(2), hincrby).notifies(HASH, "hincrby"),
     command("hincrbyfloat", 4, Write, Names(2), hincrbyfloat).notifies(HASH, "hincrbyfloat"),
     command("hkeys", 2, Read, Preview, hkeys),
-    command("hlen", 2, Read, Head, hlen),
+    command("hlen", 2, Read, Head, |request, view| ranks::len(request, view, Type::Hash)),
     command("hmget", -3, Read, Names(1), hmget),
     command("hmset", -4, Write, Names(2), |request, view| hset(request, view).map(|_| OK))
         .notifies(HASH, "hset"),
@@ -123,10 +123,6 @@ fn hincrbyfloat(request: &Request, view: &mut View) -> Result<Reply, Reply> {
 
 fn hkeys(request: &Request, view: &mut View) -> Result<Reply, Reply> {
     Ok(Reply::strings(in_insertion_order(&open(request, view)?.all()?).map(|field| field.name)))
-}
-
-fn hlen(request: &Request, view: &mut View) -> Result<Reply, Reply> {
-    Ok(Reply::count(open(request, view)?.len()))
 }
 
 fn hmget(request: &Request, view: &mut View) -> Result<Reply, Reply> {

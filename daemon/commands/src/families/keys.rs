@@ -1,7 +1,5 @@
 //! Commands on keys of any type.
 
-use std::ops::Range;
-
 use bytes::Bytes;
 use haystack_wire::layout::size::estimate;
 use haystack_wire::message::data::parse_number;
@@ -23,9 +21,9 @@ pub(super) static COMMANDS: &[Definition] = &[
     command("copy", -3, ReadWrite, Source, copy).with_keys(Keys::Between(1, 2)).at_level_3(),
     native("del", -2, Write, |args| Ok(count(args, &Change::Delete))).with_keys(Keys::ALL),
     native("exists", -2, Read, |args| Ok(count(args, &Change::None))).with_keys(Keys::ALL),
-    command("memory", -2, Read, LENGTH, memory).with_keys(Keys::Found(after_subcommand)),
+    command("memory", -2, Read, LENGTH, memory).with_keys(Keys::AFTER_SUBCOMMAND),
     command("move", 3, ReadWrite, Value, move_key),
-    command("object", -2, Read, LENGTH, object).with_keys(Keys::Found(after_subcommand)),
+    command("object", -2, Read, LENGTH, object).with_keys(Keys::AFTER_SUBCOMMAND),
     command("rename", 3, ReadWrite, Source, |request, view| rename(request, view, true).map(|_| OK))
         .with_keys(Keys::Between(1, 2))
         .at_level_3(),
@@ -36,10 +34,6 @@ pub(super) static COMMANDS: &[Definition] = &[
     native("type", 2, Read, |args| Ok(args.read(Output::Type))),
     native("unlink", -2, Write, |args| Ok(count(args, &Change::Delete))).with_keys(Keys::ALL),
 ];
-
-fn after_subcommand(words: &[Bytes]) -> Range<usize> {
-    2..words.len().min(3)
-}
 
 /// Applies a change to all arguments, and replies with the number that existed.
 fn count(args: &Arguments<'_>, change: &Change) -> Native {

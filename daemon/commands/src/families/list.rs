@@ -24,7 +24,7 @@ const READ_SEARCH_BYTES_MAX: u64 = 2 << 20;
 
 pub(super) static COMMANDS: &[Definition] = &[
     command("blmove", 6, ReadWrite, Preview, lmove).with_keys(Between(1, 2)),
-    command("blmpop", -5, ReadWrite, Preview, blmpop).with_keys(Counted(2)),
+    command("blmpop", -5, ReadWrite, Preview, pop_many).with_keys(Counted(2)),
     command("blpop", -3, ReadWrite, Prefetch::End(Front), |request, view| bpop(request, view, Front))
         .with_keys(Between(1, -2))
         .notifies(LIST, "lpop"),
@@ -34,9 +34,9 @@ pub(super) static COMMANDS: &[Definition] = &[
     command("brpoplpush", 4, ReadWrite, Prefetch::End(Back), rpoplpush).with_keys(Between(1, 2)),
     command("lindex", 3, Read, Preview, lindex),
     command("linsert", 5, Write, Preview, linsert).notifies(LIST, "linsert"),
-    command("llen", 2, Read, Head, llen),
+    command("llen", 2, Read, Head, |request, view| ranks::len(request, view, Type::List)),
     command("lmove", 5, ReadWrite, Preview, lmove).with_keys(Between(1, 2)),
-    command("lmpop", -4, ReadWrite, Preview, lmpop).with_keys(Counted(1)),
+    command("lmpop", -4, ReadWrite, Preview, pop_many).with_keys(Counted(1)),
     command("lpop", -2, ReadWrite, Prefetch::End(Front), |request, view| pop(request, view, Front))
         .notifies(LIST, "lpop"),
     command("lpos", -3, Read, Preview, lpos),
@@ -136,21 +136,12 @@ fn pop_event(end: End) -> Event {
     (LIST, if end == Front { "lpop" } else { "rpop" })
 }
 
-fn pop_many(request: &Request, view: &mut View, pop: MultiPop) -> Result<Reply, Reply> {
+fn pop_many(request: &Request, view: &mut View) -> Result<Reply, Reply> {
+    let pop = MultiPop::parse(request, ENDS)?;
     let event = pop_event(pop.end);
     let popped = ranks::pop_first(request, view, Type::List, pop)?;
     request.keys.iter().for_each(|key| view.report(key, &[event]));
     Ok(popped.map_or(Reply::NilArray, |(name, rows)| Reply::Array(vec![Reply::Bulk(name), elements(rows)])))
-}
-
-fn lmpop(request: &Request, view: &mut View) -> Result<Reply, Reply> {
-    pop_many(request, view, MultiPop::parse(&request.words, 1, ENDS)?)
-}
-
-fn blmpop(request: &Request, view: &mut View) -> Result<Reply, Reply> {
-    let pop = MultiPop::parse(&request.words, 2, ENDS)?;
-    timeout(&request.words[1])?;
-    pop_many(request, view, pop)
 }
 
 fn move_element(request: &Request, view: &mut View, from: End, to: End) -> Result<Reply, Reply> {
@@ -200,10 +191,6 @@ fn linsert(request: &Request, view: &mut View) -> Result<Reply, Reply> {
         insertion::insert(&mut list, rank, element)?;
     }
     Ok(Reply::count(list.len()))
-}
-
-fn llen(request: &Request, view: &mut View) -> Result<Reply, Reply> {
-    Ok(Reply::count(open(request, view)?.len()))
 }
 
 fn lpos(request: &Request, view: &mut View) -> Result<Reply, Reply> {

@@ -24,6 +24,11 @@ const WINDOW_GROWTH: u64 = 8;
 /// A walk reads this many bytes before it skips rows. Unlike a leader's search, they serve all commands of a job.
 const UNSKIPPED_BYTES: u64 = 128 << 10;
 
+/// Replies with the number of elements in the request's key.
+pub(super) fn len(request: &Request, view: &mut View, kind: Type) -> Result<Reply, Reply> {
+    Ok(Reply::count(view.collection(request.key(1), kind)?.len()))
+}
+
 /// The ranks from `first` to `last` inclusive. Negative indexes count from the end.
 pub(super) fn between(first: i64, last: i64, len: u64) -> Range<u64> {
     let clamped = |index: i64, offset: i64| match index {

@@ -20,7 +20,7 @@ const ORDERED_MEMBERS_MAX: usize = 512;
 
 pub(super) static COMMANDS: &[Definition] = &[
     command("sadd", -3, Write, Names(1), sadd).notifies(SET, "sadd"),
-    command("scard", 2, Read, Head, scard),
+    command("scard", 2, Read, Head, |request, view| ranks::len(request, view, Type::Set)),
     command("sdiff", -2, Read, Preview, |request, view| combine(request, view, Difference))
         .with_keys(Keys::ALL),
     command("sdiffstore", -3, ReadWrite, Preview, |request, view| store(request, view, Difference))
@@ -98,10 +98,6 @@ fn store(request: &Request, view: &mut View, operation: Operation) -> Result<Rep
 fn sadd(request: &Request, view: &mut View) -> Result<Reply, Reply> {
     let mut set = open(request, view)?;
     Ok(Reply::count(request.words[2..].iter().filter(|member| add(&mut set, member)).count()))
-}
-
-fn scard(request: &Request, view: &mut View) -> Result<Reply, Reply> {
-    Ok(Reply::count(open(request, view)?.len()))
 }
 
 fn sintercard(request: &Request, view: &mut View) -> Result<Reply, Reply> {

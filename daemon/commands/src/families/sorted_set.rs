@@ -12,7 +12,6 @@ use haystack_wire::message::rows::{Index, Row, Type};
 use super::algebra::Operation::{Difference, Intersection, Union};
 use super::arguments::{self, EndNames, MultiPop};
 use super::{cursor, ranks};
-use crate::context::timeout;
 use crate::event_classes::SORTED_SET;
 use crate::family::Access::{Read, ReadWrite, Write};
 use crate::family::Keys::{Between, Counted, DestinationAndCounted};
@@ -26,7 +25,7 @@ use ranges::By::{Lex, Rank, Score};
 const ENDS: EndNames = ["min", "max"];
 
 pub(super) static COMMANDS: &[Definition] = &[
-    command("bzmpop", -5, ReadWrite, Preview, bzmpop).with_keys(Counted(2)),
+    command("bzmpop", -5, ReadWrite, Preview, pop_many).with_keys(Counted(2)),
     command("bzpopmax", -3, ReadWrite, Prefetch::End(Back), |request, view| bzpop(request, view, Back))
         .with_keys(Between(1, -2))
         .notifies(SORTED_SET, "zpopmax"),
@@ -34,7 +33,7 @@ pub(super) static COMMANDS: &[Definition] = &[
         .with_keys(Between(1, -2))
         .notifies(SORTED_SET, "zpopmin"),
     command("zadd", -4, Write, Members, add::zadd),
-    command("zcard", 2, Read, Head, zcard),
+    command("zcard", 2, Read, Head, |request, view| ranks::len(request, view, Type::SortedSet)),
     command("zcount", 4, Read, Preview, |request, view| ranges::count(request, view, Score)),
     command("zdiff", -3, Read, Preview, |request, view| combine::list(request, view, Difference))
         .with_keys(Counted(1)),
@@ -51,7 +50,7 @@ pub(super) static COMMANDS: &[Definition] = &[
     .with_keys(DestinationAndCounted)
     .notifies(SORTED_SET, "zinterstore"),
     command("zlexcount", 4, Read, Preview, |request, view| ranges::count(request, view, Lex)),
-    command("zmpop", -4, ReadWrite, Preview, zmpop).with_keys(Counted(1)),
+    command("zmpop", -4, ReadWrite, Preview, pop_many).with_keys(Counted(1)),
     command("zmscore", -3, Read, Names(1), zmscore),
     command("zpopmax", -2, ReadWrite, Prefetch::End(Back), |request, view| zpop(request, view, Back))
         .notifies(SORTED_SET, "zpopmax"),
@@ -107,7 +106,8 @@ fn bzpop(request: &Request, view: &mut View, end: End) -> Result<Reply, Reply> {
     Ok(Reply::Array(vec![Reply::Bulk(name), member, score]))
 }
 
-fn pop_many(request: &Request, view: &mut View, pop: MultiPop) -> Result<Reply, Reply> {
+fn pop_many(request: &Request, view: &mut View) -> Result<Reply, Reply> {
+    let pop = MultiPop::parse(request, ENDS)?;
     let event = (SORTED_SET, if pop.end == Front { "zpopmin" } else { "zpopmax" });
     let Some((name, rows)) = ranks::pop_first(request, view, Type::SortedSet, pop)? else {
         return Ok(Reply::NilArray);
@@ -115,20 +115,6 @@ fn pop_many(request: &Request, view: &mut View, pop: MultiPop) -> Result<Reply, 
     request.keys.iter().for_each(|key| view.report(key, &[event]));
     let pairs = rows.iter().map(|row| Reply::Array(member_and_score(row).into()));
     Ok(Reply::Array(vec![Reply::Bulk(name), Reply::Array(pairs.collect())]))
-}
-
-fn zmpop(request: &Request, view: &mut View) -> Result<Reply, Reply> {
-    pop_many(request, view, MultiPop::parse(&request.words, 1, ENDS)?)
-}
-
-fn bzmpop(request: &Request, view: &mut View) -> Result<Reply, Reply> {
-    let pop = MultiPop::parse(&request.words, 2, ENDS)?;
-    timeout(&request.words[1])?;
-    pop_many(request, view, pop)
-}
-
-fn zcard(request: &Request, view: &mut View) -> Result<Reply, Reply> {
-    Ok(Reply::count(open(request, view)?.len()))
 }
 
 fn zmscore(request: &Request, view: &mut View) -> Result<Reply, Reply> {

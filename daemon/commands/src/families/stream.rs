@@ -14,6 +14,7 @@ use bytes::Bytes;
 use haystack_wire::layout::stream::{self, COUNT_MAX, Id, Metadata};
 use haystack_wire::message::rows::{End, Index, Row, Select, Type};
 
+use super::ranks;
 use crate::context::integer;
 use crate::event_classes::STREAM;
 use crate::family::Access::{Read, ReadWrite, Write};
@@ -34,7 +35,7 @@ pub(super) static COMMANDS: &[Definition] = &[
     command("xgroup", -2, Write, Rows(manage::prefetch), manage::xgroup)
         .with_subcommands(manage::SUBCOMMANDS),
     command("xinfo", -2, Read, Preview, info::xinfo).with_subcommands(info::SUBCOMMANDS),
-    command("xlen", 2, Read, Head, xlen),
+    command("xlen", 2, Read, Head, |request, view| ranks::len(request, view, Type::Stream)),
     command("xpending", -3, Read, Rows(pending::prefetch_group), pending::xpending),
     command("xrange", -4, Read, Preview, |request, view| xrange(request, view, End::Front)),
     command("xread", -4, Read, Head, read::xread).with_keys(Keys::Found(read::keys)),
@@ -119,9 +120,8 @@ impl Page {
         has_room
     }
 
-    fn entries<'a>(&mut self, rows: impl IntoIterator<Item = &'a Row>) -> Result<Vec<Reply>, Reply> {
-        let rows = rows.into_iter();
-        let mut entries = Vec::with_capacity(rows.size_hint().0);
+    fn entries(&mut self, rows: &[Row]) -> Result<Vec<Reply>, Reply> {
+        let mut entries = Vec::with_capacity(rows.len());
         for row in rows {
             entries.push(self.entry(row)?);
         }
@@ -196,10 +196,6 @@ fn xtrim(request: &Request, view: &mut View) -> Result<Reply, Reply> {
     trim.apply(&mut open(request, view, 1)?, None).map(Reply::count)
 }
 
-fn xlen(request: &Request, view: &mut View) -> Result<Reply, Reply> {
-    Ok(Reply::count(open(request, view, 1)?.len()))
-}
-
 fn prefetch_entries(words: &[Bytes], need: &mut Need) {
     for id in words[2..].iter().map_while(|word| ids::parse(word).ok()) {
         need.select(Select::Row { index: Index::Order, subkey: id.subkey() }, 0);
@@ -215,9 +211,7 @@ fn xdel(request: &Request, view: &mut View) -> Result<Reply, Reply> {
     let mut metadata = Metadata::decode(stream.metadata());
     let mut deleted = 0;
     for id in ids {
-        let subkey = id.subkey();
-        if stream.get(Index::Order, &subkey).is_some() {
-            stream.remove(Index::Order, subkey);
+        if stream.take(Index::Order, id.subkey()).is_some() {
             metadata.max_deleted_id = metadata.max_deleted_id.max(id);
             deleted += 1;
         }
@@ -251,14 +245,8 @@ fn xrange(request: &Request, view: &mut View, from: End) -> Result<Reply, Reply>
     let ahead = if from == End::Front && count < u64::MAX { count } else { 1 };
     let start = rank(&mut stream, Some(low), ahead);
     let end = rank(&mut stream, ids::next(high), 0);
-    let start = start?;
-    let end = end?;
-    let count = count.min(end.saturating_sub(start));
-    let entries = match from {
-        End::Front => page.entries(&stream.range(Index::Order, start..start + count)?),
-        End::Back => page.entries(stream.range(Index::Order, end - count..end)?.iter().rev()),
-    };
-    entries.map(Reply::Array)
+    let rows = ranks::read(&mut stream, ranks::part(start?..end?, from, 0, count), from)?;
+    page.entries(&rows).map(Reply::Array)
 }
 
 fn xsetid(request: &Request, view: &mut View) -> Result<Reply, Reply> {

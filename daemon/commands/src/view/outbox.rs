@@ -58,9 +58,7 @@ impl View {
     /// Publishes a message, and returns the number of its receivers.
     pub(crate) fn publish(&mut self, database: Database, message: &Message) -> Result<u64, Reply> {
         self.add_publication(database, Publication::Message(message.clone()));
-        if self.is_exhausted() {
-            return Err(self.exhausted());
-        }
+        self.spend(0, 0)?;
         Ok(self.outbox.receivers.get(&message.channel).copied().unwrap_or(0))
     }
 

@@ -252,32 +252,23 @@ impl Change {
     /// The item after this change.
     pub fn applied_to(&self, item: Option<Item>) -> Option<Item> {
         let before = item.as_ref().and_then(|item| item.ttl_ms);
+        let written = |value, expiry: Expiry| Item {
+            value,
+            version: UNCOMMITTED,
+            ttl_ms: expiry.ttl_ms(before),
+            date: None,
+        };
         match self {
-            Self::Put { value, expiry } => Some(Item {
-                value: value.clone(),
-                version: UNCOMMITTED,
-                ttl_ms: expiry.ttl_ms(before),
-                date: None,
-            }),
+            Self::Put { value, expiry } => Some(written(value.clone(), *expiry)),
             Self::Edit(edit) if let Some(patch) = Patch::of(edit) => item.map(|item| {
                 if !patch.fits(item.value.len()) {
                     return item;
                 }
                 let mut value = Vec::from(item.value);
                 patch.apply(&mut value);
-                Item {
-                    value: value.into(),
-                    version: UNCOMMITTED,
-                    ttl_ms: patch.expiry.ttl_ms(before),
-                    date: None,
-                }
+                written(value.into(), patch.expiry)
             }),
-            Self::Edit(edit) => Some(Item {
-                value: Bytes::new(),
-                version: UNCOMMITTED,
-                ttl_ms: edit.expiry.ttl_ms(before),
-                date: None,
-            }),
+            Self::Edit(edit) => Some(written(Bytes::new(), edit.expiry)),
             Self::Touch(expiry) => {
                 item.map(|item| Item { version: UNCOMMITTED, ttl_ms: expiry.ttl_ms(before), ..item })
             }
