@@ -128,7 +128,7 @@ impl Writer {
             } else if let Some((position, record)) = waiting.next_if(|it| has_room && !pipeline.delays(it.1))
             {
                 let mut flight = Flight::new(Cow::Borrowed(record), Stage::Transaction(self.mode, ttl));
-                let outcome = self.plan(record, &mut flight).err();
+                let outcome = self.plan(record, &mut flight).err().map(|outcome| *outcome);
                 pipeline.start(position, flight, outcome);
             } else if pipeline.is_idle() {
                 break;
@@ -167,24 +167,27 @@ impl Writer {
     }
 
     /// Divides a collection's record into the writes of `flight`. The error is the outcome of a record that needs none.
-    fn plan(&mut self, record: &Record, flight: &mut Flight<'_>) -> Result<(), Outcome> {
+    fn plan(&mut self, record: &Record, flight: &mut Flight<'_>) -> Result<(), Box<Outcome>> {
         let (key, Some(part)) = (&record.key, record.part.as_deref()) else { return Ok(()) };
         flight.parts = part.clone().split().into();
         match self.open.remove(key) {
             earlier if part.offset == 0 => self.abandoned.extend(earlier.flatten().map(|draft| draft.key)),
             Some(draft) => flight.draft = Some(draft.ok_or(Outcome::Skipped)?),
-            None => return Err(invalid("the key's first record, with offset 0, is missing or invalid")),
+            None => {
+                return Err(invalid("the key's first record, with offset 0, is missing or invalid").into());
+            }
         }
         if let Some(Err(error)) = self.allows_groups.as_ref().filter(|_| part.has_groups()) {
-            return Err(Outcome::Failed(error.clone()));
+            return Err(Outcome::Failed(error.clone()).into());
         }
         if part.is_whole() && flight.parts.len() == 1 {
-            return Roster::default().accept(part).map_err(Outcome::Invalid);
+            return Ok(Roster::default().accept(part).map_err(Outcome::Invalid)?);
         }
         if self.open.len() >= OPEN_MAX {
             return Err(invalid(
                 "too many collections are incomplete: keep the records of each key together",
-            ));
+            )
+            .into());
         }
         let draft = match flight.draft.take() {
             Some(draft) => draft,
