@@ -30,7 +30,7 @@ pub struct Config {
     pub guards_resends: bool,
     /// Without users, every connection may do everything.
     pub users: Option<Users>,
-    /// If set, the driver must run a [bulk lane](Pool::bulk_lane). Without one, each unit must fit one log entry.
+    /// If set, the driver must run a [bulk lane](crate::Pool::bulk_lane). Without one, each unit must fit one log entry.
     pub bulk: Option<Bulk>,
     /// Whether the gateway probes the partitions, and closes its connections while none answers. The driver must then
     /// follow its [service](crate::Gateway::service).
