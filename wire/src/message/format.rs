@@ -10,8 +10,6 @@ use std::collections::BTreeMap;
 use bytes::{BufMut, Bytes};
 
 use super::ForwardToken;
-use super::directory::ListId;
-use super::plan::PlanId;
 use crate::codec::{Decode, DecodeError, Encode, Reader, VARINT_MAX, put_bytes, put_varint, varint_len};
 use crate::ids::{Ballot, Epoch, GroupId, HistoryId, LogIndex, NodeId, SessionId, Slot, Version, ViewId};
 use crate::level::Level;
@@ -560,10 +558,11 @@ macro_rules! tagged {
 }
 pub use tagged;
 
+/// Implements `Encode` and `Decode` for newtypes, each in its given format.
 macro_rules! wrapped {
     ($($name:ident: $format:expr),+ $(,)?) => {
-        $(impl Encode for $name {
-            fn encode<B: BufMut>(&self, out: &mut B) {
+        $(impl $crate::codec::Encode for $name {
+            fn encode<B: bytes::BufMut>(&self, out: &mut B) {
                 $format.put(&self.0, out);
             }
             fn encoded_len(&self) -> usize {
@@ -571,13 +570,14 @@ macro_rules! wrapped {
             }
         }
 
-        impl Decode for $name {
-            fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        impl $crate::codec::Decode for $name {
+            fn decode(reader: &mut $crate::codec::Reader<'_>) -> Result<Self, $crate::codec::DecodeError> {
                 $format.get(reader, stringify!($name)).map(Self)
             }
         })+
     };
 }
+pub(crate) use wrapped;
 
 wrapped! {
     GroupId: Amount,
@@ -585,9 +585,7 @@ wrapped! {
     Epoch: Counter,
     HistoryId: Counter,
     LogIndex: Counter,
-    PlanId: Counter,
     ForwardToken: Fixed,
-    ListId: Fixed,
     Slot: Checked(Fixed, |slot: &u16| *slot < SLOTS),
 }
 

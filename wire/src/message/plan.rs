@@ -1,7 +1,7 @@
 //! Reconfiguration plans, and admin requests to the coordinator.
 
 use super::directory::{Partition, REPLICAS_LIMIT};
-use super::format::{Amount, Flag, Many, Maybe, Plain, Text, record, tagged};
+use super::format::{Amount, Counter, Flag, Format as _, Many, Maybe, Plain, Text, record, tagged, wrapped};
 use crate::ids::{GroupId, NodeId, ViewId};
 
 pub use super::directory::Settings;
@@ -136,6 +136,7 @@ const REPLICAS: Many<Plain> = Many::of(REPLICAS_LIMIT, 16, Plain);
 /// Minimum encoded size of a [`PlanStatus`].
 const PLAN_STATUS_MIN: usize = 10;
 
+wrapped!(PlanId: Counter);
 tagged!(Purpose {
     1 => Repair,
     2 => Drain,

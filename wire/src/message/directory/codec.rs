@@ -3,13 +3,13 @@
 use bytes::BufMut;
 
 use super::{
-    AUTO_PARTITIONS, BootstrapProposal, DirectoryMessage, FOUNDERS_LIMIT, GROUPS_LIMIT, GroupView, MapDelta,
-    NAME_LIMIT, NODES_LIMIT, NodeInfo, NodeRecord, NodeState, Partition, PartitionMap, ProposalStatus,
-    REPLICAS_LIMIT, SUCCEEDS_LIMIT, Settings, SlotRange, Standing,
+    AUTO_PARTITIONS, BootstrapProposal, DirectoryMessage, FOUNDERS_LIMIT, GROUPS_LIMIT, GroupView, ListId,
+    MapDelta, NAME_LIMIT, NODES_LIMIT, NodeInfo, NodeRecord, NodeState, Partition, PartitionMap,
+    ProposalStatus, REPLICAS_LIMIT, SUCCEEDS_LIMIT, Settings, SlotRange, Standing,
 };
 use crate::codec::{DecodeError, Reader};
 use crate::message::format::{
-    ADDR_MIN, Addr, Amount, Fixed, Flag, Format, Many, Maybe, Plain, Text, record, tagged,
+    ADDR_MIN, Addr, Amount, Fixed, Flag, Format, Many, Maybe, Plain, Text, record, tagged, wrapped,
 };
 
 /// Minimum encoded size of a [`NodeInfo`]: an id, a name, an address, a zone, a host.
@@ -67,6 +67,7 @@ tagged!(NodeState {
     6 => Gone,
 });
 
+wrapped!(ListId: Fixed);
 record!(NodeInfo {
     node: Plain,
     name: Text(NAME_LIMIT),
