@@ -26,7 +26,6 @@ const INIT_SETTINGS: [(&str, &str); 3] =
 /// their logs and prints the path.
 #[derive(Debug)]
 pub struct Cluster {
-    /// `None` only during `drop`.
     dir: TempDir,
     /// The cluster key, which is also written to `cluster.key`. `None` for an unencrypted cluster.
     key: Option<String>,

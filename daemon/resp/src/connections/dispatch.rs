@@ -85,7 +85,7 @@ impl Connection {
                 self.begin(shared, work, position);
             }
             Kind::Local(Local::Config) if sets_only(words, b"maxmemory-policy") => {
-                match set_policy(&self.session, &shared.pool, &words[3], self.deadline)? {
+                match set_policy(&self.session, &shared.pool, shared.node_level, &words[3], self.deadline)? {
                     Some(task) => self.run_task(shared, task, None),
                     None => return Ok(Some(OK)),
                 }

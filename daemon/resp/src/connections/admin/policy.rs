@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use haystack_commands::protocol::{OK, Reply};
 use haystack_wire::Instant;
+use haystack_wire::level::{Feature, Level};
 use haystack_wire::message::caches::{NO_EVICTION, Policy, Scope};
 use haystack_wire::message::shared::Change;
 
@@ -27,6 +28,7 @@ pub(super) fn policy_name(session: &Session, pool: &Pool) -> &'static str {
 pub(crate) fn set_policy(
     session: &Session,
     pool: &Pool,
+    level: Level,
     name: &[u8],
     deadline: Instant,
 ) -> Result<Option<Task<Result<Reply, Failure>>>, Reply> {
@@ -43,7 +45,8 @@ pub(crate) fn set_policy(
     // Applications set the value that they need whenever they start, and need no right for that. But repeating a change
     // must not succeed before the change itself could.
     let unconfirmed = pool.unconfirmed_policy.clone();
-    if policy == policy_of(session, pool) && (!has_right || unconfirmed.read().is_none()) {
+    let may_repeat = has_right && level.has(Feature::Caches) && unconfirmed.read().is_some();
+    if policy == policy_of(session, pool) && !may_repeat {
         return Ok(None);
     }
     user.check_right(has_right, "config|set")?;
@@ -58,9 +61,8 @@ pub(crate) fn set_policy(
                 "UNCERTAIN not all nodes have confirmed the policy; see `haystackctl status`, then use `haystackctl cache`",
             )),
             outcome => {
-                // A change that has not reached the coordinator says nothing about an earlier one.
-                let is_settled = earlier.is_none() || !matches!(outcome, Err(Failure::Unavailable(_)));
-                unconfirmed.write().take_if(|latest| *latest == id && is_settled);
+                // A change without effect confirms no earlier one.
+                unconfirmed.write().take_if(|latest| *latest == id && (outcome.is_ok() || earlier.is_none()));
                 outcome.map(|()| OK)
             }
         }
@@ -85,4 +87,33 @@ async fn configure(io: Io, change: Change, deadline: Instant) -> Result<(), Fail
         may_apply = true;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use haystack_wire::rng::Rng;
+
+    use super::*;
+    use crate::{Config, Gateway, Port};
+
+    #[test]
+    fn an_unconfirmed_change_delays_the_current_policy_only_if_the_level_has_caches() {
+        for (level, expected) in
+            [(Feature::Caches.level().previous(), "+OK\r\n"), (Feature::Caches.level(), "")]
+        {
+            let address = ([127, 0, 0, 1], 7400).into();
+            let client = haystack_client_core::Config::new(vec![address]);
+            let mut gateway =
+                Gateway::in_pool(Pool::new(1), 0, Config::default(), client, Instant::ZERO, Rng::from_u64(1))
+                    .unwrap();
+            gateway.set_level(level);
+            let [_, second] = ["allkeys-lru", "noeviction"].map(|policy| {
+                let id = gateway.handle_connect(Port::Standalone, address, address).unwrap();
+                gateway.handle_input(id, format!("CONFIG SET maxmemory-policy {policy}\n").as_bytes());
+                gateway.run(Instant::ZERO, 0);
+                id
+            });
+            assert_eq!(gateway.output(second), expected.as_bytes());
+        }
+    }
 }
