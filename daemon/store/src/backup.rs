@@ -19,7 +19,6 @@ use crate::frozen::{drop_saved, merged};
 use crate::layout::{Collection, CollectionId, holder, is_large, remaining_ms};
 use crate::limits::{BYTES_PER_SKIP, PAGE_LIMIT, PAIR_OVERHEAD, RECORD_OVERHEAD, REPLY_OVERHEAD};
 use crate::records::{Progress as Received, Records};
-use crate::rows::Rows;
 use crate::sessions::{Session, Sessions, decisions_of, updates_of};
 use crate::tables::{Table, Trees, leading_number};
 use crate::tree::{Column, Key, Record, Shape, Stored, Tree};
@@ -85,8 +84,14 @@ pub(super) struct Backup {
 }
 
 impl Backup {
-    pub(super) fn new(id: u64, rows: &Rows, index: LogIndex, time: u64) -> Self {
-        let Rows { group, clock, .. } = *rows;
+    pub(super) fn new(
+        id: u64,
+        group: GroupId,
+        index: LogIndex,
+        clock: u64,
+        time: u64,
+        mutations: Mutations,
+    ) -> Self {
         let tree = || Tree::new(group, Shape::DEFAULT);
         Self {
             id,
@@ -107,7 +112,7 @@ impl Backup {
             omitted: CacheRules::default(),
             decisions: BTreeMap::new(),
             extra_bytes: 0,
-            mutations: rows.limits.mutations,
+            mutations,
         }
     }
 

@@ -20,8 +20,15 @@ pub struct Backups<'a> {
 impl Backups<'_> {
     /// Freezes the state at the applied index `index` for backup `id`, in constant time. A split ends the backup.
     pub fn begin(self, id: u64, index: LogIndex, time: u64) {
-        let backup = Backup::new(id, &self.keys.rows, index, time);
-        self.keys.rows.overlays.backups.push(backup);
+        let rows = &mut self.keys.rows;
+        rows.overlays.backups.push(Backup::new(
+            id,
+            rows.group,
+            index,
+            rows.clock,
+            time,
+            rows.limits.mutations,
+        ));
     }
 
     /// Limits a backup that has just begun to one key, so that it saves nothing else.

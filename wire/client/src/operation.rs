@@ -9,7 +9,6 @@ use haystack_wire::message::client::{Effect, Expect, Pair, VALUE_LIMIT, Versione
 use haystack_wire::message::inspection::Findings;
 
 use crate::config::Limits;
-use crate::data::check_key;
 use crate::error::{Error, Ticket, Usage};
 
 /// Bytes of a message that are reserved for everything but keys and values.
@@ -102,8 +101,10 @@ impl Operation {
             Self::Scan { after, .. } => after.as_ref(),
             other => other.key(),
         };
-        key.map_or(Ok(()), |key| check_key(key, limits))?;
         let key_bytes = key.map_or(0, Bytes::len);
+        if key_bytes > limits.key {
+            return Err(Usage::KeyTooLong { bytes: key_bytes, limit: limits.key });
+        }
         // An operation must fit into one message.
         let room = message_bytes.saturating_sub(MESSAGE_ROOM + key_bytes);
         let value = |bytes: usize, limit: usize| match bytes {

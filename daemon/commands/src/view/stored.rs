@@ -10,8 +10,8 @@ use haystack_wire::layout::sorted_set::Scored;
 use haystack_wire::message::rows::{Base, Edit, End, Excerpt, Found, Index, Row, RowState, Select, Type};
 use serde::{Deserialize, Serialize};
 
+use super::costs;
 use super::removal::Removal;
-use super::{costs, row_bytes};
 
 /// The bytes that a row or rank counts for, in addition to its subkey and value.
 pub(super) const FACT_OVERHEAD: usize = 32;
@@ -63,7 +63,10 @@ impl From<Excerpt> for Stored {
                         .add_mismatches(value, std::iter::once(first..first + count));
                 }
                 Found::Rows { index, first, rows } => {
-                    read_bytes += rows.len() * FACT_OVERHEAD + row_bytes(&rows) as usize;
+                    read_bytes += rows
+                        .iter()
+                        .map(|row| FACT_OVERHEAD + row.subkey.len() + row.value.len())
+                        .sum::<usize>();
                     indexes[index as usize].rows.extend((first..).zip(rows));
                 }
             }

@@ -9,7 +9,6 @@ use haystack_wire::message::data::{Pattern, WATCHERS_MAX};
 use haystack_wire::slot::SLOTS;
 use thiserror::Error;
 
-use crate::calls::single;
 use crate::error::{Error, Usage};
 
 /// The pause after a transient error. The client has already retried until the request's deadline, or was busy.
@@ -77,7 +76,11 @@ pub(super) const fn is_transient(error: &Error) -> bool {
 /// The slot range that can contain matching keys. It is a single slot for an exact key or for a prefix with a complete
 /// `{tag}`, and all slots otherwise.
 pub(super) fn slots_of(pattern: &Pattern) -> SlotRange {
-    pattern.slot().map_or(SlotRange { first: Slot(0), last: Slot(SLOTS - 1) }, single)
+    if let Some(slot) = pattern.slot() {
+        SlotRange { first: slot, last: slot }
+    } else {
+        SlotRange { first: Slot(0), last: Slot(SLOTS - 1) }
+    }
 }
 
 /// Cuts the slots above `last` off a range, and returns them if there are any.

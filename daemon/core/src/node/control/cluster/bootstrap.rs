@@ -140,7 +140,7 @@ impl Cluster {
 
     pub(super) fn on_bootstrap_output(&mut self, cx: &mut Context<'_>, output: Output) {
         match output {
-            Output::Send { to, message } => send(cx, &[to], message),
+            Output::Send { to, message } => send(cx, to, message),
             Output::Announce(..) => {
                 self.follow_cluster_id(cx);
                 for (link, _) in cx.transport.peers().collect::<Vec<_>>() {
@@ -185,7 +185,7 @@ impl Cluster {
                     None => self.note_superseded(cx, from, succeeds),
                 }
                 if standing == Standing::Member && self.map.is_none() {
-                    send(cx, &[from], DirectoryMessage::MapPull { held: self.epoch() });
+                    send(cx, from, DirectoryMessage::MapPull { held: self.epoch() });
                 }
             }
             DirectoryMessage::MapPull { held } => self.on_map_pull(cx, link, from, held),
@@ -258,8 +258,9 @@ impl Cluster {
     /// The addresses to join through: the configured ones, plus the last known members in case all configured hosts
     /// have been replaced.
     pub(super) fn seeds(&self) -> Vec<SocketAddr> {
-        let all = self.configured().chain(self.bootstrap.members().iter().copied());
-        let mut distinct: BTreeSet<SocketAddr> = all.filter(|addr| *addr != self.config.advertise).collect();
+        let all = self.config.founders.iter().chain(&self.config.seeds).chain(self.bootstrap.members());
+        let mut distinct: BTreeSet<SocketAddr> =
+            all.copied().filter(|addr| *addr != self.config.advertise).collect();
         self.retain_vetted(&mut distinct);
         distinct.into_iter().collect()
     }
@@ -308,8 +309,8 @@ impl Cluster {
     }
 }
 
-pub(super) fn send(cx: &mut Context<'_>, to: &[NodeId], message: DirectoryMessage) {
-    cx.transport.send_control(cx.now, to, &PeerMessage::Directory(message));
+fn send(cx: &mut Context<'_>, to: NodeId, message: DirectoryMessage) {
+    cx.transport.send_control(cx.now, &[to], &PeerMessage::Directory(message));
 }
 
 /// A hint about the likely configuration mismatch, based on the reasons for which datagrams were dropped.

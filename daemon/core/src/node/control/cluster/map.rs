@@ -7,13 +7,13 @@ use std::time::Duration;
 use haystack_wire::codec::Encode as _;
 use haystack_wire::ids::{Epoch, GroupId, HistoryId, NodeId};
 use haystack_wire::link::{Features, LinkId};
+use haystack_wire::message::PeerMessage;
 use haystack_wire::message::admin::ClusterEvent;
 use haystack_wire::message::directory::{DirectoryMessage, MapDelta, NodeState, Partition, PartitionMap};
 use haystack_wire::message::membership::Beacon;
 use haystack_wire::message::view::{GroupReport, ViewMessage};
 use haystack_wire::sorted::SortedSet;
 
-use super::bootstrap::send;
 use super::{Cluster, on_removed};
 use crate::directory::deltas;
 use crate::group::{Group, Machine};
@@ -138,7 +138,7 @@ impl Cluster {
         let delta = reads_deltas.then(|| self.map_changes.delta(map, held)).flatten();
         let answer = delta.map_or_else(|| DirectoryMessage::Map(map.clone()), DirectoryMessage::MapDelta);
         self.stats.map_bytes_sent += answer.encoded_len() as u64;
-        send(cx, &[from], answer);
+        cx.transport.send_control(cx.now, &[from], &PeerMessage::Directory(answer));
     }
 
     pub(super) fn on_map_delta(&mut self, cx: &mut Context<'_>, from: NodeId, delta: MapDelta) {
@@ -147,7 +147,7 @@ impl Cluster {
             Some(map) => self.on_map_from_peer(cx, map),
             None => {
                 let whole = DirectoryMessage::MapPull { held: Epoch(0) };
-                send(cx, &[from], whole);
+                cx.transport.send_control(cx.now, &[from], &PeerMessage::Directory(whole));
             }
         }
     }
@@ -180,7 +180,8 @@ impl Cluster {
             .collect();
         let source =
             preferred.filter(|node| peers.reaches(*node)).or_else(|| peers.pick(&members, &mut self.rng));
-        send(cx, source.as_slice(), DirectoryMessage::MapPull { held: self.epoch() });
+        let pull = DirectoryMessage::MapPull { held: self.epoch() };
+        cx.transport.send_control(cx.now, source.as_slice(), &PeerMessage::Directory(pull));
     }
 }
 
@@ -199,5 +200,9 @@ fn push_splits(cx: &mut Context<'_>, previous: &PartitionMap, map: &PartitionMap
         |part: &&Partition| previous.partition(part.group).map(Partition::slots) != Some(part.slots());
     let replicas = map.partitions.iter().filter(is_split).flat_map(|part| part.replicas.iter().copied());
     let to: SortedSet<NodeId> = replicas.filter(|node| !map.directory.replicas.contains(node)).collect();
-    send(cx, &Vec::from_iter(to), DirectoryMessage::Map(map.clone()));
+    cx.transport.send_control(
+        cx.now,
+        &Vec::from_iter(to),
+        &PeerMessage::Directory(DirectoryMessage::Map(map.clone())),
+    );
 }

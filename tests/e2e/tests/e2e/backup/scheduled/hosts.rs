@@ -102,7 +102,7 @@ fn the_failed_copy_of_a_forced_backup_is_reported_until_a_later_run_has_made_it(
     let [old, new] = ["old", "new"].map(|name| hosts.dir.path().join(name));
     let copy = |remote: &Path| format!("copy = ['cp', '-r', '{{path}}', '{}/{{name}}']", remote.display());
     fs::create_dir(&old).unwrap();
-    assert!(hosts.run("n1", &copy(&old)).starts_with("backed up"));
+    assert!(hosts.run("n1", &copy(&old)).contains("haystackctl: backed up"));
     assert!(hosts.run("n1", &copy(&new)).contains("no backup is due"));
 
     let file = hosts.dir.path().join("n1/backup.conf");
