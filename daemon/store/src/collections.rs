@@ -56,6 +56,7 @@ use crate::tree::{Lookup, Record};
 use hidden::Visible;
 
 pub use fetch::{FETCH_BYTES_MAX, FetchBudget};
+pub(super) use garbage::AT_ONCE_COLLECTIONS_MIN;
 pub use strings::LongStrings;
 
 /// Rows that are prefetched together. Their memory must fit the first-level cache.

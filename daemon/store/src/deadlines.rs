@@ -25,7 +25,7 @@ use haystack_wire::message::data::{Date, Expiry};
 
 use crate::rows::Rows;
 use crate::tables::{Table, leading_number};
-use crate::tree::Key;
+use crate::tree::{Key, Lookup};
 
 fn schedule_key(deadline: u64, key: &[u8]) -> Key {
     let mut row_key = Key::from_slice(&deadline.to_be_bytes());
@@ -38,6 +38,7 @@ fn schedule_key(deadline: u64, key: &[u8]) -> Key {
 pub(super) struct Deadlines<'a>(pub(super) &'a Rows);
 
 impl Deadlines<'_> {
+    #[inline]
     pub(super) fn get(self, key: &[u8]) -> Option<u64> {
         self.0.row(Table::Deadlines, key).map(|row| leading_number(row.value))
     }
@@ -48,8 +49,31 @@ impl Deadlines<'_> {
 
     /// Whether the key has expired, even if its record is not freed yet. A locked key does not expire.
     pub(super) fn is_expired(self, key: &[u8]) -> bool {
-        self.get(key)
-            .is_some_and(|deadline| deadline <= self.0.clock && self.0.row(Table::Locks, key).is_none())
+        self.has_passed(key, self.get(key))
+    }
+
+    /// Like [`Self::is_expired`], for a caller that has the key's deadline.
+    #[inline]
+    pub(super) fn has_passed(self, key: &[u8], deadline: Option<u64>) -> bool {
+        deadline.is_some_and(|deadline| deadline <= self.0.clock && self.0.row(Table::Locks, key).is_none())
+    }
+
+    /// The deadline that an expiry sets now, if any.
+    fn of(self, expiry: Expiry) -> Option<u64> {
+        expiry.new_ttl_ms().map(|ms| self.0.clock + ms * 1000)
+    }
+
+    /// Prefetches the rows of the schedule that [`set_expiry`] will change for these arguments. They are scattered over a
+    /// tree with as many rows as there are expiring keys.
+    pub(super) fn prefetch<'k>(self, changes: impl Iterator<Item = (&'k [u8], Option<u64>, Expiry)>) {
+        let mut row_keys = Vec::new();
+        for (key, old, expiry) in changes.filter(|(_, _, expiry)| *expiry != Expiry::Keep) {
+            row_keys
+                .extend(old.into_iter().chain(self.of(expiry)).map(|deadline| schedule_key(deadline, key)));
+        }
+        if row_keys.len() > 1 {
+            Lookup::prefetch_all(row_keys.iter().map(|key| self.0.table(Table::Schedule).lookup(key)));
+        }
     }
 
     /// Whether any key's deadline lies after the decided clock but not after `time`.
@@ -64,16 +88,17 @@ impl Deadlines<'_> {
     }
 }
 
-/// Changes the deadline of an unlocked key.
-pub(super) fn set_expiry(rows: &mut Rows, key: &[u8], expiry: Expiry) {
-    if matches!(expiry, Expiry::Keep) {
-        return;
+/// Changes the deadline of an unlocked key, which is `old`.
+#[inline]
+pub(super) fn set_expiry(rows: &mut Rows, key: &[u8], old: Option<u64>, expiry: Expiry) {
+    debug_assert_eq!(old, Deadlines(rows).get(key));
+    if !matches!((old, expiry), (_, Expiry::Keep) | (None, Expiry::Never)) {
+        replace_deadline(rows, key, old, expiry);
     }
-    let old = Deadlines(rows).get(key);
-    let new = expiry.new_ttl_ms().map(|ms| rows.clock + ms * 1000);
-    if old.is_none() && new.is_none() {
-        return;
-    }
+}
+
+fn replace_deadline(rows: &mut Rows, key: &[u8], old: Option<u64>, expiry: Expiry) {
+    let new = Deadlines(rows).of(expiry);
     let date = expiry.date();
     let row = new.map(|deadline| [deadline, date.map_or(0, Date::get)].map(u64::to_be_bytes));
     let numbers = 1 + usize::from(date.is_some());

@@ -142,30 +142,35 @@ impl Keyspace {
 
     /// Changes an unlocked key.
     pub(super) fn change(&mut self, key: &[u8], change: &Change) {
+        self.change_found(key, self.deadlines().get(key), change);
+    }
+
+    /// Like [`Self::change`], for a caller that has the key's deadline.
+    fn change_found(&mut self, key: &[u8], deadline: Option<u64>, change: &Change) {
         match change {
             Change::Put { value, expiry } => {
                 self.set_record(key, Some(value));
-                self.end_put(key, value, *expiry);
+                self.end_put(key, value, deadline, *expiry);
             }
             Change::Expire(_)
                 if self.rows.records().get(key).is_none() || mutated!(self.rows.limits, RenewalIgnored) => {}
             Change::Edit(edit) if let Some(patch) = Patch::of(edit) => {
                 if let Some(value) = self.rows.patch(key, &patch) {
-                    self.end_put(key, &value, patch.expiry);
+                    self.end_put(key, &value, deadline, patch.expiry);
                 }
             }
             Change::Edit(edit) => {
                 self.editor.note_edit(key);
                 self.editor.edit(&mut self.rows, key, edit);
-                self.touch_collection(key, edit.expiry);
+                self.touch_collection(key, deadline, edit.expiry);
             }
             Change::Touch(expiry) if self.collections().is_collection(key) => {
-                self.touch_collection(key, *expiry)
+                self.touch_collection(key, deadline, *expiry)
             }
             Change::Touch(_) => {}
-            Change::Expire(expiry) => set_expiry(&mut self.rows, key, *expiry),
+            Change::Expire(expiry) => set_expiry(&mut self.rows, key, deadline, *expiry),
             Change::Delete => {
-                set_expiry(&mut self.rows, key, Expiry::Never);
+                set_expiry(&mut self.rows, key, deadline, Expiry::Never);
                 if self.set_record(key, None).is_some() {
                     self.recorder.record(&mut self.rows, key, Happened::Deleted);
                 } else {
@@ -178,8 +183,8 @@ impl Keyspace {
 
     /// Sets the expiry of a string that has just been written, and records its value for the watchers.
     #[inline]
-    fn end_put(&mut self, key: &[u8], value: &Bytes, expiry: Expiry) {
-        set_expiry(&mut self.rows, key, expiry);
+    fn end_put(&mut self, key: &[u8], value: &Bytes, deadline: Option<u64>, expiry: Expiry) {
+        set_expiry(&mut self.rows, key, deadline, expiry);
         let happened = if value.len() > VALUE_LIMIT { Happened::Long(value) } else { Happened::Put(value) };
         self.recorder.record(&mut self.rows, key, happened);
     }
@@ -190,9 +195,9 @@ impl Keyspace {
     }
 
     /// Writes a collection's empty record, which gives the collection a new version.
-    pub(super) fn touch_collection(&mut self, key: &[u8], expiry: Expiry) {
+    pub(super) fn touch_collection(&mut self, key: &[u8], deadline: Option<u64>, expiry: Expiry) {
         self.rows.set(None, key, Some(&Bytes::new()));
-        set_expiry(&mut self.rows, key, expiry);
+        set_expiry(&mut self.rows, key, deadline, expiry);
         if self.watches().is_watched(key) {
             let edited = self.collections().get(key).map(|collection| Happened::Edited(collection.head.kind));
             self.recorder.record(&mut self.rows, key, edited.unwrap_or(Happened::Put(&[])));

@@ -20,8 +20,8 @@ use crate::overlays::Overlays;
 use crate::records::Records;
 use crate::removals::Removals;
 use crate::stats::StoreStats;
-use crate::tables::{Table, Trees};
-use crate::tree::{COPIED_MAX, Change, Contents, Large, Shape, Stored};
+use crate::tables::{Table, Trees, leading_number};
+use crate::tree::{COPIED_MAX, Change, Column, Contents, Large, Shape, Stored};
 
 /// The records and tables of a range of slots, at a log position. It does not know what the rows mean.
 #[derive(Debug)]
@@ -129,6 +129,13 @@ impl Rows {
     #[inline]
     pub(super) fn row(&self, table: Table, key: &[u8]) -> Option<Stored<'_>> {
         if self.clock == 0 || self.table(table).len() == 0 { None } else { self.table(table).get(key) }
+    }
+
+    /// A user's record and its deadline, even if that has passed.
+    #[inline]
+    pub(super) fn find(&self, key: &[u8]) -> Option<(Stored<'_>, Option<u64>)> {
+        let (record, deadline) = self.records().tree.holding(key).main().get_with(key, Column::Deadline)?;
+        Some((record, deadline.map(|row| leading_number(row.value))))
     }
 
     /// The version for writes of the entry being applied.

@@ -30,7 +30,8 @@ pub use super::expiry::{Date, Expiry, TTL_MAX_MS};
 pub use super::limits::TRANSACTION_BYTES_MAX;
 pub use codec::{Kind, stamp, unstamp};
 pub use transaction::{
-    Action, Change, Condition, Failure, Op, OpResult, Test, Transaction, Verdict, parse_number,
+    Action, Change, Condition, Failure, KeyChange, Op, OpResult, Test, Transaction, Verdict, evaluate,
+    parse_number,
 };
 
 /// Maximum conditions and operations of one transaction, both branches together.

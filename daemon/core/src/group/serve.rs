@@ -30,10 +30,10 @@ impl From<Refusal> for Unserved {
     }
 }
 
-/// Checks that a key can be read at `time`. A key of another group is refused instead of being reported as absent.
-fn check_key(store: &Store, key: &Bytes, time: u64) -> Result<(), Unserved> {
+/// Reads a key at `time`. A key of another group is refused instead of being reported as absent.
+fn read_key(store: &Store, key: &Bytes, needs_value: bool, time: u64) -> Result<Option<Item>, Unserved> {
     store.rows().check_owned(key)?;
-    store.keys().obstacle(key, time).map_or(Ok(()), |obstacle| Err(Unserved::Blocked(obstacle)))
+    store.keys().read(key, needs_value, time).map_err(Unserved::Blocked)
 }
 
 fn observe(
@@ -43,18 +43,18 @@ fn observe(
     time: u64,
 ) -> Result<Vec<Observed>, Unserved> {
     store.keys().prefetch_keys(keys.iter().map(|wanted| &wanted.key));
-    keys.iter().try_for_each(|wanted| check_key(store, &wanted.key, time))?;
-    let observe = |Wanted { key, needs_value }: &Wanted| {
-        let mut observed = store.keys().observe(key, *needs_value, time);
+    let mut observed = Vec::with_capacity(keys.len());
+    for Wanted { key, needs_value } in keys {
+        let mut item = read_key(store, key, *needs_value, time)?;
         // Clients of earlier releases could not decode a date, and never ask for one.
-        if let Observed::Present(Item { ttl_ms: Some(_), date, .. }) = &mut observed
+        if let Some(Item { ttl_ms: Some(_), date, .. }) = &mut item
             && selections.last() == Some(&Selector::Dates)
         {
             *date = store.keys().date(key);
         }
-        observed
-    };
-    Ok(keys.iter().map(observe).collect())
+        observed.push(item.map_or_else(|| store.keys().absence(key), Observed::Present));
+    }
+    Ok(observed)
 }
 
 /// Notes the use of the keys that a read has found. Listings and counts use none, so they displace no cached key.
@@ -93,8 +93,7 @@ pub(super) fn evaluate(
     };
     Ok(match target {
         Target::Get(key) => {
-            check_key(store, key, time)?;
-            let item = store.keys().item(key, true, time);
+            let item = read_key(store, key, true, time)?;
             Outcome::Read {
                 at,
                 found: item.map(|item| Versioned { value: item.value, version: item.version }),
@@ -102,9 +101,10 @@ pub(super) fn evaluate(
         }
         Target::Items(keys) => {
             store.keys().prefetch_keys(keys.iter().map(|wanted| &wanted.key));
-            keys.iter().try_for_each(|wanted| check_key(store, &wanted.key, time))?;
-            let items =
-                keys.iter().map(|wanted| store.keys().item(&wanted.key, wanted.needs_value, time)).collect();
+            let mut items = Vec::with_capacity(keys.len());
+            for Wanted { key, needs_value } in keys {
+                items.push(read_key(store, key, *needs_value, time)?);
+            }
             bounded(Response::Items { at, items })
         }
         Target::Fetch(keys, selections)

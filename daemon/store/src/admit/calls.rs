@@ -10,8 +10,8 @@ use haystack_wire::ids::SessionId;
 use haystack_wire::layout::size::Size;
 use haystack_wire::message::client::{Refusal, VALUE_LIMIT};
 use haystack_wire::message::data::{
-    Action, Call, Change, Expiry, KEYS_MAX, OPERATIONS_MAX, Op, Remote, Response, TRANSACTION_BYTES_MAX,
-    Test, Transaction, Verdict, Wanted, parse_number,
+    Action, Call, Change, Expiry, KEYS_MAX, KeyChange, OPERATIONS_MAX, Op, Remote, Response,
+    TRANSACTION_BYTES_MAX, Test, Transaction, Verdict, Wanted, parse_number,
 };
 use haystack_wire::message::forward::{RECEIPT_BYTES_MAX, Receipt};
 use haystack_wire::message::patch::Patch;
@@ -353,7 +353,7 @@ impl Admitter<'_> {
         let mut claims_added = 0;
         let mut claims_removed = 0;
         let mut overhead = Amount::default();
-        for (key, change) in changes {
+        for KeyChange { key, change, .. } in changes {
             match (remotes.get(key), &change) {
                 (Some(locked), Change::Delete) => {
                     let freed = locked.item.as_ref().map_or(0, |item| item.value.len() as u64);

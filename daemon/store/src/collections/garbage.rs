@@ -18,6 +18,8 @@ const BYTES_PER_ROW: u64 = 512;
 const AT_ONCE_MAX: u64 = 256;
 /// The highest total [`cost`] of the collections that one entry frees in that way.
 const AT_ONCE_PER_ENTRY_MAX: u64 = 4096;
+/// An entry that deletes no more collections than this never reaches that total.
+pub(crate) const AT_ONCE_COLLECTIONS_MIN: usize = (AT_ONCE_PER_ENTRY_MAX / AT_ONCE_MAX) as usize;
 /// The rows that a tick frees in place of one expired key.
 const ROWS_PER_KEY: u64 = 8;
 

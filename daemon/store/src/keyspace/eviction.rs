@@ -127,9 +127,9 @@ impl Keyspace {
         for batch in victims.chunks(PREFETCHED_MAX) {
             self.prefetch_keys(batch.iter().map(|victim| &victim.key));
             for victim @ Victim { key, .. } in batch {
-                self.free_if_expired(key);
+                let deadline = self.free_if_expired(key);
                 if self.is_as_chosen(victim) {
-                    self.change(key, &Change::Delete);
+                    self.change_found(key, deadline, &Change::Delete);
                     self.recorder.add_to_feed(&mut self.rows, Feed::Expiries, key, &EVICTED);
                     self.rows.stats.keys_evicted += 1;
                 }

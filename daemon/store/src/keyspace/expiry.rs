@@ -90,17 +90,26 @@ impl Keyspace {
     }
 
     /// Removes the key if it has expired. Called before every change to a key, so that no change builds on an expired
-    /// value.
-    pub(crate) fn free_if_expired(&mut self, key: &[u8]) {
-        if self.deadlines().is_expired(key) {
-            self.free_key(key);
+    /// value. Returns the deadline that the key still has.
+    #[inline]
+    pub(crate) fn free_if_expired(&mut self, key: &[u8]) -> Option<u64> {
+        self.free_if_passed(key, self.deadlines().get(key))
+    }
+
+    /// Like [`Self::free_if_expired`], for a caller that has the key's deadline.
+    #[inline]
+    pub(super) fn free_if_passed(&mut self, key: &[u8], deadline: Option<u64>) -> Option<u64> {
+        if !self.deadlines().has_passed(key, deadline) {
+            return deadline;
         }
+        self.free_key(key, deadline);
+        None
     }
 
     /// Returns the length of the freed value.
-    fn free_key(&mut self, key: &[u8]) -> usize {
+    fn free_key(&mut self, key: &[u8], deadline: Option<u64>) -> usize {
         let before = self.rows.records().size().bytes;
-        set_expiry(&mut self.rows, key, Expiry::Never);
+        set_expiry(&mut self.rows, key, deadline, Expiry::Never);
         self.set_record(key, None);
         self.recorder.record(&mut self.rows, key, Happened::Expired);
         self.recorder.add_to_feed(&mut self.rows, Feed::Expiries, key, &Bytes::new());
@@ -118,7 +127,8 @@ impl Keyspace {
             && leading_number(&row_key) <= self.rows.clock
         {
             let key = Table::Schedule.user_key(&row_key);
-            let long = Some(self.free_key(key)).filter(|len| *len > COPIED_MAX).unwrap_or(0);
+            let freed = self.free_key(key, Some(leading_number(&row_key)));
+            let long = Some(freed).filter(|len| *len > COPIED_MAX).unwrap_or(0);
             left -= 1;
             bytes = bytes + key.len() + long / VALUE_BYTES_PER_KEY_BYTE;
         }

@@ -12,7 +12,7 @@ use super::Keyspace;
 use crate::layout::{holder, remaining_ms};
 use crate::limits::{BYTES_PER_SKIP, PAGE_LIMIT, PAIR_OVERHEAD};
 use crate::tables::Table;
-use crate::tree::{Key, Record};
+use crate::tree::{Key, Record, Stored};
 
 /// Why a linearizable read must wait.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -51,32 +51,43 @@ pub struct Listing<'a> {
 impl Keyspace {
     /// Borrows a key's value and version.
     pub fn view(&self, key: &[u8]) -> Option<(&[u8], Version)> {
-        self.rows
-            .records()
-            .get(key)
-            .filter(|_| !self.deadlines().is_expired(key))
-            .map(|record| (record.value, record.version))
+        self.live_record(key).map(|record| (record.value, record.version))
     }
 
     /// A key's value and version. Values below about 2 KiB are copied, larger ones shared.
     pub fn get(&self, key: &[u8]) -> Option<Versioned> {
-        let record = self.rows.records().get(key).filter(|_| !self.deadlines().is_expired(key))?;
-        Some(Versioned { value: record.share(), version: record.version })
+        self.live_record(key).map(|record| Versioned { value: record.share(), version: record.version })
+    }
+
+    fn live_record(&self, key: &[u8]) -> Option<Stored<'_>> {
+        let (record, deadline) = self.rows.find(key)?;
+        (!self.deadlines().has_passed(key, deadline)).then_some(record)
     }
 
     /// Like [`Self::get`], but also returns the key's remaining time to live at `time`.
     pub fn item(&self, key: &[u8], needs_value: bool, time: u64) -> Option<Item> {
-        let record = self.rows.records().get(key)?;
-        let deadline = self.deadlines().get(key);
+        self.item_and_deadline(key, needs_value, time).0
+    }
+
+    /// An expired key has no item, but keeps its deadline until it is freed.
+    #[inline]
+    pub(super) fn item_and_deadline(
+        &self,
+        key: &[u8],
+        needs_value: bool,
+        time: u64,
+    ) -> (Option<Item>, Option<u64>) {
+        let Some((record, deadline)) = self.rows.find(key) else { return (None, None) };
         // Only the decided clock expires a key. A later leader's estimate may be lower, and would bring the key back.
         let decided = self.rows.clock;
         mutate!(self.rows.limits, ExpiredWithoutTick => let decided = time);
         // A locked key outlives its deadline, since its transaction was told that it exists.
         if deadline.is_some_and(|deadline| deadline <= decided && !self.locks().is_locked(key)) {
-            return None;
+            return (None, deadline);
         }
         let value = if needs_value { record.share() } else { Bytes::new() };
-        Some(Item { value, version: record.version, ttl_ms: self.ttl_ms(deadline, time), date: None })
+        let ttl_ms = self.ttl_ms(deadline, time);
+        (Some(Item { value, version: record.version, ttl_ms, date: None }), deadline)
     }
 
     /// If a key is no longer as it was read, the position of its latest change, as far as that is known. The position is
@@ -94,11 +105,13 @@ impl Keyspace {
 
     /// Like [`Self::item`], but for an absent key returns a position since which it has not been set.
     pub fn observe(&self, key: &[u8], needs_value: bool, time: u64) -> Observed {
-        let absent = || {
-            let expired = self.rows.records().get(key).map(|record| record.version.index + 1);
-            Observed::Absent { unset_from: self.rows.removals.bound(key).max(expired.unwrap_or_default()) }
-        };
-        self.item(key, needs_value, time).map_or_else(absent, Observed::Present)
+        self.item(key, needs_value, time).map_or_else(|| self.absence(key), Observed::Present)
+    }
+
+    /// What [`Self::observe`] returns for a key without an item.
+    pub fn absence(&self, key: &[u8]) -> Observed {
+        let expired = self.rows.records().get(key).map(|record| record.version.index + 1);
+        Observed::Absent { unset_from: self.rows.removals.bound(key).max(expired.unwrap_or_default()) }
     }
 
     /// The date of a key's deadline, if it was given as one.
@@ -110,17 +123,22 @@ impl Keyspace {
         deadline.map(|deadline| remaining_ms(deadline, time.max(self.rows.clock)))
     }
 
-    /// The reason why a read of `key` at `time` must wait, if any.
-    pub fn obstacle(&self, key: &Bytes, time: u64) -> Option<Obstacle> {
+    /// The item for a linearizable read at `time`.
+    ///
+    /// # Errors
+    /// If the read must wait.
+    pub fn read(&self, key: &Bytes, needs_value: bool, time: u64) -> Result<Option<Item>, Obstacle> {
         // The home may have committed, and others may have seen its changes there. The old value would be a stale read.
-        if self.locks().is_locked(key) {
-            mutate!(self.rows.limits, ReadIgnoresLock => return None);
-            return Some(Obstacle::Lock(key.clone()));
+        if self.locks().is_locked(key) && !mutated!(self.rows.limits, ReadIgnoresLock) {
+            return Err(Obstacle::Lock(key.clone()));
         }
+        let (item, deadline) = self.item_and_deadline(key, needs_value, time);
         // Returning the key would ignore its deadline, and hiding it needs a decided time stamp. So the read waits.
-        let is_overdue =
-            self.deadlines().get(key).is_some_and(|deadline| self.rows.clock < deadline && deadline <= time);
-        (is_overdue && !mutated!(self.rows.limits, ExpiredWithoutTick)).then_some(Obstacle::Clock(time))
+        let is_overdue = deadline.is_some_and(|deadline| self.rows.clock < deadline && deadline <= time);
+        if is_overdue && !mutated!(self.rows.limits, ExpiredWithoutTick) {
+            return Err(Obstacle::Clock(time));
+        }
+        Ok(item)
     }
 
     /// Checks that a count at `time` covers every transaction that had committed when the log was decided up to

@@ -30,7 +30,6 @@ impl Store {
         self.keys.rows.applied = index + 1;
         self.keys.rows.stats.entries += 1;
         let outcome = match BorrowedWrite::of(body) {
-            Some(write) if self.keys.is_timed() => self.write_tracked(index, &write),
             Some(write) => self.write(index, &write),
             None => self.apply_other(index, body).unwrap_or_else(|| {
                 self.keys.rows.stats.malformed += 1;
@@ -116,7 +115,8 @@ impl Store {
         self.keys.rows.overlays.save_session(id, &session);
     }
 
-    pub(super) fn write(&mut self, index: LogIndex, write: &BorrowedWrite<'_>) -> Outcome {
+    /// The part of [`Self::write`] that changes the record and the session.
+    pub(super) fn write_record(&mut self, index: LogIndex, write: &BorrowedWrite<'_>) -> Outcome {
         let seq = write.seq;
         let key = write.change.key();
         let slot = self.keys.rows.owned_slot(key);

@@ -26,7 +26,7 @@ impl Store {
         if Kind::of(body) != Kind::Call {
             let write = BorrowedWrite::of(body)?;
             self.keys.advance_clock(time);
-            return Some(self.write_tracked(index, &write));
+            return Some(self.write(index, &write));
         }
         if LargeCall::matches(body) {
             return self.apply_large(time, body);
@@ -34,9 +34,8 @@ impl Store {
         let shared = match &self.keys.rows.long_entry {
             _ if !Call::is_execute(body) => None,
             Some(entry) => Some(entry.slice_ref(body)),
-            // One copy of the entry spares the rows of an edit two allocations each.
-            None => (self.keys.has_collections() && body.len() > SHARED_FROM_BYTES)
-                .then(|| Bytes::copy_from_slice(body)),
+            // One copy of the entry spares each key and value an allocation.
+            None => (body.len() > SHARED_FROM_BYTES).then(|| Bytes::copy_from_slice(body)),
         };
         let mut reader = shared.as_ref().map_or_else(|| Reader::new(body), Reader::shared);
         let call = Call::decode(&mut reader).ok().filter(|_| reader.remaining() == 0)?;
@@ -84,8 +83,9 @@ impl Store {
         })
     }
 
-    /// Applies a plain PUT, CAS or DELETE in a partition that may have deadlines, locks or watchers.
-    pub(super) fn write_tracked(&mut self, index: LogIndex, write: &BorrowedWrite<'_>) -> Outcome {
+    /// Applies a plain PUT, CAS or DELETE.
+    #[inline]
+    pub(super) fn write(&mut self, index: LogIndex, write: &BorrowedWrite<'_>) -> Outcome {
         let key = write.change.key();
         let is_new =
             || self.sessions.get(write.session).is_some_and(|session| session.reply(write.seq).is_none());
@@ -95,8 +95,8 @@ impl Store {
             return Outcome::Refused(Refusal::Overloaded);
         }
         // A CAS or DELETE must find an expired key absent, as a read does.
-        self.keys.free_if_expired(key);
-        let outcome = self.write(index, write);
+        let deadline = self.keys.free_if_expired(key);
+        let outcome = self.write_record(index, write);
         // A duplicate returns the position of its first attempt, and must not clear a later deadline or notify again.
         if let Outcome::Applied { at, effect } = &outcome
             && *at == self.keys.rows.current_version()
@@ -108,7 +108,7 @@ impl Store {
                 (Effect::Deleted { previous: Some(_) }, _) => Happened::Deleted,
                 _ => return outcome,
             };
-            set_expiry(&mut self.keys.rows, key, Expiry::Never);
+            set_expiry(&mut self.keys.rows, key, deadline, Expiry::Never);
             self.keys.recorder.record(&mut self.keys.rows, key, happened);
         }
         outcome

@@ -99,7 +99,7 @@ fn key_expires_once_an_entry_timestamp_reaches_its_deadline_and_a_tick_frees_it(
     log.run(SECOND, &key, set("v", Expiry::After(1000)));
     log.call(2 * SECOND - 1, &Call::Tick { free: 10 });
     assert_eq!(log.store.keys().item(&key, true, 0).unwrap().ttl_ms, Some(1));
-    assert_eq!(log.store.keys().obstacle(&key, 2 * SECOND), Some(Obstacle::Clock(2 * SECOND)));
+    assert_eq!(log.store.keys().read(&key, true, 2 * SECOND).err(), Some(Obstacle::Clock(2 * SECOND)));
     assert_eq!(log.store.keys().read_page(ALL, 2 * SECOND), Err(Obstacle::Clock(2 * SECOND)));
 
     log.call(2 * SECOND, &Call::Tick { free: 0 });
@@ -114,33 +114,14 @@ fn key_expires_once_an_entry_timestamp_reaches_its_deadline_and_a_tick_frees_it(
 }
 
 #[test]
-fn the_fast_path_for_plain_puts_matches_the_general_evaluation() {
-    let mut fast = Log::new();
-    let mut general = Log::new();
-    let mut rng = Rng::from_u64(1);
-    for _ in 0..100 {
-        let ops = (0..=rng.below(9)).map(|_| {
-            let expiry = if rng.chance(0.5) { Expiry::Keep } else { Expiry::Never };
-            Op {
-                key: format!("{{bar}}{}", rng.below(20)).into(),
-                action: set(&"v".repeat(rng.below(3000) as usize), expiry),
-            }
-        });
-        let mut transaction = Transaction { then: ops.collect(), ..Transaction::default() };
-        let call = fast.execute(transaction.clone(), Vec::new());
-        assert_eq!(Call::first_key(&encode_whole(&call)), Some(&*transaction.then[0].key));
-        let outcome = fast.call(1, &call);
-        assert!(matches!(outcome, Outcome::Executed { .. }), "{outcome:?}");
-        // A condition that always holds rules out the fast path.
-        transaction.conditions.push(Condition { key: bytes("{bar}"), test: Test::Absent });
-        let call = general.execute(transaction, Vec::new());
-        assert_eq!(Call::first_key(&encode_whole(&call)), Some(&b"{bar}"[..]));
-        assert_eq!(general.call(1, &call), outcome);
-        assert_eq!(
-            (general.store.digest(), general.store.bytes()),
-            (fast.store.digest(), fast.store.bytes())
-        );
-    }
+fn the_key_to_prefetch_is_that_of_the_first_condition_or_operation() {
+    let log = Log::new();
+    let mut transaction = Transaction::single(bytes("written"), set("v", Expiry::Never));
+    let call = log.execute(transaction.clone(), Vec::new());
+    assert_eq!(Call::first_key(&encode_whole(&call)), Some(&b"written"[..]));
+    transaction.conditions.push(Condition { key: bytes("tested"), test: Test::Absent });
+    let call = log.execute(transaction, Vec::new());
+    assert_eq!(Call::first_key(&encode_whole(&call)), Some(&b"tested"[..]));
 }
 
 #[test]
@@ -184,7 +165,7 @@ fn key_lock_blocks_reads_writes_and_expiry_and_duplicate_finish_is_not_reapplied
     assert_eq!(log.prepare(1, &key), lock);
     assert!((5000..5200).contains(&log.store.keys().table_bytes()), "its growth stays reserved");
     log.call(10 * SECOND, &Call::Tick { free: 10 });
-    assert_eq!(log.store.keys().obstacle(&key, 0), Some(Obstacle::Lock(key.clone())));
+    assert_eq!(log.store.keys().read(&key, true, 0).err(), Some(Obstacle::Lock(key.clone())));
     assert_eq!(log.store.keys().read_page(ALL, 0), Err(Obstacle::Lock(key.clone())));
     assert_eq!(log.plain(put(&key, "x")), Outcome::Refused(Refusal::Overloaded));
     assert_eq!(log.run(1, &key, Action::Delete), Outcome::Refused(Refusal::Overloaded));

@@ -201,6 +201,8 @@ fn probe(tree: &Tree, model: &Model, key: &[u8]) {
         let expected = column_of(model, column);
         let rank = expected.partition_point(|(other, _)| &other[..] < key);
         let found = model.get(&(key.to_vec(), column));
+        let both = tree.main().get(key).map(|record| (record, view.get(key)));
+        assert_eq!(tree.main().get_with(key, column), both);
         assert_eq!((view.rank(key), view.get(key).map(held).as_ref()), (rank as u64, found));
         assert_eq!(shown(view.iter_from(key)), expected[rank..]);
         assert_eq!(shown(view.iter_at(rank as u64)), expected[rank..]);

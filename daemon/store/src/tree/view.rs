@@ -30,17 +30,42 @@ impl<'a> View<'a> {
 
     /// The record under `key`.
     pub(crate) fn get(self, key: &[u8]) -> Option<Stored<'a>> {
+        let (spot, block) = self.seek(key)?;
+        block.stored(spot.position)
+    }
+
+    /// Like [`Self::get`], but also returns the key's record in a later column, for which the search just continues.
+    #[inline]
+    pub(crate) fn get_with(self, key: &[u8], column: Column) -> Option<(Stored<'a>, Option<Stored<'a>>)> {
+        let (spot, block) = self.seek(key)?;
+        let record = block.stored(spot.position)?;
+        if self.tree.view(column).len() == 0 {
+            return Some((record, None));
+        }
+        let name = Name { key, column };
+        let next = spot.with_column(block, name);
+        // If the key ends its block, its other columns may begin the next one, which only the leaf can find.
+        let next = if next.is_within(block) {
+            Some((next, block))
+        } else {
+            self.tree.root.leaf(name).spot(name, &self.tree.heap)
+        };
+        Some((record, next.and_then(|(next, block)| block.stored(next.position))))
+    }
+
+    /// Where the record under `key` is or belongs. `None` in an empty leaf.
+    #[inline]
+    fn seek(self, key: &[u8]) -> Option<(Spot, Block<'a>)> {
         let Tree { root, heap, hints, finger, .. } = self.tree;
         let name = self.name(key);
-        let (spot, block) = finger.seek(name, self.tree.sequential_run > 0, root, heap).or_else(|| {
+        finger.seek(name, self.tree.sequential_run > 0, root, heap).or_else(|| {
             let hint = hints.of(key);
             let (spot, block) = hint.seek(name, heap).or_else(|| root.leaf(name).spot(name, heap))?;
             // A transaction often writes the keys that it has read.
             hint.note(spot.address);
             finger.set(key, Some(Spot { slot: None, ..spot }));
             Some((spot, block))
-        })?;
-        block.stored(spot.position)
+        })
     }
 
     /// The records after `after`, or all of them, in key order.

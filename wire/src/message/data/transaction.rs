@@ -1,6 +1,5 @@
 //! Transactions and their evaluation, which replicas and clients share.
 
-use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
@@ -382,39 +381,75 @@ impl Transaction {
         mut read: impl FnMut(&Bytes, bool) -> Option<Item>,
         is_collection: impl Fn(&Bytes) -> bool,
     ) -> (Verdict, BTreeMap<&Bytes, Change>) {
-        let holds = |Condition { key, test }: &Condition| {
-            test.holds(read(key, test.needs_value()).as_ref())
-                && !(matches!(test, Test::Value(value) if value.is_empty()) && is_collection(key))
+        let (verdict, changes) =
+            evaluate(self, |key, needs_value| (read(key, needs_value), ()), is_collection);
+        (verdict, changes.into_iter().map(|it| (it.key, it.change)).collect())
+    }
+}
+
+/// The net change to a key.
+#[derive(Debug)]
+pub struct KeyChange<'t, T> {
+    /// The key.
+    pub key: &'t Bytes,
+    /// The change.
+    pub change: Change,
+    /// What the reader found beside the key's item, so that it need not search again to apply the change.
+    pub found: T,
+}
+
+/// Implements [`Transaction::evaluate_typed`]. The changes are in the order of their keys.
+#[inline]
+pub fn evaluate<T>(
+    transaction: &Transaction,
+    mut read: impl FnMut(&Bytes, bool) -> (Option<Item>, T),
+    is_collection: impl Fn(&Bytes) -> bool,
+) -> (Verdict, Vec<KeyChange<'_, T>>) {
+    let holds = |Condition { key, test }: &Condition| {
+        test.holds(read(key, test.needs_value()).0.as_ref())
+            && !(matches!(test, Test::Value(value) if value.is_empty()) && is_collection(key))
+    };
+    let succeeded = transaction.conditions.iter().all(holds);
+    let ops = if succeeded { &transaction.then } else { &transaction.otherwise };
+    // An operation depends only on the earlier ones with its key, so the keys can be evaluated one after another.
+    let mut order: Vec<_> = ops.iter().map(|op| &op.key[..]).zip(0..ops.len()).collect();
+    order.sort_unstable();
+    let mut results = vec![OpResult::Done { previous: None }; ops.len()];
+    let mut changes: Vec<KeyChange<'_, T>> = Vec::with_capacity(ops.len());
+    let mut failures = Vec::new();
+    for (_, at) in order {
+        let op @ Op { key, action } = &ops[at];
+        let (stored, found) = read(key, action.needs_value());
+        let earlier = changes.last_mut().filter(|last| last.key == key).map(|last| &mut last.change);
+        let item = match &earlier {
+            Some(earlier) => earlier.applied_to(stored),
+            None => stored,
         };
-        let succeeded = self.conditions.iter().all(holds);
-        let ops = if succeeded { &self.then } else { &self.otherwise };
-        let mut changes: BTreeMap<&Bytes, Change> = BTreeMap::new();
-        let mut results = Vec::with_capacity(ops.len());
-        for op @ Op { key, action } in ops {
-            let stored = read(key, action.needs_value());
-            let entry = changes.entry(key);
-            let item = match &entry {
-                Entry::Occupied(earlier) => earlier.get().applied_to(stored),
-                Entry::Vacant(_) => stored,
-            };
-            let (result, change) = match op.perform(item) {
-                Ok(effect) => effect,
-                Err(failure) => return (Verdict::Failed(failure), BTreeMap::new()),
-            };
-            results.push(result);
-            if let Some(mut change) = change {
-                // If an earlier operation has replaced the collection, `Change::after` makes this a `Put` again.
-                if let Action::Touch(expiry) = action
-                    && is_collection(key)
-                {
-                    change = Change::Touch(*expiry);
-                }
-                entry
-                    .and_modify(|earlier| *earlier = change.clone().after(earlier.clone()))
-                    .or_insert(change);
+        let (result, change) = match op.perform(item) {
+            Ok(effect) => effect,
+            Err(failure) => {
+                failures.push((at, failure));
+                continue;
             }
+        };
+        results[at] = result;
+        let Some(mut change) = change else { continue };
+        // If an earlier operation has replaced the collection, `Change::after` makes this a `Put` again.
+        if let Action::Touch(expiry) = action
+            && is_collection(key)
+        {
+            change = Change::Touch(*expiry);
         }
-        (if succeeded { Verdict::Then(results) } else { Verdict::Otherwise(results) }, changes)
+        match earlier {
+            Some(earlier) => *earlier = change.after(earlier.clone()),
+            None => changes.push(KeyChange { key, change, found }),
+        }
+    }
+    // The failure to report is the one at which running the operations in their own order would stop.
+    match failures.into_iter().min_by_key(|(at, _)| *at) {
+        Some((_, failure)) => (Verdict::Failed(failure), Vec::new()),
+        None if succeeded => (Verdict::Then(results), changes),
+        None => (Verdict::Otherwise(results), changes),
     }
 }
 

@@ -7,6 +7,7 @@ mod long;
 mod patches;
 mod pins;
 mod random;
+mod released;
 
 use std::ops::Range;
 

@@ -99,7 +99,7 @@ fn fragments_become_one_value_whose_version_the_cached_reply_names() {
     let resolve = Command::Resolve { session: id(0), seq: log.next, key: A };
     assert_eq!(log.large(&decide), log.large(&decide));
     assert_eq!(log.apply(&resolve), Outcome::Refused(Refusal::Overloaded));
-    assert_eq!(log.store.keys().obstacle(&A, 1), Some(Obstacle::Lock(A)));
+    assert_eq!(log.store.keys().read(&A, true, 1).err(), Some(Obstacle::Lock(A)));
 
     assert!(!log.next_slice(commit, share, 1));
     let written = log.next - 1;

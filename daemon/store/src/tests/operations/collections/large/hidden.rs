@@ -94,7 +94,7 @@ fn readers_and_writers_see_the_whole_cut_from_its_first_slice() {
         plain.commit_large(&pieces(cut, entry(ENTRIES)), 100);
         let slice = log.begin_cut(&pieces(cut, entry(ENTRIES)));
         while log.store.collections().is_hiding(&A) {
-            assert_eq!(log.store.keys().obstacle(&A, 1), None);
+            assert_eq!(log.store.keys().read(&A, true, 1).err(), None);
             assert_eq!(log.contents(), plain.contents(), "seed {seed}");
             for (index, (len, rows)) in Index::ALL.into_iter().zip(&before).flat_map(|it| [it; 4]) {
                 let subkey = rows[rng.below(*len) as usize].subkey.clone();
