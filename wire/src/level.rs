@@ -104,6 +104,12 @@ levels! {
         /// Heartbeat replies that report a slow disk.
         SlowDisks,
     }
+    8 => {
+        /// Flushes that take one log entry per partition.
+        Flushes,
+        /// Additions to hashes and sets that need no read.
+        Additions,
+    }
 }
 
 /// The level that a cluster is at, or the highest that a node supports. It has the features of all lower levels too.

@@ -90,6 +90,7 @@
 //!   counts it as `node.drop_excess`.
 
 pub mod actions;
+pub mod addition;
 pub mod admin;
 pub mod backup;
 pub mod broadcast;
@@ -104,6 +105,7 @@ pub mod directory;
 pub mod download;
 pub mod election;
 pub mod fetch;
+pub mod flush;
 #[doc(hidden)]
 pub mod format;
 pub mod forward;

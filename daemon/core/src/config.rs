@@ -137,6 +137,8 @@ pub struct Config {
     pub split_step: usize,
     /// See [`store::Limits::slice_work`].
     pub slice_work: u32,
+    /// The largest budget of a tick that frees flushed keys. Simulations lower it, so that few keys take many ticks.
+    pub flush_step: usize,
     /// Idle time after which a client session may be expired.
     pub session_ttl: Duration,
     /// Bounds of the links.
@@ -216,6 +218,7 @@ impl Config {
             limits: Limits::default(),
             split_step: 1024,
             slice_work: store::Limits::default().slice_work,
+            flush_step: usize::MAX,
             session_ttl: Duration::from_secs(15 * 60),
             links: haystack_wire::link::Limits::default(),
             may_be_impaired: true,

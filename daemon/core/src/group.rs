@@ -11,6 +11,7 @@ mod context;
 mod emptying;
 mod evictor;
 mod fetches;
+mod flush_gate;
 mod guards;
 mod image;
 mod inputs;

@@ -8,6 +8,7 @@ mod claim_pages;
 pub(crate) mod contact;
 pub(crate) mod cursors;
 pub(crate) mod executor;
+mod flush;
 pub(crate) mod footprint;
 pub(crate) mod health;
 mod job;

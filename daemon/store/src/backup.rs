@@ -21,6 +21,7 @@ use crate::limits::{BYTES_PER_SKIP, PAGE_LIMIT, PAIR_OVERHEAD, RECORD_OVERHEAD, 
 use crate::records::{Progress as Received, Records};
 use crate::sessions::{Session, Sessions, decisions_of, updates_of};
 use crate::tables::{Table, Trees, leading_number};
+use crate::tombstones::Tombstones;
 use crate::tree::{Column, Key, Record, Shape, Stored, Tree};
 
 /// The size and the memory of a page that is being filled. Its keys and small values share one allocation.
@@ -59,6 +60,8 @@ pub(super) struct Backup {
     index: LogIndex,
     /// The partition's decided clock at the freeze, which determines the keys that had expired.
     clock: u64,
+    /// The tombstones at the freeze, which determine the keys that had been flushed.
+    tombstones: Tombstones,
     /// The leader's estimate of the clock at the freeze. Remaining times to live are relative to it.
     pub(super) time: u64,
     /// The keys that the client has acknowledged.
@@ -89,6 +92,7 @@ impl Backup {
         group: GroupId,
         index: LogIndex,
         clock: u64,
+        tombstones: Tombstones,
         time: u64,
         mutations: Mutations,
     ) -> Self {
@@ -98,6 +102,7 @@ impl Backup {
             group,
             index,
             clock,
+            tombstones,
             time: time.max(clock),
             received: Received::Nothing,
             records: tree(),
@@ -138,6 +143,11 @@ impl Backup {
         Some(page)
     }
 
+    /// Whether the client has yet to receive keys, as they were before the entry at `index`.
+    pub(super) fn reads_keys_before(&self, index: LogIndex) -> bool {
+        self.index <= index && self.received != Received::All
+    }
+
     pub(super) fn acknowledge_all(&mut self) {
         self.acknowledge(Received::All);
     }
@@ -173,11 +183,11 @@ impl Backup {
         let saved = match table {
             Some(Table::Rows) if self.needs_row(key) => &mut self.rows,
             _ if self.received == Received::All => return,
-            Some(Table::Heads) if self.received.covers(key) || self.is_known_omitted(key) => {
+            Some(Table::Heads) if self.received.covers(key) || self.is_known_omitted(key, old) => {
                 return self.finished.extend(rows::id_of(key, old));
             }
             _ if self.received.covers(key) => return,
-            None | Some(Table::Deadlines) if self.is_known_omitted(key) => return,
+            None | Some(Table::Deadlines) if self.is_known_omitted(key, old) => return,
             Some(Table::Heads) => &mut self.heads,
             None => &mut self.records,
             Some(Table::Deadlines) => &mut self.deadlines,
@@ -190,9 +200,10 @@ impl Backup {
 
     /// Whether no page will have this key, judged by what was saved. That is enough for the keys that churn: a transaction
     /// unlocks a key before it changes it, and a deletion removes the deadline before the record.
-    fn is_known_omitted(&self, key: &[u8]) -> bool {
-        self.omitted.covers(key, || self.deadlines.main().get(key).is_some())
-            && self.locks.main().get(key).is_none_or(|lock| is_large(lock.value))
+    fn is_known_omitted(&self, key: &[u8], row: &Stored<'_>) -> bool {
+        self.tombstones.hide(key, row.version)
+            || self.omitted.covers(key, || self.deadlines.main().get(key).is_some())
+                && self.locks.main().get(key).is_none_or(|lock| is_large(lock.value))
     }
 
     #[cold]
@@ -264,6 +275,7 @@ impl Backup {
             let key = &Key::from_slice(key)[..];
             let frozen = |row: Record<'a>| Some(row.stored).filter(|row| self.includes(row));
             let record = records.next_if(|row| *row.key == *key).and_then(frozen);
+            let record = record.filter(|record| !self.tombstones.hide(key, record.version));
             let lock = locks.next_if(|row| *row.key == *key).and_then(frozen);
             let deadline = self.deadline(trees, key);
             let is_alive = lock.is_some() || deadline.is_none_or(|deadline| deadline > self.clock);

@@ -26,6 +26,7 @@ impl Backups<'_> {
             rows.group,
             index,
             rows.clock,
+            rows.tombstones.clone(),
             time,
             rows.limits.mutations,
         ));

@@ -239,6 +239,8 @@ pub struct Editor {
     freed_at_once: u64,
     /// The hashes of the recently edited collections, while clients of a leader wait for edits. Not replicated.
     edits: Option<BTreeSet<u64>>,
+    /// Whether a flush has deleted keys during that time.
+    has_flushed: bool,
 }
 
 impl Editor {
@@ -267,6 +269,15 @@ impl Editor {
     /// Stops recording edits, and drops those recorded so far.
     pub fn stop_tracking_edits(&mut self) {
         self.edits = None;
+    }
+
+    /// Whether a flush has deleted keys since the last call, while edits were tracked.
+    pub fn take_flush(&mut self) -> bool {
+        core::mem::take(&mut self.has_flushed)
+    }
+
+    pub(crate) const fn note_flush(&mut self) {
+        self.has_flushed = self.edits.is_some();
     }
 
     pub(crate) fn note_edit(&mut self, key: &[u8]) {

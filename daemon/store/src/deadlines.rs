@@ -47,7 +47,7 @@ impl Deadlines<'_> {
         Date::new(leading_number(self.0.row(Table::Deadlines, key)?.value.get(8..)?))
     }
 
-    /// Whether the key has expired, even if its record is not freed yet. A locked key does not expire.
+    /// Whether the key has expired or been flushed, although its record is not freed yet. A locked key does not expire.
     pub(super) fn is_expired(self, key: &[u8]) -> bool {
         self.has_passed(key, self.get(key))
     }
@@ -56,6 +56,7 @@ impl Deadlines<'_> {
     #[inline]
     pub(super) fn has_passed(self, key: &[u8], deadline: Option<u64>) -> bool {
         deadline.is_some_and(|deadline| deadline <= self.0.clock && self.0.row(Table::Locks, key).is_none())
+            || self.0.is_flushed(key)
     }
 
     /// The deadline that an expiry sets now, if any.

@@ -37,6 +37,11 @@ impl Journal {
         }
     }
 
+    /// Notes a change to more keys than can be listed.
+    pub(crate) const fn overflow(&mut self) {
+        self.has_overflowed = true;
+    }
+
     /// Each change's key and log entry, or `None` if there were too many to keep.
     pub fn changes(&self) -> Option<impl Iterator<Item = (&[u8], LogIndex)>> {
         let mut rest = &self.keys[..];

@@ -1,9 +1,11 @@
 //! Keys with their deadlines, locks, collections and watchers. [`Keyspace`] keeps these components consistent with each other.
 
+mod addition;
 mod census;
 mod commit;
 mod eviction;
 mod expiry;
+mod flush;
 mod participant;
 mod read;
 mod sizes;

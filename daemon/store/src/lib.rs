@@ -108,11 +108,13 @@ mod removals;
 mod replies;
 mod restore;
 mod rows;
+mod scopes;
 mod sessions;
 mod split_tree;
 mod stats;
 mod subscriptions;
 mod tables;
+mod tombstones;
 mod tree;
 mod watches;
 

@@ -169,12 +169,13 @@ impl Store {
         if self.keys.has_collections() {
             rest.extend(self.keys.editor.next_number.to_be_bytes());
         }
+        self.keys.rows.tombstones.encode(&mut rest);
         digest.with(Digest::of_bytes(&rest)).value()
     }
 
     /// How many keys there are.
     pub fn len(&self) -> u64 {
-        self.keys.rows.records().len()
+        self.keys.rows.records().len() - self.keys.rows.tombstones.keys()
     }
 
     /// Whether there are no keys.
@@ -194,16 +195,18 @@ impl Store {
     }
 
     /// An upper bound on the part of [`Self::bytes`] that will be freed by itself: the parts of large commits, and the rows
-    /// of deleted collections, whose size is not known.
+    /// of deleted collections, whose size is not known. It includes an estimate for flushed keys.
     pub fn passing_bytes(&self) -> u64 {
         let garbage =
             if self.collections().garbage() > 0 { self.keys.rows.memory_of_tables([Table::Rows]) } else { 0 };
-        self.keys.rows.memory_of_tables([Table::Parts]) + garbage
+        self.keys.rows.memory_of_tables([Table::Parts]) + garbage + self.keys.flushed_bytes()
     }
 
-    /// The part of [`Self::bytes`] that is garbage, and about to be freed. Without cache rules, it is not known.
+    /// The part of [`Self::bytes`] that is garbage, and about to be freed. Without cache rules, only that of flushed keys
+    /// is known.
     pub fn freeing_bytes(&self) -> u64 {
-        if self.collections().can_free_garbage() { self.keys.rows.garbage_bytes() } else { 0 }
+        let flushed = if self.keys.can_free_flushed() { self.keys.flushed_bytes() } else { 0 };
+        flushed + if self.collections().can_free_garbage() { self.keys.rows.garbage_bytes() } else { 0 }
     }
 
     /// How many sessions are open.

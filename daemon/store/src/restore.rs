@@ -14,7 +14,9 @@ use haystack_wire::message::snapshot::Part;
 use thiserror::Error;
 
 use crate::digest::{BlockSum, Digest, KeyHash};
-use crate::frozen::{FORMAT, FORMAT_COLLECTIONS, FORMAT_LARGE, FORMAT_TABLES, FrozenId, range};
+use crate::frozen::{
+    FORMAT, FORMAT_COLLECTIONS, FORMAT_FLUSHES, FORMAT_LARGE, FORMAT_TABLES, FrozenId, range,
+};
 use crate::limits::Limits;
 use crate::locks::Locker;
 use crate::machine::Store;
@@ -26,6 +28,7 @@ use crate::sessions::Session;
 use crate::split_tree::{SlotRule, SplitTree};
 use crate::subscriptions::Subscriptions;
 use crate::tables::Table;
+use crate::tombstones::Tombstones;
 use crate::tree::{self, COPIED_MAX, Change, Contents, Large};
 use loader::Loader;
 use long::{LongValues, decode_len};
@@ -191,7 +194,7 @@ impl Restore {
             return Err(RestoreError::Malformed("duplicate table of contents"));
         }
         let format = reader.u8("format")?;
-        if !(FORMAT..=FORMAT_LARGE).contains(&format) {
+        if !(FORMAT..=FORMAT_FLUSHES).contains(&format) {
             return Err(RestoreError::Malformed("unknown format"));
         }
         let group = GroupId::decode(reader)?;
@@ -230,6 +233,9 @@ impl Restore {
             if !(u64::from(has_rows)..=COUNTER_LIMIT / 4).contains(&self.store.keys.editor.next_number) {
                 return Err(RestoreError::Malformed("invalid number of collections"));
             }
+        }
+        if format >= FORMAT_FLUSHES {
+            self.store.keys.rows.tombstones = Tombstones::decode(reader)?;
         }
         while reader.remaining() > 0 {
             let tree = if format >= FORMAT_COLLECTIONS { reader.u8("tree")? } else { 0 };

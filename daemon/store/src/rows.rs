@@ -21,6 +21,7 @@ use crate::records::Records;
 use crate::removals::Removals;
 use crate::stats::StoreStats;
 use crate::tables::{Table, Trees, leading_number};
+use crate::tombstones::Tombstones;
 use crate::tree::{COPIED_MAX, Change, Column, Contents, Large, Shape, Stored};
 
 /// The records and tables of a range of slots, at a log position. It does not know what the rows mean.
@@ -34,6 +35,7 @@ pub struct Rows {
     /// The highest time stamp applied. While it is 0, the tables are empty.
     pub(super) clock: u64,
     pub(super) trees: Trees,
+    pub(super) tombstones: Tombstones,
     pub(super) removals: Removals,
     /// The running digest of the slot range, records and tables. Sessions have a separate digest.
     pub(super) digest: Digest,
@@ -57,6 +59,7 @@ impl Rows {
             applied: LogIndex::ZERO,
             clock: 0,
             trees: Trees::new(group, shape, &limits),
+            tombstones: Tombstones::default(),
             removals: Removals::new(SlotRange { first, last }, LogIndex::ZERO),
             digest: Digest::new(group, first, last),
             overlays: Overlays::default(),
@@ -136,6 +139,13 @@ impl Rows {
     pub(super) fn find(&self, key: &[u8]) -> Option<(Stored<'_>, Option<u64>)> {
         let (record, deadline) = self.records().tree.holding(key).main().get_with(key, Column::Deadline)?;
         Some((record, deadline.map(|row| leading_number(row.value))))
+    }
+
+    /// Whether the key has a record that a flush has deleted.
+    #[inline]
+    pub(super) fn is_flushed(&self, key: &[u8]) -> bool {
+        !self.tombstones.is_empty()
+            && self.records().get(key).is_some_and(|it| self.tombstones.hide(key, it.version))
     }
 
     /// The version for writes of the entry being applied.

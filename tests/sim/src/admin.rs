@@ -3,13 +3,17 @@
 pub(crate) mod leases;
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use haystack_client::core::{AdminTarget, Answer, Client, OpId};
 use haystack_core::directory::machine::{DirectoryCommand, Proposal};
 use haystack_kit::Dice;
+use haystack_wire::Instant;
 use haystack_wire::ids::{GroupId, NodeId};
+use haystack_wire::level::Level;
 use haystack_wire::message::admin::{AdminReply, AdminRequest};
 use haystack_wire::message::directory::{NodeState, PartitionMap};
+use haystack_wire::message::maintenance::Maintenance;
 use haystack_wire::message::plan::{Order, Settings};
 
 use crate::actor::Record;
@@ -58,6 +62,8 @@ pub(crate) struct Administrator {
     asked: Option<PendingRequest>,
     wakes: u64,
     leases: Option<LeaseChanger>,
+    /// The pending request to raise the feature level.
+    finalizing: Option<OpId>,
     /// Whether the next request was brought forward to coincide with a reconfiguration.
     hurried: bool,
     /// Whether the administrator still sends random requests.
@@ -76,7 +82,18 @@ impl Administrator {
     pub(crate) fn new(core: Client, habits: Habits, mut dice: Dice, now: u64) -> Self {
         let wakes = now + dice.wait(habits.think);
         let leases = habits.lease_think.map(|think| LeaseChanger::new(think, dice.fork(), now));
-        Self { core, dice, habits, asked: None, wakes, leases, hurried: false, active: true, retires: None }
+        Self {
+            core,
+            dice,
+            habits,
+            asked: None,
+            wakes,
+            leases,
+            finalizing: None,
+            hurried: false,
+            active: true,
+            retires: None,
+        }
     }
 
     /// The time of the next request, or `u64::MAX` if none is planned.
@@ -103,6 +120,15 @@ impl Administrator {
         let meddled = self.hurried && self.asked.is_some();
         self.hurried = false;
         meddled
+    }
+
+    /// Asks for the latest feature level, unless such a request is pending.
+    pub(crate) fn finalize_upgrade(&mut self, now: Instant) {
+        if self.finalizing.is_none() {
+            let raise = Maintenance::RaiseLevel { level: Level::LATEST.number() };
+            self.finalizing =
+                self.core.submit_maintenance(now, AdminTarget::Any, raise, now + Duration::from_secs(1)).ok();
+        }
     }
 
     /// Sends a random request if one is due.
@@ -167,6 +193,9 @@ impl Administrator {
         while !self.habits.is_scripted
             && let Some(completion) = self.core.poll_completion()
         {
+            if self.finalizing.take_if(|id| *id == completion.op).is_some() {
+                continue;
+            }
             let commands = record.references.commands();
             if let Some(check) =
                 self.leases.as_mut().and_then(|leases| leases.end(who, &completion, commands))

@@ -3,8 +3,10 @@
 //! A schedule is a scripted interleaving that random seeds rarely or never reach. It passes on the correct code, and
 //! reports a violation when its mutation (a deliberate bug) is enabled.
 
+mod additions;
 mod broadcast;
 mod consensus;
+mod flushes;
 mod leases;
 mod script;
 mod victims;
@@ -236,6 +238,12 @@ table! {
         EvictsUncovered => with_seed_0(eviction::an_overflow_on_three_nodes),
         EvictsUncovered => with_seed_0(eviction::an_overflow_on_five_nodes),
         EvictsRewritten => in_both_modes(eviction::a_victim_that_is_rewritten),
+        FlushedTwice => once(flushes::a_flush_that_is_repeated),
+        FlushIgnoresLocks => once(flushes::a_flush_behind_a_lock),
+        SplitDropsTombstones => once(flushes::a_split_behind_a_flush),
+        AddedTwice => once(additions::an_addition_that_is_repeated),
+        AdditionIgnoresType => once(additions::an_addition_behind_a_string),
+        AdditionIgnoresLock => once(additions::an_addition_behind_a_lock),
         EvictsLocked => once(victims::a_victim_that_is_locked),
         EvictsPersisted => in_both_modes(eviction::a_victim_that_is_persisted),
         EvictionNeedsLocalRule => with_seed_0(eviction::an_overflow_on_four_nodes),
@@ -290,6 +298,7 @@ table! {
         PipelineReordered => Workload::Redis("strings"),
         DiscoveredKeyUnchecked => Workload::Redis("dependencies"),
         FenceOnlySamePartition => Workload::Combined([Feature::Redis, Feature::StalledDisks]),
+        FlushHidesLaterWrites => Workload::Combined([Feature::Flushes, Feature::Upgrade]),
         LocksEvicted => Workload::Combined([Feature::Locks, Feature::Eviction]),
     }
 }

@@ -115,6 +115,9 @@ features! {
     /// Some daemons support a later wire version.
     Versions = "versions", 40 %, needs [],
         sets "", shown by "fault/versions";
+    /// The cluster starts at the previous feature level, and is upgraded under load.
+    Upgrade = "upgrade", 30 %, needs [],
+        sets "", shown by "scenario/upgraded";
     /// Native transactions, counters and listings.
     Operations = "operations", 75 %, needs [],
         sets "", shown by "operations/transactions";
@@ -139,6 +142,9 @@ features! {
     /// Redis gateways, with strings, collections, transactions and scripts.
     Redis = "redis", 75 %, needs [],
         sets "resp resp_timeout", shown by "redis/commands";
+    /// Lone writes to hashes and sets are applied without a read.
+    Additions = "additions", 100 %, needs [Redis],
+        sets "", shown by "operations/additions";
     /// Each gateway has several threads.
     Threads = "threads", 60 %, needs [Redis],
         sets "resp_threads", shown by "redis/replies_of_further_threads";
@@ -166,6 +172,9 @@ features! {
     /// Redis clients fill a database, and change its eviction policy.
     Policies = "policies", 75 %, needs [Redis, Eviction],
         sets "maxmemory-policy", shown by "redis/evicted_by_policy";
+    /// Redis clients log in, and some flush their keys.
+    Flushes = "flushes", 50 %, needs [Redis],
+        sets "resp_users", shown by "operations/keys_flushed redis/keys_found_flushed";
     /// Ordinary commands go to the bulk lane, and may wait for memory.
     BulkLane = "bulk_lane", 50 %, needs [Redis],
         sets "memory_ceiling", shown by "redis/bulk_units";
@@ -175,19 +184,20 @@ features! {
 }
 
 /// No feature of the first list runs with another one of the second, for the given reason.
-const CONFLICTS: [(&[Feature], &[Feature], &str); 3] = {
+const CONFLICTS: [(&[Feature], &[Feature], &str); 4] = {
     use Feature::{
         AutoSplits, Churn, Founding, Full, LeaseChanges, Operations, Recovery, Redis, Settings, Splits,
-        Steady, Storms,
+        Steady, Storms, Upgrade,
     };
     const PROFILES: &[Feature] = &[Founding, Recovery, Steady, Storms, Churn];
     [
         (PROFILES, PROFILES, "each defines the run's nodes and faults"),
         (
             &[Founding],
-            &[Operations, Redis, Full, LeaseChanges, Splits, AutoSplits, Settings],
+            &[Operations, Redis, Full, LeaseChanges, Splits, AutoSplits, Settings, Upgrade],
             "the run ends once the cluster has formed",
         ),
+        (&[Steady], &[Upgrade], "an upgrade restarts daemons"),
         (
             &[Recovery],
             &[Operations, Redis],

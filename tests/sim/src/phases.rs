@@ -20,6 +20,7 @@ pub(crate) mod placement;
 pub(crate) mod recovery;
 pub(crate) mod restore;
 pub(crate) mod settle;
+mod upgrade;
 pub(crate) mod workloads;
 
 use std::collections::BTreeSet;
@@ -137,6 +138,9 @@ pub(crate) fn storm(sim: &mut Cluster, until: u64) -> Check {
     }
     sim.injector.begin_storm(&mut sim.world);
     let ends = (sim.world.now() + sim.world.scenario.storm).min(until);
+    if !sim.world.scenario.previous_release.is_empty() {
+        upgrade::upgrade(sim, until)?;
+    }
     if sim.world.scenario.loses_majorities() {
         if sim.world.scenario.strands_emptied {
             sim.run_until(ends.saturating_sub(sim.world.now()), |world| peers_of_emptied(world).is_some())?;

@@ -113,6 +113,8 @@ pub(crate) fn count_all(sim: &mut Cluster, searches: SearchCounts) {
             let named = [
                 ("keys_expired", rare.keys_expired),
                 ("keys_evicted", rare.keys_evicted),
+                ("keys_flushed", rare.keys_flushed),
+                ("additions", rare.additions),
                 ("prepares", rare.prepares),
                 ("blocked_by_locks", rare.blocked),
                 ("locks_split", rare.locks_split),

@@ -195,6 +195,8 @@ pub(crate) struct Scenario {
     pub(crate) later: Ppm,
     /// Hosts whose daemons support only the first feature level.
     pub(crate) first_release: Vec<usize>,
+    /// Hosts whose daemons lack the latest feature level, until the storm upgrades them.
+    pub(crate) previous_release: Vec<usize>,
     /// The share of loop iterations in which a daemon's timeout handler is called before it is due.
     pub(crate) early_wakeups: Ppm,
     /// The minimum and maximum duration of a disk write, in nanoseconds.
@@ -333,6 +335,7 @@ impl Scenario {
             disk: (50 * MICROS, dice.magnitude(100 * MICROS, 30 * MILLIS)),
             storage: None,
             first_release: Vec::new(),
+            previous_release: Vec::new(),
             crowded_hosts: draw_crowded_hosts(seed),
             buffer: dice.magnitude(32 << 10, 4 << 20),
             load: load(dice),

@@ -62,7 +62,7 @@ use haystack_wire::message::turn::{CommitOptions, Envelope, TurnRequest};
 use haystack_wire::slot::slot_of;
 
 use crate::calls::{TOO_LARGE, distinct_keys, fence, guard, rider_bytes, span, work_time};
-use crate::data::{Absences, Answer};
+use crate::data::{Absences, Answer, Substitute};
 use crate::error::Error;
 use crate::operation::OpId;
 use crate::participants::Participants;
@@ -78,6 +78,8 @@ pub(super) struct Coordinator {
     /// `None` unless the request is a `CommitFor`, or like one.
     receipts: Option<Vec<Receipt>>,
     after: Vec<Predecessor>,
+    /// If set, this is sent instead, and the transaction only routes it.
+    pub(super) substitute: Option<Box<Substitute>>,
     /// The encoded length of the transaction and its receipts.
     pub(super) bytes: usize,
     /// The slot range that spans all of the transaction's keys.
@@ -140,6 +142,7 @@ impl Coordinator {
             is_overwrite: false,
             receipts: None,
             after: Vec::new(),
+            substitute: None,
             bytes,
             slots,
             local: slots,
@@ -212,6 +215,7 @@ impl Coordinator {
         is_too_large
             && !self.is_reading()
             && self.receipts.is_none()
+            && self.substitute.is_none()
             && self.after.is_empty()
             && self.absences.is_empty()
             && self.options == CommitOptions::default()
@@ -239,6 +243,12 @@ impl Coordinator {
         if is_fencing {
             // The fence and the `Execute` go through one log, so the first of them decides the try.
             return fence(session, seq, &self.home_key());
+        }
+        if let Some(substitute) = self.substitute.as_deref().cloned() {
+            return encode_whole(&match substitute {
+                Substitute::Flush(flush) => Call::Flush { session, seq, ack_below, flush },
+                Substitute::Add(addition) => Call::Add { session, seq, ack_below, addition },
+            });
         }
         let remote = self.participants.as_ref().map_or_else(Vec::new, |all| all.remote());
         let guard = guard(&self.absences, self.local, self.transaction.conditions.iter().map(|it| &it.key));

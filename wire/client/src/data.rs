@@ -19,7 +19,7 @@ mod watcher;
 pub use backup::{Backup, BackupError, BackupOutput};
 pub use lease::{LEASE_TTL_MIN, Lease, LeaseState};
 pub use lister::Lister;
-pub use request::{Absences, Answer, Completion, Invalid, LargeCommit, Request, Riders, check};
+pub use request::{Absences, Answer, Completion, Invalid, LargeCommit, Request, Riders, Substitute, check};
 pub(crate) use request::{EXECUTE_OVERHEAD, check_items, check_key};
 pub use task::{Tag, TaskError};
 pub use token::{InvalidToken, ResumeToken};

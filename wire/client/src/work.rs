@@ -196,9 +196,10 @@ impl Data {
                 Self::Transaction(commit(transaction, options).with(Some(receipts), Vec::new()))
             }
             Request::CommitWith(transaction, options, riders) => {
-                let Riders { absences, receipts, after, is_tentative } = *riders;
+                let Riders { absences, receipts, after, is_tentative, substitute } = *riders;
                 let mut coordinator = Coordinator::new(transaction, options, absences).with(receipts, after);
                 coordinator.options.is_immediate = is_tentative;
+                coordinator.substitute = substitute;
                 Self::Transaction(coordinator)
             }
             Request::Forward { key, payload } => {

@@ -44,6 +44,11 @@ impl Field {
     }
 }
 
+/// The ordinal in the value of a field's row.
+pub fn ordinal_of(row_value: &[u8]) -> u32 {
+    Reader::new(row_value).varint("ordinal").unwrap_or(0) as u32
+}
+
 /// The metadata of a hash whose next field gets this ordinal. Ordinals wrap around.
 pub fn metadata(next_ordinal: u32) -> Bytes {
     Bytes::copy_from_slice(&next_ordinal.to_be_bytes())

@@ -16,10 +16,12 @@ mod transaction;
 
 use bytes::Bytes;
 
+use super::addition::Addition;
 use super::caches::Victim;
 use super::census::Census;
 use super::chain::Predecessor;
 use super::directory::SlotRange;
+use super::flush::Flush;
 use super::forward::Receipt;
 use super::patch::Patch;
 use super::rows::{Excerpt, Type};
@@ -312,6 +314,29 @@ pub enum Call {
     /// Deletes those of these keys that are still as they were chosen, and not locked. Only leaders propose it. It needs
     /// feature level 7.
     Evict(Vec<Victim>),
+    /// Deletes databases, or prefixes in them, once none of their keys is locked. It is numbered and answered like
+    /// [`Self::Execute`], and needs feature level 8 and all rights.
+    Flush {
+        /// See [`Self::Execute`].
+        session: SessionId,
+        /// See [`Self::Execute`].
+        seq: u64,
+        /// See [`Self::Execute`].
+        ack_below: u64,
+        /// The keys.
+        flush: Flush,
+    },
+    /// Adds elements to a collection. It is numbered and answered like [`Self::Execute`], and needs feature level 8.
+    Add {
+        /// See [`Self::Execute`].
+        session: SessionId,
+        /// See [`Self::Execute`].
+        seq: u64,
+        /// See [`Self::Execute`].
+        ack_below: u64,
+        /// The key and the elements.
+        addition: Addition,
+    },
 }
 
 impl Call {

@@ -1,6 +1,7 @@
 //! Collections as the replicas see them: keys that own ordered rows (docs/internals/partitions.md#records-and-collections).
 //!
-//! The replicas do not interpret rows or metadata. [`layout`](crate::layout) defines how each Redis type uses them.
+//! Except in an [addition](super::addition), the replicas do not interpret rows or metadata.
+//! [`layout`](crate::layout) defines how each Redis type uses them.
 //!
 //! A leader refuses an edit as `Malformed` unless it is the only write to its key. It refuses a scan, or a `Query::List`
 //! with values, as `Forbidden` if the page holds a collection.

@@ -443,6 +443,20 @@ mutations! {
         LocksEvicted,
         /// An eviction deletes a key that was written after it was chosen.
         EvictsRewritten,
+        /// A flush does not wait for the transactions that have locked its keys.
+        FlushIgnoresLocks,
+        /// A flush also hides keys that are written after it.
+        FlushHidesLaterWrites,
+        /// A repeated flush is applied again.
+        FlushedTwice,
+        /// The new half of a split shows the flushed keys that were not freed yet.
+        SplitDropsTombstones,
+        /// A repeated addition is applied again.
+        AddedTwice,
+        /// An addition replaces a key of another type.
+        AdditionIgnoresType,
+        /// An addition changes a key that a transaction has locked.
+        AdditionIgnoresLock,
         /// An eviction deletes a key that a transaction has locked.
         EvictsLocked,
         /// An eviction under a volatile rule deletes a key that has lost its time to live.

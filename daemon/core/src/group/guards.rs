@@ -20,8 +20,8 @@ use super::replica::Replica;
 #[derive(Debug)]
 struct Written {
     index: LogIndex,
-    /// The session and the sequence number of the entry's write or transaction.
-    writer: (SessionId, u64),
+    /// The session and the sequence number of the entry's write or transaction. `None` for an addition.
+    writer: Option<(SessionId, u64)>,
     key_hash: u64,
 }
 
@@ -98,8 +98,15 @@ impl Guards {
     ) -> Result<(), Refusal> {
         self.catch_up(replica);
         // An earlier attempt of the same call is no conflict: at most one of them takes effect.
-        let conflicts = |it: &Written| it.writer != writer && hashes.contains(&it.key_hash);
+        let conflicts = |it: &Written| it.writer != Some(writer) && hashes.contains(&it.key_hash);
         if self.written.iter().any(conflicts) { Err(Refusal::Forbidden) } else { Ok(()) }
+    }
+
+    /// Whether an unapplied entry other than an addition may write the key.
+    pub(super) fn has_transaction_on(&mut self, replica: &Replica, key: &[u8]) -> bool {
+        self.catch_up(replica);
+        let key_hash = xxh3_64(key);
+        self.written.iter().any(|it| it.key_hash == key_hash && it.writer.is_some())
     }
 
     fn catch_up(&mut self, replica: &Replica) {
@@ -117,8 +124,11 @@ impl Guards {
     fn add(&mut self, index: LogIndex, command: &[u8]) {
         let mut add =
             |writer, key: &[u8]| self.written.push_back(Written { index, writer, key_hash: xxh3_64(key) });
+        if Call::is_add(command) {
+            return Call::first_key(command).into_iter().for_each(|key| add(None, key));
+        }
         if let Some(write) = BorrowedWrite::of(command) {
-            return add((write.session, write.seq), write.change.key());
+            return add(Some((write.session, write.seq)), write.change.key());
         }
         match decode_whole(&Bytes::copy_from_slice(command), "call") {
             Ok(
@@ -128,10 +138,10 @@ impl Guards {
                 transaction
                     .ops()
                     .filter(|op| !op.action.is_read())
-                    .for_each(|op| add((session, seq), &op.key));
+                    .for_each(|op| add(Some((session, seq)), &op.key));
             }
             Ok(Call::Finish { id, updates, .. }) => {
-                updates.iter().for_each(|it| add((id.session, id.seq), &it.key))
+                updates.iter().for_each(|it| add(Some((id.session, id.seq)), &it.key))
             }
             // A `Prepare` sets nothing, and a guarded call that meets its locks has no effect.
             _ => {}

@@ -333,7 +333,11 @@ impl Group {
         if self.reconfiguration.change_view(
             now,
             &mut self.replica,
-            |replica| self.splitter.may_stop(now, replica) && self.large.allows_split(replica),
+            |replica| {
+                self.splitter.may_stop(now, replica)
+                    && self.large.allows_split(replica)
+                    && !self.splitter.awaits_flush(replica, self.requests.flush_gate.is_closed(now))
+            },
             (&self.transfer, &self.pacer),
             sink,
         ) && self.prepare_to_leave_view(now)

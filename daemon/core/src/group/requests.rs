@@ -21,6 +21,7 @@ use haystack_wire::time::earliest;
 
 use super::blocked::Blocked;
 use super::context::Context;
+use super::flush_gate::FlushGate;
 use super::guards::Guards;
 use super::merged::writes_watched_key;
 use super::prefetch::prefetch_reads;
@@ -116,6 +117,7 @@ pub(super) struct Requests {
     turns: Option<Box<Turns>>,
     /// `None` once the entries that guards were checked against are applied.
     guards: Option<Box<Guards>>,
+    pub(super) flush_gate: FlushGate,
     pub(super) watchers: Watchers,
     /// `None` unless clients wait for collections.
     waits: Option<Box<Waits>>,
@@ -141,6 +143,7 @@ impl Requests {
             blocked,
             turns: None,
             guards: None,
+            flush_gate: FlushGate::default(),
             waits: None,
             trackers: None,
             watchers,
@@ -332,6 +335,18 @@ impl Requests {
             {
                 Err(Refusal::Forbidden)
             }
+            Ok(Admitted::Append(_))
+                if cx.replica.store().is_some_and(|store| self.flush_gate.stops(cx.now, store, command)) =>
+            {
+                Err(Refusal::Overloaded)
+            }
+            Ok(Admitted::Append(_)) if Call::is_add(command) && self.meets_other_writers(cx, command) => {
+                Err(Refusal::Forbidden)
+            }
+            Err(Refusal::Overloaded) if Call::is_flush(command) => {
+                self.flush_gate.close(cx.now, command, None);
+                Err(Refusal::Overloaded)
+            }
             verdict => verdict,
         };
         let guard = envelope.as_ref().and_then(|_| Guard::of(request));
@@ -348,6 +363,15 @@ impl Requests {
             cx.refuse(reply_to, id, refusal);
         }
         Handled::Taken
+    }
+
+    /// Whether transactions are using the key of an addition. It would invalidate their reads, whereas its command can
+    /// share their commits. Safety does not depend on this.
+    fn meets_other_writers(&mut self, cx: &Context<'_>, addition: &[u8]) -> bool {
+        Call::first_key(addition).is_some_and(|key| {
+            self.turns.as_ref().is_some_and(|turns| turns.is_reserved(cx.now, key))
+                || self.guards.get_or_insert_default().has_transaction_on(cx.replica, key)
+        })
     }
 
     /// Submits a command if no other request has priority on its keys, and queues it otherwise.
@@ -439,6 +463,8 @@ impl Requests {
             let pending = self.pending_subscriptions(cx.replica.broadcast.applied());
             self.subscribes.drain(..self.subscribes.len() - pending);
             self.subscribes.push_back(index);
+        } else if Call::is_flush(command) {
+            self.flush_gate.close(cx.now, command, Some(index));
         }
         let CommitOptions { is_merged, is_immediate, is_draining, .. } = options;
         // The log lacks the guard, so only the client can submit the call again if its entry meets a lock.
@@ -556,6 +582,7 @@ impl Requests {
             let command = Envelope::wrap(options, unstamp(body).map_or(body, |(_, command)| command));
             return resubmit(cx, reply_to, id, command);
         }
+        self.flush_gate.handle_applied(cx.now, index);
         cx.reply(reply_to, id, outcome);
     }
 

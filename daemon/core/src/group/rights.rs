@@ -19,6 +19,8 @@ pub(crate) fn is_permitted(rights: Rights, request: &Request) -> bool {
             Kind::Call | Kind::Query if rights == Rights::ALL => true,
             // An executor trusts the user that a payload names, and an origin trusts the reply in a receipt.
             Kind::Call if Envelope::has_receipts(bytes) => false,
+            // Only a gateway checks its user's rights to flush, and records the flush in the audit trail.
+            Kind::Call if Call::is_flush(bytes) => false,
             Kind::Query if ForwardRequest::matches(bytes) => false,
             Kind::Query if DownloadRequest::matches(bytes) => permits_download(rights, request, bytes),
             Kind::Call => rights.write && (rights.read || !returns_values(bytes)),
@@ -64,6 +66,8 @@ fn returns_values(call: &Bytes) -> bool {
         Ok(Call::Recover { .. } | Call::Subscribe { .. }) => true,
         Ok(
             Call::Finish { .. }
+            | Call::Flush { .. }
+            | Call::Add { .. }
             | Call::Tick { .. }
             | Call::EndSession { .. }
             | Call::TrimHistory

@@ -99,6 +99,12 @@ impl Splitter {
             || mutated!(replica, SplitAtOnce)
     }
 
+    /// Whether the split must wait until flushed keys are freed. Counting those of each half would stall the node.
+    pub(super) fn awaits_flush(&self, replica: &Replica, is_flush_pending: bool) -> bool {
+        !self.is_small(replica)
+            && (is_flush_pending || replica.store().is_some_and(|store| store.keys().is_flushing()))
+    }
+
     /// Whether this replica can perform the split without stalling its node.
     pub(super) fn is_prepared(&self, replica: &Replica, Division { at, new }: Division) -> bool {
         self.is_small(replica) || replica.store().is_some_and(|store| store.rows().is_split_prepared(at, new))

@@ -28,6 +28,8 @@ pub(super) struct Wait {
     pub(super) id: u64,
     /// The hashes of the query's keys. A collision only causes a needless wake-up.
     hashes: Vec<u64>,
+    /// The positions of the keys that existed, and that `FLUSHDB` may therefore change.
+    existing: Vec<u32>,
 }
 
 #[derive(Debug, Default)]
@@ -74,7 +76,9 @@ impl Waits {
         let handle = (Instant::from_nanos(end - end % GRANULARITY_NANOS), self.last_serial);
         let hashes: Vec<u64> = keys.iter().map(|awaited| edit_hash(&awaited.key)).collect();
         self.keys.extend((0..).zip(&hashes).map(|(position, hash)| (*hash, handle, position)));
-        self.held.insert(handle, Wait { reply_to, id, hashes });
+        let existing =
+            (0..).zip(keys).filter_map(|(position, awaited)| awaited.seen.map(|_| position)).collect();
+        self.held.insert(handle, Wait { reply_to, id, hashes, existing });
         Ok(())
     }
 
@@ -96,6 +100,16 @@ impl Waits {
         let mut woken: BTreeMap<Handle, Vec<u32>> = BTreeMap::new();
         for (_, handle, position) in matches.take(FLUSH_KEYS_MAX) {
             woken.entry(*handle).or_default().push(*position);
+        }
+        if store.editor().take_flush() {
+            let existing =
+                self.held.iter().flat_map(|(handle, wait)| wait.existing.iter().map(|it| (*handle, *it)));
+            for (handle, position) in existing.take(FLUSH_KEYS_MAX) {
+                let positions = woken.entry(handle).or_default();
+                if !positions.contains(&position) {
+                    positions.push(position);
+                }
+            }
         }
         for (handle, positions) in woken {
             if let Some(Wait { reply_to, id, .. }) = self.remove(handle) {

@@ -270,6 +270,8 @@ impl Worker {
     fn level_allows(&self, id: GroupId, command: &Bytes) -> bool {
         if !self.mode.level.has(Feature::Forwarding) && Envelope::has_receipts(command)
             || !self.mode.level.has(Feature::Chains) && Envelope::is_chained(command)
+            || !self.mode.level.has(Feature::Flushes) && Call::is_flush(command)
+            || !self.mode.level.has(Feature::Additions) && Call::is_add(command)
             || LargeCall::feature(command).is_some_and(|feature| !self.mode.level.has(feature))
         {
             return !self.groups.get(&id).is_some_and(Group::leads);
@@ -419,7 +421,7 @@ impl Worker {
         delays: impl Fn(&[NodeId]) -> [Duration; 4],
     ) -> bool {
         if self.reclaimer.poll_timeout().is_some_and(|at| at <= now) {
-            self.dirty.extend(self.reclaimer.step(now, &mut self.groups));
+            self.dirty.extend(self.reclaimer.step(now, &mut self.groups, self.config.flush_step));
         }
         if self.caches.poll_timeout().is_some_and(|at| at <= now) {
             self.run_cache_round(now);

@@ -615,14 +615,14 @@ impl Backend {
         self.flights.insert(op, flight);
     }
 
-    /// Stops retrying an owner's write. If the write may have reached a leader, it is then fenced as after a timeout.
-    pub(super) fn give_up(&mut self, owner: Owner) {
+    /// Stops retrying an owner's writes. If a write may have reached a leader, it is then fenced as after a timeout.
+    pub(crate) fn give_up(&mut self, owner: Owner) {
         if self.large_edits.cancel(owner) {
             return self.fail(owner, Failure::cancelled());
         }
         let is_its_write =
             |flight: &Flight| flight.owner == owner && matches!(flight.purpose, Purpose::Write { .. });
-        if let Some((op, _)) = self.flights.iter().find(|(_, flight)| is_its_write(flight)) {
+        for (op, _) in self.flights.iter().filter(|(_, flight)| is_its_write(flight)) {
             self.client.give_up(self.now, *op);
         }
     }

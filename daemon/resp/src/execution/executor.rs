@@ -2,6 +2,7 @@
 //!
 //! A unit is always in one [`State`], and [`routing`] alone chooses the next. It ends in [`Executor::finish`].
 
+mod additions;
 mod batches;
 mod bulk;
 mod delegation;
@@ -28,6 +29,7 @@ mod tests;
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use bytes::Bytes;
 use haystack_wire::Instant;
 use haystack_wire::time::earliest;
 
@@ -36,6 +38,7 @@ use super::lookups::Lookups;
 use super::sequences::completes;
 use super::unit::{Done, Route, Unit};
 use super::waiters::Waiters;
+use crate::cache::Cache;
 use bulk::Bulk;
 pub(crate) use bulk::WRITTEN_WORD_BYTES;
 pub(crate) use delegation::Delegation;
@@ -82,6 +85,8 @@ pub(crate) struct Ended {
 pub(crate) struct Executor {
     states: States,
     routes: Routes,
+    /// The keys that get no additions, each until this time.
+    declined_additions: Cache<Bytes, Instant>,
     queues: Queues,
     parking: Parking,
     /// The owners in [`State::Deferred`], in order of arrival.
@@ -119,6 +124,7 @@ impl Executor {
         self.remote_units.sources.trim(bytes)
             + self.jobs.contended.trim(bytes)
             + self.jobs.sequences.completed.trim(bytes)
+            + self.declined_additions.trim(bytes)
             + self.routes.trim_caches(bytes)
             + self.waiters.trim_cache(bytes)
     }

@@ -16,6 +16,7 @@ use haystack_wire::internal::claimed_queue;
 use haystack_wire::level::Feature;
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::data::Pattern;
+use haystack_wire::message::flush::Flush;
 
 /// The names in one database that begin with one prefix.
 #[derive(Clone, Debug)]
@@ -101,6 +102,14 @@ impl Keyspace {
         let claims = KeyRange { database, prefix, is_of_claims: true };
         self.ranges.insert(0, claims.clone());
         self.ranges.push(claims);
+    }
+
+    /// The flush of these keys in the partition with these slots, unless it has none or one entry cannot name them.
+    pub(super) fn flush(&self, slots: SlotRange) -> Option<Flush> {
+        let ranges = self.ranges.iter().filter(|range| !range.is_of_claims && range.overlaps(slots));
+        let prefixes =
+            ranges.map(|range| (range.database, range.prefix.slice(range.database.prefix().len()..)));
+        Flush::new(slots.first, prefixes).filter(|flush| !flush.scopes.is_empty())
     }
 
     /// Whether a stored key holds claims on one of these keys.

@@ -1,4 +1,5 @@
-//! `SCAN`, `KEYS`, `RANDOMKEY`, `DBSIZE` and the flushes, which walk the partitions one page at a time.
+//! `SCAN`, `KEYS`, `RANDOMKEY`, `DBSIZE` and the flushes, which walk the partitions one page at a time. A flush
+//! needs pages only where it cannot [take one log entry](super::flush).
 //!
 //! A daemon that does not know a [cursor's](super::cursors) key searches the partition for it, over as many commands as
 //! that takes. If the key is gone, the partition starts again: `SCAN` may repeat keys.
@@ -15,6 +16,7 @@ use haystack_wire::Instant;
 use haystack_wire::database::SCRIPT_PREFIX;
 use haystack_wire::ids::{GroupId, Slot};
 use haystack_wire::internal::claimed_queue;
+use haystack_wire::level::Feature;
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::data::{Action, Listed, Op, Query, Response, Transaction, TypedEntry};
 use haystack_wire::message::directory::PartitionMap;
@@ -26,6 +28,7 @@ use super::backend::{Backend, Failure};
 use super::cursors::{
     CURSOR_BITS, Cursors, DENSE_KEYS, Position, Search, cursor, is_landmark, slot_of_cursor,
 };
+use super::flush::Flusher;
 use super::keyspace::Keyspace;
 use super::task::{Call, Io};
 
@@ -84,6 +87,7 @@ pub(crate) struct Walk {
     pub(crate) status: Locked<Status>,
     bytes_max: usize,
     count: i64,
+    pub(crate) flusher: Flusher,
 }
 
 /// What a running walk and its owner tell each other.
@@ -93,6 +97,8 @@ pub(crate) struct Status {
     pub(crate) bytes: usize,
     /// The partitions that other daemons walk.
     pub(crate) skipped: SortedSet<GroupId>,
+    /// Whether the requests in flight each flush a whole partition.
+    pub(crate) is_flushing: bool,
     /// The time from which a scan returns what it has.
     pub(crate) late_from: Option<Instant>,
 }
@@ -137,6 +143,7 @@ impl Walk {
             status: Locked::default(),
             bytes_max: RESULT_BYTES_MAX,
             count: 0,
+            flusher: Flusher::default(),
         })
     }
 
@@ -225,7 +232,7 @@ impl Walk {
 
     /// Whether the walk is a flush that may already have deleted keys.
     pub(crate) fn has_deleted(&self) -> bool {
-        self.writes() && self.count > 0
+        self.writes() && self.count > 0 || self.flusher.has_written
     }
 
     /// Whether partitions report their sizes. Below feature level 4, the scripts are then listed and subtracted.
@@ -235,6 +242,14 @@ impl Walk {
 
     /// Reads the pages, and deletes their keys if the walk is a flush. A request that meets a split is made again.
     pub(crate) async fn run(&mut self, io: &Io) -> Result<(), Failure> {
+        if self.writes() && !self.is_of_scripts() && io.read().level.has(Feature::Flushes) {
+            let map = io.map().await?;
+            let own = map.partitions.iter().filter(|it| !self.status.read().skipped.contains(&it.group));
+            let slots = own.map(|partition| partition.slots()).collect();
+            self.status.write().is_flushing = true;
+            self.flusher.run(io, &self.keyspace, slots).await?;
+            self.status.write().is_flushing = false;
+        }
         while let Some(query) = self.next_query(&*io.map().await?) {
             match self.read_page(io, query).await {
                 Err(Failure::Split) => continue,
@@ -266,6 +281,9 @@ impl Walk {
                 if self.slot == SLOTS && !std::mem::replace(is_from_start, true) {
                     self.slot = 0;
                 }
+            }
+            while let Some(last) = self.flusher.flushed_through(Slot(self.slot)) {
+                self.pass_slots(last);
             }
             let partition = map.partition_of(Slot(self.slot))?;
             // After a split, the upper half is walked from its start again. Only a scan or a flush tolerates the

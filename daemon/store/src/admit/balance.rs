@@ -13,8 +13,10 @@
 use std::collections::BTreeSet;
 use std::ops::{Add, AddAssign};
 
+use bytes::Bytes;
 use haystack_wire::codec::VARINT_MAX;
 use haystack_wire::layout::size::Size;
+use haystack_wire::message::addition::Addition;
 use haystack_wire::message::patch::Patch;
 use haystack_wire::message::rows::{Base, Edit};
 
@@ -59,6 +61,17 @@ impl Amount {
     pub(super) fn of_edit(key: &[u8], edit: &Edit) -> Self {
         let rows = edit.rows.iter().map(|row| Self::of_row(&row.subkey, row.value.as_deref()));
         rows.fold(Self::of_head(key, &edit.metadata), Add::add)
+    }
+
+    /// The most that an addition can add.
+    pub(super) fn of_addition(addition: &Addition) -> Self {
+        /// The hash and the digest in a subkey, and the ordinal and the length in a value.
+        const FRAMING_BYTES_MAX: usize = 4 + 32 + 8 + 2;
+        let row = |(name, value): (&Bytes, Option<&Bytes>)| {
+            Size::of_record(FRAMING_BYTES_MAX + name.len(), value.map_or(0, Bytes::len))
+        };
+        let rows = addition.iter().map(row).fold(Size::default(), Add::add);
+        Self { rows, ..Self::of_head(&addition.key, &[0; size_of::<u32>()]) }
     }
 
     /// What storing claims takes beyond what their elements took in their queue.

@@ -8,11 +8,13 @@ use haystack_wire::codec::{Encode as _, decode_whole};
 use haystack_wire::database::CLAIMS_PREFIX;
 use haystack_wire::ids::SessionId;
 use haystack_wire::layout::size::Size;
+use haystack_wire::message::addition::Addition;
 use haystack_wire::message::client::{Refusal, VALUE_LIMIT};
 use haystack_wire::message::data::{
     Action, Call, Change, Expiry, KEYS_MAX, KeyChange, OPERATIONS_MAX, Op, Remote, Response,
     TRANSACTION_BYTES_MAX, Test, Transaction, Verdict, Wanted, parse_number,
 };
+use haystack_wire::message::flush::Flush;
 use haystack_wire::message::forward::{RECEIPT_BYTES_MAX, Receipt};
 use haystack_wire::message::patch::Patch;
 use haystack_wire::message::rows::EDITED_ROWS_MAX;
@@ -79,6 +81,12 @@ impl Admitter<'_> {
                 }
                 return Ok(admitted);
             }
+            Call::Flush { session, seq, ack_below, flush } => {
+                return self.admit_flush(session, seq, ack_below, &flush);
+            }
+            Call::Add { session, seq, ack_below, addition } => {
+                return self.admit_addition((session, seq), ack_below, &addition, pending);
+            }
             Call::Prepare { id, growth, keys, .. } => {
                 keys.iter().try_for_each(|wanted| self.check_sizes(&wanted.key, None))?;
                 self.keys.rows.owns_all(keys.iter().map(|wanted| &wanted.key))?;
@@ -130,6 +138,72 @@ impl Admitter<'_> {
             }
         };
         Ok(Admitted::Append(Admission { growth, rows: rows as u32, ..Admission::default() }))
+    }
+
+    /// No memory limit refuses a flush, since it frees memory.
+    fn admit_flush(
+        &self,
+        id: SessionId,
+        seq: u64,
+        ack_below: u64,
+        flush: &Flush,
+    ) -> Result<Admitted, Refusal> {
+        // The reply follows this slot in a split, so a partition without the slot has no reply either.
+        let slot = Some(self.keys.rows.owned(flush.slot)?);
+        if let Some(answer) = self.known_answer(id, seq, ack_below)? {
+            return Ok(answer);
+        }
+        if self.keys.blocks_flush(flush) {
+            return Err(Refusal::Overloaded);
+        }
+        let growth = REPLY_OVERHEAD + 2 * RESULT_OVERHEAD;
+        Ok(Admitted::Append(Admission { slot, session: Some(id), growth, ..Admission::default() }))
+    }
+
+    /// Refuses as `Forbidden` what would wait or might not fit. Admission can judge the equivalent transaction exactly.
+    fn admit_addition(
+        &self,
+        (id, seq): (SessionId, u64),
+        ack_below: u64,
+        addition: &Addition,
+        pending: &Pending,
+    ) -> Result<Admitted, Refusal> {
+        let key = &addition.key;
+        let slot = Some(self.keys.rows.owned_slot(key)?);
+        if let Some(answer) = self.known_answer(id, seq, ack_below)? {
+            return Ok(answer);
+        }
+        let longest = addition
+            .iter()
+            .flat_map(|(name, value)| value.into_iter().chain([name]))
+            .max_by_key(|it| it.len());
+        self.check_sizes(key, longest.map(|word| &word[..]))?;
+        let grown = Amount::of_addition(addition).unpacked();
+        if self.keys.locks().is_locked(key) || !self.fits(grown, 0, pending) {
+            return Err(Refusal::Forbidden);
+        }
+        Ok(Admitted::Append(Admission {
+            slot,
+            session: Some(id),
+            growth: grown + REPLY_OVERHEAD + RESULT_OVERHEAD,
+            sets: Some(0),
+            rows: addition.iter().count() as u32,
+            ..Admission::default()
+        }))
+    }
+
+    /// The answer to a call whose session has ended, or has cached its reply.
+    fn known_answer(&self, id: SessionId, seq: u64, ack_below: u64) -> Result<Option<Admitted>, Refusal> {
+        let session = match self.find_session(id) {
+            Ok(session) => session,
+            Err(outcome) => return Ok(Some(Admitted::Answer(outcome))),
+        };
+        if window(ack_below.max(session.map_or(1, |session| session.ack_below)), seq) != Window::Inside {
+            return Err(Refusal::OutOfWindow);
+        }
+        Ok(session
+            .and_then(|session| session.reply(seq))
+            .map(|reply| Admitted::Answer(reply.answer.outcome())))
     }
 
     fn admit_execute(

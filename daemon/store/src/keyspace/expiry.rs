@@ -6,7 +6,7 @@ use haystack_wire::message::data::{Expiry, Feed, KEYS_MAX};
 use super::Keyspace;
 use crate::deadlines::set_expiry;
 use crate::tables::{Table, leading_number};
-use crate::tree::COPIED_MAX;
+use crate::tree::{COPIED_MAX, Key};
 use crate::watches::Happened;
 
 /// The maximum number of rows that one log entry frees, even if it requests more.
@@ -36,18 +36,24 @@ impl Keyspace {
             && (!self.recorder.subscriptions.is_empty()
                 || Table::TIMED.iter().any(|table| self.rows.table(*table).len() > 0)
                 || self.has_collections() && self.collections().garbage() > 0
+                || self.is_flushing()
                 || self.rows.table(Table::Feeds).len() > 0
                 || self.rows.table(Table::Parts).len() > 0)
     }
 
+    /// Whether ticks should free garbage: flushed keys, or the rows of deleted collections.
+    fn can_free_garbage(&self) -> bool {
+        self.collections().can_free_garbage() || self.can_free_flushed()
+    }
+
     /// Whether garbage or long posts take memory that ticks will free within seconds.
     pub fn frees_memory_soon(&self) -> bool {
-        self.collections().can_free_garbage() || self.rows.table(Table::LongPosts).len() > 0
+        self.can_free_garbage() || self.rows.table(Table::LongPosts).len() > 0
     }
 
     /// The earliest time at which garbage, an expired key or an outdated watch change can be freed, if within a year.
     pub fn next_due(&self) -> Option<u64> {
-        if self.collections().can_free_garbage() {
+        if self.can_free_garbage() {
             return Some(self.rows.clock);
         }
         let due = self
@@ -64,7 +70,7 @@ impl Keyspace {
 
     /// How many rows can be freed at `time`, counted up to `limit`. Garbage always counts as `limit`.
     pub fn due(&self, time: u64, limit: usize) -> usize {
-        if self.collections().can_free_garbage() {
+        if self.can_free_garbage() {
             return limit;
         }
         let is_due = |deadline: &u64| *deadline <= time;
@@ -78,9 +84,18 @@ impl Keyspace {
 
     /// How many keys exist at `time`. Too high if more than `UNCOUNTED_MAX` expired keys are waiting to be freed.
     pub fn count(&self, time: u64) -> u64 {
-        let expired =
-            self.deadlines().scheduled().take_while(|deadline| *deadline <= time).take(UNCOUNTED_MAX);
-        self.rows.records().len() - expired.count() as u64
+        self.rows.records().len() - self.rows.tombstones.keys() - self.uncounted(time).count() as u64
+    }
+
+    /// The expired keys that a count at `time` subtracts. Flushed keys are subtracted by their tombstones.
+    pub(super) fn uncounted(&self, time: u64) -> impl Iterator<Item = Key> {
+        let due = self
+            .rows
+            .table(Table::Schedule)
+            .iter(None)
+            .take_while(move |row| leading_number(&row.key) <= time);
+        let keys = due.take(UNCOUNTED_MAX).map(|row| Key::from_slice(Table::Schedule.user_key(&row.key)));
+        keys.filter(|key| !self.rows.is_flushed(key))
     }
 
     pub(crate) fn advance_clock(&mut self, time: u64) {
@@ -89,8 +104,8 @@ impl Keyspace {
         self.recorder.subscriptions.expire(before, self.rows.clock);
     }
 
-    /// Removes the key if it has expired. Called before every change to a key, so that no change builds on an expired
-    /// value. Returns the deadline that the key still has.
+    /// Removes the key if it has expired or been flushed. Called before every change to a key, so that no change builds
+    /// on such a value. Returns the deadline that the key still has.
     #[inline]
     pub(crate) fn free_if_expired(&mut self, key: &[u8]) -> Option<u64> {
         self.free_if_passed(key, self.deadlines().get(key))
@@ -109,11 +124,15 @@ impl Keyspace {
     /// Returns the length of the freed value.
     fn free_key(&mut self, key: &[u8], deadline: Option<u64>) -> usize {
         let before = self.rows.records().size().bytes;
-        set_expiry(&mut self.rows, key, deadline, Expiry::Never);
-        self.set_record(key, None);
-        self.recorder.record(&mut self.rows, key, Happened::Expired);
-        self.recorder.add_to_feed(&mut self.rows, Feed::Expiries, key, &Bytes::new());
-        self.rows.stats.keys_expired += 1;
+        if self.rows.is_flushed(key) {
+            self.free_flushed_key(key, deadline);
+        } else {
+            set_expiry(&mut self.rows, key, deadline, Expiry::Never);
+            self.set_record(key, None);
+            self.recorder.record(&mut self.rows, key, Happened::Expired);
+            self.recorder.add_to_feed(&mut self.rows, Feed::Expiries, key, &Bytes::new());
+            self.rows.stats.keys_expired += 1;
+        }
         ((before - self.rows.records().size().bytes) as usize).saturating_sub(key.len())
     }
 

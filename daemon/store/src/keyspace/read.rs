@@ -14,6 +14,9 @@ use crate::limits::{BYTES_PER_SKIP, PAGE_LIMIT, PAIR_OVERHEAD};
 use crate::tables::Table;
 use crate::tree::{Key, Record, Stored};
 
+/// The flushed keys that a page of any size may pass, which takes about a millisecond.
+const FLUSHED_SKIPS_MAX: usize = 32 << 10;
+
 /// Why a linearizable read must wait.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Obstacle {
@@ -30,8 +33,8 @@ pub enum Obstacle {
 pub enum Page {
     /// Keys, and whether more may follow.
     Entries(Vec<Listed>, bool),
-    /// The scan found only expired keys that are not freed yet. It stopped at this key, after which the next page
-    /// starts.
+    /// The scan found only expired or flushed keys that are not freed yet. It stopped at this key, after which the
+    /// next page starts.
     Skipped(Bytes),
 }
 
@@ -69,7 +72,7 @@ impl Keyspace {
         self.item_and_deadline(key, needs_value, time).0
     }
 
-    /// An expired key has no item, but keeps its deadline until it is freed.
+    /// An expired or flushed key has no item, but keeps its deadline until it is freed.
     #[inline]
     pub(super) fn item_and_deadline(
         &self,
@@ -82,7 +85,9 @@ impl Keyspace {
         let decided = self.rows.clock;
         mutate!(self.rows.limits, ExpiredWithoutTick => let decided = time);
         // A locked key outlives its deadline, since its transaction was told that it exists.
-        if deadline.is_some_and(|deadline| deadline <= decided && !self.locks().is_locked(key)) {
+        if deadline.is_some_and(|deadline| deadline <= decided && !self.locks().is_locked(key))
+            || self.rows.tombstones.hide(key, record.version)
+        {
             return (None, deadline);
         }
         let value = if needs_value { record.share() } else { Bytes::new() };
@@ -211,6 +216,7 @@ impl Keyspace {
     ) -> (Vec<Listed>, Option<Key>) {
         let mut left = listing.limit.min(PAGE_LIMIT);
         let mut page = Vec::new();
+        let mut flushed_skips = skips.max(FLUSHED_SKIPS_MAX);
         let mut skipped = None;
         let mut end = None;
         for record in self.rows.records().range(listing.prefix, listing.after) {
@@ -218,11 +224,14 @@ impl Keyspace {
                 break;
             }
             let size = PAIR_OVERHEAD + if listing.values { record.size() } else { record.key.len() };
-            if skips == 0 || size > left && !page.is_empty() {
+            if skips == 0 || flushed_skips == 0 || size > left && !page.is_empty() {
                 end = skipped.max(page.last().map(|last: &Record<'_>| last.key.clone()));
                 break;
             }
-            if self.deadlines().is_expired(&record.key) {
+            if self.rows.tombstones.hide(&record.key, record.version) {
+                flushed_skips -= 1;
+                skipped = Some(record.key);
+            } else if self.deadlines().is_expired(&record.key) {
                 skips -= 1;
                 skipped = Some(record.key);
             } else {

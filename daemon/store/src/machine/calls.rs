@@ -1,13 +1,18 @@
 //! Applies time-stamped entries, and caches the decisions of transactions. The results must depend only on the log.
 
 use bytes::Bytes;
-use haystack_instrument::mutation::mutate;
-use haystack_wire::codec::{Decode as _, Reader};
+use haystack_instrument::mutation::{mutate, mutated};
+use haystack_wire::codec::{Decode as _, Reader, encode_whole};
 use haystack_wire::ids::{LogIndex, SessionId, Slot};
+use haystack_wire::message::addition::Addition;
 use haystack_wire::message::client::{BorrowedChange, BorrowedWrite, Effect, Outcome, Refusal};
-use haystack_wire::message::data::{Call, Expiry, Kind, Response, Transaction, TransactionId, Update};
+use haystack_wire::message::data::{
+    Call, Decision, Expiry, Kind, Response, Transaction, TransactionId, Update, Verdict,
+};
+use haystack_wire::message::flush::Flush;
 use haystack_wire::message::forward::{Number, Receipt};
 use haystack_wire::message::large::LargeCall;
+use haystack_wire::slot::slot_of;
 
 use super::Store;
 use crate::collections::Editor;
@@ -19,6 +24,11 @@ use crate::watches::Happened;
 
 /// A shorter transaction has too few keys and values to gain from sharing one buffer.
 const SHARED_FROM_BYTES: usize = 192;
+
+/// The encoded decision of a call that changes no other partition.
+fn local_decision(verdict: Verdict) -> Bytes {
+    encode_whole(&Decision { updates: Vec::new(), verdict })
+}
 
 impl Store {
     /// Applies a command or call that was stamped at `time`. Returns `None`, and changes nothing, if it cannot be decoded.
@@ -49,6 +59,8 @@ impl Store {
                 after.iter().for_each(|predecessor| self.follow(predecessor, &mut transaction));
                 self.execute(session, seq, ack_below, &transaction, &remotes(&remote), &receipts)
             }
+            Call::Flush { session, seq, ack_below, flush } => self.flush(session, seq, ack_below, &flush),
+            Call::Add { session, seq, ack_below, addition } => self.add(session, seq, ack_below, &addition),
             Call::Prepare { id, patience_ms, growth, keys } => {
                 self.keys.prepare(id, patience_ms, growth, &keys)
             }
@@ -69,6 +81,7 @@ impl Store {
             }
             Call::Tick { free } => {
                 let left = self.keys.free_due(free as usize);
+                self.keys.free_flushed(left);
                 Editor::free_garbage_for_keys(&mut self.keys.rows, left);
                 Outcome::SessionExpired
             }
@@ -123,24 +136,18 @@ impl Store {
         remotes: &Remotes<'_>,
         receipts: &[Receipt],
     ) -> Outcome {
-        let home = self.keys.rows.owned(transaction.home().map_or(Slot(0), |(_, slot)| slot));
-        let Some(session) = self.sessions.get(id) else { return self.unknown(home) };
-        let ack_below = ack_below.max(session.ack_below);
-        if window(ack_below, seq) != Window::Inside {
-            return self.outside_window(ack_below, seq);
-        }
-        // The reply may be an earlier attempt's decision, or a fence from `Recover`. In that case participants may have
+        let home = transaction.home().map_or(Slot(0), |(_, slot)| slot);
+        // A cached reply may be an earlier attempt's decision, or a fence from `Recover`. In that case participants may have
         // released their locks, and the states in this call are no longer current.
-        if let Some(outcome) = session.reply(seq).map(|reply| reply.answer.outcome()) {
-            self.keys.rows.stats.duplicates += 1;
-            mutate!(self.limits(), ExecutedTwice => self.commit_again(transaction, remotes));
-            return outcome;
-        }
-        // A split may have moved a key since the client grouped them. It would then look absent here.
-        let slot = match self.keys.rows.owns_all(local_keys(transaction, remotes)).and(home) {
-            Ok(slot) => slot,
-            Err(refusal) => return self.keys.rows.refuse_slot(refusal),
+        mutate!(self.limits(), ExecutedTwice if self.has_reply(id, seq) => self.commit_again(transaction, remotes));
+        let number = match self.check_number(id, seq, ack_below, home) {
+            Ok(number) => number,
+            Err(outcome) => return outcome,
         };
+        // A split may have moved a key since the client grouped them. It would then look absent here.
+        if let Err(refusal) = self.keys.rows.owns_all(local_keys(transaction, remotes)) {
+            return self.keys.rows.refuse_slot(refusal);
+        }
         // A locked key may already have been changed by a commit whose `Finish` has not arrived. The refusal caches
         // nothing, so the same number can be tried again.
         if local_keys(transaction, remotes).any(|key| self.keys.locks().blocks_writes(key))
@@ -151,13 +158,72 @@ impl Store {
         let decision = if receipts.is_empty() {
             self.keys.commit(transaction, remotes)
         } else {
-            self.commit_for(Number { session: id, seq, ack_below, slot }, transaction, remotes, receipts)
+            self.commit_for(number, transaction, remotes, receipts)
         };
-        let answer = Answer::Executed(Box::new((self.keys.rows.current_version(), decision)));
         self.keys.rows.stats.transactions += 1;
         // This is the commit point. The decision is cached with the local changes, so `Recover` finds it if and only if
         // they were applied.
-        self.remember(id, ack_below, CachedReply { seq, slot, answer })
+        self.cache_decision(number, decision)
+    }
+
+    fn flush(&mut self, id: SessionId, seq: u64, ack_below: u64, flush: &Flush) -> Outcome {
+        // A flush is not idempotent: a second one would delete what was written since the first.
+        mutate!(self.limits(), FlushedTwice if self.has_reply(id, seq) => self.keys.flush(flush));
+        match self.check_number(id, seq, ack_below, flush.slot) {
+            Err(outcome) => outcome,
+            Ok(_) if self.keys.blocks_flush(flush) => Outcome::Refused(Refusal::Overloaded),
+            Ok(number) => {
+                let verdict = self.keys.flush(flush);
+                self.cache_decision(number, local_decision(verdict))
+            }
+        }
+    }
+
+    fn add(&mut self, id: SessionId, seq: u64, ack_below: u64, addition: &Addition) -> Outcome {
+        mutate!(self.limits(), AddedTwice if self.has_reply(id, seq) => self.keys.add(addition));
+        let is_locked =
+            self.keys.locks().is_locked(&addition.key) && !mutated!(self.limits(), AdditionIgnoresLock);
+        match self.check_number(id, seq, ack_below, slot_of(&addition.key)) {
+            Err(outcome) => outcome,
+            Ok(_) if is_locked => Outcome::Refused(Refusal::Overloaded),
+            Ok(number) => {
+                let verdict = self.keys.add(addition);
+                self.keys.rows.stats.transactions += 1;
+                self.cache_decision(number, local_decision(verdict))
+            }
+        }
+    }
+
+    /// Checks that a call's sequence number is unused, and that this partition decides it. Otherwise returns the call's outcome.
+    #[inline]
+    fn check_number(
+        &mut self,
+        id: SessionId,
+        seq: u64,
+        ack_below: u64,
+        slot: Slot,
+    ) -> Result<Number, Outcome> {
+        let owned = self.keys.rows.owned(slot);
+        let Some(session) = self.sessions.get(id) else { return Err(self.unknown(owned)) };
+        let ack_below = ack_below.max(session.ack_below);
+        if window(ack_below, seq) != Window::Inside {
+            return Err(self.outside_window(ack_below, seq));
+        }
+        if let Some(outcome) = session.reply(seq).map(|reply| reply.answer.outcome()) {
+            self.keys.rows.stats.duplicates += 1;
+            return Err(outcome);
+        }
+        owned.map_err(|refusal| self.keys.rows.refuse_slot(refusal))?;
+        Ok(Number { session: id, seq, ack_below, slot })
+    }
+
+    fn cache_decision(
+        &mut self,
+        Number { session, seq, ack_below, slot }: Number,
+        decision: Bytes,
+    ) -> Outcome {
+        let answer = Answer::Executed(Box::new((self.keys.rows.current_version(), decision)));
+        self.remember(session, ack_below, CachedReply { seq, slot, answer })
     }
 
     /// Fences a transaction's sequence number, so that it cannot commit later, and returns its decision.

@@ -1,6 +1,6 @@
 //! Deliberately wrong ways to apply an entry, for mutation tests.
 
-use haystack_wire::ids::{LogIndex, Version};
+use haystack_wire::ids::{LogIndex, SessionId, Version};
 use haystack_wire::message::chain::placeholder;
 use haystack_wire::message::client::{BorrowedWrite, Outcome};
 use haystack_wire::message::data::{Response, Test, Transaction, TransactionId};
@@ -10,6 +10,10 @@ use crate::keyspace::{Remotes, local_keys};
 use crate::sessions::updates_of;
 
 impl Store {
+    pub(super) fn has_reply(&self, id: SessionId, seq: u64) -> bool {
+        self.sessions.get(id).is_some_and(|session| session.reply(seq).is_some())
+    }
+
     pub(super) fn write_again(
         &mut self,
         index: LogIndex,

@@ -8,7 +8,8 @@ use haystack_wire::message::snapshot::Part;
 
 use super::Store;
 use crate::frozen::{
-    Chunk, ENCODED_OVERHEAD, FORMAT, FORMAT_COLLECTIONS, FORMAT_LARGE, FORMAT_TABLES, Frozen, FrozenId,
+    Chunk, ENCODED_OVERHEAD, FORMAT, FORMAT_COLLECTIONS, FORMAT_FLUSHES, FORMAT_LARGE, FORMAT_TABLES, Frozen,
+    FrozenId,
 };
 use crate::limits::RECORD_OVERHEAD;
 use crate::tables::Table;
@@ -109,7 +110,9 @@ impl Store {
     /// The lowest format that can hold the state, so that older releases can read it if they could have produced it.
     fn format(&self) -> u8 {
         let rows = &self.keys.rows;
-        if Table::LEVEL_5.iter().any(|table| rows.table(*table).len() > 0) {
+        if self.keys.is_flushing() {
+            FORMAT_FLUSHES
+        } else if Table::LEVEL_5.iter().any(|table| rows.table(*table).len() > 0) {
             FORMAT_LARGE
         } else if self.keys.has_collections() || rows.table(Table::Feeds).len() > 0 {
             FORMAT_COLLECTIONS
@@ -136,7 +139,7 @@ impl Store {
         rows.first.encode(&mut header);
         rows.last.encode(&mut header);
         put_varint(&mut header, self.sessions());
-        put_varint(&mut header, self.len());
+        put_varint(&mut header, rows.records().len());
         if format >= FORMAT_TABLES {
             put_varint(&mut header, rows.clock);
             put_counts(&mut header, &Table::TIMED);
@@ -149,6 +152,7 @@ impl Store {
         if format >= FORMAT_LARGE {
             put_counts(&mut header, &Table::LEVEL_5);
         }
+        rows.tombstones.encode(&mut header);
         Frozen::new(FrozenId { index, digest: self.digest() }, rows.group, header, tables)
     }
 }

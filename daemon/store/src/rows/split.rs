@@ -96,6 +96,8 @@ impl Rows {
         });
         self.digest = self.digest.with_slots(self.group, old, (self.first, last)).without(moved);
         mutate!(self.limits, SplitDropsHistory => mutations::drop_history(self, new, &mut trees, &mut moved));
+        let tombstones = self.tombstones.divide(&trees);
+        mutate!(self.limits, SplitDropsTombstones => let tombstones = crate::tombstones::Tombstones::default());
         let mut half = Self {
             group: new,
             first: at,
@@ -104,6 +106,7 @@ impl Rows {
             applied: index + 1,
             clock: self.clock,
             trees,
+            tombstones,
             removals: self.removals.clone(),
             digest: Digest::new(new, at, self.last).with(moved),
             overlays: Overlays::default(),

@@ -1,7 +1,9 @@
 //! A deliberately simple model of a partition's state machine, against which the store is checked.
 
+mod addition;
 mod calls;
 pub(crate) mod collections;
+mod flush;
 pub(crate) mod large;
 pub(crate) mod transaction;
 
@@ -11,12 +13,14 @@ use std::ops::Bound;
 use bytes::Bytes;
 use haystack_wire::codec::decode_whole;
 use haystack_wire::ids::{Epoch, GroupId, LogIndex, SessionId, Slot, Version};
+use haystack_wire::message::addition::Addition;
 use haystack_wire::message::client::{
     Command, Effect, Expect, Outcome, Refusal, SESSION_WINDOW, Versioned, Write,
 };
 use haystack_wire::message::data::{
     Change, EventKind, Expiry, Kind, Remote, Transaction, TransactionId, Verdict, unstamp,
 };
+use haystack_wire::message::flush::Flush;
 use haystack_wire::message::forward::{Number, Receipt};
 use haystack_wire::message::large::LargeCall;
 use haystack_wire::slot::slot_of;
@@ -34,6 +38,8 @@ enum SessionOp<'a> {
     Write(&'a Write),
     Execute(&'a Transaction, &'a [Remote], &'a [Receipt]),
     Decide(TransactionId),
+    Flush(&'a Flush),
+    Add(&'a Addition),
     Fence(Slot),
 }
 
@@ -42,6 +48,8 @@ impl<'a> SessionOp<'a> {
         match self {
             Self::Fence(slot) => slot,
             Self::Decide(id) => id.home,
+            Self::Flush(flush) => flush.slot,
+            Self::Add(addition) => slot_of(&addition.key),
             Self::Write(write) => slot_of(write.key()),
             Self::Execute(transaction, ..) => transaction.home().map_or(Slot(0), |(_, slot)| slot),
         }
@@ -50,8 +58,9 @@ impl<'a> SessionOp<'a> {
     /// The keys that block this operation if a transaction has locked them.
     fn keys(self) -> Vec<&'a Bytes> {
         match self {
-            Self::Fence(_) | Self::Decide(_) => Vec::new(),
+            Self::Fence(_) | Self::Decide(_) | Self::Flush(_) => Vec::new(),
             Self::Write(write) => vec![write.key()],
+            Self::Add(addition) => vec![&addition.key],
             Self::Execute(transaction, remote, _) => {
                 let is_local = |key: &&Bytes| remote.iter().all(|remote| remote.key != *key);
                 transaction.keys().map(|(key, _)| key).filter(is_local).collect()
@@ -81,6 +90,9 @@ pub(crate) struct Rare {
     pub(crate) sessions_closed: u64,
     pub(crate) keys_expired: u64,
     pub(crate) keys_evicted: u64,
+    pub(crate) keys_flushed: u64,
+    /// Additions that changed their key.
+    pub(crate) additions: u64,
     /// Entries that locked keys.
     pub(crate) prepares: u64,
     /// Entries refused because a key was locked.
@@ -150,6 +162,8 @@ pub(crate) struct Model {
     collections: BTreeMap<Bytes, collections::Collection>,
     /// Each locked key's transaction, and the entry that locked it.
     locks: BTreeMap<Bytes, (TransactionId, Version)>,
+    /// The keys that a flush has ever deleted.
+    flushed: BTreeSet<Bytes>,
     pub(crate) large: large::State,
     /// The transactions that were evaluated.
     pub(crate) executed: BTreeMap<LogIndex, (Transaction, Verdict)>,
@@ -183,6 +197,7 @@ impl Model {
             deadlines: BTreeMap::new(),
             collections: BTreeMap::new(),
             locks: BTreeMap::new(),
+            flushed: BTreeSet::new(),
             large: large::State::default(),
             executed: BTreeMap::new(),
             first: Slot(0),
@@ -241,6 +256,7 @@ impl Model {
         half.deadlines = self.deadlines.extract_if(.., |key, _| slot_of(key) >= at).collect();
         half.collections = self.collections.extract_if(.., |key, _| slot_of(key) >= at).collect();
         half.locks = self.locks.extract_if(.., |key, _| slot_of(key) >= at).collect();
+        half.flushed = self.flushed.extract_if(.., |key| slot_of(key) >= at).collect();
         half.large = self.large.split(at);
         self.rare.locks_split += half.locks.len() as u64;
         for (id, session) in &mut self.sessions {
@@ -382,7 +398,10 @@ impl Model {
         if is_foreign {
             return wrong_group;
         }
-        if wants.keys().into_iter().any(|key| self.locks.contains_key(key)) || self.moves_hidden_rows(wants) {
+        if wants.keys().into_iter().any(|key| self.locks.contains_key(key))
+            || self.moves_hidden_rows(wants)
+            || self.flushes_locked_key(wants)
+        {
             self.rare.blocked += 1;
             return Outcome::Refused(Refusal::Overloaded);
         }
@@ -396,6 +415,8 @@ impl Model {
                 let own = Number { session: id, seq, ack_below: floor, slot };
                 (self.execute_for(index, own, transaction, remote, receipts), floor)
             }
+            SessionOp::Flush(flush) => (self.flush(index, flush), floor),
+            SessionOp::Add(addition) => (self.add(index, addition), floor),
             SessionOp::Decide(commit) => (self.decide(index, commit), floor),
             SessionOp::Fence(_) => {
                 self.rare.never_applies += 1;

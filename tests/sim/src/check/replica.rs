@@ -242,6 +242,9 @@ impl Seen {
             self.applied = applied;
             if let Some(reference) = references.get(id) {
                 reference.has_state(who, view, applied, group.machine().digest())?;
+                if let Some(store) = group.store().filter(|it| checks_rows || it.keys().is_flushing()) {
+                    reference.model.check_flushed(who, store, applied)?;
+                }
                 if let Some(store) = group.store().filter(|_| checks_rows) {
                     reference.model.check_collections(who, store, applied)?;
                     ensure!(store.rows().has_exact_totals(), Memory, "{who} has miscounted its caches");

@@ -36,6 +36,8 @@ pub(super) fn reply_within(command: &[String], timeout: Duration) -> Duration {
     match &*command[0] {
         // Each of its requests to the cluster has its own timeout, and the last request is repeated after a split.
         "SCAN" => 3 * timeout,
+        // Below feature level 8, it makes several such requests to each partition.
+        "FLUSHDB" | "FLUSHALL" => 100 * timeout,
         // It waits for the partitions to confirm its prefixes (daemon/resp/src/execution/tracking.rs).
         "CLIENT" if command.iter().any(|word| word == "BCAST") => Duration::from_secs(1),
         _ => timeout,

@@ -14,6 +14,7 @@ use haystack_wire::Instant;
 use haystack_wire::message::forward::Forwarded;
 
 use super::connection::{Connection, decode, may_block, reply_within};
+use super::flushes;
 use super::roles::{self, Role, Task};
 use super::socket::{Life, Socket};
 use super::threads::Threads;
@@ -90,11 +91,14 @@ impl std::fmt::Debug for Driver {
 impl Driver {
     pub(crate) fn new(
         pool: Pool,
-        gateways: Vec<Gateway>,
+        mut gateways: Vec<Gateway>,
         settings: Gateways,
         dice: Dice,
         ledger: Rc<RefCell<Ledger>>,
     ) -> Self {
+        if settings.flushes {
+            gateways.iter_mut().for_each(|gateway| gateway.set_users(flushes::users()));
+        }
         let links = BTreeMap::new();
         Self {
             threads: Threads::new(gateways, &settings),
@@ -120,12 +124,12 @@ impl Driver {
     }
 
     pub(crate) fn start_audits(&mut self, is_first: bool) {
-        roles::audits(&self.settings, is_first).for_each(|role| self.connect(role));
+        roles::audits(&self.settings, is_first).for_each(|role| self.open(None, |io| roles::start(role, io)));
     }
 
     fn start(&mut self, role: Role) {
         self.ledger.borrow_mut().count("connections");
-        self.open(Some(role), role);
+        self.open(Some(role), |io| roles::start(role, io));
     }
 
     fn reconnect(&mut self, id: ConnectionId) {

@@ -7,7 +7,7 @@ use haystack_wire::database::Database;
 use haystack_wire::message::data::Change;
 
 use super::call::WriteOutcome;
-use super::histories::{caches, dependencies, groups, messages, models, queues, wakeups};
+use super::histories::{caches, dependencies, flushes, groups, messages, models, queues, wakeups};
 use crate::check::model::{Commit, Eviction};
 use crate::check::{Check, ensure};
 use crate::coverage::Coverage;
@@ -76,6 +76,7 @@ pub(crate) struct Ledger {
     evictions: usize,
     pub(super) models: models::History,
     pub(super) dependencies: dependencies::History,
+    pub(super) flushes: flushes::History,
     pub(super) queues: queues::History,
     pub(super) groups: groups::History,
     pub(crate) waiters: wakeups::Waiters,

@@ -4,8 +4,8 @@ use std::pin::Pin;
 
 use super::connection::Connection;
 use super::{
-    Gateways, caches, dependencies, groups, messages, models, notifications, policies, queues, wakeups,
-    workloads,
+    Gateways, caches, dependencies, flushes, groups, messages, models, notifications, policies, queues,
+    wakeups, workloads,
 };
 use crate::check::Check;
 use crate::scenario::gateways::Workload;
@@ -17,6 +17,16 @@ pub(super) type Role = fn(Connection) -> Task;
 
 macro_rules! roles {
     ($($task:path),*) => { vec![$((|io| Box::pin($task(io))) as Role),*] };
+}
+
+/// Starts a connection's task, after a login if the gateways have users.
+pub(super) fn start(role: Role, mut io: Connection) -> Task {
+    Box::pin(async move {
+        if io.settings.flushes {
+            flushes::log_in(&mut io, "default").await?;
+        }
+        role(io).await
+    })
 }
 
 /// The clients of one gateway.
@@ -39,6 +49,7 @@ pub(super) fn clients(settings: &Gateways) -> impl Iterator<Item = Role> + use<>
     workloads
         .chain(roles![notifications::listen].repeat(settings.notifies.into()))
         .chain(roles![policies::work].repeat(settings.sets_policies.into()))
+        .chain(roles![flushes::work, flushes::work].repeat(settings.flushes.into()))
 }
 
 /// The connections that read the final state. Only the strings are read through every gateway.

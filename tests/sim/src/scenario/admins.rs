@@ -19,14 +19,14 @@ pub(crate) struct Habits {
     pub(crate) is_scripted: bool,
     /// Mean nanoseconds between two changes of the read lease by one administrator, or `None` if the lease is fixed.
     pub(crate) lease_think: Option<u64>,
-    /// Whether changing the read lease is the administrators' only task.
-    pub(crate) is_lease_only: bool,
+    /// Whether changing the read lease and the feature level are the administrators' only tasks.
+    pub(crate) is_mode_only: bool,
 }
 
 impl Habits {
     /// Whether any administrator sends requests that change the cluster's members or partitions.
     pub(crate) const fn gives_orders(&self) -> bool {
-        self.administrators > 0 && !self.is_lease_only
+        self.administrators > 0 && !self.is_mode_only
     }
 
     /// In a quarter of the seeds, makes the administrators change the read lease, and adds one if there is none. Uses a
@@ -38,10 +38,15 @@ impl Habits {
         }
     }
 
-    pub(super) fn change_leases(&mut self, dice: &mut Dice) {
+    /// Adds an administrator that gives no orders, unless there is one.
+    pub(super) fn require_one(&mut self) {
         if self.administrators == 0 {
-            *self = Self { administrators: 1, is_lease_only: true, ..Self::default() };
+            *self = Self { administrators: 1, is_mode_only: true, ..Self::default() };
         }
+    }
+
+    pub(super) fn change_leases(&mut self, dice: &mut Dice) {
+        self.require_one();
         self.lease_think = Some(dice.magnitude(200 * MILLIS, 5 * SECONDS));
     }
 }

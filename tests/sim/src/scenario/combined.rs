@@ -65,6 +65,12 @@ pub(super) fn apply(seed: u64, features: Features, scenario: &mut Scenario) {
     if is_small(seed) {
         scale_down(seed, scenario);
     }
+    if let Some(mut dice) = drawn(Feature::Upgrade) {
+        // One such member holds the level down. A short storm has no time to restart all.
+        scenario.previous_release =
+            (0..scenario.shape.founders).filter(|at| *at == 0 || dice.chance(250_000)).collect();
+        scenario.admins.require_one();
+    }
     scenario.features = features;
 }
 
@@ -193,5 +199,6 @@ fn set_gateways(drawn: &impl Fn(Feature) -> Option<Dice>, scenario: &mut Scenari
     settings.redelivers = drawn(Feature::Redelivery).is_some();
     settings.notifies = drawn(Feature::Notifications).is_some();
     settings.sets_policies = drawn(Feature::Policies).is_some();
+    settings.flushes = drawn(Feature::Flushes).is_some();
     settings.is_unguarded = drawn(Feature::Unguarded).is_some();
 }

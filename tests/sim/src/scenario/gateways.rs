@@ -82,6 +82,8 @@ pub(crate) struct Gateways {
     pub(crate) notifies: bool,
     /// Whether clients use [`POLICY_DATABASE`] as a cache.
     pub(crate) sets_policies: bool,
+    /// Whether clients must log in, and some of them flush.
+    pub(crate) flushes: bool,
     /// Whether the resend guard is off.
     pub(crate) is_unguarded: bool,
     /// The native clients, besides the first.

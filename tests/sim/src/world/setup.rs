@@ -97,6 +97,11 @@ pub(crate) fn daemon_config(world: &World, host: usize) -> Config {
     }
     if world.scenario.first_release.contains(&host) {
         config.feature_level = Level::FIRST;
+    } else if world.scenario.previous_release.contains(&host) {
+        config.feature_level = Level::LATEST.previous();
+    }
+    if world.scenario.redis.is_some_and(|gateways| gateways.flushes) {
+        config.flush_step = 1 << (host % 3);
     }
     config.observe = true;
     config.mutations = world.setup.mutations;

@@ -254,7 +254,7 @@ enum UpgradeCommand {
     /// point-in-time backups, automatic splits, larger transactions, longer times to live, and Redis's databases, data
     /// types and pub/sub; level 5 enables consumer groups and large values; level 6 enables `user`, `key rotate`, a
     /// cluster-wide memory_limit, scheduled backups and client-side caching; level 7 enables caches, and one backup schedule
-    /// for all hosts
+    /// for all hosts; level 8 enables instant flushes
     Finalize(Plain),
 }
 

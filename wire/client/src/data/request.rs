@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use haystack_wire::codec::Encode as _;
 use haystack_wire::ids::{GroupId, LogIndex, SessionId, Version};
+use haystack_wire::message::addition::Addition;
 use haystack_wire::message::backup::{BackupReply, BackupRequest};
 use haystack_wire::message::chain::Predecessor;
 use haystack_wire::message::client::VALUE_LIMIT;
@@ -15,6 +16,7 @@ use haystack_wire::message::data::{
     Transaction, Verdict,
 };
 use haystack_wire::message::fetch::KeyRequest;
+use haystack_wire::message::flush::Flush;
 use haystack_wire::message::forward::Receipt;
 use haystack_wire::message::large::Cut;
 use haystack_wire::message::tracking::TrackRequest;
@@ -98,6 +100,18 @@ pub struct Riders {
     /// Whether the leader refuses the commit as `Forbidden` if it would wait for a key, or would probably find a tested
     /// version changed. A conflict then takes no round of consensus. Leaders before version 0.5.0 may let it wait or fail.
     pub is_tentative: bool,
+    /// For the Redis gateway: is sent in place of the transaction, which must write one key of the same slot.
+    #[doc(hidden)]
+    pub substitute: Option<Box<Substitute>>,
+}
+
+/// A write that is numbered, retried and fenced like a transaction, but that no transaction can express.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Substitute {
+    Flush(Flush),
+    Add(Addition),
 }
 
 /// A transaction that need not fit one log entry (docs/internals/partitions.md#large-commits).

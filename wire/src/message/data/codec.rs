@@ -142,6 +142,16 @@ impl Call {
         matches!(encoded, [24, chain::MARK, ..])
     }
 
+    /// Whether these are the bytes of a [`Call::Flush`].
+    pub fn is_flush(encoded: &[u8]) -> bool {
+        encoded.first() == Some(&27)
+    }
+
+    /// Whether these are the bytes of a [`Call::Add`].
+    pub fn is_add(encoded: &[u8]) -> bool {
+        encoded.first() == Some(&28)
+    }
+
     /// Whether these are the bytes of a [`Call::Subscribe`].
     pub fn is_subscribe(encoded: &[u8]) -> bool {
         encoded.first() == Some(&20)
@@ -176,13 +186,16 @@ impl Decision {
 }
 
 impl Call {
-    /// The first key of an encoded [`Call::Execute`], without decoding or validating the rest of the call.
+    /// The first key of an encoded [`Call::Execute`] or [`Call::Add`], without decoding or validating the rest of the call.
     pub fn first_key(encoded: &[u8]) -> Option<&[u8]> {
-        let mut reader = Reader::new(encoded.strip_prefix(&[16])?);
+        let [16 | 28, fields @ ..] = encoded else { return None };
+        let mut reader = Reader::new(fields);
         SessionId::decode(&mut reader).ok()?;
         reader.varint("seq").and_then(|_| reader.varint("ack_below")).ok()?;
-        // The elements of all three lists start with their key.
-        ["conditions", "then", "otherwise"].into_iter().find(|list| reader.varint(list) != Ok(0))?;
+        if !Self::is_add(encoded) {
+            // The elements of all three lists start with their key.
+            ["conditions", "then", "otherwise"].into_iter().find(|list| reader.varint(list) != Ok(0))?;
+        }
         reader.size(KEY_LIMIT, "key").and_then(|len| reader.take(len, "key")).ok()
     }
 }
@@ -201,6 +214,8 @@ tagged!(Call {
         receipts: RECEIPTS, session: Plain, seq: Counter, ack_below: Counter, transaction: Plain, remote: PER_KEY,
     },
     26 => Evict(victims: Many::of(VICTIMS_MAX, 4, Plain)),
+    27 => Flush { session: Plain, seq: Counter, ack_below: Counter, flush: Plain },
+    28 => Add { session: Plain, seq: Counter, ack_below: Counter, addition: Plain },
 });
 
 tagged!(Query {

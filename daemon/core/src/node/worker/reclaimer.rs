@@ -1,4 +1,4 @@
-//! Paces the freeing of expired keys across all partitions that a node leads, so that a mass expiry does not stall requests.
+//! Paces the freeing of expired and flushed keys across all partitions that a node leads, so that it does not stall requests.
 
 use std::time::Duration;
 
@@ -41,7 +41,12 @@ impl Reclaimer {
 
     /// Lets the groups with the oldest deadlines free expired keys, and returns those groups. Each must be
     /// [watched](Self::watch) again.
-    pub(super) fn step(&mut self, now: Instant, groups: &mut SortedMap<GroupId, Group>) -> Vec<GroupId> {
+    pub(super) fn step(
+        &mut self,
+        now: Instant,
+        groups: &mut SortedMap<GroupId, Group>,
+        flush_step: usize,
+    ) -> Vec<GroupId> {
         let steps = now.saturating_since(self.last_step).as_nanos() / STEP.as_nanos();
         let mut budget = (steps as usize).saturating_mul(KEYS_PER_STEP).min(BUDGET_MAX);
         let mut visited = Vec::new();
@@ -49,7 +54,10 @@ impl Reclaimer {
         while budget > 0
             && let Some(id) = self.timers.pop_due(now)
         {
-            let freed = groups.get_mut(&id).map_or(0, |group| group.reclaim(now, budget));
+            let freed = groups.get_mut(&id).map_or(0, |group| {
+                let is_flushing = group.store().is_some_and(|store| store.keys().is_flushing());
+                group.reclaim(now, if is_flushing { budget.min(flush_step) } else { budget })
+            });
             budget = budget.saturating_sub(if freed > 0 { freed.max(ENTRY_COST) } else { 0 });
             visited.push(id);
         }

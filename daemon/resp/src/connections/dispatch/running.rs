@@ -256,7 +256,8 @@ impl Connection {
             }
             Some((walk, Ok(()))) => self.reply(&walk.finish(&mut shared.pool.cursors.write())),
             Some((walk, Err(failure))) if walk.has_deleted() => {
-                // Give the client no ticket, since it would resolve only the write of the last page.
+                // Give the client no ticket, since it would resolve only the write of one page or partition.
+                walk.flusher.uncertain.into_iter().for_each(|write| self.uncertain_writes.add(Some(write)));
                 if let Failure::Uncertain(uncertain) = failure {
                     self.uncertain_writes.add(uncertain);
                 }

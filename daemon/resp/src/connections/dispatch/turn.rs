@@ -7,6 +7,7 @@ use crate::connections::connection::{Awaited, Connection};
 use crate::connections::failover::has_finished;
 use crate::connections::pipeline::{Request, Stage};
 use crate::connections::shared::Shared;
+use crate::execution::backend::Owner;
 
 /// Commands that one connection may begin before the others get their turn.
 const COMMANDS_BUDGET: usize = 64;
@@ -19,6 +20,8 @@ impl Connection {
             self.review_trace(&shared.resends);
             if matches!(self.awaited, Some(Awaited::Unit(_))) {
                 self.flights.cancel(&mut shared.executor, &mut shared.backend, self.id);
+            } else if matches!(&self.awaited, Some(Awaited::Walk(it)) if it.status.read().is_flushing) {
+                shared.backend.give_up(Owner::Connection(self.id));
             }
         }
         if self.awaited.is_none() && shared.executor.waiters.holds(self.id) {

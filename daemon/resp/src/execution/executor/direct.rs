@@ -13,6 +13,7 @@ use haystack_wire::message::data::{Action, Verdict};
 use haystack_wire::message::turn::CommitOptions;
 
 use super::Executor;
+use super::additions::sole_request;
 use super::states::State;
 use crate::execution::backend::{Backend, ConnectionId, Deadline, Failure, Outcome, Owner};
 use crate::execution::job::{check_key_count, removed_keys};
@@ -59,6 +60,9 @@ impl Executor {
 
     pub(crate) fn handle_direct(&mut self, backend: &mut Backend, owner: ConnectionId, outcome: Outcome) {
         let Some(State::Direct(mut unit, _)) = self.states.take(owner) else { return };
+        if sole_request(&unit).is_some() {
+            return self.end_addition(backend, unit, outcome);
+        }
         // News of a subscriber on another daemon may have arrived during the commit.
         unit.count_receivers(&mut backend.audience);
         if matches!(&outcome, Ok(Answer::Executed { verdict, .. }) if unit.writes() && verdict.encoded_len() > IDLE_REPLY_BYTES_MAX)

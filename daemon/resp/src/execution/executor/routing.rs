@@ -7,6 +7,7 @@ use bytes::Bytes;
 use haystack_instrument::mutated;
 use haystack_wire::Instant;
 use haystack_wire::level::Feature;
+use haystack_wire::message::addition::Addition;
 
 use super::Executor;
 use super::states::{Probed, State};
@@ -41,6 +42,7 @@ pub(super) enum Next {
     Forward,
     Queue,
     Start,
+    Add(Addition),
 }
 
 impl Executor {
@@ -67,6 +69,7 @@ impl Executor {
             Next::Probe(probed, keys) => self.probe(backend, unit, probed, keys),
             Next::Forward => self.forward(backend, unit, false),
             Next::Queue => self.enqueue(backend, unit),
+            Next::Add(addition) => self.start_addition(backend, unit, addition),
             Next::Start => self.start(backend, unit),
         }
     }
@@ -114,6 +117,9 @@ impl Executor {
         {
             // The partition's leader orders this write fairly with the turns of jobs, so it need not queue here.
             return Next::Start;
+        }
+        if let Some(addition) = self.addition_for(backend, unit) {
+            return Next::Add(addition);
         }
         let is_busy = |key: &Bytes| {
             self.queues.is_busy(key)

@@ -2,6 +2,7 @@
 
 mod backups;
 mod caches;
+mod flushes;
 mod large;
 mod long;
 mod patches;

@@ -37,6 +37,12 @@ impl Model {
                 let execute = SessionOp::Execute(&transaction, &remote, &receipts);
                 self.numbered(index, session, seq, Some(ack_below), execute);
             }
+            Call::Flush { session, seq, ack_below, flush } => {
+                self.numbered(index, session, seq, Some(ack_below), SessionOp::Flush(&flush));
+            }
+            Call::Add { session, seq, ack_below, addition } => {
+                self.numbered(index, session, seq, Some(ack_below), SessionOp::Add(&addition));
+            }
             Call::Prepare { id, keys, .. } => {
                 let is_free = |key| {
                     self.locks.get(key).is_none_or(|(holder, _)| *holder == id)

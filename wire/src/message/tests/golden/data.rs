@@ -2,9 +2,12 @@
 //! checkpoints.
 
 use super::*;
+use crate::database::Database;
+use crate::message::addition::{Addition, Elements};
 use crate::message::caches::Victim;
 use crate::message::census::{Census, KeyCounts};
 use crate::message::data::*;
+use crate::message::flush::Flush;
 use crate::message::rows::Type;
 use crate::message::tracking::{CachedKey, Prefixes, Step, TrackRequest};
 
@@ -82,6 +85,33 @@ fn calls() -> Vec<(Call, &'static str)> {
         (
             Call::Evict(vec![Victim { key: text("k"), version: VERSION, is_volatile: true }]),
             "1a 01 01 'k' 05 09 01".to_owned(),
+        ),
+        (
+            Call::Flush {
+                session: SESSION,
+                seq: 7,
+                ack_below: 6,
+                flush: Flush::new(Slot(258), Database::all().zip([text("p"), text("")])).unwrap(),
+            },
+            "1b 05 40c8 07 06 0102 02 00 01 'p' 01 00".to_owned(),
+        ),
+        (
+            Call::Add {
+                session: SESSION,
+                seq: 7,
+                ack_below: 6,
+                addition: Addition::new(text("k"), Elements::Fields(vec![(text("f"), text("v"))])),
+            },
+            "1c 05 40c8 07 06 01 'k' 01 01 01 'f' 01 'v'".to_owned(),
+        ),
+        (
+            Call::Add {
+                session: SESSION,
+                seq: 7,
+                ack_below: 6,
+                addition: Addition::new(text("k"), Elements::Members(vec![text("m")])),
+            },
+            "1c 05 40c8 07 06 01 'k' 02 01 01 'm'".to_owned(),
         ),
     ])
 }
@@ -214,6 +244,8 @@ fn calls_and_queries_match_golden_bytes_and_do_not_decode_as_commands() {
         assert_eq!((Kind::of(&bytes), read::<Command>(&bytes).ok()), (Kind::Call, None));
         assert_eq!(Call::is_prepare(&bytes), matches!(call, Call::Prepare { .. }));
         assert_eq!(Call::is_execute(&bytes), matches!(call, Call::Execute { .. }));
+        assert_eq!(Call::is_add(&bytes), matches!(call, Call::Add { .. }));
+        assert_eq!(Call::is_flush(&bytes), matches!(call, Call::Flush { .. }));
         assert_eq!(Call::is_subscribe(&bytes), matches!(call, Call::Subscribe { .. }));
     }
     for (query, _) in queries() {

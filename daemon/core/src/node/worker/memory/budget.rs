@@ -214,6 +214,9 @@ impl Budget {
                 }
                 if self.has_caches {
                     sums.caches.add_group(group, node);
+                } else {
+                    // After a flush, the writes to every partition of the node wait for its memory instead of failing.
+                    sums.caches.freeing += group.freeing_bytes();
                 }
             }
         }

@@ -36,7 +36,7 @@ const WANTED_TIME: Duration = Duration::from_secs(1);
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct CacheAccount {
     pub(super) evictable: u64,
-    /// Deleted collections that are being freed.
+    /// Flushed keys and deleted collections that are being freed.
     pub(super) freeing: u64,
     /// The room that a write waits for.
     pub(super) wanted: u64,

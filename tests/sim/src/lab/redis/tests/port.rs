@@ -7,6 +7,7 @@
 //! storage, key and redelivery of `haystackctl init`, or none of those with `HAYSTACK_IN_MEMORY=1`. The suite
 //! `simulations` runs both.
 
+mod additions;
 mod backlogs;
 mod bad_input;
 mod batching;
@@ -20,6 +21,7 @@ mod diagnosis;
 mod errors;
 mod expiry;
 mod failover;
+mod flushes;
 mod full;
 mod groups;
 mod limits;

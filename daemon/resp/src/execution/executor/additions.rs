@@ -1,0 +1,83 @@
+//! Sends a lone `HSET` or `SADD` to the replicas without reading its key first (docs/internals/partitions.md#additions).
+//!
+//! This is only a shortcut. If the partition declines the addition, nothing has changed, and the unit runs as a job, which also
+//! produces every error reply.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use haystack_client_core::data::{Answer, Riders, Substitute};
+use haystack_commands::family::Request;
+use haystack_commands::op::Op;
+use haystack_wire::level::Feature;
+use haystack_wire::message::addition::Addition;
+use haystack_wire::message::data::{Action, Expiry, OpResult, Transaction, Verdict};
+use haystack_wire::message::turn::CommitOptions;
+
+use super::Executor;
+use super::states::State;
+use crate::execution::backend::{Backend, Deadline, Failure, Outcome, Owner};
+use crate::execution::unit::{Done, Method, Route, Step, Unit};
+
+/// How long the writes to a key run as jobs after one of its additions was declined.
+const DECLINED_TIME: Duration = Duration::from_secs(10);
+
+/// The unit's only command, if that is a function. In [`State::Direct`], such a unit is an addition.
+pub(super) fn sole_request(unit: &Unit) -> Option<&Request> {
+    if let [Step::Op(Op::Family(request))] = &unit.steps[..] { Some(request) } else { None }
+}
+
+impl Executor {
+    pub(super) fn addition_for(&self, backend: &Backend, unit: &Unit) -> Option<Addition> {
+        let request = sole_request(unit)?;
+        // An addition cannot test a watched key, join a chain, carry a receipt or post a notification.
+        let is_plain = unit.method == Method::Any
+            && unit.watches().is_empty()
+            && unit.order.name.or(unit.order.after).is_none()
+            && matches!(unit.route, Route::Open { .. })
+            && !backend.audience.classes().covers_commands();
+        if !is_plain || !backend.level.has(Feature::Additions) {
+            return None;
+        }
+        request.addition().filter(|Addition { key, .. }| {
+            !self.queues.is_busy(key)
+                && self.declined_additions.get(key).is_none_or(|until| *until <= backend.now)
+        })
+    }
+
+    pub(super) fn start_addition(&mut self, backend: &mut Backend, unit: Unit, addition: Addition) {
+        let routing = Transaction::single(addition.key.clone(), Action::Expire(Expiry::Keep));
+        let mut riders = Box::<Riders>::default();
+        riders.substitute = Some(Box::new(Substitute::Add(addition)));
+        let deadline = Deadline::new(backend.now, unit.deadline, unit.is_pipeline());
+        let options = (CommitOptions::default(), false);
+        let op = backend.commit(Owner::Direct(unit.owner), routing, options, Some(riders), deadline);
+        self.states.set(unit.owner, State::Direct(unit, op));
+    }
+
+    pub(super) fn end_addition(&mut self, backend: &mut Backend, unit: Unit, outcome: Outcome) {
+        let request = sole_request(&unit).expect("the unit has started as an addition");
+        match outcome {
+            Ok(Answer::Executed { verdict: Verdict::Then(results), .. })
+                if let [OpResult::Number(added)] = results[..] =>
+            {
+                let reply = request.reply_to_addition(added);
+                self.finish(backend, unit, Ok(Done::Replies(vec![reply])))
+            }
+            // These outcomes are definite, so running the unit again cannot apply it twice.
+            Ok(Answer::Executed { verdict: Verdict::Failed(_), .. })
+            | Err(Failure::Unmergeable | Failure::Refused(_)) => {
+                let key = &request.keys[0];
+                self.declined_additions.insert(
+                    Bytes::copy_from_slice(key),
+                    backend.now + DECLINED_TIME,
+                    key.len(),
+                );
+                self.retry(backend, unit.for_job())
+            }
+            Ok(_) => self.finish(backend, unit, Err(Failure::Uncertain(None))),
+            Err(failure) => self.fail(backend, unit, failure),
+        }
+        self.resume(backend);
+    }
+}

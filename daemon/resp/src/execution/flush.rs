@@ -1,0 +1,100 @@
+//! `FLUSHDB` and `FLUSHALL` with one log entry per partition (docs/internals/partitions.md#flushes).
+//!
+//! Each request names a partition's first slot, and its answer tells where that partition ended. If it has split
+//! meanwhile, the next slot gets a request of its own. Partitions never merge, so no slot is flushed twice.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use haystack_client_core::data::{Answer, Request, Riders, Substitute};
+use haystack_wire::claims::claims_tag;
+use haystack_wire::ids::Slot;
+use haystack_wire::message::admin::SlotRange;
+use haystack_wire::message::data::{Action, Expiry, OpResult, Transaction, Verdict};
+use haystack_wire::message::flush::Flush;
+use haystack_wire::message::turn::CommitOptions;
+
+use super::backend::{Failure, UncertainWrite};
+use super::keyspace::Keyspace;
+use super::task::{Call, Io};
+
+/// The most partitions that one command flushes at a time.
+const IN_FLIGHT_MAX: usize = 64;
+
+/// What the requests of one command have done.
+#[derive(Debug, Default)]
+pub(crate) struct Flusher {
+    flushed: Vec<SlotRange>,
+    /// Whether any request may have taken effect.
+    pub(super) has_written: bool,
+    /// The requests that may still take effect.
+    pub(crate) uncertain: Vec<UncertainWrite>,
+}
+
+fn request(flush: Flush) -> Request {
+    // Any key of the slot routes the request and its fence.
+    let key = Bytes::copy_from_slice(&claims_tag(flush.slot));
+    let mut riders = Box::<Riders>::default();
+    riders.substitute = Some(Box::new(Substitute::Flush(flush)));
+    Request::CommitWith(
+        Transaction::single(key, Action::Expire(Expiry::Keep)),
+        CommitOptions::default(),
+        riders,
+    )
+}
+
+impl Flusher {
+    /// If a slot has been flushed, the last slot that was flushed with it.
+    pub(super) fn flushed_through(&self, slot: Slot) -> Option<Slot> {
+        self.flushed.iter().find(|it| (it.first..=it.last).contains(&slot)).map(|it| it.last)
+    }
+
+    /// Flushes the partitions with these slots. It leaves out those that cannot do that in one entry, or whose leader does
+    /// not know the feature level yet.
+    pub(super) async fn run(
+        &mut self,
+        io: &Io,
+        keyspace: &Keyspace,
+        mut waiting: Vec<SlotRange>,
+    ) -> Result<(), Failure> {
+        let mut expected_ends = BTreeMap::new();
+        let mut in_flight = 0;
+        let mut result = Ok(());
+        loop {
+            while result.is_ok()
+                && in_flight < IN_FLIGHT_MAX
+                && let Some(slots) = waiting.pop()
+            {
+                if let Some(flush) = keyspace.flush(slots) {
+                    io.send(0, Call::Request(request(flush)));
+                    expected_ends.insert(slots.first, slots.last);
+                    in_flight += 1;
+                }
+            }
+            // Even after a failure, every request must end first, or it could overtake the connection's next command.
+            if in_flight == 0 {
+                return result;
+            }
+            in_flight -= 1;
+            match io.receive().await.1 {
+                Ok(Answer::Executed { verdict: Verdict::Then(results), .. })
+                    if let [OpResult::Number(first), OpResult::Number(last)] = results[..] =>
+                {
+                    let [first, last] = [first, last].map(|slot| Slot(slot as u16));
+                    self.has_written = true;
+                    self.flushed.push(SlotRange { first, last });
+                    let end = expected_ends.remove(&first).filter(|end| last < *end);
+                    waiting.extend(end.map(|end| SlotRange { first: Slot(last.0 + 1), last: end }));
+                }
+                Ok(Answer::Executed { verdict: Verdict::Otherwise(_), .. }) => {}
+                Err(failure) if failure.is_level_too_low() => {}
+                Err(Failure::Uncertain(write)) => {
+                    self.has_written = true;
+                    self.uncertain.extend(write);
+                    result = Err(Failure::Uncertain(None));
+                }
+                outcome => result = outcome.and(Err(Failure::unexpected())),
+            }
+        }
+    }
+}

@@ -1,0 +1,179 @@
+//! Deletes the keys of a flush in one entry, and frees them in later ones (docs/internals/partitions.md#flushes).
+//!
+//! The entry only adds [tombstones](crate::tombstones). A hidden record is then treated like an expired one: reads miss
+//! it, and whatever writes or locks its key frees it first. The rows stay as they are until then, so digests, frozen
+//! states and the sizes of caches need no special case.
+//!
+//! Except for [`BACKUP_BYTES_MAX`], the constants affect the replicated state, so changing one needs a new feature level.
+
+use bytes::Bytes;
+use haystack_instrument::mutation::mutate;
+use haystack_wire::database::CLAIMS_PREFIX;
+use haystack_wire::message::data::{Change, OpResult, Pattern, Verdict};
+use haystack_wire::message::flush::Flush;
+
+use super::Keyspace;
+use super::expiry::FREE_KEY_BYTES;
+use crate::scopes;
+use crate::tables::Table;
+use crate::tombstones::{Tombstone, Tombstones};
+use crate::tree::{Key, Record};
+
+/// The most keys of claims in a partition that flushes in one entry. There is one for each gateway and queue with
+/// unacknowledged pops, and the entry deletes them one by one.
+const CLAIMS_MAX: u64 = 4096;
+/// The most watched keys that the entry examines.
+const WATCHED_MAX: usize = 1024;
+/// The hidden records that a tick frees in place of one expired key. Neighbors are cheaper to free.
+const RECORDS_PER_KEY: usize = 4;
+/// Freeing a record costs as much as passing this many later ones.
+const FREE_COST: usize = 8;
+/// Freeing this many bytes costs as much as passing one record.
+const BYTES_PER_COST: usize = 256;
+/// Freeing pauses while a backup from before the flush retains more than this.
+const BACKUP_BYTES_MAX: u64 = 64 << 10;
+
+/// Accepts keys until their changes might not fit in one reply to a watcher.
+fn fits_reply() -> impl FnMut(&[u8]) -> bool {
+    let mut bytes = 0;
+    move |key| {
+        let fits = bytes < FREE_KEY_BYTES;
+        bytes += key.len();
+        fits
+    }
+}
+
+impl Keyspace {
+    /// Whether flushed keys are waiting to be freed.
+    #[inline]
+    pub const fn is_flushing(&self) -> bool {
+        !self.rows.tombstones.is_empty()
+    }
+
+    /// Whether a leader should propose ticks that free flushed keys. While a frozen state needs the keys, freeing only
+    /// moves them to its overlay, and would end it by exceeding the overlay's limit.
+    pub(crate) fn can_free_flushed(&self) -> bool {
+        let Some(oldest) = self.rows.tombstones.iter().next() else { return false };
+        let overlays = &self.rows.overlays;
+        overlays.bytes() <= self.rows.limits.overlay / 4
+            && !overlays
+                .backups
+                .iter()
+                .any(|it| it.reads_keys_before(oldest.below) && it.bytes() > BACKUP_BYTES_MAX)
+    }
+
+    /// Estimates the memory of the flushed keys, as if all keys were equally large.
+    pub(crate) fn flushed_bytes(&self) -> u64 {
+        let all = self.record_bytes() + self.rows.memory_of_tables([Table::Schedule]);
+        all / self.rows.records().len().max(1) * self.rows.tombstones.keys()
+    }
+
+    /// Whether a transaction has locked a key of the flush. This partition cannot tell whether it has committed, and
+    /// so whether its writes must be deleted or must stay.
+    pub(crate) fn blocks_flush(&self, flush: &Flush) -> bool {
+        mutate!(self.rows.limits, FlushIgnoresLocks => return false);
+        flush.scopes.iter().any(|scope| scopes::count(self.rows.table(Table::Locks), scope) > 0)
+            || self.claims(Some(Table::Locks), flush).next().is_some()
+    }
+
+    /// The records or locks of the claims that a flush deletes.
+    fn claims(&self, table: Option<Table>, flush: &Flush) -> impl Iterator<Item = Record<'_>> {
+        self.rows.trees.get(table).range(CLAIMS_PREFIX.as_bytes(), None).filter(|row| flush.covers(&row.key))
+    }
+
+    /// Applies a flush that no lock [blocks](Self::blocks_flush).
+    pub(crate) fn flush(&mut self, flush: &Flush) -> Verdict {
+        let slots = [flush.slot, self.rows.last].map(|slot| OpResult::Number(slot.0.into())).into();
+        let below = self.rows.current_version().index;
+        mutate!(self.rows.limits, FlushHidesLaterWrites => let below = below + 1000);
+        let mut added =
+            flush.scopes.iter().filter_map(|scope| Tombstone::new(&self.rows.trees, scope, below));
+        let tombstones = added.try_fold(self.rows.tombstones.clone(), Tombstones::with);
+        let has_few_claims =
+            scopes::count_prefix(self.rows.records(), CLAIMS_PREFIX.as_bytes()) <= CLAIMS_MAX;
+        let Some(tombstones) = tombstones.filter(|_| has_few_claims) else {
+            return Verdict::Otherwise(slots);
+        };
+        if tombstones.keys() > self.rows.tombstones.keys() {
+            // Neither trackers nor blocked clients can be told which keys are gone.
+            self.rows.journal.iter_mut().for_each(|journal| journal.overflow());
+            self.editor.note_flush();
+        }
+        self.rows.tombstones = tombstones;
+        // Elements move between a queue and its claims, so both must go in the same entry.
+        for key in self.claims(None, flush).map(|row| row.key).collect::<Vec<_>>() {
+            let deadline = self.free_if_expired(&key);
+            self.change_found(&key, deadline, &Change::Delete);
+        }
+        // Watchers learn of a deletion when its record is freed, which the waiters for a lock should not have to await.
+        for key in self.watched_flushed_keys() {
+            self.free_if_expired(&key);
+        }
+        Verdict::Then(slots)
+    }
+
+    /// As many of the hidden keys that have watchers as one entry may free. A key may be listed twice.
+    fn watched_flushed_keys(&self) -> Vec<Bytes> {
+        let mut keys = Vec::new();
+        for pattern in self.recorder.subscriptions.patterns() {
+            match pattern {
+                _ if keys.len() == WATCHED_MAX => break,
+                Pattern::Key(key) => keys.extend(self.rows.is_flushed(&key).then_some(key)),
+                Pattern::Prefix(prefix) => {
+                    // This entry's tombstones hide all records of their scopes, so no time goes to passing others.
+                    let own = self
+                        .rows
+                        .tombstones
+                        .iter()
+                        .filter(|it| it.below == self.rows.current_version().index);
+                    let rows = own.flat_map(|it| {
+                        scopes::walk(self.rows.records(), &it.scope, &prefix)
+                            .take_while(|row| row.key.starts_with(&prefix))
+                    });
+                    keys.extend(rows.take(WATCHED_MAX - keys.len()).map(|row| row.share_key()));
+                }
+                Pattern::Feed(_) => {}
+            }
+        }
+        let mut fits = fits_reply();
+        keys.retain(|key| fits(key));
+        keys
+    }
+
+    /// Frees records of the oldest tombstone, with the budget that a tick has for this many expired keys.
+    pub(crate) fn free_flushed(&mut self, keys: usize) {
+        let Some(oldest) = self.rows.tombstones.iter().next().filter(|_| keys > 0) else { return };
+        let mut budget = keys * RECORDS_PER_KEY * FREE_COST;
+        let mut fits = fits_reply();
+        let mut hidden: Vec<Key> = Vec::new();
+        let mut next = None;
+        for record in scopes::walk(self.rows.records(), &oldest.scope, &oldest.from) {
+            let is_hidden = record.version.index < oldest.below;
+            if budget == 0 || is_hidden && !fits(&record.key) {
+                next = Some(record.key);
+                break;
+            }
+            budget =
+                budget.saturating_sub(if is_hidden { FREE_COST + record.size() / BYTES_PER_COST } else { 1 });
+            hidden.extend(is_hidden.then_some(record.key));
+        }
+        // This comes first, because freeing the last record ends the tombstone.
+        if let Some(next) = next {
+            self.rows.tombstones.advance(&next);
+        }
+        // A replica that is catching up pauses after a number of rows.
+        self.rows.stats.rows_changed += hidden.len() as u64;
+        for key in hidden {
+            self.free_flushed_key(&key, self.deadlines().get(&key));
+        }
+    }
+
+    /// Frees a hidden record, and tells its watchers. It has not expired, even if its deadline has passed since.
+    pub(super) fn free_flushed_key(&mut self, key: &[u8], deadline: Option<u64>) {
+        // The flush has already invalidated what clients had cached.
+        let journal = self.rows.journal.take();
+        self.change_found(key, deadline, &Change::Delete);
+        self.rows.journal = journal;
+        self.rows.tombstones.note_freed(key, deadline.is_some());
+    }
+}

@@ -1,0 +1,203 @@
+//! Flushes: tombstones, and the freeing of the keys that they hide.
+
+use haystack_wire::claims::claim_key;
+use haystack_wire::database::Database;
+use haystack_wire::message::flush::Flush;
+use haystack_wire::slot::SLOTS;
+
+use super::*;
+
+const BACKUP: u64 = 7;
+
+fn stored(database: u64, name: &str) -> Bytes {
+    Database::new(database).unwrap().key(&bytes(name))
+}
+
+impl Log {
+    fn with_all_slots(shape: Shape) -> Self {
+        let mut log = Self {
+            store: Store::with_shape(GROUP, Slot(0), Slot(SLOTS - 1), Limits::default(), shape),
+            next: 0,
+        };
+        log.apply(&Command::OpenSession);
+        log
+    }
+
+    fn with_keys(count: usize) -> Self {
+        let mut log = Self::with_all_slots(Shape::DEFAULT);
+        let value = set(&"v".repeat(100), Expiry::After(1000));
+        log.transact(
+            1,
+            all((0..count).map(|number| (stored(0, &format!("k{number}")), value.clone()))),
+            false,
+        );
+        log
+    }
+
+    /// Returns whether the flush was applied.
+    fn flush(&mut self, time: u64, database: u64, prefix: &str) -> bool {
+        let flush = Flush::new(Slot(0), [(Database::new(database).unwrap(), bytes(prefix))]).unwrap();
+        let call = Call::Flush { session: id(0), seq: self.next, ack_below: self.next, flush };
+        matches!(self.call(time, &call), Outcome::Executed { decision, .. } if Decision::is_then(&decision))
+    }
+
+    fn free_all(&mut self, time: u64) {
+        while self.store.keys().frees_memory_soon() {
+            self.call(time, &Call::Tick { free: 16 });
+        }
+    }
+}
+
+/// Everything that a reader can see.
+fn contents(store: &Store) -> impl PartialEq + std::fmt::Debug + use<> {
+    assert_eq!(store.collections().check(), Ok(()));
+    let keys = store.keys();
+    let listed = keys.list(ALL).0;
+    let rows: Vec<Vec<_>> =
+        listed.iter().map(|it| store.collections().rows_of(&it.key, Index::Order).collect()).collect();
+    let census = keys.census(store.slots().first, store.clock()).unwrap().databases;
+    (listed, rows, keys.count(store.clock()), Vec::from_iter(census.iter().map(|it| (it.keys, it.expiring))))
+}
+
+/// Applies a random step to both logs. The second deletes the keys of a flush by name.
+fn step([log, model]: &mut [Log; 2], rng: &mut Rng) {
+    let time = log.next * 1000;
+    let database = rng.below(3);
+    let name = format!("{}{}", ["a", "ab", "~", "{haystack}.script."][rng.below(4) as usize], rng.below(6));
+    let key = stored(database, &name);
+    let action = match rng.below(24) {
+        0 | 1 => {
+            let prefix = ["", "", "a", "ab", "{", "{haystack.db01.fa}"][rng.below(6) as usize];
+            let is_applied = log.flush(time, database, prefix);
+            assert!(is_applied || !prefix.is_empty());
+            let keys = model.store.keys().list(ALL).0.into_iter().map(|it| it.key).filter(|key| {
+                is_applied
+                    && Database::showing(key) == Database::new(database)
+                    && key.starts_with(&stored(database, prefix))
+            });
+            return drop(model.transact(time, all(keys.map(|key| (key, Action::Delete))), false));
+        }
+        2 => return [log, model].into_iter().for_each(|it| _ = it.call(time, &Call::Tick { free: 1 })),
+        3 => {
+            log.store.rows_mut().prepare_split(Slot(8000), GroupId(4), rng.below(30) as usize);
+            return;
+        }
+        4 => {
+            return assert_eq!(
+                log.plain(cas(&key, Expect::Absent, "1")),
+                model.plain(cas(&key, Expect::Absent, "1"))
+            );
+        }
+        5 => Action::Delete,
+        6 | 7 => Action::Expire(Expiry::After(1 + rng.below(90))),
+        8..12 => Action::Increment(1),
+        12..17 => push(rng.below(9) as u32..9),
+        _ => set("1", [Expiry::Keep, Expiry::After(1 + rng.below(90))][rng.below(2) as usize]),
+    };
+    // The home of a participant's transaction owns only some slots.
+    let is_participant = rng.chance(0.3) && (FIRST..=LAST).contains(&slot_of(&key));
+    let [found, expected] =
+        [log, model].map(|it| it.transact(time, all([(key.clone(), action.clone())]), is_participant));
+    assert_eq!(found, expected);
+}
+
+#[test]
+fn a_flush_equals_deleting_its_keys_through_snapshots_checkpoints_backups_and_splits() {
+    for seed in 0..scaled(12) {
+        let rng = &mut Rng::from_u64(seed);
+        let mut logs = [Shape::TINY; 2].map(Log::with_all_slots);
+        for _ in 0..5 {
+            let index = LogIndex(logs[0].next);
+            let id = logs[0].store.freeze(index);
+            let frozen = contents(&logs[1].store);
+            logs[0].store.begin_checkpoint(index);
+            logs.iter_mut().for_each(|log| log.store.backups().begin(index.0, index, 0));
+            for _ in 0..50 {
+                step(&mut logs, rng);
+                assert_eq!(contents(&logs[0].store), contents(&logs[1].store), "seed {seed}");
+            }
+            let [found, expected] =
+                logs.each_mut().map(|log| log.store.backups().page(index.0, None, usize::MAX));
+            assert_eq!(found, expected);
+            let log = &mut logs[0];
+            assert_eq!(contents(&restore(&log.store, id, &pull(&log.store, id, rng)).unwrap()), frozen);
+            assert_eq!(contents(&read_checkpoint(log, id, |_| {})), frozen);
+            log.store.thaw();
+        }
+        let [found, expected] = logs.map(|Log { mut store, next }| {
+            let half = store.divide(LogIndex(next), Slot(8000), GroupId(4)).unwrap();
+            [store, half].map(|store| {
+                let before = contents(&store);
+                let mut log = Log { store, next: next + 1 };
+                log.free_all(1);
+                assert!(!log.store.keys().is_flushing() && contents(&log.store) == before);
+                before
+            })
+        });
+        assert_eq!(found, expected);
+    }
+}
+
+#[test]
+fn a_flush_touches_no_record_and_ticks_free_them_in_bounded_steps() {
+    let mut log = Log::with_keys(1000);
+    assert!(log.flush(1, 0, ""));
+    assert_eq!((log.store.len(), log.store.rows().records().len()), (0, 1000));
+    log.call(1, &Call::Tick { free: 16 });
+    assert_eq!(log.store.rows().records().len(), 936);
+    log.free_all(2 * SECOND);
+    let keys = log.store.keys();
+    assert_eq!((keys.record_bytes(), keys.table_bytes(), log.store.stats().keys_expired), (0, 0, 0));
+    assert!(!keys.is_timed());
+}
+
+#[test]
+fn watchers_get_one_deletion_for_each_flushed_key_and_the_first_ones_at_once() {
+    let mut log = Log::with_keys(1100);
+    let from = log.subscribe(1, EVERYTHING);
+    log.subscribe(1, Pattern::Key(bytes("k999")));
+    assert!(log.flush(1, 0, ""));
+    assert_eq!(kinds(&log.store, from).len(), 1024);
+    assert!(!log.store.rows().is_flushed(b"k999"));
+    log.plain(put(&bytes("k998"), "new"));
+    assert_eq!(kinds(&log.store, from)[1024..], [EventKind::Deleted, EventKind::Put(bytes("new"))]);
+    log.free_all(2 * SECOND);
+    assert_eq!(kinds(&log.store, from)[1026..], vec![EventKind::Deleted; 75]);
+}
+
+#[test]
+fn a_flush_deletes_the_claims_and_waits_for_the_locks_of_its_own_keys_only() {
+    let mut log = Log::with_keys(0);
+    let claims = [0, 1, 2].map(|database| claim_key(7, &stored(database, "queue")));
+    log.transact(1, all(claims.clone().map(|key| (key, push(0..1)))), false);
+    log.prepare(1, &claims[1]);
+    log.prepare(1, &stored(2, "absent"));
+    assert_eq!([0, 1, 2].map(|database| log.flush(1, database, "")), [true, false, false]);
+    assert_eq!(claims.map(|key| log.store.keys().get(&key).is_some()), [false, true, true]);
+}
+
+#[test]
+fn freeing_waits_for_an_earlier_backup_and_costs_a_later_one_nothing() {
+    let mut log = Log::with_keys(2000);
+    log.store.backups().begin(BACKUP, LogIndex(log.next), 1);
+    assert!(log.flush(1, 0, ""));
+    log.free_all(1);
+    assert!(log.store.keys().is_flushing());
+    assert_eq!(log.store.backups().page(BACKUP, Some(b"k1999"), usize::MAX).unwrap().entries.len(), 888);
+    log.store.backups().end(BACKUP);
+    log.store.backups().begin(BACKUP, LogIndex(log.next), 1);
+    log.free_all(1);
+    assert_eq!((log.store.keys().record_bytes(), log.store.overlays().backup_bytes()), (0, 0));
+}
+
+#[test]
+fn a_snapshot_with_a_tombstone_matches_golden_bytes() {
+    let mut log = Log::with_keys(6);
+    assert!(log.flush(1, 0, "k"));
+    log.call(1, &Call::Tick { free: 1 });
+    log.store.begin_checkpoint(LogIndex(log.next));
+    let (header, _) = log.store.checkpoint_piece(&Part::Contents, usize::MAX).unwrap();
+    let parts: [&[u8]; 4] =
+        [&[6, 3, 0, 0, 0x3f, 0xff, 1, 2], &[1, 2, 2, 0, 0, 0], &[0; 8], b"\x01\x00\x01k\x02\x02k4\x02\x02"];
+    assert_eq!(header, parts.concat());
+}

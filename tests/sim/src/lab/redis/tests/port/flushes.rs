@@ -1,0 +1,137 @@
+//! `FLUSHDB` and `FLUSHALL` take one log entry per partition.
+
+use std::cell::Cell;
+
+use haystack_client::core::AdminTarget;
+use haystack_wire::level::Level;
+use haystack_wire::message::maintenance::Maintenance;
+
+use super::*;
+use crate::scenario::{MILLIS, SECONDS};
+
+fn keys_flushed_at_once(store: &Store) -> u64 {
+    store.inspect(|world| world.record.references.iter().map(|(_, it)| it.model.rare.keys_flushed).sum())
+}
+
+fn await_freeing(store: &Store) {
+    store.until("the keys to be freed", || {
+        store.inspect(|world| world.stores().all(|it| !it.keys().is_flushing()))
+    });
+}
+
+#[test]
+fn a_flush_answers_before_its_keys_are_freed_and_spares_later_writes() {
+    let store = Store::start();
+    let redis = &mut store.raw(0);
+    load(redis, "MSET", "key# old", 10_000);
+    check(redis, "HSET zhash old 1; EXPIRE zhash 900; SELECT 1; SET other 1; SELECT 0", "+OK");
+    let work = store.work(|| check(redis, "FLUSHDB SYNC", "+OK"));
+    // A partition may have begun to free its keys while the others answer.
+    assert!(work.entries <= 8, "{work:?}");
+    assert!(store.inspect(|world| world.stores().any(|it| it.keys().is_flushing())));
+    assert_eq!(redis.pipeline("HSET zhash new 1; DBSIZE; INCR key9999; KEYS z*"), ":1; :1; :1; *1 $5 zhash");
+    await_freeing(&store);
+    assert_eq!(redis.pipeline("DBSIZE; HLEN zhash; TTL zhash; SELECT 1; DBSIZE"), ":2; :1; :-1; +OK; :1");
+}
+
+#[test]
+fn a_flush_reaches_the_halves_of_splits_that_its_gateway_has_missed() {
+    let store = Settings { partitions: 1, ..Settings::default() }.start();
+    let redis = &mut store.raw(0);
+    load(redis, "MSET", "key# old", 100);
+    store.split(1);
+    check(redis, "FLUSHALL; DBSIZE", ":0");
+    assert_eq!(keys_flushed_at_once(&store), 100);
+}
+
+#[test]
+fn a_flush_ends_watches_and_caching_without_keyspace_events() {
+    let store = Store::start();
+    let [mut admin, mut watcher, mut cacher, mut listener] = [0, 1, 2, 0].map(|at| store.raw(at));
+    check(&mut admin, "CONFIG SET notify-keyspace-events EA; SET k 1 PX 3000", "+OK");
+    ask(&mut listener, "PSUBSCRIBE __keyevent@*");
+    check(&mut watcher, "WATCH k", "+OK");
+    check(&mut cacher, "HELLO 3; CLIENT TRACKING ON; STRLEN k", ":1");
+    store.pass(100 * MILLIS);
+    check(&mut admin, "FLUSHDB", "+OK");
+    check(&mut watcher, "MULTI; PING; EXEC", "*-1");
+    assert_eq!(read(&mut cacher), ">2 $10 invalidate _");
+    store.pass(4 * SECONDS);
+    check(&mut admin, "SET later 1", "+OK");
+    assert!(read(&mut listener).ends_with("later"));
+}
+
+#[test]
+fn steady_transactions_across_partitions_do_not_starve_a_flush() {
+    let store = Store::start();
+    let is_done = Cell::new(false);
+    store.concurrently(24, async |client| {
+        let redis = &mut store.raw(client % 3);
+        let [a, b, c, d] = TAGS.map(|tag| format!("{tag}{client}"));
+        for round in (0..).take_while(|_| !is_done.get()) {
+            assert_eq!(call(redis, &["MSET", &a, "1", &b, "1", &c, "1", &d, "1"]).await.line, "+OK");
+            if client == 0 {
+                let start = store.now();
+                assert_eq!(call(redis, &["FLUSHDB"]).await.line, "+OK");
+                assert!(store.now() - start < 100 * MILLIS, "{}", store.now() - start);
+                assert_eq!(call(redis, &["EXISTS", &a, &b, &c, &d]).await.line, ":0");
+                is_done.set(round == 5);
+            }
+        }
+    });
+}
+
+#[test]
+fn a_full_store_takes_writes_to_any_partition_right_after_a_flush() {
+    let store = Settings::single(4).small().start();
+    let redis = &mut store.raw(0);
+    check(redis, "SELECT 1", "+OK");
+    fill(redis, 0);
+    check(redis, &format!("FLUSHDB; SELECT 2; SET new {}", "x".repeat(900_000)), "+OK");
+}
+
+#[test]
+fn an_uncertain_flush_is_settled_before_the_next_write_of_its_connection() {
+    let store = Settings { withdraws: false, ..Settings::default() }.start();
+    let redis = &mut store.raw(0);
+    load(redis, "MSET", "key# old", 20);
+    (1..3).for_each(|at| store.set_paused(at, true));
+    assert!(ask(redis, "FLUSHALL").starts_with("-UNCERTAIN"));
+    assert!(ask(redis, "SET key0 new").contains("no effect"));
+    (1..3).for_each(|at| store.set_paused(at, false));
+    store.until("a write", || ask(redis, &format!("MSET {}", each(20, "key# new"))) == "+OK");
+    store.pass(5 * SECONDS);
+    check(redis, "DBSIZE", ":20");
+}
+
+#[test]
+fn a_flush_works_at_every_step_of_an_upgrade() {
+    let store = Settings { is_durable: true, has_old_daemon: true, ..Settings::default() }.start();
+    let redis = &mut store.raw(0);
+    let mut flush = || {
+        load(redis, "MSET", "key# old", 20);
+        check(redis, "FLUSHALL; DBSIZE", ":0");
+        keys_flushed_at_once(&store)
+    };
+    assert_eq!(flush(), 0);
+    // A gateway can learn of the level before the leaders.
+    store.with_gateway(0, |driver| driver.settings.assumed_level = Some(Level::LATEST));
+    assert_eq!(flush(), 0);
+    store.with_cluster(|sim| {
+        std::mem::take(&mut sim.world.scenario.previous_release)
+            .into_iter()
+            .for_each(|at| sim.world.restart(at))
+    });
+    assert_eq!(flush(), 0);
+    store.until("the new level", || {
+        store.with_cluster(|sim| {
+            let raise = Maintenance::RaiseLevel { level: Level::LATEST.number() };
+            crate::lab::administer(sim, |core, now, due| {
+                core.submit_maintenance(now, AdminTarget::Any, raise, due)
+            })
+            .unwrap();
+            sim.world.nodes().all(|(_, node)| node.mode().level == Level::LATEST)
+        })
+    });
+    assert_eq!(flush(), 20);
+}

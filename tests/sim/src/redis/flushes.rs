@@ -1,0 +1,103 @@
+//! Clients that write keys and flush them, in a database of one slot and under a prefix that spans all partitions.
+//!
+//! A key must be gone after a flush that began after its write, and must stay unless a flush may have followed the write.
+//! That also holds below feature level 8.
+
+use bytes::Bytes;
+use haystack_resp::Users;
+use haystack_wire::database::Database;
+
+use super::call::WriteOutcome;
+use super::connection::{Connection, command};
+use super::histories::flushes::Span;
+use super::replies::{fate, number};
+use super::units;
+use crate::check::{Check, ensure};
+
+const DATABASES: [u8; 2] = [0, 7];
+const PASSWORD: &str = "secret";
+/// Commands that create the keys `@a` and `@b`, whether or not they exist.
+const WRITES: [&[&str]; 4] = [
+    &["MSET @a 1 @b 1 @c 1 @d 1 @e 1 @f 1 @g 1 @h 1"],
+    &["SET @a 1 EX 9000", "SET @b 1", "SET @c 1 PX 300"],
+    &["RPUSH @a x y", "HSET @b x y"],
+    &["SADD @a x", "EXPIRE @a 9000", "INCR @b"],
+];
+
+/// The user `flusher` can flush only its prefix, and so spares the keys of other workloads.
+pub(super) fn users() -> Users {
+    let with_default =
+        |users: Users| users.with_default_password(PASSWORD.as_bytes()).expect("it has no such user");
+    let default = with_default(Users::default());
+    let (_, user) = default.iter().next().expect("it was just added");
+    with_default(
+        Users::parse(&format!("flusher {} read,write,admin flushed/", user.credential))
+            .expect("the line is valid"),
+    )
+}
+
+pub(super) async fn log_in(io: &mut Connection, user: &str) -> Check {
+    fate(&io.retry(command(&format!("AUTH {user} {PASSWORD}"))).await?).map(drop)
+}
+
+pub(super) async fn work(mut io: Connection) -> Check {
+    log_in(&mut io, "flusher").await?;
+    let database = DATABASES[io.dice.index(DATABASES.len())];
+    io.select(database).await?;
+    let own = io.dice.u64();
+    let mut written = [None; WRITES.len()];
+    let mut uncertain: Vec<usize> = Vec::new();
+    while io.think().await {
+        let kind = io.dice.index(WRITES.len());
+        let prefix = format!("flushed/{own}/{kind}");
+        if io.dice.chance(150_000) {
+            flush(&mut io, database, &mut uncertain).await?;
+        }
+        if let Some(write) = written[kind] {
+            let name = format!("{prefix}{}", if io.dice.coin() { 'a' } else { 'b' });
+            check_key(&mut io, database, name, write).await?;
+        }
+        let start = io.now();
+        let lines: Vec<_> = WRITES[kind].iter().map(|line| line.replace('@', &prefix)).collect();
+        match units::run(&mut io, &lines).await?.0 {
+            WriteOutcome::Applied => {
+                let end = io.now();
+                written[kind] = Some(Span { start, end });
+                // The gateway has fenced the connection's uncertain flushes before this write.
+                uncertain.drain(..).for_each(|id| io.ledger().flushes.settle(id, end));
+            }
+            WriteOutcome::Unknown => written[kind] = None,
+            WriteOutcome::Never => {}
+        }
+    }
+    Ok(())
+}
+
+async fn flush(io: &mut Connection, database: u8, uncertain: &mut Vec<usize>) -> Check {
+    let (name, only) = if io.dice.coin() { ("FLUSHDB", Some(database)) } else { ("FLUSHALL", None) };
+    let mode = ["", " SYNC", " ASYNC"][io.dice.index(3)];
+    let id = io.ledger().flushes.begin(only, io.now());
+    let reply = io.ask(vec![command(&format!("{name}{mode}"))]).await?;
+    match fate(&reply)? {
+        WriteOutcome::Unknown => uncertain.push(id),
+        outcome => io.ledger().flushes.end(id, outcome, io.now()),
+    }
+    Ok(())
+}
+
+async fn check_key(io: &mut Connection, database: u8, name: String, write: Span) -> Check {
+    let is_gone = io.ledger().flushes.has_deleted(database, write);
+    let (WriteOutcome::Applied, replies) = units::run(io, &[format!("EXISTS {name}")]).await? else {
+        return Ok(());
+    };
+    let key = Database::new(database).expect("the database exists").key(&Bytes::from(name));
+    let mut ledger = io.ledger();
+    if number(&replies[0])? == 1 {
+        ensure!(!is_gone, Linearizable, "{key:?} has survived a flush after its write {write:?}");
+    } else {
+        let may_be_gone = ledger.flushes.may_have_deleted(database, write) || ledger.evicted.contains(&key);
+        ensure!(may_be_gone, Linearizable, "{key:?} is gone, although no flush followed its write {write:?}");
+        ledger.count("keys_found_flushed");
+    }
+    Ok(())
+}

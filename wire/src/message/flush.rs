@@ -1,0 +1,50 @@
+//! Deletes whole databases, or prefixes in them, with one log entry per partition (docs/internals/partitions.md#flushes).
+
+use bytes::Bytes;
+
+use super::caches::{PREFIX_BYTES_MAX, Scope};
+use super::format::{Many, Plain, record};
+use crate::database::{Database, reserved_prefix};
+use crate::ids::Slot;
+use crate::internal::claimed_queue;
+
+/// The most scopes of one flush.
+const SCOPES_MAX: usize = 1024;
+
+/// What a `Call::Flush` deletes: the keys of some scopes in one partition, and the claims on those keys.
+///
+/// The verdict has two `Number` results: `slot`, and the partition's last slot. It is `Otherwise` if the partition cannot
+/// flush these keys in one entry, and has changed nothing.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Flush {
+    /// The partition's first slot, which no split takes from it.
+    pub slot: Slot,
+    /// The keys.
+    pub scopes: Vec<Scope>,
+}
+
+impl Flush {
+    /// A flush of the names with these prefixes. `None` if the prefixes are too many or too long for one.
+    pub fn new(slot: Slot, prefixes: impl IntoIterator<Item = (Database, Bytes)>) -> Option<Self> {
+        let scopes: Vec<_> =
+            prefixes.into_iter().map(|(database, prefix)| Scope { database, prefix }).collect();
+        let fits =
+            scopes.len() <= SCOPES_MAX && scopes.iter().all(|scope| scope.prefix.len() <= PREFIX_BYTES_MAX);
+        fits.then_some(Self { slot, scopes })
+    }
+
+    /// Whether the flush deletes a stored key.
+    pub fn covers(&self, key: &[u8]) -> bool {
+        let key = claimed_queue(key).unwrap_or(key);
+        self.scopes.iter().any(|scope| is_in_scope(scope, key))
+    }
+}
+
+/// Whether Redis clients see a stored key in a scope.
+pub fn is_in_scope(scope: &Scope, key: &[u8]) -> bool {
+    key.strip_prefix(scope.database.prefix())
+        .is_some_and(|name| name.starts_with(&scope.prefix) && reserved_prefix(name, true).is_none())
+}
+
+record!(Flush { slot: Plain, scopes: Many::of(SCOPES_MAX, 2, Plain) });
