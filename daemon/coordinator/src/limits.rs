@@ -12,6 +12,14 @@ pub struct SplitLimits {
     pub report_period: Duration,
     /// The upper bound on the default `partition_size`, in bytes.
     pub size: u64,
+    /// Once a node holds more bytes than this, the default `partition_size` applies even if no data can move.
+    ///
+    /// A copy must finish before the writes since its start have used a budget that does not grow beyond 512 MiB, and the
+    /// leader paces writes only for copies of up to 512 s (`daemon/core/src/group/pacer.rs`). At 50 MB/s, fetching and
+    /// saving 8 GiB takes two thirds of that time. A node copies eight partitions at once by default, so eight of
+    /// [`Self::size`] take as long. This is why the bound is on a node's bytes: several partitions of 8 GiB would be copied
+    /// together, and none would finish in time.
+    pub unsplit_max: u64,
     /// Nodes that hold fewer bytes than this on average are not worth a split to fill them more evenly.
     pub data_min: u64,
     /// How long membership must be stable before partitions are split to fill the nodes more evenly.
@@ -46,6 +54,7 @@ impl Default for SplitLimits {
         Self {
             report_period: Duration::from_secs(5),
             size: 1 << 30,
+            unsplit_max: 8 << 30,
             data_min: 32 << 20,
             stable_for: Duration::from_secs(60),
             balance_after: Duration::from_secs(15),

@@ -8,6 +8,12 @@
 //! repeated halving cannot give nine nodes equal shares. The timer for load restarts when nodes join or leave, but not
 //! after an election or a false suspicion, which overload itself can cause.
 //!
+//! # Size
+//!
+//! Requests that span partitions cost two to three times as much. An explicit `partition_size` always applies, but the
+//! default one applies only if the split gains something: other nodes can take the pieces and so make room, or a node holds
+//! too much to copy it at once. A cluster in which every node holds all data therefore keeps its one partition.
+//!
 //! # Compatibility
 //!
 //! The client library's `Settings` and events cannot gain fields without breaking older programs. `auto_split` and
@@ -75,8 +81,13 @@ impl Splitter {
     }
 
     pub(super) fn set_distribution(&mut self, group: GroupId, distribution: Option<Distribution>) {
-        self.distributions.remove(&group);
-        self.distributions.extend(distribution.map(|distribution| (group, distribution)));
+        let before = self.distributions.remove(&group);
+        let Some(mut distribution) = distribution else { return };
+        // A pause in the traffic is no evidence that requests have stopped spanning a cut.
+        if let Some(before) = before.filter(|_| distribution.requests.is_empty()) {
+            distribution.requests = before.requests;
+        }
+        self.distributions.insert(group, distribution);
     }
 
     pub(super) fn postpone(&mut self, now: Instant, group: GroupId) {
@@ -103,7 +114,7 @@ impl Splitter {
         };
         self.update_timers(now, directory, map);
         if now >= self.strain_updated + STRAIN_PERIOD {
-            let triggers = self.triggers(directory, health, loads)?;
+            let triggers = self.triggers(now, directory, health, loads)?;
             let relief = triggers.cuts_for_load();
             let patience = triggers.busy().lasting;
             self.update_strain(now, relief, patience);
@@ -112,14 +123,13 @@ impl Splitter {
         if checks_balance {
             self.next_balance_check = now + self.limits.balance_after;
         }
-        let triggers = self.triggers(directory, health, loads)?;
-        let is_stable = now >= self.members.1 + self.limits.stable_for;
+        let triggers = self.triggers(now, directory, health, loads)?;
         let split = triggers
             .by_watchers()
             .or_else(|| triggers.by_load(&self.cuts))
             .or_else(|| triggers.by_dominant_slot())
             .or_else(|| triggers.by_size())
-            .or_else(|| (checks_balance && is_stable).then(|| triggers.by_balance())?)
+            .or_else(|| (checks_balance && triggers.is_stable).then(|| triggers.by_balance())?)
             .filter(|_| self.proposed.is_none() && !awaits_backup);
         self.oversized = triggers.oversized();
         let (proposal, reason) = split?;
@@ -170,6 +180,7 @@ impl Splitter {
 
     fn triggers<'a>(
         &'a self,
+        now: Instant,
         directory: &'a DirectoryMachine,
         health: &SortedMap<NodeId, Health>,
         loads: &'a Loads,
@@ -186,7 +197,11 @@ impl Splitter {
         let splitting: BTreeSet<&NodeId> = splits().flat_map(|plan| &plan.replicas).collect();
         let is_available =
             |node: &NodeId| health.get(node) == Some(&Health::Alive) && !splitting.contains(node);
-        let available: SortedSet<NodeId> = nodes.iter().map(|info| info.node).filter(is_available).collect();
+        let in_state =
+            |state| map.nodes.iter().filter(move |row| row.state == state).map(|row| row.info.node);
+        let draining: SortedSet<NodeId> = in_state(NodeState::Draining).collect();
+        let available: SortedSet<NodeId> =
+            in_state(NodeState::Up).chain(in_state(NodeState::Draining)).filter(is_available).collect();
         let candidate = |partition: &'a Partition| Candidate {
             partition,
             report: loads.partition(partition.group).zip(self.distributions.get(&partition.group)),
@@ -195,10 +210,12 @@ impl Splitter {
                 && !directory.plans().contains_key(&partition.group)
                 && !self.postponed_until.contains_key(&partition.group),
             is_available: partition.replicas.iter().all(|node| available.contains(node)),
+            is_draining: partition.replicas.iter().any(|node| draining.contains(node)),
         };
         Some(Triggers {
             partitions: map.partitions.iter().map(candidate).collect(),
             nodes,
+            is_stable: now >= self.members.1 + self.limits.stable_for,
             degree: map.degree as usize,
             partition_size: mode.splitting.partition_size,
             loads,

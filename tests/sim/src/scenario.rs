@@ -418,9 +418,13 @@ fn split_limits(seed: u64) -> SplitLimits {
     let mut dice = Dice::new(seed, "splits");
     let [stable_for, balance_after, lasting] =
         [(); 3].map(|()| Duration::from_millis(dice.range(1_000, 8_000)));
+    let report_period = Duration::from_millis(dice.range(300, 2_000));
+    let size = dice.magnitude(128, 8 << 10);
     SplitLimits {
-        report_period: Duration::from_millis(dice.range(300, 2_000)),
-        size: dice.magnitude(128, 8 << 10),
+        report_period,
+        size,
+        // In half of the seeds, the size applies even if no data can move. In the others it does so only later.
+        unsplit_max: if dice.coin() { size } else { 4 * size },
         data_min: 128,
         stable_for,
         balance_after,

@@ -31,6 +31,8 @@ pub(super) struct Candidate<'a> {
     pub(super) is_eligible: bool,
     /// Whether all replicas respond, and none of their nodes prepares another split.
     pub(super) is_available: bool,
+    /// Whether a replica is on a draining node.
+    pub(super) is_draining: bool,
 }
 
 impl Candidate<'_> {
@@ -38,7 +40,12 @@ impl Candidate<'_> {
         self.report.map_or(0, |(_, distribution)| distribution.record_bytes)
     }
 
+    /// A split would delay a drain, so it waits for the drain.
     fn split(&self, at: Slot, reason: SplitReason) -> Option<Split> {
+        self.split_even_if_draining(at, reason).filter(|_| !self.is_draining)
+    }
+
+    fn split_even_if_draining(&self, at: Slot, reason: SplitReason) -> Option<Split> {
         let Partition { group, view, replicas, .. } = self.partition.clone();
         (self.is_eligible && self.is_available)
             .then_some((Proposal { group, view, replicas, purpose: Purpose::Split, split: Some(at) }, reason))
@@ -50,6 +57,8 @@ pub(super) struct Triggers<'a> {
     pub(super) partitions: Vec<Candidate<'a>>,
     /// The nodes that are up, sorted by ID.
     pub(super) nodes: Vec<&'a NodeInfo>,
+    /// Whether no node has come, gone or drained for [`SplitLimits::stable_for`].
+    pub(super) is_stable: bool,
     pub(super) degree: usize,
     pub(super) partition_size: Option<u64>,
     pub(super) loads: &'a Loads,
@@ -64,14 +73,17 @@ impl Triggers<'_> {
             .find_map(|part| part.split(self.cut(part, &part.report?.1.watches, 0.5)?, SplitReason::Watchers))
     }
 
-    /// Halves the largest partition above the size limit.
+    /// Halves the largest partition above the size limit whose split gains something.
     pub(super) fn by_size(&self) -> Option<Split> {
         let limit = self.size_limit();
         let mut large: Vec<_> = self.partitions.iter().filter(|part| part.bytes() > limit).collect();
         large.sort_by_key(|part| Reverse(part.bytes()));
-        large
-            .into_iter()
-            .find_map(|part| part.split(self.cut(part, &part.report?.1.records, 0.5)?, SplitReason::Size))
+        large.into_iter().find_map(|part| {
+            let at = self.cut(part, &part.report?.1.records, 0.5)?;
+            let split = part.split_even_if_draining(at, SplitReason::Size)?;
+            let is_worthwhile = || self.is_size_binding(part) || self.may_cut_for_room(part, &[at]);
+            (!part.is_draining && is_worthwhile() || self.fits_only_in_pieces(part)).then_some(split)
+        })
     }
 
     /// Gives a large slot a partition of its own, so that its neighbours can leave the nodes that it fills. One full
@@ -152,8 +164,7 @@ impl Triggers<'_> {
         let mut fills = vec![0.0; count];
         let mut held = vec![Vec::new(); count];
         for part in &self.partitions {
-            let place = |node| self.nodes.binary_search_by_key(node, |info| info.node).ok();
-            let replicas: Vec<usize> = part.partition.replicas.iter().map(place).collect::<Option<_>>()?;
+            let replicas = self.places(part)?;
             let bytes = part.report?.0.bytes as f64;
             for at in &replicas {
                 fills[*at] += bytes / capacities[*at];
@@ -184,13 +195,16 @@ impl Triggers<'_> {
         })
     }
 
-    /// The partitions above the size limit that have no useful cut. The median of their sample is the dominant slot.
+    /// The partitions above the size limit that have no useful cut, although a split would gain something. The median of
+    /// their sample is the dominant slot.
     pub(super) fn oversized(&self) -> Vec<Oversized> {
         let limit = self.size_limit();
         let found = self.partitions.iter().filter(|part| part.bytes() > limit).filter_map(|part| {
             let records = &part.report?.1.records;
             let slot = *records.get(records.len() / 2)?;
-            self.cut(part, records, 0.5).is_none().then_some(Oversized { group: part.partition.group, slot })
+            let is_stuck = self.cut(part, records, 0.5).is_none()
+                && (self.is_size_binding(part) || self.can_spread(part));
+            is_stuck.then_some(Oversized { group: part.partition.group, slot })
         });
         found.take(OVERSIZED_MAX).collect()
     }
@@ -202,11 +216,54 @@ impl Triggers<'_> {
 
     /// Whether cuts that only serve to move data are worth it. They may slow requests down only once memory gets short.
     fn may_cut_for_room(&self, part: &Candidate<'_>, cuts: &[Slot]) -> bool {
-        let is_half_full = |node: &NodeId| {
-            let held = self.partitions.iter().filter(|other| other.partition.replicas.contains(node));
-            held.map(Candidate::bytes).fold(0, u64::saturating_add) > self.memory_limit(*node) / 2
-        };
-        self.keeps_requests_whole(part, cuts) || part.partition.replicas.iter().any(is_half_full)
+        let is_half_full = |node: &NodeId| self.held_bytes(*node) > self.memory_limit(*node) / 2;
+        self.can_spread(part)
+            && (self.keeps_requests_whole(part, cuts) || part.partition.replicas.iter().any(is_half_full))
+    }
+
+    /// Whether the size limit applies to a partition even if none of its data can move.
+    fn is_size_binding(&self, part: &Candidate<'_>) -> bool {
+        self.partition_size.is_some()
+            || part.partition.replicas.iter().any(|node| self.held_bytes(*node) > self.limits.unsplit_max)
+    }
+
+    /// Whether moving pieces of a partition to other nodes would let it grow further. One full replica stops its writes,
+    /// so each of its smallest nodes must be able to hand a piece over without harming the separation of replicas.
+    fn can_spread(&self, part: &Candidate<'_>) -> bool {
+        // A single extra node may have joined in order to replace another, after which nothing could move again.
+        if self.nodes.len() == self.degree + 1 && !self.is_stable {
+            return false;
+        }
+        let limit = |at: &usize| Some(self.loads.node(self.nodes[*at].node)?.memory_limit? as f64);
+        let Some(replicas) = self.places(part) else { return false };
+        let Some(limits) = replicas.iter().map(limit).collect::<Option<Vec<f64>>>() else { return false };
+        let smallest = limits.iter().copied().fold(f64::INFINITY, f64::min);
+        let may_leave =
+            |from| (0..self.nodes.len()).any(|to| Load::Replicas(&self.nodes).may_move(&replicas, from, to));
+        replicas.iter().zip(limits).all(|(at, limit)| limit > smallest * FILL_RATIO_MAX || may_leave(*at))
+    }
+
+    /// Whether the other nodes have room for a replica of the partition together, but none has alone. Neither a drain
+    /// nor a repair could then replace a replica, which outweighs the cost of slower requests.
+    fn fits_only_in_pieces(&self, part: &Candidate<'_>) -> bool {
+        let others = self.nodes.iter().filter(|info| !part.partition.replicas.contains(&info.node));
+        let mut free =
+            others.map(|info| self.memory_limit(info.node).saturating_sub(self.held_bytes(info.node)));
+        // The reports' samples leave out sessions and watches, but a copy needs room for those too.
+        let bytes = part.report.map_or(0, |(load, _)| load.bytes);
+        let total = free.try_fold(0, |sum: u64, free| (free < bytes).then(|| sum.saturating_add(free)));
+        total.is_some_and(|total| total > bytes)
+    }
+
+    /// A partition's replicas as indexes into the nodes. `None` unless all of them are up.
+    fn places(&self, part: &Candidate<'_>) -> Option<Vec<usize>> {
+        let place = |node| self.nodes.binary_search_by_key(node, |info| info.node).ok();
+        part.partition.replicas.iter().map(place).collect()
+    }
+
+    fn held_bytes(&self, node: NodeId) -> u64 {
+        let held = self.partitions.iter().filter(|part| part.partition.replicas.contains(&node));
+        held.map(Candidate::bytes).fold(0, u64::saturating_add)
     }
 
     fn cut(&self, part: &Candidate<'_>, sample: &[Slot], share: f64) -> Option<Slot> {

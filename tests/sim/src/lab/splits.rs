@@ -71,6 +71,7 @@ fn start(nodes: usize, mutations: Mutations) -> Result<Cluster, Violation> {
     scenario.splits = Some(SplitLimits {
         report_period: Duration::from_secs(2),
         size: 4 << 10,
+        unsplit_max: 4 << 10,
         busy,
         saturated: busy,
         operations_min: 1,
@@ -98,10 +99,72 @@ mod tests {
     use bytes::Bytes;
     use haystack_client::Ticket;
     use haystack_client::core::{Answer, Operation};
+    use haystack_core::group::Group;
     use haystack_wire::ids::{GroupId, SessionId};
+    use haystack_wire::message::shared::Change;
 
     use super::*;
+    use crate::history::Status;
+    use crate::lab::shared::configure;
     use crate::phases::recovery::ask;
+    use crate::scenario::SECONDS;
+    use crate::scenario::shape::{Joiner, Provisioning};
+    use crate::world::World;
+
+    #[test]
+    #[ignore = "tests/run simulations"]
+    fn three_nearly_full_nodes_keep_one_partition_and_spread_it_over_five_under_load() -> Check {
+        const LIMIT: u64 = 1 << 20;
+        let mut scenario = lab::scenario(3, 1);
+        let joiner = Joiner { starts: 0, provisioning: Provisioning::Own, seeds: vec![0] };
+        scenario.shape.joiners = vec![joiner; 2];
+        scenario.splits = Some(SplitLimits {
+            report_period: Duration::from_secs(2),
+            stable_for: Duration::from_secs(5),
+            balance_after: Duration::from_secs(10),
+            ..SplitLimits::default()
+        });
+        // With a short tail, the splits are prepared in steps, as those of a large partition are.
+        scenario.limits.tail_min = 8 << 10;
+        if let Some(storage) = &mut scenario.storage {
+            storage.limits.segment = 64 << 10;
+            storage.limits.piece = 4 << 10;
+            storage.replays = 0;
+        }
+        // All keys together take about 95 % of the limit.
+        let load = &mut scenario.load;
+        load.keys = 1000;
+        load.small = (930, 970);
+        load.mix = [1, 8, 0, 0, 0, 0];
+        load.think = 60 * MILLIS;
+        load.patience = (3 * SECONDS, 3 * SECONDS);
+        let sim = &mut lab::start(0, scenario, Mutations::none())?;
+        // The manual asks for four times the memory limit, and a margin for the log's segments.
+        sim.world.daemons().for_each(|at| sim.world.disks[at].files.capacity = 5 * LIMIT);
+        assert!(configure(sim, &Change::MemoryLimit(Some(LIMIT)))?);
+        let first_op = sim.world.record.history.ops.len();
+        let fills = |world: &World| -> Vec<u64> {
+            let used = world.nodes().map(|(_, node)| node.groups().map(Group::stored_bytes).sum::<u64>());
+            used.map(|used| 100 * used / LIMIT).collect()
+        };
+        sim.require(200 * SECONDS, "the nodes are nearly full", |world| fills(world)[0] >= 90)?;
+        assert_eq!(partitions(sim).len(), 1);
+
+        (3..5).for_each(|at| sim.world.start_at(at, sim.world.now()));
+        sim.require(200 * SECONDS, "the data has spread", |world| {
+            let fills = fills(world);
+            assert!(fills.iter().all(|fill| *fill < 100), "{fills:?}");
+            fills.len() == 5 && fills.iter().all(|fill| (45..=66).contains(fill))
+        })?;
+        await_last_plan(sim, |sim| sim.pass(SECONDS))?;
+        assert!(fills(&sim.world).iter().all(|fill| *fill <= 66), "{:?}", fills(&sim.world));
+        assert!((4..=10).contains(&partitions(sim).len()), "{:?}", partitions(sim));
+        assert!(sim.world.nodes().all(|(_, node)| node.stats().writes_refused_full == 0));
+        let ops = &sim.world.record.history.ops[first_op..];
+        let failed = ops.iter().find(|op| matches!(op.status, Status::Failed | Status::Unknown));
+        assert!(failed.is_none(), "{failed:?}");
+        lab::finish(sim)
+    }
 
     /// A client with an old map has numbered a write in the old partition's session, and has got no answer.
     #[test]

@@ -92,6 +92,7 @@ fn scale_down(seed: u64, scenario: &mut Scenario) {
         splits.partitions_max = 8;
         // A short run stores little, and must still split.
         splits.size = splits.size.min(1 << 10);
+        splits.unsplit_max = splits.unsplit_max.min(1 << 10);
         splits.stable_for /= 3;
     }
     if let Some(mix) = &mut scenario.operations {

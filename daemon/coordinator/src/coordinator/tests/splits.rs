@@ -1,6 +1,7 @@
 //! Automatic splits with the default thresholds, on a model cluster whose data is a number of bytes per slot.
 
 use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
 
 use haystack_wire::ids::ClusterId;
 use haystack_wire::level::Level;
@@ -17,6 +18,9 @@ use crate::placement::bootstrap_map;
 
 const MIB: u64 = 1 << 20;
 const GIB: u64 = 1 << 30;
+/// Requests with keys in all slots, as merged pipelines have.
+const WIDE: fn(usize, u16) -> [u16; 2] = |_, _| [0, SLOTS - 1];
+const EXPLICIT_SIZE: SplitSettings = SplitSettings { auto_split: true, partition_size: Some(GIB) };
 
 struct Model {
     now: Instant,
@@ -32,7 +36,11 @@ struct Model {
     busy_replica: usize,
     /// The slots of a request, given its place in the sample and the slot of one of its keys.
     span: fn(usize, u16) -> [u16; 2],
+    /// Whether the last period had no requests to sample.
+    is_paused: bool,
     has_backup: bool,
+    /// The memory limits of the nodes that do not have 4 GiB.
+    limits: SortedMap<NodeId, u64>,
     reasons: Vec<SplitReason>,
 }
 
@@ -58,7 +66,9 @@ impl Model {
             demand_percent: 0,
             busy_replica: 0,
             span: |_, slot| [slot, slot],
+            is_paused: false,
             has_backup: false,
+            limits: SortedMap::new(),
             reasons: Vec::new(),
         };
         for slot in 0..SLOTS {
@@ -78,6 +88,49 @@ impl Model {
 
     fn grow_to(&mut self, nodes: u8) {
         self.members = (1..=nodes).map(info).map(|info| (info.node, member(info, Health::Alive))).collect();
+    }
+
+    fn set_limits(&mut self, nodes: RangeInclusive<u8>, limit: u64) {
+        self.limits.extend(nodes.map(|number| (info(number).node, limit)));
+    }
+
+    fn set_zones(&mut self, zones: &str) {
+        for (member, zone) in self.members.values_mut().zip(zones.chars()) {
+            member.info.zone = zone.to_string();
+        }
+    }
+
+    fn set_health(&mut self, number: u8, health: Health) {
+        self.members.insert(info(number).node, member(info(number), health));
+    }
+
+    fn set_splitting(&mut self, splitting: SplitSettings) {
+        let epoch = self.directory.map().unwrap().epoch;
+        let mode = ClusterMode { splitting, ..self.directory.mode() };
+        self.apply(&DirectoryCommand::SetMode { epoch, mode });
+    }
+
+    fn drain(&mut self, number: u8) {
+        self.apply(&DirectoryCommand::Drain { node: info(number).node, heir: None });
+        let state = self.directory.map().unwrap().record(info(number).node).unwrap().state;
+        assert_eq!(state, NodeState::Draining);
+    }
+
+    fn limit(&self, node: NodeId) -> u64 {
+        self.limits.get(&node).copied().unwrap_or(4 * GIB)
+    }
+
+    fn held(&self, node: NodeId) -> u64 {
+        let own = self.partitions().iter().filter(|part| part.replicas.contains(&node));
+        own.map(|part| self.share(part, self.bytes)).sum()
+    }
+
+    /// Whether a plan's new replicas fit on their nodes. A leader starts no other copy.
+    fn has_room(&self, plan: &Plan) -> bool {
+        self.directory.map().unwrap().partition(plan.group).is_none_or(|part| {
+            let mut added = plan.replicas.iter().filter(|node| !part.replicas.contains(node));
+            added.all(|node| self.held(*node) + self.share(part, self.bytes) <= self.limit(*node))
+        })
     }
 
     fn partitions(&self) -> &[Partition] {
@@ -107,6 +160,7 @@ impl Model {
             SlotRange { first, last }
         };
         let mut requests: Vec<_> = records.iter().enumerate().map(request).collect();
+        requests.retain(|_| !self.is_paused);
         requests.sort_by_key(|span| span.first);
         let bytes = self.share(part, self.bytes);
         let operations = self.share(part, 1000 * self.demand_percent);
@@ -118,7 +172,7 @@ impl Model {
         for node in self.members.keys() {
             let held = |at: usize| self.partitions().iter().filter(move |part| part.replicas[at] == *node);
             let report = LoadReport {
-                memory_limit: 4 * GIB,
+                memory_limit: self.limit(*node),
                 processor_percent: held(self.busy_replica)
                     .map(|part| self.share(part, self.demand_percent) as u32)
                     .sum(),
@@ -129,7 +183,7 @@ impl Model {
         }
     }
 
-    /// Runs the cluster, in which every plan takes two seconds. Returns the number of completed plans.
+    /// Runs the cluster, in which every plan that has room takes two seconds. Returns the number of completed plans.
     fn pass(&mut self, seconds: u64) -> usize {
         let mut completed = 0;
         for step in 0..seconds / 2 {
@@ -138,8 +192,12 @@ impl Model {
             for command in self.coordinator.judge(self.now, &self.directory, &self.members) {
                 self.apply(&command);
             }
-            open.values().for_each(|plan| self.complete(plan.clone()));
-            completed += open.len();
+            for plan in open.values() {
+                if self.has_room(plan) {
+                    self.complete(plan.clone());
+                    completed += 1;
+                }
+            }
             if step % 10 == 0 || !open.is_empty() {
                 self.report();
             }
@@ -166,11 +224,13 @@ impl Model {
 
     /// The bytes of the fullest node, in percent of those of the emptiest.
     fn spread_percent(&self) -> u64 {
-        let held = self.members.keys().map(|node| {
-            let own = self.partitions().iter().filter(|part| part.replicas.contains(node));
-            own.map(|part| self.share(part, self.bytes)).sum::<u64>()
-        });
+        let held = self.members.keys().map(|node| self.held(*node));
         100 * held.clone().max().unwrap() / held.min().unwrap().max(1)
+    }
+
+    /// The highest share of a node's memory limit that is in use.
+    fn fill_percent(&self) -> u64 {
+        self.members.keys().map(|node| 100 * self.held(*node) / self.limit(*node)).max().unwrap()
     }
 }
 
@@ -230,7 +290,7 @@ fn overloaded_partition_splits_although_its_leader_is_new_and_a_replica_often_su
     model.busy_replica = 1;
     model.grow_to(6);
     for health in [Health::Doubtful, Health::Alive].repeat(40) {
-        model.members.insert(info(2).node, member(info(2), health));
+        model.set_health(2, health);
         model.pass(2);
     }
     assert_eq!(model.reasons, [SplitReason::Load; 5]);
@@ -273,7 +333,7 @@ fn pauses_between_wide_requests_cause_no_split() {
     model.demand_percent = 100;
     model.grow_to(6);
     for _ in 0..20 {
-        model.span = |_, _| [0, SLOTS - 1];
+        model.span = WIDE;
         model.pass(20);
         model.span = |_, slot| [slot, slot];
         model.pass(40);
@@ -310,6 +370,7 @@ fn dominant_slot_stays_with_the_other_keys_of_its_transactions_until_memory_gets
 #[test]
 fn continuous_backups_postpone_a_split_only_for_a_while() {
     let mut model = Model::new(GIB + MIB, |_| 1);
+    model.set_splitting(EXPLICIT_SIZE);
     model.has_backup = true;
     model.pass(700);
     assert_eq!(model.reasons, [SplitReason::Size]);
@@ -319,19 +380,12 @@ fn continuous_backups_postpone_a_split_only_for_a_while() {
 fn split_waits_for_a_backup_a_failed_replica_and_the_opt_in() {
     let obstacles: [fn(&mut Model, bool); 3] = [
         |model, blocks| model.has_backup = blocks,
-        |model, blocks| {
-            let health = if blocks { Health::Doubtful } else { Health::Alive };
-            model.members.insert(info(3).node, member(info(3), health));
-        },
-        |model, blocks| {
-            let epoch = model.directory.map().unwrap().epoch;
-            let mut mode = model.directory.mode();
-            mode.splitting.auto_split = !blocks;
-            model.apply(&DirectoryCommand::SetMode { epoch, mode });
-        },
+        |model, blocks| model.set_health(3, if blocks { Health::Doubtful } else { Health::Alive }),
+        |model, blocks| model.set_splitting(SplitSettings { auto_split: !blocks, ..EXPLICIT_SIZE }),
     ];
     for set in obstacles {
         let mut model = Model::new(GIB + MIB, |_| 1);
+        model.set_splitting(EXPLICIT_SIZE);
         set(&mut model, true);
         model.pass(100);
         assert_eq!(model.reasons, []);
@@ -366,10 +420,162 @@ fn partition_of_one_hash_tag_is_reported_instead_of_split_if_the_rest_has_nowher
 #[test]
 fn imbalance_that_zones_enforce_does_not_keep_causing_splits() {
     let mut model = Model::new(3 * GIB / 2, |_| 1);
+    model.set_limits(1..=2, 5 * GIB);
     model.grow_to(6);
-    for (member, zone) in model.members.values_mut().zip("abcccc".chars()) {
-        member.info.zone = zone.to_string();
-    }
+    model.set_zones("abcccc");
     model.pass(1000);
-    assert!(model.spread_percent() > 300 && model.partitions().len() <= 10, "{:?}", model.reasons);
+    assert!(model.spread_percent() > 300, "{:?}", model.reasons);
+    assert!((2..=10).contains(&model.partitions().len()), "{:?}", model.reasons);
+}
+
+#[test]
+fn full_partition_that_is_on_every_node_is_neither_split_nor_reported() {
+    let shapes: [fn(u64) -> u64; 2] = [|_| 1, |slot| u64::from(slot == 77)];
+    for shape in shapes {
+        let mut model = Model::new(4 * GIB, shape);
+        model.pass(300);
+        assert_eq!(model.reasons, []);
+        assert_eq!(model.coordinator.oversized(), []);
+    }
+}
+
+#[test]
+fn explicit_size_applies_although_nothing_can_move_and_requests_span_the_cuts() {
+    let mut model = Model::new(3 * GIB, |_| 1);
+    model.set_limits(1..=3, 16 * GIB);
+    model.span = WIDE;
+    model.set_splitting(EXPLICIT_SIZE);
+    model.pass(100);
+    assert_eq!(model.reasons, [SplitReason::Size; 3]);
+}
+
+#[test]
+fn default_size_applies_once_a_node_holds_too_much_to_copy_at_once() {
+    let mut model = Model::new(0, |_| 1);
+    let mut tagged = Model::new(0, |slot| u64::from(slot == 77));
+    for (bytes, partitions, warnings) in [(8 * GIB, 1, 0), (9 * GIB, 16, 1)] {
+        for model in [&mut model, &mut tagged] {
+            model.set_limits(1..=3, 32 * GIB);
+            model.span = WIDE;
+            model.bytes = bytes;
+            model.pass(200);
+        }
+        assert_eq!(model.partitions().len(), partitions);
+        assert_eq!(tagged.coordinator.oversized().len(), warnings);
+    }
+}
+
+#[test]
+fn full_cluster_spreads_over_new_nodes_of_any_size_and_settles() {
+    // The number of nodes, the new nodes' memory limit in GiB, and the highest fill at the end.
+    for (nodes, limit, fill_max) in [(4, 4, 80), (5, 4, 67), (9, 4, 50), (4, 2, 90), (5, 1, 90), (5, 16, 50)]
+    {
+        let mut model = Model::new(4 * GIB * 95 / 100, |_| 1);
+        model.span = WIDE;
+        model.pass(100);
+        model.set_limits(4..=nodes, limit * GIB);
+        model.grow_to(nodes);
+        model.pass(600);
+        let case = format!("{nodes} nodes, the new ones with {limit} GiB: {:?}", model.reasons);
+        assert!(model.fill_percent() <= fill_max, "{} %, {case}", model.fill_percent());
+        assert!(model.partitions().len() <= 12, "{case}");
+        assert_eq!(model.pass(600), 0, "{case}");
+    }
+}
+
+#[test]
+fn spare_nodes_cause_a_split_that_slows_requests_only_once_memory_gets_short() {
+    let mut model = Model::new(3 * GIB / 2, |_| 1);
+    model.span = WIDE;
+    model.grow_to(5);
+    for is_paused in [false, true] {
+        model.is_paused = is_paused;
+        model.pass(200);
+        assert_eq!(model.reasons, []);
+    }
+    model.bytes = 5 * GIB / 2;
+    model.pass(200);
+    assert!(model.fill_percent() <= 50, "{:?}", model.reasons);
+
+    let mut independent = Model::new(3 * GIB / 2, |_| 1);
+    independent.grow_to(5);
+    independent.pass(30);
+    assert_eq!(independent.reasons, [SplitReason::Size]);
+}
+
+#[test]
+fn new_nodes_cause_no_split_while_failure_domains_keep_all_data_on_an_equally_small_node() {
+    let layouts: [fn(&mut Model, &str); 2] = [Model::set_zones, |model, hosts| {
+        for (member, host) in model.members.values_mut().zip(hosts.chars()) {
+            member.info.host = host.to_string();
+        }
+    }];
+    for set_domains in layouts {
+        let mut model = Model::new(3 * GIB, |_| 1);
+        // Equal hosts rarely have exactly the same amount of memory.
+        model.set_limits(3..=3, 4 * GIB + MIB);
+        for (nodes, is_split) in [(3, false), (4, false), (5, false), (6, true)] {
+            model.grow_to(nodes);
+            set_domains(&mut model, "abcabc");
+            model.pass(200);
+            assert_eq!(model.partitions().len() > 1, is_split, "{nodes} nodes");
+        }
+        assert_eq!(model.spread_percent(), 100);
+    }
+}
+
+#[test]
+fn replacing_a_running_or_a_failed_node_causes_no_split() {
+    let mut model = Model::new(3 * GIB, |_| 1);
+    model.pass(100);
+    model.set_limits(4..=4, 7 * GIB / 2);
+    model.grow_to(4);
+    model.pass(40);
+    model.drain(3);
+    model.pass(200);
+    model.grow_to(5);
+    model.set_health(1, Health::Silent);
+    model.pass(400);
+    assert_eq!(model.reasons, []);
+    assert_eq!([1, 2, 3, 4, 5].map(|number| model.held(info(number).node) / GIB), [0, 3, 0, 3, 3]);
+}
+
+#[test]
+fn fourth_node_causes_splits_only_once_it_stays_and_none_by_failing_again() {
+    let mut model = Model::new(3 * GIB, |_| 1);
+    let flap = |model: &mut Model| {
+        for health in [Health::Alive, Health::Silent].repeat(5) {
+            model.set_health(4, health);
+            model.pass(40);
+        }
+        model.set_health(4, Health::Alive);
+    };
+    flap(&mut model);
+    assert_eq!(model.reasons, []);
+    model.pass(200);
+    assert_eq!(model.reasons, [SplitReason::Size; 3]);
+    flap(&mut model);
+    model.pass(200);
+    assert_eq!((model.partitions().len(), model.spread_percent()), (4, 100));
+}
+
+#[test]
+fn partition_that_no_other_node_could_take_whole_is_split_even_during_a_drain() {
+    for drains in [false, true] {
+        let mut model = Model::new(7 * GIB / 4, |_| 1);
+        model.span = WIDE;
+        model.set_limits(4..=5, GIB);
+        model.grow_to(5);
+        model.set_splitting(SplitSettings { auto_split: false, partition_size: None });
+        model.pass(20);
+        if drains {
+            model.drain(3);
+            model.pass(20);
+        }
+        model.set_splitting(SplitSettings { auto_split: true, partition_size: None });
+        model.pass(600);
+        assert_eq!(model.reasons.first(), Some(&SplitReason::Size));
+        assert!(!drains || model.held(info(3).node) == 0, "{:?}", model.partitions());
+        assert_eq!(model.pass(600), 0);
+    }
 }

@@ -259,7 +259,8 @@ pub(crate) fn keys_that_are_only_read(seed: u64, mutations: Mutations) -> Check 
 pub(crate) fn a_cache_above_the_split_size(seed: u64, mutations: Mutations) -> Check {
     let mut scenario = scenario(seed, 3, 3, 1);
     let report_period = Duration::from_secs(2);
-    scenario.splits = Some(SplitLimits { report_period, size: LIMIT / 4, ..SplitLimits::default() });
+    let size = LIMIT / 4;
+    scenario.splits = Some(SplitLimits { report_period, size, unsplit_max: size, ..SplitLimits::default() });
     let sim = &mut start(seed, scenario, mutations)?;
     let has_split = |world: &World| world.record.references.map().is_some_and(|map| map.partitions.len() > 1);
     set_rule(sim, "0:cache:", true)?;
