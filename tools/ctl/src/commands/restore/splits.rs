@@ -15,6 +15,8 @@ use crate::commands::status::View;
 
 /// The largest default of `partition_size` (docs/operations/sizing.md#automatic-splits).
 const DEFAULT_SIZE_MAX: u64 = 1 << 30;
+/// While every node holds all data, the default applies only to more data than this.
+const UNSPLIT_MAX: u64 = 8 << 30;
 /// A partition with less than the backup's size divided by this is never split. The coordinator can continue later.
 const PIECES_MAX: u64 = 128;
 /// To fit a backup, partitions are not made smaller than a node's memory limit divided by this.
@@ -67,7 +69,11 @@ impl Splits {
         let spreads = nodes > degree;
         let must_spread =
             spreads && statuses.iter().any(|status| sizes.misfit(view, status, false).is_some());
-        let mut size = settings.partition_size.unwrap_or(DEFAULT_SIZE_MAX.min(limits[limits.len() / 2] / 4));
+        let mut size = match settings.partition_size {
+            Some(size) => size,
+            None if spreads || total > UNSPLIT_MAX => DEFAULT_SIZE_MAX.min(limits[limits.len() / 2] / 4),
+            None => UNSPLIT_MAX,
+        };
         if must_spread {
             // A node may get one partition more than its equal share.
             size = size.min(spare.max(smallest / PIECES_PER_NODE_MAX));
@@ -113,6 +119,26 @@ mod tests {
             });
             let needed = Splits::needed(&sizes, &view_of([statuses[0].clone()]), &statuses);
             assert_eq!(needed.map(|needed| needed.size), splits.then_some(13_400), "{free}");
+        }
+    }
+
+    #[test]
+    fn default_size_applies_only_if_nodes_outnumber_replicas() {
+        let mut sizes = Sizes::new();
+        for number in 0..900 {
+            sizes.add(&Record::string(format!("k{number:03}").into(), vec![0; 10_000].into()));
+        }
+        for (degree, partition_size, expected) in
+            [(3, None, None), (2, None, Some(4 << 20)), (3, Some(2 << 20), Some(2 << 20))]
+        {
+            let statuses = [1, 2, 3].map(|number| {
+                let mut status = Status { degree, ..status_of(number) };
+                status.counters.extend(MemoryUsage { used: 0, limit: 16 << 20 }.to_counters(node(number)));
+                status.counters.extend(SplitSettings { auto_split: true, partition_size }.to_counters());
+                status
+            });
+            let needed = Splits::needed(&sizes, &view_of([statuses[0].clone()]), &statuses);
+            assert_eq!(needed.map(|needed| needed.size), expected, "{degree} replicas");
         }
     }
 
