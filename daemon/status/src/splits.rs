@@ -54,10 +54,11 @@ pub(crate) fn lines(view: &View) -> Vec<String> {
     else {
         return Vec::new();
     };
-    let default = || "1 GiB, or a quarter of the median memory limit if that is less".to_owned();
+    let default = "1 GiB, or a quarter of the median memory limit if that is less, once other nodes can take data or a \
+                   node holds over 8 GiB";
     let mut lines = vec![format!(
         "partitions split automatically above {}",
-        partition_size.map_or_else(default, units::about)
+        partition_size.map_or_else(|| default.to_owned(), units::about)
     )];
     let is_unused = |row: &NodeStatus| {
         let mut replicas = view.partitions().flat_map(|group| &group.replicas);

@@ -132,7 +132,8 @@ pub(crate) static ALL: [Setting; 13] = [
         kind: Kind::Size { min: PARTITION_SIZE_MIN, max: u64::MAX },
         level: Feature::Splitting.level(),
         home: Home::Mode { get: |mode| mode.splitting.partition_size, change: ModeSetting::PartitionSize },
-        help: "The size above which auto_split splits. The default is 1GiB, or a quarter of the median memory limit if less",
+        help: "The size above which auto_split splits. The default is 1GiB, or a quarter of the median memory limit if less. \
+               The default applies only if other nodes can take data, or a node holds over 8GiB",
     },
     Setting {
         name: "read_lease",
