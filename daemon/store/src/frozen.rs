@@ -35,6 +35,7 @@ use crate::tree::{COPIED_MAX, Column, Iter, Record, Shape, Stored, Tree};
 use bytes::{BufMut, Bytes};
 use core::cmp::Ordering;
 use core::ops::Bound;
+use core::ops::ControlFlow::{Break, Continue};
 use haystack_wire::codec::{Encode, put_bytes, put_varint};
 use haystack_wire::ids::{GroupId, LogIndex, SessionId};
 use haystack_wire::message::client::{Effect, Outcome};
@@ -278,6 +279,15 @@ impl Frozen {
         }
     }
 
+    /// The saved and the live records, or rows of a table, from a key on.
+    fn walks<'a>(&'a self, live: &'a Trees, table: Option<u32>, from: &[u8]) -> Option<(Iter<'a>, Walk<'a>)> {
+        let (saved, live) = match table {
+            None => (&self.records, live.records()),
+            Some(table) => (self.tables.get(table as usize)?, live.table(Table::ALL[table as usize])),
+        };
+        Some((saved.main().iter_from(from), live.iter_from(from)))
+    }
+
     /// The records, or the rows of a table, in a range of keys. Those added since the freeze are included.
     fn records<'a>(
         &'a self,
@@ -286,11 +296,8 @@ impl Frozen {
         from: &[u8],
         until: Option<&'a Bytes>,
     ) -> Option<impl Iterator<Item = Record<'a>> + use<'a>> {
-        let (saved, live) = match table {
-            None => (&self.records, live.records()),
-            Some(table) => (self.tables.get(table as usize)?, live.table(Table::ALL[table as usize])),
-        };
-        let all = merged(saved.main().iter_from(from), live.iter_from(from));
+        let (saved, live) = self.walks(live, table, from)?;
+        let all = merged(saved, live);
         Some(all.take_while(move |record| until.is_none_or(|until| *record.key < **until)))
     }
 
@@ -306,18 +313,38 @@ impl Frozen {
         if table.is_none_or(|table| table >= Table::Heads as u32) {
             out.bytes.reserve(out.limit);
         }
-        for record in self.records(live, table, from, until)? {
-            if record.value.len() > COPIED_MAX && self.current(&record) {
-                return Some(Part::Long { table, key: record.share_key(), offset: 0, until: until.cloned() });
+        // Breaks with what is left of the part.
+        let mut write = |key: &[u8], record: Stored<'_>| {
+            if until.is_some_and(|until| key >= &**until) {
+                return Break(None);
             }
-            if out.is_full() || !out.has_room(record.size()) {
-                return Some(range(table, Bytes::copy_from_slice(&record.key), until));
+            if record.value.len() > COPIED_MAX && self.current(&record) {
+                let key = Bytes::copy_from_slice(key);
+                return Break(Some(Part::Long { table, key, offset: 0, until: until.cloned() }));
+            }
+            if out.is_full() || !out.has_room(key.len() + record.value.len()) {
+                return Break(Some(range(table, Bytes::copy_from_slice(key), until)));
             }
             if self.current(&record) {
-                write_record(&record, &mut out.bytes);
+                write_record(key, &record, &mut out.bytes);
             }
-        }
-        None
+            Continue(())
+        };
+        // This merges as `merged` does, but without copying the key of each live record.
+        let (saved, live) = self.walks(live, table, from)?;
+        let mut saved = saved.peekable();
+        let flow = live.try_visit(|key, record| {
+            while saved.peek().is_some_and(|old| *old.key <= *key)
+                && let Some(old) = saved.next()
+            {
+                write(&old.key, old.stored)?;
+                if *old.key == *key {
+                    return Continue(());
+                }
+            }
+            write(key, record)
+        });
+        flow.break_value().or_else(|| saved.try_for_each(|old| write(&old.key, old.stored)).break_value())?
     }
 
     /// Reads a piece of a [`Part::Long`]. Returns `None` if the frozen state has no such bytes.
@@ -455,14 +482,15 @@ fn write_answer(answer: &Answer, out: &mut Vec<u8>) {
     }
 }
 
-fn marked_len(record: &Record<'_>) -> u64 {
+fn marked_len(record: &Stored<'_>) -> u64 {
     (record.value.len() | record.block_sum().map_or(0, |_| PATCHED)) as u64
 }
 
-fn write_record(record: &Record<'_>, out: &mut Vec<u8>) {
-    put_varint(out, record.key.len() as u64);
+#[inline]
+fn write_record(key: &[u8], record: &Stored<'_>, out: &mut Vec<u8>) {
+    put_varint(out, key.len() as u64);
     record.version.encode(out);
     put_varint(out, marked_len(record));
-    out.extend_from_slice(&record.key);
+    out.extend_from_slice(key);
     out.extend_from_slice(record.value);
 }

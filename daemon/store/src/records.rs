@@ -1,6 +1,7 @@
 //! Reads the user's records or a table, whichever trees hold them.
 
 use core::iter::Peekable;
+use core::ops::ControlFlow;
 
 use haystack_wire::layout::size::Size;
 
@@ -120,6 +121,21 @@ pub(super) enum Walk<'a> {
     One(Iter<'a>),
     /// The trees have disjoint keys.
     Two(Box<[Peekable<Iter<'a>>; 2]>),
+}
+
+impl<'a> Walk<'a> {
+    /// Like `try_for_each`, but the keys are only borrowed.
+    #[inline]
+    pub(super) fn try_visit<B>(
+        mut self,
+        mut visit: impl FnMut(&[u8], Stored<'a>) -> ControlFlow<B>,
+    ) -> ControlFlow<B> {
+        let Self::One(records) = &mut self else { return self.try_for_each(|it| visit(&it.key, it.stored)) };
+        while let Some((key, _, stored)) = records.step() {
+            visit(key, stored)?;
+        }
+        ControlFlow::Continue(())
+    }
 }
 
 impl<'a> Iterator for Walk<'a> {

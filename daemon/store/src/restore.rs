@@ -453,7 +453,11 @@ fn check_record(rows: &Rows, table: Option<Table>, key: &[u8], version: Version)
     if version.group == rows.group && version.index >= rows.applied {
         return Err(RestoreError::Malformed("version is newer than the snapshot"));
     }
-    if rows.owned(table.map_or(SlotRule::UserKeyAt(0), Table::slot_rule).slot(key)).is_err() {
+    let is_owned = match table.map_or(SlotRule::UserKeyAt(0), Table::slot_rule) {
+        SlotRule::UserKeyAt(prefix) => rows.check_owned(key.get(prefix..).unwrap_or_default()).is_ok(),
+        rule => rows.owned(rule.slot(key)).is_ok(),
+    };
+    if !is_owned {
         return Err(RestoreError::Malformed("a key of another group"));
     }
     Ok(())
