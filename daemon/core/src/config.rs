@@ -37,7 +37,7 @@ pub struct StorageLimits {
     pub segment: u64,
     /// Maximum bytes per synced write: a multiple of 4 KiB.
     pub batch: u64,
-    /// Bytes of log below which no checkpoint is needed: at least four segments.
+    /// The cost of the log, in bytes, below which no checkpoint is needed: at least four segments.
     pub log_min: u64,
     /// Writes are refused once this many bytes are queued for the disk.
     pub queue: u64,
@@ -45,7 +45,7 @@ pub struct StorageLimits {
     pub piece: usize,
     /// Bytes of applied entries that all leaders together keep for durable voters that are down.
     pub retention: u64,
-    /// How often all files are rewritten from memory, which repairs silent corruption on disk.
+    /// How often all files are rewritten from memory, which repairs silent corruption and erases deleted values.
     pub refresh: Duration,
 }
 

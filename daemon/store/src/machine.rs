@@ -214,6 +214,12 @@ impl Store {
         self.sessions.len()
     }
 
+    /// Estimates the work of the entries that were applied since the store was created or restored, and so the time to replay
+    /// them. The unit is a change of a row next to the previous one. Replicas may differ in it.
+    pub const fn apply_work(&self) -> u64 {
+        self.keys.rows.work
+    }
+
     /// The store's counters.
     pub const fn stats(&self) -> &StoreStats {
         &self.keys.rows.stats

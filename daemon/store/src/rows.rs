@@ -41,6 +41,8 @@ pub struct Rows {
     pub(super) digest: Digest,
     pub(super) overlays: Overlays,
     pub(super) stats: StoreStats,
+    /// See [`Store::apply_work`](crate::Store::apply_work).
+    pub(super) work: u64,
     /// The entry being applied, if it is long and has a buffer to itself.
     pub(super) long_entry: Option<Bytes>,
     /// While this is set, it gets every change to a user's record or deadline.
@@ -64,6 +66,7 @@ impl Rows {
             digest: Digest::new(group, first, last),
             overlays: Overlays::default(),
             stats: StoreStats::default(),
+            work: 0,
             long_entry: None,
             journal: None,
             caches: None,
@@ -247,6 +250,7 @@ impl Rows {
             change.leave(old, digest);
             (Change::Remove, previous)
         });
+        self.count_work(table);
         if let Some(journal) = &mut self.journal
             && matches!(table, None | Some(Table::Deadlines))
             && (is_put || old.is_some())
@@ -268,6 +272,15 @@ impl Rows {
         old
     }
 
+    /// Counts the change of a row that has just been made.
+    #[inline]
+    fn count_work(&mut self, table: Option<Table>) {
+        let rows = self.trees.get(table);
+        // A key's deadline and head lie beside its record.
+        let is_near = rows.column != Column::Main || rows.is_sequential();
+        self.work += if is_near { 1 } else { SEARCH_WORK };
+    }
+
     /// Removes consecutive rows of one collection from the key `from` on, while `is_due` accepts their keys and values.
     /// Whole blocks are freed at once.
     pub(super) fn remove_rows(&mut self, from: &[u8], mut is_due: impl FnMut(&[u8], &[u8]) -> bool) {
@@ -277,6 +290,7 @@ impl Rows {
         self.trees.tree_mut(table).remove_while(from, &mut self.digest, |key, old, digest| {
             let is_due = is_due(key, old.value);
             if is_due {
+                self.work += 1;
                 if !self.overlays.pins.is_empty() {
                     self.overlays.pins.note_change(key, || Some(old), false, bytes_max);
                 }
@@ -311,6 +325,7 @@ impl Rows {
             }
         });
         self.stats.writes += 1;
+        self.count_work(None);
         if let Effect::Deleted { previous: Some(previous) } = effect {
             self.removals.note(key, previous.index);
         }
@@ -337,6 +352,9 @@ impl Rows {
 /// A value of this length remembers its term in the digest. Its removal would otherwise read it all from memory again.
 /// A touch keeps only such a value patched, so changing this needs a new feature level.
 const REMEMBERED_MIN: usize = 16 << 10;
+
+/// The [work](crate::Store::apply_work) of an entry, and of changing a row that takes a search of its tree.
+pub(super) const SEARCH_WORK: u64 = 3;
 
 /// All pins together may keep one part in this many of the limit on a snapshot's old values.
 const PINS_DIVISOR: u64 = 8;

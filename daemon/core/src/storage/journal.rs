@@ -30,6 +30,7 @@ use super::catalog::Metadata;
 use super::disk::Error;
 use super::job::{Completion, Job, Lane, Work};
 use super::layout::{self, DATA};
+use super::manifest;
 use super::open::Stored;
 use super::wal::{Wal, Writing};
 use crate::config::{Config, StorageLimits};
@@ -164,7 +165,8 @@ pub(crate) struct Journal {
     quarantined: u64,
     last_tick: Instant,
     next_survey: Instant,
-    next_refresh: Instant,
+    /// When all files are next rewritten. `None` while a rewrite waits for new segments.
+    next_refresh: Option<Instant>,
     next_warning: Instant,
     /// Once set, nothing more is synced or reported as synced.
     is_closed: bool,
@@ -188,6 +190,10 @@ impl Journal {
         let Stored { replicas, overruled, catalog, mut wal, is_restored, claim_token, intent, .. } = stored;
         wal.limit_batches(config.batch_budget());
         let mut recorder = Recorder::new(catalog, &replicas, wal.next_batch(), config.mutations);
+        // No segment of an earlier run is reused, so none holds data that is older than the log's oldest extent. That
+        // extent's age therefore tells when the files are due, however often the node restarts.
+        wal.age_below(recorder.catalog().last_number + 1);
+        let age = manifest::log_age(wal.manifest()).unwrap_or(Duration::MAX);
         let journal = Self {
             checkpointer: Checkpointer::new(config, overruled, &mut recorder),
             space: Space::new(config.storage, wal.manifest().segment_bytes),
@@ -212,7 +218,7 @@ impl Journal {
             quarantined: 0,
             last_tick: now,
             next_survey: now,
-            next_refresh: now + config.storage.refresh,
+            next_refresh: Some(now + config.storage.refresh.saturating_sub(age)),
             next_warning: now,
             is_closed: false,
             exit: None,
@@ -245,7 +251,7 @@ impl Journal {
     pub(crate) fn handle_split(&mut self, parent: &mut Group) {
         self.record(parent);
         self.cancel_checkpoint(parent);
-        self.recorder.record(parent, true);
+        self.recorder.record_split(parent);
     }
 
     /// Logs the removal of a replica. If a forced recovery has `overruled` the replica, its state is saved in
@@ -350,13 +356,27 @@ impl Journal {
             self.survey = Some(Work::Survey { purge: is_redundant.then_some(self.wal.manifest().lineage) });
             self.space.allow_retry();
         }
-        if now >= self.next_refresh && self.wal.rotate() {
-            self.next_refresh = now + self.limits.refresh;
+        self.refresh(now);
+        self.measure(groups);
+        self.review(before);
+    }
+
+    /// Rewrites all files once per period, which repairs silent corruption and erases deleted values. First the spare
+    /// segments are replaced. Then the log moves to a new one, and checkpoints release all segments before it.
+    fn refresh(&mut self, now: Instant) {
+        if self.next_refresh.take_if(|due| now >= *due).is_some() {
+            self.wal.age_below(self.recorder.catalog().last_number + 1);
+        }
+        if self.next_refresh.is_none() && self.wal.can_rotate_early() {
+            self.next_refresh = Some(now + self.limits.refresh);
+            self.wal.rotate();
             self.checkpointer.refresh(self.wal.next_batch());
         }
+    }
+
+    fn measure(&mut self, groups: &Groups) {
         let replicas = groups.values().map(|group| (group, self.recorder.checkpointed_bytes(group.id())));
         self.space.measure(replicas, self.checkpointer.export_bytes(Store::unpacked_bytes));
-        self.review(before);
     }
 
     /// The next disk job. This may end the open transaction, so all changed replicas must be [recorded](Self::record)
@@ -549,8 +569,9 @@ impl Journal {
         if self.can_seal() {
             let (transaction, effects) = self.recorder.seal(self.checkpointer.pin());
             self.stats.wal_written_bytes += transaction.len() as u64;
+            let cost = space::cost(transaction.len() as u64, self.recorder.take_unsealed_work());
             if self.checkpointer.is_behind(groups, &self.space) {
-                self.priority.handle_sealed(now, transaction.len() as u64);
+                self.priority.handle_sealed(now, cost);
             }
             if let bytes @ 1.. = self.recorder.take_long_bytes()
                 && self.checkpointer.is_running()
@@ -616,9 +637,10 @@ impl Journal {
             return Some(Work::Remove(path));
         }
         self.may_have_work = false;
-        if self.space.has_surplus(&self.wal) {
-            self.garbage.extend(self.wal.take_spare().map(|file| layout::segment(DATA, file)));
-        }
+        let unwanted = self.wal.take_aged_spare();
+        let unwanted =
+            unwanted.or_else(|| self.space.has_surplus(&self.wal).then(|| self.wal.take_spare())?);
+        self.garbage.extend(unwanted.map(|file| layout::segment(DATA, file)));
         let (background, work) = if let Some(work) = self.survey.take().or_else(|| self.chores.pop_front()) {
             (Background::Other, work)
         } else if self.space.wants_spare(&self.wal)
@@ -629,10 +651,9 @@ impl Journal {
         } else if let Some(path) = self.garbage.pop_front() {
             (Background::Other, Work::Remove(path))
         } else {
-            if self.space.wants_checkpoints(&self.wal)
-                && let Some(end) = self.wal.oldest_end()
-            {
-                self.checkpointer.unpin(end);
+            // The cost of the log stays high until a checkpoint ends, and must not schedule another one meanwhile.
+            if !self.checkpointer.is_running() && self.space.wants_checkpoints() {
+                self.unpin_oldest_segment();
             }
             self.checkpointer.is_awaited = self.priority.holds_long_writes();
             let (work, bytes) = self.checkpointer.poll_work(now, groups, &mut self.recorder, &self.space)?;
@@ -644,14 +665,26 @@ impl Journal {
         Some(work)
     }
 
+    /// Schedules the checkpoints that release the log's oldest segment. If that is the only one, the log first leaves it.
+    fn unpin_oldest_segment(&mut self) {
+        if self.wal.oldest_end().is_none() && self.wal.can_rotate_early() {
+            self.wal.rotate();
+        }
+        if let Some(end) = self.wal.oldest_end() {
+            self.checkpointer.unpin(end);
+        }
+    }
+
     fn on_background_done(&mut self, now: Instant, result: Result<(), Error>, groups: &mut Groups) {
         self.background_waited = Duration::ZERO;
         match (self.background.take(), &result) {
             (Some(Background::Prefill(file)), Ok(())) => self.wal.add_spare(file),
             (Some(Background::Prefill(file)), Err(_)) => self.garbage.push_back(layout::segment(DATA, file)),
             (Some(Background::Checkpoint), Ok(())) => {
-                self.stats.checkpoints +=
-                    u64::from(self.checkpointer.handle_written(now, groups, &mut self.recorder, &self.space))
+                if self.checkpointer.handle_written(now, groups, &mut self.recorder, &self.space) {
+                    self.stats.checkpoints += 1;
+                    self.measure(groups);
+                }
             }
             (Some(Background::Checkpoint), Err(_)) => {
                 self.garbage.extend(self.checkpointer.abort(now, groups, &mut self.recorder))
@@ -682,7 +715,17 @@ impl Journal {
     /// Updates the budgets, and logs a change of the disk's state.
     fn review(&mut self, before: DiskState) {
         self.may_have_work = true;
-        self.space.review(&self.wal);
+        // Two copies of a replica are on disk until the commit is synced, and the old or the abandoned one is deleted.
+        if let Some(bytes) = self.checkpointer.running_bytes() {
+            self.space.set_reserve_used(bytes);
+        } else if !self.recorder.has_new_bases()
+            && self.syncing.obsolete.is_empty()
+            && self.garbage.is_empty()
+            && self.background.is_none()
+        {
+            self.space.set_reserve_used(0);
+        }
+        self.space.review(&self.wal, self.recorder.work());
         let free = self.space.free();
         let needed = self.space.needed();
         match self.state() {

@@ -2,6 +2,8 @@
 
 mod infer;
 
+use std::time::Duration;
+
 use haystack_wire::message::maintenance::SyncMark;
 use haystack_wire::storage::{BOOTS_MAX, Extent, Manifest};
 
@@ -43,6 +45,18 @@ pub(super) fn write(disk: &mut dyn Disk, dir: &str, manifest: &Manifest) -> Resu
 pub(super) fn add_boot(manifest: &mut Manifest, boot: SyncMark) {
     manifest.boots.push(boot);
     manifest.boots.drain(..manifest.boots.len().saturating_sub(BOOTS_MAX));
+}
+
+/// The time from the boot that began the log's oldest extent to the latest boot. `None` if the former is forgotten.
+///
+/// Boot numbers follow the wall clock in milliseconds. A wrong clock only makes the files be rewritten earlier or later.
+pub(super) fn log_age(manifest: &Manifest) -> Option<Duration> {
+    let Manifest { boots, extents, .. } = manifest;
+    let first_batch = extents.first()?.first_batch;
+    // An extent that begins exactly where a boot did may have been begun by the boot before.
+    let began = boots.iter().rfind(|boot| boot.batches < first_batch);
+    let began = began.or(boots.first().filter(|_| boots.len() < BOOTS_MAX))?;
+    Some(Duration::from_millis(boots.last()?.boot.0.saturating_sub(began.boot.0)))
 }
 
 /// Whether the directory holds everything that its node had synced at `mark`, as far as the manifest can tell.

@@ -1,6 +1,9 @@
 //! The writing end of the log: cuts transactions into batches, and places them in segments.
 //!
 //! One write is in progress at a time. A segment is listed in the manifest before its first batch, and unlisted before reuse.
+//!
+//! A reused segment keeps its old sectors until they are overwritten, which on a quiet node is never. Segments are therefore
+//! declared *aged* from time to time, and then replaced by new files instead of being reused.
 
 use std::collections::VecDeque;
 
@@ -37,6 +40,8 @@ pub(super) struct Wal {
     spares: Vec<u64>,
     /// Segments that become spares once the manifest is written.
     released: Vec<u64>,
+    /// Segments with lower numbers are aged.
+    aged_below: u64,
     rng: Rng,
 }
 
@@ -66,6 +71,7 @@ impl Wal {
             unsynced: None,
             spares: Vec::new(),
             released: Vec::new(),
+            aged_below: 0,
             rng,
         }
     }
@@ -148,13 +154,15 @@ impl Wal {
         self.manifest_changed |= self.writing.take() == Some(Writing::Manifest);
     }
 
-    /// Continues in a spare segment. Returns false if there is none.
-    pub(super) fn rotate(&mut self) -> bool {
-        let Some(file) = self.spares.pop() else { return false };
+    /// Continues in a spare segment, if there is one. It is aged only if all spares are.
+    pub(super) fn rotate(&mut self) {
+        let unaged = self.spares.iter().rposition(|file| *file >= self.aged_below);
+        let Some(file) = unaged.map(|at| self.spares.remove(at)).or_else(|| self.spares.pop()) else {
+            return;
+        };
         let extent = Extent { file, offset: 0, salt: salt(&mut self.rng), first_batch: self.next_batch };
         self.manifest_mut().extents.push(extent);
         self.offset = 0;
-        true
     }
 
     /// Releases the segments that hold only batches below `floor`. No write may be in progress.
@@ -226,11 +234,33 @@ impl Wal {
         self.spares.len() as u64
     }
 
+    /// The number of spares, and of the segments that are about to become spares.
+    pub(super) const fn unused(&self) -> u64 {
+        (self.spares.len() + self.released.len()) as u64
+    }
+
     pub(super) fn add_spare(&mut self, file: u64) {
         self.spares.push(file);
     }
 
     pub(super) fn take_spare(&mut self) -> Option<u64> {
         self.spares.pop()
+    }
+
+    /// Declares the segments with numbers below `file` aged.
+    pub(super) const fn age_below(&mut self, file: u64) {
+        self.aged_below = file;
+    }
+
+    /// Whether the log can leave its segment early for one that is not aged. That must not take the last spare, without which
+    /// a disk that is short of space would count as full.
+    pub(super) fn can_rotate_early(&self) -> bool {
+        self.spares.len() > 1 && self.spares.iter().all(|file| *file >= self.aged_below)
+    }
+
+    /// Takes an aged spare for deletion. The last spare stays until it has a replacement.
+    pub(super) fn take_aged_spare(&mut self) -> Option<u64> {
+        let at = self.spares.iter().position(|file| *file < self.aged_below)?;
+        (self.spares.len() > 1).then(|| self.spares.remove(at))
     }
 }

@@ -12,6 +12,7 @@ use haystack_wire::message::data::unstamp;
 use super::Store;
 use crate::overlays::Overlays;
 use crate::replies::{Answer, CachedReply};
+use crate::rows::SEARCH_WORK;
 use crate::sessions::{Open, Session, Window, window};
 
 impl Store {
@@ -29,6 +30,7 @@ impl Store {
         );
         self.keys.rows.applied = index + 1;
         self.keys.rows.stats.entries += 1;
+        self.keys.rows.work += SEARCH_WORK;
         let outcome = match BorrowedWrite::of(body) {
             Some(write) => self.write(index, &write),
             None => self.apply_other(index, body).unwrap_or_else(|| {

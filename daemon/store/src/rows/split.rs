@@ -111,6 +111,7 @@ impl Rows {
             digest: Digest::new(new, at, self.last).with(moved),
             overlays: Overlays::default(),
             stats: StoreStats::default(),
+            work: 0,
             long_entry: None,
             journal: None,
             caches: self.caches.as_ref().map(|caches| Caches::new(&caches.rulebook)),

@@ -1,7 +1,7 @@
 //! Writes checkpoints. Only one is in progress at a time, and at most one piece of it is written per loop iteration.
 //!
 //! A snapshot, split or removal cancels the replica's checkpoint. A split's child depends on its parent's checkpoint and
-//! log until it has its own, even if the parent is removed.
+//! log until it has its own, even if the parent is removed. The parent then gets a new one too.
 //!
 //! When the log must shrink, a replica that has not changed gets a new base but keeps its file. Only bases may exceed the
 //! limit at which appends stop, by 8 KiB for each checkpoint that is due or has failed.
@@ -269,10 +269,15 @@ impl Checkpointer {
         self.running.as_ref().filter(|_| self.is_writing(id)).map_or(0, |running| running.offset)
     }
 
+    /// The bytes of the file in progress that have been handed to the disk.
+    pub(super) fn running_bytes(&self) -> Option<u64> {
+        self.running.as_ref().map(|running| running.offset)
+    }
+
     /// Whether the log or the overlay may reach its limit before the checkpoint in progress is complete.
     pub(super) fn is_behind(&self, groups: &Groups, space: &Space) -> bool {
         let Some(Running { source: Source::Replica { group, .. }, .. }) = &self.running else { return false };
-        space.is_log_nearly_full()
+        space.is_log_overgrown()
             || groups[group]
                 .store()
                 .is_some_and(|store| store.overlays().checkpoint_bytes() > self.overlay_max(store) / 2)
@@ -321,7 +326,11 @@ impl Checkpointer {
                 format!("{QUARANTINE}overruled-partition-{}-{:08x}", view.group, snapshot.digest as u32);
             return Some(running(Source::Export, path, view.clone(), snapshot));
         }
-        let Some(id) = recorder.next_baseless().or_else(|| self.next_changed(groups, recorder)) else {
+        // A split's parent comes after all baseless replicas, since its child needs its old checkpoint until then.
+        let next = recorder.next_baseless().or_else(|| self.next_changed(groups, recorder)).or_else(|| {
+            recorder.divided().find(|id| groups.get(id).is_some_and(|group| !group.is_emptied()))
+        });
+        let Some(id) = next else {
             self.failing_since = None;
             return None;
         };

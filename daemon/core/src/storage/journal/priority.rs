@@ -1,14 +1,15 @@
 //! Gives a checkpoint that is falling behind priority over the log.
 //!
 //! If the log or the checkpoint's overlay reached its limit, writes would stop for a time that grows with the
-//! partition. Short pauses between the log's transactions slow the writes down before that happens.
+//! partition. Short pauses between the log's transactions slow the writes down before that happens. They also bound the
+//! work of a replay.
 //! Long writes are slowed down earlier, and before they are appended, which spares the short ones those pauses.
 
 use std::time::Duration;
 
 use haystack_wire::Instant;
 
-/// The bytes of checkpoint that are written for each byte of log. Pauses begin while the log still has room for half of
+/// The bytes of checkpoint that are written for each byte of the log's cost. Pauses begin while the log still has room for half of
 /// the node's state, so a factor of two would just suffice.
 const FACTOR: u64 = 3;
 /// The longest pause, which is well below the time after which a leader counts as stalled.
@@ -32,7 +33,7 @@ pub(super) struct Priority {
 }
 
 impl Priority {
-    /// Accounts for a transaction of `bytes` that was sealed while the checkpoint is behind.
+    /// Accounts for a transaction with a [cost](super::space::cost) of `bytes`, sealed while the checkpoint is behind.
     pub(super) fn handle_sealed(&mut self, now: Instant, bytes: u64) {
         self.owed = self.owed.min(0) + (bytes * FACTOR) as i64;
         self.paused_since = (self.owed > 0 && std::mem::take(&mut self.has_advanced)).then_some(now);

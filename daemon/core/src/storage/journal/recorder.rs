@@ -23,6 +23,7 @@ use crate::broadcast::Vote;
 use crate::group::{Group, Image};
 use crate::mutation::{Mutations, mutate, mutated};
 use crate::storage::catalog::{Base, Catalog};
+use crate::store::Store;
 use mutations::{has_sync, tear};
 
 /// A replica's vote at the end of a transaction.
@@ -44,13 +45,18 @@ pub(super) struct Effects {
     pub(super) obsolete: Vec<u64>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Replica {
     stream: u64,
     is_detached: bool,
     /// The last logged view and vote. `None` while the replica is detached and waits for its checkpoint.
     logged: Option<(ViewId, Vote)>,
     checkpointed_bytes: u64,
+    /// The store's [work](Store::apply_work) when it was last recorded.
+    seen_work: u64,
+    /// The work that a replay from the committed base would repeat, and the part of it that precedes the latest base.
+    work: u64,
+    covered_work: u64,
 }
 
 #[derive(Debug, Default)]
@@ -60,6 +66,11 @@ pub(super) struct Recorder {
     /// Replicas that need their own checkpoint: they are detached, or are still replayed from the group that they split
     /// from.
     baseless: SortedSet<GroupId>,
+    /// Replicas whose replay would repeat a split.
+    divided: SortedSet<GroupId>,
+    /// The work of replaying all replicas, and the part of it that was added during the open transaction.
+    work: u64,
+    unsealed_work: u64,
     transaction: Rope,
     votes: Vec<LoggedVote>,
     /// A lower bound on the number of the open transaction's first batch.
@@ -80,20 +91,34 @@ impl Recorder {
     pub(super) fn new(catalog: Catalog, images: &[Image], batch: u64, mutations: Mutations) -> Self {
         let mut replicas = SortedMap::default();
         let mut baseless = SortedSet::new();
-        for Image { view, log, checkpointed_bytes, .. } in images {
+        let mut divided = SortedSet::new();
+        for Image { view, log, machine, checkpointed_bytes } in images {
             let stream = catalog.current[&view.group];
-            let checkpointed_bytes = *checkpointed_bytes;
             if matches!(catalog.bases[&stream].origin, Origin::Split { .. }) {
                 baseless.insert(view.group);
             }
-            let logged = Some((view.view, log.vote()));
-            replicas.insert(view.group, Replica { stream, is_detached: false, logged, checkpointed_bytes });
+            // The store's counters began at its base, so they cover exactly what the next replay would repeat.
+            if machine.store().is_some_and(|store| store.stats().splits > 0) {
+                divided.insert(view.group);
+            }
+            let work = machine.store().map_or(0, Store::apply_work);
+            let replica = Replica {
+                stream,
+                logged: Some((view.view, log.vote())),
+                checkpointed_bytes: *checkpointed_bytes,
+                seen_work: work,
+                work,
+                ..Replica::default()
+            };
+            replicas.insert(view.group, replica);
         }
         Self {
             files: catalog.files(),
+            work: replicas.values().map(|replica: &Replica| replica.work).sum(),
             catalog,
             replicas,
             baseless,
+            divided,
             batch,
             bases_changed: true,
             mutations,
@@ -111,8 +136,10 @@ impl Recorder {
             _ => group.broadcast().is_empty().then_some(Origin::Empty),
         };
         let stream = self.catalog.next_number();
+        let seen_work = group.store().map_or(0, Store::apply_work);
+        self.forget(group.id());
         self.replicas
-            .insert(group.id(), Replica { stream, is_detached: true, logged: None, checkpointed_bytes: 0 });
+            .insert(group.id(), Replica { stream, is_detached: true, seen_work, ..Replica::default() });
         self.baseless.insert(group.id());
         if let Some(origin) = origin {
             self.rebase(group, origin);
@@ -126,6 +153,12 @@ impl Recorder {
         let view = group.view();
         let vote = group.broadcast().vote();
         let Some(replica) = self.replicas.get_mut(&group.id()) else { return };
+        let seen_work = group.store().map_or(0, Store::apply_work);
+        // An emptied replica's store counts from zero again, but its replay stays as long as it was.
+        let added = seen_work.saturating_sub(std::mem::replace(&mut replica.seen_work, seen_work));
+        replica.work += added;
+        self.work += added;
+        self.unsealed_work += added;
         let Replica { stream, is_detached, logged: Some((old_view, old)), .. } = *replica else { return };
         replica.logged = Some((view, vote));
         if (old_view, old, first) == (view, vote, vote.len) && !with_decided {
@@ -144,6 +177,12 @@ impl Recorder {
         }
     }
 
+    /// Logs a replica's split, which its replay must repeat until it has a new checkpoint.
+    pub(super) fn record_split(&mut self, parent: &mut Group) {
+        self.record(parent, true);
+        self.divided.insert(parent.id());
+    }
+
     /// Logs a new starting point for the replica's replay, followed by its ballots and its entries after `snapshot`.
     pub(super) fn begin(&mut self, group: &mut Group, base: u64, origin: Origin, snapshot: SnapshotId) {
         self.record(group, false);
@@ -151,6 +190,7 @@ impl Recorder {
         let stream = replica.stream;
         let vote = group.broadcast().vote();
         replica.logged = Some((group.view(), vote));
+        replica.covered_work = replica.work;
         self.push(Record::Begin { stream, base, origin, view: group.began(), snapshot });
         self.push(Record::Ballots { stream, promised: vote.promised, accepted_round: vote.accepted_round });
         self.push_entries(group, stream, snapshot.index);
@@ -164,7 +204,12 @@ impl Recorder {
         let Some(replica) = self.replicas.get_mut(&group.id()) else { return };
         replica.is_detached = false;
         replica.checkpointed_bytes = bytes.unwrap_or(replica.checkpointed_bytes);
+        let covered = std::mem::take(&mut replica.covered_work);
+        replica.work -= covered;
+        self.work -= covered;
         let stream = replica.stream;
+        // A split cancels the checkpoint in progress, so this base follows every split.
+        self.divided.remove(&group.id());
         self.files.extend(bytes.map(|_| base));
         self.push(Record::Commit { group: group.id(), stream, base });
         self.push_vote(group, stream);
@@ -190,11 +235,16 @@ impl Recorder {
     /// Logs the removal of a replica. If a forced recovery has `overruled` the replica, its stream is kept for export
     /// and the stream number is returned.
     pub(super) fn remove(&mut self, group: GroupId, overruled: bool) -> Option<u64> {
-        self.replicas.remove(&group);
-        self.baseless.remove(&group);
+        self.forget(group);
         let stream = self.catalog.current.get(&group).copied();
         self.push(Record::Drop { group, overruled });
         stream.filter(|_| overruled)
+    }
+
+    fn forget(&mut self, group: GroupId) {
+        self.work -= self.replicas.remove(&group).map_or(0, |replica| replica.work);
+        self.baseless.remove(&group);
+        self.divided.remove(&group);
     }
 
     /// Logs the node's metadata again if its last copy starts below batch `horizon`, so that those batches can be
@@ -246,11 +296,31 @@ impl Recorder {
         self.has_ballots
     }
 
+    /// Whether the open transaction changes a base, and so may make a checkpoint file obsolete.
+    pub(super) const fn has_new_bases(&self) -> bool {
+        self.bases_changed
+    }
+
     pub(super) fn detached(&self) -> impl Iterator<Item = GroupId> {
         self.baseless
             .iter()
             .copied()
             .filter(|group| self.replicas.get(group).is_some_and(|replica| replica.is_detached))
+    }
+
+    /// The replicas whose replay would repeat a split.
+    pub(super) fn divided(&self) -> impl Iterator<Item = GroupId> {
+        self.divided.iter().copied()
+    }
+
+    /// The [work](Store::apply_work) that a replay of the log would repeat.
+    pub(super) const fn work(&self) -> u64 {
+        self.work
+    }
+
+    /// The work that was recorded since the last call.
+    pub(super) fn take_unsealed_work(&mut self) -> u64 {
+        std::mem::take(&mut self.unsealed_work)
     }
 
     pub(super) fn is_baseless(&self, group: GroupId) -> bool {

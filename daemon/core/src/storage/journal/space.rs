@@ -1,7 +1,16 @@
 //! The budgets for the log and the disk.
 //!
-//! Checkpoints start when the log exceeds both `log_min` and half the size of the node's state, which bounds replay
-//! time. Appends stop when the log reaches both twice `log_min` and twice the size of the state.
+//! The log's *budget* is the size of the node's state, and at least `log_min`. Its [`cost`] is what a restart would spend
+//! beyond loading that state.
+//!
+//! | When | Then |
+//! |---|---|
+//! | The cost exceeds the budget | Checkpoints start |
+//! | The log's size or work exceeds 17/16 of the budget | They are written without pauses |
+//! | Its work exceeds 9/8 of the budget, or its size 3/2 | The log pauses for them |
+//! | Its size reaches twice the budget | Appends stop |
+//!
+//! On a disk without room for such a log, checkpoints start earlier.
 
 use haystack_wire::message::maintenance::DiskState;
 
@@ -18,16 +27,34 @@ const LOW_SEGMENTS: u64 = 2;
 /// After a failed overwrite, the disk counts as full until it has room for this many segments, spares included.
 /// Deleting the spare segments alone cannot reach this threshold, but any healthy disk does.
 const RESUME_SEGMENTS: u64 = SPARES + 1;
+/// The cost of a unit of [work](crate::store::Store::apply_work), in bytes. A higher weight shortens restarts, but every write
+/// then pays for more checkpoints. With this one, a budget of short writes replays in about twice the time of loading the state.
+const WORK_BYTES: u64 = 80;
+
+/// The cost of replaying these bytes and this work. Short writes count by their work, and long ones by their bytes.
+pub(super) fn cost(bytes: u64, work: u64) -> u64 {
+    bytes.max(work * WORK_BYTES)
+}
 
 #[derive(Debug, Default)]
 pub(super) struct Space {
     log_min: u64,
     segment: u64,
     state_bytes: u64,
+    /// The largest state since the log was last within its budget. The limits that slow writes down follow this size, so
+    /// that a mass deletion does not stop all writes for a whole checkpoint.
+    peak_bytes: u64,
+    /// The bytes by which replicas have shrunk since their checkpoints. A restart would load them only to delete them.
+    shrunk_bytes: u64,
     /// The bytes needed to checkpoint all replicas in turn. Without this reserve the log could never shrink again.
     reserve: u64,
+    /// The bytes of the checkpoint that is being written. They are missing from `free`, and must not be reserved again.
+    reserve_used: u64,
     free: Option<u64>,
     log_bytes: u64,
+    /// The segments that the log does not use, beyond [`SPARES`]. They are deleted as soon as space is tight.
+    idle_segments: u64,
+    work: u64,
     state: DiskState,
     /// Whether new checkpoints and spare segments are paused because a write recently failed.
     backs_off: bool,
@@ -49,6 +76,7 @@ impl Space {
         let mut total = 0;
         let mut growth = exports;
         let mut replaced = 0;
+        let mut shrunk = 0;
         for (group, checkpointed) in groups {
             let bytes = group.unpacked_bytes();
             // A checkpoint writes the unapplied entries to the log again. Allow for them in the log budget, or each
@@ -56,9 +84,21 @@ impl Space {
             total += bytes + 4 * group.broadcast().unapplied_bytes();
             growth += bytes.saturating_sub(checkpointed);
             replaced = replaced.max(bytes.min(checkpointed));
+            shrunk += checkpointed.saturating_sub(bytes);
         }
-        self.state_bytes = total;
-        self.reserve = growth + replaced;
+        self.set_sizes(total, shrunk, growth + replaced);
+    }
+
+    fn set_sizes(&mut self, state: u64, shrunk: u64, reserve: u64) {
+        self.state_bytes = state;
+        self.shrunk_bytes = shrunk;
+        self.reserve = reserve;
+        let is_within_budget = cost(self.log_bytes, self.work) <= self.budget();
+        self.peak_bytes = if is_within_budget { state } else { self.peak_bytes.max(state) };
+    }
+
+    pub(super) const fn set_reserve_used(&mut self, bytes: u64) {
+        self.reserve_used = bytes;
     }
 
     pub(super) fn set_free(&mut self, free: Option<u64>) {
@@ -91,12 +131,14 @@ impl Space {
     }
 
     /// Updates the disk's state. A full disk reserves the rest of the current segment for elections and checkpoints.
-    pub(super) fn review(&mut self, wal: &Wal) {
+    pub(super) fn review(&mut self, wal: &Wal, work: u64) {
         self.is_rationed &=
             self.is_blocked || !self.affords(RESUME_SEGMENTS.saturating_sub(wal.spares()).max(1));
         self.log_bytes = wal.bytes();
+        self.idle_segments = wal.unused().saturating_sub(SPARES);
+        self.work = work;
         let cannot_grow = self.backs_off || !self.affords(1) || self.state == DiskState::Full;
-        self.state = match self.affords(LOW_SEGMENTS) {
+        self.state = match self.can_free(LOW_SEGMENTS) {
             _ if self.is_blocked || self.is_rationed || wal.spares() == 0 && cannot_grow => DiskState::Full,
             false => DiskState::Low,
             true => DiskState::Healthy,
@@ -112,26 +154,29 @@ impl Space {
     }
 
     pub(super) const fn needed(&self) -> u64 {
-        self.reserve + LOW_SEGMENTS * self.segment
+        self.unused_reserve() + LOW_SEGMENTS * self.segment
     }
 
     pub(super) const fn is_log_full(&self) -> bool {
         matches!(self.state, DiskState::Full)
-            || self.log_bytes >= 2 * self.state_bytes && self.log_bytes >= 2 * self.log_min
+            || self.log_bytes >= 2 * self.peak_bytes && self.log_bytes >= 2 * self.log_min
     }
 
-    pub(super) fn wants_checkpoints(&self, wal: &Wal) -> bool {
-        wal.bytes() > self.log_target()
+    pub(super) fn wants_checkpoints(&self) -> bool {
+        cost(self.log_bytes + self.shrunk_bytes, self.work) > self.budget()
+            || self.log_bytes > self.log_target()
     }
 
     /// Whether checkpoints are falling behind the log.
     pub(super) fn is_pressed(&self) -> bool {
-        self.log_bytes > self.log_target() / 2 * 3
+        cost(self.log_bytes, self.work) > self.budget() / 16 * 17
+            || self.log_bytes > self.log_target() / 4 * 5
     }
 
-    /// Whether the log has used half of the room between the start of checkpoints and its limit.
-    pub(super) fn is_log_nearly_full(&self) -> bool {
-        self.log_bytes > self.log_min.max(self.state_bytes / 2) / 2 + self.log_min.max(self.state_bytes)
+    /// Whether the log must pause for checkpoints. Long writes get more room, since they wait for checkpoints by themselves.
+    pub(super) fn is_log_overgrown(&self) -> bool {
+        let budget = self.log_min.max(self.peak_bytes);
+        self.work * WORK_BYTES > budget / 8 * 9 || self.log_bytes > budget / 2 * 3
     }
 
     pub(super) fn fits_checkpoint(&self, bytes: u64) -> bool {
@@ -149,14 +194,108 @@ impl Space {
 
     pub(super) fn has_surplus(&self, wal: &Wal) -> bool {
         wal.spares() > SPARES
-            && wal.bytes() + (wal.spares() - SPARES) * self.segment > self.log_target() / 2 * 3
+            && (!self.affords(TIGHT_SEGMENTS)
+                || wal.bytes() + (wal.spares() - SPARES) * self.segment > self.log_target() / 2 * 3)
     }
 
+    fn budget(&self) -> u64 {
+        self.log_min.max(self.state_bytes)
+    }
+
+    /// The size of the log at which checkpoints start. The disk must have room for half as much again, which the log may
+    /// gain before they end.
     fn log_target(&self) -> u64 {
-        if self.affords(TIGHT_SEGMENTS) { self.log_min.max(self.state_bytes / 2) } else { self.segment }
+        let Some(free) = self.free else { return self.budget() };
+        if !self.can_free(TIGHT_SEGMENTS) {
+            return self.segment;
+        }
+        let room = free.saturating_add(self.log_bytes + self.idle_segments * self.segment) - self.needed();
+        self.budget().min(room / 3 * 2)
+    }
+
+    const fn unused_reserve(&self) -> u64 {
+        self.reserve.saturating_sub(self.reserve_used)
+    }
+
+    /// Like [`Self::affords`], once the idle segments are deleted. A large checkpoint releases many at once.
+    fn can_free(&self, segments: u64) -> bool {
+        let idle = self.idle_segments * self.segment;
+        self.free
+            .is_none_or(|free| free.saturating_add(idle) >= self.unused_reserve() + segments * self.segment)
     }
 
     fn affords(&self, segments: u64) -> bool {
-        self.free.is_none_or(|free| free >= self.reserve + segments * self.segment)
+        self.free.is_none_or(|free| free >= self.unused_reserve() + segments * self.segment)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const GIB: u64 = 1 << 30;
+
+    /// A node with one checkpointed partition of this size, and a disk with this much free space.
+    fn space(state: u64, free: u64) -> Space {
+        let limits = StorageLimits::default();
+        let mut space = Space::new(limits, limits.segment);
+        space.set_sizes(state, 0, state);
+        space.set_free(Some(free));
+        space
+    }
+
+    #[test]
+    fn checkpoints_start_when_the_bytes_or_the_work_of_the_log_exceed_its_budget() {
+        for (state, budget) in [(0, GIB / 4), (4 * GIB, 4 * GIB)] {
+            let mut space = space(state, 100 * GIB);
+            space.log_bytes = budget;
+            space.work = budget / WORK_BYTES;
+            assert!(!space.wants_checkpoints());
+            space.log_bytes += 1;
+            assert!(space.wants_checkpoints() && !space.is_pressed());
+            space.log_bytes = 0;
+            space.work += 1;
+            assert!(space.wants_checkpoints() && !space.is_pressed());
+            space.work *= 2;
+            assert!(space.is_pressed() && space.is_log_overgrown() && !space.is_log_full());
+        }
+    }
+
+    #[test]
+    fn mass_deletion_starts_checkpoints_but_slows_no_writes() {
+        for log_bytes in [0, 3 * GIB] {
+            let mut space = space(4 * GIB, 100 * GIB);
+            space.log_bytes = log_bytes;
+            for state in [3 * GIB, 2 * GIB, GIB] {
+                space.set_sizes(state, 4 * GIB - state, state);
+            }
+            assert!(space.wants_checkpoints() && !space.is_log_overgrown() && !space.is_log_full());
+
+            space.log_bytes = 0;
+            space.set_sizes(GIB, 0, GIB);
+            assert!(!space.wants_checkpoints());
+            space.log_bytes = 2 * GIB;
+            assert!(space.is_log_full());
+        }
+    }
+
+    #[test]
+    fn checkpoint_in_progress_is_not_reserved_twice() {
+        let mut space = space(4 * GIB, 5 * GIB);
+        space.set_free(Some(2 * GIB));
+        assert!(!space.affords(LOW_SEGMENTS));
+        space.set_reserve_used(3 * GIB);
+        assert!(space.affords(TIGHT_SEGMENTS));
+    }
+
+    #[test]
+    fn small_disk_starts_checkpoints_while_the_log_can_still_grow() {
+        let mut space = space(4 * GIB, 7 * GIB);
+        while !space.wants_checkpoints() {
+            space.log_bytes += space.segment;
+            space.set_free(Some(7 * GIB - space.log_bytes));
+        }
+        assert!(space.log_bytes > 3 * GIB / 2, "{}", space.log_bytes);
+        assert!(space.affords(space.log_bytes / 2 / space.segment));
     }
 }

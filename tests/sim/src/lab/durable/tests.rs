@@ -1,3 +1,4 @@
+mod checkpoints;
 mod copy_on_write;
 
 use haystack_client::core::AdminTarget;
