@@ -3,7 +3,7 @@
 use haystack_wire::rng::Rng;
 use redis::{Connection, RedisResult};
 
-use crate::daemons::VALUE;
+use crate::keys::VALUE;
 
 /// The number of elements that one command adds or removes.
 const CHUNK: usize = 1000;

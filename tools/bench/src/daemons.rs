@@ -1,5 +1,6 @@
 //! An encrypted cluster on loopback.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
@@ -9,24 +10,28 @@ use std::time::Duration;
 
 use haystack_client::core::Config;
 use haystack_client::{AdminTarget, Connection, GroupStatus, KeyRing, Operation, Options, Status};
-use haystack_launcher::{Cluster, Place, text};
+use haystack_launcher::{Cluster, Place, is_whole, text};
 use haystack_wire::keys::new_cluster_key;
 use haystack_wire::slot::slot_of;
 
-use crate::hosts::HOSTS;
-use crate::keys::Choice;
+use crate::fill::Records;
+use crate::hosts::{HOSTS, Hosts};
+use crate::keys::{Choice, VALUE};
 use crate::load::{self, Load};
-use crate::process::{memory, program_in, until};
+use crate::process::{memory, pause, program_in, until};
 use crate::turns;
 use crate::variants::Variant;
 
-/// Bytes of each value.
-pub(crate) const VALUE: usize = 100;
 /// The longest that a start or a load may take.
 const PATIENCE: Duration = Duration::from_secs(1800);
 /// The timeout of one attempt to read every partition. Each attempt opens a new connection, so that the client's
 /// backoff does not inflate the measured start-up time.
 const ATTEMPT: Duration = Duration::from_millis(100);
+/// The timeout of a request for the status of one daemon.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
+/// The longest wait for a cluster to come to rest, and the pause between two looks at it.
+const REST_TIMEOUT: Duration = Duration::from_secs(300);
+const REST_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(crate) struct Daemons {
     cluster: Cluster,
@@ -35,6 +40,8 @@ pub(crate) struct Daemons {
     addresses: Vec<SocketAddr>,
     redis_ports: Vec<u16>,
     keys: KeyRing,
+    /// The flag that names the configuration file.
+    config: String,
 }
 
 impl Daemons {
@@ -68,7 +75,7 @@ impl Daemons {
             .map_err(|error| format!("{}: {error}", parent.display()))?;
         if let Some(first) = resp {
             for (name, port) in daemons.names.iter().zip(first..) {
-                daemons.cluster.add_flags(name, &[&format!("--resp=127.0.0.1:{port}")]);
+                daemons.cluster.add_flags(name, &[&format!("--resp=127.0.0.1:{port}"), "--host", name]);
                 daemons.redis_ports.push(port);
             }
         }
@@ -94,7 +101,7 @@ impl Daemons {
             cluster.add_flags(name, &[&config]);
             addresses.push(cluster.address(name).parse().map_err(io::Error::other)?);
         }
-        Ok(Self { cluster, names, addresses, redis_ports: Vec::new(), keys })
+        Ok(Self { cluster, names, addresses, redis_ports: Vec::new(), keys, config })
     }
 
     /// Starts all daemons, and returns once every partition has served a linearizable read and every Redis port is open.
@@ -122,6 +129,75 @@ impl Daemons {
             self.cluster.wrap(name, &wrapper.iter().map(String::as_str).collect::<Vec<_>>());
         }
         self.start(over)
+    }
+
+    /// Kills one daemon, and starts it again without waiting for it.
+    pub(crate) fn restart(&mut self, daemon: usize, loses_disk: bool) {
+        let name = &self.names[daemon];
+        self.cluster.kill(name);
+        if loses_disk {
+            self.cluster.lose_disk(name);
+        }
+        self.cluster.start(name);
+    }
+
+    /// Kills all daemons, after printing their logs.
+    pub(crate) fn kill(&mut self) {
+        // Warnings can explain a failed start or a disturbed measurement.
+        self.cluster.running().iter().for_each(|name| eprint!("{}", self.cluster.log(name)));
+        self.cluster.kill_all();
+    }
+
+    /// Starts a further daemon that counts as another host and has no Redis port, without waiting for it to join.
+    pub(crate) fn join(&mut self) {
+        let name = format!("n{}", self.names.len() + 1);
+        self.cluster.join_with(&name, &[&self.config, "--host", &name]);
+        self.names.push(name);
+    }
+
+    /// Writes the records through the fastest Redis port, and waits for the checkpoint that this may have caused.
+    pub(crate) fn store(&self, records: Records, over: &AtomicBool) -> Result<(), String> {
+        self.await_rest(over)?;
+        records.store(Hosts::Loopback.addr(0, self.redis_ports[self.by_leadership()?[0]]), over)?;
+        self.await_rest(over)
+    }
+
+    /// Waits until the cluster has its release's feature level, and no daemon writes a checkpoint.
+    pub(crate) fn await_rest(&self, over: &AtomicBool) -> Result<(), String> {
+        let mut observe = self.observer()?;
+        let rests = |all: Vec<Status>| {
+            counter(&all, "cluster.feature_level") == counter(&all, "node.feature_level_max")
+                && counter(&all, "storage.checkpointing") == 0
+        };
+        let has_ended = until(REST_TIMEOUT, || {
+            pause(REST_POLL_INTERVAL);
+            turns::check(over).is_err() || observe().is_ok_and(rests)
+        });
+        turns::check(over)?;
+        if has_ended { Ok(()) } else { Err("the cluster did not come to rest; see its log above".to_owned()) }
+    }
+
+    /// The indexes of the initial members, starting with the one that leads the most partitions.
+    pub(crate) fn by_leadership(&self) -> Result<Vec<usize>, String> {
+        let statuses = self.observer()?()?;
+        let led = |status: &Status| {
+            partitions(status).filter(|group| group.leader.is_some_and(|it| it.node == status.node)).count()
+        };
+        let mut indexes = Vec::from_iter(0..statuses.len());
+        indexes.sort_by_key(|index| Reverse(led(&statuses[*index])));
+        Ok(indexes)
+    }
+
+    /// Asks one initial member for its status. The connection is new, so that no backoff delays the answer.
+    pub(crate) fn status(&self, daemon: usize) -> Result<Status, String> {
+        Connection::open(self.cluster.client().timeout(STATUS_TIMEOUT))
+            .and_then(|mut connection| connection.status_of(AdminTarget::Address(self.addresses[daemon])))
+            .map_err(|error| format!("asking {} for its status: {error}", self.names[daemon]))
+    }
+
+    /// Whether every group has a leader and all its replicas, and no split or move is under way.
+    pub(crate) fn is_whole(&self) -> bool {
+        program_in(None, "haystackctl").is_ok() && is_whole(&self.cluster.ask(&["status"]))
     }
 
     /// Fails if a daemon has exited by itself.
@@ -222,8 +298,7 @@ impl Daemons {
 
 impl Drop for Daemons {
     fn drop(&mut self) {
-        // Print the daemons' logs, since their warnings can explain a failed start or a disturbed measurement.
-        self.cluster.running().iter().for_each(|name| eprint!("{}", self.cluster.log(name)));
+        self.kill();
     }
 }
 

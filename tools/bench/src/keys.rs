@@ -2,6 +2,8 @@
 
 use haystack_wire::rng::Rng;
 
+/// Bytes of each value.
+pub(crate) const VALUE: usize = 100;
 /// The skew of YCSB's Zipfian workloads.
 const THETA: f64 = 0.99;
 /// A prime that scatters consecutive numbers over all keys.

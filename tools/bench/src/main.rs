@@ -17,12 +17,15 @@ mod cache;
 mod chart;
 mod collection;
 mod daemons;
+mod fill;
 mod hosts;
 mod keys;
+mod large;
 mod load;
 mod memory;
 mod others;
 mod path;
+mod pipelines;
 mod process;
 mod redis_port;
 mod report;
@@ -34,7 +37,7 @@ mod udp;
 mod variants;
 mod zones;
 
-use std::net::ToSocketAddrs;
+use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -45,6 +48,7 @@ use haystack_wire::keys::KeyRing;
 use mimalloc::MiMalloc;
 use structopt::StructOpt;
 
+use fill::Fill;
 use keys::Choice;
 
 /// The daemon's allocator, which keeps the load generator's overhead low.
@@ -56,12 +60,22 @@ static ALLOCATOR: MiMalloc = MiMalloc;
 enum Command {
     /// Run a closed-loop workload against a running cluster
     Load(LoadOptions),
+    /// Write the keys with which `redis` and `zones` fill their stores to a running Redis port
+    Fill {
+        /// The Redis port, as IP:PORT
+        #[structopt(long)]
+        connect: SocketAddr,
+        #[structopt(flatten)]
+        fill: Fill,
+    },
     /// Compare the Redis port with Redis, on strings, collections and job queues; Redis and redis-benchmark must be installed
     Redis(redis_port::Options),
     /// Compare the Redis port with Valkey or Redis in three zones, with a set round trip and sync time; needs root
     Zones(zones::Options),
     /// Measure BullMQ's drain, large values, long streams and requests at the limits, and their cost to other clients; needs Valkey or Redis
     Backlog(backlog::Options),
+    /// Compare a large store with Valkey or Redis: checkpoints, restarts, backups and flushes; or let it grow to five nodes
+    Large(large::Options),
     /// Compare a full cache's misses with those of Valkey or Redis, and its write rate with that of a store that is not full
     Cache(cache::Options),
     /// Compare resident memory with Valkey or Redis, which must be installed
@@ -126,6 +140,10 @@ struct LoadOptions {
 fn main() -> ExitCode {
     let result = match Command::from_args() {
         Command::Load(options) => load(&options),
+        Command::Fill { connect, fill } => {
+            turns::catch_signals().and_then(|over| fill.records().store(connect, &over))
+        }
+        Command::Large(options) => large::run(&options),
         Command::Redis(options) => redis_port::run(&options),
         Command::Zones(options) => zones::run(&options).map_err(|error| error.to_string()),
         Command::Backlog(options) => backlog::run(&options),

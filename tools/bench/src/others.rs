@@ -5,11 +5,13 @@ mod redis;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use haystack_wire::rng::Rng;
 use tempfile::TempDir;
 
+use crate::fill::Records;
 use crate::hosts::{HOSTS, Hosts};
 use crate::keys::{Choice, randomize};
 use crate::load::numbered;
@@ -57,12 +59,13 @@ impl Other {
         let version = String::from_utf8_lossy(&version.stdout);
         // The version is the third word, as in `Redis server v=7.0.15 sha=...`.
         let version = version.split_whitespace().nth(2).unwrap_or_default().trim_start_matches("v=");
-        let redis = redis::Servers { program: &program, hosts, port, directory: directory.path(), durable };
+        let redis = redis::Servers { program, hosts, port, directory: directory.path().to_owned(), durable };
         let processes = redis.replicated(if self == Self::Replicated { HOSTS - 1 } else { 0 })?;
         Ok(Some(Running {
             version: format!("{product} {version}"),
             primary: hosts.addr(0, port),
             processes,
+            servers: redis,
             _directory: directory,
         }))
     }
@@ -81,6 +84,7 @@ pub(crate) struct Running {
     pub(crate) version: String,
     primary: SocketAddr,
     pub(crate) processes: Vec<Process>,
+    servers: redis::Servers,
     _directory: TempDir,
 }
 
@@ -98,6 +102,44 @@ impl Running {
             }
             sets.exec(&mut connection)
         })
+    }
+
+    /// Writes the records, and waits until the replicas have them.
+    pub(crate) fn store(&self, records: Records, over: &AtomicBool) -> Result<(), String> {
+        records.store(self.primary, over)?;
+        self.await_replicas()
+    }
+
+    /// Kills all servers, and keeps their files.
+    pub(crate) fn kill(&mut self) {
+        self.processes.drain(..).for_each(Process::kill);
+    }
+
+    /// Starts the primary again after [`Self::kill`], without waiting for it.
+    pub(crate) fn start_primary(&mut self) -> Result<(), String> {
+        self.processes.push(self.servers.start(0)?);
+        Ok(())
+    }
+
+    /// Starts a further replica, which has no append-only file, without waiting for it.
+    pub(crate) fn start_replica(&mut self) -> Result<(), String> {
+        let servers = redis::Servers { durable: false, ..self.servers.clone() };
+        self.processes.push(servers.start(self.processes.len() as u16)?);
+        Ok(())
+    }
+
+    /// Kills the replicas, and deletes their files.
+    pub(crate) fn remove_replicas(&mut self) -> Result<(), String> {
+        self.processes.drain(1..).zip(1..).try_for_each(|(process, server)| {
+            process.kill();
+            let dir = self.servers.dir(server);
+            std::fs::remove_dir_all(&dir).map_err(|error| format!("{}: {error}", dir.display()))
+        })
+    }
+
+    /// The directory of the primary's files.
+    pub(crate) fn primary_dir(&self) -> PathBuf {
+        self.servers.dir(0)
     }
 
     /// Waits until the replicas have every write so far.

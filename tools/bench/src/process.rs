@@ -10,6 +10,8 @@ use rustix::process::{Pid, Signal, kill_process};
 const PATIENCE: Duration = Duration::from_secs(5);
 /// The polling interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// The unit of the times in `/proc/PID/stat`.
+const CLOCK_TICK: Duration = Duration::from_millis(10);
 
 /// The path of an executable in `dir`, or else where the launcher looks for it.
 pub(crate) fn program_in(dir: Option<&Path>, name: &str) -> Result<PathBuf, String> {
@@ -28,6 +30,12 @@ impl Process {
     /// Whether the process has exited.
     pub(crate) fn has_ended(&mut self) -> bool {
         !matches!(self.0.try_wait(), Ok(None))
+    }
+
+    /// Ends the process with SIGKILL.
+    pub(crate) fn kill(mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
     }
 }
 
@@ -86,6 +94,18 @@ pub(crate) fn family_resident(process: u32) -> f64 {
 /// If the process has exited.
 pub(crate) fn processor_time(process: u32) -> Result<Duration, String> {
     Ok(thread_times(process)?.into_iter().map(|(_, time)| time).sum())
+}
+
+/// Like [`processor_time`], but coarser, and with the threads that have ended.
+///
+/// # Errors
+/// If the process has exited.
+pub(crate) fn lifetime_processor_time(process: u32) -> Result<Duration, String> {
+    let path = format!("/proc/{process}/stat");
+    let stat = std::fs::read_to_string(&path).map_err(|error| format!("{path}: {error}"))?;
+    // `utime` and `stime` are the 12th and 13th fields after the program's name (proc_pid_stat(5)).
+    let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace();
+    Ok(CLOCK_TICK * fields.skip(11).take(2).flat_map(str::parse::<u32>).sum::<u32>())
 }
 
 /// The directory in `/proc` and the CPU time of each thread of a process.

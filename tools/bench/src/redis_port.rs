@@ -13,7 +13,9 @@ use std::time::Duration;
 
 use structopt::StructOpt;
 
+use crate::fill::Fill;
 use crate::report::machine;
+use crate::samples::Samples;
 use crate::turns;
 use crate::variants::{Variants, seconds, select};
 use comparison::Comparison;
@@ -22,9 +24,14 @@ use comparison::Comparison;
 pub(crate) struct Options {
     #[structopt(flatten)]
     variants: Variants,
+    #[structopt(flatten)]
+    fill: Fill,
     /// Workloads to measure [default: all but set-100k, which needs up to 10 GB of disk, and celery, bullmq and costs, which install their libraries]
     #[structopt(long, use_delimiter = true, possible_values = &workload_names())]
     workloads: Vec<String>,
+    /// Ratios that `costs` measures [default: all]
+    #[structopt(long, use_delimiter = true, possible_values = &costs::ratio_names())]
+    ratios: Vec<String>,
     /// Database for the queue libraries
     #[structopt(long, default_value = "0")]
     database: u8,
@@ -57,20 +64,27 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
     if names.iter().any(|name| name == bulk::NAME) {
         tables += &bulk::run(options, &over)?.to_string();
     }
-    if names.iter().any(|name| name == costs::NAME) {
-        tables += &costs::run(options, &over)?.to_string();
-    }
-    print!("{}\n{tables}", machine());
-    Ok(())
+    let mut ratios = Samples::new("Processor time of all servers");
+    let has_costs = names.iter().any(|name| name == costs::NAME);
+    let result = if has_costs { costs::run(options, &mut ratios, &over) } else { Ok(()) };
+    print!("{}; filled with {} keys\n{tables}{ratios}", machine(), options.fill.records().keys);
+    result
 }
 
 /// Runs the workloads that share one set of servers, and returns their tables.
 fn compare(options: &Options, over: &AtomicBool) -> Result<String, String> {
     let names = &options.workloads;
-    let mut comparison = Comparison::start(options, over)?;
     let libraries = if names.is_empty() { Vec::new() } else { select(&queues::WORKLOADS, names) };
+    let on_strings = select(&strings::WORKLOADS, names);
+    let on_collections = select(&collections::WORKLOADS, names);
+    let seconds = options.duration.as_secs_f64();
+    let per_run: u64 = libraries.iter().map(|library| library.added_bytes(seconds)).sum();
+    let added = per_run * u64::from(options.variants.runs.get())
+        + if on_strings.is_empty() { 0 } else { strings::ADDED_BYTES }
+        + on_collections.len() as u64 * collections::ADDED_BYTES;
+    let mut comparison = Comparison::start(options, added, over)?;
     let jobs = queues::run(&comparison, &libraries)?;
-    strings::run(&mut comparison, &select(&strings::WORKLOADS, names))?;
-    collections::run(&mut comparison, &select(&collections::WORKLOADS, names))?;
+    strings::run(&mut comparison, &on_strings)?;
+    collections::run(&mut comparison, &on_collections)?;
     Ok(format!("{comparison}{jobs}"))
 }

@@ -11,6 +11,7 @@ pub(crate) enum Unit {
     /// The range of the samples follows their median.
     Ratio,
     Micros,
+    Seconds,
     Megabytes,
     /// A fraction, which is printed as a percentage.
     Share,
@@ -26,6 +27,8 @@ impl Unit {
             Self::Ratio => format!("{value:.2}"),
             Self::Micros if value >= 1e4 => format!("{:.0} ms", value / 1e3),
             Self::Micros => format!("{value:.0} us"),
+            Self::Seconds if value >= 10.0 => format!("{value:.0} s"),
+            Self::Seconds => format!("{value:.2} s"),
             Self::Megabytes => format!("{value:.0} MB"),
             Self::Share => format!("{:.0} %", value * 100.0),
             Self::Number | Self::Total => ((value * 10.0).round() / 10.0).to_string(),
@@ -71,6 +74,12 @@ impl Samples {
         let (_, samples) = self.cells.entry((row, column)).or_insert((unit, Vec::new()));
         samples.push(value);
         samples.sort_by(f64::total_cmp);
+    }
+
+    /// Adds a sample and prints it to standard error, so that it survives a run that does not reach its end.
+    pub(crate) fn add_and_print(&mut self, row: impl Display, column: impl Display, unit: Unit, value: f64) {
+        eprintln!("{column}: {row}: {}", unit.format(value));
+        self.add(row, column, unit, value);
     }
 
     /// The name and the median of every column that has samples in `row`.

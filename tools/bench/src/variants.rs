@@ -75,7 +75,7 @@ pub(crate) struct Variants {
     modes: Vec<String>,
     /// Directory with another release's haystackd, to measure in the same run
     #[structopt(long, parse(from_os_str = leak))]
-    against: Option<&'static Path>,
+    pub(crate) against: Option<&'static Path>,
     /// Repetitions of each measurement; the tables show medians
     #[structopt(long, default_value = "1")]
     pub(crate) runs: NonZeroU32,

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use structopt::StructOpt;
 
+use crate::fill::Fill;
 use crate::hosts::{self, HOSTS, Hosts};
 use crate::report::machine;
 use crate::samples::{Samples, Unit};
@@ -27,6 +28,8 @@ type Fallible<T> = Result<T, Box<dyn std::error::Error>>;
 
 /// The first backlog per client, for workloads that consume one.
 const BACKLOG_MIN: u64 = 20;
+/// The bytes per second of `--duration` for which a workload that adds data gets room.
+const ADDED_BYTES_PER_S: f64 = 4e6;
 
 #[derive(StructOpt)]
 pub(crate) struct Options {
@@ -38,6 +41,8 @@ pub(crate) struct Options {
     /// Workloads to measure [default: all]
     #[structopt(long, use_delimiter = true, possible_values = &WORKLOADS.map(|(name, _)| name))]
     workloads: Vec<String>,
+    #[structopt(flatten)]
+    fill: Fill,
     /// Clients in all zones together; `pipeline`, `near-get` and `far-get` always have one
     #[structopt(long, default_value = "48")]
     clients: NonZeroU16,
@@ -89,9 +94,11 @@ pub(crate) fn run(options: &Options) -> Fallible<()> {
     let mut rates = Samples::new("Operations per second");
     let mut costs = Samples::new("Servers' processor time per job");
     let mut latencies = Samples::new("Latency of one client");
+    let limit_mib = options.fill.limit_mib(added_bytes(options, &rows));
     let mut systems = Vec::new();
     for (layout, index) in options.systems.iter().zip(0..) {
-        let mut system = System::start(layout, index, options)?;
+        let mut system = System::start(layout, index, options, limit_mib)?;
+        system.fill(has_bullmq, over)?;
         if layout.grows {
             system.grow()?;
             let end = Instant::now() + options.growth;
@@ -129,8 +136,9 @@ pub(crate) fn run(options: &Options) -> Fallible<()> {
         }
     }
     println!(
-        "{}; {clients} clients, round trip {round_trip:?}, sync {sync:?}\n{rates}{latencies}{costs}",
-        machine()
+        "{}; {clients} clients, round trip {round_trip:?}, sync {sync:?}; filled with {} keys\n{rates}{latencies}{costs}",
+        machine(),
+        options.fill.records().keys
     );
     for system in &systems {
         println!("{}: {}", system.layout.name, system.describe()?);
@@ -166,6 +174,16 @@ fn rows(options: &Options) -> Vec<Row> {
         }
     }
     rows
+}
+
+/// An estimate of the bytes that the rows add to a store.
+fn added_bytes(options: &Options, rows: &[Row]) -> u64 {
+    let adding = rows.iter().filter(|row| row.workload.adds_data()).count() as u32;
+    let mut time = options.duration * adding * options.runs.get().into();
+    if options.systems.iter().any(|layout| layout.grows) {
+        time += options.growth;
+    }
+    (time.as_secs_f64() * ADDED_BYTES_PER_S) as u64
 }
 
 struct Bench<'a> {

@@ -3,7 +3,7 @@
 use std::fs;
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
-use std::path::Path;
+use std::path::PathBuf;
 use std::process::Stdio;
 
 use super::PATIENCE;
@@ -11,32 +11,40 @@ use crate::hosts::Hosts;
 use crate::process::{Process, serve};
 
 /// How servers are started. They use consecutive ports from `port` on.
-pub(super) struct Servers<'a> {
-    pub(super) program: &'a Path,
+#[derive(Clone, Debug)]
+pub(super) struct Servers {
+    pub(super) program: PathBuf,
     pub(super) hosts: Hosts,
     pub(super) port: u16,
-    pub(super) directory: &'a Path,
+    pub(super) directory: PathBuf,
     /// Whether the servers sync every write.
     pub(super) durable: bool,
 }
 
-impl Servers<'_> {
+impl Servers {
     /// Starts a primary and its replicas. The primary is first in the result.
     pub(super) fn replicated(&self, replicas: u16) -> Result<Vec<Process>, String> {
         let primary = self.hosts.addr(0, self.port);
-        let follows = format!("--replicaof {} {}", primary.ip(), primary.port());
-        let start = |server| self.start(server, if server > 0 { &follows } else { "" });
-        let mut processes = (0..=replicas).map(start).collect::<Result<Vec<_>, _>>()?;
+        let mut processes = (0..=replicas).map(|server| self.start(server)).collect::<Result<Vec<_>, _>>()?;
         let commands = format!("SET ready 0\r\nWAIT {replicas} 3000");
         expect(&mut processes, primary, &commands, &format!("+OK\r\n:{replicas}\r\n"))?;
         Ok(processes)
     }
 
-    fn start(&self, server: u16, flags: &str) -> Result<Process, String> {
+    /// The directory of a server's files.
+    pub(super) fn dir(&self, server: u16) -> PathBuf {
+        self.directory.join(server.to_string())
+    }
+
+    /// Starts a server without waiting for it. Number 0 is the primary.
+    pub(super) fn start(&self, server: u16) -> Result<Process, String> {
+        let primary = self.hosts.addr(0, self.port);
+        let follows = format!("--replicaof {} {}", primary.ip(), primary.port());
+        let flags = if server > 0 { &follows } else { "" };
         let addr = self.hosts.addr(server, self.port + server);
-        let directory = self.directory.join(server.to_string());
-        fs::create_dir(&directory).map_err(|error| format!("{}: {error}", directory.display()))?;
-        let started = self.hosts.start(server, self.program, |command| {
+        let directory = self.dir(server);
+        fs::create_dir_all(&directory).map_err(|error| format!("{}: {error}", directory.display()))?;
+        let started = self.hosts.start(server, &self.program, |command| {
             command.args([
                 "--bind",
                 &addr.ip().to_string(),

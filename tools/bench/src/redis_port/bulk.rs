@@ -60,7 +60,10 @@ fn compare(
     let dir = &options.variants.dir;
     let running = Other::Replicated.start_in(Hosts::Loopback, dir, options.port, variant.durable)?;
     let running = running.ok_or("redis-server is not installed")?;
-    let _daemons = Daemons::with_redis_ports(variant, dir, "", options.port + HOSTS, over)?;
+    running.store(options.fill.records(), over)?;
+    let settings = options.fill.settings(2 * CLIENTS * VALUE_BYTES);
+    let daemons = Daemons::with_redis_ports(variant, dir, &settings, options.port + HOSTS, over)?;
+    daemons.store(options.fill.records(), over)?;
     let cluster = System::warmed_up(variant.to_string(), options.port + HOSTS, CLUSTER_WARM_UP)?;
     let redis = System::warmed_up(running.version.clone(), options.port, REDIS_WARM_UP)?;
     let most = if variant.durable { DURABLE_TURN_MAX } else { u64::MAX };

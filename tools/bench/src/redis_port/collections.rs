@@ -9,11 +9,13 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use super::comparison::Comparison;
 use super::tool;
 use crate::collection::{Collection, Kind};
-use crate::daemons::VALUE;
+use crate::keys::VALUE;
 use crate::report::Measured;
 use crate::turns::Run;
 
 const SIZES: [u64; 2] = [1000, 1_000_000];
+/// An upper bound on the bytes that one workload adds to a store.
+pub(super) const ADDED_BYTES: u64 = SIZES[1] * 200;
 const CONNECTIONS: u64 = 64;
 /// The number of requests after which the size is restored. A shorter burst would be timed poorly, because
 /// `redis-benchmark` counts whole milliseconds.

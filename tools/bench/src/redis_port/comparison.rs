@@ -32,14 +32,18 @@ pub(super) struct Comparison<'a> {
 }
 
 impl<'a> Comparison<'a> {
-    pub(super) fn start(options: &'a Options, over: &'a AtomicBool) -> Result<Self, String> {
+    /// Starts and fills the servers. The workloads will add up to `added` bytes to each.
+    pub(super) fn start(options: &'a Options, added: u64, over: &'a AtomicBool) -> Result<Self, String> {
         // The replicas are asynchronous, because no workload sends WAIT.
         let redis = Other::Replicated.start(options.port)?.ok_or("redis-server is not installed")?;
+        redis.store(options.fill.records(), over)?;
+        let settings = options.fill.settings(added);
         let mut clusters = Vec::new();
         for (variant, port) in
             options.variants.all().into_iter().zip((options.port + HOSTS..).step_by(HOSTS.into()))
         {
-            let daemons = Daemons::with_redis_ports(variant, &options.variants.dir, "", port, over)?;
+            let daemons = Daemons::with_redis_ports(variant, &options.variants.dir, &settings, port, over)?;
+            daemons.store(options.fill.records(), over)?;
             clusters.push(Cluster { variant, port, daemons });
         }
         Ok(Self {

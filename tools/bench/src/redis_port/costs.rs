@@ -1,140 +1,141 @@
 //! Measures processor time, which depends much less than a rate on a host's other load and on its number of cores.
 
-use std::collections::BTreeMap;
-use std::path::PathBuf;
-use std::sync::atomic::AtomicBool;
-use std::time::Duration;
+mod servers;
+mod work;
 
-use super::{Options, queues, tool};
-use crate::daemons::{Daemons, VALUE};
-use crate::hosts::{HOSTS, Hosts};
-use crate::others::Other;
-use crate::process::{family, thread_times};
+use std::sync::atomic::AtomicBool;
+
+use super::Options;
+use crate::hosts::HOSTS;
 use crate::samples::{Samples, Unit};
 use crate::turns;
-use crate::variants::Variant;
+use crate::variants::{Partitions, Variant, select};
+use servers::{Cost, Pool, Servers, Setup};
+use work::{WORKING_SET, Work};
 
 pub(super) const NAME: &str = "costs";
-/// The commands of one measurement, for each second of `--duration`.
-const COMMANDS_PER_S: f64 = 20_000.0;
-const FLAGS: &str = "-c 64 -r 100000";
 const THREADS: u16 = 4;
 
-/// The processor time of some work, in seconds.
-#[derive(Default)]
-struct Cost {
-    total: f64,
-    busiest_thread: f64,
+/// What a cost is compared with.
+#[derive(Clone, Copy)]
+enum Contrast {
+    Redis,
+    /// One thread for the Redis port, instead of several.
+    OneThread,
+    /// The same, but only the busiest thread of all daemons counts.
+    OneBusiestThread,
+    /// A store that holds only the working set.
+    Empty,
+    /// One partition instead of four. Both stores start empty.
+    OnePartition,
+    /// An empty store of the release that `--against` names, instead of one that has a single key with a time to live.
+    NoTtl,
 }
 
-/// The servers of one system.
-struct Servers {
-    pids: Vec<u32>,
-    ports: Vec<u16>,
+/// A title, the requests, and their comparison.
+type Ratio = (&'static str, Work, Contrast);
+
+/// Every ratio, with its name on the command line.
+const RATIOS: [(&str, Ratio); 13] = [
+    ("hset", ("HSET on separate keys", Work::SeparateHsets, Contrast::Redis)),
+    ("bullmq", ("A BullMQ job", Work::BullMq, Contrast::Redis)),
+    ("threads-hset", ("HSET on one key", Work::HotHset, Contrast::OneThread)),
+    ("threads-set", ("SET", Work::Set, Contrast::OneBusiestThread)),
+    ("threads-get", ("GET", Work::Get, Contrast::OneBusiestThread)),
+    ("full-set", ("Pipelined SET EX", Work::ExpiringSets(WORKING_SET), Contrast::Empty)),
+    ("full-get", ("Pipelined GET", Work::Gets, Contrast::Empty)),
+    ("full-mget", ("MGET of 20", Work::Mget, Contrast::Empty)),
+    ("full-multi", ("MULTI on three keys", Work::Multi, Contrast::Empty)),
+    ("full-bullmq", ("A BullMQ job", Work::BullMq, Contrast::Empty)),
+    ("split", ("Pipelined SET EX of 1,000,000 keys", Work::ExpiringSets(1_000_000), Contrast::OnePartition)),
+    ("split-few", ("Pipelined SET EX of 1,000 keys", Work::ExpiringSets(1000), Contrast::OnePartition)),
+    ("ttl", ("Pipelined SET", Work::PlainSets, Contrast::NoTtl)),
+];
+
+/// The values of `--ratios`.
+pub(super) fn ratio_names() -> [&'static str; RATIOS.len()] {
+    RATIOS.map(|(name, _)| name)
 }
 
-impl Servers {
-    fn of(daemons: &Daemons, first_port: u16) -> Self {
-        Self { pids: daemons.pids(), ports: (first_port..first_port + HOSTS).collect() }
-    }
-
-    /// The time of each thread, including those of the interpreters.
-    fn times(&self) -> BTreeMap<PathBuf, Duration> {
-        self.pids.iter().flat_map(|pid| family(*pid)).flat_map(thread_times).flatten().collect()
-    }
-
-    /// The mean cost of the work over the ports that clients may use.
-    fn cost(&self, work: impl Fn(u16) -> Result<(), String>) -> Result<Cost, String> {
-        let mut cost = Cost::default();
-        for port in &self.ports {
-            let before = self.times();
-            work(*port)?;
-            let used = |(thread, time): (PathBuf, Duration)| {
-                let earlier = before.get(&thread).copied().unwrap_or_default();
-                time.saturating_sub(earlier).as_secs_f64() / self.ports.len() as f64
-            };
-            let times: Vec<f64> = self.times().into_iter().map(used).collect();
-            cost.total += times.iter().sum::<f64>();
-            cost.busiest_thread += times.into_iter().fold(0.0, f64::max);
-        }
-        Ok(cost)
-    }
-}
-
-/// A variant with one thread for the Redis port, and with several.
-struct Pair {
-    variant: Variant,
-    one: Servers,
-    several: Servers,
-}
-
-/// Measures every selected variant, one storage mode at a time.
-pub(super) fn run(options: &Options, over: &AtomicBool) -> Result<Samples, String> {
-    let mut table = Samples::new("Processor time of all servers");
+/// Measures every selected variant, one storage mode at a time. A ratio that fails does not stop the others.
+pub(super) fn run(options: &Options, table: &mut Samples, over: &AtomicBool) -> Result<(), String> {
+    let ratios = select(&RATIOS, &options.ratios);
+    let runs = options.variants.runs.get();
+    let queues = ratios.iter().filter(|(_, work, _)| matches!(work, Work::BullMq)).count() as u64;
+    let added = work::added_bytes(options, queues * u64::from(runs) * u64::from(HOSTS));
+    let mut result = Ok(());
     for variants in options.variants.all().chunk_by(|a, b| a.durable == b.durable) {
-        compare(options, variants, over, &mut table)?;
-    }
-    Ok(table)
-}
-
-fn compare(
-    options: &Options,
-    selected: &[Variant],
-    over: &AtomicBool,
-    table: &mut Samples,
-) -> Result<(), String> {
-    let Options { port, variants, duration, .. } = options;
-    let redis = Other::Replicated.start_in(Hosts::Loopback, &variants.dir, *port, selected[0].durable)?;
-    let redis = redis.ok_or("redis-server is not installed")?;
-    let theirs = Servers { pids: redis.processes.iter().map(|it| it.0.id()).collect(), ports: vec![*port] };
-    let mut clusters = Vec::new();
-    let mut start = |variant: Variant, threads: u16| {
-        let first_port = port + HOSTS * (1 + clusters.len() as u16);
-        let settings = format!("resp_threads = {threads}\n");
-        let daemons = Daemons::with_redis_ports(variant, &variants.dir, &settings, first_port, over)?;
-        let servers = Servers::of(&daemons, first_port);
-        clusters.push(daemons);
-        Ok::<_, String>(servers)
-    };
-    let mut pairs = Vec::new();
-    for &variant in selected {
-        pairs.push(Pair { variant, one: start(variant, 1)?, several: start(variant, THREADS)? });
-    }
-
-    let commands = (COMMANDS_PER_S * duration.as_secs_f64()).max(1000.0) as u64;
-    let value = "v".repeat(VALUE);
-    let cost = |servers: &Servers, words: &[&str]| {
-        turns::check(over)?;
-        servers.cost(|port| tool::measure(NAME, port, commands, FLAGS, words).map(drop))
-    };
-    let jobs = |servers: &Servers| {
-        let url = |port| format!("redis://127.0.0.1:{port}/{}", options.database);
-        servers.cost(|port| queues::BULLMQ.rates(&url(port), duration.as_secs_f64() / 2.0).map(drop))
-    };
-    // The variants take turns within each row, so that they meet the same load on the host.
-    let mut add = |row: String, ratio: &dyn Fn(&Pair) -> Result<f64, String>| {
-        pairs.iter().try_for_each(|pair| ratio(pair).map(|it| table.add(&row, pair.variant, Unit::Ratio, it)))
-    };
-    for _ in 0..variants.runs.get() {
-        let separate = ["HSET", "hash:__rand_int__", "field", &value];
-        add(format!("HSET on separate keys, to {}", redis.version), &|pair| {
-            Ok(cost(&pair.one, &separate)?.total / cost(&theirs, &separate)?.total)
-        })?;
-        add(format!("A BullMQ job, to {}", redis.version), &|pair| {
-            Ok(jobs(&pair.one)?.total / jobs(&theirs)?.total)
-        })?;
-        let hot = ["HSET", "hot", "__rand_int__", &value];
-        add(format!("HSET on one key with {THREADS} threads, to one thread"), &|pair| {
-            Ok(cost(&pair.several, &hot)?.total / cost(&pair.one, &hot)?.total)
-        })?;
-        for words in [&["SET", "key:__rand_int__", &value][..], &["GET", "key:__rand_int__"]] {
-            add(
-                format!("{} with {THREADS} threads: the busiest thread, to one thread", words[0]),
-                &|pair| {
-                    Ok(cost(&pair.several, words)?.busiest_thread / cost(&pair.one, words)?.busiest_thread)
-                },
-            )?;
+        let mut pool = Pool::new(options, added, over);
+        for &ratio in &ratios {
+            // The variants take turns within each row, so that they meet the same load on the host.
+            let measured = (0..runs).flat_map(|_| variants).try_for_each(|&variant| {
+                let (row, value) = measure(options, ratio, variant, &mut pool, over)?;
+                table.add_and_print(row, variant, Unit::Ratio, value);
+                Ok(())
+            });
+            turns::check(over)?;
+            result = result.and(measured.inspect_err(|error: &String| eprintln!("{}: {error}", ratio.0)));
         }
     }
-    Ok(())
+    result
+}
+
+/// Measures both sides of a ratio once, and returns its row and value.
+fn measure(
+    options: &Options,
+    (title, work, contrast): Ratio,
+    variant: Variant,
+    pool: &mut Pool<'_>,
+    over: &AtomicBool,
+) -> Result<(String, f64), String> {
+    let (row, subject, baseline) = contrast.sides(options, variant, pool)?;
+    let cost = |servers: Servers| {
+        let Cost { total, busiest_thread } =
+            servers.cost(|port| turns::check(over).and_then(|()| work.run(options, port)))?;
+        Ok::<_, String>(if matches!(contrast, Contrast::OneBusiestThread) { busiest_thread } else { total })
+    };
+    Ok((format!("{title}{row}"), cost(subject)? / cost(baseline)?))
+}
+
+impl Contrast {
+    /// The end of the row's title, the servers that are measured, and those that they are compared with.
+    fn sides(
+        self,
+        options: &Options,
+        variant: Variant,
+        pool: &mut Pool<'_>,
+    ) -> Result<(String, Servers, Servers), String> {
+        let full = Setup { variant, threads: None, keys: options.fill.records().keys };
+        let empty = Setup { keys: 0, ..full };
+        let threads = [THREADS, 1].map(|count| Setup { threads: Some(count), ..full });
+        let (row, [subject, baseline]) = match self {
+            Self::Redis => {
+                let (name, redis) = pool.redis(variant.durable)?;
+                return Ok((format!(", to {name}"), pool.cluster(full)?, redis));
+            }
+            Self::OneThread => (format!(" with {THREADS} threads, to one thread"), threads),
+            Self::OneBusiestThread => {
+                (format!(" with {THREADS} threads: the busiest thread, to one thread"), threads)
+            }
+            Self::Empty => {
+                let sizes = [full.keys.max(WORKING_SET), WORKING_SET];
+                (
+                    format!(" among {} keys, to {WORKING_SET}", sizes[0]),
+                    sizes.map(|keys| Setup { keys, ..full }),
+                )
+            }
+            Self::OnePartition => {
+                let variants =
+                    [4, 1].map(|count| Variant { partitions: Partitions::Count(count), ..variant });
+                (" on four partitions, to one".to_owned(), variants.map(|variant| Setup { variant, ..empty }))
+            }
+            Self::NoTtl => {
+                let binaries = options.variants.against;
+                let release = binaries.map_or_else(|| "a store".to_owned(), |dir| dir.display().to_string());
+                let without = Setup { variant: Variant { binaries, ..variant }, ..empty };
+                (format!(" beside a TTL, to {release} without one"), [Setup { keys: 1, ..empty }, without])
+            }
+        };
+        Ok((row, pool.cluster(subject)?, pool.cluster(baseline)?))
+    }
 }

@@ -8,6 +8,8 @@ use crate::samples::{Samples, Unit};
 use crate::turns;
 
 const PROGRAM: &str = "tools/bench/queue";
+/// An upper bound on the bytes that a finished job leaves in a store.
+const JOB_BYTES: f64 = 1000.0;
 
 #[derive(Clone, Copy)]
 pub(super) struct Workload {
@@ -28,6 +30,11 @@ pub(super) const WORKLOADS: [(&str, Workload); 3] = [
 ];
 
 impl Workload {
+    /// An upper bound on the bytes that one call of [`Self::rates`] adds to a store.
+    pub(super) fn added_bytes(self, seconds: f64) -> u64 {
+        (self.jobs * seconds * JOB_BYTES) as u64
+    }
+
     /// The numbers of jobs enqueued and processed per second.
     pub(super) fn rates(self, url: &str, seconds: f64) -> Result<[f64; 2], String> {
         let jobs = (self.jobs * seconds).max(10.0);

@@ -8,10 +8,13 @@ use haystack_wire::rng::Rng;
 
 use super::comparison::Comparison;
 use super::tool;
-use crate::daemons::{Daemons, VALUE};
+use crate::daemons::Daemons;
+use crate::keys::VALUE;
 use crate::turns::Run;
 
 const KEYS: u64 = 1_000_000;
+/// An upper bound on the bytes that the strings and counters add to a store.
+pub(super) const ADDED_BYTES: u64 = KEYS * 200;
 /// The factor by which `redis-benchmark` runs are lengthened, because that tool has no warm-up and measures time in
 /// whole milliseconds.
 const TURN_FACTOR: f64 = 3.0;

@@ -6,9 +6,10 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::str::FromStr;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use haystack_launcher::{json, text};
+use haystack_launcher::{json, metrics, text};
 
 use super::workloads::Workload;
 use super::{Fallible, Options};
@@ -61,6 +62,8 @@ pub(super) struct System<'a> {
     pub(super) layout: &'a Layout,
     options: &'a Options,
     port: u16,
+    /// The memory limit of each daemon.
+    limit_mib: u64,
     /// Daemon `n` is in zone `n % HOSTS`. Clients use the first daemon of their zone.
     daemons: Vec<Process>,
     /// A Valkey that syncs every write, and one without persistence for BullMQ, which cannot send WAIT.
@@ -68,15 +71,20 @@ pub(super) struct System<'a> {
 }
 
 impl<'a> System<'a> {
-    pub(super) fn start(layout: &'a Layout, index: u16, options: &'a Options) -> Fallible<Self> {
+    pub(super) fn start(
+        layout: &'a Layout,
+        index: u16,
+        options: &'a Options,
+        limit_mib: u64,
+    ) -> Fallible<Self> {
         let port = FIRST_PORT + index * PORTS;
-        let mut system = Self { layout, options, port, daemons: Vec::new(), valkeys: Vec::new() };
+        let mut system = Self { layout, options, port, limit_mib, daemons: Vec::new(), valkeys: Vec::new() };
         if system.is_valkey() {
             for (port, durable) in [(port, true), (port + HOSTS, false)] {
                 let valkey = Other::Replicated.start_in(Hosts::Zones, Path::new(SCRATCH), port, durable)?;
                 system.valkeys.push(valkey.ok_or("neither valkey-server nor redis-server is on the PATH")?);
             }
-            return system.enable_events().map(|()| system);
+            return Ok(system);
         }
         system.start_daemons(0..layout.founders)?;
         system.ask("wait --ready")?;
@@ -92,7 +100,27 @@ impl<'a> System<'a> {
         if layout.has_leases {
             system.ask("config set read_lease on")?;
         }
-        system.enable_events().map(|()| system)
+        Ok(system)
+    }
+
+    /// Writes the keys of `--fill`, and only then enables keyspace notifications.
+    pub(super) fn fill(&self, has_bullmq: bool, over: &AtomicBool) -> Fallible<()> {
+        let records = self.options.fill.records();
+        self.enter(0)?;
+        if self.is_valkey() {
+            let mut used = self.valkeys.iter().take(1 + usize::from(has_bullmq));
+            used.try_for_each(|valkey| valkey.store(records, over))?;
+        } else {
+            records.store(self.address(Workload::Set), over)?;
+            for zone in 0..HOSTS {
+                self.enter(zone)?;
+                let page = || metrics::get(&format!("127.0.0.1:{}", self.port + METRICS), "/metrics").1;
+                process::until(PATIENCE, || {
+                    metrics::value(&page(), "haystack_storage_checkpointing", "") == 0.0
+                });
+            }
+        }
+        self.enable_events()
     }
 
     fn enable_events(&self) -> Fallible<()> {
@@ -141,8 +169,9 @@ impl<'a> System<'a> {
             let zone = number % HOSTS;
             let resp = listen.port();
             let metrics = listen.port() + METRICS;
+            let limit = self.limit_mib;
             let mut flags = format!(
-                "--config {dir}/haystackd.toml --host h{number} --zone z{zone} \
+                "--config {dir}/haystackd.toml --host h{number} --zone z{zone} --memory-limit {limit}MiB \
                  --resp 127.0.0.1:{resp} --metrics 127.0.0.1:{metrics} --log-level error"
             );
             flags.extend(self.layout.partitions.map(|partitions| format!(" --partitions {partitions}")));

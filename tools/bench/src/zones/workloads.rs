@@ -5,8 +5,8 @@ use std::sync::LazyLock;
 use redis::{Connection, Script, cmd};
 
 use super::Fallible;
-use crate::daemons::VALUE;
 use crate::hosts::HOSTS;
+use crate::keys::VALUE;
 
 const LIMIT: &str = "local count = redis.call('INCR', KEYS[1])
     if count == 1 then redis.call('PEXPIRE', KEYS[1], 60000) end
@@ -73,6 +73,14 @@ pub(super) const WORKLOADS: [(&str, Workload); 18] = [
 impl Workload {
     pub(super) const fn is_read(self) -> bool {
         matches!(self, Self::Get | Self::NearGet | Self::FarGet)
+    }
+
+    /// Whether the store grows for as long as the workload runs.
+    pub(super) const fn adds_data(self) -> bool {
+        matches!(
+            self,
+            Self::Hset | Self::Zadd | Self::Xadd | Self::Group | Self::OwnGroup | Self::Multi | Self::BullMq
+        )
     }
 
     /// One operation, with a command on each line. A job for a blocked worker goes to `queue`, and names its client.
