@@ -40,7 +40,8 @@ fn random_transaction(rng: &mut Rng, has_deadlines: bool) -> Transaction {
 fn transactions_have_the_outcomes_and_leave_the_states_of_earlier_releases() {
     let mut trace = Xxh3::new();
     for seed in 0..4 {
-        let (has_deadlines, is_watched) = (seed & 1 == 1, seed & 2 == 2);
+        let has_deadlines = seed & 1 == 1;
+        let is_watched = seed & 2 == 2;
         let rng = &mut Rng::from_u64(seed);
         let mut log = Log::new();
         for step in 1..=300 {
