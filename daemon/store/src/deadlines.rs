@@ -112,8 +112,9 @@ fn replace_deadline(rows: &mut Rows, key: &[u8], old: Option<u64>, expiry: Expir
 }
 
 /// Adds a key that has a deadline to the expiry schedule, or removes it from the schedule.
-pub(super) fn set_scheduled(rows: &mut Rows, key: &[u8], is_scheduled: bool) {
-    if let Some(deadline) = Deadlines(rows).get(key) {
+pub(super) fn set_scheduled(rows: &mut Rows, key: &[u8], deadline: Option<u64>, is_scheduled: bool) {
+    debug_assert_eq!(deadline, Deadlines(rows).get(key));
+    if let Some(deadline) = deadline {
         rows.set_row(Table::Schedule, &schedule_key(deadline, key), is_scheduled.then_some(&[]));
     }
 }

@@ -20,7 +20,7 @@ use haystack_wire::message::data::{Change, Expiry, Feed, TransactionId};
 use haystack_wire::message::patch::Patch;
 
 use crate::collections::{Collections, Editor};
-use crate::deadlines::{Deadlines, set_expiry};
+use crate::deadlines::{Deadlines, set_expiry, set_scheduled};
 use crate::large::LargeCommits;
 use crate::layout::LockRow;
 use crate::locks::{Locker, Locks};
@@ -123,13 +123,23 @@ impl Keyspace {
 
     /// Locks a key that is not locked.
     pub(super) fn lock(&mut self, key: &[u8], lock: &LockRow) {
-        self.free_if_expired(key);
+        let deadline = self.free_if_expired(key);
+        self.lock_alive(key, deadline, lock);
+    }
+
+    /// Like [`Self::lock`], for a key with this deadline that has not expired.
+    fn lock_alive(&mut self, key: &[u8], deadline: Option<u64>, lock: &LockRow) {
+        // The home decides on the state that was read under this lock, so the key must not expire meanwhile.
+        set_scheduled(&mut self.rows, key, deadline, false);
         self.locker.lock(&mut self.rows, key, lock);
     }
 
-    /// See [`Locker::unlock`].
+    /// Like [`Locker::unlock`], and lets the key expire again.
     pub(super) fn unlock(&mut self, id: TransactionId, key: &[u8]) -> Option<Version> {
-        self.locker.unlock(&mut self.rows, id, key)
+        let lock = self.locker.unlock(&mut self.rows, id, key)?;
+        let deadline = self.deadlines().get(key);
+        set_scheduled(&mut self.rows, key, deadline, true);
+        Some(lock)
     }
 
     /// Sets or removes a user's record, and returns its previous version. The key loses its collection.

@@ -8,7 +8,6 @@ use haystack_wire::ids::{LogIndex, Version};
 use haystack_wire::message::data::{Call, LEVEL_3_OPERATIONS_MAX, TransactionId, Update, Wanted};
 use haystack_wire::message::large::LARGE_SEQ;
 
-use crate::deadlines::set_scheduled;
 use crate::large::LargeCommits;
 use crate::layout::{LockRow, holder, is_large, reserved};
 use crate::rows::Rows;
@@ -92,7 +91,7 @@ impl Locks<'_> {
     }
 }
 
-/// Takes and releases locks.
+/// Takes and releases locks. Its callers keep locked keys out of the expiry schedule.
 #[derive(Debug)]
 pub(super) struct Locker {
     /// The sum of the bytes that the locks reserve for their updates.
@@ -124,8 +123,6 @@ impl Locker {
 
     /// Locks a key that is neither locked nor expired.
     pub(super) fn lock(&mut self, rows: &mut Rows, key: &[u8], lock: &LockRow) {
-        // The home decides on the state that was read under this lock, so the key must not expire meanwhile.
-        set_scheduled(rows, key, false);
         rows.set_row(Table::Locks, key, Some(&lock.0));
         self.count(&lock.0);
     }
@@ -139,7 +136,6 @@ impl Locker {
         self.reserved -= reserved(row.value);
         self.large -= u64::from(id.seq == LARGE_SEQ);
         rows.set_row(Table::Locks, key, None);
-        set_scheduled(rows, key, true);
         Some(lock)
     }
 }

@@ -1,7 +1,5 @@
 //! Evaluates a transaction in its home partition, and applies its local changes.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use haystack_wire::codec::{Encode as _, encode_whole};
 use haystack_wire::message::client::VALUE_LIMIT;
@@ -20,22 +18,28 @@ const FREED_PER_DEADLINE: usize = 2;
 /// The most operations for [`Keyspace::retire_in_order_of_puts`].
 const PLAIN_PUTS_MAX: usize = 4096;
 /// The changes whose rows in the expiry schedule are prefetched together. Their memory must fit the CPU's cache.
-const PREFETCHED_CHANGES: usize = 32;
+pub(super) const PREFETCHED_CHANGES: usize = 32;
 
 /// A key's change, and the deadline that the key has in this partition.
 type Planned<'t> = KeyChange<'t, Option<u64>>;
 
 /// The keys of a transaction that other partitions have locked. They are ordered by hash first, because comparing
 /// keys would dominate the cost of a large transaction.
-pub(crate) struct Remotes<'a>(BTreeMap<(u64, &'a [u8]), &'a Locked>);
+pub(crate) struct Remotes<'a>(Vec<((u64, &'a [u8]), &'a Locked)>);
 
 impl Remotes<'_> {
-    fn is_empty(&self) -> bool {
+    const fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
     pub(crate) fn get(&self, key: &[u8]) -> Option<&Locked> {
-        if self.is_empty() { None } else { self.0.get(&(xxh3_64(key), key)).copied() }
+        if self.is_empty() {
+            return None;
+        }
+        let wanted = (xxh3_64(key), key);
+        // If a call lists a key twice, its last state counts.
+        let (found, locked) = self.0[..self.0.partition_point(|(it, _)| *it <= wanted)].last()?;
+        (*found == wanted).then_some(*locked)
     }
 
     pub(crate) fn contains_key(&self, key: &[u8]) -> bool {
@@ -44,7 +48,10 @@ impl Remotes<'_> {
 }
 
 pub(crate) fn remotes(remote: &[Remote]) -> Remotes<'_> {
-    Remotes(remote.iter().map(|Remote { key, locked }| ((xxh3_64(key), &key[..]), locked)).collect())
+    let mut all =
+        Vec::from_iter(remote.iter().map(|Remote { key, locked }| ((xxh3_64(key), &key[..]), locked)));
+    all.sort_by_key(|(key, _)| *key);
+    Remotes(all)
 }
 
 /// The keys of a transaction that no other partition has locked, and that its home partition must therefore own.

@@ -6,13 +6,24 @@ use haystack_instrument::mutation::mutated;
 use haystack_wire::codec::Encode as _;
 use haystack_wire::message::client::{Outcome, Refusal, VALUE_LIMIT};
 use haystack_wire::message::data::{
-    Locked, PATIENCE_MAX_MS, Response, TRANSACTION_BYTES_MAX, TransactionId, Update, Wanted,
+    Change, Expiry, Locked, PATIENCE_MAX_MS, Response, TRANSACTION_BYTES_MAX, TransactionId, Update, Wanted,
 };
 use haystack_wire::slot::slot_of;
 use smallvec::SmallVec;
 
 use super::Keyspace;
+use super::commit::PREFETCHED_CHANGES;
+use crate::deadlines::set_scheduled;
 use crate::layout::LockRow;
+
+/// Whether a change removes or replaces its key's deadline, whatever the key holds.
+fn ends_deadline(change: &Change) -> bool {
+    match change {
+        Change::Put { expiry, .. } => *expiry != Expiry::Keep,
+        Change::Delete => true,
+        Change::Edit(_) | Change::Expire(_) | Change::Touch(_) => false,
+    }
+}
 
 impl Keyspace {
     /// Whether a key has hidden rows. A participant must apply any update, even one that their cut would remove.
@@ -33,26 +44,29 @@ impl Keyspace {
         }
         // All keys or none: a refusal must leave no lock behind. Applying cannot wait, so the leader or the client
         // tries again.
-        if self.locks().first_conflict(id, keys).is_some() || self.is_any_hiding(keys) {
+        let has_locks = keys.iter().any(|wanted| self.locks().is_locked(&wanted.key));
+        if has_locks && self.locks().first_conflict(id, keys).is_some() || self.is_any_hiding(keys) {
             return Outcome::Refused(Refusal::Overloaded);
         }
         self.prefetch_keys(keys.iter().map(|wanted| &wanted.key));
         let state = |wanted: &Wanted| {
+            let (item, deadline) = self.item_and_deadline(&wanted.key, wanted.needs_value, self.rows.clock);
+            let earlier_lock = has_locks.then(|| self.locks().lock_of(id, &wanted.key)).flatten();
             let locked = Locked {
                 // The home copies this position into the key's update, which ties the update to the state that is read
                 // here.
-                lock: self.locks().lock_of(id, &wanted.key).unwrap_or(self.rows.current_version()),
-                item: self.item(&wanted.key, wanted.needs_value, self.rows.clock),
+                lock: earlier_lock.unwrap_or(self.rows.current_version()),
+                item,
             };
             let is_empty =
                 wanted.needs_value && locked.item.as_ref().is_some_and(|item| item.value.is_empty());
             if is_empty && self.collections().is_collection(&wanted.key) {
-                locked.marked_as_collection()
+                (locked.marked_as_collection(), deadline)
             } else {
-                locked
+                (locked, deadline)
             }
         };
-        let locked: Vec<Locked> = keys.iter().map(state).collect();
+        let (locked, deadlines): (Vec<Locked>, Vec<Option<u64>>) = keys.iter().map(state).collect();
         let has_long_value =
             locked.iter().filter_map(|it| it.item.as_ref()).any(|item| item.value.len() > VALUE_LIMIT);
         let response = Response::Prepared(locked);
@@ -64,14 +78,30 @@ impl Keyspace {
         let overdue = self.rows.clock + u64::from(patience_ms.min(PATIENCE_MAX_MS)) * 1000;
         // The lock reserves the update's memory now, because `Finish` must not be refused later.
         let lock = LockRow::new(id, overdue, u64::from(growth).div_ceil(keys.len().max(1) as u64));
-        for Wanted { key, .. } in keys {
-            // A repeated `Prepare` keeps the first lock, whose position the home's decision may already name.
-            if !self.locks().is_locked(key) {
-                self.lock(key, &lock);
-            }
-        }
+        let found = keys.iter().map(|wanted| &wanted.key[..]).zip(deadlines);
+        // A repeated `Prepare` keeps the first lock, whose position the home's decision may already name.
+        let unlocked = found.filter(|(key, _)| !has_locks || !self.locks().is_locked(key)).collect();
+        self.lock_all(unlocked, &lock);
         self.rows.stats.prepares += 1;
         response.into()
+    }
+
+    /// Has the effect of [`Self::lock`] on each distinct key, given its deadline.
+    fn lock_all(&mut self, mut keys: Vec<(&[u8], Option<u64>)>, lock: &LockRow) {
+        // Watchers see expiries in the order of the call, which is therefore part of the replicated state.
+        for (key, deadline) in &mut keys {
+            if self.deadlines().has_passed(key, *deadline) {
+                *deadline = self.free_if_expired(key);
+            }
+        }
+        // The order of the other changes leaves no trace, and a tree takes ascending keys without searching.
+        keys.sort_unstable();
+        // Of a key that was listed twice and has been freed, this keeps the copy without a deadline.
+        keys.dedup_by_key(|(key, _)| *key);
+        for batch in keys.chunks(PREFETCHED_CHANGES) {
+            self.deadlines().prefetch(batch.iter().map(|(key, deadline)| (*key, *deadline, Expiry::Never)));
+            batch.iter().for_each(|(key, deadline)| self.lock_alive(key, *deadline, lock));
+        }
     }
 
     pub(crate) fn finish(&mut self, id: TransactionId, updates: &[Update], unchanged: &[Bytes]) -> Outcome {
@@ -87,20 +117,29 @@ impl Keyspace {
         self.prefetch_keys(updates.iter().map(|update| &update.key));
         let mut changes = SmallVec::<[_; 8]>::new();
         for Update { key, lock, change } in updates {
+            let Some(held) = self.locker.unlock(&mut self.rows, id, key) else { continue };
+            let deadline = self.deadlines().get(key);
             // The update applies only under the lock that it was computed for. A delayed `Prepare` may have locked the
             // key again after the first `Finish`, and a second application would overwrite the writes in between.
-            if self
-                .unlock(id, key)
-                .is_some_and(|held| held == *lock || mutated!(self.rows.limits, UpdateIgnoresLockVersion))
-            {
-                changes.push((key, change));
+            let applies = held == *lock || mutated!(self.rows.limits, UpdateIgnoresLockVersion);
+            // Scheduling a deadline that this entry then removes would lead to the same state.
+            if !(applies && ends_deadline(change)) {
+                set_scheduled(&mut self.rows, key, deadline, true);
             }
+            changes.extend(applies.then_some((key, deadline, change)));
         }
         // Rows are moved before any other change, which could delete their source.
-        if changes.iter().any(|(_, change)| change.moved_from().is_some()) {
-            self.editor.move_collections(&mut self.rows, changes.iter().copied());
+        if changes.iter().any(|(_, _, change)| change.moved_from().is_some()) {
+            self.editor
+                .move_collections(&mut self.rows, changes.iter().map(|(key, _, change)| (*key, *change)));
         }
-        changes.into_iter().for_each(|(key, change)| self.change(key, change));
+        for batch in changes.chunks(PREFETCHED_CHANGES) {
+            let expiries = batch.iter().map(|(key, deadline, change)| {
+                (&key[..], *deadline, change.expiry().unwrap_or(Expiry::Never))
+            });
+            self.deadlines().prefetch(expiries);
+            batch.iter().for_each(|(key, deadline, change)| self.change_found(key, *deadline, change));
+        }
         for key in unchanged {
             // Any lock of this ID may go: once `Finish` is sent, the transaction is decided or has given up the ID.
             self.unlock(id, key);
