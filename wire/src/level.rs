@@ -107,7 +107,7 @@ levels! {
     8 => {
         /// Flushes that take one log entry per partition.
         Flushes,
-        /// Additions to hashes and sets that need no read.
+        /// Additions to collections that need no read.
         Additions,
     }
 }

@@ -142,7 +142,7 @@ features! {
     /// Redis gateways, with strings, collections, transactions and scripts.
     Redis = "redis", 75 %, needs [],
         sets "resp resp_timeout", shown by "redis/commands";
-    /// Lone writes to hashes and sets are applied without a read.
+    /// Lone additions to collections are applied without a read.
     Additions = "additions", 100 %, needs [Redis],
         sets "", shown by "operations/additions";
     /// Each gateway has several threads.

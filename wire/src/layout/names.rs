@@ -49,7 +49,7 @@ pub fn first_with_hash(hash: u32) -> Bytes {
 }
 
 /// The part of a name that its subkey lacks.
-pub fn tail(name: &Bytes) -> Bytes {
+pub(super) fn tail(name: &Bytes) -> Bytes {
     omitted(name, INLINE_BYTES_MAX)
 }
 

@@ -1,22 +1,22 @@
-//! Adds elements to a hash or a set without reading it first (docs/internals/partitions.md#additions).
+//! Adds elements to a collection without reading it first (docs/internals/partitions.md#additions).
 
 use bytes::Bytes;
 
-use super::format::{Blob, Many, Pair, Plain, record, tagged};
+use super::format::{Blob, Checked, Fixed, Many, Pair, Plain, record, tagged};
 use super::limits::KEY_LIMIT;
 use super::rows::Type;
 
 /// The most elements of one addition.
 pub const ELEMENTS_MAX: usize = 128;
-/// The most bytes in each of its fields, values and members.
+/// The most bytes in each of its fields, values, members and list elements.
 pub const WORD_BYTES_MAX: usize = 4096;
 
 const WORD: Blob = Blob(WORD_BYTES_MAX);
 
 /// What a `Call::Add` writes. The key keeps its deadline, and is created if it is absent.
 ///
-/// The verdict has one `Number` result, which counts the new elements. It is `Failed`, and nothing has changed, if the key has
-/// another type. A leader refuses the call as `Forbidden` where a transaction would do better.
+/// The verdict has one `Number` result, which counts the new elements, or all elements of a list. It is `Failed`, and nothing
+/// has changed, if the key has another type. A leader refuses the call as `Forbidden` where a transaction would do better.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Addition {
@@ -33,6 +33,13 @@ pub enum Elements {
     Fields(Vec<(Bytes, Bytes)>),
     /// Members of a set. If none is new, the key keeps its version.
     Members(Vec<Bytes>),
+    /// Members of a sorted set, each after the bits of its score, which is not NaN. If no score changes, the key keeps its
+    /// version.
+    Scores(Vec<(u64, Bytes)>),
+    /// Elements for the front of a list.
+    Front(Vec<Bytes>),
+    /// Elements for the back of a list.
+    Back(Vec<Bytes>),
 }
 
 impl Addition {
@@ -46,21 +53,30 @@ impl Addition {
         match self.elements {
             Elements::Fields(_) => Type::Hash,
             Elements::Members(_) => Type::Set,
+            Elements::Scores(_) => Type::SortedSet,
+            Elements::Front(_) | Elements::Back(_) => Type::List,
         }
     }
 
-    /// The name and the value of each element. A member has no value.
+    /// Each field with its value, or each other element alone.
     pub fn iter(&self) -> impl Iterator<Item = (&Bytes, Option<&Bytes>)> {
-        let (fields, members) = match &self.elements {
-            Elements::Fields(fields) => (&fields[..], &[][..]),
-            Elements::Members(members) => (&[][..], &members[..]),
-        };
-        fields.iter().map(|(name, value)| (name, Some(value))).chain(members.iter().map(|name| (name, None)))
+        (0..).map_while(|at| match &self.elements {
+            Elements::Fields(fields) => fields.get(at).map(|(name, value)| (name, Some(value))),
+            Elements::Scores(scores) => scores.get(at).map(|(_, member)| (member, None)),
+            Elements::Members(all) | Elements::Front(all) | Elements::Back(all) => Some((all.get(at)?, None)),
+        })
     }
+}
+
+const fn is_score(bits: &u64) -> bool {
+    !f64::from_bits(*bits).is_nan()
 }
 
 record!(Addition { key: Blob(KEY_LIMIT), elements: Plain });
 tagged!(Elements {
     1 => Fields(fields: Many::of(ELEMENTS_MAX, 2, Pair(WORD, WORD))),
     2 => Members(members: Many::of(ELEMENTS_MAX, 1, WORD)),
+    3 => Scores(scores: Many::of(ELEMENTS_MAX, 9, Pair(Checked(Fixed, is_score), WORD))),
+    4 => Front(elements: Many::of(ELEMENTS_MAX, 1, WORD)),
+    5 => Back(elements: Many::of(ELEMENTS_MAX, 1, WORD)),
 });

@@ -365,11 +365,12 @@ impl Requests {
         Handled::Taken
     }
 
-    /// Whether transactions are using the key of an addition. It would invalidate their reads, whereas its command can
-    /// share their commits. Safety does not depend on this.
+    /// Whether transactions or blocked pops are using the key of an addition. It would invalidate their reads, whereas its
+    /// command can share their commits. Safety does not depend on this.
     fn meets_other_writers(&mut self, cx: &Context<'_>, addition: &[u8]) -> bool {
         Call::first_key(addition).is_some_and(|key| {
             self.turns.as_ref().is_some_and(|turns| turns.is_reserved(cx.now, key))
+                || self.waits.as_ref().is_some_and(|waits| waits.has_key(key))
                 || self.guards.get_or_insert_default().has_transaction_on(cx.replica, key)
         })
     }

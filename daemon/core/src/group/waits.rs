@@ -45,6 +45,12 @@ impl Waits {
         self.held.first_key_value().map(|((deadline, _), _)| *deadline)
     }
 
+    /// Whether a query is held for this key, or for one with the same hash.
+    pub(super) fn has_key(&self, key: &[u8]) -> bool {
+        let hash = edit_hash(key);
+        self.keys.range((hash, (Instant::ZERO, 0), 0)..).next().is_some_and(|(other, ..)| *other == hash)
+    }
+
     /// Answers a query whose keys differ from what the client has seen, and holds any other.
     pub(super) fn on_wait(
         &mut self,

@@ -1,4 +1,4 @@
-//! Sends a lone `HSET` or `SADD` to the replicas without reading its key first (docs/internals/partitions.md#additions).
+//! Sends a lone `HSET`, `SADD`, `ZADD` or push to the replicas without reading its key first (docs/internals/partitions.md#additions).
 //!
 //! This is only a shortcut. If the partition declines the addition, nothing has changed, and the unit runs as a job, which also
 //! produces every error reply.
@@ -12,6 +12,7 @@ use haystack_commands::op::Op;
 use haystack_wire::level::Feature;
 use haystack_wire::message::addition::Addition;
 use haystack_wire::message::data::{Action, Expiry, OpResult, Transaction, Verdict};
+use haystack_wire::message::rows::Type;
 use haystack_wire::message::turn::CommitOptions;
 
 use super::Executor;
@@ -39,8 +40,11 @@ impl Executor {
         if !is_plain || !backend.level.has(Feature::Additions) {
             return None;
         }
-        request.addition().filter(|Addition { key, .. }| {
-            !self.queues.is_busy(key)
+        // A job can serve a blocked pop in the same commit as the push.
+        let has_pops = self.waiters.has_lines() || !self.parking.is_empty();
+        request.addition().filter(|addition @ Addition { key, .. }| {
+            !(has_pops && matches!(addition.kind(), Type::List | Type::SortedSet))
+                && !self.queues.is_busy(key)
                 && self.declined_additions.get(key).is_none_or(|until| *until <= backend.now)
         })
     }
@@ -59,9 +63,9 @@ impl Executor {
         let request = sole_request(&unit).expect("the unit has started as an addition");
         match outcome {
             Ok(Answer::Executed { verdict: Verdict::Then(results), .. })
-                if let [OpResult::Number(added)] = results[..] =>
+                if let [OpResult::Number(count)] = results[..] =>
             {
-                let reply = request.reply_to_addition(added);
+                let reply = request.reply_to_addition(count);
                 self.finish(backend, unit, Ok(Done::Replies(vec![reply])))
             }
             // These outcomes are definite, so running the unit again cannot apply it twice.

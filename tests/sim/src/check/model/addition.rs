@@ -1,15 +1,20 @@
 //! Models additions, one element at a time.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use haystack_wire::codec::encode_whole;
 use haystack_wire::layout::hash::{self, Field};
+use haystack_wire::layout::list::Pushes;
 use haystack_wire::layout::names;
-use haystack_wire::message::addition::Addition;
+use haystack_wire::layout::sorted_set::{Scored, score_of};
+use haystack_wire::message::addition::{Addition, Elements};
 use haystack_wire::message::client::Outcome;
 use haystack_wire::message::data::{Change, Decision, Expiry, Failure, OpResult, Verdict};
-use haystack_wire::message::rows::{Base, Edit, Index, Row, RowState};
+use haystack_wire::message::rows::{Base, Edit, End, Index, Row, RowState, Type};
 
 use super::Model;
+use super::collections::Collection;
 
 impl Model {
     pub(super) fn add(&mut self, index: u64, addition: &Addition) -> Outcome {
@@ -29,37 +34,79 @@ impl Model {
     }
 
     fn add_elements(&mut self, index: u64, addition: &Addition) -> i64 {
-        let old = self.collections.get(&addition.key);
-        let mut metadata = old.map_or_else(Bytes::new, |old| old.metadata.clone());
-        let mut all = old.map(|old| old.rows.clone()).unwrap_or_default();
-        let before = all.len();
-        let mut rows = Vec::new();
-        for (name, value) in addition.iter() {
-            let subkey = names::subkey(name);
-            let stored = all.get(&(Index::Names, subkey.clone())).cloned();
-            let value = match (value.cloned(), stored) {
-                (None, Some(_)) => continue,
-                (None, None) => names::set_row(name).value,
-                (Some(value), Some(stored)) => {
-                    Field { value, ..Field::from_row(&Row { subkey: subkey.clone(), value: stored }) }
-                        .row_value()
-                }
-                (Some(value), None) => {
-                    let ordinal = hash::next_ordinal(&metadata);
-                    metadata = hash::metadata(ordinal + 1);
-                    Field { ordinal, name: name.clone(), value }.row_value()
-                }
-            };
-            all.insert((Index::Names, subkey.clone()), value.clone());
-            rows.push(RowState { index: Index::Names, subkey, value: Some(value) });
-        }
-        if !rows.is_empty() {
-            let edit = Edit { kind: addition.kind(), base: Base::Own, metadata, expiry: Expiry::Keep, rows };
+        let kind = addition.kind();
+        let empty = Collection { kind, metadata: Bytes::new(), rows: BTreeMap::new() };
+        let old = self.collections.get(&addition.key).unwrap_or(&empty);
+        let mut new = old.clone();
+        add_to(&mut new, &addition.elements);
+        let names = |it: &Collection| it.rows.keys().filter(|(index, _)| *index == Index::Names).count();
+        let count = if kind == Type::List { new.rows.len() } else { names(&new) - names(old) };
+        // Like any HSET, one that writes the same values gives the key a new version. So does a score that changes back.
+        let mut scratch = old.clone();
+        let has_written = match &addition.elements {
+            Elements::Scores(scores) => scores.chunks(1).any(|score| {
+                add_to(&mut scratch, &Elements::Scores(score.to_vec()));
+                scratch != *old
+            }),
+            Elements::Members(_) => count > 0,
+            _ => addition.iter().next().is_some(),
+        };
+        if has_written {
+            let removed = old.rows.keys().filter(|at| !new.rows.contains_key(at)).map(|at| (at, None));
+            let set = new.rows.iter().filter(|(at, value)| old.rows.get(at) != Some(value));
+            let rows = removed.chain(set.map(|(at, value)| (at, Some(value.clone()))));
+            let rows = rows
+                .map(|((index, subkey), value)| RowState { index: *index, subkey: subkey.clone(), value })
+                .collect();
+            let edit = Edit { kind, base: Base::Own, metadata: new.metadata, expiry: Expiry::Keep, rows };
             let change = Change::Edit(Box::new(edit));
             self.committed.push((addition.key.clone(), change.clone()));
             self.change_all(index, &[(&addition.key, change)]);
             self.rare.additions += 1;
         }
-        (all.len() - before) as i64
+        count as i64
+    }
+}
+
+fn add_to(Collection { metadata, rows, .. }: &mut Collection, elements: &Elements) {
+    match elements {
+        Elements::Fields(fields) => {
+            for (name, value) in fields.iter().cloned() {
+                let subkey = names::subkey(&name);
+                let ordinal = match rows.get(&(Index::Names, subkey.clone())).cloned() {
+                    Some(value) => Field::from_row(&Row { subkey: subkey.clone(), value }).ordinal,
+                    None => {
+                        let ordinal = hash::next_ordinal(metadata);
+                        *metadata = hash::metadata(ordinal + 1);
+                        ordinal
+                    }
+                };
+                rows.insert((Index::Names, subkey), Field { ordinal, name, value }.row_value());
+            }
+        }
+        Elements::Members(members) => {
+            rows.extend(
+                members.iter().map(names::set_row).map(|row| ((Index::Names, row.subkey), row.value)),
+            );
+        }
+        Elements::Scores(scores) => {
+            for (bits, member) in scores.iter().cloned() {
+                let new = Scored { member, score: f64::from_bits(bits) };
+                if let Some(old) = rows.insert((Index::Names, names::subkey(&new.member)), new.name_value()) {
+                    rows.remove(&(
+                        Index::Order,
+                        Scored { score: score_of(&old), ..new.clone() }.order_row().subkey,
+                    ));
+                }
+                let Row { subkey, value } = new.order_row();
+                rows.insert((Index::Order, subkey), value);
+            }
+        }
+        Elements::Front(all) | Elements::Back(all) => {
+            let end = if matches!(elements, Elements::Front(_)) { End::Front } else { End::Back };
+            let mut pushes = Pushes::decode(metadata);
+            rows.extend(all.iter().map(|value| ((Index::Order, pushes.next(end)), value.clone())));
+            *metadata = pushes.encode();
+        }
     }
 }

@@ -64,6 +64,10 @@ fn execute() -> (Call, String) {
     (call, format!("10 05 40c8 07 06 06{tested} 07{done} 00 01 01 'r' 05 09 00"))
 }
 
+fn add(elements: Elements) -> Call {
+    Call::Add { session: SESSION, seq: 7, ack_below: 6, addition: Addition::new(text("k"), elements) }
+}
+
 fn calls() -> Vec<(Call, &'static str)> {
     let subscribe =
         Call::Subscribe { slots: SLOTS, pattern: Pattern::Key(text("k")), from: Some(LogIndex(9)) };
@@ -96,23 +100,16 @@ fn calls() -> Vec<(Call, &'static str)> {
             "1b 05 40c8 07 06 0102 02 00 01 'p' 01 00".to_owned(),
         ),
         (
-            Call::Add {
-                session: SESSION,
-                seq: 7,
-                ack_below: 6,
-                addition: Addition::new(text("k"), Elements::Fields(vec![(text("f"), text("v"))])),
-            },
+            add(Elements::Fields(vec![(text("f"), text("v"))])),
             "1c 05 40c8 07 06 01 'k' 01 01 01 'f' 01 'v'".to_owned(),
         ),
+        (add(Elements::Members(vec![text("m")])), "1c 05 40c8 07 06 01 'k' 02 01 01 'm'".to_owned()),
         (
-            Call::Add {
-                session: SESSION,
-                seq: 7,
-                ack_below: 6,
-                addition: Addition::new(text("k"), Elements::Members(vec![text("m")])),
-            },
-            "1c 05 40c8 07 06 01 'k' 02 01 01 'm'".to_owned(),
+            add(Elements::Scores(vec![(1.5_f64.to_bits(), text("m"))])),
+            "1c 05 40c8 07 06 01 'k' 03 01 3ff8000000000000 01 'm'".to_owned(),
         ),
+        (add(Elements::Front(vec![text("e")])), "1c 05 40c8 07 06 01 'k' 04 01 01 'e'".to_owned()),
+        (add(Elements::Back(vec![text("e")])), "1c 05 40c8 07 06 01 'k' 05 01 01 'e'".to_owned()),
     ])
 }
 
