@@ -19,7 +19,7 @@ use crate::check::{Check, Violation};
 use crate::lab::operations::{self, backups, large_commits};
 use crate::lab::redis::{
     batching, blocking, chains, eviction, executors, multiplexing, progress, pubsub, resends, scripts,
-    separate_keys, threads, tracking, watches, withdrawal, zones,
+    separate_keys, sharing, threads, tracking, watches, withdrawal, zones,
 };
 use crate::lab::{
     copies, durable, emptying, forwarding, health, large, placement, reinstalls, shared, splits,
@@ -190,6 +190,8 @@ table! {
         TurnKeptWhileStalled => over_seeds(progress::a_discovered_key_that_is_locked),
         TurnReplacesValidation => with_seed_0(progress::a_gateway_that_outsleeps_its_turn),
         PipelineTailDropped => in_both_modes(batching::a_pipeline_that_commits_in_parts),
+        SharedResultsMixed => in_both_modes(sharing::pipelines_that_share_transactions),
+        UncertainShareRepeated => in_both_modes(sharing::pipelines_that_share_transactions),
         PipelinedReadsUnvalidated => over_seeds(batching::pipelined_reads_keep_their_order),
         PublishBeforeCommit => over_seeds(pubsub::messages_through_failovers_and_splits),
         WatchUnguarded => with_seed_0(watches::a_key_that_comes_and_goes_during_exec),

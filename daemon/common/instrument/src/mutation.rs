@@ -330,6 +330,10 @@ mutations! {
         MergeIgnoresWatchers,
         /// The merged commands of a pipeline run in reverse order.
         PipelineReordered,
+        /// Pipelines that share a transaction get each other's results.
+        SharedResultsMixed,
+        /// Pipelines run again although their shared transaction may have applied.
+        UncertainShareRepeated,
         /// When a job commits only the first commands of a pipeline, the others are dropped.
         PipelineTailDropped,
         /// Pipelined reads of several partitions are answered without a check that their values existed together.

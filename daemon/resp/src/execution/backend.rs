@@ -79,6 +79,8 @@ pub(crate) enum Owner {
     Connection(ConnectionId),
     /// The connection's commands, as one native transaction.
     Direct(ConnectionId),
+    /// The ID of a transaction that the pipelines of several connections share.
+    Shared(u64),
     /// The connection's unit, which another daemon runs.
     Forward(ConnectionId),
     /// A job's commit across partitions, once it is decided and once its keys are unlocked.

@@ -22,6 +22,7 @@ mod remote;
 mod routes;
 mod routing;
 mod scripts;
+mod sharing;
 mod states;
 #[cfg(test)]
 mod tests;
@@ -55,6 +56,7 @@ use remote::RemoteUnits;
 use routes::Routes;
 use routing::Stage;
 use scripts::Scripts;
+use sharing::Sharing;
 use states::{State, States};
 
 /// The IDs of owners that are not connections start here.
@@ -95,6 +97,7 @@ pub(crate) struct Executor {
     pub(crate) jobs: Jobs,
     scripts: Scripts,
     gathering: Gathering,
+    sharing: Sharing,
     markers: Markers,
     /// The messages to the daemon's other threads, by their indexes.
     pub(crate) delegations: VecDeque<(usize, Delegation)>,
@@ -156,6 +159,7 @@ impl Executor {
             Some(State::Direct(..)) => {
                 self.states.cancelled.insert(owner);
                 backend.give_up(Owner::Direct(owner));
+                self.cancel_shared(backend, owner);
             }
             Some(&State::InJob(id)) => {
                 self.states.cancelled.insert(owner);
@@ -244,6 +248,7 @@ impl Executor {
         }
         self.markers.prune(&self.jobs);
         self.start_gathered(backend);
+        self.start_shared(backend);
         self.resume(backend);
     }
 
@@ -254,6 +259,7 @@ impl Executor {
             self.parking.poll_timeout(),
             self.scripts.poll_timeout(),
             self.gathering.poll_timeout(&self.jobs),
+            self.sharing.poll_timeout(),
             self.markers.poll_timeout(),
         ])
     }

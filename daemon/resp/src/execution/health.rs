@@ -37,6 +37,12 @@ impl Health {
         }
     }
 
+    /// Notes that a partition has had a majority at some time after `since`. A failure may be more recent, and stays.
+    pub(super) fn confirm(&mut self, since: Instant, group: GroupId) {
+        let answered = self.answered.entry(group).or_default();
+        *answered = since.max(*answered);
+    }
+
     pub(super) fn handle_timeout(&mut self, now: Instant, group: GroupId) {
         if self.is_silent(now, group) {
             self.failed.insert(group, now);

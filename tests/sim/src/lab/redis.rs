@@ -12,6 +12,7 @@ pub(crate) mod pubsub;
 pub(crate) mod resends;
 pub(crate) mod scripts;
 pub(crate) mod separate_keys;
+pub(crate) mod sharing;
 #[cfg(test)]
 mod tests;
 pub(crate) mod threads;

@@ -60,8 +60,10 @@ pub(crate) async fn work(mut io: Connection) -> Check {
 async fn tally(io: &mut Connection) -> Check {
     let mut commands = Vec::new();
     let mut writes = Vec::new();
-    for _ in 0..io.dice.magnitude(1, 5) {
-        let lane = io.dice.index(4);
+    // Plain increments that alternate between two keys can share a transaction with those of other connections.
+    let alternates = io.dice.chance(250_000);
+    for at in 0..if alternates { 8 } else { io.dice.magnitude(1, 5) } {
+        let lane = if alternates { at as usize % 2 * 2 } else { io.dice.index(4) };
         let count = io.ledger().lanes[lane];
         let id = (lane, count / TALLY_WRITES);
         let slot = count % TALLY_WRITES;
@@ -75,6 +77,7 @@ async fn tally(io: &mut Connection) -> Check {
             _ => format!("APPEND {key} {}", char::from(b'a' + slot as u8)),
         };
         commands.extend(match io.dice.below(6) {
+            _ if alternates => vec![command(&line)],
             0 => transaction([line]),
             1 => [vec![command(&format!("WATCH {key}"))], transaction([line])].concat(),
             2 | 3 if lane.is_multiple_of(2) => vec![script("EVAL", INCREMENT, &format!("1 {key} {amount}"))],

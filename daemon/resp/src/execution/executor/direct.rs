@@ -9,7 +9,7 @@ use haystack_client_core::data::{Answer, Riders};
 use haystack_instrument::mutated;
 use haystack_wire::codec::Encode as _;
 use haystack_wire::level::Feature;
-use haystack_wire::message::data::{Action, Verdict};
+use haystack_wire::message::data::{Action, Transaction, Verdict};
 use haystack_wire::message::turn::CommitOptions;
 
 use super::Executor;
@@ -22,27 +22,39 @@ use crate::execution::unit::{Method, Unit};
 /// Larger replies to writes are acknowledged at once, so that commands such as `GETDEL` free memory without delay.
 const IDLE_REPLY_BYTES_MAX: usize = 8 << 10;
 
-impl Executor {
-    pub(super) fn start_direct(&mut self, backend: &mut Backend, mut unit: Unit) {
-        let mut transaction = match unit.transaction(backend) {
-            Ok(transaction) => transaction,
-            Err(error) => return self.fail(backend, unit, error.into()),
-        };
+impl Unit {
+    /// The transaction of a unit that [is direct](Self::is_direct), if it is within the limits.
+    #[inline]
+    pub(super) fn checked_transaction(&mut self, backend: &mut Backend) -> Result<Transaction, Failure> {
+        let mut transaction = self.transaction(backend)?;
         if transaction.then.len() > backend.limits.keys {
             let keys: BTreeSet<_> = transaction.keys().map(|(key, _)| key).collect();
-            if let Err(failure) = check_key_count(keys.len(), backend.limits.keys) {
-                return self.fail(backend, unit, failure);
-            }
+            check_key_count(keys.len(), backend.limits.keys)?;
         }
-        if unit.writes() {
+        if self.writes() {
             // A string command must fail on a collection before anything is written. A job then finds out the type.
             let ops = transaction.then.iter_mut().chain(&mut transaction.otherwise);
             ops.filter(|op| matches!(op.action, Action::Get)).for_each(|op| op.action = Action::GetNonEmpty);
         }
+        Ok(transaction)
+    }
+}
+
+/// The options of a direct transaction, which `is_merged` if it has the writes of independent commands.
+#[inline]
+pub(super) fn direct_options(backend: &Backend, transaction: &Transaction, is_merged: bool) -> CommitOptions {
+    let unclaimed = if backend.may_have_claims() { removed_keys(transaction) } else { Default::default() };
+    CommitOptions { is_merged, unclaimed, ..CommitOptions::default() }
+}
+
+impl Executor {
+    pub(super) fn start_direct(&mut self, backend: &mut Backend, mut unit: Unit) {
+        let transaction = match unit.checked_transaction(backend) {
+            Ok(transaction) => transaction,
+            Err(failure) => return self.fail(backend, unit, failure),
+        };
         let is_merged = unit.is_pipeline() && unit.ops().filter(|op| op.writes()).count() > 1;
-        let unclaimed =
-            if backend.may_have_claims() { removed_keys(&transaction) } else { Default::default() };
-        let options = CommitOptions { is_merged, unclaimed, ..CommitOptions::default() };
+        let options = direct_options(backend, &transaction, is_merged);
         let deadline = Deadline::new(backend.now, unit.deadline, unit.is_pipeline());
         let earlier = unit.order.after.filter(|_| !mutated!(backend, EarlyUnitUnchained));
         let riders = earlier.map(|earlier| {

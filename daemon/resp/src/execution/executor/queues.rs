@@ -3,8 +3,9 @@
 //! A unit joins the queues of all its keys at once, and stays in them until it ends or its commit joins the chain.
 //! All queues therefore agree on the order of any two units, so no unit starves and none deadlock.
 //!
-//! Optimistic writes, and writes across partitions, queue here. The waiting units then share one job, so a hot key has
-//! one contender per gateway. Reads across partitions join the queues once a validation of their keys has failed, because
+//! Optimistic writes, and writes across partitions that [share](super::sharing) no transaction, queue here. The waiting
+//! units then share one job, so a hot key has one contender per gateway.
+//! Reads across partitions join the queues once a validation of their keys has failed, because
 //! a turn for each reader would starve the writers.
 //!
 //! Different gateways contend only with units that are not forwarded. A job whose validation fails takes a turn on its

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use haystack_instrument::mutated;
 use haystack_wire::Instant;
+use haystack_wire::ids::GroupId;
 use haystack_wire::level::Feature;
 use haystack_wire::message::addition::Addition;
 
@@ -43,6 +44,8 @@ pub(super) enum Next {
     Queue,
     Start,
     Add(Addition),
+    /// The unit shares a transaction with this home.
+    Share(GroupId),
 }
 
 impl Executor {
@@ -70,6 +73,7 @@ impl Executor {
             Next::Forward => self.forward(backend, unit, false),
             Next::Queue => self.enqueue(backend, unit),
             Next::Add(addition) => self.start_addition(backend, unit, addition),
+            Next::Share(home) => self.share(unit, home),
             Next::Start => self.start(backend, unit),
         }
     }
@@ -120,6 +124,10 @@ impl Executor {
         }
         if let Some(addition) = self.addition_for(backend, unit) {
             return Next::Add(addition);
+        }
+        if spans && let Some(home) = self.sharing.home_of(backend, unit) {
+            let silent = silent(unit);
+            return if silent.is_empty() { Next::Share(home) } else { Next::Probe(Probed::Keys, silent) };
         }
         let is_busy = |key: &Bytes| {
             self.queues.is_busy(key)

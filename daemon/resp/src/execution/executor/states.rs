@@ -13,6 +13,7 @@
 //!     |  |  |  -- another thread's partition --> Delegated                                                 |
 //!     |  |  |  -- it has started early --------> Following - the previous unit has sent its commit ------->+
 //!     |  |  |  -- a short write to free keys --> Gathering - its shared job has ended without effect ----->+
+//!     |  |  |  -- pipelined writes that span --> Sharing --- its shared transaction has had no effect ---->+
 //!     |  |  |  -- a pipeline of reads ---------> Reading --- its shared batch has failed ----------------->+
 //!     |  |  |  -- too large for this lane -----> Escalated                                                 |
 //!     |  |  +---- in the bulk lane ------------> Reserving -+                                              |
@@ -47,13 +48,15 @@ pub(super) enum State {
     Following(Unit),
     /// The unit has its keys, and waits for the end of the loop iteration to share a job with others.
     Gathering(Unit),
+    /// A pipeline across partitions that waits to share a transaction with others.
+    Sharing(Unit),
     /// The unit waits in the queues of its keys.
     Queued(Unit),
     /// A blocking pop that waits for a push, with its order of arrival.
     Parked(Unit, u64),
     /// In the bulk lane, the unit waits for this much memory.
     Reserving(Unit, usize),
-    /// The unit is one native request, with this operation if that has started.
+    /// The unit is one native request, with this operation if that has started and is not shared.
     Direct(Unit, Option<OpId>),
     /// This other thread of the daemon owns the unit, which had this route here.
     Delegated(usize, Route),
@@ -77,12 +80,16 @@ pub(super) enum Probed {
 
 impl State {
     pub(super) const fn unit(&self) -> Option<&Unit> {
-        use State::{Deferred, Direct, Following, Forwarded, Gathering, Parked, Probing, Queued, Reserving};
+        use State::{
+            Deferred, Direct, Following, Forwarded, Gathering, Parked, Probing, Queued, Reserving, Sharing,
+        };
         match self {
             Deferred(unit) | Probing(unit, ..) | Queued(unit) | Parked(unit, _) | Reserving(unit, _) => {
                 Some(unit)
             }
-            Following(unit) | Gathering(unit) | Direct(unit, _) | Forwarded(unit, _) => Some(unit),
+            Following(unit) | Gathering(unit) | Sharing(unit) | Direct(unit, _) | Forwarded(unit, _) => {
+                Some(unit)
+            }
             Self::Reading | Self::InJob(_) | Self::Delegated(..) | Self::Escalated { .. } => None,
         }
     }
@@ -110,12 +117,12 @@ impl States {
 
     /// Takes a unit that has no request in flight that could take effect.
     pub(super) fn take_waiting(&mut self, owner: ConnectionId) -> Option<Unit> {
-        use State::{Deferred, Following, Gathering, Parked, Probing, Queued, Reserving};
+        use State::{Deferred, Following, Gathering, Parked, Probing, Queued, Reserving, Sharing};
         match self.take(owner)? {
             Deferred(unit) | Probing(unit, ..) | Queued(unit) | Parked(unit, _) | Reserving(unit, _) => {
                 Some(unit)
             }
-            Following(unit) | Gathering(unit) => Some(unit),
+            Following(unit) | Gathering(unit) | Sharing(unit) => Some(unit),
             running => {
                 self.set(owner, running);
                 None

@@ -66,3 +66,50 @@ fn writes_that_involve_a_lost_partition_leave_healthy_keys_usable() {
     assert!(store.raw(0).ask(&["MSET", healthy, "7", lost, "7"]).starts_with("-TRYAGAIN"));
     assert_eq!(store.raw(0).ask(&["INCR", healthy]), ":11");
 }
+
+/// Twelve connections of one daemon send ten pipelines each, which cycle through four partitions.
+fn pipeline_across_partitions(store: &Store, command: impl Fn(usize, &str) -> String) -> Vec<Vec<String>> {
+    store.concurrently(12, async |client| {
+        let redis = &mut store.raw(0);
+        let commands: String = TAGS.repeat(4).iter().map(|tag| command(client, tag) + "\n").collect();
+        let mut replies = Vec::new();
+        for _ in 0..10 {
+            redis.send(commands.as_bytes());
+            for _ in commands.lines() {
+                replies.push(reply(redis).await.line);
+            }
+        }
+        replies
+    })
+}
+
+#[test]
+fn pipelines_across_partitions_share_their_log_entries_even_on_the_same_keys() {
+    for keys in [12, 1] {
+        let store = Settings::single(4).start();
+        let work = store.work(|| {
+            let replies =
+                pipeline_across_partitions(&store, |client, tag| format!("SET {tag}{} v", client % keys));
+            assert!(replies.iter().flatten().all(|reply| reply == "+OK"));
+        });
+        // A transaction of its own would take each of the 120 pipelines seven entries.
+        assert!(work.entries < 2 * 120, "{keys}: {work:?}");
+    }
+}
+
+#[test]
+fn a_command_that_fails_leaves_the_pipelines_that_shared_its_transaction_intact() {
+    let store = Settings::single(4).start();
+    check(&mut store.raw(0), "SET {b}5 text", "+OK");
+    let replies = pipeline_across_partitions(&store, |client, tag| format!("INCR {tag}{client}"));
+    for (client, replies) in replies.iter().enumerate() {
+        for (at, reply) in replies.iter().enumerate() {
+            let expected = if (client, at % 4) == (5, 1) {
+                "-ERR value is not an integer or out of range".to_owned()
+            } else {
+                format!(":{}", at / 4 + 1)
+            };
+            assert_eq!(*reply, expected, "{client}");
+        }
+    }
+}
