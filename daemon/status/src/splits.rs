@@ -54,8 +54,8 @@ pub(crate) fn lines(view: &View) -> Vec<String> {
     else {
         return Vec::new();
     };
-    let default = "1 GiB, or a quarter of the median memory limit if that is less, once other nodes can take data or a \
-                   node holds over 8 GiB";
+    let default = "1 GiB, or a quarter of the median memory limit if that is less, but only if there are more nodes \
+                   than replicas, or a node holds over 8 GiB";
     let mut lines = vec![format!(
         "partitions split automatically above {}",
         partition_size.map_or_else(|| default.to_owned(), units::about)

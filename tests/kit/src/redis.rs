@@ -159,7 +159,7 @@ pub fn load(redis: &mut Raw<impl Stream>, command: &str, element: &str, count: u
     let elements: Vec<String> = (0..count).map(|n| element.replace('#', &n.to_string())).collect();
     for part in elements.chunks(5000) {
         let reply = run(redis, &format!("{command} {}", part.join(" "))).line;
-        assert!(reply.starts_with(':'), "{command}: {reply}");
+        assert!(reply.starts_with([':', '+']), "{command}: {reply}");
     }
 }
 

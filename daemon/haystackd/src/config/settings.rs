@@ -102,7 +102,7 @@ settings! {
     #[structopt(long, value_name = "DURATION", parse(try_from_str = units::seconds))]
     #[serde(deserialize_with = "values::de_seconds")]
     leave_within: Option<Duration>,
-    /// Number of partitions at bootstrap, or `auto` to start with one and split it as data and load grow. It must be
+    /// Number of partitions at bootstrap, or `auto` to start with one and split it when that helps. It must be
     /// identical on all initial members. `haystackctl init` writes `auto` [default: 64]
     #[structopt(long, value_name = "COUNT")]
     partitions: Option<Partitions>,
