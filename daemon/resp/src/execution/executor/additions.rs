@@ -43,7 +43,8 @@ impl Executor {
         // A job can serve a blocked pop in the same commit as the push.
         let has_pops = self.waiters.has_lines() || !self.parking.is_empty();
         request.addition().filter(|addition @ Addition { key, .. }| {
-            !(has_pops && matches!(addition.kind(), Type::List | Type::SortedSet))
+            let may_serve_pop = has_pops && matches!(addition.kind(), Type::List | Type::SortedSet);
+            !may_serve_pop
                 && !self.queues.is_busy(key)
                 && self.declined_additions.get(key).is_none_or(|until| *until <= backend.now)
         })

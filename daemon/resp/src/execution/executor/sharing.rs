@@ -28,9 +28,8 @@ use super::states::State;
 use crate::execution::backend::{Backend, ConnectionId, Deadline, Failure, Outcome, Owner};
 use crate::execution::unit::{BATCH_UNITS_MAX, Route, Unit};
 
-/// While this many recent transactions run with the same home, further pipelines wait and form a larger one.
-const COMMITS_MAX: usize = 1;
-/// A transaction counts as recent for this many typical answer times. It needs three if it meets no lock.
+/// For up to this many typical answer times, a running transaction makes further pipelines of its home wait. They then form
+/// a larger one, and do not meet its locks. A transaction needs three answers if it does not wait.
 const HOLD_ANSWERS: u32 = 6;
 /// A shared transaction may take this long, in addition to [`ATTEMPT_ANSWERS`] typical answer times.
 const ATTEMPT_TIME: Duration = Duration::from_millis(100);
@@ -79,8 +78,8 @@ impl Sharing {
 
     /// When a home's waiting units start.
     fn start_time(&self, home: GroupId) -> Instant {
-        let running = self.commits.iter().filter(|commit| commit.home == Some(home));
-        running.rev().nth(COMMITS_MAX - 1).map_or(Instant::ZERO, |commit| commit.holds_until)
+        let latest = self.commits.iter().rfind(|commit| commit.home == Some(home));
+        latest.map_or(Instant::ZERO, |commit| commit.holds_until)
     }
 
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
