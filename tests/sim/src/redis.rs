@@ -23,7 +23,7 @@ pub(crate) mod connection;
 mod dependencies;
 mod driver;
 pub(crate) mod events;
-mod flushes;
+pub(crate) mod flushes;
 mod groups;
 mod histories;
 mod interpreters;

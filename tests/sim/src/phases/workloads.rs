@@ -53,8 +53,9 @@ pub(crate) fn settle_operations(sim: &mut Cluster) -> Check {
     sim.require(IDLE_WITHIN, "all tasks end", are_users_idle)?;
     await_unlocked(sim)?;
     let ttl = expiry::TTL_MAX_MS * MILLIS;
-    let is_freed =
-        sim.run_until(ttl + SLACK, |world| world.stores().all(|store| store.keys().expiring() == 0))?;
+    let is_freed = sim.run_until(ttl + SLACK, |world| {
+        world.stores().all(|store| store.keys().expiring() == redis::flushes::lasting_keys(store))
+    })?;
     ensure!(is_freed, Expiry, "expired keys are not freed: {}", sim.world);
     let is_thawed = sim.run_until(IDLE_MAX.as_nanos() as u64 + SLACK, |world| !has_backups(world))?;
     ensure!(is_thawed, Memory, "the states of abandoned backups are not freed: {}", sim.world);

@@ -4,6 +4,7 @@
 //! That also holds below feature level 8.
 
 use bytes::Bytes;
+use haystack_core::store::{Listing, Store};
 use haystack_resp::Users;
 use haystack_wire::database::Database;
 
@@ -34,6 +35,18 @@ pub(super) fn users() -> Users {
         Users::parse(&format!("flusher {} read,write,admin flushed/", user.credential))
             .expect("the line is valid"),
     )
+}
+
+/// How many of these clients' keys have a time to live that outlasts the run.
+pub(crate) fn lasting_keys(store: &Store) -> u64 {
+    const HOUR_MS: u64 = 3_600_000;
+    let lasting = DATABASES.into_iter().filter_map(Database::new).map(|database| {
+        let prefix = [database.prefix(), b"flushed/"].concat();
+        let (keys, _) =
+            store.keys().list(Listing { prefix: &prefix, after: None, limit: usize::MAX, values: false });
+        keys.iter().filter(|it| it.item.ttl_ms.is_some_and(|ms| ms > HOUR_MS)).count() as u64
+    });
+    lasting.sum()
 }
 
 pub(super) async fn log_in(io: &mut Connection, user: &str) -> Check {

@@ -45,7 +45,7 @@ pub(crate) fn writes_to_separate_keys(seed: u64, mutations: Mutations) -> Check 
     let before = applied(&sim);
     for client in 0..CLIENTS {
         connect(&mut sim, leader, move |mut io| async move {
-            succeed(&mut io, vec![command(&format!("HSET user{client} visits 1"))]).await.map(drop)
+            succeed(&mut io, vec![command(&format!("HINCRBY user{client} visits 1"))]).await.map(drop)
         });
     }
     await_gateways(&mut sim, "the writes")?;
@@ -82,7 +82,7 @@ pub(crate) fn a_locked_key_in_a_shared_job(seed: u64, mutations: Mutations) -> C
             connect(&mut sim, writer, move |mut io| async move {
                 io.sleep(8 * DELAY).await;
                 let began = io.now();
-                io.pipeline(vec![command(&format!("HSET {{{tag}}}{name}{trial} field 1"))]).await?;
+                io.pipeline(vec![command(&format!("HINCRBY {{{tag}}}{name}{trial} field 1"))]).await?;
                 let took = io.now() - began;
                 ensure!(
                     name == "locked" || took < STALL / 4,
