@@ -43,10 +43,10 @@ pub(crate) fn is_impaired(view: &View, node: &NodeStatus) -> bool {
         .any(|it| matches!(it.concern, Loss | Delay | Cut | Mtu | Pauses | Processor | Unstable))
 }
 
-/// Whether a node may be unable to form a majority with some of its peers.
-pub(crate) fn has_broken_links(view: &View, node: &NodeStatus) -> bool {
+/// Whether a node may be unable to commit with some of its peers, because of its links or because it is far behind.
+pub(crate) fn may_stall_majority(view: &View, node: &NodeStatus) -> bool {
     view.about(node.node, |it| it.is_misaddressed.then_some(())).is_some()
-        || of(view, node).iter().any(|it| matches!(it.concern, Concern::Cut | Concern::Mtu))
+        || of(view, node).iter().any(|it| matches!(it.concern, Concern::Cut | Concern::Mtu | Concern::Lag))
 }
 
 /// Whether a peer knows that `node` runs, but cannot exchange packets with it.

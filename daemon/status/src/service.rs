@@ -33,8 +33,8 @@ impl Service {
         let has_majority = |is_fit: fn(&Condition) -> bool| {
             let is_unfit = |node| {
                 view.condition(Some(node)).is_some_and(|it| !is_fit(&it))
-                    // The leader may hear it, and its successor may not.
-                    || lost > 0 && view.row(node).is_some_and(|row| findings::has_broken_links(view, row))
+                    // The leader may hear it, and its successor may not. A lagging replica would have to catch up first.
+                    || lost > 0 && view.row(node).is_some_and(|row| findings::may_stall_majority(view, row))
             };
             let unfit = reporting().filter(|replica| is_unfit(replica.node));
             // The leader does not say which replicas it hears. A promise assumes that they include the unfit ones.

@@ -63,7 +63,10 @@ fn reads_continue_when_any_number_of_disks_fill_under_load() {
         }
         // A full disk must not trigger the stall timeout, however long it lasts.
         sim.pass(if seed == 0 { 70 } else { 4 } * SECONDS).unwrap();
-        assert!((0..full).all(|at| gauge(&sim.world, at, "disk_full") == 1), "seed {seed}");
+        // Once a majority is full, the other nodes may get nothing more to write. Only a write reveals a snapshot.
+        let is_full = |at| gauge(&sim.world, at, "disk_full") == 1;
+        let is_untried = |at| at > nodes / 2 && gauge(&sim.world, at, "write_failures") == 0;
+        assert!((0..full).all(|at| is_full(at) || is_untried(at)), "seed {seed}");
         if 2 * full < nodes {
             await_write(&mut sim).unwrap();
         }
