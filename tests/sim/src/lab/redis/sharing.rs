@@ -76,6 +76,7 @@ pub(crate) fn pipelines_that_share_transactions(seed: u64, mutations: Mutations)
         links.iter().for_each(|(from, to)| sim.world.net.revert(*from, *to, LinkFault::Cut));
         sim.pass(2 * SECONDS)?;
     }
+    sim.heal(|_| false);
     sim.world.stop_clients();
     await_gateways(&mut sim, "the last pipelines")
 }
