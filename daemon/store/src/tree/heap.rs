@@ -10,7 +10,7 @@ use super::block::{Address, Block, Spot};
 use super::entry::{Header, OVERHEAD_MAX, Origin, Stamp};
 use super::large::Large;
 use super::slab::{self, Slab};
-use super::{Contents, Name, Shape};
+use super::{Column, Contents, Name, Shape};
 
 /// The class of large records. Every packed block has a higher one.
 const LARGE: usize = 0;
@@ -32,6 +32,8 @@ pub(crate) struct Heap {
     /// The slabs that have too many holes.
     sparse: SmallVec<[u8; 16]>,
     memory: u64,
+    /// The number of blocks that begin with a deadline or a head, which is thus apart from its key's record.
+    detached: u64,
 }
 
 /// What a block counts for. A large record counts for its length, whatever its buffers are rounded up to.
@@ -40,6 +42,11 @@ fn memory_of(block: Block<'_>) -> u64 {
         Block::Packed(packed) => packed.bytes.len() as u64 + BLOCK_OVERHEAD,
         Block::Large(large) => (large.key.len() + large.value.len()) as u64 + RECORD_OVERHEAD,
     }
+}
+
+/// What a block adds to [`Heap::detached`].
+fn detached_of(block: Block<'_>) -> u64 {
+    (block.first().column != Column::Main).into()
 }
 
 impl Heap {
@@ -52,6 +59,7 @@ impl Heap {
             by_class: Vec::new(),
             sparse: SmallVec::new_const(),
             memory: 0,
+            detached: 0,
         }
     }
 
@@ -69,6 +77,12 @@ impl Heap {
     /// The memory of the blocks, with their share of the tree's nodes.
     pub(crate) const fn memory(&self) -> u64 {
         self.memory
+    }
+
+    /// Whether the columns of some key may continue in a further block. That takes a long record, so it is rare.
+    #[inline]
+    pub(super) const fn has_detached_columns(&self) -> bool {
+        self.detached > 0
     }
 
     /// The block at an address, if there is one.
@@ -114,6 +128,7 @@ impl Heap {
 
     fn set_large(&mut self, address: Address, large: Large) {
         self.memory += memory_of(Block::Large(&large));
+        self.detached += detached_of(Block::Large(&large));
         self.slabs[usize::from(address.slab)].set_large(address.index, large);
     }
 
@@ -123,6 +138,7 @@ impl Heap {
         self.slabs[usize::from(address.slab)].resize(address.index, bytes.len())[..bytes.len()]
             .copy_from_slice(bytes);
         self.memory += bytes.len() as u64 + BLOCK_OVERHEAD;
+        self.detached += detached_of(self.block(address));
         address
     }
 
@@ -158,7 +174,9 @@ impl Heap {
                 stays
             }
             (old @ Block::Large(_), true) => {
+                let detached = detached_of(old);
                 self.memory -= memory_of(old);
+                self.detached -= detached;
                 self.set_large(address, contents.to_large(name, version));
                 true
             }
@@ -173,6 +191,16 @@ impl Heap {
 
     /// Replaces a range of a packed block of `len` bytes. Returns the block's address, which changes with its size class.
     pub(super) fn splice(&mut self, old: Address, len: usize, range: Range<usize>, with: &[u8]) -> Address {
+        if range.start > 0 {
+            return self.splice_bytes(old, len, range, with);
+        }
+        self.detached -= detached_of(self.block(old));
+        let new = self.splice_bytes(old, len, range, with);
+        self.detached += detached_of(self.block(new));
+        new
+    }
+
+    fn splice_bytes(&mut self, old: Address, len: usize, range: Range<usize>, with: &[u8]) -> Address {
         let end = range.start + with.len();
         let new_len = end + len - range.end;
         self.memory = self.memory + new_len as u64 - len as u64;
@@ -215,6 +243,7 @@ impl Heap {
 
     pub(super) fn remove(&mut self, address: Address) {
         self.memory -= memory_of(self.block(address));
+        self.detached -= detached_of(self.block(address));
         self.vacate(address);
     }
 

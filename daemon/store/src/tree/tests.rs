@@ -157,8 +157,10 @@ fn leaves(node: &Node) -> Vec<&Leaf> {
 /// Checks the blocks against their limits, their slots and the counted memory.
 fn check_blocks(tree: &Tree) {
     let mut memory = 0;
+    let mut has_detached_columns = false;
     for leaf in leaves(&tree.root) {
         for slot in 0..leaf.len() {
+            has_detached_columns |= leaf.first(slot, &tree.heap).column != Column::Main;
             memory += match tree.heap.block(leaf.address(slot)) {
                 Block::Packed(packed) => {
                     let len = packed.bytes.len();
@@ -172,6 +174,7 @@ fn check_blocks(tree: &Tree) {
         }
     }
     assert_eq!(tree.heap.memory(), memory);
+    assert_eq!(tree.heap.has_detached_columns(), has_detached_columns);
 }
 
 fn check(tree: &Tree, model: &Model) {
