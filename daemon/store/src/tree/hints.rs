@@ -14,7 +14,7 @@ use super::heap::Heap;
 
 /// Enough hints that few of a batch's keys collide.
 const HINTS_MAX: u64 = 1024;
-const RECORDS_PER_HINT: u64 = 128;
+const RECORDS_PER_HINT: u64 = 32;
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Entry {
