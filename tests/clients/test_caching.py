@@ -50,7 +50,7 @@ def writer(cluster):
         ("zadd {k} 1 a", "zcard {k}", "rename {k} elsewhere"),
         ("xadd {k} * a 1", "xlen {k}", "xtrim {k} maxlen 0"),
         ("set {k} 1", "eval return(redis.call('get','{k}')) 0", "eval return(redis.call('incr',KEYS[1])) 1 {k}"),
-        ("set {k} 1", "type {k}", "flushdb"),
+        ("set {k} 1", "type {k}", "unlink {k}"),
     ],
 )
 def test_any_change_invalidates_once(cluster, writer, setup, read, change):
@@ -60,6 +60,17 @@ def test_any_change_invalidates_once(cluster, writer, setup, read, change):
     assert_untold(reader, writer)
     assert not code(writer.ask([change])[0])
     assert reader.read() == told("{k}")
+    writer.ask(["set {k} again"])
+    assert_untold(reader, writer)
+
+
+def test_a_flush_invalidates_everything_once(cluster, writer):
+    writer.ask(["set {k} 1"])
+    reader = tracking(cluster.ports[0])
+    reader.ask(["get {k}"])
+    assert_untold(reader, writer)
+    assert writer.ask(["flushdb"]) == ["OK"]
+    assert reader.read() == ("invalidate", None)
     writer.ask(["set {k} again"])
     assert_untold(reader, writer)
 
