@@ -56,11 +56,12 @@ fn daemon_that_has_not_joined_yet_neither_refuses_databases_nor_misreads_collect
 fn a_flush_and_the_writes_after_it_survive_a_restart() {
     let mut store = Store::start(&["--durable=true"]);
     let mut redis = store.raw(0);
-    load(&mut redis, "MSET", "key# old", 20_000);
+    // One hash tag makes each MSET a single entry. Locking so many keys across partitions can outlast `resp_timeout`.
+    load(&mut redis, "MSET", "{a}key# old", 20_000);
     assert_eq!(redis.pipeline("RPUSH list old; SELECT 1; SET other 1; SELECT 0"), ":1; +OK; +OK; +OK");
-    assert_eq!(redis.pipeline("FLUSHDB ASYNC; INCR key9999; RPUSH list new; DBSIZE"), "+OK; :1; :1; :2");
+    assert_eq!(redis.pipeline("FLUSHDB ASYNC; INCR {a}key9999; RPUSH list new; DBSIZE"), "+OK; :1; :1; :2");
     ["n1", "n2", "n3"].into_iter().for_each(|name| store.cluster.kill(name));
     store.cluster.start_all();
-    let replies = store.raw(1).pipeline("DBSIZE; KEYS k*; LPOP list; SELECT 1; DBSIZE");
-    assert_eq!(replies, ":2; *1 $7 key9999; $3 new; +OK; :1");
+    let replies = store.raw(1).pipeline("DBSIZE; KEYS *key*; LPOP list; SELECT 1; DBSIZE");
+    assert_eq!(replies, ":2; *1 $10 {a}key9999; $3 new; +OK; :1");
 }
