@@ -79,7 +79,7 @@ impl Heap {
         self.memory
     }
 
-    /// Whether the columns of some key may continue in a further block. That takes a long record, so it is rare.
+    /// Whether any block begins with a deadline or a head. One long record with a time to live is enough for that.
     #[inline]
     pub(super) const fn has_detached_columns(&self) -> bool {
         self.detached > 0
@@ -191,6 +191,7 @@ impl Heap {
 
     /// Replaces a range of a packed block of `len` bytes. Returns the block's address, which changes with its size class.
     pub(super) fn splice(&mut self, old: Address, len: usize, range: Range<usize>, with: &[u8]) -> Address {
+        // Only a block's first record decides whether it is detached.
         if range.start > 0 {
             return self.splice_bytes(old, len, range, with);
         }

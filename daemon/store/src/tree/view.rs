@@ -45,6 +45,7 @@ impl<'a> View<'a> {
         let name = Name { key, column };
         let next = spot.with_column(block, name);
         // If the key ends its block, its other columns may begin the next one, which only the leaf can find.
+        // If no block begins with such a column, the key has none, and `next` says so.
         let next = if next.is_within(block) || !self.tree.heap.has_detached_columns() {
             Some((next, block))
         } else {
