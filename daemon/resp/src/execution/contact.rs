@@ -19,7 +19,7 @@
 //! # Lost partitions
 //!
 //! A gateway also probes each partition that has timed out, or whose majority the node suspects. The partition is *lost*
-//! if it ignores a probe for 2 s while others answer. Until it answers, its commands fail at once if they would delay
+//! if it then answers nothing for 2 s while others do. Until it answers, its commands fail at once if they would delay
 //! others on their connection. Otherwise they wait without being sent.
 
 use std::time::Duration;
@@ -129,7 +129,9 @@ impl Contact {
             && self.answered_since.is_some_and(|since| since <= sent)
             && (LOSS_TIME..LOSS_TIME + TICK_MAX).contains(&backend.now.saturating_since(sent))
         {
-            backend.health.lost.insert(group);
+            // This exceeds `LOSS_TIME` only with a timeout above 5 s, which tests on overloaded hosts have.
+            let patience = LOSS_TIME.max(backend.timeout * 2 / 5);
+            backend.health.handle_ignored_probe(backend.now, group, sent, patience);
         }
         self.review(backend, knows_level);
     }

@@ -19,6 +19,8 @@ pub(crate) struct Health {
     answered: IdMap<GroupId, Instant>,
     /// When a request timed out, for each partition that has not answered since.
     failed: IdMap<GroupId, Instant>,
+    /// For each partition that ignores its probes, when the first of them was sent.
+    ignoring: IdMap<GroupId, Instant>,
     /// The partitions that have ignored a [probe](super::contact) for longer than an election takes.
     pub(super) lost: SortedSet<GroupId>,
     /// The partition that answered last, until the prober takes it.
@@ -33,6 +35,7 @@ impl Health {
         self.news = Some(group);
         self.is_out_of_touch = false;
         if self.failed.swap_remove(&group).is_some() {
+            self.ignoring.swap_remove(&group);
             self.lost.remove(&group);
         }
     }
@@ -46,6 +49,16 @@ impl Health {
     pub(super) fn handle_timeout(&mut self, now: Instant, group: GroupId) {
         if self.is_silent(now, group) {
             self.failed.insert(group, now);
+        }
+    }
+
+    /// Notes that a probe has timed out. Its partition is lost once it has answered nothing for `patience`.
+    pub(super) fn handle_ignored_probe(&mut self, now: Instant, group: GroupId, sent: Instant, patience: Duration) {
+        // A partition that has answered another request meanwhile is only slow.
+        if self.answered.get(&group).is_none_or(|at| *at <= sent)
+            && *self.ignoring.entry(group).or_insert(sent) + patience <= now
+        {
+            self.lost.insert(group);
         }
     }
 
@@ -71,5 +84,37 @@ impl Health {
 
     pub(crate) fn has_recent_failure(&self, now: Instant) -> bool {
         self.failed.values().any(|at| now < *at + FAILED_TIME)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const GROUP: GroupId = GroupId(1);
+
+    fn second(number: u64) -> Instant {
+        Instant::ZERO + Duration::from_secs(number)
+    }
+
+    fn is_lost_after_probe(health: &mut Health, sent: u64, patience: u64) -> bool {
+        health.handle_timeout(second(sent + 2), GROUP);
+        health.handle_ignored_probe(second(sent + 2), GROUP, second(sent), Duration::from_secs(patience));
+        health.has_lost()
+    }
+
+    #[test]
+    fn a_partition_that_answers_during_a_probe_is_not_lost() {
+        let health = &mut Health::default();
+        health.handle_answer(second(1), GROUP);
+        assert_eq!([0, 2].map(|sent| is_lost_after_probe(health, sent, 2)), [false, true]);
+    }
+
+    #[test]
+    fn a_long_patience_spans_several_probes_and_restarts_with_an_answer() {
+        let health = &mut Health::default();
+        assert_eq!([0, 2, 4].map(|sent| is_lost_after_probe(health, sent, 6)), [false, false, true]);
+        health.handle_answer(second(7), GROUP);
+        assert_eq!([8, 10, 12].map(|sent| is_lost_after_probe(health, sent, 6)), [false, false, true]);
     }
 }
