@@ -43,14 +43,14 @@ pub(crate) struct Options {
 }
 
 impl Options {
-    /// Starts a cluster whose database 0 is a cache, or is not.
-    fn start(&self, variant: Variant, limit_mib: u64, is_cache: bool, over: &AtomicBool) -> Outcome<Daemons> {
-        let caches = if is_cache { "caches = ['0']" } else { "" };
-        let settings = format!("memory_limit = '{limit_mib}MiB'\n{caches}");
+    /// Starts a cluster in which these databases are caches.
+    fn start(&self, variant: Variant, limit_mib: u64, caches: &[u8], over: &AtomicBool) -> Outcome<Daemons> {
+        let caches = Vec::from_iter(caches.iter().map(u8::to_string));
+        let settings = format!("memory_limit = '{limit_mib}MiB'\ncaches = {caches:?}");
         let daemons = Daemons::with_redis_ports(variant, &self.variants.dir, &settings, self.port + 1, over)?;
-        if is_cache {
+        for database in &caches {
             // This returns once every daemon follows the rule.
-            daemons.ctl(&["cache", "add", "--db", "0"])?;
+            daemons.ctl(&["cache", "add", "--db", database])?;
         }
         // A daemon opens its Redis port only once it has learned that the cluster is ready.
         let serves = |host| connect(self.port + 1 + host).is_ok();

@@ -141,6 +141,12 @@ impl Daemons {
         self.cluster.start(name);
     }
 
+    /// Stops one daemon gracefully, and starts it again without waiting for it.
+    pub(crate) fn stop_and_start(&mut self, daemon: usize) {
+        self.cluster.stop(&self.names[daemon]);
+        self.cluster.start(&self.names[daemon]);
+    }
+
     /// Kills all daemons, after printing their logs.
     pub(crate) fn kill(&mut self) {
         // Warnings can explain a failed start or a disturbed measurement.

@@ -8,11 +8,14 @@ use std::sync::atomic::AtomicBool;
 use haystack_wire::rng::Rng;
 use redis::{Connection, InfoDict};
 
-use super::{Options, Outcome, connect};
+use super::{Options, Outcome, PATIENCE, connect};
+use crate::daemons::Daemons;
+use crate::hosts::HOSTS;
 use crate::others::Other;
+use crate::process::until;
 use crate::samples::{Samples, Unit};
 use crate::turns;
-use crate::variants::Variant;
+use crate::variants::{Partitions, Variant};
 
 const LIMIT_MIB: u64 = 2;
 const VALUE: [u8; 100] = [b'x'; 100];
@@ -25,35 +28,106 @@ const REQUESTS: u64 = 20;
 /// Gives the key of a request from the request's number, the capacity, and a rank of popularity.
 type Trace = fn(u64, u64, u64) -> u64;
 
-const TRACES: [(&str, Trace); 3] = [
-    ("All keys are renamed 7 times", |at, capacity, rank| {
+/// One of the [`STEPS`] of some maintenance, given its number. Requests pause during it.
+type Maintenance = fn(&mut Daemons, usize) -> Outcome<()>;
+
+const STEPS: u64 = HOSTS as u64;
+
+#[derive(Clone, Copy)]
+struct Case {
+    name: &'static str,
+    trace: Trace,
+    /// Whether the trace has two databases, on four partitions.
+    has_neighbor: bool,
+    /// Only our cluster undergoes it.
+    maintenance: Option<Maintenance>,
+}
+
+const fn alone(name: &'static str, trace: Trace) -> Case {
+    Case { name, trace, has_neighbor: false, maintenance: None }
+}
+
+/// The keys from this number on are in the second database.
+const NEIGHBOR: u64 = 950_000_000_000;
+/// Half of the requests go to few keys in the second database, all equally popular.
+const NEIGHBORS: Case = Case {
+    has_neighbor: true,
+    ..alone("Two databases on four partitions", |at, capacity, rank| {
+        if at.is_multiple_of(2) { NEIGHBOR + Rng::from_u64(at).below(capacity / 3) } else { rank }
+    })
+};
+
+const CASES: [Case; 6] = [
+    alone("All keys are renamed 7 times", |at, capacity, rank| {
         at * 8 / (REQUESTS * capacity) * KEYS * capacity + rank
     }),
-    ("The newest keys are the most popular", |at, capacity, rank| KEYS * capacity + at / 10 - rank),
-    ("A fifth of the requests are scans", |at, capacity, rank| {
+    alone("The newest keys are the most popular", |at, capacity, rank| KEYS * capacity + at / 10 - rank),
+    alone("A fifth of the requests are scans", |at, capacity, rank| {
         if (at / capacity).is_multiple_of(5) { KEYS * capacity + at } else { rank }
     }),
+    NEIGHBORS,
+    Case { name: "The same through a rolling restart", maintenance: Some(restart), ..NEIGHBORS },
+    Case { name: "The same through a drain", maintenance: Some(drain), ..NEIGHBORS },
 ];
+
+fn restart(daemons: &mut Daemons, step: usize) -> Outcome<()> {
+    daemons.stop_and_start(step);
+    until(PATIENCE, || daemons.status(step).is_ok()).then_some(()).ok_or("a daemon has not restarted")?;
+    Ok(daemons.ctl(&["--timeout", "60", "wait", "--ready"]).map(drop)?)
+}
+
+/// A new node takes over from an old one, so that the capacity stays.
+fn drain(daemons: &mut Daemons, step: usize) -> Outcome<()> {
+    if step == 1 {
+        daemons.join();
+        let has_joined = until(PATIENCE, || daemons.ctl(&["drain", "n3", "--dry-run"]).is_ok());
+        has_joined.then_some(()).ok_or("the new daemon has not joined")?;
+        daemons.ctl(&["--timeout", "120", "drain", "n3", "--wait"])?;
+    }
+    Ok(())
+}
 
 fn name(key: u64) -> String {
     format!("key:{key:012}")
+}
+
+/// A connection to each database of a trace.
+struct Cache(Vec<Connection>);
+
+impl Cache {
+    fn open(port: u16, databases: &[u8]) -> Outcome<Self> {
+        until(PATIENCE, || connect(port).is_ok());
+        let open = |database: &u8| {
+            let mut connection = connect(port)?;
+            redis::cmd("SELECT").arg(database).exec(&mut connection)?;
+            Ok(connection)
+        };
+        databases.iter().map(open).collect::<Outcome<_>>().map(Self)
+    }
+
+    /// Writes keys that no trace uses.
+    fn fill(&mut self, count: u64) -> Outcome<()> {
+        let batch = |first| {
+            write(&mut self.0[0], (first..count.min(first + PIPELINE)).map(|key| key + 900_000_000_000))
+        };
+        (0..count).step_by(PIPELINE as usize).try_for_each(batch)
+    }
+
+    fn count_keys(&mut self) -> Outcome<u64> {
+        self.0.iter_mut().map(|connection| Ok(redis::cmd("DBSIZE").query::<u64>(connection)?)).sum()
+    }
+
+    /// Returns the misses.
+    fn request(&mut self, keys: &[u64]) -> Outcome<usize> {
+        let (first, second): (Vec<u64>, Vec<u64>) = keys.iter().partition(|key| **key < NEIGHBOR);
+        self.0.iter_mut().zip([first, second]).map(|(connection, keys)| request(connection, &keys)).sum()
+    }
 }
 
 fn write(connection: &mut Connection, keys: impl Iterator<Item = u64>) -> Outcome<()> {
     let mut sets = redis::pipe();
     keys.for_each(|key| _ = sets.set(name(key), &VALUE[..]));
     if sets.is_empty() { Ok(()) } else { Ok(sets.exec(connection)?) }
-}
-
-/// Writes keys that no trace uses.
-fn fill(connection: &mut Connection, count: u64) -> Outcome<()> {
-    let batch =
-        |first| write(connection, (first..count.min(first + PIPELINE)).map(|key| key + 900_000_000_000));
-    (0..count).step_by(PIPELINE as usize).try_for_each(batch)
-}
-
-fn count_keys(connection: &mut Connection) -> Outcome<u64> {
-    Ok(redis::cmd("DBSIZE").query(connection)?)
 }
 
 /// Returns the misses. A key that repeats within the batch misses once.
@@ -93,39 +167,49 @@ pub(super) fn measure(
     table: &mut Samples,
     over: &AtomicBool,
 ) -> Outcome<()> {
-    for (row, trace) in TRACES {
-        let _daemons = options.start(variant, LIMIT_MIB, true, over)?;
+    for Case { name: row, trace, has_neighbor, maintenance } in CASES {
+        let (databases, partitions): (&[u8], _) =
+            if has_neighbor { (&[1, 2], Partitions::Count(4)) } else { (&[0], variant.partitions) };
+        let mut daemons = options.start(Variant { partitions, ..variant }, LIMIT_MIB, databases, over)?;
         let other = Other::Redis.start(options.port)?.ok_or("redis-server is not installed")?;
-        let ours = &mut connect(options.port + 1)?;
-        let theirs = &mut connect(options.port)?;
-        fill(ours, (LIMIT_MIB << 20) / VALUE.len() as u64)?;
-        let capacity = count_keys(ours)?;
-        fill(theirs, capacity)?;
+        let mut ours = Cache::open(options.port + 1, databases)?;
+        let mut theirs = Cache::open(options.port, databases)?;
+        ours.fill((LIMIT_MIB << 20) / VALUE.len() as u64)?;
+        let capacity = ours.count_keys()?;
+        theirs.fill(capacity)?;
         let used: u64 = redis::cmd("INFO")
-            .query::<InfoDict>(theirs)?
+            .query::<InfoDict>(&mut theirs.0[0])?
             .get("used_memory")
             .ok_or("INFO has no used_memory")?;
         redis::cmd("CONFIG")
             .arg(&["SET", "maxmemory-policy", "allkeys-lru", "maxmemory"])
             .arg(used)
-            .exec(theirs)?;
+            .exec(&mut theirs.0[0])?;
 
         let mut rng = Rng::from_u64(1);
         let mut exact = ExactLru::default();
         let mut misses = [0; 3];
+        let mut steps = (0..STEPS).peekable();
         for first in (0..REQUESTS * capacity).step_by(PIPELINE as usize) {
             turns::check(over)?;
+            if let Some(maintenance) = maintenance
+                && let Some(step) =
+                    steps.next_if(|step| first >= (WARM_UP + step * (REQUESTS - WARM_UP) / STEPS) * capacity)
+            {
+                maintenance(&mut daemons, step as usize)?;
+                ours = Cache::open(options.port + 1, databases)?;
+            }
             // Ranks that are uniform on a logarithmic scale have the weights of Zipf's law.
             let mut rank = || ((KEYS * capacity) as f64).powf(rng.u64() as f64 / u64::MAX as f64) as u64;
             let keys = Vec::from_iter((first..first + PIPELINE).map(|at| trace(at, capacity, rank())));
             let by_exact =
                 (first..).zip(&keys).filter(|(at, key)| exact.misses(*at, **key, capacity)).count();
-            let batch = [request(ours, &keys)?, request(theirs, &keys)?, by_exact];
+            let batch = [ours.request(&keys)?, theirs.request(&keys)?, by_exact];
             if first >= WARM_UP * capacity {
                 misses.iter_mut().zip(batch).for_each(|(sum, count)| *sum += count);
             }
         }
-        let counts = [count_keys(ours)?, count_keys(theirs)?, capacity];
+        let counts = [ours.count_keys()?, theirs.count_keys()?, capacity];
         for ((column, misses), keys) in
             ["haystack", &other.version, "exact LRU"].into_iter().zip(misses).zip(counts)
         {

@@ -57,7 +57,7 @@ pub(super) fn measure(
         let limit = u64::from(limit);
         let bytes = OVERFLOW * (limit << 20) / u64::from(CONNECTIONS);
         let rate = |limit, is_cache| -> Outcome<f64> {
-            let _daemons = options.start(variant, limit, is_cache, over)?;
+            let _daemons = options.start(variant, limit, if is_cache { &[0] } else { &[] }, over)?;
             let start = process::now();
             let count = thread::scope(|scope| {
                 let spawn = |client| {
