@@ -105,6 +105,8 @@ levels! {
         SlowDisks,
     }
     8 => {
+        /// Replicas tell each other when cached keys were used.
+        SharedRecency,
         /// Flushes that take one log entry per partition.
         Flushes,
         /// Additions to collections that need no read.

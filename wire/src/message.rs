@@ -70,6 +70,7 @@
 //! | `Mandate`, `Action`, `Details`, `ReadActions`, `DeletesPrefix` | Link feature `0x400` |
 //! | `Gateway`, `Inspect`, `RedisLoad` | The receiver supports level 5 |
 //! | `Caches`, `CacheUsage` | The cluster is at level 7 |
+//! | `Recency` | The cluster is at level 8 |
 //!
 //! # Batches
 //!
@@ -119,6 +120,7 @@ pub mod membership;
 pub mod memory;
 pub mod patch;
 pub mod plan;
+pub mod recency;
 pub mod rows;
 pub mod shared;
 pub mod snapshot;
@@ -158,6 +160,7 @@ use inspection::{Findings, Question, RedisLoad};
 use maintenance::{Maintenance, Mandate, Profile};
 use membership::{Beat, Gossip};
 use memory::{Footprint, MemoryReport};
+use recency::RecencyMessage;
 use shared::{Change, Reading, SharedMessage};
 use snapshot::Part;
 use splitting::{LoadReport, ModeSetting, OVERSIZED_MAX, Oversized};
@@ -403,9 +406,11 @@ pub enum PeerMessage {
     /// What one of the sender's clients has done. Class 2.
     Action(Box<Action>),
     /// What caches can free on the sender, and the room that is needed. Class 1: each report replaces the previous one.
-    Caches(CacheReport),
+    Caches(Box<CacheReport>),
     /// The figures of the sender's caches, if it has rules. Class 2: it precedes [`Self::Report`].
     CacheUsage(Box<CacheUsage>),
+    /// The use of cached keys. Class 3.
+    Recency(Box<RecencyMessage>),
 }
 
 /// An opaque return address for a forwarded request, which lets the forwarder stay stateless.
@@ -600,8 +605,9 @@ tagged!(PeerMessage {
     40 => Configure { mark: Mark, change: Boxed },
     41 => Mandate(mandate: Plain),
     42 => Action(action: Boxed),
-    43 => Caches(report: Plain),
+    43 => Caches(report: Boxed),
     44 => CacheUsage(usage: Boxed),
+    45 => Recency(message: Boxed),
 });
 
 tagged!(ClientMessage {

@@ -199,6 +199,7 @@ impl Node {
                 self.with_control(now, Control::handle_timeout);
             } else if self.worker.handle_group_timeout(now, |voters| self.transport.majority_delays(voters))
                 || self.worker.handle_snapshot_timeout(now, |peer| self.transport.bulk_capacity(peer))
+                || self.worker.handle_recency_timeout(now, |peer| self.transport.hears(now, peer))
             {
                 self.drain_worker(now);
             } else {
@@ -272,6 +273,11 @@ impl Node {
     /// The memory limit in effect.
     pub const fn memory_limit(&self) -> u64 {
         self.worker.memory_limit()
+    }
+
+    /// The usage that caches must stay below: the memory limit, or less if the ceiling or the disk has no room for it.
+    pub fn cache_limit(&self) -> u64 {
+        self.worker.limiter.cache_limit()
     }
 
     /// Sets whether this daemon has an executor for forwarded commands; at first it has none. Commands that were already
@@ -838,7 +844,8 @@ impl Node {
             }
             PeerMessage::Vacant { group, view } => self.worker.handle_vacant(now, from, group, view),
             PeerMessage::Memory(report) => self.worker.handle_memory_report(from, report),
-            PeerMessage::Caches(report) => self.worker.handle_cache_report(from, report),
+            PeerMessage::Caches(report) => self.worker.handle_cache_report(from, *report),
+            PeerMessage::Recency(message) => self.worker.handle_recency(now, from, *message),
             PeerMessage::View(message) => self.on_view_message(now, from, message),
             // The forwarding node has checked its client's rights.
             PeerMessage::Forward { token, request } => {

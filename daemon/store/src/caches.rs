@@ -1,14 +1,16 @@
-//! What a replica knows about its cached keys (docs/internals/partitions.md#caches). None of it is replicated, and applying an entry
+//! What a replica knows about its cached keys (docs/internals/partitions.md#caches). None of it is in the log, and applying an entry
 //! never depends on it.
 
+mod reads;
 mod recency;
 mod rulebook;
 mod tally;
+mod timeline;
 mod weight;
 
 use std::sync::Arc;
 
-pub(super) use recency::Recency;
+pub use recency::Recency;
 pub use rulebook::Rulebook;
 pub(super) use rulebook::Stretch;
 pub(crate) use tally::{Summary, Tally, Totals};
@@ -19,12 +21,15 @@ pub(crate) use weight::{Load, Weight};
 pub(super) struct Caches {
     pub(super) rulebook: Arc<Rulebook>,
     pub(super) tally: Tally,
-    /// Only a leader serves reads, and only while it has evictable keys does it note them.
-    pub(super) recency: Option<Recency>,
+    pub(super) recency: Recency,
 }
 
 impl Caches {
     pub(super) fn new(rulebook: &Arc<Rulebook>) -> Box<Self> {
-        Box::new(Self { rulebook: Arc::clone(rulebook), tally: Tally::new(rulebook.rules()), recency: None })
+        Box::new(Self {
+            rulebook: Arc::clone(rulebook),
+            tally: Tally::new(rulebook.rules()),
+            recency: Recency::default(),
+        })
     }
 }

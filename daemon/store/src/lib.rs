@@ -124,7 +124,7 @@ mod tests;
 pub use activity::Activity;
 pub use admit::{Admitted, Admitter};
 pub use backups::Backups;
-pub use caches::Rulebook;
+pub use caches::{Recency, Rulebook};
 pub use collections::{Collections, Editor, FETCH_BYTES_MAX, FetchBudget, LongStrings, edit_hash};
 pub use defrag::Defrag;
 pub use frozen::{CHUNK_LIMIT, Chunk, FrozenId};

@@ -17,6 +17,7 @@ use haystack_core::mutation::{Mutation, Mutations};
 use crate::Feature;
 use crate::check::{Check, Violation};
 use crate::lab::operations::{self, backups, large_commits};
+use crate::lab::redis::eviction::popularity;
 use crate::lab::redis::{
     batching, blocking, chains, eviction, executors, multiplexing, progress, pubsub, resends, scripts,
     separate_keys, sharing, threads, tracking, watches, withdrawal, zones,
@@ -253,6 +254,15 @@ table! {
         EvictsUninformed => with_seed_0(eviction::a_node_that_missed_the_removal_of_a_rule),
         CachesStay => in_both_modes(eviction::a_large_write_into_a_full_cache),
         RoomUnannounced => in_both_modes(eviction::a_large_write_beside_a_full_cache),
+        AgesIgnored => in_both_modes(popularity::a_hot_and_a_cold_partition_with_one_leader),
+        AgesIgnored => in_both_modes(popularity::a_hot_and_a_cold_partition_with_two_leaders),
+        AgesIgnored => in_both_modes(popularity::a_hot_and_a_cold_partition_that_share_one_node),
+        AgesIgnored => in_both_modes(popularity::a_cache_that_is_split),
+        StalledCacheAwaited => with_seed_0(popularity::a_cold_partition_without_a_majority),
+        ReadsUnreported => in_both_modes(popularity::a_cache_whose_leader_hands_over),
+        ReadsUnreported => in_both_modes(popularity::a_cache_whose_leader_crashes),
+        ReadsUnpulled => with_seed_0(popularity::a_cache_in_a_rolling_restart),
+        CopyCountedTwice => in_both_modes(popularity::a_cache_that_is_drained),
         ReadsUnnoted => in_both_modes(eviction::keys_that_are_only_read),
         CachesSplit => with_seed_0(eviction::a_cache_above_the_split_size),
     }
@@ -301,6 +311,7 @@ table! {
         DiscoveredKeyUnchecked => Workload::Redis("dependencies"),
         FenceOnlySamePartition => Workload::Combined([Feature::Redis, Feature::StalledDisks]),
         FlushHidesLaterWrites => Workload::Combined([Feature::Flushes, Feature::Upgrade]),
+        EvictionsRepeated => Workload::Combined([Feature::Eviction, Feature::StalledDisks]),
         LocksEvicted => Workload::Combined([Feature::Locks, Feature::Eviction]),
     }
 }

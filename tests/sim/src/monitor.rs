@@ -1,5 +1,6 @@
 //! Checks safety properties in every event-loop iteration of a daemon.
 
+mod evictions;
 pub(crate) mod media;
 
 use haystack_core::directory::machine::News as PlanNews;
@@ -25,6 +26,7 @@ use media::{check_sent, majority_holds};
 #[derive(Debug, Default)]
 pub(crate) struct Monitor {
     pub(crate) clusters: Clusters,
+    evictions: evictions::EvictionChecker,
     /// The group that started a view in the current loop iteration.
     pub(crate) begun: Option<GroupId>,
     /// Whether the checks are turned off. Set before a forced recovery, after which the reference logs no longer apply.
@@ -60,6 +62,8 @@ impl Monitor {
                     world.record.references.applied(who, group, &entry)?;
                     if group == GroupId::DIRECTORY {
                         check_directory(world, injector, who)?;
+                    } else {
+                        self.evictions.note_entry(&entry.body);
                     }
                 }
                 NodeEvent::Ready => world.coverage.add("node", "ready", 1),
@@ -103,6 +107,10 @@ impl Monitor {
             injector.on_view_change(world, at, seen);
             daemon.maps.check(who, &daemon.node, &world.record.references)?;
             self.clusters.check(who, &daemon.node)?;
+            let evictions = &world.record.references.evictions;
+            if !evictions.is_empty() || !daemon.node.shared().caches().is_empty() {
+                self.evictions.check(&daemon.node, evictions)?;
+            }
         }
         Ok(())
     }

@@ -12,8 +12,10 @@ use bytes::{BufMut, Bytes};
 use xxhash_rust::xxh3::xxh3_64;
 
 pub use self::parser::WrittenRule;
+use super::directory::GROUPS_LIMIT;
 use super::format::{Amount, Blob, Flag, Format, Many, Plain, extensible, record, tagged};
 use super::limits::KEY_LIMIT;
+use super::memory::PartitionSize;
 use crate::codec::{Decode, DecodeError, Encode, Reader, encode_whole};
 use crate::database::{Database, reserved_prefix};
 use crate::ids::Version;
@@ -24,6 +26,8 @@ pub const RULES_MAX: usize = 256;
 pub const PREFIX_BYTES_MAX: usize = 256;
 /// The most keys that one log entry evicts.
 pub const VICTIMS_MAX: usize = 1024;
+/// The number of [ages](CacheReport::ages) in a report.
+pub const REPORTED_AGES: usize = 32;
 /// Redis's name for the absence of a policy.
 pub const NO_EVICTION: &str = "noeviction";
 
@@ -230,15 +234,19 @@ pub struct Victim {
 }
 
 /// What a leader needs to know, beside a [`MemoryReport`](super::memory::MemoryReport), to estimate the sending node's
-/// usage and to make room there. All figures are bytes.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+/// usage and to make room there. All sizes are bytes.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CacheReport {
     /// The evictable part of the sender's partitions that the receiver does not replicate.
     pub evictable: u64,
     /// The part of those partitions that is deleted already, and is being freed.
     pub freeing: u64,
+    /// The ages of equal parts of `evictable`, oldest first, in [ticks](super::recency::TICK). Empty if they are unknown.
+    pub ages: Vec<u32>,
     /// What the sender has received of new replicas, and the memory report does not list.
     pub incoming: u64,
+    /// The same by partition. Releases before 0.6.0 send only the sum.
+    pub copies: Vec<PartitionSize>,
     /// The room that a large write waits for on the sender.
     pub wanted: u64,
     /// The room that a large write to one of the sender's partitions waits for on the receiver.
@@ -346,6 +354,8 @@ extensible!(CacheReport {
     5 => asked: Amount,
     6 => unpacked: Amount,
     7 => saved: Amount,
+    10 => ages: Many::cut(REPORTED_AGES, 1, Amount),
+    11 => copies: Many::cut(GROUPS_LIMIT, 2, Plain),
 });
 extensible!(CacheUsage {
     1 => rules: Many::cut(RULES_MAX, 5, Plain),

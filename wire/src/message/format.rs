@@ -163,7 +163,7 @@ macro_rules! fixed {
     };
 }
 
-fixed!(u8, u16, u64, u128, i64);
+fixed!(u8, u16, u32, u64, u128, i64);
 
 /// The format `F`, whose decoder rejects a value that fails the predicate `P`. The encoder does not check.
 pub struct Checked<F, P>(pub F, pub P);

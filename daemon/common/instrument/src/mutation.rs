@@ -477,6 +477,18 @@ mutations! {
         RoomUnannounced,
         /// Reads do not count as use.
         ReadsUnnoted,
+        /// A leader does not tell the other replicas what it has read.
+        ReadsUnreported,
+        /// A new or restarted replica does not learn from its peers what was read.
+        ReadsUnpulled,
+        /// All partitions evict the same fraction, whatever the ages of their keys.
+        AgesIgnored,
+        /// Other caches do not give way in place of one that cannot evict.
+        StalledCacheAwaited,
+        /// A report of a copy in progress still counts after the copy has become a replica.
+        CopyCountedTwice,
+        /// A leader evicts for the same excess again until its evictions are applied.
+        EvictionsRepeated,
         /// Evictable bytes count towards splits.
         CachesSplit,
     }

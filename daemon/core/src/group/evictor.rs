@@ -20,7 +20,7 @@ use haystack_wire::rng::Rng;
 
 use super::{Group, Machine};
 use crate::mutation::mutate;
-use crate::store::{Rows, Rulebook, Store};
+use crate::store::{Recency, Rows, Rulebook, Store};
 
 /// The most evictions that are appended and not applied. A partition that decides nothing thus gets no more.
 const UNAPPLIED_MAX: usize = 8;
@@ -46,6 +46,12 @@ impl Group {
     /// The store's rows, for their local state.
     pub(crate) const fn rows_mut(&mut self) -> Option<&mut Rows> {
         if let Machine::Data(store) = &mut self.replica.machine { Some(store.rows_mut()) } else { None }
+    }
+
+    /// What the replica knows about the use of its cached keys, brought up to date. `None` without rules.
+    pub(crate) fn recency(&mut self, now: Instant) -> Option<&mut Recency> {
+        let is_leader = self.leads();
+        self.rows_mut()?.advance_recency(now, is_leader)
     }
 
     /// Follows a change of the cache rules.
@@ -78,6 +84,7 @@ impl Group {
 
     /// The bytes that this leader's appended evictions will free.
     pub(crate) fn evicting_bytes(&self) -> u64 {
+        mutate!(self.replica, EvictionsRepeated => return 0);
         self.unapplied_evictions().map(|eviction| eviction.bytes).sum()
     }
 
@@ -88,15 +95,23 @@ impl Group {
         self.unapplied_evictions().any(|eviction| eviction.is_outdated)
     }
 
-    /// Proposes to evict about `goal` bytes in up to `keys_max` keys, and returns the number of keys.
-    pub(crate) fn evict(&mut self, now: Instant, goal: u64, keys_max: usize, rng: &mut Rng) -> usize {
+    /// Proposes to evict about `goal` bytes in up to `keys_max` keys of at least `age_min`, and returns the number of keys.
+    pub(crate) fn evict(
+        &mut self,
+        now: Instant,
+        goal: u64,
+        keys_max: usize,
+        age_min: u64,
+        rng: &mut Rng,
+    ) -> usize {
         let may_propose = self.replica.is_settled()
             && !self.replica.broadcast.stopped()
             && self.unapplied_evictions().count() < UNAPPLIED_MAX;
         let Some(store) = self.store().filter(|_| may_propose) else { return 0 };
         // Evicting a key that has a turn would be safe, but its holder would have to start again.
         let is_busy = |key: &[u8]| self.requests.is_reserved(now, key);
-        let (victims, bytes) = store.keys().choose_victims(goal.min(ENTRY_BYTES_MAX), keys_max, rng, is_busy);
+        let (victims, bytes) =
+            store.keys().choose_victims(goal.min(ENTRY_BYTES_MAX), keys_max, age_min, rng, is_busy);
         let count = victims.len();
         if store.watches().trimmable_bytes() > self.evictable_bytes() / HISTORY_DIVISOR {
             self.clock.trim_history(now, &mut self.replica);

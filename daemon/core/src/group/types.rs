@@ -42,7 +42,7 @@ pub enum Out {
         /// The message.
         message: PeerMessage,
     },
-    /// Send a snapshot transfer message.
+    /// Send a message of the bulk class, such as a piece of a snapshot.
     Bulk {
         /// The recipient.
         to: NodeId,

@@ -20,6 +20,7 @@ mod long_writes;
 mod memory;
 mod prefetch;
 mod quarantine;
+mod recency;
 mod reclaimer;
 mod reconfiguration;
 mod recovery;
@@ -80,6 +81,7 @@ use load::LoadMeter;
 use long_writes::LongWrites;
 use memory::MemoryLimiter;
 use quarantine::Quarantine;
+use recency::Exchange;
 use reclaimer::Reclaimer;
 use shares::Shares;
 use snapshots::SnapshotScheduler;
@@ -128,6 +130,7 @@ pub(super) struct Worker {
     snapshots: SnapshotScheduler,
     pub(super) limiter: MemoryLimiter,
     pub(super) caches: Caches,
+    exchange: Exchange,
     pub(super) shares: Shares,
     allowances: Allowances,
     pub(super) load: LoadMeter,
@@ -144,6 +147,7 @@ impl Worker {
             limiter: MemoryLimiter::new(me, &config, log.clone()),
             allowances: Allowances::new(shares.allowance(), 0, 0, &[]),
             caches: Caches::new(),
+            exchange: Exchange::default(),
             shares,
             faults: Injector::new(rng.fork()),
             snapshots: SnapshotScheduler::new(&config.memory),
@@ -472,6 +476,7 @@ impl Worker {
     /// Transfers the leadership of all groups before a shutdown. Each attempt picks a different successor, in case the
     /// previous one is unable to lead.
     pub(super) fn hand_over(&mut self, now: Instant, attempt: usize) {
+        self.exchange.hurry(now);
         for (id, group) in self.groups.iter_mut() {
             group.hand_over(now, attempt, &mut self.outputs);
             self.dirty.insert(*id);
@@ -492,6 +497,7 @@ impl Worker {
                 && let Some(rows) = group.rows_mut()
             {
                 rows.set_rules(self.caches.rulebook.as_ref());
+                self.exchange.watch(now, self.me, group, self.mode.level);
             }
             if let Some(journal) = &mut self.journal {
                 journal.record(group);
@@ -551,9 +557,9 @@ impl Worker {
     pub(super) fn poll_group_timeout(&self) -> Option<Instant> {
         let next =
             earliest([self.timers.next(), self.reclaimer.poll_timeout(), self.throttle.poll_timeout()]);
-        match [self.long_writes.poll_timeout(), self.caches.poll_timeout()] {
-            [None, None] => next,
-            [long_write, round] => earliest([next, long_write, round]),
+        match [self.long_writes.poll_timeout(), self.caches.poll_timeout(), self.exchange.poll_timeout()] {
+            [None, None, None] => next,
+            [long_write, round, exchange] => earliest([next, long_write, round, exchange]),
         }
     }
 

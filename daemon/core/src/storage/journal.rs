@@ -544,7 +544,8 @@ impl Journal {
         self.recorder.bytes() + self.wal.unwritten_bytes()
     }
 
-    fn longest_wait(&self) -> Duration {
+    /// For how long the oldest running disk job has been waiting.
+    pub(crate) fn longest_wait(&self) -> Duration {
         self.waited.max(self.background_waited)
     }
 

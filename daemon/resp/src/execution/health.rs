@@ -53,7 +53,13 @@ impl Health {
     }
 
     /// Notes that a probe has timed out. Its partition is lost once it has answered nothing for `patience`.
-    pub(super) fn handle_ignored_probe(&mut self, now: Instant, group: GroupId, sent: Instant, patience: Duration) {
+    pub(super) fn handle_ignored_probe(
+        &mut self,
+        now: Instant,
+        group: GroupId,
+        sent: Instant,
+        patience: Duration,
+    ) {
         // A partition that has answered another request meanwhile is only slow.
         if self.answered.get(&group).is_none_or(|at| *at <= sent)
             && *self.ignoring.entry(group).or_insert(sent) + patience <= now

@@ -1,100 +1,151 @@
-//! Remembers when keys were last read, in a table of fixed size beside the records.
+//! Tells for how long keys have been unused, in [ticks](TICK), so that the ages in different partitions are comparable.
+//!
+//! A record's version and the [`Timeline`] give its last write, and the [`ReadTable`] its last read. Records thus need no
+//! further field, and a read needs no log entry.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
+use haystack_wire::Instant;
 use haystack_wire::ids::LogIndex;
+use haystack_wire::message::recency::{LastRead, READS_MAX, RecencyPage, TICK};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The slots that a key may use. They lie in one cache line, or in two.
-const WAYS: usize = 4;
-/// A slot has this many low bits of a log index, below a tag from the key's hash.
-const INDEX_BITS: u32 = 40;
-const INDEX_MASK: u64 = (1 << INDEX_BITS) - 1;
-const SLOTS_MIN: u64 = 64;
-const SLOTS_MAX: u64 = 32 << 20;
+use super::reads::ReadTable;
+use super::timeline::Timeline;
+
 /// A key that was never read ages this many times as fast. A scan thus displaces its own keys rather than popular ones.
 const UNREAD_FACTOR: u64 = 3;
+/// Other replicas hear of one read per key in this many ticks.
+const REPORT_TICKS: u32 = 8;
+/// The most reads that wait for the time.
+const UNDATED_MAX: usize = 1024;
 
-#[derive(Debug)]
-pub(crate) struct Recency {
-    /// An empty slot is 0, which no tag is.
-    slots: Vec<u64>,
-    /// The table that this one has replaced, until this one has noted as many reads as it has slots. Slots cannot be moved,
-    /// since they hold only part of a hash.
-    previous: Option<(Box<Self>, usize)>,
+/// What one replica knows about the use of its cached keys.
+#[derive(Clone, Debug, Default)]
+pub struct Recency {
+    /// The tick of the last [`Self::advance`], and the number of evictable keys then.
+    now: i64,
+    keys: u64,
+    /// Followers apply logged reads too, but possibly much later. They rely on the leader's reports.
+    is_leader: bool,
+    timeline: Timeline,
+    table: ReadTable,
+    /// The hashes of the keys that were read since the last [`Self::advance`]. The store has no clock to date them with.
+    undated: Vec<u32>,
+    /// The hashes and ticks of the reads that the other replicas have not heard of.
+    unreported: Vec<(u32, u32)>,
+    /// See [`Self::begin_catch_up`].
+    has_begun_catch_up: bool,
 }
 
 impl Recency {
-    /// A table with a quarter more slots than there are keys. With fewer slots than keys, reads would be forgotten too early.
-    pub(crate) fn new(keys: u64, previous: Option<Self>) -> Self {
-        let slots = (keys + keys / 4).clamp(SLOTS_MIN, SLOTS_MAX) as usize;
-        let previous = previous.map(|old| (Box::new(Self { previous: None, ..old }), slots));
-        Self { slots: vec![0; slots.next_multiple_of(WAYS)], previous }
+    /// Dates the entries and the reads since the last call.
+    pub(crate) fn advance(&mut self, now: Instant, applied: LogIndex, keys: u64, is_leader: bool) {
+        self.now = self.now.max((now.as_nanos() / TICK.as_nanos() as u64) as i64);
+        self.keys = keys;
+        self.is_leader = is_leader;
+        self.timeline.advance(self.now, applied);
+        self.date_reads();
+        self.table.shrink(self.now as u32, keys);
     }
 
-    /// Whether the table can stay.
-    pub(crate) fn suits(&self, keys: u64) -> bool {
-        let slots = self.slots.len() as u64;
-        (slots / 3..=slots).contains(&keys.clamp(SLOTS_MIN, SLOTS_MAX))
+    pub(crate) const fn notes_reads(&self) -> bool {
+        self.is_leader
     }
 
-    pub(crate) fn bytes(&self) -> u64 {
-        size_of_val(&self.slots[..]) as u64 + self.previous.as_ref().map_or(0, |(table, _)| table.bytes())
+    pub(crate) fn note(&mut self, key: &[u8]) {
+        if self.undated.len() >= UNDATED_MAX {
+            self.date_reads();
+        }
+        self.undated.push(hash_of(key));
     }
 
-    /// The first of a key's slots, and its tag.
-    fn locate(&self, key: &[u8]) -> (usize, u64) {
-        let hash = xxh3_64(key);
-        let bucket = (u64::from(hash as u32) * (self.slots.len() / WAYS) as u64) >> u32::BITS;
-        (bucket as usize * WAYS, (hash >> INDEX_BITS).max(1))
-    }
-
-    /// Notes a read. A new key takes the slot of the least recently read one.
-    pub(crate) fn note(&mut self, key: &[u8], now: LogIndex) {
-        self.previous.take_if(|(_, reads_left)| {
-            *reads_left -= 1;
-            *reads_left == 0
-        });
-        let (first, tag) = self.locate(key);
-        let bucket = &mut self.slots[first..first + WAYS];
-        let claim = |slot: &u64| (*slot >> INDEX_BITS == tag, *slot == 0, since(*slot, now));
-        if let Some(slot) = bucket.iter_mut().max_by_key(|slot| claim(slot)) {
-            *slot = tag << INDEX_BITS | now.0 & INDEX_MASK;
+    fn date_reads(&mut self) {
+        let now = self.now as u32;
+        for hash in self.undated.drain(..) {
+            let previous = self.table.note(now, LastRead { hash, age: 0 }, self.keys);
+            if previous.is_none_or(|age| age > now % REPORT_TICKS) && self.unreported.len() < READS_MAX {
+                self.unreported.push((hash, now));
+            }
         }
     }
 
-    fn find(&self, key: &[u8]) -> Option<u64> {
-        let (first, tag) = self.locate(key);
-        let own = self.slots[first..first + WAYS].iter().find(|slot| **slot >> INDEX_BITS == tag);
-        own.copied().or_else(|| self.previous.as_ref()?.0.find(key))
+    pub(crate) fn bytes(&self) -> u64 {
+        let lists = self.undated.capacity() * size_of::<u32>() + size_of_val(&self.unreported[..]);
+        self.table.bytes() + self.timeline.bytes() + lists as u64
     }
 
-    /// Orders numbered candidates, each given with its last write, by how long they have been unused.
+    /// The age of a key that the entry at `written` has written.
+    pub(crate) fn age(&self, key: &[u8], written: LogIndex) -> u64 {
+        let since_write = self.timeline.age(self.now, written);
+        let since_read = self.table.age(self.now as u32, hash_of(key));
+        since_read.map_or_else(|| as_unread(since_write), |age| since_write.min(age.into()))
+    }
+
+    /// Orders numbered candidates, each given with its last write, and returns them with their ages.
     pub(crate) fn oldest_first<'k>(
-        table: Option<&Self>,
-        now: LogIndex,
+        &self,
         candidates: impl Iterator<Item = (usize, LogIndex)>,
         key_of: impl Fn(usize) -> &'k [u8],
-    ) -> impl Iterator<Item = usize> {
-        // A read only lowers an age. So each starts as if unread, and is looked up only once it would be the oldest.
-        let as_unread = |(at, written): (usize, LogIndex)| {
-            (now.0.saturating_sub(written.0).saturating_mul(UNREAD_FACTOR), true, Reverse(at))
-        };
-        let mut heap = BinaryHeap::from_iter(candidates.map(as_unread));
+    ) -> impl Iterator<Item = (usize, u64)> {
+        // A read only lowers an age. So a candidate is looked up only once it would be the oldest if it were unread.
+        let mut unknown = BinaryHeap::from_iter(candidates.map(|(at, written)| Reverse((written, at))));
+        let mut known = BinaryHeap::new();
         std::iter::from_fn(move || {
-            loop {
-                let (age, is_bound, Reverse(at)) = heap.pop()?;
-                match table.filter(|_| is_bound).and_then(|table| table.find(key_of(at))) {
-                    Some(slot) => heap.push((since(slot, now).min(age / UNREAD_FACTOR), false, Reverse(at))),
-                    None => return Some(at),
-                }
+            while let Some(&Reverse((written, at))) = unknown.peek()
+                && known.peek().is_none_or(|(age, _)| *age < as_unread(self.timeline.age(self.now, written)))
+            {
+                unknown.pop();
+                known.push((self.age(key_of(at), written), Reverse((written, at))));
             }
+            known.pop().map(|(age, Reverse((_, at)))| (at, age))
         })
+    }
+
+    /// Whether [`Self::take_unreported`] has any reads.
+    pub const fn has_unreported(&self) -> bool {
+        !self.unreported.is_empty()
+    }
+
+    /// Takes the reads that this replica has served, for the others.
+    pub fn take_unreported(&mut self) -> Vec<LastRead> {
+        let now = self.now as u32;
+        let reads = std::mem::take(&mut self.unreported).into_iter();
+        reads.map(|(hash, tick)| LastRead { hash, age: now.wrapping_sub(tick) }).collect()
+    }
+
+    /// Adds the reads that another replica knows of.
+    pub fn merge_reads(&mut self, reads: &[LastRead]) {
+        for read in reads {
+            self.table.note(self.now as u32, *read, self.keys);
+        }
+    }
+
+    /// Returns true once, when the replica first has evictable keys. It then needs the [pages](Self::page) of its peers.
+    pub const fn begin_catch_up(&mut self) -> bool {
+        self.keys > 0 && !std::mem::replace(&mut self.has_begun_catch_up, true)
+    }
+
+    /// A part of what this replica knows.
+    pub fn page(&self, cursor: u32) -> RecencyPage {
+        let (reads, next) = self.table.page(self.now as u32, cursor);
+        let milestones = if cursor == 0 { self.timeline.milestones(self.now) } else { Vec::new() };
+        RecencyPage { milestones, reads, next }
+    }
+
+    /// Adds a page of another replica.
+    pub fn merge_page(&mut self, page: &RecencyPage) {
+        self.timeline.merge(self.now, &page.milestones);
+        self.merge_reads(&page.reads);
     }
 }
 
-/// The log entries since a slot was written.
-const fn since(slot: u64, now: LogIndex) -> u64 {
-    now.0.wrapping_sub(slot) & INDEX_MASK
+/// Even within one tick, a key that was never read is older than one that was.
+const fn as_unread(since_write: u64) -> u64 {
+    since_write * UNREAD_FACTOR + 1
+}
+
+fn hash_of(key: &[u8]) -> u32 {
+    (xxh3_64(key) as u32).max(1)
 }

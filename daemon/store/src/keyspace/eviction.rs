@@ -1,12 +1,8 @@
 //! Chooses the keys to evict, and evicts those that a log entry names (docs/internals/partitions.md#caches).
 //!
 //! A rule's keys are ranges of ranks in the tree of records, or for a volatile rule in the table of deadlines. The leader
-//! samples candidates evenly across these ranges, and takes the least recently used. Ages are counted in log entries, so
-//! they need no clock.
-//!
-//! A record's version tells its last write. Its last read is in a four-way associative table of hash tags and log indexes
-//! (`caches/recency.rs`). Records thus need no further field, and a read needs no log entry. Only the leader has that
-//! table, and loses it with its leadership.
+//! samples candidates evenly across these ranges, and takes the least recently used. Their ages come from
+//! `caches/recency.rs`.
 //!
 //! Large collections are spared while a backup or checkpoint keeps their rows from being freed. After a change of the
 //! rules, a split or a restart, a replica counts its evictable keys again. It takes uncounted keys to be evictable
@@ -21,7 +17,7 @@ use haystack_wire::rng::Rng;
 
 use super::Keyspace;
 use super::expiry::FREE_KEY_BYTES;
-use crate::caches::{Caches, Recency, Stretch, Weight};
+use crate::caches::{Caches, Stretch, Weight};
 use crate::rows::mutations;
 use crate::tree::Record;
 
@@ -38,14 +34,14 @@ const PREFETCHED_MAX: usize = 32;
 /// The payload that tells an eviction from an expiry in [`Feed::Expiries`].
 const EVICTED: Bytes = Bytes::from_static(b"e");
 
-/// An even sample of about `wanted` keys, or all of them if there are no more. Each comes with its stretch.
+/// An even sample of about `wanted` keys in runs of `run`, or all of them if there are no more. Each comes with its stretch.
 fn sample<'a, 's>(
     stretches: &'s [Stretch<'a>],
     total: u64,
     wanted: u64,
+    run: u64,
     rng: &mut Rng,
 ) -> Vec<(Record<'a>, &'s Stretch<'a>)> {
-    let run = (wanted / RUNS).clamp(RUN_MIN, RUN_MAX);
     let runs = wanted.div_ceil(run);
     let (stride, run) = if total <= runs * run { (total, total) } else { (total / runs, run) };
     let mut sample = Vec::new();
@@ -64,11 +60,32 @@ fn sample<'a, 's>(
 }
 
 impl Keyspace {
-    /// Chooses up to `keys_max` of the least recently used keys, until they free `goal` bytes. Also returns their bytes.
+    /// The ages of about `count` evictable keys, each with the evictable bytes that it stands for.
+    pub fn sample_ages(&self, count: u64, rng: &mut Rng) -> Vec<(u64, u64)> {
+        let Some(Caches { rulebook, recency, .. }) = self.rows.caches.as_deref() else { return Vec::new() };
+        let stretches = Vec::from_iter(rulebook.stretches(&self.rows.trees));
+        let total: u64 = stretches.iter().map(|it| it.ranks.end - it.ranks.start).sum();
+        let measure = |(row, stretch): &(Record<'_>, &Stretch<'_>)| {
+            let record = if stretch.is_volatile { self.rows.records().get(&row.key)? } else { row.stored };
+            let bytes = self.rows.memory_of(Weight::of(&self.rows.trees, &row.key, record.value));
+            // Other keys must give way in place of one that is spared.
+            let is_spared =
+                named_lock::is_owner(record.value) || self.collections().is_pinned_once_deleted(&row.key);
+            Some((if is_spared { 0 } else { recency.age(&row.key, record.version.index) }, bytes))
+        };
+        let ages = Vec::from_iter(sample(&stretches, total, count, 1, rng).iter().filter_map(measure));
+        let sampled: u64 = ages.iter().map(|(_, bytes)| bytes).sum();
+        let scale = self.rows.evictable_bytes() as f64 / sampled.max(1) as f64;
+        ages.into_iter().map(|(age, bytes)| (age, (bytes as f64 * scale).ceil() as u64)).collect()
+    }
+
+    /// Chooses up to `keys_max` of the least recently used keys, until they free `goal` bytes. None is younger than `age_min`.
+    /// Also returns their bytes.
     pub fn choose_victims(
         &self,
         goal: u64,
         keys_max: usize,
+        age_min: u64,
         rng: &mut Rng,
         is_busy: impl Fn(&[u8]) -> bool,
     ) -> (Vec<Victim>, u64) {
@@ -81,18 +98,18 @@ impl Keyspace {
         let keys_max = keys_max.min(VICTIMS_MAX) as u64;
         let mean = (self.rows.evictable_bytes() / total.max(1)).max(1);
         let wanted = (goal.div_ceil(mean).min(keys_max) * CANDIDATES_PER_VICTIM).max(CANDIDATES_MIN);
-        let sample = sample(&stretches, total, wanted, rng);
+        let sample = sample(&stretches, total, wanted, (wanted / RUNS).clamp(RUN_MIN, RUN_MAX), rng);
         let written = |(row, stretch): &(Record<'_>, &Stretch<'_>)| {
             let record = if stretch.is_volatile { self.rows.records().get(&row.key)? } else { row.stored };
             Some(record.version.index)
         };
         let candidates = sample.iter().enumerate().filter_map(|(at, it)| Some((at, written(it)?)));
         let oldest =
-            Recency::oldest_first(recency.as_ref(), self.rows.applied, candidates, |at| &sample[at].0.key);
+            recency.oldest_first(candidates, |at| &sample[at].0.key).take_while(|(_, age)| *age >= age_min);
         let mut victims = Vec::new();
         let mut bytes = 0;
         let mut key_bytes = 0;
-        for (row, stretch) in oldest.map(|at| &sample[at]) {
+        for (row, stretch) in oldest.map(|(at, _)| &sample[at]) {
             // If the victims are smaller than the mean, taking more of this sample would reach its recent keys.
             let is_enough = victims.len() as u64 >= keys_max.min(wanted / CANDIDATES_PER_VICTIM);
             if is_enough || bytes >= goal || key_bytes >= FREE_KEY_BYTES {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use haystack_instrument::mutation::mutated;
+use haystack_wire::Instant;
 use haystack_wire::message::caches::CacheRules;
 
 use super::Rows;
@@ -20,7 +21,7 @@ impl Rows {
 
     #[cold]
     fn replace_rules(&mut self, rulebook: Option<&Arc<Rulebook>>) {
-        let recency = self.caches.take().and_then(|old| old.recency);
+        let recency = self.caches.take().map(|old| old.recency).unwrap_or_default();
         self.caches = rulebook.map(Caches::new);
         if let Some(caches) = &mut self.caches {
             caches.recency = recency;
@@ -99,36 +100,34 @@ impl Rows {
         self.rules().is_some_and(|rules| rules.covers(key, || self.row(Table::Deadlines, key).is_some()))
     }
 
-    /// Starts or stops noting reads, and adapts their table to the number of evictable keys.
-    pub fn track_reads(&mut self, is_leader: bool) {
-        let Some(caches) = self.caches.as_mut().filter(|caches| caches.tally.is_complete()) else { return };
-        let keys = caches.tally.totals.evictable.keys.max(0) as u64;
-        if !is_leader || keys == 0 {
-            caches.recency = None;
-        } else if caches.recency.as_ref().is_none_or(|table| !table.suits(keys)) {
-            caches.recency = Some(Recency::new(keys, caches.recency.take()));
-        }
+    /// Dates the entries and the reads since the last call, and returns what is known of the keys' use. `None` without rules.
+    pub fn advance_recency(&mut self, now: Instant, is_leader: bool) -> Option<&mut Recency> {
+        let keys = self.evictable_keys();
+        let recency = &mut self.caches.as_mut()?.recency;
+        recency.advance(now, self.applied, keys, is_leader);
+        Some(recency)
     }
 
     /// Whether [`Self::note_read`] has any effect.
     #[inline]
     pub fn tracks_reads(&self) -> bool {
-        self.caches.as_ref().is_some_and(|caches| caches.recency.is_some())
+        self.caches.as_ref().is_some_and(|caches| caches.recency.notes_reads())
     }
 
     /// Notes that a client has used a key that exists.
     pub fn note_read(&mut self, key: &[u8]) {
-        if let Some(Caches { rulebook, recency: Some(recency), .. }) = self.caches.as_deref_mut()
+        if let Some(Caches { rulebook, recency, .. }) = self.caches.as_deref_mut()
+            && recency.notes_reads()
             && rulebook.rules().position(key).is_some()
             && !mutated!(self.limits, ReadsUnnoted)
         {
-            recency.note(key, self.applied);
+            recency.note(key);
         }
     }
 
     /// The memory of the table of reads, which the memory limit does not count.
     pub fn recency_bytes(&self) -> u64 {
-        self.caches.as_ref().and_then(|caches| caches.recency.as_ref()).map_or(0, Recency::bytes)
+        self.caches.as_ref().map_or(0, |caches| caches.recency.bytes())
     }
 
     /// Checks the totals against a new count. Reads all keys, so only tests call it.

@@ -116,8 +116,9 @@ impl Rows {
             journal: None,
             caches: self.caches.as_ref().map(|caches| Caches::new(&caches.rulebook)),
         };
-        // Both halves must count their keys again.
-        if let Some(caches) = &mut self.caches {
+        // Both halves must count their keys again. A hash does not tell a key's slot, so both keep all reads.
+        if let (Some(caches), Some(of_half)) = (&mut self.caches, &mut half.caches) {
+            of_half.recency = caches.recency.clone();
             caches.tally = Caches::new(&caches.rulebook).tally;
         }
         self.last = last;

@@ -133,6 +133,7 @@ pub(crate) struct Commit {
 /// A key that a log entry has evicted.
 #[derive(Debug)]
 pub(crate) struct Eviction {
+    pub(crate) group: GroupId,
     pub(crate) key: Bytes,
     pub(crate) value: Bytes,
     pub(crate) had_ttl: bool,

@@ -566,5 +566,5 @@ fn server_messages_match_golden_bytes() {
 fn peer_messages_match_golden_bytes() {
     let samples = borrowed(all_peers());
     check(&samples);
-    has_all_kinds(&samples, 0, 44);
+    has_all_kinds(&samples, 0, 45);
 }

@@ -21,6 +21,8 @@ const ROUND_PERIOD: Duration = Duration::from_millis(1);
 const DEFERRAL_TIME: Duration = Duration::from_millis(20);
 /// Rounds continue for this long after the last eviction. Steady writes are thus matched by small batches.
 const LINGER_TIME: Duration = Duration::from_millis(100);
+/// A disk that keeps a write waiting for this long explains why no evictions are applied.
+const SLOW_DISK_TIME: Duration = Duration::from_millis(500);
 /// The keys that one round evicts, and those that it counts. Each takes about a millisecond.
 const EVICTED_KEYS_MAX: usize = 1024;
 const COUNTED_KEYS_MAX: usize = 2048;
@@ -133,14 +135,13 @@ impl Worker {
         let mut budget = COUNTED_KEYS_MAX;
         let mut is_counting = false;
         for group in self.groups.values_mut() {
-            let is_leader = group.leads();
             let Some(rows) = group.rows_mut() else { continue };
             rows.set_rules(self.caches.rulebook.as_ref());
             if budget > 0 {
                 budget -= rows.count_keys(budget);
             }
             is_counting |= rows.is_counting();
-            rows.track_reads(is_leader);
+            self.exchange.watch(now, self.me, group, self.mode.level);
         }
         self.caches.is_behind = is_counting;
         if self.has_caches() && self.caches.is_current && !self.is_muted() {
@@ -150,7 +151,14 @@ impl Worker {
     }
 
     fn evict(&mut self, now: Instant) {
-        let mut dues = self.limiter.eviction_dues(&self.groups);
+        let is_disk_slow = self.journal().is_some_and(|journal| journal.longest_wait() >= SLOW_DISK_TIME);
+        let mut dues = self.limiter.eviction_dues(
+            now,
+            &self.groups,
+            self.mode.level,
+            is_disk_slow,
+            &mut self.caches.rng,
+        );
         // The budget may not reach all partitions.
         self.caches.rng.shuffle(&mut dues);
         let mut budget = EVICTED_KEYS_MAX;
@@ -162,8 +170,8 @@ impl Worker {
             let keys = group.store().map_or(0, |store| store.rows().evictable_keys()).max(1);
             let evictable = group.evictable_bytes();
             let batch = (evictable / BATCH_DIVISOR).min(BATCH_BYTES_MAX).max(evictable / keys).max(1);
-            if self.caches.rng.below(batch) < due {
-                budget -= group.evict(now, due.max(batch), budget, &mut self.caches.rng);
+            if self.caches.rng.below(batch) < due.bytes {
+                budget -= group.evict(now, due.bytes.max(batch), budget, due.age_min, &mut self.caches.rng);
                 self.dirty.insert(id);
             }
         }

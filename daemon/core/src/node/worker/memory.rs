@@ -1,5 +1,6 @@
 //! The node's memory limit.
 
+mod ages;
 mod budget;
 mod caches;
 mod ceiling;

@@ -79,6 +79,7 @@ impl Model {
                         && (!is_volatile || self.deadlines.contains_key(&key))
                     {
                         self.evictions.push(Eviction {
+                            group: self.group,
                             key: key.clone(),
                             value: found.value,
                             had_ttl: self.deadlines.contains_key(&key),

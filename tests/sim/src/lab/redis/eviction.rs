@@ -1,6 +1,7 @@
 //! Directed schedules for caches (docs/internals/partitions.md#caches). Every replica is also compared with the reference log.
 
 mod overflow;
+pub(crate) mod popularity;
 
 use std::cell::Cell;
 use std::ops::Range;

@@ -3,6 +3,8 @@
 use super::*;
 use crate::message::caches::{CacheReport, CacheRules, CacheUsage, RuleUsage};
 use crate::message::details::{Details, NodeDetails};
+use crate::message::memory::PartitionSize;
+use crate::message::recency::{LastRead, Milestone, RecencyMessage, RecencyPage};
 use crate::message::shared::Extension;
 
 pub(super) const RULES: &str = "02 00 01 'p' 02 0f 00 01";
@@ -12,8 +14,29 @@ pub(super) fn rules() -> CacheRules {
 }
 
 pub(super) fn peers() -> Vec<(PeerMessage, String)> {
-    let report =
-        CacheReport { evictable: 1, freeing: 2, incoming: 3, wanted: 4, asked: 5, unpacked: 7, saved: 6 };
+    let report = CacheReport {
+        evictable: 1,
+        freeing: 2,
+        incoming: 3,
+        wanted: 4,
+        asked: 5,
+        unpacked: 7,
+        saved: 6,
+        ..CacheReport::default()
+    };
+    let group = GroupId(5);
+    let lists = CacheReport {
+        ages: vec![9, 8],
+        copies: vec![PartitionSize { group, bytes: 3 }],
+        ..CacheReport::default()
+    };
+    let reads = vec![LastRead { hash: 0x0102_0304, age: 9 }];
+    let page = RecencyPage {
+        milestones: vec![Milestone { index: LogIndex(7), age: 8 }],
+        reads: reads.clone(),
+        next: Some(6),
+    };
+    let recency = |message, bytes: &str| (PeerMessage::Recency(Box::new(message)), bytes.to_owned());
     let usage = CacheUsage {
         rules: vec![RuleUsage { rule: "3=allkeys-lfu".parse().unwrap(), keys: 7, bytes: 8 }],
         databases: vec![9],
@@ -24,13 +47,17 @@ pub(super) fn peers() -> Vec<(PeerMessage, String)> {
     };
     vec![
         (
-            PeerMessage::Caches(report),
+            PeerMessage::Caches(Box::new(report)),
             "2b 01 01 01 02 01 02 03 01 03 04 01 04 05 01 05 06 01 07 07 01 06 00".to_owned(),
         ),
         (
             PeerMessage::CacheUsage(Box::new(usage)),
             "2c 01 06 01 03 00 03 07 08 02 02 01 09 03 01 01 04 01 02 05 01 03 06 01 04 00".to_owned(),
         ),
+        (PeerMessage::Caches(Box::new(lists)), "2b 0a 03 02 09 08 0b 03 01 05 03 00".to_owned()),
+        recency(RecencyMessage::Served(vec![(group, reads)]), "2d 01 01 05 01 01020304 09"),
+        recency(RecencyMessage::Pull { group, cursor: 4 }, "2d 02 05 04"),
+        recency(RecencyMessage::Page { group, cursor: 4, page }, "2d 03 05 04 01 07 08 01 01020304 09 01 06"),
     ]
 }
 

@@ -5,10 +5,12 @@ use haystack_wire::message::caches::CacheReport;
 use haystack_wire::message::memory::{MemoryReport, MemoryUsage, WRITE_GROWTH_MAX};
 use haystack_wire::sorted::SortedMap;
 
-use super::caches::{CacheAccount, Requests};
+use super::ages::Survey;
+use super::caches::{CacheAccount, Due, Need, Requests};
 use super::packing::Packing;
 use super::{Groups, STEPS};
 use crate::group::{Group, Headroom};
+use crate::mutation::{Mutations, mutate, mutated};
 
 /// A node's [overdraft](Headroom::overdraft) is its memory limit divided by this number.
 const OVERDRAFT_DIVISOR: u64 = 20;
@@ -24,6 +26,7 @@ struct Account {
     /// The limit on `reserved`. Once it is reached, writes that add data are not admitted.
     window: u64,
     caches: CacheAccount,
+    need: Need,
 }
 
 impl Account {
@@ -84,11 +87,12 @@ pub(super) struct Budget {
     /// Whether caches give way. If not, they count like any other data.
     pub(super) has_caches: bool,
     pub(super) requests: Requests,
+    mutations: Mutations,
 }
 
 impl Budget {
-    pub(super) fn new(me: NodeId, limit: u64) -> Self {
-        Self { me, limit, ..Self::default() }
+    pub(super) fn new(me: NodeId, limit: u64, mutations: Mutations) -> Self {
+        Self { me, limit, mutations, ..Self::default() }
     }
 
     pub(super) const fn withhold(&mut self, bytes: u64) {
@@ -97,7 +101,7 @@ impl Budget {
     }
 
     pub(super) fn handle_report(&mut self, from: NodeId, report: MemoryReport) {
-        let caches = self.peers.get(&from).map(|peer| peer.caches).unwrap_or_default();
+        let caches = self.peers.remove(&from).map(|peer| peer.caches).unwrap_or_default();
         self.peers.insert(from, Peer { report, caches, is_down: false });
         self.invalidate();
     }
@@ -106,7 +110,7 @@ impl Budget {
     pub(super) fn handle_cache_report(&mut self, from: NodeId, report: CacheReport) -> bool {
         self.invalidate();
         let peer = self.peers.get_mut(&from);
-        peer.is_some_and(|peer| std::mem::replace(&mut peer.caches, report).asked != report.asked)
+        peer.is_some_and(|peer| std::mem::replace(&mut peer.caches, report).asked != peer.caches.asked)
     }
 
     /// The room that any leader's write waits for on this node.
@@ -115,15 +119,52 @@ impl Budget {
         of_peers.fold(self.requests.on(self.me), u64::max)
     }
 
-    /// The bytes that each partition that this node leads must evict now, for the node that needs it most.
-    pub(super) fn dues(&mut self, groups: &Groups) -> Vec<(GroupId, u64)> {
+    /// What the caches must free on this node, and on each peer that shares a partition with it.
+    pub(super) fn needs(&mut self, groups: &Groups) -> Vec<Need> {
         self.recompute(groups);
-        let due = |group: &Group| {
-            let accounts = group.holders().filter_map(|node| self.accounts.get(&node));
-            let fraction = accounts.map(|it| it.caches.due_fraction(it.usage)).fold(0.0, f64::max);
-            (group.id(), (fraction * group.evictable_bytes() as f64).ceil() as u64)
+        self.accounts.values().map(|account| account.need).collect()
+    }
+
+    /// What each partition that this node leads must evict, for the node that needs it most, as of the last [`Self::needs`].
+    pub(super) fn dues(&self, groups: &Groups, survey: &Survey) -> Vec<(GroupId, Due)> {
+        let mut dues: SortedMap<GroupId, Due> = SortedMap::new();
+        // Asks some partitions for a fraction of their weights, less what they are evicting already.
+        let mut ask = |weights: Vec<(&Group, u64)>, fraction: f64, age_min: u64| {
+            let total: u64 = weights.iter().map(|(_, weight)| weight).sum();
+            let evicting: u64 = weights.iter().map(|(group, _)| group.evicting_bytes()).sum();
+            let fraction = fraction - evicting as f64 / total.max(1) as f64;
+            for (group, weight) in weights.into_iter().filter(|(_, weight)| *weight > 0 && fraction > 0.0) {
+                let due = dues.entry(group.id()).or_default();
+                *due = Due { bytes: (fraction * weight as f64).ceil() as u64, age_min }.max(*due);
+            }
         };
-        groups.values().filter(|group| group.leads()).map(due).filter(|(_, bytes)| *bytes > 0).collect()
+        let led = || groups.values().filter(|group| group.leads());
+        for (node, Account { need, caches, .. }) in self.accounts.iter() {
+            if need.copies > 0.0 {
+                let copies = led().filter(|group| group.learners().contains(node));
+                ask(copies.map(|group| (group, group.evictable_bytes())).collect(), need.copies, 0);
+            }
+            if need.settled <= 0.0 {
+                continue;
+            }
+            let holds = |group: &Group| *node == self.me || group.votes() && group.replicas().contains(node);
+            let own = Vec::from_iter(
+                led().filter(|group| holds(group)).map(|group| (group, group.evictable_bytes())),
+            );
+            // A node's only cache has nothing to be compared with.
+            let is_alone = own.iter().any(|(_, bytes)| *bytes == caches.evictable);
+            mutate!(self, AgesIgnored => let is_alone = true);
+            if is_alone || own.is_empty() {
+                ask(own, need.settled, 0);
+                continue;
+            }
+            let cold =
+                survey.cold(groups, &holds, self.peers.get(node).map(|peer| &peer.caches), need.settled);
+            let weigh = |(group, _)| (group, cold.groups.get(&Group::id(group)).copied().unwrap_or(0));
+            // Finding only keys beyond the horizon would take far larger samples.
+            ask(own.into_iter().map(weigh).collect(), cold.fraction, cold.horizon / 2);
+        }
+        dues.into_iter().collect()
     }
 
     /// Forgets peers without a link, and notes which of the others are down.
@@ -238,11 +279,16 @@ impl Budget {
                 }
                 _ => continue,
             };
+            let mut need = Need::default();
             if self.has_caches {
                 caches.wanted = self.requests.on(node);
-                caches.add_report(
-                    &self.peers.get(&node).map_or_else(|| self.own_report(groups), |peer| peer.caches),
-                );
+                match self.peers.get(&node) {
+                    Some(peer) => caches.add_report(&peer.caches, |group| {
+                        peer.has_replica(groups, node, group) && !mutated!(self, CopyCountedTwice)
+                    }),
+                    None => caches.add_report(&self.own_report(groups), |_| false),
+                }
+                need = caches.need(usage);
                 usage = caches.with_copies(usage);
             }
             let free = usage.limit.saturating_sub(usage.used);
@@ -250,7 +296,8 @@ impl Budget {
             let share = free / if caches.evictable >= free { leaders } else { 4 * leaders };
             credit = credit.min(share.saturating_sub(reserved));
             let window = share.max(usage.limit / STEPS).max(1);
-            self.accounts.insert(node, Account { usage, is_lowered: withheld > 0, reserved, window, caches });
+            self.accounts
+                .insert(node, Account { usage, is_lowered: withheld > 0, reserved, window, caches, need });
         }
         self.mode = credit.checked_sub(WRITE_GROWTH_MAX).map_or(Mode::Tight, |credit| Mode::Ample { credit });
     }
@@ -263,6 +310,14 @@ impl Budget {
 }
 
 impl Peer {
+    /// Whether [`Self::usage`] includes a complete replica of this partition.
+    fn has_replica(&self, groups: &Groups, node: NodeId, id: GroupId) -> bool {
+        match groups.get(&id).filter(|group| is_shared(group, node)) {
+            Some(group) => group.replicas().contains(&node),
+            None => self.report.unshared.iter().any(|size| size.group == id),
+        }
+    }
+
     /// Estimates the peer's usage: the `shared` bytes of partitions that this node also stores, plus the others in its
     /// report. A report from before a reconfiguration may list shared partitions, which are skipped.
     fn usage(&self, groups: &Groups, node: NodeId, shared: u64) -> MemoryUsage {

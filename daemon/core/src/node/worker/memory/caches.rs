@@ -2,8 +2,8 @@
 //!
 //! Only a leader can evict, but the node that is short of memory may be its follower. Beside its memory report, a node
 //! therefore tells its peers how much of its other partitions is evictable. Every leader then knows each node's evictable
-//! bytes, and its excess over the limit less a reserve. The leader evicts that fraction of its own caches. Together the
-//! leaders free the excess without coordinating, and large caches give more.
+//! bytes, and its excess over the limit less a reserve. It evicts its own partitions' [share](super::ages) of that
+//! excess.
 //!
 //! Evictions are appended beside writes, and share their sync. A leader that has no writes, or too many keys to evict at
 //! once, uses a timer of one millisecond instead. To keep entries few, a partition that owes a tenth of a batch evicts a
@@ -17,9 +17,9 @@
 use std::time::Duration;
 
 use haystack_wire::Instant;
-use haystack_wire::ids::NodeId;
+use haystack_wire::ids::{GroupId, NodeId};
 use haystack_wire::message::caches::CacheReport;
-use haystack_wire::message::memory::MemoryUsage;
+use haystack_wire::message::memory::{MemoryUsage, PartitionSize};
 use haystack_wire::sorted::SortedMap;
 
 use super::Groups;
@@ -29,6 +29,8 @@ use crate::group::Group;
 /// under way, and while a partition with caches has no leader.
 const RESERVE_DIVISOR: u64 = 10;
 const RESERVE_MAX: u64 = 256 << 20;
+/// The leaders free one part in this many of a large excess at a time.
+const STEP_DIVISOR: u64 = 3;
 /// Room is kept free for this long after a write has last asked for it. Clients retry sooner.
 const WANTED_TIME: Duration = Duration::from_secs(1);
 
@@ -40,9 +42,6 @@ pub(super) struct CacheAccount {
     pub(super) freeing: u64,
     /// The room that a write waits for.
     pub(super) wanted: u64,
-    /// The evictable part of the partitions that this node leads, and what its appended evictions will free.
-    led: u64,
-    evicting: u64,
     /// The size and the evictable part of the partitions that this node is copying to the other.
     learning: u64,
     learning_evictable: u64,
@@ -56,22 +55,19 @@ impl CacheAccount {
         let evictable = group.evictable_bytes();
         self.evictable += evictable;
         self.freeing += group.freeing_bytes();
-        if group.leads() {
-            self.led += evictable;
-            self.evicting += group.evicting_bytes();
-        }
         if group.learners().contains(&node) {
             self.learning += group.expected_bytes();
             self.learning_evictable += evictable;
         }
     }
 
-    /// Adds what only the node itself knows.
-    pub(super) fn add_report(&mut self, report: &CacheReport) {
+    /// Adds what only the node itself knows. A late report may list copies that have ended, and are counted as replicas.
+    pub(super) fn add_report(&mut self, report: &CacheReport, is_counted: impl Fn(GroupId) -> bool) {
         self.evictable = self.evictable.saturating_add(report.evictable);
         self.freeing = self.freeing.saturating_add(report.freeing);
         self.wanted = self.wanted.max(report.wanted);
-        self.incoming = report.incoming;
+        let ended = report.copies.iter().filter(|copy| is_counted(copy.group));
+        self.incoming = ended.fold(report.incoming, |rest, copy| rest.saturating_sub(copy.bytes));
     }
 
     /// Corrects an estimate that counts the partitions that this node is copying in full, and those of other leaders not
@@ -95,19 +91,54 @@ impl CacheAccount {
         self.reclaimable().saturating_add(if self.learning == 0 { self.incoming } else { 0 })
     }
 
-    /// The fraction of their evictable bytes that this node's leaders must still evict for the node. Every leader frees the
-    /// same fraction, so together they free the excess, without knowing of each other's evictions.
-    pub(super) fn due_fraction(&self, usage: MemoryUsage) -> f64 {
-        let unprotected = usage.limit.saturating_sub(usage.without(self.reclaimable()).used);
+    /// What the node's caches must free, given its usage before [`Self::with_copies`].
+    pub(super) fn need(&self, usage: MemoryUsage) -> Need {
+        let unprotected =
+            usage.limit.saturating_sub(self.with_copies(usage).without(self.reclaimable()).used);
         // Beside much protected data, the caches still get half of the rest.
         let reserve = (usage.limit / RESERVE_DIVISOR).min(RESERVE_MAX).min(unprotected / 2);
-        let room = reserve.max(self.wanted.saturating_add(reserve / 4));
-        let excess = usage.without(self.freeing).used.saturating_add(room).saturating_sub(usage.limit);
-        if excess == 0 || self.led == 0 {
-            return 0.0;
+        let least_room = self.wanted.saturating_add(reserve / 4);
+        let excess = |used: u64, room: u64| {
+            used.saturating_sub(self.freeing).saturating_add(room).saturating_sub(usage.limit)
+        };
+        // Evictions do not shrink a snapshot. So the node's other caches make room for what has arrived, and a partition that
+        // is being copied evicts only what would not fit even without them.
+        let settled = self.evictable - self.learning_evictable;
+        let arrived = if self.learning == 0 { self.incoming } else { self.incoming.min(self.learning) };
+        let used = usage.without(self.learning).used.saturating_add(arrived);
+        // A copy of a full cache is slightly too large for an equal node. It may use half of the reserve, until its own cold
+        // keys can go.
+        let of_settled = excess(used, least_room.max(reserve - arrived.min(reserve / 2)));
+        let of_copies = excess(usage.without(settled).used, least_room.max(reserve));
+        // If many keys have about the same age, each leader may take its own for the oldest. A large excess is therefore freed
+        // in steps, and they overshoot by little.
+        let step = of_settled.min((usage.limit / RESERVE_DIVISOR).max(of_settled / STEP_DIVISOR).max(1));
+        let fraction = |bytes: u64, of: u64| bytes.min(of) as f64 / of.max(1) as f64;
+        Need {
+            settled: fraction(step, settled),
+            copies: fraction(of_copies, self.learning_evictable),
+            is_blocked: excess(used, self.wanted.max(reserve / 4)) > 0,
         }
-        (excess as f64 / self.evictable as f64).min(1.0) - self.evicting as f64 / self.led as f64
     }
+}
+
+/// The fractions of their evictable bytes that a node's replicas must free next.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Need {
+    /// For all its complete replicas together.
+    pub(super) settled: f64,
+    /// For each partition that this node is copying to it.
+    pub(super) copies: f64,
+    /// Whether writes wait for that, or are about to.
+    pub(super) is_blocked: bool,
+}
+
+/// What one partition must evict now.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::node) struct Due {
+    pub(in crate::node) bytes: u64,
+    /// Younger keys stay, because other partitions have much older ones.
+    pub(in crate::node) age_min: u64,
 }
 
 /// The room that refused writes wait for.
@@ -144,13 +175,15 @@ impl Requests {
 pub(super) fn report_for(groups: &Groups, peer: NodeId) -> CacheReport {
     let mut report = CacheReport::default();
     for group in groups.values() {
-        report.incoming += group.incoming_bytes();
+        let mut bytes = group.incoming_bytes();
         if !group.replicas().contains(&peer) {
             report.evictable += group.evictable_bytes();
             report.freeing += group.freeing_bytes();
         } else if !group.votes() {
-            report.incoming += group.stored_bytes();
+            bytes += group.stored_bytes();
         }
+        report.incoming += bytes;
+        report.copies.extend((bytes > 0).then(|| PartitionSize { group: group.id(), bytes }));
     }
     report
 }
@@ -161,5 +194,7 @@ pub(super) fn is_current(sent: &CacheReport, report: &CacheReport, tolerance: u6
     // The last evictable byte decides between waiting and refusing.
     let is_close = |(old, new): (u64, u64)| old.abs_diff(new) <= tolerance && (old == 0) == (new == 0);
     (sent.wanted, sent.asked) == (report.wanted, report.asked)
+        && sent.copies.iter().map(|it| it.group).eq(report.copies.iter().map(|it| it.group))
+        && sent.ages == report.ages
         && sizes(sent).into_iter().zip(sizes(report)).all(is_close)
 }

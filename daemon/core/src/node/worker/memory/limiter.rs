@@ -5,17 +5,20 @@ use std::time::Duration;
 
 use haystack_wire::Instant;
 use haystack_wire::ids::{GroupId, NodeId};
+use haystack_wire::level::Level;
 use haystack_wire::link::LinkId;
 use haystack_wire::message::PeerMessage;
 use haystack_wire::message::caches::CacheReport;
 use haystack_wire::message::directory::{NodeState, PartitionMap};
 use haystack_wire::message::memory::{Footprint, MemoryReport, MemoryUsage, PartitionSize, Pressure};
 use haystack_wire::message::view::Change;
+use haystack_wire::rng::Rng;
 use haystack_wire::sorted::SortedMap;
 use slog::{Logger, info, warn};
 
+use super::ages::Survey;
 use super::budget::Budget;
-use super::caches;
+use super::caches::{self, Due};
 use super::ceiling::CeilingGuard;
 use super::packing::Packing;
 use super::{Groups, STEPS};
@@ -35,6 +38,7 @@ const REMEDY: &str = "delete keys, add nodes, or raise memory_limit";
 pub(in crate::node) struct MemoryLimiter {
     log: Logger,
     budget: Budget,
+    survey: Survey,
     guard: CeilingGuard,
     /// The change of usage that is worth a review, and a report.
     step: u64,
@@ -53,7 +57,8 @@ impl MemoryLimiter {
     pub(in crate::node) fn new(me: NodeId, config: &Config, log: Logger) -> Self {
         Self {
             log,
-            budget: Budget::new(me, config.memory_limit),
+            budget: Budget::new(me, config.memory_limit, config.mutations),
+            survey: Survey::default(),
             guard: CeilingGuard::new(config.memory.clone()),
             step: step_of(config),
             sent: BTreeMap::new(),
@@ -85,15 +90,35 @@ impl MemoryLimiter {
         if self.budget.has_caches { groups.values().map(of_group).sum() } else { 0 }
     }
 
+    pub(in crate::node) fn cache_limit(&self) -> u64 {
+        self.budget.limit.saturating_sub(self.guard.withheld(self.budget.limit))
+    }
+
     /// Sets whether caches give way to writes.
     pub(in crate::node) fn set_caches(&mut self, has_caches: bool) {
         self.budget.has_caches = has_caches;
         self.invalidate();
     }
 
-    /// The bytes that each partition that this node leads must evict now.
-    pub(in crate::node) fn eviction_dues(&mut self, groups: &Groups) -> Vec<(GroupId, u64)> {
-        self.budget.dues(groups)
+    /// What each partition that this node leads must evict now. While this node's own disk is slow, no partition is
+    /// blamed for the delay of its evictions.
+    pub(in crate::node) fn eviction_dues(
+        &mut self,
+        now: Instant,
+        groups: &Groups,
+        level: Level,
+        is_disk_slow: bool,
+        rng: &mut Rng,
+    ) -> Vec<(GroupId, Due)> {
+        let needs = self.budget.needs(groups);
+        let is_blocked = needs.iter().any(|need| need.is_blocked) && !is_disk_slow;
+        mutate!(self, StalledCacheAwaited => let is_blocked = false);
+        self.survey.note_progress(now, groups, is_blocked);
+        if self.survey.refresh(now, groups, level, needs.iter().any(|need| need.settled > 0.0), rng) {
+            // The peers need the new ages.
+            self.invalidate();
+        }
+        self.budget.dues(groups, &self.survey)
     }
 
     /// Asks all caches on the nodes of `group` to leave `bytes` free, for a write that will be retried.
@@ -246,12 +271,13 @@ impl MemoryLimiter {
             let mut report = CacheReport::default();
             if self.budget.has_caches {
                 let asked = self.budget.requests.on(*node);
-                report = CacheReport { wanted, asked, ..caches::report_for(groups, *node) };
+                let ages = self.survey.ages_for(groups, *node);
+                report = CacheReport { wanted, asked, ages, ..caches::report_for(groups, *node) };
             }
             let report = CacheReport { unpacked, saved, ..report };
             let last = previous_caches.remove(link).unwrap_or_default();
-            let is_sent =
-                !caches::is_current(&last, &report, tolerance) && send(*link, &PeerMessage::Caches(report));
+            let is_sent = !caches::is_current(&last, &report, tolerance)
+                && send(*link, &PeerMessage::Caches(Box::new(report.clone())));
             self.sent_caches.insert(*link, if is_sent { report } else { last });
         }
     }

@@ -46,7 +46,9 @@ impl Packing {
         }
         let scaled = u128::from(report.saved) * u128::from(self.unpacked) / u128::from(report.unpacked);
         let scaled = u64::try_from(scaled).unwrap_or(u64::MAX);
-        self.saved.clamp(scaled.min(report.saved), scaled.max(report.saved)).min(self.unpacked)
+        // The report says nothing about data that has come since, such as a new replica whose records pack better.
+        let most = report.saved.saturating_add(self.unpacked.saturating_sub(report.unpacked));
+        self.saved.clamp(scaled.min(report.saved), scaled.max(most)).min(self.unpacked)
     }
 }
 
@@ -63,6 +65,7 @@ mod tests {
         assert_eq!([saved(1000, 600), saved(1000, 400)], [500, 500], "the blocks differ");
         assert_eq!([saved(1300, 500), saved(700, 500)], [500, 500], "a long value has come or gone");
         assert_eq!([saved(2000, 1000), saved(500, 250)], [1000, 250], "only one node has split");
+        assert_eq!(saved(9000, 6500), 6500, "a partition of short records has arrived");
         assert_eq!(Packing { unpacked: 9, saved: 5 }.saved_on(&CacheReport::default()), 5);
     }
 }

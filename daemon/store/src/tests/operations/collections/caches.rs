@@ -17,10 +17,17 @@ fn follow(log: &mut Log, texts: &[&str]) {
     log.store.rows_mut().set_rules(Some(&Arc::new(Rulebook::new(rules(texts)))));
 }
 
+/// Tells the store that it leads, and that each entry has taken a second.
+fn lead(log: &mut Log) {
+    let now = haystack_wire::Instant::from_nanos(log.next * 1_000_000_000);
+    log.store.rows_mut().advance_recency(now, true);
+}
+
 /// All victims that a leader would choose now, or the `count` oldest.
 fn victims(log: &mut Log, count: usize) -> Vec<Victim> {
     log.store.rows_mut().count_keys(usize::MAX);
-    log.store.keys().choose_victims(u64::MAX, count, &mut Rng::from_u64(1), |_| false).0
+    lead(log);
+    log.store.keys().choose_victims(u64::MAX, count, 0, &mut Rng::from_u64(1), |_| false).0
 }
 
 fn names(victims: &[Victim]) -> Vec<Bytes> {
@@ -52,7 +59,7 @@ fn totals_stay_exact_through_edits_evictions_and_splits_that_interleave_with_the
                     )
                 }
                 6 => {
-                    let (victims, _) = log.store.keys().choose_victims(1, 2, rng, |_| false);
+                    let (victims, _) = log.store.keys().choose_victims(1, 2, 0, rng, |_| false);
                     log.call(time, &Call::Evict(victims));
                 }
                 _ => random::step(&mut log, &mut random::Model::new(), rng),
@@ -120,7 +127,7 @@ fn the_least_recently_used_key_goes_first() {
     follow(&mut log, &["0"]);
     [A, B, C].iter().for_each(|key| _ = log.plain(put(key, "v")));
     assert_eq!(names(&victims(&mut log, 1)), [A]);
-    log.store.rows_mut().track_reads(true);
+    lead(&mut log);
     log.store.rows_mut().note_read(&A);
     assert_eq!(names(&victims(&mut log, 1)), [B]);
     log.run(1, &B, Action::Get);
@@ -169,10 +176,10 @@ fn reads_are_remembered_while_their_table_grows() {
     follow(&mut log, &["0"]);
     [A, B].iter().for_each(|key| _ = log.plain(put(key, "v")));
     log.store.rows_mut().count_keys(usize::MAX);
-    log.store.rows_mut().track_reads(true);
+    lead(&mut log);
     (0..63).for_each(|n| _ = log.plain(put(&format!("{{bar}}new{n}").into(), "v")));
     log.store.rows_mut().note_read(&A);
-    log.store.rows_mut().track_reads(true);
+    lead(&mut log);
     let oldest = names(&victims(&mut log, 14));
     assert!(oldest.contains(&B) && !oldest.contains(&A), "{oldest:?}");
 }
