@@ -262,6 +262,7 @@ table! {
         ReadsUnreported => in_both_modes(popularity::a_cache_whose_leader_hands_over),
         ReadsUnreported => in_both_modes(popularity::a_cache_whose_leader_crashes),
         ReadsUnpulled => with_seed_0(popularity::a_cache_in_a_rolling_restart),
+        ReadsUnpulled => with_seed_0(popularity::a_cache_whose_new_leader_was_cut_off),
         CopyCountedTwice => in_both_modes(popularity::a_cache_that_is_drained),
         ReadsUnnoted => in_both_modes(eviction::keys_that_are_only_read),
         CachesSplit => with_seed_0(eviction::a_cache_above_the_split_size),

@@ -577,6 +577,7 @@ impl Worker {
         self.limiter.handle_tick(now);
         self.check_integrity(now);
         self.review_lags(now);
+        self.review_absences(now);
         self.check_storage(now, responds);
         self.hand_over_to_healthy(now);
         self.lags.measure(now, self.groups.values());

@@ -124,6 +124,14 @@ impl ReadTable {
         None
     }
 
+    /// Notes the reads of another table's page. They fill one shard at a time, whose growth therefore must not wait.
+    pub(super) fn note_page(&mut self, now: u32, reads: &[LastRead], keys: u64) {
+        for read in reads {
+            self.resized_at = None;
+            self.note(now, *read, keys);
+        }
+    }
+
     /// Returns memory if the cache has shrunk.
     pub(super) fn shrink(&mut self, now: u32, keys: u64) {
         let wanted = shard_buckets(keys);
@@ -215,6 +223,17 @@ mod tests {
                 hashes.iter().rev().take(keys as usize / 2).all(|hash| table.age(50_000, *hash).is_some())
             );
         }
+    }
+
+    #[test]
+    fn pages_that_arrive_within_one_tick_lose_no_read() {
+        let mut rng = Rng::from_u64(1);
+        let reads = Vec::from_iter(
+            (0..20_000).map(|age| LastRead { hash: (rng.u64() as u32).wrapping_mul(SHARDS as u32), age }),
+        );
+        let mut table = ReadTable::default();
+        table.note_page(0, &reads, 2_000_000);
+        assert!(reads.iter().all(|read| table.age(0, read.hash).is_some()));
     }
 
     #[test]

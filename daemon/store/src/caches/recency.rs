@@ -127,6 +127,11 @@ impl Recency {
         self.keys > 0 && !std::mem::replace(&mut self.has_begun_catch_up, true)
     }
 
+    /// Makes [`Self::begin_catch_up`] return true again, because the replica may have missed reads.
+    pub const fn repeat_catch_up(&mut self) {
+        self.has_begun_catch_up = false;
+    }
+
     /// A part of what this replica knows.
     pub fn page(&self, cursor: u32) -> RecencyPage {
         let (reads, next) = self.table.page(self.now as u32, cursor);
@@ -137,7 +142,7 @@ impl Recency {
     /// Adds a page of another replica.
     pub fn merge_page(&mut self, page: &RecencyPage) {
         self.timeline.merge(self.now, &page.milestones);
-        self.merge_reads(&page.reads);
+        self.table.note_page(self.now as u32, &page.reads, self.keys);
     }
 }
 

@@ -119,6 +119,8 @@ impl Rows {
         // Both halves must count their keys again. A hash does not tell a key's slot, so both keep all reads.
         if let (Some(caches), Some(of_half)) = (&mut self.caches, &mut half.caches) {
             of_half.recency = caches.recency.clone();
+            // The parent may still be catching up.
+            of_half.recency.repeat_catch_up();
             caches.tally = Caches::new(&caches.rulebook).tally;
         }
         self.last = last;

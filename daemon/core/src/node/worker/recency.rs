@@ -1,7 +1,7 @@
 //! Keeps all replicas of a partition informed of the use of its cached keys (docs/internals/partitions.md#caches).
 //!
-//! A replica pushes the reads that it has served to the others. A replica that is new, has restarted or has installed a
-//! snapshot pulls all that each of its peers knows, one page at a time. Any replica can therefore take over, whether or not
+//! A replica pushes the reads that it has served to the others. A replica that is new, has restarted or was cut
+//! off pulls all that each of its peers knows, one page at a time. Any replica can therefore take over, whether or not
 //! that was planned, and a node can compare the ages in all partitions that it stores.
 
 use std::collections::VecDeque;
@@ -24,6 +24,8 @@ const REPORT_DELAY: Duration = Duration::from_millis(20);
 const PULL_TIMEOUT: Duration = Duration::from_millis(500);
 /// How often unfinished pulls are reviewed.
 const POLL_PERIOD: Duration = Duration::from_millis(100);
+/// A replica that has not followed a leader for this long has probably missed reads. An election takes less.
+const ABSENCE_MAX: Duration = Duration::from_secs(2);
 /// The most unanswered pulls from one peer.
 const PULLS_MAX: usize = 8;
 
@@ -41,6 +43,8 @@ pub(super) struct Exchange {
     due: Option<Instant>,
     /// The unfinished pulls from each peer. The first [`PULLS_MAX`] are running.
     pulls: SortedMap<NodeId, VecDeque<Pull>>,
+    /// The last tick at which each replica had a leader.
+    led_at: SortedMap<GroupId, Instant>,
 }
 
 impl Exchange {
@@ -75,6 +79,21 @@ impl Exchange {
 }
 
 impl Worker {
+    /// Lets the replicas that are back from a network cut or a pause catch up again.
+    pub(super) fn review_absences(&mut self, now: Instant) {
+        if self.caches.rulebook.is_none() {
+            return;
+        }
+        self.exchange.led_at.retain(|id, _| self.groups.contains_key(id));
+        for group in self.groups.values_mut().filter(|group| group.leader().is_some()) {
+            if self.exchange.led_at.insert(group.id(), now).is_some_and(|at| now >= at + ABSENCE_MAX)
+                && let Some(recency) = group.recency(now)
+            {
+                recency.repeat_catch_up();
+            }
+        }
+    }
+
     /// Sends the reports and pulls that are due, or returns false if none is. Nothing queues up for a silent peer.
     pub(in crate::node) fn handle_recency_timeout(
         &mut self,

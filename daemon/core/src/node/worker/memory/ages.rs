@@ -185,19 +185,26 @@ impl Survey {
             samples.sort_by_key(|sample| Reverse(sample.age));
         }
         let goal = fraction * samples.iter().map(|sample| sample.bytes).sum::<u64>() as f64;
-        let working: u64 =
-            samples.iter().filter(|sample| !sample.is_stalled).map(|sample| sample.bytes).sum();
-        let horizon = age_at(&samples, (working / COLD_DIVISOR).max(goal as u64));
+        let horizon = age_at(&samples, (bytes_of(&samples, false) / COLD_DIVISOR).max(goal as u64));
+        samples.retain(|sample| sample.age >= horizon);
+        // Stalled partitions keep trying, but the others must take at least half of the goal.
+        let [working, stalled] = [false, true].map(|it| bytes_of(&samples, it));
+        let divisor = if working == 0 { 1 } else { stalled.div_ceil(working).max(1) };
         let mut groups = SortedMap::new();
         let mut total = 0;
-        for sample in samples.iter().take_while(|sample| sample.age >= horizon) {
-            total += sample.bytes;
+        for sample in samples {
+            let bytes = if sample.is_stalled { sample.bytes.div_ceil(divisor) } else { sample.bytes };
+            total += bytes;
             if let Some(group) = sample.group {
-                *groups.entry(group).or_default() += sample.bytes;
+                *groups.entry(group).or_default() += bytes;
             }
         }
         Cold { horizon, groups, fraction: goal / total.max(1) as f64 }
     }
+}
+
+fn bytes_of(samples: &[Sample], is_stalled: bool) -> u64 {
+    samples.iter().filter(|sample| sample.is_stalled == is_stalled).map(|sample| sample.bytes).sum()
 }
 
 /// The age that the oldest `bytes` outside stalled partitions reach, or 0 if there are fewer.

@@ -10,7 +10,7 @@ use super::{PARTITION, change, evictions, lead, partition_of, run, scenario, set
 use crate::check::{Check, Violation, ensure};
 use crate::cluster::Cluster;
 use crate::faults::hosts::stop_daemon;
-use crate::lab::{split, submit_order};
+use crate::lab::{keep_links, split, submit_order};
 use crate::redis::connection::{Command, command};
 use crate::scenario::{MILLIS, SECONDS, Scenario};
 use crate::world::World;
@@ -180,6 +180,20 @@ pub(crate) fn a_cache_whose_leader_crashes(seed: u64, mutations: Mutations) -> C
         sim.world.kill(sim.world.leader_of(PARTITION));
         sim.pass(2 * SECONDS)
     })
+}
+
+/// The new leader was cut off during all reads of the popular keys.
+pub(crate) fn a_cache_whose_new_leader_was_cut_off(seed: u64, mutations: Mutations) -> Check {
+    let mut cache = Cache::start(seed, scenario(seed, 3, 3, 1), mutations)?;
+    lead(&mut cache.sim, PARTITION, 0)?;
+    cache.write_pages(1)?;
+    keep_links(&mut cache.sim, |from, to| from != 2 && to != 2);
+    cache.sim.pass(4 * SECONDS)?;
+    cache.fill()?;
+    cache.sim.heal(|_| true);
+    cache.sim.pass(10 * SECONDS)?;
+    lead(&mut cache.sim, PARTITION, 2)?;
+    cache.finish()
 }
 
 pub(crate) fn a_cache_that_is_split(seed: u64, mutations: Mutations) -> Check {
