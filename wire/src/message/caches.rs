@@ -12,8 +12,9 @@ use bytes::{BufMut, Bytes};
 use xxhash_rust::xxh3::xxh3_64;
 
 pub use self::parser::WrittenRule;
-use super::format::{Amount, Blob, Flag, Format, Many, Plain, extensible, record, tagged};
+use super::format::{Amount, Blob, Flag, Format, Many, Maybe, Plain, extensible, record, tagged};
 use super::limits::KEY_LIMIT;
+use super::memory::DiskShortfall;
 use crate::codec::{Decode, DecodeError, Encode, Reader, encode_whole};
 use crate::database::{Database, reserved_prefix};
 use crate::ids::Version;
@@ -247,6 +248,19 @@ pub struct CacheReport {
     pub unpacked: u64,
     /// By how much the sender's blocks reduce that size.
     pub saved: u64,
+    /// What the sender's disk asks of caches. `None` without a disk, or without caches.
+    pub disk: Option<DiskReport>,
+    /// Set if the sender's disk is too small for its memory limit.
+    pub disk_shortfall: Option<DiskShortfall>,
+}
+
+/// What a node's disk asks of the caches on it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DiskReport {
+    /// The usage for which the disk has room, counted like the memory limit.
+    pub limit: u64,
+    /// Whether evictions and checkpoints would end a shortage of space, so that writes should wait instead of failing.
+    pub can_recover: bool,
 }
 
 /// The evictable keys of one rule.
@@ -338,6 +352,7 @@ record!(Scope { database: Number, prefix: Blob(PREFIX_BYTES_MAX) });
 record!(CacheRule { scope: Plain, policy: Plain });
 record!(Victim { key: Blob(KEY_LIMIT), version: Plain, is_volatile: Flag });
 record!(RuleUsage { rule: Plain, keys: Amount, bytes: Amount });
+record!(DiskReport { limit: Amount, can_recover: Flag });
 extensible!(CacheReport {
     1 => evictable: Amount,
     2 => freeing: Amount,
@@ -346,6 +361,8 @@ extensible!(CacheReport {
     5 => asked: Amount,
     6 => unpacked: Amount,
     7 => saved: Amount,
+    8 => disk: Maybe(Plain),
+    9 => disk_shortfall: Maybe(Plain),
 });
 extensible!(CacheUsage {
     1 => rules: Many::cut(RULES_MAX, 5, Plain),

@@ -21,7 +21,7 @@ use super::inspection::RedisLoad;
 use super::ledger::Ledger;
 use super::maintenance::Condition;
 use super::membership::{RESP_CLUSTER_TAG, RESP_SENTINEL_TAG, RESP_TAG, port_counter, primary_counter};
-use super::memory::{Footprint, MemoryUsage, Pressure};
+use super::memory::{DiskShortfall, Footprint, MemoryUsage, Pressure};
 use super::shared::{BackupVerdict, NAMED_SETTINGS};
 use crate::codec::{Decode as _, DecodeError, Reader};
 use crate::ids::NodeId;
@@ -71,6 +71,8 @@ pub struct NodeDetails {
     pub ports: Vec<(String, u64)>,
     /// The part of its stored bytes that may be evicted.
     pub evictable_bytes: u64,
+    /// Set if its disk is too small for its memory limit.
+    pub disk_shortfall: Option<DiskShortfall>,
 }
 
 impl NodeDetails {
@@ -140,6 +142,7 @@ impl Details {
                 .filter_map(|tag| Some(((*tag).to_owned(), find(port_counter(tag, node))?)))
                 .collect(),
             evictable_bytes: 0,
+            disk_shortfall: None,
         };
         Self {
             nodes: ids().map(|node| (node, about(node))).collect(),
@@ -193,4 +196,5 @@ extensible!(NodeDetails {
     7 => is_misaddressed: Flag,
     8 => ports: Many::cut(u8::MAX as usize, 2, NAMED_NUMBER),
     9 => evictable_bytes: Amount,
+    10 => disk_shortfall: Maybe(Plain),
 });

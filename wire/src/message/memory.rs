@@ -99,6 +99,38 @@ impl Footprint {
     }
 }
 
+/// The bytes of disk for each byte of data: its checkpoint, the next checkpoint, and the log.
+pub const DISK_FACTOR: u64 = 3;
+/// The disk space that a node needs without any data, mostly for the segments of its log.
+const DISK_BASE: u64 = 128 << 20;
+
+/// A disk that is too small for its node's memory limit (docs/operations/sizing.md#size-the-disk).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct DiskShortfall {
+    /// The free bytes, and those of the node's log and checkpoints.
+    pub room: u64,
+    /// The bytes that the node needs at its memory limit.
+    pub needed: u64,
+}
+
+record!(DiskShortfall { room: Amount, needed: Amount });
+
+impl DiskShortfall {
+    /// `None` if `room` bytes of disk suffice for `data` bytes.
+    pub fn of(room: u64, data: u64) -> Option<Self> {
+        let needed = data.saturating_mul(DISK_FACTOR).saturating_add(DISK_BASE);
+        (room < needed).then_some(Self { room, needed })
+    }
+
+    /// The part of the node's memory limit for which the disk suffices.
+    pub fn carried(self, limit: u64) -> u64 {
+        let [room, needed] =
+            [self.room, self.needed].map(|bytes| u128::from(bytes.saturating_sub(DISK_BASE)));
+        (u128::from(limit) * room.min(needed) / needed.max(1)) as u64
+    }
+}
+
 /// How close a node is to its memory limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Pressure {

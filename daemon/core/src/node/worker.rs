@@ -621,6 +621,7 @@ impl Worker {
         peers: &SortedMap<NodeId, LinkId>,
         send: impl FnMut(LinkId, &PeerMessage) -> bool,
     ) {
+        self.review_disk();
         self.limiter.review(&self.groups, self.map.as_deref(), peers, send);
         self.caches.wake();
     }

@@ -60,7 +60,7 @@ pub(super) enum Work {
         slots: Vec<SlotRange>,
         config: Box<Config>,
     },
-    /// Counts the items in quarantine, optionally after deleting those of one lineage.
+    /// Counts the items in quarantine, optionally after deleting those of one lineage. Also measures the data directory.
     Survey {
         purge: Option<u64>,
     },
@@ -72,6 +72,8 @@ pub struct Completion {
     pub(super) lane: Lane,
     pub(super) result: Result<(), Error>,
     pub(super) free_bytes: Option<u64>,
+    /// The size of the log and the checkpoints. Only this lane changes it, so it matches `free_bytes`.
+    pub(super) used_bytes: Option<u64>,
     pub(super) quarantined: Option<u64>,
     replicas: Option<Result<Vec<Quarantined>, Error>>,
 }
@@ -114,6 +116,7 @@ impl Job {
         let free_bytes =
             if lane == Lane::Background || result.is_err() { disk.free_bytes().ok() } else { None };
         let names = if matches!(self.work, Work::Survey { .. }) { disk.list("").ok() } else { None };
+        let used_bytes = names.as_ref().and_then(|_| used_bytes(disk));
         let quarantined = names
             .map(|names| names.iter().filter(|name| name.starts_with(layout::QUARANTINE)).count() as u64);
         let replicas = match &self.work {
@@ -122,7 +125,7 @@ impl Job {
             }
             _ => None,
         };
-        Completion { lane, result, free_bytes, quarantined, replicas }
+        Completion { lane, result, free_bytes, used_bytes, quarantined, replicas }
     }
 
     pub(super) fn run_in(&self, disk: &mut dyn Disk, dir: &str) -> Result<(), Error> {
@@ -187,4 +190,10 @@ impl Job {
         mutate!(self, NoDirectorySync => return Ok(()));
         sync_dir(disk, dir)
     }
+}
+
+/// The size of the data directory. A file that vanishes meanwhile is a new manifest, which is small.
+fn used_bytes(disk: &mut dyn Disk) -> Option<u64> {
+    let names = disk.list(DATA).ok()?;
+    Some(names.iter().filter_map(|name| disk.size(&format!("{DATA}/{name}")).ok()).sum())
 }

@@ -7,7 +7,9 @@
 //! | `checkpointer` | the checkpoint in progress, and the choice of the next |
 //! | `priority` | the pauses of the log that let a late checkpoint catch up |
 //! | `space` | the budgets for the log and the disk |
+//! | `capacity` | the amount of data that the disk can carry |
 
+mod capacity;
 mod checkpointer;
 mod identity;
 mod priority;
@@ -19,6 +21,7 @@ use std::time::Duration;
 
 use haystack_wire::Instant;
 use haystack_wire::ids::{Boot, ClusterId, GroupId};
+use haystack_wire::message::caches::DiskReport;
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::maintenance::{DiskState, SyncMark};
 use haystack_wire::sorted::SortedMap;
@@ -39,6 +42,7 @@ use crate::membership::vetting::Evidence;
 use crate::mutation::{Mutations, mutate};
 use crate::stats::{Durations, counters};
 use crate::store::{Remains, Store};
+use capacity::Sizes;
 use checkpointer::Checkpointer;
 pub(crate) use priority::LONG_WRITE_BYTES;
 use priority::Priority;
@@ -359,6 +363,10 @@ impl Journal {
         self.refresh(now);
         self.measure(groups);
         self.review(before);
+        // New files reset the shrinkage that asks for them, so this does not repeat.
+        if self.space.wants_smaller_checkpoints() && self.checkpointer.is_idle(&self.recorder) {
+            self.checkpointer.refresh(self.wal.next_batch());
+        }
     }
 
     /// Rewrites all files once per period, which repairs silent corruption and erases deleted values. First the spare
@@ -398,9 +406,12 @@ impl Journal {
         groups: &mut Groups,
     ) -> Vec<LoggedVote> {
         let before = self.state();
-        let Completion { lane, result, free_bytes, quarantined, .. } = completion;
+        let Completion { lane, result, free_bytes, used_bytes, quarantined, .. } = completion;
         self.quarantined = quarantined.unwrap_or(self.quarantined);
         self.space.set_free(free_bytes);
+        if let Some((free, used)) = free_bytes.zip(used_bytes) {
+            self.space.set_room(free.saturating_add(used));
+        }
         let votes = match lane {
             Lane::Log => self.on_log_written(now, result),
             Lane::Background => {
@@ -496,6 +507,25 @@ impl Journal {
             }
             state => state,
         }
+    }
+
+    /// The sum of the free space and the node's files, once known.
+    pub(crate) fn room(&self) -> Option<u64> {
+        self.space.room()
+    }
+
+    /// Updates the budgets for the caches in these replicas, and returns what the disk asks of them.
+    pub(crate) fn review_caches(&mut self, groups: &Groups, has_caches: bool) -> Option<DiskReport> {
+        if !has_caches {
+            self.space.protected_reserve = None;
+            return None;
+        }
+        // Caches keep a small disk nearly full, so data that grows between two ticks could take a checkpoint's room.
+        self.measure(groups);
+        let sizes = |group: &Group| Sizes::of(group, self.recorder.checkpointed_bytes(group.id()));
+        let replicas = Vec::from_iter(groups.values().map(sizes));
+        self.space.protected_reserve = Some(capacity::protected_reserve(&replicas));
+        Some(self.space.supply()?.report(&replicas))
     }
 
     /// The average time per log sync, capped at the stall threshold because other replicas should take over during a
@@ -726,6 +756,10 @@ impl Journal {
             self.space.set_reserve_used(0);
         }
         self.space.review(&self.wal, self.recorder.work());
+        if before == DiskState::Healthy && self.space.state() == DiskState::Low {
+            // Another program may have taken space, and writes wait until the caches know.
+            self.survey.get_or_insert(Work::Survey { purge: None });
+        }
         let free = self.space.free();
         let needed = self.space.needed();
         match self.state() {

@@ -27,6 +27,7 @@ fn details(count: usize) -> Details {
         is_misaddressed: true,
         ports: vec![(RESP_TAG.to_owned(), 6379)],
         evictable_bytes: 0,
+        disk_shortfall: None,
     };
     let nodes = (1..=count).map(|number| (node(number), about(number))).collect();
     Details { nodes, sentinel_primary: Some(node(1)), ..Details::default() }

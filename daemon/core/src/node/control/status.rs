@@ -243,6 +243,7 @@ impl StatusCollector {
         if let Some(replicas) = reports.get(&node) {
             let used = replicas.iter().map(|replica| replica.bytes).fold(0, u64::saturating_add);
             details.memory = cx.worker.limiter.limit_of(node).map(|limit| MemoryUsage { used, limit });
+            details.disk_shortfall = cx.worker.limiter.disk_of(node).shortfall;
             details.condition = cluster.profiles().condition_of(cx.worker, node);
             let member = cluster.membership().member_or_me(node);
             let port = |tag: &str| Some((tag.to_owned(), member?.meta.address(tag)?.port().into()));

@@ -98,7 +98,7 @@ impl Worker {
     }
 
     /// A restore must find every key that it has written, so nothing gives way during one.
-    const fn has_caches(&self) -> bool {
+    pub(super) const fn has_caches(&self) -> bool {
         self.caches.rulebook.is_some() && self.mode.level.has(Feature::Caches) && self.mode.restore.is_none()
     }
 

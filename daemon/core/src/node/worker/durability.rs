@@ -28,10 +28,12 @@ use haystack_wire::message::data::{Kind, Query};
 use haystack_wire::message::directory::{NodeState, PartitionMap};
 use haystack_wire::message::election::LEASE_MAX;
 use haystack_wire::message::maintenance::DiskState;
+use haystack_wire::message::memory::DiskShortfall;
 use haystack_wire::message::view::ViewMessage;
 use haystack_wire::sorted::{SortedMap, SortedSet};
 use haystack_wire::storage::{Retired, Tombstone};
 
+use super::memory::DiskAccount;
 use super::quarantine::Quarantine;
 use super::{Responds, Worker};
 use crate::broadcast::Shortage;
@@ -177,11 +179,16 @@ impl Worker {
             self.groups.get_mut(id).into_iter().for_each(|group| journal.record(group));
         }
         let was_blocked = journal.is_blocked();
+        let state = journal.state();
         for logged in journal.handle_completion(now, completion, &mut self.groups) {
             self.dirty.visit(&self.groups, logged.group);
             if let Some(group) = self.groups.get_mut(&logged.group) {
                 group.handle_synced(now, logged.view, logged.vote, &mut self.outputs);
             }
+        }
+        if journal.state() != state {
+            // The leaders of caches must hear of a shortage while the log still has room for their evictions.
+            self.limiter.invalidate();
         }
         let remains = journal.take_remains();
         if journal.is_blocked() != was_blocked {
@@ -248,6 +255,28 @@ impl Worker {
         meets_every_majority(group, |node| self.lacks_space(node))
     }
 
+    /// Whether a node lacks space, and evictions will not change that.
+    fn stays_short(&self, node: NodeId) -> bool {
+        self.lacks_space(node) && !self.limiter.disk_of(node).report.is_some_and(|it| it.can_recover)
+    }
+
+    /// Renews what this node reports about its disk. Below the level of caches, a peer may not know the message.
+    pub(super) fn review_disk(&mut self) {
+        let has_caches = self.has_caches();
+        let Some(journal) = self.journal.as_mut().filter(|_| self.mode.level.has(Feature::Caches)) else {
+            return;
+        };
+        // Packing saves memory, but no disk space.
+        let saved: u64 =
+            self.groups.values().map(|group| group.unpacked_bytes() - group.expected_bytes()).sum();
+        let data = self.config.memory_limit.saturating_add(saved);
+        let disk = DiskAccount {
+            report: journal.review_caches(&self.groups, has_caches),
+            shortfall: journal.room().and_then(|room| DiskShortfall::of(room, data)),
+        };
+        self.limiter.set_disk(&self.config, disk);
+    }
+
     fn review_shortages(&mut self) {
         let Some(journal) = &self.journal else { return };
         let own = journal.state();
@@ -261,7 +290,7 @@ impl Worker {
     }
 
     /// Refuses a request that the group's disks cannot take now. Returns zero headroom if the leader or a majority is
-    /// short of space, and otherwise `None`.
+    /// short of space, and otherwise `None`. If caches can end the shortage, writes are told to retry.
     pub(super) fn check_disk(&mut self, request: &Request) -> Result<Option<Headroom>, Refusal> {
         if self.durability.is_held || self.durability.recovering.contains(&request.group) || self.is_muted() {
             return Err(Refusal::NotReady);
@@ -277,20 +306,22 @@ impl Worker {
         }
         let is_short = self.is_short(group);
         let lacks_quorum = group.broadcast().shortage().lacks_quorum;
+        let stays_short = || meets_every_majority(group, |node| self.stays_short(node));
         // If this leader lacks space but a majority has some, the client should retry: another leader is about to take
         // over.
         if lacks_quorum
             || is_backlogged(journal, group)
             || !is_short && self.lacks_space(self.me) && self.successors(group).next().is_some()
         {
+            let is_full = (lacks_quorum || journal.state() == DiskState::Full) && stays_short();
             self.stats.disk_backpressure += 1;
-            return Err(if lacks_quorum || is_short && journal.state() == DiskState::Full {
-                Refusal::Full
-            } else {
-                Refusal::Overloaded
-            });
+            return Err(if is_full { Refusal::Full } else { Refusal::Overloaded });
         }
-        Ok((is_short || self.lacks_space(self.me)).then_some(Headroom::EXHAUSTED))
+        Ok((is_short || self.lacks_space(self.me)).then(|| {
+            let attainable =
+                if stays_short() || !is_short && self.stays_short(self.me) { 0 } else { i64::MAX };
+            Headroom { attainable, ..Headroom::EXHAUSTED }
+        }))
     }
 
     /// Withholds the announcement of this group's new history until it is on disk.

@@ -3,6 +3,7 @@
 mod budget;
 mod caches;
 mod ceiling;
+mod disks;
 mod limiter;
 mod packing;
 
@@ -10,6 +11,7 @@ use haystack_wire::ids::GroupId;
 use haystack_wire::sorted::SortedMap;
 
 use crate::group::Group;
+pub(super) use disks::DiskAccount;
 pub(super) use limiter::MemoryLimiter;
 
 /// The memory limit divided by this number is one *step*, the granularity of enforcement. A node reports its usage as

@@ -123,6 +123,11 @@ impl Checkpointer {
         self.refresh_horizon = batch;
     }
 
+    /// Whether all scheduled checkpoints are complete.
+    pub(super) fn is_idle(&self, recorder: &Recorder) -> bool {
+        !self.is_running() && recorder.next_pinning(GroupId::DIRECTORY, self.horizon).is_none()
+    }
+
     fn overlay_max(&self, store: &Store) -> u64 {
         store.limits().overlay.min(self.overlay_target)
     }

@@ -11,7 +11,7 @@ use haystack_wire::Instant;
 
 /// The bytes of checkpoint that are written for each byte of the log's cost. Pauses begin while the log still has room for half of
 /// the node's state, so a factor of two would just suffice.
-const FACTOR: u64 = 3;
+pub(super) const FACTOR: u64 = 3;
 /// The longest pause, which is well below the time after which a leader counts as stalled.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 /// A command of at least this many bytes is a long write (daemon/core/src/node/worker/long_writes.rs).

@@ -10,10 +10,12 @@
 //! | Its work exceeds 9/8 of the budget, or its size 3/2 | The log pauses for them |
 //! | Its size reaches twice the budget | Appends stop |
 //!
-//! On a disk without room for such a log, checkpoints start earlier.
+//! On a disk without room for such a log, checkpoints start earlier, and the log pauses before it runs out of room.
 
 use haystack_wire::message::maintenance::DiskState;
 
+use super::capacity::Supply;
+use super::priority;
 use crate::config::StorageLimits;
 use crate::group::Group;
 use crate::storage::wal::Wal;
@@ -27,6 +29,11 @@ const LOW_SEGMENTS: u64 = 2;
 /// After a failed overwrite, the disk counts as full until it has room for this many segments, spares included.
 /// Deleting the spare segments alone cannot reach this threshold, but any healthy disk does.
 const RESUME_SEGMENTS: u64 = SPARES + 1;
+/// On a small disk, checkpoints and pauses begin this many segments early. The log takes space in whole segments, and keeps
+/// growing until a checkpoint's commit is synced.
+const MARGIN_SEGMENTS: u64 = 2;
+/// The room that the shortest log needs to stay healthy: it spans two segments until a checkpoint releases the first.
+const FIXED_SEGMENTS: u64 = 2 + SPARES + LOW_SEGMENTS;
 /// The cost of a unit of [work](crate::store::Store::apply_work), in bytes. A higher weight shortens restarts, but every write
 /// then pays for more checkpoints. With this one, a budget of short writes replays in about twice the time of loading the state.
 const WORK_BYTES: u64 = 80;
@@ -50,7 +57,11 @@ pub(super) struct Space {
     reserve: u64,
     /// The bytes of the checkpoint that is being written. They are missing from `free`, and must not be reserved again.
     reserve_used: u64,
+    /// What the reserve would be without the caches. `None` if there are none.
+    pub(super) protected_reserve: Option<u64>,
     free: Option<u64>,
+    /// The sum of the free space and the node's files, at the last survey and at the one before.
+    rooms: [Option<u64>; 2],
     log_bytes: u64,
     /// The segments that the log does not use, beyond [`SPARES`]. They are deleted as soon as space is tight.
     idle_segments: u64,
@@ -105,6 +116,25 @@ impl Space {
         self.free = free.or(self.free);
     }
 
+    pub(super) const fn set_room(&mut self, bytes: u64) {
+        self.rooms = [Some(bytes), self.rooms[0]];
+    }
+
+    /// The space that the node's files may take. File systems can be late in freeing a deleted file, so a healthy disk
+    /// believes a loss only when it sees it twice.
+    pub(super) fn room(&self) -> Option<u64> {
+        self.rooms[0].max(self.rooms[1])
+    }
+
+    pub(super) fn supply(&self) -> Option<Supply> {
+        let free = self.free?.saturating_add(self.idle_segments * self.segment);
+        Some(Supply {
+            room: self.room()?.saturating_sub(FIXED_SEGMENTS * self.segment),
+            free: (self.reserve_used == 0).then_some(free),
+            is_full: self.state == DiskState::Full && !self.may_log_evictions(),
+        })
+    }
+
     pub(super) const fn handle_failure(&mut self) {
         self.backs_off = true;
     }
@@ -143,6 +173,9 @@ impl Space {
             false => DiskState::Low,
             true => DiskState::Healthy,
         };
+        if self.state != DiskState::Healthy {
+            self.rooms[1] = None;
+        }
     }
 
     pub(super) const fn state(&self) -> DiskState {
@@ -167,16 +200,31 @@ impl Space {
             || self.log_bytes > self.log_target()
     }
 
+    /// Whether a low disk holds checkpoints of data that is gone, and its log is too short to cause new ones.
+    pub(super) fn wants_smaller_checkpoints(&self) -> bool {
+        self.state == DiskState::Low
+            && self.shrunk_bytes > self.state_bytes / 16
+            && self.log_bytes <= self.segment
+            && self.affords(0)
+    }
+
     /// Whether checkpoints are falling behind the log.
     pub(super) fn is_pressed(&self) -> bool {
         cost(self.log_bytes, self.work) > self.budget() / 16 * 17
             || self.log_bytes > self.log_target() / 4 * 5
+            || self.is_log_cramped()
     }
 
     /// Whether the log must pause for checkpoints. Long writes get more room, since they wait for checkpoints by themselves.
     pub(super) fn is_log_overgrown(&self) -> bool {
         let budget = self.log_min.max(self.peak_bytes);
-        self.work * WORK_BYTES > budget / 8 * 9 || self.log_bytes > budget / 2 * 3
+        self.work * WORK_BYTES > budget / 8 * 9 || self.log_bytes > budget / 2 * 3 || self.is_log_cramped()
+    }
+
+    /// Whether the disk has no more room than a pausing log takes until the checkpoints are complete.
+    fn is_log_cramped(&self) -> bool {
+        let growth = self.state_bytes.saturating_sub(self.reserve_used) / priority::FACTOR;
+        !self.can_free(LOW_SEGMENTS + MARGIN_SEGMENTS + growth.div_ceil(self.segment))
     }
 
     pub(super) fn fits_checkpoint(&self, bytes: u64) -> bool {
@@ -186,10 +234,18 @@ impl Space {
     /// Whether to create another spare segment. If the log is about to run out of segments, the spare may use the
     /// reserved space, because committing a checkpoint needs room in the log.
     pub(super) fn wants_spare(&self, wal: &Wal) -> bool {
-        let is_urgent = wal.spares() == 0 && wal.room() <= self.segment / 4;
+        let is_urgent = wal.spares() == 0 && (wal.room() <= self.segment / 4 || self.may_log_evictions());
         !self.backs_off
             && !self.is_blocked
             && (is_urgent || !self.is_rationed && wal.spares() < SPARES && self.affords(1))
+    }
+
+    /// Whether the log may take a segment from the reserve, for the evictions without which no checkpoint fits. Enough
+    /// remains to checkpoint all other data.
+    fn may_log_evictions(&self) -> bool {
+        let is_stuck = self.reserve_used == 0 && !self.affords(0) && !self.is_rationed;
+        is_stuck
+            && self.free.zip(self.protected_reserve).is_some_and(|(free, kept)| free >= kept + self.segment)
     }
 
     pub(super) fn has_surplus(&self, wal: &Wal) -> bool {
@@ -210,7 +266,7 @@ impl Space {
             return self.segment;
         }
         let room = free.saturating_add(self.log_bytes + self.idle_segments * self.segment) - self.needed();
-        self.budget().min(room / 3 * 2)
+        self.budget().min((room / 3 * 2).saturating_sub(MARGIN_SEGMENTS * self.segment).max(self.segment))
     }
 
     const fn unused_reserve(&self) -> u64 {
@@ -286,6 +342,13 @@ mod tests {
         assert!(!space.affords(LOW_SEGMENTS));
         space.set_reserve_used(3 * GIB);
         assert!(space.affords(TIGHT_SEGMENTS));
+    }
+
+    #[test]
+    fn log_pauses_before_it_takes_the_room_of_a_checkpoint() {
+        assert!(!space(3 * GIB, 5 * GIB).is_log_overgrown());
+        let space = space(3 * GIB, 4 * GIB);
+        assert!(space.is_log_overgrown() && space.is_pressed() && space.affords(TIGHT_SEGMENTS));
     }
 
     #[test]

@@ -1,5 +1,7 @@
 //! Directed schedules for caches (docs/internals/partitions.md#caches). Every replica is also compared with the reference log.
 
+#[cfg(test)]
+mod disks;
 mod overflow;
 
 use std::cell::Cell;

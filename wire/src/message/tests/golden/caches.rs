@@ -1,8 +1,9 @@
 //! Golden samples of the messages about caches.
 
 use super::*;
-use crate::message::caches::{CacheReport, CacheRules, CacheUsage, RuleUsage};
+use crate::message::caches::{CacheReport, CacheRules, CacheUsage, DiskReport, RuleUsage};
 use crate::message::details::{Details, NodeDetails};
+use crate::message::memory::DiskShortfall;
 use crate::message::shared::Extension;
 
 pub(super) const RULES: &str = "02 00 01 'p' 02 0f 00 01";
@@ -12,8 +13,16 @@ pub(super) fn rules() -> CacheRules {
 }
 
 pub(super) fn peers() -> Vec<(PeerMessage, String)> {
-    let report =
-        CacheReport { evictable: 1, freeing: 2, incoming: 3, wanted: 4, asked: 5, unpacked: 7, saved: 6 };
+    let report = CacheReport {
+        evictable: 1,
+        freeing: 2,
+        incoming: 3,
+        wanted: 4,
+        asked: 5,
+        unpacked: 7,
+        saved: 6,
+        ..CacheReport::default()
+    };
     let usage = CacheUsage {
         rules: vec![RuleUsage { rule: "3=allkeys-lfu".parse().unwrap(), keys: 7, bytes: 8 }],
         databases: vec![9],
@@ -40,4 +49,15 @@ fn rules_and_their_figures_match_golden_bytes() {
     check(&[(extension, format!("04 09 01 {RULES} 05 09 01 00*7 07 00").as_str())]);
     check(&[(Details { caches: Some(CacheUsage::default()), ..Details::default() }, "07 02 01 00 00")]);
     check(&[(NodeDetails { evictable_bytes: 7, ..NodeDetails::default() }, "09 01 07 00")]);
+}
+
+#[test]
+fn figures_about_disks_match_golden_bytes() {
+    let disk = Some(DiskReport { limit: 5, can_recover: true });
+    let disk_shortfall = Some(DiskShortfall { room: 6, needed: 7 });
+    check(&[(
+        CacheReport { disk, disk_shortfall, ..CacheReport::default() },
+        "08 03 01 05 01 09 03 01 06 07 00",
+    )]);
+    check(&[(NodeDetails { disk_shortfall, ..NodeDetails::default() }, "0a 03 01 06 07 00")]);
 }

@@ -45,6 +45,7 @@ fn details_and_actions_match_golden_bytes() {
         is_misaddressed: true,
         ports: vec![("p".to_owned(), 9)],
         evictable_bytes: 0,
+        disk_shortfall: None,
     };
     let place = "p".to_owned();
     let verdict =

@@ -6,6 +6,7 @@ use haystack_wire::message::memory::{MemoryReport, MemoryUsage, WRITE_GROWTH_MAX
 use haystack_wire::sorted::SortedMap;
 
 use super::caches::{CacheAccount, Requests};
+use super::disks::DiskAccount;
 use super::packing::Packing;
 use super::{Groups, STEPS};
 use crate::group::{Group, Headroom};
@@ -24,6 +25,7 @@ struct Account {
     /// The limit on `reserved`. Once it is reached, writes that add data are not admitted.
     window: u64,
     caches: CacheAccount,
+    disk: DiskAccount,
 }
 
 impl Account {
@@ -84,6 +86,7 @@ pub(super) struct Budget {
     /// Whether caches give way. If not, they count like any other data.
     pub(super) has_caches: bool,
     pub(super) requests: Requests,
+    pub(super) disk: DiskAccount,
 }
 
 impl Budget {
@@ -120,7 +123,8 @@ impl Budget {
         self.recompute(groups);
         let due = |group: &Group| {
             let accounts = group.holders().filter_map(|node| self.accounts.get(&node));
-            let fraction = accounts.map(|it| it.caches.due_fraction(it.usage)).fold(0.0, f64::max);
+            let fraction =
+                accounts.map(|it| it.caches.due_fraction(it.disk.lower(it.usage))).fold(0.0, f64::max);
             (group.id(), (fraction * group.evictable_bytes() as f64).ceil() as u64)
         };
         groups.values().filter(|group| group.leads()).map(due).filter(|(_, bytes)| *bytes > 0).collect()
@@ -182,6 +186,19 @@ impl Budget {
 
     pub(super) fn limit_of(&self, node: NodeId) -> Option<u64> {
         if node == self.me { Some(self.limit) } else { self.peers.get(&node).map(|peer| peer.report.limit) }
+    }
+
+    pub(super) fn disk_of(&self, node: NodeId) -> DiskAccount {
+        let of_peer = || self.peers.get(&node).map(|peer| DiskAccount::of(&peer.caches)).unwrap_or_default();
+        if node == self.me { self.disk } else { of_peer() }
+    }
+
+    /// The lowest limit that the disk of this node or of a peer sets.
+    pub(super) fn least_disk_limit(&self) -> u64 {
+        self.peers
+            .values()
+            .map(|peer| DiskAccount::of(&peer.caches).limit())
+            .fold(self.disk.limit(), u64::min)
     }
 
     /// Estimates a peer's protected memory, excluding any replica of the group `except` that an interrupted transfer left
@@ -248,9 +265,12 @@ impl Budget {
             let free = usage.limit.saturating_sub(usage.used);
             // An overshoot that evictions will take back needs no such caution, and a cache is nearly full all the time.
             let share = free / if caches.evictable >= free { leaders } else { 4 * leaders };
-            credit = credit.min(share.saturating_sub(reserved));
-            let window = share.max(usage.limit / STEPS).max(1);
-            self.accounts.insert(node, Account { usage, is_lowered: withheld > 0, reserved, window, caches });
+            let disk = self.disk_of(node);
+            let disk_window = disk.window(usage, caches.evicting);
+            credit = credit.min(share.min(disk_window).saturating_sub(reserved));
+            let window = share.max(usage.limit / STEPS).clamp(1, disk_window);
+            self.accounts
+                .insert(node, Account { usage, is_lowered: withheld > 0, reserved, window, caches, disk });
         }
         self.mode = credit.checked_sub(WRITE_GROWTH_MAX).map_or(Mode::Tight, |credit| Mode::Ample { credit });
     }

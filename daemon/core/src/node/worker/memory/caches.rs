@@ -42,7 +42,7 @@ pub(super) struct CacheAccount {
     pub(super) wanted: u64,
     /// The evictable part of the partitions that this node leads, and what its appended evictions will free.
     led: u64,
-    evicting: u64,
+    pub(super) evicting: u64,
     /// The size and the evictable part of the partitions that this node is copying to the other.
     learning: u64,
     learning_evictable: u64,
@@ -161,5 +161,6 @@ pub(super) fn is_current(sent: &CacheReport, report: &CacheReport, tolerance: u6
     // The last evictable byte decides between waiting and refusing.
     let is_close = |(old, new): (u64, u64)| old.abs_diff(new) <= tolerance && (old == 0) == (new == 0);
     (sent.wanted, sent.asked) == (report.wanted, report.asked)
+        && super::disks::is_current(sent, report)
         && sizes(sent).into_iter().zip(sizes(report)).all(is_close)
 }

@@ -17,6 +17,7 @@ use slog::{Logger, info, warn};
 use super::budget::Budget;
 use super::caches;
 use super::ceiling::CeilingGuard;
+use super::disks::DiskAccount;
 use super::packing::Packing;
 use super::{Groups, STEPS};
 use crate::config::Config;
@@ -72,6 +73,17 @@ impl MemoryLimiter {
         self.step = step_of(config);
         self.sent.clear();
         self.invalidate();
+    }
+
+    /// Follows this node's disk. Steps shrink with the smallest disk, which one step of a large memory limit could fill.
+    pub(in crate::node) fn set_disk(&mut self, config: &Config, disk: DiskAccount) {
+        self.budget.disk = disk;
+        self.step = step_of(config).min(self.budget.least_disk_limit().max(config.storage.segment) / STEPS);
+    }
+
+    /// What this node or a peer has reported about its disk.
+    pub(in crate::node) fn disk_of(&self, node: NodeId) -> DiskAccount {
+        self.budget.disk_of(node)
     }
 
     /// This node's usage.
@@ -248,7 +260,7 @@ impl MemoryLimiter {
                 let asked = self.budget.requests.on(*node);
                 report = CacheReport { wanted, asked, ..caches::report_for(groups, *node) };
             }
-            let report = CacheReport { unpacked, saved, ..report };
+            let report = self.budget.disk.add_to(CacheReport { unpacked, saved, ..report });
             let last = previous_caches.remove(link).unwrap_or_default();
             let is_sent =
                 !caches::is_current(&last, &report, tolerance) && send(*link, &PeerMessage::Caches(report));
