@@ -70,6 +70,19 @@ impl Daemons {
         resp: Option<u16>,
         over: &AtomicBool,
     ) -> Result<Self, String> {
+        let mut daemons = Self::prepare(variant, nodes, parent, settings, resp)?;
+        daemons.start(over)?;
+        Ok(daemons)
+    }
+
+    /// Like [`Self::create`], but starts no daemon.
+    pub(crate) fn prepare(
+        variant: Variant,
+        nodes: u16,
+        parent: &Path,
+        settings: &str,
+        resp: Option<u16>,
+    ) -> Result<Self, String> {
         let program = program_in(variant.binaries, "haystackd")?;
         let mut daemons = Self::configure(program, nodes, parent, &(variant.settings() + settings))
             .map_err(|error| format!("{}: {error}", parent.display()))?;
@@ -79,7 +92,6 @@ impl Daemons {
                 daemons.redis_ports.push(port);
             }
         }
-        daemons.start(over)?;
         Ok(daemons)
     }
 
@@ -204,6 +216,10 @@ impl Daemons {
     pub(crate) fn check(&mut self) -> Result<(), String> {
         let exited = self.cluster.running().into_iter().find(|name| self.cluster.has_exited(name));
         exited.map_or(Ok(()), |name| Err(format!("{name} has exited; see its log above")))
+    }
+
+    pub(crate) fn state_dirs(&self) -> Vec<PathBuf> {
+        self.names.iter().map(|name| self.cluster.state_dir(name)).collect()
     }
 
     pub(crate) fn pids(&self) -> Vec<u32> {

@@ -14,6 +14,7 @@
 
 mod backlog;
 mod cache;
+mod cache_disk;
 mod chart;
 mod collection;
 mod daemons;
@@ -78,6 +79,8 @@ enum Command {
     Large(large::Options),
     /// Compare a full cache's misses with those of Valkey or Redis, and its write rate with that of a store that is not full
     Cache(cache::Options),
+    /// Pass data through a cache on small disks, beside a queue; needs root and mkfs.ext4
+    CacheDisk(cache_disk::Options),
     /// Compare resident memory with Valkey or Redis, which must be installed
     Memory(memory::Options),
     /// Measure throughput by cluster size, with an equal CPU quota per daemon; needs the right to create cgroups
@@ -148,6 +151,7 @@ fn main() -> ExitCode {
         Command::Zones(options) => zones::run(&options).map_err(|error| error.to_string()),
         Command::Backlog(options) => backlog::run(&options),
         Command::Cache(options) => cache::run(&options).map_err(|error| error.to_string()),
+        Command::CacheDisk(options) => cache_disk::run(&options).map_err(|error| error.to_string()),
         Command::Memory(options) => memory::run(&options),
         Command::ScaleOut(options) => scale_out::run(&options),
         Command::Path(options) => path::run(&options),
