@@ -4,6 +4,7 @@ mod ages;
 mod budget;
 mod caches;
 mod ceiling;
+mod disks;
 mod limiter;
 mod packing;
 
@@ -11,6 +12,7 @@ use haystack_wire::ids::GroupId;
 use haystack_wire::sorted::SortedMap;
 
 use crate::group::Group;
+pub(super) use disks::DiskAccount;
 pub(super) use limiter::MemoryLimiter;
 
 /// The memory limit divided by this number is one *step*, the granularity of enforcement. A node reports its usage as

@@ -7,6 +7,7 @@ use haystack_wire::sorted::SortedMap;
 
 use super::ages::Survey;
 use super::caches::{CacheAccount, Due, Need, Requests};
+use super::disks::DiskAccount;
 use super::packing::Packing;
 use super::{Groups, STEPS};
 use crate::group::{Group, Headroom};
@@ -87,6 +88,7 @@ pub(super) struct Budget {
     /// Whether caches give way. If not, they count like any other data.
     pub(super) has_caches: bool,
     pub(super) requests: Requests,
+    pub(super) disk: DiskAccount,
     mutations: Mutations,
 }
 
@@ -225,6 +227,19 @@ impl Budget {
         if node == self.me { Some(self.limit) } else { self.peers.get(&node).map(|peer| peer.report.limit) }
     }
 
+    pub(super) fn disk_of(&self, node: NodeId) -> DiskAccount {
+        let of_peer = || self.peers.get(&node).map(|peer| DiskAccount::of(&peer.caches)).unwrap_or_default();
+        if node == self.me { self.disk } else { of_peer() }
+    }
+
+    /// The lowest limit that the disk of this node or of a peer sets.
+    pub(super) fn least_disk_limit(&self) -> u64 {
+        self.peers
+            .values()
+            .map(|peer| DiskAccount::of(&peer.caches).limit())
+            .fold(self.disk.limit(), u64::min)
+    }
+
     /// Estimates a peer's protected memory, excluding any replica of the group `except` that an interrupted transfer left
     /// on that peer.
     pub(super) fn usage_without(
@@ -279,6 +294,7 @@ impl Budget {
                 }
                 _ => continue,
             };
+            let disk = self.disk_of(node);
             let mut need = Need::default();
             if self.has_caches {
                 caches.wanted = self.requests.on(node);
@@ -288,14 +304,15 @@ impl Budget {
                     }),
                     None => caches.add_report(&self.own_report(groups), |_| false),
                 }
-                need = caches.need(usage);
+                need = caches.need(usage, disk.limit());
                 usage = caches.with_copies(usage);
             }
             let free = usage.limit.saturating_sub(usage.used);
             // An overshoot that evictions will take back needs no such caution, and a cache is nearly full all the time.
             let share = free / if caches.evictable >= free { leaders } else { 4 * leaders };
-            credit = credit.min(share.saturating_sub(reserved));
-            let window = share.max(usage.limit / STEPS).max(1);
+            let disk_window = disk.window(usage, caches.evicting);
+            credit = credit.min(share.min(disk_window).saturating_sub(reserved));
+            let window = share.max(usage.limit / STEPS).clamp(1, disk_window);
             self.accounts
                 .insert(node, Account { usage, is_lowered: withheld > 0, reserved, window, caches, need });
         }

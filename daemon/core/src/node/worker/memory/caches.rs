@@ -42,6 +42,8 @@ pub(super) struct CacheAccount {
     pub(super) freeing: u64,
     /// The room that a write waits for.
     pub(super) wanted: u64,
+    /// What this node's appended evictions will free.
+    pub(super) evicting: u64,
     /// The size and the evictable part of the partitions that this node is copying to the other.
     learning: u64,
     learning_evictable: u64,
@@ -55,6 +57,7 @@ impl CacheAccount {
         let evictable = group.evictable_bytes();
         self.evictable += evictable;
         self.freeing += group.freeing_bytes();
+        self.evicting += group.evicting_bytes();
         if group.learners().contains(&node) {
             self.learning += group.expected_bytes();
             self.learning_evictable += evictable;
@@ -92,7 +95,19 @@ impl CacheAccount {
     }
 
     /// What the node's caches must free, given its usage before [`Self::with_copies`].
-    pub(super) fn need(&self, usage: MemoryUsage) -> Need {
+    pub(super) fn need(&self, usage: MemoryUsage, disk_limit: u64) -> Need {
+        let memory = self.need_within(usage);
+        // The room that writes ask for is memory. Taking it from a lower limit as well would evict far too much.
+        let disk = Self { wanted: 0, ..*self }
+            .need_within(MemoryUsage { limit: usage.limit.min(disk_limit), ..usage });
+        Need {
+            settled: memory.settled.max(disk.settled),
+            copies: memory.copies.max(disk.copies),
+            is_blocked: memory.is_blocked || disk.is_blocked,
+        }
+    }
+
+    fn need_within(&self, usage: MemoryUsage) -> Need {
         let unprotected =
             usage.limit.saturating_sub(self.with_copies(usage).without(self.reclaimable()).used);
         // Beside much protected data, the caches still get half of the rest.
@@ -196,5 +211,27 @@ pub(super) fn is_current(sent: &CacheReport, report: &CacheReport, tolerance: u6
     (sent.wanted, sent.asked) == (report.wanted, report.asked)
         && sent.copies.iter().map(|it| it.group).eq(report.copies.iter().map(|it| it.group))
         && sent.ages == report.ages
+        && super::disks::is_current(sent, report)
         && sizes(sent).into_iter().zip(sizes(report)).all(is_close)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const USAGE: MemoryUsage = MemoryUsage { used: 600, limit: 1000 };
+
+    #[test]
+    fn room_for_a_write_is_not_taken_from_the_limit_of_the_disk() {
+        let account = CacheAccount { evictable: 600, wanted: 300, ..CacheAccount::default() };
+        assert!(account.need(USAGE, 700).settled <= 0.0);
+        assert!(account.need(USAGE, 650).settled > 0.0);
+    }
+
+    #[test]
+    fn a_copy_that_is_slightly_too_large_spares_the_other_caches() {
+        let arrived = |incoming| CacheAccount { evictable: 600, incoming, ..CacheAccount::default() };
+        assert!(arrived(340).need(USAGE, u64::MAX).settled <= 0.0);
+        assert!(arrived(360).need(USAGE, u64::MAX).settled > 0.0);
+    }
 }

@@ -20,6 +20,7 @@ use super::ages::Survey;
 use super::budget::Budget;
 use super::caches::{self, Due};
 use super::ceiling::CeilingGuard;
+use super::disks::DiskAccount;
 use super::packing::Packing;
 use super::{Groups, STEPS};
 use crate::config::Config;
@@ -79,6 +80,17 @@ impl MemoryLimiter {
         self.invalidate();
     }
 
+    /// Follows this node's disk. Steps shrink with the smallest disk, which one step of a large memory limit could fill.
+    pub(in crate::node) fn set_disk(&mut self, config: &Config, disk: DiskAccount) {
+        self.budget.disk = disk;
+        self.step = step_of(config).min(self.budget.least_disk_limit().max(config.storage.segment) / STEPS);
+    }
+
+    /// What this node or a peer has reported about its disk.
+    pub(in crate::node) fn disk_of(&self, node: NodeId) -> DiskAccount {
+        self.budget.disk_of(node)
+    }
+
     /// This node's usage.
     pub(in crate::node) fn usage(&self, groups: &Groups) -> MemoryUsage {
         MemoryUsage { used: groups.values().map(Group::stored_bytes).sum(), limit: self.budget.limit }
@@ -91,7 +103,7 @@ impl MemoryLimiter {
     }
 
     pub(in crate::node) fn cache_limit(&self) -> u64 {
-        self.budget.limit.saturating_sub(self.guard.withheld(self.budget.limit))
+        self.budget.limit.saturating_sub(self.guard.withheld(self.budget.limit)).min(self.budget.disk.limit())
     }
 
     /// Sets whether caches give way to writes.
@@ -274,7 +286,7 @@ impl MemoryLimiter {
                 let ages = self.survey.ages_for(groups, *node);
                 report = CacheReport { wanted, asked, ages, ..caches::report_for(groups, *node) };
             }
-            let report = CacheReport { unpacked, saved, ..report };
+            let report = self.budget.disk.add_to(CacheReport { unpacked, saved, ..report });
             let last = previous_caches.remove(link).unwrap_or_default();
             let is_sent = !caches::is_current(&last, &report, tolerance)
                 && send(*link, &PeerMessage::Caches(Box::new(report.clone())));
