@@ -44,6 +44,8 @@ counters! {
     keys_expired,
     /// Cached keys evicted to make room.
     keys_evicted,
+    /// Reads that a leader has counted as uses of cached keys.
+    cache_uses,
     /// Rows of collections that were set, removed or freed.
     rows_changed,
     /// Turns on contended keys that were granted here.

@@ -74,6 +74,8 @@ pub enum Selector {
     Parts(u32),
     /// One version of a collection. Leaders of earlier releases ignore it.
     Pin(u32, Pinning),
+    /// The read only looks at its keys, so a cache does not count it as a use. Leaders of earlier releases ignore it.
+    Look,
     /// As the last selector, the [dates](super::data::Item::date) of all keys. Needs feature level 5.
     Dates,
 }
@@ -83,7 +85,7 @@ impl Selector {
     pub const fn key(&self) -> Option<u32> {
         match self {
             Self::Rows(Selection { key, .. }) | Self::Parts(key) | Self::Pin(key, _) => Some(*key),
-            Self::Dates => None,
+            Self::Look | Self::Dates => None,
         }
     }
 

@@ -57,19 +57,24 @@ fn observe(
     Ok(observed)
 }
 
-/// Notes the use of the keys that a read has found. Listings and counts use none, so they displace no cached key.
+/// Notes the keys that a read has found and used (docs/internals/redis.md#uses-of-cached-keys).
 pub(super) fn note_found(rows: &mut Rows, target: &Target, outcome: &Outcome) {
     match (target, outcome) {
         (Target::Get(key), Outcome::Read { found: Some(_), .. }) => rows.note_read(key),
-        (Target::Items(keys) | Target::Fetch(keys, _), Outcome::Response(response)) => {
-            let is_found = |at: usize| match &**response {
-                Response::Items { items, .. } => items[at].is_some(),
-                Response::Observed { keys, .. } | Response::Fetched { keys, .. } => {
-                    matches!(keys.get(at), Some(Observed::Present(_)))
-                }
-                _ => false,
-            };
-            (0..keys.len()).filter(|at| is_found(*at)).for_each(|at| rows.note_read(&keys[at].key));
+        (Target::Items(keys), Outcome::Response(response))
+            if let Response::Items { items, .. } = &**response =>
+        {
+            let used = keys.iter().zip(items).filter(|(wanted, item)| wanted.needs_value && item.is_some());
+            used.for_each(|(wanted, _)| rows.note_read(&wanted.key));
+        }
+        // A collection has no value to ask for, so a fetch must say when it only looks.
+        (Target::Fetch(keys, selections), Outcome::Response(response))
+            if let Response::Observed { keys: states, .. } | Response::Fetched { keys: states, .. } =
+                &**response
+                && !selections.contains(&Selector::Look) =>
+        {
+            let used = keys.iter().zip(states).filter(|(_, state)| matches!(state, Observed::Present(_)));
+            used.for_each(|(wanted, _)| rows.note_read(&wanted.key));
         }
         _ => {}
     }

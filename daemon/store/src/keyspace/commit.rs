@@ -100,10 +100,10 @@ impl Keyspace {
     pub(crate) fn commit(&mut self, transaction: &Transaction, remotes: &Remotes<'_>) -> Bytes {
         let tested = transaction.conditions.iter().map(|condition| &condition.key);
         self.prefetch_keys(tested.chain(transaction.then.iter().map(|op| &op.key)));
-        if self.rows.tracks_reads() {
-            self.note_uses(transaction);
-        }
         let (verdict, mut changes) = self.evaluate(transaction, remotes);
+        if self.rows.tracks_reads() {
+            self.note_uses(transaction, !matches!(verdict, Verdict::Otherwise(_)));
+        }
         // `Touch` rewrites values that are not in the entry, so the entry's size limit does not bound them. It
         // does not copy the longest ones.
         let written =

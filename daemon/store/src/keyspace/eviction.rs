@@ -150,11 +150,16 @@ impl Keyspace {
         !(is_rewritten || is_locked || is_persisted)
     }
 
-    /// Notes the keys that a logged transaction reads or renews.
+    /// Notes the keys whose values a logged transaction reads, and those that it renews.
     #[inline(never)]
-    pub(super) fn note_uses(&mut self, transaction: &Transaction) {
-        for op in &transaction.then {
-            let is_use = op.action.is_read() || matches!(op.action, Action::Expire(_) | Action::Touch(_));
+    pub(super) fn note_uses(&mut self, transaction: &Transaction, has_held: bool) {
+        for op in if has_held { &transaction.then } else { &transaction.otherwise } {
+            let is_use = match op.action {
+                Action::Get | Action::GetNonEmpty | Action::Expire(_) | Action::Touch(_) => true,
+                // A write such as `SETNX` inspects the key that has prevented it, which Redis counts too.
+                Action::Inspect => !has_held,
+                _ => false,
+            };
             if is_use && self.rows.records().get(&op.key).is_some() {
                 self.rows.note_read(&op.key);
             }

@@ -69,6 +69,12 @@ impl Keyspace {
         let (locked, deadlines): (Vec<Locked>, Vec<Option<u64>>) = keys.iter().map(state).collect();
         let has_long_value =
             locked.iter().filter_map(|it| it.item.as_ref()).any(|item| item.value.len() > VALUE_LIMIT);
+        // Only the home sees the transaction, and it cannot note the uses of this partition's keys.
+        if self.rows.tracks_reads() {
+            let used =
+                keys.iter().zip(&locked).filter(|(wanted, it)| wanted.needs_value && it.item.is_some());
+            used.for_each(|(wanted, _)| self.rows.note_read(&wanted.key));
+        }
         let response = Response::Prepared(locked);
         // This precedes the locking, since a client that cannot receive the states could never commit.
         if has_long_value || response.encoded_len() > TRANSACTION_BYTES_MAX {

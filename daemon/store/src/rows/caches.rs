@@ -123,6 +123,7 @@ impl Rows {
             && !mutated!(self.limits, ReadsUnnoted)
         {
             recency.note(key, self.applied);
+            self.stats.cache_uses += 1;
         }
     }
 

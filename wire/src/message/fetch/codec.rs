@@ -15,6 +15,8 @@ const HOLD_RENEWABLE: u32 = u32::MAX - 1;
 const PROGRESS_INQUIRY: u64 = u64::MAX;
 /// A pin is an empty range beyond all rows. `Keep` skips this many from the front, and `AsOf(i)` `i` fewer from the back.
 const PIN_SKIP: u64 = VARINT_MAX;
+/// [`Selector::Look`] is a preview of the key at this position, which no request has.
+const LOOK_KEY: u32 = u32::MAX;
 
 #[doc(hidden)]
 impl From<Selector> for Selection {
@@ -30,6 +32,7 @@ impl From<Selector> for Selection {
             Selector::Parts(key) => Self { key, select: Select::Dates, ahead: 1 },
             Selector::Pin(key, Pinning::Keep) => pin(key, End::Front, PIN_SKIP),
             Selector::Pin(key, Pinning::AsOf(index)) => pin(key, End::Back, PIN_SKIP - index.0),
+            Selector::Look => Self { key: LOOK_KEY, select: Select::Preview, ahead: 0 },
             Selector::Dates => Self::DATES,
         }
     }
@@ -41,6 +44,7 @@ impl From<Selection> for Selector {
     fn from(selection: Selection) -> Self {
         let key = selection.key;
         match selection.select {
+            Select::Preview if key == LOOK_KEY => Self::Look,
             Select::Dates if selection.ahead == 1 => Self::Parts(key),
             Select::Dates if selection == Selection::DATES => Self::Dates,
             Select::Range { index: Index::Names, from: End::Front, skip: PIN_SKIP, count: 0 } => {
@@ -131,6 +135,7 @@ mod tests {
             (KeyRequest::Progress("k".into()), "27 ffffffffffffffff 01 6b"),
             (renewal, "26 0000000000000001 c0000000fffffffe 00 00"),
             (fetch(Selector::Dates), "25 00 00 01 00 06 00"),
+            (fetch(Selector::Look), "25 00 00 01 c0000000ffffffff 04 00"),
             (fetch(Selector::Parts(3)), "25 00 00 01 03 06 01"),
             (fetch(Selector::Pin(3, Pinning::Keep)), "25 00 00 01 03 03 01 01 ffffffffffffffff 00 00"),
             (
