@@ -30,6 +30,8 @@ pub struct Context {
     pub may_write: bool,
     /// Whether the client uses the cluster port, which has only database 0.
     pub is_cluster: bool,
+    /// Whether the client has turned on `CLIENT NO-TOUCH`.
+    pub is_no_touch: bool,
 }
 
 impl Context {

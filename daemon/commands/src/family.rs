@@ -46,6 +46,14 @@ pub enum Access {
     ReadWrite,
 }
 
+/// When a command counts as a use of its keys, which keeps them in a cache for longer.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Use {
+    Never,
+    UnlessNoTouch,
+    Always,
+}
+
 /// Which words of a request are keys.
 #[derive(Clone, Copy, Debug)]
 pub enum Keys {
@@ -116,6 +124,7 @@ pub struct Definition {
     pub(crate) needs_level_4: bool,
     /// Whether a read of a single key may store its result there, if the caller may write.
     pub(crate) is_caching: bool,
+    usage: Use,
     /// The notification for each key that the function has changed and not [reported](View::report) itself.
     event: Option<Event>,
 }
@@ -161,6 +170,8 @@ impl Definition {
             whole: None,
             needs_level_4: true,
             is_caching: false,
+            // A key's age includes its last write, whatever the client has asked for.
+            usage: if matches!(access, Access::Read) { Use::UnlessNoTouch } else { Use::Always },
             event: None,
         }
     }
@@ -175,6 +186,19 @@ impl Definition {
 
     pub(crate) const fn caching(self) -> Self {
         Self { is_caching: true, ..self }
+    }
+
+    pub(crate) const fn with_use(self, usage: Use) -> Self {
+        Self { usage, ..self }
+    }
+
+    #[inline]
+    pub(crate) const fn is_use(&self, context: Context) -> bool {
+        match self.usage {
+            Use::Never => false,
+            Use::UnlessNoTouch => !context.is_no_touch,
+            Use::Always => true,
+        }
     }
 
     pub(crate) const fn notifies(self, class: u8, name: &'static str) -> Self {
@@ -294,7 +318,10 @@ impl Request {
     #[inline]
     pub(crate) fn writes(&self) -> bool {
         self.definition.access != Access::Read
-            || self.definition.is_caching && self.context.may_write && self.keys.len() == 1
+            || self.definition.is_caching
+                && self.context.may_write
+                && !self.context.is_no_touch
+                && self.keys.len() == 1
     }
 
     /// The stored key that the word at this position names.

@@ -31,6 +31,8 @@ pub struct Native {
     /// Unless this holds for all keys, nothing changes.
     condition: Option<When>,
     output: Output,
+    /// Whether a cache counts the command as a use of its keys.
+    pub(crate) is_use: bool,
 }
 
 /// What a native command does to one key.
@@ -184,19 +186,34 @@ impl When {
 impl Native {
     /// An unconditional command on one key.
     pub const fn new(key: Bytes, change: Change, output: Output) -> Self {
-        Self { key, change, more: None, condition: None, output }
+        Self { key, change, more: None, condition: None, output, is_use: true }
     }
 
     /// A command on at least one key.
     pub fn each(mut changes: impl Iterator<Item = (Bytes, Change)>, output: Output) -> Self {
         let (key, change) = changes.next().unwrap_or_default();
         let more = Vec::from_iter(changes);
-        Self { key, change, more: (!more.is_empty()).then(|| Arc::new(more)), condition: None, output }
+        Self {
+            key,
+            change,
+            more: (!more.is_empty()).then(|| Arc::new(more)),
+            condition: None,
+            output,
+            is_use: true,
+        }
     }
 
     /// A command that only reads these keys.
     pub fn read_each(keys: impl IntoIterator<Item = Bytes>, output: Output) -> Self {
         Self::each(keys.into_iter().map(|key| (key, Change::None)), output)
+    }
+
+    /// Sets whether a cache counts the command as a use of its keys, which is the default.
+    #[must_use]
+    #[inline]
+    pub const fn counted(mut self, is_use: bool) -> Self {
+        self.is_use = is_use;
+        self
     }
 
     pub(crate) fn when(self, condition: impl Into<Option<When>>) -> Self {
@@ -272,6 +289,8 @@ impl Native {
             (Some(When::TtlBetween(..) | When::Expires(_)), _)
             | (_, Output::Type | Output::Token(_) | Output::Ttl { now_ms: Some(_), .. }) => Plan::Optimistic,
             (Some(_), _) => Plan::Conditional,
+            // A read in a transaction counts as a use exactly if it gets the value.
+            (None, _) if !self.writes() && self.is_use != self.gets_value() => Plan::Optimistic,
             (None, _) => Plan::Unconditional,
         }
     }

@@ -50,12 +50,13 @@ impl Op {
             context.check_level()?;
         }
         let arguments = Arguments { name: definition.name, words, context };
+        let native = |native: Native| Self::Native(native.counted(definition.is_use(context)));
         match definition.form {
-            Form::Native(parse) => parse(&arguments).map(Self::Native),
+            Form::Native(parse) => parse(&arguments).map(native),
             Form::Function(_)
                 if let Some(parse) = definition.whole.filter(|_| !context.level.has(Feature::Patches)) =>
             {
-                parse(&arguments).map(Self::Native)
+                parse(&arguments).map(native)
             }
             Form::Function(_) => Ok(Self::Family(Arc::new(Request::new(definition, words, context)))),
             Form::Publish(kind) => {
@@ -134,6 +135,17 @@ impl Op {
         }
     }
 
+    /// Whether a cache counts the command as a use of all keys that it reads.
+    #[inline]
+    pub fn is_use(&self) -> bool {
+        match self {
+            Self::Native(native) => native.is_use,
+            Self::Family(request) => request.definition.is_use(request.context),
+            Self::Publish { .. } => true,
+            Self::List(_) | Self::Flush(_) => false,
+        }
+    }
+
     /// Whether the command needs read access.
     #[inline]
     pub fn reads(&self) -> bool {
@@ -155,6 +167,9 @@ impl Op {
             Self::List(listing) => view.list(listing),
             Self::Flush(listings) => view.flush(listings),
         };
+        if view.uses.is_recording() && self.is_use() {
+            self.for_each_key(|key, _| view.note_use(key));
+        }
         view.outbox.changed = None;
         view.end_command();
         result.unwrap_or_else(|error| error)

@@ -186,6 +186,8 @@ pub struct Outcome {
     pub effects: Effects,
     /// See [`Scope::reads`].
     pub reads: BTreeSet<Bytes>,
+    /// See [`View::uses`].
+    pub uses: BTreeSet<Bytes>,
     /// The view, which stays in the interpreter for the next script of the sequence.
     #[serde(skip)]
     view: View,
@@ -238,6 +240,7 @@ impl Batch {
         let mut part = View::journaled(view.limits);
         let mut added = Vec::new();
         part.outbox = view.outbox.emptied();
+        part.uses = view.uses.emptied();
         if view.limits.policy().runs_long_scripts {
             // These are most of the keys, and a view takes keys fastest in ascending order.
             undeclared.by_ref().for_each(|key| _ = part.borrow_key(view, key));
@@ -456,6 +459,7 @@ impl Scope {
             reply,
             effects: self.view.take_effects(),
             reads: self.reads.unwrap_or_default(),
+            uses: std::mem::take(&mut self.view.uses.keys),
             view: self.view,
         }
     }
@@ -475,6 +479,7 @@ mod tests {
             level: Level::LATEST,
             may_write: true,
             is_cluster: false,
+            is_no_touch: false,
         };
         let scope = Scope::new(context, "default", &[Bytes::new()], Rights::ALL);
         let keys = vec!["k".into()];

@@ -28,6 +28,7 @@ mod sparse;
 mod stored;
 mod strings;
 mod supply;
+mod uses;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -54,6 +55,7 @@ use removal::Removal;
 pub use sparse::Sparse;
 pub use stored::Stored;
 pub use supply::Supply;
+pub use uses::Uses;
 
 /// Copying or comparing this many bytes counts as the work of one row.
 const BYTES_PER_WORK: u64 = 256;
@@ -279,6 +281,8 @@ pub struct View {
     pub misses: Misses,
     /// The messages and notifications to commit with the changes.
     pub outbox: Outbox,
+    /// The cached keys that the commands have used.
+    pub uses: Uses,
     /// With redelivery, what the writes so far mean for the claims on their keys.
     #[serde(skip)]
     pub claim_changes: Option<ClaimChanges>,

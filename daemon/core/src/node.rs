@@ -274,6 +274,19 @@ impl Node {
         self.worker.memory_limit()
     }
 
+    /// How much of the memory limit is taken, as each database sees it. The caches of other databases give way to its
+    /// writes, so they do not count.
+    pub fn used_bytes_by_database(&self) -> [u64; Database::COUNT as usize] {
+        let mut used = [self.groups().map(Group::protected_bytes).sum(); Database::COUNT as usize];
+        let rules = self.shared().caches();
+        for store in self.groups().filter_map(Group::store) {
+            for (rule, (_, bytes)) in rules.iter().zip(store.rows().rule_sizes()) {
+                used[usize::from(rule.scope.database.number())] += bytes;
+            }
+        }
+        used
+    }
+
     /// Sets whether this daemon has an executor for forwarded commands; at first it has none. Commands that were already
     /// taken can be answered either way.
     pub const fn set_executor(&mut self, has_executor: bool) {

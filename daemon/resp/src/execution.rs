@@ -32,4 +32,5 @@ pub(crate) mod threads;
 pub(crate) mod topics;
 pub(crate) mod tracking;
 pub(crate) mod unit;
+mod uses;
 pub(crate) mod waiters;

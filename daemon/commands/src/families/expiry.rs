@@ -6,7 +6,7 @@ use haystack_wire::message::data::{Date, Expiry, TTL_MAX_MS};
 
 use crate::context::integer;
 use crate::family::Access::{Read, Write};
-use crate::family::{Arguments, Definition, native};
+use crate::family::{Arguments, Definition, Use, native};
 use crate::native::{Change, DateTest, FOREVER, Native, Output, When};
 use crate::protocol::{Reply, SYNTAX, echoed, lowercase};
 use Time::{Millis, Seconds, UnixMillis, UnixSeconds};
@@ -14,13 +14,13 @@ use Time::{Millis, Seconds, UnixMillis, UnixSeconds};
 pub(super) static COMMANDS: &[Definition] = &[
     native("expire", -3, Write, |args| expire(args, Seconds)),
     native("expireat", -3, Write, |args| expire(args, UnixSeconds)),
-    native("expiretime", 2, Read, |args| Ok(ttl(args, UnixSeconds))),
+    native("expiretime", 2, Read, |args| Ok(ttl(args, UnixSeconds))).with_use(Use::Never),
     native("persist", 2, Write, |args| Ok(persist(args, Output::Count))),
     native("pexpire", -3, Write, |args| expire(args, Millis)),
     native("pexpireat", -3, Write, |args| expire(args, UnixMillis)),
-    native("pexpiretime", 2, Read, |args| Ok(ttl(args, UnixMillis))),
-    native("pttl", 2, Read, |args| Ok(ttl(args, Millis))),
-    native("ttl", 2, Read, |args| Ok(ttl(args, Seconds))),
+    native("pexpiretime", 2, Read, |args| Ok(ttl(args, UnixMillis))).with_use(Use::Never),
+    native("pttl", 2, Read, |args| Ok(ttl(args, Millis))).with_use(Use::Never),
+    native("ttl", 2, Read, |args| Ok(ttl(args, Seconds))).with_use(Use::Never),
 ];
 
 /// The unit of a time argument, and whether it is relative or absolute.

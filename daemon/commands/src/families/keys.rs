@@ -9,7 +9,7 @@ use crate::context::integer;
 use crate::event_classes::{GENERIC, NEW};
 use crate::family::Access::{Read, ReadWrite, Write};
 use crate::family::Prefetch::{Source, Value};
-use crate::family::{Arguments, Definition, Keys, LENGTH, Request, command, native};
+use crate::family::{Arguments, Definition, Keys, LENGTH, Request, Use, command, native};
 use crate::native::{Change, Native, Output};
 use crate::protocol::{Limit, OK, Reply, SYNTAX, echoed, lowercase, unknown_subcommand, wrong_arity};
 use crate::view::{Entry, View};
@@ -20,18 +20,22 @@ const EMBEDDED_BYTES_MAX: usize = 44;
 pub(super) static COMMANDS: &[Definition] = &[
     command("copy", -3, ReadWrite, Source, copy).with_keys(Keys::Between(1, 2)).at_level_3(),
     native("del", -2, Write, |args| Ok(count(args, &Change::Delete))).with_keys(Keys::ALL),
-    native("exists", -2, Read, |args| Ok(count(args, &Change::None))).with_keys(Keys::ALL),
-    command("memory", -2, Read, LENGTH, memory).with_keys(Keys::AFTER_SUBCOMMAND),
+    native("exists", -2, Read, |args| Ok(count(args, &Change::None)))
+        .with_keys(Keys::ALL)
+        .with_use(Use::Never),
+    command("memory", -2, Read, LENGTH, memory).with_keys(Keys::AFTER_SUBCOMMAND).with_use(Use::Never),
     command("move", 3, ReadWrite, Value, move_key),
-    command("object", -2, Read, LENGTH, object).with_keys(Keys::AFTER_SUBCOMMAND),
+    command("object", -2, Read, LENGTH, object).with_keys(Keys::AFTER_SUBCOMMAND).with_use(Use::Never),
     command("rename", 3, ReadWrite, Source, |request, view| rename(request, view, true).map(|_| OK))
         .with_keys(Keys::Between(1, 2))
         .at_level_3(),
     command("renamenx", 3, ReadWrite, Source, |request, view| rename(request, view, false))
         .with_keys(Keys::Between(1, 2))
         .at_level_3(),
-    native("touch", -2, Read, |args| Ok(count(args, &Change::None))).with_keys(Keys::ALL),
-    native("type", 2, Read, |args| Ok(args.read(Output::Type))),
+    native("touch", -2, Read, |args| Ok(count(args, &Change::None)))
+        .with_keys(Keys::ALL)
+        .with_use(Use::Always),
+    native("type", 2, Read, |args| Ok(args.read(Output::Type))).with_use(Use::Never),
     native("unlink", -2, Write, |args| Ok(count(args, &Change::Delete))).with_keys(Keys::ALL),
 ];
 

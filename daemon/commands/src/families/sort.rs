@@ -73,8 +73,13 @@ impl<'a> Pattern<'a> {
         let key = request.context.database.key(&name);
         let value = match field {
             None => view.string(&key).ok().flatten(),
-            Some(field) => view.collection(key, Type::Hash).ok().and_then(|mut it| hash::get(&mut it, field)),
+            Some(field) => {
+                view.collection(key.clone(), Type::Hash).ok().and_then(|mut it| hash::get(&mut it, field))
+            }
         };
+        if request.definition.is_use(request.context) {
+            view.note_use(&key);
+        }
         view.spend(0, value.as_ref().map_or(0, Bytes::len) as u64).map(|()| value)
     }
 }

@@ -27,7 +27,6 @@ impl Sampler {
         }
         self.due = now + PERIOD;
         let before = std::mem::take(&mut self.freed);
-        let mut stored_bytes = 0;
         for group in node.groups() {
             let freed = group.store().map_or([0; 2], |it| [it.stats().keys_expired, it.stats().keys_evicted]);
             let earlier = before.get(&group.id()).copied().unwrap_or_default();
@@ -35,7 +34,6 @@ impl Sampler {
                 *total += freed[at].saturating_sub(earlier[at]);
             }
             self.freed.insert(group.id(), freed);
-            stored_bytes += group.stored_bytes();
         }
         let load = self.meter.measure(now, pool);
         node.note_redis_load(load);
@@ -43,6 +41,7 @@ impl Sampler {
         node.note_lookups(hits, misses);
         let commands_per_s = load.commands_per_minute.div_ceil(60);
         let [expired_keys, evicted_keys] = self.freed_total;
-        pool.set_node_stats(NodeStats { stored_bytes, expired_keys, evicted_keys, commands_per_s });
+        let used_bytes = node.used_bytes_by_database();
+        pool.set_node_stats(NodeStats { used_bytes, expired_keys, evicted_keys, commands_per_s });
     }
 }

@@ -382,8 +382,7 @@ impl Server {
         let now = self.clock.now();
         if self.measure_at <= now {
             self.measure_at = now + MEASURE_PERIOD;
-            let [bytes, peak] = ["VmRSS:", "VmHWM:"].map(|field| process_bytes(field).unwrap_or(0));
-            self.gateway.set_resident_bytes(bytes, peak);
+            self.gateway.set_resident_bytes(process_bytes("VmRSS:").unwrap_or(0));
             self.stores_records |= self.gateway.has_sole_volatile_replica() && !self.gateway.is_bulk_lane();
         }
         self.gateway.run(now, clock::unix_millis());

@@ -48,8 +48,8 @@ pub(super) struct Profile {
     pub(super) queued: Option<usize>,
     /// The numbers of subscribed channels, patterns and shard channels.
     pub(super) subscriptions: [usize; 3],
-    /// The flags that describe the connection's tracking.
-    pub(super) tracking: String,
+    /// The flags for the connection's tracking and `CLIENT NO-TOUCH`.
+    pub(super) modes: String,
     /// With tracking, the ID of the connection that gets the invalidations, or 0 for this one.
     pub(super) redirect: Option<u64>,
 }
@@ -110,20 +110,11 @@ impl Client {
     pub(super) fn line(&self, now: Instant) -> String {
         let is_subscriber = self.is_subscriber();
         let Profile {
-            name,
-            user,
-            library,
-            database,
-            protocol,
-            queued,
-            subscriptions,
-            tracking,
-            redirect,
-            ..
+            name, user, library, database, protocol, queued, subscriptions, modes, redirect, ..
         } = &*self.profile.read();
         let flags = [('P', is_subscriber), ('x', queued.is_some()), ('b', self.is_blocked.load(Relaxed))];
         let flags = flags.into_iter().filter_map(|(flag, is_set)| is_set.then_some(flag));
-        let flags: String = flags.chain(tracking.chars()).collect();
+        let flags: String = flags.chain(modes.chars()).collect();
         let [age, idle] = [self.opened, Instant::from_nanos(self.active_at.load(Relaxed))]
             .map(|at| now.saturating_since(at).as_secs());
         let (local, remote) = self.addresses;

@@ -403,8 +403,9 @@ impl Connection {
             .map(|kind| self.subscriber.count(kind));
         profile.queued = self.session.multi().map(|multi| multi.queued.len());
         profile.redirect = self.cache.redirect();
-        profile.tracking.clear();
-        profile.tracking.extend(self.cache.flags());
+        profile.modes.clear();
+        profile.modes.extend(self.cache.flags());
+        profile.modes.extend(self.session.is_no_touch.then_some('T'));
     }
 
     pub(super) fn next_request(&mut self, memory: &Memory, stats: &mut Stats) -> Option<Request> {

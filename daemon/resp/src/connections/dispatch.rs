@@ -214,7 +214,8 @@ impl Connection {
             }
             Kind::Watch => {
                 let keys = words[1..].iter().map(|name| self.session.database.key(name));
-                let mut unit = self.unit(vec![Step::Op(Op::Native(Native::read_each(keys, Output::Count)))]);
+                let read = Native::read_each(keys, Output::Count).counted(false);
+                let mut unit = self.unit(vec![Step::Op(Op::Native(read))]);
                 unit.kind = unit::Kind::Watch;
                 Ok(Work::Unit(unit, Form::Watch))
             }

@@ -119,6 +119,7 @@ impl Gateway {
                 rng,
                 pool.tickets.clone(),
                 pool.cursors.clone(),
+                pool.cache_rules.clone(),
             ),
             executor: Executor::default(),
             tracking: Default::default(),
@@ -129,7 +130,7 @@ impl Gateway {
             cluster: Cluster::new(now, pool.primaries.clone()),
             scripts: pool.scripts.clone(),
             node_level: Feature::Collections.level(),
-            process: Process { started: now, resident_bytes: 0, peak_bytes: 0 },
+            process: Process { started: now, resident_bytes: 0 },
             alarms: BTreeSet::new(),
             pool,
             index,
@@ -270,10 +271,9 @@ impl Gateway {
         self.shared.executor.remote_units.reports.pop_front()
     }
 
-    /// Sets the current and the highest memory of the process, which `INFO` reports.
-    pub const fn set_resident_bytes(&mut self, bytes: u64, peak: u64) {
+    /// Sets the resident memory of the process, which `INFO` reports.
+    pub const fn set_resident_bytes(&mut self, bytes: u64) {
         self.shared.process.resident_bytes = bytes;
-        self.shared.process.peak_bytes = peak;
     }
 
     /// Sets the time at which the next connections are opened, since the gateway may have slept for long.

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use haystack_commands::locked::Locked;
 use haystack_commands::protocol::Limit;
 use haystack_memory::Budget;
+use haystack_wire::database::Database;
 use haystack_wire::ids::{GroupId, NodeId};
 use haystack_wire::message::actions::Action;
 use haystack_wire::message::caches::CacheRules;
@@ -72,6 +73,8 @@ pub struct Pool {
     pub(super) commands: Vec<Arc<CommandStats>>,
     pub(super) baseline: Locked<Baseline>,
     pub(super) node: Locked<NodeStats>,
+    /// The highest [`NodeStats::used_bytes`] so far.
+    pub(super) peak_bytes: Locked<[u64; Database::COUNT as usize]>,
     connections: Locked<Connections>,
     /// The statistics that each gateway has last published.
     stats: Locked<Vec<Stats>>,
@@ -80,8 +83,8 @@ pub struct Pool {
 /// What `INFO` reports from the measurements of the daemon's event loop.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct NodeStats {
-    /// The bytes that count towards the memory limit.
-    pub stored_bytes: u64,
+    /// For each database, the bytes that count towards the memory limit, without the caches of other databases.
+    pub used_bytes: [u64; Database::COUNT as usize],
     /// The expired keys that were freed since the daemon started.
     pub expired_keys: u64,
     /// The cached keys that were evicted since then.
@@ -163,10 +166,16 @@ impl Pool {
 
     /// Updates the figures of the daemon's node.
     pub fn set_node_stats(&self, stats: NodeStats) {
+        // The peak comes first, so that no reader finds it below the current figure.
+        self.peak_bytes
+            .write()
+            .iter_mut()
+            .zip(stats.used_bytes)
+            .for_each(|(peak, used)| *peak = used.max(*peak));
         *self.node.write() = stats;
     }
 
-    /// Sets the cache rules that `INFO` and `CONFIG GET` report.
+    /// Sets the cluster's cache rules.
     pub fn set_cache_rules(&self, rules: CacheRules) {
         *self.cache_rules.write() = rules;
     }

@@ -32,6 +32,8 @@ pub(super) struct Session {
     pub(super) user: Option<Arc<User>>,
     pub(super) protocol: Protocol,
     pub(super) database: Database,
+    /// Set by `CLIENT NO-TOUCH`.
+    pub(super) is_no_touch: bool,
     pub(super) name: String,
     /// The name and version of the client's library.
     pub(super) library_info: [String; 2],
@@ -107,6 +109,7 @@ impl Session {
             user,
             protocol: Protocol::default(),
             database: Database::default(),
+            is_no_touch: false,
             name: String::new(),
             library_info: Default::default(),
             library: Library::named(""),

@@ -65,7 +65,6 @@ pub(super) struct Shared {
 pub(super) struct Process {
     pub(super) started: Instant,
     pub(super) resident_bytes: u64,
-    pub(super) peak_bytes: u64,
 }
 
 impl Shared {
@@ -77,6 +76,7 @@ impl Shared {
             level: self.backend.level,
             may_write: false,
             is_cluster: false,
+            is_no_touch: false,
         }
     }
 
@@ -97,7 +97,13 @@ impl Shared {
     pub(super) fn context(&self, session: &Session) -> Context {
         let may_write = session.user.as_ref().is_some_and(|user| user.rights.write);
         let is_cluster = session.port == Port::Cluster;
-        Context { may_write, is_cluster, database: session.database, ..self.base_context() }
+        Context {
+            may_write,
+            is_cluster,
+            database: session.database,
+            is_no_touch: session.is_no_touch,
+            ..self.base_context()
+        }
     }
 
     /// Whether reading further ahead would cause no connection to be evicted.

@@ -21,6 +21,7 @@ use haystack_wire::Instant;
 use haystack_wire::ids::{GroupId, NodeId, Slot};
 use haystack_wire::level::{Feature, Level};
 use haystack_wire::message::admin::{AdminReply, NO_COORDINATOR, SlotRange};
+use haystack_wire::message::caches::CacheRules;
 use haystack_wire::message::client::{Refusal, Versioned};
 use haystack_wire::message::data::{
     Action, Expiry, Feed, Item, Op, OpResult, Query, Transaction, UNCOMMITTED, Verdict,
@@ -255,6 +256,7 @@ pub(crate) struct Backend {
     /// The cluster's feature level, as far as the node or a leader's answer has shown it.
     pub(crate) level: Level,
     pub(crate) redelivers: bool,
+    pub(super) cache_rules: Locked<CacheRules>,
     /// The limits of this gateway's lane.
     pub(crate) limits: Limits,
     /// The configured timeout. In the bulk lane it applies to each request, and not to a whole unit.
@@ -421,7 +423,13 @@ fn from_admin(outcome: Result<core::Answer, Error>) -> Outcome {
 }
 
 impl Backend {
-    pub(crate) fn new(client: Client, rng: Rng, tickets: Locked<Tickets>, cursors: Locked<Cursors>) -> Self {
+    pub(crate) fn new(
+        client: Client,
+        rng: Rng,
+        tickets: Locked<Tickets>,
+        cursors: Locked<Cursors>,
+        cache_rules: Locked<CacheRules>,
+    ) -> Self {
         Self {
             now: Instant::ZERO,
             client,
@@ -436,6 +444,7 @@ impl Backend {
             obstacles: Obstacles::default(),
             level: Feature::Collections.level(),
             redelivers: false,
+            cache_rules,
             limits: Limits::ONE_ENTRY,
             timeout: TIMEOUT,
             flights: IdMap::default(),

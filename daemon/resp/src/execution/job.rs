@@ -40,7 +40,7 @@ use bytes::Bytes;
 use haystack_commands::limits::Limits;
 use haystack_commands::protocol::{Limit, LimitError};
 use haystack_commands::script::Allowance;
-use haystack_commands::view::{Needs, Supply};
+use haystack_commands::view::{Needs, Supply, Uses};
 use haystack_instrument::{mutate, mutated};
 use haystack_wire::Instant;
 use haystack_wire::ids::GroupId;
@@ -374,6 +374,9 @@ impl Job {
             // The mark must not expire while the keys are busy, since new units would then bypass their queues.
             self.units[0].contention.hot_keys.iter().for_each(|(key, _)| cx.mark_contended(key));
         }
+        if !self.units.iter().all(Unit::is_use) {
+            self.inputs.uses = Uses::under(&cx.backend.cache_rules.read());
+        }
         let may_write = self.units.iter().any(Unit::writes);
         check_key_count(self.inputs.needs.len(), self.inputs.limits.keys)?;
         if self.policy().reserves_memory {
@@ -404,6 +407,7 @@ impl Job {
     fn round(&mut self, cx: &mut Context<'_>, mode: Mode, wants: impl Into<Wants>) -> Round {
         self.rounds += 1;
         let mut wants = wants.into();
+        wants.is_look |= self.inputs.uses.is_recording();
         if self.may_follow(cx) {
             wants.for_each_selection(|key, selection| cx.chain.widen(key, selection));
         }

@@ -174,11 +174,14 @@ pub(super) struct Wants {
     optional: Vec<bool>,
     /// The pinning of each key, which all its requests repeat. Empty if no key has one.
     pinnings: Vec<Option<Pinning>>,
+    /// Whether caches must not count the reads as uses.
+    pub(super) is_look: bool,
 }
 
 impl Wants {
     pub(super) fn versions_of<'a>(keys: impl IntoIterator<Item = &'a Bytes>) -> Self {
-        Vec::from_iter(keys.into_iter().map(|key| Wanted { key: key.clone(), needs_value: false })).into()
+        let keys = keys.into_iter().map(|key| Wanted { key: key.clone(), needs_value: false }).collect();
+        Self { keys, is_look: true, ..Self::default() }
     }
 
     pub(super) fn for_each_selection(&mut self, mut visit: impl FnMut(&Bytes, &mut Selection)) {
@@ -272,8 +275,8 @@ impl Round {
             bytes += selection.encoded_len();
             bytes <= SELECTION_BYTES_MAX
         };
-        // One place remains for `Selector::Dates`.
-        all.take(SELECTIONS_MAX - 1).take_while(fits).collect()
+        // Two places remain for `Selector::Look` and `Selector::Dates`.
+        all.take(SELECTIONS_MAX - 2).take_while(fits).collect()
     }
 
     fn send(&mut self, backend: &mut Backend) {
@@ -298,6 +301,9 @@ impl Round {
             selections.extend(
                 (0..).zip(&part).filter_map(|(key, at)| Some(Selector::Pin(key, self.wants.pinnings[*at]?))),
             );
+        }
+        if self.wants.is_look {
+            selections.push(Selector::Look);
         }
         if backend.level.has(Feature::Dates) {
             selections.push(Selector::Dates);

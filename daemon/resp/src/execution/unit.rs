@@ -249,6 +249,15 @@ impl Step {
         }
     }
 
+    /// Whether the step is known in advance to use all keys that are read for it.
+    pub(super) fn is_use(&self) -> bool {
+        match self {
+            Self::Op(op) => op.is_use(),
+            Self::Script(_) => false,
+            Self::Reply(_) => true,
+        }
+    }
+
     /// Adds the rows that the step will probably read from one of its keys.
     pub(super) fn prefetch(&self, need: &mut Need, reads_in_pages: bool) {
         match self {
@@ -527,6 +536,11 @@ impl Unit {
 
     pub(crate) fn writes(&self) -> bool {
         self.steps.iter().any(Step::writes)
+    }
+
+    /// See [`Step::is_use`].
+    pub(super) fn is_use(&self) -> bool {
+        self.watches().is_empty() && self.steps.iter().all(Step::is_use)
     }
 
     /// Makes the unit load scripts only into this gateway's cache. Returns whether it would have stored any.

@@ -31,13 +31,19 @@ pub(super) async fn work(mut io: Connection) -> Check {
                 fate(&reply)?;
             }
         }
+        if io.dice.chance(100_000) {
+            let mode = if io.dice.coin() { "ON" } else { "OFF" };
+            fate(&io.ask(vec![command(&format!("CLIENT NO-TOUCH {mode}"))]).await?)?;
+        }
         let name = format!("page/{}", io.dice.u64());
         let (write, read, size) = KINDS[io.dice.index(KINDS.len())];
         let write = write.replace("key", &name).replace("value", &"x".repeat(VALUE_BYTES as usize));
         if units::run(&mut io, &[write]).await?.0 == WriteOutcome::Applied {
             written.push((name, read, size));
             let (name, read, size) = &written[io.dice.index(written.len())];
-            check_size(&mut io, name, read, *size).await?;
+            let (read, size) =
+                [(*read, *size), (*read, *size), ("EXISTS", 1), ("TOUCH", 1)][io.dice.index(4)];
+            check_size(&mut io, name, read, size).await?;
         }
     }
     Ok(())

@@ -147,6 +147,7 @@ fn parse(command: &str, unix_ms: u64) -> Result<Op, Reply> {
         level: Level::LATEST,
         may_write: true,
         is_cluster: false,
+        is_no_touch: false,
     };
     Op::parse(definition, &words, context)
 }

@@ -18,6 +18,9 @@ use crate::connections::session::Session;
 use crate::connections::shared::Shared;
 use crate::connections::statistics::{Figure, Stats};
 
+/// A user who may not read all keys sees the used memory in steps of this size, which hide the sizes of others' writes.
+const RESTRICTED_STEP_BYTES: u64 = 64 << 10;
+
 /// Formats the lines of a section.
 macro_rules! fields {
     ($($name:ident: $value:expr),* $(,)?) => {
@@ -94,28 +97,33 @@ fn clients(_: &Session, shared: &Shared) -> String {
 }
 
 fn memory(session: &Session, shared: &Shared) -> String {
-    let used = shared.process.resident_bytes;
-    let peak = shared.process.peak_bytes;
+    let database = usize::from(session.database.number());
+    let step = if session.reads_all() { 1 } else { RESTRICTED_STEP_BYTES };
+    // Redis never reports 0, and monitors divide by these figures.
+    let shown = |bytes: u64| (bytes - bytes % step).max(1);
+    let used = shown(shared.pool.node.read().used_bytes[database]);
+    let peak = shown(shared.pool.peak_bytes.read()[database]);
+    let resident = shared.process.resident_bytes;
     let limit = shared.config.memory_limit;
     let ceiling = shared.pool.memory().effective_ceiling();
     let mut text = fields! {
         used_memory: used,
         used_memory_human: human(used),
-        used_memory_rss: used,
-        used_memory_rss_human: human(used),
+        used_memory_rss: resident,
+        used_memory_rss_human: human(resident),
         used_memory_peak: peak,
         used_memory_peak_human: human(peak),
-        used_memory_peak_perc: format!("{:.2}%", 100.0 * used as f64 / peak.max(1) as f64),
+        used_memory_peak_perc: format!("{:.2}%", 100.0 * used as f64 / peak as f64),
         total_system_memory: ceiling,
         total_system_memory_human: human(ceiling),
-        // The ratio of `used_memory_rss` to `used_memory`.
+        // Resident memory includes logs, buffers and other caches, so its ratio to `used_memory` is no fragmentation.
         mem_fragmentation_ratio: "1.00",
         maxmemory: limit,
         maxmemory_human: human(limit),
         maxmemory_policy: policy_name(session, &shared.pool),
     };
     if session.reads_all() {
-        text += &fields! { used_memory_dataset: shared.pool.node.read().stored_bytes };
+        text += &fields! { used_memory_dataset: used };
     }
     text
 }

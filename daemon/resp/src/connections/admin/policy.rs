@@ -1,11 +1,12 @@
-//! `maxmemory-policy`, which is the cache rule of the connection's whole database (docs/operations/applications.md#caches).
+//! `maxmemory-policy`, which shows the widest cache rule in the connection's database, and sets the rule for all of it
+//! (docs/reference/redis.md#caches).
 
 use std::time::Duration;
 
 use haystack_commands::protocol::{OK, Reply};
 use haystack_wire::Instant;
 use haystack_wire::level::{Feature, Level};
-use haystack_wire::message::caches::{NO_EVICTION, Policy, Scope};
+use haystack_wire::message::caches::{CacheRule, NO_EVICTION, Policy, Scope};
 use haystack_wire::message::shared::Change;
 
 use crate::connections::pool::Pool;
@@ -16,12 +17,34 @@ use crate::execution::task::{Call, Io, Task};
 /// How long a change waits before it is submitted again, while the coordinator is busy or the nodes store it.
 const REPEAT_PAUSE: Duration = Duration::from_millis(20);
 
-fn policy_of(session: &Session, pool: &Pool) -> Option<Policy> {
-    pool.cache_rules.read().policy_of(&Scope::of(session.database))
+/// The policy that lets the most kinds of keys be evicted in the session's database. Among equals it is the first, and
+/// thus that of the whole database.
+fn widest<'a>(session: &Session, rules: impl Iterator<Item = &'a CacheRule>) -> Option<Policy> {
+    let own = rules.filter(|rule| rule.scope.database == session.database);
+    own.map(|rule| rule.policy).min_by_key(|policy| policy.is_volatile())
+}
+
+/// Refuses a policy that promises to keep keys which a rule for a prefix would still evict.
+fn check_prefixes(session: &Session, rules: &[CacheRule], policy: Option<Policy>) -> Result<(), Reply> {
+    match widest(session, rules.iter().filter(|rule| !rule.scope.prefix.is_empty())) {
+        Some(other) if policy.is_none_or(|it| it.is_volatile() && !other.is_volatile()) => {
+            Err(invalid(&format!(
+                "a prefix in this database has the policy {}; see `haystackctl cache list`, and remove that rule first",
+                other.name()
+            )))
+        }
+        _ => Ok(()),
+    }
+}
+
+fn invalid(problem: &str) -> Reply {
+    Reply::error(format!(
+        "ERR CONFIG SET failed (possibly related to argument 'maxmemory-policy') - {problem}"
+    ))
 }
 
 pub(super) fn policy_name(session: &Session, pool: &Pool) -> &'static str {
-    policy_of(session, pool).map_or(NO_EVICTION, Policy::name)
+    widest(session, pool.cache_rules.read().iter()).map_or(NO_EVICTION, Policy::name)
 }
 
 /// Returns the task that changes the policy, unless nothing is left to do.
@@ -34,23 +57,26 @@ pub(crate) fn set_policy(
 ) -> Result<Option<Task<Result<Reply, Failure>>>, Reply> {
     let user = session.user()?;
     let name = String::from_utf8_lossy(&name[..name.len().min(64)]);
-    let policy =
-        (!name.eq_ignore_ascii_case(NO_EVICTION)).then(|| name.parse()).transpose().map_err(|problem| {
-            Reply::error(format!(
-                "ERR CONFIG SET failed (possibly related to argument 'maxmemory-policy') - {problem}"
-            ))
-        })?;
+    let policy = (!name.eq_ignore_ascii_case(NO_EVICTION))
+        .then(|| name.parse())
+        .transpose()
+        .map_err(|problem: String| invalid(&problem))?;
+    let rules = pool.cache_rules.read().clone();
+    check_prefixes(session, &rules, policy)?;
     // A rule deletes the keys of all users.
     let has_right = user.rights.admin && user.rights.write && user.reads_all();
     // Applications set the value that they need whenever they start, and need no right for that. But repeating a change
     // must not succeed before the change itself could.
     let unconfirmed = pool.unconfirmed_policy.clone();
     let may_repeat = has_right && level.has(Feature::Caches) && unconfirmed.read().is_some();
-    if policy == policy_of(session, pool) && !may_repeat {
+    let scope = Scope::of(session.database);
+    // An administrator who names the policy of a prefix extends it to the whole database.
+    let is_current =
+        policy == rules.policy_of(&scope) || !has_right && policy == widest(session, rules.iter());
+    if is_current && !may_repeat {
         return Ok(None);
     }
     user.check_right(has_right, "config|set")?;
-    let scope = Scope::of(session.database);
     let name = policy.map_or(NO_EVICTION, Policy::name);
     session.record_action(&format!("CONFIG SET maxmemory-policy {name} in {scope}"));
     let id = session.client.id;

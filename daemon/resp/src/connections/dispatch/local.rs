@@ -43,6 +43,14 @@ fn command(words: &[Bytes]) -> Result<Reply, Reply> {
     })
 }
 
+fn is_on(arguments: &[Bytes]) -> Result<bool, Reply> {
+    match arguments {
+        [mode] if mode.eq_ignore_ascii_case(b"on") => Ok(true),
+        [mode] if mode.eq_ignore_ascii_case(b"off") => Ok(false),
+        _ => Err(SYNTAX),
+    }
+}
+
 /// The number of followers in a majority. At least this many hold each acknowledged write.
 fn followers_in_majority(shared: &Shared) -> i64 {
     let partitions = shared.backend.client.map().into_iter().flat_map(|map| &map.partitions);
@@ -117,8 +125,8 @@ impl Connection {
             (b"getname", []) if self.session.name.is_empty() => return Ok(Reply::Nil),
             (b"getname", []) => return Ok(Reply::bulk(self.session.name.clone())),
             (b"info", []) => return Ok(Reply::Text(self.session.client.line(shared.now))),
-            (b"no-evict" | b"no-touch", [mode]) if matches!(&*lowercase(mode), b"on" | b"off") => {}
-            (b"no-evict" | b"no-touch", _) => return Err(SYNTAX),
+            (b"no-evict", mode) => _ = is_on(mode)?,
+            (b"no-touch", mode) => self.session.is_no_touch = is_on(mode)?,
             (b"reply", [mode]) => return self.session.set_reply_mode(mode),
             (b"tracking", [_, ..]) => {
                 self.cache.configure(*now, tracking, clients, &self.session, *node_level, words)?

@@ -17,6 +17,7 @@ use crate::execution::chain::Chain;
 use crate::execution::job::{Context, Evaluation, Job, JobResult, Progress, too_slow};
 use crate::execution::sequences::Sequences;
 use crate::execution::unit::{Route, Unit};
+use crate::execution::uses::report_uses;
 
 /// After a shared job has failed, its units run in batches that are this many times smaller.
 const BATCH_DIVISOR: usize = 4;
@@ -249,6 +250,11 @@ impl Executor {
         }
         if failure.is_none() {
             self.note_effects(backend.now, &units, &evaluation);
+            let view = &evaluation.view;
+            if !view.uses.keys.is_empty() {
+                // A write has renewed its key already.
+                report_uses(backend, view.uses.keys.iter().filter(|key| !view.is_written(key)));
+            }
         }
         let Evaluation { results, writers, .. } = evaluation;
         let is_shared = units.len() > 1;

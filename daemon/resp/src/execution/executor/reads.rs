@@ -13,8 +13,9 @@ use haystack_wire::message::data::Wanted;
 
 use crate::execution::backend::{Backend, Deadline, Failure, Outcome, Reader};
 use crate::execution::lookups::Lookups;
-use crate::execution::snapshot::{Mode, Round};
+use crate::execution::snapshot::{Mode, Round, Wants};
 use crate::execution::unit::{Done, Unit};
+use crate::execution::uses::report_uses;
 
 /// While this many shared batches run, further pipelines wait and form a larger batch.
 const SHARED_BATCHES_MAX: usize = 2;
@@ -50,14 +51,16 @@ pub(crate) struct Reads {
     pub(super) bytes: usize,
 }
 
-fn wanted(units: &[Unit], with_values: bool) -> Vec<Wanted> {
+fn wanted(units: &[Unit], with_values: bool) -> Wants {
     let mut keys = Vec::with_capacity(units.iter().map(|unit| unit.steps.len()).sum());
     for unit in units {
         unit.for_each_key(|key, needs| {
             keys.push(Wanted { key: key.clone(), needs_value: needs && with_values })
         });
     }
-    keys
+    let mut wants = Wants::from(keys);
+    wants.is_look = !with_values || !units.iter().all(Unit::is_use);
+    wants
 }
 
 impl Reads {
@@ -98,7 +101,15 @@ impl Reads {
     fn start(&mut self, backend: &mut Backend, units: Vec<Unit>, deadline: Deadline, is_shared: bool) {
         self.last_id += 1;
         let owner = Reader::Batch(self.last_id);
-        let values = Round::start(backend, owner, Mode::Confirmed, wanted(&units, true), deadline);
+        let wants = wanted(&units, true);
+        if wants.is_look {
+            let mut used = Vec::new();
+            for op in units.iter().flat_map(Unit::ops).filter(|op| op.is_use()) {
+                op.for_each_key(|key, _| used.push(key));
+            }
+            report_uses(backend, used);
+        }
+        let values = Round::start(backend, owner, Mode::Confirmed, wants, deadline);
         self.batches
             .insert(self.last_id, Box::new(Batch { units, is_shared, deadline, values, validation: None }));
     }

@@ -251,9 +251,10 @@ impl Evaluation {
     pub(super) fn handle_script(&mut self, units: &[Unit], outcome: Result<Outcome, LimitError>) {
         let Some((call, _)) = self.scripts(units).next() else { return };
         let reply = match outcome {
-            Ok(Outcome { reply, effects, reads, .. }) if call.permits(&effects, &self.view) => {
+            Ok(Outcome { reply, effects, reads, uses, .. }) if call.permits(&effects, &self.view) => {
                 reads.into_iter().for_each(|key| self.note_read(key));
                 self.view.replay(effects);
+                uses.iter().for_each(|key| self.view.note_use(key));
                 reply.map_or_else(Reply::Refused, Reply::Encoded)
             }
             // The interpreter's later scripts have seen these effects, so the pass must end.

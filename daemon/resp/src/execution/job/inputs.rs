@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use haystack_commands::limits::Limits;
-use haystack_commands::view::{Listings, Meter, Misses, Need, Needs, Outbox, View};
+use haystack_commands::view::{Listings, Meter, Misses, Need, Needs, Outbox, Uses, View};
 use haystack_wire::ids::Slot;
 use haystack_wire::message::data::{Action, Condition, Op, Test};
 use haystack_wire::message::fetch::Pinning;
@@ -35,6 +35,8 @@ pub(in crate::execution) struct Inputs {
     pub(super) listings: Listings,
     /// The empty outbox with which each pass starts.
     pub(super) outbox: Outbox,
+    /// The empty record with which each pass starts. If it is recording, the job's reads only look.
+    pub(super) uses: Uses,
     pub(super) may_have_claims: bool,
     /// The result of [`Self::bytes`] when the current read of misses began.
     pub(super) earlier_bytes: usize,
@@ -126,6 +128,7 @@ impl Inputs {
         view.claim_changes = self.may_have_claims.then(Default::default);
         view.listings = self.listings.clone();
         view.outbox = self.outbox.emptied();
+        view.uses = self.uses.emptied();
         for ((key, seen), need) in self.seen.iter().zip(self.needs.values()) {
             view.load_read(key, seen.clone().into_entry(), seen.collection.as_ref(), need.value);
         }

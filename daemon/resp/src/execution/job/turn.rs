@@ -23,7 +23,7 @@ use haystack_client_core::data::Request;
 use haystack_wire::Instant;
 use haystack_wire::ids::GroupId;
 use haystack_wire::message::data::Wanted;
-use haystack_wire::message::fetch::{Hold, KeyRequest};
+use haystack_wire::message::fetch::{Hold, KeyRequest, Selector};
 
 use super::Context;
 
@@ -69,7 +69,8 @@ impl Turn {
         self.renew_at = cx.now + RENEWAL_PERIOD;
         for key in self.granted.values().cloned() {
             let keys = vec![Wanted { key, needs_value: false }];
-            let take = KeyRequest::Take { turn, hold: Hold::Renewable, keys, selections: Vec::new() };
+            let take =
+                KeyRequest::Take { turn, hold: Hold::Renewable, keys, selections: vec![Selector::Look] };
             let _ = cx.backend.client.submit_data(cx.now, Request::from(take), self.renew_at);
         }
     }

@@ -57,6 +57,12 @@ fn a_full_cache_is_healthy_and_its_figures_are_shown() {
     );
     assert!(!cluster.log("n1").contains("memory limit"), "{}", cluster.log("n1"));
     assert!(!redis.ask(&["INFO", "stats"]).contains("evicted_keys:0"));
+    let used = |database: u8| -> u64 {
+        let info = store.raw(0).pipeline(&format!("SELECT {database}; INFO memory"));
+        info.split("\\r\\n").find_map(|line| line.strip_prefix("used_memory:")).unwrap().parse().unwrap()
+    };
+    poll("INFO to show the cache", || (12 << 20..=16 << 20).contains(&used(0)).then_some(()));
+    assert!(used(1) < 1 << 20);
     let (_, page) = metrics::get(&address, "/metrics");
     assert!(metrics::value(&page, "haystack_memory_evictable_bytes", "") > 12e6);
 

@@ -38,6 +38,7 @@ mod tickets;
 mod types;
 mod uncertain;
 mod undeclared;
+mod uses;
 
 use haystack_kit::redis::{Frame, ask, check, each, encode, fill, load, read, run, scan, send};
 

@@ -1,6 +1,11 @@
 //! Databases that are caches, beside those that are not.
 
+use haystack_resp::NodeStats;
+use haystack_wire::message::caches::CacheRule;
+use haystack_wire::message::shared::Change;
+
 use super::*;
+use crate::lab::shared::configure;
 use crate::scenario::SECONDS;
 
 const AS_CACHE: &str = "SELECT 1; CONFIG SET maxmemory-policy allkeys-lru";
@@ -35,6 +40,60 @@ fn the_policy_belongs_to_the_connections_database_on_every_daemon_and_survives_a
     }
     check(redis, "CONFIG SET maxmemory-policy noeviction", "+OK");
     assert_eq!(info(redis, "maxmemory_policy"), "noeviction");
+}
+
+fn add_rule(store: &Store, rule: &str) {
+    let CacheRule { scope, policy, .. } = rule.parse().unwrap();
+    let change = Change::Cache { scope, policy: Some(policy) };
+    store.until("the rule", || store.with_cluster(|sim| configure(sim, &change).unwrap()));
+}
+
+#[test]
+fn the_widest_policy_of_a_database_is_reported_and_no_narrower_one_is_confirmed() {
+    let store = start(Settings::single(1));
+    store.set_users(&[user("admin", "read,write,admin"), user("app", "read,write")]);
+    let redis = &mut store.login("admin");
+    for (rule, widest) in [
+        ("1:page:=allkeys-lru", "noeviction"),
+        ("0:page:=volatile-lfu", "volatile-lfu"),
+        ("0=volatile-lru", "volatile-lru"),
+        ("0:shop:=allkeys-lru", "allkeys-lru"),
+    ] {
+        add_rule(&store, rule);
+        assert_eq!(info(redis, "maxmemory_policy"), widest, "{rule}");
+        assert!(ask(redis, "CONFIG GET maxmemory-policy").ends_with(widest), "{rule}");
+    }
+    let rules = || store.inspect(|world| world.record.references.directory().shared().caches());
+    let before = rules();
+    for narrower in ["noeviction", "volatile-lru"] {
+        let reply = ask(redis, &format!("CONFIG SET maxmemory-policy {narrower}"));
+        assert!(reply.starts_with("-ERR") && reply.contains("haystackctl cache list"), "{reply}");
+    }
+    check(&mut store.login("app"), "CONFIG SET maxmemory-policy allkeys-lru", "+OK");
+    assert_eq!(rules(), before);
+    check(redis, "CONFIG SET maxmemory-policy allkeys-lru", "+OK");
+    assert!(rules().covers(b"other", || false));
+}
+
+#[test]
+fn used_memory_has_all_protected_data_but_only_the_caches_of_its_own_database() {
+    let store = start(Settings::single(4));
+    let [cache, other] = &mut [(); 2].map(|()| store.raw(0));
+    let percent = |redis: &mut Raw, field| {
+        store.pass(SECONDS);
+        let used_bytes = store.inspect(|world| world.nodes().next().unwrap().1.used_bytes_by_database());
+        store.with_gateway(0, |it| it.pool.set_node_stats(NodeStats { used_bytes, ..NodeStats::default() }));
+        100 * info(redis, field).parse::<u64>().unwrap() / (2 << 20)
+    };
+    check(cache, "SELECT 1; CONFIG SET maxmemory-policy volatile-lru", "+OK");
+    check(cache, &format!("SET protected {}", "x".repeat(512 << 10)), "+OK");
+    overflow(cache, "EX 900");
+    for field in ["used_memory", "used_memory_dataset", "used_memory_peak"] {
+        let shares = [percent(other, field), percent(cache, field)];
+        assert!(matches!(shares, [25..35, 60..=100]), "{field}: {shares:?}");
+    }
+    check(cache, "FLUSHDB", "+OK");
+    assert!(percent(cache, "used_memory") < 5 && percent(cache, "used_memory_peak") >= 60);
 }
 
 #[test]

@@ -1,0 +1,35 @@
+//! Tells leaders which keys were used, where the read that fetched them only looked
+//! (docs/internals/redis.md#uses-of-cached-keys).
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use haystack_client_core::data::Request;
+use haystack_wire::message::data::Wanted;
+use haystack_wire::message::fetch::KeyRequest;
+
+use super::backend::Backend;
+
+/// The most keys in one report, and the most bytes of them.
+const REPORT_KEYS_MAX: usize = 1024;
+const REPORT_BYTES_MAX: usize = 1 << 20;
+/// How long a report is retried. Losing one only makes its keys seem older.
+const REPORT_TIME: Duration = Duration::from_millis(250);
+
+/// Peeks at those of the keys that a cache rule covers. No command waits for the answer.
+pub(super) fn report_uses<'a>(backend: &mut Backend, keys: impl IntoIterator<Item = &'a Bytes>) {
+    let rules = backend.cache_rules.read().clone();
+    let mut partitions = BTreeMap::<_, Vec<_>>::new();
+    let mut longest = 1;
+    for key in keys.into_iter().filter(|key| rules.position(key).is_some()) {
+        partitions.entry(backend.partition(key)).or_default().push(key);
+        longest = key.len().max(longest);
+    }
+    let count = (REPORT_BYTES_MAX / longest).clamp(1, REPORT_KEYS_MAX);
+    for keys in partitions.values().flat_map(|keys| keys.chunks(count)) {
+        let keys = keys.iter().map(|key| Wanted { key: Bytes::clone(key), needs_value: false }).collect();
+        let peek = KeyRequest::Fetch { is_peek: true, keys, selections: Vec::new() };
+        let _ = backend.client.submit_data(backend.now, Request::from(peek), backend.now + REPORT_TIME);
+    }
+}
