@@ -13,6 +13,7 @@ use std::time::{Duration, SystemTime};
 
 use haystack_client::{ClusterId, Connection, Error, PartitionMap, Refusal, SlotRange};
 use haystack_status::events::time;
+use haystack_wire::database::DRAFT_PREFIX;
 use haystack_wire::message::caches::CacheRules;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -105,8 +106,8 @@ fn fill(job: Job<'_>, destination: &mut Destination) -> Result<Summary, Failure>
         Err(Stop::Prevented(reason)) => format!("cannot take a consistent backup: {reason}"),
     };
     // Try a read to find out whether the key lacks the `r` right, without which the fallback would fail too. The
-    // backup's own refusal does not say which right is missing.
-    if let Err(error @ Error::Refused(Refusal::Forbidden)) = connection.get("backup") {
+    // backup's own refusal does not say which right is missing. The name is reserved, so no cached key is used.
+    if let Err(error @ Error::Refused(Refusal::Forbidden)) = connection.get(DRAFT_PREFIX) {
         return Err(context.failure(&error, false).prefixed("a backup needs a key with the `r` right"));
     }
     if asked.consistent {

@@ -5,6 +5,7 @@ mod databases;
 mod digest;
 mod direction;
 mod encode;
+mod evictions;
 mod groups;
 mod keys;
 mod link;

@@ -1,4 +1,5 @@
-//! Reads keys of any type. Each key is read as it was at one instant, even while it is being written.
+//! Reads keys of any type. Each key is read as it was at one instant, even while it is being written. No read counts
+//! as a use of a cached key.
 //!
 //! Small keys are fetched many at a time. A collection that exceeds one answer is read from a frozen state, and spooled
 //! until it is complete. A failed attempt therefore leaves no output, and a slow consumer holds no memory of a daemon.
@@ -120,7 +121,11 @@ pub(crate) fn dates(connection: &mut Connection, keys: &[Bytes]) -> Result<HashM
         let states = fetch_with(connection, keys.iter(), |positions| {
             let keys =
                 positions.iter().map(|at| Wanted { key: keys[*at].clone(), needs_value: false }).collect();
-            Request::from(KeyRequest::Fetch { is_peek: false, keys, selections: vec![Selector::Dates] })
+            Request::from(KeyRequest::Fetch {
+                is_peek: false,
+                keys,
+                selections: vec![Selector::Look, Selector::Dates],
+            })
         })?;
         for (key, state) in keys.iter().zip(states) {
             if let State::String(item) | State::Collection(item, _) = state {
@@ -243,7 +248,7 @@ fn fetch_with<'a>(
 
 fn request<'a>(wanted: impl Iterator<Item = (&'a Bytes, Option<&'a Head>)>) -> Request {
     let mut keys = Vec::new();
-    let mut selections = Vec::new();
+    let mut selections = vec![Selector::Look];
     for (key, head) in wanted {
         for &index in head.map_or(&[][..], |head| copied_indexes(head.kind)) {
             let select = Select::Range { index, from: End::Front, skip: 0, count: PART_ROWS_MAX as u64 };

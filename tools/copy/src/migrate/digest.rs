@@ -29,13 +29,20 @@ pub(super) struct Digest {
     /// When the key expires, in milliseconds since the start of the transfer.
     deadline_ms: Option<u64>,
     date: Option<Date>,
+    /// False if the key has vanished between two of its parts.
+    pub(super) is_whole: bool,
 }
 
 impl Digest {
+    pub(super) const fn has_ttl(&self) -> bool {
+        self.deadline_ms.is_some()
+    }
+
     /// Adds a record whose time to live counts from the start of the transfer.
     pub(super) fn add(&mut self, record: &Record) {
         self.deadline_ms = record.ttl_ms;
         self.date = record.date;
+        self.is_whole = record.is_last();
         let Some(part) = &record.part else { return self.sum = hash_string(&record.value) };
         let elements = elements_of(part);
         self.kind = Some(part.kind);

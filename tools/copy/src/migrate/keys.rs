@@ -156,6 +156,10 @@ impl Reader {
         keys.retain_mut(|key| {
             let length = replies.next();
             let memory = key.kind.and_then(|_| replies.next());
+            // Only a stream answers with an error once it has vanished. The verification judges its absence.
+            if matches!(&length, Some(Value::ServerError(error)) if error.details() == Some("no such key")) {
+                return false;
+            }
             let sized = key.set_size(length.unwrap_or(Value::Nil), memory, features);
             if !self.limits.allows_groups && key.groups.take().is_some() {
                 batch.problems.push((self.database.key(&key.name), Cause::ConsumerGroups.into()));

@@ -211,6 +211,8 @@ pub(super) struct Report {
     pub(super) stop: Option<Failure>,
     /// Keys that only the destination has, and that were kept.
     extra: Affected,
+    /// A hash of each stored key that one side has evicted during the transfer.
+    evicted: HashSet<u64>,
     problems: BTreeMap<Cause, Affected>,
     /// A hash of each key with a problem, and whether its data was copied. This keeps a key from being counted twice.
     reported: HashSet<(u8, u64, bool)>,
@@ -226,6 +228,7 @@ impl Report {
         self.kept = 0;
         self.verified = 0;
         self.restarts += 1;
+        self.evicted.clear();
         (self.extra, self.problems, self.reported) = Default::default();
     }
 
@@ -242,6 +245,10 @@ impl Report {
     /// Whether the key with this name is already reported as missing or different.
     pub(super) fn has_failed(&self, database: Database, name: &[u8]) -> bool {
         self.reported.contains(&(database.number(), xxh3_64(name), false))
+    }
+
+    pub(super) fn add_evicted(&mut self, key: &[u8]) {
+        self.evicted.insert(xxh3_64(key));
     }
 
     /// Notes a key that only the destination has, in its database with this number.
@@ -289,6 +296,11 @@ impl Report {
         for (verb, keys) in [("overwrote", self.overwritten), ("kept", self.kept), ("deleted", self.deleted)]
         {
             text.extend((keys > 0).then(|| format!("; {verb} {}", count(keys, "existing key"))));
+        }
+        if !self.evicted.is_empty() {
+            let keys = count(self.evicted.len() as u64, "key");
+            text +=
+                &format!("\n{keys} missing on one side, whose full cache has evicted keys during the {verb}");
         }
         if self.libraries > 0 {
             text += &format!(
@@ -339,6 +351,7 @@ impl Report {
             kept: self.kept,
             deleted: self.deleted,
             verified: self.verified,
+            evicted: self.evicted.len() as u64,
             seconds: self.elapsed.as_secs_f64(),
             left_behind: LeftBehind { function_libraries: self.libraries, scripts: self.scripts },
             extra: self.extra.to_json(),
@@ -372,6 +385,8 @@ pub struct MigrationJson<'a> {
     deleted: u64,
     /// The number of keys that were equal on both sides.
     verified: u64,
+    /// The number of cached keys that one side has evicted meanwhile.
+    evicted: u64,
     /// The time that the command took.
     seconds: f64,
     /// What the source has besides keys, which is not copied.

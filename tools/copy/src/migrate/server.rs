@@ -45,6 +45,8 @@ pub(super) struct Features {
     pub(super) has_absolute_expiry: bool,
     /// The numbers of entries added and read, and the highest deleted ID.
     pub(super) has_stream_counters: bool,
+    /// `CLIENT NO-TOUCH`.
+    pub(super) has_no_touch: bool,
 }
 
 #[cfg(test)]
@@ -54,6 +56,7 @@ impl Features {
         can_create_consumers: true,
         has_absolute_expiry: true,
         has_stream_counters: true,
+        has_no_touch: true,
     };
 }
 
@@ -67,6 +70,8 @@ pub(super) struct Endpoint {
     process: Cell<Option<(String, Instant)>>,
     /// Set when a session fails because it has connected to another process.
     pub(super) has_restarted: Cell<bool>,
+    /// The count of evicted keys that the first connection to the current process saw.
+    pub(super) first_evictions: Cell<Option<u64>>,
 }
 
 impl Endpoint {
@@ -77,6 +82,7 @@ impl Endpoint {
             has_answered: false.into(),
             process: None.into(),
             has_restarted: false.into(),
+            first_evictions: None.into(),
         })
     }
 
@@ -192,6 +198,8 @@ impl Server {
             can_create_consumers: is_at_least([6, 2]),
             has_absolute_expiry: is_at_least([6, 2]),
             has_stream_counters: is_at_least([7, 0]),
+            // A proxy that states no version may close the connection on a command that it lacks.
+            has_no_touch: version.is_some() && is_at_least([7, 2]),
         }
     }
 
@@ -282,6 +290,13 @@ impl Server {
         }
         self.endpoint.has_answered.set(true);
         self.endpoint.note_process(&self.facts);
+        if self.endpoint.first_evictions.get().is_none() || self.endpoint.has_restarted.get() {
+            self.endpoint.first_evictions.set(self.fact("evicted_keys"));
+        }
+        if self.features().has_no_touch {
+            // The copy works without this, so an error reply, such as for a missing right, is ignored.
+            link.exchange(&cmd("CLIENT").arg(&["NO-TOUCH", "ON"]).get_packed_command(), 1)?;
+        }
         if self.database > 0 {
             link.query(cmd("SELECT").arg(self.database))?;
         }

@@ -15,6 +15,7 @@ use haystack_wire::database::Database;
 use super::Migration;
 use super::digest::{Digest, difference};
 use super::direction::Direction;
+use super::evictions::{ClusterEvictions, RedisEvictions};
 use super::keys::{Batch, Limits, Reader};
 use super::remote::Shard;
 use super::report::{Cause, Report};
@@ -45,6 +46,7 @@ pub(super) struct Transfer<'a> {
     /// Lists and deletes the cluster's keys.
     client: BlockingClient,
     writer: Writer,
+    evictions: ClusterEvictions,
     limits: Limits,
     start: Instant,
     meter: Meter,
@@ -70,6 +72,7 @@ impl<'a> Transfer<'a> {
             connection: context.open()?,
             client: context.client()?,
             writer: Writer::new(mode),
+            evictions: ClusterEvictions::begin(context)?,
             limits,
             start: now(),
             meter: Meter::new(),
@@ -207,6 +210,7 @@ impl<'a> Transfer<'a> {
         let now_ms = redis.elapsed_ms();
         let features = server.features();
         let [originals, copies] = self.direction.pick([&theirs, &ours], [&ours, &theirs]);
+        let mut differing = Vec::new();
         for key in &keys {
             match difference(
                 originals.get(key),
@@ -215,11 +219,45 @@ impl<'a> Transfer<'a> {
                 EXPIRY_TOLERANCE_MS + now_ms - begun_ms,
                 features,
             ) {
-                Some(detail) => self.report.add(database, key, cause.with(detail)),
+                Some(detail) => differing.push((key, detail)),
                 None => equal += u64::from(originals.contains_key(key) && copies.contains_key(key)),
             }
         }
+        if differing.is_empty() {
+            return Ok(equal);
+        }
+        // The counts are read after the keys, so they include every eviction that those reads have met.
+        let of_redis = RedisEvictions::ask(server)?;
+        self.evictions.update(self.context)?;
+        for (key, detail) in differing {
+            if self.is_evicted(key, theirs.get(key), ours.get(key), of_redis) {
+                self.report.add_evicted(key);
+            } else {
+                self.report.add(database, key, cause.with(detail));
+            }
+        }
         Ok(equal)
+    }
+
+    /// Whether an eviction explains why Redis's key differs from the cluster's.
+    fn is_evicted(
+        &self,
+        key: &[u8],
+        theirs: Option<&Digest>,
+        ours: Option<&Digest>,
+        of_redis: RedisEvictions,
+    ) -> bool {
+        match (theirs, ours) {
+            (Some(theirs), ours) if theirs.is_whole => {
+                ours.is_none() && self.evictions.covers(key, theirs.has_ttl())
+            }
+            _ => {
+                let has_ttl = ours.or(theirs).is_some_and(Digest::has_ttl);
+                // An export that has lost a protected key has failed, whatever the cause.
+                of_redis.covers(has_ttl)
+                    && (self.direction == Direction::Import || self.evictions.is_cached(key, has_ttl))
+            }
+        }
     }
 
     /// Shows the progress after `records` were read. Fails once a signal has arrived.

@@ -1,6 +1,7 @@
 //! `haystackctl import` and `export` with a real `redis-server`.
 
 mod access;
+mod caches;
 mod export;
 mod groups;
 mod interrupted;

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use haystack_client::Entry;
 use haystack_wire::database::Database;
 
+use super::super::evictions::RedisEvictions;
 use super::super::remote::Shard;
 use super::super::report::Cause;
 use super::super::server::{Presence, Server};
@@ -129,8 +130,12 @@ impl Transfer<'_> {
         server: &mut Server,
         shard: &Shard<'_>,
         database: Database,
-        census: Census,
+        mut census: Census,
     ) -> Result<(), Failure> {
+        // Keys without a time to live may have been evicted between the two listings.
+        if census.permanent > census.listed && RedisEvictions::ask(server)? == RedisEvictions::Any {
+            census.permanent = census.listed;
+        }
         // The size is read last, so keys that expire during the verification cannot make it too large.
         let size = shard.size(server)?;
         let expected = size.keys.max(census.permanent);
@@ -197,6 +202,7 @@ impl Transfer<'_> {
         }
         let mut names = server.random_names(SAMPLE_KEYS)?;
         names.retain(|name| name.starts_with(self.prefix) && !self.report.has_failed(database, name));
+        names.retain(|name| !self.evictions.covers(&database.key(name), true));
         let lacking = server.look_up(self.lacking(database, &names)?)?;
         Ok(Some(lacking.iter().filter(|(_, presence)| *presence != Presence::Absent).count() as u64))
     }

@@ -6,10 +6,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::SyncSender;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use haystack_client::{
     Answer as Reply, Completion, Connection, Effect, Error, Expect, OpId, Operation, Version, Versioned,
 };
 use haystack_linear::{Action, Answer};
+use haystack_wire::named_lock;
 use haystack_wire::rng::Rng;
 
 use super::POLL_PERIOD;
@@ -127,13 +129,13 @@ impl<'a> Client<'a> {
                 (0 | 1, _) => None,
                 (_, None) => Some(Expect::Absent),
                 (2, Some((_, version))) => Some(Expect::Version(version)),
-                (_, Some((value, _))) => Some(Expect::Value(value.to_string().into())),
+                (_, Some((value, _))) => Some(Expect::Value(stored(value))),
             };
             match expect {
-                None => (Action::Put(new), Operation::put(name, new.to_string())),
+                None => (Action::Put(new), Operation::put(name, stored(new))),
                 Some(expect) => (
                     Action::Cas { expect: last.map(|(value, _)| value), new },
-                    Operation::cas(name, expect, new.to_string()),
+                    Operation::cas(name, expect, stored(new)),
                 ),
             }
         };
@@ -166,9 +168,17 @@ impl<'a> Client<'a> {
     }
 }
 
+/// The value for a number. It has the form of a named lock, which no cache rule evicts, since an eviction would look like
+/// a lost write.
+fn stored(number: u64) -> Bytes {
+    named_lock::owner(&number.to_string(), 0)
+}
+
 /// Converts a reply to the checker's [`Answer`]. Also returns the key's value and version according to the reply.
 pub(super) fn interpret(reply: &Reply, action: Action) -> Result<(Answer, Seen), Error> {
-    let number = |found: &Versioned| str::from_utf8(&found.value).ok().and_then(|text| text.parse().ok());
+    let number = |found: &Versioned| {
+        str::from_utf8(&found.value).ok().and_then(|text| text.split(' ').next()?.parse().ok())
+    };
     let (answer, found): (fn(Option<u64>) -> Answer, _) = match (reply, action) {
         (Reply::Applied { at, effect: Effect::Written }, Action::Put(new) | Action::Cas { new, .. }) => {
             return Ok((Answer::Written, Some((new, *at))));

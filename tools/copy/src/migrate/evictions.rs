@@ -1,0 +1,75 @@
+//! Tells which keys either side may have evicted during a transfer.
+//!
+//! A key that was evicted looks like one that was deleted, or never copied. It is taken as evicted only if a policy covers
+//! it, and its side's count of evictions has changed since the transfer began.
+
+use haystack_client::AdminTarget;
+use haystack_wire::message::caches::{CacheRules, CacheUsage};
+use redis::{InfoDict, cmd};
+
+use super::server::Server;
+use crate::context::Context;
+use crate::failure::Failure;
+
+/// The keys that Redis may have evicted.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum RedisEvictions {
+    None,
+    Expiring,
+    Any,
+}
+
+impl RedisEvictions {
+    pub(super) fn ask(server: &mut Server) -> Result<Self, Failure> {
+        let info: InfoDict = server.query(&cmd("INFO"))?;
+        Ok(match info.get::<String>("maxmemory_policy") {
+            _ if info.get("evicted_keys") == server.endpoint.first_evictions.get() => Self::None,
+            Some(policy) if policy.starts_with("allkeys") => Self::Any,
+            Some(policy) if policy.starts_with("volatile") => Self::Expiring,
+            _ => Self::None,
+        })
+    }
+
+    pub(super) fn covers(self, has_ttl: bool) -> bool {
+        self == Self::Any || self == Self::Expiring && has_ttl
+    }
+}
+
+/// The keys that the cluster may have evicted.
+pub(super) struct ClusterEvictions {
+    /// The rules and the count of evictions when the transfer began.
+    rules: CacheRules,
+    first_count: u64,
+    has_evicted: bool,
+}
+
+impl ClusterEvictions {
+    pub(super) fn begin(context: &Context) -> Result<Self, Failure> {
+        let CacheUsage { rules, evictions, .. } = usage(context)?;
+        let rules = CacheRules::new(rules.into_iter().map(|it| it.rule).collect()).unwrap_or_default();
+        Ok(Self { rules, first_count: evictions, has_evicted: false })
+    }
+
+    /// Learns of the evictions so far.
+    pub(super) fn update(&mut self, context: &Context) -> Result<(), Failure> {
+        if !self.has_evicted && !self.rules.is_empty() {
+            self.has_evicted = usage(context)?.evictions != self.first_count;
+        }
+        Ok(())
+    }
+
+    /// Whether a rule lets a stored key be evicted.
+    pub(super) fn is_cached(&self, key: &[u8], has_ttl: bool) -> bool {
+        self.rules.covers(key, || has_ttl)
+    }
+
+    pub(super) fn covers(&self, key: &[u8], has_ttl: bool) -> bool {
+        self.has_evicted && self.is_cached(key, has_ttl)
+    }
+}
+
+fn usage(context: &Context) -> Result<CacheUsage, Failure> {
+    let mut connection = context.open_for_status()?;
+    let status = connection.status_of(AdminTarget::Any).map_err(|error| context.failure(&error, false))?;
+    Ok(connection.details_of(status.node).and_then(|details| details.caches).unwrap_or_default())
+}
