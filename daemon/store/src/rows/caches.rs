@@ -122,6 +122,7 @@ impl Rows {
             && !mutated!(self.limits, ReadsUnnoted)
         {
             recency.note(key);
+            self.stats.cache_uses += 1;
         }
     }
 
