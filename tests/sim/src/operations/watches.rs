@@ -191,9 +191,10 @@ pub(crate) fn check(watches: &[Watch], references: &ReferenceLogs, is_settled: b
                 ensure!(
                     reports(event, &past[at..]),
                     Watch,
-                    "{what} reports {key:?} at {}, but its next change is at {:?}",
+                    "{what} reports {key:?} as {:?} at {}, but its next change is {:?}",
+                    event.kind,
                     event.version,
-                    past.get(at).map(|change| change.version)
+                    past.get(at).map(|change| (&change.kind, change.version))
                 );
             }
             let missed = past.get(first + events.len()).filter(|_| is_settled && !watch.is_lost);
