@@ -120,6 +120,8 @@ pub(crate) struct Changed {
     pub(crate) kind: EventKind,
     /// The simulated time at which the first replica applied the change.
     pub(crate) time: u64,
+    /// For an expiry, the index of the next flush. The store may not have freed the key before that.
+    pub(crate) flushed_at: Option<u64>,
 }
 
 /// The key changes of one log entry. For a transaction, the entry in its home partition lists those of all partitions.
@@ -469,7 +471,8 @@ impl Model {
     }
 
     fn record(&mut self, index: u64, key: &Bytes, kind: EventKind) {
-        let change = Changed { version: self.version(index), kind, time: crate::clock::time() };
+        let change =
+            Changed { version: self.version(index), kind, time: crate::clock::time(), flushed_at: None };
         self.keys.entry(key.clone()).or_default().push(change);
     }
 }

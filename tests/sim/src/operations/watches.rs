@@ -149,7 +149,11 @@ fn reports(event: &Event, changes: &[Changed]) -> bool {
         [] => false,
         [change, later @ ..] if change.kind == EventKind::Expired => {
             let next = later.first().map_or(u64::MAX, |next| next.version.index.0);
-            event.kind == change.kind && (change.version.index.0..=next).contains(&event.version.index.0)
+            // As in Redis, a flush deletes the expired keys that are still stored.
+            let is_flushed = event.kind == EventKind::Deleted
+                && change.flushed_at.is_some_and(|at| at <= event.version.index.0);
+            (event.kind == change.kind || is_flushed)
+                && (change.version.index.0..=next).contains(&event.version.index.0)
         }
         [change, ..] => event.kind == change.kind && event.version == change.version,
     }
@@ -158,11 +162,11 @@ fn reports(event: &Event, changes: &[Changed]) -> bool {
 /// Checks that each watch reported every key's changes in order and without gaps since it was established. With
 /// `is_settled`, it must also have reported the latest change.
 pub(crate) fn check(watches: &[Watch], references: &ReferenceLogs, is_settled: bool) -> Check {
-    // After a split both partitions have a key's history, so use the longer one.
+    // After a split both partitions have a key's history, so use the longer one, or else the later.
     let mut histories: BTreeMap<&Bytes, &[Changed]> = BTreeMap::new();
     for (key, past) in references.iter().flat_map(|(_, reference)| reference.model.histories()) {
         let longest = histories.entry(key).or_default();
-        *longest = if past.len() > longest.len() { past } else { longest };
+        *longest = if past.len() >= longest.len() { past } else { longest };
     }
     for watch in watches {
         let what = format!("the watch of {:?} on host {}", watch.pattern, watch.host);

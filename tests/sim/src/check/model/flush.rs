@@ -7,7 +7,7 @@ use haystack_wire::database::Database;
 use haystack_wire::ids::LogIndex;
 use haystack_wire::internal::claimed_queue;
 use haystack_wire::message::client::Outcome;
-use haystack_wire::message::data::{Change, Decision, Verdict};
+use haystack_wire::message::data::{Change, Decision, EventKind, Verdict};
 use haystack_wire::message::flush::Flush;
 use haystack_wire::slot::slot_of;
 
@@ -27,6 +27,14 @@ impl Model {
     }
 
     pub(super) fn flush(&mut self, index: u64, flush: &Flush) -> Outcome {
+        let latest = self
+            .keys
+            .iter_mut()
+            .filter(|(key, _)| covers(flush, key))
+            .filter_map(|(_, past)| past.last_mut());
+        for expiry in latest.filter(|change| change.kind == EventKind::Expired) {
+            expiry.flushed_at.get_or_insert(index);
+        }
         let keys: Vec<Bytes> = self
             .pairs(None, index + 1)
             .map(|(key, _)| key)
