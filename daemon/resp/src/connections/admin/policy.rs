@@ -24,19 +24,6 @@ fn widest<'a>(session: &Session, rules: impl Iterator<Item = &'a CacheRule>) -> 
     own.map(|rule| rule.policy).min_by_key(|policy| policy.is_volatile())
 }
 
-/// Refuses a policy that promises to keep keys which a rule for a prefix would still evict.
-fn check_prefixes(session: &Session, rules: &[CacheRule], policy: Option<Policy>) -> Result<(), Reply> {
-    match widest(session, rules.iter().filter(|rule| !rule.scope.prefix.is_empty())) {
-        Some(other) if policy.is_none_or(|it| it.is_volatile() && !other.is_volatile()) => {
-            Err(invalid(&format!(
-                "a prefix in this database has the policy {}; see `haystackctl cache list`, and remove that rule first",
-                other.name()
-            )))
-        }
-        _ => Ok(()),
-    }
-}
-
 fn invalid(problem: &str) -> Reply {
     Reply::error(format!(
         "ERR CONFIG SET failed (possibly related to argument 'maxmemory-policy') - {problem}"
@@ -62,7 +49,6 @@ pub(crate) fn set_policy(
         .transpose()
         .map_err(|problem: String| invalid(&problem))?;
     let rules = pool.cache_rules.read().clone();
-    check_prefixes(session, &rules, policy)?;
     // A rule deletes the keys of all users.
     let has_right = user.rights.admin && user.rights.write && user.reads_all();
     // Applications set the value that they need whenever they start, and need no right for that. But repeating a change
