@@ -60,7 +60,7 @@ pub use health::{
 pub use hosts::share_host;
 pub use level::Levels;
 pub use overview::Overview;
-pub use storage::can_return;
+pub use storage::{can_return, small_disk};
 pub use view::{
     Coordinator, NotBootstrapped, Survey, View, awaits_restore, counter, group_name, is_restoring, who,
 };

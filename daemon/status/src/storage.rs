@@ -6,10 +6,12 @@ use haystack_wire::ids::{GroupId, NodeId};
 use haystack_wire::message::admin::{GroupStatus, NodeStatus};
 use haystack_wire::message::directory::NodeState;
 use haystack_wire::message::maintenance::{Condition, DiskState};
+use haystack_wire::message::memory::DiskShortfall;
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::text::count;
+use crate::units::{about, at_least};
 use crate::view::{View, is_restoring, who};
 
 /// The problem text shown while a restore is unfinished.
@@ -81,7 +83,7 @@ pub(crate) fn line(view: &View) -> Option<String> {
     Some(format!("storage: {description}{names}"))
 }
 
-/// Warnings about nodes with quarantined files, and about memory-mode nodes in a durable cluster, which would stop
+/// Warnings about nodes with small disks or quarantined files, and about memory-mode nodes in a durable cluster, which would stop
 /// being durable if they received a replica.
 pub(crate) fn warnings(view: &View) -> impl Iterator<Item = String> {
     let is_durable = Guarantee::of(view).is_some_and(|it| it.mode == Mode::Durable);
@@ -103,7 +105,27 @@ pub(crate) fn warnings(view: &View) -> impl Iterator<Item = String> {
             who(row)
         )
     });
-    quarantines.chain(memory)
+    let disks = view.nodes.iter().filter_map(|row| {
+        let (shortfall, usage) = view.about(row.node, |it| it.disk_shortfall.zip(it.memory))?;
+        Some(format!("{} {}", who(row), small_disk(shortfall, usage.limit)))
+    });
+    quarantines.chain(memory).chain(disks)
+}
+
+/// The rest of a sentence that begins with a node whose disk is too small for its memory `limit`, and the remedy.
+pub fn small_disk(shortfall: DiskShortfall, limit: u64) -> String {
+    // The margin keeps the warning from returning as soon as another program writes a file.
+    let alternative = match (shortfall.carried(limit) / 10 * 9) >> 20 {
+        0 => String::new(),
+        mib => format!(", or lower `memory_limit` to {mib}MiB"),
+    };
+    format!(
+        "has {} of disk space, but needs {} for its memory limit of {}. Caches will be smaller, and other data can fill \
+         the disk: enlarge the file system of its `state_dir`{alternative}",
+        about(shortfall.room),
+        at_least(shortfall.needed),
+        about(limit)
+    )
 }
 
 /// Whether a node that does not answer still has its replicas, and votes again once it is started.

@@ -4,6 +4,7 @@ use std::fs;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
+use haystack_input::memory::{auto_limit, most_limit};
 use haystack_input::presets;
 use haystack_wire::address::Address;
 use haystack_wire::keys::KeyRing;
@@ -50,6 +51,9 @@ pub(crate) struct Config {
     pub(crate) key_file: Option<PathBuf>,
     state_dir: Option<PathBuf>,
     durable: Option<toml::Value>,
+    memory_limit: Option<toml::Value>,
+    memory_ceiling: Option<toml::Value>,
+    memory_share: Option<toml::Value>,
     pub(crate) resp_announce: Option<String>,
     pub(crate) resp_tls_cert: Option<String>,
     resp_sentinel_names: Vec<String>,
@@ -68,6 +72,20 @@ impl Config {
             Some(toml::Value::String(text)) => haystack_input::units::boolean(text) == Ok(true),
             value => matches!(value, Some(toml::Value::Boolean(true) | toml::Value::Integer(1))),
         }
+    }
+
+    /// The memory limit of a daemon that may use `available` bytes. `None` if the config sets neither it nor the ceiling.
+    pub(crate) fn memory_limit(&self, available: u64) -> Option<u64> {
+        let size = |value: &toml::Value| match value {
+            toml::Value::Integer(bytes) => u64::try_from(*bytes).ok(),
+            value => haystack_input::units::size(value.as_str()?).ok(),
+        };
+        let is_most = self.memory_share.as_ref().and_then(toml::Value::as_str) == Some("most");
+        let ceiling = self.memory_ceiling.as_ref().map(|value| size(value).unwrap_or(available));
+        self.memory_limit
+            .as_ref()
+            .and_then(size)
+            .or_else(|| ceiling.map(if is_most { most_limit } else { auto_limit }))
     }
 
     /// The addresses of the members that it names.

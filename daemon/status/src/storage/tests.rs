@@ -1,5 +1,6 @@
 use haystack_wire::level::Level;
 use haystack_wire::message::admin::Status;
+use haystack_wire::message::memory::MemoryUsage;
 use haystack_wire::message::plan::Plans;
 use serde_json::json;
 
@@ -196,4 +197,17 @@ fn a_restore_is_not_mistaken_for_a_lost_majority() {
     let mut status = status_of(1);
     status.counters.extend(Condition { vacant: 1, ..Condition::healthy(Level::new(1)) }.to_counters(node(2)));
     assert!(problems(status)[0].ends_with("see `haystackctl recover`"));
+}
+
+#[test]
+fn a_small_disk_is_a_warning_whose_remedy_ends_it() {
+    let mut view = view_of([status_of(1)]);
+    let details = view.details.get_mut(&view.base.node).unwrap().nodes.get_mut(&node(2)).unwrap();
+    details.memory = Some(MemoryUsage { used: 0, limit: 1 << 30 });
+    details.disk_shortfall = DiskShortfall::of(2 << 30, 1 << 30);
+    assert_eq!(judge(&view).health, Health::Ok);
+    let [warning] = &Vec::from_iter(warnings(&view))[..] else { panic!("{}", text_of(&view)) };
+    assert!(warning.starts_with("n2") && warning.ends_with("lower `memory_limit` to 576MiB"), "{warning}");
+    assert_eq!([DiskShortfall::of(2 << 30, 576 << 20), DiskShortfall::of(4 << 30, 1 << 30)], [None, None]);
+    assert!(!small_disk(DiskShortfall::of(1 << 20, 1 << 30).unwrap(), 1 << 30).contains("lower"));
 }

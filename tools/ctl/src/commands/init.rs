@@ -1,6 +1,7 @@
 //! `init` and the other commands that write a host's config directory.
 
 mod bundle;
+mod disk;
 pub(super) mod files;
 mod host;
 mod install;
@@ -135,7 +136,9 @@ fn create_cluster_files(dir: &Path, files: &Files) -> Result<(), Failure> {
     for name in [instances::MEMBERS, BOOTSTRAP] {
         drop(std::fs::remove_file(dir.join(name)));
     }
-    files::create(dir, files)
+    files::create(dir, files)?;
+    disk::warn_if_small(dir);
+    Ok(())
 }
 
 fn report(context: &Context, text: &str, json: &(impl Serialize + JsonSchema)) -> Result<Exit, Failure> {

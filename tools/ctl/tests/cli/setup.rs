@@ -358,3 +358,19 @@ fn a_chosen_password_is_neither_printed_nor_stored() {
     assert!(status == 0 && out.contains("rediss://default:PASSWORD@127.0.0.1:6379"), "{out}{error}");
     assert!(!hosts.files("a").into_values().chain([out, error]).any(|text| text.contains("correct-horse")));
 }
+
+#[test]
+fn setup_warns_of_a_disk_that_is_too_small_for_the_memory_limit() {
+    for (flags, limit, warns) in
+        [("", "1000000GiB", true), ("", "1MiB", false), (" --in-memory", "1000000GiB", false)]
+    {
+        let hosts = Hosts::new();
+        hosts.succeeds(&format!("init --redis 127.0.0.1 --dir a{flags}"));
+        let settings =
+            format!("memory_limit = '{limit}'\nstate_dir = '{}/state'\n", hosts.0.path().display());
+        hosts.write("a/haystackd.toml", &(hosts.read("a/haystackd.toml") + &settings));
+        hosts.succeeds("bundle --dir a");
+        let (status, _, said) = hosts.run("install a/cluster.bundle --dir b");
+        assert_eq!((status, said.contains("of disk space, but needs")), (0, warns), "{said}");
+    }
+}

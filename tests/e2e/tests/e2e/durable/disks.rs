@@ -241,3 +241,17 @@ fn stalled_log_sync_blocks_neither_cluster_writes_nor_daemon_shutdown() {
     assert_eq!(cluster.until_exit("n1").0, Some(0));
     assert_holds(&cluster, &records);
 }
+
+#[test]
+fn status_warns_of_disks_that_are_too_small_until_the_memory_limit_is_lowered() {
+    let cluster = Cluster::durable(3, &["--memory-limit", "1000TiB", "--partitions", "1"]);
+    let await_warnings = |count| {
+        cluster.poll_json(&["status"], |status| {
+            status["health"] == "ok"
+                && status["warnings"].to_string().matches("of disk space").count() == count
+        })
+    };
+    await_warnings(3);
+    cluster.order(&["config", "set", "memory_limit", "16MiB"]);
+    await_warnings(0);
+}

@@ -14,7 +14,7 @@ use super::files::{
 };
 use super::host::{Host, own_entry, without_ports};
 use super::tls::{Authority, Identity, subject_name};
-use super::{mandate, report, site, start_command, unit};
+use super::{disk, mandate, report, site, start_command, unit};
 use crate::cli::{Certificate, Install};
 use crate::clock::unix_ms;
 use crate::context::{Context, say};
@@ -76,6 +76,9 @@ pub(crate) fn install(asked: &Install, context: &Context) -> Result<Exit, Failur
     }
     wanted.retain(|(name, _)| !files::is_taken(dir, name));
     create_with_mandate(asked, &bundle, is_member, &mut wanted)?;
+    if files::names(&wanted).any(is_config) {
+        disk::warn_if_small(dir);
+    }
     let changed = site::update(&asked.site, dir)?;
     if !changed.is_empty() {
         say(&format!(
