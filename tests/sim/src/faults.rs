@@ -14,7 +14,7 @@
 //! | processes | `crash`, `crash_leader`, `crash_coordinator`, `crash_newcomer`, `crash_and_wipe`, `stop`, `crash_client`, `pause`, `pause_all`, `pause_client`, `slow_cpu`, `small_buffer`, `early_wakeups` |
 //! | hosts | `drift`, `clock_jump` (on daemons, only while no replica uses leases), `client_moves`, `daemon_moves`, `slow_disk` |
 //! | durable daemons | `power_cut`, `blackout`, `aimed_cut`, `failed_sync`, `full_disk`, `rot`, `conversion` |
-//! | shortages, with `--combined` | `stalled_disks`, `stalled_threads`, `full` |
+//! | shortages, with `--combined` | `stalled_disks`, `stalled_threads`, `full`; small disks with `eviction` |
 //! | releases | `versions`: some daemons also support a later wire version; `unknown_frames` |
 //! | changes | `joiners`, `turnover`, `meddle`: an admin request during a reconfiguration; `lease_changes`: read leases are turned on, off, or to another length |
 //! | inside a node | `message_lost`, `message_repeated`, `message_held`, `piece_lost`, `piece_repeated`; `answer_forgotten`: a write is appended again despite a cached reply; `large_call_refused`: a step of a large commit is refused |
@@ -362,6 +362,7 @@ impl Injector {
         world.net.faults = world.scenario.network.healthy();
         world.net.reset_links(&healed);
         shortages::restore_memory(world);
+        shortages::restore_disks(world);
         // Disable message faults on unhealed hosts too. Otherwise a leader on such a host could keep dropping the
         // messages with the log that it must adopt, while its heartbeats prevent a new election.
         self.set_buggify(world);

@@ -42,6 +42,19 @@ impl Injector {
                     world.schedule_turn(at);
                 }
             }
+            Shortage::SmallDisks => {
+                restore_disks(world);
+                for at in self.affected_hosts(world) {
+                    let stores = world.hosts[at].daemon().into_iter().flat_map(|daemon| daemon.node.groups());
+                    let data: u64 =
+                        stores.filter_map(|group| group.store()).map(|it| it.unpacked_bytes()).sum();
+                    let segment = world.scenario.storage.map_or(0, |storage| storage.limits.segment);
+                    let files = &mut world.disks[at].files;
+                    // The shortest log takes six segments, and data needs three times its size.
+                    let capacity = 6 * segment + self.dice.range(2 * data, 4 * data);
+                    files.capacity = capacity.max(files.used_bytes() + segment);
+                }
+            }
             Shortage::LowMemory => {
                 for at in self.affected_hosts(world) {
                     let stores = world.hosts[at].daemon().into_iter().flat_map(|daemon| daemon.node.groups());
@@ -63,6 +76,13 @@ impl Injector {
             }
             None => world.daemons().filter(|_| self.dice.coin()).collect(),
         }
+    }
+}
+
+/// Enlarges the disks of a run that has small ones.
+pub(super) fn restore_disks(world: &mut World) {
+    if world.scenario.shortages.contains(&Shortage::SmallDisks) {
+        world.daemons().for_each(|at| world.disks[at].files.capacity = u64::MAX / 2);
     }
 }
 

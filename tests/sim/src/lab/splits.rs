@@ -139,7 +139,7 @@ mod tests {
         load.think = 60 * MILLIS;
         load.patience = (3 * SECONDS, 3 * SECONDS);
         let sim = &mut lab::start(0, scenario, Mutations::none())?;
-        // The manual asks for four times the memory limit, and a margin for the log's segments.
+        // The manual asks for three times the memory limit, and a margin for the log's segments.
         sim.world.daemons().for_each(|at| sim.world.disks[at].files.capacity = 5 * LIMIT);
         assert!(configure(sim, &Change::MemoryLimit(Some(LIMIT)))?);
         let first_op = sim.world.record.history.ops.len();

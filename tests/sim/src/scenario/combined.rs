@@ -139,6 +139,9 @@ fn set_cluster(drawn: &impl Fn(Feature) -> Option<Dice>, scenario: &mut Scenario
         let rules = rules.map(|rule| rule.parse().expect("the rule is valid")).collect();
         scenario.caches = CacheRules::new(rules).expect("the rules have different scopes");
         scenario.storm_memory_limit = Some(dice.magnitude(64 << 10, 256 << 10));
+        if scenario.storage.is_some() && dice.coin() {
+            scenario.shortages.push(Shortage::SmallDisks);
+        }
     }
 }
 

@@ -148,4 +148,6 @@ pub(crate) enum Shortage {
     StalledThread,
     /// A reload lowers the memory limit of several daemons below their usage.
     LowMemory,
+    /// Several disks carry less than the caches on them, until the next such shortage chooses others.
+    SmallDisks,
 }
