@@ -13,6 +13,7 @@ use haystack_launcher::{Place, netns, process};
 use tun_tap::{Iface, Mode};
 
 use crate::process::Process;
+pub(crate) use delay::Delays;
 
 /// The number of hosts. A system's server number `n` runs on host `n % HOSTS`.
 pub(crate) const HOSTS: u16 = 3;
@@ -49,7 +50,7 @@ impl Hosts {
     }
 
     /// Re-executes this program, creates [`Self::Zones`], and leaves the calling thread in one of them.
-    pub(crate) fn create_zones(round_trip: Duration, sync: Duration) -> Result<(), String> {
+    pub(crate) fn create_zones(delays: Delays, sync: Duration) -> Result<(), String> {
         Self::isolate()?;
         let define = format!("-DSYNC_NS={}", sync.as_nanos());
         execute(
@@ -73,7 +74,7 @@ impl Hosts {
             execute("ip", &["-batch", "-"], &lines)?;
         }
         std::thread::spawn(move || {
-            let Err(error) = delay::carry(&devices, round_trip / 2);
+            let Err(error) = delay::carry(&devices, &delays);
             eprintln!("the zones are disconnected: {error}");
         });
         Ok(())

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use structopt::StructOpt;
 
 use crate::fill::Fill;
-use crate::hosts::{self, HOSTS, Hosts};
+use crate::hosts::{self, Delays, HOSTS, Hosts};
 use crate::report::machine;
 use crate::samples::{Samples, Unit};
 use crate::turns;
@@ -26,6 +26,7 @@ use workloads::{WORKLOADS, Workload};
 /// Any error, since all of them are only printed.
 type Fallible<T> = Result<T, Box<dyn std::error::Error>>;
 
+const FAR_ROUND_TRIP: Duration = Duration::from_millis(40);
 /// The first backlog per client, for workloads that consume one.
 const BACKLOG_MIN: u64 = 20;
 /// The bytes per second of `--duration` for which a workload that adds data gets room.
@@ -35,6 +36,7 @@ const ADDED_BYTES_PER_S: f64 = 4e6;
 pub(crate) struct Options {
     /// Systems to measure; ratios refer to the first. Each is `valkey`, or a number of partitions or `auto` on three
     /// daemons. Append `x1` or `x6` for one or six, or `x3+3` for three that become six under the load. Append
+    /// `-near` to have all clients in one preferred zone, or `-far` to also have the third zone 40 ms away. Append
     /// `-leases` for read leases, `:CLASSES` for keyspace notifications, `:CLASSES+` to subscribe to them too, and `@DIR` for other binaries
     #[structopt(long, default_value = "valkey,auto,6x6", use_delimiter = true)]
     systems: Vec<Layout>,
@@ -87,13 +89,16 @@ pub(crate) fn run(options: &Options) -> Fallible<()> {
     if has_bullmq && !hosts::is_unshared() {
         bullmq::install()?;
     }
-    Hosts::create_zones(round_trip, sync)?;
+    let far_ports =
+        options.systems.iter().zip(0..).flat_map(|(layout, index)| layout.far_ports(index)).collect();
+    Hosts::create_zones(Delays { near: round_trip / 2, far: FAR_ROUND_TRIP / 2, far_ports }, sync)?;
     haystack_launcher::process::raise_open_file_limit();
     let over = &*turns::catch_signals()?;
     let mut bench = Bench { options, bullmq: BullMq::default(), backlogs: BTreeMap::new(), errors: 0 };
     let mut rates = Samples::new("Operations per second");
     let mut costs = Samples::new("Servers' processor time per job");
     let mut latencies = Samples::new("Latency of one client");
+    let mut medians = Samples::new("Median latency");
     let limit_mib = options.fill.limit_mib(added_bytes(options, &rows));
     let mut systems = Vec::new();
     for (layout, index) in options.systems.iter().zip(0..) {
@@ -129,6 +134,9 @@ pub(crate) fn run(options: &Options) -> Fallible<()> {
                 if row.has_one_client() {
                     latencies.add(&row.title, name, Unit::Micros, 1e6 / outcome.rate);
                 }
+                if system.layout.sites.is_some() {
+                    medians.add(&row.title, name, Unit::Micros, outcome.median.as_secs_f64() * 1e6);
+                }
                 if row.workers > 0 {
                     costs.add(&row.title, name, Unit::Micros, outcome.cost.as_secs_f64() * 1e6);
                 }
@@ -136,7 +144,7 @@ pub(crate) fn run(options: &Options) -> Fallible<()> {
         }
     }
     println!(
-        "{}; {clients} clients, round trip {round_trip:?}, sync {sync:?}; filled with {} keys\n{rates}{latencies}{costs}",
+        "{}; {clients} clients, round trip {round_trip:?}, sync {sync:?}; filled with {} keys\n{rates}{latencies}{medians}{costs}",
         machine(),
         options.fill.records().keys
     );

@@ -23,6 +23,8 @@ pub(super) struct Outcome {
     pub(super) errors: u64,
     /// The servers' processor time per operation, without that of script interpreters.
     pub(super) cost: Duration,
+    /// The median duration of an operation.
+    pub(super) median: Duration,
 }
 
 impl Outcome {
@@ -77,6 +79,7 @@ impl Load<'_> {
         let until = from + self.duration;
         let mut running = clients;
         let mut used = None;
+        let mut durations = Vec::new();
         let mut ready: Vec<usize> = (0..all.len()).rev().collect();
         while running > 0 {
             let now = Instant::now();
@@ -94,6 +97,7 @@ impl Load<'_> {
                 }
                 if let Some(began) = client.began.take().filter(|began| *began >= from) {
                     client.busy += now - began;
+                    durations.push(now - began);
                     client.done += u32::from(!client.has_failed);
                     running -= usize::from(now >= until);
                 }
@@ -120,6 +124,8 @@ impl Load<'_> {
         }
         let done: u32 = all.iter().map(|client| client.done).sum();
         outcome.cost = self.system.processor_time()?.saturating_sub(used.unwrap_or_default()) / done.max(1);
+        durations.sort_unstable();
+        outcome.median = durations.get(durations.len() / 2).copied().unwrap_or_default();
         outcome.rate =
             all[..clients].iter().map(|client| f64::from(client.done) / client.busy.as_secs_f64()).sum();
         Ok(())

@@ -24,6 +24,13 @@ const PORTS: u16 = 10;
 const METRICS: u16 = 5;
 const PATIENCE: Duration = Duration::from_secs(60);
 
+/// The distance of the third zone, in a system whose first zone has the clients and is preferred.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Sites {
+    Near,
+    Far,
+}
+
 /// A value of `--systems`.
 pub(super) struct Layout {
     pub(super) name: String,
@@ -32,9 +39,18 @@ pub(super) struct Layout {
     founders: u16,
     pub(super) grows: bool,
     has_leases: bool,
+    pub(super) sites: Option<Sites>,
     /// The classes of keyspace notifications, and whether a client subscribes to them.
     events: Option<(String, bool)>,
     binaries: Option<PathBuf>,
+}
+
+impl Layout {
+    /// The ports for which the third zone is far away, if this is the system number `index`.
+    pub(super) fn far_ports(&self, index: u16) -> Range<u16> {
+        let first = FIRST_PORT + index * PORTS;
+        first..first + if self.sites == Some(Sites::Far) { PORTS } else { 0 }
+    }
 }
 
 impl FromStr for Layout {
@@ -46,6 +62,11 @@ impl FromStr for Layout {
         let (size, events) = rest.split_once(':').map_or((rest, None), |(size, events)| (size, Some(events)));
         let events = events.map(|it| (it.trim_end_matches('+').to_owned(), it.ends_with('+')));
         let (size, has_leases) = size.strip_suffix("-leases").map_or((size, false), |size| (size, true));
+        let (size, sites) = match size.split_once('-') {
+            Some((size, "near")) if size != "valkey" => (size, Some(Sites::Near)),
+            Some((size, "far")) if size != "valkey" => (size, Some(Sites::Far)),
+            _ => (size, None),
+        };
         let (partitions, founders, grows) = match size.split_once('x').unwrap_or((size, "3")) {
             (partitions, "1") => (partitions, 1, false),
             (partitions, "3") => (partitions, HOSTS, false),
@@ -54,7 +75,7 @@ impl FromStr for Layout {
             _ => return Err("expected 1, 3, 6 or 3+3 daemons after the `x`"),
         };
         let partitions = (size != "valkey").then(|| partitions.parse()).transpose()?;
-        Ok(Self { name: name.to_owned(), partitions, founders, grows, has_leases, events, binaries })
+        Ok(Self { name: name.to_owned(), partitions, founders, grows, has_leases, sites, events, binaries })
     }
 }
 
@@ -97,6 +118,17 @@ impl<'a> System<'a> {
         };
         process::until(PATIENCE, || (0..HOSTS).try_for_each(push).is_ok());
         (0..HOSTS).try_for_each(push)?;
+        if layout.sites.is_some() {
+            system.ask("config set preferred_zones z0,z1")?;
+            let has_moved = |status| {
+                json(&status)["nodes"]
+                    .as_array()
+                    .is_some_and(|nodes| nodes.iter().all(|node| node["zone"] == "z0" || node["leads"] == 0))
+            };
+            if !process::until(PATIENCE, || system.ask("--json status").is_ok_and(has_moved)) {
+                return Err("the leaders have not moved to the preferred zone".into());
+            }
+        }
         if layout.has_leases {
             system.ask("config set read_lease on")?;
         }
@@ -232,9 +264,9 @@ impl<'a> System<'a> {
         }
     }
 
-    /// Moves this thread into a zone. All clients of a single daemon are in its zone.
+    /// Moves this thread into a zone. All clients of a single daemon are in its zone, and so are those of a preferred zone.
     pub(super) fn enter(&self, zone: u16) -> Fallible<()> {
-        Ok(hosts::enter(zone % self.layout.founders)?)
+        Ok(hosts::enter(if self.layout.sites.is_some() { 0 } else { zone % self.layout.founders })?)
     }
 
     pub(super) fn connect(&self, zone: u16, workload: Workload) -> Fallible<redis::Connection> {
