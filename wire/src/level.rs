@@ -107,6 +107,8 @@ levels! {
     8 => {
         /// Replicas tell each other when cached keys were used.
         SharedRecency,
+        /// The setting `preferred_zones`.
+        PreferredZones,
         /// Flushes that take one log entry per partition.
         Flushes,
         /// Additions to collections that need no read.

@@ -121,6 +121,7 @@ pub mod memory;
 pub mod patch;
 pub mod plan;
 pub mod recency;
+pub mod roles;
 pub mod rows;
 pub mod shared;
 pub mod snapshot;

@@ -11,6 +11,7 @@ use haystack_wire::sorted::SortedMap;
 use crate::health::Health;
 use crate::machine::{DirectoryCommand, DirectoryMachine, Proposal, Rejection, named};
 use crate::placement::balanced_leaders;
+use crate::zones::Eligibility;
 
 /// How the coordinator carries out an admin request.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,6 +42,7 @@ pub fn action_for(
     order: &Order,
     directory: &DirectoryMachine,
     health: &SortedMap<NodeId, Health>,
+    eligibility: &Eligibility,
 ) -> Result<Action, String> {
     let map = directory.map().ok_or_else(|| Rejection::Founding.to_string())?;
     let desk = Desk { map, directory, health };
@@ -78,7 +80,7 @@ pub fn action_for(
                 format!("{to} is taking over the replicas of {name}; see `haystackctl plans` for progress");
             decide(DirectoryCommand::Drain { node: *old, heir: Some(*new) }, done)
         }
-        Order::Rebalance => Ok(desk.rebalance()),
+        Order::Rebalance => Ok(desk.rebalance(eligibility)),
         Order::Degree { degree } => {
             let nodes = map.nodes.iter().filter(|record| desk.fit(record.info.node)).count();
             if *degree as usize > nodes && *degree > map.degree {
@@ -226,10 +228,10 @@ impl Desk<'_> {
     }
 
     /// Spreads leaders evenly over the healthy nodes, following the map's leader preferences where possible.
-    fn rebalance(&self) -> Action {
+    fn rebalance(&self, eligibility: &Eligibility) -> Action {
         let fit: Vec<NodeId> =
             self.map.nodes.iter().map(|record| record.info.node).filter(|node| self.fit(*node)).collect();
-        let leaders = balanced_leaders(self.map, &fit);
+        let leaders = balanced_leaders(self.map, &fit, eligibility);
         let done =
             "rebalancing leaders, then replicas if needed; see `haystackctl plans` for progress".to_owned();
         Action::Lead { leaders, done }

@@ -27,6 +27,7 @@ use crate::limits::SplitLimits;
 use crate::loads::{Loads, NodeLoad, PartitionLoad};
 use crate::machine::{DirectoryCommand, DirectoryMachine, Rejection, name_taken, named};
 use crate::splitter::Splitter;
+use crate::zones::Eligibility;
 use backup_wait::BackupWait;
 use changes::Changes;
 use leaders::LeaderBalancer;
@@ -108,7 +109,18 @@ impl Coordinator {
         members: &SortedMap<NodeId, MemberStatus>,
     ) -> Vec<(GroupId, NodeId)> {
         let is_by_load = self.balances_leaders_by_load();
+        self.leaders.follow(now, &self.rebalancer.balancing().eligibility, &self.loads);
         directory.map().map_or_else(Vec::new, |map| self.leaders.poll(now, map, members, is_by_load))
+    }
+
+    /// Sets the node to which Sentinel clients are sent, if there are such clients.
+    pub const fn set_primary(&mut self, primary: Option<NodeId>) {
+        self.rebalancer.primary = primary;
+    }
+
+    /// The replicas among which leaders are balanced, as of the last review.
+    pub const fn eligibility(&self) -> &Eligibility {
+        &self.rebalancer.balancing().eligibility
     }
 
     /// Whether leaders are balanced by traffic instead of by count.

@@ -38,6 +38,7 @@ pub mod rejection;
 pub mod shared;
 mod splitter;
 pub mod weights;
+pub mod zones;
 
 pub use coordinator::{Coordinator, removed_members};
 pub use limits::{Busy, SplitLimits};

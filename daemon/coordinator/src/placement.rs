@@ -16,6 +16,7 @@ use haystack_wire::slot::even_partitions;
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::hosts::{Host, Hosts, SEPARATED_MIN};
+use crate::zones::{Eligibility, Quota};
 
 /// Up to this many partitions per node, placement prefers existing replica sets, so that a node batches its messages to
 /// few peers. With more, it scatters the partitions, so that a repair has many sources.
@@ -102,7 +103,7 @@ pub fn bootstrap_map(list: &BootstrapProposal) -> PartitionMap {
     let degree = (list.degree as usize).min(list.founders.len());
     let founders: Vec<&NodeInfo> = list.founders.iter().collect();
     let mut groups = spread(&founders, ranges.len(), degree);
-    Load::Replicas(&founders).level(list.founders.len(), &mut groups);
+    Load::Replicas(&founders, Quota::default()).level(list.founders.len(), &mut groups);
     Load::Leaders.level(list.founders.len(), &mut groups);
     let id = |at: &usize| list.founders[*at].node;
     let partitions = (1..)
@@ -132,22 +133,25 @@ pub fn bootstrap_map(list: &BootstrapProposal) -> PartitionMap {
     }
 }
 
-/// The first replica of each partition.
-pub fn preferred_leaders(map: &PartitionMap) -> Vec<(GroupId, NodeId)> {
-    map.partitions
-        .iter()
-        .filter_map(|partition| Some((partition.group, *partition.replicas.first()?)))
-        .collect()
+/// The first eligible replica of each partition.
+pub fn preferred_leaders(map: &PartitionMap, eligibility: &Eligibility) -> Vec<(GroupId, NodeId)> {
+    let leader =
+        |part: &Partition| Some((part.group, *eligibility.among(map, part.group, &part.replicas).first()?));
+    map.partitions.iter().filter_map(leader).collect()
 }
 
-/// Chooses a leader for each partition. Leaders are spread evenly over `nodes`, which must be sorted, and follow the
+/// Chooses an eligible leader for each partition. Leaders are spread evenly over `nodes`, which must be sorted, and follow the
 /// map's preferences where possible.
-pub(super) fn balanced_leaders(map: &PartitionMap, nodes: &[NodeId]) -> Vec<(GroupId, NodeId)> {
+pub(super) fn balanced_leaders(
+    map: &PartitionMap,
+    nodes: &[NodeId],
+    eligibility: &Eligibility,
+) -> Vec<(GroupId, NodeId)> {
     let place = |node: &NodeId| nodes.binary_search(node).ok();
     let mut groups: Vec<Vec<usize>> = map
         .partitions
         .iter()
-        .map(|partition| partition.replicas.iter().filter_map(place).collect())
+        .map(|part| eligibility.among(map, part.group, &part.replicas).iter().filter_map(place).collect())
         .collect();
     Load::Leaders.level(nodes.len(), &mut groups);
     let leaders = map.partitions.iter().zip(&groups);
@@ -189,9 +193,17 @@ pub(super) fn shuffle(group: usize, node: &NodeInfo) -> u64 {
 }
 
 /// The total [`closeness`] of node `at` to a group's other replicas, if it replaced `instead_of`. A majority on
-/// one host outweighs everything else.
-pub(super) fn nearness(nodes: &[&NodeInfo], replicas: &[usize], instead_of: usize, at: usize) -> u32 {
-    nearness_to(nodes, replicas.iter().filter(|other| **other != instead_of), replicas.len(), at)
+/// one host outweighs everything else, and the `quota` outweighs a shared zone.
+pub(super) fn nearness(
+    nodes: &[&NodeInfo],
+    quota: Quota<'_>,
+    replicas: &[usize],
+    instead_of: usize,
+    at: usize,
+) -> u32 {
+    let others = || replicas.iter().filter(|other| **other != instead_of);
+    nearness_to(nodes, others(), replicas.len(), at)
+        + quota.penalty(nodes[at], others().map(|other| nodes[*other]), replicas.len())
 }
 
 fn nearness_to<'a>(
@@ -216,7 +228,7 @@ pub(super) type Move = (usize, usize, usize);
 #[derive(Clone, Copy)]
 pub(super) enum Load<'a> {
     /// Replicas. A move must not reduce a group's spread over failure domains.
-    Replicas(&'a [&'a NodeInfo]),
+    Replicas(&'a [&'a NodeInfo], Quota<'a>),
     /// Preferred leaderships. A group's preferred leader is the first node in its replica list.
     Leaders,
 }
@@ -225,7 +237,7 @@ impl Load<'_> {
     /// The replicas of a group that bear this kind of load.
     pub(super) fn carriers(self, replicas: &[usize]) -> &[usize] {
         match self {
-            Self::Replicas(_) => replicas,
+            Self::Replicas(..) => replicas,
             Self::Leaders => replicas.get(..1).unwrap_or_default(),
         }
     }
@@ -233,10 +245,11 @@ impl Load<'_> {
     /// Whether a group's replica or leadership may move between these nodes.
     pub(super) fn may_move(self, replicas: &[usize], from: usize, to: usize) -> bool {
         match self {
-            Self::Replicas(nodes) => {
+            Self::Replicas(nodes, quota) => {
                 replicas.contains(&from)
                     && !replicas.contains(&to)
-                    && nearness(nodes, replicas, from, to) <= nearness(nodes, replicas, from, from)
+                    && nearness(nodes, quota, replicas, from, to)
+                        <= nearness(nodes, quota, replicas, from, from)
             }
             Self::Leaders => replicas.first() == Some(&from) && from != to && replicas.contains(&to),
         }
@@ -244,12 +257,12 @@ impl Load<'_> {
 
     pub(super) fn shift(self, replicas: &mut [usize], from: usize, to: usize) {
         let wanted = match self {
-            Self::Replicas(_) => from,
+            Self::Replicas(..) => from,
             Self::Leaders => to,
         };
         let Some(place) = replicas.iter().position(|at| *at == wanted) else { return };
         match self {
-            Self::Replicas(_) => replicas[place] = to,
+            Self::Replicas(..) => replicas[place] = to,
             Self::Leaders => replicas.swap(0, place),
         }
     }

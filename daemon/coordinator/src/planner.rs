@@ -25,7 +25,7 @@ use haystack_wire::message::plan::{Plan, PlanId, Purpose};
 use haystack_wire::sorted::{SortedMap, SortedSet};
 
 use crate::health::Health;
-use crate::hosts::{excess, labelled};
+use crate::hosts::{SEPARATED_MIN, excess, labelled};
 use crate::machine::{DirectoryMachine, Proposal};
 use crate::placement::{directory_degree, separated_directory_degree};
 pub use balancing::{Balancing, Goal, Search};
@@ -119,8 +119,13 @@ fn present(survey: &Survey<'_>) -> Vec<Present> {
     let map = survey.map;
     let replicas = survey.places(&map.directory.replicas);
     let candidates = survey.directory_candidates(&replicas);
-    let degree = separated_directory_degree(&candidates);
-    let must_shrink = degree < directory_degree(candidates.len()) && excess(&survey.infos, &replicas) > 0;
+    let separated = separated_directory_degree(&candidates);
+    // Two nodes of the preferred zone are a majority of three replicas, but not of five.
+    let meets_quota = |degree| survey.quota.is_met(candidates.iter().copied(), degree);
+    let is_outvoted = !meets_quota(separated) && meets_quota(SEPARATED_MIN);
+    let degree = if is_outvoted { SEPARATED_MIN } else { separated };
+    let must_shrink = separated < directory_degree(candidates.len()) && excess(&survey.infos, &replicas) > 0
+        || is_outvoted && survey.all_fit(replicas.iter());
     let mut directory = Present { group: GroupId::DIRECTORY, view: map.directory.view, degree, replicas };
     if !survey.settled && !must_shrink {
         let kept = directory.replicas.iter().filter(|at| !survey.nodes[**at].leaves).count();

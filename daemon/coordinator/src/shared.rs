@@ -45,6 +45,7 @@ use haystack_wire::keys::{KEY_BYTES, KeyId, KeyRing};
 use haystack_wire::level::Feature;
 use haystack_wire::message::admin::AdminReply;
 use haystack_wire::message::caches::{CacheRules, Scope};
+use haystack_wire::message::roles::is_zone_list;
 use haystack_wire::message::shared::{
     Change, Holding, MEMORY_LIMIT_MIN, RETIRED_KEYS_MAX, Ring, Rotation, SETTINGS_LIMIT, SHARED_BYTES_MAX,
     SharedConfig, User, UserEntry,
@@ -138,6 +139,12 @@ pub fn command_for(change: &Change, situation: &Situation<'_>) -> Result<Directo
                 Scope::check_prefix(&scope.prefix).and_then(|()| newest.caches().with(scope, *policy));
             next.extension.caches = Some(rules.map_err(AdminReply::Refused)?);
         }
+        Change::PreferredZones(zones) if is_zone_list(zones) => {
+            next.extension.preferred_zones.clone_from(zones)
+        }
+        Change::PreferredZones(_) => {
+            return Err(AdminReply::Refused("list each zone once, by a name without commas".to_owned()));
+        }
         Change::Confirm => {
             await_stored(situation)?;
             return Err(AdminReply::Done(names(situation, |holding| holding.is_none())));
@@ -192,6 +199,9 @@ fn name_of(directory: &DirectoryMachine) -> Option<ClusterId> {
 fn successor(directory: &DirectoryMachine, newest: &SharedConfig, version: u64) -> SharedConfig {
     let mut next = SharedConfig { version, ..newest.clone() };
     next.extension.cluster = name_of(directory);
+    if !directory.mode().level.has(Feature::PreferredZones) {
+        next.extension.preferred_zones.clear();
+    }
     if next.extension.cluster.is_some() { next } else { next.without_extension() }
 }
 

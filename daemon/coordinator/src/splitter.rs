@@ -42,6 +42,7 @@ use crate::health::Health;
 use crate::limits::SplitLimits;
 use crate::loads::Loads;
 use crate::machine::{DirectoryCommand, DirectoryMachine, named};
+use crate::zones::Quota;
 use triggers::{Candidate, Triggers};
 
 /// How long a proposed split may take to appear among the plans before another one is proposed.
@@ -217,6 +218,7 @@ impl Splitter {
             nodes,
             is_stable: now >= self.members.1 + self.limits.stable_for,
             degree: map.degree as usize,
+            quota: Quota::new(map, &directory.shared().extension.preferred_zones),
             partition_size: mode.splitting.partition_size,
             loads,
             limits: &self.limits,

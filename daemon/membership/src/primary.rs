@@ -9,7 +9,7 @@ use std::time::Duration;
 use haystack_wire::Instant;
 use haystack_wire::ids::NodeId;
 use haystack_wire::message::gateways::{Failover, GatewayReport, PrimaryChoice};
-use haystack_wire::message::health::Fitness;
+use haystack_wire::message::roles::Suitability;
 use haystack_wire::sorted::SortedMap;
 
 /// A daemon that has been silent for this long is not named.
@@ -22,6 +22,9 @@ const FIRST_PATIENCE: Duration = Duration::from_millis(500);
 const COORDINATOR_PATIENCE: Duration = Duration::from_millis(1200);
 /// How long an impaired primary waits before it resigns. Its leaderships move first, so that its clients can follow them.
 const RESIGNATION_DELAY: Duration = Duration::from_secs(1);
+/// How long a healthy primary waits before it resigns for a better placed daemon. That closes connections, so it must not
+/// follow a daemon that keeps restarting.
+const RELOCATION_DELAY: Duration = Duration::from_secs(5);
 /// How much longer than its grace period a primary waits for a successor. It then serves again, and keeps its clients
 /// for the pause.
 const RESIGNATION_PATIENCE: Duration = Duration::from_secs(2);
@@ -43,9 +46,11 @@ pub struct Primary {
     pub named: Option<NodeId>,
     /// Whether the Redis port works. It is reported as serving unless this node is resigning.
     pub is_offered: bool,
+    /// Whether this node has no replica of any partition, so that no leader can come to it.
+    pub lacks_replicas: bool,
     /// Whether another daemon serves, and is not to be avoided.
     has_successor: bool,
-    /// When this node resigns, if it is still an impaired primary by then.
+    /// When this node resigns, if it is still the primary by then, and another daemon is still better.
     resign_at: Option<Instant>,
     resigning_until: Option<Instant>,
 }
@@ -85,14 +90,15 @@ impl Primary {
         self.own.choice.is_some_and(|choice| choice.node == self.me)
     }
 
-    fn review_resignation(&mut self, now: Instant, fitness: Fitness) {
+    /// `delay` is set if another daemon should be the primary.
+    fn review_resignation(&mut self, now: Instant, delay: Option<Duration>) {
         if !self.is_chosen() {
             self.resigning_until = self.resigning_until.map(|until| until.min(now + RESIGNATION_LINGER));
         }
         self.resigning_until.take_if(|until| *until <= now);
-        if !(self.is_chosen() && fitness.is_avoided() && self.has_successor) {
-            self.resign_at = None;
-        } else if *self.resign_at.get_or_insert(now + RESIGNATION_DELAY) <= now {
+        self.resign_at =
+            delay.filter(|_| self.is_chosen()).map(|delay| self.resign_at.unwrap_or(now + delay));
+        if self.resign_at.is_some_and(|at| at <= now) {
             self.resign(now);
         }
         self.own.is_serving = self.is_offered && !self.is_resigning();
@@ -128,16 +134,22 @@ impl Primary {
         now: Instant,
         is_coordinator: bool,
         silence: impl Fn(NodeId) -> Option<Duration>,
-        fitness: impl Fn(NodeId) -> Fitness,
+        suitability: impl Fn(NodeId) -> Suitability,
     ) {
         let me = self.me;
         let silence = |node| if node == me { Some(Duration::ZERO) } else { silence(node) };
         let is_heard = |node| silence(node).is_some_and(|it| it < SILENT_AFTER);
-        self.has_successor = self
-            .peers
-            .iter()
-            .any(|(node, it)| it.is_serving && is_heard(*node) && !fitness(*node).is_avoided());
-        self.review_resignation(now, fitness(me));
+        let own = suitability(me);
+        let serving = || self.peers.iter().filter(|(node, it)| it.is_serving && is_heard(**node));
+        let is_better = |(node, it): (&NodeId, &GatewayReport)| {
+            let other = suitability(*node);
+            own.yields_to(other)
+                || self.lacks_replicas && it.partitions > 0 && other <= own && !other.fitness.is_avoided()
+        };
+        let delay = if own.fitness.is_avoided() { RESIGNATION_DELAY } else { RELOCATION_DELAY };
+        let delay = serving().any(is_better).then_some(delay);
+        self.has_successor = serving().any(|(node, _)| !suitability(*node).fitness.is_avoided());
+        self.review_resignation(now, delay);
         let reports = || self.peers.iter().chain([(&self.me, &self.own)]);
         let candidates = || reports().filter(|(node, it)| it.is_serving && is_heard(**node));
         let chosen = self.own.choice.map(|choice| choice.node);
@@ -163,7 +175,7 @@ impl Primary {
                 let busiest = candidates()
                     .max_by_key(|(node, it)| {
                         let is_named = Some(**node) == self.named;
-                        (Reverse(fitness(**node)), is_named, it.operations, it.partitions)
+                        (Reverse(suitability(**node)), is_named, it.operations, it.partitions)
                     })
                     .map(|(node, _)| *node);
                 if let Some(node) = busiest {
@@ -173,9 +185,9 @@ impl Primary {
                 }
                 busiest
             }
-            // Nodes that hear each other agree on the fittest, and among those on the lowest ID.
+            // Nodes that hear each other agree on the most suitable, and among those on the lowest ID.
             Some(at) if at + COORDINATOR_PATIENCE <= now => {
-                candidates().map(|(node, _)| *node).min_by_key(|node| (fitness(*node), *node))
+                candidates().map(|(node, _)| *node).min_by_key(|node| (suitability(*node), *node))
             }
             Some(_) => None,
         };
@@ -185,6 +197,8 @@ impl Primary {
 
 #[cfg(test)]
 mod tests {
+    use haystack_wire::message::health::Fitness;
+
     use super::*;
 
     const STEP: Duration = Duration::from_millis(100);
@@ -196,6 +210,7 @@ mod tests {
         heard: [[Instant; 3]; 3],
         coordinator: Option<usize>,
         fitness: [Fitness; 3],
+        ranks: [usize; 3],
     }
 
     impl Trio {
@@ -211,7 +226,8 @@ mod tests {
                 ..Primary::new(NodeId([at; 16]))
             });
             let (heard, fitness) = Default::default();
-            let mut trio = Self { nodes, now: Instant::ZERO, heard, coordinator: Some(0), fitness };
+            let mut trio =
+                Self { nodes, now: Instant::ZERO, heard, coordinator: Some(0), fitness, ranks: [0; 3] };
             assert_eq!(trio.run(10, |_, _| true), [Some(2); 3]);
             trio
         }
@@ -229,8 +245,11 @@ mod tests {
                     let silence = |node: NodeId| {
                         Some(self.now.saturating_since(self.heard[at][usize::from(node.0[0])]))
                     };
-                    let fitness = |node: NodeId| self.fitness[usize::from(node.0[0])];
-                    self.nodes[at].review(self.now, self.coordinator == Some(at), silence, fitness);
+                    let suitability = |node: NodeId| {
+                        let at = usize::from(node.0[0]);
+                        Suitability { fitness: self.fitness[at], rank: self.ranks[at] }
+                    };
+                    self.nodes[at].review(self.now, self.coordinator == Some(at), silence, suitability);
                 }
             }
             self.nodes.each_ref().map(|it| it.named.map(|node| node.0[0]))
@@ -305,6 +324,27 @@ mod tests {
         trio.fitness[2] = Fitness::Impaired;
         trio.run(70, |_, _| true);
         assert!((0..500).all(|_| trio.run(1, |_, _| true) == [Some(2); 3]));
+    }
+
+    #[test]
+    fn the_primary_is_in_the_preferred_zone_while_that_is_healthy() {
+        let mut trio = Trio::settled();
+        trio.ranks = [0, 2, 1];
+        for (fitness, primary) in
+            [(Fitness::Fit, 0), (Fitness::Impaired, 2), (Fitness::Recovering, 2), (Fitness::Fit, 0)]
+        {
+            trio.fitness[0] = fitness;
+            assert_eq!(trio.run(100, |_, _| true), [Some(primary); 3], "{fitness:?}");
+        }
+    }
+
+    #[test]
+    fn a_primary_without_replicas_moves_to_a_leader() {
+        let mut trio = Trio::settled();
+        trio.nodes[2].lacks_replicas = true;
+        assert_eq!(trio.run(100, |_, _| true), [Some(2); 3]);
+        trio.nodes[1].own.partitions = 1;
+        assert_eq!(trio.run(100, |_, _| true), [Some(1); 3]);
     }
 
     #[test]

@@ -15,6 +15,7 @@ use haystack_wire::message::admin::{AdminReply, AdminRequest};
 use haystack_wire::message::directory::{NodeState, PartitionMap};
 use haystack_wire::message::maintenance::Maintenance;
 use haystack_wire::message::plan::{Order, Settings};
+use haystack_wire::message::shared::Change;
 
 use crate::actor::Record;
 use crate::check::references::names;
@@ -62,8 +63,8 @@ pub(crate) struct Administrator {
     asked: Option<PendingRequest>,
     wakes: u64,
     leases: Option<LeaseChanger>,
-    /// The pending request to raise the feature level.
-    finalizing: Option<OpId>,
+    /// The pending request of a phase, such as one to raise the feature level.
+    scripted: Option<OpId>,
     /// Whether the next request was brought forward to coincide with a reconfiguration.
     hurried: bool,
     /// Whether the administrator still sends random requests.
@@ -89,7 +90,7 @@ impl Administrator {
             asked: None,
             wakes,
             leases,
-            finalizing: None,
+            scripted: None,
             hurried: false,
             active: true,
             retires: None,
@@ -122,12 +123,21 @@ impl Administrator {
         meddled
     }
 
-    /// Asks for the latest feature level, unless such a request is pending.
+    /// Asks for the latest feature level, unless a scripted request is pending.
     pub(crate) fn finalize_upgrade(&mut self, now: Instant) {
-        if self.finalizing.is_none() {
+        if self.scripted.is_none() {
             let raise = Maintenance::RaiseLevel { level: Level::LATEST.number() };
-            self.finalizing =
+            self.scripted =
                 self.core.submit_maintenance(now, AdminTarget::Any, raise, now + Duration::from_secs(1)).ok();
+        }
+    }
+
+    /// Asks for these preferred zones, unless a scripted request is pending.
+    pub(crate) fn prefer_zones(&mut self, now: Instant, zones: Vec<String>) {
+        if self.scripted.is_none() {
+            let change = Change::PreferredZones(zones);
+            self.scripted =
+                self.core.submit_configure(now, AdminTarget::Any, change, now + Duration::from_secs(1)).ok();
         }
     }
 
@@ -193,7 +203,7 @@ impl Administrator {
         while !self.habits.is_scripted
             && let Some(completion) = self.core.poll_completion()
         {
-            if self.finalizing.take_if(|id| *id == completion.op).is_some() {
+            if self.scripted.take_if(|id| *id == completion.op).is_some() {
                 continue;
             }
             let commands = record.references.commands();

@@ -23,7 +23,7 @@ use crate::lab::redis::{
     separate_keys, sharing, threads, tracking, watches, withdrawal, zones,
 };
 use crate::lab::{
-    copies, durable, emptying, forwarding, health, large, placement, reinstalls, shared, splits,
+    copies, durable, emptying, forwarding, health, large, placement, reinstalls, shared, sites, splits,
 };
 
 /// A schedule with a name.
@@ -135,6 +135,9 @@ table! {
         FoundedAgain => over_seeds(reinstalls::hosts_that_are_reinstalled_from_saved_bundles),
         ServesUninformed => over_seeds(shared::a_node_that_missed_a_revocation),
         ChangeUnsettled => in_both_modes(shared::changes_at_the_same_time),
+        LeaderStaysDistant => with_seed_0(sites::a_rolling_restart_beside_a_distant_site),
+        PrimaryIgnored => with_seed_0(sites::a_primary_that_restarts_and_one_that_is_drained),
+        DistantReplicaPaces => with_seed_0(large::a_distant_replica_that_cannot_keep_up),
         CopyUnpaced => over_seeds(large::a_repair_under_saturating_writes),
         TailUnscaled => in_both_modes(large::a_failover_with_a_lagging_follower),
         SplitAtOnce => over_seeds(large::a_split_with_a_straggler),

@@ -112,6 +112,9 @@ features! {
     /// Replicas are spread over zones or hosts.
     Zones = "zones", 50 %, needs [],
         sets "zone host", shown by "node/ready";
+    /// Administrators change the preferred zones, and the daemons choose a Sentinel primary.
+    PreferredZones = "preferred_zones", 60 %, needs [Zones],
+        sets "preferred_zones", shown by "roles/settled_in_zone";
     /// Some daemons support a later wire version.
     Versions = "versions", 40 %, needs [],
         sets "", shown by "fault/versions";
@@ -184,19 +187,20 @@ features! {
 }
 
 /// No feature of the first list runs with another one of the second, for the given reason.
-const CONFLICTS: [(&[Feature], &[Feature], &str); 4] = {
+const CONFLICTS: [(&[Feature], &[Feature], &str); 5] = {
     use Feature::{
-        AutoSplits, Churn, Founding, Full, LeaseChanges, Operations, Recovery, Redis, Settings, Splits,
-        Steady, Storms, Upgrade,
+        AutoSplits, Churn, Founding, Full, LeaseChanges, Operations, PreferredZones, Recovery, Redis,
+        Settings, Splits, Steady, Storms, Upgrade,
     };
     const PROFILES: &[Feature] = &[Founding, Recovery, Steady, Storms, Churn];
     [
         (PROFILES, PROFILES, "each defines the run's nodes and faults"),
         (
             &[Founding],
-            &[Operations, Redis, Full, LeaseChanges, Splits, AutoSplits, Settings, Upgrade],
+            &[Operations, Redis, Full, LeaseChanges, Splits, AutoSplits, Settings, Upgrade, PreferredZones],
             "the run ends once the cluster has formed",
         ),
+        (&[Recovery], &[PreferredZones], "roles cannot settle without a majority"),
         (&[Steady], &[Upgrade], "an upgrade restarts daemons"),
         (
             &[Recovery],

@@ -14,6 +14,7 @@ pub(crate) mod placement;
 pub(crate) mod redis;
 pub(crate) mod reinstalls;
 pub(crate) mod shared;
+pub(crate) mod sites;
 pub(crate) mod splits;
 #[cfg(test)]
 mod tolerance;

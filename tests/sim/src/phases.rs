@@ -19,6 +19,7 @@ mod membership;
 pub(crate) mod placement;
 pub(crate) mod recovery;
 pub(crate) mod restore;
+pub(crate) mod roles;
 pub(crate) mod settle;
 mod upgrade;
 pub(crate) mod workloads;
@@ -154,6 +155,9 @@ pub(crate) fn storm(sim: &mut Cluster, until: u64) -> Check {
         sim.run(doom)?;
         lose_majority(&mut sim.world);
     }
+    if sim.world.scenario.has_roles {
+        roles::change_preferences(sim, ends)?;
+    }
     sim.run(ends)
 }
 
@@ -222,6 +226,9 @@ fn all_recover(sim: &mut Cluster) -> Check {
     await_placement(sim)?;
     if sim.world.scenario.splits.is_some() && are_all_live(&sim.world) {
         settle::await_last_plan(sim, |sim| sim.pass(SECONDS))?;
+    }
+    if sim.world.scenario.has_roles {
+        roles::await_roles(sim)?;
     }
     Ok(())
 }

@@ -154,6 +154,8 @@ pub(crate) struct Scenario {
     pub(crate) memory_limit: Option<u64>,
     /// Like `memory_limit`, but only until the fault phase ends.
     pub(crate) storm_memory_limit: Option<u64>,
+    /// Whether all daemons offer Sentinel ports, and the preferred zones change during the fault phase.
+    pub(crate) has_roles: bool,
     /// The cache rules in the daemons' config.
     pub(crate) caches: CacheRules,
     pub(crate) shortages: Vec<Shortage>,
@@ -292,6 +294,7 @@ impl Scenario {
         let mut drawn = Self {
             features: Features::new(),
             storm_memory_limit: None,
+            has_roles: false,
             caches: CacheRules::default(),
             shortages: Vec::new(),
             mandate: Mandate::Presumed,

@@ -55,7 +55,7 @@ pub(crate) fn settings(
             say(&format!("warning: this release does not know the backup's setting {name:?}, and skips it"));
         }),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            Ok(vec![(settings::find(MEMORY_LIMIT)?, shared.memory_limit)])
+            Ok(vec![(settings::find(MEMORY_LIMIT)?, Value::Number(shared.memory_limit))])
         }
         Err(error) => Err(Failure::usage(error.to_string())),
     };

@@ -12,6 +12,7 @@ use haystack_wire::message::directory::REPLICAS_LIMIT;
 use haystack_wire::message::ledger::{BACKUP_AT, BACKUP_COPY, BACKUP_EVERY};
 use haystack_wire::message::maintenance::ClusterMode;
 use haystack_wire::message::plan::{PLANS_LIMIT, Settings};
+use haystack_wire::message::roles::PREFERRED_ZONES;
 use haystack_wire::message::shared::{BACKUP_ISOLATION, MEMORY_LIMIT_MIN, Summary};
 use haystack_wire::message::splitting::{ModeSetting, PARTITION_SIZE_MIN};
 use schemars::JsonSchema;
@@ -22,15 +23,34 @@ use kind::Kind;
 pub(crate) use kind::{INTERVALS, interval_ms, time_of_day_ms};
 
 /// A count, milliseconds, bytes, or 0 or 1 for a switch. `None` is spelled `default`.
-pub(crate) type Value = Option<u64>;
+pub(crate) type Number = Option<u64>;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Value {
+    Number(Number),
+    /// An empty list is spelled `default`.
+    Zones(Vec<String>),
+}
+
+impl Value {
+    pub(crate) const fn number(&self) -> Number {
+        if let Self::Number(number) = self { *number } else { None }
+    }
+
+    pub(crate) fn zones(&self) -> &[String] {
+        if let Self::Zones(zones) = self { zones } else { &[] }
+    }
+}
 
 /// One field for each cluster setting, even if the command names one. Durations and times of day are milliseconds, and add
-/// `_ms` to the name; sizes are bytes. `default` is null, and `unlimited`, `never` and a lease that is `off` are 0.
+/// `_ms` to the name; sizes are bytes, and zones are an array. `default` is null,
+/// and `unlimited`, `never` and a lease that is `off` are 0.
 #[derive(Serialize, JsonSchema)]
 #[serde(untagged)]
 pub(crate) enum SettingJson {
-    Number(Value),
+    Number(Number),
     Switch(Option<bool>),
+    Zones(Option<Vec<String>>),
 }
 
 /// One row of the table.
@@ -47,12 +67,14 @@ pub(crate) struct Setting {
 #[derive(Clone, Copy)]
 pub(crate) enum Home {
     /// The settings in the partition map, which are replaced as a whole.
-    Map { get: fn(&Settings) -> Value, set: fn(&mut Settings, Value) },
+    Map { get: fn(&Settings) -> Number, set: fn(&mut Settings, Number) },
     /// The cluster's mode.
-    Mode { get: fn(&ClusterMode) -> Value, change: fn(Value) -> ModeSetting },
+    Mode { get: fn(&ClusterMode) -> Number, change: fn(Number) -> ModeSetting },
     /// The field of that name in the shared configuration.
     MemoryLimit,
-    /// The named settings of the shared configuration. All new settings go there, and need nothing but their row.
+    /// Likewise.
+    PreferredZones,
+    /// The named settings of the shared configuration. All new numbers go there, and need nothing but their row.
     Named,
 }
 
@@ -62,13 +84,14 @@ pub(crate) struct Records {
     pub(crate) mode: Option<ClusterMode>,
     pub(crate) shared: Option<Summary>,
     pub(crate) named: Option<Vec<(String, u64)>>,
+    pub(crate) zones: Option<Vec<String>>,
 }
 
 pub(crate) const AUTO_SPLIT: &str = "auto_split";
 pub(crate) const MEMORY_LIMIT: &str = "memory_limit";
 
 /// All settings, in the order in which `config get` prints them.
-pub(crate) static ALL: [Setting; 13] = [
+pub(crate) static ALL: [Setting; 14] = [
     Setting {
         name: "min_replicas_for_writes",
         kind: Kind::Count { max: REPLICAS_LIMIT as u64 },
@@ -185,6 +208,14 @@ pub(crate) static ALL: [Setting; 13] = [
         help: "Keep scheduled backups out of another cluster's storage, as a rehearsal must. By default, that holds after \
                a restore or a fork. Set `no` once this cluster replaces the original",
     },
+    Setting {
+        name: PREFERRED_ZONES,
+        kind: Kind::Zones,
+        level: Feature::PreferredZones.level(),
+        home: Home::PreferredZones,
+        help: "Keep leaders, the coordinator and the Sentinel primary in the first of these zones that is healthy. With two \
+               zones, the first also gets each majority. By default, all zones are equal",
+    },
 ];
 
 /// The list of settings for `--help`, from which docs/reference/config.md is generated.
@@ -192,7 +223,9 @@ pub(crate) fn help() -> &'static str {
     static TEXT: LazyLock<String> = LazyLock::new(|| {
         let entry = |it: &Setting| {
             let mut help = it.help.to_owned();
-            help.extend(it.initial().map(|value| format!(". The default is `{}`", it.format(Some(value)))));
+            help.extend(
+                it.initial().number().map(|_| format!(". The default is `{}`", it.format(&it.initial()))),
+            );
             help.extend(
                 (it.level != Level::FIRST).then(|| format!(". A change needs feature level {}", it.level)),
             );
@@ -251,13 +284,18 @@ impl Setting {
     }
 
     /// A text that [`Self::parse`] reads back exactly.
-    pub(crate) fn format(&self, value: Value) -> String {
+    pub(crate) fn format(&self, value: &Value) -> String {
         self.kind.format(value)
     }
 
     /// The name and the value of its field in JSON (docs/reference/json.md).
-    pub(crate) fn to_json(&self, value: Value) -> (String, SettingJson) {
+    pub(crate) fn to_json(&self, value: &Value) -> (String, SettingJson) {
+        let zones = value.zones();
+        let value = value.number();
         match self.kind {
+            Kind::Zones => {
+                (self.name.to_owned(), SettingJson::Zones((!zones.is_empty()).then(|| zones.to_vec())))
+            }
             Kind::Duration { .. } | Kind::Lease | Kind::Interval | Kind::TimeOfDay => {
                 (format!("{}_ms", self.name), SettingJson::Number(value))
             }
@@ -271,14 +309,16 @@ impl Setting {
 
     /// Its value in `records`, unless the cluster's release lacks it.
     pub(crate) fn get(&self, records: &Records) -> Option<Value> {
-        match self.home {
+        let number = match self.home {
+            Home::PreferredZones => return records.zones.clone().map(Value::Zones),
             Home::Map { get, .. } => Some(get(&records.map)),
             Home::Mode { get, .. } => records.mode.as_ref().map(get),
             Home::MemoryLimit => records.shared.map(|shared| shared.memory_limit),
             Home::Named => Some(
                 records.named.as_ref()?.iter().find(|(name, _)| name == self.name).map(|(_, value)| *value),
             ),
-        }
+        };
+        number.map(Value::Number)
     }
 
     /// Its value before anything has set it.
@@ -288,8 +328,9 @@ impl Setting {
             mode: Some(ClusterMode::default()),
             shared: None,
             named: None,
+            zones: Some(Vec::new()),
         })
-        .flatten()
+        .unwrap_or(Value::Number(None))
     }
 }
 
@@ -302,7 +343,7 @@ impl Records {
     /// One `name = value` line per setting.
     pub(crate) fn to_text(&self) -> String {
         self.values()
-            .map(|(setting, value)| format!("{} = {}\n", setting.name, setting.format(value)))
+            .map(|(setting, value)| format!("{} = {}\n", setting.name, setting.format(&value)))
             .collect()
     }
 }

@@ -22,6 +22,7 @@ use super::ledger::Ledger;
 use super::maintenance::Condition;
 use super::membership::{RESP_CLUSTER_TAG, RESP_SENTINEL_TAG, RESP_TAG, port_counter, primary_counter};
 use super::memory::{DiskShortfall, Footprint, MemoryUsage, Pressure};
+use super::roles::ZONES;
 use super::shared::{BackupVerdict, NAMED_SETTINGS};
 use crate::codec::{Decode as _, DecodeError, Reader};
 use crate::ids::NodeId;
@@ -48,6 +49,8 @@ pub struct Details {
     pub ledger: Ledger,
     /// The cache rules and their figures, summed over the nodes that have reported. `None` without rules.
     pub caches: Option<CacheUsage>,
+    /// The setting `preferred_zones`.
+    pub preferred_zones: Vec<String>,
 }
 
 /// What a daemon knows about one node.
@@ -185,6 +188,7 @@ extensible!(Details {
     5 => backups: Maybe(Plain),
     6 => ledger: Plain,
     7 => caches: Maybe(Plain),
+    8 => preferred_zones: ZONES,
 });
 extensible!(NodeDetails {
     1 => condition: Maybe(Plain),

@@ -74,6 +74,8 @@ pub struct Extension {
     /// The [fingerprint](CacheRules::fingerprint) of the first rules, if they came from a config file. It tells a file that
     /// is merely outdated from one that was edited in vain.
     pub cache_seed: Option<u64>,
+    /// The zones that should hold the [roles](super::roles), best first. Empty below feature level 8.
+    pub preferred_zones: Vec<String>,
 }
 
 /// A user of the Redis port.
@@ -197,6 +199,8 @@ pub enum Change {
     },
     /// Lets a cluster that awaits a restore serve clients without one. It is refused once a restore has begun.
     SkipRestore,
+    /// Sets the preferred zones.
+    PreferredZones(Vec<String>),
 }
 
 impl Change {
@@ -205,6 +209,7 @@ impl Change {
         match self {
             Self::Setting { .. } | Self::Ledger { .. } | Self::SkipRestore => Feature::ExtendedConfig,
             Self::Cache { .. } => Feature::Caches,
+            Self::PreferredZones(_) => Feature::PreferredZones,
             _ => Feature::SharedConfig,
         }
     }

@@ -489,6 +489,12 @@ mutations! {
         CopyCountedTwice,
         /// A leader evicts for the same excess again until its evictions are applied.
         EvictionsRepeated,
+        /// A leader keeps its role although a preferred zone has a healthy replica.
+        LeaderStaysDistant,
+        /// Leaders are placed without regard to the Sentinel primary.
+        PrimaryIgnored,
+        /// A leader slows writes down for a replica in a distant zone.
+        DistantReplicaPaces,
         /// Evictable bytes count towards splits.
         CachesSplit,
     }

@@ -23,7 +23,7 @@ fn cluster() -> (DirectoryMachine, SortedMap<NodeId, Health>) {
 
 fn refusal(order: &Order) -> String {
     let (directory, health) = cluster();
-    match action_for(order, &directory, &health) {
+    match action_for(order, &directory, &health, &Eligibility::default()) {
         Err(why) => why,
         Ok(Action::Decide { command, .. }) => {
             let verdict = directory.clone().execute(&command.to_bytes()).verdict;
@@ -61,11 +61,14 @@ fn refusals_state_the_reason_and_the_remedy() {
 fn drain_is_refused_if_too_few_nodes_remain_to_take_over_the_replicas() {
     let (directory, mut health) = cluster();
     let drain = Order::Drain { node: node(1) };
-    assert!(action_for(&drain, &directory, &health).is_ok());
+    assert!(action_for(&drain, &directory, &health, &Eligibility::default()).is_ok());
     health.extend([(node(4), Health::Silent), (node(5), Health::Silent)]);
-    let told = action_for(&drain, &directory, &health).unwrap_err();
+    let told = action_for(&drain, &directory, &health, &Eligibility::default()).unwrap_err();
     assert!(told.contains("too few nodes (2)") && told.contains("add a node"), "{told}");
-    assert!(action_for(&Order::Drain { node: node(5) }, &directory, &health).is_ok(), "n5 is empty");
+    assert!(
+        action_for(&Order::Drain { node: node(5) }, &directory, &health, &Eligibility::default()).is_ok(),
+        "n5 is empty"
+    );
 }
 
 #[test]
@@ -73,23 +76,26 @@ fn removing_node_from_partitions_without_majority_requires_accepting_data_loss()
     let (directory, mut health) = cluster();
     let remove = |accept_data_loss| Order::Remove { node: node(1), accept_data_loss };
     health.insert(node(1), Health::Doubtful);
-    let Ok(Action::Wait(why)) = action_for(&remove(true), &directory, &health) else {
+    let Ok(Action::Wait(why)) = action_for(&remove(true), &directory, &health, &Eligibility::default())
+    else {
         panic!("removal must wait while the node may be alive")
     };
     assert!(why.contains("n1 responded recently"), "{why}");
     health.insert(node(1), Health::Silent);
-    assert!(action_for(&remove(false), &directory, &health).is_ok());
+    assert!(action_for(&remove(false), &directory, &health, &Eligibility::default()).is_ok());
     health.insert(node(2), Health::Silent);
-    let told = action_for(&remove(false), &directory, &health).unwrap_err();
+    let told = action_for(&remove(false), &directory, &health, &Eligibility::default()).unwrap_err();
     assert!(told.contains("4 partitions") && told.contains("Bring it back"), "{told}");
-    assert!(action_for(&remove(true), &directory, &health).is_ok());
+    assert!(action_for(&remove(true), &directory, &health, &Eligibility::default()).is_ok());
 }
 
 #[test]
 fn rebalance_spreads_leaders_over_reachable_nodes() {
     let (directory, mut health) = cluster();
     health.insert(node(3), Health::Silent);
-    let Ok(Action::Lead { leaders, .. }) = action_for(&Order::Rebalance, &directory, &health) else {
+    let Ok(Action::Lead { leaders, .. }) =
+        action_for(&Order::Rebalance, &directory, &health, &Eligibility::default())
+    else {
         panic!()
     };
     let count = |number| leaders.iter().filter(|(_, leader)| *leader == node(number)).count();
@@ -100,7 +106,7 @@ fn rebalance_spreads_leaders_over_reachable_nodes() {
 fn split_halves_the_slot_range() {
     let (mut directory, health) = cluster();
     let Ok(Action::Decide { command, .. }) =
-        action_for(&Order::Split { group: GroupId(1) }, &directory, &health)
+        action_for(&Order::Split { group: GroupId(1) }, &directory, &health, &Eligibility::default())
     else {
         panic!()
     };

@@ -1,8 +1,8 @@
 //! Rebalances leaders after a failure or a replica move, once the cluster is stable again.
 //!
-//! The planner records each intended leader as the first replica. After each disturbance (a change of node health or
-//! of a view), it requests the intended leaders in a few rounds and then stops. A stable cluster thus has no
-//! rebalancing traffic, and manual transfers are not undone.
+//! The planner records each intended leader as the first replica. After each disturbance (a change of node health, of a
+//! view or of the eligible replicas), it requests the intended leaders in a few rounds and then stops. A stable cluster thus
+//! has no rebalancing traffic, and manual transfers are not undone.
 
 use std::time::Duration;
 
@@ -13,7 +13,9 @@ use haystack_wire::message::health::Fitness;
 use haystack_wire::sorted::{SortedMap, SortedSet};
 
 use super::{Health, MemberStatus};
+use crate::loads::Loads;
 use crate::placement::{balanced_leaders, preferred_leaders};
+use crate::zones::Eligibility;
 
 /// How long the cluster must be stable before the first round. Each further round waits twice as long.
 const FIRST_ROUND_AFTER: Duration = Duration::from_secs(3);
@@ -33,6 +35,9 @@ pub(super) struct LeaderBalancer {
     rounds: u32,
     /// Leaders that an administrator chose since the last disturbance.
     pinned: SortedMap<GroupId, NodeId>,
+    eligibility: Eligibility,
+    /// The reported leader of the partition that follows the Sentinel primary.
+    main_leader: Option<NodeId>,
 }
 
 impl LeaderBalancer {
@@ -50,6 +55,20 @@ impl LeaderBalancer {
 
     pub(super) fn unpin_all(&mut self) {
         self.pinned.clear();
+    }
+
+    /// Follows the eligible replicas. An election that takes a leadership from the Sentinel primary is a disturbance too.
+    pub(super) fn follow(&mut self, now: Instant, eligibility: &Eligibility, loads: &Loads) {
+        let main_leader = eligibility.primary.and_then(|(group, _)| Some(loads.partition(group)?.leader));
+        if self.eligibility.zones != eligibility.zones {
+            self.unpin_all();
+        }
+        if self.eligibility != *eligibility || self.main_leader != main_leader && self.rounds > 0 {
+            self.eligibility.clone_from(eligibility);
+            self.stable_since = now;
+            self.rounds = 0;
+        }
+        self.main_leader = main_leader;
     }
 
     /// The leaders to request now. Unless `is_by_load`, the counts are evened out without waiting for the planner.
@@ -86,20 +105,24 @@ impl LeaderBalancer {
             self.rounds = 0;
         }
         let due = self.stable_since + FIRST_ROUND_AFTER * (1 << self.rounds);
-        let mut replicas = map.partitions.iter().flat_map(|partition| &partition.replicas);
-        // Transfer nothing while any replica is unhealthy, since a degraded group may not tolerate another failure
-        // during the election.
-        if self.rounds == ROUNDS
-            || now < due
-            || replicas.any(|node| self.healthy.binary_search(node).is_err())
-        {
+        if self.rounds == ROUNDS || now < due {
             return Vec::new();
         }
         self.rounds += 1;
-        let intended = if is_by_load { preferred_leaders(map) } else { balanced_leaders(map, &self.healthy) };
+        let intended = if is_by_load {
+            preferred_leaders(map, &self.eligibility)
+        } else {
+            balanced_leaders(map, &self.healthy, &self.eligibility)
+        };
         let mut leaders = SortedMap::from_iter(intended);
         leaders.retain(|_, leader| !self.unfit.contains(leader));
         leaders.extend(self.pinned.clone());
+        // A degraded group may not tolerate another failure during the election, so mere balance waits until all replicas are
+        // healthy. A leader that is apart from the primary doubles the latency of most requests, and does not wait.
+        let mut replicas = map.partitions.iter().flat_map(|partition| &partition.replicas);
+        if replicas.any(|node| self.healthy.binary_search(node).is_err()) {
+            leaders.retain(|group, leader| self.eligibility.primary == Some((*group, *leader)));
+        }
         leaders.into_iter().collect()
     }
 }

@@ -6,13 +6,14 @@ use haystack_instrument::mutation::{Mutations, mutated};
 use haystack_wire::Instant;
 use haystack_wire::ids::{GroupId, NodeId};
 use haystack_wire::level::{Feature, Level};
-use haystack_wire::message::directory::NodeState;
+use haystack_wire::message::directory::{NodeState, PartitionMap};
 use haystack_wire::sorted::SortedMap;
 
 use crate::loads::Loads;
 use crate::machine::DirectoryMachine;
 use crate::planner::{Balancing, Intent, Search};
 use crate::weights::{Estimator, Usage};
+use crate::zones::Eligibility;
 
 /// How often the weights are renewed. Each change makes the planner run, so they do not follow every report.
 const WEIGHING_PERIOD: Duration = Duration::from_secs(1);
@@ -47,6 +48,8 @@ pub(super) struct Rebalancer {
     usage: Usage,
     /// The usage when a search last found nothing to improve.
     accepted: Option<Usage>,
+    /// The node to which Sentinel clients are sent.
+    pub(super) primary: Option<NodeId>,
 }
 
 impl Rebalancer {
@@ -132,12 +135,32 @@ impl Rebalancer {
             self.balancing.pinned = pinned.clone();
             self.accepted = None;
         }
+        let primary = self.primary.filter(|_| !mutated!(self.balancing, PrimaryIgnored));
+        let zones = directory.shared().extension.preferred_zones.clone();
+        let eligibility = Eligibility { zones, primary: self.main_partition(map).zip(primary) };
+        if self.balancing.eligibility != eligibility {
+            self.balancing.eligibility = eligibility;
+            self.balancing.search = self.balancing.search.max(Search::Routine);
+            self.accepted = None;
+        }
         if now >= self.next_search {
             self.balancing.search = self.wanted_search();
         }
         self.balancing.is_paused = awaits_backup
             || now < self.awaits_splits_until
             || (now < self.awaits_reports_until && self.estimator.lacks_reports(map));
+    }
+
+    /// The only partition, or one with two thirds of the traffic. It keeps that title while it has half.
+    fn main_partition(&self, map: &PartitionMap) -> Option<GroupId> {
+        if let [only] = &map.partitions[..] {
+            return Some(only.group);
+        }
+        let Balancing { weights, eligibility, .. } = &self.balancing;
+        let total: f64 = weights.operations.values().map(|rate| *rate as f64).sum();
+        let (group, rate) = weights.operations.iter().max_by_key(|(_, rate)| **rate)?;
+        let share = if eligibility.primary.is_some_and(|(main, _)| main == *group) { 0.5 } else { 2.0 / 3.0 };
+        (*rate as f64 > share * total).then_some(*group)
     }
 
     /// Records the planner's result. `were_all_free` says whether every group was free to move.

@@ -111,7 +111,7 @@ fn moves_by_count<'a>(
     let mut replicas = goal::indexes(&fit, free);
     let mut moves = Vec::new();
     while moves.len() < room {
-        let Some(chain) = Load::Replicas(&infos).chain(&replicas, &loads) else { break };
+        let Some(chain) = Load::Replicas(&infos, survey.quota).chain(&replicas, &loads) else { break };
         // Start at the chain's end, so that a partly applied chain overloads no node.
         for (group, from, to) in chain.into_iter().rev().take(room - moves.len()) {
             loads[from] -= 1;
@@ -126,7 +126,7 @@ fn moves_by_count<'a>(
 
 /// The move that most improves a group's spread over failure domains, if any move does.
 fn farther(survey: &Survey<'_>, fit: &[usize], now: &Present) -> Option<(usize, usize)> {
-    let near = |from: usize, to: usize| nearness(&survey.infos, &now.replicas, from, to);
+    let near = |from: usize, to: usize| nearness(&survey.infos, survey.quota, &now.replicas, from, to);
     let close = now.replicas.iter().copied().filter(|at| near(*at, *at) > 0);
     let pairs = close.flat_map(|from| fit.iter().map(move |to| (from, *to)));
     let better =

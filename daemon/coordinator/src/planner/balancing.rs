@@ -6,6 +6,7 @@ use haystack_wire::sorted::SortedMap;
 
 use super::layout::Tolerance;
 use crate::weights::Weights;
+use crate::zones::Eligibility;
 
 /// The intended replicas of the groups that are to change, with the preferred leader first.
 pub type Goal = SortedMap<GroupId, Vec<NodeId>>;
@@ -23,6 +24,8 @@ pub struct Balancing {
     pub is_paused: bool,
     /// The leaders that an administrator chose.
     pub pinned: SortedMap<GroupId, NodeId>,
+    /// The replicas that may be chosen to lead.
+    pub eligibility: Eligibility,
     /// The rules that a test has broken.
     pub mutations: Mutations,
 }

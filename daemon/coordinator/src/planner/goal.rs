@@ -42,7 +42,7 @@ pub(super) fn for_replicas(survey: &Survey<'_>, free: &[&Present]) -> Goal {
         now.replicas.iter().for_each(|at| fixed[*at] -= survey.weight(now.group));
     }
     let present = Layout {
-        kind: Load::Replicas(&infos),
+        kind: Load::Replicas(&infos, survey.quota),
         groups: indexes(&fit, free),
         weights: free.iter().map(|now| survey.weight(now.group) as f64).collect(),
         fixed: fit.iter().map(|at| fixed[*at] as f64).collect(),
@@ -73,17 +73,25 @@ pub(super) fn for_replicas(survey: &Survey<'_>, free: &[&Present]) -> Goal {
 /// A goal that evens out the leaders' load by reordering the replicas of the partitions `free`.
 pub(super) fn for_leaders(survey: &Survey<'_>, free: &[&Present]) -> Goal {
     let Balancing { weights: Weights { operations, .. }, pinned, .. } = survey.balancing;
-    let fit = survey.fit();
     let is_movable = |now: &&Present| operations.is_empty() || !pinned.contains_key(&now.group);
     let mut free: Vec<&Present> = free.iter().copied().filter(is_movable).collect();
     // Use the map's order, as `balanced_leaders` does, so that both choose the same leaders.
     let places: SortedMap<GroupId, usize> =
         survey.map.partitions.iter().map(|part| part.group).zip(0..).collect();
     free.sort_by_key(|now| places.get(&now.group));
-    let mut by_count = indexes(&fit, &free);
+    let eligible = Vec::from_iter(free.iter().map(|now| survey.eligible(now.group, &now.replicas)));
+    // A node that may lead none of its partitions would make every layout seem uneven.
+    let mut fit = survey.fit();
+    fit.retain(|at| {
+        eligible.iter().any(|nodes| nodes.contains(at)) || !free.iter().any(|now| now.replicas.contains(at))
+    });
+    let place = |at: &usize| fit.binary_search(at).ok();
+    let candidates: Vec<Vec<usize>> =
+        eligible.iter().map(|nodes| nodes.iter().filter_map(place).collect()).collect();
+    let mut by_count = candidates.clone();
     Load::Leaders.level(fit.len(), &mut by_count);
     if operations.is_empty() {
-        return differences(survey, &fit, &free, &by_count);
+        return reordered(survey, &fit, &free, &by_count);
     }
     let weight = |group| operations.get(&group).copied().unwrap_or(1) as f64;
     let mut fixed = vec![0.0; survey.nodes.len()];
@@ -95,7 +103,7 @@ pub(super) fn for_leaders(survey: &Survey<'_>, free: &[&Present]) -> Goal {
     }
     let present = Layout {
         kind: Load::Leaders,
-        groups: indexes(&fit, &free),
+        groups: candidates,
         weights: free.iter().map(|now| weight(now.group)).collect(),
         fixed: fit.iter().map(|at| fixed[*at]).collect(),
         capacities: vec![1.0; fit.len()],
@@ -103,7 +111,7 @@ pub(super) fn for_leaders(survey: &Survey<'_>, free: &[&Present]) -> Goal {
     };
     let tolerance = survey.balancing.tolerance(LEADER_TOLERANCE);
     if present.is_even(tolerance) {
-        return Goal::new();
+        return reordered(survey, &fit, &free, &present.groups);
     }
     // The local search cannot relieve a node through a third one. Levelling the counts can, so it is a second start.
     let mut best = present.clone();
@@ -113,7 +121,18 @@ pub(super) fn for_leaders(survey: &Survey<'_>, free: &[&Present]) -> Goal {
             best = candidate;
         }
     }
-    differences(survey, &fit, &free, &best.groups)
+    reordered(survey, &fit, &free, &best.groups)
+}
+
+/// The groups whose first replica differs from that in `layout`, which lists only the eligible ones. The others come last.
+fn reordered(survey: &Survey<'_>, fit: &[usize], groups: &[&Present], layout: &[Vec<usize>]) -> Goal {
+    let change = |(now, wanted): (&&Present, &Vec<usize>)| {
+        let mut order = now.replicas.clone();
+        order.sort_by_key(|at| wanted.iter().position(|place| fit[*place] == *at).unwrap_or(usize::MAX));
+        (order.first() != now.replicas.first())
+            .then(|| (now.group, order.iter().map(|at| survey.infos[*at].node).collect()))
+    };
+    groups.iter().zip(layout).filter_map(change).collect()
 }
 
 /// The replicas of each group, as indexes into `fit`.
@@ -140,7 +159,7 @@ pub(super) fn next_view(survey: &Survey<'_>, now: &Present, wanted: &[NodeId]) -
     if coming().next().is_none() {
         return (wanted.first() != now.replicas.first()).then_some(wanted);
     }
-    let near = |from, to| nearness(&survey.infos, &now.replicas, from, to);
+    let near = |from, to| nearness(&survey.infos, survey.quota, &now.replicas, from, to);
     let leaving = now.replicas.iter().copied().filter(|at| !wanted.contains(at));
     let (from, to) = leaving
         .flat_map(|from| coming().map(move |to| (from, to)))

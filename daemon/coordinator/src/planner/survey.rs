@@ -14,6 +14,7 @@ use crate::health::Health;
 use crate::hosts::{Hosts, SEPARATED_MIN, excess};
 use crate::machine::named;
 use crate::placement::{Partners, closeness, keeps_sets, nearness, shuffle};
+use crate::zones::Quota;
 
 /// A fill of 100 %, in the fixed-point unit of [`Survey::fill`].
 const FULL: u128 = 1 << 48;
@@ -101,6 +102,7 @@ pub(super) struct Survey<'a> {
     pub(super) balancing: &'a Balancing,
     /// The hosts that decide whether separation is enforced.
     hosts: Hosts<'a>,
+    pub(super) quota: Quota<'a>,
     /// Whether existing replica sets are preferred.
     pub(super) keeps_sets: bool,
     partners: Partners,
@@ -142,6 +144,7 @@ impl<'a> Survey<'a> {
             heirs: situation.directory.heirs(),
             balancing: situation.balancing,
             hosts: Hosts::of(counted.map(|(_, info)| &**info)),
+            quota: Quota::new(map, &situation.balancing.eligibility.zones),
             keeps_sets: keeps_sets(map.partitions.len(), map.nodes.len()),
             partners: Partners::default(),
             limits: map.nodes.iter().map(|row| limits.get(&row.info.node).copied()).collect(),
@@ -214,6 +217,12 @@ impl<'a> Survey<'a> {
 
     pub(super) fn places(&self, nodes: &[NodeId]) -> Vec<usize> {
         nodes.iter().filter_map(|node| self.at(*node)).collect()
+    }
+
+    /// Those of a group's `replicas` that may be chosen to lead.
+    pub(super) fn eligible(&self, group: GroupId, replicas: &[usize]) -> Vec<usize> {
+        let nodes = Vec::from_iter(replicas.iter().map(|at| self.infos[*at].node));
+        self.places(&self.balancing.eligibility.among(self.map, group, &nodes))
     }
 
     /// A node's index in the node table.
@@ -359,18 +368,18 @@ impl<'a> Survey<'a> {
             let other_lost = next.iter().copied().filter(|at| self.nodes[*at].lost).skip(1);
             for out in core::iter::once(out).chain(other_lost.map(Some)) {
                 let is_allowed = |new| !separates || !self.crowds(next, &put(next, replaced(out), Some(new)));
-                if let Some(new) = self.pick_target(group, next, out, is_allowed) {
+                if let Some(new) = self.pick_target(group, next, degree, out, is_allowed) {
                     return Some(replaced(out).map_or(Step::Add(new), |out| Step::Swap(out, new)));
                 }
             }
-            if self.pick_target(group, next, out, |_| true).is_some() {
+            if self.pick_target(group, next, degree, out, |_| true).is_some() {
                 return Some(Step::Blocked(Next::NoHost));
             }
             let dropped = lost.filter(|at| self.is_better_without(next, *at));
             return Some(dropped.map_or(Step::Blocked(Next::NoSpare), Step::Drop));
         }
         if next.len() > degree {
-            let out = lost.or(leaver).or_else(|| self.surplus(group, next))?;
+            let out = lost.or(leaver).or_else(|| self.surplus(group, next, degree))?;
             // Drop a reachable replica only if at least `degree` reachable replicas remain.
             let spare = !self.nodes[out].answers || self.answering(next) > degree;
             return spare.then_some(Step::Drop(out));
@@ -395,6 +404,7 @@ impl<'a> Survey<'a> {
         &self,
         group: GroupId,
         next: &[usize],
+        degree: usize,
         out: Option<usize>,
         is_allowed: impl Fn(usize) -> bool,
     ) -> Option<usize> {
@@ -414,8 +424,11 @@ impl<'a> Survey<'a> {
             }
         }
         let others = || next.iter().filter(|at| self.nodes[**at].stays());
-        let near =
-            |at: usize| others().map(|other| closeness(self.infos[at], self.infos[*other])).sum::<u32>();
+        let near = |at: usize| {
+            let others = || others().map(|other| self.infos[*other]);
+            others().map(|other| closeness(self.infos[at], other)).sum::<u32>()
+                + self.quota.penalty(self.infos[at], others(), degree)
+        };
         let weight = self.weight(group);
         (0..self.nodes.len()).filter(|at| self.nodes[*at].fit() && may(at)).min_by_key(|at| {
             let fill = if group == GroupId::DIRECTORY { 0 } else { self.fill(*at, weight) };
@@ -427,8 +440,13 @@ impl<'a> Survey<'a> {
 
     /// The replica to drop from an oversized group. Prefers an unreachable replica, then the replica that shares the
     /// most failure domains with the others, then one that rebalancing is moving away, then the fullest node.
-    fn surplus(&self, group: GroupId, next: &[usize]) -> Option<usize> {
-        let near = |at: usize| nearness(&self.infos, next, at, at);
+    fn surplus(&self, group: GroupId, next: &[usize], degree: usize) -> Option<usize> {
+        // The quota is that of the group's final size.
+        let near = |at: usize| {
+            let others = next.iter().filter(|other| **other != at).map(|other| self.infos[*other]);
+            nearness(&self.infos, Quota::default(), next, at, at)
+                + self.quota.penalty(self.infos[at], others, degree)
+        };
         let load = |at: usize| if group == GroupId::DIRECTORY { 0 } else { self.fill(at, 0) };
         let wanted = self.balancing.goal.get(&group);
         let departs = |at: usize| wanted.is_some_and(|wanted| !wanted.contains(&self.infos[at].node));
@@ -445,7 +463,7 @@ impl<'a> Survey<'a> {
         if self.is_sound(current, &swapped) { swapped } else { put(current, None, Some(to)) }
     }
 
-    /// Orders voters by leader preference. For a partition, the available node with the fewest preferred leaderships
+    /// Orders voters by leader preference. For a partition, the eligible node with the fewest preferred leaderships
     /// comes first. The rest follow with healthy nodes first, and current voters before new voters.
     pub(super) fn arrange(&self, group: GroupId, current: &[usize], next: &[usize]) -> Vec<usize> {
         let mut order: Vec<usize> = next.to_vec();
@@ -457,7 +475,9 @@ impl<'a> Survey<'a> {
             return order;
         }
         let leads = |at: usize| self.leads[at] - usize::from(current.first() == Some(&at));
-        let able = order.iter().enumerate().filter(|(_, at)| self.nodes[**at].may_come());
+        let available = Vec::from_iter(order.iter().copied().filter(|at| self.nodes[*at].may_come()));
+        let eligible = self.eligible(group, &available);
+        let able = order.iter().enumerate().filter(|(_, at)| eligible.contains(at));
         if let Some((place, _)) = able.min_by_key(|(place, at)| (leads(**at), *place)) {
             order[..=place].rotate_right(1);
         }

@@ -542,3 +542,39 @@ fn nodes_with_room_for_only_one_swap_at_a_time_become_even() {
 fn full_nodes_share_their_data_with_a_new_node() {
     assert_eq!(rebalanced_bytes(&[25, 25, 25], 1), [75; 4]);
 }
+
+#[test]
+fn the_preferred_zone_gets_every_leader_and_with_two_zones_every_majority() {
+    for (nodes, zones, degree) in
+        [(4, 2, 1), (4, 2, 2), (4, 2, 3), (5, 2, 3), (6, 2, 4), (7, 2, 5), (6, 3, 3), (5, 5, 3)]
+    {
+        let mut model = Model::new(nodes, zones, 6, degree);
+        for preferred in ["z0", "z1"] {
+            model.balancing.eligibility.zones = vec!["absent".to_owned(), preferred.to_owned()];
+            model.settle();
+            let is_near = |node: &NodeId| model.map().record(*node).unwrap().info.zone == preferred;
+            for (group, replicas) in model.groups() {
+                let case = format!("{nodes} nodes, {zones} zones, {preferred}, group {group}: {replicas:?}");
+                let near = replicas.iter().filter(|node| is_near(node)).count();
+                assert_eq!(2 * near > replicas.len(), zones == 2 && replicas.len() != 2, "{case}");
+                assert!(near > 0 && (near < replicas.len() || degree == 1), "{case}");
+                assert!(group == GroupId::DIRECTORY || is_near(&replicas[0]), "{case}");
+            }
+        }
+    }
+}
+
+#[test]
+fn placement_with_a_preferred_zone_converges_after_random_disturbances() {
+    for seed in 0..scaled(400) {
+        let rng = &mut Rng::from_u64(seed);
+        let mut model =
+            Model::new(3 + rng.below(5) as u8, 2 + rng.below(3) as u8, 5, 1 + rng.below(3) as u32);
+        for _ in 0..4 {
+            model.balancing.eligibility.zones = vec![format!("z{}", rng.below(2))];
+            disturb(&mut model, rng);
+            model.settle();
+            assert_eq!(model.intent().open, [], "seed {seed}");
+        }
+    }
+}

@@ -15,6 +15,7 @@ use crate::limits::{Busy, SplitLimits};
 use crate::loads::{Loads, PartitionLoad};
 use crate::machine::Proposal;
 use crate::placement::Load;
+use crate::zones::Quota;
 
 /// Splits for load and balance stop at this many partitions per node.
 const PER_NODE_MAX: usize = 4;
@@ -60,6 +61,7 @@ pub(super) struct Triggers<'a> {
     /// Whether no node has come, gone or drained for [`SplitLimits::stable_for`].
     pub(super) is_stable: bool,
     pub(super) degree: usize,
+    pub(super) quota: Quota<'a>,
     pub(super) partition_size: Option<u64>,
     pub(super) loads: &'a Loads,
     pub(super) limits: &'a SplitLimits,
@@ -179,7 +181,9 @@ impl Triggers<'_> {
             let wanted = (fills[from] - fills[to]) / (1.0 / capacities[from] + 1.0 / capacities[to]);
             let mut movable: Vec<_> = held[from]
                 .iter()
-                .filter(|(_, _, replicas)| Load::Replicas(&self.nodes).may_move(replicas, from, to))
+                .filter(|(_, _, replicas)| {
+                    Load::Replicas(&self.nodes, self.quota).may_move(replicas, from, to)
+                })
                 .collect();
             if movable.iter().map(|(_, bytes, _)| *bytes).filter(|bytes| *bytes <= wanted).sum::<f64>()
                 >= wanted / 2.0
@@ -238,8 +242,10 @@ impl Triggers<'_> {
         let Some(replicas) = self.places(part) else { return false };
         let Some(limits) = replicas.iter().map(limit).collect::<Option<Vec<f64>>>() else { return false };
         let smallest = limits.iter().copied().fold(f64::INFINITY, f64::min);
-        let may_leave =
-            |from| (0..self.nodes.len()).any(|to| Load::Replicas(&self.nodes).may_move(&replicas, from, to));
+        let may_leave = |from| {
+            (0..self.nodes.len())
+                .any(|to| Load::Replicas(&self.nodes, self.quota).may_move(&replicas, from, to))
+        };
         replicas.iter().zip(limits).all(|(at, limit)| limit > smallest * FILL_RATIO_MAX || may_leave(*at))
     }
 

@@ -14,7 +14,9 @@ use haystack_wire::message::data::Kind;
 use haystack_wire::message::election::{GroupHeartbeat, HeartbeatBody, LeaderCheck, ReadVote};
 use haystack_wire::message::fetch::KeyRequest;
 use haystack_wire::message::large::LargeCall;
+use haystack_wire::message::roles::Suitability;
 use haystack_wire::message::{PeerMessage, SnapshotId};
+use haystack_wire::sorted::SortedMap;
 use haystack_wire::time::earliest;
 
 use super::backups::Action;
@@ -421,10 +423,17 @@ impl Group {
 
     /// Gives up leadership permanently and asks a reachable voter to take over. Successive values of `turn` pick
     /// different voters.
-    pub fn hand_over(&mut self, now: Instant, turn: usize, sink: &mut Sink) {
+    pub fn hand_over(
+        &mut self,
+        now: Instant,
+        turn: usize,
+        peers: &SortedMap<NodeId, Suitability>,
+        sink: &mut Sink,
+    ) {
         self.replica.forbid_leading();
         let mut able = self.replica.peers();
         able.retain(|node| self.replica.responds(*node));
+        able.sort_by_key(|node| peers.get(node));
         if let Some(at) = turn.checked_rem(able.len()) {
             self.hand_over_to(now, able[at], sink);
         }

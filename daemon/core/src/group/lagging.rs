@@ -4,6 +4,7 @@ use haystack_wire::Instant;
 use haystack_wire::ids::NodeId;
 use haystack_wire::level::{Feature, Level};
 use haystack_wire::message::view::ViewMessage;
+use haystack_wire::sorted::SortedMap;
 
 use super::{Group, Machine, Sink};
 use crate::broadcast::{Lag, Tails};
@@ -23,6 +24,11 @@ impl Group {
             self.replica.broadcast.set_tails(tails);
             self.replica.shares_progress = level.has(Feature::ViewProgress);
         }
+    }
+
+    /// Sets the ranks of the holders that are outside the first preferred zone.
+    pub(crate) fn set_zone_ranks(&mut self, ranks: SortedMap<NodeId, usize>) {
+        self.pacer.ranks = ranks;
     }
 
     /// Whether this replica keeps entries and old values for a copy that has not stalled.

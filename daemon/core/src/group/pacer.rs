@@ -10,6 +10,9 @@
 //! With the default budget, the rate is at least 512 KiB/s. A group that has all its voters keeps 8 MiB/s while
 //! `snapshot_rate` caps a move, so that move may not finish until the writes ease or the cap is raised.
 //!
+//! A voter in a less preferred zone than its leader's may fall behind instead. So may a copy to such a zone, while better
+//! zones have a majority of the voters. Otherwise the group may soon depend on that copy.
+//!
 //! A backup never slows writes. It fails instead, if they overwrite more unread data than its budget holds.
 
 use std::time::Duration;
@@ -141,6 +144,8 @@ pub(super) struct Pacer {
     /// Whether `snapshot_rate` is set.
     is_capped: bool,
     has_stalled: bool,
+    /// The ranks of the holders' zones, where they are above 0.
+    pub(super) ranks: SortedMap<NodeId, usize>,
 }
 
 impl Pacer {
@@ -184,7 +189,8 @@ impl Pacer {
         self.peers.retain(|node, _| behind().any(|lag| lag.node == *node));
         self.slow_voters.begin_review(now);
         let rates = behind().filter_map(|lag| {
-            let rate = self.rate_for(now, replica, transfer, lag)?;
+            let rate =
+                self.rate_for(now, replica, transfer, lag).filter(|_| !self.is_distant(replica, lag))?;
             let is_slow = lag.is_voter && rate < per_second(scale(replica), SLOW_VOTER_TIME);
             (!is_slow || self.slow_voters.may_limit(lag.node, !lag.needs_snapshot)).then_some(rate)
         });
@@ -192,6 +198,15 @@ impl Pacer {
         let advanced_at = self.peers.values().map(|progress| progress.advanced_at).max();
         self.has_stalled = advanced_at.is_some_and(|at| now >= at + STALLED_AFTER);
         rate.filter(|_| !mutated!(replica, CopyUnpaced))
+    }
+
+    /// Whether a peer falls behind instead of slowing writes down.
+    fn is_distant(&self, replica: &Replica, lag: Lag) -> bool {
+        let is_nearer = |node: &NodeId| self.ranks.get(node) < self.ranks.get(&lag.node);
+        let nearer = replica.replicas().iter().filter(|node| is_nearer(node) && replica.responds(**node));
+        is_nearer(&replica.me)
+            && (lag.is_voter && !lag.needs_snapshot || 2 * nearer.count() > replica.replicas().len())
+            && !mutated!(replica, DistantReplicaPaces)
     }
 
     /// The lowest write rate during a copy. A group that has all its voters is in no danger, so its writes take priority

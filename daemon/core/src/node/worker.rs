@@ -74,7 +74,7 @@ use caches::Caches;
 use dirty::Dirty;
 use durability::Durability;
 use forwards::Forwards;
-use handover::Verdicts;
+use handover::{Preference, Verdicts};
 use integrity::Integrity;
 use lag::Lags;
 use load::LoadMeter;
@@ -124,6 +124,7 @@ pub(super) struct Worker {
     journal: Option<Box<Journal>>,
     pub(super) durability: Durability,
     pub(super) fitness: Verdicts,
+    preference: Preference,
     pub(super) lags: Lags,
     quarantine: Quarantine,
     integrity: Integrity,
@@ -173,6 +174,7 @@ impl Worker {
             journal: None,
             durability: Durability::default(),
             fitness: Verdicts::default(),
+            preference: Preference::default(),
             lags: Lags::default(),
             quarantine: Quarantine::default(),
             integrity: Integrity::default(),
@@ -473,16 +475,6 @@ impl Worker {
         self.groups.get_mut(&GroupId::DIRECTORY)?.propose_directory(command)
     }
 
-    /// Transfers the leadership of all groups before a shutdown. Each attempt picks a different successor, in case the
-    /// previous one is unable to lead.
-    pub(super) fn hand_over(&mut self, now: Instant, attempt: usize) {
-        self.exchange.hurry(now);
-        for (id, group) in self.groups.iter_mut() {
-            group.hand_over(now, attempt, &mut self.outputs);
-            self.dirty.insert(*id);
-        }
-    }
-
     pub(super) const fn has_dirty_groups(&self) -> bool {
         !self.dirty.is_empty()
     }
@@ -579,7 +571,7 @@ impl Worker {
         self.review_lags(now);
         self.review_absences(now);
         self.check_storage(now, responds);
-        self.hand_over_to_healthy(now);
+        self.review_roles(now);
         self.lags.measure(now, self.groups.values());
         self.make_room(now);
         self.reload_stranded(now);

@@ -56,6 +56,13 @@ pub(super) fn start_process(sim: &mut Cluster, host: usize) -> Check {
         if let version @ 1.. = sim.world.disks[host].shared.version {
             node.handle_shared_stored(clock.at(now), version);
         }
+        if sim.world.scenario.has_roles {
+            node.set_serving(
+                clock.at(now),
+                true,
+                haystack_resp::Config::default().timeout.as_millis() as u32,
+            );
+        }
         node.set_fault_rates(sim.injector.buggify(&sim.world));
         Process::Daemon(Box::new(Daemon::new(node, later)))
     } else if sim.world.administrators().contains(&host) {

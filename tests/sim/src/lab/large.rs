@@ -13,7 +13,7 @@ use crate::check::{Check, Violation, ensure};
 use crate::cluster::Cluster;
 use crate::history::Status;
 use crate::lab;
-use crate::scenario::{MILLIS, SECONDS};
+use crate::scenario::{MILLIS, SECONDS, Scenario};
 use crate::verdict::{self, SearchCounts};
 use crate::world::World;
 
@@ -26,7 +26,15 @@ const SCANNED_MAX: u64 = 16;
 
 /// Starts a cluster with one partition of three replicas, whose clients overwrite all keys about once a second.
 fn start(seed: u64, nodes: usize, value: u64, mutations: Mutations) -> Result<Cluster, Violation> {
-    let mut scenario = lab::scenario(nodes, 1);
+    start_from(seed, lab::scenario(nodes, 1), value, mutations)
+}
+
+fn start_from(
+    seed: u64,
+    mut scenario: Scenario,
+    value: u64,
+    mutations: Mutations,
+) -> Result<Cluster, Violation> {
     scenario.storage.take_if(|_| seed & 1 == 0);
     if let Some(storage) = &mut scenario.storage {
         storage.limits.segment = 256 << 10;
@@ -93,6 +101,25 @@ pub(crate) fn a_repair_under_saturating_writes(seed: u64, mutations: Mutations) 
         sim.world.record.history.ops[first..].iter().find(|op| !matches!(op.status, Status::Done(_)));
     ensure!(failed.is_none(), Copy, "a write did not succeed within a second: {failed:?}");
     verdict::check(&sim.world.record, &mut SearchCounts::default())
+}
+
+/// The only replica outside the preferred zone needs a snapshot, which it gets more slowly than clients write.
+pub(crate) fn a_distant_replica_that_cannot_keep_up(seed: u64, mutations: Mutations) -> Check {
+    let mut scenario = lab::scenario(3, 1);
+    scenario.shape.zones = 2;
+    let sim = &mut start_from(seed, scenario, 2000, mutations)?;
+    lab::sites::prefer_near_site(sim)?;
+    submit_order(sim, &Order::Set(Settings { snapshot_rate: 256 << 10, ..Settings::default() }))?;
+    sim.pass(2 * SECONDS)?;
+    // The link's window hides a shorter pause.
+    set_paused(sim, 1, true);
+    sim.pass(6 * SECONDS)?;
+    set_paused(sim, 1, false);
+    let is_paced =
+        sim.run_until(3 * SECONDS, |world| replicas(world).any(|(_, own)| own.write_rate().is_some()))?;
+    ensure!(!is_paced, Copy, "the distant replica slows writes down");
+    ensure!(snapshots(&sim.world) > 0, Live, "the distant replica has kept up");
+    finish(sim)
 }
 
 /// The leader fails while one follower lacks far more than the shortest tail.

@@ -134,6 +134,11 @@ fn set_cluster(drawn: &impl Fn(Feature) -> Option<Dice>, scenario: &mut Scenario
             if dice.chance(750_000) { &mut scenario.shape.zones } else { &mut scenario.shape.hosts };
         *domains = dice.range(2, 5) as usize;
     }
+    if drawn(Feature::PreferredZones).is_some() {
+        scenario.has_roles = true;
+        scenario.shape.zones = scenario.shape.zones.max(2);
+        scenario.admins.administrators = scenario.admins.administrators.max(1);
+    }
     if let Some(mut dice) = drawn(Feature::Eviction) {
         let rules = FURTHER_RULES.into_iter().filter(|_| dice.coin()).chain([OVERFLOW_RULE]);
         let rules = rules.map(|rule| rule.parse().expect("the rule is valid")).collect();

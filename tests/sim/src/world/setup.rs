@@ -12,6 +12,7 @@ use haystack_wire::ids::NetworkId;
 use haystack_wire::keys::{KeyRing, Rights, new_cluster_key};
 use haystack_wire::level::Level;
 use haystack_wire::message::directory::AUTO_PARTITIONS;
+use haystack_wire::message::membership::RESP_SENTINEL_TAG;
 use haystack_wire::rng::Rng;
 use slog::Logger;
 
@@ -57,6 +58,9 @@ pub(crate) fn daemon_config(world: &World, host: usize) -> Config {
     config.bootstrap_delay = world.scenario.bootstrap_delay;
     if shape.zones > 0 {
         config.zone = format!("z{}", host % shape.zones);
+    }
+    if world.scenario.has_roles {
+        config.tags.push((RESP_SENTINEL_TAG.to_owned(), world.hosts[host].home.to_string()));
     }
     if shape.hosts > 0 {
         config.host = format!("h{}", host % shape.hosts);

@@ -1,10 +1,11 @@
 //! `config get` and `config set`: reads and changes the cluster-wide [settings].
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use haystack_client::{AdminTarget, Connection};
 use haystack_status::View;
+use haystack_wire::level::Feature;
 use haystack_wire::message::maintenance::ClusterMode;
 use haystack_wire::message::memory::MemoryUsage;
 use haystack_wire::message::plan::{Order, Settings};
@@ -16,7 +17,7 @@ use super::status::connect_founded;
 use crate::cli::{Config, ConfigCommand};
 use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
-use crate::settings::{self, Home, Records, Setting, Value};
+use crate::settings::{self, Home, Number, Records, Setting, Value};
 use crate::{output, units};
 
 /// How long to wait for the coordinator, which may be unreachable from this host.
@@ -32,7 +33,7 @@ pub(crate) fn config(asked: &Config, context: &Context) -> Result<Exit, Failure>
             let setting = asked.key.as_deref().map(settings::find).transpose()?;
             let records = read(context)?;
             if !context.json {
-                let one = |it: &Setting| it.format(it.get(&records).unwrap_or_else(|| it.initial()));
+                let one = |it: &Setting| it.format(&it.get(&records).unwrap_or_else(|| it.initial()));
                 output::line(setting.map_or_else(|| records.to_text(), one).trim_end())?;
             }
             Vec::from_iter(records.values())
@@ -40,12 +41,15 @@ pub(crate) fn config(asked: &Config, context: &Context) -> Result<Exit, Failure>
         ConfigCommand::Set(asked) => {
             let setting = settings::find(&asked.key)?;
             let new = setting.parse(&asked.value)?;
-            let before = set(setting, new, context)?;
-            before.values().map(|(it, old)| (it, if it.name == setting.name { new } else { old })).collect()
+            let before = set(setting, &new, context)?;
+            before
+                .values()
+                .map(|(it, old)| (it, if it.name == setting.name { new.clone() } else { old }))
+                .collect()
         }
     };
     if context.json {
-        output::json(&BTreeMap::from_iter(values.into_iter().map(|(it, value)| it.to_json(value))))?;
+        output::json(&BTreeMap::from_iter(values.into_iter().map(|(it, value)| it.to_json(&value))))?;
     }
     Ok(Exit::Done)
 }
@@ -63,12 +67,13 @@ pub(crate) fn read(context: &Context) -> Result<Records, Failure> {
 ///
 /// # Errors
 /// If the change is refused, or its outcome is unknown.
-pub(crate) fn set(setting: &Setting, value: Value, context: &Context) -> Result<Records, Failure> {
+pub(crate) fn set(setting: &Setting, new: &Value, context: &Context) -> Result<Records, Failure> {
     let (mut connection, view) = connect_founded(context)?;
     let before = newest(&mut connection, &view, context)?;
     check_support(setting, &before, &view)?;
     let name = setting.name;
-    let text = setting.format(value);
+    let text = setting.format(new);
+    let value = new.number();
     let effect = match setting.home {
         Home::Map { get, .. } if get(&before.map) == value => {
             say(&format!("{name} is already {text}"));
@@ -80,6 +85,7 @@ pub(crate) fn set(setting: &Setting, value: Value, context: &Context) -> Result<
                 .map_err(|denial| denial.failure_of_order(context))?
         }
         Home::MemoryLimit => set_memory_limit(connection, &view, value, context)?,
+        Home::PreferredZones => set_preferred_zones(connection, &view, new.zones(), context)?,
         Home::Named => {
             let mut editor = Editor::over(connection, &view, context)?;
             editor.change_with(|_, _, _| Ok(Some(Change::Setting { name: name.to_owned(), value })))?;
@@ -94,7 +100,10 @@ pub(crate) fn set(setting: &Setting, value: Value, context: &Context) -> Result<
 /// Returns the coordinator's current settings.
 fn newest(connection: &mut Connection, view: &View, context: &Context) -> Result<Records, Failure> {
     let map = ask::settings(connection, view.admin_target()).map_err(|denial| denial.failure(context))?;
+    let has_zones =
+        view.condition(Some(view.base.node)).is_some_and(|it| it.supported.has(Feature::PreferredZones));
     Ok(Records {
+        zones: has_zones.then(|| view.base_details().preferred_zones.clone()),
         map,
         mode: newest_mode(connection, view),
         shared: Summary::from_status(&view.base),
@@ -157,7 +166,7 @@ fn change_map(
 fn set_memory_limit(
     connection: Connection,
     view: &View,
-    limit: Value,
+    limit: Number,
     context: &Context,
 ) -> Result<String, Failure> {
     // A limit that a node exceeds already would stop writes, and cause automatic splits, which cannot be undone. Raising
@@ -182,4 +191,37 @@ fn set_memory_limit(
         }
     };
     Ok(effect.to_owned())
+}
+
+/// Sets the preferred zones, and describes the effect.
+fn set_preferred_zones(
+    connection: Connection,
+    view: &View,
+    zones: &[String],
+    context: &Context,
+) -> Result<String, Failure> {
+    let known: BTreeSet<&str> =
+        view.nodes.iter().map(|node| node.zone.as_str()).filter(|zone| !zone.is_empty()).collect();
+    let remedy = if known.is_empty() {
+        "Set `zone` in each daemon's config file, and restart one daemon at a time".to_owned()
+    } else {
+        format!("The nodes' zones are {:?}", Vec::from_iter(&known))
+    };
+    for (rank, zone) in zones.iter().enumerate().filter(|(_, zone)| !known.contains(zone.as_str())) {
+        let problem = format!("no node is in the zone {zone:?}. {remedy}");
+        // A typing error here would move all roles to the second zone.
+        if rank == 0 {
+            return Err(ask::refused(&problem));
+        }
+        say(&format!("warning: {problem}"));
+    }
+    let mut editor = Editor::over(connection, view, context)?;
+    editor.change_with(|_, _, _| Ok(Some(Change::PreferredZones(zones.to_vec()))))?;
+    editor.confirm(CATCHES_UP);
+    Ok(match zones.first() {
+        None => "leaders are spread over all zones".to_owned(),
+        Some(zone) => format!(
+            "leaders move to {zone} while it is healthy. `haystackctl plans` shows the replicas that move too"
+        ),
+    })
 }

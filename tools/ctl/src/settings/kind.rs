@@ -5,6 +5,9 @@ use std::time::Duration;
 use haystack_input::units::{self, format_millis, format_size};
 use haystack_status::time_of_day;
 use haystack_wire::message::election::{LEASE_MAX, LEASE_MIN};
+use haystack_wire::message::roles::{PREFERRED_ZONES_MAX, is_zone_list};
+
+use super::Value;
 
 /// The milliseconds of a lease that is simply turned on. It survives the loss of a heartbeat, and ends before an election does.
 const LEASE_ON: u64 = 400;
@@ -39,6 +42,8 @@ pub(super) enum Kind {
     Interval,
     /// Milliseconds after midnight in UTC, or `default`.
     TimeOfDay,
+    /// Names with commas between them, or `default`.
+    Zones,
 }
 
 /// The spellings of [`interval_ms`].
@@ -65,13 +70,22 @@ pub(crate) fn time_of_day_ms(text: &str) -> Option<u64> {
     Some(below(hours, 24)? * HOUR_MS + below(minutes, 60)? * 60_000 + below(seconds, 60)? * 1000)
 }
 
+fn zones(text: &str) -> Option<Vec<String>> {
+    if text.trim().eq_ignore_ascii_case("default") {
+        return Some(Vec::new());
+    }
+    let zones = Vec::from_iter(text.split(',').map(|zone| zone.trim().to_owned()));
+    is_zone_list(&zones).then_some(zones)
+}
+
 impl Kind {
-    /// Returns `None` for an invalid text, and `Some(None)` for `default`.
-    pub(super) fn parse(self, text: &str) -> Option<Option<u64>> {
+    /// Returns `None` for an invalid text.
+    pub(super) fn parse(self, text: &str) -> Option<Value> {
         let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         let has_default = !matches!(self, Self::Count { .. } | Self::Switch | Self::Rate { .. });
         let number = match self {
-            _ if has_default && text.eq_ignore_ascii_case("default") => return Some(None),
+            Self::Zones => return zones(text).map(Value::Zones),
+            _ if has_default && text.eq_ignore_ascii_case("default") => return Some(Value::Number(None)),
             Self::Count { max } => text.parse().ok().filter(|count| (1..=max).contains(count)),
             Self::Interval => interval_ms(&text.to_ascii_lowercase()),
             Self::TimeOfDay => time_of_day_ms(&text.to_ascii_lowercase()),
@@ -91,12 +105,13 @@ impl Kind {
                 }
             },
         };
-        number.map(Some)
+        number.map(|number| Value::Number(Some(number)))
     }
 
-    pub(super) fn format(self, value: Option<u64>) -> String {
-        match (self, value) {
-            (_, None) => "default".to_owned(),
+    pub(super) fn format(self, value: &Value) -> String {
+        match (self, value.number()) {
+            (Self::Zones, _) if !value.zones().is_empty() => value.zones().join(","),
+            (Self::Zones, _) | (_, None) => "default".to_owned(),
             (Self::Count { .. }, Some(count)) => count.to_string(),
             (Self::Switch | Self::Choice, Some(0)) => "no".to_owned(),
             (Self::Switch | Self::Choice, Some(_)) => "yes".to_owned(),
@@ -114,6 +129,9 @@ impl Kind {
     pub(super) fn accepted(self) -> String {
         match self {
             Self::Count { max } => format!("a number from 1 to {max}"),
+            Self::Zones => {
+                format!("up to {PREFERRED_ZONES_MAX} different zones, such as `east,west`, or `default`")
+            }
             Self::Switch => "`yes` or `no`".to_owned(),
             Self::Choice => "`yes`, `no` or `default`".to_owned(),
             Self::Interval => "1h to 30d, `hourly`, `daily`, `weekly`, `never` or `default`".to_owned(),

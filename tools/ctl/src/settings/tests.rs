@@ -12,24 +12,29 @@ fn initial_records() -> Records {
         mode: Some(ClusterMode::default()),
         shared: Some(Summary::default()),
         named: Some(Vec::new()),
+        zones: Some(Vec::new()),
     }
 }
 
 fn shown(name: &str, text: &str) -> Result<String, String> {
     let setting = find(name).unwrap();
-    setting.parse(text).map(|value| setting.format(value)).map_err(|failure| failure.message)
+    setting.parse(text).map(|value| setting.format(&value)).map_err(|failure| failure.message)
 }
 
 #[test]
 fn every_setting_is_stored_in_its_own_field_and_shown_as_it_was_set() {
     let text = "min_replicas_for_writes = 2\nrepair_after = 90s\nmax_concurrent_repairs = 3\nsnapshot_rate = 10MiB/s\n\
                 pause_repairs = yes\nauto_split = yes\npartition_size = 3GiB\nread_lease = 300ms\nmemory_limit = 5GiB\n\
-                backup_every = never\nbackup_at = 04:30:15\nbackup_copy = no\nbackup_isolation = no\n";
+                backup_every = never\nbackup_at = 04:30:15\nbackup_copy = no\nbackup_isolation = no\n\
+                preferred_zones = west,east 2\n";
     let mut records = initial_records();
     let mut skipped = String::new();
     for (setting, value) in parse_lines(&format!("later = 1\n{text}"), |name| skipped += name).unwrap() {
         assert_ne!(value, setting.initial(), "{}", setting.name);
+        let zones = value.zones().to_vec();
+        let value = value.number();
         match setting.home {
+            Home::PreferredZones => records.zones = Some(zones),
             Home::Map { set, .. } => set(&mut records.map, value),
             Home::Mode { change, .. } => records.mode = records.mode.map(|mode| mode.with(change(value))),
             Home::MemoryLimit => records.shared = Some(Summary { memory_limit: value, ..Summary::default() }),
@@ -60,6 +65,7 @@ fn an_invalid_value_error_states_the_valid_values() {
         ("partition_size", &["512"], "at least 1MiB"),
         ("read_lease", &["1", "199ms", "1001", "70s", "soon", ""], "200ms to 1000ms"),
         ("backup_every", &["5min", "24", "31d"], "1h to 30d"),
+        ("preferred_zones", &["", "a,,b", "a, a", "a\nb"], "different zones"),
         ("backup_at", &["3pm", "24:00"], "such as 03:00"),
         ("memory_limit", &["512", "1025TiB"], "from 1MiB to 1024TiB"),
     ] {
@@ -86,14 +92,14 @@ fn an_unknown_setting_error_suggests_a_name_and_lists_all() {
 
 #[test]
 fn settings_json_has_the_documented_shape() {
-    let fields: BTreeMap<_, _> = initial_records().values().map(|(it, value)| it.to_json(value)).collect();
+    let fields: BTreeMap<_, _> = initial_records().values().map(|(it, value)| it.to_json(&value)).collect();
     assert_eq!(
         to_value(&fields),
         json!({
             "min_replicas_for_writes": 1, "repair_after_ms": null, "max_concurrent_repairs": 8,
             "snapshot_rate": 0, "pause_repairs": false, "auto_split": false, "partition_size": null,
             "read_lease_ms": null, "memory_limit": null, "backup_every_ms": null, "backup_at_ms": null,
-            "backup_copy": null, "backup_isolation": null
+            "backup_copy": null, "backup_isolation": null, "preferred_zones": null
         })
     );
 }

@@ -16,6 +16,7 @@ use crate::message::format::{
     tagged,
 };
 use crate::message::limits::{KEY_LIMIT, TEXT_LIMIT};
+use crate::message::roles::ZONES;
 
 /// The most bytes of a password's hash, or of a key file with two keys.
 const SECRET_LIMIT: usize = 256;
@@ -108,6 +109,7 @@ extensible!(Extension {
     3 => ledger: Plain,
     4 => caches: Maybe(Plain),
     5 => cache_seed: Maybe(Fixed),
+    6 => preferred_zones: ZONES,
 });
 record!(User {
     name: Text(USER_NAME_LIMIT),
@@ -138,4 +140,5 @@ tagged!(Change {
     8 => Ledger { expected: Plain, new: Plain },
     9 => Cache { scope: Plain, policy: Maybe(Plain) },
     10 => SkipRestore,
+    11 => PreferredZones(zones: ZONES),
 });

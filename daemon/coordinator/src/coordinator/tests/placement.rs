@@ -113,7 +113,9 @@ impl Model {
     }
 
     fn order(&mut self, order: &Order) -> Result<(), String> {
-        if let Action::Decide { command, .. } = action_for(order, &self.directory, &self.health())? {
+        if let Action::Decide { command, .. } =
+            action_for(order, &self.directory, &self.health(), self.coordinator.eligibility())?
+        {
             self.apply(&command);
         }
         Ok(())

@@ -7,6 +7,7 @@ use haystack_wire::message::admin::AdminRequest;
 use haystack_wire::message::ledger::{BACKUP_AT, BACKUP_EVERY};
 use haystack_wire::message::maintenance::Maintenance;
 use haystack_wire::message::plan::{Order, Settings};
+use haystack_wire::message::roles::PREFERRED_ZONES;
 use haystack_wire::message::shared::{Change, UserEntry};
 use haystack_wire::message::splitting::ModeSetting;
 
@@ -42,6 +43,9 @@ pub(super) fn describe(cluster: &Cluster, request: Request<'_>) -> Option<String
         Request::Configure(Change::MemoryLimit(bytes)) => config_set("memory_limit", *bytes),
         Request::Configure(Change::Setting { name, value }) => {
             config_set(name, value.map(|value| named_value(name, value)))
+        }
+        Request::Configure(Change::PreferredZones(zones)) => {
+            config_set(PREFERRED_ZONES, (!zones.is_empty()).then(|| zones.join(",")))
         }
         Request::Configure(Change::Settings { expected, new }) => of_settings(Some(expected), new),
         Request::Configure(Change::User { name, expected, new }) => {

@@ -349,6 +349,11 @@ impl Cluster {
         &self.gateways.primary
     }
 
+    /// The Sentinel primary, if clients can ask for it.
+    pub(in crate::node) fn advertised_primary(&self) -> Option<NodeId> {
+        self.gateways.primary.named.filter(|_| self.gateways.has_sentinels)
+    }
+
     /// Whether load balancers should send Redis clients to other daemons.
     pub(in crate::node) const fn sheds_clients(&self) -> bool {
         self.checkups.health.fitness().is_avoided() && self.gateways.primary.has_successor()

@@ -83,6 +83,7 @@ impl CoordinatorRole {
         self.next_review = cx.worker.group(GroupId::DIRECTORY).map(|_| cx.now + REVIEW_PERIOD);
         let Some((_, directory)) = cx.worker.as_coordinator() else { return self.coordinator.resign() };
         let members = member_statuses(cx, cluster, directory);
+        self.coordinator.set_primary(cluster.advertised_primary());
         let mut commands = DirectoryCommand::together(self.coordinator.judge(cx.now, directory, &members));
         if is_settled(cx) {
             commands.extend(takeover(directory, cluster.shared().config(), &cluster.config().caches));
@@ -189,7 +190,7 @@ impl CoordinatorRole {
             Ok(plans) => AdminReply::Plans(plans),
             Err(rejection) => AdminReply::Refused(rejection.to_string()),
         };
-        let reply = match action_for(order, directory, &health) {
+        let reply = match action_for(order, directory, &health, self.coordinator.eligibility()) {
             Err(reason) => AdminReply::Refused(reason),
             Ok(Action::Wait(reason)) => AdminReply::Again(reason),
             Ok(Action::Lead { .. })
@@ -199,6 +200,18 @@ impl CoordinatorRole {
                 AdminReply::Refused(format!(
                     "{} is impaired, or has repeatedly been, and would give the leadership away again: see `haystackctl status`",
                     cluster.name_of(*node)
+                ))
+            }
+            Ok(Action::Lead { .. })
+                if let Order::Lead { group, node } = order
+                    && let Some(better) = directory.map()?.replicas_of(*group)?.iter().find(|other| {
+                        health.get(other) == Some(&Health::Alive) && cx.worker.should_yield(*node, **other)
+                    }) =>
+            {
+                AdminReply::Refused(format!(
+                    "{} would give the leadership to {}, whose zone is preferred: change `preferred_zones` with `haystackctl config set` instead",
+                    cluster.name_of(*node),
+                    cluster.name_of(*better)
                 ))
             }
             Ok(Action::Decide { command, .. }) if dry => preview(Some(&command)),
@@ -213,7 +226,7 @@ impl CoordinatorRole {
             }
             Ok(Action::Lead { mut leaders, done }) => {
                 if *order == Order::Rebalance && self.coordinator.balances_leaders_by_load() {
-                    leaders = preferred_leaders(directory.map()?);
+                    leaders = preferred_leaders(directory.map()?, self.coordinator.eligibility());
                 }
                 match order {
                     Order::Lead { group, node } => self.coordinator.pin_leader(cx.now, *group, *node),

@@ -198,7 +198,7 @@ impl StatusCollector {
         status.counters.extend(cluster.split_counters());
         let restore = cx.worker.mode().restore;
         status.counters.extend(restore.map(|restore| ("restore.history".to_owned(), restore.history.0)));
-        let Extension { settings, ledger, .. } = cluster.shared().config().extension.clone();
+        let Extension { settings, ledger, preferred_zones, .. } = cluster.shared().config().extension.clone();
         let about =
             |row: &NodeStatus| Some((row.node?, self.details_of(cx, cluster, row.node?, row.addr, reports)));
         let has_other_key =
@@ -211,6 +211,7 @@ impl StatusCollector {
             backups: Some(backups),
             ledger,
             caches: self.caches.clone(),
+            preferred_zones,
         };
         for node in cluster.misaddressed(cx.now) {
             details.nodes.entry(node).or_default().is_misaddressed = true;

@@ -149,10 +149,9 @@ impl LoadMeter {
         self.links.rates(now)
     }
 
-    /// The operations per second in the partitions that this node leads, and the number of those partitions.
-    pub(in crate::node) fn led_traffic(&self) -> (u64, u32) {
-        let led = self.led.values().filter(|measured| measured.is_reported);
-        led.fold((0, 0), |(operations, count), measured| (operations + measured.operations, count + 1))
+    /// The operations per second in the partitions that this node leads.
+    pub(in crate::node) fn led_operations(&self) -> u64 {
+        self.led.values().filter(|measured| measured.is_reported).map(|measured| measured.operations).sum()
     }
 }
 

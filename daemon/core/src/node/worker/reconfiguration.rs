@@ -109,6 +109,7 @@ impl Worker {
         };
         if matches!(message, ViewMessage::Lead { node, .. } if self.disk_of(node) != DiskState::Healthy
             || self.fitness.of(node).is_avoided()
+            || self.should_yield(node, self.me)
             || self.groups.get(&id).is_some_and(|group| self.is_short(group) || group.is_held_up_by_disks(now, node)))
         {
             return;

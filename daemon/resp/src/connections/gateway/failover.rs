@@ -4,13 +4,14 @@
 //!
 //! Nodes tell their linked peers whether they serve Redis clients, how much traffic they lead, and the latest *choice* of
 //! a primary that they know: a term and a node (`daemon/membership/src/primary.rs`). The highest term wins. Among the
-//! healthiest serving daemons, the coordinator chooses the one that leads the most operations. It chooses again only in
-//! these cases:
+//! most suitable serving daemons, the coordinator chooses the one that leads the most operations. It chooses again only
+//! in these cases:
 //!
 //! - The primary has stopped or withdrawn, and has answered its commands. A stopping node waits for that, so that it can
 //!   tell its peers.
-//! - The primary has *resigned*, because it is impaired or got `SENTINEL FAILOVER`. It drains its Redis ports as for a
-//!   stop, but keeps its Sentinel port. It serves again once it has a successor, or has waited too long for one.
+//! - The primary has *resigned*, because it is impaired, is outside the preferred zone, has no replicas or got `SENTINEL
+//!   FAILOVER`. It drains its Redis ports as for a stop, but keeps its Sentinel port. It serves again once it has a
+//!   successor, or has waited too long for one.
 //! - No node that the coordinator reaches has heard from the primary for 3.2 s: the time to withdraw, plus 0.5 s.
 //!
 //! Reports are repeated as datagrams to silent peers, and on the links of an impaired node. A primary that receives

@@ -27,8 +27,16 @@ pub(super) fn settings(context: &Context) -> Found {
 ///
 /// The patterns name every field that is kept, so a new field does not compile until it is listed here.
 fn omit_private(details: &mut Details) {
-    let Details { nodes: _, sentinel_primary: _, other_keys: _, settings: _, backups: _, ledger, caches } =
-        details;
+    let Details {
+        nodes: _,
+        sentinel_primary: _,
+        other_keys: _,
+        settings: _,
+        backups: _,
+        ledger,
+        caches,
+        preferred_zones: _,
+    } = details;
     let Ledger { hosts, records: _, failure, has_had_copy: _ } = ledger;
     let problems = hosts.iter_mut().map(|HostReport { host: _, schedule: _, has_copy: _, problem }| problem);
     let messages = failure.iter_mut().map(|FailedRun { at_ms: _, host: _, message }| message);

@@ -62,10 +62,10 @@ impl Saved {
         let records = config::read(context)?;
         let limits = self.settings.iter().filter(|(setting, _)| matches!(setting.home, Home::MemoryLimit));
         let changed =
-            Vec::from_iter(limits.filter(|(setting, saved)| apply(setting, *saved, &records, context)));
+            Vec::from_iter(limits.filter(|(setting, saved)| apply(setting, saved, &records, context)));
         check().inspect_err(|_| {
             for (setting, _) in changed {
-                set(setting, setting.initial(), context);
+                set(setting, &setting.initial(), context);
             }
         })
     }
@@ -76,7 +76,7 @@ impl Saved {
         match config::read(context) {
             Ok(records) => {
                 for (setting, saved) in others {
-                    apply(setting, *saved, &records, context);
+                    apply(setting, saved, &records, context);
                 }
             }
             Err(failure) => {
@@ -137,21 +137,21 @@ pub(super) fn say_unrestored(saved: Option<&Saved>) {
 }
 
 /// Gives a setting its `saved` value, unless the new cluster has one of its own. Returns whether it has changed.
-fn apply(setting: &Setting, saved: Value, records: &Records, context: &Context) -> bool {
+fn apply(setting: &Setting, saved: &Value, records: &Records, context: &Context) -> bool {
     let current = setting.get(records).unwrap_or_else(|| setting.initial());
     // A bootstrap may turn this one on, so its value shows no choice of the operator.
-    if current != saved && current != setting.initial() && setting.name != AUTO_SPLIT {
-        let [own, old] = [current, saved].map(|value| setting.format(value));
+    if current != *saved && current != setting.initial() && setting.name != AUTO_SPLIT {
+        let [own, old] = [&current, saved].map(|value| setting.format(value));
         let name = setting.name;
         say(&format!(
             "keeping this cluster's {name} of {own}. For the backup's, run `haystackctl config set {name} {old}`"
         ));
         return false;
     }
-    current != saved && set(setting, saved, context)
+    current != *saved && set(setting, saved, context)
 }
 
-fn set(setting: &Setting, value: Value, context: &Context) -> bool {
+fn set(setting: &Setting, value: &Value, context: &Context) -> bool {
     let warn = |failure: &Failure| {
         say(&format!(
             "warning: cannot set {} to {}: {}",

@@ -57,7 +57,7 @@ fn details_and_actions_match_golden_bytes() {
         settings: Some(Vec::new()),
         backups: Some(BackupVerdict::default()),
         ledger: Ledger { has_had_copy: true, ..Ledger::default() },
-        caches: None,
+        ..Details::default()
     };
     let record = ActionRecord { number: 1, after_event: 2, age_ms: 3, via: "v".to_owned(), action: action() };
     check(&[(
@@ -109,4 +109,11 @@ fn the_stored_state_of_level_7_matches_golden_bytes() {
          03 21 01 08 01 01 68 01 02 03 01 00 02 09 01 09 01 68 00 01 70 01 00 03 06 01 09 01 68 01 6d 04 01 01 00 00",
     )]);
     check(&[(ClusterMode { level: Level::new(7), awaits_restore: true, ..ClusterMode::default() }, "07 08")]);
+}
+
+#[test]
+fn preferred_zones_match_golden_bytes() {
+    let zones = || vec!["b".to_owned(), "a".to_owned()];
+    check(&[(Extension { preferred_zones: zones(), ..Extension::default() }, "06 05 02 01 'b' 01 'a' 00")]);
+    check(&[(Details { preferred_zones: zones(), ..Details::default() }, "08 05 02 01 'b' 01 'a' 00")]);
 }

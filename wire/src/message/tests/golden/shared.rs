@@ -81,9 +81,10 @@ fn changes_and_readings_match_golden_bytes() {
             "09 00 01 'p' 00".to_owned(),
         ),
         (Change::SkipRestore, "0a".to_owned()),
+        (Change::PreferredZones(vec!["z".to_owned()]), "0b 01 01 'z'".to_owned()),
     ]);
     check(&changes);
-    has_all_kinds(&changes, 0, 10);
+    has_all_kinds(&changes, 0, 11);
     let local = LocalConfig { users: Some(vec![user()]), memory_limit: None };
     let reading = Box::new(Reading { shared: config(), local, keys: Vec::new() });
     check(&borrowed(vec![(

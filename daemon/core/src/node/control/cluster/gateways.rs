@@ -10,7 +10,8 @@ use haystack_wire::link::LinkId;
 use haystack_wire::message::PeerMessage;
 use haystack_wire::message::gateways::GatewayReport;
 use haystack_wire::message::health::Fitness;
-use haystack_wire::message::membership::MemberState;
+use haystack_wire::message::membership::{MemberState, RESP_SENTINEL_TAG};
+use haystack_wire::message::roles::Suitability;
 
 use super::membership::Membership;
 use super::profiles::Profiles;
@@ -29,6 +30,8 @@ const CONFIRMATION_DELAY: Duration = Duration::from_secs(5);
 pub(super) struct Gateways {
     me: NodeId,
     pub(super) primary: Primary,
+    /// Whether any member has a Sentinel port.
+    pub(super) has_sentinels: bool,
     sent: BTreeMap<LinkId, GatewayReport>,
     next_review: Instant,
     next_repeat: Instant,
@@ -71,7 +74,17 @@ impl Gateways {
     ) {
         self.next_review = cx.now + REVIEW_PAUSE;
         let Primary { own, is_offered, .. } = &mut self.primary;
-        (own.operations, own.partitions) = if *is_offered { cx.worker.load.led_traffic() } else { (0, 0) };
+        let partitions = || cx.worker.groups().filter(|group| group.id() != GroupId::DIRECTORY);
+        own.operations = if *is_offered { cx.worker.load.led_operations() } else { 0 };
+        own.partitions =
+            if *is_offered { partitions().filter(|group| group.leads()).count() as u32 } else { 0 };
+        // Without a Sentinel port, no client would follow the primary to a better place, so it closes no connection for that.
+        self.has_sentinels = membership.members().any(|member| member.meta.tag(RESP_SENTINEL_TAG).is_some());
+        self.primary.lacks_replicas = self.has_sentinels && partitions().next().is_none();
+        let suitability = |node| Suitability {
+            fitness: fitness(node),
+            rank: if self.has_sentinels { cx.worker.zone_rank(node) } else { 0 },
+        };
         let silence = |node| {
             let Some(member) = membership.members().find(|member| member.node == node) else {
                 return Some(Duration::MAX);
@@ -83,7 +96,7 @@ impl Gateways {
             cx.now,
             cx.worker.group(GroupId::DIRECTORY).is_some_and(Group::leads),
             silence,
-            &fitness,
+            suitability,
         );
         self.send_reports(cx, profiles, |node| fitness(node) == Fitness::Impaired);
     }

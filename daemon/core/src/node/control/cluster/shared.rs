@@ -186,6 +186,7 @@ impl SharedCopy {
         let limit = self.shared.memory_limit.unwrap_or(self.own_limit);
         cx.worker.set_memory_limit(limit);
         cx.worker.set_cache_rules(self.shared.caches());
+        cx.worker.set_preferred_zones(&self.shared.extension.preferred_zones);
         let users =
             self.local.users.iter().flatten().filter(|user| self.shared.ignores_user(user)).count() as u64;
         let findings = [
